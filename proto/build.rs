@@ -2,7 +2,7 @@
 
 use std::path::{Path, PathBuf};
 
-const FILES: [&str; 19] = [
+const FILES: &[&str] = &[
     "system.proto",
     "events.proto",
     "files.proto",
@@ -22,12 +22,13 @@ const FILES: [&str; 19] = [
     "volume.proto",
     "volume_move.proto",
     "streams.proto",
+    "standalone.proto",
 ];
 
 fn main() -> Result<(), Box<dyn std::error::Error>> {
     let schema = Path::new("schema");
     println!("cargo::rerun-if-changed=schema");
-    let files = FILES.map(|file| schema.join(file));
+    let files = FILES.iter().map(|file| schema.join(file));
     let descriptors = protox::compile(files, [schema])?;
     // List all RPC methods, so that authorization code can cover every one of them.
     let mut calls = Vec::new();

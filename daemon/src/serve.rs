@@ -10,14 +10,17 @@ use std::task::{Context as PollContext, Poll};
 use anyhow::Context;
 use futures_util::StreamExt;
 use skep_manager::control::Control;
+use skep_proto::wire::v1::container_files_server::ContainerFilesServer;
 use skep_proto::wire::v1::control_server::ControlServer;
 use skep_proto::wire::v1::drills_server::DrillsServer;
 use skep_proto::wire::v1::images_server::ImagesServer;
 use skep_proto::wire::v1::local_server::LocalServer;
+use skep_proto::wire::v1::standalone_server::StandaloneServer;
 use skep_proto::wire::v1::tokens_server::TokensServer;
 use skep_proto::wire::v1::volume_moves_server::VolumeMovesServer;
 use skep_proto::wire::v1::volumes_server::VolumesServer;
 use skep_worker::resources::hostname;
+use skep_worker::streams::StandaloneService;
 use tokio::signal::unix::{Signal, SignalKind, signal};
 use tokio_stream::wrappers::UnixListenerStream;
 use tokio_util::sync::CancellationToken;
@@ -62,6 +65,10 @@ pub async fn serve(config: Config) -> anyhow::Result<()> {
         .add_service(ManagerProxy::<TokensServer<Control>>::new(&node))
         .add_service(ManagerProxy::<DrillsServer<Control>>::new(&node))
         .add_service(ManagerProxy::<VolumeMovesServer<Control>>::new(&node))
+        .add_service(StandaloneServer::new(StandaloneService(node.standalone())))
+        .add_service(ContainerFilesServer::new(StandaloneService(
+            node.standalone(),
+        )))
         .add_service(ContainersService(node.streams()))
         .add_service(RelayService(node.streams()));
     engine_api.serve(routes.clone(), node.clone());

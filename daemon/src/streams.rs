@@ -1,4 +1,4 @@
-//! The log, exec and container services on the daemon's socket, available while the node is in a cluster.
+//! The log, exec and container services on the daemon's socket. Those of the cluster are available while the node is in one.
 
 use std::convert::Infallible;
 use std::pin::Pin;
@@ -13,6 +13,7 @@ use skep_proto::wire::v1::containers_server::ContainersServer;
 use skep_proto::wire::v1::streams_server::StreamsServer;
 use skep_proto::wire::v1::volume_transfer_server::VolumeTransferServer;
 use skep_worker::Worker;
+use skep_worker::standalone::Standalone;
 use skep_worker::streams::StreamServer;
 use tonic::Status;
 use tonic::body::Body;
@@ -25,6 +26,9 @@ use tonic::service::interceptor::InterceptedService;
 /// The error for a cluster-wide request on a worker.
 const NOT_A_MANAGER: &str = "this node is a worker; ask a manager instead, or use skep container logs and skep container exec for containers \
  on this node";
+
+/// The error for a cluster-wide request on a node that is in none.
+const NO_CLUSTER: &str = "this node is not part of a cluster; create one with: skep swarm init, or join one with: skep swarm join";
 
 /// Returns the gRPC routes served to other nodes.
 pub fn node_routes(worker: &Worker, manager: Option<&Manager>) -> Routes {
@@ -50,50 +54,60 @@ fn nodes_only(request: tonic::Request<()>) -> Result<tonic::Request<()>, Status>
 }
 
 /// The stream services currently available.
-#[derive(Clone, Default)]
-pub struct Streams(Arc<RwLock<Parts>>);
+#[derive(Clone)]
+pub struct Streams {
+    standalone: Standalone,
+    parts: Arc<RwLock<Parts>>,
+}
 
-#[derive(Clone, Default)]
+#[derive(Clone)]
 struct Parts {
-    containers: Option<ContainersServer<StreamServer>>,
-    relay: Option<StreamsServer<Relay>>,
-    /// The error to return if there is a container service but no relay.
-    without: &'static str,
+    containers: ContainersServer<StreamServer>,
+    /// The relay, or why there is none.
+    relay: Result<StreamsServer<Relay>, &'static str>,
+}
+
+impl Parts {
+    fn new(
+        standalone: &Standalone,
+        tasks: Option<StreamServer>,
+        relay: Result<StreamsServer<Relay>, &'static str>,
+    ) -> Self {
+        let containers = ContainersServer::new(StreamServer::local(standalone.clone(), tasks));
+        Self { containers, relay }
+    }
 }
 
 impl Streams {
+    /// Creates the services of a node that is in no cluster.
+    pub fn new(standalone: Standalone) -> Self {
+        let parts = Arc::new(RwLock::new(Parts::new(&standalone, None, Err(NO_CLUSTER))));
+        Self { standalone, parts }
+    }
+
     /// Enables the services of a node that is in a cluster.
     pub fn open(&self, containers: StreamServer, relay: Option<StreamsServer<Relay>>) {
-        self.set(Parts {
-            containers: Some(ContainersServer::new(containers)),
-            relay,
-            without: NOT_A_MANAGER,
-        });
+        self.set(Some(containers), relay.ok_or(NOT_A_MANAGER));
     }
 
     /// Enables only the local container service, because the manager is locked. Other requests fail with `reason`.
     pub fn open_locked(&self, containers: StreamServer, reason: &'static str) {
-        self.set(Parts {
-            containers: Some(ContainersServer::new(containers)),
-            relay: None,
-            without: reason,
-        });
+        self.set(Some(containers), Err(reason));
     }
 
-    /// Disables all services.
+    /// Leaves only the standalone containers.
     pub fn close(&self) {
-        self.set(Parts::default());
+        self.set(None, Err(NO_CLUSTER));
     }
 
-    fn set(&self, parts: Parts) {
-        *self.0.write().unwrap_or_else(PoisonError::into_inner) = parts;
+    fn set(&self, tasks: Option<StreamServer>, relay: Result<StreamsServer<Relay>, &'static str>) {
+        let parts = Parts::new(&self.standalone, tasks, relay);
+        *self.parts.write().unwrap_or_else(PoisonError::into_inner) = parts;
     }
 
     fn parts(&self) -> Parts {
-        self.0
-            .read()
-            .unwrap_or_else(PoisonError::into_inner)
-            .clone()
+        let parts = self.parts.read();
+        parts.unwrap_or_else(PoisonError::into_inner).clone()
     }
 }
 
@@ -125,10 +139,8 @@ impl Service<Request<Body>> for ContainersService {
     }
 
     fn call(&mut self, request: Request<Body>) -> Self::Future {
-        match self.0.parts().containers {
-            Some(mut user_service) => Box::pin(async move { user_service.call(request).await }),
-            None => refuse("this node is not part of a cluster, so it has no containers"),
-        }
+        let mut containers = self.0.parts().containers;
+        Box::pin(async move { containers.call(request).await })
     }
 }
 
@@ -146,16 +158,9 @@ impl Service<Request<Body>> for RelayService {
     }
 
     fn call(&mut self, request: Request<Body>) -> Self::Future {
-        let parts = self.0.parts();
-        match (parts.relay, parts.containers) {
-            (Some(mut user_service), _) => {
-                Box::pin(async move { user_service.call(request).await })
-            }
-            (None, Some(_)) => refuse(parts.without),
-            (None, None) => refuse(
-                "this node is not part of a cluster; create one with: skep swarm init, or join one with: skep \
-                 swarm join",
-            ),
+        match self.0.parts().relay {
+            Ok(mut relay) => Box::pin(async move { relay.call(request).await }),
+            Err(reason) => refuse(reason),
         }
     }
 }

@@ -11,11 +11,13 @@ use skep_proto::channel::{
 use skep_proto::ids::RequestId;
 use skep_proto::level::Feature;
 use skep_proto::wire::v1;
+use skep_proto::wire::v1::container_files_client::ContainerFilesClient;
 use skep_proto::wire::v1::containers_client::ContainersClient;
 use skep_proto::wire::v1::control_client::ControlClient;
 use skep_proto::wire::v1::drills_client::DrillsClient;
 use skep_proto::wire::v1::images_client::ImagesClient;
 use skep_proto::wire::v1::local_client::LocalClient;
+use skep_proto::wire::v1::standalone_client::StandaloneClient;
 use skep_proto::wire::v1::streams_client::StreamsClient;
 use skep_proto::wire::v1::tokens_client::TokensClient;
 use skep_proto::wire::v1::volume_moves_client::VolumeMovesClient;
@@ -85,6 +87,10 @@ pub struct Client {
     pub volume_moves: VolumeMovesClient<AuthTransport>,
     /// The containers of this node.
     pub containers: ContainersClient<AuthTransport>,
+    /// The standalone containers of this node.
+    pub standalone: StandaloneClient<AuthTransport>,
+    /// The files of this node's containers.
+    pub container_files: ContainerFilesClient<AuthTransport>,
     /// Failover drills.
     pub drills: DrillsClient<AuthTransport>,
     /// Logs and exec sessions across the cluster.
@@ -139,6 +145,8 @@ impl Client {
             images: ImagesClient::new(with(node)),
             volumes: VolumesClient::new(with(node)),
             containers: ContainersClient::new(with(node)),
+            standalone: StandaloneClient::new(with(node)),
+            container_files: ContainerFilesClient::new(with(node)),
             drills: DrillsClient::new(with(cluster)),
             volume_moves: VolumeMovesClient::new(with(cluster)),
             streams: StreamsClient::new(with(cluster)),

@@ -184,6 +184,7 @@ impl<K: Kernel> Netd<K> {
         check_descriptors(task)?;
         // A newer view may have arrived while waiting for the lock.
         let current = self.view.borrow().clone().unwrap_or(awaited);
+        inner.check_ports(task, ports, &current.view)?;
         let networks = networks_of(attachments, &current)?;
         let encrypted = networks.iter().find(|(_, network)| network.encrypted);
         if let Some(((_, network), reason)) = encrypted.zip(inner.encryption.failure()) {

@@ -30,6 +30,7 @@ mod repair;
 mod rules;
 pub mod ruleset;
 mod serve;
+mod standalone;
 pub mod step;
 pub mod wireguard;
 

@@ -404,13 +404,11 @@ pub(crate) fn wanted(
         .filter(|port| port.mode == PublishMode::Ingress)
     {
         let behind = PortBackend::Service(port.service);
-        wanted.insert(
-            NodePort::of(port),
-            WantedPort {
-                behind,
-                address: port.address,
-            },
-        );
+        // A standalone container keeps a port that it had first, as it does in the rules.
+        wanted.entry(NodePort::of(port)).or_insert(WantedPort {
+            behind,
+            address: port.address,
+        });
     }
     wanted
 }

@@ -2,6 +2,7 @@
 
 mod node;
 mod objects;
+mod standalone;
 
 use serde_json::{Value, json};
 use skep_harness::cluster::{Cluster, CommandOutput};
@@ -20,6 +21,10 @@ struct Swarm {
 
 impl Swarm {
     fn new() -> Self {
+        Self::with_nodes(3)
+    }
+
+    fn with_nodes(nodes: usize) -> Self {
         let program = std::env::var("SKEP_DOCKER").unwrap_or_else(|_| {
             let tree = packages::tree(&["docker.io", "containerd", "runc"]);
             tree.join("usr/bin/docker").display().to_string()
@@ -27,7 +32,7 @@ impl Swarm {
         let client = format!("DOCKER_CONFIG=/tmp/docker {program} -H unix:///run/skep");
         let skep = SKEP.rsplit('/').next().unwrap();
         Self {
-            cluster: Cluster::bare(SKEP, 3),
+            cluster: Cluster::bare(SKEP, nodes),
             prelude: format!(
                 "cd /tmp\ndocker() {{ {client}/docker.sock \"$@\"; }}\n\
                  discover() {{ {client}/docker-ro.sock \"$@\"; }}\nskep() {{ {skep} \"$@\"; }}\n"
@@ -262,7 +267,7 @@ fn statuses(swarm: &Swarm) {
         ("node-1", "POST /networks/create", network, 409),
         ("node-1", "POST /nodes/node-3/update?version=1", "{}", 500),
         ("node-1", "POST /swarm/init", "{}", 503),
-        ("node-1", "POST /containers/create", "{}", 501),
+        ("node-1", "POST /containers/create", "{}", 400),
         ("node-3", "GET /services", "", 503),
         ("node-3", "GET /containers/json", "", 200),
     ] {

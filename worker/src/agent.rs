@@ -122,7 +122,8 @@ impl<E: Exec, K: Kernel> Agent<E, K> {
             found.insert(container.task, local);
         }
         for task in tools.netd.attached().await {
-            if !with_container.contains(&task)
+            if !task.is_standalone()
+                && !with_container.contains(&task)
                 && let Err(error) = tools.netd.detach(task).await
             {
                 tracing::warn!(task.id = %task, error = with_causes(&error), "cannot detach a leftover task from its networks");

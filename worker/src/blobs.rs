@@ -192,6 +192,12 @@ impl Peers {
         }
     }
 
+    /// Creates a source that knows no peers and never will.
+    pub(crate) fn none() -> Self {
+        let dial: Dial = Arc::new(|_, _| async { Err(io::ErrorKind::NotFound.into()) }.boxed());
+        Self::new(dial, watch::channel(None).1)
+    }
+
     /// Sets the nodes to try while there is no leader.
     pub fn set(&self, addresses: Vec<SocketAddr>) {
         *self

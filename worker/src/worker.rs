@@ -10,7 +10,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use futures_util::future::BoxFuture;
-use skep_netd::{LinuxKernel, NetError, Netd};
+use skep_netd::{LinuxKernel, NetError};
 use skep_proto::ids::{NodeId, RequestId};
 use skep_proto::image::Image;
 use skep_proto::node::Role;
@@ -27,6 +27,7 @@ use crate::exec::ExecError;
 use crate::exec::container::ContainerExec;
 use crate::exec::containers;
 use crate::members::Members;
+use crate::node_network::{AgentClaim, NodeNetwork};
 use crate::report::Outbox;
 use crate::session::address::OwnAddress;
 use crate::session::{ClusterInfo, Session};
@@ -153,6 +154,7 @@ pub struct Worker {
     dial: Dial,
     streams: StreamServer,
     transfer: TransferServer,
+    _network: AgentClaim,
 }
 
 impl Worker {
@@ -162,20 +164,30 @@ impl Worker {
     /// # Errors
     /// Fails if this machine does not meet a requirement; nothing is changed then.
     pub fn start(config: Config, store: Store) -> BoxFuture<'static, Result<Self, WorkerError>> {
-        // Boxed, so that the agent and the session are compiled here and not in the caller's crate.
-        Box::pin(Self::open(config, store))
+        Self::start_on(config, store, NodeNetwork::default())
     }
 
-    async fn open(config: Config, store: Store) -> Result<Self, WorkerError> {
+    /// Like [`Self::start`], on a network that the node's standalone containers also use.
+    ///
+    /// # Errors
+    /// As for [`Self::start`].
+    pub fn start_on(
+        config: Config,
+        store: Store,
+        network: NodeNetwork,
+    ) -> BoxFuture<'static, Result<Self, WorkerError>> {
+        // Boxed, so that the agent and the session are compiled here and not in the caller's crate.
+        Box::pin(Self::open(config, store, network))
+    }
+
+    async fn open(config: Config, store: Store, network: NodeNetwork) -> Result<Self, WorkerError> {
         let (connected, seen) = watch::channel(None);
         let peers = Peers::new(Arc::clone(&config.dial), seen.clone());
         let root = config.data_root.clone();
         let db = off_runtime(move || Ok(Db::open(&root)?)).await?;
-        let exec = {
-            let (config, store, peers) = (config.clone(), store.clone(), peers.clone());
-            Arc::new(off_runtime(move || open_exec(&config, store, peers)).await?)
-        };
-        let netd = Arc::new(open_netd(&config.exec_root).await?);
+        let parts = (config.clone(), store.clone(), peers.clone());
+        let exec = Arc::new(off_runtime(move || open_exec(&parts.0, parts.1, parts.2)).await?);
+        let (claim, netd) = (network.claim(), network.open(&config.exec_root).await?);
         let outbox = Arc::new(Outbox::default());
         outbox.volumes(config.volumes.names()?);
         let agent = Agent::open(config.node, exec.clone(), netd, db.clone(), outbox.clone());
@@ -233,6 +245,7 @@ impl Worker {
             dial: config.dial,
             streams,
             transfer,
+            _network: claim,
         })
     }
 
@@ -403,12 +416,6 @@ fn known_managers(db: &Db, further: &[SocketAddr]) -> Result<Vec<SocketAddr>, Db
         }
     }
     Ok(managers)
-}
-
-async fn open_netd(exec_root: &std::path::Path) -> Result<Netd<LinuxKernel>, WorkerError> {
-    let kernel = Arc::new(LinuxKernel::open(&exec_root.join("netns"))?);
-    let records = exec_root.join("net");
-    Ok(Netd::open(kernel, skep_netd::Config::new(records)).await?)
 }
 
 fn fault_injectors(config: &Config) -> FaultInjectors {

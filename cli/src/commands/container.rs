@@ -8,14 +8,14 @@ use std::process::ExitCode;
 
 use anyhow::Context;
 use serde::Serialize;
-use skep_proto::service::PortBinding;
+use skep_proto::spec::{PortSpec, Protocol};
 use skep_proto::time::WallTime;
 use skep_proto::wire::v1;
 use skep_proto::wire::v1::container_act_request::What;
 
 use super::client::{Client, rpc_error};
-use super::rows::{self, ago, port, stamp};
-use super::{docker, exec, logs};
+use super::rows::{self, ago, stamp};
+use super::{docker, exec, logs, standalone};
 use crate::args::objects::InspectArgs;
 use crate::output::aligned::aligned;
 use crate::output::size::decimal;
@@ -28,6 +28,8 @@ use args::{ContainerCommand, ContainerLsArgs};
 /// Returns an error to show to the user.
 pub async fn run(client: &Client, command: ContainerCommand) -> anyhow::Result<ExitCode> {
     match command {
+        ContainerCommand::Standalone(command) => standalone::run(client, command).await,
+        ContainerCommand::Prune(args) => standalone::prune(client, args).await,
         ContainerCommand::Ls(args) => ls(client, args).await,
         ContainerCommand::Inspect(args) => inspect(client, args).await,
         ContainerCommand::Logs(args) => logs::of_containers(client, args).await,
@@ -76,15 +78,13 @@ struct Row {
 
 impl Row {
     fn read(entry: v1::ContainerEntry) -> anyhow::Result<Self> {
-        let ports = entry.ports.iter().cloned().map(PortBinding::try_from);
+        let ports = docker::published_ports(&entry)?;
         let mounts = entry.mounts.iter().filter(|it| !it.source.is_empty());
         Ok(Self {
             state: docker::state_name(entry.state()),
             status: status(&entry),
             health: entry.health.as_ref().map_or("", docker::condition),
-            ports: ports
-                .map(|binding| Ok(port(&binding?).replace("host:", "0.0.0.0:")))
-                .collect::<anyhow::Result<_>>()?,
+            ports: ports.iter().map(port).collect(),
             mounts: mounts
                 .map(|it| match it.volume.as_str() {
                     "" => it.source.clone(),
@@ -123,6 +123,13 @@ fn status(entry: &v1::ContainerEntry) -> String {
         v1::ContainerState::Exited => {
             let code = entry.exit_code.unwrap_or(255);
             format!("Exited ({code}) {}", ago(&time(entry.ended_ms)))
+        }
+        v1::ContainerState::Restarting => {
+            format!(
+                "Restarting ({}) {}",
+                entry.exit_code(),
+                ago(&time(entry.ended_ms))
+            )
         }
         v1::ContainerState::Paused => up("(Paused)"),
         v1::ContainerState::Running => match entry.health.as_ref().map(docker::condition) {
@@ -173,7 +180,7 @@ async fn ls(client: &Client, args: ContainerLsArgs) -> anyhow::Result<ExitCode> 
     let entries = response.map_err(|status| rpc_error(&status))?.into_inner();
     let rows = entries.containers.into_iter().map(Row::read);
     let mut rows = rows.collect::<anyhow::Result<Vec<_>>>()?;
-    rows.retain(|row| args.all || matches!(row.state, "running" | "paused"));
+    rows.retain(|row| args.all || matches!(row.state, "running" | "paused" | "restarting"));
     if args.list.format.asks_for(".Size") {
         // This walks all files of all containers.
         let stored = client.local.clone().stored(v1::StoredRequest {}).await;
@@ -286,4 +293,17 @@ async fn top(client: &Client, reference: String) -> anyhow::Result<ExitCode> {
     }
     output::line(&aligned(&lines))?;
     Ok(ExitCode::SUCCESS)
+}
+
+/// As `0.0.0.0:8080->80/tcp`.
+fn port(port: &PortSpec) -> String {
+    let protocol = match port.protocol {
+        Protocol::Tcp => "tcp",
+        Protocol::Udp => "udp",
+    };
+    format!(
+        "{}->{}/{protocol}",
+        docker::host_endpoint(port),
+        port.target
+    )
 }

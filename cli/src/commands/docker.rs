@@ -3,7 +3,8 @@
 
 pub(super) use skep_docker::time;
 pub use skep_docker::{
-    condition, image, network, node, propagation, running, service, signal, state_name, task,
+    condition, host_endpoint, image, is_prunable, network, node, propagation, published_ports,
+    running, service, signal, state_name, task,
 };
 
 #[doc(hidden)]

@@ -43,10 +43,7 @@ pub async fn run(client: &Client, args: ExecArgs, place: ExecScope) -> anyhow::R
     if tty && interactive && !io::stdin().is_terminal() {
         anyhow::bail!("standard input is not a TTY; remove --tty (-t)");
     }
-    let (sender, receiver) = mpsc::channel(SEND_QUEUE);
-    // The queue is empty, so this cannot fail.
-    let _ = sender.try_send(message(In::Start(start(args))));
-    let input = ReceiverStream::new(receiver);
+    let (sender, input) = requests(start(args));
     let begun = match place {
         ExecScope::Cluster => client.streams.clone().exec(input).await,
         ExecScope::Node => client.containers.clone().exec(input).await,
@@ -59,10 +56,7 @@ pub async fn run(client: &Client, args: ExecArgs, place: ExecScope) -> anyhow::R
         })) => {}
         Ok(Some(v1::ExecOutput {
             what: Some(Out::Failure(failure)),
-        })) => {
-            output::notice(&format!("Error: {}", failure.reason));
-            return Ok(code(failure.code));
-        }
+        })) => return Ok(failed(failure)),
         Ok(_) => anyhow::bail!("the daemon's response is not understood"),
         Err(status) => return Err(rpc_error(&status)),
     }
@@ -71,24 +65,11 @@ pub async fn run(client: &Client, args: ExecArgs, place: ExecScope) -> anyhow::R
     }
     // The guard restores the terminal on every return path.
     let _raw = (tty && interactive).then(RawMode::begin).transpose()?;
-    let session = Session {
-        sender,
-        keys: if tty {
-            Matcher::new(detach_keys)
-        } else {
-            Matcher::new(Vec::new())
-        },
-        tty,
-    };
+    let session = Session::new(sender, detach_keys, tty, true)?;
     session.run(outputs, interactive).await
 }
 
 fn start(args: ExecArgs) -> v1::ExecStart {
-    let (rows, columns) = output::terminal_size();
-    let size = v1::TerminalSize {
-        rows: rows.into(),
-        columns: columns.into(),
-    };
     let env = args.env.into_iter().filter_map(|entry| {
         if entry.contains('=') {
             return Some(entry);
@@ -105,9 +86,33 @@ fn start(args: ExecArgs) -> v1::ExecStart {
         user: args.user,
         privileged: args.privileged,
         interactive: args.interactive,
-        terminal: args.tty.then_some(size),
+        terminal: args.tty.then(terminal_size),
         detach: args.detach,
     }
+}
+
+/// Returns the sender of a session's requests, and their stream, which begins with `start`.
+pub(super) fn requests(
+    start: v1::ExecStart,
+) -> (mpsc::Sender<v1::ExecInput>, ReceiverStream<v1::ExecInput>) {
+    let (sender, receiver) = mpsc::channel(SEND_QUEUE);
+    // The queue is empty, so this cannot fail.
+    let _ = sender.try_send(message(In::Start(start)));
+    (sender, ReceiverStream::new(receiver))
+}
+
+pub(super) fn terminal_size() -> v1::TerminalSize {
+    let (rows, columns) = output::terminal_size();
+    v1::TerminalSize {
+        rows: rows.into(),
+        columns: columns.into(),
+    }
+}
+
+/// Reports a command that could not be run, and returns its exit code.
+pub(super) fn failed(failure: v1::ExecFailure) -> ExitCode {
+    output::notice(&format!("Error: {}", failure.reason));
+    code(failure.code)
 }
 
 fn message(what: In) -> v1::ExecInput {
@@ -119,10 +124,13 @@ fn code(number: i32) -> ExitCode {
 }
 
 /// The client side of an exec session.
-struct Session {
+pub(super) struct Session {
     sender: mpsc::Sender<v1::ExecInput>,
     keys: Matcher,
     tty: bool,
+    signals: Signals,
+    /// Whether signals are passed on; otherwise they end this process.
+    proxies: bool,
 }
 
 /// The signals that are handled during a session.
@@ -147,17 +155,33 @@ impl Signals {
 }
 
 impl Session {
-    async fn run(
+    /// Installs the signal handlers. The detach keys count only on a terminal.
+    pub(super) fn new(
+        sender: mpsc::Sender<v1::ExecInput>,
+        detach_keys: Vec<u8>,
+        tty: bool,
+        proxies: bool,
+    ) -> anyhow::Result<Self> {
+        Ok(Self {
+            sender,
+            keys: Matcher::new(if tty { detach_keys } else { Vec::new() }),
+            tty,
+            signals: Signals::new().context("cannot install signal handlers")?,
+            proxies,
+        })
+    }
+
+    pub(super) async fn run(
         mut self,
         mut outputs: Streaming<v1::ExecOutput>,
         interactive: bool,
     ) -> anyhow::Result<ExitCode> {
-        let mut signals = Signals::new().context("cannot install signal handlers")?;
         let mut typed = interactive.then(terminal::input);
         if !interactive {
             self.send(In::End(v1::ExecNothing {})).await;
         }
         loop {
+            let mut caught = None;
             tokio::select! {
                 output = outputs.message() => {
                     if let Some(ended) = shown(output)? {
@@ -179,17 +203,20 @@ impl Session {
                         self.send(In::End(v1::ExecNothing {})).await;
                     }
                 },
-                _ = signals.resized.recv(), if self.tty => {
-                    let (rows, columns) = output::terminal_size();
-                    let (rows, columns) = (rows.into(), columns.into());
-                    self.send(In::Resize(v1::TerminalSize { rows, columns })).await;
+                _ = self.signals.resized.recv(), if self.tty => {
+                    self.send(In::Resize(terminal_size())).await;
                 }
                 // On a raw terminal, these keys arrive as input bytes instead.
-                _ = signals.interrupt.recv() => self.signal(2),
-                _ = signals.terminate.recv() => self.signal(15),
-                _ = signals.quit.recv() => self.signal(3),
+                _ = self.signals.interrupt.recv() => caught = Some(2),
+                _ = self.signals.terminate.recv() => caught = Some(15),
+                _ = self.signals.quit.recv() => caught = Some(3),
                 // The terminal has hung up, so the user is gone.
-                _ = signals.hangup.recv() => return Ok(code(129)),
+                _ = self.signals.hangup.recv() => return Ok(code(129)),
+            }
+            match caught {
+                Some(number) if self.proxies => self.signal(number),
+                Some(number) => return Ok(code(128 + number)),
+                None => {}
             }
         }
     }

@@ -23,6 +23,7 @@ pub mod rows;
 pub mod service;
 pub mod shell;
 pub mod stack;
+pub mod standalone;
 pub mod swarm;
 pub mod system;
 pub mod task;
@@ -69,6 +70,10 @@ pub async fn run(command: Command, options: &TargetOptions) -> anyhow::Result<Ex
             };
             return watch::report("", &end, WaitArgs::default());
         }
+        Err(error) if is_run(&command) => {
+            crate::output::error(&error);
+            return Ok(ExitCode::from(standalone::NOT_STARTED));
+        }
         Err(error) => return Err(error),
     };
     match command {
@@ -112,4 +117,11 @@ fn uses_rollout_exit_codes(command: &Command) -> bool {
             | Command::Drill(_)
             | Command::Service(ServiceCommand::Update(_) | ServiceCommand::Rollback(_))
     )
+}
+
+/// Other exit codes of `run` are the container's.
+fn is_run(command: &Command) -> bool {
+    use container::args::ContainerCommand::Standalone;
+    use standalone::args::StandaloneCommand::Run;
+    matches!(command, Command::Container(Standalone(Run(_))))
 }

@@ -25,6 +25,21 @@ const READ_POLL: Duration = Duration::from_millis(1);
 pub struct Observer(Arc<UnixStream>);
 
 impl Observer {
+    /// Returns when the client has closed the connection in both directions.
+    pub async fn closed(self) {
+        let stream = self.0;
+        while stream
+            .ready(Interest::WRITABLE)
+            .await
+            .is_ok_and(|it| !it.is_write_closed())
+        {
+            // This only waits for the next event.
+            drop(stream.try_io(Interest::WRITABLE, || {
+                Err::<(), _>(io::ErrorKind::WouldBlock.into())
+            }));
+        }
+    }
+
     pub fn new(stream: &UnixStream) -> io::Result<Self> {
         let stream = UnixStream::from_std(stream.as_fd().try_clone_to_owned()?.into())?;
         Ok(Self(Arc::new(stream)))

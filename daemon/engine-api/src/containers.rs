@@ -4,6 +4,7 @@ use http::StatusCode;
 use serde_json::{Value, json};
 use skep_docker::{condition, state_name};
 use skep_proto::image::familiar;
+use skep_proto::spec::Protocol;
 use skep_proto::unit;
 use skep_proto::wire::v1;
 use skep_proto::wire::v1::container_act_request::What;
@@ -75,15 +76,27 @@ fn status_text(container: &v1::ContainerEntry) -> String {
                 age(container.ended_ms)
             )
         }
+        (v1::ContainerState::Restarting, _) => {
+            format!(
+                "Restarting ({}) {} ago",
+                container.exit_code(),
+                age(container.ended_ms)
+            )
+        }
         _ => "Created".to_owned(),
     }
 }
 
 /// A container as lists show it.
 pub fn summary(container: v1::ContainerEntry, access: Access) -> Result<Value> {
-    let ports = container.ports.iter().map(|port| {
-        let protocol = if port.protocol() == v1::Protocol::Udp { "udp" } else { "tcp" };
-        json!({ "IP": "0.0.0.0", "PrivatePort": port.target, "PublicPort": port.published, "Type": protocol })
+    let ports = skep_docker::published_ports(&container).map_err(Error::internal)?;
+    let ports = ports.iter().map(|port| {
+        let protocol = match port.protocol {
+            Protocol::Tcp => "tcp",
+            Protocol::Udp => "udp",
+        };
+        let address = skep_docker::host_endpoint(port).ip().to_string();
+        json!({ "IP": address, "PrivatePort": port.target, "PublicPort": port.published, "Type": protocol })
     });
     let (name, digest) = container
         .image
@@ -184,14 +197,18 @@ pub async fn list(call: Call) -> Reply {
             "dead",
         ],
     )?;
-    let tasks = filters.flag("is-task")? != Some(false);
+    let is_task = filters.flag("is-task")?;
     let limit = call
         .number::<i64>("limit")?
         .and_then(|it| usize::try_from(it).ok())
         .filter(|it| *it > 0);
     let stopped_too = call.flag("all") || limit.is_some() || !filters.values("status").is_empty();
     let mut containers = all(&call.backend).await?;
-    containers.retain(|it| tasks && (stopped_too || is_running(it)) && matches(&filters, it));
+    containers.retain(|it| {
+        (stopped_too || is_running(it) || it.state() == v1::ContainerState::Restarting)
+            && is_task.is_none_or(|is_task| is_task == it.standalone.is_none())
+            && matches(&filters, it)
+    });
     containers.truncate(limit.unwrap_or(usize::MAX));
     let sizes = match call.flag("size") && call.access == Access::Full {
         true => {

@@ -128,20 +128,26 @@ impl Message {
 
 /// Returns the actions that lead from one look at a container to the next.
 fn changes(old: Option<&v1::ContainerEntry>, new: Option<&v1::ContainerEntry>) -> Vec<String> {
-    use v1::ContainerState::{Exited, Paused, Running};
+    use v1::ContainerState::{Exited, Paused, Restarting, Running};
     let (before, after) = (old.map(|it| it.state()), new.map(|it| it.state()));
     let started = |it: Option<&v1::ContainerEntry>| {
         it.is_some_and(|it| it.started_ms > 0 || containers::is_running(it))
     };
     let health = |it: Option<&v1::ContainerEntry>| it?.health.as_ref().map(skep_docker::condition);
-    let is_over = |state| matches!(state, None | Some(Exited));
+    let is_over = |state| matches!(state, None | Some(Exited | Restarting));
+    let was_over = old.is_some() && is_over(before);
+    // A standalone container can run many times.
+    let again = old.zip(new).is_some_and(|(old, new)| {
+        new.standalone.is_some() && old.started_ms > 0 && old.started_ms != new.started_ms
+    });
     let actions = [
         (old.is_none(), "create"),
-        (!started(old) && started(new), "start"),
+        (again && !was_over, "die"),
+        (again || !started(old) && started(new), "start"),
         (before != Some(Paused) && after == Some(Paused), "pause"),
         (before == Some(Paused) && after == Some(Running), "unpause"),
         (
-            before != Some(Exited) && is_over(after) && (started(old) || started(new)),
+            (again || !was_over) && is_over(after) && (started(old) || started(new)),
             "die",
         ),
         (new.is_none(), "destroy"),

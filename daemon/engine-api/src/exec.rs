@@ -28,7 +28,7 @@ const RETENTION: Duration = Duration::from_secs(300);
 /// Maximum number of instances. At the limit, the one that ended first is dropped.
 const MAX_INSTANCES: usize = 1024;
 /// Input messages buffered for a slow process.
-const QUEUE_LEN: usize = 4;
+pub const QUEUE_LEN: usize = 4;
 /// Bytes read from a client at a time.
 const CHUNK: usize = 32 << 10;
 /// How long input is discarded after the process has ended.
@@ -106,7 +106,7 @@ impl Execs {
 }
 
 /// Marks its instance as ended when it is dropped, however the request ends.
-struct Claim {
+pub struct Claim {
     execs: Execs,
     id: String,
     exit_code: Option<i32>,
@@ -167,17 +167,18 @@ pub async fn create(mut call: Call, execs: Execs) -> Reply {
 }
 
 /// A started process.
-struct Process {
-    claim: Claim,
-    responses: Responses<v1::ExecOutput>,
-    framing: Framing,
-    stdout: bool,
-    stderr: bool,
+pub struct Process {
+    /// Absent for a container's main process, whose exit code and failure other requests report.
+    pub claim: Option<Claim>,
+    pub responses: Responses<v1::ExecOutput>,
+    pub framing: Framing,
+    pub stdout: bool,
+    pub stderr: bool,
 }
 
 impl Process {
     /// Returns the next output in the client's format, or `None` once the process has ended.
-    async fn read(&mut self) -> Option<Vec<u8>> {
+    pub async fn read(&mut self) -> Option<Vec<u8>> {
         let mut out = Vec::new();
         match self.responses.next().await {
             Ok(response) => match response?.what {
@@ -187,9 +188,11 @@ impl Process {
                 Some(exec_output::What::Errors(bytes)) if self.stderr => {
                     self.framing.write(&mut out, Channel::Stderr, &[&bytes])
                 }
-                Some(exec_output::What::Exit(exit)) => self.claim.exit_code = Some(exit.code),
+                Some(exec_output::What::Exit(exit)) => {
+                    self.claim.as_mut()?.exit_code = Some(exit.code)
+                }
                 Some(exec_output::What::Failure(failure)) => {
-                    self.claim.exit_code = Some(failure.code);
+                    self.claim.as_mut()?.exit_code = Some(failure.code);
                     self.framing.write(
                         &mut out,
                         Channel::Stderr,
@@ -243,7 +246,7 @@ pub async fn start(mut call: Call, execs: Execs) -> Reply {
     };
     let content_type = framing.content_type(call.version);
     let mut process = Process {
-        claim,
+        claim: Some(claim),
         responses,
         framing,
         stdout,
@@ -269,7 +272,7 @@ pub async fn start(mut call: Call, execs: Execs) -> Reply {
     switching_protocols(content_type)
 }
 
-fn switching_protocols(content_type: &'static str) -> Reply {
+pub fn switching_protocols(content_type: &'static str) -> Reply {
     let mut response = with_body(
         StatusCode::SWITCHING_PROTOCOLS,
         content_type,
@@ -285,7 +288,7 @@ fn switching_protocols(content_type: &'static str) -> Reply {
 }
 
 /// Connects a process to the client's connection until the process ends or the client stops reading.
-async fn hijack(
+pub async fn hijack(
     upgrade: OnUpgrade,
     observer: Option<Observer>,
     mut process: Process,
@@ -295,6 +298,7 @@ async fn hijack(
         return;
     };
     let (mut reader, mut writer) = tokio::io::split(TokioIo::new(connection));
+    let watched = observer.clone().filter(|_| process.claim.is_none());
     let forward_input = async {
         let mut buffer = vec![0; CHUNK];
         while let Some(input) = &input {
@@ -307,8 +311,11 @@ async fn hijack(
                 break;
             }
         }
-        // A client that has closed its input still reads.
-        std::future::pending().await
+        // A client that has closed its input still reads. A main process outlives one that is gone altogether.
+        match watched {
+            Some(observer) => observer.closed().await,
+            None => std::future::pending().await,
+        }
     };
     let forward_output = async {
         if let Some(observer) = observer {
@@ -331,14 +338,7 @@ async fn hijack(
 }
 
 pub async fn resize(call: Call, execs: Execs) -> Reply {
-    let part = |name| {
-        call.number::<u16>(name)?
-            .ok_or_else(|| Error::invalid("h and w are required"))
-    };
-    let size = v1::TerminalSize {
-        rows: part("h")?.into(),
-        columns: part("w")?.into(),
-    };
+    let size = requested_size(&call)?;
     match execs.get(&call.name)?.state {
         // The process may end at any moment.
         State::Running(input) => drop(input.send(exec_input::What::Resize(size)).await),
@@ -377,4 +377,16 @@ pub async fn inspect(call: Call, execs: Execs) -> Reply {
             "user": start.user(),
         },
     }))
+}
+
+/// Reads the size of a resize request.
+pub fn requested_size(call: &Call) -> Result<v1::TerminalSize> {
+    let part = |name| {
+        call.number::<u16>(name)?
+            .ok_or_else(|| Error::invalid("h and w are required"))
+    };
+    Ok(v1::TerminalSize {
+        rows: part("h")?.into(),
+        columns: part("w")?.into(),
+    })
 }

@@ -3,6 +3,7 @@
 //! The calls stay in the process and carry the identity of the HTTP connection's peer. Besides a cache, the only state is
 //! the list of exec instances, which Docker's clients create, start and inspect in separate requests.
 
+mod archive;
 mod cache;
 mod cluster;
 mod connection;
@@ -24,6 +25,7 @@ mod routes;
 mod rpc;
 mod services;
 mod specs;
+mod standalone;
 mod stats;
 mod swarm;
 mod system;

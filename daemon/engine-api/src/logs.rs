@@ -100,7 +100,7 @@ fn range(call: &Call) -> Result<v1::LogRange> {
     })
 }
 
-fn has_tty(spec: Option<&v1::TaskSpec>) -> bool {
+pub fn has_tty(spec: Option<&v1::TaskSpec>) -> bool {
     spec.and_then(|it| it.container.as_ref())
         .is_some_and(|it| it.tty)
 }

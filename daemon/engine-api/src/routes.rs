@@ -17,8 +17,8 @@ use crate::request::{Access, Call, Session};
 use crate::response::{self, Reply, Response};
 use crate::system::{NEWEST, OLDEST};
 use crate::{
-    containers, events, files, images, logs, networks, nodes, services, stats, swarm, system,
-    tasks, volumes,
+    archive, containers, events, files, images, logs, networks, nodes, services, standalone, stats,
+    swarm, system, tasks, volumes,
 };
 
 type Handler = Box<dyn FnOnce(Call) -> BoxFuture<'static, Reply> + Send>;
@@ -160,7 +160,23 @@ fn node(method: &str, path: &[&str], execs: Execs) -> Option<Route> {
         ("POST", ["auth"]) => to!(images::login),
         ("GET", ["system", "df"]) => to!(system::disk_usage),
         ("GET", ["plugins"]) => to!(system::plugins),
-        ("POST", ["containers" | "build", "prune"]) => to!(system::prune_nothing),
+        ("POST", ["containers", "create"]) => to!(standalone::create),
+        ("POST", ["containers", "prune"]) => to!(standalone::prune),
+        ("POST", ["containers", id, "start"]) => to!(standalone::start; id),
+        ("POST", ["containers", id, "stop"]) => to!(standalone::stop; id),
+        ("POST", ["containers", id, "restart"]) => to!(standalone::restart; id),
+        ("POST", ["containers", id, "rename"]) => to!(standalone::rename; id),
+        ("POST", ["containers", id, "update"]) => to!(standalone::update; id),
+        ("POST", ["containers", id, "resize"]) => to!(standalone::resize; id),
+        ("POST", ["containers", id, "wait"]) => to!(standalone::wait; id),
+        ("POST", ["containers", id, "attach"]) => to!(standalone::attach; id),
+        ("HEAD", ["containers", id, "archive"]) => to!(archive::stat; id),
+        ("GET", ["containers", id, "archive"]) => to!(archive::read; id),
+        ("PUT", ["containers", id, "archive"]) => to!(archive::write; id),
+        ("GET", ["containers", id, "export"]) => to!(archive::export; id),
+        ("GET", ["containers", id, "changes"]) => to!(archive::changes; id),
+        ("DELETE", ["containers", id]) => to!(standalone::remove; id),
+        ("POST", ["build", "prune"]) => to!(system::prune_nothing),
         ("GET", ["containers", id, "logs"]) => to!(logs::of_container; id),
         ("GET", ["containers", id, "stats"]) => to!(stats::stream; id),
         ("GET", ["containers", id, "top"]) => to!(containers::top; id),
@@ -192,9 +208,9 @@ fn node(method: &str, path: &[&str], execs: Execs) -> Option<Route> {
 /// The error for a path without a route.
 fn missing(path: &[&str]) -> Error {
     match path {
-        ["containers", ..] | ["networks", _, "connect" | "disconnect"] => Error::unsupported(
-            "this operation on containers is not supported: every container belongs to a task; change its service instead",
-        ),
+        ["containers", ..] | ["networks", _, "connect" | "disconnect"] => {
+            Error::unsupported("this operation on containers is not supported")
+        }
         ["build" | "commit" | "session" | "grpc", ..] | ["images", .., "push" | "search"] => {
             Error::unsupported("building, pushing and searching for images is not supported")
         }

@@ -36,7 +36,7 @@ impl Node {
             .filter(|image| !image.name.is_empty())
             .cloned()
             .collect();
-        self.publish(&named).await?;
+        self.publish_if_clustered(&named).await?;
         self.name_images(&named).await?;
         Ok(all)
     }
@@ -61,7 +61,8 @@ impl Node {
             size: loaded.size,
             named_by: None,
         };
-        self.publish(std::slice::from_ref(&image)).await?;
+        self.publish_if_clustered(std::slice::from_ref(&image))
+            .await?;
         self.name_images(std::slice::from_ref(&image)).await?;
         Ok(vec![image])
     }

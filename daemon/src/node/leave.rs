@@ -138,6 +138,19 @@ impl Node {
     /// Stops the worker and manager, after [`Node::hand_over`]. Containers keep running if only the daemon stops, since
     /// it is expected to restart.
     pub async fn stop(&self, stops: ShutdownScope) {
+        let standalone = async {
+            match stops {
+                ShutdownScope::Daemon => self.standalone.shutdown(false).await,
+                ShutdownScope::Machine => tokio::select! {
+                    () = self.standalone.shutdown(true) => {}
+                    () = Notifier::from_environment().extend_stop() => {}
+                },
+            }
+        };
+        tokio::join!(standalone, self.stop_member(stops));
+    }
+
+    async fn stop_member(&self, stops: ShutdownScope) {
         match std::mem::replace(&mut *self.phase.lock().await, Phase::Inactive) {
             Phase::Inactive => {}
             Phase::Locked(locked) => end(locked.worker, stops).await,

@@ -13,7 +13,8 @@ use skep_proto::image::{BUILT_IN, Image};
 use skep_proto::node::Availability;
 use skep_proto::unlock::Autolock;
 use skep_worker::identity::IdentityStore;
-use skep_worker::{CurrentRoots, Dial, Worker, dial, identity};
+use skep_worker::standalone::{self, Standalone};
+use skep_worker::{CurrentRoots, Dial, NodeNetwork, Worker, dial, identity};
 use tokio::net::TcpListener;
 use tokio::sync::{Mutex, watch};
 use tokio_util::sync::CancellationToken;
@@ -22,7 +23,7 @@ use super::locked::Keys;
 use super::state::{
     Active, IDENTITY_MISSING, InitOutcome, Joined, LOCKED, MANAGER, Node, Phase, known_managers,
 };
-use super::{machine, reconnect};
+use super::{local_images, machine, reconnect};
 use crate::config::Config;
 use crate::listener::{self, NodeListener};
 use crate::membership::Membership;
@@ -42,6 +43,17 @@ impl Node {
         store.set_threshold(config.image_gc_threshold);
         let volumes = Worker::open_volumes(&config.data_root)?;
         volumes.offer_engine_api(&config.exec_root);
+        let network = NodeNetwork::default();
+        let standalone = Standalone::open(standalone::Config {
+            data_root: config.data_root.clone(),
+            exec_root: config.exec_root.clone(),
+            cgroup_parent: CGROUP.into(),
+            store: store.clone(),
+            volumes: volumes.clone(),
+            network: network.clone(),
+            find_image: |store, name| local_images::find(store, name).ok().map(|it| it.digest),
+        });
+        let standalone = standalone.await;
         let node = Arc::new(Self {
             home: IdentityStore::new(&config.data_root),
             store,
@@ -49,7 +61,9 @@ impl Node {
             volumes,
             phase: Mutex::new(Phase::Inactive),
             user_service: RwLock::new(None),
-            streams: Streams::default(),
+            streams: Streams::new(standalone.clone()),
+            network,
+            standalone,
             fatal: watch::Sender::new(None),
             config,
         });
@@ -57,6 +71,7 @@ impl Node {
             Some(membership) => node.begin(membership).await?,
             None => node.finish_leaving().await?,
         }
+        node.standalone.resume();
         Ok(node)
     }
 
@@ -137,7 +152,7 @@ impl Node {
         reach: (Dial, CurrentRoots),
     ) -> anyhow::Result<Worker> {
         let config = self.worker_config(membership, known_managers(membership), reach);
-        Ok(Worker::start(config, self.store.clone()).await?)
+        Ok(Worker::start_on(config, self.store.clone(), self.network.clone()).await?)
     }
 
     /// Starts the listeners and background tasks for a running worker and an optional manager.

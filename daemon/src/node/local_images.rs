@@ -242,7 +242,7 @@ fn name_in(reference: &str) -> Option<String> {
 }
 
 /// Finds an image by name, digest or digest prefix.
-fn find(store: &Store, reference: &str) -> anyhow::Result<Arc<StoredImage>> {
+pub(super) fn find(store: &Store, reference: &str) -> anyhow::Result<Arc<StoredImage>> {
     let absent =
         || format!("image \"{reference}\" is not on this node; list images with: skep image ls");
     if let Some(digest) = name_in(reference).and_then(|name| store.named(&name)) {

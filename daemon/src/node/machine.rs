@@ -6,11 +6,11 @@ use std::path::{Path, PathBuf};
 use rustix::fs::{AtFlags, CWD, FileType, Statx, StatxFlags, statx};
 use skep_manager::Manager;
 use skep_proto::wire::{WireId, v1};
-use skep_worker::REMOVED;
 use skep_worker::exec::containers::Counts;
 use skep_worker::features::{self, Presence};
 use skep_worker::resources;
 use skep_worker::volumes::Volumes;
+use skep_worker::{REMOVED, Worker, standalone};
 
 use super::state::{Active, LOCKED, Node, Phase, known_managers};
 use crate::membership::Membership;
@@ -102,7 +102,7 @@ impl Node {
     /// # Errors
     /// Fails if the images or volumes cannot be read.
     pub async fn stored(&self) -> anyhow::Result<v1::StoredAnswer> {
-        let running = match self.phase.lock().await.worker() {
+        let mut running = match self.phase.lock().await.worker() {
             None => BTreeSet::new(),
             Some(worker) => {
                 let all = worker.containers().all().into_iter();
@@ -110,6 +110,12 @@ impl Node {
                 running.map(|one| one.id().to_owned()).collect()
             }
         };
+        running.extend(
+            self.standalone
+                .running()
+                .iter()
+                .map(|it| it.id().to_owned()),
+        );
         let images = self.disk_use().await?;
         let (root, volumes) = (self.config.data_root.clone(), self.volumes.clone());
         let walked = tokio::task::spawn_blocking(move || {
@@ -133,11 +139,14 @@ impl Node {
 
     /// Counts this node's containers by state.
     async fn counts(&self) -> anyhow::Result<Counts> {
-        let containers = match self.phase.lock().await.worker() {
-            None => return Ok(Counts::default()),
-            Some(worker) => worker.containers(),
-        };
-        Ok(tokio::task::spawn_blocking(move || containers.counts()).await?)
+        let tasks = self.phase.lock().await.worker().map(Worker::containers);
+        let standalone = self.standalone.clone();
+        let counted = tokio::task::spawn_blocking(move || {
+            let mut counts = tasks.unwrap_or_default().counts();
+            standalone.count(&mut counts);
+            counts
+        });
+        Ok(counted.await?)
     }
 }
 
@@ -177,7 +186,7 @@ fn locked_status(membership: &Membership, engine: String, hostname: String) -> v
 fn containers(data_root: &Path, running: &BTreeSet<String>) -> (v1::Usage, BTreeMap<String, u64>) {
     let mut bytes: BTreeMap<String, u64> = BTreeMap::new();
     let mut walk = SizeWalker::default();
-    for below in ["containers", "images/rootfs"] {
+    for below in ["containers", "images/rootfs", standalone::LOGS] {
         for path in entries(&data_root.join(below)) {
             let id = path.file_name().unwrap_or_default().to_string_lossy();
             *bytes.entry(id.into_owned()).or_default() += walk.size(&path);

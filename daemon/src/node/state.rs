@@ -10,9 +10,10 @@ use skep_proto::channel::Identity;
 use skep_proto::ids::{ClusterId, NodeId};
 use skep_proto::node::Role;
 use skep_proto::unlock::UnlockKey;
-use skep_worker::Worker;
 use skep_worker::identity::IdentityStore;
+use skep_worker::standalone::Standalone;
 use skep_worker::volumes::Volumes;
+use skep_worker::{NodeNetwork, Worker};
 use tokio::sync::{Mutex, watch};
 use tokio_util::sync::CancellationToken;
 
@@ -38,6 +39,8 @@ pub struct Node {
     pub(super) store: Store,
     pub(super) registries: Registries,
     pub(super) volumes: Volumes,
+    pub(super) network: NodeNetwork,
+    pub(super) standalone: Standalone,
     pub(super) phase: Mutex<Phase>,
     /// The client API of this node's manager; readable while `phase` is locked.
     pub(super) user_service: RwLock<Option<UserService>>,
@@ -46,6 +49,11 @@ pub struct Node {
 }
 
 impl Node {
+    /// Returns this node's standalone containers.
+    pub fn standalone(&self) -> Standalone {
+        self.standalone.clone()
+    }
+
     /// Returns the log, exec and container services for the Unix socket.
     pub fn streams(&self) -> Streams {
         self.streams.clone()

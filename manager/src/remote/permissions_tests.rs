@@ -12,12 +12,14 @@ use super::*;
 const INSIDE: &[&str] = &[
     "/skep.v1.Blobs/",
     "/skep.v1.Ca/",
+    "/skep.v1.ContainerFiles/",
     "/skep.v1.Containers/",
     "/skep.v1.Dispatch/",
     "/skep.v1.Images/",
     "/skep.v1.Local/",
     "/skep.v1.Raft/",
     "/skep.v1.Reachability/",
+    "/skep.v1.Standalone/",
     "/skep.v1.VolumeTransfer/",
     "/skep.v1.Volumes/",
 ];

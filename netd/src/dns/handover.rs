@@ -40,8 +40,19 @@ impl<K: Kernel> Netd<K> {
 
     /// Stops reading queries, and answers those that were read.
     pub async fn stop_dns(&self) {
+        self.stop_resolvers(false).await;
+    }
+
+    /// Like [`Self::stop_dns`], for the standalone containers, whose resolvers outlive a cluster.
+    pub async fn stop_standalone_dns(&self) {
+        self.stop_resolvers(true).await;
+    }
+
+    async fn stop_resolvers(&self, standalone: bool) {
         let mut inner = self.inner.lock().await;
-        let resolvers = inner.tasks.values_mut().filter_map(|it| it.resolver.take());
+        let tasks = inner.tasks.iter_mut();
+        let tasks = tasks.filter(|(task, _)| task.is_standalone() == standalone);
+        let resolvers = tasks.filter_map(|(_, it)| it.resolver.take());
         let drained = join_all(resolvers.map(super::Resolver::drain));
         if tokio::time::timeout(DRAIN_TIMEOUT, drained).await.is_err() {
             tracing::debug!("an upstream DNS server did not respond before the daemon stopped");

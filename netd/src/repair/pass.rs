@@ -385,7 +385,9 @@ impl<'a, K: Kernel> Pass<'a, K> {
     async fn check_task(&mut self, task: TaskId, ns: &Ns, wires: &[Wire]) -> Result<(), NetError> {
         let failed = |source| NetError::Repair { source };
         let inside = self.netd.kernel.look(ns).await.map_err(failed)?;
-        let inside = Some(&inside).filter(|_| !self.limits.self_managed.contains(&task));
+        // Any container that joins the namespace of a standalone one may configure it.
+        let is_self_managed = task.is_standalone() || self.limits.self_managed.contains(&task);
+        let inside = Some(&inside).filter(|_| !is_self_managed);
         let mut recreated = false;
         for wire in wires {
             recreated |= self.check_wire(wire, inside).await.map_err(failed)?;

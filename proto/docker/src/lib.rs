@@ -26,7 +26,7 @@ pub use file::file;
 pub use network::{network, network_of};
 pub use node::node;
 pub use omit::omit_empty;
-pub use running::{condition, running, state_name};
+pub use running::{condition, host_endpoint, is_prunable, published_ports, running, state_name};
 pub use service::{port_binding, service, service_of, service_spec, task_spec};
 pub use task::{task, task_of};
 pub use values::{nanos, pem, rfc3339, time, version};

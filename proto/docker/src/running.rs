@@ -1,11 +1,13 @@
 //! A container of this node in the format of Docker's API.
 
+use std::net::{Ipv4Addr, SocketAddr};
+
 use anyhow::Context;
 use serde_json::{Map, Value, json};
 use skep_proto::ids::NetworkId;
 use skep_proto::network::Predefined;
-use skep_proto::service::PortBinding;
-use skep_proto::spec::{Protocol, Seccomp, TaskSpec};
+use skep_proto::spec::{PortSpec, Protocol, Seccomp, TaskSpec};
+use skep_proto::standalone::{BRIDGE, StandaloneOptions};
 use skep_proto::time::WallTime;
 use skep_proto::wire::{self, v1};
 
@@ -27,14 +29,13 @@ pub fn running(response: &v1::InspectContainerAnswer) -> anyhow::Result<Value> {
     let spec = response.spec.clone().map(TaskSpec::try_from).transpose()?;
     let spec = spec.as_ref();
     let digest = spec.and_then(|spec| spec.container.image.digest);
-    let ports = it.ports.iter().cloned().map(PortBinding::try_from);
-    let ports = bindings(&ports.collect::<Result<Vec<_>, _>>()?);
+    let ports = bindings(&published_ports(it)?);
     let networks = it
         .networks
         .iter()
         .map(|it| Ok((it.name.clone(), network(it)?)));
     let networks = networks.collect::<anyhow::Result<Map<_, _>>>()?;
-    Ok(json!({
+    let mut shown = json!({
         "Id": it.id,
         "ID": it.id,
         "Name": format!("/{}", it.name),
@@ -62,7 +63,65 @@ pub fn running(response: &v1::InspectContainerAnswer) -> anyhow::Result<Value> {
             "Gateway": "",
             "MacAddress": "",
         },
-    }))
+    });
+    if let Some(state) = &it.standalone {
+        add_standalone(&mut shown, state)?;
+    }
+    Ok(shown)
+}
+
+fn add_standalone(shown: &mut Value, state: &v1::StandaloneState) -> anyhow::Result<()> {
+    let options: StandaloneOptions = wire::message(state.options.clone(), "options")?;
+    shown["RestartCount"] = state.restarts.into();
+    let config = &mut shown["Config"];
+    config["OpenStdin"] = options.open_stdin.into();
+    config["StdinOnce"] = options.stdin_once.into();
+    config["AttachStdin"] = options.stdin_once.into();
+    let host = &mut shown["HostConfig"];
+    host["NetworkMode"] = options.network.to_string().into();
+    host["PortBindings"] = bindings(&options.ports);
+    host["PublishAllPorts"] = options.publish_all.into();
+    host["AutoRemove"] = options.auto_remove.into();
+    host["VolumesFrom"] = options.volumes_from.into();
+    host["RestartPolicy"] = json!({ "Name": options.restart.name(), "MaximumRetryCount": options.restart.max_retries() });
+    let settings = &mut shown["NetworkSettings"];
+    if let Some(bridge) = settings["Networks"].get(BRIDGE).cloned() {
+        for key in ["IPAddress", "IPPrefixLen", "Gateway", "MacAddress"] {
+            settings[key] = bridge[key].clone();
+        }
+    }
+    Ok(())
+}
+
+/// Returns the ports that a container publishes on its node.
+///
+/// # Errors
+/// Fails if the entry is malformed.
+pub fn published_ports(it: &v1::ContainerEntry) -> anyhow::Result<Vec<PortSpec>> {
+    let of_task = it.ports.iter().map(|port| v1::PortSpec {
+        protocol: port.protocol,
+        target: port.target,
+        published: Some(port.published),
+        mode: port.mode,
+        address: None,
+    });
+    let ports: Vec<v1::PortSpec> = match &it.standalone {
+        Some(state) => state.ports.clone(),
+        None => of_task.collect(),
+    };
+    Ok(wire::list(ports, "ports")?)
+}
+
+/// Returns where a port is open on its node; the port is 0 if it is not chosen yet.
+pub fn host_endpoint(port: &PortSpec) -> SocketAddr {
+    let address = port.address.unwrap_or(Ipv4Addr::UNSPECIFIED.into());
+    SocketAddr::new(address, port.published.unwrap_or_default())
+}
+
+/// Whether `container prune` removes it. A task's container goes with its task.
+pub fn is_prunable(it: &v1::ContainerEntry) -> bool {
+    use v1::ContainerState::{Created, Exited};
+    it.standalone.is_some() && matches!(it.state(), Created | Exited)
 }
 
 fn at(millis: u64) -> Value {
@@ -77,9 +136,9 @@ fn state(it: &v1::ContainerEntry, out_of_memory: bool) -> Value {
     let is = |one| state == one;
     json!({
         "Status": state_name(state),
-        "Running": is(v1::ContainerState::Running) || is(v1::ContainerState::Paused),
+        "Running": is(v1::ContainerState::Running) || is(v1::ContainerState::Paused) || is(v1::ContainerState::Restarting),
         "Paused": is(v1::ContainerState::Paused),
-        "Restarting": false,
+        "Restarting": is(v1::ContainerState::Restarting),
         "OOMKilled": out_of_memory,
         "Dead": false,
         "Pid": it.pid.unwrap_or_default(),
@@ -106,6 +165,7 @@ pub fn state_name(state: v1::ContainerState) -> &'static str {
         v1::ContainerState::Running => "running",
         v1::ContainerState::Paused => "paused",
         v1::ContainerState::Exited => "exited",
+        v1::ContainerState::Restarting => "restarting",
         v1::ContainerState::Created | v1::ContainerState::Unspecified => "created",
     }
 }
@@ -140,7 +200,7 @@ fn mount(mount: &v1::ContainerMount) -> Value {
 }
 
 /// As `{"80/tcp": [{"HostIp": "0.0.0.0", "HostPort": "8080"}]}`.
-fn bindings(ports: &[PortBinding]) -> Value {
+fn bindings(ports: &[PortSpec]) -> Value {
     let mut shown = Map::new();
     for port in ports {
         let protocol = match port.protocol {
@@ -148,7 +208,8 @@ fn bindings(ports: &[PortBinding]) -> Value {
             Protocol::Udp => "udp",
         };
         let name = format!("{}/{protocol}", port.target);
-        let open = json!({ "HostIp": "0.0.0.0", "HostPort": port.published.to_string() });
+        let published = port.published.map(|it| it.to_string()).unwrap_or_default();
+        let open = json!({ "HostIp": host_endpoint(port).ip().to_string(), "HostPort": published });
         let all = shown.entry(name).or_insert_with(|| json!([]));
         all.as_array_mut()
             .into_iter()

@@ -20,6 +20,7 @@ mod rollout;
 mod secret;
 mod service;
 mod spec;
+mod standalone;
 mod task;
 mod token;
 mod view;

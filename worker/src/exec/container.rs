@@ -9,6 +9,7 @@ mod placeholders;
 mod plan;
 mod queue;
 mod recover;
+mod runs;
 mod targets;
 mod volumes;
 
@@ -32,11 +33,13 @@ use crate::health::Check;
 use crate::metrics::metrics;
 use crate::volumes::Volumes;
 use placeholders::Placeholders;
+pub(crate) use plan::{arguments as default_arguments, default_environment};
+pub(crate) use runs::RunStreams;
 use skep_image::registry::Registries;
 use skep_image::{Source, Store};
 use skep_runtime::blocking;
 use skep_runtime::bundle::Bundle;
-use skep_runtime::runtime::{Container, Ended, ExecPlan, RunOutcome, Runtime, State};
+use skep_runtime::runtime::{Container, Ended, ExecPlan, RunOutcome, Runtime, RuntimeError, State};
 use volumes::Acquired;
 
 /// Maximum number of containers created concurrently. The work is in the kernel, where more would only wait for each
@@ -171,6 +174,7 @@ impl<S: Source + 'static> ContainerExec<S> {
         request: &ContainerRequest,
         image: Digest,
         netns: &Path,
+        adjust: impl FnOnce(&mut Bundle) + Send,
     ) -> Result<Container, ExecError> {
         // Before taking a permit, so that other containers do not wait for a file server.
         let acquired = self.acquire(request, image).await?;
@@ -188,7 +192,8 @@ impl<S: Source + 'static> ContainerExec<S> {
                 ..plan.bundle()
             })
         });
-        let bundle = bundle.await?;
+        let mut bundle = bundle.await?;
+        adjust(&mut bundle);
         let begin = Instant::now();
         let container = self.runtime.create(&bundle).await.map_err(chain)?;
         metrics().creations.observe(begin.elapsed().as_secs_f64());
@@ -242,7 +247,7 @@ impl<S: Source + 'static> ContainerExec<S> {
         netns: &Path,
     ) -> Result<(), ExecError> {
         let digest = self.origins.obtained(request).await?;
-        match self.make(request, digest, netns).await {
+        match self.make(request, digest, netns, |_| ()).await {
             Ok(container) => {
                 self.forward_log(request.id, &container);
                 self.containers().insert(request.id, container);
@@ -437,8 +442,12 @@ impl<S: Source + 'static> ContainerExec<S> {
     }
 }
 
-fn chain(error: skep_runtime::runtime::RuntimeError) -> ExecError {
-    ExecError::from_chain(&error)
+fn chain(error: RuntimeError) -> ExecError {
+    let mut chained = ExecError::from_chain(&error);
+    if let RuntimeError::Start { code, .. } = error {
+        chained.exit_code = Some(code);
+    }
+    chained
 }
 
 async fn off_runtime<T: Send + 'static>(

@@ -60,6 +60,10 @@ impl Settings {
             .open(directory.join(SETTINGS))?
             .write_all(&serde_json::to_vec(self)?)?;
         // Written now, so that saving a position needs no new space on a full disk.
+        // A container that is started again continues its log.
+        if std::fs::metadata(directory.join(CURSOR)).is_ok_and(|it| it.len() > 0) {
+            return Ok(());
+        }
         options
             .open(directory.join(CURSOR))?
             .write_all(&Cursor::default().bytes())

@@ -27,6 +27,7 @@ pub use request::ContainerRequest;
 pub struct ExecError {
     words: String,
     kind: Kind,
+    exit_code: Option<i32>,
 }
 
 /// Whether a retry may succeed.
@@ -43,6 +44,7 @@ impl ExecError {
         Self {
             words: words.into(),
             kind: Kind::Final,
+            exit_code: None,
         }
     }
 
@@ -51,6 +53,7 @@ impl ExecError {
         Self {
             words: words.into(),
             kind: Kind::Passing,
+            exit_code: None,
         }
     }
 
@@ -59,12 +62,18 @@ impl ExecError {
         Self {
             words: words.into(),
             kind: Kind::Refused,
+            exit_code: None,
         }
     }
 
     /// Returns whether a later retry may succeed.
     pub fn passes(&self) -> bool {
         self.kind != Kind::Final
+    }
+
+    /// Returns Docker's exit code, 125 to 127, if the supervisor could not run the container's program.
+    pub fn exit_code(&self) -> Option<i32> {
+        self.exit_code
     }
 
     /// Returns whether only different credentials can help.

@@ -16,7 +16,7 @@ use skep_runtime::runtime::{
 };
 
 /// Messages buffered for a slow reader.
-const QUEUE_LEN: usize = 4;
+pub(super) const QUEUE_LEN: usize = 4;
 /// Bytes read from a program at a time.
 const CHUNK: usize = 32 << 10;
 /// Maximum bytes that a process can leave in its pipe: the largest pipe size that it may set (pipe(7)).
@@ -26,7 +26,7 @@ const DRAIN_TIMEOUT: Duration = Duration::from_millis(50);
 /// Timeout for the first message.
 const START_TIMEOUT: Duration = Duration::from_secs(10);
 
-type Sender = mpsc::Sender<Result<v1::ExecOutput, Status>>;
+pub(super) type Sender = mpsc::Sender<Result<v1::ExecOutput, Status>>;
 
 /// Reads the start message, which must come first.
 pub(super) async fn first(input: &mut Streaming<v1::ExecInput>) -> Result<v1::ExecStart, Status> {
@@ -94,7 +94,7 @@ fn plan(start: v1::ExecStart) -> Result<ExecPlan, Status> {
     })
 }
 
-fn terminal_size(size: &v1::TerminalSize) -> Result<TerminalSize, Status> {
+pub(super) fn terminal_size(size: &v1::TerminalSize) -> Result<TerminalSize, Status> {
     let number = |number: u32| {
         u16::try_from(number)
             .map_err(|_| Status::invalid_argument("the terminal size is too large"))
@@ -106,7 +106,7 @@ fn terminal_size(size: &v1::TerminalSize) -> Result<TerminalSize, Status> {
 }
 
 /// Sends a message. Returns false if the client is gone.
-async fn send_output(sender: &Sender, what: v1::exec_output::What) -> bool {
+pub(super) async fn send_output(sender: &Sender, what: v1::exec_output::What) -> bool {
     let output = v1::ExecOutput { what: Some(what) };
     sender.send(Ok(output)).await.is_ok()
 }
@@ -152,7 +152,7 @@ async fn serve(mut process: Process, input: Streaming<v1::ExecInput>, sender: &S
 
 /// Sends a process's output until the pipe closes. Background processes may hold it open forever, so once `lingers`
 /// completes only the data already in the pipe is sent, however slowly the client reads.
-async fn copy(
+pub(super) async fn copy(
     from: Option<Reader>,
     sender: &Sender,
     lingers: impl Future<Output = ()>,

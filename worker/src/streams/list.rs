@@ -10,7 +10,7 @@ use crate::exec::containers::NAME;
 use skep_proto::error::with_causes;
 use skep_runtime::runtime::{Container, State};
 
-/// Lists all containers, newest first.
+/// Describes the containers of tasks.
 pub(super) async fn entries(
     containers: Vec<Container>,
     sources: &Sources,
@@ -20,7 +20,6 @@ pub(super) async fn entries(
         let about = sources.about(&container);
         entries.push(entry(&container, about).await);
     }
-    entries.sort_by_key(|entry| std::cmp::Reverse(entry.created_ms));
     entries
 }
 
@@ -98,6 +97,7 @@ async fn entry(container: &Container, about: ContainerDetails) -> v1::ContainerE
         mounts: about.mounts,
         networks: about.networks,
         ports: about.ports,
+        standalone: None,
     }
 }
 

@@ -1,13 +1,16 @@
 //! Streams a container's log: the existing records, then, if requested, new ones until it exits.
 
+use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
+use skep_proto::log::LogRetention;
 use skep_proto::wire::v1;
 use tokio::sync::{OwnedSemaphorePermit, Semaphore, mpsc};
 use tonic::Status;
 
 use super::response::ResponseStream;
+use crate::standalone::Entry;
 use skep_runtime::logs::{Next, Range, Reader, Record, Stream};
 use skep_runtime::runtime::Container;
 
@@ -43,15 +46,46 @@ impl Readers {
     }
 }
 
+/// The log of a container.
+pub(super) struct LogFile {
+    id: String,
+    path: PathBuf,
+    /// The container that may still write to it.
+    writer: Option<Container>,
+}
+
+impl LogFile {
+    pub(super) fn of_task(container: Container) -> Result<Self, Status> {
+        if let Some(reason) = container.keeps_no_log() {
+            return Err(Status::failed_precondition(reason));
+        }
+        Ok(Self {
+            id: container.id().to_owned(),
+            path: container.log_path(),
+            writer: Some(container),
+        })
+    }
+
+    pub(super) fn of_standalone(entry: &Entry, path: PathBuf) -> Result<Self, Status> {
+        let retention = LogRetention::of(entry.record().spec.task.log.as_ref());
+        if matches!(retention, Ok(LogRetention::None)) {
+            let reason = "the container's log driver is none: its output is not kept";
+            return Err(Status::failed_precondition(reason));
+        }
+        Ok(Self {
+            id: entry.id.to_string(),
+            path,
+            writer: entry.run(),
+        })
+    }
+}
+
 /// Streams the records in `range`.
 pub(super) fn send(
     readers: &Readers,
-    container: &Container,
+    log: LogFile,
     range: &v1::LogRange,
 ) -> Result<ResponseStream<v1::ContainerLogs>, Status> {
-    if let Some(reason) = container.keeps_no_log() {
-        return Err(Status::failed_precondition(reason));
-    }
     let at = |nanos: Option<u64>| nanos.map(|nanos| UNIX_EPOCH + Duration::from_nanos(nanos));
     let follow = range.follow;
     let range = Range {
@@ -60,12 +94,12 @@ pub(super) fn send(
         until: at(range.until_ns),
     };
     let (sender, receiver) = mpsc::channel(QUEUE_LEN);
-    let (container, one) = (container.clone(), readers.one()?);
+    let one = readers.one()?;
     let thread = std::thread::Builder::new().name("log reader".into());
     let spawned = thread.spawn(move || {
         let _one = one;
-        if let Err(error) = read(&container, range, follow, &sender) {
-            let reason = format!("cannot read the log of {}: {error}", container.id());
+        if let Err(error) = read(&log, range, follow, &sender) {
+            let reason = format!("cannot read the log of {}: {error}", log.id);
             // The client may be gone, in which case the error does not matter.
             let _ = sender.blocking_send(Err(Status::internal(reason)));
         }
@@ -74,12 +108,12 @@ pub(super) fn send(
     Ok(ResponseStream::new(receiver))
 }
 
-fn read(container: &Container, range: Range, follow: bool, sender: &Sender) -> std::io::Result<()> {
-    let mut reader = Reader::open(container.log_path(), range)?;
+fn read(log: &LogFile, range: Range, follow: bool, sender: &Sender) -> std::io::Result<()> {
+    let mut reader = Reader::open(log.path.clone(), range)?;
     let mut caught_up = false;
     loop {
         // Check before reading to the end, so that everything written before the exit is read.
-        let ended = container.ended().is_some();
+        let ended = log.writer.as_ref().is_none_or(|it| it.ended().is_some());
         match reader.read_on()? {
             Next::Records(records) => {
                 for part in records.chunks(RECORDS) {

@@ -1,18 +1,23 @@
 //! The RPC service for the logs, exec sessions and statistics of this node's containers.
 //!
-//! Users reach it on the daemon's socket, and managers on the node's cluster port. It never creates or removes a
-//! container; it only runs processes in one or reads from one. Every stream is bounded: a slow client causes
-//! backpressure and never fills the daemon's memory.
+//! Users reach it on the daemon's socket, and managers on the node's cluster port. Only the former see standalone
+//! containers, which `standalone` creates and removes. Every stream is bounded: a slow client causes backpressure and
+//! never fills the daemon's memory.
 
+mod attach;
+mod describe;
 mod details;
 mod diagnosis;
 mod exec;
+mod files;
 mod labels;
 mod list;
 mod logs;
+mod lookup;
 mod probes;
 mod processes;
 mod response;
+mod standalone;
 mod stats;
 
 use skep_proto::channel::{self, Connection};
@@ -23,19 +28,24 @@ use tonic::{Request, Response, Status, Streaming};
 
 use crate::exec::containers::Containers;
 use crate::session::ClusterInfo;
+use crate::standalone::{Found, Standalone};
 pub(crate) use details::Sources;
 pub(crate) use diagnosis::Diagnosis;
+use logs::LogFile;
+use lookup::Lookup;
 use response::ResponseStream;
 use skep_runtime::runtime::Container;
+pub use standalone::StandaloneService;
 
 /// The RPC service for this node's containers.
 #[derive(Clone, Debug)]
 pub struct StreamServer {
-    containers: Containers,
+    containers: Lookup,
     readers: logs::Readers,
     probes: probes::Probes,
     info: watch::Receiver<ClusterInfo>,
-    sources: Sources,
+    /// Absent on a node in no cluster.
+    sources: Option<Sources>,
 }
 
 impl StreamServer {
@@ -47,16 +57,33 @@ impl StreamServer {
     ) -> Self {
         Self {
             info,
-            sources,
-            containers,
+            sources: Some(sources),
+            containers: Lookup {
+                tasks: containers,
+                standalone: None,
+            },
             readers: logs::Readers::default(),
             probes: probes::Probes::default(),
         }
     }
 
-    /// Returns the containers that it serves.
+    /// Creates the service for the daemon's socket: the standalone containers, and those of `worker` in a cluster.
+    pub fn local(standalone: Standalone, worker: Option<Self>) -> Self {
+        let mut server = worker.unwrap_or_else(|| Self {
+            containers: Lookup::default(),
+            readers: logs::Readers::default(),
+            probes: probes::Probes::default(),
+            info: watch::channel(ClusterInfo::default()).1,
+            sources: None,
+        });
+        standalone.set_tasks(server.containers.tasks.clone());
+        server.containers.standalone = Some(standalone);
+        server
+    }
+
+    /// Returns the containers of the tasks that it serves.
     pub fn containers(&self) -> &Containers {
-        &self.containers
+        &self.containers.tasks
     }
 
     /// Admits local socket users and, from other nodes, only current managers: a certificate alone may be outdated.
@@ -74,8 +101,35 @@ impl StreamServer {
     }
 
     fn find(&self, reference: &str) -> Result<Container, Status> {
-        let found = self.containers.find(reference);
-        found.map_err(|error| Status::not_found(error.to_string()))
+        self.containers.run(reference)
+    }
+
+    fn sources(&self) -> Result<&Sources, Status> {
+        let alone = || Status::failed_precondition("this node is not part of a cluster");
+        self.sources.as_ref().ok_or_else(alone)
+    }
+
+    fn standalone(&self) -> Result<&Standalone, Status> {
+        let remote = || Status::not_found("standalone containers are served only on their node");
+        self.containers.standalone.as_ref().ok_or_else(remote)
+    }
+
+    async fn act_on(
+        &self,
+        reference: &str,
+        what: &v1::container_act_request::What,
+    ) -> Result<(), Status> {
+        use v1::container_act_request::What::Signal;
+        if let (Found::Standalone(entry), &Signal(signal)) =
+            (self.containers.find(reference)?, what)
+        {
+            let sent = self
+                .standalone()?
+                .perform(move |engine| async move { engine.signal(&entry, signal).await });
+            return Ok(sent.await?);
+        }
+        let done = list::act(&self.find(reference)?, what).await;
+        done.map_err(Status::failed_precondition)
     }
 }
 
@@ -91,7 +145,19 @@ impl v1::containers_server::Containers for StreamServer {
         request: Request<v1::ListContainersRequest>,
     ) -> Result<Response<v1::ListContainersAnswer>, Status> {
         self.admit(&request)?;
-        let containers = list::entries(self.containers.all(), &self.sources).await;
+        let mut containers = match &self.sources {
+            Some(sources) => list::entries(self.containers.tasks.all(), sources).await,
+            None => Vec::new(),
+        };
+        if let Some(standalone) = &self.containers.standalone {
+            containers.extend(
+                standalone
+                    .all()
+                    .iter()
+                    .map(|it| describe::entry(standalone, it)),
+            );
+        }
+        containers.sort_by_key(|entry| std::cmp::Reverse(entry.created_ms));
         Ok(Response::new(v1::ListContainersAnswer { containers }))
     }
 
@@ -100,10 +166,11 @@ impl v1::containers_server::Containers for StreamServer {
         request: Request<v1::InspectContainerRequest>,
     ) -> Result<Response<v1::InspectContainerAnswer>, Status> {
         self.admit(&request)?;
-        let container = self.find(&request.into_inner().reference)?;
-        Ok(Response::new(
-            list::inspect(&container, &self.sources).await,
-        ))
+        let details = match self.containers.find(&request.into_inner().reference)? {
+            Found::Task(container) => list::inspect(&container, self.sources()?).await,
+            Found::Standalone(entry) => describe::inspect(self.standalone()?, &entry),
+        };
+        Ok(Response::new(details))
     }
 
     async fn logs(
@@ -112,13 +179,14 @@ impl v1::containers_server::Containers for StreamServer {
     ) -> Result<Response<Self::LogsStream>, Status> {
         self.admit(&request)?;
         let message = request.into_inner();
-        let container = self.find(&message.reference)?;
+        let log = match self.containers.find(&message.reference)? {
+            Found::Task(container) => LogFile::of_task(container)?,
+            Found::Standalone(entry) => {
+                LogFile::of_standalone(&entry, self.standalone()?.config().log_path(entry.id))?
+            }
+        };
         let range = message.range.unwrap_or_default();
-        Ok(Response::new(logs::send(
-            &self.readers,
-            &container,
-            &range,
-        )?))
+        Ok(Response::new(logs::send(&self.readers, log, &range)?))
     }
 
     async fn exec(
@@ -139,7 +207,7 @@ impl v1::containers_server::Containers for StreamServer {
         self.admit(&request)?;
         let message = request.into_inner();
         for reference in &message.references {
-            self.find(reference)?;
+            self.containers.find(reference)?;
         }
         Ok(Response::new(stats::send(self.containers.clone(), message)))
     }
@@ -163,10 +231,8 @@ impl v1::containers_server::Containers for StreamServer {
         request: Request<v1::DiagnoseNetworkRequest>,
     ) -> Result<Response<v1::DiagnoseNetworkAnswer>, Status> {
         self.admit(&request)?;
-        let response = self
-            .sources
-            .diagnosis
-            .run(self.sources.node, request.into_inner());
+        let sources = self.sources()?;
+        let response = sources.diagnosis.run(sources.node, request.into_inner());
         Ok(Response::new(response.await?))
     }
 
@@ -193,11 +259,8 @@ impl v1::containers_server::Containers for StreamServer {
         let what = what.ok_or_else(|| Status::invalid_argument("what: the field is missing"))?;
         let mut response = v1::ContainerActAnswer::default();
         for reference in message.references {
-            let done = match self.find(&reference) {
-                Ok(container) => list::act(&container, &what).await,
-                Err(status) => Err(status.message().to_owned()),
-            };
-            match done {
+            let done = self.act_on(&reference, &what).await;
+            match done.map_err(|status| status.message().to_owned()) {
                 Ok(()) => response.done.push(reference),
                 Err(reason) => response.failed.push(format!("{reference}: {reason}")),
             }

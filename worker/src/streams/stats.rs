@@ -8,8 +8,8 @@ use tokio::sync::mpsc;
 use tokio::time::MissedTickBehavior;
 
 use super::list;
+use super::lookup::Lookup;
 use super::response::ResponseStream;
-use crate::exec::containers::Containers;
 use skep_runtime::cgroup::Usage;
 use skep_runtime::runtime::Container;
 
@@ -23,7 +23,7 @@ type CpuSamples = BTreeMap<String, (Duration, Instant)>;
 
 /// Sends statistics once, or until the client disconnects.
 pub(super) fn send(
-    containers: Containers,
+    containers: Lookup,
     request: v1::ContainerStatsRequest,
 ) -> ResponseStream<v1::ContainerStatsAnswer> {
     let (sender, receiver) = mpsc::channel(1);
@@ -53,13 +53,11 @@ pub(super) fn send(
     ResponseStream::new(receiver)
 }
 
-fn wanted(containers: &Containers, references: &[String]) -> Vec<Container> {
+fn wanted(containers: &Lookup, references: &[String]) -> Vec<Container> {
     let all = if references.is_empty() {
-        containers.all()
+        containers.runs()
     } else {
-        let found = references
-            .iter()
-            .map(|reference| containers.find(reference));
+        let found = references.iter().map(|reference| containers.run(reference));
         found.flatten().collect()
     };
     let runs = |one: &Container| one.ended().is_none();

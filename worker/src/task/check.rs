@@ -11,13 +11,10 @@ use super::exec::Exec;
 use super::{DesiredTask, Driver};
 use crate::clock::wall_now;
 use crate::exec::{ExecError, Exit};
-use crate::health::{Check, Outcome};
 use crate::health_log::{CheckRun, Condition};
+use crate::health_run::{MAX_OUTPUT, outcome, plan, test};
 use crate::step::HealthState;
-use skep_runtime::runtime::{ExecPlan, Privileges, RunOutcome, Streams};
-
-/// Bytes of a check's output that are kept and shown with the task.
-const MAX_OUTPUT: usize = 1024;
+use skep_runtime::runtime::RunOutcome;
 
 impl<E: Exec, K: Kernel> Driver<E, K> {
     /// Runs one health check, unless the task exits or must stop in the meantime.
@@ -105,48 +102,4 @@ impl<E: Exec, K: Kernel> Driver<E, K> {
         let healths = &self.tools.healths;
         healths.record(self.id, condition, health.failures(), test);
     }
-}
-
-fn test(began: WallTime, ran: &Result<RunOutcome, ExecError>) -> CheckRun {
-    let (code, output) = match ran {
-        Ok(end) => (end.code, String::from_utf8_lossy(&end.output).into_owned()),
-        Err(error) => (None, error.to_string()),
-    };
-    CheckRun {
-        began,
-        ended: wall_now(),
-        code,
-        output,
-    }
-}
-
-fn plan(check: &Check) -> ExecPlan {
-    ExecPlan {
-        args: check.command.clone(),
-        env: Vec::new(),
-        cwd: None,
-        user: None,
-        privileges: Privileges::Container,
-        streams: Streams::Output,
-    }
-}
-
-fn outcome(ran: Result<RunOutcome, ExecError>, timeout: Duration) -> Outcome {
-    let (what, output) = match ran {
-        Ok(RunOutcome { code: Some(0), .. }) => return Outcome::Well,
-        Ok(RunOutcome {
-            code: Some(code),
-            output,
-        }) => (format!("exit code {code}"), output),
-        Ok(RunOutcome { code: None, output }) => (
-            format!("it took longer than {} ms", timeout.as_millis()),
-            output,
-        ),
-        Err(error) => (format!("it cannot be run: {error}"), Vec::new()),
-    };
-    let output = String::from_utf8_lossy(&output);
-    Outcome::Failed(match output.trim() {
-        "" => what,
-        output => format!("{what}: {output}"),
-    })
 }

@@ -28,6 +28,30 @@ impl Volumes {
         self.stopped().insert(task.to_string());
     }
 
+    /// Notes that a container which had ended is about to run again, so that its volumes stay mounted.
+    pub(crate) fn mark_started(&self, task: TaskId) {
+        self.stopped().remove(&task.to_string());
+    }
+
+    /// Returns where a volume's content is.
+    pub(crate) fn path_of(&self, name: &str) -> std::path::PathBuf {
+        self.place(name).content()
+    }
+
+    /// Lets the anonymous volumes that a container uses outlive it. Blocks.
+    pub(crate) fn keep_anonymous(&self, task: TaskId) -> Result<(), VolumeError> {
+        for place in self.used_by(&task.to_string())? {
+            let lock = self.lock_of(&place.name);
+            let _turn = self.guard(&lock, &place);
+            if let Ok(mut record) = place.read()
+                && record.task.take().is_some()
+            {
+                place.write(&record)?;
+            }
+        }
+        Ok(())
+    }
+
     /// Makes a task a user of a volume that its container mounts, if the file that says so is missing. Blocks shortly.
     pub fn restore_user(&self, volume: &str, task: TaskId, task_name: &str) {
         let place = self.place(volume);

@@ -1,11 +1,11 @@
 //! `skep container`.
 
-use anyhow::bail;
 use clap::{Args, Subcommand};
-use skep_proto::spec::LogDriver;
 
 use crate::args::objects::{InspectArgs, ListArgs};
 use crate::args::{Format, read};
+pub use crate::commands::logs::args::LogDriverArgs;
+use crate::commands::standalone::args::{PruneArgs, StandaloneCommand};
 use crate::commands::{exec, logs};
 #[doc(hidden)]
 pub use crate::compat::in_commands_container_args::*;
@@ -13,6 +13,11 @@ pub use crate::compat::in_commands_container_args::*;
 /// Subcommands of `skep container`.
 #[derive(Subcommand, Debug)]
 pub enum ContainerCommand {
+    /// The commands that only standalone containers have.
+    #[command(flatten)]
+    Standalone(StandaloneCommand),
+    /// Remove the standalone containers that do not run.
+    Prune(PruneArgs),
     /// List the containers on this node.
     #[command(visible_alias = "ps", alias = "list")]
     Ls(ContainerLsArgs),
@@ -77,44 +82,4 @@ pub struct StatsArgs {
     /// Do not truncate IDs.
     #[arg(long)]
     pub no_trunc: bool,
-}
-
-/// The logging options of a service.
-#[derive(Args, Debug, Default)]
-pub struct LogDriverArgs {
-    /// Log driver: json-file, local, syslog, journald, gelf, fluentd or none [default: json-file with three files of 10 MiB].
-    #[arg(long, value_name = "DRIVER")]
-    pub log_driver: Option<String>,
-    /// Log driver option: max-size=SIZE or max-file=NUMBER.
-    #[arg(long, value_name = "NAME=VALUE")]
-    pub log_opt: Vec<String>,
-}
-
-impl LogDriverArgs {
-    /// Returns the log driver that the flags select, or `had` if there are none. Options without `--log-driver` apply
-    /// to the driver of `had`.
-    ///
-    /// # Errors
-    /// Fails if an option is not `NAME=VALUE`.
-    pub fn driver(&self, had: Option<LogDriver>) -> anyhow::Result<Option<LogDriver>> {
-        if self.log_driver.is_none() && self.log_opt.is_empty() {
-            return Ok(had);
-        }
-        let had = had.map_or_else(|| "json-file".into(), |had| had.name);
-        let name = self.log_driver.clone().unwrap_or(had);
-        if name.is_empty() && self.log_opt.is_empty() {
-            return Ok(None);
-        }
-        let mut driver = LogDriver {
-            name,
-            options: std::collections::BTreeMap::new(),
-        };
-        for option in &self.log_opt {
-            let Some((name, value)) = option.split_once('=') else {
-                bail!("--log-opt: \"{option}\" is not NAME=VALUE, such as max-size=10m");
-            };
-            driver.options.insert(name.to_owned(), value.to_owned());
-        }
-        Ok(Some(driver))
-    }
 }

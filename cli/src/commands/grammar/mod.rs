@@ -138,6 +138,7 @@ impl ShortForm {
     /// Returns the full command.
     pub fn meant(self) -> Command {
         match self {
+            Self::Standalone(command) => Command::Container(ContainerCommand::Standalone(command)),
             Self::Exec(args) => Command::Container(ContainerCommand::Exec(args)),
             Self::Images(args) => Command::Image(ImageCommand::Ls(args)),
             Self::Info(args) => Command::System(SystemCommand::Info(args)),

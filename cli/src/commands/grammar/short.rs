@@ -6,6 +6,7 @@ use crate::commands::container::args::{ContainerLsArgs, StatsArgs};
 use crate::commands::exec::args::ExecArgs;
 use crate::commands::image::args::{LoadArgs, LsArgs, PullArgs, RmArgs, SaveArgs, TagArgs};
 use crate::commands::logs::args::LogsArgs;
+use crate::commands::standalone::args::StandaloneCommand;
 use crate::commands::system::args::InfoArgs;
 
 /// The note on shortcuts in `skep --help`.
@@ -15,6 +16,9 @@ pub const SHORT_FORMS: &str = "Docker's shortcuts also work: exec, images, info,
 /// A top-level shortcut for a command.
 #[derive(Subcommand, Debug)]
 pub enum ShortForm {
+    /// `container run` and the other commands for standalone containers.
+    #[command(flatten)]
+    Standalone(StandaloneCommand),
     /// Alias for container exec.
     #[command(hide = true)]
     Exec(ExecArgs),

@@ -7,15 +7,10 @@ use clap::error::{ContextKind, ContextValue, ErrorKind};
 const DOCKER_PARENTS: [&str; 6] = ["container", "image", "network", "service", "stack", "task"];
 
 /// Hints for commands, at the top level or under one of `DOCKER_PARENTS`.
-const COMMANDS: [(&[&str], &str); 12] = [
-    (
-        &["run"],
-        "containers run as tasks of services; use skep service create --name NAME IMAGE, with --mode \
-         replicated-job to run to completion",
-    ),
+const COMMANDS: &[(&[&str], &str)] = &[
     (
         &["start", "stop", "restart", "rm"],
-        "containers run as tasks of services; stop them with skep service scale NAME=0, recreate them with skep \
+        "the tasks of a service are not controlled one by one; stop them with skep service scale NAME=0, recreate them with skep \
          service update --force NAME, or remove the service with skep service rm NAME",
     ),
     (
@@ -25,6 +20,10 @@ const COMMANDS: [(&[&str], &str); 12] = [
     (
         &["history"],
         "it is a command of \"image\"; put \"skep image\" before it",
+    ),
+    (
+        &["commit"],
+        "create an image of a container's files with: skep export CONTAINER | skep image import - NAME",
     ),
     (
         &["attach"],
@@ -49,8 +48,7 @@ const COMMANDS: [(&[&str], &str); 12] = [
     ),
     (
         &["prune"],
-        "exited containers are removed automatically with their tasks; remove unused images and volumes with: skep \
-         system prune",
+        "remove stopped containers with skep container prune, and unused images and volumes with: skep system prune",
     ),
     (
         &["push"],
@@ -109,7 +107,7 @@ pub fn why(error: &clap::Error) -> Option<String> {
     };
     match error.kind() {
         ErrorKind::InvalidSubcommand if is_dockers(error) => {
-            look(ContextKind::InvalidSubcommand, &COMMANDS)
+            look(ContextKind::InvalidSubcommand, COMMANDS)
         }
         ErrorKind::UnknownArgument => look(ContextKind::InvalidArg, &OPTIONS),
         _ => None,
@@ -135,11 +133,11 @@ mod tests {
     #[test]
     fn docker_only_options_are_refused_with_an_alternative() {
         for (line, words) in [
-            ("skep run --rm -it alpine sh", "skep service create"),
-            ("skep container rm -f web", "skep service rm"),
+            ("skep commit web", "skep export"),
+            ("skep service stop web", "skep service rm"),
             ("skep network connect front web", "--network-add"),
             ("skep compose up -d", "skep stack deploy"),
-            ("skep container prune", "skep system prune"),
+            ("skep prune", "skep system prune"),
             ("skep service create --memory 10m web", "--limit-memory"),
             ("skep service create --memory-swap 1g web", "--limit-memory"),
             ("skep service create --cpus 2 web", "--limit-cpu"),

@@ -4,7 +4,7 @@ pub mod args;
 pub(super) mod local;
 pub mod origin;
 mod pull;
-mod save;
+pub(super) mod save;
 
 use std::path::Path;
 use std::process::ExitCode;

@@ -23,7 +23,16 @@ pub(super) async fn run(client: &Client, args: SaveArgs) -> anyhow::Result<ExitC
     }
     let response = client.images.clone().save(message).await;
     let chunks = response.map_err(|status| rpc_error(&status))?.into_inner();
-    match args.output {
+    write_archive(chunks, args.output).await?;
+    Ok(ExitCode::SUCCESS)
+}
+
+/// Writes an archive to a file, or else to the standard output.
+pub async fn write_archive(
+    chunks: Streaming<v1::ArchiveChunk>,
+    output: Option<PathBuf>,
+) -> anyhow::Result<()> {
+    match output {
         None => receive(chunks, &mut std::io::stdout(), "standard output").await?,
         // Write directly to a pipe or device.
         Some(path) if path.metadata().is_ok_and(|about| !about.is_file()) => {
@@ -37,7 +46,7 @@ pub(super) async fn run(client: &Client, args: SaveArgs) -> anyhow::Result<ExitC
             part.put(&file, &path)?;
         }
     }
-    Ok(ExitCode::SUCCESS)
+    Ok(())
 }
 
 async fn receive(

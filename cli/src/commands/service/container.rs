@@ -12,7 +12,7 @@ use skep_fs::input;
 ///
 /// # Errors
 /// Fails if an environment file cannot be read.
-pub(super) fn fill(args: ContainerArgs, spec: &mut ContainerSpec) -> anyhow::Result<()> {
+pub fn fill(args: ContainerArgs, spec: &mut ContainerSpec) -> anyhow::Result<()> {
     let mut env = Vec::new();
     for path in &args.env_file {
         let shown = path.display();
@@ -40,7 +40,7 @@ pub(super) fn fill(args: ContainerArgs, spec: &mut ContainerSpec) -> anyhow::Res
 }
 
 /// As in Docker, a bare name takes its value from this environment, and is omitted if unset.
-pub(super) fn with_value(entry: String) -> Option<String> {
+pub fn with_value(entry: String) -> Option<String> {
     if entry.contains('=') {
         return Some(entry);
     }

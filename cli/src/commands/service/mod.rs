@@ -4,7 +4,7 @@ pub mod args;
 mod change;
 mod change_container;
 mod change_placement;
-mod container;
+pub(super) mod container;
 mod create;
 mod details;
 mod diff;
@@ -14,7 +14,7 @@ mod grammar_tests;
 mod networks;
 mod options;
 mod rebalance;
-mod shared;
+pub(super) mod shared;
 mod update;
 mod values;
 

@@ -7,9 +7,9 @@ use super::args::{
     CreateArgs, HealthArgs, PartitionArg, RolloutArgs, SharedContainerArgs, SharedPlacementArgs,
     SharedTaskArgs, UpdateArgs,
 };
-use crate::commands::container::args::LogDriverArgs;
 use crate::commands::image::args::OriginArgs;
 use crate::commands::image::origin::policy;
+use crate::commands::logs::args::LogDriverArgs;
 
 /// The shared options of one command line.
 pub(super) struct SharedOptions<'a> {
@@ -64,8 +64,13 @@ impl<'a> SharedOptions<'a> {
         self.rollout.fill(&mut spec.update, &mut spec.rollback);
         spec.task.log = self.log.driver(spec.task.log.take())?;
         self.apply_task(&mut spec.task);
-        self.apply_container(&mut spec.task.container);
-        self.apply_health(&mut spec.task.container.health)
+        let container = &mut spec.task.container;
+        set(
+            &mut container.pull,
+            self.origin.pull.map(|it| policy(Some(it))),
+        );
+        apply_container(self.container, container);
+        apply_health(&self.health, &mut container.health)
     }
 
     fn apply_task(&self, task: &mut TaskSpec) {
@@ -85,45 +90,42 @@ impl<'a> SharedOptions<'a> {
         set_optional(&mut restart.max_attempts, args.restart_max_attempts);
         set_optional(&mut task.container.hostname, args.hostname.clone());
     }
+}
 
-    fn apply_container(&self, spec: &mut ContainerSpec) {
-        let args = self.container;
-        set(&mut spec.pull, self.origin.pull.map(|it| policy(Some(it))));
-        set(&mut spec.entrypoint, args.entrypoint.clone().map(|it| it.0));
-        set_optional(&mut spec.user, args.user.clone());
-        set_optional(&mut spec.workdir, args.workdir.clone());
-        set(&mut spec.oom_score_adj, args.oom_score_adj);
-        set_optional(&mut spec.shm_size, args.shm_size);
-    }
+pub fn apply_container(args: &SharedContainerArgs, spec: &mut ContainerSpec) {
+    set(&mut spec.entrypoint, args.entrypoint.clone().map(|it| it.0));
+    set_optional(&mut spec.user, args.user.clone());
+    set_optional(&mut spec.workdir, args.workdir.clone());
+    set(&mut spec.oom_score_adj, args.oom_score_adj);
+    set_optional(&mut spec.shm_size, args.shm_size);
+}
 
-    fn apply_health(&self, health: &mut Option<HealthCheck>) -> anyhow::Result<()> {
-        let args = &self.health;
-        let had = health.clone().unwrap_or_default();
-        let mut new = had.clone();
-        // As in Docker, zero restores the image's value.
-        set_optional(&mut new.interval, args.health_interval);
-        set_optional(&mut new.timeout, args.health_timeout);
-        set_optional(&mut new.retries, args.health_retries);
-        set_optional(&mut new.start_period, args.health_start_period);
-        set_optional(&mut new.start_interval, args.health_start_interval);
-        if let Some(line) = &args.health_cmd {
-            new.test = (!line.is_empty()).then(|| HealthTest::Shell(line.clone()));
-        } else if had.test == Some(HealthTest::None) && new != had {
-            new.test = None;
-        }
-        if args.no_healthcheck {
-            ensure!(
-                new == had,
-                "--no-healthcheck cannot be combined with any --health option"
-            );
-            new = HealthCheck {
-                test: Some(HealthTest::None),
-                ..HealthCheck::default()
-            };
-        }
-        *health = Some(new).filter(|check| *check != HealthCheck::default());
-        Ok(())
+pub fn apply_health(args: &HealthArgs, health: &mut Option<HealthCheck>) -> anyhow::Result<()> {
+    let had = health.clone().unwrap_or_default();
+    let mut new = had.clone();
+    // As in Docker, zero restores the image's value.
+    set_optional(&mut new.interval, args.health_interval);
+    set_optional(&mut new.timeout, args.health_timeout);
+    set_optional(&mut new.retries, args.health_retries);
+    set_optional(&mut new.start_period, args.health_start_period);
+    set_optional(&mut new.start_interval, args.health_start_interval);
+    if let Some(line) = &args.health_cmd {
+        new.test = (!line.is_empty()).then(|| HealthTest::Shell(line.clone()));
+    } else if had.test == Some(HealthTest::None) && new != had {
+        new.test = None;
     }
+    if args.no_healthcheck {
+        ensure!(
+            new == had,
+            "--no-healthcheck cannot be combined with any --health option"
+        );
+        new = HealthCheck {
+            test: Some(HealthTest::None),
+            ..HealthCheck::default()
+        };
+    }
+    *health = Some(new).filter(|check| *check != HealthCheck::default());
+    Ok(())
 }
 
 fn set<T>(field: &mut T, given: Option<T>) {

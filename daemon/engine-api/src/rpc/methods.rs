@@ -33,6 +33,7 @@ macro_rules! methods {
                 include_str!("../../../../proto/schema/control.proto"),
                 include_str!("../../../../proto/schema/images.proto"),
                 include_str!("../../../../proto/schema/local.proto"),
+                include_str!("../../../../proto/schema/standalone.proto"),
                 include_str!("../../../../proto/schema/streams.proto"),
                 include_str!("../../../../proto/schema/volume.proto"),
             ];
@@ -95,6 +96,21 @@ methods! {
     STATS = Containers.Stats(ContainerStatsRequest) -> ContainerStatsAnswer;
     TOP = Containers.Top(ContainerTopRequest) -> ContainerTopAnswer;
     ACT = Containers.Act(ContainerActRequest) -> ContainerActAnswer;
+
+    CREATE_CONTAINER = Standalone.Create(CreateContainerRequest) -> CreateContainerAnswer;
+    START_CONTAINER = Standalone.Start(StartContainerRequest) -> StartContainerAnswer;
+    STOP_CONTAINER = Standalone.Stop(StopContainerRequest) -> StopContainerAnswer;
+    RESTART_CONTAINER = Standalone.Restart(StopContainerRequest) -> StartContainerAnswer;
+    REMOVE_CONTAINER = Standalone.Remove(RemoveContainerRequest) -> ExecNothing;
+    RENAME_CONTAINER = Standalone.Rename(RenameContainerRequest) -> ExecNothing;
+    UPDATE_CONTAINER = Standalone.Update(UpdateContainerRequest) -> ExecNothing;
+    RESIZE_CONTAINER = Standalone.Resize(ResizeContainerRequest) -> ExecNothing;
+    WAIT_CONTAINER = Standalone.Wait(WaitContainerRequest) -> ExecExit;
+    ATTACH = Standalone.Attach(ExecInput) -> ExecOutput;
+    STAT_PATH = ContainerFiles.StatPath(ContainerPath) -> PathInfo;
+    READ_PATH = ContainerFiles.ReadPath(ReadPathRequest) -> ArchiveChunk;
+    WRITE_PATH = ContainerFiles.WritePath(WritePathRequest) -> ExecNothing;
+    LIST_CHANGES = ContainerFiles.ListChanges(InspectContainerRequest) -> FileChanges;
     PULL_IMAGE = Images.Pull(PullRequest) -> PullProgress;
     LIST_IMAGES = Images.List(ListNodeImagesRequest) -> ListNodeImagesAnswer;
     INSPECT_IMAGE = Images.Inspect(ImageRequest) -> InspectImageAnswer;

@@ -84,7 +84,7 @@ fn image(text: &str) -> Result<ImageRef> {
     })
 }
 
-fn health(
+pub(super) fn health(
     reader: &mut Reader,
     mut fields: DockerFields,
     current: Option<&HealthCheck>,
@@ -237,7 +237,7 @@ fn privileges(
     finish_strictly("Privileges", fields)
 }
 
-fn device(mut fields: DockerFields) -> Result<Device> {
+pub(super) fn device(mut fields: DockerFields) -> Result<Device> {
     let source = fields.text("PathOnHost").unwrap_or_default();
     let device = Device {
         target: fields
@@ -252,7 +252,7 @@ fn device(mut fields: DockerFields) -> Result<Device> {
     Ok(device)
 }
 
-fn ulimits(items: Vec<DockerFields>, current: &mut Vec<Ulimit>) -> Result<()> {
+pub(super) fn ulimits(items: Vec<DockerFields>, current: &mut Vec<Ulimit>) -> Result<()> {
     let mut limits = Vec::new();
     for mut item in items {
         limits.push(Ulimit {

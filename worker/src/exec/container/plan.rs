@@ -155,7 +155,10 @@ fn labels(request: &ContainerRequest) -> BTreeMap<String, String> {
 
 /// Returns the entrypoint followed by the arguments: the spec's if set, or else the image's. If the spec sets an
 /// entrypoint, the image's arguments are ignored, since they were meant for another program.
-fn arguments(image: &ImageConfig, spec: &ContainerSpec) -> Result<Vec<String>, ExecError> {
+pub(crate) fn arguments(
+    image: &ImageConfig,
+    spec: &ContainerSpec,
+) -> Result<Vec<String>, ExecError> {
     let (entrypoint, default) = match spec.entrypoint.as_slice() {
         [] => (&image.entrypoint, image.cmd.as_slice()),
         _ => (&spec.entrypoint, Default::default()),
@@ -176,6 +179,13 @@ fn arguments(image: &ImageConfig, spec: &ContainerSpec) -> Result<Vec<String>, E
         ));
     }
     Ok(all)
+}
+
+/// Returns the environment as far as it is known before the first start, when the user's home directory is looked up.
+pub(crate) fn default_environment(image: &ImageConfig, request: &ContainerRequest) -> Vec<String> {
+    let mut all = environment(image, &request.spec, &hostname(request), "");
+    all.retain(|entry| entry != "HOME=");
+    all
 }
 
 /// Builds the environment. For each name, the last entry wins.

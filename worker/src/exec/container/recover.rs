@@ -113,6 +113,7 @@ impl<S: Source + 'static> ContainerExec<S> {
             let failed = |error: &dyn std::error::Error| ExecError::from_chain(error);
             let mut tasks = volumes.users().map_err(|error| failed(&error))?;
             tasks.extend(store.rootfs_tasks().map_err(|error| failed(&error))?);
+            tasks.retain(|task| !task.is_standalone());
             let discard = |task| {
                 placeholders.remove(task);
                 volumes.release(task).map_err(|error| failed(&error))?;

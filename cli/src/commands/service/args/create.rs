@@ -9,8 +9,8 @@ use super::placement::PlacementArgs;
 use super::rollout::RolloutArgs;
 use super::shared::SharedTaskArgs;
 use crate::args::read;
-use crate::commands::container::args::LogDriverArgs;
 use crate::commands::image::args::OriginArgs;
+use crate::commands::logs::args::LogDriverArgs;
 use crate::commands::watch::args::WaitArgs;
 
 /// Arguments of `skep service create`.

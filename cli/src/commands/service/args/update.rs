@@ -10,8 +10,8 @@ use super::shared::SharedTaskArgs;
 use super::update_container::UpdateContainerArgs;
 use super::update_placement::UpdatePlacementArgs;
 use crate::args::read;
-use crate::commands::container::args::LogDriverArgs;
 use crate::commands::image::args::{AuthFromArg, OriginArgs};
+use crate::commands::logs::args::LogDriverArgs;
 use crate::commands::watch::args::WaitArgs;
 
 /// The arguments that a rollback takes. It would drop any other.

@@ -131,3 +131,13 @@ fn the_short_form_matches_docker() {
         assert!(short(wrong).is_err(), "{wrong}");
     }
 }
+
+#[test]
+fn the_short_form_of_a_tmpfs_means_the_long_one() {
+    let long = "type=tmpfs,target=/run,readonly,tmpfs-size=1m,tmpfs-mode=700,tmpfs-opt=exec";
+    assert_eq!(
+        tmpfs("/run:ro,size=1m,mode=700,exec").unwrap(),
+        mount(long).unwrap()
+    );
+    assert!(tmpfs("/run:fast").is_err());
+}

@@ -1,0 +1,279 @@
+//! `skep cp`, `export` and `diff`.
+
+use std::io::{self, IsTerminal, Write};
+use std::path::{Path, PathBuf};
+use std::process::ExitCode;
+
+use anyhow::{Context, bail, ensure};
+use futures_util::{StreamExt, stream};
+use skep_fs::archive::{Mounts, Owners, Root, last_name};
+use skep_proto::wire::v1;
+use tokio_util::io::{ReaderStream, StreamReader, SyncIoBridge};
+use tonic::{Code, Streaming};
+
+use super::args::CpArgs;
+use crate::commands::client::{Client, rpc_error};
+use crate::commands::image::save::write_archive;
+use crate::output;
+
+/// Bytes in one message.
+const CHUNK: usize = 64 << 10;
+/// Stands for a tar archive on the standard input or output.
+const STANDARD_STREAM: &str = "-";
+
+/// Splits `CONTAINER:PATH`. As in Docker, a local path with a colon starts with `/` or `.`.
+fn in_container(text: &str) -> Option<v1::ContainerPath> {
+    let (reference, path) = text
+        .split_once(':')
+        .filter(|_| !text.starts_with(['/', '.']))?;
+    Some(v1::ContainerPath {
+        reference: reference.to_owned(),
+        path: path.to_owned(),
+    })
+}
+
+/// Returns the directory to extract into and the name that the source gets there, by the rules of cp(1). `existing` says
+/// whether the target is a directory, if it exists.
+fn place(
+    source: &str,
+    is_directory: bool,
+    target: &str,
+    existing: Option<bool>,
+) -> anyhow::Result<(PathBuf, PathBuf)> {
+    let path = Path::new(target);
+    match (existing, is_directory) {
+        (Some(true), _) => {
+            let name = last_name(Path::new(source.trim_end_matches('/')));
+            return Ok((path.to_owned(), name.into()));
+        }
+        (Some(false), true) => bail!("cannot copy the directory {source} to the file {target}"),
+        (None, false) if target.ends_with('/') => bail!("the directory {target} does not exist"),
+        _ => {}
+    }
+    let name = path
+        .file_name()
+        .with_context(|| format!("the directory {target} does not exist"))?;
+    Ok((
+        Path::new(".").join(path.parent().unwrap_or(path)),
+        name.into(),
+    ))
+}
+
+/// Describes a path. If it is a link and `follows` is set, the path becomes the link's target.
+async fn stat(
+    client: &Client,
+    at: &mut v1::ContainerPath,
+    follows: bool,
+) -> Result<v1::PathInfo, tonic::Status> {
+    let mut files = client.container_files.clone();
+    let info = files.stat_path(at.clone()).await?.into_inner();
+    if !follows || info.link_target.is_empty() {
+        return Ok(info);
+    }
+    at.path = info.link_target;
+    Ok(files.stat_path(at.clone()).await?.into_inner())
+}
+
+fn is_directory(info: &v1::PathInfo) -> bool {
+    rustix::fs::FileType::from_raw_mode(info.mode).is_dir()
+}
+
+pub(super) async fn cp(client: &Client, args: CpArgs) -> anyhow::Result<ExitCode> {
+    match (in_container(&args.source), in_container(&args.target)) {
+        (Some(source), None) => download(client, source, &args).await?,
+        (None, Some(target)) => upload(client, target, &args).await?,
+        _ => bail!("exactly one of the two paths must be CONTAINER:PATH"),
+    }
+    Ok(ExitCode::SUCCESS)
+}
+
+async fn read(
+    client: &Client,
+    request: v1::ReadPathRequest,
+) -> anyhow::Result<Streaming<v1::ArchiveChunk>> {
+    let response = client.container_files.clone().read_path(request).await;
+    Ok(response.map_err(|status| rpc_error(&status))?.into_inner())
+}
+
+async fn download(
+    client: &Client,
+    mut source: v1::ContainerPath,
+    args: &CpArgs,
+) -> anyhow::Result<()> {
+    let written = source.path.clone();
+    let info = stat(client, &mut source, args.follow_link).await;
+    let info = info.map_err(|status| rpc_error(&status))?;
+    let to_output = args.target == STANDARD_STREAM;
+    let existing = std::fs::metadata(&args.target).ok().map(|it| it.is_dir());
+    let existing = to_output.then_some(true).or(existing);
+    let (directory, name) = place(&written, is_directory(&info), &args.target, existing)?;
+    let request = v1::ReadPathRequest {
+        source: Some(source),
+        name: name.to_string_lossy().into_owned(),
+        without_mounts: false,
+    };
+    if to_output {
+        ensure!(
+            !io::stdout().is_terminal(),
+            "refusing to write an archive to a terminal: redirect it"
+        );
+        return write_archive(read(client, request).await?, None).await;
+    }
+    // Renaming a file to the path of a device such as /dev/stdout would replace the device.
+    let is_special = std::fs::metadata(&args.target).is_ok_and(|it| !it.is_dir() && !it.is_file());
+    ensure!(
+        !is_special,
+        "{} is neither a file nor a directory",
+        args.target
+    );
+    let root = Root::open(&directory)?;
+    let chunks = read(client, request).await?.map(|chunk| {
+        let chunk = chunk.map_err(|status| io::Error::other(status.message().to_owned()));
+        chunk.map(|it| it.bytes)
+    });
+    let mut archive = SyncIoBridge::new(StreamReader::new(chunks.boxed()));
+    let owners = if args.archive {
+        Owners::Archive
+    } else {
+        Owners::Current
+    };
+    let unpacked = tokio::task::spawn_blocking(move || {
+        root.unpack(Path::new("/"), owners, &mut archive)?;
+        // The daemon reports a failure after the end of the archive.
+        io::copy(&mut archive, &mut io::sink())
+    });
+    unpacked.await??;
+    Ok(())
+}
+
+type Pack = Box<dyn FnOnce(&mut dyn Write) -> io::Result<()> + Send>;
+
+/// Returns the directory in the container, and what writes the archive for it.
+fn packer(args: &CpArgs, target: &str, existing: Option<bool>) -> anyhow::Result<(PathBuf, Pack)> {
+    if args.source == STANDARD_STREAM {
+        let pack: Pack = Box::new(|output| io::copy(&mut io::stdin(), output).map(drop));
+        return Ok((target.into(), pack));
+    }
+    let unreadable = || format!("cannot read {}", args.source);
+    let source = match args.follow_link || last_name(Path::new(&args.source)) == "." {
+        true => std::fs::canonicalize(&args.source),
+        false => std::path::absolute(&args.source),
+    };
+    let source = source.with_context(unreadable)?;
+    let about = source.symlink_metadata().with_context(unreadable)?;
+    let (directory, name) = place(&args.source, about.is_dir(), target, existing)?;
+    let pack: Pack = Box::new(move |output| {
+        Root::open(Path::new("/"))?.pack(&source, &name, Mounts::With, output)
+    });
+    Ok((directory, pack))
+}
+
+async fn upload(
+    client: &Client,
+    mut target: v1::ContainerPath,
+    args: &CpArgs,
+) -> anyhow::Result<()> {
+    let existing = match stat(client, &mut target, true).await {
+        Ok(info) => Some(is_directory(&info)),
+        Err(status) if status.code() == Code::NotFound => None,
+        Err(status) => return Err(rpc_error(&status)),
+    };
+    let (directory, pack) = packer(args, &target.path, existing)?;
+    target.path = directory.to_string_lossy().into_owned();
+    let owners = if args.archive {
+        v1::FileOwners::Unspecified
+    } else {
+        v1::FileOwners::Root
+    };
+    let first = v1::WritePathRequest {
+        directory: Some(target),
+        owners: owners.into(),
+        bytes: Vec::new(),
+    };
+    let (writer, reader) = tokio::io::duplex(CHUNK);
+    let mut output = io::BufWriter::with_capacity(CHUNK, SyncIoBridge::new(writer));
+    let (done, packed) = tokio::sync::oneshot::channel();
+    // Not a blocking task, which would keep this process alive while it reads the standard input.
+    std::thread::spawn(move || drop(done.send(pack(&mut output).and_then(|()| output.flush()))));
+    let chunks = ReaderStream::with_capacity(reader, CHUNK).map(|bytes| v1::WritePathRequest {
+        bytes: bytes.unwrap_or_default().into(),
+        ..Default::default()
+    });
+    let requests = stream::iter([first]).chain(chunks).boxed();
+    let response = client.container_files.clone().write_path(requests).await;
+    // A failure to read is the cause of the daemon's; a broken pipe is its effect.
+    if let Some(Ok(Err(error))) = futures_util::FutureExt::now_or_never(packed)
+        && error.kind() != io::ErrorKind::BrokenPipe
+    {
+        return Err(error.into());
+    }
+    response.map(drop).map_err(|status| rpc_error(&status))
+}
+
+pub(super) async fn export(
+    client: &Client,
+    reference: String,
+    output: Option<PathBuf>,
+) -> anyhow::Result<ExitCode> {
+    let has_target = output.is_some() || !io::stdout().is_terminal();
+    ensure!(
+        has_target,
+        "refusing to write an archive to a terminal: use --output or redirect"
+    );
+    let path = "/".to_owned();
+    let request = v1::ReadPathRequest {
+        source: Some(v1::ContainerPath { reference, path }),
+        name: String::new(),
+        without_mounts: true,
+    };
+    write_archive(read(client, request).await?, output).await?;
+    Ok(ExitCode::SUCCESS)
+}
+
+pub(super) async fn diff(client: &Client, reference: String) -> anyhow::Result<ExitCode> {
+    let request = v1::InspectContainerRequest { reference };
+    let response = client.container_files.clone().list_changes(request).await;
+    let mut messages = response.map_err(|status| rpc_error(&status))?.into_inner();
+    while let Some(message) = messages
+        .message()
+        .await
+        .map_err(|status| rpc_error(&status))?
+    {
+        for change in message.changes {
+            let kind = match change.kind {
+                1 => 'A',
+                2 => 'D',
+                _ => 'C',
+            };
+            output::line(&format!("{kind} {}", change.path))?;
+        }
+    }
+    Ok(ExitCode::SUCCESS)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_target_follows_the_rules_of_cp() {
+        for (source, is_directory, target, existing, expected) in [
+            ("a/f", false, "/d", Some(true), Some(("/d", "f"))),
+            ("a/f", false, "/d/g", Some(false), Some(("/d", "g"))),
+            ("a/f", false, "g", None, Some((".", "g"))),
+            ("a/f", false, "/d/", None, None),
+            ("a/", true, "/d", Some(true), Some(("/d", "a"))),
+            ("a/.", true, "/d", Some(true), Some(("/d", "."))),
+            ("a/.", true, "/d/", None, Some(("/", "d"))),
+            ("a", true, "/f", Some(false), None),
+        ] {
+            let expected =
+                expected.map(|(directory, name)| (PathBuf::from(directory), PathBuf::from(name)));
+            assert_eq!(
+                place(source, is_directory, target, existing).ok(),
+                expected,
+                "{source} {target}"
+            );
+        }
+    }
+}

@@ -1,0 +1,232 @@
+//! `skep run`, `create`, `start` and `attach`.
+
+use std::io::{IsTerminal, Write};
+use std::process::ExitCode;
+
+use anyhow::{Context, bail, ensure};
+use skep_proto::wire::v1;
+use tonic::Code;
+
+use super::args::{AttachArgs, CreateArgs, RunArgs, SessionArgs, StartArgs};
+use super::spec;
+use crate::commands::client::{Client, rpc_error};
+use crate::commands::exec::{self, Session};
+use crate::commands::image::args::PullArg;
+use crate::commands::objects::for_each;
+use crate::terminal::RawMode;
+use crate::{login, output};
+
+/// The exit code of `run` if the container did not start for a reason other than its command.
+pub const NOT_STARTED: u8 = 125;
+
+/// The streams that a client attaches to.
+#[derive(Clone, Copy)]
+struct Streams {
+    input: bool,
+    tty: bool,
+}
+
+impl Streams {
+    fn check(self) -> anyhow::Result<Self> {
+        let fits = !(self.input && self.tty) || std::io::stdin().is_terminal();
+        ensure!(
+            fits,
+            "the container has a TTY, but standard input is not one; omit --tty (-t) or the input"
+        );
+        Ok(self)
+    }
+}
+
+pub(super) async fn run(client: &Client, args: RunArgs) -> anyhow::Result<ExitCode> {
+    let done = create_and_start(client, args).await;
+    Ok(done.unwrap_or_else(|error| {
+        output::error(&error);
+        ExitCode::from(NOT_STARTED)
+    }))
+}
+
+async fn create_and_start(client: &Client, args: RunArgs) -> anyhow::Result<ExitCode> {
+    if args.detach {
+        let id = create(client, args.create, false).await?;
+        output::line(&id)?;
+        return Ok(start_one(client, id)
+            .await?
+            .map_or(ExitCode::SUCCESS, exec::failed));
+    }
+    let streams = Streams {
+        input: args.create.interactive,
+        tty: args.create.tty,
+    };
+    let streams = streams.check()?;
+    let id = create(client, args.create, true).await?;
+    follow(client, id, streams, args.session, true).await
+}
+
+/// Creates a container, pulling its image if necessary, and returns its id.
+pub(super) async fn create(
+    client: &Client,
+    args: CreateArgs,
+    attaches: bool,
+) -> anyhow::Result<String> {
+    let (name, cidfile) = (args.name.clone(), args.cidfile.clone());
+    let (policy, quiet) = (args.pull, args.quiet);
+    let spec = spec::build(args, attaches)?;
+    skep_proto::validate::standalone(&spec)?;
+    let request = v1::CreateContainerRequest {
+        name: name.unwrap_or_default(),
+        spec: Some((&spec).into()),
+    };
+    let Some(path) = cidfile else {
+        return create_from(
+            client,
+            request,
+            &spec.task.container.image.name,
+            policy,
+            quiet,
+        )
+        .await;
+    };
+    let context = || format!("--cidfile: cannot write {}", path.display());
+    let mut file = std::fs::File::create_new(&path).with_context(context)?;
+    let id = create_from(
+        client,
+        request,
+        &spec.task.container.image.name,
+        policy,
+        quiet,
+    )
+    .await;
+    let id = id.inspect_err(|_| drop(std::fs::remove_file(&path)))?;
+    file.write_all(id.as_bytes()).with_context(context)?;
+    Ok(id)
+}
+
+async fn create_from(
+    client: &Client,
+    request: v1::CreateContainerRequest,
+    image: &str,
+    policy: PullArg,
+    quiet: bool,
+) -> anyhow::Result<String> {
+    let mut standalone = client.standalone.clone();
+    if policy != PullArg::Always {
+        match standalone.create(request.clone()).await {
+            Err(status) if status.code() == Code::NotFound && policy == PullArg::Missing => {}
+            created => {
+                return Ok(created
+                    .map_err(|status| rpc_error(&status))?
+                    .into_inner()
+                    .id);
+            }
+        }
+    }
+    if !quiet {
+        output::notice(&format!("Pulling {image}"));
+    }
+    let pull = v1::PullRequest {
+        name: image.to_owned(),
+        auth: login::of_image(image)?.as_ref().map(v1::RegistryAuth::from),
+    };
+    let response = client.images.clone().pull(pull).await;
+    let mut updates = response.map_err(|status| rpc_error(&status))?.into_inner();
+    while updates
+        .message()
+        .await
+        .map_err(|status| rpc_error(&status))?
+        .is_some()
+    {}
+    let created = standalone.create(request).await;
+    Ok(created
+        .map_err(|status| rpc_error(&status))?
+        .into_inner()
+        .id)
+}
+
+/// Returns why the container did not start, if it did not.
+async fn start_one(client: &Client, reference: String) -> anyhow::Result<Option<v1::ExecFailure>> {
+    let request = v1::StartContainerRequest { reference };
+    let response = client.standalone.clone().start(request).await;
+    Ok(response
+        .map_err(|status| rpc_error(&status))?
+        .into_inner()
+        .failure)
+}
+
+/// Attaches to a container, starts it if `starts` is set, and relays its streams until it exits.
+async fn follow(
+    client: &Client,
+    reference: String,
+    streams: Streams,
+    args: SessionArgs,
+    starts: bool,
+) -> anyhow::Result<ExitCode> {
+    let start = v1::ExecStart {
+        reference: reference.clone(),
+        interactive: streams.input,
+        terminal: streams.tty.then(exec::terminal_size),
+        ..v1::ExecStart::default()
+    };
+    let (sender, input) = exec::requests(start);
+    let response = client.standalone.clone().attach(input).await;
+    let outputs = response.map_err(|status| rpc_error(&status))?.into_inner();
+    // Before the start, so that a signal cannot end this process and leave the container running.
+    let session = Session::new(sender, args.detach_keys.0, streams.tty, args.sig_proxy)?;
+    if starts && let Some(failure) = start_one(client, reference).await? {
+        return Ok(exec::failed(failure));
+    }
+    // The guard restores the terminal on every return path.
+    let _raw = (streams.tty && streams.input)
+        .then(RawMode::begin)
+        .transpose()?;
+    session.run(outputs, streams.input).await
+}
+
+/// Returns a container, and the streams that it offers to a client that wants its input or not.
+async fn look_up(
+    client: &Client,
+    reference: String,
+    input: bool,
+) -> anyhow::Result<(v1::ContainerEntry, Streams)> {
+    let request = v1::InspectContainerRequest { reference };
+    let response = client.containers.clone().inspect(request).await;
+    let details = response.map_err(|status| rpc_error(&status))?.into_inner();
+    let entry = details.container.unwrap_or_default();
+    let options = entry.standalone.as_ref().and_then(|it| it.options.as_ref());
+    let streams = Streams {
+        input: input && options.is_some_and(|it| it.open_stdin),
+        tty: details
+            .spec
+            .and_then(|it| it.container)
+            .is_some_and(|it| it.tty),
+    };
+    Ok((entry, streams.check()?))
+}
+
+pub(super) async fn start(client: &Client, args: StartArgs) -> anyhow::Result<ExitCode> {
+    if !args.attach && !args.interactive {
+        return for_each(&args.containers, |reference| async move {
+            match start_one(client, reference.clone()).await? {
+                Some(failure) => bail!("{reference}: {}", failure.reason),
+                None => Ok(output::line(&reference)?),
+            }
+        })
+        .await;
+    }
+    let [reference] = args.containers.as_slice() else {
+        bail!("--attach and --interactive take one container");
+    };
+    let (entry, streams) = look_up(client, reference.clone(), args.interactive).await?;
+    follow(client, entry.id, streams, args.session, true).await
+}
+
+pub(super) async fn attach(client: &Client, args: AttachArgs) -> anyhow::Result<ExitCode> {
+    let (entry, streams) = look_up(client, args.container, !args.no_stdin).await?;
+    let state = entry.state();
+    ensure!(
+        state == v1::ContainerState::Running,
+        "cannot attach to container {}: it is {}",
+        entry.name,
+        crate::commands::docker::state_name(state)
+    );
+    follow(client, entry.id, streams, args.session, false).await
+}

@@ -1,0 +1,151 @@
+//! The files of containers: copying, exporting and listing changes.
+
+use std::path::Path;
+
+use futures_util::{StreamExt, stream};
+use http::{HeaderValue, StatusCode};
+use http_body_util::BodyExt;
+use serde_json::json;
+use skep_proto::wire::v1;
+
+use crate::error::{Error, Result};
+use crate::request::Call;
+use crate::response::{Reply, empty, ok, streamed};
+use crate::rpc;
+use crate::standalone::{conflict, id};
+
+const STAT_HEADER: &str = "x-docker-container-path-stat";
+
+async fn path(call: &Call) -> Result<v1::ContainerPath> {
+    let path = call
+        .param("path")
+        .ok_or_else(|| Error::invalid("path is required"))?;
+    Ok(v1::ContainerPath {
+        path: path.to_owned(),
+        reference: id(call).await?,
+    })
+}
+
+/// The name of a path in its archive, which Docker's client relies on.
+fn name(path: &str) -> &str {
+    let name = Path::new(path).file_name().and_then(|it| it.to_str());
+    name.filter(|_| !path.ends_with("/.")).unwrap_or(".")
+}
+
+/// Converts a mode of stat(2) to Go's `FileMode`.
+fn go_mode(mode: u32) -> u32 {
+    let kind: u32 = match mode >> 12 {
+        0o04 => 1 << 31,
+        0o12 => 1 << 27,
+        0o06 => 1 << 26,
+        0o02 => (1 << 26) | (1 << 21),
+        0o01 => 1 << 25,
+        0o14 => 1 << 24,
+        _ => 0,
+    };
+    let special = [(0o4000, 23), (0o2000, 22), (0o1000, 20)].into_iter();
+    let special = special.filter(|(bit, _)| mode & bit != 0);
+    special.fold(kind | (mode & 0o777), |all, (_, shift)| all | (1 << shift))
+}
+
+async fn stat_header(call: &Call, path: &v1::ContainerPath) -> Result<HeaderValue> {
+    let info = call
+        .backend
+        .call(rpc::STAT_PATH, path)
+        .await
+        .map_err(conflict)?;
+    let modified = jiff::Timestamp::from_second(info.modified_s).unwrap_or_default();
+    let stat = json!({
+        "name": name(&path.path),
+        "size": info.size,
+        "mode": go_mode(info.mode),
+        "mtime": modified.to_string(),
+        "linkTarget": info.link_target,
+    });
+    let encoded = data_encoding::BASE64.encode(stat.to_string().as_bytes());
+    HeaderValue::try_from(encoded).map_err(Error::internal)
+}
+
+pub async fn stat(call: Call) -> Reply {
+    let header = stat_header(&call, &path(&call).await?).await?;
+    let mut response = empty(StatusCode::OK)?;
+    response.headers_mut().insert(STAT_HEADER, header);
+    Ok(response)
+}
+
+async fn send(call: &Call, request: &v1::ReadPathRequest) -> Reply {
+    let mut responses = call.backend.stream(rpc::READ_PATH, request).await?;
+    // Before the headers, so that an early failure has its status.
+    let mut next = responses.next().await.map_err(conflict)?;
+    streamed("application/x-tar", |sink| async move {
+        while let Some(chunk) = next {
+            sink.send(chunk.bytes.into()).await;
+            next = responses.next().await?;
+        }
+        Ok(())
+    })
+}
+
+pub async fn read(call: Call) -> Reply {
+    let source = path(&call).await?;
+    let header = stat_header(&call, &source).await?;
+    let request = v1::ReadPathRequest {
+        name: name(&source.path).to_owned(),
+        source: Some(source),
+        without_mounts: false,
+    };
+    let mut response = send(&call, &request).await?;
+    response.headers_mut().insert(STAT_HEADER, header);
+    Ok(response)
+}
+
+pub async fn export(call: Call) -> Reply {
+    let source = v1::ContainerPath {
+        reference: id(&call).await?,
+        path: "/".to_owned(),
+    };
+    let request = v1::ReadPathRequest {
+        source: Some(source),
+        name: String::new(),
+        without_mounts: true,
+    };
+    send(&call, &request).await
+}
+
+pub async fn write(call: Call) -> Reply {
+    let owners = match call.flag("copyUIDGID") {
+        true => v1::FileOwners::ContainerUser,
+        false => v1::FileOwners::Unspecified,
+    };
+    let first = v1::WritePathRequest {
+        directory: Some(path(&call).await?),
+        owners: owners.into(),
+        bytes: Vec::new(),
+    };
+    // If the upload breaks inside a file, that file is not written.
+    let chunks = stream::unfold(call.http.into_body(), |mut body| async move {
+        let bytes = body.frame().await?.ok()?.into_data().unwrap_or_default();
+        let chunk = v1::WritePathRequest {
+            bytes: bytes.into(),
+            ..Default::default()
+        };
+        Some((chunk, body))
+    });
+    let requests = stream::iter([first]).chain(chunks).boxed();
+    let responses = call.backend.exchange(rpc::WRITE_PATH, requests).await;
+    responses.map_err(conflict)?.next().await?;
+    empty(StatusCode::OK)
+}
+
+pub async fn changes(call: Call) -> Reply {
+    let request = v1::InspectContainerRequest {
+        reference: id(&call).await?,
+    };
+    let responses = call.backend.stream(rpc::LIST_CHANGES, &request).await;
+    let (mut responses, mut all) = (responses.map_err(conflict)?, Vec::new());
+    while let Some(response) = responses.next().await? {
+        let changes = response.changes.into_iter();
+        all.extend(changes.map(|it| json!({ "Path": it.path, "Kind": it.kind })));
+    }
+    ok(&all.into())
+}

@@ -1,0 +1,270 @@
+//! Creates, controls and removes standalone containers.
+
+use futures_util::StreamExt;
+use http::StatusCode;
+use http::header::UPGRADE;
+use serde_json::json;
+use skep_docker::read::{self, Reader, finish_strictly};
+use skep_proto::unit;
+use skep_proto::wire::v1::{self, exec_input};
+use tokio::sync::mpsc;
+use tokio_stream::wrappers::ReceiverStream;
+
+use crate::containers;
+use crate::error::{Error, Result};
+use crate::exec::{self, Process};
+use crate::request::Call;
+use crate::response::{Framing, JSON, Reply, created, empty, line, ok, streamed};
+use crate::rpc;
+
+pub fn conflict(error: Error) -> Error {
+    error.refused_as(StatusCode::CONFLICT)
+}
+
+/// Returns the id of the container in the path, or the error that clients know for a missing one.
+pub async fn id(call: &Call) -> Result<String> {
+    Ok(containers::get(call).await?.0.id)
+}
+
+pub async fn create(mut call: Call) -> Reply {
+    if call.param("platform").is_some() {
+        return Err(Error::invalid(
+            "platform is not supported: a container runs on the node's platform",
+        ));
+    }
+    let json = call.json().await?;
+    let mut reader = Reader::new(call.version);
+    let spec = read::standalone(&mut reader, json)?;
+    let request = v1::CreateContainerRequest {
+        name: call
+            .param("name")
+            .unwrap_or_default()
+            .trim_start_matches('/')
+            .to_owned(),
+        spec: Some((&spec).into()),
+    };
+    let response = call.backend.call(rpc::CREATE_CONTAINER, &request).await;
+    created(&json!({ "Id": response.map_err(conflict)?.id, "Warnings": reader.warnings }))
+}
+
+fn started(response: Result<v1::StartContainerAnswer>) -> Reply {
+    let response = response.map_err(conflict)?;
+    let Some(v1::ExecFailure { code, reason }) = response.failure else {
+        return changed(!response.was_running);
+    };
+    // `docker run` takes its exit code from these words.
+    Err(match code {
+        127 => Error::invalid(format!("executable file not found: {reason}")),
+        126 => Error::invalid(format!("permission denied: {reason}")),
+        _ => Error::internal(reason),
+    })
+}
+
+fn changed(is_changed: bool) -> Reply {
+    empty(match is_changed {
+        true => StatusCode::NO_CONTENT,
+        false => StatusCode::NOT_MODIFIED,
+    })
+}
+
+pub async fn start(call: Call) -> Reply {
+    if call.param("checkpoint").is_some() {
+        return Err(Error::unsupported("checkpoints are not supported"));
+    }
+    let request = v1::StartContainerRequest {
+        reference: id(&call).await?,
+    };
+    started(call.backend.call(rpc::START_CONTAINER, &request).await)
+}
+
+async fn stop_request(call: &Call) -> Result<v1::StopContainerRequest> {
+    let signal = call.param("signal").map(unit::signal).transpose();
+    // A negative timeout never ends.
+    let millis = |seconds: i64| {
+        u64::try_from(seconds)
+            .unwrap_or(u64::MAX)
+            .saturating_mul(1000)
+    };
+    Ok(v1::StopContainerRequest {
+        signal: signal.map_err(Error::invalid)?,
+        timeout_ms: call.number::<i64>("t")?.map(millis),
+        reference: id(call).await?,
+    })
+}
+
+pub async fn stop(call: Call) -> Reply {
+    let request = stop_request(&call).await?;
+    let response = call.backend.call(rpc::STOP_CONTAINER, &request).await;
+    changed(response.map_err(conflict)?.was_running)
+}
+
+pub async fn restart(call: Call) -> Reply {
+    let request = stop_request(&call).await?;
+    started(call.backend.call(rpc::RESTART_CONTAINER, &request).await)
+}
+
+pub async fn remove(call: Call) -> Reply {
+    if call.flag("link") {
+        return Err(Error::invalid("link: links are not supported"));
+    }
+    let request = v1::RemoveContainerRequest {
+        reference: id(&call).await?,
+        force: call.flag("force"),
+        volumes: call.flag("v"),
+    };
+    let response = call.backend.call(rpc::REMOVE_CONTAINER, &request).await;
+    response.map_err(conflict).and_then(|_| changed(true))
+}
+
+pub async fn rename(call: Call) -> Reply {
+    let request = v1::RenameContainerRequest {
+        reference: id(&call).await?,
+        name: call
+            .param("name")
+            .unwrap_or_default()
+            .trim_start_matches('/')
+            .to_owned(),
+    };
+    let response = call.backend.call(rpc::RENAME_CONTAINER, &request).await;
+    response.map_err(conflict).and_then(|_| changed(true))
+}
+
+pub async fn update(mut call: Call) -> Reply {
+    let mut fields = call.fields().await?;
+    let policy = fields.below("RestartPolicy");
+    let is_given = policy.clone().text("Name").is_some();
+    let restart = read::restart_policy(policy)?.to_string();
+    finish_strictly("", fields)?;
+    let reference = id(&call).await?;
+    if is_given {
+        let request = v1::UpdateContainerRequest { reference, restart };
+        let response = call.backend.call(rpc::UPDATE_CONTAINER, &request).await;
+        response.map_err(conflict)?;
+    }
+    ok(&json!({ "Warnings": [] }))
+}
+
+pub async fn resize(call: Call) -> Reply {
+    let request = v1::ResizeContainerRequest {
+        size: Some(exec::requested_size(&call)?),
+        reference: id(&call).await?,
+    };
+    let response = call.backend.call(rpc::RESIZE_CONTAINER, &request).await;
+    response
+        .map_err(conflict)
+        .and_then(|_| empty(StatusCode::OK))
+}
+
+/// Sends the headers at once: a client starts the container only when it knows that it waits.
+pub async fn wait(call: Call) -> Reply {
+    let condition = match call.param("condition") {
+        None | Some("not-running") => v1::WaitCondition::Unspecified,
+        Some("next-exit") => v1::WaitCondition::NextExit,
+        Some("removed") => v1::WaitCondition::Removed,
+        Some(other) => {
+            return Err(Error::invalid(format!(
+                "condition: \"{other}\" is not not-running, next-exit or removed"
+            )));
+        }
+    };
+    let request = v1::WaitContainerRequest {
+        reference: id(&call).await?,
+        condition: condition.into(),
+    };
+    let responses = call.backend.stream(rpc::WAIT_CONTAINER, &request).await;
+    let mut responses = responses.map_err(conflict)?;
+    streamed(JSON, |sink| async move {
+        let exit = responses.next().await?;
+        let exit = exit.ok_or_else(|| Error::internal("the daemon is shutting down"))?;
+        sink.send(line(&json!({ "StatusCode": exit.code }))).await;
+        Ok(())
+    })
+}
+
+pub async fn attach(mut call: Call) -> Reply {
+    let (container, details) = containers::get(&call).await?;
+    if !call.flag("stream") {
+        return crate::logs::of_container(call).await;
+    }
+    if call.flag("logs") && container.started_ms > 0 {
+        return Err(Error::invalid(
+            "logs cannot be combined with stream; follow the container's logs instead",
+        ));
+    }
+    let interactive = call.flag("stdin");
+    let start = exec_input::What::Start(v1::ExecStart {
+        reference: container.id,
+        interactive,
+        ..v1::ExecStart::default()
+    });
+    let (input, queue) = mpsc::channel(exec::QUEUE_LEN);
+    let requests = futures_util::stream::iter([start]).chain(ReceiverStream::new(queue));
+    let requests = requests.map(|what| v1::ExecInput { what: Some(what) });
+    let responses = call.backend.exchange(rpc::ATTACH, requests.boxed()).await;
+    let framing = Framing {
+        tty: crate::logs::has_tty(details.spec.as_ref()),
+    };
+    let content_type = framing.content_type(call.version);
+    let mut process = Process {
+        claim: None,
+        responses: responses.map_err(conflict)?,
+        framing,
+        stdout: call.flag("stdout"),
+        stderr: call.flag("stderr"),
+    };
+    if !call.http.headers().contains_key(UPGRADE) {
+        return streamed(content_type, |sink| async move {
+            while let Some(bytes) = process.read().await {
+                sink.send(bytes).await;
+            }
+            Ok(())
+        });
+    }
+    let upgrade = hyper::upgrade::on(&mut call.http);
+    let observer = call.http.extensions_mut().remove();
+    tokio::spawn(exec::hijack(
+        upgrade,
+        observer,
+        process,
+        interactive.then_some(input),
+    ));
+    exec::switching_protocols(content_type)
+}
+
+pub async fn prune(call: Call) -> Reply {
+    let filters = call.filters(&["label", "label!", "until"])?;
+    let until = filters.until_ms()?.unwrap_or(u64::MAX);
+    let mut unused = containers::all(&call.backend).await?;
+    unused.retain(|it| {
+        skep_docker::is_prunable(it) && it.created_ms < until && filters.prunes(&it.labels)
+    });
+    let sizes = match unused.is_empty() {
+        true => v1::StoredAnswer::default(),
+        false => {
+            call.backend
+                .call(rpc::STORED, &v1::StoredRequest {})
+                .await?
+        }
+    };
+    let (mut deleted, mut reclaimed) = (Vec::new(), 0_u64);
+    for container in unused {
+        let request = v1::RemoveContainerRequest {
+            reference: container.id.clone(),
+            ..v1::RemoveContainerRequest::default()
+        };
+        match call.backend.call(rpc::REMOVE_CONTAINER, &request).await {
+            Ok(_) => {
+                reclaimed += sizes
+                    .container_bytes
+                    .get(&container.id)
+                    .copied()
+                    .unwrap_or(0);
+                deleted.push(container.id);
+            }
+            // It was started or removed meanwhile.
+            Err(error) if error.status.is_client_error() => {}
+            Err(error) => return Err(error),
+        }
+    }
+    ok(&json!({ "ContainersDeleted": deleted, "SpaceReclaimed": reclaimed }))
+}

@@ -1,0 +1,84 @@
+//! What standalone containers need besides an attachment: service on a node that gets no view, and their own choice of
+//! ports, which no manager checks.
+
+use std::io;
+
+use ipnet::Ipv4Net;
+use skep_proto::ids::TaskId;
+use skep_proto::spec::{Protocol, PublishMode};
+use skep_proto::view::View;
+
+use crate::attach::HostPort;
+use crate::error::NetError;
+use crate::kernel::{Kernel, KernelError};
+use crate::publish;
+use crate::reconcile::{CurrentView, Inner, Netd};
+
+impl<K: Kernel> Netd<K> {
+    /// Programs the empty view if none has arrived and nothing of a cluster is on the node, so that it cannot remove
+    /// anything. Returns the failures.
+    pub async fn serve_without_view(&self) -> Vec<NetError> {
+        if self.view.borrow().is_some() {
+            return Vec::new();
+        }
+        let mut inner = self.inner.lock().await;
+        let has_tasks = inner.tasks.keys().any(|task| !task.is_standalone());
+        if has_tasks || !inner.pinned.is_empty() || self.view.borrow().is_some() {
+            return Vec::new();
+        }
+        let current = CurrentView::default();
+        let served = self.serve_tasks(&mut inner, &current.view).await;
+        let mut failures: Vec<NetError> = served.into_iter().map(|(_, error)| error).collect();
+        let wanted = publish::wanted(&current.view, &inner.tasks);
+        let taken = self.published.open(&wanted).await.failures;
+        failures.extend(taken.into_iter().map(|(_, error)| error));
+        failures.extend(self.program_node(&mut inner, &current.view).await.err());
+        self.view.send_replace(Some(current));
+        failures
+    }
+
+    /// Returns a container's address on the egress bridge, with the bridge's prefix length.
+    pub async fn egress_address(&self, task: TaskId) -> Option<Ipv4Net> {
+        let inner = self.inner.lock().await;
+        let address = inner.tasks.get(&task)?.record.way_out?;
+        Ipv4Net::new(address, inner.egress_pool?.prefix_len()).ok()
+    }
+}
+
+impl Inner {
+    /// Refuses a port that is published already, if either container is standalone. Binding it would not show the
+    /// conflict, since the daemon holds both.
+    pub(crate) fn check_ports(
+        &self,
+        task: TaskId,
+        ports: &[HostPort],
+        view: &View,
+    ) -> Result<(), NetError> {
+        for port in ports {
+            let udp = port.protocol == Protocol::Udp;
+            let container = self.tasks.iter().find(|(other, attached)| {
+                let mut held = attached.record.ports.iter();
+                **other != task
+                    && (task.is_standalone() || other.is_standalone())
+                    && held.any(|it| (it.udp, it.published) == (udp, port.published))
+            });
+            let service = view.ports.iter().find(|it| {
+                task.is_standalone()
+                    && it.mode == PublishMode::Ingress
+                    && (it.protocol, it.published) == (port.protocol, port.published)
+            });
+            let holder = match (container, service) {
+                (Some((other, _)), _) => format!("container {other} publishes it"),
+                (_, Some(it)) => format!("service {} publishes it", it.service),
+                (None, None) => continue,
+            };
+            let cause = io::Error::new(io::ErrorKind::AddrInUse, holder);
+            return Err(NetError::PortTaken {
+                port: port.published,
+                protocol: if udp { "udp" } else { "tcp" },
+                source: KernelError::new("reserve the port".to_owned(), cause),
+            });
+        }
+        Ok(())
+    }
+}

@@ -1,0 +1,225 @@
+//! Containers that users run on one node, outside any service. Names and defaults follow Docker. Pure.
+
+use std::fmt;
+use std::str::FromStr;
+
+use crate::ids::TaskId;
+use crate::network::Predefined;
+use crate::spec::{PortSpec, TaskSpec};
+
+/// The name of the network that a container is on by default.
+pub const BRIDGE: &str = "bridge";
+
+/// The last digits of every standalone container's id.
+const ID_SUFFIX: &str = "standalone";
+/// The number of values that those digits can have.
+const SUFFIX_RANGE: u128 = 36_u128.pow(10);
+const SUFFIX_VALUE: u128 = match u128::from_str_radix(ID_SUFFIX, 36) {
+    Ok(value) => value,
+    Err(_) => 0,
+};
+
+impl TaskId {
+    /// Creates the id of a standalone container from random bits, of which it keeps 76.
+    pub fn standalone(random: u128) -> Self {
+        let prefix = random % (u128::MAX / SUFFIX_RANGE);
+        Self::new(prefix * SUFFIX_RANGE + SUFFIX_VALUE)
+    }
+
+    /// Whether it is the id of a standalone container. The owner is part of the id, so that no lost record can make the
+    /// agent take a user's container for a leftover task.
+    pub fn is_standalone(self) -> bool {
+        self.bits() % SUFFIX_RANGE == SUFFIX_VALUE
+    }
+}
+
+/// A standalone container as the user described it.
+#[derive(Clone, PartialEq, Eq, Debug)]
+pub struct StandaloneSpec {
+    /// What it shares with a task: the container, limits, reservations and log driver. The other fields have no effect.
+    pub task: TaskSpec,
+    /// What a task does not have.
+    pub options: StandaloneOptions,
+}
+
+/// The options that only standalone containers have.
+#[derive(Clone, PartialEq, Eq, Debug, Default)]
+pub struct StandaloneOptions {
+    /// Its network.
+    pub network: NetworkMode,
+    /// Ports published on this node. One without a published port gets a free one at each start.
+    pub ports: Vec<PortSpec>,
+    /// Publishes every port that the image exposes.
+    pub publish_all: bool,
+    /// When it is restarted.
+    pub restart: Restart,
+    /// Removes it and its anonymous volumes when it exits.
+    pub auto_remove: bool,
+    /// Gives it a standard input that clients can attach to.
+    pub open_stdin: bool,
+    /// Closes that input when a client's input ends.
+    pub stdin_once: bool,
+    /// Rows and columns of its terminal at the start.
+    pub terminal: Option<(u16, u16)>,
+    /// Containers whose volumes and bind mounts it gets, as `NAME[:ro|:rw]`.
+    pub volumes_from: Vec<String>,
+    /// Sources of bind mounts that are created as directories if they are missing.
+    pub create_sources: Vec<String>,
+}
+
+/// The network of a standalone container.
+#[derive(Clone, PartialEq, Eq, Debug, Default)]
+pub enum NetworkMode {
+    /// The node's egress bridge.
+    #[default]
+    Bridge,
+    /// `host` or `none`.
+    Predefined(Predefined),
+    /// The network namespace of another container or of a task.
+    Container(String),
+}
+
+impl FromStr for NetworkMode {
+    type Err = String;
+
+    fn from_str(text: &str) -> Result<Self, String> {
+        match (text, text.strip_prefix("container:")) {
+            ("" | "default" | BRIDGE, _) => Ok(Self::Bridge),
+            (_, Some(other)) if !other.is_empty() => Ok(Self::Container(other.to_owned())),
+            _ => Predefined::named(text).map(Self::Predefined).ok_or_else(|| {
+                format!(
+                    "a standalone container cannot use the network \"{text}\"; use bridge, host, none, or \
+                     container:NAME, where NAME may be a task on that network"
+                )
+            }),
+        }
+    }
+}
+
+impl fmt::Display for NetworkMode {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match self {
+            Self::Bridge => f.write_str(BRIDGE),
+            Self::Predefined(network) => f.write_str(network.name()),
+            Self::Container(other) => write!(f, "container:{other}"),
+        }
+    }
+}
+
+/// The restart policy of a standalone container.
+#[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
+pub enum Restart {
+    /// Never.
+    #[default]
+    No,
+    /// After an exit code other than 0, at most this many times; 0 is unlimited.
+    OnFailure(u32),
+    /// After any exit. If a user stopped it, when the daemon starts.
+    Always,
+    /// After any exit, unless a user stopped it.
+    UnlessStopped,
+}
+
+impl Restart {
+    /// Returns Docker's name for it.
+    pub fn name(self) -> &'static str {
+        match self {
+            Self::No => "no",
+            Self::OnFailure(_) => "on-failure",
+            Self::Always => "always",
+            Self::UnlessStopped => "unless-stopped",
+        }
+    }
+
+    /// Returns the maximum number of restarts; 0 if there is no such limit.
+    pub fn max_retries(self) -> u32 {
+        match self {
+            Self::OnFailure(limit) => limit,
+            _ => 0,
+        }
+    }
+
+    /// Whether it restarts a container that has exited by itself with `code` after that many `restarts`.
+    pub fn applies(self, code: i32, restarts: u32) -> bool {
+        match self {
+            Self::No => false,
+            Self::OnFailure(limit) => code != 0 && (limit == 0 || restarts < limit),
+            Self::Always | Self::UnlessStopped => true,
+        }
+    }
+}
+
+impl FromStr for Restart {
+    type Err = String;
+
+    fn from_str(text: &str) -> Result<Self, String> {
+        let limit = text.strip_prefix("on-failure:").map(str::parse);
+        match (text, limit) {
+            ("" | "no", _) => Ok(Self::No),
+            ("always", _) => Ok(Self::Always),
+            ("unless-stopped", _) => Ok(Self::UnlessStopped),
+            ("on-failure", _) => Ok(Self::OnFailure(0)),
+            (_, Some(Ok(limit))) => Ok(Self::OnFailure(limit)),
+            _ => Err(format!(
+                "\"{text}\" is not a restart policy; use no, on-failure[:RETRIES], always or unless-stopped"
+            )),
+        }
+    }
+}
+
+impl fmt::Display for Restart {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match self.max_retries() {
+            0 => f.write_str(self.name()),
+            limit => write!(f, "{}:{limit}", self.name()),
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn an_id_names_its_owner() {
+        for random in [0, 7, u128::MAX - 1, u128::MAX] {
+            let id = TaskId::standalone(random);
+            assert!(id.is_standalone() && id.to_string().ends_with(ID_SUFFIX));
+            assert!(!TaskId::new(random).is_standalone());
+        }
+    }
+
+    #[test]
+    fn policies_and_networks_are_written_as_they_are_read() {
+        for text in [
+            "no",
+            "always",
+            "unless-stopped",
+            "on-failure",
+            "on-failure:3",
+        ] {
+            assert_eq!(text.parse::<Restart>().unwrap().to_string(), text);
+        }
+        for text in ["always:3", "on-failure:", "on-failure:-1", "any"] {
+            assert!(text.parse::<Restart>().is_err(), "{text}");
+        }
+        for text in ["bridge", "host", "none", "container:web"] {
+            assert_eq!(text.parse::<NetworkMode>().unwrap().to_string(), text);
+        }
+        for text in ["container:", "backend"] {
+            assert!(text.parse::<NetworkMode>().is_err(), "{text}");
+        }
+    }
+
+    #[test]
+    fn on_failure_counts_its_restarts() {
+        for (limit, code, restarts, applies) in [
+            (0, 0, 0, false),
+            (0, 1, 99, true),
+            (2, 1, 1, true),
+            (2, 1, 2, false),
+        ] {
+            assert_eq!(Restart::OnFailure(limit).applies(code, restarts), applies);
+        }
+    }
+}

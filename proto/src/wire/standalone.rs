@@ -1,0 +1,71 @@
+//! Standalone containers.
+
+use super::{WireError, list, message, number, v1};
+use crate::standalone::{StandaloneOptions, StandaloneSpec};
+
+impl From<&StandaloneSpec> for v1::StandaloneSpec {
+    fn from(spec: &StandaloneSpec) -> Self {
+        Self {
+            task: Some((&spec.task).into()),
+            options: Some((&spec.options).into()),
+        }
+    }
+}
+
+impl TryFrom<v1::StandaloneSpec> for StandaloneSpec {
+    type Error = WireError;
+
+    fn try_from(spec: v1::StandaloneSpec) -> Result<Self, WireError> {
+        Ok(Self {
+            task: message(spec.task, "task")?,
+            options: message(spec.options, "options")?,
+        })
+    }
+}
+
+impl From<&StandaloneOptions> for v1::StandaloneOptions {
+    fn from(options: &StandaloneOptions) -> Self {
+        Self {
+            network: options.network.to_string(),
+            ports: options.ports.iter().map(Into::into).collect(),
+            publish_all: options.publish_all,
+            restart: options.restart.to_string(),
+            auto_remove: options.auto_remove,
+            open_stdin: options.open_stdin,
+            stdin_once: options.stdin_once,
+            terminal: options.terminal.map(|(rows, columns)| v1::TerminalSize {
+                rows: rows.into(),
+                columns: columns.into(),
+            }),
+            volumes_from: options.volumes_from.clone(),
+            create_sources: options.create_sources.clone(),
+        }
+    }
+}
+
+impl TryFrom<v1::StandaloneOptions> for StandaloneOptions {
+    type Error = WireError;
+
+    fn try_from(options: v1::StandaloneOptions) -> Result<Self, WireError> {
+        let terminal = match options.terminal {
+            Some(size) => Some((
+                number(size.rows, "terminal.rows")?,
+                number(size.columns, "terminal.columns")?,
+            )),
+            None => None,
+        };
+        let (network, restart) = (options.network.parse(), options.restart.parse());
+        Ok(Self {
+            network: network.map_err(|reason: String| WireError::new("network", reason))?,
+            ports: list(options.ports, "ports")?,
+            publish_all: options.publish_all,
+            restart: restart.map_err(|reason: String| WireError::new("restart", reason))?,
+            auto_remove: options.auto_remove,
+            open_stdin: options.open_stdin,
+            stdin_once: options.stdin_once,
+            terminal,
+            volumes_from: options.volumes_from,
+            create_sources: options.create_sources,
+        })
+    }
+}

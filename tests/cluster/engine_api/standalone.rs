@@ -1,0 +1,294 @@
+//! Standalone containers on one node, with `skep` and with `docker`, in and out of a cluster.
+
+use serde_json::json;
+use skep_harness::packages;
+
+use super::Swarm;
+use crate::terminal::Terminal;
+
+const NODE: &str = "node-1";
+/// Serves its host name on port 80.
+const SERVER: &str = "box sh -c 'hostname > index.html; exec httpd -f'";
+
+impl Swarm {
+    #[track_caller]
+    fn is(&self, script: &str, expected: &str) {
+        assert_eq!(self.run(script), expected, "{script}");
+    }
+
+    #[track_caller]
+    fn exits(&self, script: &str, code: i32) {
+        let output = self.attempt(NODE, script);
+        assert_eq!(output.code, code, "{script}: {output:?}");
+    }
+
+    fn serves(&self, at: &str, name: &str) {
+        self.until(
+            &format!("skep run --rm --net host box wget -qO- {at}"),
+            name,
+        );
+    }
+}
+
+#[test]
+fn containers_run_in_and_out_of_a_cluster() {
+    let swarm = Swarm::with_nodes(1);
+    let tree = packages::tree(&["busybox-static"]);
+    let config = json!({ "Cmd": ["sh"], "Env": ["PATH=/bin"], "StopSignal": "SIGKILL" });
+    let archive = swarm.cluster.lab.file(NODE, "/tmp/box.tar".as_ref());
+    std::fs::write(archive.unwrap(), packages::image("bare:1", &tree, config)).unwrap();
+    swarm.run(
+        "skep load -i box.tar; mkdir -p root/bin root/tmp root/seed; echo seeded > root/seed/file
+         skep run --rm bare:1 busybox cat /bin/busybox > root/bin/busybox; chmod +x root/bin/busybox
+         for it in $(root/bin/busybox --list); do [ $it = busybox ] || ln -s busybox root/bin/$it; done
+         tar -C root -cf root.tar .; skep image import root.tar box",
+    );
+    for client in ["skep", "docker"] {
+        streams(&swarm, client);
+        life_cycle(&swarm, client);
+        volumes(&swarm, client);
+        files(&swarm, client);
+        networks(&swarm, client);
+    }
+    terminals(&swarm);
+    policies(&swarm);
+    restarts_and_membership(&swarm);
+    swarm.run("skep rm -fv $(skep ps -aq); skep rmi box");
+    let left = "find /var/lib/skep/standalone /var/lib/skep/images/rootfs /run/skep -name '*standalone' -mindepth 2";
+    swarm.until(left, "");
+}
+
+fn streams(swarm: &Swarm, client: &str) {
+    let run = format!("{client} run --rm");
+    swarm.is(
+        &format!("{run} box sh -c 'printf a; printf b >&2' 2> err; echo; cat err"),
+        "a\nb",
+    );
+    // Far more than the pipes hold, in both directions, and not text.
+    swarm.run(&format!(
+        "head -c 5000000 /dev/urandom > in; {run} -i box cat < in | cmp - in"
+    ));
+    for (command, code) in [
+        ("box sh -c 'exit 7'", 7),
+        ("box missing", 127),
+        ("box /seed/file", 126),
+        ("--pull never missing", 125),
+        ("--mount type=bind,src=/missing,dst=/m box true", 125),
+    ] {
+        swarm.exits(&format!("{run} {command}"), code);
+    }
+    swarm.until(&format!("{client} ps -aq"), "");
+}
+
+fn life_cycle(swarm: &Swarm, client: &str) {
+    let on = |script: &str| script.replace("CLIENT", client);
+    let state = "CLIENT inspect -f '{{.State.Status}} {{.State.ExitCode}}'"
+        .replace("inspect", "container inspect");
+    swarm.run(&on(
+        "CLIENT create --name once -l tier=a box sh -c 'echo x >> /n; wc -l < /n; exit 3'",
+    ));
+    swarm.is(&on(&format!("CLIENT logs once; {state} once")), "created 0");
+    swarm.refuses(&on("CLIENT create --name once box true"), "already in use");
+    swarm.exits(&on("CLIENT start -a once"), 3);
+    swarm.is(
+        &on("CLIENT rename once twice; CLIENT start twice; CLIENT wait twice"),
+        "twice\n3",
+    );
+    swarm.is(
+        &on(&format!("CLIENT logs twice; {state} twice")),
+        "1\n2\nexited 3",
+    );
+    swarm.refuses("skep rmi box", "standalone");
+
+    swarm.run(&on(
+        "CLIENT run -d --name trap box sh -c 'trap \"exit 4\" TERM; echo up; sleep 999 & wait'",
+    ));
+    swarm.until(&on("CLIENT logs trap"), "up");
+    swarm.refuses(&on("CLIENT rm trap"), "running");
+    swarm.prints(
+        &on("CLIENT exec trap echo in; CLIENT top trap"),
+        "sleep 999",
+    );
+    swarm.prints(&on("CLIENT stats --no-stream"), "trap");
+    swarm.is(
+        &on(&format!("CLIENT stop trap; {state} trap")),
+        "trap\nexited 4",
+    );
+    swarm.run(&on("CLIENT restart trap; CLIENT container pause trap; CLIENT container prune -f --filter label=tier=a"));
+    swarm.is(&on("CLIENT ps -a --format '{{.Names}}'"), "trap");
+    swarm.is(&on("CLIENT rm -f trap; CLIENT ps -aq"), "trap");
+}
+
+fn volumes(swarm: &Swarm, client: &str) {
+    let on = |script: &str| script.replace("CLIENT", client);
+    let count = "skep volume ls -q | wc -l";
+    swarm.run(&on(
+        "rm -rf new; CLIENT create --name data -v /seed -v /tmp/new/dir:/out box true",
+    ));
+    swarm.run(&on(
+        "CLIENT start -a data; CLIENT run --rm --volumes-from data box cp /seed/file /out",
+    ));
+    swarm.is("cat new/dir/file", "seeded");
+    swarm.refuses(
+        &on("CLIENT run --rm --volumes-from data:ro box touch /seed/x"),
+        "Read-only",
+    );
+    swarm.is(&on(&format!("CLIENT rm data; {count}")), "data\n1");
+    swarm.run(&on(
+        "skep volume prune -f; CLIENT run --rm -v /seed --tmpfs /t:size=1m box true",
+    ));
+    swarm.until(count, "0");
+}
+
+fn files(swarm: &Swarm, client: &str) {
+    let on = |script: &str| script.replace("CLIENT", client);
+    swarm.run(&on(
+        "rm -rf up down; mkdir -p up/sub; echo sent > up/sub/a
+         CLIENT create --name files -v /vol box sh -c 'ln -s /vol /link; rm -r /seed; mkdir /seed; rm /bin/vi; sleep 999'
+         CLIENT cp up files:/vol; CLIENT start files",
+    ));
+    let changes = "C /bin\nD /bin/vi\nA /link\nC /seed\nD /seed/file\nA /vol";
+    swarm.until(&on("CLIENT diff files"), changes);
+    swarm.is(
+        &on("CLIENT cp up/sub/a files:/link/b; CLIENT exec files cat /vol/b /vol/up/sub/a"),
+        "sent\nsent",
+    );
+    swarm.is(
+        &on("CLIENT stop -t 0 files; CLIENT cp files:/link/up/. down; cat down/sub/a"),
+        "files\nsent",
+    );
+    swarm.is(&on("CLIENT cp -L files:/link down/c; CLIENT cp files:/link down; cat down/c/b; readlink down/link"), "sent\n/vol");
+    swarm.refuses(&on("CLIENT cp files:/missing down"), "missing");
+    swarm.is(
+        &on("CLIENT export files | tar t | grep -E '^(vol|seed|proc)'; CLIENT rm -v files"),
+        "proc/\nseed/\nvol/\nfiles",
+    );
+}
+
+fn networks(swarm: &Swarm, client: &str) {
+    let on = |script: &str| script.replace("CLIENT", client);
+    swarm.run(&on(&format!(
+        "CLIENT run -d --name web -h w -p 8080:80 -p 127.0.0.1::80/udp {SERVER}"
+    )));
+    let address = swarm.cluster.lab.address(NODE).unwrap();
+    swarm.serves("127.0.0.1:8080", "w");
+    swarm.is(
+        &on(&format!("CLIENT run --rm box wget -qO- {address}:8080")),
+        "w",
+    );
+    swarm.is(&on("CLIENT port web 80"), "0.0.0.0:8080");
+    swarm.prints(&on("CLIENT port web"), "80/udp -> 127.0.0.1:");
+    swarm.is(
+        &on("CLIENT run --rm --network container:web box wget -qO- 127.0.0.1"),
+        "w",
+    );
+    swarm.is(
+        &on("CLIENT run --rm --network none box ls /sys/class/net/eth0 2>/dev/null || echo none"),
+        "none",
+    );
+    swarm.refuses(&on("CLIENT run --rm -p 8080:80 box true"), "publishes it");
+    swarm.refuses(
+        &on("CLIENT run --rm --network other box true"),
+        "cannot use the network",
+    );
+    swarm.run(&on("CLIENT rm -f web; CLIENT run --rm -p 8080:80 box true"));
+    swarm.until("skep ps -aq", "");
+}
+
+fn terminals(swarm: &Swarm) {
+    let open = |line: &str| {
+        Terminal::run(
+            &swarm.cluster,
+            NODE,
+            (&format!("{}{line}", swarm.prelude), ""),
+        )
+    };
+    for client in ["skep", "docker"] {
+        let mut terminal = open(&format!("{client} run -it --rm box sh"));
+        terminal.until("/ #");
+        terminal.types("stty size; exit 5\n");
+        assert!(terminal.ends(5).contains("41 101"));
+    }
+    let mut terminal = open("skep run -it --rm --name shell box sh");
+    terminal.until("/ #");
+    terminal.types("kept=6; echo set$kept\n");
+    terminal.until("set6");
+    terminal.types("\x10\x11");
+    terminal.ends(0);
+    let mut terminal = open("skep attach shell");
+    terminal.types("exit $kept\n");
+    terminal.ends(6);
+    let signalled = format!(
+        "{} run --rm box sh -c 'trap \"exit 9\" TERM; echo up; sleep 999 & wait' > said &
+         until grep -qs up said; do sleep 0.05; done; kill $!; wait $!",
+        crate::terminal::skep()
+    );
+    swarm.exits(&signalled, 9);
+}
+
+fn policies(swarm: &Swarm) {
+    let show = |name: &str, what: &str| format!("docker inspect -f '{what}' {name}");
+    let state = "{{.State.Status}} {{.RestartCount}}";
+    swarm.run("skep run -d --name fails --restart on-failure:2 box false");
+    swarm.until(&show("fails", state), "exited 2");
+    swarm.run("docker update --restart always fails; skep start fails");
+    swarm.until(&show("fails", "{{gt .RestartCount 2}}"), "true");
+    swarm.is("skep stop fails; skep ps -q; skep rm fails", "fails\nfails");
+    swarm.run(
+        "skep run -d --name sick --health-cmd 'test -e /ok' --health-interval 50ms box sleep 999",
+    );
+    let health = show("sick", "{{.State.Status}} {{.State.Health.Status}}");
+    swarm.until(&health, "running unhealthy");
+    swarm.run("skep exec sick touch /ok");
+    swarm.until(&health, "running healthy");
+    swarm.run("skep rm -f sick");
+}
+
+fn restarts_and_membership(swarm: &Swarm) {
+    let lab = &swarm.cluster.lab;
+    swarm.run(&format!(
+        "skep run -d --name web -h w -p 8080:80 --restart unless-stopped {SERVER}
+         skep run -d --name plain box sleep 999; skep run -d --rm --name brief box sleep 999
+         skep run -d --name stopped --restart unless-stopped box sleep 999; skep stop -t 0 stopped
+         skep run -d --name late -v /tmp:/t box sh -c 'until [ -e /t/go ]; do sleep 0.05; done; rm /t/go; exit 8'"
+    ));
+    let pid = "docker inspect -f '{{.State.Pid}}' web";
+    let before = swarm.run(pid);
+    let is_unharmed = || {
+        swarm.serves("127.0.0.1:8080", "w");
+        swarm.serves(&format!("{}:8080", lab.address(NODE).unwrap()), "w");
+        swarm.is(pid, &before);
+        // The node's resolver answers a malformed query itself.
+        let query = r"printf '\0\14abcdefghijkl' | tr a-l '\0' | nc 127.0.0.11 53 | wc -c";
+        swarm.is(&format!("skep exec web sh -c \"{query}\""), "14");
+    };
+    is_unharmed();
+    lab.kill_daemon(NODE).unwrap();
+    swarm.run("touch go; while [ -e go ]; do sleep 0.05; done");
+    swarm.cluster.start(NODE);
+    is_unharmed();
+    swarm.is("skep wait late; skep rm late", "8\nlate");
+
+    swarm.run("skep swarm init; skep service create --name hello -p 9090:80 skep/hello");
+    is_unharmed();
+    swarm.refuses("skep run --rm -p 9090:80 box true", "publishes it");
+    swarm.refuses(
+        "docker rm -f $(docker ps -q -f is-task=true)",
+        "belongs to a task",
+    );
+    swarm.run(
+        "skep run --rm --network container:$(docker ps -q -f is-task=true) box wget -qO- 127.0.0.1",
+    );
+    lab.stop_daemon(NODE).unwrap();
+    swarm.cluster.start(NODE);
+    is_unharmed();
+    swarm.run("skep swarm leave --force");
+    is_unharmed();
+
+    lab.kill(NODE).unwrap();
+    swarm.cluster.start(NODE);
+    swarm.serves("127.0.0.1:8080", "w");
+    let all = "docker ps -a --format '{{.Names}} {{.State}}' | sort";
+    swarm.until(all, "plain exited\nstopped exited\nweb running");
+    swarm.is("skep wait plain", "255");
+}

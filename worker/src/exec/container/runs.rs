@@ -1,0 +1,97 @@
+//! Containers that can be started again. Their root file system and volumes last from creation to removal, and each start
+//! is a run with a new supervisor.
+
+use std::path::{Path, PathBuf};
+
+use skep_image::Source;
+use skep_proto::ids::TaskId;
+use skep_proto::image::Digest;
+use skep_proto::spec::{Mount, MountSource};
+use skep_runtime::bundle::Bundle;
+use skep_runtime::runtime::Container;
+
+use super::{ContainerExec, chain, mounts, off_runtime};
+use crate::exec::{ContainerRequest, ExecError};
+use crate::volumes::VolumeRequest;
+
+/// The standard streams of a run.
+pub(crate) struct RunStreams {
+    /// The log file that all runs append to.
+    pub(crate) log: PathBuf,
+    /// Whether clients can attach to its input.
+    pub(crate) input: bool,
+}
+
+impl<S: Source + 'static> ContainerExec<S> {
+    /// Creates a container's root file system and volumes. Returns its mounts with those of the image, each volume by name.
+    pub(crate) async fn prepare_storage(
+        &self,
+        request: &ContainerRequest,
+        image: Digest,
+    ) -> Result<Vec<Mount>, ExecError> {
+        let (store, volumes, request) = (self.store.clone(), self.volumes.clone(), request.clone());
+        off_runtime(move || {
+            let rootfs = store.prepare_rootfs(request.id, &image);
+            let image = rootfs.map_err(|error| ExecError::from_chain(&error))?.image;
+            let mut all = Vec::new();
+            for (mut mount, target) in mounts::with_targets(&request.spec.mounts, &image)? {
+                if let MountSource::Volume(wanted) = &mut mount.source {
+                    let volume = volumes.acquire(&VolumeRequest {
+                        task: request.id,
+                        task_name: &request.name,
+                        wanted,
+                        target: &target.resolved.to_string_lossy(),
+                        layers: &image.layers,
+                    });
+                    wanted.name = Some(volume.map_err(|error| ExecError::from_chain(&error))?.name);
+                }
+                all.push(mount);
+            }
+            let unmounted = volumes.unmount(request.id);
+            unmounted.map_err(|error| ExecError::from_chain(&error))?;
+            Ok(all)
+        })
+        .await
+    }
+
+    /// Creates a run, without starting its program. After a failure, the container's storage stays.
+    pub(crate) async fn create_run(
+        &self,
+        request: &ContainerRequest,
+        netns: &Path,
+        streams: RunStreams,
+    ) -> Result<Container, ExecError> {
+        let image = self.origins.obtained(request).await?;
+        self.volumes.mark_started(request.id);
+        let connect = |bundle: &mut Bundle| {
+            bundle.log_path = Some(streams.log);
+            bundle.input = streams.input;
+        };
+        let container = self.make(request, image, netns, connect).await?;
+        self.forward_log(request.id, &container);
+        self.containers().insert(request.id, container.clone());
+        Ok(container)
+    }
+
+    /// Kills and deletes a container's run, if it has one.
+    pub(crate) async fn delete_run(&self, id: TaskId) -> Result<(), ExecError> {
+        if let Ok(container) = self.container(id) {
+            self.forwarders.finish(id).await;
+            container.delete().await.map_err(chain)?;
+            self.containers().remove(&id);
+        }
+        Ok(())
+    }
+
+    /// Takes up the runs that a previous daemon left. Nothing is removed.
+    pub(crate) async fn recover_runs(&self) -> Result<(), ExecError> {
+        for container in self.runtime.recover().await.map_err(chain)? {
+            if let Ok(id) = container.id().parse() {
+                self.placeholders.recover(id);
+                self.forward_log(id, &container);
+                self.containers().insert(id, container);
+            }
+        }
+        Ok(())
+    }
+}

@@ -1,0 +1,362 @@
+//! Containers that users run on this node, with or without a cluster.
+//!
+//! A container is a record, a root file system, volumes and a log. Each start adds a run, which the container layer
+//! supervises like a task's container. One operation at a time changes a container, and it finishes even if its client
+//! leaves. The agent never sees these containers.
+
+mod control;
+mod create;
+mod entry;
+mod files;
+mod health;
+mod network;
+mod record;
+mod recover;
+mod run;
+
+use std::collections::BTreeMap;
+use std::path::PathBuf;
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+
+use futures_util::future::{BoxFuture, join_all};
+use skep_image::Store;
+use skep_image::registry::Registries;
+use skep_netd::{LinuxKernel, Netd};
+use skep_proto::error::with_causes;
+use skep_proto::ids::TaskId;
+use skep_proto::image::Digest;
+use skep_proto::validate::Invalid;
+use skep_runtime::runtime::Container;
+use tokio::sync::OnceCell;
+use tokio_util::sync::CancellationToken;
+
+use crate::NodeNetwork;
+use crate::blobs::Peers;
+use crate::exec::ExecError;
+use crate::exec::container::ContainerExec;
+use crate::exec::containers::{Containers, Counts, NotFound};
+use crate::health_log::{HealthLog, HealthRecord};
+use crate::volumes::Volumes;
+pub(crate) use control::StopOptions;
+pub(crate) use entry::{Entry, Phase, Status};
+
+/// The directory of standalone containers in the data root and in the exec root.
+const DIRECTORY: &str = "standalone";
+/// The directory of their logs, below the data root.
+pub const LOGS: &str = "standalone/logs";
+
+/// What standalone containers need of the node.
+#[derive(Clone)]
+pub struct Config {
+    /// Persistent state.
+    pub data_root: PathBuf,
+    /// State that is lost on reboot.
+    pub exec_root: PathBuf,
+    /// The parent cgroup of all containers.
+    pub cgroup_parent: PathBuf,
+    /// The node's images.
+    pub store: Store,
+    /// The node's volumes.
+    pub volumes: Volumes,
+    /// The node's network.
+    pub network: NodeNetwork,
+    /// Finds an image of the store by a reference that a user typed.
+    pub find_image: fn(&Store, &str) -> Option<Digest>,
+}
+
+/// A failed operation on a standalone container.
+#[derive(Clone, Debug, thiserror::Error)]
+pub(crate) enum Error {
+    #[error(transparent)]
+    NotFound(#[from] NotFound),
+    #[error("No such image: {0}")]
+    NoImage(String),
+    #[error(transparent)]
+    Invalid(#[from] Invalid),
+    /// The state of a container forbids it.
+    #[error("{0}")]
+    Conflict(String),
+    #[error(transparent)]
+    Failed(#[from] ExecError),
+}
+
+impl Error {
+    fn failed(error: impl std::error::Error) -> Self {
+        Self::Failed(ExecError::from_chain(&error))
+    }
+
+    fn shutting_down() -> Self {
+        Self::Failed(ExecError::new("the daemon is shutting down"))
+    }
+
+    /// Docker's exit code for a container that this error kept from starting.
+    pub(crate) fn exit_code(&self) -> i32 {
+        match self {
+            Self::Failed(error) => error.exit_code(),
+            _ => None,
+        }
+        .unwrap_or(125)
+    }
+}
+
+/// A container of this node.
+pub(crate) enum Found {
+    Task(Container),
+    Standalone(Arc<Entry>),
+}
+
+/// The standalone containers of this node; clones share the same state.
+#[derive(Clone)]
+pub struct Standalone {
+    shared: Arc<Shared>,
+    /// Opened on first use, so that a node without such containers pays nothing for them.
+    engine: Arc<OnceCell<Arc<Engine>>>,
+}
+
+/// What exists before the engine is open.
+struct Shared {
+    config: Config,
+    entries: Mutex<BTreeMap<TaskId, Arc<Entry>>>,
+    /// The names in use, including those of containers that are being created.
+    names: Mutex<BTreeMap<String, TaskId>>,
+    /// The containers of the node's tasks.
+    tasks: Mutex<Containers>,
+    healths: HealthLog,
+    /// Cancelled once background work may begin.
+    resumed: CancellationToken,
+    stopping: CancellationToken,
+}
+
+/// Performs the operations on standalone containers.
+pub(crate) struct Engine {
+    shared: Arc<Shared>,
+    exec: ContainerExec<Peers>,
+    netd: Arc<Netd<LinuxKernel>>,
+    records: record::Records,
+}
+
+fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
+    mutex.lock().unwrap_or_else(PoisonError::into_inner)
+}
+
+async fn off_runtime<T: Send + 'static>(
+    work: impl FnOnce() -> Result<T, Error> + Send + 'static,
+) -> Result<T, Error> {
+    let done = skep_runtime::blocking::run(work).await;
+    done.unwrap_or_else(|_| Err(Error::shutting_down()))
+}
+
+impl std::fmt::Debug for Standalone {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        f.debug_struct("Standalone").finish_non_exhaustive()
+    }
+}
+
+impl Standalone {
+    /// Takes up the containers of a previous daemon. Call it before a worker starts, and [`Self::resume`] afterwards. A
+    /// failure is logged, and the next operation tries again.
+    pub fn open(config: Config) -> BoxFuture<'static, Self> {
+        Box::pin(async move {
+            let was_used = config.data_root.join(DIRECTORY).exists();
+            let shared = Shared {
+                config,
+                entries: Mutex::default(),
+                names: Mutex::default(),
+                tasks: Mutex::default(),
+                healths: HealthLog::default(),
+                resumed: CancellationToken::new(),
+                stopping: CancellationToken::new(),
+            };
+            let standalone = Self {
+                shared: Arc::new(shared),
+                engine: Arc::default(),
+            };
+            if was_used && let Err(error) = standalone.engine().await {
+                tracing::error!(%error, "cannot recover the standalone containers; they keep running");
+            }
+            standalone
+        })
+    }
+
+    /// Begins to handle exits and to apply restart policies. This waits for the worker, so that the first container does
+    /// not program the node's rules without the cluster's view.
+    pub fn resume(&self) {
+        self.shared.resumed.cancel();
+    }
+
+    /// Ends all background work. The containers keep running, unless `halt` says that the machine shuts down: they are
+    /// stopped then, and the next daemon applies their restart policies.
+    pub fn shutdown(&self, halt: bool) -> BoxFuture<'_, ()> {
+        Box::pin(async move {
+            self.shared.stopping.cancel();
+            let interrupt = |run: Container| async move {
+                let grace = run.stop_grace().unwrap_or(skep_proto::spec::STOP_GRACE);
+                if let Err(error) = run.interrupt(grace).await {
+                    let error = with_causes(&error);
+                    tracing::warn!(
+                        error,
+                        "cannot stop a container before the machine shuts down"
+                    );
+                }
+            };
+            if halt {
+                join_all(self.running().into_iter().map(interrupt)).await;
+            }
+            if let Some(engine) = self.engine.get() {
+                engine.netd.stop_standalone_dns().await;
+            }
+        })
+    }
+
+    /// Returns the runs of the containers that are running.
+    pub fn running(&self) -> Vec<Container> {
+        self.all().iter().filter_map(|it| it.run()).collect()
+    }
+
+    /// Adds these containers to `counts`. It reads cgroup files, so call it on a blocking thread.
+    pub fn count(&self, counts: &mut Counts) {
+        for entry in self.all() {
+            match entry.run() {
+                None => counts.stopped += 1,
+                Some(run) if run.group().is_frozen() => counts.paused += 1,
+                Some(_) => counts.running += 1,
+            }
+        }
+    }
+
+    pub(crate) fn all(&self) -> Vec<Arc<Entry>> {
+        lock(&self.shared.entries).values().cloned().collect()
+    }
+
+    pub(crate) fn set_tasks(&self, tasks: Containers) {
+        *lock(&self.shared.tasks) = tasks;
+    }
+
+    pub(crate) fn config(&self) -> &Config {
+        &self.shared.config
+    }
+
+    pub(crate) fn health(&self, id: TaskId) -> Option<HealthRecord> {
+        self.shared.healths.of(id)
+    }
+
+    /// Finds a standalone container or a task's.
+    pub(crate) fn find(&self, reference: &str) -> Result<Found, NotFound> {
+        self.shared.find(reference)
+    }
+
+    /// Finds a container that a user may change.
+    pub(crate) fn entry(&self, reference: &str) -> Result<Arc<Entry>, Error> {
+        self.shared.entry(reference)
+    }
+
+    async fn engine(&self) -> Result<Arc<Engine>, Error> {
+        let open = || Engine::open(Arc::clone(&self.shared));
+        self.engine.get_or_try_init(open).await.cloned()
+    }
+
+    /// Runs an operation to its end, even if the caller is dropped.
+    pub(crate) async fn perform<T, F>(
+        &self,
+        operation: impl FnOnce(Arc<Engine>) -> F + Send + 'static,
+    ) -> Result<T, Error>
+    where
+        T: Send + 'static,
+        F: Future<Output = Result<T, Error>> + Send + 'static,
+    {
+        let standalone = self.clone();
+        let done = tokio::spawn(async move { operation(standalone.engine().await?).await });
+        done.await.unwrap_or_else(|error| Err(Error::failed(error)))
+    }
+}
+
+impl Shared {
+    /// A name counts before an id, and an id before a prefix.
+    fn find(&self, reference: &str) -> Result<Found, NotFound> {
+        let named = lock(&self.names).get(reference).copied();
+        let task = lock(&self.tasks).find(reference);
+        let entries = lock(&self.entries);
+        if let Some(entry) = named.and_then(|id| entries.get(&id)) {
+            return Ok(Found::Standalone(Arc::clone(entry)));
+        }
+        let mut found = entries
+            .values()
+            .filter(|it| !reference.is_empty() && it.id.to_string().starts_with(reference));
+        match (found.next(), found.next(), task) {
+            (None, _, task) => task.map(Found::Task),
+            (Some(only), None, Err(NotFound::None(_))) => Ok(Found::Standalone(Arc::clone(only))),
+            _ => Err(NotFound::Several(reference.to_owned())),
+        }
+    }
+
+    fn entry(&self, reference: &str) -> Result<Arc<Entry>, Error> {
+        match self.find(reference)? {
+            Found::Standalone(entry) => Ok(entry),
+            Found::Task(_) => Err(Error::Conflict(format!(
+                "container {reference} belongs to a task; change its service instead"
+            ))),
+        }
+    }
+
+    fn reserve_name(&self, name: &str, id: TaskId) -> Result<(), Error> {
+        skep_proto::validate::container_name(name)?;
+        let mut names = lock(&self.names);
+        if let Some(holder) = names.get(name) {
+            // Clients recognise "is already in use by container".
+            return Err(Error::Conflict(format!(
+                "the name \"{name}\" is already in use by container {holder}; remove or rename that container"
+            )));
+        }
+        names.insert(name.to_owned(), id);
+        Ok(())
+    }
+}
+
+impl Config {
+    pub(crate) fn log_directory(&self, id: TaskId) -> PathBuf {
+        self.data_root.join(LOGS).join(id.to_string())
+    }
+
+    pub(crate) fn log_path(&self, id: TaskId) -> PathBuf {
+        self.log_directory(id).join("log")
+    }
+
+    /// Opens a container layer with directories of its own, which the agent's recovery does not read. Blocks.
+    fn open_exec(&self) -> Result<ContainerExec<Peers>, Error> {
+        use skep_runtime::runtime::{Runtime, RuntimePaths};
+        let root = self.data_root.join(DIRECTORY);
+        let runtime = Runtime::open(RuntimePaths {
+            exec_root: self.exec_root.join(DIRECTORY),
+            state_root: root.join("runs"),
+            cgroup_parent: self.cgroup_parent.clone(),
+        });
+        // It pulls nothing: a client pulls a missing image, with its user's login.
+        Ok(ContainerExec::open(
+            self.store.clone(),
+            Peers::none(),
+            Registries::default(),
+            runtime.map_err(Error::failed)?,
+            root.join("files"),
+            self.volumes.clone(),
+        )?)
+    }
+}
+
+impl Engine {
+    /// Runs work in the background, from the daemon's start to its shutdown.
+    fn spawn(&self, work: BoxFuture<'static, ()>) {
+        let resumed = self.shared.resumed.clone();
+        let stopping = self.shared.stopping.clone();
+        tokio::spawn(stopping.run_until_cancelled_owned(async move {
+            resumed.cancelled().await;
+            work.await;
+        }));
+    }
+}
+
+/// Logs the failure of a step that must not hold up the next ones.
+fn warn<E: std::error::Error>(id: TaskId, what: &str, result: Result<(), E>) {
+    if let Err(error) = result {
+        tracing::warn!(container.id = %id, error = with_causes(&error), "{what}");
+    }
+}

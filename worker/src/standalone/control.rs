@@ -1,0 +1,178 @@
+//! The operations that users request on an existing container.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use skep_proto::standalone::Restart;
+use skep_proto::validate;
+use skep_runtime::runtime::Container;
+
+use super::record::Record;
+use super::{Engine, Entry, Error, Phase, lock, warn};
+use crate::exec::ExecError;
+
+/// How long the kernel may take to end a killed container.
+const KILL_TIMEOUT: Duration = Duration::from_secs(10);
+
+/// How to stop a container; the defaults are its own.
+#[derive(Clone, Copy, Default)]
+pub(crate) struct StopOptions {
+    pub(crate) signal: Option<i32>,
+    pub(crate) timeout: Option<Duration>,
+}
+
+async fn end(run: &Container, options: StopOptions) -> Result<(), Error> {
+    let signal = options.signal.unwrap_or_else(|| run.stop_signal());
+    let grace = options.timeout.or(run.stop_grace()).unwrap_or_default();
+    for (signal, within) in [(signal, grace), (libc::SIGKILL, KILL_TIMEOUT)] {
+        run.kill(signal).await.map_err(Error::failed)?;
+        if tokio::time::timeout(within, run.wait()).await.is_ok() {
+            return Ok(());
+        }
+    }
+    let reason = format!(
+        "container {} was killed but has not exited after {KILL_TIMEOUT:?}",
+        run.id()
+    );
+    Err(ExecError::new(reason).into())
+}
+
+impl Engine {
+    /// Starts a container. Returns false if it was running already.
+    pub(crate) async fn start(self: &Arc<Self>, entry: &Arc<Entry>) -> Result<bool, Error> {
+        loop {
+            let turn = entry.live_turn().await?;
+            let exits = entry.status().exits;
+            match entry.run() {
+                None => return self.start_run(entry, false).await.map(|()| true),
+                Some(run) if run.ended().is_none() => return Ok(false),
+                // Its exit is about to be handled.
+                Some(_) => drop(turn),
+            }
+            entry.until(|it| it.exits != exits).await;
+        }
+    }
+
+    /// Stops a container, and keeps its policy from restarting it. Returns false if it was not running.
+    pub(crate) async fn stop(&self, entry: &Entry, options: StopOptions) -> Result<bool, Error> {
+        let turn = entry.turn().await;
+        let status = entry.status();
+        if !matches!(status.phase, Phase::Running(_) | Phase::Restarting) {
+            return Ok(false);
+        }
+        self.note_stop(entry).await;
+        // Without the turn, so that another request can kill it during the grace period.
+        drop(turn);
+        if let Phase::Running(run) = &status.phase {
+            end(run, options).await?;
+            entry.until(|it| it.exits != status.exits).await;
+            // Its ports and, with `--rm`, its name are free after that turn.
+            drop(entry.turn().await);
+        }
+        Ok(true)
+    }
+
+    async fn note_stop(&self, entry: &Entry) {
+        entry.change(|it| {
+            it.record_mut().history.stopped = true;
+            if matches!(it.phase, Phase::Restarting) {
+                it.phase = Phase::Stopped;
+            }
+        });
+        // A full disk must not keep a container running.
+        let saved = self.save(entry.id, Record::clone(&entry.record())).await;
+        warn(
+            entry.id,
+            "cannot record a stop; the next daemon may restart the container",
+            saved,
+        );
+    }
+
+    /// Sends a signal. SIGKILL and the container's stop signal count as a stop.
+    pub(crate) async fn signal(&self, entry: &Entry, signal: i32) -> Result<(), Error> {
+        let is_stopped = || Error::Conflict("the container is not running".to_owned());
+        if signal == libc::SIGKILL {
+            let stopped = self.stop(entry, KILL).await?;
+            return stopped.then_some(()).ok_or_else(is_stopped);
+        }
+        let _turn = entry.turn().await;
+        let run = entry.run().ok_or_else(is_stopped)?;
+        if signal == run.stop_signal() {
+            self.note_stop(entry).await;
+        }
+        run.kill(signal).await.map_err(Error::failed)
+    }
+
+    /// Stops a container if it runs, and starts it.
+    pub(crate) async fn restart(
+        self: &Arc<Self>,
+        entry: &Arc<Entry>,
+        options: StopOptions,
+    ) -> Result<(), Error> {
+        entry.change(|it| it.keeps = true);
+        let restarted = async {
+            self.stop(entry, options).await?;
+            self.start(entry).await.map(drop)
+        };
+        let restarted = restarted.await;
+        entry.change(|it| it.keeps = false);
+        restarted
+    }
+
+    /// Removes a container, with its anonymous volumes if `volumes` is set.
+    pub(crate) async fn remove(
+        &self,
+        entry: &Entry,
+        force: bool,
+        volumes: bool,
+    ) -> Result<(), Error> {
+        if force {
+            self.stop(entry, KILL).await?;
+        }
+        let _turn = entry.turn().await;
+        let status = entry.status();
+        match status.phase {
+            Phase::Removed => Ok(()),
+            Phase::Stopped | Phase::Removing => self.remove_stopped(entry, volumes).await,
+            Phase::Running(_) | Phase::Restarting => Err(Error::Conflict(format!(
+                "cannot remove container {}: it is running; stop it first, or use --force",
+                status.record.name
+            ))),
+        }
+    }
+
+    pub(crate) async fn rename(&self, entry: &Entry, name: String) -> Result<(), Error> {
+        let _turn = entry.live_turn().await?;
+        self.shared.reserve_name(&name, entry.id)?;
+        let mut record = Record::clone(&entry.record());
+        let before = std::mem::replace(&mut record.name, name.clone());
+        let saved = self.replace(entry, record).await;
+        lock(&self.shared.names).remove(if saved.is_ok() { &before } else { &name });
+        saved
+    }
+
+    /// Changes the restart policy, which applies from the next exit.
+    pub(crate) async fn set_restart(&self, entry: &Entry, restart: Restart) -> Result<(), Error> {
+        let _turn = entry.live_turn().await?;
+        let mut record = Record::clone(&entry.record());
+        record.spec.options.restart = restart;
+        validate::standalone(&record.spec)?;
+        let applies = restart.applies(record.history.exit_code, record.history.restarts);
+        self.replace(entry, record).await?;
+        if !applies && matches!(entry.status().phase, Phase::Restarting) {
+            entry.change(|it| it.phase = Phase::Stopped);
+        }
+        Ok(())
+    }
+
+    async fn replace(&self, entry: &Entry, record: Record) -> Result<(), Error> {
+        self.save(entry.id, record.clone()).await?;
+        entry.change(|it| it.record = record.into());
+        Ok(())
+    }
+}
+
+const KILL: StopOptions = StopOptions {
+    signal: Some(libc::SIGKILL),
+    timeout: Some(KILL_TIMEOUT),
+};

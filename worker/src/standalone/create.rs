@@ -1,0 +1,283 @@
+//! Creates and removes standalone containers. The record is written last and emptied first, so whatever has no record is
+//! a leftover.
+
+use std::collections::BTreeMap;
+use std::os::unix::fs::DirBuilderExt;
+use std::sync::Arc;
+
+use skep_image::{ImageConfig, StoredImage, familiar};
+use skep_proto::ids::TaskId;
+use skep_proto::image::BUILT_IN;
+use skep_proto::spec::{Mount, MountSource, PortSpec, Protocol, PublishMode, PullPolicy};
+use skep_proto::standalone::StandaloneSpec;
+use skep_proto::validate::{self, Invalid};
+
+use super::record::{History, Record};
+use super::{Engine, Entry, Error, Phase, lock, off_runtime, warn};
+use crate::clock::wall_now;
+use crate::exec::container::{default_arguments, default_environment};
+use crate::exec::{ContainerRequest, ExecError};
+
+/// Returns the request for a container that has no network yet.
+pub(super) fn request(id: TaskId, name: &str, spec: &StandaloneSpec) -> ContainerRequest {
+    ContainerRequest {
+        id,
+        name: name.to_owned(),
+        spec: spec.task.container.clone(),
+        limits: spec.task.limits,
+        reservations: spec.task.reservations,
+        log: spec.task.log.clone(),
+        owner_labels: BTreeMap::new(),
+        auth: None,
+        addresses: Vec::new(),
+        host_network: false,
+    }
+}
+
+/// Adds the ports that the image exposes and that are not published yet.
+fn publish_exposed(ports: &mut Vec<PortSpec>, image: &ImageConfig) {
+    let exposed = image.exposed_ports.keys();
+    for port in exposed.flat_map(|text| skep_proto::port::ports(text).unwrap_or_default()) {
+        let protocol = match port.protocol.as_str() {
+            "tcp" => Protocol::Tcp,
+            "udp" => Protocol::Udp,
+            _ => continue,
+        };
+        if ports
+            .iter()
+            .all(|it| (it.protocol, it.target) != (protocol, port.target))
+        {
+            ports.push(PortSpec {
+                protocol,
+                target: port.target,
+                published: None,
+                mode: PublishMode::Host,
+                address: None,
+            });
+        }
+    }
+}
+
+/// Adds another container's volumes and bind mounts, except at targets that are taken.
+fn inherit_mounts(own: &mut Vec<Mount>, others: &[Mount], read_only: bool) {
+    for mount in others {
+        let is_tmpfs = matches!(mount.source, MountSource::Tmpfs { .. });
+        if !is_tmpfs && own.iter().all(|it| it.target != mount.target) {
+            own.push(Mount {
+                read_only: read_only || mount.read_only,
+                ..mount.clone()
+            });
+        }
+    }
+}
+
+impl Engine {
+    /// Creates a container; an empty `name` is generated.
+    pub(crate) async fn create(
+        &self,
+        name: String,
+        mut spec: StandaloneSpec,
+    ) -> Result<TaskId, Error> {
+        validate::standalone(&spec)?;
+        let image = self.find_image(&spec.task.container.image.name).await?;
+        self.complete(&mut spec, &image)?;
+        let id = TaskId::standalone(rand::random());
+        let name = match name.is_empty() {
+            true => format!("container-{:08x}", rand::random::<u32>()),
+            false => name,
+        };
+        self.shared.reserve_name(&name, id)?;
+        match self.store(id, name.clone(), spec, &image).await {
+            Ok(record) => {
+                lock(&self.shared.entries).insert(id, Entry::new(id, record));
+                Ok(id)
+            }
+            Err(error) => {
+                lock(&self.shared.names).remove(&name);
+                warn(
+                    id,
+                    "cannot clean up after a failed creation",
+                    self.discard(id).await,
+                );
+                Err(error)
+            }
+        }
+    }
+
+    async fn find_image(&self, reference: &str) -> Result<Arc<StoredImage>, Error> {
+        let (config, reference) = (self.shared.config.clone(), reference.to_owned());
+        off_runtime(move || {
+            let digest = match (config.find_image)(&config.store, &reference) {
+                None if familiar(&reference) == BUILT_IN => {
+                    Some(config.store.built_in().map_err(Error::failed)?.digest)
+                }
+                found => found,
+            };
+            let image = digest.and_then(|digest| config.store.image(&digest));
+            image.ok_or_else(|| Error::NoImage(familiar(&reference)))
+        })
+        .await
+    }
+
+    /// Fills in what depends on the image and on other containers.
+    fn complete(&self, spec: &mut StandaloneSpec, image: &StoredImage) -> Result<(), Error> {
+        let (container, options) = (&mut spec.task.container, &mut spec.options);
+        container.image.digest = Some(image.digest);
+        container.pull = PullPolicy::Never;
+        if options.publish_all {
+            publish_exposed(&mut options.ports, &image.config);
+        }
+        for port in &mut options.ports {
+            port.mode = PublishMode::Host;
+        }
+        for text in &options.volumes_from {
+            let invalid = |reason| Invalid {
+                field: "--volumes-from",
+                reason,
+            };
+            let (reference, mode) = text.split_once(':').unwrap_or((text, "rw"));
+            if !matches!(mode, "ro" | "rw") {
+                return Err(invalid(format!("\"{text}\" is not CONTAINER[:ro|:rw]")).into());
+            }
+            // Not "not found", which makes a client pull the image.
+            let other = self.shared.entry(reference);
+            let other = other.map_err(|error| invalid(error.to_string()))?;
+            inherit_mounts(&mut container.mounts, &other.record().mounts, mode == "ro");
+        }
+        Ok(validate::standalone(spec)?)
+    }
+
+    async fn store(
+        &self,
+        id: TaskId,
+        name: String,
+        spec: StandaloneSpec,
+        image: &StoredImage,
+    ) -> Result<Record, Error> {
+        let request = request(id, &name, &spec);
+        let command = default_arguments(&image.config, &request.spec).map_err(|error| Invalid {
+            field: "COMMAND",
+            reason: error.to_string(),
+        })?;
+        let record = Record {
+            mounts: self.exec.prepare_storage(&request, image.digest).await?,
+            ports: Vec::new(),
+            history: History {
+                created_ms: wall_now().unix_millis(),
+                command,
+                env: default_environment(&image.config, &request),
+                ..History::default()
+            },
+            name,
+            spec,
+        };
+        self.create_log(id).await?;
+        self.save(id, record.clone()).await?;
+        Ok(record)
+    }
+
+    /// Creates the log unless it exists, so that it can be read before the first run.
+    pub(super) async fn create_log(&self, id: TaskId) -> Result<(), Error> {
+        let config = &self.shared.config;
+        let (directory, path) = (config.log_directory(id), config.log_path(id));
+        off_runtime(move || {
+            let mut builder = std::fs::DirBuilder::new();
+            let created = builder.recursive(true).mode(0o700).create(directory);
+            let open = |()| {
+                std::fs::File::options()
+                    .create(true)
+                    .append(true)
+                    .open(&path)
+            };
+            created.and_then(open).map(drop).map_err(|error| {
+                ExecError::new(format!("cannot create {}: {error}", path.display())).into()
+            })
+        })
+        .await
+    }
+
+    pub(super) async fn save(&self, id: TaskId, record: Record) -> Result<(), Error> {
+        let records = self.records.clone();
+        off_runtime(move || {
+            records.save(id, &record).map_err(|error| {
+                let reason = format!(
+                    "cannot save the record of container {}: {error}",
+                    record.name
+                );
+                ExecError::new(reason).into()
+            })
+        })
+        .await
+    }
+
+    /// Removes a container that does not run, in its turn. A failure leaves it to be removed again.
+    pub(super) async fn remove_stopped(
+        &self,
+        entry: &Entry,
+        with_volumes: bool,
+    ) -> Result<(), Error> {
+        let (id, record) = (entry.id, entry.record());
+        let (records, volumes) = (self.records.clone(), self.shared.config.volumes.clone());
+        let is_durable = !record.spec.options.auto_remove;
+        off_runtime(move || {
+            if !with_volumes {
+                volumes.keep_anonymous(id).map_err(Error::failed)?;
+            }
+            records.mark_removed(id, is_durable).map_err(Error::failed)
+        })
+        .await?;
+        entry.change(|it| it.phase = Phase::Removing);
+        let (detached, discarded) = tokio::join!(self.disconnect(entry), self.discard(id));
+        detached.and(discarded)?;
+        lock(&self.shared.entries).remove(&id);
+        lock(&self.shared.names).retain(|_, holder| *holder != id);
+        lock(&entry.clients).clear();
+        self.shared.healths.forget(id);
+        entry.change(|it| it.phase = Phase::Removed);
+        Ok(())
+    }
+
+    /// Deletes all files of a container, its record last.
+    pub(super) async fn discard(&self, id: TaskId) -> Result<(), Error> {
+        self.exec.remove(id).await?;
+        let (records, log) = (self.records.clone(), self.shared.config.log_directory(id));
+        off_runtime(move || {
+            let removed = skep_fs::tree::remove(&log).and_then(|()| records.delete(id));
+            removed.map_err(Error::failed)
+        })
+        .await
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use skep_proto::mount::{short, tmpfs};
+
+    use super::*;
+
+    #[test]
+    fn inherited_mounts_yield_to_own_ones_and_stay_read_only() {
+        let all = |texts: &[&str]| Vec::from_iter(texts.iter().map(|it| short(it).unwrap()));
+        let mut others = all(&["a:/a", "b:/b", "/c:/c:ro"]);
+        others.push(tmpfs("/run").unwrap());
+        for (read_only, expected) in [(false, "b:/b"), (true, "b:/b:ro")] {
+            let mut own = all(&["mine:/a"]);
+            inherit_mounts(&mut own, &others, read_only);
+            assert_eq!(own, all(&["mine:/a", expected, "/c:/c:ro"]));
+        }
+    }
+
+    #[test]
+    fn each_exposed_port_is_published_once() {
+        let mut image = ImageConfig::default();
+        for port in ["80", "80/tcp", "80/udp", "9/sctp", "http"] {
+            image
+                .exposed_ports
+                .insert(port.to_owned(), serde_json::json!({}));
+        }
+        let mut ports = Vec::new();
+        publish_exposed(&mut ports, &image);
+        let found: Vec<_> = ports.iter().map(|it| (it.target, it.protocol)).collect();
+        assert_eq!(found, [(80, Protocol::Tcp), (80, Protocol::Udp)]);
+    }
+}

@@ -1,0 +1,157 @@
+//! Access to the files of a standalone container, whether or not it runs.
+
+use std::collections::BTreeMap;
+use std::fs;
+use std::io;
+use std::os::unix::fs::{FileTypeExt, MetadataExt};
+use std::path::{Path, PathBuf};
+
+use skep_fs::layers::merged_at;
+use skep_runtime::runtime::Container;
+
+use super::run::create_sources;
+use super::{Engine, Entry, Error, create, warn};
+use crate::exec::container::RunStreams;
+
+/// What the runtime creates in every container.
+const RUNTIME_FILES: [&str; 9] = [
+    "/.dockerenv",
+    "/dev",
+    "/etc",
+    "/etc/hostname",
+    "/etc/hosts",
+    "/etc/mtab",
+    "/etc/resolv.conf",
+    "/proc",
+    "/sys",
+];
+
+/// How a path differs from the image, with Docker's numbers.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub(crate) enum Change {
+    Changed = 0,
+    Added = 1,
+    Deleted = 2,
+}
+
+impl Engine {
+    /// Runs blocking work with a run of the container. If it has none, one is created and never started, which mounts its
+    /// root and its volumes exactly as a start would.
+    pub(crate) async fn with_run<T: Send + 'static>(
+        &self,
+        entry: &Entry,
+        work: Box<dyn FnOnce(Container) -> T + Send>,
+    ) -> Result<T, Error> {
+        let turn = entry.live_turn().await?;
+        if let Some(run) = entry.run() {
+            drop(turn);
+            return tokio::task::spawn_blocking(move || work(run))
+                .await
+                .map_err(Error::failed);
+        }
+        let done = match self.create_idle_run(entry).await {
+            Ok(run) => tokio::task::spawn_blocking(move || work(run))
+                .await
+                .map_err(Error::failed),
+            Err(error) => Err(error),
+        };
+        self.release_run(entry).await;
+        warn(
+            entry.id,
+            "cannot delete a run",
+            self.exec.delete_run(entry.id).await,
+        );
+        done
+    }
+
+    async fn create_idle_run(&self, entry: &Entry) -> Result<Container, Error> {
+        let (id, record) = (entry.id, entry.record());
+        self.exec.delete_run(id).await?;
+        self.create_log(id).await?;
+        create_sources(record.spec.options.create_sources.clone()).await?;
+        let mut request = create::request(id, &record.name, &record.spec);
+        // Its program never runs, so it needs no network of its own.
+        request.host_network = true;
+        request.spec.sysctls.clear();
+        request.spec.privileges.devices.clear();
+        let streams = RunStreams {
+            log: self.shared.config.log_path(id),
+            input: false,
+        };
+        Ok(self
+            .exec
+            .create_run(&request, &self.netd.host_netns(), streams)
+            .await?)
+    }
+
+    /// Compares a container's writable layer with its image.
+    pub(crate) async fn changes(&self, entry: &Entry) -> Result<BTreeMap<PathBuf, Change>, Error> {
+        let _turn = entry.live_turn().await?;
+        let (id, store) = (entry.id, self.shared.config.store.clone());
+        let image = entry.record().spec.task.container.image.clone();
+        let compared = tokio::task::spawn_blocking(move || {
+            let digest = image.digest.ok_or(Error::NoImage(image.name))?;
+            let rootfs = store.prepare_rootfs(id, &digest).map_err(Error::failed)?;
+            compare(&rootfs.upper, &rootfs.lower).map_err(Error::failed)
+        });
+        compared.await.map_err(Error::failed)?
+    }
+}
+
+fn is_whiteout(about: &fs::Metadata) -> bool {
+    about.file_type().is_char_device() && about.rdev() == 0
+}
+
+/// Whether the merged `layers` have something at `path`, which passes no link before its last name.
+fn exists(layers: &[&PathBuf], path: &Path) -> bool {
+    let topmost = layers
+        .iter()
+        .find_map(|layer| layer.join(path).symlink_metadata().ok());
+    topmost.is_some_and(|about| !is_whiteout(&about))
+}
+
+fn names(directory: &Path) -> io::Result<Vec<std::ffi::OsString>> {
+    match fs::read_dir(directory) {
+        // The container may be running.
+        Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(Vec::new()),
+        entries => entries?.map(|entry| Ok(entry?.file_name())).collect(),
+    }
+}
+
+fn compare(upper: &PathBuf, lower: &[PathBuf]) -> io::Result<BTreeMap<PathBuf, Change>> {
+    let mut changes = BTreeMap::new();
+    // Each directory, the image's layers that have it, and whether they show through.
+    let mut pending = vec![(PathBuf::new(), Vec::from_iter(lower), true)];
+    while let Some((directory, layers, is_merged)) = pending.pop() {
+        for layer in layers.iter().filter(|_| !is_merged) {
+            let hidden = names(&layer.join(&directory))?
+                .into_iter()
+                .map(|it| directory.join(it));
+            let hidden = hidden.filter(|path| exists(&layers, path));
+            changes.extend(hidden.map(|path| (Path::new("/").join(path), Change::Deleted)));
+        }
+        for name in names(&upper.join(&directory))? {
+            let path = directory.join(name);
+            let Ok(about) = upper.join(&path).symlink_metadata() else {
+                continue;
+            };
+            let change = match (is_whiteout(&about), exists(&layers, &path)) {
+                (true, _) => Change::Deleted,
+                (false, true) => Change::Changed,
+                (false, false) => Change::Added,
+            };
+            changes.insert(Path::new("/").join(&path), change);
+            if about.is_dir() {
+                let shown = merged_at(&[&[upper], &layers[..]].concat(), &path)?;
+                let inner = merged_at(&layers, &path)?;
+                pending.push((path, inner, is_merged && shown.len() > 1));
+            }
+        }
+    }
+    for path in RUNTIME_FILES.iter().rev().map(Path::new) {
+        if !changes.keys().any(|other| other.parent() == Some(path)) {
+            changes.remove(path);
+        }
+    }
+    Ok(changes)
+}

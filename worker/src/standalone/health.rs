@@ -1,0 +1,37 @@
+//! Runs the health checks of a standalone container. As in Docker, the result is only shown.
+
+use super::{Engine, Entry, create};
+use crate::clock::{Clock, wall_now};
+use crate::health::{Health, PriorHealth};
+use crate::health_log::Condition;
+use crate::health_run::{MAX_OUTPUT, outcome, plan, test};
+
+impl Engine {
+    /// Checks a running container for as long as this is polled; returns at once if it has no check.
+    pub(super) async fn check_health(&self, entry: &Entry) {
+        let (id, record, healths) = (entry.id, entry.record(), &self.shared.healths);
+        let request = create::request(id, &record.name, &record.spec);
+        let Some(check) = self.exec.health_check(&request).await else {
+            return;
+        };
+        let (clock, plan, timeout) = (Clock::new(), plan(&check), check.timeout);
+        let mut health = Health::begin(check, clock.now(), PriorHealth::Nothing);
+        healths.record(id, Condition::Starting, 0, None);
+        loop {
+            tokio::time::sleep(clock.until(health.next())).await;
+            let began = wall_now();
+            let ran = self.exec.run(id, &plan, timeout, MAX_OUTPUT).await;
+            if self.exec.is_paused(id).await {
+                health.pass_over(clock.now());
+                continue;
+            }
+            let result = test(began, &ran);
+            let condition = match health.record(outcome(ran, timeout), clock.now()) {
+                Some(_) => Condition::Unhealthy,
+                None if health.is_well() => Condition::Healthy,
+                None => Condition::Starting,
+            };
+            healths.record(id, condition, health.failures(), Some(result));
+        }
+    }
+}

@@ -1,0 +1,176 @@
+//! Connects a run to its network, and repairs the network while no agent does.
+
+use std::fs::File;
+use std::io;
+use std::net::{Ipv4Addr, SocketAddr};
+use std::os::fd::AsRawFd;
+use std::os::unix::fs::MetadataExt;
+use std::path::PathBuf;
+use std::sync::Arc;
+use std::time::Duration;
+
+use skep_netd::HostPort;
+use skep_proto::error::with_causes;
+use skep_proto::network::Predefined;
+use skep_proto::spec::{PortSpec, Protocol};
+use skep_proto::standalone::NetworkMode;
+use socket2::{Domain, Socket, Type};
+
+use super::{Engine, Entry, Error, Found};
+use crate::exec::{ContainerRequest, ExecError};
+
+/// Interval between checks whether the agent is gone.
+const AGENT_POLL: Duration = Duration::from_secs(1);
+
+/// The network namespace for a run.
+pub(super) struct Namespace {
+    pub(super) path: PathBuf,
+    /// Its published ports.
+    pub(super) ports: Vec<PortSpec>,
+    /// Another container's namespace, which `path` refers to.
+    _open: Option<File>,
+}
+
+/// Gives each port without a published one a port that is free now.
+fn choose_ports(wanted: &[PortSpec]) -> io::Result<Vec<PortSpec>> {
+    // They stay open to the end, so that no port is chosen twice.
+    let mut probes = Vec::new();
+    let mut ports = wanted.to_vec();
+    for port in ports.iter_mut().filter(|it| it.published.is_none()) {
+        let kind = match port.protocol {
+            Protocol::Tcp => Type::STREAM,
+            Protocol::Udp => Type::DGRAM,
+        };
+        let probe = Socket::new(Domain::IPV4, kind, None)?;
+        probe.bind(&SocketAddr::from((Ipv4Addr::UNSPECIFIED, 0)).into())?;
+        port.published = probe.local_addr()?.as_socket().map(|it| it.port());
+        probes.push(probe);
+    }
+    Ok(ports)
+}
+
+impl Engine {
+    /// Prepares the namespace of a container's next run, and completes `request` with what follows from it.
+    pub(super) async fn connect(
+        &self,
+        entry: &Entry,
+        request: &mut ContainerRequest,
+    ) -> Result<Namespace, Error> {
+        let (id, record) = (entry.id, entry.record());
+        let mut namespace = Namespace {
+            path: self.netd.host_netns(),
+            ports: Vec::new(),
+            _open: None,
+        };
+        match &record.spec.options.network {
+            NetworkMode::Container(other) => return self.join(other, request),
+            NetworkMode::Predefined(Predefined::Host) => {
+                request.host_network = true;
+                return Ok(namespace);
+            }
+            NetworkMode::Predefined(Predefined::None) | NetworkMode::Bridge => {}
+        }
+        entry.change(|it| it.has_network = true);
+        self.serve_without_view().await;
+        namespace.path = self.netd.prepare_netns(id).await.map_err(Error::failed)?;
+        if record.spec.options.network != NetworkMode::Bridge {
+            return Ok(namespace);
+        }
+        namespace.ports = choose_ports(&record.spec.options.ports)
+            .map_err(|error| ExecError::new(format!("cannot find a free port: {error}")))?;
+        let ports = namespace.ports.iter().map(|port| HostPort {
+            protocol: port.protocol,
+            published: port.published.unwrap_or_default(),
+            target: port.target,
+            address: port.address,
+        });
+        let ports: Vec<HostPort> = ports.collect();
+        let attached = self
+            .netd
+            .attach_with_dns(id, None, &[], &ports, &request.spec.dns);
+        attached.await.map_err(Error::failed)?;
+        let address = self.netd.egress_address(id).await;
+        request.addresses.extend(address.map(|it| it.addr()));
+        entry.change(|it| it.address = address);
+        Ok(namespace)
+    }
+
+    fn join(&self, reference: &str, request: &mut ContainerRequest) -> Result<Namespace, Error> {
+        let refused = |why: &str| {
+            Error::Conflict(format!(
+                "cannot join the network of container {reference}: {why}"
+            ))
+        };
+        let found = self.shared.find(reference);
+        let other = match found.map_err(|error| refused(&error.to_string()))? {
+            Found::Task(container) => Some(container),
+            Found::Standalone(entry) => {
+                request
+                    .addresses
+                    .extend(entry.status().address.map(|it| it.addr()));
+                entry.run()
+            }
+        };
+        let other = other.ok_or_else(|| refused("it is not running"))?;
+        let file = other
+            .network_namespace()
+            .and_then(|path| File::open(path).ok());
+        // Checked afterwards, since the PID of a container that has exited may be another process's.
+        let file = file.filter(|_| other.ended().is_none());
+        let file = file.ok_or_else(|| refused("it is not running"))?;
+        let own = std::fs::metadata("/proc/self/ns/net").map_err(Error::failed)?;
+        request.host_network = file.metadata().map_err(Error::failed)?.ino() == own.ino();
+        if request.spec.hostname.is_none() {
+            let name = other
+                .env()
+                .iter()
+                .find_map(|it| it.strip_prefix("HOSTNAME="));
+            request.spec.hostname = name.map(str::to_owned);
+        }
+        Ok(Namespace {
+            path: format!("/proc/{}/fd/{}", std::process::id(), file.as_raw_fd()).into(),
+            ports: Vec::new(),
+            _open: Some(file),
+        })
+    }
+
+    /// Frees a container's namespace, address and ports.
+    pub(super) async fn disconnect(&self, entry: &Entry) -> Result<(), Error> {
+        if entry.status().has_network {
+            self.netd.detach(entry.id).await.map_err(Error::failed)?;
+            entry.change(|it| (it.has_network, it.address) = (false, None));
+        }
+        Ok(())
+    }
+
+    async fn serve_without_view(&self) {
+        for failure in self.netd.serve_without_view().await {
+            tracing::warn!(error = with_causes(&failure), "cannot program the network");
+        }
+    }
+
+    /// Repairs the network whenever no agent does. Never returns.
+    pub(super) async fn maintain_network(self: Arc<Self>) {
+        let mut failures = Vec::new();
+        loop {
+            self.serve_without_view().await;
+            if self.shared.config.network.has_agent() {
+                tokio::time::sleep(AGENT_POLL).await;
+                continue;
+            }
+            let changes = self.netd.changes().await;
+            let repairs = self.netd.repair(changes).await;
+            for repair in &repairs.repaired {
+                tracing::warn!(
+                    repair,
+                    "repaired the network after something else changed it"
+                );
+            }
+            let failed = Vec::from_iter(repairs.failures.iter().map(|it| with_causes(it)));
+            for error in failed.iter().filter(|error| !failures.contains(*error)) {
+                tracing::warn!(error, "cannot repair the network; retrying");
+            }
+            failures = failed;
+        }
+    }
+}

@@ -1,0 +1,231 @@
+//! The records of standalone containers: a file for each, with a format byte and a protobuf message.
+//!
+//! An empty file says that the container is to be removed. Truncating works on a full disk, and an empty file is also what
+//! a power failure leaves of a record that was not synced, which only those of containers with `--rm` are not.
+
+use std::collections::BTreeMap;
+use std::fs::{self, File, OpenOptions};
+use std::io::{self, Write};
+use std::os::unix::fs::{DirBuilderExt, OpenOptionsExt};
+use std::path::PathBuf;
+
+use prost::Message;
+use skep_proto::ids::TaskId;
+use skep_proto::spec::{Mount, PortSpec};
+use skep_proto::standalone::StandaloneSpec;
+use skep_proto::wire::{self, WireError, v1};
+
+const FORMAT: u8 = 1;
+
+/// All that is known of a container without its supervisor.
+#[derive(Clone, PartialEq, Eq, Debug)]
+pub(crate) struct Record {
+    pub(crate) name: String,
+    /// With the digest of its image.
+    pub(crate) spec: StandaloneSpec,
+    /// Its mounts and those of its image, each volume by name.
+    pub(crate) mounts: Vec<Mount>,
+    /// The ports of its latest run.
+    pub(crate) ports: Vec<PortSpec>,
+    pub(crate) history: History,
+}
+
+/// What has happened to a container. To add a field, give it a new tag and a default that means "not known".
+#[derive(Clone, PartialEq, Eq, Message)]
+pub(crate) struct History {
+    #[prost(uint64, tag = "1")]
+    pub created_ms: u64,
+    /// 0 if it has never run.
+    #[prost(uint64, tag = "2")]
+    pub started_ms: u64,
+    #[prost(uint64, tag = "3")]
+    pub ended_ms: u64,
+    /// It was started, and its exit is not recorded.
+    #[prost(bool, tag = "4")]
+    pub running: bool,
+    /// A user has stopped it since its last start.
+    #[prost(bool, tag = "5")]
+    pub stopped: bool,
+    #[prost(int32, tag = "6")]
+    pub exit_code: i32,
+    /// Why it did not start, or was lost.
+    #[prost(string, tag = "7")]
+    pub error: String,
+    #[prost(bool, tag = "8")]
+    pub out_of_memory: bool,
+    #[prost(uint32, tag = "9")]
+    pub restarts: u32,
+    /// The program with the image's defaults applied, as is the environment.
+    #[prost(string, repeated, tag = "10")]
+    pub command: Vec<String>,
+    #[prost(string, repeated, tag = "11")]
+    pub env: Vec<String>,
+}
+
+#[derive(Clone, PartialEq, Message)]
+struct Stored {
+    #[prost(string, tag = "1")]
+    name: String,
+    #[prost(message, optional, tag = "2")]
+    spec: Option<v1::StandaloneSpec>,
+    #[prost(message, repeated, tag = "3")]
+    mounts: Vec<v1::Mount>,
+    #[prost(message, repeated, tag = "4")]
+    ports: Vec<v1::PortSpec>,
+    #[prost(message, optional, tag = "5")]
+    history: Option<History>,
+}
+
+impl Record {
+    fn to_bytes(&self) -> Vec<u8> {
+        let stored = Stored {
+            name: self.name.clone(),
+            spec: Some((&self.spec).into()),
+            mounts: self.mounts.iter().map(Into::into).collect(),
+            ports: self.ports.iter().map(Into::into).collect(),
+            history: Some(self.history.clone()),
+        };
+        [vec![FORMAT], stored.encode_to_vec()].concat()
+    }
+
+    fn from_bytes(bytes: &[u8]) -> Result<Self, WireError> {
+        let Some((&FORMAT, body)) = bytes.split_first() else {
+            return Err(WireError::new(
+                "format",
+                "it is from a newer release, or damaged",
+            ));
+        };
+        let stored = Stored::decode(body);
+        let stored = stored.map_err(|error| WireError::new("record", error.to_string()))?;
+        Ok(Self {
+            name: stored.name,
+            spec: wire::message(stored.spec, "spec")?,
+            mounts: wire::list(stored.mounts, "mounts")?,
+            ports: wire::list(stored.ports, "ports")?,
+            history: stored
+                .history
+                .ok_or_else(|| WireError::missing("history"))?,
+        })
+    }
+}
+
+/// What a record's file holds.
+#[derive(PartialEq, Eq, Debug)]
+pub(super) enum Loaded {
+    Container(Box<Record>),
+    Removed,
+    /// Its container is left as it is.
+    Unreadable(String),
+}
+
+/// The directory of records. All methods block.
+#[derive(Clone)]
+pub(super) struct Records(pub(super) PathBuf);
+
+impl Records {
+    fn path(&self, id: TaskId) -> PathBuf {
+        self.0.join(id.to_string())
+    }
+
+    pub(super) fn load(&self) -> io::Result<BTreeMap<TaskId, Loaded>> {
+        let mut builder = fs::DirBuilder::new();
+        builder.recursive(true).mode(0o700).create(&self.0)?;
+        let mut found = BTreeMap::new();
+        for entry in fs::read_dir(&self.0)? {
+            let path = entry?.path();
+            let name = path.file_name().unwrap_or_default().to_string_lossy();
+            if name.ends_with(".new") {
+                drop(fs::remove_file(&path));
+            }
+            let Ok(id) = name.parse::<TaskId>() else {
+                continue;
+            };
+            let loaded = match fs::read(&path) {
+                Ok(bytes) if bytes.is_empty() => Loaded::Removed,
+                Ok(bytes) => match Record::from_bytes(&bytes) {
+                    Ok(record) => Loaded::Container(Box::new(record)),
+                    Err(error) => Loaded::Unreadable(error.to_string()),
+                },
+                Err(error) => Loaded::Unreadable(error.to_string()),
+            };
+            found.insert(id, loaded);
+        }
+        Ok(found)
+    }
+
+    /// Replaces a record atomically.
+    pub(super) fn save(&self, id: TaskId, record: &Record) -> io::Result<()> {
+        let (path, is_durable) = (self.path(id), !record.spec.options.auto_remove);
+        let fresh = path.with_extension("new");
+        let write = || -> io::Result<()> {
+            let mut options = OpenOptions::new();
+            options.write(true).create(true).truncate(true).mode(0o600);
+            let mut file = options.open(&fresh)?;
+            file.write_all(&record.to_bytes())?;
+            if is_durable {
+                file.sync_all()?;
+            }
+            fs::rename(&fresh, &path)
+        };
+        write().inspect_err(|_| drop(fs::remove_file(&fresh)))?;
+        match is_durable {
+            true => File::open(&self.0)?.sync_all(),
+            false => Ok(()),
+        }
+    }
+
+    /// Notes that a container is to be removed.
+    pub(super) fn mark_removed(&self, id: TaskId, is_durable: bool) -> io::Result<()> {
+        let file = File::create(self.path(id))?;
+        if is_durable { file.sync_all() } else { Ok(()) }
+    }
+
+    pub(super) fn delete(&self, id: TaskId) -> io::Result<()> {
+        skep_fs::tree::remove(&self.path(id))
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use skep_proto::spec::{ContainerSpec, TaskSpec};
+    use skep_proto::standalone::{Restart, StandaloneOptions};
+
+    use super::*;
+
+    #[test]
+    fn only_an_empty_record_means_removal() {
+        let directory = tempfile::tempdir().unwrap();
+        let (records, id) = (Records(directory.path().into()), TaskId::standalone(1));
+        let record = Record {
+            name: "db".into(),
+            spec: StandaloneSpec {
+                task: TaskSpec::new(ContainerSpec::new("postgres:17")),
+                options: StandaloneOptions {
+                    restart: Restart::OnFailure(3),
+                    terminal: Some((24, 80)),
+                    ..StandaloneOptions::default()
+                },
+            },
+            mounts: vec![skep_proto::mount::short("data:/data:ro").unwrap()],
+            ports: Vec::new(),
+            history: History {
+                exit_code: 3,
+                ..History::default()
+            },
+        };
+        let load = || records.load().unwrap().remove(&id);
+        records.save(id, &record).unwrap();
+        let unfinished = records.path(id).with_extension("new");
+        fs::write(&unfinished, [FORMAT]).unwrap();
+        assert_eq!(load(), Some(Loaded::Container(Box::new(record.clone()))));
+        assert!(!unfinished.exists());
+        for damaged in [&[2][..], &[FORMAT], &record.to_bytes()[..9]] {
+            fs::write(records.path(id), damaged).unwrap();
+            assert!(matches!(load(), Some(Loaded::Unreadable(_))), "{damaged:?}");
+        }
+        records.mark_removed(id, true).unwrap();
+        assert_eq!(load(), Some(Loaded::Removed));
+        records.delete(id).unwrap();
+        assert_eq!(load(), None);
+    }
+}

@@ -1,0 +1,238 @@
+//! Starts a run, waits for its exit, and then removes or restarts the container.
+
+use std::sync::Arc;
+use std::time::{Duration, UNIX_EPOCH};
+
+use skep_runtime::runtime::{Container, Ended, TerminalSize};
+
+use super::record::Record;
+use super::{Engine, Entry, Error, Phase, Status, create, lock, off_runtime, warn};
+use crate::clock::wall_now;
+use crate::exec::ExecError;
+use crate::exec::container::RunStreams;
+
+/// Docker's delay before a restart. It doubles with each run that ends quickly.
+const FIRST_DELAY: Duration = Duration::from_millis(100);
+const MAX_DELAY: Duration = Duration::from_secs(60);
+/// A run of this many milliseconds resets the delay.
+const LONG_RUN_MS: u64 = 10_000;
+/// The exit code of a container whose exit was not observed.
+pub(super) const LOST: i32 = 255;
+
+fn restart_delay(short_runs: u32) -> Duration {
+    let factor = 2_u32.saturating_pow(short_runs.saturating_sub(1));
+    FIRST_DELAY.saturating_mul(factor).min(MAX_DELAY)
+}
+
+impl Status {
+    /// Notes an exit or a failed start, and decides whether the policy starts the container again.
+    fn note_end(&mut self, code: i32, error: String, may_restart: bool) {
+        let record = self.record_mut();
+        let history = &mut record.history;
+        (history.running, history.exit_code, history.error) = (false, code, error);
+        let policy = record.spec.options.restart;
+        let restarts = may_restart && !history.stopped && policy.applies(code, history.restarts);
+        self.phase = if restarts {
+            Phase::Restarting
+        } else {
+            Phase::Stopped
+        };
+        self.short_runs = self.short_runs.saturating_add(1);
+        self.exits += 1;
+    }
+
+    fn note_exit(&mut self, ended: Ended) {
+        let at = ended.at.duration_since(UNIX_EPOCH).unwrap_or_default();
+        let history = &mut self.record_mut().history;
+        history.ended_ms = u64::try_from(at.as_millis()).unwrap_or(u64::MAX);
+        history.out_of_memory = ended.out_of_memory;
+        if history.ended_ms.saturating_sub(history.started_ms) >= LONG_RUN_MS {
+            self.short_runs = 0;
+        }
+        // An exit code speaks for itself.
+        let error = ended
+            .reason
+            .filter(|_| ended.code == LOST || ended.out_of_memory);
+        self.note_end(ended.code, error.unwrap_or_default(), true);
+    }
+}
+
+impl Engine {
+    /// Starts a container that does not run, in its turn. `by_policy` is false if a user asks for it.
+    pub(super) async fn start_run(
+        self: &Arc<Self>,
+        entry: &Arc<Entry>,
+        by_policy: bool,
+    ) -> Result<(), Error> {
+        if self.shared.stopping.is_cancelled() {
+            return Err(Error::shutting_down());
+        }
+        entry.change(|it| {
+            it.keeps = false;
+            it.short_runs = if by_policy { it.short_runs } else { 0 };
+            let history = &mut it.record_mut().history;
+            history.stopped = false;
+            history.restarts = if by_policy {
+                history.restarts.saturating_add(1)
+            } else {
+                0
+            };
+        });
+        let error = match self.launch(entry).await {
+            Ok((run, record)) => {
+                self.shared.healths.forget(entry.id);
+                entry.change(|it| {
+                    (it.record, it.phase) = (record.into(), Phase::Running(run.clone()))
+                });
+                self.supervise(entry, run);
+                return Ok(());
+            }
+            Err(error) => error,
+        };
+        self.release_run(entry).await;
+        for client in std::mem::take(&mut *lock(&entry.clients)) {
+            drop(client.sender.send(Err(error.clone())));
+        }
+        entry.change(|it| it.note_end(error.exit_code(), error.to_string(), by_policy));
+        self.after_end(entry).await;
+        Err(error)
+    }
+
+    /// Creates and starts a run. Its record is saved in between, so no program runs that the record does not know of.
+    async fn launch(&self, entry: &Entry) -> Result<(Container, Record), Error> {
+        let (id, mut record) = (entry.id, Record::clone(&entry.record()));
+        let options = record.spec.options.clone();
+        self.exec.delete_run(id).await?;
+        self.create_log(id).await?;
+        create_sources(options.create_sources).await?;
+        let mut request = create::request(id, &record.name, &record.spec);
+        let namespace = self.connect(entry, &mut request).await?;
+        let streams = RunStreams {
+            log: self.shared.config.log_path(id),
+            input: options.open_stdin,
+        };
+        let run = self
+            .exec
+            .create_run(&request, &namespace.path, streams)
+            .await?;
+        let sockets = self.netd.take_dns_sockets(id);
+        if !sockets.is_empty() {
+            let held = run.hold(&sockets).await;
+            warn(id, "cannot pass the DNS sockets to the supervisor", held);
+        }
+        if let Some((rows, columns)) = options.terminal {
+            run.resize(TerminalSize { rows, columns })
+                .await
+                .map_err(Error::failed)?;
+        }
+        record.ports = namespace.ports;
+        let history = &mut record.history;
+        (history.running, history.started_ms) = (true, wall_now().unix_millis());
+        history.env = run.env().to_vec();
+        self.save(id, record.clone()).await?;
+        let clients = std::mem::take(&mut *lock(&entry.clients));
+        for client in clients {
+            client.connect(&run).await;
+        }
+        self.exec.start(id).await?;
+        Ok((run, record))
+    }
+
+    /// Follows a run to its exit, in the background.
+    pub(super) fn supervise(self: &Arc<Self>, entry: &Arc<Entry>, run: Container) {
+        let (engine, entry) = (Arc::clone(self), Arc::clone(entry));
+        self.spawn(Box::pin(async move {
+            let ended = tokio::select! {
+                biased;
+                ended = run.wait() => ended,
+                () = engine.check_health(&entry) => run.wait().await,
+            };
+            let _turn = entry.turn().await;
+            engine.release_run(&entry).await;
+            entry.change(|it| it.note_exit(ended));
+            engine.after_end(&entry).await;
+        }));
+    }
+
+    /// Frees the ports and mounts of a run, and kills it if it is still there.
+    pub(super) async fn release_run(&self, entry: &Entry) {
+        let (detached, unmounted) =
+            tokio::join!(self.disconnect(entry), self.exec.unmount(entry.id));
+        warn(
+            entry.id,
+            "cannot detach a container from its network",
+            detached,
+        );
+        warn(entry.id, "cannot unmount a container's volume", unmounted);
+    }
+
+    /// Removes a container that has ended, or saves its end and schedules its restart.
+    pub(super) async fn after_end(self: &Arc<Self>, entry: &Arc<Entry>) {
+        let (id, status) = (entry.id, entry.status());
+        if status.record.spec.options.auto_remove && !status.keeps {
+            let removed = self.remove_stopped(entry, true).await;
+            return warn(id, "cannot remove a container", removed);
+        }
+        // On a full disk the run stays, since it has the exit code for the next daemon.
+        match self.save(id, Record::clone(&status.record)).await {
+            Ok(()) => warn(id, "cannot delete a run", self.exec.delete_run(id).await),
+            failed => warn(id, "cannot record an exit", failed),
+        }
+        if matches!(status.phase, Phase::Restarting) {
+            self.restart_later(entry);
+        }
+    }
+
+    /// Starts a container after its delay, unless a user has started, stopped or removed it by then.
+    pub(super) fn restart_later(self: &Arc<Self>, entry: &Arc<Entry>) {
+        let (engine, entry, before) = (Arc::clone(self), Arc::clone(entry), entry.status());
+        self.spawn(Box::pin(async move {
+            tokio::time::sleep(restart_delay(before.short_runs)).await;
+            let _turn = entry.turn().await;
+            let now = entry.status();
+            if matches!(now.phase, Phase::Restarting) && now.exits == before.exits {
+                let started = engine.start_run(&entry, true).await;
+                warn(entry.id, "cannot restart a container", started);
+            }
+        }));
+    }
+}
+
+pub(super) async fn create_sources(mut sources: Vec<String>) -> Result<(), Error> {
+    // The node has its API at that path, whatever is there.
+    sources.retain(|it| {
+        use crate::api_socket::{ApiSocket, DEFAULT_EXEC_ROOT};
+        ApiSocket::named_by(
+            std::path::Path::new(it),
+            std::path::Path::new(DEFAULT_EXEC_ROOT),
+        )
+        .is_none()
+    });
+    if sources.is_empty() {
+        return Ok(());
+    }
+    off_runtime(move || {
+        for source in sources
+            .iter()
+            .filter(|it| std::fs::symlink_metadata(it).is_err())
+        {
+            let failed =
+                |error| ExecError::new(format!("cannot create the mount source {source}: {error}"));
+            std::fs::create_dir_all(source).map_err(failed)?;
+        }
+        Ok(())
+    })
+    .await
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_restart_delay_doubles_up_to_a_minute() {
+        for (short_runs, millis) in [(0, 100), (1, 100), (2, 200), (5, 1600), (u32::MAX, 60_000)] {
+            assert_eq!(restart_delay(short_runs), Duration::from_millis(millis));
+        }
+    }
+}

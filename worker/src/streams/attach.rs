@@ -1,0 +1,138 @@
+//! Relays the streams of a standalone container's main process over gRPC. The container outlives its clients.
+
+use std::sync::Arc;
+
+use skep_proto::wire::v1;
+use skep_proto::wire::v1::exec_input::What as In;
+use skep_proto::wire::v1::exec_output::What as Out;
+use skep_runtime::runtime::{Attached, Container, Writer};
+use tokio::io::AsyncWriteExt;
+use tokio::sync::mpsc;
+use tonic::{Status, Streaming};
+
+use super::exec::{QUEUE_LEN, Sender, copy, send_output, terminal_size};
+use super::response::ResponseStream;
+use crate::standalone::{Entry, Error};
+
+pub(super) fn failure(error: &Error) -> v1::ExecFailure {
+    v1::ExecFailure {
+        code: error.exit_code(),
+        reason: error.to_string(),
+    }
+}
+
+/// Attaches a client. Once this returns, it misses no output of a later start.
+pub(super) async fn begin(
+    entry: Arc<Entry>,
+    start: v1::ExecStart,
+    input: Streaming<v1::ExecInput>,
+) -> Result<ResponseStream<v1::ExecOutput>, Status> {
+    let size = start.terminal.as_ref().map(terminal_size).transpose()?;
+    let connected = entry.attach(size).await?;
+    let (sender, receiver) = mpsc::channel(QUEUE_LEN);
+    tokio::spawn(async move {
+        let connected = tokio::select! {
+            connected = connected => connected,
+            () = sender.closed() => return,
+        };
+        match connected {
+            Ok(Ok((run, mut streams))) => {
+                streams.input = streams.input.take().filter(|_| start.interactive);
+                relay(&entry, &run, streams, input, &sender).await;
+            }
+            Ok(Err(error)) => {
+                send_output(&sender, Out::Failure(failure(&error))).await;
+            }
+            // The container was removed.
+            Err(_) => {}
+        }
+    });
+    Ok(ResponseStream::new(receiver))
+}
+
+async fn relay(
+    entry: &Entry,
+    run: &Container,
+    streams: Attached,
+    input: Streaming<v1::ExecInput>,
+    sender: &Sender,
+) {
+    let Attached {
+        input: to,
+        output,
+        errors,
+    } = streams;
+    let spec = entry.record().spec.clone();
+    let closes = spec.options.stdin_once && !spec.task.container.tty && to.is_some();
+    let exited = async {
+        // Only the supervisor writes to these pipes, so they end with the container.
+        let out = copy(Some(output), sender, std::future::pending(), Out::Output);
+        let err = copy(Some(errors), sender, std::future::pending(), Out::Errors);
+        tokio::join!(out, err);
+        let code = run.wait().await.code;
+        // The client may use the container's name and ports again as soon as it has the exit code. So wait for the turn
+        // that started this run, and then for the one that handles its exit.
+        drop(entry.turn().await);
+        entry
+            .until(|_| entry.run().is_none_or(|it| it.ended().is_none()))
+            .await;
+        drop(entry.turn().await);
+        code
+    };
+    let last = tokio::select! {
+        code = exited => {
+            send_output(sender, Out::Exit(v1::ExecExit { code })).await;
+            return;
+        }
+        detached = take(input, to, run, closes) => detached,
+        () = sender.closed() => false,
+    };
+    if last {
+        send_output(sender, Out::Started(v1::ExecNothing {})).await;
+    } else if closes {
+        // The container may have just exited.
+        drop(run.close_input().await);
+    }
+}
+
+/// Handles the client's messages. Returns true if it detaches, and false if it is gone.
+async fn take(
+    mut input: Streaming<v1::ExecInput>,
+    mut to: Option<Writer>,
+    run: &Container,
+    closes: bool,
+) -> bool {
+    loop {
+        let what = match input.message().await {
+            Ok(Some(message)) => message.what,
+            Ok(None) if to.is_some() => Some(In::End(v1::ExecNothing {})),
+            // The client has closed its input but may still be reading.
+            Ok(None) => return std::future::pending().await,
+            Err(_) => return false,
+        };
+        // A request fails if the container has just exited, which its output reports.
+        match what {
+            Some(In::Bytes(bytes)) => {
+                if let Some(pipe) = &mut to
+                    && pipe.write_all(&bytes).await.is_err()
+                {
+                    to = None;
+                }
+            }
+            Some(In::End(_)) => {
+                to = None;
+                if closes {
+                    drop(run.close_input().await);
+                }
+            }
+            Some(In::Resize(size)) => {
+                if let Ok(size) = terminal_size(&size) {
+                    drop(run.resize(size).await);
+                }
+            }
+            Some(In::Signal(signal)) => drop(run.kill(signal).await),
+            Some(In::Detach(_)) => return true,
+            Some(In::Start(_)) | None => {}
+        }
+    }
+}

@@ -1,0 +1,143 @@
+//! Describes a standalone container for listing and inspection.
+
+use skep_netd::names::Mac;
+use skep_proto::ids::NetworkId;
+use skep_proto::spec::{Mount, MountSource, Propagation};
+use skep_proto::standalone::{BRIDGE, NetworkMode};
+use skep_proto::wire::{WireId, v1};
+
+use super::details;
+use crate::standalone::{Entry, Phase, Standalone, Status};
+
+/// The id of the network `bridge`, in the manner of `host` and `none`.
+const BRIDGE_ID: NetworkId = NetworkId::new(u128::from_be_bytes(*b"bridge.predefine"));
+
+pub(super) fn entry(standalone: &Standalone, entry: &Entry) -> v1::ContainerEntry {
+    let (status, run) = (entry.status(), entry.run());
+    let (record, history) = (&status.record, &status.record.history);
+    let state = match &status.phase {
+        Phase::Running(run) if run.group().is_frozen() => v1::ContainerState::Paused,
+        Phase::Running(_) => v1::ContainerState::Running,
+        Phase::Restarting => v1::ContainerState::Restarting,
+        _ if history.started_ms == 0 => v1::ContainerState::Created,
+        _ => v1::ContainerState::Exited,
+    };
+    let ports = record.ports.iter().filter(|_| run.is_some());
+    let ports: Vec<v1::PortSpec> = ports.map(Into::into).collect();
+    let binding = |port: &v1::PortSpec| v1::PortBinding {
+        protocol: port.protocol,
+        target: port.target,
+        published: port.published.unwrap_or_default(),
+        mode: port.mode,
+    };
+    let has_ended = run.is_none() && (history.started_ms > 0 || history.exit_code != 0);
+    let container = &record.spec.task.container;
+    v1::ContainerEntry {
+        id: entry.id.to_string(),
+        name: record.name.clone(),
+        labels: container.labels.clone(),
+        state: state.into(),
+        created_ms: history.created_ms,
+        pid: run.as_ref().and_then(|run| run.pid()),
+        exit_code: has_ended.then_some(history.exit_code),
+        ended_ms: history.ended_ms,
+        reason: if has_ended {
+            history.error.clone()
+        } else {
+            String::new()
+        },
+        image: container.image.name.clone(),
+        command: history.command.clone(),
+        log_path: standalone.config().log_path(entry.id).display().to_string(),
+        started_ms: history.started_ms,
+        health: standalone.health(entry.id).as_ref().map(details::health),
+        mounts: record
+            .mounts
+            .iter()
+            .map(|it| mount(standalone, it))
+            .collect(),
+        networks: network(&status).into_iter().collect(),
+        ports: ports.iter().map(binding).collect(),
+        standalone: Some(v1::StandaloneState {
+            options: Some((&record.spec.options).into()),
+            restarts: history.restarts,
+            ports,
+        }),
+    }
+}
+
+pub(super) fn inspect(standalone: &Standalone, found: &Entry) -> v1::InspectContainerAnswer {
+    let (mut entry, record) = (entry(standalone, found), found.record());
+    if let Some((shown, health)) = entry.health.as_mut().zip(standalone.health(found.id)) {
+        shown.runs = health.tests.iter().map(details::run).collect();
+    }
+    let container = &record.spec.task.container;
+    let digest = container.image.digest;
+    let image = digest.and_then(|digest| standalone.config().store.image(&digest));
+    let (workdir, user) = image
+        .map(|it| (it.config.working_dir.clone(), it.config.user.clone()))
+        .unwrap_or_default();
+    v1::InspectContainerAnswer {
+        out_of_memory: entry.exit_code.is_some() && record.history.out_of_memory,
+        container: Some(entry),
+        spec: Some((&record.spec.task).into()),
+        env: record.history.env.clone(),
+        workdir: container.workdir.clone().unwrap_or(workdir),
+        user: container.user.clone().unwrap_or(user),
+    }
+}
+
+fn mount(standalone: &Standalone, mount: &Mount) -> v1::ContainerMount {
+    let mut shown = v1::ContainerMount {
+        target: mount.target.clone(),
+        read_only: mount.read_only,
+        ..v1::ContainerMount::default()
+    };
+    match &mount.source {
+        MountSource::Bind {
+            path, propagation, ..
+        } => {
+            shown.source.clone_from(path);
+            let word = match propagation {
+                Propagation::Private => "private",
+                Propagation::Rprivate => "rprivate",
+                Propagation::Shared => "shared",
+                Propagation::Rshared => "rshared",
+                Propagation::Slave => "slave",
+                Propagation::Rslave => "rslave",
+            };
+            word.clone_into(&mut shown.propagation);
+        }
+        MountSource::Volume(volume) => {
+            shown.volume = volume.name.clone().unwrap_or_default();
+            let path = standalone.config().volumes.path_of(&shown.volume);
+            shown.source = path.display().to_string();
+        }
+        MountSource::Tmpfs { .. } => {}
+    }
+    shown
+}
+
+fn network(status: &Status) -> Option<v1::ContainerNetwork> {
+    let (id, name) = match &status.record.spec.options.network {
+        NetworkMode::Bridge => (BRIDGE_ID, BRIDGE),
+        NetworkMode::Predefined(network) => (network.id(), network.name()),
+        NetworkMode::Container(_) => return None,
+    };
+    let mut shown = v1::ContainerNetwork {
+        id: id.to_bytes(),
+        name: name.to_owned(),
+        ..v1::ContainerNetwork::default()
+    };
+    if let Some(address) = status.address {
+        shown.address = address.addr().to_string();
+        shown.prefix = address.prefix_len().into();
+        shown.gateway = address
+            .hosts()
+            .next()
+            .map(|it| it.to_string())
+            .unwrap_or_default();
+        shown.mac = Mac::of_address(address.addr()).to_string();
+    }
+    Some(shown)
+}

@@ -1,0 +1,187 @@
+//! The RPC service that copies files from and to containers.
+
+use std::io::{self, BufWriter, Write};
+use std::path::Path;
+
+use futures_util::{StreamExt, stream};
+use skep_fs::archive::{Mounts, Owners, Root};
+use skep_proto::wire::v1;
+use skep_runtime::runtime::Container;
+use tokio::sync::mpsc;
+use tokio_util::io::{StreamReader, SyncIoBridge};
+use tonic::{Request, Response, Status, Streaming};
+
+use super::StandaloneService;
+use super::response::ResponseStream;
+use crate::standalone::Found;
+
+/// Bytes in one message.
+const CHUNK: usize = 64 << 10;
+/// Changes in one message, whose paths have up to 4 KiB.
+const CHANGES: usize = 512;
+/// Messages buffered for a slow reader.
+const QUEUE_LEN: usize = 4;
+
+type Work<T> = Box<dyn FnOnce(&Root, &Container) -> io::Result<T> + Send>;
+
+struct Chunks(mpsc::Sender<Result<v1::ArchiveChunk, Status>>);
+
+impl Write for Chunks {
+    fn write(&mut self, bytes: &[u8]) -> io::Result<usize> {
+        let part = &bytes[..bytes.len().min(CHUNK)];
+        let bytes = part.to_vec().into();
+        let sent = self.0.blocking_send(Ok(v1::ArchiveChunk { bytes }));
+        sent.map(|()| part.len())
+            .map_err(|_| io::ErrorKind::BrokenPipe.into())
+    }
+
+    fn flush(&mut self) -> io::Result<()> {
+        Ok(())
+    }
+}
+
+/// Does blocking work in the root of a container.
+fn in_root<T>(run: &Container, work: Work<T>) -> Result<T, Status> {
+    let path = format!("/proc/{}/root", run.pid().unwrap_or_default());
+    let root = Root::open(Path::new(&path));
+    // Checked after each step: the PID of a container that has exited may be another process's, and its mounts are gone.
+    let check = || match run.ended() {
+        Some(_) => Err(Status::failed_precondition(
+            "the container has exited; try again if it is a standalone one",
+        )),
+        None => Ok(()),
+    };
+    check()?;
+    let done = root.and_then(|root| work(&root, run));
+    check()?;
+    done.map_err(|error| match error.kind() {
+        io::ErrorKind::NotFound => Status::not_found(error.to_string()),
+        io::ErrorKind::InvalidData | io::ErrorKind::NotADirectory => {
+            Status::invalid_argument(error.to_string())
+        }
+        _ => Status::internal(error.to_string()),
+    })
+}
+
+impl StandaloneService {
+    async fn on_files<T: Send + 'static>(
+        &self,
+        reference: &str,
+        work: Work<T>,
+    ) -> Result<T, Status> {
+        let found = self.0.find(reference);
+        let work: Box<dyn FnOnce(Container) -> Result<T, Status> + Send> =
+            Box::new(move |run| in_root(&run, work));
+        match found.map_err(|error| Status::not_found(error.to_string()))? {
+            Found::Task(run) => {
+                let done = tokio::task::spawn_blocking(move || work(run)).await;
+                done.map_err(|_| Status::unavailable("the daemon is shutting down"))?
+            }
+            Found::Standalone(entry) => {
+                let done = self
+                    .0
+                    .perform(move |engine| async move { engine.with_run(&entry, work).await });
+                done.await?
+            }
+        }
+    }
+}
+
+#[tonic::async_trait]
+impl v1::container_files_server::ContainerFiles for StandaloneService {
+    type ReadPathStream = ResponseStream<v1::ArchiveChunk>;
+    type ListChangesStream = stream::BoxStream<'static, Result<v1::FileChanges, Status>>;
+
+    async fn stat_path(
+        &self,
+        request: Request<v1::ContainerPath>,
+    ) -> Result<Response<v1::PathInfo>, Status> {
+        let v1::ContainerPath { reference, path } = request.into_inner();
+        let work: Work<v1::PathInfo> = Box::new(move |root, _| {
+            let stat = root.stat(Path::new(&path))?;
+            let target = root.link_target(Path::new(&path)).unwrap_or_default();
+            Ok(v1::PathInfo {
+                mode: stat.st_mode,
+                size: u64::try_from(stat.st_size).unwrap_or(0),
+                modified_s: stat.st_mtime,
+                link_target: target.to_string_lossy().into_owned(),
+            })
+        });
+        Ok(Response::new(self.on_files(&reference, work).await?))
+    }
+
+    async fn read_path(
+        &self,
+        request: Request<v1::ReadPathRequest>,
+    ) -> Result<Response<Self::ReadPathStream>, Status> {
+        let request = request.into_inner();
+        let v1::ContainerPath { reference, path } = request.source.unwrap_or_default();
+        let mounts = if request.without_mounts {
+            Mounts::Without
+        } else {
+            Mounts::With
+        };
+        let (sender, receiver) = mpsc::channel(QUEUE_LEN);
+        let (name, chunks, service) = (request.name, Chunks(sender.clone()), self.clone());
+        let work: Work<()> = Box::new(move |root, _| {
+            let mut output = BufWriter::with_capacity(CHUNK, chunks);
+            root.pack(Path::new(&path), Path::new(&name), mounts, &mut output)
+        });
+        tokio::spawn(async move {
+            if let Err(status) = service.on_files(&reference, work).await {
+                drop(sender.send(Err(status)).await);
+            }
+        });
+        Ok(Response::new(ResponseStream::new(receiver)))
+    }
+
+    async fn write_path(
+        &self,
+        request: Request<Streaming<v1::WritePathRequest>>,
+    ) -> Result<Response<v1::ExecNothing>, Status> {
+        let mut input = request.into_inner();
+        let mut first = input.message().await?.unwrap_or_default();
+        let owners = first.owners();
+        let v1::ContainerPath { reference, path } = first.directory.take().unwrap_or_default();
+        let chunks = stream::iter([Ok(first)]).chain(input).map(chunk_of).boxed();
+        let mut archive = SyncIoBridge::new(StreamReader::new(chunks));
+        let work: Work<()> = Box::new(move |root, run| {
+            let owners = match (owners, run.began_as()) {
+                (v1::FileOwners::Unspecified, _) => Owners::Archive,
+                (v1::FileOwners::ContainerUser, Some((_, user, group))) => {
+                    Owners::Fixed(user, group)
+                }
+                _ => Owners::Fixed(0, 0),
+            };
+            root.unpack(Path::new(&path), owners, &mut archive)?;
+            // The padding after the last entry, which the client is still sending.
+            io::copy(&mut archive, &mut io::sink()).map(drop)
+        });
+        self.on_files(&reference, work).await?;
+        Ok(Response::new(v1::ExecNothing {}))
+    }
+
+    async fn list_changes(
+        &self,
+        request: Request<v1::InspectContainerRequest>,
+    ) -> Result<Response<Self::ListChangesStream>, Status> {
+        let entry = self.0.entry(&request.into_inner().reference)?;
+        let found = self
+            .0
+            .perform(move |engine| async move { engine.changes(&entry).await });
+        let changes = found.await?.into_iter().map(|(path, kind)| v1::FileChange {
+            path: path.to_string_lossy().into_owned(),
+            kind: kind as u32,
+        });
+        let messages = stream::iter(changes).chunks(CHANGES);
+        Ok(Response::new(
+            messages
+                .map(|changes| Ok(v1::FileChanges { changes }))
+                .boxed(),
+        ))
+    }
+}
+
+fn chunk_of(message: Result<v1::WritePathRequest, Status>) -> io::Result<bytes::Bytes> {
+    message.map(|it| it.bytes.into()).map_err(io::Error::other)
+}

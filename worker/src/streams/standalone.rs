@@ -1,0 +1,203 @@
+//! The RPC service that creates, controls and removes standalone containers. It only converts requests and responses.
+
+use std::time::Duration;
+
+use skep_proto::standalone::{Restart, StandaloneSpec};
+use skep_proto::wire::{self, v1};
+use tokio::sync::mpsc;
+use tonic::{Request, Response, Status, Streaming};
+
+use super::response::ResponseStream;
+use super::{attach, exec};
+use crate::standalone::{Error, Phase, Standalone, StopOptions};
+
+/// The RPC service for standalone containers, to be served on the daemon's socket only.
+#[derive(Clone, Debug)]
+pub struct StandaloneService(pub Standalone);
+
+impl From<Error> for Status {
+    fn from(error: Error) -> Self {
+        let text = error.to_string();
+        match error {
+            Error::NotFound(_) | Error::NoImage(_) => Self::not_found(text),
+            Error::Invalid(_) => Self::invalid_argument(text),
+            Error::Conflict(_) => Self::failed_precondition(text),
+            Error::Failed(_) => Self::internal(text),
+        }
+    }
+}
+
+fn stop_options(request: &v1::StopContainerRequest) -> StopOptions {
+    StopOptions {
+        signal: request.signal,
+        timeout: request.timeout_ms.map(Duration::from_millis),
+    }
+}
+
+fn started(result: Result<bool, Error>) -> Result<Response<v1::StartContainerAnswer>, Status> {
+    let mut answer = v1::StartContainerAnswer::default();
+    match result {
+        Ok(is_new) => answer.was_running = !is_new,
+        Err(error @ Error::Failed(_)) => answer.failure = Some(attach::failure(&error)),
+        Err(error) => return Err(error.into()),
+    }
+    Ok(Response::new(answer))
+}
+
+fn done(result: Result<(), Error>) -> Result<Response<v1::ExecNothing>, Status> {
+    result?;
+    Ok(Response::new(v1::ExecNothing {}))
+}
+
+#[tonic::async_trait]
+impl v1::standalone_server::Standalone for StandaloneService {
+    type WaitStream = ResponseStream<v1::ExecExit>;
+    type AttachStream = ResponseStream<v1::ExecOutput>;
+
+    async fn create(
+        &self,
+        request: Request<v1::CreateContainerRequest>,
+    ) -> Result<Response<v1::CreateContainerAnswer>, Status> {
+        let v1::CreateContainerRequest { name, spec } = request.into_inner();
+        let spec: Result<StandaloneSpec, _> = wire::message(spec, "spec");
+        let spec = spec.map_err(|error| Status::invalid_argument(error.to_string()))?;
+        let id = self
+            .0
+            .perform(move |engine| async move { engine.create(name, spec).await });
+        let id = id.await?.to_string();
+        Ok(Response::new(v1::CreateContainerAnswer { id }))
+    }
+
+    async fn start(
+        &self,
+        request: Request<v1::StartContainerRequest>,
+    ) -> Result<Response<v1::StartContainerAnswer>, Status> {
+        let entry = self.0.entry(&request.into_inner().reference)?;
+        started(
+            self.0
+                .perform(move |engine| async move { engine.start(&entry).await })
+                .await,
+        )
+    }
+
+    async fn stop(
+        &self,
+        request: Request<v1::StopContainerRequest>,
+    ) -> Result<Response<v1::StopContainerAnswer>, Status> {
+        let request = request.into_inner();
+        let (entry, options) = (self.0.entry(&request.reference)?, stop_options(&request));
+        let stopped = self
+            .0
+            .perform(move |engine| async move { engine.stop(&entry, options).await });
+        let was_running = stopped.await?;
+        Ok(Response::new(v1::StopContainerAnswer { was_running }))
+    }
+
+    async fn restart(
+        &self,
+        request: Request<v1::StopContainerRequest>,
+    ) -> Result<Response<v1::StartContainerAnswer>, Status> {
+        let request = request.into_inner();
+        let (entry, options) = (self.0.entry(&request.reference)?, stop_options(&request));
+        let restarted = self
+            .0
+            .perform(move |engine| async move { engine.restart(&entry, options).await });
+        started(restarted.await.map(|()| true))
+    }
+
+    async fn remove(
+        &self,
+        request: Request<v1::RemoveContainerRequest>,
+    ) -> Result<Response<v1::ExecNothing>, Status> {
+        let v1::RemoveContainerRequest {
+            reference,
+            force,
+            volumes,
+        } = request.into_inner();
+        let entry = self.0.entry(&reference)?;
+        done(
+            self.0
+                .perform(move |engine| async move { engine.remove(&entry, force, volumes).await })
+                .await,
+        )
+    }
+
+    async fn rename(
+        &self,
+        request: Request<v1::RenameContainerRequest>,
+    ) -> Result<Response<v1::ExecNothing>, Status> {
+        let v1::RenameContainerRequest { reference, name } = request.into_inner();
+        let entry = self.0.entry(&reference)?;
+        done(
+            self.0
+                .perform(move |engine| async move { engine.rename(&entry, name).await })
+                .await,
+        )
+    }
+
+    async fn update(
+        &self,
+        request: Request<v1::UpdateContainerRequest>,
+    ) -> Result<Response<v1::ExecNothing>, Status> {
+        let request = request.into_inner();
+        let restart = request
+            .restart
+            .parse::<Restart>()
+            .map_err(Status::invalid_argument)?;
+        let entry = self.0.entry(&request.reference)?;
+        done(
+            self.0
+                .perform(move |engine| async move { engine.set_restart(&entry, restart).await })
+                .await,
+        )
+    }
+
+    async fn wait(
+        &self,
+        request: Request<v1::WaitContainerRequest>,
+    ) -> Result<Response<Self::WaitStream>, Status> {
+        let request = request.into_inner();
+        let (entry, condition) = (self.0.entry(&request.reference)?, request.condition());
+        let (exits, (sender, receiver)) = (entry.status().exits, mpsc::channel(1));
+        tokio::spawn(async move {
+            let reached = entry.until(|it| match condition {
+                v1::WaitCondition::Unspecified => {
+                    it.exits != exits || matches!(it.phase, Phase::Stopped | Phase::Removing)
+                }
+                v1::WaitCondition::NextExit => it.exits != exits,
+                v1::WaitCondition::Removed => false,
+            });
+            tokio::select! {
+                status = reached => {
+                    let code = status.record.history.exit_code;
+                    drop(sender.send(Ok(v1::ExecExit { code })).await);
+                }
+                () = sender.closed() => {}
+            }
+        });
+        Ok(Response::new(ResponseStream::new(receiver)))
+    }
+
+    async fn attach(
+        &self,
+        request: Request<Streaming<v1::ExecInput>>,
+    ) -> Result<Response<Self::AttachStream>, Status> {
+        let mut input = request.into_inner();
+        let start = exec::first(&mut input).await?;
+        let entry = self.0.entry(&start.reference)?;
+        Ok(Response::new(attach::begin(entry, start, input).await?))
+    }
+
+    async fn resize(
+        &self,
+        request: Request<v1::ResizeContainerRequest>,
+    ) -> Result<Response<v1::ExecNothing>, Status> {
+        let request = request.into_inner();
+        let size = exec::terminal_size(&request.size.unwrap_or_default())?;
+        let entry = self.0.entry(&request.reference)?;
+        let stopped = || Status::failed_precondition("the container is not running");
+        let run = entry.run().ok_or_else(stopped)?;
+        run.resize(size).await.map_err(|_| stopped())?;
+        done(Ok(()))
+    }
+}
