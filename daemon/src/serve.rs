@@ -10,6 +10,7 @@ use std::task::{Context as PollContext, Poll};
 use anyhow::Context;
 use futures_util::StreamExt;
 use skep_manager::control::Control;
+use skep_proto::wire::v1::bridges_server::BridgesServer;
 use skep_proto::wire::v1::container_files_server::ContainerFilesServer;
 use skep_proto::wire::v1::control_server::ControlServer;
 use skep_proto::wire::v1::drills_server::DrillsServer;
@@ -69,6 +70,7 @@ pub async fn serve(config: Config) -> anyhow::Result<()> {
         .add_service(ContainerFilesServer::new(StandaloneService(
             node.standalone(),
         )))
+        .add_service(BridgesServer::new(StandaloneService(node.standalone())))
         .add_service(ContainersService(node.streams()))
         .add_service(RelayService(node.streams()));
     engine_api.serve(routes.clone(), node.clone());

@@ -11,6 +11,7 @@ use skep_proto::channel::{
 use skep_proto::ids::RequestId;
 use skep_proto::level::Feature;
 use skep_proto::wire::v1;
+use skep_proto::wire::v1::bridges_client::BridgesClient;
 use skep_proto::wire::v1::container_files_client::ContainerFilesClient;
 use skep_proto::wire::v1::containers_client::ContainersClient;
 use skep_proto::wire::v1::control_client::ControlClient;
@@ -91,6 +92,8 @@ pub struct Client {
     pub standalone: StandaloneClient<AuthTransport>,
     /// The files of this node's containers.
     pub container_files: ContainerFilesClient<AuthTransport>,
+    /// The user-defined bridges of this node.
+    pub bridges: BridgesClient<AuthTransport>,
     /// Failover drills.
     pub drills: DrillsClient<AuthTransport>,
     /// Logs and exec sessions across the cluster.
@@ -147,6 +150,7 @@ impl Client {
             containers: ContainersClient::new(with(node)),
             standalone: StandaloneClient::new(with(node)),
             container_files: ContainerFilesClient::new(with(node)),
+            bridges: BridgesClient::new(with(node)),
             drills: DrillsClient::new(with(cluster)),
             volume_moves: VolumeMovesClient::new(with(cluster)),
             streams: StreamsClient::new(with(cluster)),

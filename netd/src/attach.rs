@@ -152,7 +152,7 @@ impl<K: Kernel> Netd<K> {
             attachments
                 .iter()
                 .map(|one| one.network)
-                .find(|id| !known(*id))
+                .find(|id| !known(*id) && !self.is_local(*id))
         };
         let mut views = self.view.subscribe();
         let all = views.wait_for(|current| {
@@ -185,7 +185,8 @@ impl<K: Kernel> Netd<K> {
         // A newer view may have arrived while waiting for the lock.
         let current = self.view.borrow().clone().unwrap_or(awaited);
         inner.check_ports(task, ports, &current.view)?;
-        let networks = networks_of(attachments, &current)?;
+        let local = self.prepare_bridges(&mut inner, attachments).await?;
+        let networks = networks_of(attachments, &current, &local)?;
         let encrypted = networks.iter().find(|(_, network)| network.encrypted);
         if let Some(((_, network), reason)) = encrypted.zip(inner.encryption.failure()) {
             let (network, reason) = (network.name.clone(), reason.to_owned());
@@ -386,10 +387,11 @@ impl Inner {
 fn networks_of<'a>(
     attachments: &'a [AssignedAttachment],
     current: &'a CurrentView,
+    local: &'a skep_proto::view::View,
 ) -> Result<Vec<(&'a AssignedAttachment, &'a NetworkView)>, NetError> {
-    let all = &current.view.networks;
+    let all = current.view.networks.iter().chain(&local.networks);
     let found = attachments.iter().map(|one| {
-        let network = all.iter().find(|network| network.id == one.network);
+        let network = all.clone().find(|network| network.id == one.network);
         let seconds = VIEW_TIMEOUT.as_secs();
         let missing = NetError::UnknownNetwork {
             network: one.network,

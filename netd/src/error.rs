@@ -107,6 +107,13 @@ pub enum NetError {
         source: KernelError,
     },
 
+    #[error("port {port}/{protocol} of this node is in use: {holder}; publish another port")]
+    PortPublished {
+        port: u16,
+        protocol: &'static str,
+        holder: String,
+    },
+
     #[error(
         "cannot publish {count} ports from {port}/{protocol}: the daemon's limit of {limit} open files allows {allowed} on this node; raise it (LimitNOFILE, ulimit -n) or publish fewer"
     )]

@@ -5,6 +5,7 @@
 
 mod attach;
 mod backends;
+mod bridges;
 mod compat;
 pub mod descriptors;
 mod detach;

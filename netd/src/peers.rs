@@ -17,7 +17,6 @@ use skep_proto::error::with_causes;
 use skep_proto::ids::{NetworkId, NodeId};
 use skep_proto::view::View;
 
-use crate::dns::Directory;
 use crate::exclusion::{self, Excluded, PeerPath};
 use crate::kernel::Kernel;
 use crate::metrics::metrics;
@@ -166,8 +165,7 @@ impl<K: Kernel> Netd<K> {
         self.published.follow_tasks().await;
         // Published ports first: they take one transaction, and VIPs one for each container.
         let mut failures = Vec::from_iter(self.program_node(inner, &view).await.err());
-        self.directory
-            .send_replace(Arc::new(Directory::of(&running)));
+        self.publish_names(&running);
         failures.extend(
             self.serve_tasks(inner, &view)
                 .await

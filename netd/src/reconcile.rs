@@ -96,6 +96,8 @@ pub struct Netd<K> {
     pub(crate) directory: watch::Sender<Arc<Directory>>,
     /// The latest view, for attachments that wait for a network.
     pub(crate) view: watch::Sender<Option<CurrentView>>,
+    /// The networks that exist only on this node.
+    pub(crate) local: watch::Sender<Arc<View>>,
     pub(crate) forwarder: Arc<Forwarder<K>>,
     pub(crate) backends: std::sync::Mutex<SharedBackends>,
     pub(crate) leaving: std::sync::Mutex<BTreeSet<TaskId>>,
@@ -251,6 +253,7 @@ impl<K: Kernel> Netd<K> {
             inner: Mutex::new(inner),
             directory: watch::channel(Arc::default()).0,
             view,
+            local: watch::Sender::default(),
             forwarder,
             backends: std::sync::Mutex::default(),
             leaving: std::sync::Mutex::default(),
@@ -314,8 +317,7 @@ impl<K: Kernel> Netd<K> {
             .await;
         let selection = self.select_backends(&inner, me, view);
         let view = Arc::clone(&selection.current.view);
-        self.directory
-            .send_replace(Arc::new(Directory::of(&selection.running)));
+        self.publish_names(&selection.running);
         for (networks, error) in self.serve_tasks(&mut inner, &view).await {
             failed.extend(networks);
             acks.failures.push(error);

@@ -1,8 +1,6 @@
 //! What standalone containers need besides an attachment: service on a node that gets no view, and their own choice of
 //! ports, which no manager checks.
 
-use std::io;
-
 use ipnet::Ipv4Net;
 use skep_proto::ids::TaskId;
 use skep_proto::spec::{Protocol, PublishMode};
@@ -10,7 +8,7 @@ use skep_proto::view::View;
 
 use crate::attach::HostPort;
 use crate::error::NetError;
-use crate::kernel::{Kernel, KernelError};
+use crate::kernel::Kernel;
 use crate::publish;
 use crate::reconcile::{CurrentView, Inner, Netd};
 
@@ -23,7 +21,8 @@ impl<K: Kernel> Netd<K> {
         }
         let mut inner = self.inner.lock().await;
         let has_tasks = inner.tasks.keys().any(|task| !task.is_standalone());
-        if has_tasks || !inner.pinned.is_empty() || self.view.borrow().is_some() {
+        let has_overlays = inner.pinned.iter().any(|network| !self.is_local(*network));
+        if has_tasks || has_overlays || self.view.borrow().is_some() {
             return Vec::new();
         }
         let current = CurrentView::default();
@@ -35,6 +34,12 @@ impl<K: Kernel> Netd<K> {
         failures.extend(self.program_node(&mut inner, &current.view).await.err());
         self.view.send_replace(Some(current));
         failures
+    }
+
+    /// Whether a container has a namespace, attached or not.
+    pub fn has_netns(&self, task: TaskId) -> bool {
+        let ns = crate::names::task_ns(&task.to_string());
+        self.kernel.path_of(&ns).exists()
     }
 
     /// Returns a container's address on the egress bridge, with the bridge's prefix length.
@@ -72,11 +77,10 @@ impl Inner {
                 (_, Some(it)) => format!("service {} publishes it", it.service),
                 (None, None) => continue,
             };
-            let cause = io::Error::new(io::ErrorKind::AddrInUse, holder);
-            return Err(NetError::PortTaken {
+            return Err(NetError::PortPublished {
                 port: port.published,
                 protocol: if udp { "udp" } else { "tcp" },
-                source: KernelError::new("reserve the port".to_owned(), cause),
+                holder,
             });
         }
         Ok(())

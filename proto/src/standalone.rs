@@ -4,7 +4,7 @@ use std::fmt;
 use std::str::FromStr;
 
 use crate::ids::TaskId;
-use crate::network::Predefined;
+use crate::network::{Network, Predefined};
 use crate::spec::{PortSpec, TaskSpec};
 
 /// The name of the network that a container is on by default.
@@ -45,8 +45,10 @@ pub struct StandaloneSpec {
 /// The options that only standalone containers have.
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
 pub struct StandaloneOptions {
-    /// Its network.
+    /// Its network, apart from `bridges`: `none` if it is only on those.
     pub network: NetworkMode,
+    /// The user-defined bridges that it is on, in the order of its interfaces.
+    pub bridges: Vec<BridgeUse>,
     /// Ports published on this node. One without a published port gets a free one at each start.
     pub ports: Vec<PortSpec>,
     /// Publishes every port that the image exposes.
@@ -65,6 +67,102 @@ pub struct StandaloneOptions {
     pub volumes_from: Vec<String>,
     /// Sources of bind mounts that are created as directories if they are missing.
     pub create_sources: Vec<String>,
+}
+
+/// A user-defined bridge that a container is on.
+#[derive(Clone, PartialEq, Eq, Debug)]
+pub struct BridgeUse {
+    /// A reference to the bridge; its name once the container exists.
+    pub network: String,
+    /// DNS names on it besides the container's.
+    pub aliases: Vec<String>,
+}
+
+impl StandaloneOptions {
+    /// Sets the networks as a user lists them; none is the default bridge.
+    ///
+    /// # Errors
+    /// Fails if they cannot be combined.
+    pub fn set_networks(&mut self, networks: Vec<BridgeUse>) -> Result<(), String> {
+        let count = networks.len();
+        self.network = match count {
+            0 => NetworkMode::Bridge,
+            _ => NetworkMode::Predefined(Predefined::None),
+        };
+        for used in networks {
+            let name = &used.network;
+            match name.parse::<NetworkMode>() {
+                Err(_) => self.bridges.push(used),
+                Ok(_) if !used.aliases.is_empty() => {
+                    return Err(format!(
+                        "only user-defined bridges have aliases, and {name} is not one"
+                    ));
+                }
+                Ok(mode) if mode == NetworkMode::Bridge || count == 1 => self.network = mode,
+                Ok(_) => return Err(format!("the network {name} cannot be combined with others")),
+            }
+        }
+        Ok(())
+    }
+
+    /// Adds or removes the default bridge or a user-defined one, by name. Returns false if that is impossible.
+    pub fn set_bridge(&mut self, used: BridgeUse, connects: bool) -> bool {
+        let (with, without) = (
+            NetworkMode::Bridge,
+            NetworkMode::Predefined(Predefined::None),
+        );
+        if used.network == BRIDGE {
+            let (from, to) = if connects {
+                (without, with)
+            } else {
+                (with, without)
+            };
+            let is_possible = self.network == from && used.aliases.is_empty();
+            if is_possible {
+                self.network = to;
+            }
+            return is_possible;
+        }
+        let before = self.bridges.len();
+        match connects {
+            true => self.bridges.push(used),
+            false => self.bridges.retain(|it| it.network != used.network),
+        }
+        self.bridges.len() != before
+    }
+
+    /// Whether it has a network namespace of its own with more than loopback.
+    pub fn is_bridged(&self) -> bool {
+        self.network == NetworkMode::Bridge || !self.bridges.is_empty()
+    }
+
+    /// Returns Docker's `NetworkMode`: its first network.
+    pub fn first_network(&self) -> String {
+        let first = self
+            .bridges
+            .first()
+            .filter(|_| self.network != NetworkMode::Bridge);
+        first.map_or_else(|| self.network.to_string(), |it| it.network.clone())
+    }
+}
+
+impl Network {
+    /// Whether it is a user-defined bridge of one node, which has no tunnel.
+    pub fn is_bridge(&self) -> bool {
+        self.vni == 0 && Predefined::of(self.id).is_none()
+    }
+}
+
+/// Finds a bridge by its name, or else by the first 12 or more digits of its id. A shorter prefix could be the name of an
+/// overlay.
+pub fn find_bridge<'a>(
+    mut bridges: impl Iterator<Item = &'a Network> + Clone,
+    reference: &str,
+) -> Option<&'a Network> {
+    let named = bridges.clone().find(|it| it.spec.name == reference);
+    named.or_else(|| {
+        bridges.find(|it| reference.len() >= 12 && it.id.to_string().starts_with(reference))
+    })
 }
 
 /// The network of a standalone container.
@@ -86,12 +184,9 @@ impl FromStr for NetworkMode {
         match (text, text.strip_prefix("container:")) {
             ("" | "default" | BRIDGE, _) => Ok(Self::Bridge),
             (_, Some(other)) if !other.is_empty() => Ok(Self::Container(other.to_owned())),
-            _ => Predefined::named(text).map(Self::Predefined).ok_or_else(|| {
-                format!(
-                    "a standalone container cannot use the network \"{text}\"; use bridge, host, none, or \
-                     container:NAME, where NAME may be a task on that network"
-                )
-            }),
+            _ => Predefined::named(text)
+                .map(Self::Predefined)
+                .ok_or_else(|| format!("\"{text}\" is not bridge, host, none or container:NAME")),
         }
     }
 }
@@ -209,6 +304,24 @@ mod tests {
         for text in ["container:", "backend"] {
             assert!(text.parse::<NetworkMode>().is_err(), "{text}");
         }
+    }
+
+    #[test]
+    fn only_bridges_can_be_combined() {
+        let set = |names: &[&str]| {
+            let mut options = StandaloneOptions::default();
+            let uses = names.iter().map(|name| BridgeUse {
+                network: (*name).to_owned(),
+                aliases: Vec::new(),
+            });
+            options.set_networks(uses.collect()).ok()?;
+            Some((options.network.to_string(), options.bridges.len()))
+        };
+        assert_eq!(set(&[]), Some(("bridge".into(), 0)));
+        assert_eq!(set(&["host"]), Some(("host".into(), 0)));
+        assert_eq!(set(&["a", "b"]), Some(("none".into(), 2)));
+        assert_eq!(set(&["a", "default"]), Some(("bridge".into(), 1)));
+        assert_eq!(set(&["a", "none"]), None);
     }
 
     #[test]

@@ -4,6 +4,8 @@
 //! supervises like a task's container. One operation at a time changes a container, and it finishes even if its client
 //! leaves. The agent never sees these containers.
 
+mod bridge_table;
+mod bridges;
 mod control;
 mod create;
 mod entry;
@@ -121,6 +123,7 @@ struct Shared {
     names: Mutex<BTreeMap<String, TaskId>>,
     /// The containers of the node's tasks.
     tasks: Mutex<Containers>,
+    bridges: Mutex<bridge_table::BridgeTable>,
     healths: HealthLog,
     /// Cancelled once background work may begin.
     resumed: CancellationToken,
@@ -163,6 +166,7 @@ impl Standalone {
                 entries: Mutex::default(),
                 names: Mutex::default(),
                 tasks: Mutex::default(),
+                bridges: Mutex::default(),
                 healths: HealthLog::default(),
                 resumed: CancellationToken::new(),
                 stopping: CancellationToken::new(),

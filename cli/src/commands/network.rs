@@ -1,6 +1,7 @@
 //! `skep network`.
 
 pub mod args;
+mod bridges;
 mod doctor;
 mod members;
 
@@ -37,6 +38,14 @@ const RETRY_INTERVAL: Duration = Duration::from_millis(100);
 pub async fn run(client: &Client, command: NetworkCommand) -> anyhow::Result<ExitCode> {
     match command {
         NetworkCommand::Create(args) => create(client, args).await,
+        NetworkCommand::Connect {
+            alias,
+            network,
+            container,
+        } => bridges::set(client, network, container, Some(alias)).await,
+        NetworkCommand::Disconnect { network, container } => {
+            bridges::set(client, network, container, None).await
+        }
         NetworkCommand::Ls(args) => ls(client, args).await,
         NetworkCommand::Inspect(args) => inspect(client, args).await,
         NetworkCommand::Doctor(args) => doctor::run(client, args).await,
@@ -61,6 +70,13 @@ async fn create(client: &Client, args: CreateArgs) -> anyhow::Result<ExitCode> {
         ip_range: args.ip_range,
         encrypted: validate::is_encrypted(&options),
     };
+    if args.driver == "bridge" {
+        anyhow::ensure!(
+            args.foreign.scope.is_none(),
+            "--scope: a bridge is local to its node; omit the option"
+        );
+        return bridges::create(client, &spec).await;
+    }
     if spec.encrypted {
         require_cluster_feature(client, Feature::EncryptedNetworks).await?;
     }
@@ -99,6 +115,7 @@ const FIELDS: &[Column<NetworkRow>] = &[
 ];
 
 async fn all(client: &Client) -> anyhow::Result<Vec<NetworkRow>> {
+    let mut entries = bridges::all(client).await?;
     let response = with_retries(|| {
         let mut control = client.control.clone();
         async move {
@@ -107,9 +124,15 @@ async fn all(client: &Client) -> anyhow::Result<Vec<NetworkRow>> {
                 .await
         }
     })
-    .await?;
-    let mut rows = response
-        .networks
+    .await;
+    match response {
+        Ok(response) => entries.extend(response.networks),
+        // Only a manager knows the overlays.
+        Err(error)
+            if is_refused(&error) && (!entries.is_empty() || bridges::is_alone(client).await) => {}
+        Err(error) => return Err(error),
+    }
+    let mut rows = entries
         .into_iter()
         .map(NetworkRow::read)
         .collect::<anyhow::Result<Vec<_>>>()?;
@@ -149,6 +172,9 @@ async fn inspect(client: &Client, args: NetworkInspectArgs) -> anyhow::Result<Ex
 }
 
 async fn get(client: &Client, reference: String) -> anyhow::Result<v1::NetworkEntry> {
+    if let Some(bridge) = bridges::find(client, &reference).await? {
+        return Ok(bridge);
+    }
     let message = v1::GetNetworkRequest {
         reference,
         ..Default::default()
@@ -182,7 +208,7 @@ async fn remove_once_free(client: &Client, reference: &str) -> anyhow::Result<()
             done => return done,
         };
         let network = NetworkRow::read(get(client, reference.to_owned()).await?)?;
-        let stays = network.ingress || !network.services.is_empty();
+        let stays = network.driver == "bridge" || network.ingress || !network.services.is_empty();
         if stays || begin.elapsed() > REMOVE_TIMEOUT {
             return Err(refused);
         }
@@ -191,6 +217,9 @@ async fn remove_once_free(client: &Client, reference: &str) -> anyhow::Result<()
 }
 
 async fn remove(client: &Client, reference: &str) -> anyhow::Result<()> {
+    if bridges::find(client, reference).await?.is_some() {
+        return bridges::remove(client, reference).await;
+    }
     let message = v1::RemoveNetworkRequest {
         request: request(),
         reference: reference.to_owned(),
@@ -203,13 +232,13 @@ async fn remove(client: &Client, reference: &str) -> anyhow::Result<()> {
 }
 
 async fn prune(client: &Client, args: &PruneArgs) -> anyhow::Result<ExitCode> {
-    let prompt =
-        "This removes all networks of the cluster that no service uses. Are you sure? [y/N] ";
+    let prompt = "This removes the overlays that no service uses, and this node's bridges on which no container runs. Are you sure? [y/N] ";
     if !args.force && !image::local::confirm(prompt)? {
         return Ok(ExitCode::SUCCESS);
     }
     let mut unused = all(client).await?;
     unused.retain(|network| !network.ingress && network.services.is_empty());
+    unused.retain(|network| network.driver != "bridge" || network.addresses == 0);
     for network in unused {
         match remove(client, &network.id).await {
             Ok(()) => output::line(&network.name)?,

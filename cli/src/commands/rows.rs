@@ -358,11 +358,15 @@ impl NetworkRow {
     /// Fails if the entry is malformed.
     pub fn read(entry: v1::NetworkEntry) -> anyhow::Result<Self> {
         let network = Network::try_from(entry.network.context("the response has no network")?)?;
+        let (driver, scope) = match network.is_bridge() {
+            true => ("bridge", "local"),
+            false => ("overlay", "swarm"),
+        };
         Ok(Self {
             id: network.id.to_string(),
             name: network.spec.name,
-            driver: "overlay".into(),
-            scope: "swarm".into(),
+            driver: driver.into(),
+            scope: scope.into(),
             subnet: network.subnet.to_string(),
             gateway: network.gateway.to_string(),
             vni: network.vni,

@@ -1,17 +1,19 @@
 //! Networks.
 
-use futures_util::{FutureExt, TryFutureExt};
+use futures_util::FutureExt;
 use http::StatusCode;
 use serde_json::{Map, Value, json};
 use skep_proto::ids::NetworkId;
 use skep_proto::level::Feature;
 use skep_proto::network::Network;
+use skep_proto::standalone::find_bridge;
 use skep_proto::wire::{self, WireId, v1};
 
 use crate::error::{Error, Result};
 use crate::request::Call;
 use crate::response::{Reply, created, empty, ok, without_nulls};
 use crate::rpc::{self, Backend, request_id};
+use crate::standalone::conflict;
 use crate::{cluster, containers};
 
 fn shown(network: &Network) -> Value {
@@ -26,10 +28,10 @@ fn shown(network: &Network) -> Value {
 /// Lists the networks, each with whether a service uses it. A node that is not a manager knows none; Docker lists the
 /// node's own there.
 async fn all(backend: &Backend) -> Result<Vec<(Network, bool)>> {
+    let mut networks = bridges(backend).await?;
     if !rpc::is_manager(&backend.status().await?) {
-        return Ok(Vec::new());
+        return Ok(networks);
     }
-    let mut networks = Vec::new();
     for entry in backend
         .call(rpc::LIST_NETWORKS, &Default::default())
         .await?
@@ -43,6 +45,12 @@ async fn all(backend: &Backend) -> Result<Vec<(Network, bool)>> {
 }
 
 async fn get(call: &Call) -> Result<(Network, Vec<String>)> {
+    if call.param("scope") != Some("swarm") {
+        let bridges = bridges(&call.backend).await?;
+        if let Some(bridge) = find_bridge(bridges.iter().map(|(it, _)| it), &call.name) {
+            return Ok((bridge.clone(), Vec::new()));
+        }
+    }
     let request = v1::GetNetworkRequest {
         reference: call.name.clone(),
         ..Default::default()
@@ -65,11 +73,12 @@ pub async fn list(call: Call) -> Reply {
     let dangling = filters.flag("dangling")?;
     let mut networks = all(&call.backend).await?;
     networks.retain(|(it, used)| {
+        let (driver, scope) = kind(it);
         filters.part("id", &it.id.to_string())
             && filters.part("name", &it.spec.name)
             && filters.labels("label", &it.spec.labels)
-            && filters.exact("driver", "overlay")
-            && filters.exact("scope", "swarm")
+            && filters.exact("driver", driver)
+            && filters.exact("scope", scope)
             && filters.exact("type", "custom")
             && dangling != Some(*used)
     });
@@ -77,19 +86,19 @@ pub async fn list(call: Call) -> Reply {
 }
 
 pub async fn inspect(call: Call) -> Reply {
-    if call.param("scope").is_some_and(|it| it != "swarm") {
+    let (network, _) = get(&call).await?;
+    if call.param("scope").is_some_and(|it| it != kind(&network).1) {
         return Err(Error::not_found(format!(
             "network {} not found in this scope",
             call.name
         )));
     }
-    let (network, _) = get(&call).await?;
     let mut attached = Map::new();
     for container in containers::all(&call.backend).await? {
         if let Some(it) = container
             .networks
             .iter()
-            .find(|it| it.id == network.id.to_bytes())
+            .find(|it| it.id == network.id.to_bytes() && !it.address.is_empty())
         {
             let endpoint = json!({
                 "Name": container.name,
@@ -107,7 +116,15 @@ pub async fn inspect(call: Call) -> Reply {
 }
 
 pub async fn create(mut call: Call) -> Reply {
-    let spec = skep_docker::read::network(call.json().await?)?;
+    let json = call.json().await?;
+    let driver = skep_docker::DockerFields::new(json.clone()).text("Driver");
+    let spec = skep_docker::read::network(json)?;
+    if driver.is_none_or(|it| it.eq_ignore_ascii_case("bridge")) {
+        let spec = v1::NetworkSpec::from(&spec);
+        let response = call.backend.call(rpc::CREATE_BRIDGE, &spec).await;
+        let id = wire::id::<NetworkId>(&response.map_err(conflict)?.id, "id")?;
+        return created(&json!({ "Id": id.to_string(), "Warning": "" }));
+    }
     // An older leader would ignore the field and create a network without encryption.
     if spec.encrypted {
         let level = crate::swarm::cluster(&call.backend).await?.feature_level;
@@ -125,22 +142,21 @@ pub async fn create(mut call: Call) -> Reply {
     created(&json!({ "Id": id.to_string(), "Warning": response.warnings.join("; ") }))
 }
 
-fn removal(network: &Network) -> v1::RemoveNetworkRequest {
-    v1::RemoveNetworkRequest {
+async fn remove_one(backend: &Backend, network: &Network) -> Result<()> {
+    let request = v1::RemoveNetworkRequest {
         request: request_id(),
         reference: network.id.to_string(),
+    };
+    match network.is_bridge() {
+        true => backend.call(rpc::REMOVE_BRIDGE, &request).await.map(drop),
+        false => backend.call(rpc::REMOVE_NETWORK, &request).await.map(drop),
     }
 }
 
 pub async fn remove(call: Call) -> Reply {
     let (network, users) = get(&call).await?;
-    let remove = || {
-        call.backend
-            .call(rpc::REMOVE_NETWORK, &removal(&network))
-            .map_ok(drop)
-            .boxed()
-    };
-    match network.spec.ingress {
+    let remove = || remove_one(&call.backend, &network).boxed();
+    match network.spec.ingress || network.is_bridge() {
         true => remove()
             .await
             .map_err(|it| it.refused_as(StatusCode::FORBIDDEN))?,
@@ -157,16 +173,52 @@ pub async fn prune(call: Call) -> Reply {
         if used || network.created.unix_millis() >= until || !filters.prunes(&network.spec.labels) {
             continue;
         }
-        match call
-            .backend
-            .call(rpc::REMOVE_NETWORK, &removal(&network))
-            .await
-        {
-            Ok(_) => deleted.push(network.spec.name),
+        match remove_one(&call.backend, &network).await {
+            Ok(()) => deleted.push(network.spec.name),
             // It is in use after all, or gone.
             Err(error) if error.status.is_client_error() => {}
             Err(error) => return Err(error),
         }
     }
     ok(&json!({ "NetworksDeleted": deleted }))
+}
+
+/// Returns the driver and the scope.
+fn kind(network: &Network) -> (&'static str, &'static str) {
+    match network.is_bridge() {
+        true => ("bridge", "local"),
+        false => ("overlay", "swarm"),
+    }
+}
+
+/// Returns this node's bridges, each with whether a container runs on it.
+async fn bridges(backend: &Backend) -> Result<Vec<(Network, bool)>> {
+    let entries = backend
+        .call(rpc::LIST_BRIDGES, &v1::ExecNothing {})
+        .await?
+        .networks;
+    let read = |it: v1::NetworkEntry| Ok((wire::message(it.network, "network")?, it.addresses > 0));
+    entries.into_iter().map(read).collect()
+}
+
+pub async fn connect(mut call: Call, connects: bool) -> Reply {
+    let mut fields = call.fields().await?;
+    let used = skep_docker::read::endpoint(call.name.clone(), fields.below("EndpointConfig"))?;
+    let request = v1::ConnectBridgeRequest {
+        container: fields.text("Container").unwrap_or_default(),
+        bridge: Some((&used).into()),
+    };
+    // It is for endpoints that a container has left behind, and there are none.
+    fields.forget(&["Force"]);
+    skep_docker::read::finish_strictly("", fields)?;
+    let method = if connects {
+        rpc::CONNECT_BRIDGE
+    } else {
+        rpc::DISCONNECT_BRIDGE
+    };
+    call.backend
+        .call(method, &request)
+        .await
+        .map_err(conflict)?;
+    empty(StatusCode::OK)
 }

@@ -149,6 +149,8 @@ fn cluster(method: &str, path: &[&str]) -> Option<Route> {
         ("DELETE", ["secrets" | "configs", id]) => to!(files::remove, kind; id),
         ("POST", ["networks", "create"]) => to!(networks::create),
         ("POST", ["networks", "prune"]) => to!(networks::prune),
+        ("POST", ["networks", id, "connect"]) => to!(networks::connect, true; id),
+        ("POST", ["networks", id, "disconnect"]) => to!(networks::connect, false; id),
         ("DELETE", ["networks", id]) => to!(networks::remove; id),
         ("GET", ["distribution", name @ .., "json"]) => to!(images::distribution; &name.join("/")),
         _ => return None,
@@ -208,9 +210,7 @@ fn node(method: &str, path: &[&str], execs: Execs) -> Option<Route> {
 /// The error for a path without a route.
 fn missing(path: &[&str]) -> Error {
     match path {
-        ["containers", ..] | ["networks", _, "connect" | "disconnect"] => {
-            Error::unsupported("this operation on containers is not supported")
-        }
+        ["containers", ..] => Error::unsupported("this operation on containers is not supported"),
         ["build" | "commit" | "session" | "grpc", ..] | ["images", .., "push" | "search"] => {
             Error::unsupported("building, pushing and searching for images is not supported")
         }

@@ -11,6 +11,7 @@ use super::*;
 /// socket. The join call has its own secret.
 const INSIDE: &[&str] = &[
     "/skep.v1.Blobs/",
+    "/skep.v1.Bridges/",
     "/skep.v1.Ca/",
     "/skep.v1.ContainerFiles/",
     "/skep.v1.Containers/",

@@ -33,6 +33,13 @@ impl Directory {
         }
     }
 
+    /// Adds the records of another view.
+    #[must_use]
+    pub fn with(mut self, view: &View) -> Self {
+        self.networks.extend(Self::of(view).networks);
+        self
+    }
+
     /// Resolves a name for a task on these networks; the first network that has it wins. Returns `None` for an unknown
     /// name, and an empty list for a known name without addresses.
     #[must_use]

@@ -22,6 +22,14 @@ pub fn network(entry: &v1::NetworkEntry) -> anyhow::Result<Value> {
 /// Converts a network.
 pub fn network_of(it: &Network) -> Value {
     let mut shown = overlay(it);
+    if it.is_bridge() {
+        (shown["Driver"], shown["Scope"]) = ("bridge".into(), "local".into());
+        let mtu = it
+            .spec
+            .mtu
+            .map(|mtu| json!({ MTU_OPTION: mtu.to_string() }));
+        shown["Options"] = mtu.unwrap_or_else(|| json!({}));
+    }
     if let Some(predefined) = Predefined::of(it.id) {
         shown["Driver"] = if predefined == Predefined::Host {
             "host"

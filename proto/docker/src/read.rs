@@ -21,7 +21,7 @@ use crate::DockerFields;
 
 pub use network::network;
 pub use service::{ServiceSource, service};
-pub use standalone::{restart_policy, standalone};
+pub use standalone::{endpoint, restart_policy, standalone};
 
 /// A version of the API, such as 1.41.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]

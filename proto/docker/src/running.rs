@@ -78,7 +78,7 @@ fn add_standalone(shown: &mut Value, state: &v1::StandaloneState) -> anyhow::Res
     config["StdinOnce"] = options.stdin_once.into();
     config["AttachStdin"] = options.stdin_once.into();
     let host = &mut shown["HostConfig"];
-    host["NetworkMode"] = options.network.to_string().into();
+    host["NetworkMode"] = options.first_network().into();
     host["PortBindings"] = bindings(&options.ports);
     host["PublishAllPorts"] = options.publish_all.into();
     host["AutoRemove"] = options.auto_remove.into();

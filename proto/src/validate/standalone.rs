@@ -52,6 +52,11 @@ pub fn standalone(spec: &StandaloneSpec) -> Result<(), Invalid> {
     );
     let conflicts = [
         (
+            shares_network && !options.bridges.is_empty(),
+            "--network",
+            "a container that shares another network stack cannot be on a bridge",
+        ),
+        (
             !container.secrets.is_empty() || !container.configs.is_empty(),
             "--secret",
             "only services can use secrets and configs; mount a file instead",
@@ -62,9 +67,9 @@ pub fn standalone(spec: &StandaloneSpec) -> Result<(), Invalid> {
             "a container that is removed when it exits cannot be restarted; omit this option or --rm",
         ),
         (
-            publishes && options.network != NetworkMode::Bridge,
+            publishes && !options.is_bridged(),
             "--publish",
-            "ports can be published only on the network bridge; omit this option or --network",
+            "ports can be published only on a bridge; omit this option or --network",
         ),
         (
             shares_network && container.sysctls.keys().any(|it| it.starts_with("net.")),

@@ -49,13 +49,15 @@ fn containers_run_in_and_out_of_a_cluster() {
         volumes(&swarm, client);
         files(&swarm, client);
         networks(&swarm, client);
+        bridges(&swarm, client);
     }
     terminals(&swarm);
     policies(&swarm);
     restarts_and_membership(&swarm);
     swarm.run("skep rm -fv $(skep ps -aq); skep rmi box");
-    let left = "find /var/lib/skep/standalone /var/lib/skep/images/rootfs /run/skep -name '*standalone' -mindepth 2";
-    swarm.until(left, "");
+    let left = "cd $(docker info -f '{{.DockerRootDir}}'); find standalone images/rootfs /run/skep -mindepth 1 \
+                -name '?*standalone*' && echo checked";
+    swarm.until(left, "checked");
 }
 
 fn streams(swarm: &Swarm, client: &str) {
@@ -106,7 +108,7 @@ fn life_cycle(swarm: &Swarm, client: &str) {
     swarm.until(&on("CLIENT logs trap"), "up");
     swarm.refuses(&on("CLIENT rm trap"), "running");
     swarm.prints(
-        &on("CLIENT exec trap echo in; CLIENT top trap"),
+        &on("CLIENT exec trap echo in; CLIENT container top trap"),
         "sleep 999",
     );
     swarm.prints(&on("CLIENT stats --no-stream"), "trap");
@@ -189,10 +191,50 @@ fn networks(swarm: &Swarm, client: &str) {
     swarm.refuses(&on("CLIENT run --rm -p 8080:80 box true"), "publishes it");
     swarm.refuses(
         &on("CLIENT run --rm --network other box true"),
-        "cannot use the network",
+        "network other not found",
     );
     swarm.run(&on("CLIENT rm -f web; CLIENT run --rm -p 8080:80 box true"));
     swarm.until("skep ps -aq", "");
+}
+
+fn bridges(swarm: &Swarm, client: &str) {
+    let on = |script: &str| script.replace("CLIENT", client);
+    swarm.run(&on(&format!(
+        "CLIENT network create -d bridge front; CLIENT network create -d bridge --internal --subnet 10.9.0.0/24 back
+         CLIENT create --name web -h w --network front --network-alias www -p 8080:80 {SERVER}
+         CLIENT network connect --alias api back web; CLIENT start web"
+    )));
+    swarm.serves("127.0.0.1:8080", "w");
+    let get = "box sh -c 'wget -qO- $0 && wget -qO- $1'";
+    swarm.is(
+        &on(&format!("CLIENT run --rm --network front {get} web www")),
+        "w\nw",
+    );
+    swarm.is(
+        &on(&format!(
+            "CLIENT rename web site; CLIENT run --rm --network back {get} site api"
+        )),
+        "w\nw",
+    );
+    swarm.is(
+        &on("CLIENT run --rm --network back box ip route | cut -d ' ' -f 1"),
+        "10.9.0.0/24",
+    );
+    swarm.refuses(
+        &on("CLIENT run --rm --network back box wget -qO- www"),
+        "bad address",
+    );
+    swarm.is(
+        &on("CLIENT network ls --format '{{.Name}} {{.Driver}}'"),
+        "back bridge\nfront bridge",
+    );
+    swarm.refuses(&on("CLIENT network rm back"), "in use");
+    swarm.refuses(&on("CLIENT network disconnect back site"), "stop it first");
+    swarm.run(&on(
+        "CLIENT stop -t 0 site; CLIENT network disconnect back site; CLIENT start site
+         CLIENT network rm back; CLIENT rm -f site; CLIENT network prune -f",
+    ));
+    swarm.until(&on("CLIENT network ls -q; ls /run/skep/netns"), "");
 }
 
 fn terminals(swarm: &Swarm) {
@@ -247,7 +289,8 @@ fn policies(swarm: &Swarm) {
 fn restarts_and_membership(swarm: &Swarm) {
     let lab = &swarm.cluster.lab;
     swarm.run(&format!(
-        "skep run -d --name web -h w -p 8080:80 --restart unless-stopped {SERVER}
+        "skep network create -d bridge app
+         skep run -d --name web -h w --network app -p 8080:80 --restart unless-stopped {SERVER}
          skep run -d --name plain box sleep 999; skep run -d --rm --name brief box sleep 999
          skep run -d --name stopped --restart unless-stopped box sleep 999; skep stop -t 0 stopped
          skep run -d --name late -v /tmp:/t box sh -c 'until [ -e /t/go ]; do sleep 0.05; done; rm /t/go; exit 8'"
@@ -258,9 +301,8 @@ fn restarts_and_membership(swarm: &Swarm) {
         swarm.serves("127.0.0.1:8080", "w");
         swarm.serves(&format!("{}:8080", lab.address(NODE).unwrap()), "w");
         swarm.is(pid, &before);
-        // The node's resolver answers a malformed query itself.
-        let query = r"printf '\0\14abcdefghijkl' | tr a-l '\0' | nc 127.0.0.11 53 | wc -c";
-        swarm.is(&format!("skep exec web sh -c \"{query}\""), "14");
+        swarm.is("skep run --rm --network app box wget -qO- web", "w");
+        swarm.is("skep exec web wget -qO- web", "w");
     };
     is_unharmed();
     lab.kill_daemon(NODE).unwrap();

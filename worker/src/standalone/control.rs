@@ -148,6 +148,8 @@ impl Engine {
         let before = std::mem::replace(&mut record.name, name.clone());
         let saved = self.replace(entry, record).await;
         lock(&self.shared.names).remove(if saved.is_ok() { &before } else { &name });
+        self.update_member(entry.id, Some(entry.record().name.clone()))
+            .await;
         saved
     }
 
@@ -165,7 +167,7 @@ impl Engine {
         Ok(())
     }
 
-    async fn replace(&self, entry: &Entry, record: Record) -> Result<(), Error> {
+    pub(super) async fn replace(&self, entry: &Entry, record: Record) -> Result<(), Error> {
         self.save(entry.id, record.clone()).await?;
         entry.change(|it| it.record = record.into());
         Ok(())

@@ -130,6 +130,7 @@ impl Engine {
         for port in &mut options.ports {
             port.mode = PublishMode::Host;
         }
+        self.resolve_bridges(options)?;
         for text in &options.volumes_from {
             let invalid = |reason| Invalid {
                 field: "--volumes-from",

@@ -73,7 +73,7 @@ impl Engine {
         entry.change(|it| it.has_network = true);
         self.serve_without_view().await;
         namespace.path = self.netd.prepare_netns(id).await.map_err(Error::failed)?;
-        if record.spec.options.network != NetworkMode::Bridge {
+        if !record.spec.options.is_bridged() {
             return Ok(namespace);
         }
         namespace.ports = choose_ports(&record.spec.options.ports)
@@ -85,12 +85,18 @@ impl Engine {
             address: port.address,
         });
         let ports: Vec<HostPort> = ports.collect();
+        let bridges = self.join_bridges(id, &record).await?;
         let attached = self
             .netd
-            .attach_with_dns(id, None, &[], &ports, &request.spec.dns);
+            .attach_with_dns(id, None, &bridges, &ports, &request.spec.dns);
         attached.await.map_err(Error::failed)?;
         let address = self.netd.egress_address(id).await;
-        request.addresses.extend(address.map(|it| it.addr()));
+        request
+            .addresses
+            .extend(bridges.iter().map(|it| it.address));
+        request
+            .addresses
+            .extend(address.filter(|_| bridges.is_empty()).map(|it| it.addr()));
         entry.change(|it| it.address = address);
         Ok(namespace)
     }
@@ -138,6 +144,7 @@ impl Engine {
     pub(super) async fn disconnect(&self, entry: &Entry) -> Result<(), Error> {
         if entry.status().has_network {
             self.netd.detach(entry.id).await.map_err(Error::failed)?;
+            self.update_member(entry.id, None).await;
             entry.change(|it| (it.has_network, it.address) = (false, None));
         }
         Ok(())

@@ -8,6 +8,7 @@ use std::fs::{self, File, OpenOptions};
 use std::io::{self, Write};
 use std::os::unix::fs::{DirBuilderExt, OpenOptionsExt};
 use std::path::PathBuf;
+use std::str::FromStr;
 
 use prost::Message;
 use skep_proto::ids::TaskId;
@@ -15,7 +16,7 @@ use skep_proto::spec::{Mount, PortSpec};
 use skep_proto::standalone::StandaloneSpec;
 use skep_proto::wire::{self, WireError, v1};
 
-const FORMAT: u8 = 1;
+pub(super) const FORMAT: u8 = 1;
 
 /// All that is known of a container without its supervisor.
 #[derive(Clone, PartialEq, Eq, Debug)]
@@ -127,41 +128,52 @@ impl Records {
         self.0.join(id.to_string())
     }
 
-    pub(super) fn load(&self) -> io::Result<BTreeMap<TaskId, Loaded>> {
+    /// Reads the files that are named by an id, and removes unfinished ones.
+    pub(super) fn read_all<I: FromStr>(&self) -> io::Result<Vec<(I, io::Result<Vec<u8>>)>> {
         let mut builder = fs::DirBuilder::new();
         builder.recursive(true).mode(0o700).create(&self.0)?;
-        let mut found = BTreeMap::new();
+        let mut found = Vec::new();
         for entry in fs::read_dir(&self.0)? {
             let path = entry?.path();
             let name = path.file_name().unwrap_or_default().to_string_lossy();
             if name.ends_with(".new") {
                 drop(fs::remove_file(&path));
             }
-            let Ok(id) = name.parse::<TaskId>() else {
-                continue;
-            };
-            let loaded = match fs::read(&path) {
-                Ok(bytes) if bytes.is_empty() => Loaded::Removed,
-                Ok(bytes) => match Record::from_bytes(&bytes) {
-                    Ok(record) => Loaded::Container(Box::new(record)),
-                    Err(error) => Loaded::Unreadable(error.to_string()),
-                },
-                Err(error) => Loaded::Unreadable(error.to_string()),
-            };
-            found.insert(id, loaded);
+            found.extend(name.parse::<I>().ok().map(|id| (id, fs::read(&path))));
         }
         Ok(found)
     }
 
-    /// Replaces a record atomically.
+    pub(super) fn load(&self) -> io::Result<BTreeMap<TaskId, Loaded>> {
+        let loaded = |read: io::Result<Vec<u8>>| match read {
+            Ok(bytes) if bytes.is_empty() => Loaded::Removed,
+            Ok(bytes) => match Record::from_bytes(&bytes) {
+                Ok(record) => Loaded::Container(Box::new(record)),
+                Err(error) => Loaded::Unreadable(error.to_string()),
+            },
+            Err(error) => Loaded::Unreadable(error.to_string()),
+        };
+        let all = self.read_all::<TaskId>()?.into_iter();
+        Ok(all.map(|(id, read)| (id, loaded(read))).collect())
+    }
+
     pub(super) fn save(&self, id: TaskId, record: &Record) -> io::Result<()> {
-        let (path, is_durable) = (self.path(id), !record.spec.options.auto_remove);
+        self.write(
+            &id.to_string(),
+            &record.to_bytes(),
+            !record.spec.options.auto_remove,
+        )
+    }
+
+    /// Replaces a file atomically.
+    pub(super) fn write(&self, name: &str, bytes: &[u8], is_durable: bool) -> io::Result<()> {
+        let path = self.0.join(name);
         let fresh = path.with_extension("new");
         let write = || -> io::Result<()> {
             let mut options = OpenOptions::new();
             options.write(true).create(true).truncate(true).mode(0o600);
             let mut file = options.open(&fresh)?;
-            file.write_all(&record.to_bytes())?;
+            file.write_all(bytes)?;
             if is_durable {
                 file.sync_all()?;
             }

@@ -62,11 +62,12 @@ impl Engine {
             let config = shared.config.clone();
             let netd = config.network.open(&config.exec_root).await;
             let netd = netd.map_err(Error::failed)?;
-            let (exec, records, found) = off_runtime(move || {
+            let (exec, records, found, bridges) = off_runtime(move || {
                 let records = Records(config.data_root.join(DIRECTORY).join("records"));
                 let mut found = records.load().map_err(Error::failed)?;
                 check_storage(&config, &mut found)?;
-                Ok((config.open_exec()?, records, found))
+                let bridges = config.load_bridges().map_err(Error::failed)?;
+                Ok((config.open_exec()?, records, found, bridges))
             })
             .await?;
             exec.recover_runs().await?;
@@ -76,11 +77,14 @@ impl Engine {
                 netd,
                 records,
             });
+            lock(&engine.shared.bridges).networks = bridges;
             let mut recovering = Vec::new();
             for (id, loaded) in found {
                 recovering.push(engine.recover(id, loaded));
             }
             join_all(recovering).await;
+            engine.change_bridges(|_| ());
+            engine.netd.publish_local_names().await;
             engine.spawn(Box::pin(Arc::clone(&engine).maintain_network()));
             Ok(engine)
         })
@@ -105,10 +109,11 @@ impl Engine {
                 }));
             }
         };
+        self.recover_bridges(id, &record).await;
         let run = self.exec.container(id).ok();
         let (was_running, entry) = (record.history.running, Entry::new(id, record));
         // A namespace is not freed by itself, and a start may have been interrupted before it was recorded.
-        let has_network = was_running || self.netd.attached().await.contains(&id);
+        let has_network = was_running || self.netd.has_netns(id);
         entry.change(|it| it.has_network = has_network);
         lock(&self.shared.names).insert(entry.record().name.clone(), id);
         lock(&self.shared.entries).insert(id, Arc::clone(&entry));

@@ -56,7 +56,7 @@ pub(super) fn entry(standalone: &Standalone, entry: &Entry) -> v1::ContainerEntr
             .iter()
             .map(|it| mount(standalone, it))
             .collect(),
-        networks: network(&status).into_iter().collect(),
+        networks: networks(standalone, entry, &status),
         ports: ports.iter().map(binding).collect(),
         standalone: Some(v1::StandaloneState {
             options: Some((&record.spec.options).into()),
@@ -118,8 +118,32 @@ fn mount(standalone: &Standalone, mount: &Mount) -> v1::ContainerMount {
     shown
 }
 
+fn networks(standalone: &Standalone, entry: &Entry, status: &Status) -> Vec<v1::ContainerNetwork> {
+    let bridges = status.record.spec.options.bridges.iter().map(|used| {
+        let mut shown = v1::ContainerNetwork {
+            id: NetworkId::new(0).to_bytes(),
+            name: used.network.clone(),
+            aliases: used.aliases.clone(),
+            ..v1::ContainerNetwork::default()
+        };
+        if let Some((network, address)) = standalone.on_bridge(entry.id, &used.network) {
+            shown.id = network.id.to_bytes();
+            if let Some(address) = address {
+                shown.address = address.to_string();
+                shown.prefix = network.subnet.prefix_len().into();
+                shown.gateway = network.gateway.to_string();
+                shown.mac = Mac::of_address(address).to_string();
+            }
+        }
+        shown
+    });
+    network(status).into_iter().chain(bridges).collect()
+}
+
 fn network(status: &Status) -> Option<v1::ContainerNetwork> {
-    let (id, name) = match &status.record.spec.options.network {
+    let options = &status.record.spec.options;
+    let (id, name) = match &options.network {
+        NetworkMode::Predefined(_) if options.is_bridged() => return None,
         NetworkMode::Bridge => (BRIDGE_ID, BRIDGE),
         NetworkMode::Predefined(network) => (network.id(), network.name()),
         NetworkMode::Container(_) => return None,

@@ -5,6 +5,7 @@
 //! never fills the daemon's memory.
 
 mod attach;
+mod bridges;
 mod describe;
 mod details;
 mod diagnosis;

@@ -135,7 +135,7 @@ mod tests {
         for (line, words) in [
             ("skep commit web", "skep export"),
             ("skep service stop web", "skep service rm"),
-            ("skep network connect front web", "--network-add"),
+            ("skep service connect front web", "--network-add"),
             ("skep compose up -d", "skep stack deploy"),
             ("skep prune", "skep system prune"),
             ("skep service create --memory 10m web", "--limit-memory"),

@@ -13,8 +13,25 @@ use crate::output::Format;
 /// Subcommands of `skep network`.
 #[derive(Subcommand, Debug)]
 pub enum NetworkCommand {
-    /// Create an overlay network.
+    /// Create an overlay network, or a bridge on this node.
     Create(CreateArgs),
+    /// Connect a stopped standalone container to a bridge.
+    Connect {
+        /// Add a DNS name on this network.
+        #[arg(long, value_name = "NAME")]
+        alias: Vec<String>,
+        /// Name or ID of the bridge.
+        network: String,
+        /// ID, ID prefix or name.
+        container: String,
+    },
+    /// Disconnect a stopped standalone container from a bridge.
+    Disconnect {
+        /// Name or ID of the bridge.
+        network: String,
+        /// ID, ID prefix or name.
+        container: String,
+    },
     /// List networks.
     #[command(alias = "list")]
     Ls(ListArgs),
@@ -74,8 +91,8 @@ pub struct RmArgs {
 pub struct CreateArgs {
     /// Network name.
     pub name: String,
-    /// Network driver; only overlay is supported.
-    #[arg(long, short, default_value = "overlay", value_parser = ["overlay"])]
+    /// Network driver; overlay is for services, bridge for the standalone containers of this node.
+    #[arg(long, short, default_value = "overlay", value_parser = ["overlay", "bridge"])]
     pub driver: String,
     /// Subnet in CIDR format [default: from the cluster's address pool].
     #[arg(long, value_name = "SUBNET")]
@@ -89,7 +106,7 @@ pub struct CreateArgs {
     /// Create the ingress network, after removing the current one.
     #[arg(long)]
     pub ingress: bool,
-    /// Stored for Docker compatibility; it has no effect, because all containers belong to services.
+    /// Stored for Docker compatibility; it has no effect, because standalone containers cannot join overlays.
     #[arg(long)]
     pub attachable: bool,
     /// Driver option: encrypted, or com.docker.network.driver.mtu=BYTES [default MTU: 1450, less if encrypted or on a

@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use anyhow::{Context, ensure};
 use skep_proto::spec::{ContainerSpec, Mount, MountSource, Propagation, TaskSpec};
-use skep_proto::standalone::{StandaloneOptions, StandaloneSpec};
+use skep_proto::standalone::{BridgeUse, StandaloneOptions, StandaloneSpec};
 
 use super::args::CreateArgs;
 use crate::commands::objects::labels;
@@ -45,8 +45,7 @@ pub(super) fn build(mut args: CreateArgs, attaches: bool) -> anyhow::Result<Stan
     task.limits.pids = limit(args.pids_limit.and_then(|it| u64::try_from(it).ok()));
     task.reservations.memory = args.memory_reservation.unwrap_or_default();
     task.log = args.log.driver(None)?;
-    let options = StandaloneOptions {
-        network: args.network,
+    let mut options = StandaloneOptions {
         ports: args.publish.concat(),
         publish_all: args.publish_all,
         restart: args.restart,
@@ -56,7 +55,15 @@ pub(super) fn build(mut args: CreateArgs, attaches: bool) -> anyhow::Result<Stan
         terminal: args.tty.then(output::terminal_size),
         volumes_from: args.volumes_from,
         create_sources,
+        ..StandaloneOptions::default()
     };
+    let networks = args.network.into_iter().map(|it| BridgeUse {
+        network: it.name,
+        aliases: [it.aliases, std::mem::take(&mut args.network_alias)].concat(),
+    });
+    options
+        .set_networks(networks.collect())
+        .map_err(anyhow::Error::msg)?;
     Ok(StandaloneSpec { task, options })
 }
 
@@ -119,7 +126,7 @@ mod tests {
         for flag in [
             "--secret a",
             "--config a",
-            "--network backend",
+            "--network host --network-alias a",
             "--pid host",
             "--link db",
         ] {

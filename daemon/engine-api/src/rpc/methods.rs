@@ -107,6 +107,11 @@ methods! {
     RESIZE_CONTAINER = Standalone.Resize(ResizeContainerRequest) -> ExecNothing;
     WAIT_CONTAINER = Standalone.Wait(WaitContainerRequest) -> ExecExit;
     ATTACH = Standalone.Attach(ExecInput) -> ExecOutput;
+    CREATE_BRIDGE = Bridges.CreateBridge(NetworkSpec) -> CreateNetworkAnswer;
+    LIST_BRIDGES = Bridges.ListBridges(ExecNothing) -> ListNetworksAnswer;
+    REMOVE_BRIDGE = Bridges.RemoveBridge(RemoveNetworkRequest) -> ExecNothing;
+    CONNECT_BRIDGE = Bridges.ConnectBridge(ConnectBridgeRequest) -> ExecNothing;
+    DISCONNECT_BRIDGE = Bridges.DisconnectBridge(ConnectBridgeRequest) -> ExecNothing;
     STAT_PATH = ContainerFiles.StatPath(ContainerPath) -> PathInfo;
     READ_PATH = ContainerFiles.ReadPath(ReadPathRequest) -> ArchiveChunk;
     WRITE_PATH = ContainerFiles.WritePath(WritePathRequest) -> ExecNothing;

@@ -1,6 +1,6 @@
 //! Reads Docker's `NetworkCreateRequest`. Pure.
 
-use anyhow::{Context, Result, bail, ensure};
+use anyhow::{Context, Result, ensure};
 use serde_json::Value;
 use skep_proto::network::NetworkSpec;
 use skep_proto::validate;
@@ -14,11 +14,9 @@ use crate::DockerFields;
 /// Names the field that is invalid or unsupported.
 pub fn network(json: Value) -> Result<NetworkSpec> {
     let mut fields = DockerFields::new(json);
-    let driver = fields.text("Driver").unwrap_or_else(|| "bridge".to_owned());
-    if driver != "overlay" {
-        bail!("Driver: \"{driver}\" is not supported; use --driver overlay");
-    }
-    choice(&mut fields, "Scope", &[("swarm", ())])?;
+    let scopes = [("bridge", "local"), ("overlay", "swarm")];
+    let scope = choice(&mut fields, "Driver", &scopes)?;
+    choice(&mut fields, "Scope", &[(scope, ())])?;
     let without_ipv4 = fields.has("EnableIPv4") && !fields.flag("EnableIPv4");
     ensure!(!without_ipv4, "EnableIPv4: every network has IPv4");
     // Names are always unique.

@@ -8,7 +8,7 @@ use skep_proto::spec::{
     ContainerSpec, LogDriver, MountSource, PortSpec, Privileges, Protocol, PublishMode, Seccomp,
     TaskSpec, host,
 };
-use skep_proto::standalone::{Restart, StandaloneOptions, StandaloneSpec};
+use skep_proto::standalone::{BridgeUse, Restart, StandaloneOptions, StandaloneSpec};
 use skep_proto::{mount as mount_syntax, port, unit};
 
 use super::container::{device, health, ulimits};
@@ -40,12 +40,13 @@ pub fn standalone(reader: &mut Reader, mut json: Value) -> Result<StandaloneSpec
         .context("ConsoleSize: expected rows and columns")?;
     let volumes = entries("Volumes", take(&mut json, "Volumes"))?;
     let exposed = entries("ExposedPorts", take(&mut json, "ExposedPorts"))?;
+    let endpoints = json
+        .get_mut("NetworkingConfig")
+        .map(|it| take(it, "EndpointsConfig"));
+    let endpoints = entries("EndpointsConfig", endpoints.unwrap_or_default())?;
     let (mut fields, mut host) = (DockerFields::new(json), DockerFields::new(host));
     let mut task = TaskSpec::new(config(reader, &mut fields)?);
-    let network = host.text("NetworkMode").unwrap_or_default();
     let mut options = StandaloneOptions {
-        network: network.parse().map_err(Error::msg::<String>)?,
-        ports: Vec::new(),
         publish_all: host.flag("PublishAllPorts"),
         restart: restart_policy(host.below("RestartPolicy"))?,
         auto_remove: host.flag("AutoRemove"),
@@ -53,8 +54,11 @@ pub fn standalone(reader: &mut Reader, mut json: Value) -> Result<StandaloneSpec
         stdin_once: fields.flag("StdinOnce"),
         terminal: size.filter(|(rows, columns)| *rows > 0 && *columns > 0),
         volumes_from: host.texts("VolumesFrom"),
-        create_sources: Vec::new(),
+        ..StandaloneOptions::default()
     };
+    options
+        .set_networks(networks(host.text("NetworkMode"), endpoints)?)
+        .map_err(Error::msg)?;
     let unbound = exposed
         .keys()
         .filter(|it| options.publish_all && !bindings.contains_key(*it));
@@ -89,6 +93,34 @@ pub fn standalone(reader: &mut Reader, mut json: Value) -> Result<StandaloneSpec
     finish_strictly("HostConfig", host)?;
     finish_strictly("", fields)?;
     Ok(StandaloneSpec { task, options })
+}
+
+/// Lists the networks, that of `NetworkMode` first.
+fn networks(
+    mode: Option<String>,
+    mut endpoints: serde_json::Map<String, Value>,
+) -> Result<Vec<BridgeUse>> {
+    // Clients send this mode along with the endpoints that they mean.
+    let mode = mode.filter(|it| it != "default");
+    let first = mode.map(|name| (endpoints.remove(&name).unwrap_or_default(), name));
+    let all = first
+        .map(|(settings, name)| (name, settings))
+        .into_iter()
+        .chain(endpoints);
+    all.map(|(name, settings)| endpoint(name, DockerFields::new(settings)))
+        .collect()
+}
+
+/// Reads Docker's `EndpointSettings` for a network.
+///
+/// # Errors
+/// Fails on a setting that is not supported, such as a fixed address.
+pub fn endpoint(network: String, mut fields: DockerFields) -> Result<BridgeUse> {
+    let aliases = fields.texts("Aliases");
+    // It repeats the network.
+    fields.forget(&["NetworkID"]);
+    finish_strictly("EndpointConfig", fields)?;
+    Ok(BridgeUse { network, aliases })
 }
 
 /// Reads Docker's `RestartPolicy`.
@@ -319,7 +351,7 @@ mod tests {
             (json!({ "CpuShares": 512 }), "CpuShares"),
             (json!({ "Links": ["db:db"] }), "Links"),
             (json!({ "MemorySwappiness": 0 }), "MemorySwappiness"),
-            (json!({ "NetworkMode": "backend" }), "backend"),
+            (json!({ "NetworkMode": "host" }), "combined"),
             (json!({ "SecurityOpt": ["seccomp={}"] }), "seccomp"),
             (
                 json!({ "PortBindings": { "80/tcp": [{ "HostPort": "1-9" }] } }),

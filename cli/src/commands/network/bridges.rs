@@ -1,0 +1,99 @@
+//! The user-defined bridges of this node.
+
+use std::process::ExitCode;
+
+use skep_proto::ids::NetworkId;
+use skep_proto::network::{Network, NetworkSpec};
+use skep_proto::standalone::find_bridge;
+use skep_proto::wire::{self, v1};
+use tonic::Code;
+
+use crate::commands::client::{Client, rpc_error};
+use crate::output;
+
+/// Returns none from a remote cluster or a daemon of an earlier release.
+pub(super) async fn all(client: &Client) -> anyhow::Result<Vec<v1::NetworkEntry>> {
+    match client
+        .bridges
+        .clone()
+        .list_bridges(v1::ExecNothing {})
+        .await
+    {
+        Ok(response) => Ok(response.into_inner().networks),
+        Err(status)
+            if matches!(
+                status.code(),
+                Code::FailedPrecondition | Code::Unimplemented
+            ) =>
+        {
+            Ok(Vec::new())
+        }
+        Err(status) => Err(rpc_error(&status)),
+    }
+}
+
+pub(super) async fn find(
+    client: &Client,
+    reference: &str,
+) -> anyhow::Result<Option<v1::NetworkEntry>> {
+    let entries = all(client).await?;
+    let networks = entries
+        .iter()
+        .map(|it| wire::message(it.network.clone(), "network"));
+    let networks: Vec<Network> = networks.collect::<Result<_, _>>()?;
+    let id = find_bridge(networks.iter(), reference).map(|it| it.id);
+    let mut both = networks.iter().zip(entries);
+    Ok(both
+        .find(|(it, _)| Some(it.id) == id)
+        .map(|(_, entry)| entry))
+}
+
+/// Whether the daemon is in no cluster. A remote client cannot ask, and always has one.
+pub(super) async fn is_alone(client: &Client) -> bool {
+    let status = client.local.clone().status(v1::StatusRequest {}).await;
+    status.is_ok_and(|it| it.get_ref().state() == v1::LocalState::Inactive)
+}
+
+pub(super) async fn create(client: &Client, spec: &NetworkSpec) -> anyhow::Result<ExitCode> {
+    let response = client
+        .bridges
+        .clone()
+        .create_bridge(v1::NetworkSpec::from(spec))
+        .await;
+    let id = response
+        .map_err(|status| rpc_error(&status))?
+        .into_inner()
+        .id;
+    output::line(&wire::id::<NetworkId>(&id, "id")?.to_string())?;
+    Ok(ExitCode::SUCCESS)
+}
+
+pub(super) async fn remove(client: &Client, reference: &str) -> anyhow::Result<()> {
+    let request = v1::RemoveNetworkRequest {
+        reference: reference.to_owned(),
+        ..Default::default()
+    };
+    let response = client.bridges.clone().remove_bridge(request).await;
+    response.map(drop).map_err(|status| rpc_error(&status))
+}
+
+/// Connects a container with these aliases, or with `None` disconnects it.
+pub(super) async fn set(
+    client: &Client,
+    network: String,
+    container: String,
+    aliases: Option<Vec<String>>,
+) -> anyhow::Result<ExitCode> {
+    let (mut bridges, connects) = (client.bridges.clone(), aliases.is_some());
+    let aliases = aliases.unwrap_or_default();
+    let request = v1::ConnectBridgeRequest {
+        container,
+        bridge: Some(v1::BridgeUse { network, aliases }),
+    };
+    let response = match connects {
+        true => bridges.connect_bridge(request).await,
+        false => bridges.disconnect_bridge(request).await,
+    };
+    response.map_err(|status| rpc_error(&status))?;
+    Ok(ExitCode::SUCCESS)
+}
