@@ -37,6 +37,8 @@ pub(super) struct GcRoots {
     built_in: Option<Digest>,
     /// Which task uses which image.
     pub(super) uses: BTreeMap<String, Digest>,
+    /// Layers that belong to no image yet.
+    pub(super) layers: super::layer_cache::LayerRoots,
     /// Images that had lost a part when the store was opened.
     pub(super) damaged: BTreeSet<Digest>,
     /// Blobs and layers that may be theirs. They stay as long as there is a damaged image.
@@ -366,6 +368,7 @@ impl Store {
                 layers.insert(diff_id.hex());
             }
         }
+        keep.layers.add_to(&mut blobs, &mut layers);
         for lease in keep.leases.values() {
             blobs.extend(lease.blobs.iter().cloned());
             layers.extend(lease.layers.iter().cloned());

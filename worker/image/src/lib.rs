@@ -8,6 +8,7 @@ mod archive;
 mod blob;
 mod budget;
 mod built_in;
+mod commit;
 mod compat;
 mod config;
 mod describe;
@@ -20,6 +21,8 @@ mod hasher;
 mod implied;
 mod import;
 mod layer;
+mod layer_cache;
+pub mod layer_tar;
 mod layout;
 mod manifest;
 mod names;
@@ -37,11 +40,13 @@ pub mod unpack;
 mod variant;
 
 pub use archive::Loaded;
-pub use config::ImageConfig;
+pub use commit::Layer;
+pub use config::{ImageConfig, ImageHealth};
 pub use describe::{DiskUse, Step};
 pub use error::ImageError;
 pub use fetch::{BlobStream, ContentRef, Source};
 pub use gc::Collected;
+pub use layer_cache::CachedLayer;
 pub use progress::{LayerState, Progress};
 pub use pulls::PulledImage;
 pub use rootfs::Rootfs;
@@ -50,6 +55,8 @@ pub use store::{Store, StoredImage};
 
 #[cfg(test)]
 mod archive_tests;
+#[cfg(test)]
+mod commit_tests;
 #[cfg(test)]
 mod crash;
 #[cfg(test)]

@@ -3,7 +3,7 @@
 //! Below its root: `blobs/sha256/HEX` (verified), `layers/HEX` (unpacked, by diff id), `images/HEX` (one record per
 //! complete image), `kept/HEX` (an empty file that keeps the image if its record is lost), `names/HEX` (name to
 //! digest), `leases/HEX` (parts of running fetches), `partial/HEX` (unverified partial downloads), `rootfs/TASK`
-//! (writable layers of containers), `tmp` (cleared at each start) and `lock`.
+//! (writable layers of containers), `cached/HEX` (the layer of a build step), `tmp` (cleared at each start) and `lock`.
 
 use std::collections::BTreeMap;
 use std::fs::{self, File};
@@ -91,6 +91,7 @@ impl Store {
     pub(super) fn open_with(root: &Path, turns: DownloadSlots) -> Result<Self, ImageError> {
         for part in [
             "blobs/sha256",
+            "cached",
             "layers",
             "images",
             "kept",
@@ -125,6 +126,7 @@ impl Store {
         store.set_uses(store.find_uses()?);
         store.find_images()?;
         store.find_leases()?;
+        store.find_cached_layers()?;
         // Clean up after an interrupted removal.
         store.collect()?;
         Ok(store)
