@@ -161,6 +161,12 @@ limits! {
     /// The largest response that the command line accepts.
     TASK_LIST = 256 * MIB, Bytes, "size of a task list without pages";
 
+    /// Also of a `.dockerignore` file, and of a value once its variables are expanded.
+    DOCKERFILE = MIB, Bytes, "size of a Dockerfile";
+    /// Each runs on a thread of its own.
+    BUILD_STAGES = 256, Count, "number of stages of a Dockerfile";
+    BUILD_SECRETS = MIB, Bytes, "size of the secrets of a build";
+
     STACK_FILE = 16 * MIB, Bytes, "size of a file read for a stack";
     STACK_READS = 10_000, Count, "number of files read for a stack";
     /// Aliases, variables, `extends`, `include` and port ranges each multiply what was written.

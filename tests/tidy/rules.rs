@@ -83,11 +83,12 @@ const API_BOUNDARY: [&str; 20] = [
 ];
 
 /// Files that may hold `unsafe`: they speak to the kernel.
-const KERNEL: [&str; 12] = [
+const KERNEL: [&str; 13] = [
     "daemon/src/allocator.rs",
     "daemon/engine-api/src/kernel.rs",
     "cli/src/check/kernel.rs",
     "worker/src/unpack_tests.rs",
+    "worker/builder/src/unpack_tests.rs",
     "tests/bench/floor.rs",
     "worker/hello/src/",
     "worker/init/src/kernel.rs",
@@ -259,7 +260,10 @@ fn crates_depend_one_way(path: &str, text: &str) -> Vec<String> {
             "worker", "image", "runtime", "netd", "deploy", "daemon", "cli",
         ],
         Some("worker")
-            if path.starts_with("worker/image/") || path.starts_with("worker/runtime/") =>
+            if starts_with_any(
+                path,
+                &["worker/image/", "worker/runtime/", "worker/builder/"],
+            ) =>
         {
             &["manager", "worker", "netd", "deploy", "daemon", "cli"]
         }

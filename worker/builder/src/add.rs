@@ -1,0 +1,129 @@
+//! What `ADD` does beyond `COPY`: it downloads URLs and unpacks local archives.
+
+use std::fs::{self, File};
+use std::io::{self, Read, Write};
+use std::os::unix::process::CommandExt;
+use std::path::Path;
+use std::process::{Command, Stdio};
+use std::time::{Duration, UNIX_EPOCH};
+
+use skep_image::layer_tar::{Content, Entry};
+use skep_image::unpack::{UnpackError, Unpacking};
+use skep_proto::image::Digest;
+
+use crate::context;
+use crate::job::Waiter;
+use crate::key::Hasher;
+use crate::scratch::{Scratch, cannot};
+
+/// How long a server may stay silent.
+const TIMEOUT: Duration = Duration::from_secs(60);
+/// The user and group of a decompressor.
+const NOBODY: u32 = 65534;
+
+/// Downloads a file into `directory`.
+pub fn download(
+    url: &str,
+    checksum: Option<Digest>,
+    directory: &Path,
+    waiter: &Waiter,
+) -> io::Result<Entry> {
+    // The URL may have a token from a build argument.
+    let failed = |error: reqwest::Error| {
+        let reason = skep_proto::error::with_causes(&error.without_url());
+        io::Error::other(format!("cannot download the URL: {reason}"))
+    };
+    let url = reqwest::Url::parse(url);
+    let url = url.map_err(|error| io::Error::other(format!("the URL is invalid: {error}")))?;
+    let name = url.path().rsplit('/').next().unwrap_or_default().to_owned();
+    let mut client = reqwest::Client::builder();
+    if matches!(url.host_str(), Some("localhost" | "127.0.0.1" | "[::1]")) {
+        client = client.no_proxy();
+    }
+    let client = client.connect_timeout(TIMEOUT).read_timeout(TIMEOUT);
+    let client = client.user_agent(concat!("skep/", env!("CARGO_PKG_VERSION")));
+    let response = waiter.wait(async { client.build()?.get(url).send().await })?;
+    let mut response = response
+        .and_then(|it| it.error_for_status())
+        .map_err(failed)?;
+    let modified = response.headers().get(reqwest::header::LAST_MODIFIED);
+    let modified = modified.and_then(|it| httpdate::parse_http_date(it.to_str().ok()?).ok());
+    let modified = modified.and_then(|it| it.duration_since(UNIX_EPOCH).ok());
+    let source = directory.join("download");
+    let (mut file, mut hasher, mut size) = (File::create(&source)?, Hasher::plain(), 0);
+    while let Some(chunk) = waiter.wait(response.chunk())?.map_err(failed)? {
+        file.write_all(&chunk).map_err(cannot("write", &source))?;
+        hasher.write_all(&chunk)?;
+        size += chunk.len() as u64;
+    }
+    let found = hasher.finish();
+    if let Some(expected) = checksum.filter(|expected| *expected != found) {
+        let reason = format!("the download has the digest {found}, not {expected}");
+        return Err(io::Error::other(reason));
+    }
+    let content = Content::File {
+        source,
+        size,
+        inode: None,
+    };
+    let mtime = modified.unwrap_or_default().as_secs();
+    Ok(Entry::new(name.into(), content, 0o600, mtime))
+}
+
+/// Unpacks `file` into a new directory below `parent`, if it is a tar archive. Also returns the directories that have no
+/// entry of their own.
+pub fn unpack(
+    file: &Path,
+    name: &Path,
+    parent: &Path,
+) -> io::Result<Option<(Scratch, Vec<Vec<u8>>)>> {
+    let mut head = Vec::new();
+    File::open(file)?.take(512).read_to_end(&mut head)?;
+    let program = match head.as_slice() {
+        _ if head.get(257..262) == Some(b"ustar") => None,
+        [0x1f, 0x8b, ..] | [0x28, 0xb5, 0x2f, 0xfd, ..] => None,
+        [0xfd, b'7', b'z', b'X', b'Z', 0, ..] => Some("xz"),
+        [b'B', b'Z', b'h', b'1'..=b'9', ..] => Some("bzip2"),
+        _ => return Ok(None),
+    };
+    let scratch = Scratch::new(parent)?;
+    let unpack = || {
+        let mut unpacking = context::unpacker(scratch.path()).map_err(io::Error::other)?;
+        match program {
+            Some(program) => decompress(program, File::open(file)?, &mut unpacking)?,
+            None => drop(io::copy(&mut File::open(file)?, &mut unpacking)?),
+        }
+        let unpacked = unpacking.finish();
+        let is_empty = fs::read_dir(scratch.path())?.next().is_none();
+        match unpacked {
+            Ok(unpacked) => Ok((unpacked.entries > 0).then_some(unpacked.implied)),
+            // A compressed file that is no archive.
+            Err(UnpackError::Refused(_)) if is_empty => Ok(None),
+            Err(error) => Err(io::Error::other(error)),
+        }
+    };
+    let implied = unpack().map_err(cannot("unpack", name))?;
+    Ok(implied.map(|implied| (scratch, implied)))
+}
+
+/// Decompresses with a program of the node.
+fn decompress(program: &str, file: File, output: &mut Unpacking) -> io::Result<()> {
+    let mut command = Command::new(program);
+    command.arg("-dc").uid(NOBODY).gid(NOBODY).current_dir("/");
+    command
+        .stdin(file)
+        .stdout(Stdio::piped())
+        .stderr(Stdio::null());
+    let mut child = command.spawn().map_err(|error| {
+        io::Error::other(format!(
+            "cannot run {program}: {error}; install it on the node"
+        ))
+    })?;
+    let copied = child.stdout.take().map(|mut it| io::copy(&mut it, output));
+    let status = child.wait()?;
+    copied.transpose()?;
+    match status.success() {
+        true => Ok(()),
+        false => Err(io::Error::other(format!("{program} failed: {status}"))),
+    }
+}

@@ -1,0 +1,190 @@
+//! The builder of one node: starts builds, prunes their cache, and removes what a killed daemon left.
+
+use std::fs::{self, DirBuilder};
+use std::io;
+use std::os::unix::fs::DirBuilderExt;
+use std::path::{Path, PathBuf};
+use std::sync::{Arc, Mutex};
+use std::time::{Duration, SystemTime};
+
+use futures_util::future::BoxFuture;
+use skep_image::{Store, StoredImage};
+use skep_proto::limits::BUILD_SECRETS;
+use skep_runtime::runtime::RuntimePaths;
+use tokio::runtime::Handle;
+use tokio::sync::mpsc;
+use tokio_util::sync::CancellationToken;
+use tokio_util::task::TaskTracker;
+
+use crate::cache_mounts::CacheMounts;
+use crate::error::BuildError;
+use crate::graph::Graph;
+use crate::job::{Job, Shared, Waiter, with_causes};
+use crate::options::{BaseImages, Context, Event, Options};
+use crate::scratch::{Scratch, cannot};
+use crate::{context, stage};
+
+/// On a disk above the image store's threshold, a build first removes the cache that was not used for this long.
+const KEPT_UNDER_PRESSURE: Duration = Duration::from_secs(3600);
+/// How long a stopping daemon waits for builds to remove their containers.
+const STOP_TIMEOUT: Duration = Duration::from_secs(15);
+
+/// The directories of a builder, which nothing else may use.
+#[derive(Clone, Debug)]
+pub struct BuilderPaths {
+    /// For contexts, writable layers and cache mounts, such as `/var/lib/skep/build`.
+    pub data: PathBuf,
+    /// For secrets and the state of containers, which has their environment. It should be in memory, such as
+    /// `/run/skep/build`.
+    pub volatile: PathBuf,
+    /// The parent cgroup of build containers.
+    pub cgroup_parent: PathBuf,
+}
+
+/// Builds images into a store. Clones share it.
+#[derive(Clone, Debug)]
+pub struct Builder {
+    shared: Arc<Shared>,
+    builds: TaskTracker,
+    stop: CancellationToken,
+}
+
+impl Builder {
+    /// Opens the builder, and removes the containers and files of interrupted builds. What cannot be removed is logged.
+    pub fn open(store: Store, paths: BuilderPaths) -> BoxFuture<'static, Self> {
+        let shared = Arc::new(Shared {
+            store,
+            scratch: paths.data.join("tmp"),
+            volatile: paths.volatile.join("tmp"),
+            cache_mounts: CacheMounts::new(paths.data.join("mounts")),
+            runtime_paths: RuntimePaths::below(&paths.volatile, &paths.cgroup_parent),
+            runtime: Mutex::default(),
+        });
+        Box::pin(async move {
+            if let Err(error) = remove_containers(&shared).await {
+                tracing::warn!(%error, "cannot remove the containers of interrupted builds");
+            }
+            let leftovers = [entries(&shared.scratch), entries(&shared.volatile)].concat();
+            skep_fs::cleanup::start(leftovers, skep_fs::tree::remove);
+            Self {
+                shared,
+                builds: TaskTracker::new(),
+                stop: CancellationToken::new(),
+            }
+        })
+    }
+
+    /// Builds an image and stores it without a name. Dropping the future cancels the build.
+    ///
+    /// # Errors
+    /// Names the line of the Dockerfile that failed. Finished steps stay cached.
+    pub fn build(
+        &self,
+        options: Options,
+        context: Context,
+        images: Arc<dyn BaseImages>,
+        events: mpsc::Sender<Event>,
+    ) -> BoxFuture<'static, Result<Arc<StoredImage>, BuildError>> {
+        let (this, cancel) = (self.clone(), self.stop.child_token());
+        Box::pin(async move {
+            let _cancels = cancel.clone().drop_guard();
+            let (handle, shared) = (Handle::current(), this.shared);
+            let building = this.builds.spawn_blocking(move || {
+                let failed = |error: io::Error| BuildError::Failed(error.to_string());
+                let directory = prepare(&shared).map_err(failed)?;
+                let job = Job {
+                    shared: &shared,
+                    options: &options,
+                    images: &*images,
+                    events: &events,
+                    context: directory.path(),
+                    waiter: Waiter { handle, cancel },
+                };
+                build(&job, context)
+            });
+            let built = building.await;
+            built.unwrap_or_else(|it| Err(BuildError::Failed(format!("the build failed: {it}"))))
+        })
+    }
+
+    /// Removes the cache that was last used before `before` and that no running build needs, and returns the bytes
+    /// freed. Without `all`, steps whose layers belong to an image stay cached. Blocks.
+    ///
+    /// # Errors
+    /// Fails if a file cannot be removed.
+    pub fn prune(&self, all: bool, before: SystemTime) -> io::Result<u64> {
+        prune(&self.shared, all, before)
+    }
+
+    /// Cancels all builds, and waits until they have removed their containers.
+    pub async fn stop(&self) {
+        self.stop.cancel();
+        self.builds.close();
+        let ended = tokio::time::timeout(STOP_TIMEOUT, self.builds.wait()).await;
+        if ended.is_err() {
+            tracing::warn!("a build has not stopped; its files are removed at the next start");
+        }
+    }
+}
+
+fn entries(directory: &Path) -> Vec<PathBuf> {
+    let entries = fs::read_dir(directory).into_iter().flatten().flatten();
+    entries.map(|entry| entry.path()).collect()
+}
+
+async fn remove_containers(shared: &Shared) -> io::Result<()> {
+    if entries(&shared.runtime_paths.state_root).is_empty() {
+        return Ok(());
+    }
+    let found = shared.runtime()?.recover().await;
+    for container in found.map_err(|it| with_causes(&it))? {
+        container.delete().await.map_err(|it| with_causes(&it))?;
+    }
+    Ok(())
+}
+
+/// Creates the builder's directories, and returns one for a context.
+fn prepare(shared: &Shared) -> io::Result<Scratch> {
+    if shared.store.is_above_threshold() {
+        prune(shared, false, SystemTime::now() - KEPT_UNDER_PRESSURE)?;
+    }
+    for path in [&shared.scratch, &shared.volatile] {
+        let created = DirBuilder::new().recursive(true).mode(0o700).create(path);
+        created.map_err(cannot("create", path))?;
+    }
+    Scratch::new(&shared.scratch)
+}
+
+fn prune(shared: &Shared, all: bool, before: SystemTime) -> io::Result<u64> {
+    let layers = shared.store.prune_cached_layers(all, before);
+    let layers = layers.map_err(io::Error::other)?.bytes;
+    Ok(layers + shared.cache_mounts.prune(before, &shared.scratch)?)
+}
+
+fn build(job: &Job<'_>, context: Context) -> Result<Arc<StoredImage>, BuildError> {
+    let options = job.options;
+    if options.secrets.values().map(Vec::len).sum::<usize>() > BUILD_SECRETS.max {
+        return Err(BuildError::Invalid(BUILD_SECRETS.exceeded()));
+    }
+    context::receive(context, job.context, &job.waiter)?;
+    let graph = match &options.dockerfile_text {
+        Some(text) => Graph::new(text, options)?,
+        None => Graph::new(
+            &context::take_dockerfile(job.context, &options.dockerfile)?,
+            options,
+        )?,
+    };
+    let unused = graph.unused(&options.args).join(", ");
+    if !unused.is_empty() {
+        let text = format!("the Dockerfile has no ARG for these build arguments: {unused}");
+        job.tell(Event::Warning(text));
+    }
+    let built = stage::build(job, &graph);
+    // The cache no longer refers to the layers that this build has replaced.
+    if options.no_cache
+        && let Err(error) = job.store().collect()
+    {
+        tracing::warn!(%error, "cannot remove replaced build cache");
+    }
+    built
+}

@@ -1,0 +1,132 @@
+//! Cuts a Dockerfile into instructions: joins continued lines, drops comments and collects heredocs. Pure.
+//!
+//! The parser crate knows only a single heredoc at the start of a `RUN` command, and would read the body of any other as
+//! instructions. So it gets one instruction at a time.
+
+use crate::error::LineError;
+use crate::expand::{Expander, split};
+
+/// One instruction, not yet parsed.
+#[derive(Clone, PartialEq, Eq, Debug)]
+pub struct Line {
+    /// The number of its first line, from 1.
+    pub number: usize,
+    pub text: String,
+    pub heredocs: Vec<Heredoc>,
+    /// The lines of the heredocs as they are written, each after a newline.
+    pub bodies: String,
+}
+
+/// A heredoc.
+#[derive(Clone, PartialEq, Eq, Debug)]
+pub struct Heredoc {
+    /// The delimiter, without quotes.
+    pub name: String,
+    /// Without leading tabs if it was opened with `<<-`.
+    pub body: String,
+    /// Whether the delimiter is not quoted.
+    pub expands: bool,
+}
+
+pub fn cut(text: &str, escape: char) -> Result<Vec<Line>, LineError> {
+    let is_code = |(_, line): &(usize, &str)| {
+        let line = line.trim_start();
+        !line.is_empty() && !line.starts_with('#')
+    };
+    let (mut rest, mut lines) = (text.lines().enumerate(), Vec::new());
+    while let Some((index, first)) = rest.find(is_code) {
+        let (mut text, mut next) = (String::new(), Some(first));
+        while let Some(line) = next {
+            let continued = line.trim_end().strip_suffix(escape);
+            let continued = continued.filter(|it| !it.ends_with(escape));
+            text.push_str(continued.unwrap_or(line));
+            next = continued.and_then(|_| rest.find(is_code)).map(|it| it.1);
+        }
+        let mut line = Line {
+            number: index + 1,
+            text: text.trim().to_owned(),
+            heredocs: Vec::new(),
+            bodies: String::new(),
+        };
+        for marker in markers(&line.text) {
+            let read = read_heredoc(&marker, &mut rest, &mut line);
+            read.map_err(|reason| LineError::new(index + 1, reason))?;
+        }
+        lines.extend((!line.text.is_empty()).then_some(line));
+    }
+    Ok(lines)
+}
+
+/// What opens a heredoc.
+struct Marker {
+    delimiter: String,
+    strips_tabs: bool,
+    /// A space follows the `<<`, so it may be a shift in shell arithmetic instead.
+    is_spaced: bool,
+}
+
+fn markers(text: &str) -> Vec<Marker> {
+    let words = split(text, '\\');
+    let mut keywords = words.iter().map(|word| word.to_ascii_uppercase());
+    let keyword = keywords.find(|word| word != "ONBUILD").unwrap_or_default();
+    if !["RUN", "COPY", "ADD"].contains(&keyword.as_str()) {
+        return Vec::new();
+    }
+    let marker = |(index, word): (usize, &String)| {
+        let rest = word.trim_start_matches(|c: char| c.is_ascii_digit());
+        let rest = rest.strip_prefix("<<").filter(|it| !it.contains('<'))?;
+        let attached = rest.strip_prefix('-').unwrap_or(rest);
+        let delimiter = match attached {
+            "" => words.get(index + 1).filter(|_| keyword == "RUN")?,
+            attached => attached,
+        };
+        Some(Marker {
+            delimiter: delimiter.to_owned(),
+            strips_tabs: rest.starts_with('-'),
+            is_spaced: attached.is_empty(),
+        })
+    };
+    words.iter().enumerate().filter_map(marker).collect()
+}
+
+fn read_heredoc(
+    marker: &Marker,
+    rest: &mut std::iter::Enumerate<std::str::Lines<'_>>,
+    line: &mut Line,
+) -> Result<(), String> {
+    let expander = Expander {
+        variables: &Default::default(),
+        escape: '\\',
+    };
+    let name = expander.word(&marker.delimiter)?;
+    let strip = |text: &str| match marker.strips_tabs {
+        true => text.trim_start_matches('\t').to_owned(),
+        false => text.to_owned(),
+    };
+    // Spaces after the delimiter cannot be seen, so such a line ends the heredoc if no exact one does.
+    let is_exact = rest.clone().any(|(_, text)| strip(text) == name);
+    let is_end = |text: &str| strip(if is_exact { text } else { text.trim_end() }) == name;
+    if name.is_empty() || !rest.clone().any(|(_, text)| is_end(text)) {
+        return match marker.is_spaced {
+            true => Ok(()),
+            false => Err(format!(
+                "the heredoc has no end: add a line with only {name}"
+            )),
+        };
+    }
+    let mut body = String::new();
+    for (_, text) in rest {
+        if is_end(text) {
+            line.bodies.extend(["\n", name.as_str()]);
+            break;
+        }
+        line.bodies.extend(["\n", text]);
+        body.extend([strip(text).as_str(), "\n"]);
+    }
+    line.heredocs.push(Heredoc {
+        expands: !marker.delimiter.contains(['"', '\'']),
+        name,
+        body,
+    });
+    Ok(())
+}

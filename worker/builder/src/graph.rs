@@ -1,0 +1,259 @@
+//! Finds what the stages of a Dockerfile are built from, and which of them a target needs. Pure.
+
+use std::collections::BTreeSet;
+
+use crate::dockerfile::{self, Dockerfile, Instruction, Kind};
+use crate::error::{BuildError, LineError};
+use crate::expand::{Expander, Variables, split};
+use crate::options::Options;
+use crate::plan::{self, PROXY_ARGS};
+
+/// What `FROM`, `--from` or a mount names.
+#[derive(Clone, PartialEq, Eq, Debug)]
+pub enum Origin {
+    Scratch,
+    Stage(usize),
+    Image(String),
+}
+
+/// A Dockerfile with the arguments of one build.
+#[derive(Debug)]
+pub struct Graph {
+    pub file: Dockerfile,
+    /// The platform arguments, and those declared before the first stage.
+    pub globals: Variables,
+    pub target: usize,
+}
+
+impl Graph {
+    pub fn new(bytes: &[u8], options: &Options) -> Result<Self, BuildError> {
+        let in_file = |error: LineError| error.in_file(&options.dockerfile);
+        if let Some(platform) = &options.platform {
+            check_platform(platform).map_err(BuildError::Invalid)?;
+        }
+        let file = dockerfile::parse(bytes).map_err(in_file)?;
+        let mut globals = platform_args();
+        for (name, value) in &mut globals {
+            options.args.get(name).inspect(|it| value.clone_from(it));
+        }
+        for arg in &file.args {
+            let declared = plan::declare_globals(arg, &options.args, &mut globals);
+            declared.map_err(|reason| in_file(LineError::new(arg.line, reason)))?;
+        }
+        let target = match &options.target {
+            None => file.stages.len() - 1,
+            Some(name) => named(&file, name).ok_or_else(|| {
+                let names = file.stages.iter().filter_map(|it| it.base.name.as_deref());
+                BuildError::Invalid(format!(
+                    "{} has no stage \"{name}\"; its named stages are: {}",
+                    options.dockerfile,
+                    names.collect::<Vec<_>>().join(", ")
+                ))
+            })?,
+        };
+        let graph = Self {
+            file,
+            globals,
+            target,
+        };
+        graph.needs().map_err(in_file)?;
+        Ok(graph)
+    }
+
+    /// Returns what a stage starts from.
+    pub fn base(&self, index: usize) -> Result<Origin, String> {
+        let stage = &self.file.stages[index];
+        let expander = Expander {
+            variables: &self.globals,
+            escape: stage.from.escape,
+        };
+        for platform in stage.from.flag("platform") {
+            check_platform(&expander.word(platform)?)?;
+        }
+        let name = expander.word(&stage.base.image)?;
+        match named(&self.file, &name).filter(|earlier| *earlier < index) {
+            Some(earlier) => Ok(Origin::Stage(earlier)),
+            None if name.is_empty() => Err(format!(
+                "the image name {} is empty; declare its ARG before the first FROM",
+                stage.base.image
+            )),
+            None => Ok(image(name)),
+        }
+    }
+
+    /// Returns what `--from=NAME` means in a stage.
+    pub fn origin(&self, name: &str, index: usize) -> Result<Origin, String> {
+        match name.parse().ok().or_else(|| named(&self.file, name)) {
+            Some(earlier) if earlier < index => Ok(Origin::Stage(earlier)),
+            Some(_) => Err(format!(
+                "stage {name} must come before the one that uses it"
+            )),
+            None => Ok(image(name.to_owned())),
+        }
+    }
+
+    /// Returns the stages and the images that the target is known to need. One that a variable or an `ONBUILD` trigger
+    /// names is found when its step runs.
+    pub fn needs(&self) -> Result<(BTreeSet<usize>, BTreeSet<String>), LineError> {
+        let (mut stages, mut images) = (BTreeSet::new(), BTreeSet::new());
+        let mut pending = vec![Origin::Stage(self.target)];
+        while let Some(origin) = pending.pop() {
+            match origin {
+                Origin::Stage(index) if stages.insert(index) => {
+                    let stage = &self.file.stages[index];
+                    let base = self.base(index);
+                    pending.push(base.map_err(|reason| LineError::new(stage.from.line, reason))?);
+                    for step in &stage.instructions {
+                        let fault = |reason: String| LineError::new(step.line, reason);
+                        for name in sources(step) {
+                            pending.push(self.origin(name, index).map_err(fault)?);
+                        }
+                    }
+                }
+                Origin::Image(name) => images.extend([name]),
+                Origin::Stage(_) | Origin::Scratch => {}
+            }
+        }
+        Ok((stages, images))
+    }
+
+    /// Returns the build arguments that no `ARG` declares.
+    pub fn unused<'a>(&self, args: &'a Variables) -> Vec<&'a str> {
+        let mut declared: BTreeSet<String> = self.globals.keys().cloned().collect();
+        let steps = self.file.stages.iter().flat_map(|it| &it.instructions);
+        for step in steps.chain(&self.file.args) {
+            if let Kind::Arg(text) = &step.kind {
+                let words = split(text, step.escape);
+                let names = words.iter().filter_map(|word| word.split('=').next());
+                declared.extend(names.map(str::to_owned));
+            }
+        }
+        let is_proxy = |name: &str| PROXY_ARGS.contains(&&*name.to_ascii_uppercase());
+        let names = args.keys().map(String::as_str);
+        names
+            .filter(|name| !declared.contains(*name) && !is_proxy(name))
+            .collect()
+    }
+}
+
+/// Returns the images that a build of `dockerfile` is known to need.
+///
+/// # Errors
+/// Names the line of a fault in the Dockerfile.
+pub fn base_images(dockerfile: &[u8], options: &Options) -> Result<BTreeSet<String>, BuildError> {
+    let needs = Graph::new(dockerfile, options)?.needs();
+    Ok(needs.map_err(|it| it.in_file(&options.dockerfile))?.1)
+}
+
+fn named(file: &Dockerfile, name: &str) -> Option<usize> {
+    let name = Some(name.to_lowercase());
+    file.stages.iter().position(|stage| stage.base.name == name)
+}
+
+fn image(name: String) -> Origin {
+    match name.as_str() {
+        "scratch" => Origin::Scratch,
+        _ => Origin::Image(name),
+    }
+}
+
+/// Returns the stages and images that an instruction names without variables.
+fn sources(step: &Instruction) -> impl Iterator<Item = &str> {
+    let fields = step.flag("mount").flat_map(|mount| mount.split(','));
+    let mounted = fields.filter_map(|field| field.strip_prefix("from="));
+    let names = step.flag("from").chain(mounted);
+    names.filter(|name| !name.is_empty() && !name.contains(['$', '"', '\'']))
+}
+
+/// This machine's architecture, by its OCI name.
+const ARCHITECTURE: &str = match cfg!(target_arch = "aarch64") {
+    true => "arm64",
+    false => "amd64",
+};
+
+fn platform_args() -> Variables {
+    let platform = format!("linux/{ARCHITECTURE}");
+    let mut args = Variables::new();
+    for side in ["BUILD", "TARGET"] {
+        for (name, value) in [
+            ("PLATFORM", platform.as_str()),
+            ("OS", "linux"),
+            ("ARCH", ARCHITECTURE),
+            ("VARIANT", ""),
+        ] {
+            args.insert(format!("{side}{name}"), value.to_owned());
+        }
+    }
+    args
+}
+
+fn check_platform(platform: &str) -> Result<(), String> {
+    let lower = platform.to_ascii_lowercase();
+    let architecture = match lower.strip_prefix("linux/").unwrap_or(&lower) {
+        "" | "linux" => ARCHITECTURE,
+        "x86_64" | "x86-64" | "amd64/v1" => "amd64",
+        "aarch64" | "arm64/v8" => "arm64",
+        other => other,
+    };
+    match architecture == ARCHITECTURE {
+        true => Ok(()),
+        false => Err(format!(
+            "cannot build for {platform}: a node builds only for its own platform, linux/{ARCHITECTURE}"
+        )),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    const FILE: &str = "ARG V=1\nARG BASE=os:$V\n\
+        FROM --platform=$BUILDPLATFORM $BASE AS Tools\n\
+        FROM --platform=plan9/mips unused\n\
+        FROM tools AS compile\nARG MODE\nRUN --mount=from=lib,target=/l x\n\
+        FROM scratch\nCOPY --from=2 a b\nCOPY --from=$LATER a b";
+
+    fn options(target: Option<&str>, args: &[(&str, &str)]) -> Options {
+        Options {
+            dockerfile: "F".into(),
+            target: target.map(Into::into),
+            args: args.iter().map(|it| (it.0.into(), it.1.into())).collect(),
+            ..Options::default()
+        }
+    }
+
+    #[test]
+    fn only_what_the_target_needs_is_built() {
+        for (options, stages, images) in [
+            (options(None, &[]), vec![0, 2, 3], vec!["lib", "os:1"]),
+            (options(Some("TOOLS"), &[("V", "2")]), vec![0], vec!["os:2"]),
+        ] {
+            let graph = Graph::new(FILE.as_bytes(), &options).unwrap();
+            let needs = graph.needs().unwrap();
+            assert_eq!(Vec::from_iter(needs.0), stages);
+            assert_eq!(Vec::from_iter(needs.1), images);
+        }
+    }
+
+    #[test]
+    fn undeclared_arguments_are_found() {
+        let args = ["V", "MODE", "TYPO", "http_proxy"].map(|name| (name, "x"));
+        let options = options(None, &args);
+        let graph = Graph::new(FILE.as_bytes(), &options).unwrap();
+        assert_eq!(graph.unused(&options.args), ["TYPO"]);
+    }
+
+    #[test]
+    fn invalid_references_are_refused() {
+        for (text, target, reason) in [
+            (FILE, Some("x"), "F has no stage \"x\""),
+            ("FROM a AS x\nCOPY --from=x a b", None, "F:2: stage x must"),
+            ("FROM a\nCOPY --from=7 a b", None, "F:2: stage 7 must"),
+            ("FROM $U", None, "F:1: the image name $U is empty"),
+            ("FROM --platform=linux/s390x a", None, "F:1: cannot build"),
+        ] {
+            let error = Graph::new(text.as_bytes(), &options(target, &[])).unwrap_err();
+            assert!(error.to_string().starts_with(reason), "{error}");
+        }
+    }
+}

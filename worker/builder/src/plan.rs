@@ -1,0 +1,261 @@
+//! Turns an instruction into a change of the image's configuration, or into an action on its files. Pure.
+
+mod action;
+mod mount;
+#[cfg(test)]
+mod tests;
+
+use serde::{Deserialize, Serialize};
+use serde_json::json;
+use skep_image::{ImageConfig, ImageHealth};
+use skep_proto::limits::{ARGUMENTS, PORTS};
+use skep_proto::unit;
+
+use crate::dockerfile::{Command, Instruction, Kind};
+use crate::expand::{Expander, Variables, split};
+use crate::text::absolute;
+pub use action::{Action, Copy, Input, Run};
+pub use mount::{Mount, MountKind, Permissions};
+
+/// Build arguments that reach `RUN` without being declared, in upper or lower case, and are not part of cache keys.
+pub const PROXY_ARGS: [&str; 5] = [
+    "HTTP_PROXY",
+    "HTTPS_PROXY",
+    "FTP_PROXY",
+    "NO_PROXY",
+    "ALL_PROXY",
+];
+
+const DEFAULT_PATH: &str = "PATH=/usr/local/sbin:/usr/local/bin:/usr/sbin:/usr/bin:/sbin:/bin";
+
+/// The values that `ARG` instructions take.
+#[derive(Clone, Copy)]
+pub struct Arguments<'a> {
+    /// From `--build-arg`.
+    pub given: &'a Variables,
+    /// Declared before the first stage.
+    pub globals: &'a Variables,
+}
+
+/// The `config` of an image, and what else the instructions of a stage have set so far.
+#[derive(Clone, PartialEq, Eq, Debug, Default, Serialize, Deserialize)]
+#[serde(rename_all = "PascalCase", default)]
+pub struct Settings {
+    #[serde(flatten)]
+    pub config: ImageConfig,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    shell: Option<Vec<String>>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    on_build: Option<Vec<String>>,
+    #[serde(skip)]
+    pub author: Option<String>,
+    /// The declared arguments that have a value.
+    #[serde(skip)]
+    args: Variables,
+    /// Whether this stage has had a `CMD`.
+    #[serde(skip)]
+    has_cmd: bool,
+}
+
+impl Settings {
+    /// Starts a stage from these settings, and returns the `ONBUILD` triggers that run first.
+    pub fn start_stage(&mut self) -> Vec<String> {
+        if !self.config.env.iter().any(|it| it.starts_with("PATH=")) {
+            self.config.env.push(DEFAULT_PATH.to_owned());
+        }
+        self.has_cmd = false;
+        self.on_build.take().unwrap_or_default()
+    }
+
+    /// Returns the arguments and, overriding them, the environment.
+    fn variables(&self) -> Variables {
+        let mut variables = self.args.clone();
+        let env = self.config.env.iter().filter_map(|it| it.split_once('='));
+        variables.extend(env.map(|(name, value)| (name.to_owned(), value.to_owned())));
+        variables
+    }
+
+    /// Applies an instruction, and returns what is left to do.
+    pub fn apply(
+        &mut self,
+        step: &Instruction,
+        arguments: Arguments<'_>,
+    ) -> Result<Option<Action>, String> {
+        let variables = &self.variables();
+        if variables.len() > ARGUMENTS.max {
+            return Err(ARGUMENTS.exceeded());
+        }
+        let escape = step.escape;
+        let expander = Expander { variables, escape };
+        match &step.kind {
+            Kind::From(_) => {}
+            Kind::Arg(text) => {
+                let declared = declare(text, expander, arguments)?;
+                self.args.extend(declared);
+            }
+            Kind::Env(text) => pairs(text, expander)?
+                .iter()
+                .for_each(|(name, value)| self.set_env(name, value)),
+            Kind::Label(text) => self.config.labels.extend(pairs(text, expander)?),
+            Kind::Maintainer(name) => self.author = Some(name.clone()),
+            Kind::User(user) => self.config.user = expander.word(user)?,
+            Kind::StopSignal(signal) => {
+                self.config.stop_signal = expander.word(signal)?;
+                unit::signal(&self.config.stop_signal)?;
+            }
+            Kind::Expose(words) => {
+                for word in expander.word(&words.join(" "))?.split_whitespace() {
+                    let ports = ports(word)?.into_iter().map(|port| (port, json!({})));
+                    self.config.exposed_ports.extend(ports);
+                }
+            }
+            Kind::Volume(paths) => {
+                for path in paths {
+                    let path = not_empty(expander.word(path)?)?;
+                    self.config.volumes.insert(path, json!({}));
+                }
+            }
+            Kind::Shell(words) => self.shell = Some(words.clone()),
+            Kind::Cmd(command) => (self.config.cmd, self.has_cmd) = (self.words(command), true),
+            Kind::Entrypoint(command) => {
+                self.config.entrypoint = self.words(command);
+                // The base image's command was meant for its entrypoint.
+                self.config.cmd.retain(|_| self.has_cmd);
+            }
+            Kind::Healthcheck(command) => {
+                self.config.healthcheck = Some(health(step, command.as_ref())?);
+            }
+            Kind::Onbuild(text) => self.on_build.get_or_insert_default().push(text.clone()),
+            Kind::Workdir(path) => {
+                let path = absolute(&self.config.working_dir, &expander.word(path)?);
+                self.config.working_dir.clone_from(&path);
+                return Ok(Some(Action::Workdir(path)));
+            }
+            Kind::Run(_) | Kind::Script(_) | Kind::Copy { .. } => {
+                return action::of(self, step, expander);
+            }
+        }
+        Ok(None)
+    }
+
+    fn set_env(&mut self, name: &str, value: &str) {
+        let (prefix, entry) = (format!("{name}="), format!("{name}={value}"));
+        let env = &mut self.config.env;
+        match env.iter_mut().find(|known| known.starts_with(&prefix)) {
+            Some(known) => *known = entry,
+            None => env.push(entry),
+        }
+    }
+
+    /// Returns the program and arguments of a command.
+    fn words(&self, command: &Command) -> Vec<String> {
+        let shell = self.shell.clone().filter(|it| !it.is_empty());
+        let shell = shell.unwrap_or_else(|| vec!["/bin/sh".to_owned(), "-c".to_owned()]);
+        match command {
+            Command::Exec(words) => words.clone(),
+
+            Command::Shell(line) => shell.into_iter().chain([line.clone()]).collect(),
+        }
+    }
+}
+
+/// Applies an `ARG` that stands before the first stage.
+pub fn declare_globals(
+    step: &Instruction,
+    given: &Variables,
+    globals: &mut Variables,
+) -> Result<(), String> {
+    if let Kind::Arg(text) = &step.kind {
+        let (variables, escape) = (&*globals, step.escape);
+        let arguments = Arguments { given, globals };
+        let declared = declare(text, Expander { variables, escape }, arguments)?;
+        globals.extend(declared);
+    }
+    Ok(())
+}
+
+/// Returns the arguments to which an `ARG` gives a value.
+fn declare(text: &str, expander: Expander<'_>, from: Arguments<'_>) -> Result<Variables, String> {
+    let mut declared = Variables::new();
+    for word in split(text, expander.escape) {
+        let pair = word.split_once('=');
+        let name = not_empty(expander.word(pair.map_or(&word, |it| it.0))?)?;
+        let value = match (from.given.get(&name), pair) {
+            (Some(given), _) => Some(given.clone()),
+            (None, Some((_, default))) => Some(expander.word(default)?),
+            (None, None) => from.globals.get(&name).cloned(),
+        };
+        declared.extend(value.map(|value| (name, value)));
+    }
+    Ok(declared)
+}
+
+/// Reads `NAME=VALUE…`, or the older `NAME VALUE`.
+fn pairs(text: &str, expander: Expander<'_>) -> Result<Vec<(String, String)>, String> {
+    let words = split(text, expander.escape);
+    let pair = |(name, value): (&str, &str)| -> Result<_, String> {
+        Ok((not_empty(expander.word(name)?)?, expander.word(value)?))
+    };
+    match words.as_slice() {
+        [name, _, ..] if !name.contains('=') => {
+            let value = text.trim().strip_prefix(name.as_str()).unwrap_or_default();
+            Ok(vec![pair((name, value.trim()))?])
+        }
+        words => {
+            let fault =
+                |word| format!("expected NAME=VALUE, found {word}; quote a value with spaces");
+            let read = words
+                .iter()
+                .map(|it| it.split_once('=').ok_or_else(|| fault(it)));
+            read.map(|it| pair(it?)).collect()
+        }
+    }
+}
+
+fn not_empty(text: String) -> Result<String, String> {
+    match text.is_empty() {
+        true => Err("a name or path is empty".to_owned()),
+        false => Ok(text),
+    }
+}
+
+/// Reads `PORT[-PORT][/PROTOCOL]`. As in Docker, a host's port before a colon has no effect.
+fn ports(word: &str) -> Result<Vec<String>, String> {
+    let invalid = || format!("\"{word}\" is not a port such as 80, 53/udp or 8000-8010");
+    let (range, protocol) = word.split_once('/').unwrap_or((word, "tcp"));
+    let (range, protocol) = (range.rsplit(':').next(), protocol.to_ascii_lowercase());
+    let range = range.unwrap_or_default();
+    let (first, last) = range.split_once('-').unwrap_or((range, range));
+    let number = |text: &str| text.parse::<u16>().map_err(|_| invalid());
+    let range = number(first)?..=number(last)?;
+    if range.is_empty() || !["tcp", "udp", "sctp"].contains(&protocol.as_str()) {
+        return Err(invalid());
+    }
+    if range.len() > PORTS.max {
+        return Err(format!("{word} has more than {PORTS} ports"));
+    }
+    Ok(range.map(|port| format!("{port}/{protocol}")).collect())
+}
+
+fn health(step: &Instruction, command: Option<&Command>) -> Result<ImageHealth, String> {
+    let nanos = |name: &str| -> Result<i64, String> {
+        let duration = step.flag(name).next().map(unit::duration).transpose()?;
+        let nanos = duration.unwrap_or_default().as_nanos();
+        i64::try_from(nanos).map_err(|_| format!("--{name} is too long"))
+    };
+    let retries = step.flag("retries").next().unwrap_or("0").parse::<u32>();
+    let test = match command {
+        None => vec!["NONE".to_owned()],
+        Some(Command::Shell(line)) if line.is_empty() => return Err("CMD needs a command".into()),
+        Some(Command::Shell(line)) => vec!["CMD-SHELL".to_owned(), line.clone()],
+        Some(Command::Exec(words)) => [&["CMD".to_owned()], words.as_slice()].concat(),
+    };
+    Ok(ImageHealth {
+        test,
+        interval: nanos("interval")?,
+        timeout: nanos("timeout")?,
+        start_period: nanos("start-period")?,
+        start_interval: nanos("start-interval")?,
+        retries: retries.map_err(|_| "--retries is not a number")?.into(),
+    })
+}

@@ -1,0 +1,166 @@
+//! The steps that change files, with their variables expanded. Pure.
+
+use serde::Serialize;
+use skep_proto::image::Digest;
+
+use super::Settings;
+use super::mount::{self, Mount};
+use crate::dockerfile::{Command, Instruction, Kind, Source};
+use crate::expand::{Expander, Variables};
+use crate::options::Network;
+use crate::text::absolute;
+
+#[derive(Clone, PartialEq, Eq, Debug)]
+pub enum Action {
+    /// Create this directory if it is missing.
+    Workdir(String),
+    Copy(Copy),
+    Run(Run),
+}
+
+impl Action {
+    /// Returns whether it asks for the node's network.
+    pub fn is_online(&self) -> bool {
+        match self {
+            Self::Workdir(_) => false,
+            Self::Copy(copy) => copy.inputs.iter().any(|it| matches!(it, Input::Url(..))),
+            Self::Run(run) => run.network == Some(Network::Host),
+        }
+    }
+}
+
+/// A `COPY` or an `ADD`.
+#[derive(Clone, PartialEq, Eq, Debug)]
+pub struct Copy {
+    /// The stage or image that has the paths; otherwise the context has them.
+    pub from: Option<String>,
+    pub inputs: Vec<Input>,
+    /// Clean and absolute.
+    pub destination: String,
+    /// Whether the destination is written as a directory.
+    pub into_directory: bool,
+    /// Whether archives are unpacked.
+    pub unpacks: bool,
+    pub chown: Option<String>,
+    pub chmod: Option<u32>,
+    /// Whether the files of earlier steps are disregarded.
+    pub link: bool,
+}
+
+#[derive(Clone, PartialEq, Eq, Debug)]
+pub enum Input {
+    /// It may have wildcards.
+    Path(String),
+    /// A file's name and content.
+    Text(String, String),
+    /// With the digest that its content must have.
+    Url(String, Option<Digest>),
+}
+
+/// A `RUN`. All of it is part of the cache key.
+#[derive(Clone, PartialEq, Eq, Debug, Serialize)]
+pub struct Run {
+    pub args: Vec<String>,
+    /// The content of the file at [`Run::SCRIPT`].
+    pub script: Option<String>,
+    pub env: Variables,
+    pub user: String,
+    pub directory: String,
+    pub mounts: Vec<Mount>,
+    /// By default the build's.
+    pub network: Option<Network>,
+}
+
+impl Run {
+    /// Where a script from a heredoc is mounted. Nothing below /dev reaches a layer.
+    pub const SCRIPT: &str = "/dev/pipes/script";
+}
+
+pub fn of(
+    settings: &Settings,
+    step: &Instruction,
+    expander: Expander<'_>,
+) -> Result<Option<Action>, String> {
+    let directory = absolute("", &settings.config.working_dir);
+    let flag = |name: &str| -> Result<Option<String>, String> {
+        let value = step.flag(name).next().map(|it| expander.word(it));
+        Ok(value.transpose()?.filter(|it| !it.is_empty()))
+    };
+    let (command, script) = match &step.kind {
+        Kind::Run(command) => (command.clone(), None),
+        Kind::Script(body) => (Command::Shell(Run::SCRIPT.to_owned()), Some(body.clone())),
+        Kind::Copy {
+            is_add,
+            sources,
+            destination,
+        } => {
+            let destination = expander.word(destination)?;
+            let last = destination.rsplit('/').next();
+            let from = flag("from")?;
+            if from.is_none() && step.flag("from").next().is_some() {
+                return Err("--from is empty".to_owned());
+            }
+            return Ok(Some(Action::Copy(Copy {
+                from,
+                inputs: inputs(sources, *is_add, flag("checksum")?, expander)?,
+                into_directory: matches!(last, Some("" | "." | "..")),
+                destination: absolute(&directory, &destination),
+                unpacks: *is_add,
+                chown: flag("chown")?,
+                chmod: flag("chmod")?.as_deref().map(mount::mode).transpose()?,
+                link: flag("link")?.map_or(Ok(false), |it| mount::boolean(&it))?,
+            })));
+        }
+        _ => return Ok(None),
+    };
+    let mounts = step.flag("mount");
+    let mounts = mounts.map(|text| mount::parse(&expander.word(text)?, &directory));
+    let network = flag("network")?.filter(|name| name != "default");
+    Ok(Some(Action::Run(Run {
+        args: settings.words(&command),
+        script,
+        env: expander.variables.clone(),
+        user: settings.config.user.clone(),
+        mounts: mounts.collect::<Result<_, _>>()?,
+        network: network.map(|name| name.parse()).transpose()?,
+        directory,
+    })))
+}
+
+fn inputs(
+    sources: &[Source],
+    is_add: bool,
+    checksum: Option<String>,
+    expander: Expander<'_>,
+) -> Result<Vec<Input>, String> {
+    let checksum = checksum.map(|it| it.parse::<Digest>()).transpose();
+    let checksum = checksum.map_err(|error| error.to_string())?;
+    let input = |source: &Source| match source {
+        Source::Heredoc(it) if it.expands => {
+            Ok(Input::Text(it.name.clone(), expander.heredoc(&it.body)?))
+        }
+        Source::Heredoc(it) => Ok(Input::Text(it.name.clone(), it.body.clone())),
+        Source::Path(path) => {
+            let path = expander.word(path)?;
+            let starts = |prefixes: &[&str]| prefixes.iter().any(|it| path.starts_with(it));
+            let is_url = starts(&["http://", "https://"]);
+            let is_repository = path
+                .split('#')
+                .next()
+                .is_some_and(|it| it.ends_with(".git"));
+            if is_add && (starts(&["git@", "git://", "ssh://"]) || is_url && is_repository) {
+                return Err("ADD cannot clone a Git repository; use RUN git clone".to_owned());
+            }
+            match (is_url, is_add) {
+                (true, true) => Ok(Input::Url(path, checksum)),
+                (true, false) => Err("COPY cannot download a URL; use ADD".to_owned()),
+                (false, _) => Ok(Input::Path(path)),
+            }
+        }
+    };
+    let inputs = sources.iter().map(input).collect::<Result<Vec<_>, _>>()?;
+    match (checksum, inputs.as_slice()) {
+        (None, _) | (_, [Input::Url(..)]) => Ok(inputs),
+        _ => Err("--checksum needs a single URL as the source".to_owned()),
+    }
+}

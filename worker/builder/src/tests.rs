@@ -1,0 +1,6 @@
+//! Tests of real builds. They need root and a static /bin/busybox.
+
+mod cache;
+mod files;
+mod rig;
+mod steps;

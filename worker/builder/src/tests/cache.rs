@@ -1,0 +1,69 @@
+//! When steps are cached.
+
+use std::fs;
+use std::os::unix::fs::PermissionsExt;
+use std::time::SystemTime;
+
+use super::rig::Rig;
+use crate::Options;
+
+const FILE: &str = "FROM box\nCOPY a /\nRUN cat /a /proc/sys/kernel/random/uuid > /out\nARG V\n\
+                    RUN --mount=src=b,dst=/b --mount=type=cache,dst=/c echo $V | tee /v /c/v\nLABEL l=1";
+
+#[test]
+fn a_step_runs_again_only_if_its_input_changed() {
+    let rig = Rig::new();
+    rig.write("a", "1");
+    rig.write("b", "1");
+    let first = rig.build(FILE);
+    assert_eq!(first.cached(), "......");
+
+    let touched = fs::File::open(rig.path("a")).unwrap();
+    touched.set_modified(SystemTime::UNIX_EPOCH).unwrap();
+    rig.write("unrelated", "");
+    let mut options = Options::default();
+    options.args.insert("https_proxy".into(), "p".into());
+    let again = rig.build_with(FILE, options.clone());
+    assert_eq!(again.cached(), ".cc.c.");
+    assert_eq!(again.image().digest, first.image().digest);
+
+    options.args.insert("V".into(), "2".into());
+    assert_eq!(rig.build_with(FILE, options).cached(), ".cc...");
+    rig.write("b", "2");
+    assert_eq!(rig.build(FILE).cached(), ".cc...");
+    rig.write("a", "2");
+    assert_eq!(rig.build(FILE).cached(), "......");
+    fs::set_permissions(rig.path("a"), fs::Permissions::from_mode(0o600)).unwrap();
+    let before = rig.build(FILE);
+    assert_eq!(before.cached(), "......");
+
+    let no_cache = Options {
+        no_cache: true,
+        ..Options::default()
+    };
+    let fresh = rig.build_with(FILE, no_cache);
+    assert_eq!(fresh.cached(), "......");
+    assert_ne!(fresh.file("/out"), before.file("/out"));
+    assert_eq!(rig.build(FILE).image().digest, fresh.image().digest);
+}
+
+#[test]
+fn pruning_keeps_images_whole() {
+    let rig = Rig::new();
+    rig.write("a", "1");
+    rig.write("b", "1");
+    let digest = rig.build(FILE).image().digest;
+    let prune = |all, before| rig.builder.prune(all, before).unwrap();
+    assert_eq!(prune(true, SystemTime::UNIX_EPOCH), 0);
+    // Only the cache mount takes space of its own.
+    assert!(prune(false, SystemTime::now()) > 0);
+    assert_eq!(
+        fs::read_dir(rig.paths.data.join("mounts")).unwrap().count(),
+        0
+    );
+    assert_eq!(rig.store.remove(&digest).unwrap().layers, 0);
+    assert_eq!(rig.build(FILE).cached(), ".cc.c.");
+    assert_eq!(prune(true, SystemTime::now()), 0);
+    assert_eq!(rig.store.remove(&digest).unwrap().layers, 3);
+    assert_eq!(rig.build(FILE).cached(), "......");
+}
