@@ -15,6 +15,7 @@ const FILES: &[&str] = &[
     "raft.proto",
     "ca.proto",
     "blob.proto",
+    "build.proto",
     "control.proto",
     "images.proto",
     "local.proto",
@@ -48,6 +49,7 @@ fn main() -> Result<(), Box<dyn std::error::Error>> {
     tonic_prost_build::configure()
         .btree_map(".")
         .bytes(".skep.v1.BlobChunk")
+        .bytes(".skep.v1.BuildInput")
         .bytes(".skep.v1.RaftMessage")
         .bytes(".skep.v1.SnapshotChunk")
         .bytes(".skep.v1.ImageChunk")
@@ -62,6 +64,7 @@ fn main() -> Result<(), Box<dyn std::error::Error>> {
         .boxed(".skep.v1.PlannedChange.change.service")
         .skip_debug([
             ".skep.v1.Authority",
+            ".skep.v1.BuildOptions",
             ".skep.v1.JoinSecrets",
             ".skep.v1.JoinRequest",
             ".skep.v1.RegistryAuth",

@@ -8,6 +8,7 @@ pub mod address;
 mod allocator;
 mod backup_stream;
 mod bootstrap;
+mod builds;
 mod call;
 mod caller;
 mod compat;

@@ -9,8 +9,10 @@ use std::task::{Context as PollContext, Poll};
 
 use anyhow::Context;
 use futures_util::StreamExt;
+use skep_builder::Builder;
 use skep_manager::control::Control;
 use skep_proto::wire::v1::bridges_server::BridgesServer;
+use skep_proto::wire::v1::builds_server::BuildsServer;
 use skep_proto::wire::v1::container_files_server::ContainerFilesServer;
 use skep_proto::wire::v1::control_server::ControlServer;
 use skep_proto::wire::v1::drills_server::DrillsServer;
@@ -33,6 +35,7 @@ use tonic::server::NamedService;
 use tonic::service::Routes;
 use tonic::transport::Server;
 
+use super::builds::{self, BuildsService};
 use super::caller::{self, ClientConnection};
 use super::config::Config;
 use super::engine_api;
@@ -57,9 +60,12 @@ pub async fn serve(config: Config) -> anyhow::Result<()> {
     let listener = socket::listen(&config.socket, socket::OWNER_AND_GROUP)?;
     let path = config.socket.clone();
     let watched = config.metrics;
+    let builder_paths = builds::paths(&config);
     let node = Node::open(config).await?;
+    let builder = Builder::open(node.store().clone(), builder_paths).await;
     let stop = CancellationToken::new();
     let routes = Routes::new(LocalServer::new(LocalService::new(node.clone())))
+        .add_service(BuildsServer::new(BuildsService::new(&node, &builder)))
         .add_service(ImagesServer::new(ImagesService::new(node.clone())))
         .add_service(VolumesServer::new(VolumesService::new(node.clone())))
         .add_service(ManagerProxy::<ControlServer<Control>>::new(&node))
@@ -93,6 +99,7 @@ pub async fn serve(config: Config) -> anyhow::Result<()> {
     let fatal = signals.wait_for_shutdown(&node).await;
     let stops = ShutdownScope::now().await;
     notifier.stopping();
+    builder.stop().await;
     node.hand_over().await;
     stop.cancel();
     node.stop(stops).await;

@@ -12,6 +12,7 @@ use skep_proto::ids::RequestId;
 use skep_proto::level::Feature;
 use skep_proto::wire::v1;
 use skep_proto::wire::v1::bridges_client::BridgesClient;
+use skep_proto::wire::v1::builds_client::BuildsClient;
 use skep_proto::wire::v1::container_files_client::ContainerFilesClient;
 use skep_proto::wire::v1::containers_client::ContainersClient;
 use skep_proto::wire::v1::control_client::ControlClient;
@@ -80,6 +81,8 @@ pub struct Client {
     pub tokens: TokensClient<AuthTransport>,
     /// The daemon itself.
     pub local: LocalClient<AuthTransport>,
+    /// Image builds on this node.
+    pub builds: BuildsClient<AuthTransport>,
     /// Images of this node.
     pub images: ImagesClient<AuthTransport>,
     /// Volumes of this node.
@@ -145,6 +148,7 @@ impl Client {
                 .max_decoding_message_size(MAX_RESPONSE_BYTES),
             tokens: TokensClient::new(with(cluster)),
             local: LocalClient::new(with(node)),
+            builds: BuildsClient::new(with(node)),
             images: ImagesClient::new(with(node)),
             volumes: VolumesClient::new(with(node)),
             containers: ContainersClient::new(with(node)),

@@ -12,6 +12,7 @@ use super::*;
 const INSIDE: &[&str] = &[
     "/skep.v1.Blobs/",
     "/skep.v1.Bridges/",
+    "/skep.v1.Builds/",
     "/skep.v1.Ca/",
     "/skep.v1.ContainerFiles/",
     "/skep.v1.Containers/",

@@ -10,6 +10,14 @@ impl fmt::Debug for v1::Authority {
     }
 }
 
+impl fmt::Debug for v1::BuildOptions {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_struct("BuildOptions")
+            .field("tags", &self.tags)
+            .finish_non_exhaustive()
+    }
+}
+
 impl fmt::Debug for v1::JoinSecrets {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.write_str("JoinSecrets { (not shown) }")

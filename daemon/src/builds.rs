@@ -1,0 +1,246 @@
+//! The gRPC service for image builds: gives the builder its base images, and publishes the names of what it builds.
+
+use std::collections::BTreeMap;
+use std::io;
+use std::sync::Arc;
+use std::time::{Duration, SystemTime};
+
+use futures_util::future::BoxFuture;
+use futures_util::stream::{self, BoxStream, StreamExt};
+use skep_builder::{BaseImages, BuildError, Builder, BuilderPaths, Context, Event, Options};
+use skep_image::Progress;
+use skep_image::registry::Reference;
+use skep_proto::image::{BUILT_IN, Digest, Image, RegistryAuth, familiar};
+use skep_proto::spec::host::parse_address;
+use skep_proto::wire::v1;
+use skep_proto::wire::v1::build_progress::Event as WireEvent;
+use skep_proto::wire::v1::builds_server::Builds;
+use tokio::sync::mpsc;
+use tokio_stream::wrappers::ReceiverStream;
+use tonic::{Request, Response, Status, Streaming};
+
+use super::config::Config;
+use super::node::Node;
+
+/// The capacity of the queue to a slow client.
+const QUEUE_CAPACITY: usize = 16;
+
+/// Returns the builder's directories. They are its own, so that the agent never finds a build container.
+pub fn paths(config: &Config) -> BuilderPaths {
+    BuilderPaths {
+        data: config.data_root.join("build"),
+        volatile: config.exec_root.join("build"),
+        cgroup_parent: "skep/_builds".into(),
+    }
+}
+
+/// The gRPC service for the builds of one node.
+pub struct BuildsService {
+    node: Arc<Node>,
+    builder: Builder,
+}
+
+impl BuildsService {
+    /// Creates the service for `node`.
+    pub fn new(node: &Arc<Node>, builder: &Builder) -> Self {
+        let (node, builder) = (node.clone(), builder.clone());
+        Self { node, builder }
+    }
+}
+
+/// The images of the node, and of registries.
+struct NodeImages {
+    node: Arc<Node>,
+    logins: BTreeMap<String, RegistryAuth>,
+    /// Whether a tag is pulled even if the node has it.
+    pull: bool,
+}
+
+impl BaseImages for NodeImages {
+    fn find<'a>(&'a self, name: &'a str) -> BoxFuture<'a, Result<Digest, String>> {
+        Box::pin(async move {
+            let store = self.node.store();
+            if familiar(name) == BUILT_IN && !name.contains('@') {
+                let store = store.clone();
+                let built_in = tokio::task::spawn_blocking(move || store.built_in()).await;
+                let built_in = built_in.map_err(|error| error.to_string())?;
+                return Ok(built_in.map_err(|error| error.to_string())?.digest);
+            }
+            if let Ok(digest) = name.parse() {
+                return Ok(digest);
+            }
+            let reference = Reference::parse(name).map_err(|error| error.to_string())?;
+            let tagged = || store.named(&familiar(name)).filter(|_| !self.pull);
+            if let Some(image) = reference
+                .digest
+                .or_else(tagged)
+                .and_then(|it| store.image(&it))
+            {
+                return Ok(image.digest);
+            }
+            let (auth, progress) = (self.logins.get(&reference.registry), Progress::default());
+            let pulled = self.node.pull_image(name, auth.cloned(), &progress).await;
+            let pulled = pulled.map_err(|error| format!("cannot pull {name}: {error:#}"))?;
+            Ok(pulled.image.digest)
+        })
+    }
+}
+
+#[tonic::async_trait]
+impl Builds for BuildsService {
+    type BuildStream = BoxStream<'static, Result<v1::BuildProgress, Status>>;
+
+    async fn build(
+        &self,
+        request: Request<Streaming<v1::BuildInput>>,
+    ) -> Result<Response<Self::BuildStream>, Status> {
+        let mut inputs = request.into_inner();
+        let mut first = inputs.message().await?.unwrap_or_default();
+        let missing = || Status::invalid_argument("the first message has no options");
+        let mut message = first.options.take().ok_or_else(missing)?;
+        let tags = std::mem::take(&mut message.tags);
+        let logins = std::mem::take(&mut message.logins).into_iter();
+        let images = Arc::new(NodeImages {
+            node: self.node.clone(),
+            logins: logins.map(|(host, auth)| (host, auth.into())).collect(),
+            pull: message.pull,
+        });
+        let options = options(message, &tags).map_err(Status::invalid_argument)?;
+        let (events, receiver) = mpsc::channel(QUEUE_CAPACITY);
+        let building = self
+            .builder
+            .build(options, context(first, inputs), images, events);
+        let node = self.node.clone();
+        let result = async move {
+            let image = building.await.map_err(status)?;
+            for tag in &tags {
+                let tagged = node.tag_image(&image.digest.to_string(), tag).await;
+                tagged.map_err(|error| {
+                    let digest = image.digest;
+                    Status::aborted(format!(
+                        "cannot name the built image {digest} {tag}: {error:#}"
+                    ))
+                })?;
+            }
+            Ok(WireEvent::Image(v1::Image::from(&Image {
+                name: String::new(),
+                digest: image.digest,
+                size: image.size,
+                named_by: None,
+            })))
+        };
+        Ok(Response::new(responses(receiver, Box::pin(result))))
+    }
+
+    async fn prune(
+        &self,
+        request: Request<v1::PruneBuildsRequest>,
+    ) -> Result<Response<v1::PruneBuildsAnswer>, Status> {
+        let v1::PruneBuildsRequest { all, before_ms } = request.into_inner();
+        let before = before_ms.map(Duration::from_millis);
+        let before = before.and_then(|since| SystemTime::UNIX_EPOCH.checked_add(since));
+        let (builder, before) = (self.builder.clone(), before.unwrap_or_else(SystemTime::now));
+        let pruned = tokio::task::spawn_blocking(move || builder.prune(all, before)).await;
+        let pruned = pruned.map_err(io::Error::other).flatten();
+        let reclaimed = pruned.map_err(|error| Status::failed_precondition(error.to_string()))?;
+        Ok(Response::new(v1::PruneBuildsAnswer { reclaimed }))
+    }
+}
+
+/// Sends the events of a build and then its result. The build is cancelled when the client disconnects.
+fn responses(
+    events: mpsc::Receiver<Event>,
+    result: BoxFuture<'static, Result<WireEvent, Status>>,
+) -> BoxStream<'static, Result<v1::BuildProgress, Status>> {
+    let (sender, receiver) = tokio::sync::oneshot::channel();
+    tokio::spawn(async move {
+        let mut sender = sender;
+        tokio::select! {
+            () = sender.closed() => {}
+            result = result => drop(sender.send(result)),
+        }
+    });
+    let stopping = |_| Status::unavailable("the daemon is shutting down");
+    let last = stream::once(async move { receiver.await.map_err(stopping)? });
+    let events = ReceiverStream::new(events).map(|event| Ok(wire_event(event)));
+    let progress = |event| v1::BuildProgress { event: Some(event) };
+    events.chain(last).map(move |it| it.map(progress)).boxed()
+}
+
+fn status(error: BuildError) -> Status {
+    match error {
+        BuildError::Invalid(text) => Status::invalid_argument(text),
+        BuildError::Failed(_) | BuildError::Cancelled => Status::aborted(error.to_string()),
+    }
+}
+
+fn options(message: v1::BuildOptions, tags: &[String]) -> Result<Options, String> {
+    for tag in tags {
+        if Reference::parse(tag)
+            .map_err(|it| it.to_string())?
+            .digest
+            .is_some()
+        {
+            return Err(format!("\"{tag}\": a tag name cannot contain a digest"));
+        }
+    }
+    let host = |text: &String| {
+        let is_name = |name: &str| !name.is_empty() && !name.contains(char::is_whitespace);
+        let pair = text
+            .split_once([':', '='])
+            .filter(|(name, _)| is_name(name));
+        let host =
+            pair.and_then(|(name, address)| Some((name.to_owned(), parse_address(address)?)));
+        host.ok_or_else(|| format!("\"{text}\" is not NAME:ADDRESS, such as db:10.0.0.9"))
+    };
+    let given = |text: String| Some(text).filter(|it| !it.is_empty());
+    Ok(Options {
+        dockerfile: given(message.dockerfile).unwrap_or_else(|| "Dockerfile".to_owned()),
+        dockerfile_text: message.dockerfile_text,
+        target: given(message.target),
+        args: message.args,
+        labels: message.labels,
+        secrets: message.secrets,
+        no_cache: message.no_cache,
+        network: message.network.parse()?,
+        platform: given(message.platform),
+        hosts: message.hosts.iter().map(host).collect::<Result<_, _>>()?,
+    })
+}
+
+/// Returns the context in the messages. A tar archive that is cut between two files looks complete, so the client says
+/// where it ends.
+fn context(first: v1::BuildInput, rest: Streaming<v1::BuildInput>) -> Context {
+    let inputs = stream::iter([Ok(first)]).chain(rest);
+    let chunks = stream::unfold(Some(inputs), |inputs| async move {
+        let mut inputs = inputs?;
+        Some(match inputs.next().await {
+            Some(Ok(input)) => (Ok(input.context), (!input.end).then_some(inputs)),
+            _ => (Err(io::Error::other("the client stopped sending it")), None),
+        })
+    });
+    chunks.boxed()
+}
+
+fn wire_event(event: Event) -> WireEvent {
+    match event {
+        Event::Started {
+            step,
+            stage,
+            number,
+            total,
+            instruction,
+        } => WireEvent::Started(v1::BuildStepStarted {
+            step,
+            stage,
+            number,
+            total,
+            instruction,
+        }),
+        Event::Output { step, text } => WireEvent::Output(v1::BuildStepOutput { step, text }),
+        Event::Finished { step, cached } => {
+            WireEvent::Finished(v1::BuildStepFinished { step, cached })
+        }
+        Event::Warning(text) => WireEvent::Warning(text),
+    }
+}
