@@ -137,6 +137,7 @@ fn the_docker_client_forms_and_runs_a_cluster() {
     objects::specs_are_shown_as_written(&swarm);
     objects::stacks(&swarm);
     node::images_and_volumes(&swarm);
+    node::builds(&swarm);
     node::containers(&swarm);
     node::logs(&swarm);
     node::predefined_networks(&swarm);

@@ -4,6 +4,7 @@
 //! the list of exec instances, which Docker's clients create, start and inspect in separate requests.
 
 mod archive;
+mod build;
 mod cache;
 mod cluster;
 mod connection;

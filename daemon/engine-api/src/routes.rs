@@ -17,8 +17,8 @@ use crate::request::{Access, Call, Session};
 use crate::response::{self, Reply, Response};
 use crate::system::{NEWEST, OLDEST};
 use crate::{
-    archive, containers, events, files, images, logs, networks, nodes, services, standalone, stats,
-    swarm, system, tasks, volumes,
+    archive, build, containers, events, files, images, logs, networks, nodes, services, standalone,
+    stats, swarm, system, tasks, volumes,
 };
 
 type Handler = Box<dyn FnOnce(Call) -> BoxFuture<'static, Reply> + Send>;
@@ -178,7 +178,8 @@ fn node(method: &str, path: &[&str], execs: Execs) -> Option<Route> {
         ("GET", ["containers", id, "export"]) => to!(archive::export; id),
         ("GET", ["containers", id, "changes"]) => to!(archive::changes; id),
         ("DELETE", ["containers", id]) => to!(standalone::remove; id),
-        ("POST", ["build", "prune"]) => to!(system::prune_nothing),
+        ("POST", ["build"]) => to!(build::build),
+        ("POST", ["build", "prune"]) => to!(build::prune),
         ("GET", ["containers", id, "logs"]) => to!(logs::of_container; id),
         ("GET", ["containers", id, "stats"]) => to!(stats::stream; id),
         ("GET", ["containers", id, "top"]) => to!(containers::top; id),
@@ -211,8 +212,9 @@ fn node(method: &str, path: &[&str], execs: Execs) -> Option<Route> {
 fn missing(path: &[&str]) -> Error {
     match path {
         ["containers", ..] => Error::unsupported("this operation on containers is not supported"),
-        ["build" | "commit" | "session" | "grpc", ..] | ["images", .., "push" | "search"] => {
-            Error::unsupported("building, pushing and searching for images is not supported")
+        ["build", "cancel"] | ["session" | "grpc", ..] => build::no_buildkit(),
+        ["commit", ..] | ["images", .., "push" | "search"] => {
+            Error::unsupported("committing, pushing and searching for images is not supported")
         }
         // `docker inspect` tries every kind of object, and goes on only after this status.
         ["plugins", _, "json"] => Error::not_found("plugins are not supported"),

@@ -246,8 +246,3 @@ pub async fn disk_usage(call: Call) -> Reply {
 pub async fn plugins(_: Call) -> Reply {
     ok(&json!([]))
 }
-
-/// `docker system prune` stops at an error. There is no build cache, and a stopped container goes with its task.
-pub async fn prune_nothing(_: Call) -> Reply {
-    ok(&json!({ "SpaceReclaimed": 0 }))
-}

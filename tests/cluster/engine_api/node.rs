@@ -29,6 +29,30 @@ pub fn images_and_volumes(swarm: &Swarm) {
     swarm.refuses("docker volume rm kept; docker volume inspect kept", "kept");
 }
 
+pub fn builds(swarm: &Swarm) {
+    swarm.run(
+        r#"mkdir app; echo page > app/page
+        printf 'FROM box:1\nARG A\nCOPY . /app\nRUN ["busybox", "sh", "-c", "echo $A /app/*"]' > app/Dockerfile
+        echo Dockerfile > app/.dockerignore"#,
+    );
+    let build = "export DOCKER_BUILDKIT=0; docker build --build-arg A=1 -t app:1";
+    swarm.prints(&format!("{build} app"), "1 /app/page\n");
+    swarm.prints(&format!("{build} app"), "Using cache\nSuccessfully built");
+    assert_eq!(
+        swarm.run(&format!("{build} -q app")),
+        swarm.run("docker image inspect -f '{{.Id}}' app:1")
+    );
+    swarm.refuses(&format!("{build} --memory 1g app"), "memory is not");
+    swarm.refuses(&format!("echo FROM | ({build} -)"), "Dockerfile:1:");
+    let failing = format!("printf 'FROM box:1\\nRUN [\"busybox\", \"false\"]' | ({build} -)");
+    swarm.refuses(&failing, "exited with code 1");
+    let (status, body) = swarm.request("node-1", "", "POST /build?version=2", "");
+    assert!(status == 501 && body.to_string().contains("DOCKER_BUILDKIT=0"));
+    swarm.run("docker rmi app:1");
+    let (_, pruned) = swarm.request("node-1", "", "POST /build/prune", "");
+    assert!(pruned["SpaceReclaimed"].as_u64() > Some(0), "{pruned}");
+}
+
 pub fn containers(swarm: &Swarm) {
     swarm.run(
         "(exec > events 2>&1; docker events -f event=pause --format '{{.Actor.Attributes.name}}') &

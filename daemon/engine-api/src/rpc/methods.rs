@@ -30,6 +30,7 @@ macro_rules! methods {
         #[test]
         fn every_method_is_declared_as_in_the_schema() {
             let schema = [
+                include_str!("../../../../proto/schema/build.proto"),
                 include_str!("../../../../proto/schema/control.proto"),
                 include_str!("../../../../proto/schema/images.proto"),
                 include_str!("../../../../proto/schema/local.proto"),
@@ -51,6 +52,8 @@ macro_rules! methods {
 }
 
 methods! {
+    BUILD = Builds.Build(BuildInput) -> BuildProgress;
+    PRUNE_BUILDS = Builds.Prune(PruneBuildsRequest) -> PruneBuildsAnswer;
     CREATE_SERVICE = Control.CreateService(CreateServiceRequest) -> CreateServiceAnswer;
     UPDATE_SERVICE = Control.UpdateService(UpdateServiceRequest) -> UpdateServiceAnswer;
     ROLLBACK_SERVICE = Control.RollbackService(RollbackServiceRequest) -> UpdateServiceAnswer;
