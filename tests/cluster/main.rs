@@ -13,6 +13,7 @@ mod bad_input;
 mod bad_versions;
 mod before_update;
 mod beside_docker;
+mod builds;
 mod canaries;
 mod credentials;
 mod daily_operation;

@@ -1,5 +1,6 @@
 //! The CLI commands: turns arguments into RPCs and prints the responses.
 
+pub mod build;
 pub mod client;
 pub mod container;
 pub mod context;
@@ -40,6 +41,7 @@ use skep_proto::file::FileKind;
 #[doc(hidden)]
 pub use crate::compat::in_commands::*;
 use crate::endpoint::TargetOptions;
+use build::args::BuilderCommand;
 use client::Client;
 use grammar::Command;
 use service::args::ServiceCommand;
@@ -89,6 +91,8 @@ pub async fn run(command: Command, options: &TargetOptions) -> anyhow::Result<Ex
         Command::Config(command) => file::run(&client, FileKind::Config, command).await,
         Command::Volume(command) => volume::run(&client, command).await,
         Command::Image(command) => image::run(&client, command).await,
+        Command::Build(args) => build::run(&client, BuilderCommand::Build(args)).await,
+        Command::Builder(command) => build::run(&client, command).await,
         Command::Login(args) => login::log_in(&client, args).await,
         Command::Drill(command) => drill::run(&client, command).await,
         Command::Dashboard(args) => dashboard::run(&client, args).await,

@@ -62,6 +62,13 @@ impl Logins {
         }
     }
 
+    /// Returns the registries that the file has credentials or a helper for.
+    pub(crate) fn registries(&self) -> std::collections::BTreeSet<String> {
+        let sections = ["auths", "credHelpers"].map(|key| self.file.get(key)?.as_object());
+        let keys = sections.into_iter().flatten().flat_map(|it| it.keys());
+        keys.map(|key| registry(Some(key))).collect()
+    }
+
     /// Returns the credentials for a registry.
     pub(crate) fn get(&self, registry: &str) -> anyhow::Result<Option<RegistryAuth>> {
         if let Some(program) = self.program(registry) {

@@ -18,6 +18,7 @@ pub mod tree;
 mod variables;
 mod write;
 
+pub use canonical::BUILD_DIRECTORY;
 pub use load::{Project, ProjectEnv, Request};
 pub use order::order;
 pub use variables::parse_variables;

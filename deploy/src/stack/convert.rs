@@ -1,6 +1,7 @@
 //! Converts a normalized project to cluster specs: names get the stack prefix, and objects the stack label. Names and
 //! defaults are those of `docker stack deploy`. Pure.
 
+mod build;
 mod container;
 mod deploy;
 mod fields;
@@ -15,6 +16,7 @@ use std::path::Path;
 use super::compose::{Project, ProjectEnv};
 use super::desired::DesiredStack;
 use super::location::{ComposeError, SourceLocation};
+pub use build::{ServiceBuild, load_with_builds};
 use fields::Fields;
 use skep_proto::file::FileKind;
 use skep_proto::validate;

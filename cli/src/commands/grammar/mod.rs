@@ -78,6 +78,11 @@ pub enum Command {
     /// Manage images.
     #[command(subcommand)]
     Image(ImageCommand),
+    /// Build an image from a Dockerfile.
+    Build(Box<super::build::args::BuildArgs>),
+    /// Manage builds.
+    #[command(subcommand)]
+    Builder(super::build::args::BuilderCommand),
     /// Manage stacks from Compose files.
     #[command(subcommand)]
     Stack(Box<super::stack::args::StackCommand>),

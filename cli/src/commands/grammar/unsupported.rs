@@ -30,9 +30,8 @@ const COMMANDS: &[(&[&str], &str)] = &[
         "follow the output of tasks with skep service logs -f NAME, or open a shell with: skep task exec -it TASK sh",
     ),
     (
-        &["build", "builder", "buildx"],
-        "build images with another tool, such as docker build or buildah; then push them to a registry, or load an \
-         archive with: skep image load -i FILE",
+        &["buildx"],
+        "build an image for this node's platform with: skep build -t NAME PATH",
     ),
     (
         &["compose"],

@@ -10,6 +10,8 @@ use crate::args::read;
 /// Subcommands of `skep image`.
 #[derive(Subcommand, Debug)]
 pub enum ImageCommand {
+    /// Build an image from a Dockerfile.
+    Build(Box<crate::commands::build::args::BuildArgs>),
     /// Download an image from a registry to this node.
     Pull(PullArgs),
     /// List the images of the cluster and of this node.

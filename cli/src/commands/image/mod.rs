@@ -18,6 +18,7 @@ use tokio::io::AsyncRead;
 use tokio_stream::StreamExt;
 use tokio_util::io::ReaderStream;
 
+use crate::commands::build::{self, args::BuilderCommand};
 use crate::commands::client::{Client, rpc_error, with_retries};
 use crate::commands::rows::{ago, stamp};
 use crate::output::{self, Column, ListLayout};
@@ -33,6 +34,7 @@ const CHUNK: usize = 256 * 1024;
 /// Returns an error to show to the user.
 pub async fn run(client: &Client, command: ImageCommand) -> anyhow::Result<ExitCode> {
     match command {
+        ImageCommand::Build(args) => build::run(client, BuilderCommand::Build(args)).await,
         ImageCommand::Pull(args) => pull::run(client, args).await,
         ImageCommand::Inspect(args) => local::inspect(client, args).await,
         ImageCommand::History(args) => local::history(client, args).await,

@@ -69,6 +69,9 @@ pub struct DeployArgs {
     /// Compose file options.
     #[command(flatten)]
     pub files: FileArgs,
+    /// Build the images of services that have a build section, on this node, and deploy those.
+    #[arg(long, conflicts_with = "plan")]
+    pub build: bool,
     /// Remove services that are no longer in the files.
     #[arg(long)]
     pub prune: bool,

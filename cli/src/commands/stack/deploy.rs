@@ -12,7 +12,7 @@ use skep_proto::spec::ServiceSpec;
 
 use super::args::{DeployArgs, DiffArgs, FileArgs, OriginArgs, ResolveArg, RmArgs};
 use super::display::DeployProgress;
-use super::files;
+use super::{build, files};
 use crate::commands::client::{Client, is_unreachable};
 use crate::commands::objects::for_each;
 use crate::commands::service::{NetworkNames, differences};
@@ -37,6 +37,11 @@ pub async fn run(to: &TargetOptions, args: DeployArgs) -> anyhow::Result<ExitCod
         };
         return diff(to, diff_args, Some(image_options(&args.origin))).await;
     }
+    // The timeout is for the rollout, and starts after the builds.
+    let loaded = match args.build {
+        true => load_and_build(to, &args).await,
+        false => load(to, &args.stack, &args.files).await,
+    };
     let progress = DeployProgress::new(args.quiet, args.output);
     let options = DeployOptions {
         prune: args.prune,
@@ -44,7 +49,7 @@ pub async fn run(to: &TargetOptions, args: DeployArgs) -> anyhow::Result<ExitCod
         detach: args.detach,
         deadline: args.timeout.map(|timeout| Instant::now() + timeout),
     };
-    let end = match load(to, &args.stack, &args.files).await {
+    let end = match loaded {
         Ok((client, wanted)) => {
             let session = Session {
                 client: &client,
@@ -140,13 +145,30 @@ async fn load(
     files: &FileArgs,
 ) -> anyhow::Result<(Client, DesiredStack)> {
     let wanted = files::wanted(stack, &files::read(files)?)?;
+    Ok((connect(to).await?, wanted))
+}
+
+/// Like [`load`], then builds. If a build fails, nothing is deployed.
+async fn load_and_build(
+    to: &TargetOptions,
+    args: &DeployArgs,
+) -> anyhow::Result<(Client, DesiredStack)> {
+    let (project, builds) = files::read_for(&args.files, Some(&args.stack))?;
+    let mut wanted = files::wanted(&args.stack, &project)?;
+    let client = connect(to).await?;
+    let built = build::all(&client, builds, &mut wanted, args.quiet).await;
+    built.map_err(|error| RolloutResult::Refused(format!("{error:#}")))?;
+    Ok((client, wanted))
+}
+
+async fn connect(to: &TargetOptions) -> anyhow::Result<Client> {
     let client = Client::connect(to)
         .await
         .map_err(|error| match is_unreachable(&error) {
             true => RolloutResult::NoAnswer(format!("{error:#}")),
             false => RolloutResult::Refused(format!("{error:#}")),
         })?;
-    Ok((client, wanted))
+    Ok(client)
 }
 
 /// Returns the final message of a deploy.

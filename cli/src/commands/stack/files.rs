@@ -4,7 +4,9 @@ use std::io;
 use std::path::Path;
 
 use anyhow::Context;
-use skep_deploy::stack::{DesiredStack, Project, ProjectEnv, Request, convert};
+use skep_deploy::stack::{
+    DesiredStack, Project, ProjectEnv, Request, ServiceBuild, convert, load_with_builds,
+};
 use skep_proto::limits::STACK_FILE;
 
 use super::args::FileArgs;
@@ -31,16 +33,27 @@ fn read_file(path: &Path) -> io::Result<Vec<u8>> {
 
 /// Loads the project from the Compose files, and prints its warnings.
 pub fn read(args: &FileArgs) -> anyhow::Result<Project> {
+    Ok(read_for(args, None)?.0)
+}
+
+/// Like [`read`]; with the name of a stack that is to be built, also returns the builds of its services.
+pub fn read_for(
+    args: &FileArgs,
+    built: Option<&str>,
+) -> anyhow::Result<(Project, Vec<ServiceBuild>)> {
     let request = Request {
         files: args.files.clone(),
         env_files: args.env_files.clone(),
         profiles: args.profiles.iter().cloned().collect(),
     };
-    let project = Project::load(&request, &project_env()?)?;
+    let (project, builds) = match built {
+        Some(stack) => load_with_builds(stack, &request, &project_env()?)?,
+        None => (Project::load(&request, &project_env()?)?, Vec::new()),
+    };
     for warning in &project.warnings {
         output::notice(&format!("Warning: {warning}"));
     }
-    Ok(project)
+    Ok((project, builds))
 }
 
 /// Converts the project into the desired state of stack `stack`, and prints the warnings about its values.

@@ -1,6 +1,7 @@
 //! `skep stack`.
 
 pub mod args;
+mod build;
 mod deploy;
 mod display;
 mod files;

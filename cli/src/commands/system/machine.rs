@@ -298,7 +298,9 @@ pub async fn prune(client: &Client, args: PruneArgs) -> anyhow::Result<ExitCode>
     } else {
         ""
     };
-    let prompt = format!("This removes {images}{volumes} from this node. Are you sure? [y/N] ");
+    let prompt = format!(
+        "This removes the build cache and {images}{volumes} from this node. Are you sure? [y/N] "
+    );
     if !args.force && !image::local::confirm(&prompt)? {
         return Ok(ExitCode::SUCCESS);
     }
@@ -311,6 +313,8 @@ pub async fn prune(client: &Client, args: PruneArgs) -> anyhow::Result<ExitCode>
     }
     reclaimed =
         reclaimed.saturating_add(image::local::prune_now(client, args.all, args.filter).await?);
+    let cache = crate::commands::build::prune_now(client, false, args.filter).await?;
+    reclaimed = reclaimed.saturating_add(cache);
     output::line(&format!("Total reclaimed space: {}", decimal(reclaimed)))?;
     Ok(ExitCode::SUCCESS)
 }

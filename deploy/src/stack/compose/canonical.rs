@@ -13,6 +13,10 @@ use super::keys::join;
 use super::tree::{Entry, Map, MergeTag, Node, Value};
 use crate::stack::location::ComposeError;
 
+/// A key that normalization adds to a `build` section: the directory that is its context if it names none. A later file
+/// that names none must not override the context of an earlier one.
+pub const BUILD_DIRECTORY: &str = "x-skep-directory";
+
 /// The base for resolving the relative paths of a file, and the warnings about its short forms.
 #[derive(Clone, Debug)]
 pub struct PathBase {
@@ -119,6 +123,7 @@ fn service(node: &mut Node, path: &str, base: &PathBase) -> Result<(), ComposeEr
     change(map, "extends", path, |node, path| {
         lists::extends(node, path, base)
     })?;
+    change(map, "build", path, |node, path| build(node, path, base))?;
     change(map, "depends_on", path, lists::dependencies)?;
     change(map, "networks", path, lists::networks)?;
     change(map, "ports", path, |node, path| {
@@ -141,6 +146,28 @@ fn service(node: &mut Node, path: &str, base: &PathBase) -> Result<(), ComposeEr
     within(map, "deploy", path, |map, path| {
         change(map, "labels", path, lists::table)
     })
+}
+
+fn build(mut node: Node, path: &str, base: &PathBase) -> Result<Node, ComposeError> {
+    let at = node.at.clone();
+    if node.as_text().is_some() {
+        node = Node::map(&at, [("context", node)]);
+    }
+    let map = named(&mut node, path)?;
+    change(map, "context", path, |node, path| match node.as_text() {
+        Some(text) if text.contains("://") || text.starts_with("git@") => {
+            let reason = format!("{path}: a URL is not supported; clone or download it first");
+            Err(ComposeError::new(&node.at, reason))
+        }
+        Some(text) => Ok(Node::text(&node.at, base.absolute(text))),
+        None => Err(node.unlike(path, "a directory")),
+    })?;
+    change(map, "args", path, lists::variables)?;
+    change(map, "labels", path, lists::table)?;
+    change(map, "secrets", path, lists::uses)?;
+    let directory = Node::text(&at, base.absolute("."));
+    map.insert(BUILD_DIRECTORY.into(), Entry::new(directory));
+    Ok(node)
 }
 
 fn network(node: &mut Node, path: &str, _: &PathBase) -> Result<(), ComposeError> {

@@ -27,13 +27,13 @@ pub enum ValueSchema {
     Listed(&'static MapSchema),
 }
 
-/// Removes the ignored keys and returns their paths.
+/// Removes the ignored keys, except those in `kept`, and returns their paths.
 ///
 /// # Errors
 /// Fails at the first unknown key, suggesting the nearest known one.
-pub fn check(root: &mut Node) -> Result<Vec<String>, ComposeError> {
+pub fn check(root: &mut Node, kept: &[&str]) -> Result<Vec<String>, ComposeError> {
     let mut ignored = Vec::new();
-    walk(root, &table::FILE, "", &mut ignored)?;
+    walk(root, &table::FILE, "", kept, &mut ignored)?;
     Ok(ignored)
 }
 
@@ -41,6 +41,7 @@ fn walk(
     node: &mut Node,
     shape: &'static MapSchema,
     path: &str,
+    kept: &[&str],
     ignored: &mut Vec<String>,
 ) -> Result<(), ComposeError> {
     // Short forms are validated where they are used.
@@ -49,7 +50,7 @@ fn walk(
     };
     known(map, shape, path)?;
     map.retain(|key, _| {
-        let drop = shape.ignored.contains(&key.as_str());
+        let drop = shape.ignored.contains(&key.as_str()) && !kept.contains(&key.as_str());
         if drop {
             ignored.push(join(path, key));
         }
@@ -62,19 +63,19 @@ fn walk(
         let path = join(path, key);
         match (below, &mut entry.node.value) {
             (ValueSchema::Map(shape), Value::Map(_)) => {
-                walk(&mut entry.node, shape, &path, ignored)?
+                walk(&mut entry.node, shape, &path, kept, ignored)?
             }
             (ValueSchema::Named(shape), Value::Map(named)) => {
                 for (name, entry) in named {
                     if name.starts_with("x-") && path != "services" {
                         continue;
                     }
-                    walk(&mut entry.node, shape, &join(&path, name), ignored)?;
+                    walk(&mut entry.node, shape, &join(&path, name), kept, ignored)?;
                 }
             }
             (ValueSchema::Listed(shape), Value::List(list)) => {
                 for node in list {
-                    walk(node, shape, &path, ignored)?;
+                    walk(node, shape, &path, kept, ignored)?;
                 }
             }
             _ => {}

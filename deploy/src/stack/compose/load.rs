@@ -80,6 +80,15 @@ impl Project {
     /// # Errors
     /// Fails with the first error and its location.
     pub fn load(request: &Request, around: &ProjectEnv<'_>) -> Result<Self, ComposeError> {
+        Ok(Self::read(request, around, false)?.0)
+    }
+
+    /// With `builds`, the `build` sections stay. Also returns all defined secrets, even those that no service uses.
+    pub(in crate::stack) fn read(
+        request: &Request,
+        around: &ProjectEnv<'_>,
+        builds: bool,
+    ) -> Result<(Self, Option<Node>), ComposeError> {
         let reads = Cell::new(0);
         let read = |path: &Path| {
             if reads.replace(reads.get() + 1) >= STACK_READS.max {
@@ -102,6 +111,7 @@ impl Project {
             around,
             findings: Findings::default(),
             from_dotenv: BTreeSet::new(),
+            kept: if builds { &["build"] } else { &[] },
             ignored: Vec::new(),
             lost: Vec::new(),
             depth: 0,
@@ -113,13 +123,15 @@ impl Project {
         let root = loader.files(&files, &directory, &names)?;
         loader.findings.used.extend(project::bare_names(&root));
         let mut warnings = loader.warnings();
+        let secrets = root.get("secrets").cloned();
         let root = project::finish(root, request, around, &names, &mut warnings, &loader.budget)?;
         let variables = Variables(names);
-        Ok(Self {
+        let project = Self {
             root,
             variables,
             warnings,
-        })
+        };
+        Ok((project, secrets))
     }
 }
 
@@ -154,6 +166,8 @@ pub(super) struct Loader<'a> {
     findings: Findings,
     /// The variables that only a `.env` which was not asked for sets.
     from_dotenv: BTreeSet<String>,
+    /// Keys that are usually ignored, but not in this load.
+    kept: &'static [&'static str],
     ignored: Vec<String>,
     /// Warnings about environment files.
     lost: Vec<String>,
@@ -295,7 +309,7 @@ impl Loader<'_> {
             warnings: Default::default(),
         };
         for document in &mut documents {
-            self.ignored.extend(keys::check(document)?);
+            self.ignored.extend(keys::check(document, self.kept)?);
             let lookup = |name: &str| names.get(name).map(String::as_str);
             interpolate(document, &lookup, &mut self.findings, &self.budget)?;
             canonical::charge_ports(document, &self.budget)?;

@@ -134,11 +134,16 @@ fn resolve_bare(
         let Value::Map(service) = &mut entry.node.value else {
             continue;
         };
-        if let Some(Value::Map(environment)) = service
-            .get_mut("environment")
-            .map(|entry| &mut entry.node.value)
-        {
-            for (name, entry) in environment.iter_mut() {
+        for (key, entry) in service {
+            let variables = match (key.as_str(), &mut entry.node.value) {
+                ("environment", variables) => Some(variables),
+                ("build", Value::Map(build)) => build.get_mut("args").map(|it| &mut it.node.value),
+                _ => None,
+            };
+            let Some(Value::Map(variables)) = variables else {
+                continue;
+            };
+            for (name, entry) in variables.iter_mut() {
                 if let (Value::Null, Some(value)) = (&entry.node.value, names.get(name)) {
                     budget.charge(&entry.at, value.len())?;
                     entry.node = Node::text(&entry.node.at, value.clone());

@@ -134,7 +134,7 @@ fn pull_policy(fields: &Fields<'_>) -> Result<PullPolicy, ComposeError> {
 fn image(fields: &Fields<'_>) -> Result<ImageRef, ComposeError> {
     let Some(text) = fields.text("image")? else {
         return Err(fields.wrong(
-            "image is missing; a cluster does not build images: build it, push it, and name it here",
+            "image is missing; name one, or add a build section and use: skep stack deploy --build",
         ));
     };
     if text.contains(char::is_whitespace) {

@@ -1,0 +1,167 @@
+//! Finds the Dockerfile and the context of a build, and streams the context to the daemon.
+
+use std::io::{self, BufWriter, Read, Write};
+use std::path::{Path, PathBuf};
+use std::sync::{Arc, OnceLock};
+
+use anyhow::{Context as _, bail};
+use skep_builder::Ignore;
+use skep_builder::context::{IGNORE_FILE, pack};
+use skep_fs::input;
+use skep_proto::limits::DOCKERFILE;
+use skep_proto::wire::v1;
+use tokio::sync::mpsc;
+use tokio_stream::wrappers::ReceiverStream;
+
+/// The bytes per message; well below gRPC's message size limit.
+const CHUNK: usize = 256 << 10;
+/// A tar archive of no files.
+const EMPTY_ARCHIVE: [u8; 1024] = [0; 1024];
+
+/// The inputs of a build.
+pub struct Inputs {
+    /// The name of the Dockerfile for errors, or its path in an archive.
+    pub dockerfile: String,
+    /// `None` if it is in an archive.
+    pub dockerfile_text: Option<Vec<u8>>,
+    pub context: Context,
+}
+
+pub enum Context {
+    Empty,
+    Directory(PathBuf, Ignore),
+    /// The standard input, of which these bytes were read already.
+    Archive(Vec<u8>),
+}
+
+/// Reads what `PATH` and `--file` name.
+pub fn open(path: &Path, file: Option<&Path>) -> anyhow::Result<Inputs> {
+    let stdin = Path::new("-");
+    if path == stdin {
+        if file == Some(stdin) {
+            bail!("the context and the Dockerfile cannot both come from standard input");
+        }
+        return from_stdin(file);
+    }
+    let text = path.to_string_lossy();
+    if !path.is_dir() && (text.contains("://") || text.starts_with("git@")) {
+        bail!("a URL cannot be the build context; clone or download it first");
+    }
+    if !path.is_dir() {
+        bail!("the build context {text} is not a directory");
+    }
+    let mut defaults = ["Dockerfile", "dockerfile"]
+        .map(|name| path.join(name))
+        .into_iter();
+    let file = file
+        .map(Path::to_owned)
+        .or_else(|| defaults.find(|it| it.exists()));
+    let file = file.with_context(|| format!("{text} has no Dockerfile; name one with --file"))?;
+    let name = file
+        .strip_prefix(".")
+        .unwrap_or(&file)
+        .display()
+        .to_string();
+    let (dockerfile, content) = match file == stdin {
+        true => (
+            "Dockerfile".to_owned(),
+            input::read(io::stdin(), DOCKERFILE),
+        ),
+        false => (name, input::file(&file, DOCKERFILE)),
+    };
+    let own = PathBuf::from(format!("{}{IGNORE_FILE}", file.display()));
+    let ignore = match [own, path.join(IGNORE_FILE)].iter().find(|it| it.exists()) {
+        None => Ignore::default(),
+        Some(rules) => {
+            let (name, rules) = (rules.display().to_string(), input::file(rules, DOCKERFILE));
+            Ignore::parse(
+                &name,
+                &rules.with_context(|| format!("cannot read {name}"))?,
+            )?
+        }
+    };
+    Ok(Inputs {
+        dockerfile_text: Some(content.with_context(|| format!("cannot read {dockerfile}"))?),
+        dockerfile,
+        context: Context::Directory(path.to_owned(), ignore),
+    })
+}
+
+fn from_stdin(file: Option<&Path>) -> anyhow::Result<Inputs> {
+    let mut head = Vec::new();
+    let read = io::stdin().take(512).read_to_end(&mut head);
+    read.context("cannot read standard input")?;
+    let dockerfile = file.map_or("Dockerfile".into(), |it| it.display().to_string());
+    let is_archive = match head.as_slice() {
+        [0x1f, 0x8b, ..] | [0x28, 0xb5, 0x2f, 0xfd, ..] => true,
+        [0xfd, b'7', b'z', ..] | [b'B', b'Z', b'h', ..] => {
+            bail!("the context must be a tar archive that is plain or compressed with gzip or zstd")
+        }
+        _ => head.get(257..262) == Some(b"ustar"),
+    };
+    if !is_archive && file.is_some() {
+        bail!("standard input is not a tar archive, so --file has nothing to refer to");
+    }
+    let rest = || input::read(head.as_slice().chain(io::stdin()), DOCKERFILE);
+    let dockerfile_text = (!is_archive).then(rest).transpose();
+    Ok(Inputs {
+        dockerfile,
+        dockerfile_text: dockerfile_text.context("cannot read standard input")?,
+        context: match is_archive {
+            true => Context::Archive(head),
+            false => Context::Empty,
+        },
+    })
+}
+
+/// Returns the messages of a build request, and a place for the error that ends them early.
+pub fn send(
+    options: v1::BuildOptions,
+    context: Context,
+) -> (ReceiverStream<v1::BuildInput>, Arc<OnceLock<String>>) {
+    let (sender, receiver) = mpsc::channel(4);
+    let failure = Arc::new(OnceLock::new());
+    let reported = Arc::clone(&failure);
+    // Not a task of the runtime, which would wait at exit for a read of the standard input.
+    std::thread::spawn(move || {
+        let message = |options, end| v1::BuildInput {
+            options,
+            end,
+            ..Default::default()
+        };
+        // If the daemon has closed the stream, its response says why.
+        drop(sender.blocking_send(message(Some(options), false)));
+        let mut output = BufWriter::with_capacity(CHUNK, ChunkWriter(&sender));
+        let written = match context {
+            Context::Empty => output.write_all(&EMPTY_ARCHIVE),
+            Context::Directory(path, ignore) => pack(&path, &ignore, &mut output),
+            Context::Archive(head) => {
+                io::copy(&mut head.as_slice().chain(io::stdin()), &mut output).map(drop)
+            }
+        };
+        match written.and_then(|()| output.flush()) {
+            Ok(()) => drop(sender.blocking_send(message(None, true))),
+            Err(_) if sender.is_closed() => {}
+            Err(error) => drop(reported.set(format!("cannot send the build context: {error}"))),
+        }
+    });
+    (ReceiverStream::new(receiver), failure)
+}
+
+struct ChunkWriter<'a>(&'a mpsc::Sender<v1::BuildInput>);
+
+impl Write for ChunkWriter<'_> {
+    fn write(&mut self, bytes: &[u8]) -> io::Result<usize> {
+        let part = bytes.get(..CHUNK).unwrap_or(bytes);
+        let sent = self.0.blocking_send(v1::BuildInput {
+            context: part.to_vec().into(),
+            ..Default::default()
+        });
+        sent.map_err(|_| io::ErrorKind::BrokenPipe)?;
+        Ok(part.len())
+    }
+
+    fn flush(&mut self) -> io::Result<()> {
+        Ok(())
+    }
+}

@@ -1,0 +1,208 @@
+//! `skep build` and `skep builder prune`.
+
+pub mod args;
+mod context;
+mod progress;
+
+use std::collections::BTreeMap;
+use std::os::unix::ffi::OsStringExt;
+use std::path::Path;
+use std::process::ExitCode;
+
+use anyhow::{Context, anyhow};
+use skep_fs::input;
+use skep_proto::image::{Digest, familiar, split_registry};
+use skep_proto::limits::BUILD_SECRETS;
+use skep_proto::spec::host::address_text;
+use skep_proto::wire::v1::build_progress::Event;
+use skep_proto::wire::{self, v1};
+use tonic::Code;
+
+use crate::commands::client::{Client, rpc_error};
+use crate::commands::image::local::confirm;
+use crate::login::Logins;
+use crate::output::{self, size::decimal};
+use args::{BuildArgs, BuilderCommand, ProgressArg, PruneArgs, SecretArg};
+use progress::BuildProgress;
+
+/// Runs a `skep builder` command.
+///
+/// # Errors
+/// Returns an error to show to the user.
+pub async fn run(client: &Client, command: BuilderCommand) -> anyhow::Result<ExitCode> {
+    match command {
+        BuilderCommand::Build(args) => build(client, &args).await?,
+        BuilderCommand::Prune(args) => prune(client, &args).await?,
+    }
+    Ok(ExitCode::SUCCESS)
+}
+
+async fn build(client: &Client, args: &BuildArgs) -> anyhow::Result<()> {
+    let write_id = |id: &str| {
+        args.iidfile.as_ref().map_or(Ok(()), |path| {
+            std::fs::write(path, id).with_context(|| format!("cannot write {}", path.display()))
+        })
+    };
+    // A failed build must not leave the ID of an earlier one.
+    write_id("")?;
+    let id = image(client, args, BTreeMap::new()).await?.to_string();
+    write_id(&id)?;
+    if args.quiet {
+        output::line(&id)?;
+    }
+    Ok(())
+}
+
+/// Builds an image, with `secrets` besides those of `args`, and shows the progress.
+pub(super) async fn image(
+    client: &Client,
+    args: &BuildArgs,
+    mut secrets: BTreeMap<String, Vec<u8>>,
+) -> anyhow::Result<Digest> {
+    let inputs = context::open(&args.context, args.file.as_deref())?;
+    for secret in &args.secrets {
+        let content = read_secret(secret);
+        let content = content.with_context(|| format!("cannot read the secret {}", secret.id))?;
+        secrets.insert(secret.id.clone(), content);
+    }
+    let host = |(name, address): &(String, _)| format!("{name}:{}", address_text(*address));
+    let mut options = v1::BuildOptions {
+        tags: args.tags.clone(),
+        dockerfile: inputs.dockerfile,
+        dockerfile_text: inputs.dockerfile_text,
+        target: args.target.clone().unwrap_or_default(),
+        args: args.args.iter().filter_map(|it| build_arg(it)).collect(),
+        labels: args.labels.iter().cloned().collect(),
+        secrets,
+        logins: BTreeMap::new(),
+        no_cache: args.no_cache,
+        pull: args.pull,
+        network: args.network.clone().unwrap_or_default(),
+        platform: args.platform.clone().unwrap_or_default(),
+        hosts: args.hosts.iter().map(host).collect(),
+    };
+    options.logins = logins(&options)?;
+    let form = if args.quiet {
+        ProgressArg::Quiet
+    } else {
+        args.progress
+    };
+    let mut progress = BuildProgress::new(form);
+    let (messages, unsent) = context::send(options, inputs.context);
+    let following = async {
+        let response = client.builds.clone().build(messages).await;
+        let responses = response.map_err(|status| rpc_error(&status))?.into_inner();
+        follow(responses, &mut progress).await
+    };
+    match following.await {
+        Ok(digest) => {
+            let names = args.tags.iter().map(|tag| format!(" {}", familiar(tag)));
+            progress.line(&format!("Built {digest}{}", names.collect::<String>()));
+            Ok(digest)
+        }
+        Err(error) => {
+            progress.failed();
+            Err(unsent.get().map_or(error, |reason| anyhow!("{reason}")))
+        }
+    }
+}
+
+async fn follow(
+    mut responses: tonic::Streaming<v1::BuildProgress>,
+    progress: &mut BuildProgress,
+) -> anyhow::Result<Digest> {
+    loop {
+        let next = responses
+            .message()
+            .await
+            .or_else(|status| match status.code() {
+                // A broken connection.
+                Code::Unknown | Code::Internal | Code::Cancelled => Ok(None),
+                _ => Err(rpc_error(&status)),
+            })?;
+        let next =
+            next.context("the daemon stopped during the build; finished steps stay cached")?;
+        match next.event {
+            Some(Event::Started(step)) => progress.started(&step),
+            Some(Event::Output(output)) => progress.output(&output),
+            Some(Event::Finished(step)) => progress.finished(&step),
+            Some(Event::Warning(text)) => progress.line(&format!("Warning: {text}")),
+            Some(Event::Image(image)) => return Ok(wire::digest(&image.digest, "digest")?),
+            None => {}
+        }
+    }
+}
+
+/// A name without a value takes it from the environment, and is left out if it is not set there.
+fn build_arg(text: &str) -> Option<(String, String)> {
+    match text.split_once('=') {
+        Some((name, value)) => Some((name.to_owned(), value.to_owned())),
+        None => Some((text.to_owned(), std::env::var(text).ok()?)),
+    }
+}
+
+fn read_secret(secret: &SecretArg) -> anyhow::Result<Vec<u8>> {
+    let file =
+        |path: &Path| input::file(path, BUILD_SECRETS).with_context(|| path.display().to_string());
+    let variable = |name: &str| std::env::var_os(name).map(OsStringExt::into_vec);
+    match (&secret.file, &secret.variable) {
+        (Some(path), _) => file(path),
+        (_, Some(name)) => variable(name).with_context(|| format!("{name} is not set")),
+        _ => variable(&secret.id).map_or_else(|| file(Path::new(&secret.id)), Ok),
+    }
+}
+
+/// Returns the logins for the registries that the Dockerfile names; all stored ones if it is in an archive.
+fn logins(options: &v1::BuildOptions) -> anyhow::Result<BTreeMap<String, v1::RegistryAuth>> {
+    let stored = Logins::open()?;
+    let registries = match &options.dockerfile_text {
+        None => stored.registries(),
+        Some(text) => {
+            let options = skep_builder::Options {
+                dockerfile: options.dockerfile.clone(),
+                target: Some(options.target.clone()).filter(|it| !it.is_empty()),
+                args: options.args.clone(),
+                ..Default::default()
+            };
+            let images = skep_builder::base_images(text, &options)?;
+            images
+                .iter()
+                .map(|it| split_registry(it).0.to_owned())
+                .collect()
+        }
+    };
+    let mut logins = BTreeMap::new();
+    for registry in registries {
+        match stored.get(&registry) {
+            Ok(auth) => logins.extend(auth.map(|it| (registry, v1::RegistryAuth::from(&it)))),
+            // The node may have the image, or it may be public.
+            Err(error) => output::notice(&format!("Warning: no login for {registry}: {error:#}")),
+        }
+    }
+    Ok(logins)
+}
+
+async fn prune(client: &Client, args: &PruneArgs) -> anyhow::Result<()> {
+    if !args.force && !confirm("This removes build cache from this node. Are you sure? [y/N] ")? {
+        return Ok(());
+    }
+    let reclaimed = decimal(prune_now(client, args.all, args.filter).await?);
+    Ok(output::line(&format!(
+        "Total reclaimed space: {reclaimed}"
+    ))?)
+}
+
+/// Removes the build cache that was last used before `before_ms`, and returns the reclaimed bytes.
+pub(super) async fn prune_now(
+    client: &Client,
+    all: bool,
+    before_ms: Option<u64>,
+) -> anyhow::Result<u64> {
+    let request = v1::PruneBuildsRequest { all, before_ms };
+    match client.builds.clone().prune(request).await {
+        Ok(response) => Ok(response.into_inner().reclaimed),
+        // A daemon that cannot build has no cache.
+        Err(status) if status.code() == Code::Unimplemented => Ok(0),
+        Err(status) => Err(rpc_error(&status)),
+    }
+}

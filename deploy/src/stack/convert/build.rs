@@ -1,0 +1,211 @@
+//! Reads the `build` sections of a project's services. Pure.
+
+use std::cell::RefCell;
+use std::collections::BTreeMap;
+use std::path::{Path, PathBuf};
+
+use super::fields::Fields;
+use crate::stack::compose::{BUILD_DIRECTORY, Project, ProjectEnv, Request};
+use crate::stack::location::ComposeError;
+use crate::stack::{Entry, Node, Value};
+
+const KEYS: [&str; 10] = [
+    "args",
+    "context",
+    "dockerfile",
+    "labels",
+    "network",
+    "no_cache",
+    "pull",
+    "secrets",
+    "tags",
+    "target",
+];
+
+/// How to build the image of a service. It holds secrets, and so has no `Debug`.
+#[derive(Clone, PartialEq, Eq, Default)]
+pub struct ServiceBuild {
+    /// The service's key in the file.
+    pub service: String,
+    /// The name of the image: the service's `image`, or else `STACK_SERVICE`.
+    pub image: String,
+    /// Further names.
+    pub tags: Vec<String>,
+    /// The directory with the build context.
+    pub context: PathBuf,
+    /// The path of the Dockerfile, relative to the context.
+    pub dockerfile: Option<String>,
+    /// The stage to build.
+    pub target: Option<String>,
+    /// Values for `ARG` instructions.
+    pub args: BTreeMap<String, String>,
+    /// Labels of the image.
+    pub labels: BTreeMap<String, String>,
+    /// Contents by ID.
+    pub secrets: BTreeMap<String, Vec<u8>>,
+    /// The network of `RUN` steps.
+    pub network: Option<String>,
+    /// Whether cached steps run again.
+    pub no_cache: bool,
+    /// Whether base images are pulled even if the node has them.
+    pub pull: bool,
+}
+
+/// Loads a project as [`Project::load`] does, and also returns the builds of the services that have a `build` section.
+/// Each of those services has an image name.
+///
+/// # Errors
+/// Fails with the first error and its location.
+pub fn load_with_builds(
+    stack: &str,
+    request: &Request,
+    around: &ProjectEnv<'_>,
+) -> Result<(Project, Vec<ServiceBuild>), ComposeError> {
+    let (mut project, secrets) = Project::read(request, around, true)?;
+    let (mut builds, warnings) = (Vec::new(), RefCell::default());
+    let Value::Map(root) = &mut project.root.value else {
+        return Ok((project, builds));
+    };
+    let Some(Value::Map(services)) = root.get_mut("services").map(|it| &mut it.node.value) else {
+        return Ok((project, builds));
+    };
+    for (name, entry) in services {
+        let Value::Map(service) = &mut entry.node.value else {
+            continue;
+        };
+        let Some(section) = service.remove("build") else {
+            continue;
+        };
+        service.retain(|key, it| key != "pull_policy" || it.node.as_text() != Some("build"));
+        let default = Node::text(&section.at, format!("{stack}_{name}").to_lowercase());
+        let image = service.entry("image".into()).or_insert(Entry::new(default));
+        let fields = Fields::new(&section.node, format!("services.{name}.build"), &warnings)?;
+        let mut keys = section.node.as_map().into_iter().flat_map(|it| it.keys());
+        if let Some(key) = keys.find(|it| !KEYS.contains(&it.as_str()) && !it.starts_with("x-")) {
+            let reason = format!("it is not supported; the keys are {}", KEYS.join(", "));
+            return Err(fields.wrong_at(key, reason));
+        }
+        let mut build = ServiceBuild {
+            service: name.clone(),
+            image: image.node.as_text().unwrap_or_default().to_owned(),
+            ..read(&fields)?
+        };
+        for used in fields.items("secrets")? {
+            let (id, content) = secret(&used, secrets.as_ref(), &project.variables.0, around)?;
+            build.secrets.insert(id, content);
+        }
+        builds.push(build);
+    }
+    Ok((project, builds))
+}
+
+fn read(fields: &Fields<'_>) -> Result<ServiceBuild, ComposeError> {
+    let context = fields.text("context")?.or(fields.text(BUILD_DIRECTORY)?);
+    Ok(ServiceBuild {
+        tags: fields.words("tags")?,
+        context: context.unwrap_or_default().into(),
+        dockerfile: fields.owned("dockerfile")?,
+        target: fields.owned("target")?,
+        args: fields.table("args")?,
+        labels: fields.table("labels")?,
+        network: fields.owned("network")?,
+        no_cache: fields.flag("no_cache")?,
+        pull: fields.flag("pull")?,
+        ..ServiceBuild::default()
+    })
+}
+
+/// Returns the ID and the content of a secret that a build uses.
+fn secret(
+    used: &Fields<'_>,
+    defined: Option<&Node>,
+    variables: &BTreeMap<String, String>,
+    around: &ProjectEnv<'_>,
+) -> Result<(String, Vec<u8>), ComposeError> {
+    if let Some(key) = ["uid", "gid", "mode"]
+        .into_iter()
+        .find(|it| used.get(it).is_some())
+    {
+        return Err(used.wrong_at(key, "set it in the Dockerfile's RUN --mount instead"));
+    }
+    let name = used.needed("source")?;
+    let text = |key: &str| defined?.get(name)?.get(key)?.as_text();
+    let content = match (text("file"), text("environment")) {
+        (Some(file), _) => (around.read)(Path::new(file)).map_err(|it| format!("{file}: {it}")),
+        (_, Some(variable)) => {
+            let value = variables.get(variable).map(|it| it.clone().into_bytes());
+            value.ok_or_else(|| format!("variable {variable} is not set"))
+        }
+        _ => Err("define it under secrets, with file or environment".to_owned()),
+    };
+    let content = content.map_err(|reason| used.wrong(format!("secret \"{name}\": {reason}")))?;
+    Ok((used.text("target")?.unwrap_or(name).to_owned(), content))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn load(first: &str, second: &str) -> Result<(Project, Vec<ServiceBuild>), ComposeError> {
+        let read = |path: &Path| match path.to_str() {
+            Some("/p/a.yaml") => Ok(first.as_bytes().to_vec()),
+            Some("/p/b.yaml") => Ok(second.as_bytes().to_vec()),
+            Some("/p/token") => Ok(b"content".to_vec()),
+            _ => Err(std::io::ErrorKind::NotFound.into()),
+        };
+        let around = ProjectEnv {
+            read: &read,
+            variables: [("SET".into(), "1".into())].into(),
+            directory: "/p".into(),
+        };
+        let request = Request {
+            files: vec!["a.yaml".into(), "b.yaml".into()],
+            ..Request::default()
+        };
+        load_with_builds("Shop", &request, &around)
+    }
+
+    #[test]
+    fn build_sections_are_merged_and_name_their_images() {
+        let first = "services:\n  web: {build: ./web}\n  db: {image: x}\n  off: {build: ., profiles: [p]}\n  \
+                     api: {image: 'me/api:1', build: {args: [A=a, SET, UNSET], secrets: [token]}}\n\
+                     secrets: {token: {file: token}}";
+        let (project, builds) = load(first, "services: {web: {build: {target: dev}}}").unwrap();
+        let api = ServiceBuild {
+            service: "api".into(),
+            image: "me/api:1".into(),
+            context: "/p".into(),
+            args: [("A".into(), "a".into()), ("SET".into(), "1".into())].into(),
+            secrets: [("token".into(), b"content".to_vec())].into(),
+            ..ServiceBuild::default()
+        };
+        let web = ServiceBuild {
+            service: "web".into(),
+            image: "shop_web".into(),
+            context: "/p/web".into(),
+            target: Some("dev".into()),
+            ..ServiceBuild::default()
+        };
+        assert!(builds == [api, web]);
+        assert!(project.warnings.is_empty(), "{:?}", project.warnings);
+        // A build's secret is not stored in the cluster.
+        assert!(project.root.get("secrets").is_none());
+    }
+
+    #[test]
+    fn what_cannot_be_built_is_refused() {
+        for (build, reason) in [
+            ("{ssh: [default]}", "build.ssh: it is not supported"),
+            ("{secrets: [none]}", "secret \"none\": define it"),
+            ("'https://example.invalid/a.git'", "URL"),
+            ("[a]", "expected a map"),
+        ] {
+            let text = format!("services: {{a: {{build: {build}}}}}");
+            let error = load(&text, "services: {}").err().unwrap().to_string();
+            assert!(
+                error.contains("a.yaml:1:") && error.contains(reason),
+                "{error}"
+            );
+        }
+    }
+}
