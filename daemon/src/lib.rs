@@ -11,6 +11,7 @@ mod bootstrap;
 mod builds;
 mod call;
 mod caller;
+mod chunks;
 mod compat;
 pub mod config;
 mod engine_api;

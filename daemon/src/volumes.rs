@@ -5,9 +5,15 @@ use std::sync::Arc;
 use skep_proto::wire::v1;
 use skep_proto::wire::v1::volumes_server::Volumes as VolumesRpc;
 use skep_worker::volumes::{Volume, VolumeError, Volumes};
-use tonic::{Request, Response, Status};
+use tokio::sync::mpsc;
+use tokio_stream::wrappers::ReceiverStream;
+use tonic::{Request, Response, Status, Streaming};
 
+use super::chunks;
 use super::node::Node;
+
+/// The chunks of a backup that wait for a slow client.
+const QUEUE_CAPACITY: usize = 4;
 
 /// The volumes gRPC service.
 pub struct VolumesService {
@@ -57,6 +63,8 @@ fn shown(volume: Volume) -> v1::Volume {
 
 #[tonic::async_trait]
 impl VolumesRpc for VolumesService {
+    type BackUpVolumeStream = ReceiverStream<Result<v1::VolumeBackupChunk, Status>>;
+
     async fn create_volume(
         &self,
         request: Request<v1::CreateVolumeRequest>,
@@ -101,5 +109,46 @@ impl VolumesRpc for VolumesService {
             .await?;
         self.node.volumes_changed().await;
         Ok(Response::new(v1::RemoveVolumeAnswer {}))
+    }
+
+    async fn back_up_volume(
+        &self,
+        request: Request<v1::BackUpVolumeRequest>,
+    ) -> Result<Response<Self::BackUpVolumeStream>, Status> {
+        let (name, volumes) = (request.into_inner().name, self.node.volumes().clone());
+        let (sender, receiver) = mpsc::channel(QUEUE_CAPACITY);
+        tokio::task::spawn_blocking(move || {
+            let wrap = |bytes| v1::VolumeBackupChunk {
+                bytes,
+                summary: None,
+            };
+            let result = volumes.back_up(&name, &mut chunks::writer(sender.clone(), wrap));
+            let last = result.map(|it| v1::VolumeBackupChunk {
+                bytes: Vec::new(),
+                summary: Some(v1::VolumeBackupSummary {
+                    users: it.users.into_iter().collect(),
+                    changed_files: it.changed_files,
+                }),
+            });
+            // This fails if the client has disconnected.
+            drop(sender.blocking_send(last.map_err(refused)));
+        });
+        Ok(Response::new(ReceiverStream::new(receiver)))
+    }
+
+    async fn restore_volume(
+        &self,
+        request: Request<Streaming<v1::VolumeRestoreChunk>>,
+    ) -> Result<Response<v1::RestoreVolumeAnswer>, Status> {
+        let mut rest = request.into_inner();
+        let first = chunks::first(&mut rest).await?;
+        let name = first.name.clone();
+        let mut archive = chunks::reader(first, rest, |it| (it.bytes.into(), it.failure));
+        let restore = move |volumes: &Volumes| volumes.restore(&name, &mut archive);
+        let skipped_attributes = self.on_volumes(restore).await?;
+        self.node.volumes_changed().await;
+        Ok(Response::new(v1::RestoreVolumeAnswer {
+            skipped_attributes,
+        }))
     }
 }

@@ -206,6 +206,44 @@ fn volume_commands_refuse_with_a_reason() {
     );
     assert_eq!(cluster.list("node-1", &["volume", "ls"]).len(), 1);
     cluster.skep("node-1", &["volume", "rm", "--force", "none", "rows"]);
+    backups(&cluster);
+}
+
+fn backups(cluster: &Cluster) {
+    cluster.typed("node-1", "volume create rows");
+    let rows = volume_path(cluster, "node-1", "rows");
+    let script = |text: &str| {
+        let skep = crate::terminal::skep();
+        let script = format!("skep() {{ {skep} \"$@\"; }}; rows={rows}; cd /tmp; {text}");
+        cluster.run("node-1", &["sh", "-ec", &script])
+    };
+    let restored = script(
+        "head -c 5000000 /dev/urandom > $rows/file; skep volume backup rows -o rows.tar; tar -df rows.tar -C $rows
+         stat -c %a rows.tar; skep volume backup rows | gzip -1 | skep volume restore copy
+         cmp $rows/file $rows/../../copy/_data/file; mkdir small; mount -t tmpfs -o size=1m none small",
+    );
+    assert_eq!(
+        (restored.code, &*restored.out),
+        (0, "600\ncopy\n"),
+        "{restored:?}"
+    );
+    for (text, reason) in [
+        ("skep volume restore copy rows.tar", "not empty"),
+        (
+            "head -c 3000000 rows.tar | skep volume restore cut -",
+            "ends within",
+        ),
+        ("skep volume restore cut /etc", "cannot read the archive"),
+        ("skep volume backup none -o small/a.tar", "no volume none"),
+        ("skep volume backup rows -o small/a.tar", "no space"),
+    ] {
+        let output = script(text);
+        assert!(
+            output.code == 1 && output.err.contains(reason),
+            "{text}: {output:?}"
+        );
+    }
+    assert_eq!(script("ls -A small; ls -A $rows/../..").out, "copy\nrows\n");
 }
 
 #[test]

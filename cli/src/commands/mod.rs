@@ -1,5 +1,6 @@
 //! The CLI commands: turns arguments into RPCs and prints the responses.
 
+mod archive;
 pub mod build;
 pub mod client;
 pub mod container;

@@ -1,6 +1,7 @@
 //! `skep volume`.
 
 pub mod args;
+mod backup;
 pub(super) mod moves;
 
 use std::collections::BTreeMap;
@@ -31,6 +32,8 @@ pub async fn run(client: &Client, command: VolumeCommand) -> anyhow::Result<Exit
         VolumeCommand::Inspect(args) => inspect(client, args).await,
         VolumeCommand::Rm(args) => rm(client, args).await,
         VolumeCommand::Prune(args) => prune(client, args).await,
+        VolumeCommand::Backup(args) => backup::back_up(client, args).await,
+        VolumeCommand::Restore(args) => backup::restore(client, args).await,
         VolumeCommand::Move(args) => moves::run(client, args).await,
     }
 }

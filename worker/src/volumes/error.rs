@@ -113,6 +113,22 @@ pub enum VolumeError {
         /// The OS error.
         source: io::Error,
     },
+    /// A backup was refused or has failed.
+    #[error("cannot back up volume {name}: {reason}")]
+    Backup {
+        /// The volume name.
+        name: String,
+        /// The cause.
+        reason: String,
+    },
+    /// A restore was refused or has failed, and has changed nothing.
+    #[error("cannot restore volume {name}: {reason}")]
+    Restore {
+        /// The volume name.
+        name: String,
+        /// The cause.
+        reason: String,
+    },
     /// A file system operation failed.
     #[error("cannot {act} {path}: {source}")]
     Files {

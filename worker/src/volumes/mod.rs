@@ -49,6 +49,7 @@ use guard::VolumeGuard;
 pub use record::ANONYMOUS;
 use record::{Record, VolumeDir, anonymous_name};
 use skep_fs::cleanup;
+pub use transfer::BackupSummary;
 
 /// The volumes below one directory. Clones share the state.
 #[derive(Clone, Debug)]

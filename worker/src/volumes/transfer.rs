@@ -1,11 +1,20 @@
-//! Copies a volume to another node in passes, each of which sends only what has changed.
+//! Copies a volume to another node in passes, each of which sends only what has changed, and to and from tar
+//! archives.
 
+mod backup;
+#[cfg(test)]
+mod backup_tests;
+mod pax;
 pub(crate) mod read;
+mod restore;
 #[cfg(test)]
 mod tests;
+mod tree;
 pub(crate) mod write;
 
 use std::io;
+
+pub use backup::BackupSummary;
 
 /// Files are compared and sent in blocks of this size.
 const BLOCK: u64 = 256 << 10;

@@ -1,5 +1,7 @@
 //! `skep volume`.
 
+use std::path::PathBuf;
+
 use clap::{Args, Subcommand};
 
 use crate::args::objects::{InspectArgs, ListArgs};
@@ -25,6 +27,35 @@ pub enum VolumeCommand {
     /// target. The old copy stays until you remove it.
     #[command(after_help = "Example:\n  skep volume move shop_rows --to node-2")]
     Move(MoveArgs),
+    /// Write the content of a volume of this node to a tar archive.
+    ///
+    /// Tasks keep running, and the archive is no snapshot: stop the tasks that write to the volume first.
+    #[command(after_help = "Example:\n  skep volume backup shop_rows -o rows.tar")]
+    Backup(BackupArgs),
+    /// Fill a new or empty volume of this node from a tar archive.
+    #[command(after_help = "Example:\n  skep volume restore shop_rows rows.tar")]
+    Restore(RestoreArgs),
+}
+
+/// Arguments of `skep volume backup`.
+#[derive(Args, Debug)]
+pub struct BackupArgs {
+    /// Volume name.
+    #[arg(value_name = "VOLUME")]
+    pub name: String,
+    /// Write to this file [default: standard output].
+    #[arg(long, short, value_name = "FILE")]
+    pub output: Option<PathBuf>,
+}
+
+/// Arguments of `skep volume restore`.
+#[derive(Args, Debug)]
+pub struct RestoreArgs {
+    /// Volume name.
+    #[arg(value_name = "VOLUME")]
+    pub name: String,
+    /// Tar archive, plain or compressed with gzip or zstd [default: `-`, standard input].
+    pub file: Option<PathBuf>,
 }
 
 /// Arguments of `skep volume move`.

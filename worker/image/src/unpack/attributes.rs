@@ -39,17 +39,31 @@ fn mode(entry: &Entry) -> Mode {
 }
 
 /// Sets the attributes of an open file or directory. The owner comes first, since changing it clears set-id bits and
-/// capabilities.
-pub(super) fn set_open(file: impl AsFd, entry: &Entry) -> Result<()> {
+/// capabilities. Returns the number of extended attributes that were skipped.
+pub(super) fn set_open(file: impl AsFd, entry: &Entry) -> Result<u64> {
     let (uid, gid) = owners(entry);
     fchown(&file, uid, gid)?;
     fchmod(&file, mode(entry))?;
+    let mut skipped = 0;
     for (name, value) in &entry.xattrs {
         if !XATTRS.iter().any(|known| name.starts_with(known)) {
+            skipped += 1;
             continue;
         }
         match fsetxattr(&file, name.as_slice(), value, XattrFlags::empty()) {
-            Ok(()) | Err(Errno::OPNOTSUPP) => {}
+            Ok(()) => {}
+            Err(Errno::OPNOTSUPP) => skipped += 1,
+            Err(error) => return Err(error),
+        }
+    }
+    Ok(skipped)
+}
+
+/// Removes the ACLs that a new entry has inherited from the default ACL of its directory. `remove` removes an attribute.
+pub(super) fn remove_acls(remove: impl Fn(&str) -> Result<()>) -> Result<()> {
+    for name in ["system.posix_acl_access", "system.posix_acl_default"] {
+        match remove(name) {
+            Ok(()) | Err(Errno::NODATA | Errno::OPNOTSUPP) => {}
             Err(error) => return Err(error),
         }
     }

@@ -27,7 +27,7 @@ const NOBODY: u32 = 65534;
 /// Address space limit of the child, most of which is the program itself. Its data has a separate limit.
 const MAX_ADDRESS_SPACE: u64 = 1 << 30;
 
-/// CPU time limit in seconds, beyond which a stream is considered malicious.
+/// CPU time limit in seconds for a stream of the default maximum size, beyond which a stream is considered malicious.
 const CPU_SECONDS: u64 = 3600;
 
 /// Open file limit: the three standard streams, the root and a few directories.
@@ -109,11 +109,12 @@ fn enter_target() -> Result<(), ConfineError> {
 }
 
 fn set_rlimits(limits: Limits) -> Result<(), ConfineError> {
+    let scale = (limits.bytes / Limits::default().bytes).max(1);
     let bounds = [
         (Resource::RLIMIT_FSIZE, limits.bytes),
         (Resource::RLIMIT_AS, MAX_ADDRESS_SPACE),
         (Resource::RLIMIT_DATA, limits.window.memory()),
-        (Resource::RLIMIT_CPU, CPU_SECONDS),
+        (Resource::RLIMIT_CPU, CPU_SECONDS.saturating_mul(scale)),
         (Resource::RLIMIT_NOFILE, OPEN_FILES),
         (Resource::RLIMIT_NPROC, 0),
         (Resource::RLIMIT_CORE, 0),

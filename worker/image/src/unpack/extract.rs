@@ -4,7 +4,7 @@
 
 use std::fs::File;
 use std::io::{self, Read, Seek, SeekFrom, Write};
-use std::os::fd::{AsFd, OwnedFd};
+use std::os::fd::{AsFd, BorrowedFd, OwnedFd};
 
 use rustix::fs::{AtFlags, FileType, Mode, OFlags, linkat, mknodat, openat, symlinkat};
 use tar::EntryType;
@@ -12,6 +12,7 @@ use tar::EntryType;
 use super::attributes;
 use super::dir_tree::{Marks, Tree};
 use super::path::{EntryPath, NameKind, PathError, meaning};
+use super::pax;
 use super::reader::{Entry, TarReader};
 use super::{Kind, Limits};
 
@@ -41,6 +42,8 @@ pub(super) struct Extractor {
     limits: Limits,
     /// Bytes of files written.
     written: u64,
+    /// Extended attributes that were not set.
+    pub(super) skipped_attributes: u64,
     buffer: Vec<u8>,
 }
 
@@ -51,6 +54,7 @@ impl Extractor {
             kind,
             limits,
             written: 0,
+            skipped_attributes: 0,
             buffer: vec![0; BUFFER],
         }
     }
@@ -64,6 +68,12 @@ impl Extractor {
         let place = EntryPath::read(&entry.path)?;
         if self.kind == Kind::Archive {
             return self.make_plain(&place, entry, stream);
+        }
+        if self.kind == Kind::Volume {
+            for (name, _) in &mut entry.xattrs {
+                *name = pax::attribute_name(name);
+            }
+            return self.make_entry(&place, entry, stream);
         }
         match meaning(&place.name)? {
             NameKind::Entry => self.make_entry(&place, entry, stream),
@@ -101,7 +111,7 @@ impl Extractor {
     ) -> Result<(), ExtractError> {
         if is_directory(entry) {
             let directory = self.tree.make_directory(path)?;
-            attributes::set_open(&directory, entry)?;
+            self.set_open(directory.as_fd(), entry)?;
             // This may be the directory whose time `leave` restores, so leave it first.
             self.tree.leave()?;
             return Ok(attributes::set_times(
@@ -168,8 +178,16 @@ impl Extractor {
         Ok(Some((directory, target.name)))
     }
 
+    fn set_open(&mut self, file: BorrowedFd<'_>, entry: &Entry) -> Result<(), ExtractError> {
+        if self.kind == Kind::Volume {
+            attributes::remove_acls(|name| rustix::fs::fremovexattr(file, name))?;
+        }
+        self.skipped_attributes += attributes::set_open(file, entry)?;
+        Ok(())
+    }
+
     fn node(
-        &self,
+        &mut self,
         parent: &OwnedFd,
         name: &[u8],
         entry: &Entry,
@@ -178,6 +196,12 @@ impl Extractor {
         let (major, minor) = entry.device;
         let device = rustix::fs::makedev(major, minor);
         mknodat(parent, name, kind, Mode::from_raw_mode(0o600), device)?;
+        if self.kind == Kind::Volume {
+            // A device cannot be opened here, and there is no call that takes a directory and a name.
+            rustix::process::fchdir(parent)?;
+            attributes::remove_acls(|acl| rustix::fs::lremovexattr(name, acl))?;
+        }
+        self.skipped_attributes += entry.xattrs.len() as u64;
         Ok(attributes::set_node(parent, name, entry)?)
     }
 
@@ -197,7 +221,7 @@ impl Extractor {
                 file.set_len(sparse.length)?;
             }
         }
-        attributes::set_open(&file, entry)?;
+        self.set_open(file.as_fd(), entry)?;
         Ok(attributes::set_times(&file, &attributes::times(entry))?)
     }
 

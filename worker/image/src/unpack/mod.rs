@@ -36,6 +36,8 @@ pub enum Kind {
     Layer,
     /// An archive of images: only its files and links matter, all owned by root.
     Archive,
+    /// The content of a volume: like a layer, but no name is a whiteout, and the archive must have its end marker.
+    Volume,
 }
 
 impl Kind {
@@ -43,6 +45,7 @@ impl Kind {
         match self {
             Self::Layer => "layer",
             Self::Archive => "archive",
+            Self::Volume => "volume",
         }
     }
 }
@@ -133,6 +136,8 @@ pub struct Unpacked {
     pub opaque: Vec<Vec<u8>>,
     /// Implied directories, which have content but no entry of their own, relative to the layer's root.
     pub implied: Vec<Vec<u8>>,
+    /// Number of extended attributes and ACLs that were not set.
+    pub skipped_attributes: u64,
 }
 
 /// Why the child did not unpack a stream.
@@ -313,6 +318,7 @@ fn unpack_child<A: AsRef<OsStr>>(arguments: &[A]) -> ChildResult {
     let (kind, limits) = match words.as_slice() {
         ["layer", limits @ ..] => (Kind::Layer, read_limits(limits)?),
         ["archive", limits @ ..] => (Kind::Archive, read_limits(limits)?),
+        ["volume", limits @ ..] => (Kind::Volume, read_limits(limits)?),
         _ => return Err(stream("the unpacking child was started by hand")),
     };
     let root = confine::confine(limits).map_err(stream)?;

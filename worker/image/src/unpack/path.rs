@@ -12,7 +12,7 @@ const AUFS: &[u8] = b".wh..wh.";
 /// Why a path is rejected.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, thiserror::Error)]
 pub(super) enum PathError {
-    #[error("it leads out of the layer with \"..\"")]
+    #[error("it leads out of the archive with \"..\"")]
     Escapes,
     #[error("it is longer than {MAX_PATH} bytes, or has a component longer than {MAX_NAME}")]
     Long,

@@ -31,7 +31,7 @@ fn broken(what: &str) -> io::Error {
 /// Reads the records of one extended header.
 pub(super) fn read(mut bytes: &[u8]) -> io::Result<Pax> {
     let mut pax = Pax::default();
-    let mut sparse = Vec::new();
+    let (mut sparse, mut text_acl) = (Vec::new(), None);
     while !bytes.is_empty() {
         let (key, value, rest) =
             record(bytes).ok_or_else(|| broken("a PAX record is malformed"))?;
@@ -43,6 +43,7 @@ pub(super) fn read(mut bytes: &[u8]) -> io::Result<Pax> {
             b"uid" => pax.uid = Some(number(value)?),
             b"gid" => pax.gid = Some(number(value)?),
             b"mtime" => pax.mtime = Some(time(value)?),
+            b"SCHILY.acl.access" | b"SCHILY.acl.default" => text_acl = Some(key),
             _ => {
                 if let Some(name) = key.strip_prefix(b"SCHILY.xattr.") {
                     pax.xattrs.push((name.to_vec(), value.to_vec()));
@@ -52,8 +53,32 @@ pub(super) fn read(mut bytes: &[u8]) -> io::Result<Pax> {
             }
         }
     }
+    // An ACL as text names the users of another machine. It counts as an attribute that cannot be set.
+    if !pax
+        .xattrs
+        .iter()
+        .any(|it| it.0.starts_with(b"system.posix_acl_"))
+    {
+        pax.xattrs
+            .extend(text_acl.map(|key| (key.to_vec(), Vec::new())));
+    }
     add_sparse(&mut pax, &sparse)?;
     Ok(pax)
+}
+
+/// Decodes the name of an extended attribute, in which GNU tar escapes `=` and `%`.
+pub(super) fn attribute_name(mut escaped: &[u8]) -> Vec<u8> {
+    let mut name = Vec::new();
+    loop {
+        let (byte, rest) = match escaped {
+            [] => return name,
+            [b'%', b'3', b'D', rest @ ..] => (b'=', rest),
+            [b'%', b'2', b'5', rest @ ..] => (b'%', rest),
+            [byte, rest @ ..] => (*byte, rest),
+        };
+        name.push(byte);
+        escaped = rest;
+    }
 }
 
 /// One record: its length in decimal, a space, key=value and a newline.

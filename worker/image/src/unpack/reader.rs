@@ -49,6 +49,8 @@ pub(super) struct TarReader<R> {
     rest: u64,
     /// Zero bytes that pad the body to a whole block.
     padding: u64,
+    /// Whether a block of zeros has ended the entries, rather than the end of the stream.
+    pub(super) has_end_marker: bool,
 }
 
 fn broken(what: impl Into<String>) -> io::Error {
@@ -61,6 +63,7 @@ impl<R: Read> TarReader<R> {
             inner,
             rest: 0,
             padding: 0,
+            has_end_marker: false,
         }
     }
 
@@ -104,7 +107,8 @@ impl<R: Read> TarReader<R> {
             None if kind.is_gnu_sparse() => Some(self.gnu_sparse(header)?),
             None => None,
         };
-        let seconds = i64::try_from(header.mtime().unwrap_or(0)).unwrap_or(0);
+        // GNU tar writes a time before 1970 in two's complement.
+        let seconds = header.mtime().unwrap_or(0).cast_signed();
         let number = |value: io::Result<Option<u32>>| value.ok().flatten().unwrap_or(0);
         Ok(Entry {
             path: pax.path.unwrap_or_else(|| header.path_bytes().into_owned()),
@@ -130,6 +134,7 @@ impl<R: Read> TarReader<R> {
         let mut header = Header::new_old();
         let filled = fill(&mut self.inner, header.as_mut_bytes())?;
         if filled == 0 || (filled == BLOCK && header.as_bytes().iter().all(|byte| *byte == 0)) {
+            self.has_end_marker = filled == BLOCK;
             return Ok(None);
         }
         if filled < BLOCK {

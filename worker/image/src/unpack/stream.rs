@@ -27,6 +27,10 @@ pub(super) enum StreamError {
     Finish(ExtractError),
     #[error("it has more than {0} entries")]
     Entries(u64),
+    #[error("it is truncated: its end marker is missing")]
+    Truncated,
+    #[error("it is corrupt, or several archives are joined: there is data after its end marker")]
+    TrailingData,
 }
 
 impl StreamError {
@@ -53,7 +57,7 @@ impl StreamError {
                 ExtractError::Stream(error) => error,
                 _ => return false,
             },
-            Self::Empty | Self::Entries(_) => return false,
+            Self::Empty | Self::Entries(_) | Self::Truncated | Self::TrailingData => return false,
         };
         error.to_string() == zstd::zstd_safe::get_error_name(WINDOW_TOO_LARGE)
     }
@@ -125,8 +129,13 @@ pub(super) fn unpack(
                 fault,
             })?;
     }
+    let skipped_attributes = extractor.skipped_attributes;
     let marks = extractor.finish().map_err(StreamError::Finish)?;
+    let has_end_marker = stream.has_end_marker;
     let mut hashed = stream.into_inner();
+    if kind == Kind::Volume {
+        check_end(has_end_marker, &mut hashed)?;
+    }
     // Trailing zeros are part of the digest.
     io::copy(&mut hashed, &mut io::sink()).map_err(StreamError::Broken)?;
     Ok(Unpacked {
@@ -135,7 +144,21 @@ pub(super) fn unpack(
         entries,
         opaque: marks.opaque,
         implied: marks.implied,
+        skipped_attributes,
     })
+}
+
+/// Checks that no entries were lost, for a stream that has no digest to prove it.
+fn check_end(has_end_marker: bool, rest: &mut impl Read) -> Result<(), StreamError> {
+    if !has_end_marker {
+        return Err(StreamError::Truncated);
+    }
+    for byte in io::BufReader::new(rest).bytes() {
+        if byte.map_err(StreamError::Broken)? != 0 {
+            return Err(StreamError::TrailingData);
+        }
+    }
+    Ok(())
 }
 
 /// Wraps a stream in the decompressor that its magic bytes indicate.

@@ -1,29 +1,25 @@
 //! Reads a volume as a sequence of entries, for its size, its digest or a transfer.
-//!
-//! A task may change the tree meanwhile. Each entry is opened once, without following a link, and then only used through
-//! that descriptor, so nothing outside the volume is read.
 
 use std::collections::HashMap;
-use std::ffi::OsStr;
-use std::fs::{self, File, Metadata};
+use std::fs::{File, Metadata};
 use std::io;
-use std::os::fd::AsRawFd;
 use std::os::unix::ffi::OsStrExt;
 use std::os::unix::fs::{FileExt, MetadataExt};
-use std::path::{Path, PathBuf};
+use std::path::Path;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 
 use aws_lc_rs::digest::{Context, SHA256};
 use prost::Message;
-use rustix::fs::{Mode, OFlags, ResolveFlags, SeekFrom};
+use rustix::fs::SeekFrom;
 use rustix::io::Errno;
 use skep_proto::wire::v1;
 use skep_proto::wire::v1::volume_entry::Entry;
 use tokio_util::sync::CancellationToken;
 
+use super::tree::{self, Visitor, by_descriptor};
 use super::{BLOCK, interrupted};
 use crate::volumes::error::IoContext;
-use crate::volumes::fill::{self, MAX_DEPTH};
+use crate::volumes::fill;
 use crate::volumes::moving::Stage;
 use crate::volumes::{VolumeError, Volumes};
 
@@ -68,11 +64,6 @@ impl Sent {
 fn hash(bytes: &[u8]) -> u128 {
     let digest = aws_lc_rs::digest::digest(&SHA256, bytes);
     u128::from_be_bytes(digest.as_ref().first_chunk().copied().unwrap_or_default())
-}
-
-/// The path of an open file, which stays valid if the file is renamed.
-pub(super) fn by_descriptor(file: &impl AsRawFd) -> PathBuf {
-    PathBuf::from(format!("/proc/self/fd/{}", file.as_raw_fd()))
 }
 
 /// Sends what differs from `before`, and returns what the target has afterwards.
@@ -187,10 +178,6 @@ struct Walker<'a> {
     cancelled: &'a CancellationToken,
     emit: &'a mut dyn FnMut(Entry) -> io::Result<()>,
     sent: Sent,
-    /// The first path of each file with several.
-    links: HashMap<(u64, u64), PathBuf>,
-    /// The entry that is being read.
-    path: PathBuf,
 }
 
 fn walk<'a>(
@@ -206,16 +193,9 @@ fn walk<'a>(
         cancelled,
         emit,
         sent: Sent::default(),
-        links: HashMap::new(),
-        path: PathBuf::new(),
     };
-    match walker.directory(&File::open(root)?, 0) {
-        Ok(()) => Ok(walker.sent),
-        Err(error) => Err(io::Error::new(
-            error.kind(),
-            format!("/{}: {error}", walker.path.display()),
-        )),
-    }
+    tree::visit(&File::open(root)?, &mut walker)?;
+    Ok(walker.sent)
 }
 
 impl Walker<'_> {
@@ -226,71 +206,47 @@ impl Walker<'_> {
             false => Ok(()),
         }
     }
+}
 
-    fn directory(&mut self, directory: &File, depth: usize) -> io::Result<()> {
-        if depth > MAX_DEPTH {
-            return Err(io::Error::other(format!(
-                "more than {MAX_DEPTH} directories deep"
-            )));
+fn name_of(path: &Path) -> Vec<u8> {
+    path.file_name().unwrap_or_default().as_bytes().to_vec()
+}
+
+impl Visitor for Walker<'_> {
+    fn enter(&mut self, path: &Path, _: &File) -> io::Result<()> {
+        if path.as_os_str().is_empty() {
+            return Ok(());
         }
-        let names = fs::read_dir(by_descriptor(directory))?.map(|entry| Ok(entry?.file_name()));
-        let mut names = names.collect::<io::Result<Vec<_>>>()?;
-        names.sort_unstable();
-        for name in names {
-            self.path.push(&name);
-            self.entry(directory, &name, depth)?;
-            self.path.pop();
-        }
-        (self.emit)(Entry::Leave(attributes(
-            &directory.metadata()?,
-            Some(directory),
-        )?))
+        self.advance(ENTRY_COST)?;
+        (self.emit)(Entry::Enter(name_of(path)))
     }
 
-    fn entry(&mut self, directory: &File, name: &OsStr, depth: usize) -> io::Result<()> {
+    fn leave(&mut self, directory: &File) -> io::Result<()> {
+        let attributes = attributes(&directory.metadata()?, Some(directory))?;
+        (self.emit)(Entry::Leave(attributes))
+    }
+
+    fn link(&mut self, path: &Path, first: &Path, _: &Metadata) -> io::Result<()> {
         self.advance(ENTRY_COST)?;
-        let flags = OFlags::PATH | OFlags::NOFOLLOW | OFlags::CLOEXEC;
-        let handle =
-            match rustix::fs::openat2(directory, name, flags, Mode::empty(), ResolveFlags::NO_XDEV)
-            {
-                Err(Errno::NOENT) => return Ok(()),
-                Err(Errno::XDEV) => return Err(io::Error::other("a file system is mounted there")),
-                other => File::from(other?),
-            };
-        let (about, name) = (handle.metadata()?, name.as_bytes().to_vec());
-        if about.is_dir() {
-            (self.emit)(Entry::Enter(name))?;
-            return self.directory(&File::open(by_descriptor(&handle))?, depth + 1);
-        }
-        if about.nlink() > 1 {
-            let first = self
-                .links
-                .entry((about.dev(), about.ino()))
-                .or_insert_with(|| self.path.clone());
-            if *first != self.path {
-                let first = first.as_os_str().as_bytes().to_vec();
-                return (self.emit)(Entry::Link(v1::HardLink { name, first }));
-            }
-        }
-        if about.is_file() {
-            return self.file(&handle, name, &about);
-        }
-        let link_target = match about.is_symlink() {
-            true => rustix::fs::readlinkat(&handle, "", Vec::new())?.into_bytes(),
-            false => Vec::new(),
-        };
-        let attributes = Some(attributes(&about, None)?);
+        let (name, first) = (name_of(path), first.as_os_str().as_bytes().to_vec());
+        (self.emit)(Entry::Link(v1::HardLink { name, first }))
+    }
+
+    fn special(&mut self, path: &Path, link_target: Vec<u8>, about: &Metadata) -> io::Result<()> {
+        self.advance(ENTRY_COST)?;
         (self.emit)(Entry::Special(v1::SpecialFile {
-            name,
-            attributes,
+            name: name_of(path),
+            attributes: Some(attributes(about, None)?),
             link_target,
             device: about.rdev(),
         }))
     }
 
-    fn file(&mut self, handle: &File, name: Vec<u8>, about: &Metadata) -> io::Result<()> {
+    fn file(&mut self, path: &Path, handle: &File, about: &Metadata) -> io::Result<()> {
+        self.advance(ENTRY_COST)?;
+        let name = name_of(path);
         let mut left = about.len().min(about.blocks().saturating_mul(512));
-        let key = hash(self.path.as_os_str().as_bytes());
+        let key = hash(path.as_os_str().as_bytes());
         let before = match self.purpose {
             Purpose::Measure => return self.advance(left),
             Purpose::Digest => None,
@@ -383,7 +339,7 @@ fn stamp(about: &Metadata) -> Option<u128> {
 }
 
 /// Returns a file's attributes; the extended ones only if it is `open`.
-fn attributes(about: &Metadata, open: Option<&File>) -> io::Result<v1::FileAttributes> {
+pub(super) fn attributes(about: &Metadata, open: Option<&File>) -> io::Result<v1::FileAttributes> {
     let mut extended = Vec::new();
     if let Some(file) = open {
         let mut names = fill::names(file)?;

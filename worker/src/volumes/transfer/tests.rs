@@ -25,7 +25,7 @@ struct Rig {
     sent: Sent,
 }
 
-fn shell(directory: &Path, script: &str) -> String {
+pub(super) fn shell(directory: &Path, script: &str) -> String {
     let ended = Command::new("sh")
         .args(["-ec", script])
         .current_dir(directory)
@@ -35,7 +35,7 @@ fn shell(directory: &Path, script: &str) -> String {
     String::from_utf8_lossy(&ended.stdout).into_owned()
 }
 
-fn acquire(volumes: &Volumes, task: u128) -> Result<(), VolumeError> {
+pub(super) fn acquire(volumes: &Volumes, task: u128) -> Result<(), VolumeError> {
     let wanted = VolumeUse {
         name: Some("rows".into()),
         no_copy: true,

@@ -22,7 +22,8 @@ use skep_proto::wire::v1;
 use skep_proto::wire::v1::volume_entry::Entry;
 use tokio_util::sync::CancellationToken;
 
-use super::read::{self, SELINUX, by_descriptor};
+use super::read::{self, SELINUX};
+use super::tree::by_descriptor;
 use super::{BLOCK, interrupted};
 use crate::volumes::error::IoContext;
 use crate::volumes::fill::{self, DIRECTORY, MAX_DEPTH};
