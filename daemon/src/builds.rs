@@ -79,7 +79,10 @@ impl BaseImages for NodeImages {
                 return Ok(image.digest);
             }
             let (auth, progress) = (self.logins.get(&reference.registry), Progress::default());
-            let pulled = self.node.pull_image(name, auth.cloned(), &progress).await;
+            let pulled = self
+                .node
+                .pull_image(name, None, auth.cloned(), &progress)
+                .await;
             let pulled = pulled.map_err(|error| format!("cannot pull {name}: {error:#}"))?;
             Ok(pulled.image.digest)
         })

@@ -1,6 +1,5 @@
 //! The gRPC service for this node's images. Only converts between wire and domain types.
 
-use std::io;
 use std::pin::Pin;
 use std::sync::Arc;
 use std::time::Duration;
@@ -14,14 +13,13 @@ use tokio::sync::mpsc;
 use tokio_stream::wrappers::ReceiverStream;
 use tonic::{Request, Response, Status};
 
+use super::chunks;
 use super::node::{ImageRemoval, Node};
 
-/// The interval between pull progress messages.
-const TICK: Duration = Duration::from_millis(100);
+/// The interval between progress messages.
+pub(crate) const TICK: Duration = Duration::from_millis(100);
 /// The capacity of the queue to a slow client.
 const QUEUE_CAPACITY: usize = 4;
-/// The size of an archive chunk in bytes.
-const CHUNK: usize = 256 << 10;
 
 type RpcResult<T> = Result<Response<T>, Status>;
 type ResponseStream<T> = Pin<Box<dyn Stream<Item = Result<T, Status>> + Send>>;
@@ -53,6 +51,7 @@ fn removed(gone: ImageRemoval) -> v1::RemoveImageAnswer {
 #[tonic::async_trait]
 impl Images for ImagesService {
     type PullStream = ResponseStream<v1::PullProgress>;
+    type PushStream = ResponseStream<v1::PushProgress>;
     type SaveStream = ResponseStream<v1::ArchiveChunk>;
 
     async fn pull(&self, request: Request<v1::PullRequest>) -> RpcResult<Self::PullStream> {
@@ -60,6 +59,12 @@ impl Images for ImagesService {
         let (sender, receiver) = mpsc::channel(QUEUE_CAPACITY);
         let node = self.node.clone();
         tokio::spawn(async move { pull(&node, message, sender).await });
+        Ok(Response::new(Box::pin(ReceiverStream::new(receiver))))
+    }
+
+    async fn push(&self, request: Request<v1::PushRequest>) -> RpcResult<Self::PushStream> {
+        let (sender, receiver) = mpsc::channel(QUEUE_CAPACITY);
+        super::image_push::start(self.node.clone(), request.into_inner(), sender)?;
         Ok(Response::new(Box::pin(ReceiverStream::new(receiver))))
     }
 
@@ -166,7 +171,10 @@ impl Images for ImagesService {
         let (sender, receiver) = mpsc::channel(QUEUE_CAPACITY);
         let store = self.node.store().clone();
         tokio::task::spawn_blocking(move || {
-            let mut writer = io::BufWriter::with_capacity(CHUNK, ChunkWriter(sender.clone()));
+            let wrap = |bytes: Vec<u8>| v1::ArchiveChunk {
+                bytes: bytes.into(),
+            };
+            let mut writer = chunks::writer(sender.clone(), wrap);
             let saved = store.save(&images, &mut writer);
             if let Err(error) = saved {
                 // If the client is gone, the error can be dropped.
@@ -196,7 +204,8 @@ async fn pull(
 ) {
     let (progress, mut shown) = (Progress::default(), Vec::new());
     let auth = message.auth.map(RegistryAuth::from);
-    let mut pulling = std::pin::pin!(node.pull_image(&message.name, auth, &progress));
+    let platform = Some(message.platform.as_str()).filter(|it| !it.is_empty());
+    let mut pulling = std::pin::pin!(node.pull_image(&message.name, platform, auth, &progress));
     let mut tick = tokio::time::interval(TICK);
     let ended = loop {
         let ended = tokio::select! {
@@ -243,24 +252,5 @@ fn layer(
         size: *size,
         fetched,
         phase: phase.into(),
-    }
-}
-
-/// Writes chunks to a response stream, from a blocking thread.
-struct ChunkWriter(mpsc::Sender<Result<v1::ArchiveChunk, Status>>);
-
-impl io::Write for ChunkWriter {
-    fn write(&mut self, bytes: &[u8]) -> io::Result<usize> {
-        let part = bytes.get(..bytes.len().min(CHUNK)).unwrap_or_default();
-        let chunk = v1::ArchiveChunk {
-            bytes: part.to_vec().into(),
-        };
-        let sent = self.0.blocking_send(Ok(chunk));
-        sent.map_err(|_| io::Error::from(io::ErrorKind::BrokenPipe))?;
-        Ok(part.len())
-    }
-
-    fn flush(&mut self) -> io::Result<()> {
-        Ok(())
     }
 }

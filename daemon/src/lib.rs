@@ -15,6 +15,7 @@ mod chunks;
 mod compat;
 pub mod config;
 mod engine_api;
+mod image_push;
 mod images;
 mod joining;
 pub mod listen_addr;

@@ -10,13 +10,12 @@ use skep_proto::node::Availability;
 use skep_proto::unlock::UnlockKey;
 use skep_proto::wire::v1::local_server::Local;
 use skep_proto::wire::{self, WireError, WireId, v1};
-use tokio::sync::mpsc;
 use tokio_stream::wrappers::ReceiverStream;
-use tokio_util::io::{StreamReader, SyncIoBridge};
 use tonic::{Request, Response, Status, Streaming};
 
 use super::backup_stream;
 use super::bootstrap::{Autolock, InitOptions};
+use super::chunks;
 use super::node::{InitOutcome, Node};
 
 /// The gRPC service for the local daemon.
@@ -30,9 +29,6 @@ impl LocalService {
         Self { node }
     }
 }
-
-/// The capacity of the queue of image chunks to store.
-const QUEUE_CAPACITY: usize = 4;
 
 fn refused(error: &anyhow::Error) -> Status {
     Status::failed_precondition(format!("{error:#}"))
@@ -201,7 +197,7 @@ impl Local for LocalService {
         &self,
         request: Request<Streaming<v1::ImageChunk>>,
     ) -> Result<Response<v1::LoadImageAnswer>, Status> {
-        let (reader, _) = reader(request.into_inner()).await?;
+        let (reader, ..) = reader(request.into_inner()).await?;
         let images = self
             .node
             .load_image(reader)
@@ -214,10 +210,19 @@ impl Local for LocalService {
         &self,
         request: Request<Streaming<v1::ImageChunk>>,
     ) -> Result<Response<v1::LoadImageAnswer>, Status> {
-        let (reader, name) = reader(request.into_inner()).await?;
+        let (reader, name, settings) = reader(request.into_inner()).await?;
+        let mut config = skep_image::ImageConfig {
+            cmd: settings.command,
+            env: settings.env,
+            working_dir: settings.workdir,
+            ..Default::default()
+        };
+        config
+            .apply_changes(&settings.changes)
+            .map_err(Status::invalid_argument)?;
         let images = self
             .node
-            .import_image(reader, name)
+            .import_image(reader, name, config)
             .await
             .map_err(|error| refused(&error))?;
         Ok(Response::new(answer(&images)))
@@ -254,33 +259,14 @@ fn answer(images: &[Image]) -> v1::LoadImageAnswer {
     }
 }
 
-/// Returns the chunks as a reader for a blocking thread, and the image name from the first chunk.
+/// Returns the chunks as a reader for a blocking thread, and the image's name and settings from the first chunk.
 async fn reader(
-    mut chunks: Streaming<v1::ImageChunk>,
-) -> Result<(impl std::io::Read + Send + 'static, String), Status> {
-    let first = chunks.message().await?;
-    let first = first.ok_or_else(|| Status::invalid_argument("the request stream is empty"))?;
-    let (sender, receiver) = mpsc::channel(QUEUE_CAPACITY);
-    let name = first.name;
-    tokio::spawn(async move {
-        let mut next = Ok(Some(first.bytes));
-        while let Ok(Some(bytes)) = next {
-            if sender.send(Ok(bytes)).await.is_err() {
-                return;
-            }
-            next = chunks
-                .message()
-                .await
-                .map(|chunk| chunk.map(|chunk| chunk.bytes));
-        }
-        if let Err(status) = next {
-            let broken = std::io::Error::other(status.message().to_owned());
-            // The reader is already gone if it has read all that it needs.
-            drop(sender.send(Err(broken)).await);
-        }
-    });
-    let stream = ReceiverStream::new(receiver);
-    Ok((SyncIoBridge::new(StreamReader::new(stream)), name))
+    mut rest: Streaming<v1::ImageChunk>,
+) -> Result<(chunks::Reader, String, v1::ImportSettings), Status> {
+    let mut first = chunks::first(&mut rest).await?;
+    let (name, settings) = (std::mem::take(&mut first.name), first.settings.take());
+    let reader = chunks::reader(first, rest, |it| (it.bytes, it.failure));
+    Ok((reader, name, settings.unwrap_or_default()))
 }
 
 #[cfg(test)]

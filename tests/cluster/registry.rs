@@ -12,6 +12,7 @@ use skep_harness::registry::{Kind, Registry};
 
 use crate::SKEP;
 use crate::archive::{PROGRAM, root};
+use crate::images::given;
 use crate::terminal::skep;
 
 fn image(mark: &str) -> OciImage {
@@ -311,6 +312,47 @@ fn three_nodes_pull_from_a_registry_of_every_kind() {
         let services = services.unwrap_or_default().into_iter();
         services.filter(|it| it["running"] == 1).count() == 3 * EVERY_KIND.len()
     });
+    for (port, kind) in EVERY_KIND {
+        pushes(&cluster, &format!("outside:{port}"), kind, &as_user);
+    }
+}
+
+/// Node 1 pushes an image that it has pulled, and one that it has imported.
+fn pushes(cluster: &Cluster, host: &str, kind: Kind, as_user: &dyn Fn(&[&str]) -> CommandOutput) {
+    let prints = |line: &str, part: &str| {
+        let line = line.replace("HOST", host);
+        let output = as_user(&line.split(' ').collect::<Vec<_>>());
+        assert!(
+            output.code == 0 && output.out.contains(part),
+            "{kind:?}: {line}: {output:?}"
+        );
+    };
+    prints("tag HOST/app:1 HOST/copy:1", "");
+    if kind.is_private() {
+        let refused = cluster.tried("node-1", &format!("push {host}/copy:1"));
+        assert!(
+            refused.code == 1 && refused.err.contains("skep login"),
+            "{refused:?}"
+        );
+    }
+    prints("push HOST/copy:1", "Mounted from app");
+    prints("push HOST/copy:1", "Layer already exists");
+
+    let name = format!("{host}/new:1");
+    let import = ["image", "import", "-c", "USER 7", "-", &name];
+    let imported = given(cluster, "node-1", &import, &images::tar(&[("own", host)]));
+    assert_eq!(imported.code, 0, "{imported:?}");
+    prints("image inspect --format {{.Config.User}} HOST/new:1", "7");
+    let digest = digest_on(cluster, "node-1", &name).unwrap();
+    prints("tag HOST/new:1 HOST/new:2", "");
+    prints("image push -a HOST/new", &format!("2: digest: {digest}"));
+    prints("rmi -f HOST/new:1", "Deleted");
+    prints("pull --platform linux HOST/new:1", &digest);
+    let foreign = as_user(&["pull", "--platform", "linux/s390x", &name]);
+    assert!(
+        foreign.err.contains("not supported on this node"),
+        "{foreign:?}"
+    );
 }
 
 #[test]

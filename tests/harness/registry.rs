@@ -175,10 +175,18 @@ impl Registry {
     /// # Panics
     /// As all here.
     pub fn start(&mut self, cluster: &Cluster) {
+        self.start_on(cluster, "outside");
+    }
+
+    /// Runs it on another machine of the lab.
+    ///
+    /// # Panics
+    /// If it does not start.
+    pub fn start_on(&mut self, cluster: &Cluster, machine: &str) {
         let program = packages::tree(&["docker-registry"]).join("usr/bin/docker-registry");
         let config = self.path("config.yml");
         let argv = [text(&program), "serve", text(&config)];
-        let mut command = cluster.lab.command("outside", &argv).expect("outside is");
+        let mut command = cluster.lab.command(machine, &argv).expect("the machine");
         let child = command
             .stdin(Stdio::null())
             .stdout(Stdio::null())
@@ -188,7 +196,7 @@ impl Registry {
         let port = self.port;
         cluster.until("the registry listens", || {
             let open = || std::net::TcpStream::connect(("127.0.0.1", port)).is_ok();
-            cluster.lab.in_network("outside", open).expect("outside is")
+            cluster.lab.in_network(machine, open).expect("the machine")
         });
     }
 

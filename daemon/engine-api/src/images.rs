@@ -1,8 +1,11 @@
 //! The images of this node, and requests to registries.
 
-use futures_util::{StreamExt, stream};
+pub mod push;
+
+use futures_util::stream::{self, BoxStream, StreamExt};
 use http::StatusCode;
 use http_body_util::BodyExt;
+use hyper::body::Incoming;
 use jiff::Timestamp;
 use serde_json::{Value, json};
 use skep_proto::image::{DEFAULT_REGISTRY, Image, familiar, normal_registry};
@@ -237,14 +240,12 @@ fn no_platform(call: &Call) -> Result<()> {
 
 pub async fn pull(call: Call) -> Reply {
     if call.param("fromSrc").is_some() {
-        return Err(Error::unsupported(
-            "importing is not supported here; use: skep image import",
-        ));
+        return import(call).await;
     }
-    no_platform(&call)?;
     let request = v1::PullRequest {
         name: with_tag(&call, "fromImage")?,
         auth: call.registry_auth()?,
+        platform: call.param("platform").unwrap_or_default().to_owned(),
     };
     let mut responses = call.backend.stream(rpc::PULL_IMAGE, &request).await?;
     // An image that cannot be resolved is an error status; a later failure is a message in the stream.
@@ -257,34 +258,66 @@ pub async fn pull(call: Call) -> Reply {
             sink.send(progress(message)?).await;
             next = responses.next().await;
         }
-        if let Err(Error { message, .. }) = next {
-            sink.send(line(
-                &json!({ "error": message, "errorDetail": { "message": message } }),
-            ))
-            .await;
+        if let Err(error) = next {
+            sink.send(failure(&error)).await;
         }
         Ok(())
     })
 }
 
-/// Loads an archive. It is streamed into the store, so the limit on request bodies does not apply.
-pub async fn load(call: Call) -> Reply {
-    no_platform(&call)?;
-    // If the upload breaks, the store finds the archive incomplete.
-    let chunks = stream::unfold(call.http.into_body(), |mut body| async move {
-        let bytes = body.frame().await?.ok()?.into_data().unwrap_or_default();
-        Some((
-            v1::ImageChunk {
-                bytes,
-                ..Default::default()
-            },
-            body,
-        ))
+/// The message that ends a stream of progress with an error.
+fn failure(error: &Error) -> Vec<u8> {
+    line(&json!({ "error": error.message, "errorDetail": { "message": error.message } }))
+}
+
+/// Streams an archive into the store, so the limit on request bodies does not apply.
+fn chunks(body: Incoming) -> BoxStream<'static, v1::ImageChunk> {
+    let chunks = stream::unfold(Some(body), |body| async move {
+        let (mut body, mut chunk) = (body?, v1::ImageChunk::default());
+        match body.frame().await? {
+            Ok(frame) => chunk.bytes = frame.into_data().unwrap_or_default(),
+            Err(error) => chunk.failure = error.to_string(),
+        }
+        let rest = chunk.failure.is_empty().then_some(body);
+        Some((chunk, rest))
     });
+    chunks.boxed()
+}
+
+async fn import(call: Call) -> Reply {
+    no_platform(&call)?;
+    if call.param("fromSrc") != Some("-") {
+        return Err(Error::unsupported(
+            "importing from a URL is not supported: send the archive, with fromSrc=-",
+        ));
+    }
+    if call.param("message").is_some() {
+        return Err(Error::invalid(
+            "message is not supported: an imported image has no history",
+        ));
+    }
+    let first = v1::ImageChunk {
+        name: with_tag(&call, "repo")?,
+        settings: Some(v1::ImportSettings {
+            changes: call.params("changes").map(str::to_owned).collect(),
+            ..Default::default()
+        }),
+        ..Default::default()
+    };
+    let all = stream::iter([first]).chain(chunks(call.http.into_body()));
     let mut responses = call
         .backend
-        .exchange(rpc::LOAD_IMAGE, chunks.boxed())
+        .exchange(rpc::IMPORT_IMAGE, all.boxed())
         .await?;
+    let image = responses.next().await?.unwrap_or_default().images.pop();
+    let image: Image = wire::message(image, "image")?;
+    ok(&json!({ "status": image.digest.to_string() }))
+}
+
+pub async fn load(call: Call) -> Reply {
+    no_platform(&call)?;
+    let chunks = chunks(call.http.into_body());
+    let mut responses = call.backend.exchange(rpc::LOAD_IMAGE, chunks).await?;
     let images = responses.next().await?.unwrap_or_default().images;
     let lines = images
         .iter()

@@ -203,6 +203,7 @@ fn node(method: &str, path: &[&str], execs: Execs) -> Option<Route> {
         ("GET", ["images", name @ .., "json"]) => to!(images::inspect; &name.join("/")),
         ("GET", ["images", name @ .., "history"]) => to!(images::history; &name.join("/")),
         ("POST", ["images", name @ .., "tag"]) => to!(images::tag; &name.join("/")),
+        ("POST", ["images", name @ .., "push"]) => to!(images::push::push; &name.join("/")),
         ("DELETE", ["images", name @ ..]) => to!(images::remove; &name.join("/")),
         _ => return None,
     })
@@ -213,8 +214,8 @@ fn missing(path: &[&str]) -> Error {
     match path {
         ["containers", ..] => Error::unsupported("this operation on containers is not supported"),
         ["build", "cancel"] | ["session" | "grpc", ..] => build::no_buildkit(),
-        ["commit", ..] | ["images", .., "push" | "search"] => {
-            Error::unsupported("committing, pushing and searching for images is not supported")
+        ["commit", ..] | ["images", .., "search"] => {
+            Error::unsupported("committing and searching for images is not supported")
         }
         // `docker inspect` tries every kind of object, and goes on only after this status.
         ["plugins", _, "json"] => Error::not_found("plugins are not supported"),

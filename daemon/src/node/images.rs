@@ -49,9 +49,9 @@ impl Node {
         &self,
         mut reader: impl std::io::Read + Send + 'static,
         name: String,
+        config: ImageConfig,
     ) -> anyhow::Result<Vec<Image>> {
         let name = skep_image::familiar(&name);
-        let config = ImageConfig::default();
         let loaded = self
             .on_store(move |store| store.import(&mut reader, &config))
             .await?;

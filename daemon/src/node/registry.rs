@@ -1,12 +1,15 @@
-//! Registry access from this node: name resolution, pulls and logins.
+//! Registry access from this node: name resolution, pulls, pushes and logins.
 
 use std::sync::Arc;
 
 use futures_util::future::{BoxFuture, FutureExt};
-use skep_image::Progress;
-use skep_image::registry::{DEFAULT_REGISTRY, LoggedIn, Reference, Registries, RegistryError};
+use skep_image::registry::{
+    DEFAULT_REGISTRY, LoggedIn, Pushed, Reference, Registries, RegistryError, Uploads,
+};
+use skep_image::{Progress, Store};
 use skep_manager::control::{ImageResolver, ResolvedImage, Unresolved};
 use skep_proto::image::{Image, RegistryAuth, familiar};
+use skep_proto::spec::Platform;
 
 use super::state::Node;
 
@@ -73,11 +76,18 @@ impl Node {
     pub async fn pull_image(
         &self,
         name: &str,
+        platform: Option<&str>,
         auth: Option<RegistryAuth>,
         progress: &Progress,
     ) -> anyhow::Result<PullOutcome> {
         let reference = Reference::parse(name)?;
+        let check = |offered: &[Platform]| {
+            let checked = platform.map_or(Ok(()), |it| skep_image::check_platform(it, offered));
+            checked.map_err(|reason| anyhow::anyhow!("cannot pull {name}: {reason}"))
+        };
+        check(&[])?;
         let resolved = self.registries.resolve(&reference, auth.as_ref()).await?;
+        check(&resolved.platforms)?;
         let present = self.store.image(&resolved.digest).is_some();
         let source = self
             .registries
@@ -110,6 +120,27 @@ impl Node {
             },
             present,
         })
+    }
+
+    /// Pushes the image that has the name `name`, which is `target`, on this node.
+    ///
+    /// # Errors
+    /// Fails with the cause and the next step.
+    pub async fn push_image(
+        &self,
+        name: &str,
+        target: &Reference,
+        auth: Option<&RegistryAuth>,
+        progress: &Uploads,
+    ) -> anyhow::Result<Pushed> {
+        let held = self.store.named(name).and_then(|it| self.store.image(&it));
+        let held =
+            held.ok_or_else(|| anyhow::anyhow!("image {name} was removed from this node"))?;
+        let to = target.clone();
+        let image = self
+            .on_store(move |store: &Store| store.outgoing(&held, &to))
+            .await?;
+        Ok(self.registries.push(&image, target, auth, progress).await?)
     }
 
     /// Reports this node's current images to the managers.

@@ -2,6 +2,7 @@
 
 use serde_json::json;
 use skep_harness::packages;
+use skep_harness::registry::{Kind, Registry};
 
 use super::Swarm;
 
@@ -22,6 +23,8 @@ pub fn images_and_volumes(swarm: &Swarm) {
         "docker load -q -i saved.tar; docker images 'me/*' --format '{{.Tag}}'",
         "me/box:2\n2",
     );
+
+    imports_and_pushes(swarm);
 
     swarm.run("docker volume create --label keep=1 kept");
     assert_eq!(swarm.run("docker volume ls -q -f label=keep"), "kept");
@@ -51,6 +54,39 @@ pub fn builds(swarm: &Swarm) {
     swarm.run("docker rmi app:1");
     let (_, pruned) = swarm.request("node-1", "", "POST /build/prune", "");
     assert!(pruned["SpaceReclaimed"].as_u64() > Some(0), "{pruned}");
+}
+
+fn imports_and_pushes(swarm: &Swarm) {
+    let mut registry = Registry::new(5000, Kind::Plain);
+    registry.start_on(&swarm.cluster, "node-1");
+    let name = "127.0.0.1:5000/notes";
+    let import = "echo a > note; tar -c note | docker import";
+    let id = swarm.run(&format!(
+        "{import} -c 'ENV A=b' -c 'CMD [\"/note\"]' - {name}:1"
+    ));
+    swarm.prints(
+        &format!("docker inspect -f '{{{{.Config.Env}}}}{{{{.Config.Cmd}}}}' {id}"),
+        "[A=b][/note]",
+    );
+    swarm.refuses(
+        &format!("{import} -c 'RUN true' - {name}:2"),
+        "invalid change",
+    );
+    swarm.prints(
+        &format!("docker push {name}:1"),
+        &format!("1: digest: {id}"),
+    );
+    swarm.prints(&format!("docker push -a {name}"), "Layer already exists");
+    swarm.refuses(&format!("docker push {name}:2"), "no image");
+    swarm.prints(
+        &format!("docker rmi {id}; docker pull --platform linux {name}:1"),
+        &format!("Digest: {id}"),
+    );
+    swarm.refuses(
+        &format!("docker pull --platform linux/s390x {name}:1"),
+        "not supported",
+    );
+    swarm.run(&format!("docker rmi {id}"));
 }
 
 pub fn containers(swarm: &Swarm) {

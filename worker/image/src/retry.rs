@@ -38,6 +38,11 @@ impl RetryBudget {
         }
     }
 
+    /// Moves the deadline by the time that an attempt took, for a transfer that starts over.
+    pub(super) fn extend(&mut self, by: Duration) {
+        self.until = self.until.and_then(|until| until.checked_add(by));
+    }
+
     /// Waits before the next attempt. Returns false if no attempt is left.
     pub(super) async fn wait_to_retry(&mut self, again: RetryHint) -> bool {
         let pause = self.pause(again, Instant::now(), rand::random_range(0.5..1.0));

@@ -151,6 +151,7 @@ impl ShortForm {
             Self::Logs(args) => Command::Container(ContainerCommand::Logs(args)),
             Self::Ps(args) => Command::Container(ContainerCommand::Ls(args)),
             Self::Pull(args) => Command::Image(ImageCommand::Pull(args)),
+            Self::Push(args) => Command::Image(ImageCommand::Push(args)),
             Self::Rmi(args) => Command::Image(ImageCommand::Rm(args)),
             Self::Save(args) => Command::Image(ImageCommand::Save(args)),
             Self::Stats(args) => Command::Container(ContainerCommand::Stats(args)),

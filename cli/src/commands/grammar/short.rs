@@ -4,14 +4,16 @@ use clap::Subcommand;
 
 use crate::commands::container::args::{ContainerLsArgs, StatsArgs};
 use crate::commands::exec::args::ExecArgs;
-use crate::commands::image::args::{LoadArgs, LsArgs, PullArgs, RmArgs, SaveArgs, TagArgs};
+use crate::commands::image::args::{
+    LoadArgs, LsArgs, PullArgs, PushArgs, RmArgs, SaveArgs, TagArgs,
+};
 use crate::commands::logs::args::LogsArgs;
 use crate::commands::standalone::args::StandaloneCommand;
 use crate::commands::system::args::InfoArgs;
 
 /// The note on shortcuts in `skep --help`.
-pub const SHORT_FORMS: &str = "Docker's shortcuts also work: exec, images, info, load, logs, ps, pull, rmi, \
-                               save, stats, tag.";
+pub const SHORT_FORMS: &str = "Docker's shortcuts also work: exec, images, info, load, logs, ps, pull, push, \
+                               rmi, save, stats, tag.";
 
 /// A top-level shortcut for a command.
 #[derive(Subcommand, Debug)]
@@ -40,6 +42,9 @@ pub enum ShortForm {
     /// Alias for image pull.
     #[command(hide = true)]
     Pull(PullArgs),
+    /// Alias for image push.
+    #[command(hide = true)]
+    Push(PushArgs),
     /// Alias for image rm.
     #[command(hide = true)]
     Rmi(RmArgs),

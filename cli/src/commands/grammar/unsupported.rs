@@ -50,10 +50,6 @@ const COMMANDS: &[(&[&str], &str)] = &[
         "remove stopped containers with skep container prune, and unused images and volumes with: skep system prune",
     ),
     (
-        &["push"],
-        "push images with another tool, such as docker push; export one with: skep image save -o FILE IMAGE",
-    ),
-    (
         &["version"],
         "show the client version with skep --version, and the daemon version with: skep info",
     ),

@@ -14,6 +14,8 @@ pub enum ImageCommand {
     Build(Box<crate::commands::build::args::BuildArgs>),
     /// Download an image from a registry to this node.
     Pull(PullArgs),
+    /// Upload an image of this node to a registry.
+    Push(PushArgs),
     /// List the images of the cluster and of this node.
     #[command(alias = "list")]
     Ls(LsArgs),
@@ -43,6 +45,22 @@ pub enum ImageCommand {
 pub struct PullArgs {
     /// `NAME[:TAG][@DIGEST]`
     pub name: String,
+    /// Fail unless this is the node's platform and the image is available for it.
+    #[arg(long, value_name = "OS/ARCH")]
+    pub platform: Option<String>,
+    /// Print only the image name.
+    #[arg(long, short)]
+    pub quiet: bool,
+}
+
+/// Arguments of `skep image push`.
+#[derive(Args, Debug)]
+pub struct PushArgs {
+    /// `NAME[:TAG]`
+    pub name: String,
+    /// Push all tags that this node has of the repository.
+    #[arg(long, short)]
+    pub all_tags: bool,
     /// Print only the image name.
     #[arg(long, short)]
     pub quiet: bool,
@@ -146,6 +164,9 @@ pub struct ImportArgs {
     pub file: PathBuf,
     /// Image name and tag.
     pub name: String,
+    /// Apply a Dockerfile instruction to the image, such as 'CMD ["/app"]' or 'ENV MODE=live'.
+    #[arg(long, short, value_name = "INSTRUCTION")]
+    pub change: Vec<String>,
 }
 
 /// Arguments of `skep login`.

@@ -3,10 +3,11 @@
 pub mod args;
 pub(super) mod local;
 pub mod origin;
+mod progress;
 mod pull;
+mod push;
 pub(super) mod save;
 
-use std::path::Path;
 use std::process::ExitCode;
 
 use anyhow::Context;
@@ -14,19 +15,15 @@ use futures_util::Stream;
 use serde::Serialize;
 use skep_proto::image::Image;
 use skep_proto::wire::{self, v1};
-use tokio::io::AsyncRead;
 use tokio_stream::StreamExt;
-use tokio_util::io::ReaderStream;
 
+use crate::commands::archive;
 use crate::commands::build::{self, args::BuilderCommand};
 use crate::commands::client::{Client, rpc_error, with_retries};
 use crate::commands::rows::{ago, stamp};
 use crate::output::{self, Column, ListLayout};
 use args::{ImageCommand, ImportArgs, LoadArgs, LsArgs};
 use local::id;
-
-/// The bytes per message; well below gRPC's message size limit.
-const CHUNK: usize = 256 * 1024;
 
 /// Runs a `skep image` command.
 ///
@@ -36,6 +33,7 @@ pub async fn run(client: &Client, command: ImageCommand) -> anyhow::Result<ExitC
     match command {
         ImageCommand::Build(args) => build::run(client, BuilderCommand::Build(args)).await,
         ImageCommand::Pull(args) => pull::run(client, args).await,
+        ImageCommand::Push(args) => push::run(client, args).await,
         ImageCommand::Inspect(args) => local::inspect(client, args).await,
         ImageCommand::History(args) => local::history(client, args).await,
         ImageCommand::Tag(args) => local::tag(client, args).await,
@@ -49,42 +47,20 @@ pub async fn run(client: &Client, command: ImageCommand) -> anyhow::Result<ExitC
     }
 }
 
-async fn open(path: Option<&Path>) -> anyhow::Result<Box<dyn AsyncRead + Send + Unpin>> {
-    match path {
-        None => Ok(Box::new(tokio::io::stdin())),
-        Some(path) if path == Path::new("-") => Ok(Box::new(tokio::io::stdin())),
-        Some(path) => {
-            let file = tokio::fs::File::open(path).await;
-            Ok(Box::new(file.with_context(|| {
-                format!("cannot open {}", path.display())
-            })?))
-        }
-    }
-}
-
-/// Streams the file in chunks, with the image name in the first. A read error ends the stream early, and the daemon
-/// then rejects the truncated archive.
-fn chunks(
-    file: Box<dyn AsyncRead + Send + Unpin>,
-    name: String,
-) -> impl Stream<Item = v1::ImageChunk> {
-    let mut name = Some(name);
-    ReaderStream::with_capacity(file, CHUNK)
-        .map_while(Result::ok)
-        .map(move |bytes| v1::ImageChunk {
-            name: name.take().unwrap_or_default(),
-            bytes,
-            settings: None,
-        })
+/// Streams the archive after a first chunk without content.
+fn chunks(first: v1::ImageChunk, input: archive::Input) -> impl Stream<Item = v1::ImageChunk> {
+    let rest = input.chunks().map(|(bytes, failure)| v1::ImageChunk {
+        bytes,
+        failure,
+        ..Default::default()
+    });
+    tokio_stream::once(first).chain(rest)
 }
 
 async fn load(client: &Client, args: LoadArgs) -> anyhow::Result<ExitCode> {
-    let file = open(args.input.as_deref()).await?;
-    let response = client
-        .local
-        .clone()
-        .load_image(chunks(file, String::new()))
-        .await;
+    let input = archive::Input::open(args.input.as_deref()).await?;
+    let chunks = chunks(v1::ImageChunk::default(), input);
+    let response = client.local.clone().load_image(chunks).await;
     show(
         response.map_err(|status| rpc_error(&status))?.into_inner(),
         args.quiet,
@@ -92,11 +68,19 @@ async fn load(client: &Client, args: LoadArgs) -> anyhow::Result<ExitCode> {
 }
 
 async fn import(client: &Client, args: ImportArgs) -> anyhow::Result<ExitCode> {
-    let file = open(Some(&args.file)).await?;
+    let input = archive::Input::open(Some(&args.file)).await?;
+    let first = v1::ImageChunk {
+        name: args.name,
+        settings: Some(v1::ImportSettings {
+            changes: args.change,
+            ..Default::default()
+        }),
+        ..Default::default()
+    };
     let response = client
         .local
         .clone()
-        .import_image(chunks(file, args.name))
+        .import_image(chunks(first, input))
         .await;
     show(
         response.map_err(|status| rpc_error(&status))?.into_inner(),

@@ -126,6 +126,7 @@ async fn create_from(
     let pull = v1::PullRequest {
         name: image.to_owned(),
         auth: login::of_image(image)?.as_ref().map(v1::RegistryAuth::from),
+        platform: String::new(),
     };
     let response = client.images.clone().pull(pull).await;
     let mut updates = response.map_err(|status| rpc_error(&status))?.into_inner();

@@ -92,6 +92,7 @@ methods! {
     LEAVE = Local.Leave(LeaveRequest) -> LeaveAnswer;
     UNLOCK = Local.Unlock(UnlockRequest) -> UnlockAnswer;
     LOAD_IMAGE = Local.LoadImage(ImageChunk) -> LoadImageAnswer;
+    IMPORT_IMAGE = Local.ImportImage(ImageChunk) -> LoadImageAnswer;
     LIST_CONTAINERS = Containers.List(ListContainersRequest) -> ListContainersAnswer;
     INSPECT_CONTAINER = Containers.Inspect(InspectContainerRequest) -> InspectContainerAnswer;
     CONTAINER_LOGS = Containers.Logs(ContainerLogsRequest) -> ContainerLogs;
@@ -120,6 +121,7 @@ methods! {
     WRITE_PATH = ContainerFiles.WritePath(WritePathRequest) -> ExecNothing;
     LIST_CHANGES = ContainerFiles.ListChanges(InspectContainerRequest) -> FileChanges;
     PULL_IMAGE = Images.Pull(PullRequest) -> PullProgress;
+    PUSH_IMAGE = Images.Push(PushRequest) -> PushProgress;
     LIST_IMAGES = Images.List(ListNodeImagesRequest) -> ListNodeImagesAnswer;
     INSPECT_IMAGE = Images.Inspect(ImageRequest) -> InspectImageAnswer;
     IMAGE_HISTORY = Images.History(ImageRequest) -> HistoryAnswer;

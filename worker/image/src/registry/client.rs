@@ -95,6 +95,18 @@ impl Clients {
         clients.insert(key, (client.clone(), files));
         Ok(client)
     }
+
+    /// Returns a client without the read timeout, which also runs while a request's body is sent. The caller has to
+    /// notice a stalled upload.
+    pub(super) fn for_uploads(
+        &self,
+        host: &str,
+        trust: Trust,
+        directories: &[PathBuf],
+    ) -> Result<Client, RegistryError> {
+        let (files, proxies) = (files(host, directories), proxies(self.variable));
+        build_from(Client::builder(), host, trust, &files, &proxies)
+    }
 }
 
 /// Lists the current files in `certs.d/HOST` of each directory.
@@ -155,6 +167,17 @@ fn build(
     files: &[FileStamp],
     proxies: &[Proxy],
 ) -> Result<Client, RegistryError> {
+    let builder = Client::builder().read_timeout(READ_TIMEOUT);
+    build_from(builder, host, trust, files, proxies)
+}
+
+fn build_from(
+    builder: ClientBuilder,
+    host: &str,
+    trust: Trust,
+    files: &[FileStamp],
+    proxies: &[Proxy],
+) -> Result<Client, RegistryError> {
     let failed = |reason: String| RegistryError::Certificates {
         registry: host.to_owned(),
         reason,
@@ -164,9 +187,8 @@ fn build(
         certificates.add(path).map_err(failed)?;
     }
     let tls = certificates.tls(trust);
-    let builder = Client::builder()
+    let builder = builder
         .connect_timeout(CONNECT_TIMEOUT)
-        .read_timeout(READ_TIMEOUT)
         .user_agent(USER_AGENT)
         .redirect(redirect::policy())
         .tls_backend_preconfigured(tls.map_err(|error| failed(chain(&error)))?);

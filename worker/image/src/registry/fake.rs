@@ -46,6 +46,8 @@ pub(super) struct FakeRequest {
     pub(super) line: String,
     pub(super) headers: BTreeMap<String, String>,
     pub(super) body: String,
+    /// The body as it was sent.
+    pub(super) bytes: Vec<u8>,
     pub(super) at: Instant,
 }
 
@@ -105,11 +107,11 @@ async fn serve(mut stream: TcpStream, handler: Responder, log: Arc<Mutex<Vec<Fak
         if stream.read_exact(&mut body).await.is_err() {
             return;
         }
-        let body = String::from_utf8_lossy(&body).into_owned();
         let request = FakeRequest {
             line,
             headers,
-            body,
+            body: String::from_utf8_lossy(&body).into_owned(),
+            bytes: body,
             at: Instant::now(),
         };
         log.lock().unwrap().push(request.clone());

@@ -19,7 +19,7 @@ fn described(kind: &str, bytes: &[u8]) -> Value {
 }
 
 /// An image of a layer in each compression, by documents of Docker's second version.
-fn dockers() -> Sample {
+pub(super) fn dockers() -> Sample {
     let plain = |name: &str| Tar::new().file(name, &[1; 5000]).done();
     let layers = [plain("plain"), plain("gzip"), plain("zstd")];
     let mut sample = Sample::new(&layers);
@@ -38,7 +38,7 @@ fn dockers() -> Sample {
 }
 
 /// Docker's index of an image for this machine, of one for another and of what says how it was made.
-fn list(sample: &Sample) -> Vec<u8> {
+pub(super) fn list(sample: &Sample) -> Vec<u8> {
     let entry = |os: &str, architecture: &str, bytes: &[u8]| {
         let kind = format!("{DOCKERS}.distribution.manifest.v2+json");
         let mut entry = described(&kind, bytes);

@@ -1,4 +1,4 @@
-//! Registry client: resolves image names and downloads image content.
+//! Registry client: resolves image names, and downloads and uploads image content.
 //!
 //! Supports OCI distribution 1.1 and Docker Registry v2, which differ only in media types. The store verifies all
 //! content, so nothing here trusts a digest that a server reports.
@@ -9,13 +9,16 @@ mod client;
 mod error;
 mod failures;
 mod login;
+mod push;
 mod redirect;
 mod reference;
 mod request;
 mod resolve;
+mod session;
 mod settings;
 mod source;
 mod token;
+mod upload;
 
 use std::collections::BTreeMap;
 use std::fmt;
@@ -27,10 +30,12 @@ pub use certificates::client_identity;
 pub use error::RegistryError;
 pub(super) use error::is_final;
 pub use login::LoggedIn;
+pub use push::Pushed;
 pub use reference::{DEFAULT_REGISTRY, Reference, ReferenceError, normal};
 pub use resolve::Resolved;
 pub use settings::{RegistrySettings, SettingsError};
 pub use source::RegistrySource;
+pub use upload::{UploadState, Uploads};
 
 use auth::Tokens;
 use client::Clients;
@@ -123,6 +128,8 @@ mod fake;
 mod forms_tests;
 #[cfg(test)]
 mod mirror_tests;
+#[cfg(test)]
+mod push_tests;
 #[cfg(test)]
 mod retry_tests;
 #[cfg(test)]

@@ -149,7 +149,7 @@ impl Registries {
         sent.map_err(|error| self.unreachable(req, endpoint, error))
     }
 
-    fn client(&self, endpoint: &Endpoint) -> Result<reqwest::Client, RegistryError> {
+    pub(super) fn client(&self, endpoint: &Endpoint) -> Result<reqwest::Client, RegistryError> {
         let directories = &self.inner.settings.certificates;
         self.inner
             .clients

@@ -21,7 +21,7 @@ pub(super) const MANIFESTS: &str = "application/vnd.oci.image.index.v1+json, \
      application/vnd.docker.distribution.manifest.v2+json";
 
 /// Maximum size of a response that is read into memory.
-const MAX_RESPONSE: usize = 8 << 20;
+pub(super) const MAX_RESPONSE: usize = 8 << 20;
 /// Maximum number of tags suggested when a tag does not exist.
 const SHOWN_TAGS: usize = 10;
 

@@ -59,12 +59,10 @@ impl Registries {
         let scope = scope.map_or("", |scope| wanted.as_deref().unwrap_or(scope));
         let mut fields: Vec<(&str, &str)> = Vec::new();
         fields.extend(service.as_deref().map(|service| ("service", service)));
-        if !scope.is_empty() {
-            fields.push(("scope", scope));
-        }
         let identity = auth.map(|auth| auth.identity_token.as_str());
         let request = match identity.filter(|token| !token.is_empty()) {
             Some(token) => {
+                fields.extend((!scope.is_empty()).then_some(("scope", scope)));
                 fields.extend([
                     ("grant_type", "refresh_token"),
                     ("refresh_token", token),
@@ -75,6 +73,8 @@ impl Registries {
                 request.body(encoded(&fields))
             }
             None => {
+                // A form has one list of scopes, a query one parameter for each.
+                fields.extend(scope.split_whitespace().map(|scope| ("scope", scope)));
                 let glue = if realm.contains('?') { '&' } else { '?' };
                 if let Some(auth) = auth {
                     fields.push(("account", &auth.username));

@@ -1,0 +1,159 @@
+//! Pushes an image: its blobs, then its manifest, which is read back. Nothing is converted, so digests stay the same.
+
+use futures_util::future::{BoxFuture, FutureExt};
+use futures_util::stream::{self, StreamExt, TryStreamExt};
+use reqwest::header::CONTENT_TYPE;
+use skep_proto::image::Digest;
+
+use super::super::blob::digest_of;
+use super::super::outgoing::{Outgoing, OutgoingDocument};
+use super::Registries;
+use super::auth::RegistryAuth;
+use super::error::RegistryError;
+use super::reference::Reference;
+use super::request::{accept, bounded};
+use super::resolve::{MANIFESTS, MAX_RESPONSE};
+use super::session::{Session, with_retries};
+use super::upload::{UploadState, Uploads};
+
+/// Blobs that one push uploads at a time, as in Docker.
+const PARALLEL_UPLOADS: usize = 5;
+
+/// What a tag refers to after a push.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub struct Pushed {
+    /// The digest of the manifest or index.
+    pub digest: Digest,
+    /// Its length in bytes.
+    pub size: u64,
+    /// The image has an index, but only the manifest for this node's platform was pushed.
+    pub without_index: bool,
+}
+
+impl Registries {
+    /// Pushes an image to the tag of `target`. Succeeds only if the registry then serves the manifest under that tag.
+    ///
+    /// # Errors
+    /// The error names the cause and the next step. Blobs that were uploaded are skipped by the next push.
+    pub fn push<'a>(
+        &'a self,
+        image: &'a Outgoing,
+        target: &'a Reference,
+        auth: Option<&'a RegistryAuth>,
+        progress: &'a Uploads,
+    ) -> BoxFuture<'a, Result<Pushed, RegistryError>> {
+        let push = async move {
+            let session = with_retries(|| Session::open(self, target, auth).boxed()).await?;
+            session.put_blobs(image, progress).await?;
+            session.put_tag(image).await
+        };
+        push.map(move |result| result.map_err(|error| with_push_hint(error, auth.is_some())))
+            .boxed()
+    }
+}
+
+/// Replaces the advice for a denied pull, which is about services.
+fn with_push_hint(mut error: RegistryError, has_login: bool) -> RegistryError {
+    if let RegistryError::Refused {
+        registry, way_out, ..
+    } = &mut error
+    {
+        *way_out = match has_login {
+            true => format!(
+                "the credentials have expired or may not write to this repository; check its name, or log in again \
+                 with: skep login {registry}"
+            ),
+            false => format!("log in with: skep login {registry}"),
+        };
+    }
+    error
+}
+
+impl Session<'_> {
+    async fn put_blobs(&self, image: &Outgoing, progress: &Uploads) -> Result<(), RegistryError> {
+        // Only layers are shown.
+        let hidden = Uploads::default();
+        let mut uploads = Vec::new();
+        for layer in &image.layers {
+            progress.set(layer.digest, layer.size, UploadState::Waiting);
+            uploads.push(self.put_blob(layer, progress).boxed());
+        }
+        uploads.push(self.put_blob(&image.config, &hidden).boxed());
+        let mut running = stream::FuturesUnordered::new();
+        for upload in uploads {
+            if running.len() == PARALLEL_UPLOADS {
+                running.next().await.transpose()?;
+            }
+            running.push(upload);
+        }
+        while running.try_next().await?.is_some() {}
+        Ok(())
+    }
+
+    /// This node has only one manifest of an index, so the index can be pushed only if the repository has the others.
+    async fn put_tag(&self, image: &Outgoing) -> Result<Pushed, RegistryError> {
+        let mut tagged = &image.manifest;
+        if let Some((index, others)) = &image.index
+            && self.has_manifests(others).await?
+        {
+            let digest = tagged.digest.to_string();
+            with_retries(|| self.put_manifest(&image.manifest, &digest).boxed()).await?;
+            tagged = index;
+        }
+        let tag = &self.context.image.tag;
+        with_retries(|| self.put_manifest(tagged, tag).boxed()).await?;
+        with_retries(|| self.verify(tagged.digest).boxed()).await?;
+        Ok(Pushed {
+            digest: tagged.digest,
+            size: tagged.bytes.len() as u64,
+            without_index: image.index.is_some() && tagged.digest == image.manifest.digest,
+        })
+    }
+
+    async fn has_manifests(&self, digests: &[Digest]) -> Result<bool, RegistryError> {
+        for digest in digests {
+            let path = format!("manifests/{digest}");
+            if !with_retries(|| self.has(&path).boxed()).await? {
+                return Ok(false);
+            }
+        }
+        Ok(true)
+    }
+
+    async fn put_manifest(
+        &self,
+        document: &OutgoingDocument,
+        reference: &str,
+    ) -> Result<(), RegistryError> {
+        let url = self.url(&format!("manifests/{reference}"));
+        let request = || {
+            let request = self
+                .client
+                .put(&url)
+                .header(CONTENT_TYPE, &document.media_type);
+            request.body(document.bytes.clone())
+        };
+        self.send(None, &request).await.map(drop)
+    }
+
+    /// Checks what the registry serves under the tag.
+    async fn verify(&self, expected: Digest) -> Result<(), RegistryError> {
+        let url = self.url(&format!("manifests/{}", self.context.image.tag));
+        let request = || self.client.get(&url).headers(accept(MANIFESTS));
+        let response = match self.send(None, &request).await {
+            Err(RegistryError::Absent { .. }) => {
+                return Err(self.wrong("it accepted the manifest, but does not serve the tag"));
+            }
+            other => other?,
+        };
+        let bytes = bounded(response, MAX_RESPONSE).await;
+        let found = digest_of(&bytes.map_err(|it| it.into_error(&self.context, MAX_RESPONSE))?);
+        if found == expected {
+            return Ok(());
+        }
+        Err(self.wrong(&format!(
+            "the tag refers to {found}, not to {expected}; the registry has changed the manifest, or another push has \
+             replaced it"
+        )))
+    }
+}
