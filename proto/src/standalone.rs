@@ -63,6 +63,8 @@ pub struct StandaloneOptions {
     pub stdin_once: bool,
     /// Rows and columns of its terminal at the start.
     pub terminal: Option<(u16, u16)>,
+    /// JSON values that an Engine API client sent and inspection gives back, by JSON pointer.
+    pub written: std::collections::BTreeMap<String, String>,
     /// Containers whose volumes and bind mounts it gets, as `NAME[:ro|:rw]`.
     pub volumes_from: Vec<String>,
     /// Sources of bind mounts that are created as directories if they are missing.

@@ -6,15 +6,18 @@
 
 mod bridge_table;
 mod bridges;
+mod commit;
 mod control;
 mod create;
 mod entry;
+mod events;
 mod files;
 mod health;
 mod network;
 mod record;
 mod recover;
 mod run;
+mod settings;
 
 use std::collections::BTreeMap;
 use std::path::PathBuf;
@@ -41,6 +44,7 @@ use crate::health_log::{HealthLog, HealthRecord};
 use crate::volumes::Volumes;
 pub(crate) use control::StopOptions;
 pub(crate) use entry::{Entry, Phase, Status};
+pub(crate) use events::now_ns;
 
 /// The directory of standalone containers in the data root and in the exec root.
 const DIRECTORY: &str = "standalone";
@@ -125,6 +129,7 @@ struct Shared {
     tasks: Mutex<Containers>,
     bridges: Mutex<bridge_table::BridgeTable>,
     healths: HealthLog,
+    events: tokio::sync::watch::Sender<events::EventLog>,
     /// Cancelled once background work may begin.
     resumed: CancellationToken,
     stopping: CancellationToken,
@@ -168,6 +173,7 @@ impl Standalone {
                 tasks: Mutex::default(),
                 bridges: Mutex::default(),
                 healths: HealthLog::default(),
+                events: tokio::sync::watch::Sender::default(),
                 resumed: CancellationToken::new(),
                 stopping: CancellationToken::new(),
             };

@@ -91,22 +91,7 @@ pub fn until(text: &str) -> Result<u64, String> {
 /// # Errors
 /// Fails if a key is invalid.
 pub fn keys(text: &str) -> Result<Keys, String> {
-    let key = |word: &str| -> Option<u8> {
-        let mut bytes = word.strip_prefix("ctrl-").unwrap_or(word).bytes();
-        let (byte, rest) = (bytes.next()?, bytes.next());
-        match (word.starts_with("ctrl-"), byte, rest) {
-            (false, b'!'..=b'~', None) => Some(byte),
-            (true, b'a'..=b'z' | b'@'..=b'_', None) => Some(byte & 0x1f),
-            _ => None,
-        }
-    };
-    if text.is_empty() {
-        return Ok(Keys(Vec::new()));
-    }
-    let all: Option<Vec<u8>> = text.split(',').map(key).collect();
-    let all = all
-        .ok_or_else(|| format!("\"{text}\" is not a key sequence such as ctrl-p,ctrl-q or a,b"))?;
-    Ok(Keys(all))
+    skep_docker::detach::keys(text).map(Keys)
 }
 
 #[cfg(test)]

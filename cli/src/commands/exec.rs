@@ -6,6 +6,7 @@ use std::io::{self, IsTerminal, Write};
 use std::process::ExitCode;
 
 use anyhow::Context;
+use skep_docker::detach::Matcher;
 use skep_proto::wire::v1;
 use skep_proto::wire::v1::exec_input::What as In;
 use skep_proto::wire::v1::exec_output::What as Out;
@@ -282,42 +283,6 @@ fn shown(output: Result<Option<v1::ExecOutput>, Status>) -> anyhow::Result<Optio
     Ok(None)
 }
 
-/// Detects the detach key sequence in the input.
-struct Matcher {
-    keys: Vec<u8>,
-    /// The number of keys matched so far and held back.
-    matched: usize,
-}
-
-impl Matcher {
-    fn new(keys: Vec<u8>) -> Self {
-        Self { keys, matched: 0 }
-    }
-
-    /// Returns the bytes to forward, and whether the sequence is complete.
-    fn pass(&mut self, typed: &[u8]) -> (Vec<u8>, bool) {
-        if self.keys.is_empty() {
-            return (typed.to_vec(), false);
-        }
-        let mut passed = Vec::with_capacity(typed.len());
-        for byte in typed {
-            if self.keys.get(self.matched) == Some(byte) {
-                self.matched += 1;
-                if self.matched == self.keys.len() {
-                    return (passed, true);
-                }
-                continue;
-            }
-            passed.extend(self.keys.get(..self.matched).unwrap_or_default());
-            self.matched = usize::from(self.keys.first() == Some(byte));
-            if self.matched == 0 {
-                passed.push(*byte);
-            }
-        }
-        (passed, false)
-    }
-}
-
 #[cfg(test)]
 mod tests {
     use futures_util::FutureExt;
@@ -334,17 +299,5 @@ mod tests {
         assert_eq!(next(&mut typed, &sender).now_or_never(), None);
         sent.recv().await.unwrap();
         assert_eq!(next(&mut typed, &sender).await, Some(b"x".to_vec()));
-    }
-
-    #[test]
-    fn detach_keys_are_found_across_reads() {
-        let mut keys = Matcher::new(vec![16, 17]);
-        assert_eq!(keys.pass(b"ls\n"), (b"ls\n".to_vec(), false));
-        assert_eq!(keys.pass(&[16]), (Vec::new(), false));
-        assert_eq!(keys.pass(b"x"), (vec![16, b'x'], false));
-        assert_eq!(keys.pass(&[16, 16]), (vec![16], false));
-        assert_eq!(keys.pass(&[17, b'y']), (Vec::new(), true));
-        let mut none = Matcher::new(Vec::new());
-        assert_eq!(none.pass(&[16, 17]), (vec![16, 17], false));
     }
 }

@@ -87,6 +87,14 @@ fn status_text(container: &v1::ContainerEntry) -> String {
     }
 }
 
+/// Returns the name and the digest of a container's image.
+fn image_of(container: &v1::ContainerEntry) -> (&str, &str) {
+    match &container.standalone {
+        Some(state) => (&container.image, &state.image_id),
+        None => (container.image.split_once('@')).unwrap_or((&container.image, "")),
+    }
+}
+
 /// A container as lists show it.
 pub fn summary(container: v1::ContainerEntry, access: Access) -> Result<Value> {
     let ports = skep_docker::published_ports(&container).map_err(Error::internal)?;
@@ -98,10 +106,7 @@ pub fn summary(container: v1::ContainerEntry, access: Access) -> Result<Value> {
         let address = skep_docker::host_endpoint(port).ip().to_string();
         json!({ "IP": address, "PrivatePort": port.target, "PublicPort": port.published, "Type": protocol })
     });
-    let (name, digest) = container
-        .image
-        .split_once('@')
-        .unwrap_or((&container.image, ""));
+    let (name, digest) = image_of(&container);
     let mut shown = json!({
         "Id": container.id,
         "Names": [format!("/{}", container.name)],
@@ -150,7 +155,7 @@ fn shown_details(details: &v1::InspectContainerAnswer, access: Access) -> Result
 }
 
 fn matches(filters: &Filters, it: &v1::ContainerEntry) -> bool {
-    let (image, digest) = it.image.split_once('@').unwrap_or((&it.image, ""));
+    let (image, digest) = image_of(it);
     let on_network = |wanted: &str| {
         let id = |bytes| {
             skep_proto::wire::id::<skep_proto::ids::NetworkId>(bytes, "id").map(|id| id.to_string())
@@ -169,7 +174,7 @@ fn matches(filters: &Filters, it: &v1::ContainerEntry) -> bool {
             it.exit_code.is_some_and(|it| it.to_string() == code)
         })
         && filters.any("ancestor", |wanted| {
-            familiar(wanted) == image || wanted == digest
+            familiar(wanted) == familiar(image) || wanted == digest
         })
         && filters.any("network", on_network)
         && filters.any("volume", |wanted| {

@@ -36,7 +36,7 @@ struct Message {
     action: String,
     id: String,
     attributes: BTreeMap<String, String>,
-    at_ms: u64,
+    at_ns: u64,
 }
 
 impl Message {
@@ -55,7 +55,7 @@ impl Message {
                 action: action.to_owned(),
                 attributes: event.attributes.to_map(),
                 id: event.id,
-                at_ms: event.at.unix_millis(),
+                at_ns: event.at.unix_millis().saturating_mul(1_000_000),
             })
     }
 
@@ -75,7 +75,17 @@ impl Message {
             action,
             id: container.id.clone(),
             attributes,
-            at_ms: now_ms(),
+            at_ns: now_ms().saturating_mul(1_000_000),
+        }
+    }
+
+    fn of_standalone(event: v1::ContainerEvent) -> Self {
+        Self {
+            kind: "container".to_owned(),
+            action: event.action,
+            id: event.id,
+            attributes: event.attributes,
+            at_ns: event.at_ns,
         }
     }
 
@@ -113,8 +123,8 @@ impl Message {
             "Action": self.action,
             "Actor": { "ID": self.id, "Attributes": self.attributes },
             "scope": self.scope(),
-            "time": self.at_ms / 1000,
-            "timeNano": self.at_ms.saturating_mul(1_000_000),
+            "time": self.at_ns / 1_000_000_000,
+            "timeNano": self.at_ns,
         });
         if self.kind == "container" {
             // Older clients read these.
@@ -126,28 +136,23 @@ impl Message {
     }
 }
 
-/// Returns the actions that lead from one look at a container to the next.
+/// Returns the actions that lead from one look at a task's container to the next.
 fn changes(old: Option<&v1::ContainerEntry>, new: Option<&v1::ContainerEntry>) -> Vec<String> {
-    use v1::ContainerState::{Exited, Paused, Restarting, Running};
+    use v1::ContainerState::{Exited, Paused, Running};
     let (before, after) = (old.map(|it| it.state()), new.map(|it| it.state()));
     let started = |it: Option<&v1::ContainerEntry>| {
         it.is_some_and(|it| it.started_ms > 0 || containers::is_running(it))
     };
     let health = |it: Option<&v1::ContainerEntry>| it?.health.as_ref().map(skep_docker::condition);
-    let is_over = |state| matches!(state, None | Some(Exited | Restarting));
+    let is_over = |state| matches!(state, None | Some(Exited));
     let was_over = old.is_some() && is_over(before);
-    // A standalone container can run many times.
-    let again = old.zip(new).is_some_and(|(old, new)| {
-        new.standalone.is_some() && old.started_ms > 0 && old.started_ms != new.started_ms
-    });
     let actions = [
         (old.is_none(), "create"),
-        (again && !was_over, "die"),
-        (again || !started(old) && started(new), "start"),
+        (!started(old) && started(new), "start"),
         (before != Some(Paused) && after == Some(Paused), "pause"),
         (before == Some(Paused) && after == Some(Running), "unpause"),
         (
-            (again || !was_over) && is_over(after) && (started(old) || started(new)),
+            !was_over && is_over(after) && (started(old) || started(new)),
             "die",
         ),
         (new.is_none(), "destroy"),
@@ -173,7 +178,8 @@ type Containers = BTreeMap<String, v1::ContainerEntry>;
 
 async fn by_id(backend: &Backend) -> Result<Containers> {
     let all = containers::all(backend).await?;
-    Ok(all.into_iter().map(|it| (it.id.clone(), it)).collect())
+    let of_tasks = all.into_iter().filter(|it| it.standalone.is_none());
+    Ok(of_tasks.map(|it| (it.id.clone(), it)).collect())
 }
 
 impl Subscription {
@@ -228,7 +234,17 @@ impl Subscription {
         }
     }
 
-    /// Nodes keep no events of containers, so they are derived from the list.
+    async fn follow_standalone(&self, events: Option<Responses<v1::ContainerEvent>>) -> Result<()> {
+        let Some(mut events) = events else {
+            return Ok(());
+        };
+        while let Some(event) = events.next().await? {
+            self.send(Message::of_standalone(event)).await;
+        }
+        Ok(())
+    }
+
+    /// Nodes keep no events of the containers of tasks, so they are derived from the list.
     async fn follow_containers(&self, known: Option<Containers>) -> Result<()> {
         let Some(mut known) = known else {
             return Ok(());
@@ -267,12 +283,17 @@ pub async fn stream(call: Call) -> Reply {
         until: until_ms.map(|it| moment(Moment::WallMs(it))),
         filters: Vec::new(),
     };
-    // Both sources start before the response, so that a client misses nothing that it does next.
+    // All sources start before the response, so that a client misses nothing that it does next.
     let open = call.backend.stream(rpc::EVENTS, &request).await.ok();
-    let known = match filters.exact("type", "container") && filters.exact("scope", "local") {
-        true => Some(by_id(&call.backend).await?),
-        false => None,
-    };
+    let (mut known, mut standalone) = (None, None);
+    if filters.exact("type", "container") && filters.exact("scope", "local") {
+        let request = v1::ContainerEventsRequest {
+            since_ns: call.time("since")?.or(call.param("since").map(|_| 0)),
+            until_ns: call.time("until")?,
+        };
+        standalone = Some(call.backend.stream(rpc::CONTAINER_EVENTS, &request).await?);
+        known = Some(by_id(&call.backend).await?);
+    }
     streamed(JSON, |sink| async move {
         let subscription = Subscription {
             backend: call.backend,
@@ -282,7 +303,8 @@ pub async fn stream(call: Call) -> Reply {
             sink,
         };
         let cluster = subscription.follow_cluster(request, open);
-        tokio::try_join!(cluster, subscription.follow_containers(known)).map(drop)
+        let standalone = subscription.follow_standalone(standalone);
+        tokio::try_join!(cluster, standalone, subscription.follow_containers(known)).map(drop)
     })
 }
 

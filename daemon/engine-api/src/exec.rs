@@ -4,12 +4,14 @@ use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::{Duration, Instant};
 
-use futures_util::StreamExt;
+use futures_util::stream::BoxStream;
+use futures_util::{StreamExt, TryStreamExt};
 use http::header::{CONNECTION, UPGRADE};
 use http::{HeaderValue, StatusCode};
 use hyper::upgrade::OnUpgrade;
 use hyper_util::rt::TokioIo;
 use serde_json::json;
+use skep_docker::detach::{self, Matcher};
 use skep_docker::read::finish_strictly;
 use skep_proto::wire::v1::{self, exec_input, exec_output};
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
@@ -49,6 +51,7 @@ struct Instance {
     start: v1::ExecStart,
     stdout: bool,
     stderr: bool,
+    keys: Matcher,
     state: State,
     since: Instant,
 }
@@ -109,6 +112,7 @@ impl Execs {
 pub struct Claim {
     execs: Execs,
     id: String,
+    has_started: bool,
     exit_code: Option<i32>,
 }
 
@@ -140,6 +144,7 @@ pub async fn create(mut call: Call, execs: Execs) -> Reply {
         return Err(Error::new(StatusCode::CONFLICT, message));
     }
     let mut fields = skep_docker::DockerFields::new(json);
+    let tty = fields.flag("Tty");
     let instance = Instance {
         start: v1::ExecStart {
             reference: container.id,
@@ -149,16 +154,17 @@ pub async fn create(mut call: Call, execs: Execs) -> Reply {
             user: fields.text("User"),
             privileged: fields.flag("Privileged"),
             interactive: fields.flag("AttachStdin"),
-            terminal: fields.flag("Tty").then_some(size),
+            terminal: tty.then_some(size),
             detach: false,
         },
         stdout: fields.flag("AttachStdout"),
         stderr: fields.flag("AttachStderr"),
+        keys: detach_keys(fields.text("DetachKeys").as_deref(), tty)?,
         state: State::Created,
         since: Instant::now(),
     };
-    // Clients watch for the detach keys themselves, and repeat the other two in the path and when they start it.
-    fields.forget(&["ConsoleSize", "DetachKeys", "Container", "Detach"]);
+    // Clients repeat the last two in the path and when they start it.
+    fields.forget(&["ConsoleSize", "Container", "Detach"]);
     finish_strictly("", fields)?;
     if instance.start.args.is_empty() {
         return Err(Error::invalid("Cmd: a command is required"));
@@ -166,11 +172,30 @@ pub async fn create(mut call: Call, execs: Execs) -> Reply {
     created(&json!({ "Id": execs.add(instance)? }))
 }
 
+/// Reads the detach keys of a request. They count only on a terminal.
+pub fn detach_keys(text: Option<&str>, tty: bool) -> Result<Matcher> {
+    let keys = detach::keys(text.unwrap_or(detach::DEFAULT)).map_err(Error::invalid)?;
+    Ok(Matcher::new(if tty { keys } else { Vec::new() }))
+}
+
+pub type Outputs = BoxStream<'static, Result<exec_output::What>>;
+
+pub fn outputs(responses: Responses<v1::ExecOutput>) -> Outputs {
+    let known = |it: v1::ExecOutput| std::future::ready(Ok(it.what));
+    responses.into_stream().try_filter_map(known).boxed()
+}
+
+/// Where the input of a client goes.
+pub struct Input {
+    pub sender: mpsc::Sender<exec_input::What>,
+    pub keys: Matcher,
+}
+
 /// A started process.
 pub struct Process {
     /// Absent for a container's main process, whose exit code and failure other requests report.
     pub claim: Option<Claim>,
-    pub responses: Responses<v1::ExecOutput>,
+    pub outputs: Outputs,
     pub framing: Framing,
     pub stdout: bool,
     pub stderr: bool,
@@ -180,27 +205,28 @@ impl Process {
     /// Returns the next output in the client's format, or `None` once the process has ended.
     pub async fn read(&mut self) -> Option<Vec<u8>> {
         let mut out = Vec::new();
-        match self.responses.next().await {
-            Ok(response) => match response?.what {
-                Some(exec_output::What::Output(bytes)) if self.stdout => {
-                    self.framing.write(&mut out, Channel::Stdout, &[&bytes])
+        match self.outputs.next().await? {
+            Ok(exec_output::What::Output(bytes)) if self.stdout => {
+                self.framing.write(&mut out, Channel::Stdout, &[&bytes]);
+            }
+            Ok(exec_output::What::Errors(bytes)) if self.stderr => {
+                self.framing.write(&mut out, Channel::Stderr, &[&bytes]);
+            }
+            Ok(exec_output::What::Exit(exit)) => self.claim.as_mut()?.exit_code = Some(exit.code),
+            Ok(exec_output::What::Failure(failure)) => {
+                self.claim.as_mut()?.exit_code = Some(failure.code);
+                let text = [failure.reason.as_bytes(), b"\n"];
+                self.framing.write(&mut out, Channel::Stderr, &text);
+            }
+            // It confirms the start of an exec, and after that only a detach.
+            Ok(exec_output::What::Started(_)) => {
+                let claim = self.claim.as_mut()?;
+                if std::mem::replace(&mut claim.has_started, true) {
+                    claim.exit_code = None;
+                    return None;
                 }
-                Some(exec_output::What::Errors(bytes)) if self.stderr => {
-                    self.framing.write(&mut out, Channel::Stderr, &[&bytes])
-                }
-                Some(exec_output::What::Exit(exit)) => {
-                    self.claim.as_mut()?.exit_code = Some(exit.code)
-                }
-                Some(exec_output::What::Failure(failure)) => {
-                    self.claim.as_mut()?.exit_code = Some(failure.code);
-                    self.framing.write(
-                        &mut out,
-                        Channel::Stderr,
-                        &[failure.reason.as_bytes(), b"\n"],
-                    );
-                }
-                _ => {}
-            },
+            }
+            Ok(_) => {}
             Err(error) => out = self.framing.failure(&error),
         }
         Some(out)
@@ -216,11 +242,13 @@ pub async fn start(mut call: Call, execs: Execs) -> Reply {
         mut start,
         stdout,
         stderr,
+        keys,
         ..
     } = execs.claim(&call.name, input.clone())?;
     let mut claim = Claim {
         execs,
         id: call.name.clone(),
+        has_started: false,
         exit_code: Some(KILLED),
     };
     start.detach = fields.flag("Detach");
@@ -247,7 +275,7 @@ pub async fn start(mut call: Call, execs: Execs) -> Reply {
     let content_type = framing.content_type(call.version);
     let mut process = Process {
         claim: Some(claim),
-        responses,
+        outputs: outputs(responses),
         framing,
         stdout,
         stderr,
@@ -263,12 +291,11 @@ pub async fn start(mut call: Call, execs: Execs) -> Reply {
     }
     let upgrade = hyper::upgrade::on(&mut call.http);
     let observer = call.http.extensions_mut().remove();
-    tokio::spawn(hijack(
-        upgrade,
-        observer,
-        process,
-        interactive.then_some(input),
-    ));
+    let input = interactive.then_some(Input {
+        sender: input,
+        keys,
+    });
+    tokio::spawn(hijack(upgrade, observer, process, input));
     switching_protocols(content_type)
 }
 
@@ -292,7 +319,7 @@ pub async fn hijack(
     upgrade: OnUpgrade,
     observer: Option<Observer>,
     mut process: Process,
-    input: Option<mpsc::Sender<exec_input::What>>,
+    mut input: Option<Input>,
 ) {
     let Ok(connection) = upgrade.await else {
         return;
@@ -301,15 +328,19 @@ pub async fn hijack(
     let watched = observer.clone().filter(|_| process.claim.is_none());
     let forward_input = async {
         let mut buffer = vec![0; CHUNK];
-        while let Some(input) = &input {
+        while let Some(Input { sender, keys }) = &mut input {
             let count = reader.read(&mut buffer).await.unwrap_or(0);
-            let what = match buffer.get(..count) {
-                Some(bytes) if count > 0 => exec_input::What::Bytes(bytes.to_vec()),
-                _ => exec_input::What::End(v1::ExecNothing {}),
-            };
-            if input.send(what).await.is_err() || count == 0 {
+            let (bytes, detaches) = keys.pass(buffer.get(..count).unwrap_or_default());
+            if !bytes.is_empty() && sender.send(exec_input::What::Bytes(bytes)).await.is_err() {
                 break;
             }
+            let last = match (detaches, count) {
+                (true, _) => exec_input::What::Detach(v1::ExecNothing {}),
+                (false, 0) => exec_input::What::End(v1::ExecNothing {}),
+                (false, _) => continue,
+            };
+            drop(sender.send(last).await);
+            break;
         }
         // A client that has closed its input still reads. A main process outlives one that is gone altogether.
         match watched {

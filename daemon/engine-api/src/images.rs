@@ -135,7 +135,7 @@ pub async fn history(call: Call) -> Reply {
 }
 
 /// Joins the parameter `key` and `tag`, which may be a digest.
-fn with_tag(call: &Call, key: &str) -> Result<String> {
+pub fn with_tag(call: &Call, key: &str) -> Result<String> {
     let name = call
         .param(key)
         .ok_or_else(|| Error::invalid(format!("{key}: an image name is required")))?;

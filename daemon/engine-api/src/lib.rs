@@ -4,9 +4,11 @@
 //! the list of exec instances, which Docker's clients create, start and inspect in separate requests.
 
 mod archive;
+mod attach;
 mod build;
 mod cache;
 mod cluster;
+mod commit;
 mod connection;
 mod containers;
 mod error;

@@ -163,6 +163,7 @@ fn node(method: &str, path: &[&str], execs: Execs) -> Option<Route> {
         ("GET", ["system", "df"]) => to!(system::disk_usage),
         ("GET", ["plugins"]) => to!(system::plugins),
         ("POST", ["containers", "create"]) => to!(standalone::create),
+        ("POST", ["commit"]) => to!(crate::commit::commit),
         ("POST", ["containers", "prune"]) => to!(standalone::prune),
         ("POST", ["containers", id, "start"]) => to!(standalone::start; id),
         ("POST", ["containers", id, "stop"]) => to!(standalone::stop; id),
@@ -171,7 +172,7 @@ fn node(method: &str, path: &[&str], execs: Execs) -> Option<Route> {
         ("POST", ["containers", id, "update"]) => to!(standalone::update; id),
         ("POST", ["containers", id, "resize"]) => to!(standalone::resize; id),
         ("POST", ["containers", id, "wait"]) => to!(standalone::wait; id),
-        ("POST", ["containers", id, "attach"]) => to!(standalone::attach; id),
+        ("POST", ["containers", id, "attach"]) => to!(crate::attach::attach; id),
         ("HEAD", ["containers", id, "archive"]) => to!(archive::stat; id),
         ("GET", ["containers", id, "archive"]) => to!(archive::read; id),
         ("PUT", ["containers", id, "archive"]) => to!(archive::write; id),
@@ -214,9 +215,7 @@ fn missing(path: &[&str]) -> Error {
     match path {
         ["containers", ..] => Error::unsupported("this operation on containers is not supported"),
         ["build", "cancel"] | ["session" | "grpc", ..] => build::no_buildkit(),
-        ["commit", ..] | ["images", .., "search"] => {
-            Error::unsupported("committing and searching for images is not supported")
-        }
+        ["images", .., "search"] => Error::unsupported("searching for images is not supported"),
         // `docker inspect` tries every kind of object, and goes on only after this status.
         ["plugins", _, "json"] => Error::not_found("plugins are not supported"),
         ["plugins", ..] => Error::unsupported("plugins are not supported"),

@@ -43,6 +43,15 @@ impl<T: Message + Default> Responses<T> {
     pub async fn next(&mut self) -> Result<Option<T>> {
         next(&mut self.stream).await?.map(decode).transpose()
     }
+
+    /// Returns the responses, up to and including the first error.
+    pub fn into_stream(self) -> BoxStream<'static, Result<T>>
+    where
+        T: 'static,
+    {
+        let next = |mut all: Self| async move { Ok(all.next().await?.map(|it| (it, all))) };
+        stream::try_unfold(self, next).boxed()
+    }
 }
 
 fn next(stream: &mut Streaming<Bytes>) -> BoxFuture<'_, Result<Option<Bytes>>> {

@@ -1,20 +1,16 @@
 //! Creates, controls and removes standalone containers.
 
-use futures_util::StreamExt;
 use http::StatusCode;
-use http::header::UPGRADE;
 use serde_json::json;
 use skep_docker::read::{self, Reader, finish_strictly};
 use skep_proto::unit;
-use skep_proto::wire::v1::{self, exec_input};
-use tokio::sync::mpsc;
-use tokio_stream::wrappers::ReceiverStream;
+use skep_proto::wire::v1;
 
 use crate::containers;
 use crate::error::{Error, Result};
-use crate::exec::{self, Process};
+use crate::exec;
 use crate::request::Call;
-use crate::response::{Framing, JSON, Reply, created, empty, line, ok, streamed};
+use crate::response::{JSON, Reply, created, empty, line, ok, streamed};
 use crate::rpc;
 
 pub fn conflict(error: Error) -> Error {
@@ -179,56 +175,6 @@ pub async fn wait(call: Call) -> Reply {
         sink.send(line(&json!({ "StatusCode": exit.code }))).await;
         Ok(())
     })
-}
-
-pub async fn attach(mut call: Call) -> Reply {
-    let (container, details) = containers::get(&call).await?;
-    if !call.flag("stream") {
-        return crate::logs::of_container(call).await;
-    }
-    if call.flag("logs") && container.started_ms > 0 {
-        return Err(Error::invalid(
-            "logs cannot be combined with stream; follow the container's logs instead",
-        ));
-    }
-    let interactive = call.flag("stdin");
-    let start = exec_input::What::Start(v1::ExecStart {
-        reference: container.id,
-        interactive,
-        ..v1::ExecStart::default()
-    });
-    let (input, queue) = mpsc::channel(exec::QUEUE_LEN);
-    let requests = futures_util::stream::iter([start]).chain(ReceiverStream::new(queue));
-    let requests = requests.map(|what| v1::ExecInput { what: Some(what) });
-    let responses = call.backend.exchange(rpc::ATTACH, requests.boxed()).await;
-    let framing = Framing {
-        tty: crate::logs::has_tty(details.spec.as_ref()),
-    };
-    let content_type = framing.content_type(call.version);
-    let mut process = Process {
-        claim: None,
-        responses: responses.map_err(conflict)?,
-        framing,
-        stdout: call.flag("stdout"),
-        stderr: call.flag("stderr"),
-    };
-    if !call.http.headers().contains_key(UPGRADE) {
-        return streamed(content_type, |sink| async move {
-            while let Some(bytes) = process.read().await {
-                sink.send(bytes).await;
-            }
-            Ok(())
-        });
-    }
-    let upgrade = hyper::upgrade::on(&mut call.http);
-    let observer = call.http.extensions_mut().remove();
-    tokio::spawn(exec::hijack(
-        upgrade,
-        observer,
-        process,
-        interactive.then_some(input),
-    ));
-    exec::switching_protocols(content_type)
 }
 
 pub async fn prune(call: Call) -> Reply {

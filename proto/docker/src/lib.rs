@@ -5,6 +5,7 @@
 //! is the other direction.
 
 mod container;
+pub mod detach;
 mod echo;
 mod fields;
 mod file;
@@ -18,6 +19,7 @@ mod task;
 #[cfg(test)]
 mod tests;
 mod values;
+mod written;
 
 pub use container::{docker_root_warning, image, propagation, signal};
 pub use echo::{Defaults, as_written};

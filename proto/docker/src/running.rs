@@ -77,6 +77,7 @@ fn add_standalone(shown: &mut Value, state: &v1::StandaloneState) -> anyhow::Res
     config["OpenStdin"] = options.open_stdin.into();
     config["StdinOnce"] = options.stdin_once.into();
     config["AttachStdin"] = options.stdin_once.into();
+    crate::written::show(&options.written, shown);
     let host = &mut shown["HostConfig"];
     host["NetworkMode"] = options.first_network().into();
     host["PortBindings"] = bindings(&options.ports);
@@ -299,6 +300,7 @@ fn host(it: &v1::ContainerEntry, spec: Option<&TaskSpec>, ports: &Value) -> Valu
         "IpcMode": "private",
         "PidMode": "",
         "UTSMode": "",
+        "CgroupnsMode": "private",
         "UsernsMode": "",
         "RestartPolicy": { "Name": "no", "MaximumRetryCount": 0 },
     });

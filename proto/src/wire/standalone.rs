@@ -34,6 +34,7 @@ impl From<&StandaloneOptions> for v1::StandaloneOptions {
             auto_remove: options.auto_remove,
             open_stdin: options.open_stdin,
             stdin_once: options.stdin_once,
+            written: options.written.clone(),
             terminal: options.terminal.map(|(rows, columns)| v1::TerminalSize {
                 rows: rows.into(),
                 columns: columns.into(),
@@ -65,6 +66,7 @@ impl TryFrom<v1::StandaloneOptions> for StandaloneOptions {
             auto_remove: options.auto_remove,
             open_stdin: options.open_stdin,
             stdin_once: options.stdin_once,
+            written: options.written,
             terminal,
             volumes_from: options.volumes_from,
             create_sources: options.create_sources,

@@ -1,5 +1,7 @@
 //! Standalone containers on one node, with `skep` and with `docker`, in and out of a cluster.
 
+mod commits;
+
 use serde_json::json;
 use skep_harness::packages;
 
@@ -48,10 +50,12 @@ fn containers_run_in_and_out_of_a_cluster() {
         life_cycle(&swarm, client);
         volumes(&swarm, client);
         files(&swarm, client);
+        commits::commit(&swarm, client);
         networks(&swarm, client);
         bridges(&swarm, client);
     }
     terminals(&swarm);
+    commits::events(&swarm);
     policies(&swarm);
     restarts_and_membership(&swarm);
     swarm.run("skep rm -fv $(skep ps -aq); skep rmi box");

@@ -8,7 +8,7 @@ use skep_proto::validate;
 use skep_runtime::runtime::Container;
 
 use super::record::Record;
-use super::{Engine, Entry, Error, Phase, lock, warn};
+use super::{Engine, Entry, Error, Phase, Shared, lock, warn};
 use crate::exec::ExecError;
 
 /// How long the kernel may take to end a killed container.
@@ -21,11 +21,22 @@ pub(crate) struct StopOptions {
     pub(crate) timeout: Option<Duration>,
 }
 
-async fn end(run: &Container, options: StopOptions) -> Result<(), Error> {
+/// Sends a signal to a run of `entry`.
+async fn kill(shared: &Shared, entry: &Entry, run: &Container, signal: i32) -> Result<(), Error> {
+    shared.publish_with(entry, "kill", &[("signal", signal.to_string())]);
+    run.kill(signal).await.map_err(Error::failed)
+}
+
+async fn end(
+    shared: &Shared,
+    entry: &Entry,
+    run: &Container,
+    options: StopOptions,
+) -> Result<(), Error> {
     let signal = options.signal.unwrap_or_else(|| run.stop_signal());
     let grace = options.timeout.or(run.stop_grace()).unwrap_or_default();
     for (signal, within) in [(signal, grace), (libc::SIGKILL, KILL_TIMEOUT)] {
-        run.kill(signal).await.map_err(Error::failed)?;
+        kill(shared, entry, run, signal).await?;
         if tokio::time::timeout(within, run.wait()).await.is_ok() {
             return Ok(());
         }
@@ -55,6 +66,14 @@ impl Engine {
 
     /// Stops a container, and keeps its policy from restarting it. Returns false if it was not running.
     pub(crate) async fn stop(&self, entry: &Entry, options: StopOptions) -> Result<bool, Error> {
+        let was_running = self.halt(entry, options).await?;
+        if was_running {
+            self.shared.publish(entry, "stop");
+        }
+        Ok(was_running)
+    }
+
+    async fn halt(&self, entry: &Entry, options: StopOptions) -> Result<bool, Error> {
         let turn = entry.turn().await;
         let status = entry.status();
         if !matches!(status.phase, Phase::Running(_) | Phase::Restarting) {
@@ -64,7 +83,7 @@ impl Engine {
         // Without the turn, so that another request can kill it during the grace period.
         drop(turn);
         if let Phase::Running(run) = &status.phase {
-            end(run, options).await?;
+            end(&self.shared, entry, run, options).await?;
             entry.until(|it| it.exits != status.exits).await;
             // Its ports and, with `--rm`, its name are free after that turn.
             drop(entry.turn().await);
@@ -92,7 +111,7 @@ impl Engine {
     pub(crate) async fn signal(&self, entry: &Entry, signal: i32) -> Result<(), Error> {
         let is_stopped = || Error::Conflict("the container is not running".to_owned());
         if signal == libc::SIGKILL {
-            let stopped = self.stop(entry, KILL).await?;
+            let stopped = self.halt(entry, KILL).await?;
             return stopped.then_some(()).ok_or_else(is_stopped);
         }
         let _turn = entry.turn().await;
@@ -100,7 +119,7 @@ impl Engine {
         if signal == run.stop_signal() {
             self.note_stop(entry).await;
         }
-        run.kill(signal).await.map_err(Error::failed)
+        kill(&self.shared, entry, &run, signal).await
     }
 
     /// Stops a container if it runs, and starts it.
@@ -112,7 +131,9 @@ impl Engine {
         entry.change(|it| it.keeps = true);
         let restarted = async {
             self.stop(entry, options).await?;
-            self.start(entry).await.map(drop)
+            self.start(entry).await?;
+            self.shared.publish(entry, "restart");
+            Ok(())
         };
         let restarted = restarted.await;
         entry.change(|it| it.keeps = false);
@@ -127,7 +148,7 @@ impl Engine {
         volumes: bool,
     ) -> Result<(), Error> {
         if force {
-            self.stop(entry, KILL).await?;
+            self.halt(entry, KILL).await?;
         }
         let _turn = entry.turn().await;
         let status = entry.status();
@@ -135,7 +156,7 @@ impl Engine {
             Phase::Removed => Ok(()),
             Phase::Stopped | Phase::Removing => self.remove_stopped(entry, volumes).await,
             Phase::Running(_) | Phase::Restarting => Err(Error::Conflict(format!(
-                "cannot remove container {}: it is running; stop it first, or use --force",
+                "cannot remove container {}: it is running; stop the container before removing it, or use --force",
                 status.record.name
             ))),
         }
@@ -150,7 +171,10 @@ impl Engine {
         lock(&self.shared.names).remove(if saved.is_ok() { &before } else { &name });
         self.update_member(entry.id, Some(entry.record().name.clone()))
             .await;
-        saved
+        saved?;
+        self.shared
+            .publish_with(entry, "rename", &[("oldName", format!("/{before}"))]);
+        Ok(())
     }
 
     /// Changes the restart policy, which applies from the next exit.

@@ -1,4 +1,4 @@
-//! Creates and removes standalone containers. The record is written last and emptied first, so whatever has no record is
+//! Creates and removes standalone containers. The record is written last and marked first, so whatever has no record is
 //! a leftover.
 
 use std::collections::BTreeMap;
@@ -89,7 +89,9 @@ impl Engine {
         self.shared.reserve_name(&name, id)?;
         match self.store(id, name.clone(), spec, &image).await {
             Ok(record) => {
-                lock(&self.shared.entries).insert(id, Entry::new(id, record));
+                let entry = Entry::new(id, record);
+                lock(&self.shared.entries).insert(id, Arc::clone(&entry));
+                self.shared.publish(&entry, "create");
                 Ok(id)
             }
             Err(error) => {
@@ -234,6 +236,7 @@ impl Engine {
         lock(&self.shared.names).retain(|_, holder| *holder != id);
         lock(&entry.clients).clear();
         self.shared.healths.forget(id);
+        self.shared.publish(entry, "destroy");
         entry.change(|it| it.phase = Phase::Removed);
         Ok(())
     }

@@ -14,7 +14,7 @@ use super::{Engine, Entry, Error, create, warn};
 use crate::exec::container::RunStreams;
 
 /// What the runtime creates in every container.
-const RUNTIME_FILES: [&str; 9] = [
+pub(super) const RUNTIME_FILES: [&str; 9] = [
     "/.dockerenv",
     "/dev",
     "/etc",

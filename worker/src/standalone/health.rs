@@ -17,6 +17,7 @@ impl Engine {
         let (clock, plan, timeout) = (Clock::new(), plan(&check), check.timeout);
         let mut health = Health::begin(check, clock.now(), PriorHealth::Nothing);
         healths.record(id, Condition::Starting, 0, None);
+        let mut shown = Condition::Starting;
         loop {
             tokio::time::sleep(clock.until(health.next())).await;
             let began = wall_now();
@@ -32,6 +33,14 @@ impl Engine {
                 None => Condition::Starting,
             };
             healths.record(id, condition, health.failures(), Some(result));
+            match (
+                std::mem::replace(&mut shown, condition) == condition,
+                condition,
+            ) {
+                (true, _) | (_, Condition::Starting) => {}
+                (_, Condition::Healthy) => self.shared.publish(entry, "health_status: healthy"),
+                (_, Condition::Unhealthy) => self.shared.publish(entry, "health_status: unhealthy"),
+            }
         }
     }
 }

@@ -1,7 +1,8 @@
 //! The records of standalone containers: a file for each, with a format byte and a protobuf message.
 //!
-//! An empty file says that the container is to be removed. Truncating works on a full disk, and an empty file is also what
-//! a power failure leaves of a record that was not synced, which only those of containers with `--rm` are not.
+//! A file that starts with [`REMOVED`] says that its container is to be removed. Overwriting those bytes is atomic, and works
+//! on a full disk. The record of a container with `--rm` is not synced, so its name has a suffix: if a power failure
+//! damages it, the container is removed all the same.
 
 use std::collections::BTreeMap;
 use std::fs::{self, File, OpenOptions};
@@ -17,6 +18,30 @@ use skep_proto::standalone::StandaloneSpec;
 use skep_proto::wire::{self, WireError, v1};
 
 pub(super) const FORMAT: u8 = 1;
+const REMOVED: &[u8] = b"removed";
+const TEMPORARY: &str = "-rm";
+
+/// The name of a record's file.
+struct FileName {
+    id: TaskId,
+    is_temporary: bool,
+}
+
+impl FromStr for FileName {
+    type Err = <TaskId as FromStr>::Err;
+
+    fn from_str(name: &str) -> Result<Self, Self::Err> {
+        let id = name.strip_suffix(TEMPORARY);
+        Ok(Self {
+            id: id.unwrap_or(name).parse()?,
+            is_temporary: id.is_some(),
+        })
+    }
+}
+
+fn file_name(id: TaskId, is_temporary: bool) -> String {
+    format!("{id}{}", if is_temporary { TEMPORARY } else { "" })
+}
 
 /// All that is known of a container without its supervisor.
 #[derive(Clone, PartialEq, Eq, Debug)]
@@ -124,8 +149,9 @@ pub(super) enum Loaded {
 pub(super) struct Records(pub(super) PathBuf);
 
 impl Records {
-    fn path(&self, id: TaskId) -> PathBuf {
-        self.0.join(id.to_string())
+    /// Returns the two paths that a container's record can have.
+    fn paths(&self, id: TaskId) -> [PathBuf; 2] {
+        [false, true].map(|is_temporary| self.0.join(file_name(id, is_temporary)))
     }
 
     /// Reads the files that are named by an id, and removes unfinished ones.
@@ -145,23 +171,29 @@ impl Records {
     }
 
     pub(super) fn load(&self) -> io::Result<BTreeMap<TaskId, Loaded>> {
-        let loaded = |read: io::Result<Vec<u8>>| match read {
-            Ok(bytes) if bytes.is_empty() => Loaded::Removed,
+        let loaded = |name: &FileName, read: io::Result<Vec<u8>>| match read {
+            Ok(bytes) if bytes.starts_with(REMOVED) => Loaded::Removed,
             Ok(bytes) => match Record::from_bytes(&bytes) {
                 Ok(record) => Loaded::Container(Box::new(record)),
+                Err(_) if name.is_temporary && bytes.first().is_none_or(|it| *it <= FORMAT) => {
+                    Loaded::Removed
+                }
                 Err(error) => Loaded::Unreadable(error.to_string()),
             },
             Err(error) => Loaded::Unreadable(error.to_string()),
         };
-        let all = self.read_all::<TaskId>()?.into_iter();
-        Ok(all.map(|(id, read)| (id, loaded(read))).collect())
+        let all = self.read_all::<FileName>()?.into_iter();
+        Ok(all
+            .map(|(name, read)| (name.id, loaded(&name, read)))
+            .collect())
     }
 
     pub(super) fn save(&self, id: TaskId, record: &Record) -> io::Result<()> {
+        let is_temporary = record.spec.options.auto_remove;
         self.write(
-            &id.to_string(),
+            &file_name(id, is_temporary),
             &record.to_bytes(),
-            !record.spec.options.auto_remove,
+            !is_temporary,
         )
     }
 
@@ -188,12 +220,22 @@ impl Records {
 
     /// Notes that a container is to be removed.
     pub(super) fn mark_removed(&self, id: TaskId, is_durable: bool) -> io::Result<()> {
-        let file = File::create(self.path(id))?;
-        if is_durable { file.sync_all() } else { Ok(()) }
+        for path in self.paths(id) {
+            let mut file = match OpenOptions::new().write(true).open(path) {
+                Err(error) if error.kind() == io::ErrorKind::NotFound => continue,
+                opened => opened?,
+            };
+            file.write_all(REMOVED)?;
+            if is_durable {
+                file.sync_data()?;
+            }
+        }
+        Ok(())
     }
 
     pub(super) fn delete(&self, id: TaskId) -> io::Result<()> {
-        skep_fs::tree::remove(&self.path(id))
+        let paths = self.paths(id);
+        paths.iter().try_for_each(|it| skep_fs::tree::remove(it))
     }
 }
 
@@ -205,10 +247,11 @@ mod tests {
     use super::*;
 
     #[test]
-    fn only_an_empty_record_means_removal() {
+    fn only_the_marker_removes_a_container_that_is_kept() {
         let directory = tempfile::tempdir().unwrap();
         let (records, id) = (Records(directory.path().into()), TaskId::standalone(1));
-        let record = Record {
+        let [path, temporary] = records.paths(id);
+        let mut record = Record {
             name: "db".into(),
             spec: StandaloneSpec {
                 task: TaskSpec::new(ContainerSpec::new("postgres:17")),
@@ -227,16 +270,26 @@ mod tests {
         };
         let load = || records.load().unwrap().remove(&id);
         records.save(id, &record).unwrap();
-        let unfinished = records.path(id).with_extension("new");
+        let unfinished = path.with_extension("new");
         fs::write(&unfinished, [FORMAT]).unwrap();
         assert_eq!(load(), Some(Loaded::Container(Box::new(record.clone()))));
         assert!(!unfinished.exists());
-        for damaged in [&[2][..], &[FORMAT], &record.to_bytes()[..9]] {
-            fs::write(records.path(id), damaged).unwrap();
+        for damaged in [&[][..], &[0; 64], &[2], &[FORMAT], &record.to_bytes()[..9]] {
+            fs::write(&path, damaged).unwrap();
             assert!(matches!(load(), Some(Loaded::Unreadable(_))), "{damaged:?}");
         }
         records.mark_removed(id, true).unwrap();
         assert_eq!(load(), Some(Loaded::Removed));
+        records.delete(id).unwrap();
+        assert_eq!(load(), None);
+
+        record.spec.options.auto_remove = true;
+        records.save(id, &record).unwrap();
+        assert_eq!(load(), Some(Loaded::Container(Box::new(record))));
+        fs::write(&temporary, []).unwrap();
+        assert_eq!(load(), Some(Loaded::Removed));
+        fs::write(&temporary, [FORMAT + 1]).unwrap();
+        assert!(matches!(load(), Some(Loaded::Unreadable(_))));
         records.delete(id).unwrap();
         assert_eq!(load(), None);
     }

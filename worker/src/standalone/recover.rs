@@ -94,7 +94,7 @@ impl Engine {
         let record = match loaded {
             Loaded::Container(record) => *record,
             Loaded::Unreadable(error) => {
-                tracing::error!(container.id = %id, error, "cannot read a container's record; leaving the container as it is until the record is restored, or emptied to remove it");
+                tracing::error!(container.id = %id, error, "cannot read a container's record; leaving the container as it is until the record is restored, or replaced by the word \"removed\"");
                 return;
             }
             Loaded::Removed => {

@@ -84,6 +84,7 @@ impl Engine {
                 entry.change(|it| {
                     (it.record, it.phase) = (record.into(), Phase::Running(run.clone()))
                 });
+                self.shared.publish(entry, "start");
                 self.supervise(entry, run);
                 return Ok(());
             }
@@ -149,6 +150,11 @@ impl Engine {
             };
             let _turn = entry.turn().await;
             engine.release_run(&entry).await;
+            if ended.out_of_memory {
+                engine.shared.publish(&entry, "oom");
+            }
+            let details = [("exitCode", ended.code.to_string())];
+            engine.shared.publish_with(&entry, "die", &details);
             entry.change(|it| it.note_exit(ended));
             engine.after_end(&entry).await;
         }));

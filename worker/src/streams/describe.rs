@@ -35,7 +35,7 @@ pub(super) fn entry(standalone: &Standalone, entry: &Entry) -> v1::ContainerEntr
     v1::ContainerEntry {
         id: entry.id.to_string(),
         name: record.name.clone(),
-        labels: container.labels.clone(),
+        labels: standalone.config().labels(record),
         state: state.into(),
         created_ms: history.created_ms,
         pid: run.as_ref().and_then(|run| run.pid()),
@@ -61,6 +61,7 @@ pub(super) fn entry(standalone: &Standalone, entry: &Entry) -> v1::ContainerEntr
         standalone: Some(v1::StandaloneState {
             options: Some((&record.spec.options).into()),
             restarts: history.restarts,
+            image_id: (container.image.digest.map(|it| it.to_string())).unwrap_or_default(),
             ports,
         }),
     }
@@ -71,19 +72,21 @@ pub(super) fn inspect(standalone: &Standalone, found: &Entry) -> v1::InspectCont
     if let Some((shown, health)) = entry.health.as_mut().zip(standalone.health(found.id)) {
         shown.runs = health.tests.iter().map(details::run).collect();
     }
-    let container = &record.spec.task.container;
-    let digest = container.image.digest;
-    let image = digest.and_then(|digest| standalone.config().store.image(&digest));
-    let (workdir, user) = image
-        .map(|it| (it.config.working_dir.clone(), it.config.user.clone()))
-        .unwrap_or_default();
+    let mut task = record.spec.task.clone();
+    let config = standalone.config().effective_config(&record);
+    let container = &mut task.container;
+    (container.entrypoint, container.args) = (config.entrypoint, config.cmd);
+    container.health = config.healthcheck.as_ref().map(Into::into);
+    container.stop_signal = skep_proto::unit::signal(&config.stop_signal).ok();
+    // A name without a value unsets a variable.
+    let unset = container.env.iter().filter(|it| !it.contains('='));
     v1::InspectContainerAnswer {
         out_of_memory: entry.exit_code.is_some() && record.history.out_of_memory,
         container: Some(entry),
-        spec: Some((&record.spec.task).into()),
-        env: record.history.env.clone(),
-        workdir: container.workdir.clone().unwrap_or(workdir),
-        user: container.user.clone().unwrap_or(user),
+        env: record.history.env.iter().chain(unset).cloned().collect(),
+        spec: Some((&task).into()),
+        workdir: config.working_dir,
+        user: config.user,
     }
 }
 

@@ -120,17 +120,27 @@ impl StreamServer {
         reference: &str,
         what: &v1::container_act_request::What,
     ) -> Result<(), Status> {
-        use v1::container_act_request::What::Signal;
-        if let (Found::Standalone(entry), &Signal(signal)) =
-            (self.containers.find(reference)?, what)
-        {
-            let sent = self
-                .standalone()?
+        use v1::container_act_request::What::{Pause, Signal};
+        let entry = match self.containers.find(reference)? {
+            Found::Task(container) => {
+                let done = list::act(&container, what).await;
+                return done.map_err(Status::failed_precondition);
+            }
+            Found::Standalone(entry) => entry,
+        };
+        let standalone = self.standalone()?;
+        if let &Signal(signal) = what {
+            let sent = standalone
                 .perform(move |engine| async move { engine.signal(&entry, signal).await });
             return Ok(sent.await?);
         }
+        // A commit has paused it for its turn.
+        let _turn = entry.turn().await;
         let done = list::act(&self.find(reference)?, what).await;
-        done.map_err(Status::failed_precondition)
+        done.map_err(Status::failed_precondition)?;
+        let is_pause = matches!(what, Pause(_));
+        standalone.publish(&entry, if is_pause { "pause" } else { "unpause" });
+        Ok(())
     }
 }
 

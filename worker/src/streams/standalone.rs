@@ -9,7 +9,7 @@ use tonic::{Request, Response, Status, Streaming};
 
 use super::response::ResponseStream;
 use super::{attach, exec};
-use crate::standalone::{Error, Phase, Standalone, StopOptions};
+use crate::standalone::{Error, Phase, Standalone, StopOptions, now_ns};
 
 /// The RPC service for standalone containers, to be served on the daemon's socket only.
 #[derive(Clone, Debug)]
@@ -53,6 +53,7 @@ fn done(result: Result<(), Error>) -> Result<Response<v1::ExecNothing>, Status> 
 impl v1::standalone_server::Standalone for StandaloneService {
     type WaitStream = ResponseStream<v1::ExecExit>;
     type AttachStream = ResponseStream<v1::ExecOutput>;
+    type EventsStream = ResponseStream<v1::ContainerEvent>;
 
     async fn create(
         &self,
@@ -186,6 +187,54 @@ impl v1::standalone_server::Standalone for StandaloneService {
         let start = exec::first(&mut input).await?;
         let entry = self.0.entry(&start.reference)?;
         Ok(Response::new(attach::begin(entry, start, input).await?))
+    }
+
+    async fn commit(
+        &self,
+        request: Request<v1::CommitContainerRequest>,
+    ) -> Result<Response<v1::Image>, Status> {
+        let request = request.into_inner();
+        let entry = self.0.entry(&request.reference)?;
+        let stored = self
+            .0
+            .perform(move |engine| async move { engine.commit(&entry, request).await });
+        let image = stored.await?;
+        Ok(Response::new(v1::Image {
+            digest: image.digest.0.to_vec(),
+            size: image.size,
+            ..v1::Image::default()
+        }))
+    }
+
+    async fn events(
+        &self,
+        request: Request<v1::ContainerEventsRequest>,
+    ) -> Result<Response<Self::EventsStream>, Status> {
+        let request = request.into_inner();
+        let (mut events, until) = (self.0.subscribe(request.since_ns), request.until_ns);
+        let (sender, receiver) = mpsc::channel(exec::QUEUE_LEN);
+        tokio::spawn(async move {
+            loop {
+                let left = until.map(|it| Duration::from_nanos(it.saturating_sub(now_ns())));
+                let next = tokio::select! {
+                    biased;
+                    // The budget of a busy task would make kept events look pending.
+                    next = tokio::task::unconstrained(events.next()) => next,
+                    () = tokio::time::sleep(left.unwrap_or_default()), if left.is_some() => return,
+                    () = sender.closed() => return,
+                };
+                let Some(event) = next else {
+                    let lost =
+                        Status::data_loss("events were lost, because they were read too slowly");
+                    return drop(sender.send(Err(lost)).await);
+                };
+                if until.is_some_and(|it| event.at_ns > it) || sender.send(Ok(event)).await.is_err()
+                {
+                    return;
+                }
+            }
+        });
+        Ok(Response::new(ResponseStream::new(receiver)))
     }
 
     async fn resize(

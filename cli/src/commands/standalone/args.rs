@@ -52,6 +52,8 @@ pub enum StandaloneCommand {
         #[arg(required = true)]
         containers: Vec<String>,
     },
+    /// Create an image from the files and settings of a container.
+    Commit(super::commit::CommitArgs),
     /// Copy files between a container and this machine.
     Cp(CpArgs),
     /// Write the root file system of a container as a tar archive, without its mounts.
@@ -295,7 +297,7 @@ pub struct AttachArgs {
 /// Arguments of `skep container prune`.
 #[derive(Args, Debug)]
 pub struct PruneArgs {
-    /// Only these containers: until=WHEN, or `label=NAME[=VALUE]`.
+    /// Only these containers: until=WHEN, `label=NAME[=VALUE]` or `label!=NAME[=VALUE]`.
     #[arg(long, value_name = "FILTER")]
     pub filter: Vec<String>,
     /// Do not prompt for confirmation.

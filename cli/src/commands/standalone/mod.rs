@@ -1,8 +1,10 @@
 //! `skep run` and the other commands for containers that belong to no service.
 
 pub mod args;
+pub mod commit;
 mod copy;
 mod launch;
+mod prune;
 mod spec;
 
 use std::process::ExitCode;
@@ -14,13 +16,13 @@ use skep_proto::wire::v1;
 use tonic::Code;
 
 use super::client::{Client, rpc_error};
-use super::image::local::confirm;
 use super::objects::for_each;
 use crate::args::read;
 use crate::output;
-use crate::output::size::decimal;
-use args::{PruneArgs, RmArgs, StandaloneCommand, StopArgs};
+use args::{RmArgs, StandaloneCommand, StopArgs};
 pub(super) use launch::NOT_STARTED;
+pub use prune::prune;
+pub(super) use prune::prune_now;
 
 /// Runs a command for standalone containers.
 ///
@@ -65,6 +67,7 @@ pub async fn run(client: &Client, command: StandaloneCommand) -> anyhow::Result<
             })
             .await
         }
+        StandaloneCommand::Commit(args) => commit::run(client, args).await,
         StandaloneCommand::Cp(args) => copy::cp(client, args).await,
         StandaloneCommand::Export { output, container } => {
             copy::export(client, container, output).await
@@ -181,63 +184,5 @@ async fn ports(
             (None, Protocol::Udp) => format!("{target}/udp -> {at}"),
         })?;
     }
-    Ok(ExitCode::SUCCESS)
-}
-
-/// Removes the standalone containers that do not run.
-///
-/// # Errors
-/// Fails if a filter is invalid or the daemon cannot be asked.
-pub async fn prune(client: &Client, args: PruneArgs) -> anyhow::Result<ExitCode> {
-    let response = client
-        .containers
-        .clone()
-        .list(v1::ListContainersRequest {})
-        .await;
-    let mut unused = response
-        .map_err(|status| rpc_error(&status))?
-        .into_inner()
-        .containers;
-    unused.retain(super::docker::is_prunable);
-    for filter in &args.filter {
-        match filter.split_once('=') {
-            Some(("until", _)) => {
-                let until = read::until(filter).map_err(anyhow::Error::msg)?;
-                unused.retain(|it| it.created_ms < until);
-            }
-            Some(("label", label)) => unused.retain(|it| match label.split_once('=') {
-                Some((name, value)) => it.labels.get(name).is_some_and(|it| it == value),
-                None => it.labels.contains_key(label),
-            }),
-            _ => bail!("--filter {filter}: expected until=WHEN or label=NAME[=VALUE]"),
-        }
-    }
-    let prompt =
-        "This removes the stopped standalone containers of this node. Are you sure? [y/N] ";
-    if !args.force && !confirm(prompt)? {
-        return Ok(ExitCode::SUCCESS);
-    }
-    let stored = client.local.clone().stored(v1::StoredRequest {}).await;
-    let sizes = stored
-        .map_err(|status| rpc_error(&status))?
-        .into_inner()
-        .container_bytes;
-    let mut reclaimed = 0;
-    for container in unused {
-        let request = v1::RemoveContainerRequest {
-            reference: container.id.clone(),
-            ..v1::RemoveContainerRequest::default()
-        };
-        match client.standalone.clone().remove(request).await {
-            Ok(_) => {
-                reclaimed += sizes.get(&container.id).copied().unwrap_or(0);
-                output::line(&container.id)?;
-            }
-            // It was started or removed meanwhile.
-            Err(status) if matches!(status.code(), Code::FailedPrecondition | Code::NotFound) => {}
-            Err(status) => return Err(rpc_error(&status)),
-        }
-    }
-    output::line(&format!("Total reclaimed space: {}", decimal(reclaimed)))?;
     Ok(ExitCode::SUCCESS)
 }

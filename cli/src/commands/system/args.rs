@@ -51,7 +51,7 @@ pub struct PruneArgs {
     /// Also remove anonymous volumes and their data.
     #[arg(long, conflicts_with = "filter")]
     pub volumes: bool,
-    /// Only images created before a time: until=24h or until=2026-03-01T12:00:00Z.
+    /// Only containers and images created before a time: until=24h or until=2026-03-01T12:00:00Z.
     #[arg(long, value_name = "until=WHEN", value_parser = read::until)]
     pub filter: Option<u64>,
     /// Do not prompt for confirmation.

@@ -299,12 +299,13 @@ pub async fn prune(client: &Client, args: PruneArgs) -> anyhow::Result<ExitCode>
         ""
     };
     let prompt = format!(
-        "This removes the build cache and {images}{volumes} from this node. Are you sure? [y/N] "
+        "This removes the stopped standalone containers, the build cache and {images}{volumes} from this node. Are you sure? [y/N] "
     );
     if !args.force && !image::local::confirm(&prompt)? {
         return Ok(ExitCode::SUCCESS);
     }
-    let mut reclaimed = 0_u64;
+    let is_old = |it: &v1::ContainerEntry| args.filter.is_none_or(|until| it.created_ms < until);
+    let mut reclaimed = crate::commands::standalone::prune_now(client, &is_old).await?;
     if args.volumes {
         let sizes = fetch_usage(client).await?.volume_bytes;
         for name in volume::prune_anonymous(client).await? {

@@ -110,6 +110,8 @@ methods! {
     UPDATE_CONTAINER = Standalone.Update(UpdateContainerRequest) -> ExecNothing;
     RESIZE_CONTAINER = Standalone.Resize(ResizeContainerRequest) -> ExecNothing;
     WAIT_CONTAINER = Standalone.Wait(WaitContainerRequest) -> ExecExit;
+    COMMIT_CONTAINER = Standalone.Commit(CommitContainerRequest) -> Image;
+    CONTAINER_EVENTS = Standalone.Events(ContainerEventsRequest) -> ContainerEvent;
     ATTACH = Standalone.Attach(ExecInput) -> ExecOutput;
     CREATE_BRIDGE = Bridges.CreateBridge(NetworkSpec) -> CreateNetworkAnswer;
     LIST_BRIDGES = Bridges.ListBridges(ExecNothing) -> ListNetworksAnswer;

@@ -34,6 +34,7 @@ fn entries(key: &str, value: Value) -> Result<serde_json::Map<String, Value>> {
 /// # Errors
 /// Names the field that is invalid or not supported.
 pub fn standalone(reader: &mut Reader, mut json: Value) -> Result<StandaloneSpec> {
+    let written = crate::written::record(&json);
     let mut host = take(&mut json, "HostConfig");
     let bindings = entries("PortBindings", take(&mut host, "PortBindings"))?;
     let size: Option<(u16, u16)> = serde_json::from_value(take(&mut host, "ConsoleSize"))
@@ -52,6 +53,7 @@ pub fn standalone(reader: &mut Reader, mut json: Value) -> Result<StandaloneSpec
         auto_remove: host.flag("AutoRemove"),
         open_stdin: fields.flag("OpenStdin"),
         stdin_once: fields.flag("StdinOnce"),
+        written,
         terminal: size.filter(|(rows, columns)| *rows > 0 && *columns > 0),
         volumes_from: host.texts("VolumesFrom"),
         ..StandaloneOptions::default()
@@ -273,6 +275,8 @@ fn settings(fields: &mut DockerFields, spec: &mut ContainerSpec) -> Result<()> {
         ("IpcMode", "private"),
         ("CgroupnsMode", "private"),
         ("Isolation", "default"),
+        // The name of Docker's default runtime.
+        ("Runtime", "runc"),
     ] {
         choice(fields, key, &[(only, ())])?;
     }

@@ -1,0 +1,63 @@
+//! `skep commit`.
+
+use std::process::ExitCode;
+
+use anyhow::Context;
+use clap::{ArgAction, Args};
+use skep_proto::wire::{self, v1};
+
+use crate::commands::client::{Client, rpc_error};
+use crate::output;
+
+/// Arguments of `skep commit`.
+#[derive(Args, Debug)]
+pub struct CommitArgs {
+    /// Author of the image.
+    #[arg(long, short)]
+    pub author: Option<String>,
+    /// Apply a Dockerfile instruction, such as CMD, ENV or LABEL.
+    #[arg(long, short, value_name = "INSTRUCTION")]
+    pub change: Vec<String>,
+    /// Comment in the image's history.
+    #[arg(long, short)]
+    pub message: Option<String>,
+    /// Pause a running container; with false, such a container is refused.
+    #[arg(
+        long,
+        short,
+        action = ArgAction::Set,
+        num_args = 0..=1,
+        require_equals = true,
+        default_value = "true",
+        default_missing_value = "true",
+        value_name = "BOOL"
+    )]
+    pub pause: bool,
+    /// ID, ID prefix or name.
+    pub container: String,
+    /// Name of the image.
+    pub image: Option<String>,
+}
+
+pub(super) async fn run(client: &Client, args: CommitArgs) -> anyhow::Result<ExitCode> {
+    let request = v1::CommitContainerRequest {
+        reference: args.container,
+        author: args.author.unwrap_or_default(),
+        message: args.message.unwrap_or_default(),
+        changes: args.change,
+        config: String::new(),
+        without_pause: !args.pause,
+    };
+    let response = client.standalone.clone().commit(request).await;
+    let image = response.map_err(|status| rpc_error(&status))?.into_inner();
+    let digest = wire::digest(&image.digest, "digest")?.to_string();
+    if let Some(name) = args.image {
+        let reference = digest.clone();
+        let request = v1::TagImageRequest { reference, name };
+        let response = client.images.clone().tag(request).await;
+        (response.map_err(|status| rpc_error(&status)))
+            .with_context(|| format!("the image {digest} is stored, but cannot be named"))?;
+    }
+    output::line(&digest)?;
+    Ok(ExitCode::SUCCESS)
+}

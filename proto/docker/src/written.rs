@@ -1,0 +1,66 @@
+//! Shows the settings of a standalone container as its client wrote them. Pure.
+//!
+//! Tools recreate a container from what inspection returns. skep holds these settings in another form, from which the
+//! client's cannot be derived: a mount, for one, may have come from `Binds`, `Mounts`, `Tmpfs` or the image.
+
+use std::collections::BTreeMap;
+
+use serde_json::Value;
+
+/// None of them can change after a container is created.
+const FIELDS: [(&str, &str); 10] = [
+    ("Config", "AttachStdin"),
+    ("Config", "AttachStdout"),
+    ("Config", "AttachStderr"),
+    ("Config", "Volumes"),
+    ("HostConfig", "Binds"),
+    ("HostConfig", "Mounts"),
+    ("HostConfig", "Tmpfs"),
+    ("HostConfig", "Isolation"),
+    ("HostConfig", "Runtime"),
+    ("HostConfig", "VolumeDriver"),
+];
+
+/// Takes the settings from the body of a creation.
+pub(crate) fn record(body: &Value) -> BTreeMap<String, String> {
+    let fields = FIELDS.iter().map(|(object, key)| {
+        let object_in_body = match *object {
+            "Config" => body,
+            _ => &body[object],
+        };
+        (format!("/{object}/{key}"), &object_in_body[key])
+    });
+    // A missing `Binds` must hide the list that is otherwise derived from the mounts.
+    let given = fields.filter(|(pointer, value)| !value.is_null() || pointer.ends_with("/Binds"));
+    given
+        .map(|(pointer, value)| (pointer, value.to_string()))
+        .collect()
+}
+
+/// Puts them into the JSON of an inspection.
+pub(crate) fn show(written: &BTreeMap<String, String>, shown: &mut Value) {
+    for (object, key) in FIELDS {
+        let text = written.get(&format!("/{object}/{key}"));
+        if let Some(value) = text.and_then(|it| serde_json::from_str(it).ok()) {
+            shown[object][key] = value;
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use serde_json::json;
+
+    use super::*;
+
+    #[test]
+    fn a_mount_is_shown_only_where_the_client_wrote_it() {
+        let mounts = json!([{ "Type": "volume", "Source": "data", "Target": "/data" }]);
+        let written = record(&json!({ "AttachStdout": true, "HostConfig": { "Mounts": mounts } }));
+        let mut shown = json!({ "Config": { "AttachStdin": false }, "HostConfig": { "Binds": ["data:/data"] } });
+        show(&written, &mut shown);
+        let config = json!({ "AttachStdin": false, "AttachStdout": true });
+        let host = json!({ "Binds": null, "Mounts": mounts });
+        assert_eq!(shown, json!({ "Config": config, "HostConfig": host }));
+    }
+}

@@ -1,0 +1,42 @@
+//! Images from containers, and the events of containers.
+
+use super::Swarm;
+
+pub(super) fn commit(swarm: &Swarm, client: &str) {
+    let on = |script: &str| script.replace("CLIENT", client);
+    swarm.run(&on(
+        "CLIENT run -d --name edited -h h -e A=1 -v /vol box \
+           sh -c 'rm -r /seed; echo new > /tmp/new; chown 7 /tmp/new; touch /vol/v; echo up; sleep 999'",
+    ));
+    swarm.until(&on("CLIENT logs edited"), "up");
+    swarm.refuses(&on("CLIENT commit -c 'RUN true' edited"), "RUN");
+    swarm.run(&on(
+        "CLIENT commit -m why -c 'LABEL by=commit' -c 'ENTRYPOINT [\"sh\", \"-c\"]' edited saved:1",
+    ));
+    swarm.is(
+        &on("CLIENT exec edited echo thawed; CLIENT rm -fv edited"),
+        "thawed\nedited",
+    );
+    swarm.is(
+        &on("CLIENT run --name copy saved:1 'echo $A; stat -c %u /tmp/new; ls /vol; ls -d /seed 2>&- || cat /tmp/new'"),
+        "1\n7\nnew",
+    );
+    swarm.is(
+        "docker inspect -f '{{.Config.Entrypoint}} {{len .Config.Cmd}} {{.Config.Labels.by}}' copy",
+        "[sh -c] 1 commit",
+    );
+    swarm.prints(&on("CLIENT history saved:1"), "why");
+    swarm.run(&on("CLIENT rm -v copy; CLIENT rmi saved:1"));
+}
+
+pub(super) fn events(swarm: &Swarm) {
+    swarm.run(
+        "skep run --rm -l watched box true; skep run -d --name a -l watched box sleep 999
+         skep rename a b; skep container pause b; skep container unpause b; skep stop b; skep rm b",
+    );
+    let past = "docker events --since 1 --until $(date +%s.%N) -f label=watched \
+                --format '{{.Action}}{{index .Actor.Attributes \"exitCode\"}}' | xargs";
+    let expected =
+        "create start die0 destroy create start rename pause unpause kill die137 stop destroy";
+    swarm.is(past, expected);
+}

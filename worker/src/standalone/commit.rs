@@ -1,0 +1,209 @@
+//! Stores the files and the settings of a container as an image.
+
+use std::path::PathBuf;
+use std::sync::Arc;
+
+use serde_json::{Map, Value, json};
+use skep_image::{ImageConfig, Store, StoredImage};
+use skep_proto::ids::TaskId;
+use skep_proto::image::Digest;
+use skep_proto::validate::Invalid;
+use skep_proto::wire::v1;
+
+use super::files::RUNTIME_FILES;
+use super::settings::set_variables;
+use super::{Engine, Entry, Error};
+
+impl Engine {
+    /// Creates an image without a name. A running container is paused meanwhile: it could otherwise replace a directory
+    /// by a link while that is read, and so get files of the node into the image.
+    pub(crate) async fn commit(
+        &self,
+        entry: &Entry,
+        request: v1::CommitContainerRequest,
+    ) -> Result<Arc<StoredImage>, Error> {
+        let _turn = entry.live_turn().await?;
+        let (id, record) = (entry.id, entry.record());
+        let inherited = self.shared.config.effective_config(&record);
+        let config = configure(inherited, &request)?;
+        let group = entry.run().map(|run| run.group().clone());
+        let group = group.filter(|it| !it.is_frozen());
+        if group.is_some() && request.without_pause {
+            return Err(Error::Conflict(format!(
+                "container {} must be paused while it is committed; allow that, or stop it",
+                record.name
+            )));
+        }
+        let image = record.spec.task.container.image.clone();
+        let base = image.digest.ok_or(Error::NoImage(image.name))?;
+        let (store, step) = (
+            self.shared.config.store.clone(),
+            step(&record.history.command, &request),
+        );
+        let stored = tokio::task::spawn_blocking(move || {
+            let freeze = |frozen| group.iter().try_for_each(|it| it.set_frozen(frozen));
+            let stored = freeze(true).map_err(Error::failed);
+            let stored = stored.and_then(|()| store_image(&store, id, &base, &config, step));
+            let thawed = freeze(false).map_err(Error::failed);
+            stored.and_then(|image| thawed.map(|()| image))
+        });
+        let image = stored.await.map_err(Error::failed)??;
+        let details = [
+            ("comment", request.message),
+            ("imageID", image.digest.to_string()),
+        ];
+        self.shared.publish_with(entry, "commit", &details);
+        Ok(image)
+    }
+}
+
+/// Applies the configuration and then the instructions of a request.
+fn configure(
+    mut config: ImageConfig,
+    request: &v1::CommitContainerRequest,
+) -> Result<ImageConfig, Invalid> {
+    if !request.config.is_empty() {
+        let given = serde_json::from_str::<ImageConfig>(&request.config);
+        let given = given.map_err(|error| Invalid {
+            field: "config",
+            reason: error.to_string(),
+        })?;
+        if !given.entrypoint.is_empty() || !given.cmd.is_empty() {
+            config.cmd = given.cmd;
+        }
+        if !given.entrypoint.is_empty() {
+            config.entrypoint = given.entrypoint;
+        }
+        set_variables(&mut config.env, &given.env);
+        config.labels.extend(given.labels);
+        config.exposed_ports.extend(given.exposed_ports);
+        config.volumes.extend(given.volumes);
+        config.healthcheck = given.healthcheck.or(config.healthcheck);
+        for (field, text) in [
+            (&mut config.user, given.user),
+            (&mut config.working_dir, given.working_dir),
+            (&mut config.stop_signal, given.stop_signal),
+        ] {
+            if !text.is_empty() {
+                *field = text;
+            }
+        }
+    }
+    let changed = config.apply_changes(&request.changes);
+    changed.map_err(|reason| Invalid {
+        field: "--change",
+        reason,
+    })?;
+    Ok(config)
+}
+
+/// Returns the entry for the image's history.
+fn step(command: &[String], request: &v1::CommitContainerRequest) -> Map<String, Value> {
+    let fields = [
+        ("created", jiff::Timestamp::now().to_string()),
+        ("created_by", command.join(" ")),
+        ("author", request.author.clone()),
+        ("comment", request.message.clone()),
+    ];
+    let set = fields.into_iter().filter(|(_, text)| !text.is_empty());
+    set.map(|(key, text)| (key.to_owned(), text.into()))
+        .collect()
+}
+
+/// Changes the document of the base image, which has `layers` layers, into that of the new one.
+fn describe(
+    document: &mut Map<String, Value>,
+    layers: usize,
+    config: &ImageConfig,
+    step: Map<String, Value>,
+) {
+    let mut settings = json!(config);
+    // The settings that only builds use.
+    for key in ["OnBuild", "Shell"] {
+        if let Some(value) = document.get("config").and_then(|it| it.get(key)) {
+            settings[key] = value.clone();
+        }
+    }
+    document.insert("config".to_owned(), settings);
+    for key in ["created", "author", "comment"] {
+        match step.get(key) {
+            Some(value) => document.insert(key.to_owned(), value.clone()),
+            None => document.remove(key),
+        };
+    }
+    let mut history = match document.remove("history") {
+        Some(Value::Array(steps)) => steps,
+        _ => Vec::new(),
+    };
+    // Each layer needs its entry, or the new one would describe the wrong layer.
+    let described = history
+        .iter()
+        .filter(|it| it["empty_layer"] != true)
+        .count();
+    history.extend((described..layers).map(|_| json!({})));
+    history.push(step.into());
+    document.insert("history".to_owned(), history.into());
+}
+
+/// Blocks.
+fn store_image(
+    store: &Store,
+    id: TaskId,
+    base: &Digest,
+    config: &ImageConfig,
+    step: Map<String, Value>,
+) -> Result<Arc<StoredImage>, Error> {
+    let (mut document, mut layers) = store.open_image(base).map_err(Error::failed)?;
+    describe(&mut document, layers.len(), config, step);
+    let rootfs = store.prepare_rootfs(id, base).map_err(Error::failed)?;
+    let omit = RUNTIME_FILES.iter().filter(|it| **it != "/etc");
+    let omit: Vec<PathBuf> = omit.map(PathBuf::from).collect();
+    layers.push(
+        store
+            .commit_upper(&rootfs.upper, &omit)
+            .map_err(Error::failed)?,
+    );
+    store.create_image(document, &layers).map_err(Error::failed)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn instructions_count_after_the_given_configuration() {
+        let inherited =
+            json!({ "Entrypoint": ["/init"], "Cmd": ["serve"], "Env": ["A=1"], "User": "app" });
+        let inherited: ImageConfig = serde_json::from_value(inherited).unwrap();
+        let mut request = v1::CommitContainerRequest {
+            config: json!({ "Cmd": ["check"], "Env": ["B=2"], "User": "", "WorkingDir": "/a" })
+                .to_string(),
+            changes: vec!["WORKDIR b".into()],
+            ..Default::default()
+        };
+        let expected = json!({
+            "Entrypoint": ["/init"], "Cmd": ["check"], "Env": ["A=1", "B=2"], "User": "app", "WorkingDir": "/a/b",
+        });
+        assert_eq!(
+            json!(configure(inherited.clone(), &request).unwrap()),
+            expected
+        );
+        request.changes = vec!["RUN true".into()];
+        assert_eq!(
+            configure(inherited, &request).unwrap_err().field,
+            "--change"
+        );
+    }
+
+    #[test]
+    fn the_new_step_belongs_to_the_new_layer() {
+        let base = json!({ "author": "base", "config": { "Shell": ["bash"], "User": "old" }, "history": [{ "empty_layer": true }] });
+        let mut document = base.as_object().unwrap().clone();
+        let step = json!({ "comment": "fix" }).as_object().unwrap().clone();
+        describe(&mut document, 1, &ImageConfig::default(), step);
+        let history = json!([{ "empty_layer": true }, {}, { "comment": "fix" }]);
+        let expected =
+            json!({ "comment": "fix", "config": { "Shell": ["bash"] }, "history": history });
+        assert_eq!(Value::Object(document), expected);
+    }
+}

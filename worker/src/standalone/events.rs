@@ -1,0 +1,125 @@
+//! The latest events of standalone containers, in memory.
+
+use std::collections::VecDeque;
+use std::time::{SystemTime, UNIX_EPOCH};
+
+use skep_proto::wire::v1::ContainerEvent;
+use tokio::sync::watch;
+
+use super::{Entry, Shared, Standalone};
+
+/// How many events are kept, for replay and for slow subscribers.
+const KEPT: usize = 1024;
+
+#[derive(Default)]
+pub(super) struct EventLog {
+    events: VecDeque<ContainerEvent>,
+    /// The number of events that were dropped, which is the position of the first one.
+    dropped: usize,
+}
+
+impl EventLog {
+    fn push(&mut self, event: ContainerEvent) {
+        if self.events.len() == KEPT {
+            self.events.pop_front();
+            self.dropped += 1;
+        }
+        self.events.push_back(event);
+    }
+}
+
+pub(crate) fn now_ns() -> u64 {
+    let now = SystemTime::now().duration_since(UNIX_EPOCH);
+    u64::try_from(now.unwrap_or_default().as_nanos()).unwrap_or(u64::MAX)
+}
+
+/// A reader of the events.
+pub(crate) struct Subscription {
+    log: watch::Receiver<EventLog>,
+    position: usize,
+}
+
+impl Subscription {
+    fn new(log: watch::Receiver<EventLog>, since_ns: Option<u64>) -> Self {
+        let position = {
+            let log = log.borrow();
+            let is_due = |it: &ContainerEvent| since_ns.is_some_and(|since| it.at_ns >= since);
+            log.dropped + (log.events.iter().position(is_due)).unwrap_or(log.events.len())
+        };
+        Self { log, position }
+    }
+
+    /// Waits for the next event. Returns `None` if it has been dropped, or the daemon ends.
+    pub(crate) async fn next(&mut self) -> Option<ContainerEvent> {
+        let position = self.position;
+        let has_more = |log: &EventLog| log.dropped + log.events.len() > position;
+        let log = self.log.wait_for(has_more).await.ok()?;
+        self.position += 1;
+        log.events.get(position.checked_sub(log.dropped)?).cloned()
+    }
+}
+
+impl Standalone {
+    /// Subscribes to new events, and to the kept ones from `since_ns` on.
+    pub(crate) fn subscribe(&self, since_ns: Option<u64>) -> Subscription {
+        Subscription::new(self.shared.events.subscribe(), since_ns)
+    }
+
+    pub(crate) fn publish(&self, entry: &Entry, action: &str) {
+        self.shared.publish(entry, action);
+    }
+}
+
+impl Shared {
+    pub(super) fn publish(&self, entry: &Entry, action: &str) {
+        self.publish_with(entry, action, &[]);
+    }
+
+    pub(super) fn publish_with(&self, entry: &Entry, action: &str, details: &[(&str, String)]) {
+        let record = entry.record();
+        let mut attributes = self.config.labels(&record);
+        let own = [
+            ("name", record.name.clone()),
+            ("image", record.spec.task.container.image.name.clone()),
+        ];
+        let all = own.iter().chain(details);
+        attributes.extend(all.map(|(key, text)| ((*key).to_owned(), text.clone())));
+        self.events.send_modify(|log| {
+            log.push(ContainerEvent {
+                id: entry.id.to_string(),
+                action: action.to_owned(),
+                attributes,
+                at_ns: now_ns(),
+            });
+        });
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use futures_util::FutureExt;
+
+    use super::*;
+
+    #[test]
+    fn a_subscriber_gets_each_event_or_learns_that_it_has_lost_one() {
+        let log = watch::Sender::new(EventLog::default());
+        let push = |at_ns| {
+            let event = ContainerEvent {
+                at_ns,
+                ..Default::default()
+            };
+            log.send_modify(|log| log.push(event));
+        };
+        let next = |it: &mut Subscription| it.next().now_or_never().map(|it| it.map(|it| it.at_ns));
+        (1..=3).for_each(push);
+        let mut live = Subscription::new(log.subscribe(), None);
+        let mut replay = Subscription::new(log.subscribe(), Some(2));
+        assert_eq!((next(&mut live), next(&mut replay)), (None, Some(Some(2))));
+        (4..4 + KEPT as u64).for_each(push);
+        assert_eq!(
+            (next(&mut live), next(&mut replay)),
+            (Some(Some(4)), Some(None))
+        );
+    }
+}
