@@ -124,11 +124,10 @@ impl LogConfig {
     ) -> Result<(), String> {
         let max_bytes = options.read(max_size, "10m", size)?.unwrap_or(default.0);
         let number = |text: &str| text.parse().ok().filter(|it| (1..=10_000).contains(it));
-        let max_files = options.read(max_file, "3", number)?.unwrap_or(default.1);
+        let mut max_files = options.read(max_file, "3", number)?.unwrap_or(default.1);
         if max_files > 1 && max_bytes == u64::MAX {
-            return Err(format!(
-                "the log option {max_file} needs {max_size}, such as {max_size}=10m"
-            ));
+            options.ignore(max_file, &format!("files are rotated only with {max_size}"));
+            max_files = 1;
         }
         self.compress = options.flag(compress)?;
         if self.compress && max_files == 1 {
@@ -144,11 +143,20 @@ impl LogConfig {
 }
 
 impl LogDriver {
+    /// Whether it asks for several files of unlimited size.
+    fn never_rotates_files(&self) -> bool {
+        let option = |name: &str| self.options.get(name).map(String::as_str);
+        let is_unlimited = option("max-size").map_or(self.name != "local", |it| it == "-1");
+        is_unlimited && option("max-file").is_some_and(|it| it.parse() != Ok(1))
+    }
+
     /// Whether it needs [`crate::level::Feature::LogDrivers`].
     pub fn is_extended(&self) -> bool {
         let basic = |option: &String| matches!(option.as_str(), "max-size" | "max-file");
         match self.name.as_str() {
-            "" | "json-file" | "local" => !self.options.keys().all(basic),
+            "" | "json-file" | "local" => {
+                !self.options.keys().all(basic) || self.never_rotates_files()
+            }
             "none" => !self.options.is_empty(),
             _ => true,
         }

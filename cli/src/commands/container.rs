@@ -19,7 +19,7 @@ use super::{docker, exec, logs, standalone};
 use crate::args::objects::InspectArgs;
 use crate::output::aligned::aligned;
 use crate::output::size::decimal;
-use crate::output::{self, Column, ListLayout, Width};
+use crate::output::{self, Column, ListLayout, Width, filter};
 use args::{ContainerCommand, ContainerLsArgs};
 
 /// Runs a `skep container` command.
@@ -180,7 +180,17 @@ async fn ls(client: &Client, args: ContainerLsArgs) -> anyhow::Result<ExitCode> 
     let entries = response.map_err(|status| rpc_error(&status))?.into_inner();
     let rows = entries.containers.into_iter().map(Row::read);
     let mut rows = rows.collect::<anyhow::Result<Vec<_>>>()?;
-    rows.retain(|row| args.all || matches!(row.state, "running" | "paused" | "restarting"));
+    let limit = args.last.or(args.latest.then_some(1));
+    let has_status = filter::read(&args.list.filter)?.contains_key("status");
+    let stopped_too = args.all || limit.is_some() || has_status;
+    rows.retain(|row| stopped_too || matches!(row.state, "running" | "paused" | "restarting"));
+    if let Some(limit) = limit {
+        let newest = filter::pass(&rows, &args.list.filter)?
+            .into_iter()
+            .take(limit);
+        let ids: Vec<String> = newest.map(|row| row.id.clone()).collect();
+        rows.retain(|row| ids.contains(&row.id));
+    }
     if args.list.format.asks_for(".Size") {
         // This walks all files of all containers.
         let stored = client.local.clone().stored(v1::StoredRequest {}).await;

@@ -16,6 +16,7 @@ use tokio_stream::wrappers::ReceiverStream;
 use tonic::{Response, Status, Streaming};
 
 use super::client::{Client, rpc_error};
+use super::service::container::{read_entries, with_value};
 #[doc(hidden)]
 pub use crate::compat::in_commands_exec::*;
 use crate::output;
@@ -44,7 +45,7 @@ pub async fn run(client: &Client, args: ExecArgs, place: ExecScope) -> anyhow::R
     if tty && interactive && !io::stdin().is_terminal() {
         anyhow::bail!("standard input is not a TTY; remove --tty (-t)");
     }
-    let (sender, input) = requests(start(args));
+    let (sender, input) = requests(start(args)?);
     let begun = match place {
         ExecScope::Cluster => client.streams.clone().exec(input).await,
         ExecScope::Node => client.containers.clone().exec(input).await,
@@ -70,16 +71,13 @@ pub async fn run(client: &Client, args: ExecArgs, place: ExecScope) -> anyhow::R
     session.run(outputs, interactive).await
 }
 
-fn start(args: ExecArgs) -> v1::ExecStart {
-    let env = args.env.into_iter().filter_map(|entry| {
-        if entry.contains('=') {
-            return Some(entry);
-        }
-        // As in Docker, a bare name takes its value from this environment, and is omitted if unset.
-        let value = std::env::var(&entry).ok()?;
-        Some(format!("{entry}={value}"))
-    });
-    v1::ExecStart {
+fn start(args: ExecArgs) -> anyhow::Result<v1::ExecStart> {
+    let from_files = read_entries("--env-file", &args.env_file)?;
+    let env = from_files
+        .into_iter()
+        .chain(args.env)
+        .filter_map(with_value);
+    Ok(v1::ExecStart {
         reference: args.object,
         args: args.command,
         env: env.collect(),
@@ -89,7 +87,7 @@ fn start(args: ExecArgs) -> v1::ExecStart {
         interactive: args.interactive,
         terminal: args.tty.then(terminal_size),
         detach: args.detach,
-    }
+    })
 }
 
 /// Returns the sender of a session's requests, and their stream, which begins with `start`.

@@ -1,5 +1,7 @@
 //! The containers of this node.
 
+use std::cmp::Ordering;
+
 use http::StatusCode;
 use serde_json::{Value, json};
 use skep_docker::{condition, state_name};
@@ -30,13 +32,20 @@ pub async fn all(backend: &Backend) -> Result<Vec<v1::ContainerEntry>> {
 
 /// Finds the container that the path names.
 pub async fn get(call: &Call) -> Result<(v1::ContainerEntry, v1::InspectContainerAnswer)> {
+    find(&call.backend, &call.name).await
+}
+
+async fn find(
+    backend: &Backend,
+    reference: &str,
+) -> Result<(v1::ContainerEntry, v1::InspectContainerAnswer)> {
     let request = v1::InspectContainerRequest {
-        reference: call.name.clone(),
+        reference: reference.to_owned(),
     };
-    let details = call.backend.call(rpc::INSPECT_CONTAINER, &request).await;
+    let details = backend.call(rpc::INSPECT_CONTAINER, &request).await;
     let details = details.map_err(|error| match error.status.is_client_error() {
         // Clients recognise these words.
-        true => Error::not_found(format!("No such container: {}: {error}", call.name)),
+        true => Error::not_found(format!("No such container: {reference}: {error}")),
         false => error,
     })?;
     Ok((details.container.clone().unwrap_or_default(), details))
@@ -154,6 +163,18 @@ fn shown_details(details: &v1::InspectContainerAnswer, access: Access) -> Result
     Ok(without_nulls(shown))
 }
 
+/// Whether a container publishes a port of `wanted`, such as `8080` or `8000-8080/udp`, on its node.
+fn publishes(container: &v1::ContainerEntry, wanted: &str) -> bool {
+    let (range, protocol) = wanted.split_once('/').unwrap_or((wanted, "tcp"));
+    let (first, last) = range.split_once('-').unwrap_or((range, range));
+    let range = first.parse::<u32>().ok().zip(last.parse::<u32>().ok());
+    container.ports.iter().any(|port| {
+        let is_udp = port.protocol() == v1::Protocol::Udp;
+        protocol == if is_udp { "udp" } else { "tcp" }
+            && range.is_some_and(|(first, last)| (first..=last).contains(&port.published))
+    })
+}
+
 fn matches(filters: &Filters, it: &v1::ContainerEntry) -> bool {
     let (image, digest) = image_of(it);
     let on_network = |wanted: &str| {
@@ -177,6 +198,7 @@ fn matches(filters: &Filters, it: &v1::ContainerEntry) -> bool {
             familiar(wanted) == familiar(image) || wanted == digest
         })
         && filters.any("network", on_network)
+        && filters.any("publish", |wanted| publishes(it, wanted))
         && filters.any("volume", |wanted| {
             it.mounts
                 .iter()
@@ -187,7 +209,7 @@ fn matches(filters: &Filters, it: &v1::ContainerEntry) -> bool {
 pub async fn list(call: Call) -> Reply {
     let keys = [
         "id", "name", "label", "status", "health", "exited", "ancestor", "network", "volume",
-        "is-task",
+        "is-task", "before", "since", "publish",
     ];
     let filters = call.filters(&keys)?;
     filters.check(
@@ -209,6 +231,12 @@ pub async fn list(call: Call) -> Reply {
         .filter(|it| *it > 0);
     let stopped_too = call.flag("all") || limit.is_some() || !filters.values("status").is_empty();
     let mut containers = all(&call.backend).await?;
+    for (key, order) in [("before", Ordering::Less), ("since", Ordering::Greater)] {
+        for reference in filters.values(key) {
+            let created_ms = find(&call.backend, reference).await?.0.created_ms;
+            containers.retain(|it| it.created_ms.cmp(&created_ms) == order);
+        }
+    }
     containers.retain(|it| {
         (stopped_too || is_running(it) || it.state() == v1::ContainerState::Restarting)
             && is_task.is_none_or(|is_task| is_task == it.standalone.is_none())

@@ -73,7 +73,6 @@ fn unsupported_options_are_refused_by_name() {
         ("local compress=perhaps", "compress=true"),
         ("local tag={{.Nmae}}", "Nmae"),
         ("local env-regex=(", "env-regex"),
-        ("json-file max-file=3", "needs max-size"),
         ("syslog syslog-address=logs:514", "udp://"),
         ("syslog syslog-facility=24", "local0"),
         ("syslog syslog-tls-cert=/c", "need each other"),
@@ -124,4 +123,14 @@ fn attributes_come_from_the_container() {
     let long = [format!("APP_A={}", "x".repeat(9000))];
     let error = attributes.resolve(&subject, &labels, &long).unwrap_err();
     assert!(error.contains("limit is 8192"), "{error}");
+}
+
+#[test]
+fn a_number_of_files_without_a_size_is_a_warning() {
+    assert!(config("json-file max-file=3").unwrap().warnings[0].contains("max-size"));
+    let driver = |name: &str| LogDriver {
+        name: name.into(),
+        options: [("max-file".into(), "3".into())].into(),
+    };
+    assert!(driver("json-file").is_extended() && !driver("local").is_extended());
 }

@@ -1,5 +1,8 @@
 //! Runs the health checks of a standalone container. As in Docker, the result is only shown.
 
+use skep_proto::ids::TaskId;
+
+use super::record::Record;
 use super::{Engine, Entry, create};
 use crate::clock::{Clock, wall_now};
 use crate::health::{Health, PriorHealth};
@@ -7,6 +10,15 @@ use crate::health_log::Condition;
 use crate::health_run::{MAX_OUTPUT, outcome, plan, test};
 
 impl Engine {
+    /// Forgets the checks of earlier runs. A client that has started a container with a check must see a status at once.
+    pub(super) async fn reset_health(&self, id: TaskId, record: &Record) {
+        self.shared.healths.forget(id);
+        let request = create::request(id, &record.name, &record.spec);
+        if self.exec.health_check(&request).await.is_some() {
+            self.shared.healths.record(id, Condition::Starting, 0, None);
+        }
+    }
+
     /// Checks a running container for as long as this is polled; returns at once if it has no check.
     pub(super) async fn check_health(&self, entry: &Entry) {
         let (id, record, healths) = (entry.id, entry.record(), &self.shared.healths);

@@ -80,7 +80,7 @@ impl Engine {
         });
         let error = match self.launch(entry).await {
             Ok((run, record)) => {
-                self.shared.healths.forget(entry.id);
+                self.reset_health(entry.id, &record).await;
                 entry.change(|it| {
                     (it.record, it.phase) = (record.into(), Phase::Running(run.clone()))
                 });

@@ -1,6 +1,6 @@
 //! The RPC service that copies files from and to containers.
 
-use std::io::{self, BufWriter, Write};
+use std::io::{self, BufWriter, Read, Write};
 use std::path::Path;
 
 use futures_util::{StreamExt, stream};
@@ -144,8 +144,15 @@ impl v1::container_files_server::ContainerFiles for StandaloneService {
         let owners = first.owners();
         let v1::ContainerPath { reference, path } = first.directory.take().unwrap_or_default();
         let chunks = stream::iter([Ok(first)]).chain(input).map(chunk_of).boxed();
-        let mut archive = SyncIoBridge::new(StreamReader::new(chunks));
+        let mut upload = SyncIoBridge::new(StreamReader::new(chunks));
         let work: Work<()> = Box::new(move |root, run| {
+            let mut head = Vec::new();
+            (&mut upload).take(2).read_to_end(&mut head)?;
+            let (is_gzip, whole) = (head == [0x1f, 0x8b], io::Cursor::new(head).chain(upload));
+            let mut archive: Box<dyn Read> = match is_gzip {
+                true => Box::new(flate2::read::MultiGzDecoder::new(whole)),
+                false => Box::new(whole),
+            };
             let owners = match (owners, run.began_as()) {
                 (v1::FileOwners::Unspecified, _) => Owners::Archive,
                 (v1::FileOwners::ContainerUser, Some((_, user, group))) => {

@@ -63,6 +63,12 @@ pub struct ContainerLsArgs {
     /// Also show containers that are not running.
     #[arg(long, short)]
     pub all: bool,
+    /// Show only this many of the newest containers, whether they run or not.
+    #[arg(long, short = 'n', value_name = "NUMBER")]
+    pub last: Option<usize>,
+    /// Show only the newest container.
+    #[arg(long, short, conflicts_with = "last")]
+    pub latest: bool,
     /// Output options.
     #[command(flatten)]
     pub list: ListArgs,

@@ -19,6 +19,9 @@ pub struct ExecArgs {
     /// Set an environment variable; NAME alone takes the value from your environment.
     #[arg(long, short, value_name = "NAME=VALUE")]
     pub env: Vec<String>,
+    /// Read environment variables from a file.
+    #[arg(long, value_name = "FILE")]
+    pub env_file: Vec<std::path::PathBuf>,
     /// Working directory [default: the container's].
     #[arg(long, short, value_name = "DIR")]
     pub workdir: Option<String>,

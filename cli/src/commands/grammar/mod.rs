@@ -156,6 +156,18 @@ impl ShortForm {
             Self::Save(args) => Command::Image(ImageCommand::Save(args)),
             Self::Stats(args) => Command::Container(ContainerCommand::Stats(args)),
             Self::Tag(args) => Command::Image(ImageCommand::Tag(args)),
+            Self::History(args) => Command::Image(ImageCommand::History(args)),
+            Self::Inspect(args) => Command::Container(ContainerCommand::Inspect(args)),
+            Self::Kill { signal, containers } => {
+                Command::Container(ContainerCommand::Kill { signal, containers })
+            }
+            Self::Pause { containers } => {
+                Command::Container(ContainerCommand::Pause { containers })
+            }
+            Self::Unpause { containers } => {
+                Command::Container(ContainerCommand::Unpause { containers })
+            }
+            Self::Top { container } => Command::Container(ContainerCommand::Top { container }),
         }
     }
 }

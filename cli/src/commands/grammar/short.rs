@@ -2,18 +2,20 @@
 
 use clap::Subcommand;
 
+use crate::args::objects::InspectArgs;
+use crate::args::read;
 use crate::commands::container::args::{ContainerLsArgs, StatsArgs};
 use crate::commands::exec::args::ExecArgs;
 use crate::commands::image::args::{
-    LoadArgs, LsArgs, PullArgs, PushArgs, RmArgs, SaveArgs, TagArgs,
+    HistoryArgs, LoadArgs, LsArgs, PullArgs, PushArgs, RmArgs, SaveArgs, TagArgs,
 };
 use crate::commands::logs::args::LogsArgs;
 use crate::commands::standalone::args::StandaloneCommand;
 use crate::commands::system::args::InfoArgs;
 
 /// The note on shortcuts in `skep --help`.
-pub const SHORT_FORMS: &str = "Docker's shortcuts also work: exec, images, info, load, logs, ps, pull, push, \
-                               rmi, save, stats, tag.";
+pub const SHORT_FORMS: &str = "Docker's shortcuts also work: exec, history, images, info, inspect, kill, load, logs, \
+                               pause, ps, pull, push, rmi, save, stats, tag, top, unpause.";
 
 /// A top-level shortcut for a command.
 #[derive(Subcommand, Debug)]
@@ -57,6 +59,42 @@ pub enum ShortForm {
     /// Alias for image tag.
     #[command(hide = true)]
     Tag(TagArgs),
+    /// Alias for image history.
+    #[command(hide = true)]
+    History(HistoryArgs),
+    /// Alias for container inspect.
+    #[command(hide = true)]
+    Inspect(InspectArgs),
+    /// Alias for container kill.
+    #[command(hide = true)]
+    Kill {
+        /// Signal to send.
+        #[arg(long, short, default_value = "SIGKILL", value_parser = read::signal)]
+        signal: i32,
+        /// IDs, ID prefixes or names.
+        #[arg(required = true)]
+        containers: Vec<String>,
+    },
+    /// Alias for container pause.
+    #[command(hide = true)]
+    Pause {
+        /// IDs, ID prefixes or names.
+        #[arg(required = true)]
+        containers: Vec<String>,
+    },
+    /// Alias for container unpause.
+    #[command(hide = true)]
+    Unpause {
+        /// IDs, ID prefixes or names.
+        #[arg(required = true)]
+        containers: Vec<String>,
+    },
+    /// Alias for container top.
+    #[command(hide = true)]
+    Top {
+        /// ID, ID prefix or name.
+        container: String,
+    },
 }
 
 #[cfg(test)]
@@ -80,6 +118,12 @@ mod tests {
         for (short, long) in [
             ("skep exec -it web.1 sh", "skep container exec -it web.1 sh"),
             ("skep images -aq nginx", "skep image ls -aq nginx"),
+            ("skep history nginx", "skep image history nginx"),
+            ("skep inspect web", "skep container inspect web"),
+            ("skep kill -s HUP a b", "skep container kill -s HUP a b"),
+            ("skep pause a", "skep container pause a"),
+            ("skep unpause a", "skep container unpause a"),
+            ("skep top a", "skep container top a"),
             ("skep info", "skep system info"),
             ("skep logs -f web.1", "skep container logs -f web.1"),
             ("skep ps -aq", "skep container ls -aq"),

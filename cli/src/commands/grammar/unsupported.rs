@@ -14,18 +14,6 @@ const COMMANDS: &[(&[&str], &str)] = &[
          service update --force NAME, or remove the service with skep service rm NAME",
     ),
     (
-        &["kill", "pause", "top", "unpause"],
-        "it is a command of \"container\"; put \"skep container\" before it",
-    ),
-    (
-        &["history"],
-        "it is a command of \"image\"; put \"skep image\" before it",
-    ),
-    (
-        &["commit"],
-        "create an image of a container's files with: skep export CONTAINER | skep image import - NAME",
-    ),
-    (
         &["attach"],
         "follow the output of tasks with skep service logs -f NAME, or open a shell with: skep task exec -it TASK sh",
     ),
@@ -40,10 +28,6 @@ const COMMANDS: &[(&[&str], &str)] = &[
     (
         &["connect", "disconnect"],
         "networks are attached to services; use skep service update --network-add NETWORK NAME, or --network-rm",
-    ),
-    (
-        &["inspect"],
-        "specify the object type, as in: skep service inspect NAME",
     ),
     (
         &["prune"],
@@ -128,7 +112,6 @@ mod tests {
     #[test]
     fn docker_only_options_are_refused_with_an_alternative() {
         for (line, words) in [
-            ("skep commit web", "skep export"),
             ("skep service stop web", "skep service rm"),
             ("skep service connect front web", "--network-add"),
             ("skep compose up -d", "skep stack deploy"),

@@ -8,19 +8,28 @@ use super::args::ContainerArgs;
 use crate::args::read::container::{Security, env_file};
 use skep_fs::input;
 
+/// Reads the `NAME=VALUE` lines of the files that `flag` names.
+pub(crate) fn read_entries(
+    flag: &str,
+    paths: &[std::path::PathBuf],
+) -> anyhow::Result<Vec<String>> {
+    let mut entries = Vec::new();
+    for path in paths {
+        let shown = path.display();
+        let text = input::text_file(path, INPUT_FILE);
+        let text = text.with_context(|| format!("{flag}: cannot read {shown}"))?;
+        entries.extend(env_file(&text).map_err(|reason| anyhow::anyhow!("{shown}: {reason}"))?);
+    }
+    Ok(entries)
+}
+
 /// Applies the flags to `spec`, which already has the `--env` variables.
 ///
 /// # Errors
 /// Fails if an environment file cannot be read.
 pub fn fill(args: ContainerArgs, spec: &mut ContainerSpec) -> anyhow::Result<()> {
-    let mut env = Vec::new();
-    for path in &args.env_file {
-        let shown = path.display();
-        let text = input::text_file(path, INPUT_FILE);
-        let text = text.with_context(|| format!("--env-file: cannot read {shown}"))?;
-        let entries = env_file(&text).map_err(|reason| anyhow::anyhow!("{shown}: {reason}"))?;
-        env.extend(entries.into_iter().filter_map(with_value));
-    }
+    let entries = read_entries("--env-file", &args.env_file)?.into_iter();
+    let mut env: Vec<String> = entries.filter_map(with_value).collect();
     env.append(&mut spec.env);
     spec.env = env;
     spec.privileges = privileges(&args);

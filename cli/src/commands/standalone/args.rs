@@ -143,6 +143,9 @@ pub struct CreateArgs {
     /// Set a label.
     #[arg(long, short, value_name = "NAME=VALUE")]
     pub label: Vec<String>,
+    /// Read labels from a file.
+    #[arg(long, value_name = "FILE")]
+    pub label_file: Vec<PathBuf>,
     /// Container host name.
     #[arg(long, short, value_name = "NAME")]
     pub hostname: Option<String>,

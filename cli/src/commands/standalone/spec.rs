@@ -8,7 +8,7 @@ use skep_proto::standalone::{BridgeUse, StandaloneOptions, StandaloneSpec};
 
 use super::args::CreateArgs;
 use crate::commands::objects::labels;
-use crate::commands::service::container::{fill, with_value};
+use crate::commands::service::container::{fill, read_entries, with_value};
 use crate::commands::service::shared::{apply_container, apply_health};
 use crate::output;
 
@@ -29,7 +29,8 @@ pub(super) fn build(mut args: CreateArgs, attaches: bool) -> anyhow::Result<Stan
     let mut container = ContainerSpec::new(image);
     container.args = command.to_vec();
     container.env = args.env.into_iter().filter_map(with_value).collect();
-    container.labels = labels(&args.label)?;
+    container.labels =
+        labels(&[read_entries("--label-file", &args.label_file)?, args.label].concat())?;
     container.hostname = args.hostname;
     container.tty = args.tty;
     container.stop_signal = args.stop_signal;

@@ -25,8 +25,18 @@ pub(super) fn commit(swarm: &Swarm, client: &str) {
         "docker inspect -f '{{.Config.Entrypoint}} {{len .Config.Cmd}} {{.Config.Labels.by}}' copy",
         "[sh -c] 1 commit",
     );
+    swarm.is(
+        &on("CLIENT create --name newest box >/dev/null; CLIENT ps -l --format '{{.Names}}'"),
+        "newest",
+    );
+    swarm.is(
+        &on("CLIENT ps -f status=exited --format '{{.Names}}'"),
+        "copy",
+    );
+    swarm.is("docker ps -af before=newest --format '{{.Names}}'", "copy");
+    swarm.run(&on("tar cz root/seed | CLIENT cp - newest:/tmp; CLIENT cp newest:/tmp/root/seed/file - | grep -aq seeded"));
     swarm.prints(&on("CLIENT history saved:1"), "why");
-    swarm.run(&on("CLIENT rm -v copy; CLIENT rmi saved:1"));
+    swarm.run(&on("CLIENT rm -v copy newest; CLIENT rmi saved:1"));
 }
 
 pub(super) fn events(swarm: &Swarm) {
