@@ -77,6 +77,8 @@ pub enum Feature {
     Autoscaling,
     /// Moves of running tasks for an even spread.
     Rebalancing,
+    /// Nodes that copy an image from other nodes at the leader's request.
+    ImageCopies,
     /// Moves of volumes between nodes.
     VolumeMoves,
     /// A longer wait for the node of a task with a local volume.
@@ -103,7 +105,7 @@ impl Feature {
             Self::DataPathAddress | Self::DiskFaults => 6,
             Self::Fencing | Self::Autoscaling | Self::Rebalancing | Self::StatefulWait => 6,
             Self::Templates => 3,
-            Self::VolumeMoves => 6,
+            Self::VolumeMoves | Self::ImageCopies => 6,
             Self::DockerFields => 6,
             Self::LogDrivers | Self::HostGateway => 6,
             Self::AddressPools
@@ -141,6 +143,7 @@ impl fmt::Display for Feature {
             Self::Fencing => "fenced tasks",
             Self::Autoscaling => "autoscaled services",
             Self::Rebalancing => "rebalances",
+            Self::ImageCopies => "second copies of images",
             Self::VolumeMoves => "volume moves",
             Self::StatefulWait => "waits for stateful tasks",
             Self::RootRotation => "root CA rotations",

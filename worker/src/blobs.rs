@@ -12,15 +12,17 @@ use bytes::Bytes;
 use futures_util::future::{BoxFuture, FutureExt};
 use futures_util::stream::{self, BoxStream, StreamExt};
 use skep_proto::image::Digest;
+use skep_proto::node::Role;
 use skep_proto::wire::{self, v1};
 use tokio::sync::{Semaphore, watch};
 use tonic::{Request, Response, Status};
 
 use self::cache::{Client, PeerCache};
+use crate::cluster_images::ClusterImages;
 use crate::dial::Dial;
 use crate::holders::Holders;
 use crate::members::Members;
-use skep_image::{BlobStream, ContentRef, Source, Store};
+use skep_image::{BlobStream, ContentRef, Progress, Source, Store};
 
 /// Size of one chunk in bytes.
 const CHUNK: usize = 256 << 10;
@@ -40,6 +42,7 @@ pub struct BlobServer {
     store: Store,
     members: Members,
     reads: Arc<Semaphore>,
+    cluster: Option<ClusterImages>,
 }
 
 impl BlobServer {
@@ -49,7 +52,14 @@ impl BlobServer {
             store,
             members,
             reads: Arc::new(Semaphore::new(MAX_READS)),
+            cluster: None,
         }
+    }
+
+    /// Lets managers have images copied to this node.
+    pub(crate) fn copying_from(mut self, cluster: ClusterImages) -> Self {
+        self.cluster = Some(cluster);
+        self
     }
 }
 
@@ -108,6 +118,23 @@ impl v1::blobs_server::Blobs for BlobServer {
         let blobs = tokio::task::spawn_blocking(look).await;
         let blobs = blobs.map_err(|_| Status::unavailable("the daemon is shutting down"))?;
         Ok(Response::new(v1::HeldAnswer { blobs }))
+    }
+
+    async fn copy_image(
+        &self,
+        request: Request<v1::CopyImageRequest>,
+    ) -> Result<Response<v1::CopyImageAnswer>, Status> {
+        self.members.admit(&request).await?;
+        let is_manager = skep_proto::channel::caller(&request)?.role == Role::Manager;
+        let Some(cluster) = self.cluster.as_ref().filter(|_| is_manager) else {
+            return Err(Status::permission_denied(
+                "only a manager can have an image copied",
+            ));
+        };
+        let image = parse_digest(&request.into_inner().image)?;
+        let fetched = cluster.fetch(image, &Progress::default()).await;
+        fetched.map_err(|error| Status::aborted(skep_proto::error::with_causes(&error)))?;
+        Ok(Response::new(v1::CopyImageAnswer {}))
     }
 }
 

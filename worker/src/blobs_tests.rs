@@ -78,7 +78,10 @@ impl v1::dispatch_server::Dispatch for Leader {
         _: Request<v1::HoldersRequest>,
     ) -> Result<Response<v1::HoldersAnswer>, Status> {
         let holders = self.0.clone();
-        Ok(Response::new(v1::HoldersAnswer { holders }))
+        Ok(Response::new(v1::HoldersAnswer {
+            holders,
+            named: None,
+        }))
     }
 
     async fn renew_leases(

@@ -30,7 +30,8 @@ impl Holders {
             let channel = dial(leader, Some(Role::Manager)).await.ok()?;
             let mut client = v1::dispatch_client::DispatchClient::new(channel);
             let image = image.0.to_vec();
-            let response = client.holders(v1::HoldersRequest { image }).await;
+            let name = String::new();
+            let response = client.holders(v1::HoldersRequest { image, name }).await;
             Some(response.ok()?.into_inner())
         };
         let response = tokio::time::timeout(QUERY_TIMEOUT, call).await.ok()??;

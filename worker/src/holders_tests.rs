@@ -14,7 +14,11 @@ fn holder(name: &str, state: v1::HolderState) -> v1::Holder {
 fn check(holders: &[(&str, v1::HolderState)], expected: &str) {
     let holders = holders.iter().map(|(name, state)| holder(name, *state));
     let holders = holders.collect();
-    let read = Holders::read(v1::HoldersAnswer { holders }).unwrap();
+    let read = Holders::read(v1::HoldersAnswer {
+        holders,
+        named: None,
+    })
+    .unwrap();
     assert!(read.reason().contains(expected), "{}", read.reason());
     assert_eq!(read.addrs, []);
 }
@@ -42,6 +46,10 @@ fn only_ready_nodes_have_addresses() {
             ..holder("node-4", v1::HolderState::Up)
         },
     ];
-    let read = Holders::read(v1::HoldersAnswer { holders }).unwrap();
+    let read = Holders::read(v1::HoldersAnswer {
+        holders,
+        named: None,
+    })
+    .unwrap();
     assert_eq!(read.addrs, [SocketAddr::from(([192, 168, 0, 3], 2377))]);
 }

@@ -8,6 +8,7 @@ mod agent;
 pub mod api_socket;
 pub mod blobs;
 mod clock;
+pub mod cluster_images;
 mod compat;
 mod connect;
 pub mod db;

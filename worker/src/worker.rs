@@ -20,6 +20,7 @@ use tokio::task::JoinHandle;
 
 use crate::agent::{Agent, AgentError};
 use crate::blobs::{BlobServer, Peers};
+use crate::cluster_images::ClusterImages;
 use crate::db::{Db, DbError};
 use crate::dial::{CurrentRoots, Dial};
 use crate::drill::{self, Drills, FaultInjectors, RestartFn};
@@ -285,9 +286,17 @@ impl Worker {
 
     /// Tells managers which images are here now.
     pub fn images_changed(&self) {
-        let images = self.store.images();
-        self.outbox
-            .images(images.iter().map(|image| image.digest).collect());
+        self.cluster_images().report();
+    }
+
+    /// Returns this node's access to the images of the cluster.
+    pub fn cluster_images(&self) -> ClusterImages {
+        ClusterImages {
+            store: self.store.clone(),
+            outbox: Arc::clone(&self.outbox),
+            dial: Arc::clone(&self.dial),
+            leader: self.connected.clone(),
+        }
     }
 
     /// Registers the name of an image that this node holds with the cluster.
@@ -315,7 +324,7 @@ impl Worker {
     /// Returns the service that sends this node's blobs to other nodes, to be served with the node's other services.
     pub fn blobs(&self) -> BlobServer {
         let members = Members::new(Arc::clone(&self.dial), self.connected.clone());
-        BlobServer::new(self.store.clone(), members)
+        BlobServer::new(self.store.clone(), members).copying_from(self.cluster_images())
     }
 
     /// Returns the container service for users and managers, to be served with the node's other services.

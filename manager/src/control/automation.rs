@@ -26,6 +26,7 @@ impl Control {
             let work = async {
                 tokio::join!(
                     self.autoscale(),
+                    self.copy_images(),
                     self.rebalance_for_arrivals(),
                     self.move_volumes()
                 )

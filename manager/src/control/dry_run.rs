@@ -179,7 +179,8 @@ fn planned(message: v1::PlannedChange) -> Result<Planned, Status> {
         ),
         Some(Wire::Service(it)) => {
             let from = v1::RegistryAuthFrom::Spec;
-            let options = rpc::image_options(it.registry_auth, from, it.no_resolve_image)?;
+            let options =
+                super::images::image_options(it.registry_auth, from, it.no_resolve_image)?;
             Planned::Service(Box::new(rpc::spec(it.spec)?), options)
         }
         None => {

@@ -8,9 +8,10 @@ use futures_util::future::{BoxFuture, FutureExt};
 use skep_proto::ids::RequestId;
 use skep_proto::image::{Digest, Image, ImageRef, RegistryAuth, familiar};
 use skep_proto::spec::{PLATFORM_LABEL, Platform, PullPolicy, ServiceSpec};
+use skep_proto::wire::v1;
 use tonic::Status;
 
-use super::Control;
+use super::{Control, limits};
 use crate::state::{Answer, Change, State};
 
 /// Timeout for a registry to resolve a name.
@@ -122,6 +123,28 @@ pub enum ResolvedBy {
     Manager,
     /// On each node separately.
     Nodes,
+}
+
+/// Returns the options for resolving a service's image.
+pub(super) fn image_options(
+    auth: Option<v1::RegistryAuth>,
+    from: v1::RegistryAuthFrom,
+    no_resolve: bool,
+) -> Result<ImageOptions, Status> {
+    let auth = auth.map(RegistryAuth::from);
+    limits::login(auth.as_ref())?;
+    Ok(ImageOptions {
+        auth,
+        kept: match from {
+            v1::RegistryAuthFrom::PreviousSpec => StoredLogin::Before,
+            v1::RegistryAuthFrom::Spec | v1::RegistryAuthFrom::Unspecified => StoredLogin::Now,
+        },
+        by: match no_resolve {
+            true => ResolvedBy::Nodes,
+            false => ResolvedBy::Manager,
+        },
+        keep_platforms: false,
+    })
 }
 
 impl Control {

@@ -15,6 +15,7 @@ mod events;
 mod files;
 mod files_rpc;
 pub mod forward;
+mod image_copies;
 mod images;
 pub(crate) mod limits;
 mod networks;
@@ -76,6 +77,7 @@ pub struct Control {
     /// Reaches the nodes' containers; without it, nothing is autoscaled, rebalanced or moved.
     relay: Option<Relay>,
     transfers: volume_moves::Transfers,
+    copies: Arc<image_copies::Copies>,
 }
 
 impl Control {
@@ -97,6 +99,7 @@ impl Control {
             networks: Arc::default(),
             relay: None,
             transfers: volume_moves::Transfers::default(),
+            copies: Arc::default(),
         }
     }
 

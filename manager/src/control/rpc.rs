@@ -5,7 +5,7 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 
 use skep_proto::ids::RequestId;
-use skep_proto::image::{Image, RegistryAuth};
+use skep_proto::image::Image;
 use skep_proto::limits::REASON;
 use skep_proto::network::NetworkSpec;
 use skep_proto::node::{NodeSpec, Role};
@@ -13,7 +13,7 @@ use skep_proto::spec::ServiceSpec;
 use skep_proto::wire::{self, WireError, WireId, v1};
 use tonic::{Request, Response, Status};
 
-use super::images::{ImageOptions, ResolvedBy, StoredLogin};
+use super::images::image_options;
 use super::rollout::{ChangeRequest, RolloutOptions, RunMode, UpdateAction};
 use super::settings::Settings;
 use super::{Control, errors, events, limits, resolve, retry_on_conflict, show, tasks, watch};
@@ -32,28 +32,6 @@ where
     T: TryFrom<W, Error = WireError>,
 {
     wire::message(message, "spec").map_err(|error| errors::malformed(&error))
-}
-
-/// Returns the options for resolving a service's image.
-pub(super) fn image_options(
-    auth: Option<v1::RegistryAuth>,
-    from: v1::RegistryAuthFrom,
-    no_resolve: bool,
-) -> Result<ImageOptions, Status> {
-    let auth = auth.map(RegistryAuth::from);
-    limits::login(auth.as_ref())?;
-    Ok(ImageOptions {
-        auth,
-        kept: match from {
-            v1::RegistryAuthFrom::PreviousSpec => StoredLogin::Before,
-            v1::RegistryAuthFrom::Spec | v1::RegistryAuthFrom::Unspecified => StoredLogin::Now,
-        },
-        by: match no_resolve {
-            true => ResolvedBy::Nodes,
-            false => ResolvedBy::Manager,
-        },
-        keep_platforms: false,
-    })
 }
 
 fn stale(read: Option<v1::Read>) -> bool {
@@ -433,6 +411,15 @@ impl v1::control_server::Control for Control {
         let request = request_id(&message.request)?;
         let known = self.untag_image(request, &message.name).await?;
         Ok(Response::new(v1::ForgetImageAnswer { known }))
+    }
+
+    async fn replicate_image(
+        &self,
+        request: Request<v1::ReplicateImageRequest>,
+    ) -> RpcResult<v1::ReplicateImageAnswer> {
+        let image = wire::digest(&request.into_inner().image, "image");
+        let image = image.map_err(|error| errors::malformed(&error))?;
+        Ok(Response::new(self.replicate(image).await?))
     }
 
     async fn list_images(

@@ -8,6 +8,7 @@ pub(crate) mod connect_back;
 mod describe;
 mod drills;
 mod holders;
+pub(crate) mod image_copies;
 mod images;
 mod needed_images;
 mod notify;

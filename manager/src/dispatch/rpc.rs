@@ -17,6 +17,7 @@ use tokio_stream::wrappers::ReceiverStream;
 use tonic::{Request, Response, Status, Streaming};
 
 use super::holders::{Holder, HolderState, holders};
+use super::image_copies::{Placement, cluster_only};
 use super::images::name_image;
 use super::needed_images::NeededImages;
 use super::session::{self, FromWorker, ToWorker};
@@ -102,13 +103,21 @@ impl v1::dispatch_server::Dispatch for Dispatch {
         request: Request<v1::HoldersRequest>,
     ) -> Result<Response<v1::HoldersAnswer>, Status> {
         let requester = channel::caller(&request)?.node;
-        let image = wire::digest(&request.into_inner().image, "image")
-            .map_err(|error| Status::invalid_argument(error.to_string()))?;
+        let (message, state) = (request.into_inner(), self.store.stale());
         self.term()?;
+        let named = state.image(&message.name);
+        let image = match named {
+            Some(named) => named.digest,
+            None if !message.name.is_empty() => return Ok(Response::new(Default::default())),
+            None => wire::digest(&message.image, "image")
+                .map_err(|error| Status::invalid_argument(error.to_string()))?,
+        };
         let seen = self.live.seen(Instant::now(), 0);
-        let holders = holders(&self.store.stale(), &seen, image, requester);
-        let holders = holders.into_iter().map(holder).collect();
-        Ok(Response::new(v1::HoldersAnswer { holders }))
+        let holders = holders(&state, &seen, image, requester);
+        Ok(Response::new(v1::HoldersAnswer {
+            holders: holders.into_iter().map(holder).collect(),
+            named: named.map(|it| v1::Image::from(&**it)),
+        }))
     }
 
     async fn belongs(
@@ -140,14 +149,28 @@ impl v1::dispatch_server::Dispatch for Dispatch {
         &self,
         request: Request<v1::ImageCandidates>,
     ) -> Result<Response<v1::ImageCandidates>, Status> {
-        channel::caller(&request)?;
+        let node = channel::caller(&request)?.node;
         let state = self.store.read().await;
-        let needed =
-            NeededImages::of(&state.map_err(|error| Status::unavailable(error.to_string()))?);
+        let state = &state.map_err(|error| Status::unavailable(error.to_string()))?;
+        let (needed, own) = (NeededImages::of(state), cluster_only(state));
+        let seen = &self.live.seen(Instant::now(), 0);
         let mut images = request.into_inner().images;
-        images.retain(|it| {
-            wire::digest(&it.digest, "digest")
-                .is_ok_and(|digest| needed.contains(&digest, &it.names))
+        images.retain_mut(|it| {
+            let Ok(image) = wire::digest(&it.digest, "digest") else {
+                return false;
+            };
+            if let Some(services) = own.get(&image) {
+                let first = services.first().and_then(|id| state.service(*id));
+                it.service = first.map(|it| it.spec.name.clone()).unwrap_or_default();
+                let placement = Placement {
+                    state,
+                    seen,
+                    image,
+                    services,
+                };
+                it.kept = placement.is_kept_on(node);
+            }
+            needed.contains(&image, &it.names)
         });
         Ok(Response::new(v1::ImageCandidates { images }))
     }

@@ -53,6 +53,7 @@ pub const CALLS: &[(&str, Permission)] = &[
     ("/skep.v1.Control/PutImage", Permission::Admin),
     ("/skep.v1.Control/ListImages", Permission::Read),
     ("/skep.v1.Control/ForgetImage", Permission::Admin),
+    ("/skep.v1.Control/ReplicateImage", Permission::Admin),
     ("/skep.v1.Control/GetCluster", Permission::Read),
     ("/skep.v1.Control/UpdateCluster", Permission::Admin),
     // A join token lets its holder become a manager.

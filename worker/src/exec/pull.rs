@@ -221,9 +221,14 @@ impl<S: Source> ImagePuller<S> {
         let here = self.store.named(&familiar(name));
         match (pull, here) {
             (PullPolicy::Missing | PullPolicy::Never, Some(digest)) => Ok(digest),
-            (PullPolicy::Never, None) => Err(ExecError::new(format!(
-                "image {name} is not on this node, and is never to be pulled"
-            ))),
+            (PullPolicy::Never, None) => {
+                // An image of another platform may run under emulation.
+                let other = self.store.all_named(&familiar(name)).pop();
+                let absent = format!("image {name} is not on this node, and is never to be pulled");
+                other
+                    .map(|it| it.digest)
+                    .ok_or_else(|| ExecError::new(absent))
+            }
             _ => {
                 let resolved = self.registries.resolve(&reference(name)?, auth).await;
                 Ok(resolved.map_err(|error| refused(name, &error))?.digest)

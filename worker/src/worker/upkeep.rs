@@ -11,14 +11,12 @@ use skep_fs::disk_space::HumanBytes;
 use skep_image::registry::Registries;
 use skep_image::{PulledImage, Store};
 use skep_proto::image::Digest;
-use skep_proto::node::Role;
-use skep_proto::wire::v1;
 use tokio::sync::watch;
 use tokio::task::spawn_blocking;
 use tokio::time::{Instant, sleep, timeout};
 
 use super::Config;
-use crate::dial::Dial;
+use crate::cluster_images::ClusterImages;
 use crate::report::Outbox;
 use crate::volumes::Volumes;
 
@@ -43,9 +41,12 @@ pub(super) fn run(
     let collector = Collector {
         store: store.clone(),
         registries: config.registries.clone(),
-        outbox: Arc::clone(outbox),
-        dial: Arc::clone(&config.dial),
-        leader: leader.clone(),
+        cluster: ClusterImages {
+            store: store.clone(),
+            outbox: Arc::clone(outbox),
+            dial: Arc::clone(&config.dial),
+            leader: leader.clone(),
+        },
         unconfirmed: BTreeMap::new(),
     };
     let probing = crate::disk_probe::run(config.data_root.clone(), Arc::clone(outbox));
@@ -75,9 +76,7 @@ async fn report_adopted(volumes: Volumes, outbox: Arc<Outbox>) {
 struct Collector {
     store: Store,
     registries: Registries,
-    outbox: Arc<Outbox>,
-    dial: Dial,
-    leader: watch::Receiver<Option<SocketAddr>>,
+    cluster: ClusterImages,
     /// Images that their registry did not confirm: when, and with which credentials.
     unconfirmed: BTreeMap<Digest, (Instant, Option<skep_proto::image::RegistryAuth>)>,
 }
@@ -142,8 +141,7 @@ impl Collector {
                     tracing::warn!(image.digest = %digest, %error, "cannot remove an unused image")
                 }
             }
-            self.outbox
-                .images(self.store.images().iter().map(|it| it.digest).collect());
+            self.cluster.report();
             if self.on_store(Store::is_well_below_threshold).await? {
                 break;
             }
@@ -152,30 +150,9 @@ impl Collector {
     }
 
     async fn unneeded(&self, mut images: Vec<PulledImage>) -> Option<Vec<PulledImage>> {
-        if images.is_empty() {
-            return Some(images);
-        }
-        let leader = (*self.leader.borrow())?;
-        let described = images.iter().map(|it| v1::ImageCandidate {
-            digest: it.digest.0.to_vec(),
-            names: it.names.clone(),
-        });
-        let message = v1::ImageCandidates {
-            images: described.collect(),
-        };
-        let call = async {
-            let channel = (self.dial)(leader, Some(Role::Manager)).await.ok()?;
-            v1::dispatch_client::DispatchClient::new(channel)
-                .needed_images(message)
-                .await
-                .ok()
-        };
-        let needed = timeout(QUERY_TIMEOUT, call)
-            .await
-            .ok()??
-            .into_inner()
-            .images;
-        images.retain(|image| !needed.iter().any(|it| it.digest == image.digest.0));
+        let digests = Vec::from_iter(images.iter().map(|it| it.digest));
+        let needed = self.cluster.needed(&digests).await?;
+        images.retain(|image| !needed.iter().any(|it| it.digest == image.digest));
         Some(images)
     }
 }
