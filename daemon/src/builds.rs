@@ -7,20 +7,22 @@ use std::time::{Duration, SystemTime};
 
 use futures_util::future::BoxFuture;
 use futures_util::stream::{self, BoxStream, StreamExt};
-use skep_builder::{BaseImages, BuildError, Builder, BuilderPaths, Context, Event, Options};
-use skep_image::Progress;
+use skep_builder::{
+    BaseImages, BuildError, Builder, BuilderPaths, Context, Event, Limits, Options,
+};
 use skep_image::registry::Reference;
+use skep_image::{ImagePlatform, Progress, Store};
 use skep_proto::image::{BUILT_IN, Digest, Image, RegistryAuth, familiar};
 use skep_proto::spec::host::parse_address;
-use skep_proto::wire::v1;
 use skep_proto::wire::v1::build_progress::Event as WireEvent;
 use skep_proto::wire::v1::builds_server::Builds;
+use skep_proto::wire::{self, v1};
 use tokio::sync::mpsc;
 use tokio_stream::wrappers::ReceiverStream;
 use tonic::{Request, Response, Status, Streaming};
 
 use super::config::Config;
-use super::node::Node;
+use super::node::{Node, Pull};
 
 /// The capacity of the queue to a slow client.
 const QUEUE_CAPACITY: usize = 16;
@@ -32,6 +34,49 @@ pub fn paths(config: &Config) -> BuilderPaths {
         volatile: config.exec_root.join("build"),
         cgroup_parent: "skep/_builds".into(),
     }
+}
+
+/// Returns the size of the build cache, and its entries. Blocks.
+pub fn cache(store: &Store, paths: &BuilderPaths) -> (v1::Usage, Vec<v1::BuildCacheEntry>) {
+    let millis = |at: SystemTime| {
+        wire::millis(
+            at.duration_since(SystemTime::UNIX_EPOCH)
+                .unwrap_or_default(),
+        )
+    };
+    let layers = store
+        .cache_entries()
+        .into_iter()
+        .map(|it| v1::BuildCacheEntry {
+            id: it.diff_id.hex(),
+            is_mount: false,
+            bytes: it.bytes,
+            shared: it.shared,
+            used_ms: millis(it.used),
+        });
+    let mounts = paths
+        .cache_mounts()
+        .into_iter()
+        .map(|it| v1::BuildCacheEntry {
+            id: it.id,
+            is_mount: true,
+            bytes: it.bytes,
+            shared: false,
+            used_ms: millis(it.used),
+        });
+    let entries = Vec::from_iter(layers.chain(mounts));
+    let bytes = entries
+        .iter()
+        .filter(|it| !it.shared)
+        .map(|it| it.bytes)
+        .sum();
+    let usage = v1::Usage {
+        total: u32::try_from(entries.len()).unwrap_or(u32::MAX),
+        active: 0,
+        bytes,
+        reclaimable: bytes,
+    };
+    (usage, entries)
 }
 
 /// The gRPC service for the builds of one node.
@@ -48,7 +93,7 @@ impl BuildsService {
     }
 }
 
-/// The images of the node, and of registries.
+/// The images of the node, of the cluster, and of registries.
 struct NodeImages {
     node: Arc<Node>,
     logins: BTreeMap<String, RegistryAuth>,
@@ -57,10 +102,14 @@ struct NodeImages {
 }
 
 impl BaseImages for NodeImages {
-    fn find<'a>(&'a self, name: &'a str) -> BoxFuture<'a, Result<Digest, String>> {
+    fn find<'a>(
+        &'a self,
+        name: &'a str,
+        platform: &'a ImagePlatform,
+    ) -> BoxFuture<'a, Result<Digest, String>> {
         Box::pin(async move {
             let store = self.node.store();
-            if familiar(name) == BUILT_IN && !name.contains('@') {
+            if familiar(name) == BUILT_IN && !name.contains('@') && platform.is_own() {
                 let store = store.clone();
                 let built_in = tokio::task::spawn_blocking(move || store.built_in()).await;
                 let built_in = built_in.map_err(|error| error.to_string())?;
@@ -70,19 +119,22 @@ impl BaseImages for NodeImages {
                 return Ok(digest);
             }
             let reference = Reference::parse(name).map_err(|error| error.to_string())?;
-            let tagged = || store.named(&familiar(name)).filter(|_| !self.pull);
-            if let Some(image) = reference
-                .digest
-                .or_else(tagged)
-                .and_then(|it| store.image(&it))
-            {
+            let local = match reference.digest {
+                Some(digest) => store.image(&digest).filter(|it| it.platform == *platform),
+                None => store
+                    .named_for(&familiar(name), platform)
+                    .filter(|_| !self.pull),
+            };
+            if let Some(image) = local {
                 return Ok(image.digest);
             }
-            let (auth, progress) = (self.logins.get(&reference.registry), Progress::default());
-            let pulled = self
-                .node
-                .pull_image(name, None, auth.cloned(), &progress)
-                .await;
+            let request = Pull {
+                name,
+                platform: Some(platform.clone()).filter(|it| !it.is_own()),
+                auth: self.logins.get(&reference.registry).cloned(),
+                prefer_cluster: !self.pull,
+            };
+            let pulled = self.node.pull_image(request, &Progress::default()).await;
             let pulled = pulled.map_err(|error| format!("cannot pull {name}: {error:#}"))?;
             Ok(pulled.image.digest)
         })
@@ -197,6 +249,7 @@ fn options(message: v1::BuildOptions, tags: &[String]) -> Result<Options, String
         host.ok_or_else(|| format!("\"{text}\" is not NAME:ADDRESS, such as db:10.0.0.9"))
     };
     let given = |text: String| Some(text).filter(|it| !it.is_empty());
+    let limits = message.limits.unwrap_or_default();
     Ok(Options {
         dockerfile: given(message.dockerfile).unwrap_or_else(|| "Dockerfile".to_owned()),
         dockerfile_text: message.dockerfile_text,
@@ -205,8 +258,23 @@ fn options(message: v1::BuildOptions, tags: &[String]) -> Result<Options, String
         labels: message.labels,
         secrets: message.secrets,
         no_cache: message.no_cache,
-        network: message.network.parse()?,
-        platform: given(message.platform),
+        network: message.network.as_str().into(),
+        networks: None,
+        platform: ImagePlatform::chosen(&message.platform)?.unwrap_or_default(),
+        limits: Limits {
+            memory: limits.memory,
+            memory_swap: limits.memory_swap,
+            cpu_shares: limits.cpu_shares,
+            cpu_period: limits.cpu_period,
+            cpu_quota: limits.cpu_quota,
+            cpuset_cpus: limits.cpuset_cpus,
+            cpuset_mems: limits.cpuset_mems,
+            shm_size: limits.shm_size,
+            ulimits: limits.ulimits.into_iter().map(Into::into).collect(),
+        },
+        squash: message.squash,
+        cache_from: message.cache_from,
+        cache_from_only: message.cache_from_only,
         hosts: message.hosts.iter().map(host).collect::<Result<_, _>>()?,
     })
 }
@@ -240,7 +308,18 @@ fn wire_event(event: Event) -> WireEvent {
             total,
             instruction,
         }),
-        Event::Output { step, text } => WireEvent::Output(v1::BuildStepOutput { step, text }),
+        Event::Output { step, text, stderr } => {
+            WireEvent::Output(v1::BuildStepOutput { step, text, stderr })
+        }
+        Event::Exited {
+            step,
+            command,
+            code,
+        } => WireEvent::Exited(v1::BuildStepExited {
+            step,
+            command,
+            code,
+        }),
         Event::Finished { step, cached } => {
             WireEvent::Finished(v1::BuildStepFinished { step, cached })
         }

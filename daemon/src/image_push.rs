@@ -3,6 +3,7 @@
 use std::sync::Arc;
 
 use skep_image::registry::{Pushed, Reference, UploadState, Uploads};
+use skep_image::{ImagePlatform, StoredImage};
 use skep_proto::image::{Digest, RegistryAuth, familiar};
 use skep_proto::wire::v1;
 use tokio::sync::mpsc;
@@ -17,11 +18,21 @@ type Sender = mpsc::Sender<Result<v1::PushProgress, Status>>;
 pub fn start(node: Arc<Node>, request: v1::PushRequest, sender: Sender) -> Result<(), Status> {
     let names = node.store().names().into_keys();
     let tags = select(&request.name, request.all_tags, names)?;
+    let platform = ImagePlatform::chosen(&request.platform).map_err(Status::invalid_argument)?;
+    let with_image = |(name, target): (String, Reference)| {
+        let image = node.image_for(&name, platform.as_ref());
+        let image = image.map_err(|error| Status::failed_precondition(format!("{error:#}")))?;
+        Ok::<_, Status>((image, target))
+    };
+    let tags = tags
+        .into_iter()
+        .map(with_image)
+        .collect::<Result<Vec<_>, _>>()?;
     let auth = request.auth.map(RegistryAuth::from);
     tokio::spawn(async move {
         let all = async {
-            for (name, target) in &tags {
-                push(&node, name, target, auth.as_ref(), &sender).await?;
+            for (image, target) in tags {
+                push(&node, image, &target, auth.as_ref(), &sender).await?;
             }
             Ok::<_, Status>(v1::PushProgress {
                 complete: true,
@@ -75,13 +86,13 @@ fn select(
 /// Pushes one tag, and sends the changed layers every [`TICK`].
 async fn push(
     node: &Node,
-    name: &str,
+    image: Arc<StoredImage>,
     target: &Reference,
     auth: Option<&RegistryAuth>,
     sender: &Sender,
 ) -> Result<(), Status> {
     let (progress, mut shown) = (Uploads::default(), Vec::new());
-    let mut pushing = std::pin::pin!(node.push_image(name, target, auth, &progress));
+    let mut pushing = std::pin::pin!(node.push_image(image, target, auth, &progress));
     let mut tick = tokio::time::interval(TICK);
     loop {
         let (ended, permit) = tokio::select! {

@@ -5,8 +5,8 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use futures_util::Stream;
-use skep_image::{LayerState, Progress};
-use skep_proto::image::RegistryAuth;
+use skep_image::{ImagePlatform, LayerState, Progress};
+use skep_proto::image::{Digest, RegistryAuth};
 use skep_proto::wire::v1;
 use skep_proto::wire::v1::images_server::Images;
 use tokio::sync::mpsc;
@@ -14,7 +14,7 @@ use tokio_stream::wrappers::ReceiverStream;
 use tonic::{Request, Response, Status};
 
 use super::chunks;
-use super::node::{ImageRemoval, Node};
+use super::node::{ImageRemoval, Node, Pull};
 
 /// The interval between progress messages.
 pub(crate) const TICK: Duration = Duration::from_millis(100);
@@ -58,7 +58,17 @@ impl Images for ImagesService {
         let message = request.into_inner();
         let (sender, receiver) = mpsc::channel(QUEUE_CAPACITY);
         let node = self.node.clone();
-        tokio::spawn(async move { pull(&node, message, sender).await });
+        let platform =
+            ImagePlatform::chosen(&message.platform).map_err(Status::invalid_argument)?;
+        tokio::spawn(async move {
+            let request = Pull {
+                name: &message.name,
+                platform,
+                auth: message.auth.map(RegistryAuth::from),
+                prefer_cluster: message.prefer_cluster,
+            };
+            pull(&node, request, sender).await;
+        });
         Ok(Response::new(Box::pin(ReceiverStream::new(receiver))))
     }
 
@@ -83,6 +93,9 @@ impl Images for ImagesService {
             size: image.size,
             created: image.created,
             used: image.used,
+            labels: image.labels,
+            platform: image.platform.map(|it| it.to_string()).unwrap_or_default(),
+            pushed: image.pushed.map(|it| it.0.to_vec()),
         });
         Ok(Response::new(v1::ListNodeImagesAnswer {
             images: images.collect(),
@@ -138,8 +151,16 @@ impl Images for ImagesService {
         &self,
         request: Request<v1::PruneImagesRequest>,
     ) -> RpcResult<v1::PruneImagesAnswer> {
-        let v1::PruneImagesRequest { all, before_ms } = request.into_inner();
-        let pruned = self.node.prune_images(all, before_ms).await;
+        let v1::PruneImagesRequest {
+            all,
+            before_ms,
+            only,
+        } = request.into_inner();
+        let is_selected = |digest: &Digest| {
+            only.as_ref()
+                .is_none_or(|only| only.digests.iter().any(|it| *it == digest.0))
+        };
+        let pruned = self.node.prune_images(all, before_ms, &is_selected).await;
         let (gone, reclaimed) = pruned.map_err(|error| refused(&error))?;
         Ok(Response::new(v1::PruneImagesAnswer {
             removed: gone.into_iter().map(removed).collect(),
@@ -163,10 +184,14 @@ impl Images for ImagesService {
     }
 
     async fn save(&self, request: Request<v1::SaveImagesRequest>) -> RpcResult<Self::SaveStream> {
-        let references = request.into_inner().references;
+        let v1::SaveImagesRequest {
+            references,
+            platform,
+        } = request.into_inner();
+        let platform = ImagePlatform::chosen(&platform).map_err(Status::invalid_argument)?;
         let images = self
             .node
-            .to_save(&references)
+            .to_save(&references, platform.as_ref())
             .map_err(|error| refused(&error))?;
         let (sender, receiver) = mpsc::channel(QUEUE_CAPACITY);
         let store = self.node.store().clone();
@@ -199,13 +224,11 @@ impl Images for ImagesService {
 /// kept anyway.
 async fn pull(
     node: &Node,
-    message: v1::PullRequest,
+    request: Pull<'_>,
     sender: mpsc::Sender<Result<v1::PullProgress, Status>>,
 ) {
     let (progress, mut shown) = (Progress::default(), Vec::new());
-    let auth = message.auth.map(RegistryAuth::from);
-    let platform = Some(message.platform.as_str()).filter(|it| !it.is_empty());
-    let mut pulling = std::pin::pin!(node.pull_image(&message.name, platform, auth, &progress));
+    let mut pulling = std::pin::pin!(node.pull_image(request, &progress));
     let mut tick = tokio::time::interval(TICK);
     let ended = loop {
         let ended = tokio::select! {
@@ -237,9 +260,7 @@ async fn pull(
     drop(sender.send(last.map_err(|error| refused(&error))).await);
 }
 
-fn layer(
-    (digest, size, state): &(skep_proto::image::Digest, u64, LayerState),
-) -> v1::LayerProgress {
+fn layer((digest, size, state): &(Digest, u64, LayerState)) -> v1::LayerProgress {
     let (phase, fetched) = match state {
         LayerState::Waiting => (v1::LayerPhase::Waiting, 0),
         LayerState::Fetching(fetched) => (v1::LayerPhase::Fetching, *fetched),

@@ -220,9 +220,13 @@ impl Local for LocalService {
         config
             .apply_changes(&settings.changes)
             .map_err(Status::invalid_argument)?;
+        let platform = skep_image::ImagePlatform::chosen(&settings.platform);
+        let platform = platform
+            .map_err(Status::invalid_argument)?
+            .unwrap_or_default();
         let images = self
             .node
-            .import_image(reader, name, config)
+            .import_image_for(reader, name, config, platform)
             .await
             .map_err(|error| refused(&error))?;
         Ok(Response::new(answer(&images)))

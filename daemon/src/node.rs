@@ -20,4 +20,5 @@ mod state;
 mod volumes;
 
 pub use local_images::ImageRemoval;
+pub use registry::Pull;
 pub use state::{InitOutcome, Node};

@@ -343,14 +343,27 @@ fn pushes(cluster: &Cluster, host: &str, kind: Kind, as_user: &dyn Fn(&[&str]) -
     let imported = given(cluster, "node-1", &import, &images::tar(&[("own", host)]));
     assert_eq!(imported.code, 0, "{imported:?}");
     prints("image inspect --format {{.Config.User}} HOST/new:1", "7");
-    let digest = digest_on(cluster, "node-1", &name).unwrap();
+    prints("push HOST/new:1", "Pushed");
+    // The layer was compressed, so the digest is not the image's ID.
+    let shown = cluster.skep(
+        "node-1",
+        &[
+            "image",
+            "inspect",
+            "--format",
+            "{{index .RepoDigests 0}}",
+            &name,
+        ],
+    );
+    let digest = shown.trim().split_once('@').unwrap().1.to_owned();
+    assert_ne!(digest_on(cluster, "node-1", &name), Some(digest.clone()));
     prints("tag HOST/new:1 HOST/new:2", "");
     prints("image push -a HOST/new", &format!("2: digest: {digest}"));
     prints("rmi -f HOST/new:1", "Deleted");
     prints("pull --platform linux HOST/new:1", &digest);
     let foreign = as_user(&["pull", "--platform", "linux/s390x", &name]);
     assert!(
-        foreign.err.contains("not supported on this node"),
+        foreign.err.contains("not available for linux/s390x"),
         "{foreign:?}"
     );
 }

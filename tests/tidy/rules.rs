@@ -83,12 +83,11 @@ const API_BOUNDARY: [&str; 20] = [
 ];
 
 /// Files that may hold `unsafe`: they speak to the kernel.
-const KERNEL: [&str; 13] = [
+const KERNEL: [&str; 12] = [
     "daemon/src/allocator.rs",
     "daemon/engine-api/src/kernel.rs",
     "cli/src/check/kernel.rs",
     "worker/src/unpack_tests.rs",
-    "worker/builder/src/unpack_tests.rs",
     "tests/bench/floor.rs",
     "worker/hello/src/",
     "worker/init/src/kernel.rs",

@@ -37,3 +37,14 @@ pub struct RemoveArgs {
     #[arg(required = true, value_name = "OBJECT")]
     pub objects: Vec<String>,
 }
+
+/// The options that `image prune` and `builder prune` share.
+#[derive(Args, Debug)]
+pub struct PruneOptions {
+    /// Only images created, or cache last used, before a time: until=24h or until=2026-03-01T12:00:00Z.
+    #[arg(long, value_name = "until=WHEN", value_parser = super::read::until)]
+    pub filter: Option<u64>,
+    /// Do not prompt for confirmation.
+    #[arg(long, short)]
+    pub force: bool,
+}

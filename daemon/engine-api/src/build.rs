@@ -17,21 +17,10 @@ use crate::response::{JSON, Reply, line, ok, streamed};
 use crate::rpc;
 
 /// Parameters that are refused if they have a value. Clients send most of them empty or as zero.
-const UNSUPPORTED: [&str; 16] = [
+const UNSUPPORTED: [&str; 5] = [
     "remote",
-    "cachefrom",
-    "squash",
     "outputs",
     "session",
-    "memory",
-    "memswap",
-    "cpushares",
-    "cpusetcpus",
-    "cpusetmems",
-    "cpuperiod",
-    "cpuquota",
-    "shmsize",
-    "ulimits",
     "cgroupparent",
     "securityopt",
 ];
@@ -50,6 +39,42 @@ fn texts(call: &Call, name: &str) -> Result<BTreeMap<String, String>> {
     let texts = texts.map_err(|error| Error::invalid(format!("{name}: {error}")))?;
     let texts = texts.into_iter().flatten();
     Ok(texts.filter_map(|(key, it)| Some((key, it?))).collect())
+}
+
+/// Reads a parameter that is a JSON array.
+fn array(call: &Call, name: &str) -> Result<Vec<Value>> {
+    let items = serde_json::from_str::<Option<Vec<Value>>>(call.param(name).unwrap_or("null"));
+    let items = items.map_err(|error| Error::invalid(format!("{name}: {error}")))?;
+    Ok(items.unwrap_or_default())
+}
+
+fn limits(call: &Call) -> Result<v1::BuildLimits> {
+    let signed = |name: &str| {
+        let number = call.param(name).unwrap_or("0").parse::<i64>();
+        number.map_err(|_| Error::invalid(format!("{name}: expected a number")))
+    };
+    // -1 is no limit.
+    let number = |name| signed(name).map(|it| u64::try_from(it).unwrap_or(0));
+    let ulimit = |it: &Value| {
+        Some(v1::Ulimit {
+            name: it["Name"].as_str()?.to_owned(),
+            soft: it["Soft"].as_i64()?,
+            hard: it["Hard"].as_i64()?,
+        })
+    };
+    let ulimits: Option<Vec<_>> = array(call, "ulimits")?.iter().map(ulimit).collect();
+    Ok(v1::BuildLimits {
+        memory: number("memory")?,
+        memory_swap: signed("memswap")?,
+        cpu_shares: number("cpushares")?,
+        cpu_period: number("cpuperiod")?,
+        cpu_quota: number("cpuquota")?,
+        cpuset_cpus: call.param("cpusetcpus").unwrap_or_default().to_owned(),
+        cpuset_mems: call.param("cpusetmems").unwrap_or_default().to_owned(),
+        shm_size: number("shmsize")?,
+        ulimits: ulimits
+            .ok_or_else(|| Error::invalid("ulimits: each needs Name, Soft and Hard"))?,
+    })
 }
 
 /// Reads the `X-Registry-Config` header.
@@ -85,6 +110,8 @@ fn options(call: &Call) -> Result<v1::BuildOptions> {
     }
     let text = |name| call.param(name).unwrap_or_default().to_owned();
     let list = |name| call.params(name).map(str::to_owned).collect();
+    let sources = array(call, "cachefrom")?;
+    let cache_from = Vec::from_iter(sources.iter().filter_map(Value::as_str).map(str::to_owned));
     Ok(v1::BuildOptions {
         tags: list("t"),
         dockerfile: text("dockerfile"),
@@ -97,6 +124,10 @@ fn options(call: &Call) -> Result<v1::BuildOptions> {
         network: text("networkmode"),
         platform: text("platform"),
         hosts: list("extrahosts"),
+        limits: Some(limits(call)?),
+        squash: call.flag("squash"),
+        cache_from_only: !cache_from.is_empty(),
+        cache_from,
         ..Default::default()
     })
 }
@@ -105,10 +136,22 @@ fn options(call: &Call) -> Result<v1::BuildOptions> {
 struct Transcript {
     quiet: bool,
     tags: BTreeSet<String>,
+    /// The first command that failed.
+    exited: Option<v1::BuildStepExited>,
 }
 
 impl Transcript {
-    fn lines(&self, event: Option<Event>) -> Result<Vec<u8>> {
+    fn failure(&self, message: String) -> Vec<u8> {
+        let Some(v1::BuildStepExited { command, code, .. }) = &self.exited else {
+            return line(&json!({ "error": message, "errorDetail": { "message": message } }));
+        };
+        let command = command.join(" ");
+        let message =
+            format!("The command '{command}' returned a non-zero code: {code} ({message})");
+        line(&json!({ "error": message, "errorDetail": { "code": code, "message": message } }))
+    }
+
+    fn lines(&mut self, event: Option<Event>) -> Result<Vec<u8>> {
         let stream = |text: String| line(&json!({ "stream": text }));
         Ok(match event {
             Some(Event::Image(image)) => {
@@ -123,11 +166,16 @@ impl Transcript {
                 }
                 out
             }
+            Some(Event::Exited(exited)) => {
+                self.exited.get_or_insert(exited);
+                Vec::new()
+            }
             _ if self.quiet => Vec::new(),
             Some(Event::Started(it)) => stream(format!(
                 "Step {}/{} : {}\n",
                 it.number, it.total, it.instruction
             )),
+            Some(Event::Output(it)) if it.stderr => stream(format!("\x1b[91m{}\x1b[0m", it.text)),
             Some(Event::Output(output)) => stream(output.text),
             Some(Event::Finished(it)) if it.cached => stream(" ---> Using cache\n".to_owned()),
             Some(Event::Warning(text)) => stream(format!("[Warning] {text}\n")),
@@ -139,7 +187,8 @@ impl Transcript {
 /// Builds an image. The context is streamed to disk, so the limit on request bodies does not apply.
 pub async fn build(call: Call) -> Reply {
     let options = options(&call)?;
-    let transcript = Transcript {
+    let mut transcript = Transcript {
+        exited: None,
         quiet: call.flag("q"),
         tags: options.tags.iter().map(|tag| familiar(tag)).collect(),
     };
@@ -167,8 +216,7 @@ pub async fn build(call: Call) -> Reply {
             next = responses.next().await;
         }
         if let Err(Error { message, .. }) = next {
-            let failure = json!({ "error": message, "errorDetail": { "message": message } });
-            sink.send(line(&failure)).await;
+            sink.send(transcript.failure(message)).await;
         }
         Ok(())
     })
@@ -191,4 +239,22 @@ pub async fn prune(call: Call) -> Reply {
     };
     let response = call.backend.call(rpc::PRUNE_BUILDS, &request).await?;
     ok(&json!({ "CachesDeleted": null, "SpaceReclaimed": response.reclaimed }))
+}
+
+/// Returns the build cache as `GET /system/df` shows it.
+pub fn cache(stored: &v1::StoredAnswer) -> Vec<Value> {
+    let shown = stored.build_cache_entries.iter().map(|it| {
+        let used = jiff::Timestamp::from_millisecond(i64::try_from(it.used_ms).unwrap_or(0));
+        let used = used.unwrap_or_default().to_string();
+        json!({
+            "ID": it.id,
+            "Type": if it.is_mount { "exec.cachemount" } else { "regular" },
+            "InUse": false,
+            "Shared": it.shared,
+            "Size": it.bytes,
+            "CreatedAt": used,
+            "LastUsedAt": used,
+        })
+    });
+    shown.collect()
 }

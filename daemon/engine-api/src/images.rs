@@ -28,10 +28,11 @@ fn repository(name: &str) -> &str {
 /// An image as lists show it.
 pub fn summary(image: &v1::NodeImage) -> Result<Value> {
     let digest = wire::digest(&image.digest, "digest")?;
+    let pushed = wire::digest(image.pushed.as_ref().unwrap_or(&image.digest), "pushed")?;
     let mut digests: Vec<String> = image
         .names
         .iter()
-        .map(|it| format!("{}@{digest}", repository(it)))
+        .map(|it| format!("{}@{pushed}", repository(it)))
         .collect();
     digests.dedup();
     Ok(json!({
@@ -44,7 +45,7 @@ pub fn summary(image: &v1::NodeImage) -> Result<Value> {
         "VirtualSize": image.size,
         "SharedSize": -1,
         "Containers": -1,
-        "Labels": null,
+        "Labels": Some(&image.labels).filter(|it| !it.is_empty()),
     }))
 }
 
@@ -65,7 +66,10 @@ fn glob(pattern: &str, text: &str) -> bool {
 }
 
 pub async fn list(call: Call) -> Reply {
-    let filters = call.filters(&["reference", "dangling"])?;
+    let filters = call.filters(&["reference", "dangling", "label", "until"])?;
+    let until = filters
+        .until_ms()?
+        .and_then(|it| i64::try_from(it / 1000).ok());
     let dangling = filters.flag("dangling")?;
     let mut summaries = Vec::new();
     for mut image in call
@@ -81,7 +85,12 @@ pub async fn list(call: Call) -> Reply {
             })
         });
         let named = !image.names.is_empty() || filters.values("reference").is_empty();
-        if named && dangling.is_none_or(|it| it == untagged) {
+        let is_old = until.is_none_or(|it| seconds(&image.created) < it);
+        if named
+            && is_old
+            && dangling.is_none_or(|it| it == untagged)
+            && filters.labels("label", &image.labels)
+        {
             summaries.push(summary(&image)?);
         }
     }
@@ -185,8 +194,17 @@ pub async fn remove(call: Call) -> Reply {
 }
 
 pub async fn prune(call: Call) -> Reply {
-    let filters = call.filters(&["dangling", "until"])?;
+    let filters = call.filters(&["dangling", "until", "label", "label!"])?;
+    let images = call
+        .backend
+        .call(rpc::LIST_IMAGES, &Default::default())
+        .await?
+        .images;
+    let images = images.into_iter().filter(|it| filters.prunes(&it.labels));
     let request = v1::PruneImagesRequest {
+        only: Some(v1::ImageSelection {
+            digests: images.map(|it| it.digest).collect(),
+        }),
         all: filters.flag("dangling")? == Some(false),
         before_ms: filters.until_ms()?,
     };
@@ -228,14 +246,14 @@ fn progress(message: v1::PullProgress) -> Result<Vec<u8>> {
     Ok(out)
 }
 
-/// A node holds an image for its own platform only.
-fn no_platform(call: &Call) -> Result<()> {
-    match call.param("platform") {
-        Some(_) => Err(Error::invalid(
-            "platform is not supported: a node uses the images of its own platform",
-        )),
-        None => Ok(()),
-    }
+/// Reads the parameter `platform`, which is text in some routes and a JSON object in others.
+fn platform(call: &Call) -> String {
+    let text = call.param("platform").unwrap_or_default();
+    let Ok(fields @ Value::Object(_)) = serde_json::from_str(text) else {
+        return text.to_owned();
+    };
+    let parts = ["os", "architecture", "variant"].map(|it| fields[it].as_str().unwrap_or_default());
+    parts.join("/").trim_end_matches('/').to_owned()
 }
 
 pub async fn pull(call: Call) -> Reply {
@@ -245,7 +263,8 @@ pub async fn pull(call: Call) -> Reply {
     let request = v1::PullRequest {
         name: with_tag(&call, "fromImage")?,
         auth: call.registry_auth()?,
-        platform: call.param("platform").unwrap_or_default().to_owned(),
+        platform: platform(&call),
+        prefer_cluster: false,
     };
     let mut responses = call.backend.stream(rpc::PULL_IMAGE, &request).await?;
     // An image that cannot be resolved is an error status; a later failure is a message in the stream.
@@ -285,7 +304,6 @@ fn chunks(body: Incoming) -> BoxStream<'static, v1::ImageChunk> {
 }
 
 async fn import(call: Call) -> Reply {
-    no_platform(&call)?;
     if call.param("fromSrc") != Some("-") {
         return Err(Error::unsupported(
             "importing from a URL is not supported: send the archive, with fromSrc=-",
@@ -297,8 +315,13 @@ async fn import(call: Call) -> Reply {
         ));
     }
     let first = v1::ImageChunk {
-        name: with_tag(&call, "repo")?,
+        name: call
+            .param("repo")
+            .map(|_| with_tag(&call, "repo"))
+            .transpose()?
+            .unwrap_or_default(),
         settings: Some(v1::ImportSettings {
+            platform: platform(&call),
             changes: call.params("changes").map(str::to_owned).collect(),
             ..Default::default()
         }),
@@ -315,27 +338,53 @@ async fn import(call: Call) -> Reply {
 }
 
 pub async fn load(call: Call) -> Reply {
-    no_platform(&call)?;
+    if call.param("platform").is_some() {
+        return Err(Error::invalid(
+            "platform is not supported: of a multi-platform archive, a node loads its own",
+        ));
+    }
     let chunks = chunks(call.http.into_body());
-    let mut responses = call.backend.exchange(rpc::LOAD_IMAGE, chunks).await?;
-    let images = responses.next().await?.unwrap_or_default().images;
-    let lines = images
-        .iter()
-        .flat_map(|it| line(&json!({ "stream": format!("Loaded image: {}\n", it.name) })));
+    let loaded = async {
+        call.backend
+            .exchange(rpc::LOAD_IMAGE, chunks)
+            .await?
+            .next()
+            .await
+    };
+    // Clients expect a bad archive to be reported in the stream.
+    let images = match loaded.await {
+        Err(error) if error.is_refusal() => {
+            return ok(
+                &json!({ "error": error.message, "errorDetail": { "message": error.message } }),
+            );
+        }
+        other => other?.unwrap_or_default().images,
+    };
+    let mut lines = Vec::new();
+    for image in images {
+        let text = match image.name.as_str() {
+            "" => format!(
+                "Loaded image ID: {}\n",
+                wire::digest(&image.digest, "digest")?
+            ),
+            name => format!("Loaded image: {name}\n"),
+        };
+        lines.extend(line(&json!({ "stream": text })));
+    }
     Ok(crate::response::with_body(
         StatusCode::OK,
         JSON,
-        lines.collect::<Vec<u8>>().into(),
+        lines.into(),
     ))
 }
 
 pub async fn save(call: Call) -> Reply {
-    no_platform(&call)?;
     let names = call
         .params("names")
         .chain(Some(call.name.as_str()).filter(|it| !it.is_empty()));
     let request = v1::SaveImagesRequest {
         references: names.map(str::to_owned).collect(),
+        platform: platform(&call),
     };
     let responses = call.backend.stream(rpc::SAVE_IMAGES, &request).await;
     let mut responses = responses.map_err(|it| it.refused_as(StatusCode::NOT_FOUND))?;

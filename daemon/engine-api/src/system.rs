@@ -219,15 +219,21 @@ pub async fn disk_usage(call: Call) -> Reply {
     let mut shown = json!({});
     let legacy = call.version < ApiVersion(1, 52);
     if legacy {
-        shown = json!({ "LayersSize": stored.images.unwrap_or_default().bytes, "BuildCache": [] });
+        shown = json!({ "LayersSize": stored.images.unwrap_or_default().bytes });
     }
     for (kind, usage, items) in [
         ("Image", stored.images, images),
         ("Container", stored.containers, containers),
         ("Volume", stored.volumes, volumes),
+        (
+            "BuildCache",
+            stored.build_cache,
+            crate::build::cache(&stored),
+        ),
     ] {
         let usage = usage.unwrap_or_default();
         match legacy {
+            true if kind == "BuildCache" => shown[kind] = items.into(),
             true => shown[format!("{kind}s")] = items.into(),
             false => {
                 shown[format!("{kind}Usage")] = json!({

@@ -2,7 +2,7 @@
 
 use std::sync::Arc;
 
-use skep_image::{ImageConfig, Loaded, Store};
+use skep_image::{ImageConfig, ImagePlatform, Loaded, Store};
 use skep_proto::ids::RequestId;
 use skep_proto::image::{Digest, Image};
 use skep_proto::wire::WireId;
@@ -47,13 +47,34 @@ impl Node {
     /// Fails if the archive is invalid; nothing from it is kept.
     pub async fn import_image(
         &self,
-        mut reader: impl std::io::Read + Send + 'static,
+        reader: impl std::io::Read + Send + 'static,
         name: String,
         config: ImageConfig,
     ) -> anyhow::Result<Vec<Image>> {
-        let name = skep_image::familiar(&name);
+        self.import_image_for(reader, name, config, ImagePlatform::default())
+            .await
+    }
+
+    /// Like [`Self::import_image`], for any platform. An empty name is none. Only an image of this node's platform is
+    /// published.
+    ///
+    /// # Errors
+    /// As there.
+    pub async fn import_image_for(
+        &self,
+        mut reader: impl std::io::Read + Send + 'static,
+        name: String,
+        config: ImageConfig,
+        platform: ImagePlatform,
+    ) -> anyhow::Result<Vec<Image>> {
+        let is_published = platform.is_own() && !name.is_empty();
+        let name = if name.is_empty() {
+            name
+        } else {
+            skep_image::familiar(&name)
+        };
         let loaded = self
-            .on_store(move |store| store.import(&mut reader, &config))
+            .on_store(move |store| store.import_for(&mut reader, &config, &platform))
             .await?;
         let image = Image {
             name,
@@ -61,8 +82,10 @@ impl Node {
             size: loaded.size,
             named_by: None,
         };
-        self.publish_if_clustered(std::slice::from_ref(&image))
-            .await?;
+        if is_published {
+            self.publish_if_clustered(std::slice::from_ref(&image))
+                .await?;
+        }
         self.name_images(std::slice::from_ref(&image)).await?;
         Ok(vec![image])
     }

@@ -1,10 +1,11 @@
 //! Listing, inspecting, tagging and removing this node's images.
 
+use std::collections::BTreeMap;
 use std::sync::Arc;
 
-use anyhow::{Context, bail};
+use anyhow::bail;
 use skep_image::registry::Reference;
-use skep_image::{DiskUse, ImageError, Step, Store, StoredImage};
+use skep_image::{DiskUse, ImageError, ImagePlatform, Step, Store, StoredImage};
 use skep_proto::image::{Digest, Image, familiar};
 
 use super::images::NameTarget;
@@ -22,6 +23,12 @@ pub struct NodeImage {
     pub created: String,
     /// Whether a task uses it.
     pub used: bool,
+    /// Labels from the image config.
+    pub labels: BTreeMap<String, String>,
+    /// Its platform, unless that is this node's.
+    pub platform: Option<ImagePlatform>,
+    /// Its digest in a registry, if a push has changed that.
+    pub pushed: Option<Digest>,
 }
 
 /// The result of removing an image.
@@ -53,6 +60,9 @@ impl Node {
                     names: store.names_of(&held.digest),
                     created: store.origin(&held)?.0,
                     used: store.in_use(&held.digest),
+                    labels: held.config.labels.clone(),
+                    platform: Some(held.platform.clone()).filter(|it| !it.is_own()),
+                    pushed: store.pushed_digest(&held),
                     digest: held.digest,
                     size: held.size,
                 })
@@ -98,6 +108,10 @@ impl Node {
             named_by: None,
         };
         self.name_images(std::slice::from_ref(&image)).await?;
+        // Services would get an image that nodes like this one cannot run.
+        if !held.platform.is_own() {
+            return Ok(());
+        }
         self.publish_if_clustered(std::slice::from_ref(&image))
             .await
     }
@@ -124,11 +138,12 @@ impl Node {
             }
         };
         let names = self.store.names_of(&held.digest);
-        let mut gone = ImageRemoval::default();
+        let (mut gone, mut stays_in_cluster) = (ImageRemoval::default(), false);
         match name.filter(|name| names.contains(name)) {
             Some(name) if names.len() > 1 && !force => {
-                let away = name.clone();
-                self.on_store(move |store| store.forget_name(&away)).await?;
+                let (away, digest) = (name.clone(), held.digest);
+                self.on_store(move |store| store.untag(&away, &digest))
+                    .await?;
                 gone.untagged.push(name);
             }
             None if names.len() > 1 && !force => bail!(
@@ -137,13 +152,14 @@ impl Node {
             ),
             _ => {
                 let digest = held.digest;
+                stays_in_cluster = !force && self.check_spare(reference, digest).await?;
                 let collected = self.on_store(move |store| store.remove(&digest)).await?;
                 gone.deleted = Some(digest);
                 gone.reclaimed = collected.bytes;
                 gone.untagged = names;
             }
         }
-        for name in &gone.untagged {
+        for name in gone.untagged.iter().filter(|_| !stays_in_cluster) {
             self.untag_in_cluster(name, NameTarget::This(held.digest))
                 .await?;
         }
@@ -151,7 +167,43 @@ impl Node {
         Ok(gone)
     }
 
-    /// Removes unused images: the unnamed ones, or all with `all`, and only those created before `before_ms` (Unix
+    /// Fails if the cluster keeps this node's copy of an image for a service. Returns whether it keeps others.
+    async fn check_spare(&self, reference: &str, digest: Digest) -> anyhow::Result<bool> {
+        let Some(cluster) = self
+            .cluster_images()
+            .await
+            .filter(|_| !self.store.in_use(&digest))
+        else {
+            return Ok(false);
+        };
+        let needed = cluster.needed(&[digest]).await.unwrap_or_default().pop();
+        match needed.and_then(|it| Some((it.service?, it.is_kept))) {
+            Some((service, true)) => bail!(
+                "service {service} uses image {reference}, which no registry has, and this is one of the two nodes \
+                 that keep it; to remove it anyway, use --force"
+            ),
+            other => Ok(other.is_some()),
+        }
+    }
+
+    /// Returns the images without those that the cluster keeps on this node.
+    async fn without_kept(&self, mut images: Vec<Digest>) -> anyhow::Result<Vec<Digest>> {
+        let Some(cluster) = self.cluster_images().await else {
+            return Ok(images);
+        };
+        let Some(needed) = cluster.needed(&images).await else {
+            tracing::warn!("the leader does not respond, so only pulled images are pruned");
+            let pulled = move |store: &Store| {
+                images.retain(|it| store.was_pulled(it));
+                Ok::<_, ImageError>(images)
+            };
+            return self.on_store(pulled).await;
+        };
+        images.retain(|digest| !needed.iter().any(|it| it.digest == *digest && it.is_kept));
+        Ok(images)
+    }
+
+    /// Removes unused images that are selected: the unnamed ones, or all with `all`, and only those created before `before_ms` (Unix
     /// milliseconds) if given. Then removes unreferenced blobs.
     ///
     /// # Errors
@@ -160,10 +212,14 @@ impl Node {
         &self,
         all: bool,
         before_ms: Option<u64>,
+        is_selected: &(dyn Fn(&Digest) -> bool + Sync),
     ) -> anyhow::Result<(Vec<ImageRemoval>, u64)> {
+        let images = self.store.images().into_iter().map(|it| it.digest);
+        let images = Vec::from_iter(images.filter(is_selected));
+        let images = self.without_kept(images).await?;
         let pruned = self.on_store(move |store| {
             let mut gone = Vec::new();
-            for held in store.images() {
+            for held in images.iter().filter_map(|it| store.image(it)) {
                 let names = store.names_of(&held.digest);
                 if store.in_use(&held.digest) || !(all || names.is_empty()) {
                     continue;
@@ -203,6 +259,32 @@ impl Node {
         self.on_store(Store::disk_use).await
     }
 
+    /// Finds an image that is to leave this node. A name that several platforms have needs `platform`.
+    ///
+    /// # Errors
+    /// Fails if there is no such image, or more than one.
+    pub fn image_for(
+        &self,
+        reference: &str,
+        platform: Option<&ImagePlatform>,
+    ) -> anyhow::Result<Arc<StoredImage>> {
+        let mut all = name_in(reference)
+            .map(|name| self.store.all_named(&name))
+            .unwrap_or_default();
+        if all.is_empty() {
+            all.push(find(&self.store, reference)?);
+        }
+        let found = Vec::from_iter(all.iter().map(|it| it.platform.to_string())).join(", ");
+        all.retain(|it| platform.is_none_or(|platform| it.platform == *platform));
+        match (all.pop(), all.is_empty()) {
+            (Some(only), true) => Ok(only),
+            (Some(_), false) => {
+                bail!("this node has image {reference} for {found}; choose one with --platform")
+            }
+            (None, _) => bail!("this node has image {reference} only for {found}"),
+        }
+    }
+
     /// Resolves the images to save, each with the names it was requested by.
     ///
     /// # Errors
@@ -210,11 +292,12 @@ impl Node {
     pub fn to_save(
         &self,
         references: &[String],
+        platform: Option<&ImagePlatform>,
     ) -> anyhow::Result<Vec<(Arc<StoredImage>, Vec<String>)>> {
         let mut found: Vec<(Arc<StoredImage>, Vec<String>)> = Vec::new();
         for reference in references {
-            let held = find(&self.store, reference)?;
-            let is_its = |name: &String| self.store.named(name) == Some(held.digest);
+            let held = self.image_for(reference, platform)?;
+            let is_its = |name: &String| self.store.names_of(&held.digest).contains(name);
             let name = Some(familiar(reference)).filter(is_its);
             match found
                 .iter_mut()
@@ -241,12 +324,14 @@ fn name_in(reference: &str) -> Option<String> {
     (!reference.contains('@')).then(|| familiar(reference))
 }
 
-/// Finds an image by name, digest or digest prefix.
+/// Finds an image by name, digest or digest prefix. Of several with one name, it is that of this node's platform.
 pub(super) fn find(store: &Store, reference: &str) -> anyhow::Result<Arc<StoredImage>> {
     let absent =
         || format!("image \"{reference}\" is not on this node; list images with: skep image ls");
-    if let Some(digest) = name_in(reference).and_then(|name| store.named(&name)) {
-        return store.image(&digest).with_context(absent);
+    if let Some(image) =
+        name_in(reference).and_then(|name| store.all_named(&name).into_iter().next())
+    {
+        return Ok(image);
     }
     let bare = reference
         .rsplit_once('@')

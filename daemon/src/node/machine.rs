@@ -122,6 +122,9 @@ impl Node {
             anyhow::Ok((containers(&root, &running), sizes_of(&volumes)?))
         });
         let ((containers, container_bytes), (volumes, volume_bytes)) = walked.await??;
+        let (store, paths) = (self.store.clone(), crate::builds::paths(&self.config));
+        let cache = tokio::task::spawn_blocking(move || crate::builds::cache(&store, &paths));
+        let (build_cache, build_cache_entries) = cache.await?;
         let number = |count: usize| u32::try_from(count).unwrap_or(u32::MAX);
         Ok(v1::StoredAnswer {
             images: Some(v1::Usage {
@@ -134,6 +137,8 @@ impl Node {
             volumes: Some(volumes),
             volume_bytes,
             container_bytes,
+            build_cache: Some(build_cache),
+            build_cache_entries,
         })
     }
 

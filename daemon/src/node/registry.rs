@@ -2,14 +2,17 @@
 
 use std::sync::Arc;
 
+use anyhow::{Context, anyhow, bail};
 use futures_util::future::{BoxFuture, FutureExt};
 use skep_image::registry::{
     DEFAULT_REGISTRY, LoggedIn, Pushed, Reference, Registries, RegistryError, Uploads,
 };
-use skep_image::{Progress, Store};
+use skep_image::{ImagePlatform, Progress, Store, StoredImage};
 use skep_manager::control::{ImageResolver, ResolvedImage, Unresolved};
-use skep_proto::image::{Image, RegistryAuth, familiar};
-use skep_proto::spec::Platform;
+use skep_proto::error::with_causes;
+use skep_proto::image::{BUILT_IN, Image, RegistryAuth, familiar};
+use skep_worker::Worker;
+use skep_worker::cluster_images::ClusterImages;
 
 use super::state::Node;
 
@@ -55,6 +58,18 @@ fn is_unavailable(image: &Reference, auth: Option<&RegistryAuth>, error: &Regist
     }
 }
 
+/// What to pull.
+pub struct Pull<'a> {
+    /// The name, with an optional tag or digest.
+    pub name: &'a str,
+    /// The platform that the image must be available for.
+    pub platform: Option<ImagePlatform>,
+    /// The login for its registry.
+    pub auth: Option<RegistryAuth>,
+    /// Whether a name that was loaded or built on a manager comes before the registry, as it does for a service.
+    pub prefer_cluster: bool,
+}
+
 /// The result of a pull.
 pub struct PullOutcome {
     /// The image, with the name it was requested by.
@@ -69,42 +84,54 @@ impl Node {
         Arc::new(Resolver(self.registries.clone()))
     }
 
-    /// Pulls an image from its registry and tags it on this node.
+    /// Pulls an image and tags it on this node. It comes from other nodes if only they have it.
     ///
     /// # Errors
     /// Fails with the cause and the next step. Data already downloaded is reused by the next pull.
     pub async fn pull_image(
         &self,
-        name: &str,
-        platform: Option<&str>,
-        auth: Option<RegistryAuth>,
+        pull: Pull<'_>,
         progress: &Progress,
     ) -> anyhow::Result<PullOutcome> {
-        let reference = Reference::parse(name)?;
-        let check = |offered: &[Platform]| {
-            let checked = platform.map_or(Ok(()), |it| skep_image::check_platform(it, offered));
-            checked.map_err(|reason| anyhow::anyhow!("cannot pull {name}: {reason}"))
+        let (reference, name) = (Reference::parse(pull.name)?, familiar(pull.name));
+        let is_own = pull.platform.as_ref().is_none_or(ImagePlatform::is_own);
+        let asks = is_own && reference.digest.is_none() && name != BUILT_IN;
+        if asks
+            && pull.prefer_cluster
+            && let Some((cluster, image)) = self.in_cluster(&name).await
+            && image.named_by.is_none()
+        {
+            return self.pull_from_nodes(&cluster, image, progress).await;
+        }
+        let auth = pull.auth;
+        let resolved = match self.registries.resolve(&reference, auth.as_ref()).await {
+            Ok(resolved) => resolved,
+            Err(error) => {
+                // As for a service, a worker's name counts only if no registry has it.
+                if asks
+                    && let Some((cluster, image)) = self.in_cluster(&name).await
+                    && self.store.named(&name) != Some(image.digest)
+                    && (image.named_by.is_none()
+                        || is_unavailable(&reference, auth.as_ref(), &error))
+                {
+                    return self.pull_from_nodes(&cluster, image, progress).await;
+                }
+                return Err(error.into());
+            }
         };
-        check(&[])?;
-        let resolved = self.registries.resolve(&reference, auth.as_ref()).await?;
-        check(&resolved.platforms)?;
-        let present = self.store.image(&resolved.digest).is_some();
-        let source = self
-            .registries
-            .source(reference.at(resolved.digest), auth.clone());
-        let held = self
-            .store
-            .fetch_telling(&source, resolved.digest, progress)
-            .await
-            .map_err(|error| anyhow::anyhow!("{}", skep_proto::error::with_causes(&error)))?;
-        let name = familiar(name);
-        let named = name.clone();
-        let (digest, by_digest) = (held.digest, reference.digest.is_some());
+        let selected = pull.platform.map(|it| it.select(&resolved)).transpose();
+        let digest = selected.with_context(|| format!("cannot pull {}", pull.name))?;
+        let digest = digest.unwrap_or(resolved.digest);
+        let present = self.store.image(&digest).is_some();
+        let source = self.registries.source(reference.at(digest), auth.clone());
+        let held = self.store.fetch_telling(&source, digest, progress).await;
+        let held = held.map_err(|error| anyhow!("{}", with_causes(&error)))?;
+        let (named, platform) = (name.clone(), held.platform.clone());
         self.on_store(move |store| {
             store.note_pull(&digest, &reference, auth.as_ref());
             store.await_use(&digest);
             // A pull by digest does not move a tag that already refers to an image.
-            if by_digest && store.named(&named).is_some() {
+            if reference.digest.is_some() && store.named_for(&named, &platform).is_some() {
                 return Ok(());
             }
             store.set_name(&named, digest)
@@ -114,7 +141,7 @@ impl Node {
         Ok(PullOutcome {
             image: Image {
                 name,
-                digest: held.digest,
+                digest,
                 size: held.size,
                 named_by: None,
             },
@@ -122,20 +149,46 @@ impl Node {
         })
     }
 
-    /// Pushes the image that has the name `name`, which is `target`, on this node.
+    /// Returns this node's access to the images of its cluster, if it is in one.
+    pub(super) async fn cluster_images(&self) -> Option<ClusterImages> {
+        self.phase.lock().await.worker().map(Worker::cluster_images)
+    }
+
+    async fn in_cluster(&self, name: &str) -> Option<(ClusterImages, Image)> {
+        let cluster = self.cluster_images().await?;
+        let image = cluster.named(name).await?;
+        Some((cluster, image))
+    }
+
+    async fn pull_from_nodes(
+        &self,
+        cluster: &ClusterImages,
+        image: Image,
+        progress: &Progress,
+    ) -> anyhow::Result<PullOutcome> {
+        let present = self.store.image(&image.digest).is_some();
+        if let Err(error) = cluster.fetch(image.digest, progress).await {
+            bail!(
+                "cannot get the cluster's image {}: {}",
+                image.name,
+                with_causes(&error)
+            );
+        }
+        self.name_images(std::slice::from_ref(&image)).await?;
+        Ok(PullOutcome { image, present })
+    }
+
+    /// Pushes an image of this node.
     ///
     /// # Errors
     /// Fails with the cause and the next step.
     pub async fn push_image(
         &self,
-        name: &str,
+        held: Arc<StoredImage>,
         target: &Reference,
         auth: Option<&RegistryAuth>,
         progress: &Uploads,
     ) -> anyhow::Result<Pushed> {
-        let held = self.store.named(name).and_then(|it| self.store.image(&it));
-        let held =
-            held.ok_or_else(|| anyhow::anyhow!("image {name} was removed from this node"))?;
         let to = target.clone();
         let image = self
             .on_store(move |store: &Store| store.outgoing(&held, &to))

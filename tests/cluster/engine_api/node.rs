@@ -72,21 +72,25 @@ fn imports_and_pushes(swarm: &Swarm) {
         &format!("{import} -c 'RUN true' - {name}:2"),
         "invalid change",
     );
-    swarm.prints(
-        &format!("docker push {name}:1"),
-        &format!("1: digest: {id}"),
-    );
+    let pushed = swarm.run(&format!("docker push {name}:1"));
+    let digest = pushed
+        .split("digest: ")
+        .nth(1)
+        .unwrap()
+        .split(' ')
+        .next()
+        .unwrap();
     swarm.prints(&format!("docker push -a {name}"), "Layer already exists");
     swarm.refuses(&format!("docker push {name}:2"), "no image");
     swarm.prints(
         &format!("docker rmi {id}; docker pull --platform linux {name}:1"),
-        &format!("Digest: {id}"),
+        &format!("Digest: {digest}"),
     );
     swarm.refuses(
         &format!("docker pull --platform linux/s390x {name}:1"),
-        "not supported",
+        "not available for linux/s390x",
     );
-    swarm.run(&format!("docker rmi {id}"));
+    swarm.run(&format!("docker rmi {name}:1"));
 }
 
 pub fn containers(swarm: &Swarm) {

@@ -16,7 +16,8 @@ use tokio::sync::mpsc;
 use tokio_util::sync::CancellationToken;
 use tokio_util::task::TaskTracker;
 
-use crate::cache_mounts::CacheMounts;
+use crate::cache_from::ImportedCache;
+use crate::cache_mounts::{CacheMount, CacheMounts};
 use crate::error::BuildError;
 use crate::graph::Graph;
 use crate::job::{Job, Shared, Waiter, with_causes};
@@ -39,6 +40,14 @@ pub struct BuilderPaths {
     pub volatile: PathBuf,
     /// The parent cgroup of build containers.
     pub cgroup_parent: PathBuf,
+}
+
+impl BuilderPaths {
+    /// Returns the directories of `RUN --mount=type=cache`. Blocks.
+    pub fn cache_mounts(&self) -> Vec<CacheMount> {
+        let all = entries(&self.data.join("mounts"));
+        all.iter().map(|path| CacheMount::at(path)).collect()
+    }
 }
 
 /// Builds images into a store. Clones share it.
@@ -92,15 +101,17 @@ impl Builder {
             let building = this.builds.spawn_blocking(move || {
                 let failed = |error: io::Error| BuildError::Failed(error.to_string());
                 let directory = prepare(&shared).map_err(failed)?;
-                let job = Job {
+                let mut job = Job {
                     shared: &shared,
                     options: &options,
                     images: &*images,
                     events: &events,
                     context: directory.path(),
                     waiter: Waiter { handle, cancel },
+                    imported: ImportedCache::default(),
+                    endpoints: Mutex::default(),
                 };
-                build(&job, context)
+                build(&mut job, context)
             });
             let built = building.await;
             built.unwrap_or_else(|it| Err(BuildError::Failed(format!("the build failed: {it}"))))
@@ -161,11 +172,13 @@ fn prune(shared: &Shared, all: bool, before: SystemTime) -> io::Result<u64> {
     Ok(layers + shared.cache_mounts.prune(before, &shared.scratch)?)
 }
 
-fn build(job: &Job<'_>, context: Context) -> Result<Arc<StoredImage>, BuildError> {
+fn build(job: &mut Job<'_>, context: Context) -> Result<Arc<StoredImage>, BuildError> {
     let options = job.options;
     if options.secrets.values().map(Vec::len).sum::<usize>() > BUILD_SECRETS.max {
         return Err(BuildError::Invalid(BUILD_SECRETS.exceeded()));
     }
+    let limited = options.limits.bundle(Default::default());
+    limited.map_err(BuildError::Invalid)?;
     context::receive(context, job.context, &job.waiter)?;
     let graph = match &options.dockerfile_text {
         Some(text) => Graph::new(text, options)?,
@@ -179,6 +192,7 @@ fn build(job: &Job<'_>, context: Context) -> Result<Arc<StoredImage>, BuildError
         let text = format!("the Dockerfile has no ARG for these build arguments: {unused}");
         job.tell(Event::Warning(text));
     }
+    job.imported = ImportedCache::load(job);
     let built = stage::build(job, &graph);
     // The cache no longer refers to the layers that this build has replaced.
     if options.no_cache

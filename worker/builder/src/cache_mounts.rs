@@ -25,6 +25,32 @@ pub struct CacheMounts {
     released: Notify,
 }
 
+/// The directory of a cache mount.
+#[derive(Clone, Debug)]
+pub struct CacheMount {
+    /// Its name.
+    pub id: String,
+    /// The space that its files take.
+    pub bytes: u64,
+    /// Its last use.
+    pub used: SystemTime,
+}
+
+impl CacheMount {
+    pub(crate) fn at(path: &Path) -> Self {
+        let used = fs::metadata(path).and_then(|it| it.modified());
+        Self {
+            id: path
+                .file_name()
+                .unwrap_or_default()
+                .to_string_lossy()
+                .into_owned(),
+            bytes: size(path),
+            used: used.unwrap_or(SystemTime::UNIX_EPOCH),
+        }
+    }
+}
+
 /// A step's use of some directories.
 pub struct Claim<'a>(&'a CacheMounts, Vec<PathBuf>);
 

@@ -12,11 +12,13 @@ use skep_proto::image::Digest;
 use skep_runtime::bundle::{RootSource, User};
 
 use crate::add;
+use crate::ignore::Ignore;
 use crate::job::{Job, Outcome, Waiter};
 use crate::key::Hasher;
 use crate::pattern::WILDCARDS;
 use crate::plan::{Copy, Input};
 use crate::scratch::Scratch;
+use crate::selection::{self, Selection};
 use crate::text;
 use crate::view::{Found, View};
 
@@ -31,6 +33,7 @@ pub enum Item {
         owner: Option<(u32, u32)>,
         /// Directories that an archive has only as parents. Existing ones keep their metadata.
         implied: BTreeSet<PathBuf>,
+        selection: Selection,
     },
 }
 
@@ -136,7 +139,8 @@ impl Transfer {
                     root,
                     owner,
                     implied,
-                } => walk.tree(root, &destination, *owner, implied)?,
+                    selection,
+                } => walk.tree(root, &destination, *owner, implied, selection)?,
             }
         }
         Ok(())
@@ -200,11 +204,13 @@ impl Walk<'_, '_> {
         destination: &Path,
         owner: Option<(u32, u32)>,
         implied: &BTreeSet<PathBuf>,
+        selection: &Selection,
     ) -> io::Result<()> {
         let existing = self.directory(destination)?;
         let mut pending = vec![(root.clone(), destination.to_owned(), existing)];
         while let Some((directory, destination, parent)) = pending.pop() {
-            for source in directory.children()? {
+            let children = directory.children()?.into_iter();
+            for source in children.filter(|it| selection.takes(&root.path, it)) {
                 let path = destination.join(source.name());
                 let existing = child(parent.as_ref(), &path)?;
                 // A link to a directory stays, as /bin does in a merged /usr.
@@ -282,6 +288,28 @@ impl Files {
         Ok(selected)
     }
 
+    /// Returns the files at a path with their parent directories, or with those after `/./`.
+    fn with_parents(&self, path: &str) -> io::Result<Option<Item>> {
+        let (base, pattern) = path.split_once("/./").unwrap_or(("", path));
+        let (root, pattern) = (self.find(base)?, self.clean(pattern)?);
+        let only = selection::matches(&root, &pattern)?;
+        if only.is_empty() && !pattern.contains(WILDCARDS) {
+            self.find(path)?;
+            return Err(io::Error::other(format!(
+                "{path} is below a link, which --parents does not follow"
+            )));
+        }
+        Ok((!only.is_empty()).then(|| Item::Tree {
+            root,
+            owner: self.from.is_none().then_some((0, 0)),
+            implied: BTreeSet::new(),
+            selection: Selection {
+                only: Some(only),
+                ..Selection::default()
+            },
+        }))
+    }
+
     /// Returns a file as an item. Those of the context belong to root.
     pub fn item(&self, name: &Path, found: Found) -> io::Result<Option<Item>> {
         let owner = self.from.is_none().then_some((0, 0));
@@ -302,7 +330,20 @@ fn tree(root: Found, owner: Option<(u32, u32)>, implied: Vec<Vec<u8>>) -> Item {
         root,
         owner,
         implied,
+        selection: Selection::default(),
     }
+}
+
+/// Returns the item without the excluded files. A single file is matched by its name.
+fn without(exclude: &Ignore, mut item: Item) -> Option<Item> {
+    match &mut item {
+        Item::Tree { selection, .. } => selection.exclude = exclude.clone(),
+        Item::File(entry) if exclude.excludes(&entry.path.file_name()?.to_string_lossy()) => {
+            return None;
+        }
+        Item::File(_) => {}
+    }
+    Some(item)
 }
 
 pub fn copy(job: &Job<'_>, copy: &Copy, files: &Files, onto: View) -> io::Result<Outcome> {
@@ -319,6 +360,7 @@ pub fn copy(job: &Job<'_>, copy: &Copy, files: &Files, onto: View) -> io::Result
                 items.push(Item::File(entry));
                 temporary.push(scratch);
             }
+            Input::Path(path) if copy.parents => items.extend(files.with_parents(path)?),
             Input::Path(path) => {
                 for (name, found) in files.select(path)? {
                     let archive = found.regular_file().filter(|_| copy.unpacks);
@@ -334,6 +376,11 @@ pub fn copy(job: &Job<'_>, copy: &Copy, files: &Files, onto: View) -> io::Result
             }
         }
     }
+    if !copy.exclude.is_empty() {
+        let exclude = Ignore::parse("--exclude", copy.exclude.join("\n").as_bytes());
+        let exclude = exclude.map_err(io::Error::other)?;
+        items = Vec::from_iter(items.into_iter().filter_map(|it| without(&exclude, it)));
+    }
     let transfer = Transfer {
         owner: copy
             .chown
@@ -341,7 +388,7 @@ pub fn copy(job: &Job<'_>, copy: &Copy, files: &Files, onto: View) -> io::Result
             .map(|it| owner(&onto, it))
             .transpose()?,
         onto: if copy.link { View::default() } else { onto },
-        into_directory: copy.into_directory,
+        into_directory: copy.into_directory || copy.parents,
         mode: copy.chmod,
         ..Transfer::plain(items, &copy.destination)
     };

@@ -214,8 +214,8 @@ fn flags(keyword: &str, parsed: &syntax::Instruction<'_>) -> Result<Vec<(String,
     let (given, known): (&[syntax::Flag<'_>], &str) = match parsed {
         Parsed::From(it) => (&it.options, "platform"),
         Parsed::Run(it) => (&it.options, "mount network"),
-        Parsed::Copy(it) => (&it.options, "from chown chmod link"),
-        Parsed::Add(it) => (&it.options, "chown chmod link checksum"),
+        Parsed::Copy(it) => (&it.options, "from chown chmod link parents exclude"),
+        Parsed::Add(it) => (&it.options, "chown chmod link checksum exclude"),
         Parsed::Healthcheck(it) => (
             &it.options,
             "interval timeout start-period start-interval retries",
@@ -231,11 +231,12 @@ fn flags(keyword: &str, parsed: &syntax::Instruction<'_>) -> Result<Vec<(String,
                 "{keyword} --{name} is not supported; the flags are --{known}"
             ));
         }
-        if name != "mount" && flags.iter().any(|(earlier, _)| earlier == name) {
+        if !matches!(name, "mount" | "exclude") && flags.iter().any(|(earlier, _)| earlier == name)
+        {
             return Err(format!("--{name} is given twice"));
         }
         let value = flag.value.as_ref().map(|it| &*it.value);
-        let value = value.or((name == "link").then_some("true"));
+        let value = value.or(matches!(name, "link" | "parents").then_some("true"));
         let value = value.ok_or_else(|| format!("--{name} needs a value: --{name}=VALUE"))?;
         flags.push((name.to_owned(), value.to_owned()));
     }

@@ -2,6 +2,8 @@
 
 use std::collections::BTreeSet;
 
+use skep_image::ImagePlatform;
+
 use crate::dockerfile::{self, Dockerfile, Instruction, Kind};
 use crate::error::{BuildError, LineError};
 use crate::expand::{Expander, Variables, split};
@@ -28,11 +30,8 @@ pub struct Graph {
 impl Graph {
     pub fn new(bytes: &[u8], options: &Options) -> Result<Self, BuildError> {
         let in_file = |error: LineError| error.in_file(&options.dockerfile);
-        if let Some(platform) = &options.platform {
-            check_platform(platform).map_err(BuildError::Invalid)?;
-        }
         let file = dockerfile::parse(bytes).map_err(in_file)?;
-        let mut globals = platform_args();
+        let mut globals = platform_args(&options.platform);
         for (name, value) in &mut globals {
             options.args.get(name).inspect(|it| value.clone_from(it));
         }
@@ -60,6 +59,16 @@ impl Graph {
         Ok(graph)
     }
 
+    /// Returns the platform that the `FROM` of a stage names.
+    pub fn platform(&self, index: usize) -> Result<Option<ImagePlatform>, String> {
+        let from = &self.file.stages[index].from;
+        let expander = Expander {
+            variables: &self.globals,
+            escape: from.escape,
+        };
+        ImagePlatform::chosen(&expander.word(from.flag("platform").next().unwrap_or_default())?)
+    }
+
     /// Returns what a stage starts from.
     pub fn base(&self, index: usize) -> Result<Origin, String> {
         let stage = &self.file.stages[index];
@@ -67,9 +76,7 @@ impl Graph {
             variables: &self.globals,
             escape: stage.from.escape,
         };
-        for platform in stage.from.flag("platform") {
-            check_platform(&expander.word(platform)?)?;
-        }
+        self.platform(index)?;
         let name = expander.word(&stage.base.image)?;
         match named(&self.file, &name).filter(|earlier| *earlier < index) {
             Some(earlier) => Ok(Origin::Stage(earlier)),
@@ -165,42 +172,19 @@ fn sources(step: &Instruction) -> impl Iterator<Item = &str> {
     names.filter(|name| !name.is_empty() && !name.contains(['$', '"', '\'']))
 }
 
-/// This machine's architecture, by its OCI name.
-const ARCHITECTURE: &str = match cfg!(target_arch = "aarch64") {
-    true => "arm64",
-    false => "amd64",
-};
-
-fn platform_args() -> Variables {
-    let platform = format!("linux/{ARCHITECTURE}");
+fn platform_args(target: &ImagePlatform) -> Variables {
     let mut args = Variables::new();
-    for side in ["BUILD", "TARGET"] {
+    for (side, platform) in [("BUILD", &ImagePlatform::default()), ("TARGET", target)] {
         for (name, value) in [
-            ("PLATFORM", platform.as_str()),
+            ("PLATFORM", platform.to_string().as_str()),
             ("OS", "linux"),
-            ("ARCH", ARCHITECTURE),
-            ("VARIANT", ""),
+            ("ARCH", platform.architecture()),
+            ("VARIANT", platform.variant()),
         ] {
             args.insert(format!("{side}{name}"), value.to_owned());
         }
     }
     args
-}
-
-fn check_platform(platform: &str) -> Result<(), String> {
-    let lower = platform.to_ascii_lowercase();
-    let architecture = match lower.strip_prefix("linux/").unwrap_or(&lower) {
-        "" | "linux" => ARCHITECTURE,
-        "x86_64" | "x86-64" | "amd64/v1" => "amd64",
-        "aarch64" | "arm64/v8" => "arm64",
-        other => other,
-    };
-    match architecture == ARCHITECTURE {
-        true => Ok(()),
-        false => Err(format!(
-            "cannot build for {platform}: a node builds only for its own platform, linux/{ARCHITECTURE}"
-        )),
-    }
 }
 
 #[cfg(test)]
@@ -250,7 +234,11 @@ mod tests {
             ("FROM a AS x\nCOPY --from=x a b", None, "F:2: stage x must"),
             ("FROM a\nCOPY --from=7 a b", None, "F:2: stage 7 must"),
             ("FROM $U", None, "F:1: the image name $U is empty"),
-            ("FROM --platform=linux/s390x a", None, "F:1: cannot build"),
+            (
+                "FROM --platform=plan9/mips a",
+                None,
+                "F:1: invalid platform",
+            ),
         ] {
             let error = Graph::new(text.as_bytes(), &options(target, &[])).unwrap_err();
             assert!(error.to_string().starts_with(reason), "{error}");

@@ -14,8 +14,9 @@ use tokio::runtime::Handle;
 use tokio::sync::mpsc;
 use tokio_util::sync::CancellationToken;
 
+use crate::cache_from::ImportedCache;
 use crate::cache_mounts::CacheMounts;
-use crate::options::{BaseImages, Event, Options};
+use crate::options::{BaseImages, Endpoint, Event, Options};
 
 /// What all builds of a node share.
 #[derive(Debug)]
@@ -83,6 +84,9 @@ pub struct Job<'a> {
     /// The unpacked context.
     pub context: &'a Path,
     pub waiter: Waiter,
+    pub imported: ImportedCache,
+    /// Network namespaces that no step uses now. Steps reuse them, because creating one takes longer than a short step.
+    pub endpoints: Mutex<Vec<Endpoint>>,
 }
 
 /// The result of a step.
@@ -91,6 +95,8 @@ pub struct Outcome {
     /// `None` if it had nothing to do with files.
     pub result: Option<CachedLayer>,
     pub cached: bool,
+    /// The cache key of `result`.
+    pub key: Option<Digest>,
 }
 
 impl Job<'_> {
@@ -113,8 +119,9 @@ impl Job<'_> {
         key: Digest,
         execute: &mut dyn FnMut() -> io::Result<Option<Layer>>,
     ) -> io::Result<Outcome> {
-        let known = (!self.options.no_cache).then(|| self.store().cached_layer(&key));
-        let mut result = known.flatten();
+        let uses_own = !self.options.no_cache && !self.options.cache_from_only;
+        let own = || uses_own.then(|| self.store().cached_layer(&key)).flatten();
+        let mut result = self.imported.results.get(&key).cloned().or_else(own);
         let cached = result.is_some();
         if !cached {
             let new = result.insert(CachedLayer {
@@ -125,6 +132,10 @@ impl Job<'_> {
                 .cache_layer(key, new)
                 .map_err(io::Error::other)?;
         }
-        Ok(Outcome { result, cached })
+        Ok(Outcome {
+            result,
+            cached,
+            key: Some(key),
+        })
     }
 }

@@ -7,6 +7,7 @@
 
 mod add;
 mod builder;
+mod cache_from;
 mod cache_mounts;
 pub mod context;
 mod copy;
@@ -17,22 +18,28 @@ mod graph;
 mod ignore;
 mod job;
 mod key;
+mod limits;
 mod options;
 mod pattern;
 mod plan;
 mod run;
 mod scratch;
+mod selection;
+mod squash;
 mod stage;
 mod text;
 mod view;
 
 pub use builder::{Builder, BuilderPaths};
+pub use cache_mounts::CacheMount;
 pub use error::BuildError;
 pub use graph::base_images;
 pub use ignore::Ignore;
-pub use options::{BaseImages, Context, Event, Network, Options};
+pub use limits::Limits;
+pub use options::{BaseImages, Context, Endpoint, Event, Network, Networks, Options};
 
 #[cfg(test)]
 mod tests;
 #[cfg(test)]
+#[path = "../../src/unpack_tests.rs"]
 mod unpack_tests;

@@ -3,11 +3,16 @@
 use std::collections::BTreeMap;
 use std::io;
 use std::net::IpAddr;
+use std::path::PathBuf;
+use std::sync::Arc;
 
 use bytes::Bytes;
 use futures_util::future::BoxFuture;
 use futures_util::stream::BoxStream;
+use skep_image::ImagePlatform;
 use skep_proto::image::Digest;
+
+use crate::limits::Limits;
 
 /// The build context as a plain or compressed tar archive. It must end with an error if it is incomplete.
 pub type Context = BoxStream<'static, io::Result<Bytes>>;
@@ -31,40 +36,73 @@ pub struct Options {
     pub no_cache: bool,
     /// The network of the build. Without one, no step can ask for it.
     pub network: Network,
-    /// The platform to build for, which must be this machine's.
-    pub platform: Option<String>,
+    /// Connects steps to bridges. Without it, the default network is the node's own.
+    pub networks: Option<Arc<dyn Networks>>,
+    /// The platform to build for.
+    pub platform: ImagePlatform,
+    /// The limits of each `RUN` step.
+    pub limits: Limits,
+    /// Store the changes to the base image as one layer.
+    pub squash: bool,
+    /// Images whose steps count as cached.
+    pub cache_from: Vec<String>,
+    /// Use no other cache, and do not pull those images.
+    pub cache_from_only: bool,
     /// Additional entries of /etc/hosts in `RUN` steps.
     pub hosts: Vec<(String, IpAddr)>,
 }
 
 /// The network of a `RUN` step.
-#[derive(Clone, Copy, PartialEq, Eq, Debug, Default, serde::Serialize)]
+#[derive(Clone, PartialEq, Eq, Debug, Default, serde::Serialize)]
 pub enum Network {
-    /// The node's own.
+    /// The default bridge.
     #[default]
+    Default,
+    /// The node's own.
     Host,
     /// Only a loopback interface.
     None,
+    /// A user-defined network.
+    Named(String),
 }
 
-impl std::str::FromStr for Network {
-    type Err = String;
-
-    fn from_str(text: &str) -> Result<Self, String> {
+impl From<&str> for Network {
+    fn from(text: &str) -> Self {
         match text {
-            "" | "default" | "host" => Ok(Self::Host),
-            "none" => Ok(Self::None),
-            _ => Err(format!(
-                "a build cannot use the network \"{text}\"; use default, host or none"
-            )),
+            "" | "default" | "bridge" => Self::Default,
+            "host" => Self::Host,
+            "none" => Self::None,
+            name => Self::Named(name.to_owned()),
         }
     }
+}
+
+/// A network namespace on a bridge.
+pub struct Endpoint {
+    /// The file of the namespace.
+    pub namespace: PathBuf,
+    /// The content of /etc/resolv.conf in it.
+    pub resolv_conf: String,
+    /// The address at which it reaches the node.
+    pub gateway: Option<IpAddr>,
+    /// Frees the namespace when it is dropped.
+    pub owner: Box<dyn Send>,
+}
+
+/// Provides the networks of the node.
+pub trait Networks: Send + Sync {
+    /// Creates a namespace on the network `name`, or else on the default bridge.
+    fn connect<'a>(&'a self, name: Option<&'a str>) -> BoxFuture<'a, Result<Endpoint, String>>;
 }
 
 /// Provides the images that a Dockerfile names.
 pub trait BaseImages: Send + Sync {
     /// Returns the image with this name, which is then in the store, or else the reason.
-    fn find<'a>(&'a self, name: &'a str) -> BoxFuture<'a, Result<Digest, String>>;
+    fn find<'a>(
+        &'a self,
+        name: &'a str,
+        platform: &'a ImagePlatform,
+    ) -> BoxFuture<'a, Result<Digest, String>>;
 }
 
 /// The progress of a build. Steps of different stages overlap.
@@ -89,6 +127,17 @@ pub enum Event {
         step: u32,
         /// Usually whole lines.
         text: String,
+        /// Whether it is from the standard error.
+        stderr: bool,
+    },
+    /// A step's command has exited with a code other than 0.
+    Exited {
+        /// The step.
+        step: u32,
+        /// The program and its arguments.
+        command: Vec<String>,
+        /// The exit code.
+        code: i32,
     },
     /// A step has succeeded.
     Finished {

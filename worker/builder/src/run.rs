@@ -8,10 +8,11 @@ use std::fs;
 use std::io::{self, BufWriter};
 use std::net::{IpAddr, Ipv4Addr};
 use std::path::{Path, PathBuf};
+use std::sync::PoisonError;
 
 use oci_spec::runtime::Capability;
-use skep_image::Layer;
 use skep_image::layer_tar::LayerTar;
+use skep_image::{ImagePlatform, Layer};
 use skep_proto::spec::host::GATEWAY;
 use skep_runtime::bundle::{self, Attachment, Bind, ContainerPlan, LogLimits, RootSource};
 
@@ -19,7 +20,7 @@ use crate::cache_mounts::set_permissions;
 use crate::copy::{self, Files, Transfer};
 use crate::expand::Variables;
 use crate::job::{Job, Outcome};
-use crate::options::Network;
+use crate::options::{Endpoint, Network};
 use crate::plan::{Mount, MountKind, PROXY_ARGS, Permissions, Run};
 use crate::scratch::{Scratch, cannot};
 use crate::view::View;
@@ -47,6 +48,7 @@ pub fn run(
     step: u32,
     run: &Run,
     layers: &[Layer],
+    platform: &ImagePlatform,
     files: &dyn Fn(Option<&str>) -> io::Result<Files>,
 ) -> io::Result<Outcome> {
     let (mut binds, mut caches) = (Vec::new(), BTreeMap::new());
@@ -72,15 +74,20 @@ pub fn run(
     let below: Vec<_> = layers.iter().map(Layer::diff_id).collect();
     job.cached(key::of_run(run, &below, &mounted, job.options), &mut || {
         let _claim = job.shared.cache_mounts.claim(&caches, &job.waiter)?;
+        let network = run.network.as_ref().unwrap_or(&job.options.network);
         let mut sandbox = Sandbox {
             job,
+            endpoint: connect(job, network)?,
             disk: Scratch::new(&job.scratch())?,
             memory: Scratch::new(&job.shared.volatile)?,
             env: run.env.clone(),
             mounts: Vec::new(),
         };
         let plan = sandbox.plan(run, View(job.store().directories(layers)), &binds)?;
-        container::run(job, step, &plan)?;
+        container::run(job, step, plan, platform)?;
+        let idle = job.endpoints.lock();
+        idle.unwrap_or_else(PoisonError::into_inner)
+            .extend(sandbox.endpoint.take());
         let upper = sandbox.disk.path().join("upper");
         if fs::read_dir(&upper)?.next().is_none() {
             return Ok(None);
@@ -88,6 +95,28 @@ pub fn run(
         let layer = job.store().commit_upper(&upper, &[]);
         layer.map(Some).map_err(io::Error::other)
     })
+}
+
+/// Returns a namespace for a step on a bridge. All such steps of a build are on the same one.
+fn connect(job: &Job<'_>, network: &Network) -> io::Result<Option<Endpoint>> {
+    let (networks, name) = match (&job.options.networks, network) {
+        (_, Network::Host | Network::None) | (None, Network::Default) => return Ok(None),
+        (None, Network::Named(name)) => {
+            return Err(io::Error::other(format!("there is no network {name}")));
+        }
+        (Some(networks), Network::Default) => (networks, None),
+        (Some(networks), Network::Named(name)) => (networks, Some(name.as_str())),
+    };
+    let idle = job
+        .endpoints
+        .lock()
+        .unwrap_or_else(PoisonError::into_inner)
+        .pop();
+    let endpoint = match idle {
+        Some(endpoint) => Ok(endpoint),
+        None => job.waiter.wait(networks.connect(name))?,
+    };
+    endpoint.map(Some).map_err(io::Error::other)
 }
 
 fn bind_source(files: &Files, path: &str) -> io::Result<BindSource> {
@@ -103,6 +132,7 @@ fn bind_source(files: &Files, path: &str) -> io::Result<BindSource> {
 /// The files of one container.
 struct Sandbox<'a> {
     job: &'a Job<'a>,
+    endpoint: Option<Endpoint>,
     disk: Scratch,
     /// For what must not reach the disk.
     memory: Scratch,
@@ -152,7 +182,9 @@ impl Sandbox<'_> {
             log: Some(LOG),
             ..ContainerPlan::default()
         };
-        if run.network.unwrap_or(self.job.options.network) == Network::Host {
+        if let Some(endpoint) = &self.endpoint {
+            plan.network = bundle::Network::Join(endpoint.namespace.clone());
+        } else if *run.network.as_ref().unwrap_or(&self.job.options.network) != Network::None {
             plan.network = bundle::Network::Host;
             // With it, a command could read and forge all traffic of the node.
             plan.capabilities.remove(&Capability::NetRaw);
@@ -176,14 +208,18 @@ impl Sandbox<'_> {
 
     fn add_system_files(&mut self, run: &Run) -> io::Result<()> {
         let mut hosts = format!("127.0.0.1\tlocalhost {HOSTNAME}\n::1\tlocalhost ip6-localhost\n");
+        let gateway = self.endpoint.as_ref().and_then(|it| it.gateway);
         for (name, address) in &self.job.options.hosts {
             let address = match *address {
-                GATEWAY => IpAddr::V4(Ipv4Addr::LOCALHOST),
+                GATEWAY => gateway.unwrap_or(IpAddr::V4(Ipv4Addr::LOCALHOST)),
                 other => other,
             };
             hosts.push_str(&format!("{address}\t{name}\n"));
         }
-        let resolvers = fs::read("/etc/resolv.conf").unwrap_or_default();
+        let resolvers = match &self.endpoint {
+            Some(endpoint) => endpoint.resolv_conf.clone().into_bytes(),
+            None => fs::read("/etc/resolv.conf").unwrap_or_default(),
+        };
         for (target, bytes) in [
             ("/etc/hosts", hosts.into_bytes()),
             ("/etc/hostname", format!("{HOSTNAME}\n").into_bytes()),

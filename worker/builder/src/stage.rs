@@ -7,8 +7,9 @@ use std::sync::{Arc, Mutex, OnceLock, PoisonError};
 
 use jiff::Timestamp;
 use serde_json::{Map, Value, json};
-use skep_image::{Layer, StoredImage};
+use skep_image::{ImagePlatform, Layer, StoredImage};
 
+use crate::cache_from::KEY_FIELD;
 use crate::copy::{self, Files};
 use crate::dockerfile::{self, Instruction};
 use crate::error::BuildError;
@@ -16,8 +17,8 @@ use crate::graph::{Graph, Origin};
 use crate::job::{Job, Outcome};
 use crate::options::{Event, Network};
 use crate::plan::{Action, Arguments, Settings};
-use crate::run;
 use crate::view::View;
+use crate::{run, squash};
 
 /// A stage may build all those that it needs on its own thread.
 const STACK_BYTES: usize = 16 << 20;
@@ -35,9 +36,58 @@ struct State {
     created: Option<Timestamp>,
     /// The fields that it keeps from its base image.
     inherited: Map<String, Value>,
+    /// How many of the layers, and of the history entries, are those of its base image.
+    base: (usize, usize),
 }
 
 impl State {
+    fn empty(platform: &ImagePlatform) -> Self {
+        let fields = [
+            ("architecture", platform.architecture()),
+            ("variant", platform.variant()),
+        ];
+        let fields = fields.into_iter().filter(|(_, value)| !value.is_empty());
+        Self {
+            inherited: fields
+                .map(|(name, value)| (name.to_owned(), value.into()))
+                .collect(),
+            ..Self::default()
+        }
+    }
+
+    fn platform(&self) -> ImagePlatform {
+        let field = |name| {
+            self.inherited
+                .get(name)
+                .and_then(Value::as_str)
+                .unwrap_or_default()
+        };
+        ImagePlatform::of_image(field("architecture"), field("variant"))
+    }
+
+    /// Replaces the layers above those of the base image by one.
+    fn squash(&mut self, job: &Job<'_>) -> Result<(), skep_image::ImageError> {
+        let (store, (layers, entries)) = (job.store(), self.base);
+        if self.layers.len() <= layers + 1 {
+            return Ok(());
+        }
+        let base = View(store.directories(&self.layers[..layers]));
+        let result = View(store.directories(&self.layers));
+        let layer = store.write_layer(&mut |it| squash::write(it, &base, &result, &job.waiter))?;
+        self.layers.splice(layers.., [layer]);
+        for entry in self.history[entries..]
+            .iter_mut()
+            .filter_map(Value::as_object_mut)
+        {
+            entry.remove(KEY_FIELD);
+            entry.insert("empty_layer".to_owned(), true.into());
+        }
+        let created = self.created.map(|it| it.to_string());
+        self.history
+            .push(json!({ "comment": "the steps above, squashed", "created": created }));
+        Ok(())
+    }
+
     fn of_image(mut document: Map<String, Value>, layers: Vec<Layer>) -> Result<Self, String> {
         let mut take = |name: &str| document.remove(name).unwrap_or_default();
         let settings = serde_json::from_value::<Option<Settings>>(take("config"));
@@ -52,6 +102,7 @@ impl State {
         document.retain(|name, _| ["architecture", "os", "variant", "author"].contains(&&**name));
         Ok(Self {
             settings: settings.unwrap_or_default(),
+            base: (layers.len(), history.len()),
             layers,
             history,
             created,
@@ -66,6 +117,9 @@ impl State {
         let mut entry = json!({ "created_by": step.text });
         if let Some(created) = self.created {
             entry["created"] = created.to_string().into();
+        }
+        if let Some(key) = outcome.key {
+            entry[KEY_FIELD] = key.to_string().into();
         }
         match outcome.result.and_then(|it| it.layer) {
             Some(layer) => self.layers.push(layer),
@@ -96,7 +150,7 @@ struct Stages<'a> {
     /// `None` in a stage that failed.
     built: Vec<OnceLock<Option<Arc<State>>>>,
     /// A name means one image during the whole build.
-    images: Mutex<BTreeMap<String, Loaded>>,
+    images: Mutex<BTreeMap<(String, ImagePlatform), Loaded>>,
     /// The first one. It cancels the other stages.
     failure: OnceLock<BuildError>,
     steps: AtomicU32,
@@ -134,7 +188,8 @@ pub fn build(job: &Job<'_>, graph: &Graph) -> Result<Arc<StoredImage>, BuildErro
     let mut state = Arc::unwrap_or_clone(built.ok_or_else(failure)?);
     let labels = job.options.labels.clone();
     state.settings.config.labels.extend(labels);
-    let image = job.store().create_image(state.document(), &state.layers);
+    let squashed = job.options.squash.then(|| state.squash(job)).transpose();
+    let image = squashed.and_then(|_| job.store().create_image(state.document(), &state.layers));
     image.map_err(|error| BuildError::Failed(format!("cannot store the image: {error}")))
 }
 
@@ -162,7 +217,9 @@ impl Stages<'_> {
         let position = (index, 1, stage.instructions.len() + 1);
         self.step(&stage.from, position, &mut |_| {
             let base = base.clone().map_err(io::Error::other)?;
-            state = Arc::unwrap_or_clone(self.state_of(base)?);
+            let platform = self.graph.platform(index).map_err(io::Error::other)?;
+            let platform = platform.as_ref().unwrap_or(&self.job.options.platform);
+            state = Arc::unwrap_or_clone(self.state_of(base, platform)?);
             for text in state.settings.start_stage() {
                 let trigger = dockerfile::trigger(&text, stage.from.line);
                 steps
@@ -176,7 +233,7 @@ impl Stages<'_> {
                 let outcome = self.execute(id, step, index, &mut state)?;
                 let cached = outcome.cached;
                 state.record(step, outcome);
-                Ok(cached)
+                Ok(cached || self.job.imported.has(&state.history))
             })?;
         }
         Some(state)
@@ -242,7 +299,9 @@ impl Stages<'_> {
                 copy::workdir(job, &path, &state.settings.config.user, onto())
             }
             Some(Action::Copy(it)) => copy::copy(job, &it, &files(it.from.as_deref())?, onto()),
-            Some(Action::Run(it)) => run::run(job, id, &it, &state.layers, &files),
+            Some(Action::Run(it)) => {
+                run::run(job, id, &it, &state.layers, &state.platform(), &files)
+            }
         }
     }
 
@@ -252,7 +311,8 @@ impl Stages<'_> {
             None => vec![self.job.context.to_owned()],
             Some(name) => {
                 let origin = self.graph.origin(name, index).map_err(io::Error::other)?;
-                self.job.store().directories(&self.state_of(origin)?.layers)
+                let state = self.state_of(origin, &self.job.options.platform)?;
+                self.job.store().directories(&state.layers)
             }
         };
         Ok(Files {
@@ -261,9 +321,9 @@ impl Stages<'_> {
         })
     }
 
-    fn state_of(&self, origin: Origin) -> io::Result<Arc<State>> {
+    fn state_of(&self, origin: Origin, platform: &ImagePlatform) -> io::Result<Arc<State>> {
         let name = match origin {
-            Origin::Scratch => return Ok(Arc::default()),
+            Origin::Scratch => return Ok(Arc::new(State::empty(platform))),
             Origin::Stage(index) => {
                 let failed = || io::Error::other("an earlier stage failed");
                 return self.stage(index).ok_or_else(failed);
@@ -271,10 +331,13 @@ impl Stages<'_> {
             Origin::Image(name) => name,
         };
         let mut images = self.images.lock().unwrap_or_else(PoisonError::into_inner);
-        let loaded = images.entry(name.clone()).or_default().clone();
+        let loaded = images
+            .entry((name.clone(), platform.clone()))
+            .or_default()
+            .clone();
         drop(images);
         let loaded = loaded.get_or_init(|| {
-            let found = self.job.waiter.wait(self.job.images.find(&name));
+            let found = self.job.waiter.wait(self.job.images.find(&name, platform));
             let digest = found.map_err(|error| error.to_string())??;
             let opened = self.job.store().open_image(&digest);
             let (document, layers) = opened.map_err(|error| error.to_string())?;

@@ -2,5 +2,6 @@
 
 mod cache;
 mod files;
+mod options;
 mod rig;
 mod steps;

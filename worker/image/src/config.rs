@@ -8,6 +8,7 @@ use skep_proto::image::Digest;
 use skep_proto::spec::{HealthCheck, HealthTest};
 
 use super::error::{ImageError, malformed};
+use super::platform::ImagePlatform;
 
 /// The part of an image's configuration used to create a container. Absent and null mean empty.
 #[derive(Clone, PartialEq, Eq, Debug, Default, Serialize, Deserialize)]
@@ -122,6 +123,12 @@ pub(super) struct Document {
     pub(super) architecture: String,
     #[serde(default, deserialize_with = "or_default")]
     pub(super) os: String,
+    #[serde(
+        default,
+        deserialize_with = "or_default",
+        skip_serializing_if = "String::is_empty"
+    )]
+    pub(super) variant: String,
     #[serde(default, deserialize_with = "or_default")]
     pub(super) config: ImageConfig,
     pub(super) rootfs: RootfsIds,
@@ -175,10 +182,15 @@ impl Document {
         serde_json::from_slice(bytes).map_err(|error| malformed("the image's configuration", error))
     }
 
-    /// Serializes a configuration with these layers for this machine. The output is deterministic.
-    pub(super) fn write(config: &ImageConfig, diff_ids: &[Digest]) -> Result<Vec<u8>, ImageError> {
+    /// Serializes a configuration with these layers. The output is deterministic.
+    pub(super) fn write(
+        config: &ImageConfig,
+        diff_ids: &[Digest],
+        platform: &ImagePlatform,
+    ) -> Result<Vec<u8>, ImageError> {
         let document = Self {
-            architecture: architecture().to_owned(),
+            architecture: platform.architecture().to_owned(),
+            variant: platform.variant().to_owned(),
             os: "linux".to_owned(),
             config: config.clone(),
             rootfs: RootfsIds {

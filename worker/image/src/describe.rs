@@ -44,7 +44,7 @@ impl Store {
         Ok(json!({
             "Id": stored.digest.to_string(),
             "RepoTags": self.names_of(&stored.digest),
-            "RepoDigests": repo_digests(&self.names_of(&stored.digest), stored.digest),
+            "RepoDigests": repo_digests(&self.names_of(&stored.digest), self.pushed_digest(stored).unwrap_or(stored.digest)),
             "Created": take("created"),
             "Author": take("author"),
             "Architecture": take("architecture"),

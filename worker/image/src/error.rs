@@ -11,6 +11,14 @@ use skep_fs::disk_space;
 /// Why an image cannot be stored or used.
 #[derive(Debug, thiserror::Error)]
 pub enum ImageError {
+    /// An image lacks the platform that a user has chosen.
+    #[error("the image is not available for {platform}; it has {found}")]
+    OtherPlatform {
+        /// The chosen one.
+        platform: String,
+        /// Those that it has.
+        found: String,
+    },
     /// A file system operation failed.
     #[error("cannot {act} {object}: {source}")]
     Files {

@@ -242,7 +242,7 @@ impl Store {
                     tasks: tasks.join(", "),
                 });
             }
-            for name in self.names_of(digest) {
+            for name in self.keys_of(digest) {
                 self.forget_name(&name)?;
             }
             // A name that outlived the record would bring the image back.
@@ -282,6 +282,9 @@ impl Store {
             if self.take_away(&path, |kept| &kept.1)? {
                 collected.layers += 1;
             }
+        }
+        for path in self.unneeded("gzip", &blobs)? {
+            remove_file(&path)?;
         }
         for path in self.unneeded("partial", &blobs)? {
             if self.take_away(&path, |kept| &kept.0)? {

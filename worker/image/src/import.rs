@@ -10,6 +10,7 @@ use super::config::{Document, ImageConfig};
 use super::error::{ImageError, IoContext};
 use super::layer::LayerWriter;
 use super::manifest::{Manifest, Part};
+use super::platform::ImagePlatform;
 use super::store::Store;
 use super::unpack::Window;
 
@@ -24,9 +25,19 @@ impl Store {
         reader: &mut dyn Read,
         config: &ImageConfig,
     ) -> Result<Loaded, ImageError> {
+        self.import_for(reader, config, &ImagePlatform::default())
+    }
+
+    /// Like [`Store::import`], for files of any platform.
+    pub fn import_for(
+        &self,
+        reader: &mut dyn Read,
+        config: &ImageConfig,
+        platform: &ImagePlatform,
+    ) -> Result<Loaded, ImageError> {
         let what = "the root file system";
         self.bring(what, reader, |reader| {
-            self.import_layer(what, reader, config)
+            self.import_layer(what, reader, config, platform)
         })
     }
 
@@ -35,6 +46,7 @@ impl Store {
         what: &str,
         reader: &mut dyn Read,
         config: &ImageConfig,
+        platform: &ImagePlatform,
     ) -> Result<Loaded, ImageError> {
         let read_error = |source| ImageError::Read {
             what: what.to_owned(),
@@ -57,7 +69,7 @@ impl Store {
         // Committing the layer syncs the whole file system, which makes the blob durable too.
         let (diff_id, _) = layer.commit(self, what, None)?;
         let (digest, size) = blob.commit(self)?;
-        self.of_one_layer(Part { digest, size }, diff_id, config)
+        self.of_one_layer(Part { digest, size }, diff_id, config, platform)
     }
 
     /// Creates an image from one layer whose blob and directory are already stored.
@@ -66,8 +78,9 @@ impl Store {
         layer: Part,
         diff_id: Digest,
         config: &ImageConfig,
+        platform: &ImagePlatform,
     ) -> Result<Loaded, ImageError> {
-        let config = Document::write(config, &[diff_id])?;
+        let config = Document::write(config, &[diff_id], platform)?;
         let manifest = Manifest {
             config: Part {
                 digest: self.put(&config)?,

@@ -29,6 +29,19 @@ pub struct CachedLayer {
     pub created: i64,
 }
 
+/// A layer of the build cache.
+#[derive(Clone, Copy, Debug)]
+pub struct CacheEntry {
+    /// The digest of its uncompressed stream.
+    pub diff_id: Digest,
+    /// The size of its blob.
+    pub bytes: u64,
+    /// Whether an image has it.
+    pub shared: bool,
+    /// Its last use.
+    pub used: SystemTime,
+}
+
 /// Content of `cached/HEX`.
 #[derive(Clone, Debug, Serialize, Deserialize)]
 struct Record {
@@ -135,6 +148,30 @@ impl Store {
         Ok(())
     }
 
+    fn layers_of_images(&self) -> BTreeSet<Digest> {
+        let images = self.images();
+        let parts = images.iter().flat_map(|image| &image.parts);
+        parts.map(|(_, diff_id)| *diff_id).collect()
+    }
+
+    /// Returns each cached layer once. Blocks.
+    pub fn cache_entries(&self) -> Vec<CacheEntry> {
+        let (shared, cached) = (self.layers_of_images(), self.keep().layers.cached.clone());
+        let mut found = BTreeMap::new();
+        for (key, part) in cached.iter().filter_map(|(key, it)| Some((key, it.0?))) {
+            let used = fs::metadata(self.cached_path(key)).and_then(|about| about.modified());
+            let used = used.unwrap_or(SystemTime::UNIX_EPOCH);
+            let entry = found.entry(part.diff_id).or_insert(CacheEntry {
+                diff_id: part.diff_id,
+                bytes: part.blob.size,
+                shared: shared.contains(&part.diff_id),
+                used,
+            });
+            entry.used = entry.used.max(used);
+        }
+        found.into_values().collect()
+    }
+
     /// Forgets the cached steps that were last used before `before`, and removes their layers. Unless `all` is set, it
     /// keeps those that take no space, because an image has their layer or they have none. Blocks.
     pub fn prune_cached_layers(
@@ -142,9 +179,7 @@ impl Store {
         all: bool,
         before: SystemTime,
     ) -> Result<Collected, ImageError> {
-        let images = self.images();
-        let parts = images.iter().flat_map(|image| &image.parts);
-        let shared: BTreeSet<Digest> = parts.map(|(_, diff_id)| *diff_id).collect();
+        let shared = self.layers_of_images();
         {
             let mut keep = self.keep();
             for (key, (part, _)) in keep.layers.cached.clone() {

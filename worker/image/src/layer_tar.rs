@@ -158,6 +158,13 @@ impl<'a> LayerTar<'a> {
         written.map_err(|error| at(&entry.path, &error))
     }
 
+    /// Hides a file or a directory of the lower layers.
+    pub fn remove(&mut self, path: &Path) -> io::Result<()> {
+        let mut name = OsString::from(WHITEOUT);
+        name.push(path.file_name().unwrap_or_default());
+        self.mark(path.with_file_name(name))
+    }
+
     /// Makes no later entry a hard link to an earlier one, which may have been replaced by then.
     pub fn forget_links(&mut self) {
         self.links.clear();
@@ -175,9 +182,7 @@ impl<'a> LayerTar<'a> {
             let source = upper.join(&path);
             let about = fs::symlink_metadata(&source).map_err(|error| at(&path, &error))?;
             if is_whiteout(&about) {
-                let mut name = OsString::from(WHITEOUT);
-                name.push(path.file_name().unwrap_or_default());
-                self.mark(path.with_file_name(name))?;
+                self.remove(&path)?;
                 continue;
             }
             let Some(entry) = Entry::read(&source, &about, path.clone())? else {

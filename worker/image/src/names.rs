@@ -1,9 +1,12 @@
 //! Image names on this node. Each name is its own file, so names change independently.
+//!
+//! An image of another platform is stored under `NAME PLATFORM`. So it never takes a name from an image that this node
+//! can run, and tasks do not find it in place of one.
 
 use std::collections::BTreeMap;
 use std::fs;
 use std::path::PathBuf;
-use std::sync::{MutexGuard, PoisonError};
+use std::sync::{Arc, MutexGuard, PoisonError};
 
 use serde::{Deserialize, Serialize};
 use skep_proto::image::Digest;
@@ -12,7 +15,8 @@ use super::blob::digest_of;
 use super::error::{ImageError, malformed};
 use super::files;
 use super::gc::remove_file;
-use super::store::{Store, entries};
+use super::platform::ImagePlatform;
+use super::store::{Store, StoredImage, entries};
 
 const VERSION: u32 = 1;
 
@@ -22,6 +26,17 @@ struct Record {
     version: u32,
     name: String,
     digest: String,
+}
+
+fn key(name: &str, platform: &ImagePlatform) -> String {
+    match platform.is_own() {
+        true => name.to_owned(),
+        false => format!("{name} {platform}"),
+    }
+}
+
+fn name_in(key: &str) -> &str {
+    key.split_once(" linux/").map_or(key, |(name, _)| name)
 }
 
 impl Store {
@@ -60,14 +75,13 @@ impl Store {
         Ok(names)
     }
 
-    /// Points a name at a stored image, moving it from another image if necessary. Blocks.
+    /// Points a name at a stored image, moving it from another image of its platform if necessary. Blocks.
     ///
     /// # Errors
     /// Fails if the image is not in the store.
     pub fn set_name(&self, name: &str, digest: Digest) -> Result<(), ImageError> {
-        if self.image(&digest).is_none() {
-            return Err(ImageError::Absent(digest));
-        }
+        let image = self.image(&digest).ok_or(ImageError::Absent(digest))?;
+        let name = &key(name, &image.platform);
         let record = Record {
             version: VERSION,
             name: name.to_owned(),
@@ -80,21 +94,59 @@ impl Store {
         Ok(())
     }
 
-    /// Resolves a name on this node. The name is in familiar form and includes its tag.
+    /// Resolves a name for this node's platform. The name is in familiar form and includes its tag.
     pub fn named(&self, name: &str) -> Option<Digest> {
         self.by_name().get(name).copied()
     }
 
-    /// All names, ascending.
+    /// Returns the images of all platforms that have a name, the one of this node's first.
+    pub fn all_named(&self, name: &str) -> Vec<Arc<StoredImage>> {
+        let digests: Vec<Digest> = {
+            let names = self.by_name();
+            let from = names.range(name.to_owned()..);
+            let named = from.take_while(|(key, _)| name_in(key) == name);
+            named.map(|(_, digest)| *digest).collect()
+        };
+        digests.iter().filter_map(|it| self.image(it)).collect()
+    }
+
+    /// Resolves a name for a platform.
+    pub fn named_for(&self, name: &str, platform: &ImagePlatform) -> Option<Arc<StoredImage>> {
+        self.all_named(name)
+            .into_iter()
+            .find(|it| it.platform == *platform)
+    }
+
+    /// All names, ascending. One that several platforms have refers to the image of this node's.
     pub fn names(&self) -> BTreeMap<String, Digest> {
-        self.by_name().clone()
+        let mut names = BTreeMap::new();
+        for (key, digest) in self.by_name().iter() {
+            names.entry(name_in(key).to_owned()).or_insert(*digest);
+        }
+        names
     }
 
     /// Names of an image, ascending.
     pub fn names_of(&self, digest: &Digest) -> Vec<String> {
+        let mut names =
+            Vec::from_iter(self.keys_of(digest).iter().map(|it| name_in(it).to_owned()));
+        names.dedup();
+        names
+    }
+
+    pub(super) fn keys_of(&self, digest: &Digest) -> Vec<String> {
         let names = self.by_name();
         let of = names.iter().filter(|(_, named)| *named == digest);
-        of.map(|(name, _)| name.clone()).collect()
+        of.map(|(key, _)| key.clone()).collect()
+    }
+
+    /// Removes a name from one image, whatever its platform. Blocks.
+    pub fn untag(&self, name: &str, digest: &Digest) -> Result<(), ImageError> {
+        let mut keys = self
+            .keys_of(digest)
+            .into_iter()
+            .filter(|it| name_in(it) == name);
+        keys.try_for_each(|key| self.forget_name(&key).map(drop))
     }
 
     /// Removes a name and returns whether it existed. Blocks.

@@ -1,5 +1,6 @@
 //! Opens the parts of an image for a push, and finds the repositories that may have them already.
 
+use std::collections::BTreeMap;
 use std::fs::{self, File};
 use std::sync::Arc;
 
@@ -7,8 +8,9 @@ use bytes::Bytes;
 use serde_json::Value;
 use skep_proto::image::Digest;
 
+use super::blob::digest_of;
 use super::error::{ImageError, malformed};
-use super::manifest::{self, INDEX_TYPES, MANIFEST_TYPE, Manifest};
+use super::manifest::{self, INDEX_TYPES, MANIFEST_TYPE, Manifest, Part};
 use super::registry::Reference;
 use super::store::{Store, StoredImage};
 
@@ -24,23 +26,64 @@ pub struct Outgoing {
     pub(super) config: OutgoingBlob,
     /// Without duplicates.
     pub(super) layers: Vec<OutgoingBlob>,
+    pub(super) store: Store,
 }
 
 /// A manifest or an index.
-#[derive(Debug)]
+#[derive(Clone, Debug)]
 pub(super) struct OutgoingDocument {
     pub(super) digest: Digest,
     pub(super) media_type: String,
     pub(super) bytes: Bytes,
 }
 
-#[derive(Debug)]
+#[derive(Clone, Debug)]
 pub(super) struct OutgoingBlob {
     pub(super) digest: Digest,
+    /// Its digest in the store, by which its progress is shown.
+    pub(super) stored: Digest,
+    /// Whether it is a plain layer that is to be compressed.
+    pub(super) is_plain: bool,
+    /// What compressing it gave before.
+    pub(super) gzip: Option<Part>,
     pub(super) size: u64,
     pub(super) file: Arc<File>,
     /// Other repositories of the registry that may have it, the most likely first.
     pub(super) sources: Vec<String>,
+}
+
+impl OutgoingDocument {
+    /// Returns this manifest with compressed layers in place of the plain ones that have these digests.
+    pub(super) fn with_layers(
+        &self,
+        compressed: &BTreeMap<Digest, Part>,
+    ) -> Result<Self, ImageError> {
+        if compressed.is_empty() {
+            return Ok(self.clone());
+        }
+        let mut fields: Value = serde_json::from_slice(&self.bytes)
+            .map_err(|error| malformed("the manifest", error))?;
+        let layers = fields.get_mut("layers").and_then(Value::as_array_mut);
+        for layer in layers.into_iter().flatten() {
+            let digest = layer["digest"]
+                .as_str()
+                .and_then(|it| it.parse::<Digest>().ok());
+            if let Some(part) = digest.and_then(|it| compressed.get(&it)) {
+                layer["digest"] = part.digest.to_string().into();
+                layer["size"] = part.size.into();
+                layer["mediaType"] = match self.media_type == MANIFEST_TYPE {
+                    true => "application/vnd.oci.image.layer.v1.tar+gzip".into(),
+                    false => "application/vnd.docker.image.rootfs.diff.tar.gzip".into(),
+                };
+            }
+        }
+        let bytes = fields.to_string().into_bytes();
+        Ok(Self {
+            digest: digest_of(&bytes),
+            media_type: self.media_type.clone(),
+            bytes: bytes.into(),
+        })
+    }
 }
 
 impl Store {
@@ -57,10 +100,13 @@ impl Store {
         let manifest = self.outgoing_document(own, MANIFEST_TYPE)?;
         let parts = Manifest::read(&manifest.bytes)?;
         let neighbours = self.images_in_registry(target);
-        let open = |digest: Digest| {
+        let open = |digest: Digest, is_plain: bool| {
             let (file, size) = self.open_blob(&digest)?;
             Ok::<_, ImageError>(OutgoingBlob {
                 digest,
+                stored: digest,
+                is_plain,
+                gzip: is_plain.then(|| self.known_gzip(&digest)).flatten(),
                 size,
                 file: Arc::new(file),
                 sources: sources(&neighbours, digest),
@@ -69,15 +115,30 @@ impl Store {
         let mut layers: Vec<OutgoingBlob> = Vec::new();
         for layer in &parts.layers {
             if !layers.iter().any(|it| it.digest == layer.digest) {
-                layers.push(open(layer.digest)?);
+                // An index refers to the manifest as it is.
+                let is_plain = index.is_none() && self.compression(&layer.digest).is_empty();
+                layers.push(open(layer.digest, is_plain)?);
             }
         }
         Ok(Outgoing {
             manifest,
             index: index.map(|it| self.outgoing_index(it, own)).transpose()?,
-            config: open(parts.config.digest)?,
+            config: open(parts.config.digest, false)?,
             layers,
+            store: self.clone(),
         })
+    }
+
+    /// Returns the digest that an image has in a registry, if a push has compressed its layers. Blocks.
+    pub fn pushed_digest(&self, image: &StoredImage) -> Option<Digest> {
+        let plain = image.parts.iter().filter(|(blob, diff_id)| blob == diff_id);
+        let compressed = plain.map(|(blob, _)| Some((*blob, self.known_gzip(blob)?)));
+        let compressed = compressed.collect::<Option<BTreeMap<_, _>>>()?;
+        if compressed.is_empty() || image.documents.len() > 2 {
+            return None;
+        }
+        let manifest = self.outgoing_document(image.digest, MANIFEST_TYPE).ok()?;
+        Some(manifest.with_layers(&compressed).ok()?.digest)
     }
 
     fn outgoing_document(

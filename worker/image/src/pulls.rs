@@ -75,6 +75,11 @@ impl Store {
         }
     }
 
+    /// Returns whether an image was fetched under a registry's name. Blocks.
+    pub fn was_pulled(&self, digest: &Digest) -> bool {
+        self.pull_path(digest).exists()
+    }
+
     /// Keeps an image that a user has pulled for some minutes, or until a container has used it. Blocks.
     pub fn await_use(&self, digest: &Digest) {
         self.set_used(digest, SystemTime::now() + USE_AWAITED);

@@ -3,7 +3,8 @@
 //! Below its root: `blobs/sha256/HEX` (verified), `layers/HEX` (unpacked, by diff id), `images/HEX` (one record per
 //! complete image), `kept/HEX` (an empty file that keeps the image if its record is lost), `names/HEX` (name to
 //! digest), `leases/HEX` (parts of running fetches), `partial/HEX` (unverified partial downloads), `rootfs/TASK`
-//! (writable layers of containers), `cached/HEX` (the layer of a build step), `tmp` (cleared at each start) and `lock`.
+//! (writable layers of containers), `cached/HEX` (the layer of a build step), `gzip/HEX` (digest and size of a
+//! blob as it is pushed), `tmp` (cleared at each start) and `lock`.
 
 use std::collections::BTreeMap;
 use std::fs::{self, File};
@@ -20,6 +21,7 @@ use super::fetch::Locks;
 use super::files;
 use super::gc::{GcRoots, remove_file};
 use super::manifest::{self, Manifest};
+use super::platform::ImagePlatform;
 use super::slots::DownloadSlots;
 use skep_fs::{cleanup, tree};
 
@@ -59,6 +61,8 @@ pub struct StoredImage {
     pub size: u64,
     /// How to run it.
     pub config: ImageConfig,
+    /// What it runs on.
+    pub platform: ImagePlatform,
     /// Directories of its layers, topmost first and without duplicates, as overlayfs requires.
     pub layers: Vec<PathBuf>,
     /// Layers by blob and diff id, the lowest first.
@@ -92,6 +96,7 @@ impl Store {
         for part in [
             "blobs/sha256",
             "cached",
+            "gzip",
             "layers",
             "images",
             "kept",
@@ -193,6 +198,7 @@ impl Store {
         Ok(StoredImage {
             digest,
             size: manifest.size().saturating_add(own),
+            platform: ImagePlatform::of_image(&config.architecture, &config.variant),
             config: config.config,
             documents,
             layers: paths,

@@ -4,7 +4,9 @@ use std::net::IpAddr;
 use std::path::PathBuf;
 
 use clap::{Args, Subcommand, ValueEnum};
+use skep_proto::spec::Ulimit;
 
+use crate::args::objects::PruneOptions;
 use crate::args::read;
 
 /// Subcommands of `skep builder`.
@@ -47,15 +49,24 @@ pub struct BuildArgs {
     /// Pull base images even if this node has them.
     #[arg(long)]
     pub pull: bool,
-    /// Network of RUN steps; default is the node's own, like host.
-    #[arg(long, value_name = "MODE", value_parser = ["default", "host", "none"])]
+    /// Network of RUN steps: default, host, none or a bridge network.
+    #[arg(long, value_name = "NETWORK")]
     pub network: Option<String>,
     /// Entry for /etc/hosts in RUN steps.
     #[arg(long = "add-host", value_name = "NAME:ADDRESS", value_parser = read::container::host)]
     pub hosts: Vec<(String, IpAddr)>,
-    /// Fail unless the node has this platform, such as linux/amd64.
+    /// Platform to build for, such as linux/arm64 [default: the node's].
     #[arg(long, value_name = "PLATFORM")]
     pub platform: Option<String>,
+    /// Image built by skep whose steps count as cached; may be repeated.
+    #[arg(long, value_name = "IMAGE")]
+    pub cache_from: Vec<String>,
+    /// Store the changes to the base image as one layer.
+    #[arg(long)]
+    pub squash: bool,
+    /// Limits of RUN steps.
+    #[command(flatten)]
+    pub limits: LimitArgs,
     /// Write the image ID to this file.
     #[arg(long, value_name = "FILE")]
     pub iidfile: Option<PathBuf>,
@@ -74,6 +85,45 @@ pub struct BuildArgs {
     /// Accepted for Docker compatibility; the image is always stored on the node.
     #[arg(long, hide = true)]
     pub load: bool,
+}
+
+/// The limits of each `RUN` step.
+#[derive(Args, Debug, Default)]
+pub struct LimitArgs {
+    /// Memory limit of RUN steps.
+    #[arg(long, short, value_name = "BYTES", value_parser = read::bytes)]
+    pub memory: Option<u64>,
+    /// Limit on memory plus swap; -1 is unlimited swap.
+    #[arg(long, value_name = "BYTES", value_parser = swap, allow_negative_numbers = true)]
+    pub memory_swap: Option<i64>,
+    /// Relative CPU weight of RUN steps.
+    #[arg(long, short, value_name = "N")]
+    pub cpu_shares: Option<u64>,
+    /// Period of --cpu-quota.
+    #[arg(long, value_name = "MICROSECONDS")]
+    pub cpu_period: Option<u64>,
+    /// CPU time of a RUN step in each period.
+    #[arg(long, value_name = "MICROSECONDS")]
+    pub cpu_quota: Option<u64>,
+    /// CPUs that RUN steps may use, such as 0-1,3.
+    #[arg(long, value_name = "LIST")]
+    pub cpuset_cpus: Option<String>,
+    /// Memory nodes that RUN steps may use.
+    #[arg(long, value_name = "LIST")]
+    pub cpuset_mems: Option<String>,
+    /// Size of /dev/shm in RUN steps.
+    #[arg(long, value_name = "BYTES", value_parser = read::bytes)]
+    pub shm_size: Option<u64>,
+    /// Process limit of RUN steps.
+    #[arg(long = "ulimit", value_name = "NAME=SOFT[:HARD]", value_parser = read::container::ulimit)]
+    pub ulimits: Vec<Ulimit>,
+}
+
+fn swap(text: &str) -> Result<i64, String> {
+    match text {
+        "-1" => Ok(-1),
+        _ => read::bytes(text).map(|it| i64::try_from(it).unwrap_or(i64::MAX)),
+    }
 }
 
 /// How a build shows its progress.
@@ -108,12 +158,9 @@ pub struct PruneArgs {
     /// Also forget the steps of existing images, which take no space of their own.
     #[arg(long, short)]
     pub all: bool,
-    /// Only cache that was last used before a time: until=24h or until=2026-03-01T12:00:00Z.
-    #[arg(long, value_name = "until=WHEN", value_parser = read::until)]
-    pub filter: Option<u64>,
-    /// Do not prompt for confirmation.
-    #[arg(long, short)]
-    pub force: bool,
+    /// Filter and confirmation.
+    #[command(flatten)]
+    pub prune: PruneOptions,
 }
 
 fn secret(text: &str) -> Result<SecretArg, String> {

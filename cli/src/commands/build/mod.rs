@@ -19,10 +19,9 @@ use skep_proto::wire::{self, v1};
 use tonic::Code;
 
 use crate::commands::client::{Client, rpc_error};
-use crate::commands::image::local::confirm;
 use crate::login::Logins;
 use crate::output::{self, size::decimal};
-use args::{BuildArgs, BuilderCommand, ProgressArg, PruneArgs, SecretArg};
+use args::{BuildArgs, BuilderCommand, LimitArgs, ProgressArg, PruneArgs, SecretArg};
 use progress::BuildProgress;
 
 /// Runs a `skep builder` command.
@@ -80,6 +79,10 @@ pub(super) async fn image(
         network: args.network.clone().unwrap_or_default(),
         platform: args.platform.clone().unwrap_or_default(),
         hosts: args.hosts.iter().map(host).collect(),
+        limits: Some(limits(&args.limits)),
+        squash: args.squash,
+        cache_from: args.cache_from.clone(),
+        cache_from_only: false,
     };
     options.logins = logins(&options)?;
     let form = if args.quiet {
@@ -107,6 +110,20 @@ pub(super) async fn image(
     }
 }
 
+fn limits(args: &LimitArgs) -> v1::BuildLimits {
+    v1::BuildLimits {
+        memory: args.memory.unwrap_or(0),
+        memory_swap: args.memory_swap.unwrap_or(0),
+        cpu_shares: args.cpu_shares.unwrap_or(0),
+        cpu_period: args.cpu_period.unwrap_or(0),
+        cpu_quota: args.cpu_quota.unwrap_or(0),
+        cpuset_cpus: args.cpuset_cpus.clone().unwrap_or_default(),
+        cpuset_mems: args.cpuset_mems.clone().unwrap_or_default(),
+        shm_size: args.shm_size.unwrap_or(0),
+        ulimits: args.ulimits.iter().map(Into::into).collect(),
+    }
+}
+
 async fn follow(
     mut responses: tonic::Streaming<v1::BuildProgress>,
     progress: &mut BuildProgress,
@@ -128,7 +145,7 @@ async fn follow(
             Some(Event::Finished(step)) => progress.finished(&step),
             Some(Event::Warning(text)) => progress.line(&format!("Warning: {text}")),
             Some(Event::Image(image)) => return Ok(wire::digest(&image.digest, "digest")?),
-            None => {}
+            Some(Event::Exited(_)) | None => {}
         }
     }
 }
@@ -158,7 +175,10 @@ fn logins(options: &v1::BuildOptions) -> anyhow::Result<BTreeMap<String, v1::Reg
     let registries = match &options.dockerfile_text {
         None => stored.registries(),
         Some(text) => {
+            let platform = skep_image::ImagePlatform::chosen(&options.platform);
+            let sources = options.cache_from.clone();
             let options = skep_builder::Options {
+                platform: platform.map_err(anyhow::Error::msg)?.unwrap_or_default(),
                 dockerfile: options.dockerfile.clone(),
                 target: Some(options.target.clone()).filter(|it| !it.is_empty()),
                 args: options.args.clone(),
@@ -167,6 +187,7 @@ fn logins(options: &v1::BuildOptions) -> anyhow::Result<BTreeMap<String, v1::Reg
             let images = skep_builder::base_images(text, &options)?;
             images
                 .iter()
+                .chain(&sources)
                 .map(|it| split_registry(it).0.to_owned())
                 .collect()
         }
@@ -183,10 +204,10 @@ fn logins(options: &v1::BuildOptions) -> anyhow::Result<BTreeMap<String, v1::Reg
 }
 
 async fn prune(client: &Client, args: &PruneArgs) -> anyhow::Result<()> {
-    if !args.force && !confirm("This removes build cache from this node. Are you sure? [y/N] ")? {
+    if !args.prune.confirms("build cache")? {
         return Ok(());
     }
-    let reclaimed = decimal(prune_now(client, args.all, args.filter).await?);
+    let reclaimed = decimal(prune_now(client, args.all, args.prune.filter).await?);
     Ok(output::line(&format!(
         "Total reclaimed space: {reclaimed}"
     ))?)

@@ -4,8 +4,7 @@ use std::path::PathBuf;
 
 use clap::{Args, Subcommand, ValueEnum};
 
-use crate::args::objects::{InspectArgs, ListArgs};
-use crate::args::read;
+use crate::args::objects::{InspectArgs, ListArgs, PruneOptions};
 
 /// Subcommands of `skep image`.
 #[derive(Subcommand, Debug)]
@@ -45,7 +44,7 @@ pub enum ImageCommand {
 pub struct PullArgs {
     /// `NAME[:TAG][@DIGEST]`
     pub name: String,
-    /// Fail unless this is the node's platform and the image is available for it.
+    /// Platform to pull [default: the node's].
     #[arg(long, value_name = "OS/ARCH")]
     pub platform: Option<String>,
     /// Print only the image name.
@@ -61,6 +60,9 @@ pub struct PushArgs {
     /// Push all tags that this node has of the repository.
     #[arg(long, short)]
     pub all_tags: bool,
+    /// Platform, if this node has the name for several.
+    #[arg(long, value_name = "OS/ARCH")]
+    pub platform: Option<String>,
     /// Print only the image name.
     #[arg(long, short)]
     pub quiet: bool,
@@ -108,7 +110,7 @@ pub struct RmArgs {
     /// Names, digests or digest prefixes.
     #[arg(required = true, value_name = "IMAGE")]
     pub images: Vec<String>,
-    /// Remove all tags of the image.
+    /// Remove all tags of the image, and also a copy that the cluster keeps for a service.
     #[arg(long, short)]
     pub force: bool,
 }
@@ -119,12 +121,9 @@ pub struct PruneArgs {
     /// Also remove tagged images.
     #[arg(long, short)]
     pub all: bool,
-    /// Only images created before a time: until=24h or until=2026-03-01T12:00:00Z.
-    #[arg(long, value_name = "until=WHEN", value_parser = read::until)]
-    pub filter: Option<u64>,
-    /// Do not prompt for confirmation.
-    #[arg(long, short)]
-    pub force: bool,
+    /// Filter and confirmation.
+    #[command(flatten)]
+    pub prune: PruneOptions,
 }
 
 /// Arguments of `skep image df`.
@@ -144,6 +143,9 @@ pub struct SaveArgs {
     /// Write to this file [default: standard output].
     #[arg(long, short, value_name = "FILE")]
     pub output: Option<PathBuf>,
+    /// Platform, if this node has the name for several.
+    #[arg(long, value_name = "OS/ARCH")]
+    pub platform: Option<String>,
 }
 
 /// Arguments of `skep image load`.
@@ -167,6 +169,9 @@ pub struct ImportArgs {
     /// Apply a Dockerfile instruction to the image, such as 'CMD ["/app"]' or 'ENV MODE=live'.
     #[arg(long, short, value_name = "INSTRUCTION")]
     pub change: Vec<String>,
+    /// Platform of the files [default: the node's].
+    #[arg(long, value_name = "OS/ARCH")]
+    pub platform: Option<String>,
 }
 
 /// Arguments of `skep login`.

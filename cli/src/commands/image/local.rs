@@ -10,7 +10,7 @@ use skep_proto::wire::{self, v1};
 
 use super::args::{DfArgs, HistoryArgs, PruneArgs, RmArgs, TagArgs};
 use crate::args::Format;
-use crate::args::objects::InspectArgs;
+use crate::args::objects::{InspectArgs, PruneOptions};
 use crate::commands::client::{Client, rpc_error};
 use crate::commands::objects::for_each;
 use crate::commands::rows::{ago, stamp};
@@ -140,14 +140,10 @@ pub(super) async fn prune(client: &Client, args: PruneArgs) -> anyhow::Result<Ex
     } else {
         "all unused untagged images"
     };
-    if !args.force
-        && !confirm(&format!(
-            "This removes {which} from this node. Are you sure? [y/N] "
-        ))?
-    {
+    if !args.prune.confirms(which)? {
         return Ok(ExitCode::SUCCESS);
     }
-    let reclaimed = prune_now(client, args.all, args.filter).await?;
+    let reclaimed = prune_now(client, args.all, args.prune.filter).await?;
     output::line(&format!("Total reclaimed space: {}", size(reclaimed)))?;
     Ok(ExitCode::SUCCESS)
 }
@@ -158,11 +154,25 @@ pub async fn prune_now(client: &Client, all: bool, before_ms: Option<u64>) -> an
     let response = client
         .images
         .clone()
-        .prune(v1::PruneImagesRequest { all, before_ms })
+        .prune(v1::PruneImagesRequest {
+            all,
+            before_ms,
+            only: None,
+        })
         .await;
     let response = response.map_err(|status| rpc_error(&status))?.into_inner();
     response.removed.iter().try_for_each(show)?;
     Ok(response.reclaimed)
+}
+
+impl PruneOptions {
+    /// Asks whether to remove `what`, unless `--force` is given.
+    pub(in crate::commands) fn confirms(&self, what: &str) -> anyhow::Result<bool> {
+        Ok(self.force
+            || confirm(&format!(
+                "This removes {what} from this node. Are you sure? [y/N] "
+            ))?)
+    }
 }
 
 /// Prompts for confirmation. Fails without a terminal, where `--force` is required.

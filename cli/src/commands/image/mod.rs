@@ -73,6 +73,7 @@ async fn import(client: &Client, args: ImportArgs) -> anyhow::Result<ExitCode> {
         name: args.name,
         settings: Some(v1::ImportSettings {
             changes: args.change,
+            platform: args.platform.unwrap_or_default(),
             ..Default::default()
         }),
         ..Default::default()
@@ -121,10 +122,16 @@ struct ImageRow {
     created: String,
     /// Whether it is untagged.
     dangling: bool,
+    /// Its platform, if it is on this node and for another.
+    #[serde(skip_serializing_if = "String::is_empty")]
+    platform: String,
 }
 
 const COLUMNS: &[Column<ImageRow>] = &[
-    ("NAME", |row, _| row.name.clone()),
+    ("NAME", |row, _| match row.platform.as_str() {
+        "" => row.name.clone(),
+        platform => format!("{} ({platform})", row.name),
+    }),
     ("DIGEST", |row, width| width.text(&row.digest)),
     ("SIZE", |row, _| local::size(row.size)),
     ("NODES", |row, _| row.nodes.to_string()),
@@ -191,6 +198,7 @@ async fn ls(client: &Client, args: LsArgs) -> anyhow::Result<ExitCode> {
                 nodes: 1,
                 here: true,
                 created: image.created.clone(),
+                platform: image.platform.clone(),
             });
         }
     }
@@ -228,6 +236,7 @@ async fn in_cluster(client: &Client, here: &[v1::NodeImage]) -> anyhow::Result<V
             here: held.is_some(),
             created: held.map(|held| held.created.clone()).unwrap_or_default(),
             dangling: false,
+            platform: held.map(|held| held.platform.clone()).unwrap_or_default(),
         });
     }
     Ok(rows)

@@ -15,6 +15,7 @@ pub(super) async fn run(client: &Client, args: PullArgs) -> anyhow::Result<ExitC
     let message = v1::PullRequest {
         name: args.name.clone(),
         platform: args.platform.unwrap_or_default(),
+        prefer_cluster: false,
         auth: login::of_image(&args.name)?
             .as_ref()
             .map(v1::RegistryAuth::from),

@@ -18,6 +18,7 @@ pub(super) async fn run(client: &Client, args: PushArgs) -> anyhow::Result<ExitC
             .as_ref()
             .map(v1::RegistryAuth::from),
         all_tags: args.all_tags,
+        platform: args.platform.unwrap_or_default(),
     };
     let response = client.images.clone().push(message).await;
     let mut updates = response.map_err(|status| rpc_error(&status))?.into_inner();

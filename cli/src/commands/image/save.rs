@@ -14,6 +14,7 @@ use crate::commands::client::{Client, rpc_error};
 pub(super) async fn run(client: &Client, args: SaveArgs) -> anyhow::Result<ExitCode> {
     let message = v1::SaveImagesRequest {
         references: args.images,
+        platform: args.platform.unwrap_or_default(),
     };
     let response = client.images.clone().save(message).await;
     let chunks = response.map_err(|status| rpc_error(&status))?.into_inner();

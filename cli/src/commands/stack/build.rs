@@ -4,10 +4,13 @@ use std::collections::BTreeMap;
 
 use anyhow::Context;
 use skep_deploy::stack::{DesiredStack, ServiceBuild};
+use skep_proto::image::Digest;
+use skep_proto::wire::v1;
+use tonic::{Code, Response};
 
 use crate::commands::build::args::BuildArgs;
 use crate::commands::build::image;
-use crate::commands::client::Client;
+use crate::commands::client::{Client, with_retries};
 use crate::output;
 
 /// Builds the images, and makes the services of `wanted` use exactly those, however tags are resolved.
@@ -43,6 +46,9 @@ pub async fn all(
         let digest = digest.with_context(|| format!("cannot build service {}", build.service))?;
         built.insert(skep_image::familiar(&build.image), digest);
     }
+    for (name, digest) in &built {
+        replicate(client, name, *digest, quiet).await?;
+    }
     for service in &mut wanted.services {
         let image = &mut service.spec.task.container.image;
         let name = skep_image::familiar(&image.name);
@@ -50,6 +56,45 @@ pub async fn all(
             // With its tag, as the cluster stores it; otherwise every deploy would see a change.
             (image.name, image.digest) = (name, Some(*digest));
         }
+    }
+    Ok(())
+}
+
+/// Waits until a second node has the image, so that no rollout depends on this one, or says why none can.
+async fn replicate(client: &Client, name: &str, digest: Digest, quiet: bool) -> anyhow::Result<()> {
+    let mut is_announced = quiet;
+    let reason = loop {
+        let answer = with_retries(|| {
+            let (mut control, image) = (client.control.clone(), digest.0.to_vec());
+            async move {
+                match control
+                    .replicate_image(v1::ReplicateImageRequest { image })
+                    .await
+                {
+                    Err(status) if status.code() == Code::Unimplemented => {
+                        Ok(Response::new(v1::ReplicateImageAnswer {
+                            reason: "the leader runs an older release".to_owned(),
+                            ..Default::default()
+                        }))
+                    }
+                    other => other,
+                }
+            }
+        });
+        let answer = answer
+            .await
+            .with_context(|| format!("cannot copy image {name} to a second node"))?;
+        if !answer.pending {
+            break answer.reason;
+        }
+        if !std::mem::replace(&mut is_announced, true) {
+            output::notice(&format!("Copying {name} to a second node"));
+        }
+    };
+    if !reason.is_empty() {
+        output::notice(&format!(
+            "Warning: image {name} has no second copy: {reason}"
+        ));
     }
     Ok(())
 }

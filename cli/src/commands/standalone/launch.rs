@@ -127,6 +127,7 @@ async fn create_from(
         name: image.to_owned(),
         auth: login::of_image(image)?.as_ref().map(v1::RegistryAuth::from),
         platform: String::new(),
+        prefer_cluster: policy != PullArg::Always,
     };
     let response = client.images.clone().pull(pull).await;
     let mut updates = response.map_err(|status| rpc_error(&status))?.into_inner();

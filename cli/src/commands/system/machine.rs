@@ -274,6 +274,7 @@ pub async fn stored(client: &Client, args: DfArgs) -> anyhow::Result<ExitCode> {
         row("Images", stored.images),
         row("Containers", stored.containers),
         row("Local Volumes", stored.volumes),
+        row("Build Cache", stored.build_cache),
     ];
     let layout = ListLayout {
         columns: COLUMNS,

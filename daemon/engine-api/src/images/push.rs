@@ -4,7 +4,7 @@ use serde_json::json;
 use skep_proto::image::familiar;
 use skep_proto::wire::{self, v1};
 
-use super::{failure, no_platform, repository};
+use super::{failure, platform, repository};
 use crate::error::{Error, Result};
 use crate::request::Call;
 use crate::response::{JSON, Reply, line, streamed};
@@ -12,7 +12,6 @@ use crate::rpc;
 
 /// Pushes the tag in the parameter or in the name, and all tags if there is neither.
 pub async fn push(call: Call) -> Reply {
-    no_platform(&call)?;
     let short = familiar(&call.name);
     let name = match call.param("tag") {
         Some(tag) => format!("{}:{tag}", repository(&short)),
@@ -22,6 +21,7 @@ pub async fn push(call: Call) -> Reply {
         all_tags: !name.rsplit('/').next().is_some_and(|it| it.contains(':')),
         name,
         auth: call.registry_auth()?,
+        platform: platform(&call),
     };
     let mut responses = call.backend.stream(rpc::PUSH_IMAGE, &request).await?;
     let heading = format!("The push refers to repository [{}]", repository(&short));

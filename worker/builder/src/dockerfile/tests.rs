@@ -58,7 +58,7 @@ fn errors_name_the_line() {
         ("FROM a\nRUN", 2, "needs a command"),
         ("FROM a\nRUN <<E\nx", 2, "no end"),
         ("FROM a\nCOPY a <<E\nE", 2, "only be a source"),
-        ("FROM a\nCOPY --parents a b", 2, "--parents is not supp"),
+        ("FROM a\nADD --parents a b", 2, "--parents is not supp"),
         ("FROM a\nRUN --security=insecure a", 2, "not supported"),
         ("FROM a\nCOPY --from a b c", 2, "needs a value"),
         ("FROM a\nADD --link --link a b", 2, "twice"),

@@ -45,6 +45,10 @@ pub struct Copy {
     pub chmod: Option<u32>,
     /// Whether the files of earlier steps are disregarded.
     pub link: bool,
+    /// Whether sources keep their parent directories.
+    pub parents: bool,
+    /// Patterns of files that are left out.
+    pub exclude: Vec<String>,
 }
 
 #[derive(Clone, PartialEq, Eq, Debug)]
@@ -109,20 +113,33 @@ pub fn of(
                 chown: flag("chown")?,
                 chmod: flag("chmod")?.as_deref().map(mount::mode).transpose()?,
                 link: flag("link")?.map_or(Ok(false), |it| mount::boolean(&it))?,
+                parents: flag("parents")?.map_or(Ok(false), |it| mount::boolean(&it))?,
+                exclude: step
+                    .flag("exclude")
+                    .map(|it| expander.word(it))
+                    .collect::<Result<_, _>>()?,
             })));
         }
         _ => return Ok(None),
     };
     let mounts = step.flag("mount");
     let mounts = mounts.map(|text| mount::parse(&expander.word(text)?, &directory));
-    let network = flag("network")?.filter(|name| name != "default");
+    let network = match flag("network")?.as_deref() {
+        None | Some("default") => None,
+        Some(name @ ("host" | "none")) => Some(name.into()),
+        Some(name) => {
+            return Err(format!(
+                "a step cannot use the network \"{name}\"; use default, host or none"
+            ));
+        }
+    };
     Ok(Some(Action::Run(Run {
         args: settings.words(&command),
         script,
         env: expander.variables.clone(),
         user: settings.config.user.clone(),
         mounts: mounts.collect::<Result<_, _>>()?,
-        network: network.map(|name| name.parse()).transpose()?,
+        network: network,
         directory,
     })))
 }

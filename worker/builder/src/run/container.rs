@@ -9,9 +9,10 @@ use std::time::Duration;
 use rustix::net::{AddressFamily, SocketFlags, SocketType};
 use rustix::thread::{LinkNameSpaceType, move_into_link_name_space};
 use rustix::time::{ClockId, clock_gettime};
+use skep_image::ImagePlatform;
 use skep_runtime::bundle::{ContainerPlan, Network};
-use skep_runtime::logs::{Next, Range, Reader};
-use skep_runtime::runtime::{Container, RuntimeError};
+use skep_runtime::logs::{Next, Range, Reader, Stream};
+use skep_runtime::runtime::{Container, Ended, RuntimeError};
 
 use crate::job::{Job, with_causes};
 use crate::options::Event;
@@ -21,22 +22,53 @@ const POLL_INTERVAL: Duration = Duration::from_millis(50);
 /// A container is killed this long after the daemon, even if the daemon is never started again.
 const LEASE: Duration = Duration::from_secs(120);
 const LEASE_RENEWAL: Duration = Duration::from_secs(10);
+const CANNOT_EXECUTE: i32 = 126;
 
 /// Fails unless the command exits with 0. The container is removed in any case.
-pub fn run(job: &Job<'_>, step: u32, plan: &ContainerPlan) -> io::Result<()> {
+pub fn run(
+    job: &Job<'_>,
+    step: u32,
+    plan: ContainerPlan,
+    platform: &ImagePlatform,
+) -> io::Result<()> {
     let (runtime, handle) = (job.shared.runtime()?, &job.waiter.handle);
-    let container = handle.block_on(runtime.create(&plan.bundle()));
-    let container = container.map_err(failure)?;
+    let (command, is_offline) = (plan.args.clone(), plan.network == Network::New);
+    let bundle = job.options.limits.bundle(plan).map_err(io::Error::other)?;
+    let container = handle.block_on(runtime.create(&bundle)).map_err(failure)?;
+    let not_started = |error: io::Error| match platform.is_own() {
+        true => error,
+        false => io::Error::other(format!(
+            "{error}; the stage is for {platform}, so RUN needs an emulator in binfmt_misc, such as qemu-user-static, \
+             or a stage with FROM --platform=$BUILDPLATFORM"
+        )),
+    };
     let mut renewals = None;
     let mut execute = || {
         if let Some(namespace) = container.network_namespace()
-            && plan.network == Network::New
+            && is_offline
         {
             raise_loopback(&namespace)?;
         }
-        handle.block_on(container.start()).map_err(failure)?;
+        handle
+            .block_on(container.start())
+            .map_err(failure)
+            .map_err(not_started)?;
         renewals = Some(handle.spawn(renew_lease(container.clone())));
-        follow(job, step, &container)
+        let Ended { code, reason, .. } = follow(job, step, &container)?;
+        let Some(error) = reason.map(io::Error::other) else {
+            return Ok(());
+        };
+        let command = command.clone();
+        job.tell(Event::Exited {
+            step,
+            command,
+            code,
+        });
+        Err(if code == CANNOT_EXECUTE {
+            not_started(error)
+        } else {
+            error
+        })
     };
     let result = execute();
     renewals.inspect(|task| task.abort());
@@ -63,19 +95,22 @@ async fn renew_lease(container: Container) {
     }
 }
 
-fn follow(job: &Job<'_>, step: u32, container: &Container) -> io::Result<()> {
+fn follow(job: &Job<'_>, step: u32, container: &Container) -> io::Result<Ended> {
     let mut log = Reader::open(container.log_path(), Range::default())?;
     loop {
         let wait = async { tokio::time::timeout(POLL_INTERVAL, container.wait()).await };
         let ended = job.waiter.wait(wait)?;
         while let Next::Records(records) = log.read_on()? {
-            let bytes: Vec<u8> = records.into_iter().flat_map(|it| it.line).collect();
-            let text = String::from_utf8_lossy(&bytes).into_owned();
-            job.tell(Event::Output { step, text });
+            for records in records.chunk_by(|one, other| one.stream == other.stream) {
+                let bytes: Vec<u8> = records.iter().flat_map(|it| &it.line).copied().collect();
+                let text = String::from_utf8_lossy(&bytes).into_owned();
+                let stderr = records.iter().any(|it| it.stream == Stream::Errors);
+                job.tell(Event::Output { step, text, stderr });
+            }
             job.waiter.check()?;
         }
         if let Ok(ended) = ended {
-            return ended.reason.map_or(Ok(()), |it| Err(io::Error::other(it)));
+            return Ok(ended);
         }
     }
 }

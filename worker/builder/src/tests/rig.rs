@@ -8,7 +8,7 @@ use std::time::Duration;
 use futures_util::future::BoxFuture;
 use futures_util::{StreamExt, stream};
 use skep_image::layer_tar::{Content, Entry};
-use skep_image::{Store, StoredImage};
+use skep_image::{ImagePlatform, Store, StoredImage};
 use skep_proto::image::Digest;
 use tokio::sync::mpsc;
 
@@ -41,8 +41,17 @@ pub struct Rig {
 struct Named(Store);
 
 impl BaseImages for Named {
-    fn find<'a>(&'a self, name: &'a str) -> BoxFuture<'a, Result<Digest, String>> {
-        Box::pin(async move { self.0.named(name).ok_or(format!("no image {name}")) })
+    fn find<'a>(
+        &'a self,
+        name: &'a str,
+        platform: &'a ImagePlatform,
+    ) -> BoxFuture<'a, Result<Digest, String>> {
+        Box::pin(async move {
+            self.0
+                .named_for(name, platform)
+                .map(|it| it.digest)
+                .ok_or(format!("no image {name}"))
+        })
     }
 }
 

@@ -106,6 +106,9 @@ pub enum RegistryError {
         /// Which file, and why.
         reason: String,
     },
+    /// This node cannot prepare what it is to send.
+    #[error("{0}")]
+    Local(String),
 }
 
 impl RegistryError {

@@ -1,12 +1,17 @@
-//! Pushes an image: its blobs, then its manifest, which is read back. Nothing is converted, so digests stay the same.
+//! Pushes an image: its blobs, then its manifest, which is read back. Plain layers are compressed; nothing else is
+//! converted.
+
+use std::collections::BTreeMap;
 
 use futures_util::future::{BoxFuture, FutureExt};
-use futures_util::stream::{self, StreamExt, TryStreamExt};
+use futures_util::stream::{self, TryStreamExt};
 use reqwest::header::CONTENT_TYPE;
 use skep_proto::image::Digest;
 
 use super::super::blob::digest_of;
-use super::super::outgoing::{Outgoing, OutgoingDocument};
+use super::super::error::ImageError;
+use super::super::manifest::Part;
+use super::super::outgoing::{Outgoing, OutgoingBlob, OutgoingDocument};
 use super::Registries;
 use super::auth::RegistryAuth;
 use super::error::RegistryError;
@@ -44,8 +49,9 @@ impl Registries {
     ) -> BoxFuture<'a, Result<Pushed, RegistryError>> {
         let push = async move {
             let session = with_retries(|| Session::open(self, target, auth).boxed()).await?;
-            session.put_blobs(image, progress).await?;
-            session.put_tag(image).await
+            let compressed = session.put_blobs(image, progress).await?;
+            let manifest = image.manifest.with_layers(&compressed).map_err(local)?;
+            session.put_tag(image, &manifest).await
         };
         push.map(move |result| result.map_err(|error| with_push_hint(error, auth.is_some())))
             .boxed()
@@ -69,35 +75,73 @@ fn with_push_hint(mut error: RegistryError, has_login: bool) -> RegistryError {
     error
 }
 
+fn local(error: ImageError) -> RegistryError {
+    RegistryError::Local(skep_proto::error::with_causes(&error))
+}
+
 impl Session<'_> {
-    async fn put_blobs(&self, image: &Outgoing, progress: &Uploads) -> Result<(), RegistryError> {
+    /// Returns what the plain layers have become.
+    async fn put_blobs(
+        &self,
+        image: &Outgoing,
+        progress: &Uploads,
+    ) -> Result<BTreeMap<Digest, Part>, RegistryError> {
         // Only layers are shown.
         let hidden = Uploads::default();
         let mut uploads = Vec::new();
         for layer in &image.layers {
-            progress.set(layer.digest, layer.size, UploadState::Waiting);
-            uploads.push(self.put_blob(layer, progress).boxed());
+            progress.set(layer.stored, layer.size, UploadState::Waiting);
+            uploads.push(self.put_part(image, layer, progress).boxed());
         }
-        uploads.push(self.put_blob(&image.config, &hidden).boxed());
-        let mut running = stream::FuturesUnordered::new();
+        uploads.push(self.put_part(image, &image.config, &hidden).boxed());
+        let (mut running, mut compressed) = (stream::FuturesUnordered::new(), BTreeMap::new());
         for upload in uploads {
             if running.len() == PARALLEL_UPLOADS {
-                running.next().await.transpose()?;
+                compressed.extend(running.try_next().await?.flatten());
             }
             running.push(upload);
         }
-        while running.try_next().await?.is_some() {}
-        Ok(())
+        while let Some(ended) = running.try_next().await? {
+            compressed.extend(ended);
+        }
+        Ok(compressed)
+    }
+
+    /// If it compresses the blob, it returns the stored digest with what was sent.
+    async fn put_part(
+        &self,
+        image: &Outgoing,
+        blob: &OutgoingBlob,
+        progress: &Uploads,
+    ) -> Result<Option<(Digest, Part)>, RegistryError> {
+        if !blob.is_plain {
+            return self.put_blob(blob, progress).await.map(|()| None);
+        }
+        if let Some(known) = blob.gzip {
+            let path = format!("blobs/{}", known.digest);
+            if with_retries(|| self.has(&path).boxed()).await? {
+                progress.set(blob.stored, known.size, UploadState::Present);
+                return Ok(Some((blob.stored, known)));
+            }
+        }
+        let compressed = image.store.gzip(blob).await.map_err(local)?;
+        self.put_blob(&compressed, progress).await?;
+        let (digest, size) = (compressed.digest, compressed.size);
+        Ok(Some((blob.stored, Part { digest, size })))
     }
 
     /// This node has only one manifest of an index, so the index can be pushed only if the repository has the others.
-    async fn put_tag(&self, image: &Outgoing) -> Result<Pushed, RegistryError> {
-        let mut tagged = &image.manifest;
+    async fn put_tag(
+        &self,
+        image: &Outgoing,
+        manifest: &OutgoingDocument,
+    ) -> Result<Pushed, RegistryError> {
+        let mut tagged = manifest;
         if let Some((index, others)) = &image.index
             && self.has_manifests(others).await?
         {
             let digest = tagged.digest.to_string();
-            with_retries(|| self.put_manifest(&image.manifest, &digest).boxed()).await?;
+            with_retries(|| self.put_manifest(manifest, &digest).boxed()).await?;
             tagged = index;
         }
         let tag = &self.context.image.tag;
@@ -106,7 +150,7 @@ impl Session<'_> {
         Ok(Pushed {
             digest: tagged.digest,
             size: tagged.bytes.len() as u64,
-            without_index: image.index.is_some() && tagged.digest == image.manifest.digest,
+            without_index: image.index.is_some() && tagged.digest == manifest.digest,
         })
     }
 

@@ -79,7 +79,14 @@ impl Rig {
         let served = content.clone();
         let fake = Fake::start(move |it| special(it).unwrap_or_else(|| served.respond(it))).await;
         let layer = |size: usize| Tar::new().file("file", &vec![7; size]).done();
-        let sample = Sample::compressed(&[layer(1), layer(1_300_000), layer(1)], <[u8]>::to_vec);
+        // Stored blocks, so that the layer spans several chunks.
+        let gzip = |bytes: &[u8]| {
+            let mut encoder =
+                flate2::write::GzEncoder::new(Vec::new(), flate2::Compression::none());
+            std::io::Write::write_all(&mut encoder, bytes).unwrap();
+            encoder.finish().unwrap()
+        };
+        let sample = Sample::compressed(&[layer(1), layer(1_300_000), layer(1)], gzip);
         let local = TestStore::new();
         let archive = sample.oci_archive(|blob| Some(blob.to_vec()));
         local.store.load(&mut archive.as_slice()).unwrap();
@@ -154,6 +161,44 @@ async fn a_pushed_image_is_pulled_with_its_digest_and_no_blob_is_sent_twice() {
     );
     let pulled = pull(&registries(), &image(&rig.fake), &TestStore::new()).await;
     assert_eq!(pulled, Ok(rig.digest));
+}
+
+#[tokio::test]
+async fn a_plain_layer_is_pushed_compressed_and_always_with_the_same_digest() {
+    let mut rig = Rig::new(|_| None).await;
+    let layer = Tar::new().file("file", &vec![7; 700_000]).done();
+    let imported = rig
+        .local
+        .store
+        .import(&mut layer.as_slice(), &Default::default());
+    rig.digest = imported.unwrap().digest;
+    let (pushed, _) = rig.push().await.unwrap();
+    let stored = rig.local.store.image(&rig.digest).unwrap();
+    assert_eq!(rig.local.store.pushed_digest(&stored), Some(pushed.digest));
+    let plain = digest_of(&layer);
+    let known = rig.local.store.known_gzip(&plain).unwrap();
+    assert!(known.size < 20_000, "{known:?}");
+    assert_eq!(
+        rig.push().await.unwrap(),
+        (pushed, vec![UploadState::Present])
+    );
+    std::fs::write(
+        rig.local.store.root().join("gzip").join(plain.hex()),
+        "12 sha2",
+    )
+    .unwrap();
+    assert_eq!(
+        rig.push().await.unwrap(),
+        (pushed, vec![UploadState::Present])
+    );
+
+    let tag = format!("/v2/app/manifests/{}", image(&rig.fake).tag);
+    let manifest = rig.content.get(&tag).unwrap();
+    assert!(String::from_utf8_lossy(&manifest).contains("tar+gzip"));
+    rig.content
+        .add(&format!("/v2/app/manifests/{}", pushed.digest), &manifest);
+    let pulled = pull(&registries(), &image(&rig.fake), &TestStore::new()).await;
+    assert_eq!(pulled, Ok(pushed.digest));
 }
 
 #[tokio::test]

@@ -82,7 +82,7 @@ impl Session<'_> {
                 let result = self.put_blob_once(blob, progress).await;
                 let state = result.as_ref().map_or(UploadState::Retrying, Clone::clone);
                 if result.as_ref().err().is_none_or(RegistryError::passes) {
-                    progress.set(blob.digest, blob.size, state);
+                    progress.set(blob.stored, blob.size, state);
                 }
                 result.map(drop)
             }
@@ -200,7 +200,7 @@ impl Session<'_> {
         };
         let sent = tokio::select! {
             sent = self.send(None, &request) => sent,
-            () = stalled(progress, blob.digest, blob.size) => return Err(interrupted("has stalled")),
+            () = stalled(progress, blob.stored, blob.size) => return Err(interrupted("has stalled")),
         };
         match sent {
             // The registry has restarted, or another of its replicas has responded.
@@ -229,7 +229,7 @@ async fn stalled(progress: &Uploads, digest: Digest, size: u64) {
 
 /// Streams a blob from its file.
 fn body(blob: &OutgoingBlob, progress: &Uploads) -> Body {
-    let (digest, size) = (blob.digest, blob.size);
+    let (digest, size) = (blob.stored, blob.size);
     let (file, progress) = (blob.file.clone(), progress.clone());
     Body::wrap_stream(stream::try_unfold(0, move |offset: u64| {
         let (file, progress) = (file.clone(), progress.clone());
