@@ -18,17 +18,21 @@ use skep_proto::view::NetworkView;
 
 use crate::descriptors;
 use crate::error::NetError;
+use crate::interfaces::{InterfaceOptions, shows};
 use crate::kernel::{Kernel, KernelError};
-use crate::names::{self, Ns, SHARED_PARENT, SHARED_PORT, task_ns};
+use crate::names::{Ns, SHARED_PARENT, SHARED_PORT, task_ns};
 use crate::plan::{self, Wire, host};
 use crate::publish;
 use crate::reconcile::{AttachedTask, CurrentView, Inner, Netd};
-use crate::record::{self, EndpointRecord, PortRecord, Record};
+use crate::record::{self, EndpointRecord, Record, record_of};
 use crate::step::Step;
 
 /// How long a task waits for a view that contains its network. The same manager sends both, but a view with
 /// thousands of ports takes seconds to apply on a busy node.
-const VIEW_TIMEOUT: Duration = Duration::from_secs(30);
+pub(crate) const VIEW_TIMEOUT: Duration = Duration::from_secs(30);
+
+/// The networks of a container, and the options of a standalone one.
+type Wanted<'a> = (&'a [AssignedAttachment], Option<&'a InterfaceOptions>);
 
 /// A port published only on the node that runs the task.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -104,8 +108,20 @@ impl<K: Kernel> Netd<K> {
         ports: &[HostPort],
         dns: &DnsConfig,
     ) -> Result<(), NetError> {
+        self.attach_as(task, netns, (attachments, None), ports, dns)
+            .await
+    }
+
+    pub(crate) async fn attach_as(
+        &self,
+        task: TaskId,
+        netns: Option<OwnedFd>,
+        wanted @ (attachments, _): Wanted<'_>,
+        ports: &[HostPort],
+        dns: &DnsConfig,
+    ) -> Result<(), NetError> {
         let late = tokio::time::Instant::now() + VIEW_TIMEOUT;
-        let mut current = self.await_networks(attachments, late).await?;
+        let mut current = self.await_networks(task, attachments, late).await?;
         let ns = task_ns(&task.to_string());
         let ready = match netns {
             Some(fd) => self.kernel.pin_namespace(&ns, fd).await,
@@ -113,14 +129,11 @@ impl<K: Kernel> Netd<K> {
         };
         ready.map_err(|source| NetError::Prepare { task, source })?;
         let attached = loop {
-            match self
-                .attach_all(task, current, attachments, ports, dns)
-                .await
-            {
+            match self.attach_all(task, current, wanted, ports, dns).await {
                 // The awaited view was stale, and a newer one without the network arrived before the lock was acquired.
                 // Wait for the view that adds the network again.
                 Err(NetError::UnknownNetwork { .. }) => {
-                    match self.await_networks(attachments, late).await {
+                    match self.await_networks(task, attachments, late).await {
                         Ok(newer) => current = newer,
                         Err(error) => break Err(error),
                     }
@@ -141,18 +154,29 @@ impl<K: Kernel> Netd<K> {
         done
     }
 
-    /// Waits until every network was programmed.
-    async fn await_networks(
+    /// Waits until every network was programmed, and until the view shows the addresses of a standalone container.
+    pub(crate) async fn await_networks(
         &self,
+        task: TaskId,
         attachments: &[AssignedAttachment],
         late: tokio::time::Instant,
     ) -> Result<CurrentView, NetError> {
         let missing = |current: &CurrentView| -> Option<NetworkId> {
-            let known = |id| current.view.networks.iter().any(|network| network.id == id);
+            let known = |it: &AssignedAttachment| match task.is_standalone() {
+                true => {
+                    self.is_local(it.network)
+                        || shows(&current.assigned, task, it.network, it.address)
+                }
+                false => current
+                    .view
+                    .networks
+                    .iter()
+                    .any(|network| network.id == it.network),
+            };
             attachments
                 .iter()
-                .map(|one| one.network)
-                .find(|id| !known(*id) && !self.is_local(*id))
+                .find(|it| !known(it))
+                .map(|it| it.network)
         };
         let mut views = self.view.subscribe();
         let all = views.wait_for(|current| {
@@ -176,7 +200,7 @@ impl<K: Kernel> Netd<K> {
         &self,
         task: TaskId,
         awaited: CurrentView,
-        attachments: &[AssignedAttachment],
+        (attachments, options): Wanted<'_>,
         ports: &[HostPort],
         dns: &DnsConfig,
     ) -> Result<Record, NetError> {
@@ -187,16 +211,11 @@ impl<K: Kernel> Netd<K> {
         inner.check_ports(task, ports, &current.view)?;
         let local = self.prepare_bridges(&mut inner, attachments).await?;
         let networks = networks_of(attachments, &current, &local)?;
-        let encrypted = networks.iter().find(|(_, network)| network.encrypted);
-        if let Some(((_, network), reason)) = encrypted.zip(inner.encryption.failure()) {
-            let (network, reason) = (network.name.clone(), reason.to_owned());
-            return Err(NetError::NotEncrypted {
-                task,
-                network,
-                reason,
-            });
-        }
+        inner.check_encryption(task, &networks)?;
         let mut record = record_of(&networks, ports);
+        if let Some(options) = options {
+            options.apply(&mut record, &local);
+        }
         record.servers.clone_from(&dns.servers);
         record.search = Some(dns.search.clone());
         // A previous daemon may have attached it and died before reporting that. Dropping its resolver frees the port.
@@ -230,7 +249,7 @@ impl<K: Kernel> Netd<K> {
                 Ok(_) | Err(NetError::NoRange) => {}
                 Err(error) => return Err(error),
             }
-        } else if record.outside || !ports.is_empty() {
+        } else if record.outside || (options.is_none() && !ports.is_empty()) {
             self.add_egress(&mut inner, task, &mut record, &current)
                 .await?;
             record::store(&self.config.records, task, &record)?;
@@ -289,7 +308,11 @@ impl<K: Kernel> Netd<K> {
     }
 
     /// Waits until every interface has a carrier at both ends, so that the container's first packet is not lost.
-    async fn await_carriers(&self, task: TaskId, record: &Record) -> Result<(), NetError> {
+    pub(crate) async fn await_carriers(
+        &self,
+        task: TaskId,
+        record: &Record,
+    ) -> Result<(), NetError> {
         let up = |name: String| vec![Step::AwaitCarrier { name }];
         let ends: Vec<_> = record.interfaces(task).collect();
         let wait = async {
@@ -332,8 +355,8 @@ impl<K: Kernel> Netd<K> {
         Ok(pool)
     }
 
-    /// Creates the egress interface, which connects the container to the node's bridge.
-    async fn add_egress(
+    /// Creates the egress interface, which connects the container to the node's bridge. It keeps an address that it has.
+    pub(crate) async fn add_egress(
         &self,
         inner: &mut Inner,
         task: TaskId,
@@ -341,7 +364,8 @@ impl<K: Kernel> Netd<K> {
         current: &CurrentView,
     ) -> Result<(), NetError> {
         let pool = self.egress_bridge(inner, task, current).await?;
-        record.way_out = free_address(pool, host::gateway_of(pool).addr(), inner);
+        let free = || free_address(pool, host::gateway_of(pool).addr(), inner);
+        record.way_out = record.way_out.or_else(free);
         let wire = Wire::egress(task, record, pool, inner.underlay.egress_mtu());
         let added = self
             .add_endpoint(&wire.ok_or(NetError::NoRange)?, false)
@@ -351,16 +375,36 @@ impl<K: Kernel> Netd<K> {
 }
 
 impl Inner {
-    /// Puts an interface on the shared port if its bridge has `dedicated` ports for single containers already.
-    fn choose_ports(&self, record: &mut Record, dedicated: usize) {
+    /// Refuses an encrypted network while WireGuard is not set up.
+    pub(crate) fn check_encryption(
+        &self,
+        task: TaskId,
+        networks: &[(&AssignedAttachment, &NetworkView)],
+    ) -> Result<(), NetError> {
+        let encrypted = networks.iter().find(|(_, network)| network.encrypted);
+        match encrypted.zip(self.encryption.failure()) {
+            None => Ok(()),
+            Some(((_, network), reason)) => Err(NetError::NotEncrypted {
+                task,
+                network: network.name.clone(),
+                reason: reason.to_owned(),
+            }),
+        }
+    }
+
+    /// Puts an interface on the shared port if its bridge has `dedicated` ports for single containers already. Frames
+    /// reach a MAC that a user chose only through a dedicated port, and so do the containers of the default bridge each
+    /// other, which get three times as many.
+    pub(crate) fn choose_ports(&self, record: &mut Record, dedicated: usize) {
         let others = || self.tasks.values().map(|attached| &attached.record);
         for endpoint in &mut record.plugs {
             let all = others().flat_map(|other| &other.plugs);
             let ports = all.filter(|it| it.network == endpoint.network && !it.shared);
-            endpoint.shared = ports.count() >= dedicated;
+            endpoint.shared = endpoint.mac.is_none() && ports.count() >= dedicated;
         }
         let ports = others().filter(|it| it.way_out.is_some() && !it.shared_egress);
-        record.shared_egress = ports.count() >= dedicated;
+        let limit = dedicated.saturating_mul(if record.default_bridge { 3 } else { 1 });
+        record.shared_egress = record.egress_mac.is_none() && ports.count() >= limit;
     }
 
     /// Returns a task's interface on a network, with the MTU that the network has on this node.
@@ -384,7 +428,7 @@ impl Inner {
 }
 
 /// Returns the networks of a task's attachments, which must all be in the view.
-fn networks_of<'a>(
+pub(crate) fn networks_of<'a>(
     attachments: &'a [AssignedAttachment],
     current: &'a CurrentView,
     local: &'a skep_proto::view::View,
@@ -400,35 +444,6 @@ fn networks_of<'a>(
         Ok((one, network.ok_or(missing)?))
     });
     found.collect()
-}
-
-fn record_of(networks: &[(&AssignedAttachment, &NetworkView)], ports: &[HostPort]) -> Record {
-    let endpoints = networks
-        .iter()
-        .enumerate()
-        .map(|(place, (attachment, network))| {
-            // The ingress network has no on-link neighbours: all traffic goes through the gateway.
-            let prefix = if network.ingress {
-                32
-            } else {
-                network.subnet.prefix_len()
-            };
-            EndpointRecord {
-                network: network.id,
-                address: Ipv4Net::new(attachment.address, prefix).unwrap_or(network.subnet),
-                device: names::interface(place),
-                ingress: network.ingress,
-                shared: false,
-            }
-        });
-    let outside = networks.is_empty() || networks.iter().any(|(_, network)| !network.internal);
-    let ports = ports.iter().map(|port| PortRecord {
-        udp: port.protocol == Protocol::Udp,
-        published: port.published,
-        target: port.target,
-        address: port.address,
-    });
-    Record::new(endpoints.collect(), outside, ports.collect())
 }
 
 /// Returns the next free address after the last allocated one, so that a freed address is not reused at once.

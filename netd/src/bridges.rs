@@ -4,24 +4,23 @@
 //! describes. A bridge is an overlay's namespace without a tunnel. It is created for its first container, and goes with its
 //! last one like any network that the managers' view lacks.
 
-use std::net::Ipv4Addr;
 use std::sync::Arc;
 
 use skep_proto::assignment::AssignedAttachment;
-use skep_proto::ids::{NetworkId, TaskId};
+use skep_proto::ids::NetworkId;
 use skep_proto::view::{NetworkView, View};
 
 use crate::dns::Directory;
 use crate::error::NetError;
 use crate::kernel::{Kernel, KernelError};
-use crate::names::{BRIDGE, Mac, network_ns};
+use crate::names::{BRIDGE, network_ns};
 use crate::reconcile::{Inner, Netd};
 use crate::step::Step;
 use crate::{plan, rules};
 
 impl<K: Kernel> Netd<K> {
     /// Replaces the local view. Containers can be attached to its networks at once; its names resolve after
-    /// [`Self::publish_local_names`].
+    /// [`Self::publish_local_names`]. A network with the id of a container holds names that only this container sees.
     pub fn set_local_view(&self, view: View) {
         self.local.send_replace(Arc::new(view));
     }
@@ -35,19 +34,6 @@ impl<K: Kernel> Netd<K> {
                 .select_backends(&inner, current.me, current.assigned)
                 .running,
         );
-    }
-
-    /// Returns a container's address on each of its networks.
-    pub async fn addresses(&self, task: TaskId) -> Vec<(NetworkId, Ipv4Addr)> {
-        let inner = self.inner.lock().await;
-        let endpoints = inner
-            .tasks
-            .get(&task)
-            .into_iter()
-            .flat_map(|it| &it.record.plugs);
-        endpoints
-            .map(|it| (it.network, it.address.addr()))
-            .collect()
     }
 
     /// Makes the resolvers answer from `view` and the local view.
@@ -88,18 +74,16 @@ impl<K: Kernel> Netd<K> {
     async fn program_bridge(&self, network: &NetworkView) -> Result<(), KernelError> {
         let ns = network_ns(&network.id.to_string());
         self.kernel.make_namespace(&ns).await?;
-        if self.kernel.look(&ns).await?.links.contains_key(BRIDGE) {
+        let seen = self.kernel.look(&ns).await?;
+        if seen.links.contains_key(BRIDGE) {
             return Ok(());
         }
         self.kernel.run(&ns, plan::network_settings()).await?;
         // The bridge comes last, so that it stands for the rest. No node probes it.
         let rules = Step::Rules(rules::switch(network, 0));
         self.kernel.run(&ns, vec![rules]).await?;
-        let bridge = Step::AddBridge {
-            name: BRIDGE.to_owned(),
-            mac: Mac::of_address(network.gateway),
-            mtu: network.mtu.into(),
-        };
-        self.kernel.run(&ns, vec![bridge]).await
+        self.kernel
+            .run(&ns, plan::bridge_steps(network, &seen))
+            .await
     }
 }

@@ -68,7 +68,12 @@ impl<K: Kernel> Netd<K> {
     }
 
     /// Stops all forwarding to the task, even if a process still holds its namespace.
-    async fn cut(&self, inner: &Inner, task: TaskId, record: &Record) -> Result<(), KernelError> {
+    pub(crate) async fn cut(
+        &self,
+        inner: &Inner,
+        task: TaskId,
+        record: &Record,
+    ) -> Result<(), KernelError> {
         if let Some(address) = record.way_out {
             let port = record.egress_port(task);
             let steps = vec![
@@ -131,9 +136,11 @@ impl<K: Kernel> Netd<K> {
             let ns = network_ns(&network.to_string());
             self.run_while_there(&ns, vec![port.clone()]).await?;
         }
-        let exit = Step::DeleteLink {
-            name: names::egress_port_of_task(&text),
-        };
-        self.kernel.run(&Ns::Host, vec![exit]).await
+        let exits = [
+            names::egress_port_of_task(&text),
+            names::open_port_of_task(&text),
+        ];
+        let steps = exits.map(|name| Step::DeleteLink { name });
+        self.kernel.run(&Ns::Host, steps.into()).await
     }
 }

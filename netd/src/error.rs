@@ -34,6 +34,9 @@ pub enum NetError {
     #[error("cannot detach task {task}")]
     Detach { task: TaskId, source: KernelError },
 
+    #[error("container {task} has no network to change")]
+    NotAttached { task: TaskId },
+
     #[error("cannot program network {network}")]
     Network {
         network: String,

@@ -36,6 +36,8 @@ pub const ROUTE_TABLE: u32 = 0x736b_6570;
 pub(crate) const PROBE_TAG: [u8; 4] = *b"skep";
 /// The name prefix of the host ends of egress interfaces.
 pub(crate) const EGRESS_PORT_PREFIX: &str = "sk";
+/// The name prefix of those that are on the default bridge.
+pub(crate) const OPEN_PORT_PREFIX: &str = "skx";
 
 /// The first two bytes of all our MACs (locally administered). The ingress return path rewrites only the other four, so
 /// tasks and gateways must share them.
@@ -160,6 +162,11 @@ pub fn port_of_task(task: &str) -> String {
 #[must_use]
 pub fn egress_port_of_task(task: &str) -> String {
     format!("{EGRESS_PORT_PREFIX}{:013x}", digest(task) >> 12)
+}
+
+/// Like [`egress_port_of_task`], for a container on the default bridge.
+pub(crate) fn open_port_of_task(task: &str) -> String {
+    format!("{OPEN_PORT_PREFIX}{:012x}", digest(task) >> 16)
 }
 
 /// FNV-1a, so that the name does not depend on the library's hasher.

@@ -126,6 +126,10 @@ pub enum Hook {
     Egress {
         device: String,
     },
+    /// Frames that arrive on a device.
+    Ingress {
+        device: String,
+    },
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -156,6 +160,8 @@ pub enum Meta {
     Ethertype,
     /// The transport protocol: TCP, UDP and so on.
     Protocol,
+    /// Whether a frame is for this host, for another or for many; one byte.
+    PacketType,
 }
 
 /// Conntrack data of a packet.

@@ -132,25 +132,7 @@ impl NetworkGoal {
 #[must_use]
 pub fn network_steps(goal: &NetworkGoal, seen: &NamespaceSnapshot) -> Vec<Step> {
     let mut steps = Vec::new();
-    let bridge_stays = match seen.links.get(BRIDGE) {
-        Some(link) if link.kind == LinkKind::Bridge => {
-            keep_link(&mut steps, BRIDGE, link, goal.mtu);
-            true
-        }
-        other => {
-            if other.is_some() {
-                steps.push(Step::DeleteLink {
-                    name: BRIDGE.to_owned(),
-                });
-            }
-            steps.push(Step::AddBridge {
-                name: BRIDGE.to_owned(),
-                mac: goal.bridge_mac,
-                mtu: goal.mtu,
-            });
-            false
-        }
-    };
+    let bridge_stays = keep_bridge(&mut steps, goal.bridge_mac, goal.mtu, seen);
     let vxlan_stays = match seen.links.get(VXLAN) {
         // A device that is down was only partly set up.
         Some(link)
@@ -190,6 +172,42 @@ pub fn network_steps(goal: &NetworkGoal, seen: &NamespaceSnapshot) -> Vec<Step> 
     };
     entries(&mut steps, goal, seen, vxlan_stays);
     steps
+}
+
+/// The steps that give a user-defined bridge its device.
+#[must_use]
+pub fn bridge_steps(network: &NetworkView, seen: &NamespaceSnapshot) -> Vec<Step> {
+    let mut steps = Vec::new();
+    keep_bridge(
+        &mut steps,
+        Mac::of_address(network.gateway),
+        network.mtu.into(),
+        seen,
+    );
+    steps
+}
+
+/// Returns whether the bridge that exists stays.
+fn keep_bridge(steps: &mut Vec<Step>, mac: Mac, mtu: u32, seen: &NamespaceSnapshot) -> bool {
+    match seen.links.get(BRIDGE) {
+        Some(link) if link.kind == LinkKind::Bridge => {
+            keep_link(steps, BRIDGE, link, mtu);
+            true
+        }
+        other => {
+            if other.is_some() {
+                steps.push(Step::DeleteLink {
+                    name: BRIDGE.to_owned(),
+                });
+            }
+            steps.push(Step::AddBridge {
+                name: BRIDGE.to_owned(),
+                mac,
+                mtu,
+            });
+            false
+        }
+    }
 }
 
 fn overlay_port() -> Port {

@@ -315,6 +315,7 @@ impl<K: Kernel> Netd<K> {
         let mut failed = self
             .program_networks(&mut inner, &view, me, &mut acks)
             .await;
+        self.drop_revoked(&mut inner, &view, &mut acks).await;
         let selection = self.select_backends(&inner, me, view);
         let view = Arc::clone(&selection.current.view);
         self.publish_names(&selection.running);

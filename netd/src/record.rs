@@ -9,10 +9,16 @@ use std::path::{Path, PathBuf};
 
 use ipnet::Ipv4Net;
 use serde::{Deserialize, Serialize};
+use skep_proto::assignment::AssignedAttachment;
 use skep_proto::ids::{NetworkId, TaskId};
+use skep_proto::spec::Protocol;
+use skep_proto::view::NetworkView;
 
+use crate::attach::HostPort;
 use crate::error::NetError;
-use crate::names::{Ns, SHARED_PORT, egress_port_of_task, interface, network_ns, port_of_task};
+use crate::names::{
+    Ns, SHARED_PORT, egress_port_of_task, interface, network_ns, open_port_of_task, port_of_task,
+};
 
 /// One attached task.
 #[derive(Clone, Debug, Serialize, Deserialize, PartialEq, Eq)]
@@ -26,6 +32,15 @@ pub(crate) struct Record {
     /// Whether its egress interface is on the shared port of the bridge.
     #[serde(default)]
     pub(crate) shared_egress: bool,
+    /// The name of its egress interface, if that is not the one after its endpoints.
+    #[serde(default)]
+    pub(crate) egress_device: Option<String>,
+    /// Whether it is on the default bridge, so that the node and other such containers reach its egress interface.
+    #[serde(default)]
+    pub(crate) default_bridge: bool,
+    /// The MAC that a user chose for its egress interface.
+    #[serde(default)]
+    pub(crate) egress_mac: Option<[u8; 6]>,
     /// Whether its DNS queries may be forwarded to external resolvers.
     pub(crate) outside: bool,
     pub(crate) ports: Vec<PortRecord>,
@@ -48,6 +63,15 @@ pub(crate) struct EndpointRecord {
     /// Whether it is on the shared port of the bridge.
     #[serde(default)]
     pub(crate) shared: bool,
+    /// Whether its network gives no egress.
+    #[serde(default)]
+    pub(crate) internal: bool,
+    /// Whether it is a standalone container's on an overlay, which may exist only while the view shows it.
+    #[serde(default)]
+    pub(crate) granted: bool,
+    /// The MAC that a user chose.
+    #[serde(default)]
+    pub(crate) mac: Option<[u8; 6]>,
 }
 
 /// One host-mode published port.
@@ -97,6 +121,9 @@ impl Record {
             plugs: endpoints,
             way_out: None,
             shared_egress: false,
+            egress_device: None,
+            default_bridge: false,
+            egress_mac: None,
             outside,
             ports,
             servers: Vec::new(),
@@ -117,8 +144,28 @@ impl Record {
     pub(crate) fn egress_port(&self, task: TaskId) -> String {
         match self.shared_egress {
             true => SHARED_PORT.to_owned(),
+            false if self.default_bridge => open_port_of_task(&task.to_string()),
             false => egress_port_of_task(&task.to_string()),
         }
+    }
+
+    /// Returns the name of its egress interface.
+    pub(crate) fn egress_name(&self) -> String {
+        let chosen = self.egress_device.clone();
+        chosen.unwrap_or_else(|| interface(self.plugs.len()))
+    }
+
+    /// Returns the interfaces whose MAC a user chose.
+    pub(crate) fn with_own_mac(&self) -> Vec<String> {
+        let endpoints = self.plugs.iter().filter(|it| it.mac.is_some());
+        let egress = self
+            .way_out
+            .and(self.egress_mac)
+            .map(|_| self.egress_name());
+        endpoints
+            .map(|it| it.device.clone())
+            .chain(egress)
+            .collect()
     }
 
     /// Returns the name of each interface in the container, with the namespace and the name of its bridge port.
@@ -127,11 +174,7 @@ impl Record {
             let ns = network_ns(&it.network.to_string());
             (it.device.clone(), ns, it.port(task))
         });
-        let egress = (
-            interface(self.plugs.len()),
-            Ns::Host,
-            self.egress_port(task),
-        );
+        let egress = (self.egress_name(), Ns::Host, self.egress_port(task));
         overlays.chain(self.way_out.map(|_| egress))
     }
 
@@ -139,6 +182,42 @@ impl Record {
     pub(crate) fn ingress(&self) -> Option<&EndpointRecord> {
         self.plugs.iter().find(|endpoint| endpoint.ingress)
     }
+}
+
+/// Returns the record of a container that is about to be attached.
+pub(crate) fn record_of(
+    networks: &[(&AssignedAttachment, &NetworkView)],
+    ports: &[HostPort],
+) -> Record {
+    let endpoints = networks
+        .iter()
+        .enumerate()
+        .map(|(place, (attachment, network))| {
+            // The ingress network has no on-link neighbours: all traffic goes through the gateway.
+            let prefix = if network.ingress {
+                32
+            } else {
+                network.subnet.prefix_len()
+            };
+            EndpointRecord {
+                network: network.id,
+                address: Ipv4Net::new(attachment.address, prefix).unwrap_or(network.subnet),
+                device: interface(place),
+                ingress: network.ingress,
+                shared: false,
+                internal: network.internal,
+                granted: false,
+                mac: None,
+            }
+        });
+    let outside = networks.is_empty() || networks.iter().any(|(_, network)| !network.internal);
+    let ports = ports.iter().map(|port| PortRecord {
+        udp: port.protocol == Protocol::Udp,
+        published: port.published,
+        target: port.target,
+        address: port.address,
+    });
+    Record::new(endpoints.collect(), outside, ports.collect())
 }
 
 fn path(dir: &Path, task: TaskId) -> PathBuf {

@@ -104,6 +104,40 @@ pub fn container(rules: ContainerRules<'_>, balanced: &BalanceTargets) -> Vec<Ed
     edits
 }
 
+/// Makes interfaces whose MAC a user chose accept the frames for the MAC that follows from their address, which is the
+/// only one that bridges and tunnels know. Such a container is never on the ingress network, which has this table too.
+#[must_use]
+pub fn own_macs(devices: &[String]) -> Vec<Edit> {
+    const HOST: u8 = 0;
+    const OTHER_HOST: u8 = 3;
+    let (what, reg) = (Meta::PacketType, Reg(0));
+    let mut edits = match devices.is_empty() {
+        true => Vec::new(),
+        false => recreate(FRAMES),
+    };
+    for device in devices {
+        let hook = Hook::Ingress {
+            device: device.clone(),
+        };
+        let accept = vec![
+            Expr::Meta { what, to: reg },
+            equal(reg, &[OTHER_HOST]),
+            Expr::Immediate {
+                to: reg,
+                bytes: vec![HOST],
+            },
+            Expr::SetMeta { what, from: reg },
+        ];
+        edits.push(chain(
+            FRAMES,
+            device,
+            base(Kind::Filter, hook, 0, Policy::Accept),
+        ));
+        edits.push(rule(FRAMES, device, accept));
+    }
+    edits
+}
+
 /// Drops untranslated TCP packets to a VIP. While targets change, a connection's first packet may miss the map. If it
 /// passed, conntrack would record a connection to the VIP itself and never translate it.
 ///

@@ -92,8 +92,10 @@ impl<K: Kernel> Netd<K> {
             let upstream = Upstream::new(Arc::clone(&self.forwarder), &ns, &attached.record);
             let inherited = self.take_dns_sockets(task);
             let is_new = inherited.is_empty();
-            let served =
-                crate::dns::serve(kernel, &ns, scope.clone(), directory, upstream, inherited);
+            // The names of its links are in a network of their own.
+            let links = task.is_standalone().then(|| NetworkId::new(task.bits()));
+            let names = scope.iter().copied().chain(links).collect();
+            let served = crate::dns::serve(kernel, &ns, names, directory, upstream, inherited);
             attached.resolver = served.await?;
             if let Some(resolver) = attached.resolver.as_ref().filter(|_| is_new) {
                 self.reuse_dns_sockets(task, resolver.sockets());
@@ -188,6 +190,7 @@ impl<K: Kernel> Netd<K> {
         let is_led = |port: &PortView| !inner.of_others.contains(&NodePort::of(port));
         let mut next = backends::of_ports(view, is_led);
         add_local(&mut next, &inner.tasks);
+        inner.add_container_addresses(&mut next.balanced, view);
         let peers = view.nodes.iter().map(|node| node.address);
         let vnis = inner.networks.values().map(|goal| goal.tunnel.vni);
         next.balanced.guard_tunnels(&rules, peers, vnis);
@@ -286,6 +289,7 @@ impl AttachedTask {
                 .ingress()
                 .map(|endpoint| endpoint.device.as_str()),
         };
-        rules::container(rules, &backends.balanced)
+        let own_macs = rules::own_macs(&self.record.with_own_mac());
+        [rules::container(rules, &backends.balanced), own_macs].concat()
     }
 }

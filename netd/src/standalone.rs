@@ -1,16 +1,21 @@
 //! What standalone containers need besides an attachment: service on a node that gets no view, and their own choice of
 //! ports, which no manager checks.
 
+use std::sync::Arc;
+
 use ipnet::Ipv4Net;
-use skep_proto::ids::TaskId;
+use skep_proto::ids::{NodeId, TaskId};
 use skep_proto::spec::{Protocol, PublishMode};
 use skep_proto::view::View;
 
 use crate::attach::HostPort;
 use crate::error::NetError;
 use crate::kernel::Kernel;
+use crate::names::Ns;
+use crate::plan::host;
 use crate::publish;
 use crate::reconcile::{CurrentView, Inner, Netd};
+use crate::rules::BalanceTargets;
 
 impl<K: Kernel> Netd<K> {
     /// Programs the empty view if none has arrived and nothing of a cluster is on the node, so that it cannot remove
@@ -42,6 +47,21 @@ impl<K: Kernel> Netd<K> {
         self.kernel.path_of(&ns).exists()
     }
 
+    /// Returns this node and the last view from its managers that was programmed.
+    pub fn assigned_view(&self) -> Option<(NodeId, Arc<View>)> {
+        let current = self.view.borrow();
+        current.as_ref().map(|it| (it.me, Arc::clone(&it.assigned)))
+    }
+
+    /// Returns the subnet of the egress bridge, or the one that it would get.
+    pub async fn egress_subnet(&self) -> Option<Ipv4Net> {
+        if let Some(pool) = self.inner.lock().await.egress_pool {
+            return Some(pool);
+        }
+        let seen = self.kernel.look(&Ns::Host).await.ok()?;
+        host::egress_pool(&self.config.pools, &seen)
+    }
+
     /// Returns a container's address on the egress bridge, with the bridge's prefix length.
     pub async fn egress_address(&self, task: TaskId) -> Option<Ipv4Net> {
         let inner = self.inner.lock().await;
@@ -51,6 +71,29 @@ impl<K: Kernel> Netd<K> {
 }
 
 impl Inner {
+    /// Lets programs on the node reach standalone containers at their addresses on bridges, unless a node has the address.
+    pub(crate) fn add_container_addresses(&self, targets: &mut BalanceTargets, view: &View) {
+        let is_free = |address| {
+            view.nodes
+                .iter()
+                .all(|it| it.address != std::net::IpAddr::V4(address))
+        };
+        for (_, attached) in self.tasks.iter().filter(|(task, _)| task.is_standalone()) {
+            let record = &attached.record;
+            let Some(egress) = record.way_out else {
+                continue;
+            };
+            if record.default_bridge && is_free(egress) {
+                targets.add_direct_address(egress);
+            }
+            for endpoint in record.plugs.iter().filter(|it| !it.granted && !it.internal) {
+                if is_free(endpoint.address.addr()) {
+                    targets.add_bridged_address(endpoint.address.addr(), egress);
+                }
+            }
+        }
+    }
+
     /// Refuses a port that is published already, if either container is standalone. Binding it would not show the
     /// conflict, since the daemon holds both.
     pub(crate) fn check_ports(

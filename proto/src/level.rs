@@ -67,6 +67,8 @@ pub enum Feature {
     NetworkHealth,
     /// Networks whose traffic between nodes goes through WireGuard.
     EncryptedNetworks,
+    /// Standalone containers on overlays.
+    AttachableNetworks,
     /// Nodes whose overlay traffic uses another address than their control traffic.
     DataPathAddress,
     /// Nodes report that their disk hangs or fails.
@@ -114,6 +116,7 @@ impl Feature {
             | Self::NetworkModes
             | Self::PortAddresses
             | Self::EncryptedNetworks
+            | Self::AttachableNetworks
             | Self::NetworkHealth => 6,
             Self::JobsBefore | Self::PastNetworks => 4,
             Self::TmpfsOptions | Self::PacedNodes => 6,
@@ -137,6 +140,7 @@ impl fmt::Display for Feature {
             Self::NetworkModes => "the networks host and none",
             Self::PortAddresses => "ports on one host address",
             Self::EncryptedNetworks => "encrypted networks",
+            Self::AttachableNetworks => "standalone containers on overlays",
             Self::NetworkHealth => "network health reports",
             Self::Autolock => "autolock",
             Self::Canaries => "canaries",

@@ -12,6 +12,7 @@ mod compat;
 pub mod constraint;
 pub mod difference;
 pub mod drill;
+pub mod endpoint;
 pub mod error;
 pub mod event;
 pub mod expand;

@@ -3,6 +3,7 @@
 use std::fmt;
 use std::str::FromStr;
 
+use crate::endpoint::{EndpointConfig, Link, MacAddress};
 use crate::ids::TaskId;
 use crate::network::{Network, Predefined};
 use crate::spec::{PortSpec, TaskSpec};
@@ -45,10 +46,16 @@ pub struct StandaloneSpec {
 /// The options that only standalone containers have.
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
 pub struct StandaloneOptions {
-    /// Its network, apart from `bridges`: `none` if it is only on those.
+    /// Its network, apart from `endpoints`: `none` if it is only on those.
     pub network: NetworkMode,
-    /// The user-defined bridges that it is on, in the order of its interfaces.
-    pub bridges: Vec<BridgeUse>,
+    /// The user-defined bridges and overlays that it is on, in the order of its interfaces.
+    pub endpoints: Vec<EndpointConfig>,
+    /// Its MAC address on the default bridge.
+    pub mac: Option<MacAddress>,
+    /// Its links on the default bridge.
+    pub links: Vec<Link>,
+    /// The ports that it listens on, as `80/tcp`; with those of its image once it exists.
+    pub exposed: Vec<String>,
     /// Ports published on this node. One without a published port gets a free one at each start.
     pub ports: Vec<PortSpec>,
     /// Publishes every port that the image exposes.
@@ -71,21 +78,12 @@ pub struct StandaloneOptions {
     pub create_sources: Vec<String>,
 }
 
-/// A user-defined bridge that a container is on.
-#[derive(Clone, PartialEq, Eq, Debug)]
-pub struct BridgeUse {
-    /// A reference to the bridge; its name once the container exists.
-    pub network: String,
-    /// DNS names on it besides the container's.
-    pub aliases: Vec<String>,
-}
-
 impl StandaloneOptions {
     /// Sets the networks as a user lists them; none is the default bridge.
     ///
     /// # Errors
     /// Fails if they cannot be combined.
-    pub fn set_networks(&mut self, networks: Vec<BridgeUse>) -> Result<(), String> {
+    pub fn set_networks(&mut self, networks: Vec<EndpointConfig>) -> Result<(), String> {
         let count = networks.len();
         self.network = match count {
             0 => NetworkMode::Bridge,
@@ -94,54 +92,43 @@ impl StandaloneOptions {
         for used in networks {
             let name = &used.network;
             match name.parse::<NetworkMode>() {
-                Err(_) => self.bridges.push(used),
-                Ok(_) if !used.aliases.is_empty() => {
+                Err(_) => self.endpoints.push(used),
+                Ok(NetworkMode::Bridge) => self.join_default_bridge(used)?,
+                Ok(_) if count > 1 => {
+                    return Err(format!("the network {name} cannot be combined with others"));
+                }
+                Ok(mode) if used == EndpointConfig::on(name) => self.network = mode,
+                Ok(_) => {
                     return Err(format!(
-                        "only user-defined bridges have aliases, and {name} is not one"
+                        "on the network {name}, a container has no aliases, addresses or links of its own"
                     ));
                 }
-                Ok(mode) if mode == NetworkMode::Bridge || count == 1 => self.network = mode,
-                Ok(_) => return Err(format!("the network {name} cannot be combined with others")),
             }
         }
         Ok(())
     }
 
-    /// Adds or removes the default bridge or a user-defined one, by name. Returns false if that is impossible.
-    pub fn set_bridge(&mut self, used: BridgeUse, connects: bool) -> bool {
-        let (with, without) = (
-            NetworkMode::Bridge,
-            NetworkMode::Predefined(Predefined::None),
-        );
-        if used.network == BRIDGE {
-            let (from, to) = if connects {
-                (without, with)
-            } else {
-                (with, without)
-            };
-            let is_possible = self.network == from && used.aliases.is_empty();
-            if is_possible {
-                self.network = to;
-            }
-            return is_possible;
+    /// Adds the default bridge to its networks.
+    ///
+    /// # Errors
+    /// Fails on a setting that this network lacks.
+    pub fn join_default_bridge(&mut self, used: EndpointConfig) -> Result<(), String> {
+        if !used.aliases.is_empty() || used.address.is_some() {
+            return Err("only user-defined networks have aliases and fixed addresses, and bridge is not one".to_owned());
         }
-        let before = self.bridges.len();
-        match connects {
-            true => self.bridges.push(used),
-            false => self.bridges.retain(|it| it.network != used.network),
-        }
-        self.bridges.len() != before
+        (self.network, self.mac, self.links) = (NetworkMode::Bridge, used.mac, used.links);
+        Ok(())
     }
 
     /// Whether it has a network namespace of its own with more than loopback.
     pub fn is_bridged(&self) -> bool {
-        self.network == NetworkMode::Bridge || !self.bridges.is_empty()
+        self.network == NetworkMode::Bridge || !self.endpoints.is_empty()
     }
 
     /// Returns Docker's `NetworkMode`: its first network.
     pub fn first_network(&self) -> String {
         let first = self
-            .bridges
+            .endpoints
             .first()
             .filter(|_| self.network != NetworkMode::Bridge);
         first.map_or_else(|| self.network.to_string(), |it| it.network.clone())
@@ -149,7 +136,7 @@ impl StandaloneOptions {
 }
 
 impl Network {
-    /// Whether it is a user-defined bridge of one node, which has no tunnel.
+    /// Whether it is a bridge of one node, which has no tunnel.
     pub fn is_bridge(&self) -> bool {
         self.vni == 0 && Predefined::of(self.id).is_none()
     }
@@ -184,7 +171,8 @@ impl FromStr for NetworkMode {
 
     fn from_str(text: &str) -> Result<Self, String> {
         match (text, text.strip_prefix("container:")) {
-            ("" | "default" | BRIDGE, _) => Ok(Self::Bridge),
+            ("" | "default", _) => Ok(Self::Bridge),
+            _ if crate::endpoint::is_default_bridge(text) => Ok(Self::Bridge),
             (_, Some(other)) if !other.is_empty() => Ok(Self::Container(other.to_owned())),
             _ => Predefined::named(text)
                 .map(Self::Predefined)
@@ -312,12 +300,9 @@ mod tests {
     fn only_bridges_can_be_combined() {
         let set = |names: &[&str]| {
             let mut options = StandaloneOptions::default();
-            let uses = names.iter().map(|name| BridgeUse {
-                network: (*name).to_owned(),
-                aliases: Vec::new(),
-            });
+            let uses = names.iter().map(|name| EndpointConfig::on(*name));
             options.set_networks(uses.collect()).ok()?;
-            Some((options.network.to_string(), options.bridges.len()))
+            Some((options.network.to_string(), options.endpoints.len()))
         };
         assert_eq!(set(&[]), Some(("bridge".into(), 0)));
         assert_eq!(set(&["host"]), Some(("host".into(), 0)));

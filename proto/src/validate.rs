@@ -18,7 +18,7 @@ pub use image::{image, image_path, image_tag};
 pub use mount::{add_tmpfs_option, volume_driver, volume_name};
 pub use network::{encryption_warning, is_encrypted, network, network_options};
 pub use sizes::{duration, labels, node_description, node_volumes, service_sizes, volume_sizes};
-pub use standalone::{container_name, standalone};
+pub use standalone::{container_name, dns_names, standalone};
 pub use token::token;
 
 #[doc(hidden)]

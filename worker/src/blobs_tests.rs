@@ -84,6 +84,13 @@ impl v1::dispatch_server::Dispatch for Leader {
         }))
     }
 
+    async fn change_endpoint(
+        &self,
+        _: Request<v1::EndpointRequest>,
+    ) -> Result<Response<v1::EndpointAnswer>, Status> {
+        Err(Status::unimplemented("there is no overlay"))
+    }
+
     async fn renew_leases(
         &self,
         _: Request<v1::LeasedTasks>,

@@ -26,6 +26,7 @@ mod lease;
 mod members;
 pub mod metrics;
 mod node_network;
+mod overlay_client;
 pub mod probe;
 pub mod report;
 pub mod resources;

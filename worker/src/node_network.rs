@@ -1,24 +1,25 @@
 //! The node's one netd, which the cluster agent and the standalone containers share.
 
+use std::net::SocketAddr;
 use std::path::Path;
-use std::sync::{Arc, Weak};
+use std::sync::{Arc, PoisonError, Weak};
 
 use skep_netd::{LinuxKernel, Netd};
-use tokio::sync::Mutex;
+use tokio::sync::{Mutex, watch};
 
 use crate::WorkerError;
+use crate::dial::Dial;
+use crate::overlay_client::OverlayClient;
 
 /// A handle to the node's netd, which is open while something uses it. Clones share it.
 #[derive(Clone, Default)]
 pub struct NodeNetwork {
     netd: Arc<Mutex<Weak<Netd<LinuxKernel>>>>,
-    agents: Arc<()>,
+    managers: Arc<std::sync::Mutex<Weak<OverlayClient>>>,
 }
 
 /// While it exists, an agent programs and repairs the network.
-pub(crate) struct AgentClaim {
-    _counted: Weak<()>,
-}
+pub(crate) struct AgentClaim(pub(crate) Arc<OverlayClient>);
 
 impl NodeNetwork {
     pub(crate) async fn open(
@@ -36,13 +37,27 @@ impl NodeNetwork {
         Ok(netd)
     }
 
-    pub(crate) fn claim(&self) -> AgentClaim {
-        AgentClaim {
-            _counted: Arc::downgrade(&self.agents),
-        }
+    pub(crate) fn claim(
+        &self,
+        dial: Dial,
+        manager: watch::Receiver<Option<SocketAddr>>,
+    ) -> AgentClaim {
+        let client = Arc::new(OverlayClient { dial, manager });
+        *self.managers.lock().unwrap_or_else(PoisonError::into_inner) = Arc::downgrade(&client);
+        AgentClaim(client)
+    }
+
+    /// Returns the client for the managers, while the node is in a cluster.
+    pub(crate) fn managers(&self) -> Option<OverlayClient> {
+        let client = self
+            .managers
+            .lock()
+            .unwrap_or_else(PoisonError::into_inner)
+            .upgrade();
+        client.map(|it| OverlayClient::clone(&it))
     }
 
     pub(crate) fn has_agent(&self) -> bool {
-        Arc::weak_count(&self.agents) > 0
+        self.managers().is_some()
     }
 }

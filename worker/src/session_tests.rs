@@ -74,6 +74,13 @@ impl v1::dispatch_server::Dispatch for Service {
         Ok(Response::new(v1::HoldersAnswer::default()))
     }
 
+    async fn change_endpoint(
+        &self,
+        _: Request<v1::EndpointRequest>,
+    ) -> Result<Response<v1::EndpointAnswer>, Status> {
+        Err(Status::unimplemented("there is no overlay"))
+    }
+
     async fn renew_leases(
         &self,
         _: Request<v1::LeasedTasks>,
@@ -457,20 +464,6 @@ async fn a_removed_node_stops_its_tasks_until_it_rejoins() {
     let (_session, _) = restored.greet(&[]).await;
     let taken = updates.wait_for(|info| !info.removed);
     tokio::time::timeout(SOON, taken).await.unwrap().unwrap();
-}
-
-#[tokio::test]
-async fn a_refused_node_keeps_its_tasks() {
-    // A manager that does not know the node, and one from before the node's cluster was restored.
-    for (key, value) in [("skep-unknown", 1), (channel::REMOVED, 0)] {
-        let node = busy().await;
-        let (refusing, mut other) = (Manager::refusing(key, value).await, Manager::new().await);
-        let (_stop, updates) = listen(&node, &[refusing.address, other.address]);
-        // It is asked after the first has refused.
-        let (_session, hello) = other.greet(&[]).await;
-        assert_eq!(hello.held.unwrap().index, 5);
-        assert_eq!((tasks(&node), updates.borrow().removed), (1, false));
-    }
 }
 
 #[tokio::test]

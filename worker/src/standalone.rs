@@ -7,6 +7,7 @@
 mod bridge_table;
 mod bridges;
 mod commit;
+mod connections;
 mod control;
 mod create;
 mod entry;
@@ -14,6 +15,7 @@ mod events;
 mod files;
 mod health;
 mod network;
+mod overlays;
 mod record;
 mod recover;
 mod run;

@@ -155,7 +155,7 @@ pub struct Worker {
     dial: Dial,
     streams: StreamServer,
     transfer: TransferServer,
-    _network: AgentClaim,
+    network: AgentClaim,
 }
 
 impl Worker {
@@ -188,7 +188,8 @@ impl Worker {
         let db = off_runtime(move || Ok(Db::open(&root)?)).await?;
         let parts = (config.clone(), store.clone(), peers.clone());
         let exec = Arc::new(off_runtime(move || open_exec(&parts.0, parts.1, parts.2)).await?);
-        let (claim, netd) = (network.claim(), network.open(&config.exec_root).await?);
+        let claim = network.claim(config.dial.clone(), seen.clone());
+        let netd = network.open(&config.exec_root).await?;
         let outbox = Arc::new(Outbox::default());
         outbox.volumes(config.volumes.names()?);
         let agent = Agent::open(config.node, exec.clone(), netd, db.clone(), outbox.clone());
@@ -246,7 +247,7 @@ impl Worker {
             dial: config.dial,
             streams,
             transfer,
-            _network: claim,
+            network: claim,
         })
     }
 
@@ -362,6 +363,12 @@ impl Worker {
     /// # Errors
     /// When something cannot be removed.
     pub async fn leave(self) -> Result<(), WorkerError> {
+        let managers = self.network.0.pinned();
+        let view = self
+            .agent
+            .netd()
+            .upgrade()
+            .and_then(|it| it.assigned_view());
         self.session.abort();
         self.drills.stop().await;
         let containers = self.containers().all();
@@ -369,6 +376,11 @@ impl Worker {
         let timeout = LEAVE_TIMEOUT.saturating_add(longest.unwrap_or_default());
         if !self.agent.give_up(timeout).await {
             tracing::warn!("some tasks did not end in {timeout:?}");
+        }
+        if let Some((me, view)) = view {
+            managers
+                .release(crate::overlay_client::grants(me, &view))
+                .await;
         }
         self.agent.stop().await;
         let Self {

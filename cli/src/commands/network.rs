@@ -9,6 +9,7 @@ use std::process::ExitCode;
 use std::time::{Duration, Instant};
 
 use anyhow::Context;
+use skep_proto::endpoint::{EndpointConfig, is_default_bridge};
 use skep_proto::ids::NetworkId;
 use skep_proto::level::Feature;
 use skep_proto::network::NetworkSpec;
@@ -40,12 +41,24 @@ pub async fn run(client: &Client, command: NetworkCommand) -> anyhow::Result<Exi
         NetworkCommand::Create(args) => create(client, args).await,
         NetworkCommand::Connect {
             alias,
+            ip,
+            link,
             network,
             container,
-        } => bridges::set(client, network, container, Some(alias)).await,
-        NetworkCommand::Disconnect { network, container } => {
-            bridges::set(client, network, container, None).await
+        } => {
+            let endpoint = EndpointConfig {
+                aliases: alias,
+                address: ip,
+                links: link,
+                ..EndpointConfig::on(network)
+            };
+            bridges::connect(client, &endpoint, container).await
         }
+        NetworkCommand::Disconnect {
+            force,
+            network,
+            container,
+        } => bridges::disconnect(client, network, container, force).await,
         NetworkCommand::Ls(args) => ls(client, args).await,
         NetworkCommand::Inspect(args) => inspect(client, args).await,
         NetworkCommand::Doctor(args) => doctor::run(client, args).await,
@@ -114,7 +127,7 @@ const FIELDS: &[Column<NetworkRow>] = &[
     ("IPV6", |_, _| "false".into()),
 ];
 
-async fn all(client: &Client) -> anyhow::Result<Vec<NetworkRow>> {
+async fn entries(client: &Client) -> anyhow::Result<Vec<v1::NetworkEntry>> {
     let mut entries = bridges::all(client).await?;
     let response = with_retries(|| {
         let mut control = client.control.clone();
@@ -132,6 +145,10 @@ async fn all(client: &Client) -> anyhow::Result<Vec<NetworkRow>> {
             if is_refused(&error) && (!entries.is_empty() || bridges::is_alone(client).await) => {}
         Err(error) => return Err(error),
     }
+    Ok(entries)
+}
+
+fn rows(entries: Vec<v1::NetworkEntry>) -> anyhow::Result<Vec<NetworkRow>> {
     let mut rows = entries
         .into_iter()
         .map(NetworkRow::read)
@@ -141,7 +158,7 @@ async fn all(client: &Client) -> anyhow::Result<Vec<NetworkRow>> {
 }
 
 async fn ls(client: &Client, args: ListArgs) -> anyhow::Result<ExitCode> {
-    let rows = all(client).await?;
+    let rows = rows(entries(client).await?)?;
     let layout = ListLayout {
         columns: COLUMNS,
         fields: FIELDS,
@@ -160,6 +177,7 @@ async fn inspect(client: &Client, args: NetworkInspectArgs) -> anyhow::Result<Ex
     for reference in args.objects {
         let entry = get(client, reference).await?;
         let mut detail = docker::network(&entry)?;
+        detail["Containers"] = members::containers(&entry)?;
         let row = NetworkRow::read(entry)?;
         if let Some(members) = &members {
             (detail["Services"], detail["Peers"]) = members.of(row.id.parse()?);
@@ -175,6 +193,21 @@ async fn get(client: &Client, reference: String) -> anyhow::Result<v1::NetworkEn
     if let Some(bridge) = bridges::find(client, &reference).await? {
         return Ok(bridge);
     }
+    match get_overlay(client, reference.clone()).await {
+        // Every node knows its default bridge and the attachable overlays.
+        Err(error) if is_refused(&error) => {
+            let request = v1::GetNetworkRequest {
+                reference,
+                ..Default::default()
+            };
+            let own = client.bridges.clone().find_network(request).await;
+            own.map(tonic::Response::into_inner).map_err(|_| error)
+        }
+        found => found,
+    }
+}
+
+async fn get_overlay(client: &Client, reference: String) -> anyhow::Result<v1::NetworkEntry> {
     let message = v1::GetNetworkRequest {
         reference,
         ..Default::default()
@@ -207,8 +240,12 @@ async fn remove_once_free(client: &Client, reference: &str) -> anyhow::Result<()
             Err(error) if is_refused(&error) && !is_not_found(&error) => error,
             done => return done,
         };
-        let network = NetworkRow::read(get(client, reference.to_owned()).await?)?;
-        let stays = network.driver == "bridge" || network.ingress || !network.services.is_empty();
+        let entry = match bridges::find(client, reference).await? {
+            Some(_) => return Err(refused),
+            None => get_overlay(client, reference.to_owned()).await?,
+        };
+        let is_used = !entry.services.is_empty() || !entry.containers.is_empty();
+        let stays = is_used || NetworkRow::read(entry)?.ingress;
         if stays || begin.elapsed() > REMOVE_TIMEOUT {
             return Err(refused);
         }
@@ -217,6 +254,10 @@ async fn remove_once_free(client: &Client, reference: &str) -> anyhow::Result<()
 }
 
 async fn remove(client: &Client, reference: &str) -> anyhow::Result<()> {
+    anyhow::ensure!(
+        !is_default_bridge(reference),
+        "bridge is a predefined network and cannot be removed"
+    );
     if bridges::find(client, reference).await?.is_some() {
         return bridges::remove(client, reference).await;
     }
@@ -232,14 +273,13 @@ async fn remove(client: &Client, reference: &str) -> anyhow::Result<()> {
 }
 
 async fn prune(client: &Client, args: &PruneArgs) -> anyhow::Result<ExitCode> {
-    let prompt = "This removes the overlays that no service uses, and this node's bridges on which no container runs. Are you sure? [y/N] ";
+    let prompt = "This removes the overlays and this node's bridges that no service or running container uses. Are you sure? [y/N] ";
     if !args.force && !image::local::confirm(prompt)? {
         return Ok(ExitCode::SUCCESS);
     }
-    let mut unused = all(client).await?;
-    unused.retain(|network| !network.ingress && network.services.is_empty());
-    unused.retain(|network| network.driver != "bridge" || network.addresses == 0);
-    for network in unused {
+    let mut unused = entries(client).await?;
+    unused.retain(|it| it.services.is_empty() && it.containers.is_empty());
+    for network in rows(unused)?.into_iter().filter(|it| !it.ingress) {
         match remove(client, &network.id).await {
             Ok(()) => output::line(&network.name)?,
             // A service has attached meanwhile, or the tasks of a removed service have not stopped yet.

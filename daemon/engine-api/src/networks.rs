@@ -3,10 +3,11 @@
 use futures_util::FutureExt;
 use http::StatusCode;
 use serde_json::{Map, Value, json};
+use skep_proto::endpoint::{BRIDGE_ID, is_default_bridge};
 use skep_proto::ids::NetworkId;
 use skep_proto::level::Feature;
-use skep_proto::network::Network;
-use skep_proto::standalone::find_bridge;
+use skep_proto::network::{Network, Predefined};
+use skep_proto::standalone::{BRIDGE, find_bridge};
 use skep_proto::wire::{self, WireId, v1};
 
 use crate::error::{Error, Result};
@@ -19,14 +20,14 @@ use crate::{cluster, containers};
 fn shown(network: &Network) -> Value {
     let mut shown = skep_docker::network_of(network);
     shown["ID"] = Value::Null;
+    shown["Scope"] = kind(network).1.into();
     shown["EnableIPv4"] = true.into();
     shown["ConfigFrom"] = json!({ "Network": "" });
     shown["ConfigOnly"] = false.into();
     without_nulls(shown)
 }
 
-/// Lists the networks, each with whether a service uses it. A node that is not a manager knows none; Docker lists the
-/// node's own there.
+/// Lists the networks, each with whether a service or a container uses it. Only a manager knows the overlays.
 async fn all(backend: &Backend) -> Result<Vec<(Network, bool)>> {
     let mut networks = bridges(backend).await?;
     if !rpc::is_manager(&backend.status().await?) {
@@ -38,33 +39,51 @@ async fn all(backend: &Backend) -> Result<Vec<(Network, bool)>> {
         .networks
     {
         let network: Network = wire::message(entry.network, "network")?;
-        let used = network.spec.ingress || !entry.services.is_empty();
+        let used =
+            network.spec.ingress || !entry.services.is_empty() || !entry.containers.is_empty();
         networks.push((network, used));
     }
     Ok(networks)
 }
 
-async fn get(call: &Call) -> Result<(Network, Vec<String>)> {
+fn is_predefined(network: &Network) -> bool {
+    network.id == BRIDGE_ID || Predefined::of(network.id).is_some()
+}
+
+/// Returns the default bridge, or an attachable overlay on any node.
+async fn find(backend: &Backend, reference: &str) -> Result<v1::NetworkEntry> {
+    let request = v1::GetNetworkRequest {
+        reference: reference.to_owned(),
+        ..Default::default()
+    };
+    backend.call(rpc::FIND_NETWORK, &request).await
+}
+
+/// Returns a network, and the entry that names its users if it is an overlay.
+async fn get(call: &Call) -> Result<(Network, v1::NetworkEntry)> {
     if call.param("scope") != Some("swarm") {
-        let bridges = bridges(&call.backend).await?;
-        if let Some(bridge) = find_bridge(bridges.iter().map(|(it, _)| it), &call.name) {
-            return Ok((bridge.clone(), Vec::new()));
+        let mut own = Vec::from_iter(Predefined::ALL.map(Predefined::network));
+        own.extend(bridges(&call.backend).await?.into_iter().map(|(it, _)| it));
+        if let Some(found) = find_bridge(own.iter(), &call.name) {
+            return Ok((found.clone(), v1::NetworkEntry::default()));
         }
     }
     let request = v1::GetNetworkRequest {
         reference: call.name.clone(),
         ..Default::default()
     };
-    let entry = match call.backend.call(rpc::GET_NETWORK, &request).await {
+    let entry = match is_default_bridge(&call.name) {
+        true => find(&call.backend, &call.name).await,
+        false => call.backend.call(rpc::GET_NETWORK, &request).await,
+    };
+    let mut entry = match entry {
         Err(error) if error.code.is_none() && error.status == StatusCode::SERVICE_UNAVAILABLE => {
-            Err(Error::not_found(format!(
-                "network {} not found: {error}",
-                call.name
-            )))
+            let missing = |_| Error::not_found(format!("network {} not found: {error}", call.name));
+            find(&call.backend, &call.name).await.map_err(missing)
         }
         entry => entry,
     }?;
-    Ok((wire::message(entry.network, "network")?, entry.services))
+    Ok((wire::message(entry.network.take(), "network")?, entry))
 }
 
 pub async fn list(call: Call) -> Reply {
@@ -72,6 +91,12 @@ pub async fn list(call: Call) -> Reply {
     filters.check("type", &["custom", "builtin"])?;
     let dangling = filters.flag("dangling")?;
     let mut networks = all(&call.backend).await?;
+    let default = wire::message(find(&call.backend, BRIDGE).await?.network, "network")?;
+    let predefined = Predefined::ALL
+        .map(Predefined::network)
+        .into_iter()
+        .chain([default]);
+    networks.extend(predefined.map(|it| (it, true)));
     networks.retain(|(it, used)| {
         let (driver, scope) = kind(it);
         filters.part("id", &it.id.to_string())
@@ -79,7 +104,14 @@ pub async fn list(call: Call) -> Reply {
             && filters.labels("label", &it.spec.labels)
             && filters.exact("driver", driver)
             && filters.exact("scope", scope)
-            && filters.exact("type", "custom")
+            && filters.exact(
+                "type",
+                if is_predefined(it) {
+                    "builtin"
+                } else {
+                    "custom"
+                },
+            )
             && dangling != Some(*used)
     });
     ok(&networks.iter().map(|(it, _)| shown(it)).collect())
@@ -155,12 +187,19 @@ async fn remove_one(backend: &Backend, network: &Network) -> Result<()> {
 
 pub async fn remove(call: Call) -> Reply {
     let (network, users) = get(&call).await?;
+    if is_predefined(&network) {
+        let text = format!(
+            "{} is a pre-defined network and cannot be removed",
+            network.spec.name
+        );
+        return Err(Error::new(StatusCode::FORBIDDEN, text));
+    }
     let remove = || remove_one(&call.backend, &network).boxed();
-    match network.spec.ingress || network.is_bridge() {
+    match network.spec.ingress || network.is_bridge() || !users.containers.is_empty() {
         true => remove()
             .await
             .map_err(|it| it.refused_as(StatusCode::FORBIDDEN))?,
-        false => cluster::remove_when_released(&call.backend, &users, &remove).await?,
+        false => cluster::remove_when_released(&call.backend, &users.services, &remove).await?,
     }
     empty(StatusCode::NO_CONTENT)
 }
@@ -185,9 +224,11 @@ pub async fn prune(call: Call) -> Reply {
 
 /// Returns the driver and the scope.
 fn kind(network: &Network) -> (&'static str, &'static str) {
-    match network.is_bridge() {
-        true => ("bridge", "local"),
-        false => ("overlay", "swarm"),
+    match Predefined::of(network.id) {
+        Some(Predefined::Host) => ("host", "local"),
+        Some(Predefined::None) => ("null", "local"),
+        None if network.is_bridge() => ("bridge", "local"),
+        None => ("overlay", "swarm"),
     }
 }
 
@@ -204,17 +245,18 @@ async fn bridges(backend: &Backend) -> Result<Vec<(Network, bool)>> {
 pub async fn connect(mut call: Call, connects: bool) -> Reply {
     let mut fields = call.fields().await?;
     let used = skep_docker::read::endpoint(call.name.clone(), fields.below("EndpointConfig"))?;
-    let request = v1::ConnectBridgeRequest {
+    let request = v1::ConnectNetworkRequest {
         container: fields.text("Container").unwrap_or_default(),
-        bridge: Some((&used).into()),
+        endpoint: Some((&used).into()),
+        force: fields.flag("Force"),
     };
-    // It is for endpoints that a container has left behind, and there are none.
-    fields.forget(&["Force"]);
     skep_docker::read::finish_strictly("", fields)?;
     let method = if connects {
-        rpc::CONNECT_BRIDGE
+        // For the status 404. A container can be disconnected from a network that was removed.
+        get(&call).await?;
+        rpc::CONNECT_NETWORK
     } else {
-        rpc::DISCONNECT_BRIDGE
+        rpc::DISCONNECT_NETWORK
     };
     call.backend
         .call(method, &request)

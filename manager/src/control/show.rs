@@ -133,10 +133,12 @@ pub(super) fn network(state: &State, network: &Network, alone: bool) -> v1::Netw
     let services = state
         .users_of_network(network.id)
         .filter(|service| !alone && service.removed.is_none());
+    let containers = state.containers_on(network.id).filter(|_| !alone);
     v1::NetworkEntry {
         network: Some(v1::Network::from(network)),
         services: services.map(|service| service.spec.name.clone()).collect(),
         addresses: u32::try_from(state.addresses(network.id).count()).unwrap_or(u32::MAX),
+        containers: containers.map(|it| it.as_ref().into()).collect(),
     }
 }
 

@@ -11,8 +11,9 @@ use std::sync::Arc;
 use skep_proto::assignment::{
     AssignedAttachment, AssignedFile, AssignedTask, Assignment, Generation,
 };
+use skep_proto::endpoint::ContainerEndpoint;
 use skep_proto::expand::{TemplateContext, TemplateInputs, has_templates};
-use skep_proto::ids::{NetworkId, NodeId};
+use skep_proto::ids::{NetworkId, NodeId, ServiceId};
 use skep_proto::level::Feature;
 use skep_proto::network::Network;
 use skep_proto::node::{Node, NodeState};
@@ -20,7 +21,7 @@ use skep_proto::service::Service;
 use skep_proto::spec::{ContainerSpec, NetworkUse, PortSpec, PublishMode, TaskSpec};
 use skep_proto::task::{Task, TaskState};
 use skep_proto::view::{
-    EndpointView, NetworkView, NodeView, PortTarget, PortView, ServiceView, View,
+    EndpointState, EndpointView, NetworkView, NodeView, PortTarget, PortView, ServiceView, View,
 };
 
 #[doc(hidden)]
@@ -151,6 +152,7 @@ fn view_by(state: &State, node: NodeId, alike: &dyn Fn(&Network) -> NetworkView)
         .iter()
         .flat_map(|task| task.attachments.iter().map(|at| at.network));
     let mut networks: BTreeSet<NetworkId> = attached.collect();
+    networks.extend(state.containers_of(node).map(|it| it.network));
     if state.uses_ingress() {
         networks.extend(state.ingress().map(|network| network.id));
     }
@@ -193,7 +195,7 @@ fn network_view(state: &State, network: &Network, viewer: Option<NodeId>) -> Net
         .addresses(network.id)
         .filter_map(|(address, holder)| match holder {
             Holder::Task(id) => Some((address, state.task(id)?)),
-            Holder::Vip(_) | Holder::Node(_) => None,
+            Holder::Vip(_) | Holder::Node(_) | Holder::Container => None,
         });
     let mut earlier = BTreeMap::new();
     let endpoints = tasks.filter_map(|(address, task)| {
@@ -221,7 +223,14 @@ fn network_view(state: &State, network: &Network, viewer: Option<NodeId>) -> Net
         })
     });
     let mut endpoints: Vec<EndpointView> = endpoints.collect();
+    let mut services = services(state, network, &endpoints);
+    for container in state.containers_on(network.id) {
+        let (endpoint, names) = container_view(state, container, viewer);
+        endpoints.push(endpoint);
+        services.push(names);
+    }
     endpoints.sort_by_key(|endpoint| endpoint.task);
+    services.sort_by_key(|service| service.id);
     NetworkView {
         id: network.id,
         name: network.spec.name.clone(),
@@ -233,9 +242,39 @@ fn network_view(state: &State, network: &Network, viewer: Option<NodeId>) -> Net
         internal: network.spec.internal,
         ingress: network.spec.ingress,
         encrypted: network.spec.encrypted,
-        services: services(state, network, &endpoints),
+        services,
         endpoints,
     }
+}
+
+/// Returns a standalone container as an endpoint, and as a service without a VIP, which carries its aliases. While its
+/// node is down, other nodes keep their path to it, since only the daemon may be gone.
+fn container_view(
+    state: &State,
+    container: &ContainerEndpoint,
+    viewer: Option<NodeId>,
+) -> (EndpointView, ServiceView) {
+    let id = ServiceId::new(container.container.bits());
+    let endpoint = EndpointView {
+        task: container.container,
+        service: id,
+        name: container.name.clone(),
+        address: container.address,
+        node: container.node,
+        state: match viewer == Some(container.node) || is_up(state, container.node) {
+            true => EndpointState::Live,
+            false => EndpointState::Draining,
+        },
+        hostname: container.hostname.clone(),
+        targets: Vec::new(),
+    };
+    let names = ServiceView {
+        id,
+        name: container.name.clone(),
+        aliases: container.aliases.clone(),
+        vip: None,
+    };
+    (endpoint, names)
 }
 
 /// Returns the ingress ports that had another target when `template` was the service's task spec. Its tasks still

@@ -5,6 +5,7 @@
 
 pub mod assign;
 pub(crate) mod connect_back;
+mod containers;
 mod describe;
 mod drills;
 mod holders;
@@ -40,6 +41,8 @@ pub struct Dispatch {
     leadership: watch::Receiver<LeaderState>,
     views: Views,
     notifier: Notifier,
+    /// Held while an endpoint of a standalone container is changed.
+    endpoints: std::sync::Arc<tokio::sync::Mutex<()>>,
 }
 
 impl Dispatch {
@@ -58,6 +61,7 @@ impl Dispatch {
             leadership,
             views: Views::default(),
             notifier,
+            endpoints: std::sync::Arc::default(),
         }
     }
 }

@@ -132,6 +132,16 @@ impl v1::dispatch_server::Dispatch for Dispatch {
         Ok(Response::new(v1::BelongsAnswer { belongs }))
     }
 
+    async fn change_endpoint(
+        &self,
+        request: Request<v1::EndpointRequest>,
+    ) -> Result<Response<v1::EndpointAnswer>, Status> {
+        let node = channel::caller(&request)?.node;
+        self.term()?;
+        let response = super::containers::serve(self, node, request.into_inner()).await;
+        response.map(Response::new)
+    }
+
     async fn renew_leases(
         &self,
         request: Request<v1::LeasedTasks>,

@@ -47,7 +47,7 @@ fn apply_order(state: &State, key: Key) -> u8 {
     match key {
         Key::Cluster | Key::Network(_) => 0,
         Key::Node(_) => 1,
-        Key::Gateway(_) => 2,
+        Key::Gateway(_) | Key::Endpoint(..) => 2,
         Key::Service(id) if state.service(id).is_some() => 3,
         Key::Task(_) => 4,
         Key::Service(_) => 5,
@@ -62,6 +62,9 @@ fn differ(draft: &Draft<'_>, key: Key) -> Vec<Change> {
         Key::Node(id) => of_node(base, state, id),
         Key::Service(id) => of_service(base, state, id),
         Key::Task(id) => of_task(draft, id),
+        Key::Endpoint(network, address) => {
+            Vec::from_iter(super::containers::difference(draft, network, address))
+        }
         Key::Gateway(node) => {
             let given = state.gateway(node).filter(|_| base.gateway(node).is_none());
             given
@@ -245,6 +248,7 @@ fn weight(change: &Change) -> usize {
         | Change::Revised { .. }
         | Change::PatchService(_)
         | Change::Progressed { .. }
+        | Change::PutEndpoint(_)
         | Change::PutNetwork(_) => change_size(change),
         _ => 96,
     }

@@ -40,6 +40,7 @@ pub(super) enum Key {
     Service(ServiceId),
     Task(TaskId),
     Network(NetworkId),
+    Endpoint(NetworkId, std::net::Ipv4Addr),
     /// An old revision of a file's content.
     Content(FileId, u64),
 }
@@ -295,6 +296,10 @@ fn key_of(change: &Change) -> Option<Key> {
         | Change::Drained { task }
         | Change::Released { task } => Key::Task(*task),
         Change::PutNetwork(network) => Key::Network(network.id),
+        Change::PutEndpoint(it) => Key::Endpoint(it.network, it.address),
+        Change::DeleteEndpoint {
+            network, address, ..
+        } => Key::Endpoint(*network, *address),
         Change::DropContent { file, revision } => Key::Content(*file, *revision),
         Change::DeleteNode { .. }
         | Change::DeleteNetwork { .. }

@@ -10,6 +10,7 @@ mod address;
 mod allocate;
 mod attempt;
 pub mod autoscale;
+pub mod containers;
 mod difference;
 mod draft;
 pub mod drain;
@@ -145,6 +146,7 @@ pub fn plan_within(
     schedule::place(&mut draft);
     scale_down::end_moves(&mut draft);
     release::release_unused(&mut draft);
+    containers::release(&mut draft);
     reap::collect_garbage(&mut draft);
     files::drop_unused(&mut draft);
     // Schedule another pass if this one reached its limit, in whichever step.

@@ -176,7 +176,7 @@ pub(super) fn waited_for(state: &State, network: NetworkId) -> BTreeSet<NodeId> 
         .addresses(network)
         .filter_map(|(_, holder)| match holder {
             Holder::Task(id) => state.task(id),
-            Holder::Vip(_) | Holder::Node(_) => None,
+            Holder::Vip(_) | Holder::Node(_) | Holder::Container => None,
         });
     let up = |id: &NodeId| {
         let node = state.node(*id);
@@ -184,6 +184,8 @@ pub(super) fn waited_for(state: &State, network: NetworkId) -> BTreeSet<NodeId> 
     };
     tasks
         .filter(|task| state.endpoint(task).is_some())
-        .filter_map(|task| task.node.filter(up))
+        .filter_map(|task| task.node)
+        .chain(state.containers_on(network).map(|it| it.node))
+        .filter(up)
         .collect()
 }

@@ -1,7 +1,9 @@
 //! Converts log entries and their changes to and from protobuf messages.
 
+use std::net::Ipv4Addr;
 use std::sync::Arc;
 
+use skep_proto::file::{Content, File};
 use skep_proto::ids::{NetworkId, NodeId, ServiceId, TaskId, TokenId};
 use skep_proto::time::{ClusterTime, WallTime};
 use skep_proto::wire::v1::change::Change as Wire;
@@ -100,10 +102,7 @@ pub(super) fn write_change(change: &Change) -> Wire {
             node: node.to_bytes(),
             status: Some(status.into()),
         }),
-        Change::GaveIngress { node, address } => Wire::GaveIngress(v1::GatewayAddress {
-            node: node.to_bytes(),
-            address: address.octets().to_vec(),
-        }),
+        Change::GaveIngress { node, address } => write_gateway(*node, *address),
         Change::PutService(service) => Wire::PutService(Box::new(with_auth(service))),
         Change::Revised { service, kept } => Wire::Revised(Box::new(v1::Revised {
             service: Some(with_auth(service)),
@@ -142,12 +141,13 @@ pub(super) fn write_change(change: &Change) -> Wire {
         Change::DeleteNetwork { network, version } => {
             Wire::DeleteNetwork(versioned(*network, *version))
         }
-        Change::PutFile { file, content } => Wire::PutFile(v1::PutFile {
-            file: Some(file.as_ref().into()),
-            content: content
-                .as_ref()
-                .map(|content| content_message(file.id, file.newest(), content)),
-        }),
+        Change::PutEndpoint(it) => Wire::PutEndpoint(it.as_ref().into()),
+        Change::DeleteEndpoint {
+            network,
+            address,
+            version,
+        } => write_address(*network, *address, *version),
+        Change::PutFile { file, content } => write_file(file, content.as_ref()),
         Change::DeleteFile { file, version } => Wire::DeleteFile(v1::VersionedFile {
             id: Some((*file).into()),
             version: *version,
@@ -162,6 +162,28 @@ pub(super) fn write_change(change: &Change) -> Wire {
         Change::PutImage(image) => Wire::PutImage(image.as_ref().into()),
         Change::DeleteImage { name } => Wire::DeleteImage(name.clone()),
     }
+}
+
+fn write_gateway(node: NodeId, address: Ipv4Addr) -> Wire {
+    Wire::GaveIngress(v1::GatewayAddress {
+        node: node.to_bytes(),
+        address: address.octets().to_vec(),
+    })
+}
+
+fn write_address(network: NetworkId, address: Ipv4Addr, version: u64) -> Wire {
+    Wire::DeleteEndpoint(v1::VersionedAddress {
+        network: network.to_bytes(),
+        address: address.octets().to_vec(),
+        version,
+    })
+}
+
+fn write_file(file: &File, content: Option<&Content>) -> Wire {
+    Wire::PutFile(v1::PutFile {
+        file: Some(file.into()),
+        content: content.map(|content| content_message(file.id, file.newest(), content)),
+    })
 }
 
 /// Converts a message that is known to be present. Errors name `field`.
@@ -234,6 +256,8 @@ fn read_change(from: v1::Change) -> Result<Change, WireError> {
             network: id::<NetworkId>(&it.id, "delete_network.id")?,
             version: it.version,
         },
+        Wire::PutEndpoint(it) => Change::PutEndpoint(Arc::new(convert(it, "put_endpoint")?)),
+        Wire::DeleteEndpoint(it) => delete_endpoint(&it)?,
         Wire::PutFile(it) => put_file(it)?,
         Wire::DeleteFile(it) => Change::DeleteFile {
             file: message(it.id, "delete_file.id")?,
@@ -271,6 +295,14 @@ fn put_file(from: v1::PutFile) -> Result<Change, WireError> {
     Ok(Change::PutFile {
         file: Arc::new(message(from.file, "put_file.file")?),
         content,
+    })
+}
+
+fn delete_endpoint(from: &v1::VersionedAddress) -> Result<Change, WireError> {
+    Ok(Change::DeleteEndpoint {
+        network: id(&from.network, "delete_endpoint.network")?,
+        address: ipv4(&from.address, "delete_endpoint.address")?,
+        version: from.version,
     })
 }
 

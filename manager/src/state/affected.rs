@@ -150,6 +150,8 @@ impl State {
             };
             if ingress != Some(network) {
                 nodes.extend(self.nodes_on(network));
+                // A node whose last container has left loses the network.
+                nodes.extend(before.containers_on(network).map(|it| it.node));
             } else if self.uses_ingress() {
                 return false;
             }
@@ -159,8 +161,9 @@ impl State {
 
     fn nodes_on(&self, network: NetworkId) -> impl Iterator<Item = NodeId> {
         let held = self.addresses(network);
-        held.filter_map(|(_, holder)| match holder {
+        held.filter_map(move |(address, holder)| match holder {
             Holder::Task(id) => self.task(id)?.node,
+            Holder::Container => self.container_at(network, address).map(|it| it.node),
             Holder::Vip(_) | Holder::Node(_) => None,
         })
     }

@@ -5,6 +5,7 @@ use std::sync::Arc;
 
 use skep_proto::cluster::Cluster;
 use skep_proto::drill::{Drill, DrillKind};
+use skep_proto::endpoint::ContainerEndpoint;
 use skep_proto::file::{Content, File, FileId};
 use skep_proto::ids::{
     ClusterId, DrillId, NetworkId, NodeId, RequestId, ServiceId, TaskId, TokenId,
@@ -122,6 +123,17 @@ pub enum Change {
     DeleteNetwork {
         /// The network.
         network: NetworkId,
+        /// The expected version.
+        version: u64,
+    },
+    /// Attaches a standalone container to an overlay, or ends its endpoint.
+    PutEndpoint(Arc<ContainerEndpoint>),
+    /// Frees the address of an endpoint that has ended.
+    DeleteEndpoint {
+        /// The network.
+        network: NetworkId,
+        /// The address.
+        address: Ipv4Addr,
         /// The expected version.
         version: u64,
     },

@@ -9,6 +9,7 @@
 mod affected;
 mod apply;
 mod change;
+mod containers;
 mod drills;
 mod endpoint;
 mod events;
@@ -30,6 +31,7 @@ use std::sync::Arc;
 use imbl::{OrdMap, OrdSet};
 use skep_proto::cluster::Cluster;
 use skep_proto::drill::Drill;
+use skep_proto::endpoint::ContainerEndpoint;
 use skep_proto::file::{Content, File, FileId, FileKind};
 use skep_proto::ids::{DrillId, NetworkId, NodeId, RequestId, ServiceId, TaskId, TokenId};
 use skep_proto::image::Image;
@@ -82,6 +84,8 @@ pub struct State {
     drills: OrdMap<DrillId, Arc<Drill>>,
     /// Addresses of nodes on the ingress network.
     gateways: OrdMap<NodeId, Ipv4Addr>,
+    /// Standalone containers on overlays.
+    containers: OrdMap<(NetworkId, Ipv4Addr), Arc<ContainerEndpoint>>,
     requests: OrdMap<RequestId, AppliedRequest>,
     restarts: OrdMap<(ServiceId, Slot), Arc<Restarts>>,
     failures: OrdMap<(ServiceId, NodeId), Arc<Vec<ClusterTime>>>,
@@ -139,6 +143,9 @@ struct Index {
     /// Stored contents that are not the newest of their file.
     superseded: OrdSet<(FileId, u64)>,
     addresses: OrdMap<(NetworkId, Ipv4Addr), Holder>,
+    /// The endpoints of standalone containers that have not ended, by node, and those that have.
+    containers_by_node: OrdSet<(NodeId, NetworkId, Ipv4Addr)>,
+    ended_containers: OrdSet<(NetworkId, Ipv4Addr)>,
     /// Number of addresses held by tasks, for each network that has any.
     attached: OrdMap<NetworkId, u32>,
     ports: OrdMap<(Protocol, u16, ServiceId), PublishMode>,
@@ -187,6 +194,8 @@ pub enum Holder {
     Vip(ServiceId),
     /// A node: its address on ingress.
     Node(NodeId),
+    /// A standalone container.
+    Container,
 }
 
 /// The load of a node's unfinished tasks.

@@ -8,6 +8,7 @@ use std::sync::Arc;
 use ipnet::Ipv4Net;
 use skep_proto::cluster::Cluster;
 use skep_proto::drill::Drill;
+use skep_proto::endpoint::ContainerEndpoint;
 use skep_proto::event::Event;
 use skep_proto::file::{Content, File, FileId};
 use skep_proto::ids::{NetworkId, NodeId, RequestId, ServiceId};
@@ -63,6 +64,8 @@ pub enum Object {
     Network(Arc<Network>),
     /// Log index of the last change in a network's view.
     Revision(NetworkId, u64),
+    /// A standalone container on an overlay.
+    Endpoint(Arc<ContainerEndpoint>),
     /// A token.
     Token(Arc<StoredToken>),
     /// An image name.
@@ -111,6 +114,7 @@ impl State {
                     .values()
                     .map(|it| Object::Task(it.task.clone(), it.times())),
             )
+            .chain(self.containers.values().cloned().map(Object::Endpoint))
             .chain(self.tokens.values().cloned().map(Object::Token))
             .chain(self.images.values().cloned().map(Object::Image))
             .chain(
@@ -165,6 +169,7 @@ impl State {
             Object::Content(id, revision, it) => self.index_content(id, revision, Some(it)),
             Object::Service(service) => self.index_service(service.id, Some(service)),
             Object::Task(task, times) => self.index_task(task.id, Some((task, times))),
+            Object::Endpoint(it) => self.index_container((it.network, it.address), Some(it)),
             Object::Token(stored) => self.index_token(stored.token.id, Some(stored)),
             Object::Image(image) => {
                 self.images.insert(image.name.clone(), image);

@@ -76,9 +76,14 @@ impl NetworkRecords {
             names.add_service(service, &network.endpoints);
         }
         for endpoint in &network.endpoints {
-            names
+            let known = names
                 .addresses
-                .insert(endpoint.name.to_ascii_lowercase(), vec![endpoint.address]);
+                .entry(endpoint.name.to_ascii_lowercase())
+                .or_default();
+            // A standalone container may share its name with a service, or with a container on another node.
+            if known.is_empty() || !endpoint.task.is_standalone() {
+                *known = vec![endpoint.address];
+            }
             names.names.insert(endpoint.address, endpoint.name.clone());
         }
         // Live tasks take precedence: a replacement often has the hostname of a draining task. A starting task has

@@ -279,12 +279,13 @@ fn chain(table: &Table, name: &str, base: Option<&Base>) -> ChainMessage {
             Hook::Output => HookNumber::from(InetHookNumber::LocalOut),
             Hook::Postrouting => HookNumber::from(InetHookNumber::PostRouting),
             Hook::Egress { .. } => HookNumber::from(DevHookNumber::Egress),
+            Hook::Ingress { .. } => HookNumber::from(DevHookNumber::Ingress),
         };
         let mut hook = vec![
             WireHook::Number(number),
             WireHook::Priority(u32::from_ne_bytes(base.priority.to_ne_bytes())),
         ];
-        if let Hook::Egress { device } = &base.hook {
+        if let Hook::Egress { device } | Hook::Ingress { device } = &base.hook {
             hook.push(WireHook::NetDeviceName(device.clone()));
         }
         attributes.push(ChainAttribute::Hook(hook));

@@ -163,6 +163,7 @@ fn meta(what: Meta) -> u32 {
         Meta::InterfaceIn => 6,
         Meta::InterfaceOut => 7,
         Meta::Protocol => 16,
+        Meta::PacketType => 19,
     }
 }
 

@@ -55,7 +55,9 @@ impl Wire {
             peer: Peer {
                 ns: task_ns(&task.to_string()),
                 name: endpoint.device.clone(),
-                mac: Mac::of_address(endpoint.address.addr()),
+                mac: endpoint
+                    .mac
+                    .map_or(Mac::of_address(endpoint.address.addr()), Mac),
             },
             address: endpoint.address,
             mtu,
@@ -72,14 +74,15 @@ impl Wire {
             outer: Ns::Host,
             port: record.egress_port(task),
             attachment: match record.ports.is_empty() && !record.shared_egress {
+                true if record.default_bridge => Port::Computed { bridge },
                 true => Port::Isolated { bridge },
                 // An nftables rule isolates it instead, and lets connections to its published ports pass.
                 false => Port::Hairpin { bridge },
             },
             peer: Peer {
                 ns: task_ns(&task.to_string()),
-                name: interface(record.plugs.len()),
-                mac: Mac::of_address(address),
+                name: record.egress_name(),
+                mac: record.egress_mac.map_or(Mac::of_address(address), Mac),
             },
             address: Ipv4Net::new(address, pool.prefix_len()).ok()?,
             mtu,

@@ -1,5 +1,7 @@
 //! One repair pass: WireGuard and the networks first, then the node, then the tasks that are attached to them.
 
+mod bridges;
+
 use std::collections::btree_map::Entry;
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -52,12 +54,7 @@ impl<'a, K: Kernel> Pass<'a, K> {
     }
 
     pub(super) async fn run(mut self, changes: Changes) -> Repairs {
-        let networks = self.current.view.networks.iter();
-        // A network that was never programmed is left to `apply`, which retries it.
-        let networks = networks.filter(|network| self.inner.networks.contains_key(&network.id));
-        let networks: Vec<_> = networks
-            .map(|network| (network_ns(&network.id.to_string()), network))
-            .collect();
+        let networks = self.overlays();
         let tasks: Vec<_> = self
             .inner
             .tasks
@@ -67,6 +64,7 @@ impl<'a, K: Kernel> Pass<'a, K> {
         self.due = networks
             .iter()
             .map(|(ns, _)| ns.clone())
+            .chain(self.bridges().into_keys())
             .chain([Ns::Host])
             .collect();
         let all = tasks
@@ -96,6 +94,7 @@ impl<'a, K: Kernel> Pass<'a, K> {
                 self.due.extend(network.ingress.then_some(Ns::Host));
             }
         }
+        self.check_bridges().await;
         if self.due.contains(&Ns::Host) {
             let checked = self.check_host().await;
             self.finish(&Ns::Host, checked);
@@ -117,6 +116,15 @@ impl<'a, K: Kernel> Pass<'a, K> {
             }
         }
         self.repairs
+    }
+
+    /// A network that was never programmed is left to `apply`, which retries it.
+    fn overlays(&self) -> Vec<(Ns, &'a NetworkView)> {
+        let networks = self.current.view.networks.iter();
+        let networks = networks.filter(|network| self.inner.networks.contains_key(&network.id));
+        networks
+            .map(|network| (network_ns(&network.id.to_string()), network))
+            .collect()
     }
 
     fn finish(&mut self, ns: &Ns, result: Result<(), NetError>) {
@@ -346,7 +354,7 @@ impl<'a, K: Kernel> Pass<'a, K> {
         Ok(self.inner.checks.unfinished.is_empty())
     }
 
-    /// Returns the interfaces of a task on networks that are in the view, and its egress interface.
+    /// Returns the interfaces of a task on networks that are in a view, and its egress interface.
     fn wires(&self, task: TaskId) -> Vec<Wire> {
         let (inner, current) = (&*self.inner, self.current);
         let Some(record) = inner.tasks.get(&task).map(|attached| &attached.record) else {
@@ -366,7 +374,10 @@ impl<'a, K: Kernel> Pass<'a, K> {
         let egress = inner
             .egress_pool
             .and_then(|pool| Wire::egress(task, record, pool, inner.underlay.egress_mtu()));
-        overlays.chain(egress).collect()
+        overlays
+            .chain(self.bridge_wires(task, record))
+            .chain(egress)
+            .collect()
     }
 
     /// Returns whether a bridge that this pass checks lacks a port of the task, or part of its settings.

@@ -5,11 +5,12 @@
 use std::net::IpAddr;
 
 use super::expressions::{
-    DESTINATION_NAT, SOURCE_NAT, any_of, arrives_on, base, chain, ct, field, leaves_by, load, meta,
-    none_of, protocol, recreate, reply, rule, subnet, verdict_map,
+    DESTINATION_NAT, SOURCE_NAT, any_of, arrives_on, base, chain, ct, differs, field, leaves_by,
+    load, meta, none_of, protocol, recreate, reply, rule, subnet, verdict_map,
 };
+use super::switch::allowed_frames;
 use super::{BalanceTargets, IP, IP6, MANGLE, NodeRules, SWITCH, UDP};
-use crate::names::{EGRESS_BRIDGE, EGRESS_PORT_PREFIX, GATEWAY, MARK};
+use crate::names::{EGRESS_BRIDGE, EGRESS_PORT_PREFIX, GATEWAY, MARK, Mac, OPEN_PORT_PREFIX};
 use crate::nft::{Ct, Datum, Edit, Expr, Header, Hook, Key, Kind, Meta, Policy, Reg, Side, Test};
 
 /// The map of the tunnel addresses of other nodes, and the map of this node's VXLAN identifiers.
@@ -137,6 +138,20 @@ pub(super) fn forwarding(rules: &NodeRules) -> Vec<Edit> {
         "through",
         base(Kind::Filter, Hook::Forward, 0, Policy::Accept),
     )];
+    if let Some(gateway) = rules.way_out.and_then(|pool| pool.hosts().next()) {
+        // With br_netfilter, bridged frames pass this hook too. The bridge's own table filters them.
+        let not_routed = vec![
+            load(Header::Link, 0, 6, Reg(0)),
+            differs(Reg(0), &Mac::of_address(gateway).0),
+            Expr::Accept,
+        ];
+        let bridged = [
+            arrives_on(EGRESS_BRIDGE),
+            leaves_by(EGRESS_BRIDGE),
+            not_routed,
+        ];
+        edits.push(rule(IP, "through", bridged.concat()));
+    }
     for (name, _) in rules.subnets() {
         let direct = [
             leaves_by(name),
@@ -166,9 +181,9 @@ pub(super) fn forwarding(rules: &NodeRules) -> Vec<Edit> {
     edits
 }
 
-/// Drops frames between the ports of the egress bridge, unless they belong to a connection to a published port. With
-/// br_netfilter the kernel bridges those instead of routing them, so the port of a task that publishes one cannot be
-/// isolated.
+/// Drops frames between the ports of the egress bridge, unless both containers are on the default bridge or the frames
+/// belong to a connection to a published port. With br_netfilter the kernel bridges those instead of routing them, so the
+/// port of a task that publishes one cannot be isolated.
 pub(super) fn egress_bridge(rules: &NodeRules) -> Vec<Edit> {
     if rules.way_out.is_none() {
         return Vec::new();
@@ -188,6 +203,23 @@ pub(super) fn egress_bridge(rules: &NodeRules) -> Vec<Edit> {
         "forward",
         base(Kind::Filter, Hook::Forward, 0, Policy::Accept),
     ));
+    let open = |what| meta(what, Test::Equal, OPEN_PORT_PREFIX.as_bytes());
+    let [ipv4, arp] = allowed_frames();
+    // Also towards the node, which would otherwise respond to a MAC that a user chose.
+    edits.push(chain(
+        SWITCH,
+        "arp",
+        base(Kind::Filter, Hook::Prerouting, 0, Policy::Accept),
+    ));
+    edits.push(rule(
+        SWITCH,
+        "arp",
+        [open(Meta::InterfaceIn), arp.clone()].concat(),
+    ));
+    for frame in [ipv4, arp] {
+        let allowed = [open(Meta::InterfaceIn), open(Meta::InterfaceOut), frame];
+        edits.push(rule(SWITCH, "forward", allowed.concat()));
+    }
     edits.push(rule(SWITCH, "forward", dropped(&between)));
     edits
 }

@@ -11,7 +11,7 @@ use super::expressions::{
 };
 use super::{BalanceTargets, IP, NAT_DESTINATION, NAT_SOURCE, NodeRules};
 use crate::names::{EGRESS_BRIDGE, GATEWAY, MARK};
-use crate::nft::{Ct, Datum, Edit, Expr, Hook, Key, Kind, Meta, Policy, Reg, Side, Test};
+use crate::nft::{Ct, Datum, Edit, Expr, Hook, Key, Kind, Meta, Policy, Reg, Side, Test, Value};
 
 /// After destination NAT and before routing.
 const PRIORITY: i32 = NAT_DESTINATION + 10;
@@ -19,8 +19,33 @@ const PRIORITY: i32 = NAT_DESTINATION + 10;
 const BACKENDS: &str = "backends";
 /// The chain that masquerades.
 const HIDE: &str = "hide";
+/// The map of the addresses on the default bridge, and the chain that marks the node's packets to them.
+const DIRECT: &str = "direct";
+/// The map from the addresses on user-defined bridges to the egress addresses of their containers.
+const BRIDGED: &str = "bridged";
 
 impl BalanceTargets {
+    /// Routes the node's own connections to this egress address to its container.
+    pub fn add_direct_address(&mut self, address: Ipv4Addr) {
+        self.add_element(
+            IP,
+            DIRECT,
+            address.octets().to_vec(),
+            Datum::Goto(DIRECT.to_owned()),
+        );
+    }
+
+    /// Sends the node's own connections to an address on a user-defined bridge, where the node has no interface, to the
+    /// egress address of its container.
+    pub fn add_bridged_address(&mut self, address: Ipv4Addr, egress: Ipv4Addr) {
+        self.add_element(
+            IP,
+            BRIDGED,
+            address.octets().to_vec(),
+            Datum::Bytes(egress.octets().to_vec()),
+        );
+    }
+
     /// Records the ingress address of a backend. A client with the same address is masqueraded, because the task would
     /// take it for itself.
     pub fn add_backend_address(&mut self, address: Ipv4Addr) {
@@ -87,7 +112,45 @@ pub(super) fn marks(rules: &NodeRules) -> Vec<Edit> {
             edits.extend(["route_in", "route_out"].map(|name| rule(IP, name, marked.clone())));
         }
     }
+    edits.extend(to_containers(mark_packet));
     edits
+}
+
+/// Returns the rules for the node's own connections to standalone containers.
+fn to_containers(mark_packet: Vec<Expr>) -> Vec<Edit> {
+    let (reg, destination) = (Reg(0), || address(Side::Destination));
+    let direct = vec![
+        destination(),
+        Expr::Follow {
+            map: DIRECT,
+            key: reg,
+        },
+    ];
+    let bridged = vec![
+        destination(),
+        Expr::Lookup {
+            map: BRIDGED,
+            key: reg,
+            to: reg,
+        },
+        Expr::Dnat {
+            address: reg,
+            port: None,
+        },
+    ];
+    vec![
+        verdict_map(IP, DIRECT, Key::Address),
+        chain(IP, DIRECT, None),
+        rule(IP, DIRECT, mark_packet),
+        rule(IP, "route_out", [original(), direct].concat()),
+        Edit::AddMap {
+            table: IP,
+            name: BRIDGED,
+            key: Key::Address,
+            value: Value::Address,
+        },
+        rule(IP, "out", bridged),
+    ]
 }
 
 /// Returns the source NAT rules.
@@ -110,6 +173,15 @@ pub(super) fn masquerade(rules: &NodeRules) -> Vec<Edit> {
         rule(IP, HIDE, vec![Expr::Masquerade]),
     ];
     let from = |range| subnet(Side::Source, Test::Equal, range);
+    if rules.way_out.is_some() {
+        // With br_netfilter, the traffic between the containers of the default bridge passes this hook.
+        let direct = [
+            leaves_by(EGRESS_BRIDGE),
+            none_of(ct(Ct::Status), DESTINATION_NAT),
+            vec![Expr::Accept],
+        ];
+        edits.push(rule(IP, "leave", direct.concat()));
+    }
     // This includes hairpin traffic: a task may connect to its own published port.
     for (_, range) in rules.subnets() {
         edits.push(masqueraded(&[

@@ -4,10 +4,12 @@ use std::collections::BTreeMap;
 
 use anyhow::Context;
 use serde_json::{Value, json};
+use skep_proto::endpoint::Link;
 use skep_proto::network::{ENCRYPTED_OPTION, MTU_OPTION, Network, Predefined};
+use skep_proto::standalone::StandaloneOptions;
 use skep_proto::wire::v1;
 
-use super::values::time;
+use super::values::{texts, time};
 
 /// Converts a network entry.
 ///
@@ -40,6 +42,34 @@ pub fn network_of(it: &Network) -> Value {
         (shown["IPAM"]["Config"], shown["Options"]) = (json!([]), json!({}));
     }
     shown
+}
+
+/// Adds what the user set for a container's networks to its description.
+pub(crate) fn add_endpoints(shown: &mut Value, options: &StandaloneOptions) {
+    let is_running = shown["State"]["Running"] == true;
+    for port in &options.exposed {
+        shown["Config"]["ExposedPorts"][port] = json!({});
+        if let Some(ports) = shown["NetworkSettings"]["Ports"].as_object_mut() {
+            let is_missing = is_running && !ports.contains_key(port);
+            ports.extend(is_missing.then(|| (port.clone(), Value::Null)));
+        }
+    }
+    if let Some(mac) = options.mac {
+        shown["Config"]["MacAddress"] = mac.to_string().into();
+    }
+    let name = shown["Name"].as_str().unwrap_or_default().to_owned();
+    let legacy = |it: &Link| format!("/{}:{name}/{}", it.container, it.alias);
+    if !options.links.is_empty() {
+        shown["HostConfig"]["Links"] = texts(options.links.iter().map(legacy));
+    }
+    for used in &options.endpoints {
+        let endpoint = &mut shown["NetworkSettings"]["Networks"][&used.network];
+        endpoint["IPAMConfig"] = json!(
+            used.address
+                .map(|it| json!({ "IPv4Address": it.to_string() }))
+        );
+        endpoint["Links"] = json!((!used.links.is_empty()).then(|| texts(&used.links)));
+    }
 }
 
 fn overlay(it: &Network) -> Value {

@@ -73,6 +73,7 @@ pub fn running(response: &v1::InspectContainerAnswer) -> anyhow::Result<Value> {
 fn add_standalone(shown: &mut Value, state: &v1::StandaloneState) -> anyhow::Result<()> {
     let options: StandaloneOptions = wire::message(state.options.clone(), "options")?;
     shown["RestartCount"] = state.restarts.into();
+    super::network::add_endpoints(shown, &options);
     let config = &mut shown["Config"];
     config["OpenStdin"] = options.open_stdin.into();
     config["StdinOnce"] = options.stdin_once.into();

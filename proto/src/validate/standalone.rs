@@ -8,6 +8,8 @@ use crate::standalone::{NetworkMode, Restart, StandaloneSpec};
 
 /// Maximum length of a container's name.
 const MAX_NAME: usize = 255;
+/// Every node of an overlay gets these names with each change of it.
+const MAX_DNS_NAMES: usize = 64;
 
 /// Checks the name of a standalone container by Docker's rule.
 ///
@@ -24,6 +26,26 @@ pub fn container_name(name: &str) -> Result<(), Invalid> {
          letter or digit"
     );
     Err(invalid("--name", reason))
+}
+
+/// Checks the DNS names of a container on one network.
+///
+/// # Errors
+/// Says what is accepted.
+pub fn dns_names<'a>(names: impl Iterator<Item = &'a String>) -> Result<(), Invalid> {
+    let is_odd = |c: char| c.is_control() || c.is_whitespace();
+    for (count, name) in names.enumerate() {
+        if count >= MAX_DNS_NAMES {
+            let reason = format!("a container can have at most {MAX_DNS_NAMES} names on a network");
+            return Err(invalid("--network-alias", reason));
+        }
+        if name.is_empty() || name.len() > MAX_NAME || name.contains(is_odd) {
+            let reason =
+                format!("{name:?} is not a DNS name; use 1 to {MAX_NAME} bytes without spaces");
+            return Err(invalid("--network-alias", reason));
+        }
+    }
+    Ok(())
 }
 
 /// Checks the spec of a standalone container. It has no templates, so its texts are taken literally.
@@ -45,6 +67,9 @@ pub fn standalone(spec: &StandaloneSpec) -> Result<(), Invalid> {
     })?;
     LogConfig::of(spec.task.log.as_ref()).map_err(|reason| invalid("--log-driver", reason))?;
     ports(&options.ports)?;
+    for used in &options.endpoints {
+        dns_names(used.aliases.iter().chain(&container.hostname))?;
+    }
     let publishes = options.publish_all || !options.ports.is_empty();
     let shares_network = matches!(
         options.network,
@@ -52,9 +77,9 @@ pub fn standalone(spec: &StandaloneSpec) -> Result<(), Invalid> {
     );
     let conflicts = [
         (
-            shares_network && !options.bridges.is_empty(),
+            shares_network && !options.endpoints.is_empty(),
             "--network",
-            "a container that shares another network stack cannot be on a bridge",
+            "a container that shares another network stack cannot be on other networks",
         ),
         (
             !container.secrets.is_empty() || !container.configs.is_empty(),

@@ -1,7 +1,8 @@
 //! Standalone containers.
 
+use super::endpoint::{links, mac, mac_text};
 use super::{WireError, list, message, number, v1};
-use crate::standalone::{BridgeUse, StandaloneOptions, StandaloneSpec};
+use crate::standalone::{StandaloneOptions, StandaloneSpec};
 
 impl From<&StandaloneSpec> for v1::StandaloneSpec {
     fn from(spec: &StandaloneSpec) -> Self {
@@ -27,7 +28,10 @@ impl From<&StandaloneOptions> for v1::StandaloneOptions {
     fn from(options: &StandaloneOptions) -> Self {
         Self {
             network: options.network.to_string(),
-            bridges: options.bridges.iter().map(Into::into).collect(),
+            endpoints: options.endpoints.iter().map(Into::into).collect(),
+            mac: mac_text(options.mac),
+            links: options.links.iter().map(ToString::to_string).collect(),
+            exposed: options.exposed.clone(),
             ports: options.ports.iter().map(Into::into).collect(),
             publish_all: options.publish_all,
             restart: options.restart.to_string(),
@@ -59,7 +63,10 @@ impl TryFrom<v1::StandaloneOptions> for StandaloneOptions {
         let (network, restart) = (options.network.parse(), options.restart.parse());
         Ok(Self {
             network: network.map_err(|reason: String| WireError::new("network", reason))?,
-            bridges: options.bridges.into_iter().map(Into::into).collect(),
+            endpoints: list(options.endpoints, "endpoints")?,
+            mac: mac(&options.mac)?,
+            links: links(&options.links)?,
+            exposed: options.exposed,
             ports: list(options.ports, "ports")?,
             publish_all: options.publish_all,
             restart: restart.map_err(|reason: String| WireError::new("restart", reason))?,
@@ -71,23 +78,5 @@ impl TryFrom<v1::StandaloneOptions> for StandaloneOptions {
             volumes_from: options.volumes_from,
             create_sources: options.create_sources,
         })
-    }
-}
-
-impl From<&BridgeUse> for v1::BridgeUse {
-    fn from(used: &BridgeUse) -> Self {
-        Self {
-            network: used.network.clone(),
-            aliases: used.aliases.clone(),
-        }
-    }
-}
-
-impl From<v1::BridgeUse> for BridgeUse {
-    fn from(used: v1::BridgeUse) -> Self {
-        Self {
-            network: used.network,
-            aliases: used.aliases,
-        }
     }
 }

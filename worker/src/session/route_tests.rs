@@ -19,3 +19,17 @@ async fn a_silent_session_moves_to_a_manager_that_reaches_the_leader() {
     one.sessions.close();
     two.greet(&managers).await;
 }
+
+#[tokio::test]
+async fn a_refused_node_keeps_its_tasks() {
+    // A manager that does not know the node, and one from before the node's cluster was restored.
+    for (key, value) in [("skep-unknown", 1), (channel::REMOVED, 0)] {
+        let node = busy().await;
+        let (refusing, mut other) = (Manager::refusing(key, value).await, Manager::new().await);
+        let (_stop, updates) = listen(&node, &[refusing.address, other.address]);
+        // It is asked after the first has refused.
+        let (_session, hello) = other.greet(&[]).await;
+        assert_eq!(hello.held.unwrap().index, 5);
+        assert_eq!((tasks(&node), updates.borrow().removed), (1, false));
+    }
+}

@@ -5,10 +5,12 @@ use std::net::Ipv4Addr;
 
 use ipnet::Ipv4Net;
 use skep_proto::assignment::AssignedAttachment;
+use skep_proto::endpoint::{EndpointConfig, Link};
 use skep_proto::ids::{NetworkId, NodeId, ServiceId, TaskId};
 use skep_proto::network::{Network, NetworkSpec};
-use skep_proto::standalone::{BridgeUse, find_bridge};
+use skep_proto::standalone::{BRIDGE, find_bridge};
 use skep_proto::time::WallTime;
+use skep_proto::validate::Invalid;
 use skep_proto::view::{EndpointState, EndpointView, NetworkView, ServiceView, View};
 
 use super::Error;
@@ -20,11 +22,15 @@ const PREFIX: u8 = 22;
 const MTU: u16 = 1500;
 
 /// A running container on bridges.
-#[derive(Clone, Debug)]
+#[derive(Clone, Debug, Default)]
 pub(super) struct Member {
     pub(super) name: String,
     pub(super) hostname: Option<String>,
     pub(super) attachments: Vec<AssignedAttachment>,
+    /// Its address on the default bridge.
+    pub(super) default_address: Option<Ipv4Addr>,
+    /// Each with the name of its bridge.
+    pub(super) links: Vec<(String, Link)>,
 }
 
 #[derive(Default, Debug)]
@@ -37,8 +43,7 @@ impl BridgeTable {
     pub(super) fn find(&self, reference: &str) -> Result<&Network, Error> {
         find_bridge(self.networks.values(), reference).ok_or_else(|| {
             Error::Conflict(format!(
-                "network {reference} not found among the bridges of this node; create it with skep network create \
-                 -d bridge, or reach an overlay with --network container:TASK"
+                "network {reference} not found among the bridges of this node; create it with: skep network create -d bridge"
             ))
         })
     }
@@ -52,6 +57,12 @@ impl BridgeTable {
             let at = member.attachments.iter().find(|it| it.network == network)?;
             Some((*id, member, at))
         })
+    }
+
+    /// Whether its view has any DNS name.
+    pub(super) fn has_names(&self) -> bool {
+        let mut members = self.members.values();
+        members.any(|it| !it.attachments.is_empty() || !it.links.is_empty())
     }
 
     /// Adds a network, choosing its subnet if the spec has none.
@@ -97,74 +108,145 @@ impl BridgeTable {
         Ok(network)
     }
 
-    /// Chooses an address on each bridge. It is the next free one, so that a freed address is not reused at once.
+    /// Gives a member an address on a bridge: its fixed one, or else the next free one, so that a freed address is not
+    /// reused at once.
     pub(super) fn allocate(
         &mut self,
-        uses: &[BridgeUse],
-    ) -> Result<Vec<AssignedAttachment>, Error> {
-        let mut attachments = Vec::new();
-        for used in uses {
-            let mut network = self.find(&used.network)?.clone();
-            let taken: BTreeSet<Ipv4Addr> =
-                self.on(network.id).map(|(.., at)| at.address).collect();
-            let subnet = network.subnet;
-            let reserved = [network.gateway, subnet.network(), subnet.broadcast()];
-            let range = network.spec.ip_range.unwrap_or(subnet);
-            let all = || ipnet::Ipv4AddrRange::new(range.network(), range.broadcast());
-            let mut ordered = all()
-                .skip_while(|it| *it <= network.last_given)
-                .chain(all());
-            let address = ordered.find(|it| !taken.contains(it) && !reserved.contains(it));
-            let address = address.ok_or_else(|| {
-                Error::Conflict(format!("network {} has no free address", used.network))
-            })?;
+        id: TaskId,
+        used: &EndpointConfig,
+    ) -> Result<AssignedAttachment, Error> {
+        let mut network = self.find(&used.network)?.clone();
+        let others = self.on(network.id).filter(|(other, ..)| *other != id);
+        let taken: BTreeSet<Ipv4Addr> = others.map(|(.., at)| at.address).collect();
+        check_address(&network, used)?;
+        let range = network.spec.ip_range.unwrap_or(network.subnet);
+        let all = || ipnet::Ipv4AddrRange::new(range.network(), range.broadcast());
+        let mut ordered = all()
+            .skip_while(|it| *it <= network.last_given)
+            .chain(all());
+        let name = &used.network;
+        let address = match used.address {
+            Some(fixed) if taken.contains(&fixed) => Err(format!(
+                "address {fixed} is already in use on network {name}"
+            )),
+            Some(fixed) => Ok(fixed),
+            None => ordered
+                .find(|it| !taken.contains(it) && network.is_host_address(*it))
+                .ok_or_else(|| format!("network {name} has no free address")),
+        };
+        let address = address.map_err(Error::Conflict)?;
+        if used.address.is_none() {
             network.last_given = address;
-            attachments.push(attachment(&network, used, address));
-            self.networks.insert(network.id, network);
         }
-        Ok(attachments)
+        let given = attachment(&network, used, address);
+        let own = &mut self.members.entry(id).or_default().attachments;
+        own.retain(|it| it.network != network.id);
+        own.push(given.clone());
+        self.networks.insert(network.id, network);
+        Ok(given)
+    }
+
+    /// Returns the names of a container's links to those that run, as a network that only it sees.
+    fn links(&self, id: TaskId, member: &Member) -> NetworkView {
+        let endpoints = member.links.iter().filter_map(|(bridge, link)| {
+            let (task, other) = self
+                .members
+                .iter()
+                .find(|(_, it)| it.name == link.container)?;
+            let address = match bridge.as_str() {
+                BRIDGE => other.default_address?,
+                _ => {
+                    let network = self.find(bridge).ok()?.id;
+                    other
+                        .attachments
+                        .iter()
+                        .find(|it| it.network == network)?
+                        .address
+                }
+            };
+            Some(EndpointView {
+                hostname: Some(link.alias.clone()),
+                ..endpoint(*task, other, address)
+            })
+        });
+        NetworkView {
+            id: NetworkId::new(id.bits()),
+            endpoints: endpoints.collect(),
+            ..empty_view(&skep_proto::endpoint::default_bridge(Ipv4Net::default()))
+        }
     }
 
     /// Returns the local view. Each container is also a service without a VIP, which carries its aliases.
     pub(super) fn view(&self) -> View {
         let network = |it: &Network| NetworkView {
-            id: it.id,
-            name: it.spec.name.clone(),
-            revision: 0,
-            vni: 0,
-            subnet: it.subnet,
-            gateway: it.gateway,
-            mtu: it.spec.mtu.unwrap_or(MTU),
-            internal: it.spec.internal,
-            ingress: false,
-            encrypted: false,
-            endpoints: Vec::from_iter(self.on(it.id).map(|(task, member, at)| EndpointView {
-                task,
-                service: ServiceId::new(task.bits()),
-                name: member.name.clone(),
-                address: at.address,
-                node: NodeId::new(0),
-                state: EndpointState::Live,
-                hostname: member.hostname.clone(),
-                targets: Vec::new(),
-            })),
+            endpoints: Vec::from_iter(
+                self.on(it.id)
+                    .map(|(task, member, at)| endpoint(task, member, at.address)),
+            ),
             services: Vec::from_iter(self.on(it.id).map(|(task, member, at)| ServiceView {
                 id: ServiceId::new(task.bits()),
                 name: member.name.clone(),
                 aliases: at.aliases.clone(),
                 vip: None,
             })),
+            ..empty_view(it)
         };
+        let linking = self.members.iter().filter(|(_, it)| !it.links.is_empty());
+        let links = linking.map(|(id, member)| self.links(*id, member));
         View {
-            networks: self.networks.values().map(network).collect(),
+            networks: self.networks.values().map(network).chain(links).collect(),
             ..View::default()
         }
     }
 }
 
+fn empty_view(it: &Network) -> NetworkView {
+    NetworkView {
+        id: it.id,
+        name: it.spec.name.clone(),
+        revision: 0,
+        vni: 0,
+        subnet: it.subnet,
+        gateway: it.gateway,
+        mtu: it.spec.mtu.unwrap_or(MTU),
+        internal: it.spec.internal,
+        ingress: false,
+        encrypted: false,
+        endpoints: Vec::new(),
+        services: Vec::new(),
+    }
+}
+
+fn endpoint(task: TaskId, member: &Member, address: Ipv4Addr) -> EndpointView {
+    EndpointView {
+        task,
+        service: ServiceId::new(task.bits()),
+        name: member.name.clone(),
+        address,
+        node: NodeId::new(0),
+        state: EndpointState::Live,
+        hostname: member.hostname.clone(),
+        targets: Vec::new(),
+    }
+}
+
+/// Checks that a fixed address is one of its network.
+pub(super) fn check_address(network: &Network, used: &EndpointConfig) -> Result<(), Error> {
+    match used.address.filter(|it| !network.is_host_address(*it)) {
+        None => Ok(()),
+        Some(address) => Err(Error::Invalid(Invalid {
+            field: "--ip",
+            reason: format!(
+                "{address} is not a host address in {}, the subnet of network {}, or is its gateway",
+                network.subnet, network.spec.name
+            ),
+        })),
+    }
+}
+
 pub(super) fn attachment(
     network: &Network,
-    used: &BridgeUse,
+    used: &EndpointConfig,
     address: Ipv4Addr,
 ) -> AssignedAttachment {
     AssignedAttachment {
@@ -206,25 +288,45 @@ mod tests {
     fn a_freed_address_is_given_last() {
         let mut table = BridgeTable::default();
         add(&mut table, "small", Some("10.9.0.0/29"));
-        let uses = [BridgeUse {
-            network: "small".into(),
-            aliases: Vec::new(),
-        }];
+        let used = EndpointConfig::on("small");
         let start = |id: u128| {
-            let attachments = table.allocate(&uses).ok()?;
-            let last = attachments[0].address.octets()[3];
-            let member = Member {
-                name: id.to_string(),
-                hostname: None,
-                attachments,
-            };
-            table.members.insert(TaskId::new(id), member);
-            Some(last)
+            Some(
+                table
+                    .allocate(TaskId::new(id), &used)
+                    .ok()?
+                    .address
+                    .octets()[3],
+            )
         };
         let given = [1, 1, 2, 3, 4, 5, 6].map(start);
         assert_eq!(
             given,
             [Some(2), Some(3), Some(4), Some(5), Some(6), Some(2), None]
         );
+    }
+
+    #[test]
+    fn a_fixed_address_is_given_once_and_skipped() {
+        let mut table = BridgeTable::default();
+        add(&mut table, "small", Some("10.9.0.0/29"));
+        for (id, fixed, expected) in [
+            (1, Some(2), Some(2)),
+            (2, Some(2), None),
+            (2, Some(1), None),
+            (2, Some(7), None),
+            (2, Some(9), None),
+            (2, None, Some(3)),
+        ] {
+            let used = EndpointConfig {
+                address: fixed.map(|last| Ipv4Addr::new(10, 9, 0, last)),
+                ..EndpointConfig::on("small")
+            };
+            let given = table.allocate(TaskId::new(id), &used).ok();
+            assert_eq!(
+                given.map(|it| it.address.octets()[3]),
+                expected,
+                "{fixed:?}"
+            );
+        }
     }
 }

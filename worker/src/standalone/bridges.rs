@@ -3,18 +3,20 @@
 
 use std::collections::BTreeMap;
 use std::io;
+use std::net::Ipv4Addr;
 
 use prost::Message;
 use skep_proto::assignment::AssignedAttachment;
-use skep_proto::ids::{NetworkId, TaskId};
+use skep_proto::endpoint::{ContainerEndpoint, EndpointConfig};
+use skep_proto::ids::{NetworkId, NodeId, TaskId};
 use skep_proto::network::{Network, NetworkSpec};
-use skep_proto::standalone::{BridgeUse, NetworkMode, StandaloneOptions};
+use skep_proto::standalone::BRIDGE;
 use skep_proto::validate::{self, Invalid};
 use skep_proto::wire::v1;
 
 use super::bridge_table::{BridgeTable, Member, attachment};
 use super::record::{FORMAT, Record, Records};
-use super::{Config, DIRECTORY, Engine, Entry, Error, Phase, Standalone, lock, off_runtime};
+use super::{Config, DIRECTORY, Engine, Error, Standalone, lock, off_runtime};
 use crate::clock::wall_now;
 
 impl Config {
@@ -42,21 +44,35 @@ impl Config {
 }
 
 impl Standalone {
-    /// Returns each bridge with the number of its running containers.
-    pub(crate) fn bridges(&self) -> Vec<(Network, usize)> {
+    /// Returns each user-defined bridge with its running containers.
+    pub(crate) fn bridges(&self) -> Vec<(Network, Vec<ContainerEndpoint>)> {
         let table = lock(&self.shared.bridges);
-        let networks = table.networks.values();
-        networks
-            .map(|it| (it.clone(), table.on(it.id).count()))
-            .collect()
+        let with_members = |it: &Network| {
+            let members = table.on(it.id).map(|(id, member, at)| ContainerEndpoint {
+                aliases: at.aliases.clone(),
+                ..endpoint(it.id, id, member, at.address)
+            });
+            (it.clone(), members.collect())
+        };
+        table.networks.values().map(with_members).collect()
+    }
+
+    /// Returns the default bridge with its running containers.
+    pub(crate) async fn default_bridge(&self) -> Result<(Network, Vec<ContainerEndpoint>), Error> {
+        let config = &self.shared.config;
+        let netd = config.network.open(&config.exec_root).await;
+        let subnet = netd.map_err(Error::failed)?.egress_subnet().await;
+        let network = skep_proto::endpoint::default_bridge(subnet.unwrap_or_default());
+        let table = lock(&self.shared.bridges);
+        let members = table.members.iter();
+        let members =
+            members.filter_map(|(id, it)| Some(endpoint(network.id, *id, it, it.default_address?)));
+        let members = members.collect();
+        Ok((network, members))
     }
 
     /// Returns a bridge, and a container's address on it while that runs.
-    pub(crate) fn on_bridge(
-        &self,
-        id: TaskId,
-        name: &str,
-    ) -> Option<(Network, Option<std::net::Ipv4Addr>)> {
+    pub(crate) fn on_bridge(&self, id: TaskId, name: &str) -> Option<(Network, Option<Ipv4Addr>)> {
         let table = lock(&self.shared.bridges);
         let network = table.find(name).ok()?;
         let own = table.on(network.id).find(|(member, ..)| *member == id);
@@ -64,11 +80,22 @@ impl Standalone {
     }
 }
 
-fn member(record: &Record, attachments: Vec<AssignedAttachment>) -> Member {
-    Member {
-        name: record.name.clone(),
-        hostname: record.spec.task.container.hostname.clone(),
-        attachments,
+fn endpoint(
+    network: NetworkId,
+    container: TaskId,
+    member: &Member,
+    address: Ipv4Addr,
+) -> ContainerEndpoint {
+    ContainerEndpoint {
+        network,
+        address,
+        version: 0,
+        node: NodeId::new(0),
+        container,
+        name: member.name.clone(),
+        hostname: member.hostname.clone(),
+        aliases: Vec::new(),
+        ended: false,
     }
 }
 
@@ -79,6 +106,19 @@ impl Engine {
         let result = change(&mut table);
         self.netd.set_local_view(table.view());
         result
+    }
+
+    /// Like [`Self::change_bridges`], for a change of names, which resolve when this returns.
+    async fn change_names(&self, change: impl FnOnce(&mut BridgeTable)) {
+        let has_names = self.change_bridges(|table| {
+            let had_names = table.has_names();
+            change(table);
+            had_names || table.has_names()
+        });
+        // The names of the cluster are computed again too, which the default bridge alone does not need.
+        if has_names {
+            self.netd.publish_local_names().await;
+        }
     }
 
     pub(crate) async fn create_bridge(&self, spec: NetworkSpec) -> Result<NetworkId, Error> {
@@ -128,123 +168,74 @@ impl Engine {
             .inspect_err(|_| self.change_bridges(|table| drop(table.networks.insert(id, network))))
     }
 
-    /// Replaces each reference to a bridge by its name, and checks that they can be combined.
-    pub(super) fn resolve_bridges(&self, options: &mut StandaloneOptions) -> Result<(), Error> {
-        let (table, mut names) = (lock(&self.shared.bridges), Vec::new());
-        for used in &mut options.bridges {
-            let spec = &table.find(&used.network)?.spec;
-            let name = &spec.name;
-            if names.contains(&name) {
-                return Err(Error::Conflict(format!(
-                    "the container is on network {name} already"
-                )));
-            }
-            names.push(name);
-            used.network.clone_from(name);
-        }
-        let mut all = table.networks.values();
-        let is_internal =
-            !names.is_empty() && all.all(|it| it.spec.internal || !names.contains(&&it.spec.name));
-        if is_internal && (options.network == NetworkMode::Bridge || !options.ports.is_empty()) {
-            let reason = "a container whose bridges are all internal can neither be on the default bridge nor publish ports";
-            return Err(Error::Conflict(reason.to_owned()));
-        }
-        Ok(())
-    }
-
-    /// Connects a container that does not run to a bridge, or disconnects it.
-    pub(crate) async fn set_bridge(
-        &self,
-        entry: &Entry,
-        used: BridgeUse,
-        connects: bool,
-    ) -> Result<(), Error> {
-        let _turn = entry.live_turn().await?;
-        let mut record = Record::clone(&entry.record());
-        if !matches!(entry.status().phase, Phase::Stopped) {
-            let reason = format!(
-                "the networks of container {} cannot change while it runs; stop it first",
-                record.name
-            );
-            return Err(Error::Conflict(reason));
-        }
-        let options = &mut record.spec.options;
-        let known = lock(&self.shared.bridges)
-            .find(&used.network)
-            .map(|it| it.spec.name.clone());
-        let name = known.unwrap_or_else(|_| used.network.clone());
-        if !options.set_bridge(
-            BridgeUse {
-                network: name,
-                ..used
-            },
-            connects,
-        ) {
-            let state = if connects {
-                "cannot be connected to that network"
-            } else {
-                "is not on that network"
-            };
-            return Err(Error::Conflict(format!(
-                "container {} {state}",
-                record.name
-            )));
-        }
-        // A bridge that was removed must not keep the container from being disconnected from another such one.
-        if connects {
-            self.resolve_bridges(options)?;
-        }
-        validate::standalone(&record.spec)?;
-        self.replace(entry, record).await
-    }
-
-    /// Chooses the addresses for a container's next run.
-    pub(super) async fn join_bridges(
+    /// Reserves a container's address on a bridge. It has names there after [`Self::refresh_member`].
+    pub(super) fn join_bridge(
         &self,
         id: TaskId,
         record: &Record,
-    ) -> Result<Vec<AssignedAttachment>, Error> {
-        let uses = &record.spec.options.bridges;
-        if uses.is_empty() {
-            return Ok(Vec::new());
+        used: &EndpointConfig,
+    ) -> Result<AssignedAttachment, Error> {
+        let mut table = lock(&self.shared.bridges);
+        let given = table.allocate(id, used)?;
+        if let Some(member) = table.members.get_mut(&id) {
+            member.name.clone_from(&record.name);
         }
-        let attachments = self.change_bridges(|table| {
-            let attachments = table.allocate(uses)?;
-            table
-                .members
-                .insert(id, member(record, attachments.clone()));
-            Ok::<_, Error>(attachments)
-        })?;
-        self.netd.publish_local_names().await;
-        Ok(attachments)
+        Ok(given)
+    }
+
+    /// Returns a container with the addresses that netd has for it.
+    async fn member(&self, id: TaskId, record: &Record) -> Option<Member> {
+        let held = self.netd.interfaces(id).await?;
+        let egress = self.netd.egress_address(id).await;
+        let (table, options) = (lock(&self.shared.bridges), &record.spec.options);
+        let bridges = || options.endpoints.iter().filter(|it| !it.overlay);
+        let attachments = bridges().filter_map(|used| {
+            let network = table.find(&used.network).ok()?;
+            Some(attachment(network, used, *held.bridges.get(&network.id)?))
+        });
+        let links = bridges().flat_map(|used| {
+            used.links
+                .iter()
+                .map(|it| (used.network.clone(), it.clone()))
+        });
+        let legacy = options
+            .links
+            .iter()
+            .map(|it| (BRIDGE.to_owned(), it.clone()));
+        Some(Member {
+            name: record.name.clone(),
+            hostname: record.spec.task.container.hostname.clone(),
+            attachments: attachments.collect(),
+            default_address: egress.filter(|_| held.default_bridge).map(|it| it.addr()),
+            links: links.chain(legacy).collect(),
+        })
+    }
+
+    /// Publishes a container's names on the bridges that it is attached to, and frees its addresses on the others.
+    pub(super) async fn refresh_member(&self, id: TaskId, record: &Record) {
+        let member = self.member(id, record).await;
+        self.change_names(|table| {
+            table.members.remove(&id);
+            table.members.extend(member.map(|it| (id, it)));
+        })
+        .await;
     }
 
     /// Takes up the addresses that a previous daemon chose.
     pub(super) async fn recover_bridges(&self, id: TaskId, record: &Record) {
-        let (uses, addresses) = (&record.spec.options.bridges, self.netd.addresses(id).await);
-        if addresses.is_empty() {
-            return;
+        if let Some(member) = self.member(id, record).await {
+            lock(&self.shared.bridges).members.insert(id, member);
         }
-        let mut table = lock(&self.shared.bridges);
-        let found = addresses.iter().zip(uses);
-        let found = found.filter_map(|((network, address), used)| {
-            Some(attachment(table.networks.get(network)?, used, *address))
-        });
-        let member = member(record, found.collect());
-        table.members.insert(id, member);
     }
 
     /// Renames a container on its bridges, or with `None` frees its addresses.
     pub(super) async fn update_member(&self, id: TaskId, name: Option<String>) {
-        if !lock(&self.shared.bridges).members.contains_key(&id) {
-            return;
-        }
-        self.change_bridges(|table| {
+        self.change_names(|table| {
             let renamed = table.members.remove(&id).zip(name);
             table
                 .members
                 .extend(renamed.map(|(member, name)| (id, Member { name, ..member })));
-        });
-        self.netd.publish_local_names().await;
+        })
+        .await;
     }
 }

@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 use std::os::unix::fs::DirBuilderExt;
 use std::sync::Arc;
 
-use skep_image::{ImageConfig, StoredImage, familiar};
+use skep_image::{StoredImage, familiar};
 use skep_proto::ids::TaskId;
 use skep_proto::image::BUILT_IN;
 use skep_proto::spec::{Mount, MountSource, PortSpec, Protocol, PublishMode, PullPolicy};
@@ -34,10 +34,12 @@ pub(super) fn request(id: TaskId, name: &str, spec: &StandaloneSpec) -> Containe
     }
 }
 
-/// Adds the ports that the image exposes and that are not published yet.
-fn publish_exposed(ports: &mut Vec<PortSpec>, image: &ImageConfig) {
-    let exposed = image.exposed_ports.keys();
-    for port in exposed.flat_map(|text| skep_proto::port::ports(text).unwrap_or_default()) {
+/// Adds the exposed ports that are not published yet.
+fn publish_exposed(ports: &mut Vec<PortSpec>, exposed: &[String]) {
+    for port in exposed
+        .iter()
+        .flat_map(|text| skep_proto::port::ports(text).unwrap_or_default())
+    {
         let protocol = match port.protocol.as_str() {
             "tcp" => Protocol::Tcp,
             "udp" => Protocol::Udp,
@@ -81,6 +83,7 @@ impl Engine {
         validate::standalone(&spec)?;
         let image = self.find_image(&spec.task.container.image.name).await?;
         self.complete(&mut spec, &image)?;
+        self.resolve_networks(&mut spec.options).await?;
         let id = TaskId::standalone(rand::random());
         let name = match name.is_empty() {
             true => format!("container-{:08x}", rand::random::<u32>()),
@@ -126,13 +129,19 @@ impl Engine {
         let (container, options) = (&mut spec.task.container, &mut spec.options);
         container.image.digest = Some(image.digest);
         container.pull = PullPolicy::Never;
+        let exposed = options
+            .exposed
+            .iter()
+            .chain(image.config.exposed_ports.keys());
+        let exposed =
+            exposed.flat_map(|it| skep_proto::endpoint::exposed_ports(it).unwrap_or_default());
+        options.exposed = Vec::from_iter(std::collections::BTreeSet::from_iter(exposed));
         if options.publish_all {
-            publish_exposed(&mut options.ports, &image.config);
+            publish_exposed(&mut options.ports, &options.exposed);
         }
         for port in &mut options.ports {
             port.mode = PublishMode::Host;
         }
-        self.resolve_bridges(options)?;
         for text in &options.volumes_from {
             let invalid = |reason| Invalid {
                 field: "--volumes-from",
@@ -273,14 +282,9 @@ mod tests {
 
     #[test]
     fn each_exposed_port_is_published_once() {
-        let mut image = ImageConfig::default();
-        for port in ["80", "80/tcp", "80/udp", "9/sctp", "http"] {
-            image
-                .exposed_ports
-                .insert(port.to_owned(), serde_json::json!({}));
-        }
+        let exposed = ["80", "80/tcp", "80/udp", "9/sctp", "http"].map(str::to_owned);
         let mut ports = Vec::new();
-        publish_exposed(&mut ports, &image);
+        publish_exposed(&mut ports, &exposed);
         let found: Vec<_> = ports.iter().map(|it| (it.target, it.protocol)).collect();
         assert_eq!(found, [(80, Protocol::Tcp), (80, Protocol::Udp)]);
     }

@@ -1,5 +1,6 @@
 //! Connects a run to its network, and repairs the network while no agent does.
 
+use std::collections::BTreeMap;
 use std::fs::File;
 use std::io;
 use std::net::{Ipv4Addr, SocketAddr};
@@ -9,13 +10,15 @@ use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::Duration;
 
-use skep_netd::HostPort;
+use skep_netd::{HostPort, InterfaceOptions};
+use skep_proto::endpoint::BRIDGE_ID;
 use skep_proto::error::with_causes;
 use skep_proto::network::Predefined;
 use skep_proto::spec::{PortSpec, Protocol};
 use skep_proto::standalone::NetworkMode;
 use socket2::{Domain, Socket, Type};
 
+use super::overlays::LEADER_TIMEOUT;
 use super::{Engine, Entry, Error, Found};
 use crate::exec::{ContainerRequest, ExecError};
 
@@ -85,18 +88,31 @@ impl Engine {
             address: port.address,
         });
         let ports: Vec<HostPort> = ports.collect();
-        let bridges = self.join_bridges(id, &record).await?;
-        let attached = self
-            .netd
-            .attach_with_dns(id, None, &bridges, &ports, &request.spec.dns);
+        let options = &record.spec.options;
+        let mut interfaces = InterfaceOptions {
+            default_bridge: options.network == NetworkMode::Bridge,
+            macs: BTreeMap::from_iter(options.mac.map(|it| (BRIDGE_ID, it))),
+        };
+        let mut attachments = Vec::new();
+        for used in &options.endpoints {
+            let given = self.join_network(id, &record, used, LEADER_TIMEOUT).await?;
+            interfaces
+                .macs
+                .extend(used.mac.map(|it| (given.network, it)));
+            attachments.push(given);
+        }
+        let attached =
+            self.netd
+                .attach_standalone(id, &attachments, &interfaces, (&ports, &request.spec.dns));
         attached.await.map_err(Error::failed)?;
+        self.refresh_member(id, &record).await;
         let address = self.netd.egress_address(id).await;
+        let on_default = address
+            .filter(|_| interfaces.default_bridge)
+            .map(|it| it.addr());
         request
             .addresses
-            .extend(bridges.iter().map(|it| it.address));
-        request
-            .addresses
-            .extend(address.filter(|_| bridges.is_empty()).map(|it| it.addr()));
+            .extend(attachments.iter().map(|it| it.address).chain(on_default));
         entry.change(|it| it.address = address);
         Ok(namespace)
     }
@@ -145,6 +161,7 @@ impl Engine {
         if entry.status().has_network {
             self.netd.detach(entry.id).await.map_err(Error::failed)?;
             self.update_member(entry.id, None).await;
+            self.release_overlays(entry.id).await;
             entry.change(|it| (it.has_network, it.address) = (false, None));
         }
         Ok(())
@@ -158,6 +175,8 @@ impl Engine {
 
     /// Repairs the network whenever no agent does. Never returns.
     pub(super) async fn maintain_network(self: Arc<Self>) {
+        self.serve_without_view().await;
+        self.spawn(Box::pin(Arc::clone(&self).maintain_endpoints()));
         let mut failures = Vec::new();
         loop {
             self.serve_without_view().await;

@@ -1,25 +1,28 @@
-//! The RPC service for this node's user-defined bridges. It only converts requests and responses.
+//! The RPC service for the networks of standalone containers. It only converts requests and responses.
 
-use skep_proto::network::NetworkSpec;
-use skep_proto::wire::{WireId, v1};
+use std::time::Duration;
+
+use skep_proto::endpoint::{ContainerEndpoint, EndpointConfig, is_default_bridge};
+use skep_proto::network::{Network, NetworkSpec};
+use skep_proto::wire::{self, WireId, v1};
 use tonic::{Request, Response, Status};
 
 use super::StandaloneService;
+use crate::standalone::Error;
 
 type Done = Result<Response<v1::ExecNothing>, Status>;
 
-impl StandaloneService {
-    async fn set_bridge(&self, request: v1::ConnectBridgeRequest, connects: bool) -> Done {
-        let (entry, used) = (
-            self.0.entry(&request.container)?,
-            request.bridge.unwrap_or_default(),
-        );
-        let done = self.0.perform(move |engine| async move {
-            engine.set_bridge(&entry, used.into(), connects).await
-        });
-        done.await?;
-        Ok(Response::new(v1::ExecNothing {}))
+fn entry((network, containers): (Network, Vec<ContainerEndpoint>)) -> v1::NetworkEntry {
+    v1::NetworkEntry {
+        network: Some((&network).into()),
+        services: Vec::new(),
+        addresses: u32::try_from(containers.len()).unwrap_or(u32::MAX),
+        containers: containers.iter().map(Into::into).collect(),
     }
+}
+
+fn endpoint(from: Option<v1::EndpointConfig>) -> Result<EndpointConfig, Status> {
+    wire::message(from, "endpoint").map_err(|error| Status::invalid_argument(error.to_string()))
 }
 
 #[tonic::async_trait]
@@ -43,16 +46,7 @@ impl v1::bridges_server::Bridges for StandaloneService {
         &self,
         _: Request<v1::ExecNothing>,
     ) -> Result<Response<v1::ListNetworksAnswer>, Status> {
-        let entries = self
-            .0
-            .bridges()
-            .into_iter()
-            .map(|(network, running)| v1::NetworkEntry {
-                network: Some((&network).into()),
-                services: Vec::new(),
-                addresses: u32::try_from(running).unwrap_or(u32::MAX),
-            });
-        let networks = entries.collect();
+        let networks = self.0.bridges().into_iter().map(entry).collect();
         Ok(Response::new(v1::ListNetworksAnswer { networks }))
     }
 
@@ -65,11 +59,53 @@ impl v1::bridges_server::Bridges for StandaloneService {
         Ok(Response::new(v1::ExecNothing {}))
     }
 
-    async fn connect_bridge(&self, request: Request<v1::ConnectBridgeRequest>) -> Done {
-        self.set_bridge(request.into_inner(), true).await
+    async fn find_network(
+        &self,
+        request: Request<v1::GetNetworkRequest>,
+    ) -> Result<Response<v1::NetworkEntry>, Status> {
+        let reference = request.into_inner().reference;
+        let found = match is_default_bridge(&reference) {
+            true => Some(self.0.default_bridge().await?),
+            false => {
+                self.0
+                    .config()
+                    .overlay(&reference, None, Duration::ZERO)
+                    .await?
+            }
+        };
+        let found =
+            found.ok_or_else(|| Status::not_found(format!("network {reference} not found")))?;
+        Ok(Response::new(entry(found)))
     }
 
-    async fn disconnect_bridge(&self, request: Request<v1::ConnectBridgeRequest>) -> Done {
-        self.set_bridge(request.into_inner(), false).await
+    async fn connect_network(&self, request: Request<v1::ConnectNetworkRequest>) -> Done {
+        let request = request.into_inner();
+        let (entry, used) = (
+            self.0.entry(&request.container)?,
+            endpoint(request.endpoint)?,
+        );
+        let done = self
+            .0
+            .perform(move |engine| async move { engine.connect_network(&entry, used).await });
+        done.await?;
+        Ok(Response::new(v1::ExecNothing {}))
+    }
+
+    async fn disconnect_network(&self, request: Request<v1::ConnectNetworkRequest>) -> Done {
+        let request = request.into_inner();
+        let network = endpoint(request.endpoint)?.network;
+        match self.0.entry(&request.container) {
+            Err(Error::NotFound(_)) if request.force => {
+                self.0.evict(&network, request.container).await?
+            }
+            found => {
+                let entry = found?;
+                let done = self.0.perform(move |engine| async move {
+                    engine.disconnect_network(&entry, &network).await
+                });
+                done.await?;
+            }
+        }
+        Ok(Response::new(v1::ExecNothing {}))
     }
 }

@@ -1,6 +1,7 @@
 //! Describes a standalone container for listing and inspection.
 
 use skep_netd::names::Mac;
+use skep_proto::endpoint::BRIDGE_ID;
 use skep_proto::ids::NetworkId;
 use skep_proto::spec::{Mount, MountSource, Propagation};
 use skep_proto::standalone::{BRIDGE, NetworkMode};
@@ -8,9 +9,6 @@ use skep_proto::wire::{WireId, v1};
 
 use super::details;
 use crate::standalone::{Entry, Phase, Standalone, Status};
-
-/// The id of the network `bridge`, in the manner of `host` and `none`.
-const BRIDGE_ID: NetworkId = NetworkId::new(u128::from_be_bytes(*b"bridge.predefine"));
 
 pub(super) fn entry(standalone: &Standalone, entry: &Entry) -> v1::ContainerEntry {
     let (status, run) = (entry.status(), entry.run());
@@ -122,22 +120,27 @@ fn mount(standalone: &Standalone, mount: &Mount) -> v1::ContainerMount {
 }
 
 fn networks(standalone: &Standalone, entry: &Entry, status: &Status) -> Vec<v1::ContainerNetwork> {
-    let bridges = status.record.spec.options.bridges.iter().map(|used| {
+    let bridges = status.record.spec.options.endpoints.iter().map(|used| {
         let mut shown = v1::ContainerNetwork {
             id: NetworkId::new(0).to_bytes(),
             name: used.network.clone(),
             aliases: used.aliases.clone(),
             ..v1::ContainerNetwork::default()
         };
-        if let Some((network, address)) = standalone.on_bridge(entry.id, &used.network) {
+        let found = match used.overlay {
+            true => standalone.on_overlay(entry.id, &used.network),
+            false => standalone.on_bridge(entry.id, &used.network),
+        };
+        if let Some((network, address)) = found {
             shown.id = network.id.to_bytes();
-            if let Some(address) = address {
+            if let Some(address) = address.filter(|_| entry.run().is_some()) {
                 shown.address = address.to_string();
                 shown.prefix = network.subnet.prefix_len().into();
                 shown.gateway = network.gateway.to_string();
                 shown.mac = Mac::of_address(address).to_string();
             }
         }
+        shown.mac = used.mac.map_or(shown.mac, |it| it.to_string());
         shown
     });
     network(status).into_iter().chain(bridges).collect()
@@ -166,5 +169,6 @@ fn network(status: &Status) -> Option<v1::ContainerNetwork> {
             .unwrap_or_default();
         shown.mac = Mac::of_address(address.addr()).to_string();
     }
+    shown.mac = options.mac.map_or(shown.mac, |it| it.to_string());
     Some(shown)
 }

@@ -4,6 +4,7 @@ use std::net::Ipv4Addr;
 
 use clap::{Args, Subcommand};
 use ipnet::Ipv4Net;
+use skep_proto::endpoint::Link;
 
 use crate::args::objects::{InspectArgs, ListArgs};
 #[doc(hidden)]
@@ -15,19 +16,28 @@ use crate::output::Format;
 pub enum NetworkCommand {
     /// Create an overlay network, or a bridge on this node.
     Create(CreateArgs),
-    /// Connect a stopped standalone container to a bridge.
+    /// Connect a standalone container to a bridge or an attachable overlay.
     Connect {
         /// Add a DNS name on this network.
         #[arg(long, value_name = "NAME")]
         alias: Vec<String>,
-        /// Name or ID of the bridge.
+        /// A fixed address on this network.
+        #[arg(long, value_name = "ADDRESS")]
+        ip: Option<Ipv4Addr>,
+        /// Add a DNS name for another container on this bridge.
+        #[arg(long, value_name = "CONTAINER[:ALIAS]")]
+        link: Vec<Link>,
+        /// Name or ID of the network.
         network: String,
         /// ID, ID prefix or name.
         container: String,
     },
-    /// Disconnect a stopped standalone container from a bridge.
+    /// Disconnect a standalone container from a network.
     Disconnect {
-        /// Name or ID of the bridge.
+        /// Also disconnect a container of another node that is down; run this on a manager.
+        #[arg(long, short)]
+        force: bool,
+        /// Name or ID of the network.
         network: String,
         /// ID, ID prefix or name.
         container: String,
@@ -106,7 +116,7 @@ pub struct CreateArgs {
     /// Create the ingress network, after removing the current one.
     #[arg(long)]
     pub ingress: bool,
-    /// Stored for Docker compatibility; it has no effect, because standalone containers cannot join overlays.
+    /// Let standalone containers on any node join this overlay.
     #[arg(long)]
     pub attachable: bool,
     /// Driver option: encrypted, or com.docker.network.driver.mtu=BYTES [default MTU: 1450, less if encrypted or on a

@@ -1,7 +1,8 @@
-//! The user-defined bridges of this node.
+//! The user-defined bridges of this node, and the networks of its containers.
 
 use std::process::ExitCode;
 
+use skep_proto::endpoint::EndpointConfig;
 use skep_proto::ids::NetworkId;
 use skep_proto::network::{Network, NetworkSpec};
 use skep_proto::standalone::find_bridge;
@@ -77,23 +78,33 @@ pub(super) async fn remove(client: &Client, reference: &str) -> anyhow::Result<(
     response.map(drop).map_err(|status| rpc_error(&status))
 }
 
-/// Connects a container with these aliases, or with `None` disconnects it.
-pub(super) async fn set(
+pub(super) async fn connect(
+    client: &Client,
+    endpoint: &EndpointConfig,
+    container: String,
+) -> anyhow::Result<ExitCode> {
+    let request = v1::ConnectNetworkRequest {
+        container,
+        endpoint: Some(endpoint.into()),
+        force: false,
+    };
+    let response = client.bridges.clone().connect_network(request).await;
+    response.map_err(|status| rpc_error(&status))?;
+    Ok(ExitCode::SUCCESS)
+}
+
+pub(super) async fn disconnect(
     client: &Client,
     network: String,
     container: String,
-    aliases: Option<Vec<String>>,
+    force: bool,
 ) -> anyhow::Result<ExitCode> {
-    let (mut bridges, connects) = (client.bridges.clone(), aliases.is_some());
-    let aliases = aliases.unwrap_or_default();
-    let request = v1::ConnectBridgeRequest {
+    let request = v1::ConnectNetworkRequest {
         container,
-        bridge: Some(v1::BridgeUse { network, aliases }),
+        endpoint: Some((&EndpointConfig::on(network)).into()),
+        force,
     };
-    let response = match connects {
-        true => bridges.connect_bridge(request).await,
-        false => bridges.disconnect_bridge(request).await,
-    };
+    let response = client.bridges.clone().disconnect_network(request).await;
     response.map_err(|status| rpc_error(&status))?;
     Ok(ExitCode::SUCCESS)
 }

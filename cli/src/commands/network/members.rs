@@ -4,11 +4,14 @@ use std::collections::BTreeSet;
 
 use serde_json::{Map, Value, json};
 use skep_deploy::query;
+use skep_proto::endpoint::ContainerEndpoint;
 use skep_proto::ids::NetworkId;
+use skep_proto::network::Network;
 use skep_proto::node::Node;
 use skep_proto::service::Service;
 use skep_proto::spec::PublishMode;
 use skep_proto::task::Task;
+use skep_proto::wire::{self, v1};
 
 use crate::commands::client::Client;
 
@@ -29,6 +32,21 @@ pub(super) async fn nodes(client: &Client) -> anyhow::Result<Vec<Node>> {
         .collect();
     nodes.sort_by(|a, b| a.description.hostname.cmp(&b.description.hostname));
     Ok(nodes)
+}
+
+/// Returns the value of `Containers`: the standalone ones, and for an overlay those of all nodes.
+pub(super) fn containers(entry: &v1::NetworkEntry) -> anyhow::Result<Value> {
+    let network: Network = wire::message(entry.network.clone(), "network")?;
+    let containers: Vec<ContainerEndpoint> = wire::list(entry.containers.clone(), "containers")?;
+    let shown = containers.iter().map(|it| {
+        let address = format!("{}/{}", it.address, network.subnet.prefix_len());
+        let mut shown = json!({ "Name": it.name, "IPv4Address": address, "Aliases": it.aliases });
+        if !network.is_bridge() {
+            shown["NodeID"] = it.node.to_string().into();
+        }
+        (it.container.to_string(), shown)
+    });
+    Ok(Value::Object(shown.collect()))
 }
 
 impl Members {

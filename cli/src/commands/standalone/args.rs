@@ -149,12 +149,9 @@ pub struct CreateArgs {
     /// Container host name.
     #[arg(long, short, value_name = "NAME")]
     pub hostname: Option<String>,
-    /// bridge, host, none, container:NAME, or user-defined bridges as NAME or name=NAME,alias=ALIAS [default: bridge].
-    #[arg(long, alias = "net", value_name = "NETWORK", value_parser = read::network)]
-    pub network: Vec<read::NetworkArg>,
-    /// Add a DNS name on the first network, which must be a user-defined bridge.
-    #[arg(long, alias = "net-alias", value_name = "NAME", requires = "network")]
-    pub network_alias: Vec<String>,
+    /// Its networks.
+    #[command(flatten)]
+    pub networks: super::networks::NetworkArgs,
     /// Publish a port or range on this node: `[ADDRESS:][PUBLISHED:]TARGET[/udp]`.
     #[arg(long, short, value_name = "PORT", value_parser = read::ports)]
     pub publish: Vec<read::Ports>,

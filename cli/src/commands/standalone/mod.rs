@@ -4,6 +4,7 @@ pub mod args;
 pub mod commit;
 mod copy;
 mod launch;
+pub mod networks;
 mod prune;
 mod spec;
 

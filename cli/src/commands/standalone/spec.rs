@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use anyhow::{Context, ensure};
 use skep_proto::spec::{ContainerSpec, Mount, MountSource, Propagation, TaskSpec};
-use skep_proto::standalone::{BridgeUse, StandaloneOptions, StandaloneSpec};
+use skep_proto::standalone::{StandaloneOptions, StandaloneSpec};
 
 use super::args::CreateArgs;
 use crate::commands::objects::labels;
@@ -58,13 +58,7 @@ pub(super) fn build(mut args: CreateArgs, attaches: bool) -> anyhow::Result<Stan
         create_sources,
         ..StandaloneOptions::default()
     };
-    let networks = args.network.into_iter().map(|it| BridgeUse {
-        network: it.name,
-        aliases: [it.aliases, std::mem::take(&mut args.network_alias)].concat(),
-    });
-    options
-        .set_networks(networks.collect())
-        .map_err(anyhow::Error::msg)?;
+    args.networks.apply(&mut options)?;
     Ok(StandaloneSpec { task, options })
 }
 
@@ -129,7 +123,7 @@ mod tests {
             "--config a",
             "--network host --network-alias a",
             "--pid host",
-            "--link db",
+            "--network bridge --ip 10.0.0.9",
         ] {
             assert!(spec(&format!("{flag} alpine")).is_err(), "{flag}");
         }

@@ -116,8 +116,9 @@ methods! {
     CREATE_BRIDGE = Bridges.CreateBridge(NetworkSpec) -> CreateNetworkAnswer;
     LIST_BRIDGES = Bridges.ListBridges(ExecNothing) -> ListNetworksAnswer;
     REMOVE_BRIDGE = Bridges.RemoveBridge(RemoveNetworkRequest) -> ExecNothing;
-    CONNECT_BRIDGE = Bridges.ConnectBridge(ConnectBridgeRequest) -> ExecNothing;
-    DISCONNECT_BRIDGE = Bridges.DisconnectBridge(ConnectBridgeRequest) -> ExecNothing;
+    FIND_NETWORK = Bridges.FindNetwork(GetNetworkRequest) -> NetworkEntry;
+    CONNECT_NETWORK = Bridges.ConnectNetwork(ConnectNetworkRequest) -> ExecNothing;
+    DISCONNECT_NETWORK = Bridges.DisconnectNetwork(ConnectNetworkRequest) -> ExecNothing;
     STAT_PATH = ContainerFiles.StatPath(ContainerPath) -> PathInfo;
     READ_PATH = ContainerFiles.ReadPath(ReadPathRequest) -> ArchiveChunk;
     WRITE_PATH = ContainerFiles.WritePath(WritePathRequest) -> ExecNothing;

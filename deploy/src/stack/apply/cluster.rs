@@ -244,6 +244,16 @@ pub async fn remove_service(client: &Client, reference: &str) -> anyhow::Result<
     Ok(())
 }
 
+/// Whether a standalone container is on a network.
+pub async fn has_containers(client: &Client, id: NetworkId) -> bool {
+    let message = v1::GetNetworkRequest {
+        reference: id.to_string(),
+        ..Default::default()
+    };
+    let entry = client.control.clone().get_network(message).await;
+    entry.is_ok_and(|it| !it.get_ref().containers.is_empty())
+}
+
 /// Removes a network.
 pub async fn remove_network(client: &Client, id: NetworkId) -> anyhow::Result<()> {
     let message = v1::RemoveNetworkRequest {

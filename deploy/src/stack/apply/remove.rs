@@ -70,7 +70,8 @@ async fn remove_objects(session: Session<'_>, stack: &str, detach: bool) -> anyh
         let name = &network.spec.name;
         session.announce("Removing", "network", name)?;
         while let Err(error) = cluster::remove_network(client, network.id).await {
-            if detach || !is_refused(&error) || begin.elapsed() > REMOVE_TIMEOUT {
+            let is_final = detach || !is_refused(&error) || begin.elapsed() > REMOVE_TIMEOUT;
+            if is_final || cluster::has_containers(client, network.id).await {
                 defer_error(
                     session,
                     error.context(format!("network {name}")),

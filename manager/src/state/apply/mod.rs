@@ -3,6 +3,7 @@
 //! `apply` accepts any entry in any order and never panics: a change that conflicts with the state is dropped with a
 //! reason. Each submodule validates and writes one kind of object; `index` maintains the indexes.
 
+mod container;
 mod drill;
 mod file;
 mod network;
@@ -125,6 +126,12 @@ impl State {
             Change::Released { task } => self.release(*task),
             Change::PutNetwork(network) => self.put_network(network),
             Change::DeleteNetwork { network, version } => self.delete_network(*network, *version),
+            Change::PutEndpoint(endpoint) => self.put_endpoint(endpoint),
+            Change::DeleteEndpoint {
+                network,
+                address,
+                version,
+            } => self.delete_endpoint(*network, *address, *version),
             Change::PutFile { file, content } => self.put_file(file, content.as_ref()),
             Change::DeleteFile { file, version } => self.delete_file(*file, *version),
             Change::DropContent { file, revision } => self.drop_content(*file, *revision),
@@ -234,6 +241,8 @@ impl State {
             Change::DeleteNetwork { network, .. } => Some(Mark::Network(*network)),
             Change::PutImage(_)
             | Change::DeleteImage { .. }
+            | Change::PutEndpoint(_)
+            | Change::DeleteEndpoint { .. }
             | Change::PutToken(_)
             | Change::DeleteToken { .. }
             | Change::PutDrill(_)

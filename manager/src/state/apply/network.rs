@@ -140,11 +140,14 @@ impl State {
                 user,
             });
         }
+        if let Some(user) = self.containers_on(id).next() {
+            return Err(super::container::in_use(object(), user));
+        }
         let frees_gateways = level >= Feature::CustomIngress.level();
         let of_task = |(_, holder): &(Ipv4Addr, Holder)| match holder {
             Holder::Task(_) => true,
             Holder::Node(_) => !frees_gateways,
-            Holder::Vip(_) => false,
+            Holder::Vip(_) | Holder::Container => false,
         };
         if let Some((address, _)) = self.addresses(id).find(of_task) {
             return Err(ApplyError::InUse {
@@ -158,6 +161,7 @@ impl State {
             }
         }
         self.drop_vips(id);
+        self.drop_containers(id);
         self.index_network(id, None);
         self.revisions.remove(&id);
         self.mark(Mark::Network(id));

@@ -92,6 +92,7 @@ impl State {
         if current.description.network.mtu.is_some() {
             self.touch_all_networks();
         }
+        self.end_containers_of(id);
         self.index_gateway(id, None);
         self.index_node(id, None);
         let failed = self.failures.keys().filter(|(_, node)| *node == id);
@@ -138,7 +139,8 @@ impl State {
     fn networks_of(&self, id: NodeId) -> BTreeSet<NetworkId> {
         let on = self.tasks_on(id).filter(|task| !task.status.state.ended());
         let attached = on.flat_map(|task| task.attachments.iter().map(|at| at.network));
-        attached.collect()
+        let containers = self.containers_of(id).map(|it| it.network);
+        attached.chain(containers).collect()
     }
 
     /// Bumps the revision of every network on which this node has an endpoint.

@@ -4,11 +4,12 @@
 
 use anyhow::{Context, Error, Result, bail};
 use serde_json::Value;
+use skep_proto::endpoint::{EndpointConfig, Link, exposed_ports};
 use skep_proto::spec::{
     ContainerSpec, LogDriver, MountSource, PortSpec, Privileges, Protocol, PublishMode, Seccomp,
     TaskSpec, host,
 };
-use skep_proto::standalone::{BridgeUse, Restart, StandaloneOptions, StandaloneSpec};
+use skep_proto::standalone::{Restart, StandaloneOptions, StandaloneSpec};
 use skep_proto::{mount as mount_syntax, port, unit};
 
 use super::container::{device, health, ulimits};
@@ -59,15 +60,13 @@ pub fn standalone(reader: &mut Reader, mut json: Value) -> Result<StandaloneSpec
         ..StandaloneOptions::default()
     };
     options
-        .set_networks(networks(host.text("NetworkMode"), endpoints)?)
+        .set_networks(networks(&mut fields, &mut host, endpoints)?)
         .map_err(Error::msg)?;
-    let unbound = exposed
-        .keys()
-        .filter(|it| options.publish_all && !bindings.contains_key(*it));
-    let unbound: Vec<_> = unbound
-        .map(|it| (it.clone(), serde_json::json!([{}])))
-        .collect();
-    for (target, bound) in bindings.into_iter().chain(unbound) {
+    for text in exposed.keys() {
+        let ports = exposed_ports(text).map_err(Error::msg);
+        options.exposed.extend(ports.context("ExposedPorts")?);
+    }
+    for (target, bound) in bindings {
         options
             .ports
             .extend(ports(&target, bound).context("PortBindings")?);
@@ -97,32 +96,70 @@ pub fn standalone(reader: &mut Reader, mut json: Value) -> Result<StandaloneSpec
     Ok(StandaloneSpec { task, options })
 }
 
-/// Lists the networks, that of `NetworkMode` first.
+/// Lists the networks, that of `NetworkMode` first. That one gets the container's `MacAddress` and `Links`.
 fn networks(
-    mode: Option<String>,
+    config: &mut DockerFields,
+    host: &mut DockerFields,
     mut endpoints: serde_json::Map<String, Value>,
-) -> Result<Vec<BridgeUse>> {
+) -> Result<Vec<EndpointConfig>> {
     // Clients send this mode along with the endpoints that they mean.
-    let mode = mode.filter(|it| it != "default");
+    let mode = host.text("NetworkMode").filter(|it| it != "default");
+    let mode = mode.or_else(|| endpoints.is_empty().then(|| "default".to_owned()));
     let first = mode.map(|name| (endpoints.remove(&name).unwrap_or_default(), name));
     let all = first
         .map(|(settings, name)| (name, settings))
         .into_iter()
         .chain(endpoints);
-    all.map(|(name, settings)| endpoint(name, DockerFields::new(settings)))
-        .collect()
+    let all = all.map(|(name, settings)| endpoint(name, DockerFields::new(settings)));
+    let mut all: Vec<EndpointConfig> = all.collect::<Result<_>>()?;
+    if let Some(first) = all.first_mut() {
+        first.mac = first.mac.or(parsed(config, "MacAddress")?);
+        let mut more = links(host)?;
+        more.retain(|it| !first.links.contains(it));
+        first.links.append(&mut more);
+    }
+    Ok(all)
+}
+
+fn parsed<T: std::str::FromStr<Err: std::fmt::Display>>(
+    fields: &mut DockerFields,
+    key: &str,
+) -> Result<Option<T>> {
+    let value = fields.text(key).map(|it| it.parse()).transpose();
+    value.map_err(|reason| Error::msg(format!("{key}: {reason}")))
+}
+
+fn links(fields: &mut DockerFields) -> Result<Vec<Link>> {
+    let links: Result<Vec<Link>, String> =
+        fields.texts("Links").iter().map(|it| it.parse()).collect();
+    links.map_err(Error::msg).context("Links")
 }
 
 /// Reads Docker's `EndpointSettings` for a network.
 ///
 /// # Errors
-/// Fails on a setting that is not supported, such as a fixed address.
-pub fn endpoint(network: String, mut fields: DockerFields) -> Result<BridgeUse> {
-    let aliases = fields.texts("Aliases");
-    // It repeats the network.
-    fields.forget(&["NetworkID"]);
+/// Fails on a setting that is not supported, such as an IPv6 address.
+pub fn endpoint(network: String, mut fields: DockerFields) -> Result<EndpointConfig> {
+    let mut ipam = fields.below("IPAMConfig");
+    let used = EndpointConfig {
+        aliases: fields.texts("Aliases"),
+        address: parsed(&mut ipam, "IPv4Address")?,
+        mac: parsed(&mut fields, "MacAddress")?,
+        links: links(&mut fields)?,
+        ..EndpointConfig::on(network)
+    };
+    // They describe an existing endpoint. Clients send them back, and Docker ignores them.
+    fields.forget(&[
+        "NetworkID",
+        "EndpointID",
+        "IPAddress",
+        "IPPrefixLen",
+        "Gateway",
+        "DNSNames",
+    ]);
+    finish_strictly("IPAMConfig", ipam)?;
     finish_strictly("EndpointConfig", fields)?;
-    Ok(BridgeUse { network, aliases })
+    Ok(used)
 }
 
 /// Reads Docker's `RestartPolicy`.
@@ -341,10 +378,8 @@ mod tests {
             .ports
             .iter()
             .map(|it| (it.target, it.published, it.address.is_some()));
-        assert_eq!(
-            Vec::from_iter(ports),
-            [(80, Some(8080), true), (53, None, false)]
-        );
+        assert_eq!(Vec::from_iter(ports), [(80, Some(8080), true)]);
+        assert!(options.exposed.contains(&"53/udp".to_owned()));
     }
 
     #[test]
@@ -353,7 +388,7 @@ mod tests {
             (json!({ "PidMode": "host" }), "PidMode"),
             (json!({ "IpcMode": "host" }), "IpcMode"),
             (json!({ "CpuShares": 512 }), "CpuShares"),
-            (json!({ "Links": ["db:db"] }), "Links"),
+            (json!({ "Links": ["db:"] }), "Links"),
             (json!({ "MemorySwappiness": 0 }), "MemorySwappiness"),
             (json!({ "NetworkMode": "host" }), "combined"),
             (json!({ "SecurityOpt": ["seccomp={}"] }), "seccomp"),
