@@ -13,6 +13,7 @@ use skep_manager::ElectionTimeout;
 use skep_proto::limits::INPUT_FILE;
 use skep_proto::node::NodeDescription;
 use skep_proto::{pair, unit};
+use skep_worker::UserRemap;
 use skep_worker::api_socket::DEFAULT_EXEC_ROOT;
 
 use skep_fs::input;
@@ -56,6 +57,10 @@ pub struct DaemonArgs {
     /// Remove unused pulled images while the disk is fuller than this; 100 turns that off [default: 85].
     #[arg(long, value_name = "PERCENT")]
     pub image_gc_threshold: Option<u32>,
+    /// Run containers with unprivileged ids: default, or those of `USER[:GROUP]` in /etc/subuid and /etc/subgid
+    /// [default: off].
+    #[arg(long, value_name = "USER")]
+    pub userns_remap: Option<String>,
     /// Log level: error, warn, info, debug or trace [default: info]. Levels per module may follow, as in
     /// info,openraft=debug.
     #[arg(long, value_name = "LEVEL", env = "SKEP_LOG_LEVEL")]
@@ -92,6 +97,8 @@ pub struct Config {
     pub election_timeout: ElectionTimeout,
     /// The disk use, in percent, above which unused pulled images are removed.
     pub image_gc_threshold: u8,
+    /// How the users of containers are remapped.
+    pub remap: UserRemap,
     /// The log filter.
     pub log_level: String,
     /// The log file; `None` is standard error.
@@ -121,6 +128,7 @@ struct File {
     metrics_addr: Option<SocketAddr>,
     election_timeout: Option<String>,
     image_gc_threshold: Option<u32>,
+    userns_remap: Option<String>,
 }
 
 /// Registry mirrors: a list for docker.io, as in Docker, or a list for each registry.
@@ -194,10 +202,16 @@ pub fn read(args: DaemonArgs, host: Option<&str>) -> anyhow::Result<Config> {
             args.image_gc_threshold.or(file.image_gc_threshold),
         )?,
         metrics: args.metrics_addr.or(file.metrics_addr),
+        remap: remap(args.userns_remap.or(file.userns_remap))?,
         log_level,
         log_file: args.log_file.or(file.log_file),
         registries,
     })
+}
+
+fn remap(given: Option<String>) -> anyhow::Result<UserRemap> {
+    let read = UserRemap::read(&given.unwrap_or_default());
+    read.map_err(anyhow::Error::msg).context("userns-remap")
 }
 
 fn image_gc_threshold(given: Option<u32>) -> anyhow::Result<u8> {

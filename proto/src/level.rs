@@ -85,6 +85,8 @@ pub enum Feature {
     VolumeMoves,
     /// A longer wait for the node of a task with a local volume.
     StatefulWait,
+    /// Namespace modes, and cgroup options besides limits and reservations.
+    Isolation,
     /// Options of a tmpfs besides its size and mode.
     TmpfsOptions,
     /// Names of nodes, labels and Raft settings of the cluster, and fields that are kept for Docker's clients.
@@ -108,6 +110,7 @@ impl Feature {
             Self::Fencing | Self::Autoscaling | Self::Rebalancing | Self::StatefulWait => 6,
             Self::Templates => 3,
             Self::VolumeMoves | Self::ImageCopies => 6,
+            Self::Isolation => 6,
             Self::DockerFields => 6,
             Self::LogDrivers | Self::HostGateway => 6,
             Self::AddressPools
@@ -156,6 +159,7 @@ impl fmt::Display for Feature {
             Self::Templates => "templates",
             Self::PacedNodes => "node statuses that record a mass node loss",
             Self::TmpfsOptions => "tmpfs options",
+            Self::Isolation => "namespace modes and CPU, swap and block I/O options",
             Self::DockerFields => "node names, cluster labels, Raft settings and echoed fields",
             Self::JobsBefore => "jobs before updates",
             Self::PastNetworks => "removals of networks that only finished tasks used",

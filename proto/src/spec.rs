@@ -1,10 +1,12 @@
 //! The service spec: the desired state that a user declares. Names and defaults follow Docker.
 
 mod autoscale;
+mod cgroup;
 mod container;
 pub mod health;
 pub mod host;
 mod mount;
+mod namespaces;
 mod update;
 
 use std::collections::BTreeMap;
@@ -18,11 +20,13 @@ use crate::resources::{Limits, Resources};
 #[doc(hidden)]
 pub use crate::compat::in_spec::*;
 pub use autoscale::Autoscale;
+pub use cgroup::{CgroupChange, CgroupOptions, IoControl, ResourceChange, Swap, cpu_list};
 pub use container::{
     ContainerSpec, Device, DnsConfig, FileUse, Privileges, PullPolicy, STOP_GRACE, Seccomp, Ulimit,
 };
 pub use health::{HealthCheck, HealthTest};
 pub use mount::{Mount, MountSource, Propagation, VolumeUse};
+pub use namespaces::{IpcMode, Namespaces, PidMode, UsernsMode};
 pub use update::{FailureAction, UpdateConfig, UpdateOrder};
 
 /// The label that holds the name of an object's stack.
@@ -92,6 +96,12 @@ impl ServiceSpec {
         autoscaling
             .into_iter()
             .chain(self.task.fenced.then_some(Feature::Fencing))
+            .chain(
+                self.task
+                    .container
+                    .uses_isolation()
+                    .then_some(Feature::Isolation),
+            )
     }
 
     /// Whether going from this spec to `other` replaces no task.

@@ -4,6 +4,7 @@ mod container;
 mod failover;
 mod file;
 mod image;
+mod isolation;
 mod mount;
 mod network;
 mod sizes;
@@ -15,6 +16,7 @@ use std::collections::BTreeSet;
 pub use container::{CAPABILITIES, ULIMITS, capability, is_namespaced_sysctl};
 pub use file::{content, file, file_labels};
 pub use image::{image, image_path, image_tag};
+pub use isolation::remapped;
 pub use mount::{add_tmpfs_option, volume_driver, volume_name};
 pub use network::{encryption_warning, is_encrypted, network, network_options};
 pub use sizes::{duration, labels, node_description, node_volumes, service_sizes, volume_sizes};
@@ -128,6 +130,7 @@ pub fn changed_service(spec: &ServiceSpec, old: Option<&ServiceSpec>) -> Result<
     } else {
         task(&spec.task, &spec.task.container)?;
     }
+    isolation::check_service(&spec.task.container)?;
     placement(&spec.task)?;
     updates(spec)?;
     failover::autoscale(spec)?;
@@ -284,6 +287,7 @@ fn task(spec: &TaskSpec, container: &ContainerSpec) -> Result<(), Invalid> {
         return Err(invalid("IMAGE", "an image is required"));
     }
     self::container(container)?;
+    isolation::check(spec)?;
     let bounds = [
         (
             "--limit-memory",

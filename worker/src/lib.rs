@@ -37,6 +37,7 @@ pub mod streams;
 mod task;
 #[cfg(test)]
 mod unpack_tests;
+mod userns;
 pub mod volume_transfer;
 pub mod volumes;
 mod worker;
@@ -52,4 +53,5 @@ pub use session::{ClusterInfo, REMOVED};
 pub use skep_image::unpack::{UNPACK_SUBCOMMAND, unpack_main};
 pub use skep_runtime::blocking::use_own_threads;
 pub use task::Exec;
+pub use userns::UserRemap;
 pub use worker::{Config, Worker, WorkerError};

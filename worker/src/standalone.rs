@@ -14,12 +14,14 @@ mod entry;
 mod events;
 mod files;
 mod health;
+mod namespaces;
 mod network;
 mod overlays;
 mod record;
 mod recover;
 mod run;
 mod settings;
+mod update;
 
 use std::collections::BTreeMap;
 use std::path::PathBuf;
@@ -62,6 +64,8 @@ pub struct Config {
     pub exec_root: PathBuf,
     /// The parent cgroup of all containers.
     pub cgroup_parent: PathBuf,
+    /// How the users of containers are remapped.
+    pub remap: crate::UserRemap,
     /// The node's images.
     pub store: Store,
     /// The node's volumes.
@@ -350,7 +354,8 @@ impl Config {
             runtime.map_err(Error::failed)?,
             root.join("files"),
             self.volumes.clone(),
-        )?)
+        )?
+        .with_remap(self.remap))
     }
 }
 

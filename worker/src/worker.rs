@@ -58,6 +58,8 @@ pub struct Config {
     pub exec_root: PathBuf,
     /// The parent cgroup of all containers, such as `skep`.
     pub cgroup_parent: PathBuf,
+    /// How the users of containers are remapped.
+    pub remap: crate::UserRemap,
     /// Labels of this node's daemon.
     pub labels: BTreeMap<String, String>,
     /// This node's generic resources that tasks can reserve, by kind.
@@ -466,14 +468,10 @@ fn open_exec(config: &Config, store: Store, peers: Peers) -> Result<Containers, 
         cgroup_parent: config.cgroup_parent.clone(),
     })?;
     let (registries, volumes) = (config.registries.clone(), config.volumes.clone());
-    Ok(ContainerExec::open(
-        store,
-        peers,
-        registries,
-        runtime,
-        files(config),
-        volumes,
-    )?)
+    Ok(
+        ContainerExec::open(store, peers, registries, runtime, files(config), volumes)?
+            .with_remap(config.remap),
+    )
 }
 
 /// Returns the directory of per-container files. It is not below the exec root: containers can write to some of these

@@ -62,6 +62,7 @@ fn a_worker_runs_what_it_is_assigned_and_a_new_daemon_continues() {
             data_root: directory.path().join("data"),
             exec_root: directory.path().join("run"),
             cgroup_parent: cgroup.clone(),
+            remap: Default::default(),
             labels: BTreeMap::new(),
             generic: BTreeMap::new(),
             managers: vec![manager.address],

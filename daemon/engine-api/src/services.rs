@@ -191,6 +191,16 @@ async fn read_spec(
         // They have no effect, so the request is not refused for them.
         spec.echoes.clear();
     }
+    // An older leader would drop these options silently.
+    if spec.task.container.uses_isolation()
+        && swarm::cluster(&call.backend).await?.feature_level < Feature::Isolation.level()
+    {
+        let reason = format!(
+            "{} need a newer release on all managers; upgrade them",
+            Feature::Isolation
+        );
+        return Err(Error::invalid(reason));
+    }
     Ok((spec, reader))
 }
 

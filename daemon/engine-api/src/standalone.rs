@@ -130,13 +130,15 @@ pub async fn update(mut call: Call) -> Reply {
     let policy = fields.below("RestartPolicy");
     let is_given = policy.clone().text("Name").is_some();
     let restart = read::restart_policy(policy)?.to_string();
+    let resources = read::resources(&mut fields)?;
     finish_strictly("", fields)?;
-    let reference = id(&call).await?;
-    if is_given {
-        let request = v1::UpdateContainerRequest { reference, restart };
-        let response = call.backend.call(rpc::UPDATE_CONTAINER, &request).await;
-        response.map_err(conflict)?;
-    }
+    let request = v1::UpdateContainerRequest {
+        reference: id(&call).await?,
+        restart: if is_given { restart } else { String::new() },
+        resources: Some((&resources).into()),
+    };
+    let response = call.backend.call(rpc::UPDATE_CONTAINER, &request).await;
+    response.map_err(conflict)?;
     ok(&json!({ "Warnings": [] }))
 }
 

@@ -4,6 +4,7 @@ use std::time::Duration;
 
 use serde_json::Value;
 use skep_docker::DockerFields;
+use skep_proto::spec::Swap;
 use skep_proto::unit;
 
 use super::container::container;
@@ -125,7 +126,13 @@ fn resources(draft: &mut Draft<'_>, task: &mut DockerFields) {
         let cpus = amounts.positive("NanoCPUs");
         let cpus = cpus.map(|nanos| unit::cpus_text(nanos.unsigned_abs()));
         draft.put_text(&path("cpus"), cpus);
-        draft.put_plain(&path("memory"), amounts.positive("MemoryBytes"));
+        let memory = amounts.positive("MemoryBytes");
+        draft.put_plain(&path("memory"), memory);
+        if let Some(memory) = memory.filter(|_| name == "Limits") {
+            // Compose counts the memory too.
+            let total = |swap| Swap::from_number(swap).plus(memory.unsigned_abs());
+            draft.put_plain(&["memswap_limit"], resources.number("SwapBytes").map(total));
+        }
         draft.put_plain(&path("pids"), amounts.positive("Pids"));
         for mut generic in amounts.items("GenericResources") {
             if let Some(mut amount) = generic.object("DiscreteResourceSpec") {
@@ -144,6 +151,8 @@ fn resources(draft: &mut Draft<'_>, task: &mut DockerFields) {
         }
         draft.lose_rest(&format!("Resources.{name}."), amounts);
     }
+    let swappiness = resources.number("MemorySwappiness");
+    draft.put_plain(&["mem_swappiness"], swappiness.filter(|it| *it >= 0));
     draft.lose_rest("Resources.", resources);
 }
 

@@ -5,6 +5,7 @@ mod build;
 mod container;
 mod deploy;
 mod fields;
+mod isolation;
 mod mounts;
 mod service;
 mod shared;

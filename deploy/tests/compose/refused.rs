@@ -143,6 +143,11 @@ const VALUES: &[(&str, &str)] = &[
     ("devices: ['/dev/a:/dev/a:x']", "r, w and m"),
     ("cap_add: ['NET ADMIN']", "is not a capability"),
     ("oom_score_adj: 2000", "-1000 to 1000"),
+    ("memswap_limit: 1g", "needs a memory limit"),
+    (
+        "blkio_config: {device_read_bps: [{path: /dev/sda}]}",
+        "rate is missing",
+    ),
     ("platform: linus", "OS[/ARCH]"),
     (
         "pull_policy: dayly",

@@ -134,6 +134,13 @@ pub(crate) fn keep_unknown_settings(request: &mut v1::UpdateServiceRequest, old:
         spec.task
             .iter_mut()
             .for_each(|task| task.fenced |= old.task.fenced);
+        let container = spec.task.as_mut().and_then(|it| it.container.as_mut());
+        if let Some(new) = container.filter(|_| old.task.container.uses_isolation()) {
+            new.cgroup
+                .get_or_insert_with(|| (&old.task.container.cgroup).into());
+            new.namespaces
+                .get_or_insert_with(|| (&old.task.container.namespaces).into());
+        }
     }
 }
 

@@ -141,6 +141,7 @@ fn too_old(state: &State, spec: &TaskSpec, node: &Node) -> Option<Unfit> {
         Feature::LogDrivers => spec.log.as_ref().is_some_and(|it| it.is_extended()),
         Feature::HostGateway => spec.container.uses_host_gateway(),
         Feature::Fencing => spec.fenced,
+        Feature::Isolation => spec.container.uses_isolation(),
         Feature::NetworkModes => Predefined::of_task(spec).is_some(),
         _ => templated(state, spec),
     };
@@ -152,6 +153,7 @@ fn too_old(state: &State, spec: &TaskSpec, node: &Node) -> Option<Unfit> {
         Feature::NetworkModes,
         Feature::LogDrivers,
         Feature::HostGateway,
+        Feature::Isolation,
     ]
     .into_iter();
     // Nearly every node knows all: then the spec is not looked at.

@@ -112,6 +112,8 @@ fn container(old: &ContainerSpec, new: &ContainerSpec, found: &mut Vec<&'static 
         ulimits,
         oom_score_adj,
         shm_size,
+        cgroup,
+        namespaces,
     } = new;
     differ!(found, old,
         image => "--image",
@@ -139,6 +141,8 @@ fn container(old: &ContainerSpec, new: &ContainerSpec, found: &mut Vec<&'static 
         ulimits => "--ulimit",
         oom_score_adj => "--oom-score-adj",
         shm_size => "--shm-size",
+        cgroup => "the CPU, swap and block I/O options",
+        namespaces => "--pid, --ipc or --userns",
     );
     self::privileges(&old.privileges, privileges, found);
 }

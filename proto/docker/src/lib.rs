@@ -9,6 +9,7 @@ pub mod detach;
 mod echo;
 mod fields;
 mod file;
+mod isolation;
 mod network;
 mod node;
 mod omit;

@@ -6,7 +6,9 @@ use serde_json::Value;
 const USER_MAPS: [&str; 3] = ["Labels", "Options", "Sysctls"];
 
 /// Fields that Docker writes even when they are zero or empty, because that differs from leaving them out.
-const KEPT: [&str; 17] = [
+const KEPT: [&str; 19] = [
+    "SwapBytes",
+    "MemorySwappiness",
     "Global",
     "GlobalJob",
     "Replicas",

@@ -4,6 +4,7 @@
 //! it would give a container more access or another meaning, and a warning otherwise.
 
 mod container;
+mod isolation;
 mod mount;
 mod network;
 mod placement;
@@ -19,6 +20,7 @@ use serde_json::Value;
 
 use crate::DockerFields;
 
+pub use isolation::resources;
 pub use network::network;
 pub use service::{ServiceSource, service};
 pub use standalone::{endpoint, restart_policy, standalone};

@@ -6,7 +6,7 @@ use anyhow::Context;
 use serde_json::{Map, Value, json};
 use skep_proto::ids::NetworkId;
 use skep_proto::network::Predefined;
-use skep_proto::spec::{PortSpec, Protocol, Seccomp, TaskSpec};
+use skep_proto::spec::{PortSpec, Protocol, Seccomp, Swap, TaskSpec};
 use skep_proto::standalone::{BRIDGE, StandaloneOptions};
 use skep_proto::time::WallTime;
 use skep_proto::wire::{self, v1};
@@ -319,7 +319,8 @@ fn host(it: &v1::ContainerEntry, spec: Option<&TaskSpec>, ports: &Value) -> Valu
         "SecurityOpt": texts(security.into_iter().filter_map(|(is_set, name)| is_set.then_some(name))),
         "Devices": devices(&privileges.devices),
         "GroupAdd": container.groups,
-        "MemorySwap": limits.memory.unwrap_or_default(),
+        "MemorySwap": container.cgroup.swap.unwrap_or(Swap::Bytes(0)).plus(limits.memory.unwrap_or_default()),
+        "MemorySwappiness": container.cgroup.swappiness,
         "Memory": limits.memory.unwrap_or_default(),
         "MemoryReservation": spec.reservations.memory,
         "NanoCpus": limits.nano_cpus.unwrap_or_default(),
@@ -344,6 +345,7 @@ fn host(it: &v1::ContainerEntry, spec: Option<&TaskSpec>, ports: &Value) -> Valu
     });
     if let (Value::Object(shown), Value::Object(asked)) = (&mut shown, asked) {
         shown.extend(asked);
+        shown.extend(super::isolation::fields(container));
     }
     shown
 }

@@ -75,7 +75,7 @@ pub fn service_spec(spec: &ServiceSpec) -> Value {
 /// Converts a task spec.
 pub fn task_spec(spec: &TaskSpec) -> Value {
     let (limits, reserved, restart) = (&spec.limits, &spec.reservations, &spec.restart);
-    json!({
+    let mut shown = json!({
         "ContainerSpec": container(&spec.container),
         "Resources": {
             "Limits": {
@@ -120,7 +120,9 @@ pub fn task_spec(spec: &TaskSpec) -> Value {
         })),
         "ForceUpdate": spec.force,
         "Runtime": "container",
-    })
+    });
+    super::isolation::extend_task(&mut shown, &spec.container);
+    shown
 }
 
 pub(super) fn generic(amounts: &BTreeMap<String, u64>) -> Value {

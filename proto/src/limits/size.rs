@@ -62,6 +62,8 @@ fn container(spec: &ContainerSpec) -> usize {
         .chain(spec.hosts.iter().map(|(name, _)| ENTRY + name.len()))
         .chain(spec.ulimits.iter().map(|it| ENTRY + it.name.len()))
         .chain(devices)
+        .chain(spec.cgroup.disks.keys().map(|(_, path)| ENTRY + path.len()))
+        .chain([spec.cgroup.cpuset_cpus.len(), spec.cgroup.cpuset_mems.len()])
         .sum();
     texts(lists.into_iter().flatten())
         + texts(single.into_iter().flatten())

@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 use std::net::IpAddr;
 use std::time::Duration;
 
-use super::{HealthCheck, Mount};
+use super::{CgroupOptions, HealthCheck, Mount, Namespaces};
 use crate::ids::{ConfigId, SecretId};
 use crate::image::ImageRef;
 
@@ -66,6 +66,10 @@ pub struct ContainerSpec {
     pub oom_score_adj: i32,
     /// Size of /dev/shm in bytes; the default is 64 MiB.
     pub shm_size: Option<u64>,
+    /// CPU, swap and block I/O settings.
+    pub cgroup: CgroupOptions,
+    /// Its PID, IPC and user namespaces.
+    pub namespaces: Namespaces,
 }
 
 impl ContainerSpec {
@@ -101,7 +105,14 @@ impl ContainerSpec {
             ulimits: Vec::new(),
             oom_score_adj: 0,
             shm_size: None,
+            cgroup: CgroupOptions::default(),
+            namespaces: Namespaces::default(),
         }
+    }
+
+    /// Whether it needs [`crate::level::Feature::Isolation`].
+    pub fn uses_isolation(&self) -> bool {
+        self.cgroup != CgroupOptions::default() || self.namespaces != Namespaces::default()
     }
 }
 

@@ -283,6 +283,15 @@ impl Sizes {
         self.map("--sysctl", &spec.sysctls);
         self.add("--ulimit", ENTRIES, spec.ulimits.len());
         self.texts("--ulimit", spec.ulimits.iter().map(|it| &it.name));
+        self.texts("--cpuset-cpus", [&spec.cgroup.cpuset_cpus]);
+        self.texts("--cpuset-mems", [&spec.cgroup.cpuset_mems]);
+        self.add("block I/O options", ENTRIES, spec.cgroup.disks.len());
+        self.texts(
+            "block I/O options",
+            spec.cgroup.disks.keys().map(|(_, path)| path),
+        );
+        self.texts("--pid", [&spec.namespaces.pid.to_string()]);
+        self.texts("--ipc", [&spec.namespaces.ipc.to_string()]);
     }
 
     fn mount(&mut self, mount: &Mount) {

@@ -9,10 +9,11 @@ use crate::image::ImageRef;
 use crate::resources::Limits;
 use crate::service::{Rebalance, TaskMove};
 use crate::spec::{
-    ContainerSpec, Device, DnsConfig, Echo, EndpointMode, FailureAction, FileUse, HealthCheck,
-    HealthTest, LogDriver, Mode, Mount, MountSource, NetworkUse, Platform, PortSpec, Privileges,
-    Propagation, PullPolicy, RestartCondition, RestartPolicy, Seccomp, ServiceSpec, TaskSpec,
-    Ulimit, UpdateConfig, UpdateOrder, VolumeUse,
+    CgroupOptions, ContainerSpec, Device, DnsConfig, Echo, EndpointMode, FailureAction, FileUse,
+    HealthCheck, HealthTest, IoControl, IpcMode, LogDriver, Mode, Mount, MountSource, Namespaces,
+    NetworkUse, PidMode, Platform, PortSpec, Privileges, Propagation, PullPolicy, RestartCondition,
+    RestartPolicy, Seccomp, ServiceSpec, Swap, TaskSpec, Ulimit, UpdateConfig, UpdateOrder,
+    UsernsMode, VolumeUse,
 };
 use crate::time::ClusterTime;
 use crate::volume_move::{MovePhase, VolumeMove};
@@ -188,6 +189,41 @@ impl Generator {
             }),
             oom_score_adj: self.0.random(),
             shm_size: self.option(|draw| draw.0.random()),
+            cgroup: self.option(Self::cgroup).unwrap_or_default(),
+            namespaces: self.option(Self::namespaces).unwrap_or_default(),
+        }
+    }
+
+    fn cgroup(&mut self) -> CgroupOptions {
+        let disks = self.list(|draw| {
+            (
+                (draw.pick(&IoControl::ALL), draw.text()),
+                draw.0.random::<u64>() | 1,
+            )
+        });
+        CgroupOptions {
+            cpu_shares: self.0.random(),
+            cpu_period: self.0.random(),
+            cpu_quota: self.0.random(),
+            cpuset_cpus: self.text(),
+            cpuset_mems: self.text(),
+            swap: self.option(|draw| Swap::from_number(draw.0.random())),
+            swappiness: self.option(|draw| draw.pick(&[0, 60, 100])),
+            oom_kill_disable: self.0.random(),
+            blkio_weight: self.0.random(),
+            disks: disks.into_iter().collect(),
+        }
+    }
+
+    fn namespaces(&mut self) -> Namespaces {
+        let pid = self.pick(&["", "host", "container:a"]).parse::<PidMode>();
+        let ipc = self
+            .pick(&["", "shareable", "none", "host", "container:b"])
+            .parse::<IpcMode>();
+        Namespaces {
+            pid: pid.unwrap(),
+            ipc: ipc.unwrap(),
+            user: self.pick(&[UsernsMode::Default, UsernsMode::Host, UsernsMode::Remap]),
         }
     }
 

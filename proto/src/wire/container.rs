@@ -39,6 +39,8 @@ impl From<&ContainerSpec> for v1::ContainerSpec {
             ulimits: spec.ulimits.iter().map(Into::into).collect(),
             oom_score_adj: spec.oom_score_adj,
             shm_size: spec.shm_size,
+            cgroup: unless_default(&spec.cgroup),
+            namespaces: unless_default(&spec.namespaces),
         }
     }
 }
@@ -81,8 +83,15 @@ impl TryFrom<v1::ContainerSpec> for ContainerSpec {
             ulimits: from.ulimits.into_iter().map(Into::into).collect(),
             oom_score_adj: from.oom_score_adj,
             shm_size: from.shm_size,
+            cgroup: optional(from.cgroup, "cgroup")?.unwrap_or_default(),
+            namespaces: optional(from.namespaces, "namespaces")?.unwrap_or_default(),
         })
     }
+}
+
+/// A spec that does not use a gated field encodes as it did before that field existed.
+fn unless_default<'a, T: Default + PartialEq, W: From<&'a T>>(value: &'a T) -> Option<W> {
+    (*value != T::default()).then(|| value.into())
 }
 
 fn host_out((name, address): &(String, IpAddr)) -> v1::HostEntry {

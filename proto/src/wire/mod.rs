@@ -14,6 +14,7 @@ mod enumeration;
 mod event;
 mod field;
 mod file;
+mod isolation;
 mod network;
 mod node;
 mod registry;

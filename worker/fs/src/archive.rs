@@ -3,6 +3,7 @@
 //! Every path is resolved by the kernel as if that root were `/`, and every later step works on a descriptor and one
 //! name, so no link leads outside.
 
+mod ids;
 mod pack;
 #[cfg(test)]
 mod tests;
@@ -10,6 +11,7 @@ mod unpack;
 
 use std::ffi::OsStr;
 use std::io;
+use std::ops::Range;
 use std::os::fd::OwnedFd;
 use std::os::unix::ffi::OsStrExt;
 use std::path::{Path, PathBuf};
@@ -17,6 +19,7 @@ use std::path::{Path, PathBuf};
 use rustix::fs::{AtFlags, Mode, OFlags, ResolveFlags, Stat};
 use rustix::io::Errno;
 
+use ids::Ids;
 pub use pack::Mounts;
 pub use unpack::Owners;
 
@@ -28,7 +31,7 @@ const CAPABILITY_RECORD: &str = "SCHILY.xattr.security.capability";
 
 /// A directory that paths cannot leave. A path that ends in a slash follows a link; any other names the link itself.
 #[derive(Debug)]
-pub struct Root(OwnedFd);
+pub struct Root(OwnedFd, Ids);
 
 fn at(path: &Path, error: &io::Error) -> io::Error {
     io::Error::new(error.kind(), format!("{}: {error}", path.display()))
@@ -51,7 +54,14 @@ impl Root {
     pub fn open(path: &Path) -> io::Result<Self> {
         let flags = OFlags::PATH | OFlags::DIRECTORY | OFlags::CLOEXEC;
         let opened = rustix::fs::open(path, flags, Mode::empty());
-        opened.map(Self).map_err(|errno| at(path, &errno.into()))
+        let opened = opened.map_err(|errno| at(path, &errno.into()))?;
+        Ok(Self(opened, Ids::default()))
+    }
+
+    /// Makes archives have the ids of a user namespace, given the host's ids for its users and groups from 0 on.
+    #[must_use]
+    pub fn remapped(self, users: Range<u32>, groups: Range<u32>) -> Self {
+        Self(self.0, Ids { users, groups })
     }
 
     fn directory(&self, path: &Path) -> Result<OwnedFd, Errno> {

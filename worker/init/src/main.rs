@@ -49,6 +49,8 @@ fn run() -> Result<u8, (u8, String)> {
     let signals = SigSet::all();
     let failed = |errno: Errno| (NOT_RUN, format!("cannot block signals: {errno}"));
     signals.thread_block().map_err(failed)?;
+    // In a shared PID namespace this is not PID 1, which gets the orphans by default.
+    let _ = nix::sys::prctl::set_child_subreaper(true);
     let child = begin(program, &words, &env).map_err(|errno| {
         let code = match errno {
             Errno::ENOENT | Errno::ENOTDIR => NOT_FOUND,

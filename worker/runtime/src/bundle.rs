@@ -4,11 +4,17 @@
 
 mod attachment;
 mod defaults;
+mod namespaces;
+mod resources;
 #[cfg(test)]
 mod tests;
 pub mod user;
 
 pub use attachment::{Attachment, Bind, Device};
+pub(crate) use defaults::PING_GROUPS;
+pub use namespaces::{Ipc, Namespaces, Pid, Remap};
+pub use resources::Tuning;
+pub use skep_shim::plan::{IdMap, IdRange};
 pub use user::User;
 
 use super::seccomp::policy;
@@ -16,9 +22,8 @@ use super::seccomp::policy;
 pub use crate::compat::in_bundle::*;
 use attachment::{attachment, mount};
 use oci_spec::runtime::{
-    Capability, Linux, LinuxCapabilities, LinuxCpu, LinuxDeviceCgroup, LinuxMemory, LinuxNamespace,
-    LinuxNamespaceType, LinuxPids, LinuxResources, LinuxSeccomp, Mount, PosixRlimit, Process, Root,
-    Spec,
+    Capability, Linux, LinuxCapabilities, LinuxDeviceCgroup, LinuxSeccomp, Mount, PosixRlimit,
+    Process, Root, Spec,
 };
 use std::collections::{BTreeMap, HashMap, HashSet};
 use std::path::PathBuf;
@@ -49,6 +54,10 @@ pub struct ContainerPlan {
     pub reservations: Resources,
     /// Its network namespace.
     pub network: Network,
+    /// Its PID, IPC and user namespaces.
+    pub namespaces: Namespaces,
+    /// Its CPU, swap and block I/O settings.
+    pub tuning: Tuning,
     /// Its capabilities.
     pub capabilities: HashSet<Capability>,
     /// True to make its root file system read-only.
@@ -168,6 +177,10 @@ pub struct Bundle {
     pub log_path: Option<PathBuf>,
     /// Whether attached clients may write to its standard input, which is empty otherwise.
     pub input: bool,
+    /// Whether other containers may join its IPC namespace.
+    pub shares_ipc: bool,
+    /// Its CPU weight in cgroup v2, in place of the one that its shares convert to.
+    pub cpu_weight: Option<u64>,
 }
 
 impl Default for LogLimits {
@@ -194,6 +207,8 @@ impl Default for ContainerPlan {
             limits: Resources::default(),
             reservations: Resources::default(),
             network: Network::New,
+            namespaces: Namespaces::default(),
+            tuning: Tuning::default(),
             capabilities: defaults::CAPABILITIES.iter().copied().collect(),
             read_only: false,
             no_new_privileges: false,
@@ -243,6 +258,8 @@ impl ContainerPlan {
             log_compress: false,
             log_path: None,
             input: false,
+            shares_ipc: !matches!(self.namespaces.ipc, Ipc::Private | Ipc::None),
+            cpu_weight: self.reserved_weight(),
         }
     }
 
@@ -254,7 +271,10 @@ impl ContainerPlan {
             let kept = options.filter(|word| !self.privileged || word != "ro");
             mount(kind, kind.into(), target.into(), kept.collect())
         });
-        standard.chain(self.mounts.iter().map(attachment)).collect()
+        let standard = standard.filter_map(|mount| self.namespaces.ipc.adapt(mount));
+        let is_remapped = self.namespaces.remap.is_some();
+        let own = self.mounts.iter().map(|it| attachment(it, is_remapped));
+        standard.chain(own).collect()
     }
 
     fn process(&self) -> Process {
@@ -289,7 +309,9 @@ impl ContainerPlan {
         };
         let devices = self.devices.iter().map(Device::node).collect::<Vec<_>>();
         linux
-            .set_namespaces(Some(self.namespaces()))
+            .set_namespaces(Some(self.namespaces.list(&self.network)))
+            .set_uid_mappings(self.namespaces.mappings(|ids| ids.users))
+            .set_gid_mappings(self.namespaces.mappings(|ids| ids.groups))
             .set_resources(Some(self.resources()))
             .set_sysctl(Some(self.all_sysctls()))
             .set_devices((!devices.is_empty()).then_some(devices))
@@ -303,62 +325,19 @@ impl ContainerPlan {
         linux
     }
 
-    fn namespaces(&self) -> Vec<LinuxNamespace> {
-        use LinuxNamespaceType::{Cgroup, Ipc, Mount, Network as Net, Pid, Uts};
-        let new = |kind: LinuxNamespaceType, path: Option<PathBuf>| {
-            let mut namespace = LinuxNamespace::default();
-            namespace.set_typ(kind).set_path(path);
-            namespace
-        };
-        let mut list: Vec<_> = [Mount, Uts, Ipc, Pid, Cgroup]
-            .map(|kind| new(kind, None))
-            .into();
-        match &self.network {
-            Network::New => list.push(new(Net, None)),
-            Network::Join(path) => list.push(new(Net, Some(path.clone()))),
-            Network::Host => {}
-        }
-        list
-    }
-
     fn all_sysctls(&self) -> HashMap<String, String> {
         let own = self.network != Network::Host;
         let standard = defaults::SYSCTLS.iter().filter(|_| own);
         let mut all: HashMap<_, _> = standard
             .map(|(name, value)| ((*name).to_owned(), (*value).to_owned()))
             .collect();
+        if let Some(remap) = self.namespaces.remap.filter(|_| own) {
+            // The kernel refuses groups that the namespace does not have.
+            let last = remap.ids.groups.count.saturating_sub(1);
+            all.insert(PING_GROUPS.to_owned(), format!("0 {last}"));
+        }
         all.extend(self.sysctls.clone());
         all
-    }
-
-    fn resources(&self) -> LinuxResources {
-        let signed = |value: u64| i64::try_from(value).unwrap_or(i64::MAX);
-        let mut memory = LinuxMemory::default();
-        memory
-            .set_limit(self.limits.memory_bytes.map(signed))
-            .set_reservation(self.reservations.memory_bytes.map(signed));
-        let mut cpu = LinuxCpu::default();
-        if let Some(nano) = self.limits.nano_cpus {
-            // The kernel's minimum quota is one millisecond.
-            let quota = (nano / (1_000_000_000 / defaults::CPU_PERIOD)).max(1_000);
-            cpu.set_quota(Some(signed(quota)))
-                .set_period(Some(defaults::CPU_PERIOD));
-        }
-        if let Some(nano) = self.reservations.nano_cpus {
-            let shares = nano.saturating_mul(defaults::RESERVED_SHARES) / 1_000_000_000;
-            cpu.set_shares(Some(shares.max(defaults::MIN_SHARES)));
-        }
-        let mut resources = LinuxResources::default();
-        resources
-            .set_devices(Some(self.device_rules()))
-            .set_memory(Some(memory))
-            .set_cpu(Some(cpu));
-        if let Some(limit) = self.limits.pids {
-            let mut pids = LinuxPids::default();
-            pids.set_limit(signed(limit));
-            resources.set_pids(Some(pids));
-        }
-        resources
     }
 
     fn device_rules(&self) -> Vec<LinuxDeviceCgroup> {

@@ -46,6 +46,9 @@ pub const SUBPATH_OPTION: &str = "x-skep.below=";
 /// A skep-specific mount option: the bind source is a symbolic link, which is mounted instead of followed.
 pub const LINK_OPTION: &str = "x-skep.link";
 
+/// The OCI mount option for an id-mapped mount with the ids of the container's user namespace.
+pub const IDMAP_OPTION: &str = "idmap";
+
 /// Parsed mount options.
 #[derive(Debug, Default, PartialEq, Eq)]
 struct Options {
@@ -54,6 +57,7 @@ struct Options {
     propagation_recursive: bool,
     bind: bool,
     link: bool,
+    id_mapped: bool,
     recursive: bool,
     /// The subpath of the bind source to mount.
     below: Option<String>,
@@ -116,8 +120,14 @@ fn bind(mount: &Mount, options: &Options, target: CString) -> Result<Step, Mount
         reason: error.to_string(),
     })?;
     let requested = options.propagation != 0;
+    let (namespace, source) = match in_other_root(&source) {
+        Some((namespace, path)) => (Some(text(namespace)?), path),
+        None => (None, source),
+    };
     Ok(Step::Bind {
         source: text(&source)?,
+        namespace,
+        id_mapped: options.id_mapped,
         below: options.below.as_ref().map(text).transpose()?,
         recursive: options.recursive,
         attributes: options.attributes,
@@ -136,11 +146,23 @@ fn bind(mount: &Mount, options: &Options, target: CString) -> Result<Step, Mount
     })
 }
 
+/// Splits `/proc/PID/root/dev/shm` into the mount namespace of that process and the path there.
+fn in_other_root(source: &Path) -> Option<(String, PathBuf)> {
+    let pid = source
+        .to_str()?
+        .strip_prefix("/proc/")?
+        .strip_suffix("/root/dev/shm")?;
+    let pid: u32 = pid.parse().ok()?;
+    Some((format!("/proc/{pid}/ns/mnt"), "/dev/shm".into()))
+}
+
 /// Mounts a link as a subpath of its directory. Its target must not exist there, or the supervisor would follow it.
 fn link(mount: &Mount, target: CString) -> Result<Step, MountError> {
     let source = mount.source().clone().unwrap_or_default();
     Ok(Step::Bind {
         source: text(source.parent().unwrap_or(&source))?,
+        namespace: None,
+        id_mapped: false,
         below: Some(text(source.file_name().unwrap_or_default())?),
         recursive: false,
         attributes: RDONLY,
@@ -220,6 +242,7 @@ fn parse(words: &[String]) -> Options {
             "relatime" | "defaults" => {}
             "bind" => parsed.bind = true,
             LINK_OPTION => parsed.link = true,
+            IDMAP_OPTION => parsed.id_mapped = true,
             "rbind" => (parsed.bind, parsed.recursive) = (true, true),
             "private" | "rprivate" | "shared" | "rshared" | "slave" | "rslave" => {
                 parsed.propagation_recursive = word.starts_with('r');

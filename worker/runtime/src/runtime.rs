@@ -11,6 +11,7 @@ mod error;
 mod exec_start;
 mod held;
 mod launch;
+mod namespaces;
 mod paths;
 mod process;
 mod records;
@@ -235,7 +236,7 @@ impl Inner {
 
     fn fill(&self, bundle: &Bundle, paths: ContainerPaths) -> Result<Prepared, RuntimeError> {
         let id = &bundle.id;
-        let limits = launch::limits(&bundle.spec);
+        let limits = launch::limits(bundle);
         let group = self
             .cgroups
             .make(id, &limits)
@@ -256,6 +257,8 @@ impl Inner {
             log_path: bundle.log_path.clone(),
             mounts: Mounted::of(bundle.spec.mounts().as_deref().unwrap_or_default()),
             stop_grace: Some(bundle.stop_grace),
+            ids: bundle.spec.linux().as_ref().and_then(namespaces::ids),
+            shares_ipc: bundle.shares_ipc,
             anchors: (std::iter::once(&paths.lasting).chain(&bundle.writes_to))
                 .filter_map(|path| Anchor::of(path))
                 .collect(),
@@ -350,7 +353,7 @@ async fn recover_one(record: Record, paths: ContainerPaths) -> Option<Container>
 async fn reconnect(record: Record, paths: ContainerPaths) -> Container {
     let (record, paths) = (Arc::new(record), Arc::new(paths));
     let past = |exit: &Exit| {
-        let ended = Ended::new(exit, record.memory_limit);
+        let ended = record.ended(exit);
         Container::past(Arc::clone(&record), Arc::clone(&paths), ended)
     };
     if let Some(exit) = read_exit(&paths.ended()) {

@@ -15,6 +15,8 @@ pub struct Attacher<'r> {
     pub root: BorrowedFd<'r>,
     /// True if the container has a shared bind.
     pub shared: bool,
+    /// Its user namespace, unless that is the host's.
+    pub users: Option<BorrowedFd<'r>>,
 }
 
 impl Attacher<'_> {

@@ -8,6 +8,7 @@ use crate::kernel::{self, Errno, identity, mount};
 use crate::report::{self, During, Fault, Operation};
 use crate::steps;
 use crate::streams::{self, ProcessKind, Streams};
+use crate::users;
 use skep_shim::plan::{LaunchPlan, Program, Step};
 use std::os::fd::{AsFd, OwnedFd};
 
@@ -20,6 +21,10 @@ pub const IGNORED: &[i32] = &[libc::SIGPIPE, libc::SIGHUP, libc::SIGINT, libc::S
 pub struct Prepared {
     /// The network namespace to join.
     pub network: Option<OwnedFd>,
+    /// The IPC namespace to join.
+    pub ipc: Option<OwnedFd>,
+    /// The user namespace to enter.
+    pub users: Option<OwnedFd>,
     pub streams: Streams,
     /// The pipe for reports; closed on exec.
     pub report: OwnedFd,
@@ -42,6 +47,9 @@ pub fn run(plan: &LaunchPlan, prepared: &Prepared) -> ! {
 }
 
 fn become_container(plan: &LaunchPlan, prepared: &Prepared) -> Result<(), Fault> {
+    if !plan.owns_pid_namespace() {
+        identity::hide().during(Operation::Hide)?;
+    }
     identity::die_with_parent().during(Operation::DieWithParent)?;
     identity::default_signals(IGNORED);
     // Files created by the steps get exactly the requested mode; the program's umask is set later.
@@ -49,11 +57,16 @@ fn become_container(plan: &LaunchPlan, prepared: &Prepared) -> Result<(), Fault>
     enter_groups(plan, prepared)?;
     let mut tied = steps::clone_propagated(&plan.steps)?;
     mount::isolate_mounts().during(Operation::IsolateMounts)?;
+    let namespace = prepared.users.as_ref().map(AsFd::as_fd);
+    if let Some((wanted, namespace)) = plan.users.as_ref().zip(namespace) {
+        users::map_layers(wanted, namespace)?;
+    }
     let root = steps::mount_root(&plan.root)?;
     let shared = |step: &Step| matches!(step, Step::Bind { propagation, .. } if *propagation == libc::MS_SHARED);
     let attacher = Attacher {
         root: root.as_fd(),
         shared: plan.steps.iter().any(shared),
+        users: namespace,
     };
     for (number, step) in (0_u32..).zip(&plan.steps) {
         steps::follow(attacher, number, step, &mut tied).map_err(|fault| Fault {
@@ -70,7 +83,14 @@ fn become_container(plan: &LaunchPlan, prepared: &Prepared) -> Result<(), Fault>
     }
     mount::enter(root.as_fd()).during(Operation::ChangeRoot)?;
     mount::pivot_here().during(Operation::ChangeRoot)?;
-    streams::connect(&prepared.streams, plan.program.uid, ProcessKind::First)?;
+    let owner = plan.host_uid(plan.program.uid);
+    streams::connect(&prepared.streams, owner, ProcessKind::First)?;
+    set_limits(&plan.program)?;
+    if let Some(namespace) = namespace {
+        users::enter(namespace)?;
+        // Copies that the user namespace owns, so that `CAP_SYS_ADMIN` can add mounts and set the host name.
+        identity::unshare(libc::CLONE_NEWNS | libc::CLONE_NEWUTS).during(Operation::JoinUsers)?;
+    }
     become_user(&plan.program)?;
     identity::die_with_parent().during(Operation::DieWithParent)?;
     await_start(prepared)
@@ -82,6 +102,9 @@ fn enter_groups(plan: &LaunchPlan, prepared: &Prepared) -> Result<(), Fault> {
     }
     if let Some(network) = &prepared.network {
         identity::join(network.as_fd(), libc::CLONE_NEWNET).during(Operation::JoinNetwork)?;
+    }
+    if let Some(ipc) = &prepared.ipc {
+        identity::join(ipc.as_fd(), libc::CLONE_NEWIPC).during(Operation::JoinIpc)?;
     }
     if plan.groups.private {
         identity::unshare(libc::CLONE_NEWCGROUP).during(Operation::CgroupNamespace)?;
@@ -98,11 +121,16 @@ pub fn set_oom_score(score: &[u8]) -> Result<(), Fault> {
     }
 }
 
-/// Applies the program's rlimits, user and capabilities, and enters its working directory.
-pub fn become_user(program: &Program) -> Result<(), Fault> {
+/// Applies the program's rlimits. Raising one needs privileges on the host.
+pub fn set_limits(program: &Program) -> Result<(), Fault> {
     for (resource, soft, hard) in &program.limits {
         identity::set_limit(*resource, *soft, *hard).during(Operation::Limits)?;
     }
+    Ok(())
+}
+
+/// Applies the program's user and capabilities, and enters its working directory.
+pub fn become_user(program: &Program) -> Result<(), Fault> {
     identity::set_umask(program.umask);
     let entered = mount::enter_path(&program.cwd);
     let wanted = program.capabilities;

@@ -58,6 +58,7 @@ impl ExecProcess {
             plan: &container.plan,
             program: &program,
             first: container.pidfd.as_fd(),
+            users: container.users.as_ref().map(AsFd::as_fd),
             streams,
             report: reporting,
             args: kernel::pointers(&program.args),
@@ -146,8 +147,13 @@ impl ExecProcess {
     pub fn let_go(&mut self) {
         self.connection = None;
         if !self.detached {
-            wait::kill_group(self.pid, self.pidfd.as_fd());
+            self.kill();
         }
+    }
+
+    /// Kills it and its process group.
+    pub fn kill(&self) {
+        wait::kill_group(self.pid, self.pidfd.as_fd());
     }
 }
 

@@ -4,9 +4,10 @@
 //! the container, and the binary that it runs until exec is sealed, so the container cannot reach the host through it.
 
 use crate::child;
-use crate::kernel::{self, identity};
+use crate::kernel::{self, Errno, identity};
 use crate::report::{During, Fault, Operation};
 use crate::streams::{self, ProcessKind, Streams};
+use crate::users;
 use skep_shim::plan::{LaunchPlan, Program};
 use std::os::fd::{AsFd, BorrowedFd, OwnedFd};
 
@@ -23,6 +24,8 @@ pub struct Prepared<'p> {
     pub program: &'p Program,
     /// A pidfd of the container's main process.
     pub first: BorrowedFd<'p>,
+    /// The container's user namespace, unless that is the host's.
+    pub users: Option<BorrowedFd<'p>>,
     pub streams: Streams,
     /// The pipe for reporting a failure; closed on exec.
     pub report: OwnedFd,
@@ -49,13 +52,21 @@ fn join(prepared: &Prepared<'_>) -> Result<(), Fault> {
     for tasks in &prepared.plan.groups.tasks {
         kernel::write_file(tasks, b"0").during(Operation::JoinCgroup)?;
     }
+    if let Some(tasks) = &prepared.plan.groups.later_tasks {
+        match kernel::write_file(tasks, b"0") {
+            Err(Errno(libc::ENOENT)) => {}
+            other => other.during(Operation::JoinCgroup)?,
+        }
+    }
     child::set_oom_score(&prepared.oom_score)?;
     identity::join(prepared.first, NAMESPACES).during(Operation::JoinContainer)?;
     streams::connect(
         &prepared.streams,
-        prepared.program.uid,
+        prepared.plan.host_uid(prepared.program.uid),
         ProcessKind::Further,
     )?;
+    child::set_limits(prepared.program)?;
+    prepared.users.map_or(Ok(()), users::enter)?;
     child::become_user(prepared.program)?;
     identity::die_with_parent().during(Operation::DieWithParent)
 }

@@ -2,13 +2,15 @@
 
 use crate::child::{self, Prepared};
 use crate::kernel::wait::{self, Side};
-use crate::kernel::{self, Errno, pass};
+use crate::kernel::{self, Errno, identity, pass};
 use crate::log::Log;
 use crate::report::{self, Report};
 use crate::state_file;
 use crate::streams::Streams;
+use crate::users;
 use skep_shim::plan::LaunchPlan;
 use skep_shim::protocol::{Failure, StateRecord};
+use std::ffi::CString;
 use std::os::fd::{AsFd, OwnedFd};
 use std::os::unix::net::{UnixListener, UnixStream};
 use std::path::Path;
@@ -22,6 +24,8 @@ pub struct Container {
     pub plan: LaunchPlan,
     pub pid: i32,
     pub pidfd: OwnedFd,
+    /// Its user namespace, unless that is the host's.
+    pub users: Option<OwnedFd>,
     pub listener: UnixListener,
     /// Writing one byte to it starts the program.
     pub start: Option<OwnedFd>,
@@ -39,6 +43,7 @@ struct ParentEnds {
     start: OwnedFd,
     report: OwnedFd,
     output: Output,
+    users: Option<OwnedFd>,
 }
 
 /// Where the child's output can be read.
@@ -73,6 +78,7 @@ pub fn launch(plan: LaunchPlan) -> Result<Container, (LaunchPlan, Failure)> {
                 plan,
                 pid,
                 pidfd,
+                users: ends.users,
                 listener,
                 start,
                 report,
@@ -119,12 +125,18 @@ fn try_launch(plan: &LaunchPlan) -> Result<Launched, SetupError> {
         .map(|path| kernel::open(path, libc::O_PATH | libc::O_DIRECTORY))
         .transpose()
         .map_err(during("open the container's cgroup"))?;
-    let (prepared, ends) = prepare(plan)?;
+    let (mut prepared, mut ends) = prepare(plan)?;
+    if let Some(pid) = namespace(plan.join_pid.as_ref(), "open the PID namespace")? {
+        // It applies to the children of this process.
+        identity::join(pid.as_fd(), libc::CLONE_NEWPID)
+            .map_err(during("join the PID namespace"))?;
+    }
     let side = wait::clone(plan.namespaces, cgroup.as_ref().map(|fd| fd.as_fd()));
     let (pid, pidfd) = match side.map_err(during("clone into new namespaces"))? {
         Side::Child => child::run(plan, &prepared),
         Side::Parent { pid, pidfd } => (pid, pidfd),
     };
+    ends.users = prepared.users.take();
     drop(prepared);
     let mut bytes = [0; report::LENGTH];
     let count = kernel::read(ends.report.as_fd(), &mut bytes).unwrap_or(0);
@@ -161,18 +173,20 @@ fn bind(socket: &Path) -> std::io::Result<UnixListener> {
     Ok(listener)
 }
 
+fn namespace(path: Option<&CString>, act: &'static str) -> Result<Option<OwnedFd>, SetupError> {
+    let opened = path.map(|path| kernel::open(path, libc::O_RDONLY));
+    opened.transpose().map_err(during(act))
+}
+
 fn prepare(plan: &LaunchPlan) -> Result<(Prepared, ParentEnds), SetupError> {
     let pipe = || kernel::pipe(0).map_err(during("create a pipe"));
     let ((report, reporting), (starting, start)) = (pipe()?, pipe()?);
     let (streams, output) = streams(plan)?;
-    let network = plan
-        .join_network
-        .as_ref()
-        .map(|path| kernel::open(path, libc::O_RDONLY))
-        .transpose()
-        .map_err(during("open the network namespace"))?;
+    let users = plan.users.as_ref().map(users::open).transpose();
     let prepared = Prepared {
-        network,
+        network: namespace(plan.join_network.as_ref(), "open the network namespace")?,
+        ipc: namespace(plan.join_ipc.as_ref(), "open the IPC namespace")?,
+        users: users.map_err(during("set up the user namespace"))?,
         streams,
         report: reporting,
         start: starting,
@@ -186,6 +200,7 @@ fn prepare(plan: &LaunchPlan) -> Result<(Prepared, ParentEnds), SetupError> {
             start,
             report,
             output,
+            users: None,
         },
     ))
 }
@@ -208,11 +223,16 @@ fn streams(plan: &LaunchPlan) -> Result<(Streams, Output), SetupError> {
     }
     let pipe = || kernel::pipe(0).map_err(during("create a pipe"));
     let ((output, child_output), (errors, child_errors)) = (pipe()?, pipe()?);
+    let gid = plan
+        .users
+        .as_ref()
+        .and_then(|it| it.ids.groups.to_host(plan.program.gid));
+    let gid = gid.unwrap_or(plan.program.gid);
     for end in [&child_output, &child_errors] {
         kernel::set_pipe_size(end.as_fd(), OUTPUT_PIPE_SIZE);
         // Opening /dev/stdout checks the pipe's mode, and an entrypoint may switch to any user. A pipe has no path, so
         // only a process that may trace one of its holders can open it.
-        kernel::chown(end.as_fd(), plan.program.uid, plan.program.gid)
+        kernel::chown(end.as_fd(), plan.host_uid(plan.program.uid), gid)
             .and_then(|()| kernel::chmod(end.as_fd(), 0o666))
             .map_err(during("set the permissions of the output pipes"))?;
     }

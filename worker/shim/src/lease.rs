@@ -4,6 +4,8 @@
 
 use crate::kernel::wait::{self, Side, Watch};
 use crate::kernel::{self, timer};
+use crate::sweep;
+use skep_shim::plan::LaunchPlan;
 use std::os::fd::{AsFd, BorrowedFd, OwnedFd};
 
 /// The reason that a container is reported to have ended with.
@@ -17,14 +19,14 @@ pub struct Lease {
 
 impl Lease {
     /// Starts the watchdog of the container whose main process is `pidfd`.
-    pub fn begin(pidfd: BorrowedFd<'_>, until_ms: u64) -> kernel::Result<Self> {
+    pub fn begin(plan: &LaunchPlan, pidfd: BorrowedFd<'_>, until_ms: u64) -> kernel::Result<Self> {
         let mut lease = Self {
             timer: timer::create()?,
             until_ms: 0,
         };
         lease.extend(until_ms.max(1))?;
         match wait::clone(0, None)? {
-            Side::Child => watch(lease.timer.as_fd(), pidfd),
+            Side::Child => watch(plan, lease.timer.as_fd(), pidfd),
             Side::Parent { .. } => Ok(lease),
         }
     }
@@ -46,7 +48,7 @@ impl Lease {
 }
 
 /// The watchdog: waits until the lease expires or the container exits, and sends SIGKILL in either case.
-fn watch(timer: BorrowedFd<'_>, pidfd: BorrowedFd<'_>) -> ! {
+fn watch(plan: &LaunchPlan, timer: BorrowedFd<'_>, pidfd: BorrowedFd<'_>) -> ! {
     // Copies of the supervisor's pipes and sockets would keep their peers from seeing them closed.
     let placed = kernel::place(timer, 0).and_then(|()| kernel::place(pidfd, 1));
     match placed.and_then(|()| kernel::inherited(1)) {
@@ -62,5 +64,6 @@ fn watch(timer: BorrowedFd<'_>, pidfd: BorrowedFd<'_>) -> ! {
         }
         Err(_) => drop(wait::signal(pidfd, libc::SIGKILL)),
     }
+    sweep::kill_remaining(plan);
     kernel::leave(0)
 }

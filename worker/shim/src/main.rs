@@ -19,6 +19,8 @@ mod serve;
 mod state_file;
 mod steps;
 mod streams;
+mod sweep;
+mod users;
 
 use skep_shim::protocol::{self, Reply, Request, StateRecord};
 use std::ffi::CString;

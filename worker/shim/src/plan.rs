@@ -30,6 +30,12 @@ pub struct LaunchPlan {
     pub namespaces: u64,
     /// A network namespace to join, as a path; it excludes `CLONE_NEWNET`.
     pub join_network: Option<CString>,
+    /// A PID namespace to join; it excludes `CLONE_NEWPID`.
+    pub join_pid: Option<CString>,
+    /// An IPC namespace to join; it excludes `CLONE_NEWIPC`.
+    pub join_ipc: Option<CString>,
+    /// The user namespace that its processes enter once they are set up; `None` is the host's.
+    pub users: Option<Users>,
     /// The container's cgroups.
     pub groups: Groups,
     /// The root file system.
@@ -46,6 +52,64 @@ pub struct LaunchPlan {
     pub input: bool,
     /// The log for its output; `None` discards the output.
     pub log: Option<Log>,
+}
+
+impl LaunchPlan {
+    /// Whether the kernel ends all its processes with the main one, and hides them from other containers.
+    #[must_use]
+    pub fn owns_pid_namespace(&self) -> bool {
+        self.namespaces & u64::from(libc::CLONE_NEWPID.unsigned_abs()) != 0
+    }
+
+    /// Returns the host's id of a user of the container. One without such an id stays, and fails at the user change.
+    #[must_use]
+    pub fn host_uid(&self, uid: u32) -> u32 {
+        let mapped = self.users.as_ref().and_then(|it| it.ids.users.to_host(uid));
+        mapped.unwrap_or(uid)
+    }
+}
+
+/// A user namespace. All other ids of the plan are the host's, except those of the [`Program`].
+#[derive(Clone, Debug, Serialize, Deserialize)]
+pub struct Users {
+    /// Its ids.
+    pub ids: IdMap,
+    /// An existing namespace with these ids, as a path; without it, one is created.
+    pub join: Option<CString>,
+    /// The directories of the root's layers, which are id-mapped in this order.
+    pub layers: Vec<CString>,
+}
+
+/// The host's ids for the users and groups of a container.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct IdMap {
+    /// User ids.
+    pub users: IdRange,
+    /// Group ids.
+    pub groups: IdRange,
+}
+
+/// Consecutive ids of the host, for those of a container from 0 on.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct IdRange {
+    /// The host's id for 0.
+    pub first: u32,
+    /// The number of ids.
+    pub count: u32,
+}
+
+impl IdRange {
+    /// Returns the host's id for one of the container.
+    #[must_use]
+    pub fn to_host(self, id: u32) -> Option<u32> {
+        self.first.checked_add(id).filter(|_| id < self.count)
+    }
+
+    /// Returns the container's id for one of the host.
+    #[must_use]
+    pub fn to_container(self, id: u32) -> Option<u32> {
+        id.checked_sub(self.first).filter(|id| *id < self.count)
+    }
 }
 
 /// Paths on the host that outlive the supervisor.
@@ -66,6 +130,8 @@ pub struct Groups {
     pub unified: Option<CString>,
     /// `tasks` files of version 1 hierarchies, into which the child writes `0`.
     pub tasks: Vec<CString>,
+    /// The `tasks` file of a cpuset that an update may create. From then on, exec processes join it.
+    pub later_tasks: Option<CString>,
     /// The file that counts OOM kills, in a line `oom_kill N`.
     pub oom: Option<String>,
     /// True if the child gets a cgroup namespace of its own.
@@ -109,6 +175,10 @@ pub enum Step {
     Bind {
         /// The path on the host.
         source: CString,
+        /// The mount namespace that has `source`, as a path, if that is another container's.
+        namespace: Option<CString>,
+        /// True if the owners on disk count as ids of the container's user namespace.
+        id_mapped: bool,
         /// Relative path within `source` to bind; symlinks in it are resolved as if `source` were the root.
         below: Option<CString>,
         /// Include submounts.

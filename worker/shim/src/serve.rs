@@ -4,21 +4,19 @@
 //! received the exit status.
 
 mod clients;
+mod exit;
 
 use crate::exec_process::{self, ExecProcess};
 use crate::kernel;
 use crate::kernel::pass;
-use crate::kernel::wait::{self, WaitStatus, Watch};
+use crate::kernel::wait::{self, Watch};
 use crate::launch::Container;
-use crate::lease::{self, Lease};
+use crate::lease::Lease;
 use crate::log::Stream;
 use crate::report::{self, Report};
 use crate::send;
-use crate::state_file::{never_ran, now_ms, oom_kills, write_state_file};
 use clients::Clients;
-use skep_shim::protocol::{
-    self, Exec, Exit, Failure, FrameError, Reply, Request, Stage, StateRecord,
-};
+use skep_shim::protocol::{self, Exec, Failure, FrameError, Reply, Request, Stage};
 use std::io;
 use std::os::fd::{AsFd, OwnedFd};
 use std::os::unix::net::UnixStream;
@@ -30,8 +28,6 @@ const MAX_CONNECTIONS: usize = 32 + exec_process::MAX_EXEC_PROCESSES;
 const MAX_DESCRIPTORS: usize = 4;
 /// Bytes read from a pipe at a time.
 const CHUNK: usize = 64 << 10;
-/// Maximum number of reads when draining a pipe whose writers should all have exited.
-const MAX_DRAIN_READS: usize = 1024;
 
 struct Connection {
     /// Unique; never reused.
@@ -251,48 +247,6 @@ impl Supervisor {
         }
     }
 
-    /// Reaps the main process. On its exit the kernel has killed all other processes of the container.
-    fn learn_end(&mut self) {
-        if self.starting {
-            self.learn_start();
-        }
-        let end = wait::reap(self.container.pidfd.as_fd());
-        let oom_kills = if self.killed {
-            0
-        } else {
-            oom_kills(&self.container.plan)
-        };
-        for stream in [Stream::Output, Stream::Errors] {
-            for _ in 0..MAX_DRAIN_READS {
-                if !self.is_readable(stream) || !self.copy(stream) {
-                    break;
-                }
-            }
-        }
-        self.container.log.finish();
-        let (code, signal) = match end {
-            Ok(WaitStatus::Code(code)) => (code, None),
-            Ok(WaitStatus::Signal(signal)) => (128 + signal, Some(signal)),
-            Err(_) => (255, None),
-        };
-        let expired = self.lease.as_ref().is_some_and(Lease::has_expired);
-        let fenced = (expired && signal == Some(libc::SIGKILL)).then(|| Failure {
-            act: lease::EXPIRED.to_owned(),
-            errno: 0,
-            code,
-        });
-        self.stage = Stage::Ended(match self.failure.take() {
-            Some(failure) => never_ran(failure),
-            None => Exit {
-                code,
-                signal,
-                oom_kills,
-                at_ms: now_ms(),
-                failure: fenced,
-            },
-        });
-    }
-
     /// Reads from a connection and handles its complete requests. Returns false if it should be closed.
     fn listen_to(&mut self, index: usize) -> bool {
         let Some(connection) = self.connections.get_mut(index) else {
@@ -429,7 +383,8 @@ impl Supervisor {
     fn lease(&mut self, until_ms: u64) -> kernel::Result<()> {
         match &mut self.lease {
             Some(lease) => lease.extend(until_ms),
-            none => Lease::begin(self.container.pidfd.as_fd(), until_ms).map(|it| *none = Some(it)),
+            none => Lease::begin(&self.container.plan, self.container.pidfd.as_fd(), until_ms)
+                .map(|it| *none = Some(it)),
         }
     }
 
@@ -447,50 +402,5 @@ impl Supervisor {
         self.starting = true;
         self.connections.get_mut(index)?.starts = true;
         None
-    }
-
-    /// Writes the state file, notifies the waiting connections and removes the socket.
-    fn end(mut self, exit: &Exit) -> ExitCode {
-        let noted = write_state_file(
-            &self.container.plan.notes.ended,
-            &StateRecord::Ended(exit.clone()),
-        );
-        // Once a daemon knows of the exit, it may start another supervisor at the same path.
-        let socket = self.container.plan.notes.socket.clone();
-        if noted.is_ok() {
-            let _ = std::fs::remove_file(&socket);
-        }
-        let ended = Reply::Ended(exit.clone());
-        for connection in &mut self.connections {
-            if connection.waits {
-                self.delivered |= send(&mut connection.stream, &ended);
-            }
-        }
-        self.connections.retain(|connection| !connection.waits);
-        while noted.is_err() && !self.delivered {
-            self.linger(&ended);
-        }
-        if noted.is_err() {
-            let _ = std::fs::remove_file(&socket);
-        }
-        // A slow client must keep neither the daemon's sockets nor a request waiting.
-        drop((self.container, self.connections, self.held, self.lease));
-        self.clients.finish();
-        ExitCode::SUCCESS
-    }
-
-    /// Waits for a daemon to connect and sends it the exit status, since the state file could not be written.
-    fn linger(&mut self, ended: &Reply) {
-        let mut watches = [wait::watch(self.container.listener.as_fd())];
-        if wait::poll(&mut watches, -1).is_err() {
-            self.delivered = true;
-            return;
-        }
-        let Ok((mut stream, _)) = self.container.listener.accept() else {
-            return;
-        };
-        if stream.set_nonblocking(false).is_ok() {
-            self.delivered = send(&mut stream, ended);
-        }
     }
 }

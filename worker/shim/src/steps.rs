@@ -104,16 +104,21 @@ fn attach_at(mounted: BorrowedFd<'_>, path: &CStr) -> Result<(), Fault> {
 /// Bind sources that were cloned while they still had propagation with the host, by step number.
 pub struct PropagatedBinds([Option<(u32, OwnedFd)>; PROPAGATED_LIMIT]);
 
-/// Clones the sources of binds with shared or slave propagation. Must run before the namespace's mounts are made
-/// private.
+/// Clones the sources of binds with shared or slave propagation, and those of other containers. Must run before the
+/// namespace's mounts are made private.
 pub fn clone_propagated(steps: &[Step]) -> Result<PropagatedBinds, Fault> {
     let mut tied = PropagatedBinds([const { None }; PROPAGATED_LIMIT]);
     let mut free = tied.0.iter_mut();
     for (number, step) in (0_u32..).zip(steps) {
-        let Step::Bind { propagation, .. } = step else {
+        let Step::Bind {
+            propagation,
+            namespace,
+            ..
+        } = step
+        else {
             continue;
         };
-        if *propagation == libc::MS_PRIVATE {
+        if *propagation == libc::MS_PRIVATE && namespace.is_none() {
             continue;
         }
         let at = |fault: Fault| Fault {
@@ -144,6 +149,7 @@ impl PropagatedBinds {
 fn copy_source(step: &Step) -> Result<OwnedFd, Fault> {
     let Step::Bind {
         source,
+        namespace,
         below,
         recursive,
         ..
@@ -151,6 +157,9 @@ fn copy_source(step: &Step) -> Result<OwnedFd, Fault> {
     else {
         return Err(Errno(libc::EINVAL)).during(Operation::OpenSource);
     };
+    if let Some(namespace) = namespace {
+        return copy_from(namespace, source).during(Operation::OpenSource);
+    }
     let Some(below) = below else {
         return mount::copy(source, *recursive).during(Operation::OpenSource);
     };
@@ -164,6 +173,16 @@ fn copy_source(step: &Step) -> Result<OwnedFd, Fault> {
     };
     let part = part.during(Operation::OpenSource)?;
     mount::copy_of(part.as_fd(), *recursive).during(Operation::OpenSource)
+}
+
+/// Clones a mount of another mount namespace, which the kernel allows only from inside.
+fn copy_from(namespace: &CStr, source: &CStr) -> kernel::Result<OwnedFd> {
+    let own = kernel::open(c"/proc/self/ns/mnt", libc::O_RDONLY)?;
+    let other = kernel::open(namespace, libc::O_RDONLY)?;
+    identity::join(other.as_fd(), libc::CLONE_NEWNS)?;
+    let copy = mount::copy(source, true);
+    identity::join(own.as_fd(), libc::CLONE_NEWNS)?;
+    copy
 }
 
 /// Executes one step.
@@ -193,24 +212,10 @@ pub fn follow(
                 .during(Operation::Attach)
         }
         Step::Bind {
-            recursive,
-            attributes,
-            propagation,
-            propagation_recursive,
-            directory,
-            target,
-            ..
+            directory, target, ..
         } => {
             let copy = tied.take(number).map_or_else(|| copy_source(step), Ok)?;
-            if propagation_recursive == recursive {
-                mount::change(copy.as_fd(), *attributes, *propagation, *recursive)
-                    .during(Operation::Change)?;
-            } else {
-                mount::change(copy.as_fd(), *attributes, 0, *recursive)
-                    .during(Operation::Change)?;
-                mount::change(copy.as_fd(), 0, *propagation, *propagation_recursive)
-                    .during(Operation::Change)?;
-            }
+            configure_bind(copy.as_fd(), step, to.users)?;
             let at = mount_point(root, target, *directory)?;
             to.attach(copy.as_fd(), at.as_fd(), target)
                 .during(Operation::Attach)
@@ -242,6 +247,33 @@ pub fn follow(
         Step::Hostname(name) => identity::set_hostname(name).during(Operation::Name),
         Step::Domainname(name) => identity::set_domainname(name).during(Operation::Name),
     }
+}
+
+fn configure_bind(
+    copy: BorrowedFd<'_>,
+    step: &Step,
+    users: Option<BorrowedFd<'_>>,
+) -> Result<(), Fault> {
+    let Step::Bind {
+        id_mapped,
+        recursive,
+        attributes,
+        propagation,
+        propagation_recursive,
+        ..
+    } = step
+    else {
+        return Err(Errno(libc::EINVAL)).during(Operation::Change);
+    };
+    if let Some(users) = users.filter(|_| *id_mapped) {
+        mount::map_ids(copy, users, *recursive).during(Operation::MapIds)?;
+    }
+    if propagation_recursive == recursive {
+        return mount::change(copy, *attributes, *propagation, *recursive)
+            .during(Operation::Change);
+    }
+    mount::change(copy, *attributes, 0, *recursive).during(Operation::Change)?;
+    mount::change(copy, 0, *propagation, *propagation_recursive).during(Operation::Change)
 }
 
 fn sysctl(root: BorrowedFd<'_>, target: &CStr, value: &CStr) -> Result<(), Fault> {

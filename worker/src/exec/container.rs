@@ -2,6 +2,7 @@
 
 mod devices;
 mod files;
+mod isolation;
 mod logging;
 mod mounts;
 mod options;
@@ -29,6 +30,7 @@ use super::containers::Containers;
 use super::forward::Forwarders;
 use super::pull::ImagePuller;
 use super::{ContainerRequest, ExecError, Exit, InjectedFile, RecoveredContainer, inject};
+use crate::UserRemap;
 use crate::health::Check;
 use crate::metrics::metrics;
 use crate::volumes::Volumes;
@@ -64,6 +66,7 @@ pub struct ContainerExec<S> {
     /// Notices about running tasks, shown to users.
     notes: Mutex<BTreeMap<TaskId, String>>,
     making: Semaphore,
+    remap: UserRemap,
 }
 
 impl<S: Source + 'static> ContainerExec<S> {
@@ -95,6 +98,7 @@ impl<S: Source + 'static> ContainerExec<S> {
             forwarders: Forwarders::default(),
             notes: Mutex::default(),
             making: Semaphore::new(MAX_CONCURRENT_CREATES),
+            remap: UserRemap::default(),
         })
     }
 
@@ -176,6 +180,7 @@ impl<S: Source + 'static> ContainerExec<S> {
         netns: &Path,
         adjust: impl FnOnce(&mut Bundle) + Send,
     ) -> Result<Container, ExecError> {
+        let namespaces = isolation::namespaces(request, self.remap)?;
         // Before taking a permit, so that other containers do not wait for a file server.
         let acquired = self.acquire(request, image).await?;
         let (store, files) = (self.store.clone(), self.files.clone());
@@ -185,7 +190,8 @@ impl<S: Source + 'static> ContainerExec<S> {
             let rootfs = store
                 .prepare_rootfs(owned.id, &image)
                 .map_err(|error| ExecError::from_chain(&error))?;
-            let plan = plan::plan(&owned, &rootfs, &files, netns, acquired)?;
+            let mut plan = plan::plan(&owned, &rootfs, &files, netns, acquired)?;
+            plan.namespaces = namespaces;
             Ok(Bundle {
                 log_attributes: logging::configure(&plan, &owned, image, &files)?,
                 log_compress: logging::compresses(&owned),
@@ -276,7 +282,7 @@ impl<S: Source + 'static> ContainerExec<S> {
             State::Created | State::Running => {}
             State::Ended(_) => return Err(gone()),
         }
-        off_runtime(move || inject::show(&inside, &given)).await
+        off_runtime(move || inject::show(&inside, &inject::mapped(given, container.ids())?)).await
     }
 
     /// Starts the container's program and returns its process id.

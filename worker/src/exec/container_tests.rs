@@ -122,6 +122,7 @@ fn hello(args: &[&str]) -> ContainerRequest {
         auth: None,
         addresses: Vec::new(),
         host_network: false,
+        joins: Default::default(),
     }
 }
 

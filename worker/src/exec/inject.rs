@@ -16,6 +16,7 @@ use rustix::mount::{
     fsconfig_set_string, fsmount, fsopen, fspick, mount_change, move_mount, open_tree, unmount,
 };
 use skep_proto::file::FileKind;
+use skep_runtime::bundle::IdMap;
 
 use super::{ExecError, InjectedFile};
 
@@ -54,6 +55,30 @@ pub(super) fn open(pid: i32) -> Result<File, ExecError> {
     let path = format!("/proc/{pid}/ns/mnt");
     let opened = File::open(&path).during("open", &path);
     opened.map_err(|error| ExecError::from_chain(&error))
+}
+
+/// Gives files the host's ids of their owners in a user namespace. A ramfs has no id-mapped mounts.
+///
+/// # Errors
+/// Fails if the namespace does not have an owner.
+pub(super) fn mapped(
+    mut files: Vec<InjectedFile>,
+    ids: Option<IdMap>,
+) -> Result<Vec<InjectedFile>, ExecError> {
+    let Some(ids) = ids else { return Ok(files) };
+    for file in &mut files {
+        let owner = ids
+            .users
+            .to_host(file.uid)
+            .zip(ids.groups.to_host(file.gid));
+        (file.uid, file.gid) = owner.ok_or_else(|| {
+            let target = &file.target;
+            ExecError::new(format!(
+                "the owner of {target} is not in the container's user namespace; use lower ids"
+            ))
+        })?;
+    }
+    Ok(files)
 }
 
 /// Mounts files into a container, each over whatever is mounted at its target. Blocks briefly.

@@ -19,7 +19,7 @@ use skep_proto::time::WallTime;
 
 #[doc(hidden)]
 pub use crate::compat::in_exec::*;
-pub use request::ContainerRequest;
+pub use request::{ContainerRequest, Joined, Joins};
 
 /// A failed container operation, with a message for the user.
 #[derive(Clone, PartialEq, Eq, Debug, thiserror::Error)]

@@ -8,6 +8,7 @@ use skep_proto::ids::TaskId;
 use skep_proto::image::RegistryAuth;
 use skep_proto::resources::{Limits, Resources};
 use skep_proto::spec::{ContainerSpec, LogDriver};
+use skep_runtime::bundle::IdMap;
 
 /// A container to create. The content of its secrets and configs is injected separately, since it can change later.
 #[derive(Clone, PartialEq, Eq, Debug)]
@@ -32,4 +33,24 @@ pub struct ContainerRequest {
     pub addresses: Vec<Ipv4Addr>,
     /// It shares the network stack and the resolvers of the node.
     pub host_network: bool,
+    /// The containers that its `--pid` and `--ipc` name.
+    pub joins: Joins,
+}
+
+/// The running containers whose namespaces a container joins.
+#[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
+pub struct Joins {
+    /// For the PID namespace.
+    pub pid: Option<Joined>,
+    /// For the IPC namespace.
+    pub ipc: Option<Joined>,
+}
+
+/// A running container.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub struct Joined {
+    /// Its main process.
+    pub pid: i32,
+    /// The ids of its user namespace, unless that is the node's.
+    pub ids: Option<IdMap>,
 }

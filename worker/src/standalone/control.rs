@@ -3,8 +3,6 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use skep_proto::standalone::Restart;
-use skep_proto::validate;
 use skep_runtime::runtime::Container;
 
 use super::record::Record;
@@ -174,20 +172,6 @@ impl Engine {
         saved?;
         self.shared
             .publish_with(entry, "rename", &[("oldName", format!("/{before}"))]);
-        Ok(())
-    }
-
-    /// Changes the restart policy, which applies from the next exit.
-    pub(crate) async fn set_restart(&self, entry: &Entry, restart: Restart) -> Result<(), Error> {
-        let _turn = entry.live_turn().await?;
-        let mut record = Record::clone(&entry.record());
-        record.spec.options.restart = restart;
-        validate::standalone(&record.spec)?;
-        let applies = restart.applies(record.history.exit_code, record.history.restarts);
-        self.replace(entry, record).await?;
-        if !applies && matches!(entry.status().phase, Phase::Restarting) {
-            entry.change(|it| it.phase = Phase::Stopped);
-        }
         Ok(())
     }
 

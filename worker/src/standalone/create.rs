@@ -31,6 +31,7 @@ pub(super) fn request(id: TaskId, name: &str, spec: &StandaloneSpec) -> Containe
         auth: None,
         addresses: Vec::new(),
         host_network: false,
+        joins: Default::default(),
     }
 }
 
@@ -85,6 +86,7 @@ impl Engine {
         self.complete(&mut spec, &image)?;
         self.resolve_networks(&mut spec.options).await?;
         let id = TaskId::standalone(rand::random());
+        self.check_resources(id, &spec).await?;
         let name = match name.is_empty() {
             true => format!("container-{:08x}", rand::random::<u32>()),
             false => name,

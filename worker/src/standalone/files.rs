@@ -74,6 +74,8 @@ impl Engine {
         request.host_network = true;
         request.spec.sysctls.clear();
         request.spec.privileges.devices.clear();
+        request.spec.cgroup = Default::default();
+        (request.spec.namespaces.pid, request.spec.namespaces.ipc) = Default::default();
         let streams = RunStreams {
             log: self.shared.config.log_path(id),
             input: false,

@@ -108,6 +108,7 @@ impl Engine {
         create_sources(options.create_sources).await?;
         let mut request = create::request(id, &record.name, &record.spec);
         let namespace = self.connect(entry, &mut request).await?;
+        let owners = self.find_owners(&mut request)?;
         let streams = RunStreams {
             log: self.shared.config.log_path(id),
             input: options.open_stdin,
@@ -116,6 +117,7 @@ impl Engine {
             .exec
             .create_run(&request, &namespace.path, streams)
             .await?;
+        owners.check()?;
         let sockets = self.netd.take_dns_sockets(id);
         if !sockets.is_empty() {
             let held = run.hold(&sockets).await;

@@ -6,6 +6,7 @@ use std::path::Path;
 use futures_util::{StreamExt, stream};
 use skep_fs::archive::{Mounts, Owners, Root};
 use skep_proto::wire::v1;
+use skep_runtime::bundle::{IdMap, IdRange};
 use skep_runtime::runtime::Container;
 use tokio::sync::mpsc;
 use tokio_util::io::{StreamReader, SyncIoBridge};
@@ -40,8 +41,30 @@ impl Write for Chunks {
     }
 }
 
+fn range(ids: IdRange) -> std::ops::Range<u32> {
+    ids.first..ids.first.saturating_add(ids.count)
+}
+
+/// Does work on a thread whose new files belong to a container's root. The node's root has no id in id-mapped mounts.
+fn as_root_of<T: Send>(ids: IdMap, work: impl FnOnce() -> io::Result<T> + Send) -> io::Result<T> {
+    let switch_and_work = || {
+        let capabilities = rustix::thread::capabilities(None)?;
+        nix::unistd::setfsgid(ids.groups.first.into());
+        nix::unistd::setfsuid(ids.users.first.into());
+        // The kernel has just lowered those over files.
+        rustix::thread::set_capabilities(None, capabilities)?;
+        work()
+    };
+    std::thread::scope(|scope| {
+        let done = std::thread::Builder::new()
+            .spawn_scoped(scope, switch_and_work)?
+            .join();
+        done.unwrap_or_else(|_| Err(io::Error::other("the copying thread panicked")))
+    })
+}
+
 /// Does blocking work in the root of a container.
-fn in_root<T>(run: &Container, work: Work<T>) -> Result<T, Status> {
+fn in_root<T: Send>(run: &Container, work: Work<T>) -> Result<T, Status> {
     let path = format!("/proc/{}/root", run.pid().unwrap_or_default());
     let root = Root::open(Path::new(&path));
     // Checked after each step: the PID of a container that has exited may be another process's, and its mounts are gone.
@@ -52,7 +75,12 @@ fn in_root<T>(run: &Container, work: Work<T>) -> Result<T, Status> {
         None => Ok(()),
     };
     check()?;
-    let done = root.and_then(|root| work(&root, run));
+    let done = root.and_then(|root| match run.ids() {
+        Some(ids) => as_root_of(ids, || {
+            work(&root.remapped(range(ids.users), range(ids.groups)), run)
+        }),
+        None => work(&root, run),
+    });
     check()?;
     done.map_err(|error| match error.kind() {
         io::ErrorKind::NotFound => Status::not_found(error.to_string()),

@@ -5,7 +5,7 @@ use std::time::{SystemTime, UNIX_EPOCH};
 use skep_proto::wire::v1;
 use tonic::Status;
 
-use skep_runtime::bundle::{RootSource, User};
+use skep_runtime::bundle::{IdMap, RootSource, User};
 use skep_runtime::runtime::Container;
 
 /// Milliseconds per clock tick (USER_HZ), the same on every supported machine.
@@ -22,7 +22,7 @@ pub(super) async fn of(container: Container) -> Result<Vec<v1::ContainerProcess>
         pids.sort_unstable();
         let shown = pids
             .into_iter()
-            .filter_map(|pid| process(pid, &root, beginning));
+            .filter_map(|pid| process(pid, &root, container.ids(), beginning));
         shown.collect()
     });
     looked
@@ -42,7 +42,12 @@ fn boot_time() -> Option<u64> {
 }
 
 /// Returns `None` if the process has just exited.
-fn process(pid: i32, root: &RootSource, beginning: u64) -> Option<v1::ContainerProcess> {
+fn process(
+    pid: i32,
+    root: &RootSource,
+    ids: Option<IdMap>,
+    beginning: u64,
+) -> Option<v1::ContainerProcess> {
     let read = |file: &str| std::fs::read_to_string(format!("/proc/{pid}/{file}")).ok();
     let stat = read("stat")?;
     // The name is in parentheses and may contain any character.
@@ -71,6 +76,7 @@ fn process(pid: i32, root: &RootSource, beginning: u64) -> Option<v1::ContainerP
         let line = status.lines().find_map(|line| line.strip_prefix("Uid:"))?;
         line.split_whitespace().nth(1)?.parse::<u32>().ok()
     });
+    let uid = uid.map(|uid| ids.and_then(|it| it.users.to_container(uid)).unwrap_or(uid));
     Some(v1::ContainerProcess {
         user: uid.map_or_else(String::new, |uid| User::name(root, uid)),
         pid,

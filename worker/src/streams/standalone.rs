@@ -2,6 +2,7 @@
 
 use std::time::Duration;
 
+use skep_proto::spec::ResourceChange;
 use skep_proto::standalone::{Restart, StandaloneSpec};
 use skep_proto::wire::{self, v1};
 use tokio::sync::mpsc;
@@ -141,14 +142,19 @@ impl v1::standalone_server::Standalone for StandaloneService {
         request: Request<v1::UpdateContainerRequest>,
     ) -> Result<Response<v1::ExecNothing>, Status> {
         let request = request.into_inner();
-        let restart = request
-            .restart
-            .parse::<Restart>()
-            .map_err(Status::invalid_argument)?;
+        let restart = (!request.restart.is_empty()).then(|| request.restart.parse::<Restart>());
+        let restart = restart.transpose().map_err(Status::invalid_argument)?;
+        let resources: Result<Option<ResourceChange>, _> =
+            wire::optional(request.resources, "resources");
+        let resources = resources.map_err(|error| Status::invalid_argument(error.to_string()))?;
         let entry = self.0.entry(&request.reference)?;
         done(
             self.0
-                .perform(move |engine| async move { engine.set_restart(&entry, restart).await })
+                .perform(move |engine| async move {
+                    engine
+                        .update(&entry, restart, resources.unwrap_or_default())
+                        .await
+                })
                 .await,
         )
     }

@@ -25,6 +25,7 @@ pub(super) fn container_request(task: &AssignedTask) -> ContainerRequest {
         auth: task.auth.clone(),
         addresses: own_addresses(&task.attachments),
         host_network: Predefined::of_task(&task.spec) == Some(Predefined::Host),
+        joins: Default::default(),
     }
 }
 

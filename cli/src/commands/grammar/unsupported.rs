@@ -40,7 +40,7 @@ const COMMANDS: &[(&[&str], &str)] = &[
 ];
 
 /// Hints for options of any command.
-const OPTIONS: [(&[&str], &str); 8] = [
+const OPTIONS: [(&[&str], &str); 7] = [
     (
         &["--ca-cert", "--ca-key", "--external-ca"],
         "the cluster generates its own root CA, which signs all certificates; remove the option",
@@ -60,10 +60,6 @@ const OPTIONS: [(&[&str], &str); 8] = [
     (
         &["--memory"],
         "use --limit-memory to limit a task, or --reserve-memory to reserve memory on its node",
-    ),
-    (
-        &["--memory-swap"],
-        "a task gets no swap beyond its --limit-memory; remove the option",
     ),
     (
         &["--no-resolve"],
@@ -117,7 +113,6 @@ mod tests {
             ("skep compose up -d", "skep stack deploy"),
             ("skep prune", "skep system prune"),
             ("skep service create --memory 10m web", "--limit-memory"),
-            ("skep service create --memory-swap 1g web", "--limit-memory"),
             ("skep service create --cpus 2 web", "--limit-cpu"),
             (
                 "skep service create --restart always web",

@@ -3,7 +3,7 @@
 use clap::{ArgAction, CommandFactory, Parser};
 use skep_proto::file::FileKind;
 use skep_proto::ids::{ConfigId, NetworkId, SecretId};
-use skep_proto::spec::{NetworkUse, ServiceSpec};
+use skep_proto::spec::{IoControl, NetworkUse, ServiceSpec};
 
 use super::args::{CreateArgs, ServiceCommand, UpdateArgs};
 use super::change::{Networks, changed};
@@ -94,6 +94,23 @@ const SAME: &str = r#"
 --device=/dev/fuse:/dev/x:r => --device-add=/dev/fuse:/dev/x:r => --device-rm=/dev/x
 --oom-score-adj=9 => --oom-score-adj=9 => --oom-score-adj=0
 --shm-size=1m => --shm-size=1m => --shm-size=0
+--cpu-shares=512 => --cpu-shares=512 => --cpu-shares=0
+--cpu-period=50000 => --cpu-period=50000 => --cpu-period=0
+--cpu-quota=25000 => --cpu-quota=25000 => --cpu-quota=-1
+--cpuset-cpus=0-1 => --cpuset-cpus=0-1 => --cpuset-cpus=
+--cpuset-mems=0 => --cpuset-mems=0 => --cpuset-mems=
+--memory-swap=-1 => --memory-swap=-1 => --memory-swap=0
+--memory-swappiness=0 => --memory-swappiness=0 => --memory-swappiness=-1
+--blkio-weight=300 => --blkio-weight=300 => --blkio-weight=0
+--blkio-weight-device=/dev/a:b:300 => --blkio-weight-device=/dev/a:b:300 => --blkio-weight-device=/dev/a:b:0
+--device-read-bps=/dev/a:1m => --device-read-bps=/dev/a:1m => --device-read-bps=/dev/a:0
+--device-write-bps=/dev/a:1m => --device-write-bps=/dev/a:1m => --device-write-bps=/dev/a:0
+--device-read-iops=/dev/a:9 => --device-read-iops=/dev/a:9 => --device-read-iops=/dev/a:0
+--device-write-iops=/dev/a:9 => --device-write-iops=/dev/a:9 => --device-write-iops=/dev/a:0
+--pid=host => --pid=host => --pid=private
+--ipc=shareable => --ipc=shareable => --ipc=private
+--userns=remap => --userns=remap => --userns=
+--oom-kill-disable => --oom-kill-disable => --oom-kill-disable=false
 --mount=type=tmpfs,target=/t => --mount-add=type=tmpfs,target=/t => --mount-rm=/t
 --secret=source=key,target=/key => --secret-add=source=key,target=/key => --secret-rm=key
 --config=source=ini,target=/ini => --config-add=source=ini,target=/ini => --config-rm=ini
@@ -229,7 +246,8 @@ fn update_has_a_counterpart_of_each_option_of_create() {
             continue;
         }
         // Lists that are set one name at a time, or replaced whole, keep their names.
-        let kept = ["cap-add", "cap-drop", "security-opt", "log-opt"].contains(&&*name);
+        let kept = ["cap-add", "cap-drop", "security-opt", "log-opt"].contains(&&*name)
+            || IoControl::ALL.iter().any(|it| option_of(it.flag()) == name);
         let lists = matches!(action, ArgAction::Append) && !kept;
         let wanted = match lists {
             true => vec![format!("{name}-add"), format!("{name}-rm")],

@@ -5,9 +5,10 @@
 use std::time::Duration;
 
 use skep_proto::spec::{
-    ContainerSpec, DnsConfig, EndpointMode, FailureAction, HealthCheck, HealthTest, Mode, PortSpec,
-    Privileges, Protocol, PublishMode, PullPolicy, RestartCondition, RestartPolicy, STOP_GRACE,
-    Seccomp, ServiceSpec, TaskSpec, UpdateConfig, UpdateOrder,
+    CgroupOptions, ContainerSpec, DnsConfig, EndpointMode, FailureAction, HealthCheck, HealthTest,
+    Mode, Namespaces, PortSpec, Privileges, Protocol, PublishMode, PullPolicy, RestartCondition,
+    RestartPolicy, STOP_GRACE, Seccomp, ServiceSpec, Swap, TaskSpec, Ulimit, UpdateConfig,
+    UpdateOrder,
 };
 use skep_proto::unit::{bytes_text, cpus_text, duration_text, share_text};
 
@@ -48,6 +49,10 @@ pub fn typed(spec: &ServiceSpec, names: &NetworkNames) -> Vec<CliOption> {
     options.rollout("update", update);
     options.rollout("rollback", rollback);
     options.0
+}
+
+fn ulimit(limit: &Ulimit) -> String {
+    format!("{}={}:{}", limit.name, limit.soft, limit.hard)
 }
 
 #[derive(Default)]
@@ -207,6 +212,8 @@ impl Options {
             ulimits,
             oom_score_adj,
             shm_size,
+            cgroup,
+            namespaces,
         } = container;
         self.put("image", docker::image(image));
         self.each("args", words(args));
@@ -237,14 +244,53 @@ impl Options {
         self.dns(dns);
         self.privileges(privileges);
         self.each("sysctl", sysctls.iter().map(pair));
-        let ulimits = ulimits.iter();
-        self.each(
-            "ulimit",
-            ulimits.map(|it| format!("{}={}:{}", it.name, it.soft, it.hard)),
-        );
+        self.each("ulimit", ulimits.iter().map(ulimit));
         let score = Some(*oom_score_adj).filter(|score| *score != 0);
         self.each("oom-score-adj", score);
         self.each("shm-size", shm_size.map(bytes_text));
+        self.isolation(cgroup, namespaces);
+    }
+
+    fn isolation(&mut self, cgroup: &CgroupOptions, namespaces: &Namespaces) {
+        let CgroupOptions {
+            cpu_shares,
+            cpu_period,
+            cpu_quota,
+            cpuset_cpus,
+            cpuset_mems,
+            swap,
+            swappiness,
+            oom_kill_disable,
+            blkio_weight,
+            disks,
+        } = cgroup;
+        let Namespaces { pid, ipc, user } = namespaces;
+        for (name, value, default) in [
+            ("cpu-shares", cpu_shares.to_string(), "0"),
+            ("cpu-period", cpu_period.to_string(), "0"),
+            ("cpu-quota", cpu_quota.to_string(), "0"),
+            ("cpuset-cpus", cpuset_cpus.clone(), ""),
+            ("cpuset-mems", cpuset_mems.clone(), ""),
+            ("blkio-weight", blkio_weight.to_string(), "0"),
+            ("pid", pid.to_string(), ""),
+            ("ipc", ipc.to_string(), "private"),
+            ("userns", user.to_string(), ""),
+        ] {
+            self.each(name, Some(value).filter(|it| it != default));
+        }
+        let swap = swap.map(|it| match it {
+            Swap::Bytes(bytes) => bytes_text(bytes),
+            Swap::Unlimited => "-1".to_owned(),
+        });
+        self.each("memory-swap", swap);
+        self.each("memory-swappiness", *swappiness);
+        self.flag("oom-kill-disable", *oom_kill_disable);
+        for ((control, path), value) in disks {
+            self.put(
+                control.flag().trim_start_matches('-'),
+                format!("{path}:{value}"),
+            );
+        }
     }
 
     fn health(&mut self, check: &HealthCheck) {

@@ -1,7 +1,7 @@
 //! Applies the options that `service create` and `service update` share. Pure.
 
 use anyhow::ensure;
-use skep_proto::spec::{ContainerSpec, HealthCheck, HealthTest, ServiceSpec, TaskSpec};
+use skep_proto::spec::{ContainerSpec, HealthCheck, HealthTest, ServiceSpec, Swap, TaskSpec};
 
 use super::args::{
     CreateArgs, HealthArgs, PartitionArg, RolloutArgs, SharedContainerArgs, SharedPlacementArgs,
@@ -70,6 +70,12 @@ impl<'a> SharedOptions<'a> {
             self.origin.pull.map(|it| policy(Some(it))),
         );
         apply_container(self.container, container);
+        let cgroup = &self.container.cgroup;
+        cgroup.change().apply(&mut container.cgroup);
+        let swap = cgroup
+            .memory_swap
+            .map(|it| (it != 0).then(|| Swap::from_number(it)));
+        set(&mut container.cgroup.swap, swap);
         apply_health(&self.health, &mut container.health)
     }
 
@@ -98,6 +104,7 @@ pub fn apply_container(args: &SharedContainerArgs, spec: &mut ContainerSpec) {
     set_optional(&mut spec.workdir, args.workdir.clone());
     set(&mut spec.oom_score_adj, args.oom_score_adj);
     set_optional(&mut spec.shm_size, args.shm_size);
+    args.namespaces.apply(&mut spec.namespaces);
 }
 
 pub fn apply_health(args: &HealthArgs, health: &mut Option<HealthCheck>) -> anyhow::Result<()> {

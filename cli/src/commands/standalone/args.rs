@@ -3,14 +3,14 @@
 use std::path::PathBuf;
 
 use clap::{Arg, ArgAction, Args, Subcommand};
-use skep_proto::spec::Mount;
+use skep_proto::spec::{Mount, ResourceChange};
 use skep_proto::standalone::Restart;
 
 use crate::args::read;
 use crate::args::read::container::Words;
 use crate::commands::image::args::PullArg;
 use crate::commands::logs::args::LogDriverArgs;
-use crate::commands::service::args::{ContainerArgs, HealthArgs};
+use crate::commands::service::args::{CgroupArgs, ContainerArgs, HealthArgs};
 
 /// The commands that exist with and without `container` before them.
 #[derive(Subcommand, Debug)]
@@ -43,17 +43,8 @@ pub enum StandaloneCommand {
         /// The new name.
         name: String,
     },
-    /// Change the restart policy of containers.
-    Update {
-        /// Restart policy: no, `on-failure[:RETRIES]`, always or unless-stopped.
-        #[arg(long, value_name = "POLICY")]
-        restart: Restart,
-        /// IDs, ID prefixes or names.
-        #[arg(required = true)]
-        containers: Vec<String>,
-    },
-    /// Create an image from the files and settings of a container.
-    Commit(super::commit::CommitArgs),
+    /// Change the resources or the restart policy of containers.
+    Update(Box<UpdateArgs>),
     /// Copy files between a container and this machine.
     Cp(CpArgs),
     /// Write the root file system of a container as a tar archive, without its mounts.
@@ -164,18 +155,9 @@ pub struct CreateArgs {
     /// Mount a tmpfs: `TARGET[:OPTIONS]`.
     #[arg(long, value_name = "TMPFS", value_parser = read::mount::tmpfs)]
     pub tmpfs: Vec<Mount>,
-    /// CPU limit, in cores.
-    #[arg(long, value_name = "CORES", value_parser = read::cpus)]
-    pub cpus: Option<u64>,
-    /// Memory limit, such as 64m.
-    #[arg(long, short, value_name = "BYTES", value_parser = read::bytes)]
-    pub memory: Option<u64>,
-    /// Soft memory limit.
-    #[arg(long, value_name = "BYTES", value_parser = read::bytes)]
-    pub memory_reservation: Option<u64>,
-    /// Limit on processes and threads; -1 is unlimited.
-    #[arg(long, value_name = "NUMBER", allow_negative_numbers = true)]
-    pub pids_limit: Option<i64>,
+    /// Resource limits.
+    #[command(flatten)]
+    pub limits: LimitArgs,
     /// Signal that stops the container [default: the image's, then SIGTERM].
     #[arg(long, value_name = "SIGNAL", value_parser = read::signal)]
     pub stop_signal: Option<i32>,
@@ -211,6 +193,55 @@ pub struct CreateArgs {
     pub help: Option<bool>,
 }
 
+/// The limits that services have under other names.
+#[derive(Args, Debug)]
+pub struct LimitArgs {
+    /// CPU limit, in cores; 0 is unlimited.
+    #[arg(long, value_name = "CORES", value_parser = read::cpus)]
+    pub cpus: Option<u64>,
+    /// Memory limit, such as 64m; 0 is unlimited.
+    #[arg(long, short, value_name = "BYTES", value_parser = read::bytes)]
+    pub memory: Option<u64>,
+    /// Soft memory limit.
+    #[arg(long, value_name = "BYTES", value_parser = read::bytes)]
+    pub memory_reservation: Option<u64>,
+    /// Limit on processes and threads; -1 is unlimited.
+    #[arg(long, value_name = "NUMBER", allow_negative_numbers = true)]
+    pub pids_limit: Option<i64>,
+}
+
+impl LimitArgs {
+    /// Returns what these options and `cgroup` change.
+    pub fn change(&self, cgroup: &CgroupArgs) -> ResourceChange {
+        ResourceChange {
+            memory: self.memory,
+            memory_reservation: self.memory_reservation,
+            memory_swap: cgroup.memory_swap,
+            nano_cpus: self.cpus,
+            pids: self.pids_limit.map(|it| it.max(0).unsigned_abs()),
+            cgroup: cgroup.change(),
+        }
+    }
+}
+
+/// Arguments of `skep update`.
+#[derive(Args, Debug)]
+#[command(mut_args = for_standalone)]
+pub struct UpdateArgs {
+    /// Restart policy: no, `on-failure[:RETRIES]`, always or unless-stopped.
+    #[arg(long, value_name = "POLICY")]
+    pub restart: Option<Restart>,
+    /// Resource limits.
+    #[command(flatten)]
+    pub limits: LimitArgs,
+    /// CPU, swap and block I/O options.
+    #[command(flatten)]
+    pub cgroup: CgroupArgs,
+    /// IDs, ID prefixes or names.
+    #[arg(required = true)]
+    pub containers: Vec<String>,
+}
+
 /// Gives the flags of `service create` the names and meanings that they have in `docker run`.
 fn for_standalone(flag: Arg) -> Arg {
     let word = |text: &str| Ok::<_, std::convert::Infallible>(Words(vec![text.to_owned()]));
@@ -224,6 +255,9 @@ fn for_standalone(flag: Arg) -> Arg {
         "health_retries" => flag.help(
             "Consecutive failures after which the container is unhealthy [default: the image's, then 3]",
         ),
+        "memory_swap" => flag.help("Limit on memory plus swap; -1 is unlimited, and 0 is the default of no swap"),
+        "pid" => flag.help("PID namespace: private, host or container:NAME [default: private]"),
+        "ipc" => flag.help("IPC namespace and /dev/shm: private, shareable, none, host or container:NAME [default: private]"),
         // They are refused with a reason.
         "secret" | "config" => flag.hide(true),
         _ => flag,

@@ -12,7 +12,7 @@ use std::process::ExitCode;
 
 use anyhow::{bail, ensure};
 use futures_util::future::join_all;
-use skep_proto::spec::{PortSpec, Protocol};
+use skep_proto::spec::{PortSpec, Protocol, ResourceChange};
 use skep_proto::wire::v1;
 use tonic::Code;
 
@@ -20,7 +20,7 @@ use super::client::{Client, rpc_error};
 use super::objects::for_each;
 use crate::args::read;
 use crate::output;
-use args::{RmArgs, StandaloneCommand, StopArgs};
+use args::{RmArgs, StandaloneCommand, StopArgs, UpdateArgs};
 pub(super) use launch::NOT_STARTED;
 pub use prune::prune;
 pub(super) use prune::prune_now;
@@ -53,22 +53,7 @@ pub async fn run(client: &Client, command: StandaloneCommand) -> anyhow::Result<
             response.map_err(|status| rpc_error(&status))?;
             Ok(ExitCode::SUCCESS)
         }
-        StandaloneCommand::Update {
-            restart,
-            containers,
-        } => {
-            for_each(&containers, |reference| async move {
-                let request = v1::UpdateContainerRequest {
-                    reference: reference.clone(),
-                    restart: restart.to_string(),
-                };
-                let response = client.standalone.clone().update(request).await;
-                response.map_err(|status| rpc_error(&status))?;
-                Ok(output::line(&reference)?)
-            })
-            .await
-        }
-        StandaloneCommand::Commit(args) => commit::run(client, args).await,
+        StandaloneCommand::Update(args) => update(client, &args).await,
         StandaloneCommand::Cp(args) => copy::cp(client, args).await,
         StandaloneCommand::Export { output, container } => {
             copy::export(client, container, output).await
@@ -76,6 +61,25 @@ pub async fn run(client: &Client, command: StandaloneCommand) -> anyhow::Result<
         StandaloneCommand::Diff { container } => copy::diff(client, container).await,
         StandaloneCommand::Port { container, port } => ports(client, container, port).await,
     }
+}
+
+async fn update(client: &Client, args: &UpdateArgs) -> anyhow::Result<ExitCode> {
+    let resources = &args.limits.change(&args.cgroup);
+    ensure!(
+        args.restart.is_some() || *resources != ResourceChange::default(),
+        "nothing to change; give an option such as --memory or --restart"
+    );
+    for_each(&args.containers, |reference| async move {
+        let request = v1::UpdateContainerRequest {
+            reference: reference.clone(),
+            restart: args.restart.map(|it| it.to_string()).unwrap_or_default(),
+            resources: Some(resources.into()),
+        };
+        let response = client.standalone.clone().update(request).await;
+        response.map_err(|status| rpc_error(&status))?;
+        Ok(output::line(&reference)?)
+    })
+    .await
 }
 
 /// Stops the containers side by side, since each may take its whole grace period.

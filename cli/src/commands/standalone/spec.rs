@@ -35,16 +35,13 @@ pub(super) fn build(mut args: CreateArgs, attaches: bool) -> anyhow::Result<Stan
     container.tty = args.tty;
     container.stop_signal = args.stop_signal;
     container.stop_grace = Duration::from_secs(args.stop_timeout);
+    let resources = args.limits.change(&args.container.shared.cgroup);
     apply_container(&args.container.shared, &mut container);
     apply_health(&args.health, &mut container.health)?;
     fill(args.container, &mut container)?;
     container.mounts.extend(args.tmpfs);
     let mut task = TaskSpec::new(container);
-    let limit = |amount: Option<u64>| amount.filter(|it| *it > 0);
-    task.limits.nano_cpus = limit(args.cpus);
-    task.limits.memory = limit(args.memory);
-    task.limits.pids = limit(args.pids_limit.and_then(|it| u64::try_from(it).ok()));
-    task.reservations.memory = args.memory_reservation.unwrap_or_default();
+    resources.apply(&mut task)?;
     task.log = args.log.driver(None)?;
     let mut options = StandaloneOptions {
         ports: args.publish.concat(),
@@ -122,7 +119,8 @@ mod tests {
             "--secret a",
             "--config a",
             "--network host --network-alias a",
-            "--pid host",
+            "--pid node",
+            "--memory-swap 1g",
             "--network bridge --ip 10.0.0.9",
         ] {
             assert!(spec(&format!("{flag} alpine")).is_err(), "{flag}");

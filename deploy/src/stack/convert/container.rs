@@ -11,11 +11,11 @@ use skep_proto::spec::{
 use skep_proto::unit;
 
 use super::fields::Fields;
-use super::{Names, mounts};
+use super::{Names, isolation, mounts};
 use crate::stack::desired::NAMESPACE;
 use crate::stack::location::{ComposeError, nearest};
 
-const GRANTED: &str =
+pub(super) const GRANTED: &str =
     "is applied; docker stack ignores it, so the service has more rights than in Swarm";
 
 /// The architectures that `platform` may name without a system.
@@ -82,6 +82,8 @@ pub fn container(fields: &Fields<'_>, names: &Names<'_>) -> Result<ContainerSpec
         ulimits: ulimits(fields)?,
         oom_score_adj: score(fields)?,
         shm_size: fields.bytes("shm_size")?.filter(|bytes| *bytes > 0),
+        cgroup: isolation::cgroup(fields)?,
+        namespaces: isolation::namespaces(fields)?,
     })
 }
 

@@ -109,6 +109,7 @@ fn one(key: &str, fields: &Fields<'_>, names: &Names<'_>) -> Result<DesiredServi
     if let Some(deploy) = &deploy {
         deploy::apply(deploy, &mut spec)?;
     }
+    super::isolation::swap(fields, &mut spec.task)?;
     if let Some(extension) = fields.below("x-skep")? {
         deploy::apply_extension(&extension, &mut spec)?;
     }

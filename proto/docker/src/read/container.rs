@@ -71,6 +71,8 @@ pub(super) fn read(
     if fields.has("ShmSize") {
         spec.shm_size = nonzero(&mut fields, "ShmSize")?;
     }
+    super::isolation::cgroup(&mut fields)?.apply(&mut spec.cgroup);
+    super::isolation::namespaces(&mut fields, &mut spec.namespaces)?;
     choice(&mut fields, "Isolation", &[("default", ())])?;
     reader.finish("ContainerSpec", fields)
 }

@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 use anyhow::{Result, ensure};
 use serde_json::json;
 use skep_proto::constraint::Key;
-use skep_proto::spec::{Platform, TaskSpec};
+use skep_proto::spec::{Platform, Swap, TaskSpec};
 use skep_proto::validate::MINIMUM_NANO_CPUS;
 
 use super::{Reader, finish_strictly, nonzero, number, parse};
@@ -41,6 +41,14 @@ pub(super) fn resources(
         task.generic = generic(reader, &mut reserved)?;
     }
     reader.finish("Resources.Reservations", reserved)?;
+    let options = &mut task.container.cgroup;
+    if reader.decides(&fields, "SwapBytes", 52) {
+        options.swap = fields.number("SwapBytes").map(Swap::from_number);
+    }
+    if reader.decides(&fields, "MemorySwappiness", 52) {
+        let given = number::<i32>(&mut fields, "MemorySwappiness")?;
+        options.swappiness = given.and_then(|it| u32::try_from(it).ok());
+    }
     reader.finish("Resources", fields)
 }
 

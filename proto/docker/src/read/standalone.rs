@@ -263,19 +263,7 @@ fn mounts(
 }
 
 fn resources(host: &mut DockerFields, task: &mut TaskSpec) -> Result<()> {
-    task.limits.memory = nonzero(host, "Memory")?;
-    task.limits.nano_cpus = nonzero(host, "NanoCpus")?;
-    task.limits.pids = host
-        .positive("PidsLimit")
-        .and_then(|it| u64::try_from(it).ok());
-    task.reservations.memory = number(host, "MemoryReservation")?.unwrap_or_default();
-    // Clients send -1 if it is not set.
-    if host.number("MemorySwappiness").is_some_and(|it| it != -1) {
-        bail!("HostConfig.MemorySwappiness is not supported; omit it");
-    }
-    if nonzero::<u64>(host, "MemorySwap")?.is_some_and(|it| Some(it) != task.limits.memory) {
-        bail!("HostConfig.MemorySwap: a container gets no swap beyond its Memory; omit it");
-    }
+    super::resources(host)?.apply(task)?;
     let mut log = host.below("LogConfig");
     let (name, options) = (log.text("Type"), log.table("Config"));
     if name.is_some() || !options.is_empty() {
@@ -308,13 +296,8 @@ fn settings(fields: &mut DockerFields, spec: &mut ContainerSpec) -> Result<()> {
         spec.hosts
             .push(entry.with_context(|| format!("ExtraHosts: \"{text}\" is not NAME:ADDRESS"))?);
     }
-    for (key, only) in [
-        ("IpcMode", "private"),
-        ("CgroupnsMode", "private"),
-        ("Isolation", "default"),
-        // The name of Docker's default runtime.
-        ("Runtime", "runc"),
-    ] {
+    super::isolation::namespaces(fields, &mut spec.namespaces)?;
+    for (key, only) in [("CgroupnsMode", "private"), ("Isolation", "default")] {
         choice(fields, key, &[(only, ())])?;
     }
     Ok(())
@@ -385,11 +368,11 @@ mod tests {
     #[test]
     fn what_is_not_supported_is_refused_by_name() {
         for (host, word) in [
-            (json!({ "PidMode": "host" }), "PidMode"),
-            (json!({ "IpcMode": "host" }), "IpcMode"),
-            (json!({ "CpuShares": 512 }), "CpuShares"),
+            (json!({ "PidMode": "node" }), "PidMode"),
+            (json!({ "IpcMode": "container:" }), "IpcMode"),
+            (json!({ "CpuShares": -2 }), "CpuShares"),
             (json!({ "Links": ["db:"] }), "Links"),
-            (json!({ "MemorySwappiness": 0 }), "MemorySwappiness"),
+            (json!({ "MemorySwap": 9 }), "memory limit"),
             (json!({ "NetworkMode": "host" }), "combined"),
             (json!({ "SecurityOpt": ["seccomp={}"] }), "seccomp"),
             (

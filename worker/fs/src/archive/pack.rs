@@ -12,7 +12,7 @@ use rustix::fs::{Dir, FileType, Mode, OFlags, ResolveFlags, Stat};
 use rustix::io::Errno;
 use tar::{EntryType, Header};
 
-use super::{CAPABILITY, CAPABILITY_RECORD, Root, at};
+use super::{CAPABILITY, CAPABILITY_RECORD, Ids, Root, at};
 use crate::resolve::openat2;
 
 /// Those of proc and sysfs, whose files have no size and may block.
@@ -38,6 +38,7 @@ struct Level {
 struct Packer<'w> {
     archive: tar::Builder<&'w mut dyn Write>,
     mounts: Mounts,
+    ids: Ids,
     /// The first name of each file that has several.
     links: BTreeMap<(u64, u64), PathBuf>,
 }
@@ -57,6 +58,7 @@ impl Root {
         let mut packer = Packer {
             archive: tar::Builder::new(output),
             mounts,
+            ids: self.1.clone(),
             links: BTreeMap::new(),
         };
         let (directory, own) = self.locate(path).map_err(|errno| at(path, &errno.into()))?;
@@ -156,14 +158,9 @@ impl Packer<'_> {
         }
         let mut buffer = [0_u8; 64];
         let length = rustix::fs::fgetxattr(&content, CAPABILITY, &mut buffer[..]).unwrap_or(0);
+        let capability = self.ids.capability_to_archive(&buffer[..length]);
         let size = u64::try_from(stat.st_size).unwrap_or(0);
-        let header = self.header(
-            &path,
-            stat,
-            (EntryType::Regular, size),
-            &[],
-            &buffer[..length],
-        )?;
+        let header = self.header(&path, stat, (EntryType::Regular, size), &[], &capability)?;
         if stat.st_nlink > 1 {
             self.links.insert(inode, path);
         }
@@ -185,8 +182,9 @@ impl Packer<'_> {
         header.set_entry_type(kind);
         header.set_size(size);
         header.set_mode(stat.st_mode & 0o7777);
-        header.set_uid(stat.st_uid.into());
-        header.set_gid(stat.st_gid.into());
+        let (user, group) = self.ids.to_archive((stat.st_uid, stat.st_gid));
+        header.set_uid(user.into());
+        header.set_gid(group.into());
         header.set_mtime(u64::try_from(stat.st_mtime).unwrap_or(0));
         header.set_device_major(rustix::fs::major(stat.st_rdev))?;
         header.set_device_minor(rustix::fs::minor(stat.st_rdev))?;

@@ -37,7 +37,7 @@ struct Attributes {
 }
 
 impl Attributes {
-    fn of(header: &Header, owners: Owners) -> io::Result<Self> {
+    fn of(header: &Header, owners: Owners, root: &Root) -> io::Result<Self> {
         // -1 is no id.
         let id = |id: u64| {
             let id = u32::try_from(id).ok().filter(|id| *id != u32::MAX);
@@ -48,6 +48,12 @@ impl Attributes {
             Owners::Fixed(user, group) => (Some((user, group)), 0o1777),
             Owners::Current => (None, 0o1777),
         };
+        let owner = owner.map(|it| {
+            root.1
+                .to_host(it)
+                .ok_or_else(|| invalid("its owner is out of range"))
+        });
+        let owner = owner.transpose()?;
         let time = Timespec {
             tv_sec: i64::try_from(header.mtime()?).unwrap_or(0),
             tv_nsec: 0,
@@ -127,7 +133,7 @@ impl Root {
                 continue;
             }
             let failed = |error| at(&path, &error);
-            let attributes = Attributes::of(entry.header(), owners).map_err(failed)?;
+            let attributes = Attributes::of(entry.header(), owners, self).map_err(failed)?;
             unpacker
                 .add(&path, &mut entry, &attributes)
                 .map_err(failed)?;
@@ -252,7 +258,8 @@ impl Unpacker<'_> {
         for record in entry.pax_extensions()?.into_iter().flatten().flatten() {
             if self.owners == Owners::Archive && record.key_bytes() == CAPABILITY_RECORD.as_bytes()
             {
-                fs::fsetxattr(&file, CAPABILITY, record.value_bytes(), XattrFlags::empty())?;
+                let value = self.root.1.capability_to_host(record.value_bytes());
+                fs::fsetxattr(&file, CAPABILITY, &value, XattrFlags::empty())?;
             }
         }
         Ok(())

@@ -5,7 +5,7 @@ use std::path::PathBuf;
 use oci_spec::runtime::{LinuxDevice, LinuxDeviceCgroup, LinuxDeviceType, Mount};
 use skep_proto::spec::Propagation;
 
-use crate::mounts::{LINK_OPTION, SUBPATH_OPTION};
+use crate::mounts::{IDMAP_OPTION, LINK_OPTION, SUBPATH_OPTION};
 
 /// A mount in addition to the standard ones.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -54,6 +54,8 @@ pub struct Bind {
     pub recursive: bool,
     /// Mount propagation between the host and the container.
     pub propagation: Propagation,
+    /// True if, in a user namespace, the owners on disk count as ids of the container.
+    pub id_mapped: bool,
 }
 
 impl Bind {
@@ -67,6 +69,7 @@ impl Bind {
             read_only: false,
             recursive: true,
             propagation: Propagation::Rprivate,
+            id_mapped: false,
         }
     }
 }
@@ -135,7 +138,7 @@ pub(super) fn mount(kind: &str, source: PathBuf, target: PathBuf, options: Vec<S
     mount
 }
 
-pub(super) fn attachment(one: &Attachment) -> Mount {
+pub(super) fn attachment(one: &Attachment, is_remapped: bool) -> Mount {
     let word = |word: &str| word.to_owned();
     let access = |read_only: bool| word(if read_only { "ro" } else { "rw" });
     match one {
@@ -156,6 +159,7 @@ pub(super) fn attachment(one: &Attachment) -> Mount {
                     .map(|below| format!("{SUBPATH_OPTION}{below}")),
             );
             options.extend(bind.link.then(|| word(LINK_OPTION)));
+            options.extend((bind.id_mapped && is_remapped).then(|| word(IDMAP_OPTION)));
             mount("bind", bind.source.clone(), bind.target.clone(), options)
         }
         Attachment::Tmpfs {

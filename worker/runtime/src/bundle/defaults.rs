@@ -74,10 +74,13 @@ pub const READ_ONLY: &[&str] = &[
     "/proc/sysrq-trigger",
 ];
 
+/// The sysctl with the first and the last group that may ping.
+pub const PING_GROUPS: &str = "net.ipv4.ping_group_range";
+
 /// Sysctls for a private network namespace: any user may bind ports below 1024 and ping.
 pub const SYSCTLS: &[(&str, &str)] = &[
     ("net.ipv4.ip_unprivileged_port_start", "0"),
-    ("net.ipv4.ping_group_range", "0 2147483647"),
+    (PING_GROUPS, "0 2147483647"),
 ];
 
 /// A device rule: allow or deny, type, major and minor (`None` matches any), access.

@@ -6,16 +6,20 @@
 
 mod detect;
 mod devices;
+mod error;
 mod kernel;
 mod limits;
 mod nested;
+mod settings;
 mod stop;
 #[cfg(test)]
 mod tests;
+mod update;
 mod usage;
 
 pub use detect::{Hierarchies, Layout};
 pub use devices::{DeviceRule, Kind};
+pub use error::CgroupError;
 pub use limits::Limits;
 pub use usage::Usage;
 
@@ -25,69 +29,15 @@ use std::io;
 use std::os::unix::ffi::OsStrExt;
 use std::path::{Path, PathBuf};
 use std::time::{Duration, Instant};
-use thiserror::Error;
 
 /// The cgroup of the supervisors, a sibling of the containers' cgroups.
 const SUPERVISORS: &str = "_supervisors";
-/// The v1 hierarchies in which every container gets a cgroup.
+/// The v1 hierarchies of a container. Its cpuset is created only when it is needed, since joining one is slow.
 const V1_CONTROLLERS: &[&str] = &[
-    "memory", "cpu", "cpuacct", "pids", "freezer", "devices", "blkio",
+    "memory", "cpu", "cpuacct", "pids", "freezer", "devices", "blkio", "cpuset",
 ];
 /// Controllers that are delegated in the v2 tree.
 const DELEGATED_CONTROLLERS: &[&str] = &["memory", "cpu", "pids", "cpuset", "io"];
-
-/// Why a cgroup cannot be created or changed.
-#[derive(Debug, Error)]
-pub enum CgroupError {
-    /// No cgroup file system is mounted.
-    #[error("no control groups are mounted; mount cgroup2 on /sys/fs/cgroup")]
-    None,
-    /// A file cannot be read.
-    #[error("cannot read {path}")]
-    Read {
-        /// The file.
-        path: PathBuf,
-        /// The cause.
-        source: io::Error,
-    },
-    /// A limit cannot be set.
-    #[error("cannot write {value:?} to {path}")]
-    Write {
-        /// The file.
-        path: PathBuf,
-        /// The value.
-        value: String,
-        /// The cause.
-        source: io::Error,
-    },
-    /// A cgroup cannot be created.
-    #[error("cannot create the control group {path}")]
-    Make {
-        /// The cgroup.
-        path: PathBuf,
-        /// The cause.
-        source: io::Error,
-    },
-    /// The kernel rejects the device program.
-    #[error("cannot restrict the devices of {path}")]
-    Devices {
-        /// The cgroup.
-        path: PathBuf,
-        /// The cause.
-        source: io::Error,
-    },
-    /// A limit was requested whose controller is not available.
-    #[error("this machine has no {0} controller, which the container's limits need")]
-    Missing(&'static str),
-    /// Processes do not exit, or the kernel does not release the cgroup.
-    #[error("the control group {path} is still in use after {after:?}")]
-    Busy {
-        /// The cgroup.
-        path: PathBuf,
-        /// How long the wait lasted.
-        after: Duration,
-    },
-}
 
 /// All cgroups below one parent.
 #[derive(Clone, Debug)]
@@ -221,23 +171,21 @@ impl Cgroups {
     /// # Errors
     /// Returns [`CgroupError`] after removing what was created.
     pub fn make(&self, id: &str, limits: &Limits) -> Result<Group, CgroupError> {
-        let group = self.group(id, limits);
+        let group = self.existing(id);
         group.create(limits).inspect_err(|_| {
             let _ = group.try_remove();
         })?;
         Ok(group)
     }
 
-    fn group(&self, id: &str, limits: &Limits) -> Group {
+    /// All groups that a container may have.
+    pub(crate) fn existing(&self, id: &str) -> Group {
         let place = |root: &Path| root.join(&self.parent).join(id);
-        let wanted = |name: &str| {
-            V1_CONTROLLERS.contains(&name) || (name == "cpuset" && limits.wants_cpuset())
-        };
         let legacy = self
             .hierarchies
             .legacy
             .iter()
-            .filter(|(name, _)| wanted(name));
+            .filter(|(name, _)| V1_CONTROLLERS.contains(&name.as_str()));
         Group {
             unified: self.hierarchies.unified.as_deref().map(place),
             counts_unified: self.hierarchies.is_unified("memory"),
@@ -250,7 +198,8 @@ impl Cgroups {
 
 impl Group {
     fn create(&self, limits: &Limits) -> Result<(), CgroupError> {
-        for path in self.paths() {
+        let always = self.legacy.iter().filter(|(name, _)| name != "cpuset");
+        for path in always.map(|(_, path)| path).chain(&self.unified) {
             make(path)?;
         }
         limits.apply(self)
@@ -276,9 +225,11 @@ impl Group {
     #[must_use]
     pub fn plan(&self) -> plan::Groups {
         let text = |path: &Path| CString::new(path.as_os_str().as_bytes()).unwrap_or_default();
+        let later = self.legacy("cpuset").filter(|path| !path.exists());
         let mut tasks: Vec<_> = self
             .legacy
             .iter()
+            .filter(|(_, path)| later != Some(path.as_path()))
             .map(|(_, path)| text(&path.join("tasks")))
             .collect();
         tasks.sort();
@@ -292,6 +243,7 @@ impl Group {
         plan::Groups {
             unified: self.unified.as_deref().map(text),
             tasks,
+            later_tasks: later.map(|path| text(&path.join("tasks"))),
             oom: oom.map(|path| path.to_string_lossy().into_owned()),
             private: true,
         }

@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use super::{Cgroups, Group, Limits, kernel};
+use super::{Cgroups, Group, kernel};
 
 /// From one look whether it has ended to the next.
 const POLL: Duration = Duration::from_millis(50);
@@ -11,15 +11,6 @@ impl Cgroups {
     /// Removes the cgroups of an otherwise unknown container, if they contain no process.
     pub fn discard(&self, id: &str) {
         self.existing(id).discard();
-    }
-
-    /// All groups that a container may have.
-    pub(crate) fn existing(&self, id: &str) -> Group {
-        let every = Limits {
-            cpus: Some(String::new()),
-            ..Limits::default()
-        };
-        self.group(id, &every)
     }
 }
 
@@ -40,14 +31,20 @@ impl Group {
         let _ = tokio::time::timeout(grace, ended).await;
     }
 
-    /// The process with id 1 in the outermost of the container's PID namespaces.
+    /// The process with id 1 in the outermost of the container's PID namespaces or, if it shares one, its oldest.
     fn first_process(&self) -> Option<i32> {
-        let inits = self.processes().into_iter().filter_map(|pid| {
+        let all = self.processes();
+        let inits = all.iter().filter_map(|pid| {
             let status = std::fs::read_to_string(format!("/proc/{pid}/status")).ok()?;
             let ids = status.lines().find_map(|it| it.strip_prefix("NSpid:"))?;
             let ids: Vec<&str> = ids.split_whitespace().collect();
-            (pid > 1 && ids.last() == Some(&"1")).then_some((ids.len(), pid))
+            (*pid > 1 && ids.last() == Some(&"1")).then_some((ids.len(), *pid))
         });
-        inits.min().map(|(_, pid)| pid)
+        let starts = all.iter().filter_map(|pid| {
+            let stat = std::fs::read_to_string(format!("/proc/{pid}/stat")).ok()?;
+            let started = stat.rsplit_once(')')?.1.split_whitespace().nth(19)?;
+            Some((started.parse::<usize>().ok()?, *pid))
+        });
+        inits.min().or_else(|| starts.min()).map(|(_, pid)| pid)
     }
 }

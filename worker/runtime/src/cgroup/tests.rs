@@ -72,7 +72,7 @@ fn version_2_gets_its_own_files() {
     check("memory.low", "524288");
     check("memory.swap.max", "0");
     check("cpu.max", "50000 100000");
-    check("cpu.weight", "39");
+    check("cpu.weight", "100");
     check("pids.max", "7");
     check("cpuset.cpus", "0");
     std::fs::write(place.join("memory.events"), "low 0\noom 1\noom_kill 2\n").unwrap();

@@ -8,6 +8,7 @@ use crate::cgroup::{Group, Stats};
 use crate::shim;
 use crate::shim::{Connection, ShimError};
 use rustix::process::Pid;
+use skep_shim::plan::IdMap;
 use skep_shim::protocol::{self, Exit, Failure, Reply, Request, Stage, StateRecord};
 use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
@@ -186,6 +187,18 @@ impl Container {
             .ok()?
             .modified()
             .ok()
+    }
+
+    /// Returns the ids of its user namespace, unless that is the host's.
+    #[must_use]
+    pub fn ids(&self) -> Option<IdMap> {
+        self.record.ids
+    }
+
+    /// Whether other containers may join its IPC namespace.
+    #[must_use]
+    pub fn shares_ipc(&self) -> bool {
+        self.record.shares_ipc
     }
 
     /// Its control groups.
@@ -405,8 +418,7 @@ impl ExitWatcher {
             Ok(Reply::Ended(exit)) => exit,
             _ => self.without_supervisor().await,
         };
-        self.ended
-            .send_replace(Some(Ended::new(&exit, self.record.memory_limit)));
+        self.ended.send_replace(Some(self.record.ended(&exit)));
         if let Some(supervisor) = self.supervisor {
             shim::reap(supervisor).await;
         }

@@ -4,22 +4,20 @@
 //! inspects the host only where the bundle refers to it.
 
 use super::RuntimeError;
+use super::namespaces::{self, joined};
 use super::paths::ContainerPaths;
 use crate::bundle::{Bundle, RootSource};
-use crate::cgroup::{DeviceRule, Group, Limits};
+use crate::cgroup::{Group, Limits};
 use crate::mounts;
 use crate::mounts::{MountError, text};
 use crate::seccomp;
 use crate::seccomp::Filter;
-use oci_spec::runtime::{
-    Capability, Linux, LinuxNamespaceType, LinuxResources, PosixRlimitType, Process, Spec,
-};
+use oci_spec::runtime::{Capability, Linux, LinuxNamespaceType, PosixRlimitType, Process, Spec};
 use skep_proto::validate;
 use skep_shim::plan::{
     Capabilities, LaunchPlan, Log, MAX_PROPAGATED_BINDS, Program, Root, StatePaths, Step, VERSION,
 };
 use std::collections::HashSet;
-use std::ffi::CString;
 use std::path::{Path, PathBuf};
 
 /// Why a container cannot be created from a bundle.
@@ -34,6 +32,16 @@ pub enum PlanError {
     /// A sysctl that is not namespaced to the container.
     #[error("the kernel parameter {0:?} does not belong to a namespace of the container")]
     Sysctl(String),
+    /// An id lies outside the container's user namespace.
+    #[error(
+        "id {id} is not in the container's user namespace, which has {count} ids; use a lower one, or --userns host"
+    )]
+    Unmapped {
+        /// The user or group id.
+        id: u32,
+        /// The size of the namespace.
+        count: u32,
+    },
     /// A mount is invalid.
     #[error(transparent)]
     Mount(#[from] MountError),
@@ -52,33 +60,12 @@ pub struct PlanInputs<'s> {
 }
 
 /// The limits that a bundle sets.
-pub fn limits(spec: &Spec) -> Limits {
-    let none = LinuxResources::default();
-    let resources = spec
-        .linux()
-        .as_ref()
-        .and_then(|linux| linux.resources().as_ref());
-    let resources = resources.unwrap_or(&none);
-    // Negative amounts mean "without limit".
-    let amount = |value: Option<i64>| value.and_then(|value| u64::try_from(value).ok());
-    let memory = resources.memory().unwrap_or_default();
-    let cpu = resources.cpu().clone().unwrap_or_default();
+pub fn limits(bundle: &Bundle) -> Limits {
+    let linux = bundle.spec.linux().as_ref();
+    let resources = linux.and_then(|linux| linux.resources().as_ref());
     Limits {
-        memory_bytes: amount(memory.limit()),
-        memory_reservation: amount(memory.reservation()),
-        memory_and_swap: amount(memory.swap()),
-        cpu_quota: amount(cpu.quota()),
-        cpu_period: cpu.period(),
-        cpu_shares: cpu.shares(),
-        pids: amount(resources.pids().map(|pids| pids.limit())).filter(|limit| *limit > 0),
-        cpus: cpu.cpus().clone(),
-        mems: cpu.mems().clone(),
-        devices: resources
-            .devices()
-            .iter()
-            .flatten()
-            .map(DeviceRule::from_oci)
-            .collect(),
+        cpu_weight: bundle.cpu_weight,
+        ..resources.map(Limits::from).unwrap_or_default()
     }
 }
 
@@ -100,7 +87,7 @@ fn build(bundle: &Bundle, around: PlanInputs<'_>) -> Result<LaunchPlan, PlanErro
         .linux()
         .as_ref()
         .ok_or(PlanError::Missing("linux section"))?;
-    let (namespaces, join_network) = namespaces(linux)?;
+    let users = namespaces::users(linux, &bundle.root)?;
     let place = around.place;
     let path = |path: &Path| path.to_string_lossy().into_owned();
     let supervisor_groups = around.supervisor_files.iter().map(text);
@@ -112,6 +99,11 @@ fn build(bundle: &Bundle, around: PlanInputs<'_>) -> Result<LaunchPlan, PlanErro
         all.extend(mounts::dockers_files()?);
     }
     all.extend(steps(spec, linux, around.visible_hierarchies)?);
+    if let Some(users) = &users {
+        namespaces::check_user(process.user(), users.ids)?;
+        all.iter_mut()
+            .try_for_each(|step| namespaces::map_step(step, users.ids))?;
+    }
     Ok(LaunchPlan {
         version: VERSION,
         id: bundle.id.clone(),
@@ -121,8 +113,11 @@ fn build(bundle: &Bundle, around: PlanInputs<'_>) -> Result<LaunchPlan, PlanErro
             ended: path(&place.ended()),
         },
         supervisor_groups: supervisor_groups.collect::<Result<_, _>>()?,
-        namespaces,
-        join_network,
+        namespaces: namespaces::clone_flags(linux)?,
+        join_network: joined(linux, LinuxNamespaceType::Network)?,
+        join_pid: joined(linux, LinuxNamespaceType::Pid)?,
+        join_ipc: joined(linux, LinuxNamespaceType::Ipc)?,
+        users,
         groups: skep_shim::plan::Groups {
             private,
             ..around.group.plan()
@@ -154,35 +149,6 @@ fn has(linux: &Linux, kind: LinuxNamespaceType) -> bool {
         .iter()
         .flatten()
         .any(|namespace| namespace.typ() == kind)
-}
-
-fn namespaces(linux: &Linux) -> Result<(u64, Option<CString>), PlanError> {
-    let (mut flags, mut network) = (0, None);
-    for namespace in linux.namespaces().iter().flatten() {
-        let flag = match (namespace.typ(), namespace.path()) {
-            (LinuxNamespaceType::Network, Some(path)) => {
-                network = Some(text(path)?);
-                0
-            }
-            (LinuxNamespaceType::Mount, None) => libc::CLONE_NEWNS,
-            (LinuxNamespaceType::Uts, None) => libc::CLONE_NEWUTS,
-            (LinuxNamespaceType::Ipc, None) => libc::CLONE_NEWIPC,
-            (LinuxNamespaceType::Pid, None) => libc::CLONE_NEWPID,
-            (LinuxNamespaceType::Network, None) => libc::CLONE_NEWNET,
-            // Entered by the child after it has joined its groups.
-            (LinuxNamespaceType::Cgroup, None) => 0,
-            (kind, None) => return Err(PlanError::Unsupported(format!("a {kind} namespace"))),
-            (kind, Some(path)) => {
-                let wanted = format!("the {kind} namespace at {}", path.display());
-                return Err(PlanError::Unsupported(wanted));
-            }
-        };
-        flags |= flag;
-    }
-    if flags & libc::CLONE_NEWNS == 0 || flags & libc::CLONE_NEWPID == 0 {
-        return Err(PlanError::Missing("mount and pid namespace of its own"));
-    }
-    Ok((u64::from(flags.unsigned_abs()), network))
 }
 
 fn root(source: &RootSource, at: &Path) -> Result<Root, PlanError> {

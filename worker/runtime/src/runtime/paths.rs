@@ -1,10 +1,13 @@
 //! The paths of a container's files, and the record from which a later daemon recovers it.
 
+use super::Ended;
 use crate::cgroup::Group;
 use oci_spec::runtime::{Mount, Process};
 use rustix::fs::{AtFlags, CWD, StatxFlags, statx};
 use serde::{Deserialize, Serialize};
 use skep_fs::tree::remove;
+use skep_shim::plan::IdMap;
+use skep_shim::protocol::Exit;
 use std::collections::BTreeMap;
 use std::io;
 use std::os::unix::fs::DirBuilderExt;
@@ -55,6 +58,20 @@ pub struct Record {
     /// The directories that it and its supervisor write to, its own lasting one first; absent in records of earlier releases.
     #[serde(default)]
     pub anchors: Vec<Anchor>,
+    /// The ids of its user namespace, unless that is the host's.
+    #[serde(default)]
+    pub ids: Option<IdMap>,
+    /// Whether other containers may join its IPC namespace.
+    #[serde(default)]
+    pub shares_ipc: bool,
+}
+
+impl Record {
+    /// Describes an exit. An update may have changed the memory limit that caused it.
+    pub(super) fn ended(&self, exit: &Exit) -> Ended {
+        let current = (exit.oom_kills > 0).then(|| self.group.memory_limit());
+        Ended::new(exit, current.flatten().or(self.memory_limit))
+    }
 }
 
 /// A directory and which inode it was when the container was created.
@@ -98,7 +115,8 @@ impl Mounted {
     pub fn of(mounts: &[Mount]) -> Vec<Self> {
         let kind = |mount: &Mount| mount.typ().clone().unwrap_or_default();
         let own = mounts.iter().filter(|mount| match &*kind(mount) {
-            "bind" => true,
+            // A shared /dev/shm has this option, and no bind mount of a user has it.
+            "bind" => !mount.options().iter().flatten().any(|it| it == "nodev"),
             "tmpfs" => !mount.destination().starts_with("/dev"),
             _ => false,
         });

@@ -64,6 +64,8 @@ impl Inner {
             log_path: None,
             mounts: Vec::new(),
             stop_grace: None,
+            ids: None,
+            shares_ipc: false,
             anchors: Vec::new(),
         }
     }

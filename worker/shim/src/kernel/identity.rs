@@ -194,6 +194,15 @@ pub fn become_user(uid: u32, gid: u32, groups: &[u32]) -> Result<()> {
     done(unsafe { libc::syscall(libc::SYS_setresuid, uid, uid, uid) })
 }
 
+/// Sets the owner of the files that this process creates. The kernel then lowers its effective capabilities over files.
+pub fn create_files_as(uid: u32, gid: u32) {
+    // SAFETY: they take only integers. They report no errors, and root may set any id.
+    unsafe {
+        libc::setfsgid(gid);
+        libc::setfsuid(uid);
+    }
+}
+
 /// Installs a seccomp filter: a classic BPF program of eight-byte instructions.
 pub fn filter_calls(program: &[u8], flags: u64) -> Result<()> {
     let length = u16::try_from(program.len() / 8).map_err(|_| Errno(libc::EINVAL))?;

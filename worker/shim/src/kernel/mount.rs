@@ -26,6 +26,7 @@ pub const MOUNT_ATTR_NOSUID: u64 = 2;
 pub const MOUNT_ATTR_NODEV: u64 = 4;
 /// Nothing can be executed.
 pub const MOUNT_ATTR_NOEXEC: u64 = 8;
+const MOUNT_ATTR_IDMAP: u64 = 0x10_0000;
 
 #[repr(C)]
 struct MountAttr {
@@ -228,6 +229,21 @@ pub fn change(fd: BorrowedFd<'_>, set: u64, propagation: u64, recursive: bool) -
         propagation,
         userns_fd: 0,
     };
+    set_attributes(fd, &attr, recursive)
+}
+
+/// Makes the owners on disk count as ids of a user namespace, in a mount that was never attached.
+pub fn map_ids(fd: BorrowedFd<'_>, users: BorrowedFd<'_>, recursive: bool) -> Result<()> {
+    let attr = MountAttr {
+        set: MOUNT_ATTR_IDMAP,
+        clear: 0,
+        propagation: 0,
+        userns_fd: users.as_raw_fd().unsigned_abs().into(),
+    };
+    set_attributes(fd, &attr, recursive)
+}
+
+fn set_attributes(fd: BorrowedFd<'_>, attr: &MountAttr, recursive: bool) -> Result<()> {
     let flags = AT_EMPTY_PATH | if recursive { AT_RECURSIVE } else { 0 };
     // SAFETY: `attr` has the layout and size of the kernel's struct mount_attr.
     done(unsafe {
@@ -236,7 +252,7 @@ pub fn change(fd: BorrowedFd<'_>, set: u64, propagation: u64, recursive: bool) -
             fd.as_raw_fd(),
             c"".as_ptr(),
             flags,
-            &raw const attr,
+            std::ptr::from_ref(attr),
             size_of::<MountAttr>(),
         )
     })

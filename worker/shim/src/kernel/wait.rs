@@ -60,6 +60,12 @@ fn clone3(flags: u64, exit_signal: i32, cgroup: Option<BorrowedFd<'_>>) -> Resul
     Ok(Side::Parent { pid, pidfd })
 }
 
+/// Opens a pidfd of the process that has this PID now.
+pub fn open(pid: i32) -> Result<OwnedFd> {
+    // SAFETY: takes only integers.
+    super::owned(unsafe { libc::syscall(libc::SYS_pidfd_open, pid, 0) })
+}
+
 /// Sends a signal to the process that a pidfd refers to.
 pub fn signal(pidfd: BorrowedFd<'_>, signal: i32) -> Result<()> {
     let none = std::ptr::null::<libc::siginfo_t>();

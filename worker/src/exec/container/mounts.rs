@@ -39,6 +39,17 @@ pub(super) struct Planned {
     pub(super) owner: Owner,
 }
 
+impl Planned {
+    /// Under remapped users, volumes and skep's files keep their owners. A bind mount keeps the node's ids, so that the
+    /// container's root cannot write the files of the node's root.
+    pub(super) fn into_attachment(mut self) -> Attachment {
+        if let Attachment::Bind(bind) = &mut self.attachment {
+            bind.id_mapped = matches!(self.owner, Owner::Volume | Owner::Names);
+        }
+        self.attachment
+    }
+}
+
 /// Whose files a mount shows.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(super) enum Owner {

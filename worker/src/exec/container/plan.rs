@@ -8,10 +8,11 @@ use skep_proto::spec::ContainerSpec;
 
 use super::super::containers::NAME;
 use super::super::{ContainerRequest, ExecError};
+use super::mounts::Planned;
 use super::volumes::Acquired;
-use super::{devices, files, options, targets};
+use super::{devices, files, isolation, options, targets};
 use skep_image::{ImageConfig, Rootfs};
-use skep_runtime::bundle::{ContainerPlan, LogLimits, Network, Resources, RootSource, User};
+use skep_runtime::bundle::{ContainerPlan, LogLimits, Network, RootSource, User};
 
 /// Default size of /dev/shm in bytes.
 const SHM: u64 = 64 << 20;
@@ -33,8 +34,6 @@ pub(super) fn plan(
     let id = request.id.to_string();
     let hostname = hostname(request);
     let (user, home) = user(&root, spec, image)?;
-    let (limits, reservations) = (request.limits, request.reservations);
-    let some = |amount: u64| (amount > 0).then_some(amount);
     files::write(files, request, &hostname)?;
     let covers: Vec<&Path> = acquired.mounts.iter().map(|it| &*it.at).collect();
     let cwd = workdir(image, spec, &rootfs.lower, &covers);
@@ -42,7 +41,7 @@ pub(super) fn plan(
     let mut attachments: Vec<_> = acquired
         .mounts
         .into_iter()
-        .map(|it| it.attachment)
+        .map(Planned::into_attachment)
         .collect();
     let mut args = arguments(image, spec)?;
     if let Some((attachment, path)) = init {
@@ -57,16 +56,6 @@ pub(super) fn plan(
         user,
         mounts: attachments,
         hostname,
-        limits: Resources {
-            memory_bytes: limits.memory,
-            nano_cpus: limits.nano_cpus,
-            pids: limits.pids,
-        },
-        reservations: Resources {
-            memory_bytes: some(reservations.memory),
-            nano_cpus: some(reservations.nano_cpus),
-            pids: None,
-        },
         network: if request.host_network {
             Network::Host
         } else {
@@ -90,6 +79,7 @@ pub(super) fn plan(
         writes_to: [vec![rootfs.upper.clone()], acquired.volumes].concat(),
         root,
         id,
+        ..isolation::resources(request)?
     })
 }
 

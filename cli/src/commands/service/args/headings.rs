@@ -10,7 +10,7 @@ const HEADINGS: [(&str, &str); 9] = [
     ),
     (
         "Resources",
-        "limit reserve generic-resource ulimit oom-score-adj shm-size",
+        "limit reserve generic-resource ulimit oom shm-size cpu cpuset memory blkio device-read device-write",
     ),
     (
         "Networking",
@@ -22,7 +22,7 @@ const HEADINGS: [(&str, &str); 9] = [
     ),
     (
         "Security",
-        "user group cap privileged security-opt device sysctl",
+        "user group cap privileged security-opt device sysctl pid ipc userns",
     ),
     ("Health and restarts", "health no-healthcheck restart stop"),
     (

@@ -3,6 +3,7 @@
 mod container;
 mod create;
 mod headings;
+mod isolation;
 mod placement;
 mod rollout;
 mod shared;
@@ -21,6 +22,7 @@ use crate::commands::watch;
 pub use crate::compat::in_commands_service_args::*;
 pub use container::{ContainerArgs, HealthArgs};
 pub use create::CreateArgs;
+pub use isolation::{CgroupArgs, NamespaceArgs};
 pub use placement::{ModeArg, PlacementArgs};
 pub use rollout::{
     EXIT_CODES, RollbackArgs, RolloutArgs, RolloutCommand, RolloutHistoryArgs, RolloutPauseArgs,

@@ -7,6 +7,7 @@ use std::time::Duration;
 use clap::{Arg, Args, ValueEnum};
 use skep_proto::spec::{Autoscale, EndpointMode, RestartCondition};
 
+use super::isolation::{CgroupArgs, NamespaceArgs};
 use crate::args::read;
 
 /// The defaults that `create` shows and applies. In `update`, an option that is not given changes nothing.
@@ -109,7 +110,7 @@ pub struct SharedTaskArgs {
     #[arg(long, value_name = "CORES", value_parser = read::cpus)]
     pub reserve_cpu: Option<u64>,
     /// Memory to reserve, such as 64m.
-    #[arg(long, value_name = "BYTES", value_parser = read::bytes)]
+    #[arg(long, alias = "memory-reservation", value_name = "BYTES", value_parser = read::bytes)]
     pub reserve_memory: Option<u64>,
     /// When to restart a task.
     #[arg(long, value_enum)]
@@ -143,6 +144,12 @@ pub struct SharedContainerArgs {
     /// Size of /dev/shm [default: 64m].
     #[arg(long, value_name = "BYTES", value_parser = read::bytes)]
     pub shm_size: Option<u64>,
+    /// CPU, swap and block I/O options.
+    #[command(flatten)]
+    pub cgroup: CgroupArgs,
+    /// Namespace options.
+    #[command(flatten)]
+    pub namespaces: NamespaceArgs,
 }
 
 /// The restart condition of a service.

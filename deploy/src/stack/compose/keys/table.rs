@@ -29,11 +29,16 @@ const INCLUDE: MapSchema = MapSchema {
 
 const SERVICE: MapSchema = MapSchema {
     applies: &[
+        ("blkio_config", Map(&BLKIO)),
         ("cap_add", Value),
         ("cap_drop", Value),
         ("command", Value),
         ("configs", Listed(&FILE_USE)),
+        ("cpu_period", Value),
+        ("cpu_quota", Value),
+        ("cpu_shares", Value),
         ("cpus", Value),
+        ("cpuset", Value),
         ("depends_on", Named(&DEPENDENCY)),
         ("deploy", Map(&DEPLOY)),
         ("x-skep", Map(&EXTENSION)),
@@ -51,13 +56,18 @@ const SERVICE: MapSchema = MapSchema {
         ("hostname", Value),
         ("image", Value),
         ("init", Value),
+        ("ipc", Value),
         ("labels", Value),
         ("logging", Map(&LOGGING)),
         ("mem_limit", Value),
         ("mem_reservation", Value),
+        ("mem_swappiness", Value),
+        ("memswap_limit", Value),
         ("network_mode", Value),
         ("networks", Named(&NETWORK_USE)),
+        ("oom_kill_disable", Value),
         ("oom_score_adj", Value),
+        ("pid", Value),
         ("pids_limit", Value),
         ("platform", Value),
         ("ports", Listed(&PORT)),
@@ -77,13 +87,13 @@ const SERVICE: MapSchema = MapSchema {
         ("tty", Value),
         ("ulimits", Named(&ULIMIT)),
         ("user", Value),
+        ("userns_mode", Value),
         ("volumes", Listed(&MOUNT)),
         ("working_dir", Value),
     ],
     ignored: &[
         "annotations",
         "attach",
-        "blkio_config",
         "build",
         "cgroup",
         "cgroup_parent",
@@ -91,12 +101,8 @@ const SERVICE: MapSchema = MapSchema {
         "container_name",
         "cpu_count",
         "cpu_percent",
-        "cpu_period",
-        "cpu_quota",
         "cpu_rt_period",
         "cpu_rt_runtime",
-        "cpu_shares",
-        "cpuset",
         "credential_spec",
         "develop",
         "device_cgroup_rules",
@@ -104,16 +110,11 @@ const SERVICE: MapSchema = MapSchema {
         "expose",
         "external_links",
         "gpus",
-        "ipc",
         "isolation",
         "label_file",
         "links",
         "mac_address",
-        "mem_swappiness",
-        "memswap_limit",
         "models",
-        "oom_kill_disable",
-        "pid",
         "post_start",
         "pre_stop",
         "provider",
@@ -121,10 +122,31 @@ const SERVICE: MapSchema = MapSchema {
         "stdin_open",
         "storage_opt",
         "use_api_socket",
-        "userns_mode",
         "uts",
         "volumes_from",
     ],
+};
+
+const BLKIO: MapSchema = MapSchema {
+    applies: &[
+        ("weight", Value),
+        ("weight_device", Listed(&DISK_WEIGHT)),
+        ("device_read_bps", Listed(&DISK_RATE)),
+        ("device_write_bps", Listed(&DISK_RATE)),
+        ("device_read_iops", Listed(&DISK_RATE)),
+        ("device_write_iops", Listed(&DISK_RATE)),
+    ],
+    ignored: &[],
+};
+
+const DISK_WEIGHT: MapSchema = MapSchema {
+    applies: &[("path", Value), ("weight", Value)],
+    ignored: &[],
+};
+
+const DISK_RATE: MapSchema = MapSchema {
+    applies: &[("path", Value), ("rate", Value)],
+    ignored: &[],
 };
 
 const DEPENDENCY: MapSchema = MapSchema {

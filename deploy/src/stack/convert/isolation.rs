@@ -1,0 +1,97 @@
+//! Converts a service's namespaces and its CPU, swap and block I/O keys. Pure.
+
+use std::str::FromStr;
+
+use skep_proto::spec::{CgroupOptions, IoControl, Namespaces, ResourceChange, TaskSpec};
+
+use super::container::GRANTED;
+use super::fields::Fields;
+use crate::stack::location::ComposeError;
+
+/// Returns all options but the swap, which depends on the memory limit.
+pub fn cgroup(fields: &Fields<'_>) -> Result<CgroupOptions, ComposeError> {
+    let swappiness = fields.number::<i32>("mem_swappiness")?;
+    let mut options = CgroupOptions {
+        cpu_shares: fields.number("cpu_shares")?.unwrap_or(0),
+        cpu_period: fields.number("cpu_period")?.unwrap_or(0),
+        cpu_quota: fields
+            .number::<i64>("cpu_quota")?
+            .map_or(0, |it| it.max(0).unsigned_abs()),
+        cpuset_cpus: fields.owned("cpuset")?.unwrap_or_default(),
+        swappiness: swappiness.and_then(|it| u32::try_from(it).ok()),
+        oom_kill_disable: fields.flag("oom_kill_disable")?,
+        ..CgroupOptions::default()
+    };
+    let Some(blkio) = fields.below("blkio_config")? else {
+        return Ok(options);
+    };
+    options.blkio_weight = blkio.number("weight")?.unwrap_or(0);
+    for (control, list, key) in [
+        (IoControl::Weight, "weight_device", "weight"),
+        (IoControl::ReadBps, "device_read_bps", "rate"),
+        (IoControl::WriteBps, "device_write_bps", "rate"),
+        (IoControl::ReadIops, "device_read_iops", "rate"),
+        (IoControl::WriteIops, "device_write_iops", "rate"),
+    ] {
+        for disk in blkio.items(list)? {
+            let value = match control {
+                IoControl::ReadBps | IoControl::WriteBps => disk.bytes(key)?,
+                _ => disk.number(key)?,
+            };
+            let value = value.ok_or_else(|| disk.wrong(format!("{key} is missing")))?;
+            options
+                .disks
+                .insert((control, disk.needed("path")?.to_owned()), value);
+        }
+    }
+    options.disks.retain(|_, value| *value > 0);
+    Ok(options)
+}
+
+/// Reads `memswap_limit`, which includes the task's memory limit.
+pub fn swap(fields: &Fields<'_>, task: &mut TaskSpec) -> Result<(), ComposeError> {
+    const KEY: &str = "memswap_limit";
+    let memory_swap = match fields.text(KEY)? {
+        Some("-1") => Some(-1),
+        _ => fields
+            .bytes(KEY)?
+            .map(|it| i64::try_from(it).unwrap_or(i64::MAX)),
+    };
+    let change = ResourceChange {
+        memory_swap,
+        ..ResourceChange::default()
+    };
+    change
+        .apply(task)
+        .map_err(|error| fields.wrong_at(KEY, error.reason))
+}
+
+/// Returns the namespaces.
+pub fn namespaces(fields: &Fields<'_>) -> Result<Namespaces, ComposeError> {
+    Ok(Namespaces {
+        pid: mode(fields, "pid")?,
+        ipc: mode(fields, "ipc")?,
+        user: mode(fields, "userns_mode")?,
+    })
+}
+
+/// `docker stack` deploys a file with any value, so one that skep cannot apply is only a warning.
+fn mode<T: FromStr<Err = String> + Default>(
+    fields: &Fields<'_>,
+    key: &str,
+) -> Result<T, ComposeError> {
+    let text = fields.text(key)?.unwrap_or_default();
+    let parsed = match text.split_once(':') {
+        Some(("container" | "service", _)) => {
+            Err("a task cannot join another container".to_owned())
+        }
+        _ => text.parse::<T>(),
+    };
+    if text == "host" && key != "userns_mode" {
+        fields.warn(key, format!("it {GRANTED}"));
+    }
+    Ok(parsed.unwrap_or_else(|reason| {
+        fields.warn(key, format!("it is ignored, as in docker stack: {reason}"));
+        T::default()
+    }))
+}

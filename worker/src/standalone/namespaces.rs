@@ -1,0 +1,60 @@
+//! Finds the containers that `--pid` and `--ipc` name.
+
+use skep_proto::spec::{IpcMode, PidMode};
+use skep_runtime::runtime::Container;
+
+use super::{Engine, Error, Found};
+use crate::exec::{ContainerRequest, Joined};
+
+/// The containers that a run joins, each with the words for an error.
+pub(super) struct Owners(Vec<(String, Container)>);
+
+impl Owners {
+    /// Call it after the run is created and before it starts: the PID of a container that has exited may be another
+    /// process's.
+    pub(super) fn check(&self) -> Result<(), Error> {
+        match self.0.iter().find(|(_, run)| run.ended().is_some()) {
+            Some((what, _)) => Err(refused(what, "it is not running")),
+            None => Ok(()),
+        }
+    }
+}
+
+fn refused(what: &str, why: &str) -> Error {
+    Error::Conflict(format!("cannot join the {what}: {why}"))
+}
+
+impl Engine {
+    /// Completes `request` with the containers whose namespaces it joins.
+    pub(super) fn find_owners(&self, request: &mut ContainerRequest) -> Result<Owners, Error> {
+        let mut owners = Vec::new();
+        let mut join = |kind: &str, reference: &str, allows: fn(&Container) -> bool| {
+            let what = format!("{kind} namespace of container {reference}");
+            let run = match self.shared.find(reference) {
+                Ok(Found::Task(run)) => Some(run),
+                Ok(Found::Standalone(entry)) => entry.run(),
+                Err(error) => return Err(refused(&what, &error.to_string())),
+            };
+            let running = run
+                .filter(|it| it.ended().is_none())
+                .and_then(|it| Some((it.pid()?, it)));
+            let (pid, run) = running.ok_or_else(|| refused(&what, "it is not running"))?;
+            if !allows(&run) {
+                return Err(refused(
+                    &what,
+                    "it is private; create that container with --ipc shareable",
+                ));
+            }
+            let ids = run.ids();
+            owners.push((what, run));
+            Ok(Some(Joined { pid, ids }))
+        };
+        if let PidMode::Container(reference) = &request.spec.namespaces.pid {
+            request.joins.pid = join("PID", reference, |_| true)?;
+        }
+        if let IpcMode::Container(reference) = &request.spec.namespaces.ipc {
+            request.joins.ipc = join("IPC", reference, Container::shares_ipc)?;
+        }
+        Ok(Owners(owners))
+    }
+}
