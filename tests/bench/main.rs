@@ -12,6 +12,7 @@
 mod busy;
 mod changes;
 mod cluster;
+mod docker_tools;
 mod engine;
 mod etcd;
 mod floor;
@@ -42,7 +43,7 @@ use anyhow::Context;
 use report::Line;
 
 /// What can be asked for; without a word, all of it but [`LONG`].
-const FIGURES: [&str; 22] = [
+const FIGURES: [&str; 26] = [
     "start",
     "rate",
     "memory",
@@ -64,6 +65,10 @@ const FIGURES: [&str; 22] = [
     "busy",
     "swarm",
     "traffic",
+    "run-rm",
+    "builds",
+    "pushes",
+    "big-context",
     LONG,
 ];
 /// Takes an hour.
@@ -133,7 +138,7 @@ fn run(words: &[String]) -> anyhow::Result<()> {
         if selected("engine") {
             lines.extend(engine::measure().context("engine")?);
         }
-        anyhow::Ok(())
+        docker_tools::measure(&selected, &mut lines)
     });
     println!("\n{}", report::table(&lines));
     println!("\ntook {:.0} s", began.elapsed().as_secs_f64());

@@ -60,7 +60,7 @@ fn a_folder_is_built_deployed_and_rolled_out() {
         });
         deployed.err
     };
-    deploy("one");
+    assert!(!deploy("one").contains("no second copy"));
     assert!(deploy("one").contains("nothing to do"));
     assert!(deploy("two").contains("CACHED"));
 
@@ -85,6 +85,7 @@ fn a_folder_is_built_deployed_and_rolled_out() {
     assert!(again.contains("#2 CACHED"), "{again}");
     // The daemon serves no request before it has cleaned up.
     assert!(!sleeps());
+    others_use_the_image(&cluster, skep);
     let pruned = cluster.typed("node-1", "builder prune -f");
     assert!(!pruned.contains(" 0B"), "{pruned}");
 
@@ -95,4 +96,17 @@ fn a_folder_is_built_deployed_and_rolled_out() {
         failed.err.contains("Dockerfile:2: COPY none /"),
         "{failed:?}"
     );
+}
+
+/// Only node 1 has the image `kept`.
+fn others_use_the_image(cluster: &Cluster, skep: &str) {
+    cluster.typed("node-2", "run --rm kept ls /done");
+    let route = "RUN ls /done && ip route | grep -q default && grep -q 127.0.0.11 /etc/resolv.conf";
+    cluster.shell(
+        "node-3",
+        &format!("printf 'FROM kept\\n{route}' | {skep} build -"),
+    );
+    let usage = cluster.list("node-1", &["system", "df"]);
+    let cache = usage.iter().find(|it| it["kind"] == "Build Cache").unwrap();
+    assert!(cache["size"].as_u64() > Some(0), "{cache}");
 }

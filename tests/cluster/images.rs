@@ -68,11 +68,59 @@ fn an_image_loaded_on_one_worker_runs_everywhere_and_outlives_that_worker() {
     cluster.until("three nodes hold it", || {
         holding(&cluster, "app:1") == Some(3)
     });
+    runs_only_where_it_was_built(&cluster);
     cluster.lab.kill("node-3").unwrap();
-    cluster.until("the others run it", || {
-        let tasks = cluster.running("node-1", "app");
-        tasks.len() == 3 && !nodes(&tasks).contains("node-3")
+    for (service, replicas) in [("app", 3), ("solo", 1)] {
+        cluster.until("the others run it", || {
+            let tasks = cluster.running("node-1", service);
+            tasks.len() == replicas && !nodes(&tasks).contains("node-3")
+        });
+    }
+    cluster.until("two nodes have the image again", || {
+        ["node-1", "node-2"]
+            .iter()
+            .all(|node| has(&cluster, node, "solo:1"))
     });
+}
+
+fn has(cluster: &Cluster, node: &str, name: &str) -> bool {
+    let images = cluster.list("node-1", &["image", "ls", name]);
+    let digest = images[0]["digest"].as_str().unwrap();
+    cluster.attempt(node, &["image", "inspect", digest]).code == 0
+}
+
+/// Node 3 builds an image and runs its only task. Another node gets a copy, which it does not prune.
+fn runs_only_where_it_was_built(cluster: &Cluster) {
+    let built = given(
+        cluster,
+        "node-3",
+        &["build", "-t", "solo:1", "-"],
+        b"FROM app:1\nWORKDIR /solo",
+    );
+    assert_eq!(built.code, 0, "{built:?}");
+    let others = ["node-1", "node-2"];
+    let set = |availability: &str| {
+        for node in others {
+            cluster.typed(
+                "node-1",
+                &format!("node update --availability {availability} {node}"),
+            );
+        }
+    };
+    set("pause");
+    create(cluster, "solo", "1", "solo:1");
+    cluster.until("one task runs, and two nodes have its image", || {
+        cluster.running("node-1", "solo").len() == 1 && holding(cluster, "solo:1") == Some(2)
+    });
+    set("active");
+    let spare = others
+        .into_iter()
+        .find(|it| has(cluster, it, "solo:1"))
+        .unwrap();
+    assert!(!cluster.typed(spare, "image prune -af").contains("Deleted"));
+    let digest = &cluster.list("node-1", &["image", "ls", "solo:1"])[0]["digest"];
+    let refused = cluster.attempt(spare, &["image", "rm", digest.as_str().unwrap()]);
+    assert!(refused.err.contains("service solo uses"), "{refused:?}");
 }
 
 #[test]
