@@ -160,7 +160,8 @@ impl Builds for BuildsService {
             logins: logins.map(|(host, auth)| (host, auth.into())).collect(),
             pull: message.pull,
         });
-        let options = options(message, &tags).map_err(Status::invalid_argument)?;
+        let mut options = options(message, &tags).map_err(Status::invalid_argument)?;
+        options.networks = Some(Arc::new(self.node.standalone()));
         let (events, receiver) = mpsc::channel(QUEUE_CAPACITY);
         let building = self
             .builder

@@ -4,6 +4,7 @@
 use std::net::SocketAddr;
 use std::sync::Arc;
 
+use skep_builder::ApplyChanges;
 use skep_manager::control;
 use skep_proto::image::Image;
 use skep_proto::node::Availability;
@@ -226,7 +227,7 @@ impl Local for LocalService {
             .unwrap_or_default();
         let images = self
             .node
-            .import_image_for(reader, name, config, platform)
+            .import_image(reader, name, config, platform)
             .await
             .map_err(|error| refused(&error))?;
         Ok(Response::new(answer(&images)))

@@ -6,6 +6,7 @@
 
 mod bridge_table;
 mod bridges;
+mod build_network;
 mod commit;
 mod connections;
 mod control;

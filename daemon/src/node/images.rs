@@ -41,26 +41,12 @@ impl Node {
         Ok(all)
     }
 
-    /// Creates an image from a root file system archive and publishes its name to the cluster.
+    /// Creates an image from a root file system archive. An empty name is none. The name of an image for this node's
+    /// platform is published to the cluster.
     ///
     /// # Errors
     /// Fails if the archive is invalid; nothing from it is kept.
     pub async fn import_image(
-        &self,
-        reader: impl std::io::Read + Send + 'static,
-        name: String,
-        config: ImageConfig,
-    ) -> anyhow::Result<Vec<Image>> {
-        self.import_image_for(reader, name, config, ImagePlatform::default())
-            .await
-    }
-
-    /// Like [`Self::import_image`], for any platform. An empty name is none. Only an image of this node's platform is
-    /// published.
-    ///
-    /// # Errors
-    /// As there.
-    pub async fn import_image_for(
         &self,
         mut reader: impl std::io::Read + Send + 'static,
         name: String,

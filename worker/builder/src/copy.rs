@@ -33,7 +33,7 @@ pub enum Item {
         owner: Option<(u32, u32)>,
         /// Directories that an archive has only as parents. Existing ones keep their metadata.
         implied: BTreeSet<PathBuf>,
-        selection: Selection,
+        selection: Box<Selection>,
     },
 }
 
@@ -303,10 +303,10 @@ impl Files {
             root,
             owner: self.from.is_none().then_some((0, 0)),
             implied: BTreeSet::new(),
-            selection: Selection {
+            selection: Box::new(Selection {
                 only: Some(only),
                 ..Selection::default()
-            },
+            }),
         }))
     }
 
@@ -330,7 +330,7 @@ fn tree(root: Found, owner: Option<(u32, u32)>, implied: Vec<Vec<u8>>) -> Item {
         root,
         owner,
         implied,
-        selection: Selection::default(),
+        selection: Box::default(),
     }
 }
 

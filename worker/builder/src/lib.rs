@@ -9,6 +9,7 @@ mod add;
 mod builder;
 mod cache_from;
 mod cache_mounts;
+mod changes;
 pub mod context;
 mod copy;
 mod dockerfile;
@@ -32,6 +33,7 @@ mod view;
 
 pub use builder::{Builder, BuilderPaths};
 pub use cache_mounts::CacheMount;
+pub use changes::ApplyChanges;
 pub use error::BuildError;
 pub use graph::base_images;
 pub use ignore::Ignore;

@@ -58,6 +58,15 @@ pub struct Settings {
 }
 
 impl Settings {
+    /// Continues from a configuration whose command stays if the entrypoint changes.
+    pub fn keeping(config: ImageConfig) -> Self {
+        Self {
+            config,
+            has_cmd: true,
+            ..Self::default()
+        }
+    }
+
     /// Starts a stage from these settings, and returns the `ONBUILD` triggers that run first.
     pub fn start_stage(&mut self) -> Vec<String> {
         if !self.config.env.iter().any(|it| it.starts_with("PATH=")) {

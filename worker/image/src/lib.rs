@@ -8,7 +8,6 @@ mod archive;
 mod blob;
 mod budget;
 mod built_in;
-mod changes;
 mod commit;
 mod compat;
 mod compress;

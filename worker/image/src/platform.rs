@@ -93,8 +93,8 @@ impl ImagePlatform {
             ImageError::OtherPlatform { platform, found }
         };
         let fits = |it: &Platform| it.fits("linux", &self.architecture);
-        if !resolved.platforms.iter().any(fits) && !(resolved.platforms.is_empty() && self.is_own())
-        {
+        let is_unspecified = resolved.platforms.is_empty() && self.is_own();
+        if !is_unspecified && !resolved.platforms.iter().any(fits) {
             return Err(lacking());
         }
         if self.is_own() || !manifest::is_index(&resolved.document)? {

@@ -34,6 +34,7 @@ use crate::UserRemap;
 use crate::health::Check;
 use crate::metrics::metrics;
 use crate::volumes::Volumes;
+pub(crate) use files::{node_address, node_resolv_conf};
 use placeholders::Placeholders;
 pub(crate) use plan::{arguments as default_arguments, default_environment};
 pub(crate) use runs::RunStreams;

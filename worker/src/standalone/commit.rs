@@ -4,6 +4,7 @@ use std::path::PathBuf;
 use std::sync::Arc;
 
 use serde_json::{Map, Value, json};
+use skep_builder::ApplyChanges;
 use skep_image::{ImageConfig, Store, StoredImage};
 use skep_proto::ids::TaskId;
 use skep_proto::image::Digest;

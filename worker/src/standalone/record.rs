@@ -233,6 +233,11 @@ impl Records {
         Ok(())
     }
 
+    /// Makes the next daemon remove whatever has this ID.
+    pub(super) fn mark_leftover(&self, id: TaskId) -> io::Result<()> {
+        self.write(&file_name(id, true), REMOVED, false)
+    }
+
     pub(super) fn delete(&self, id: TaskId) -> io::Result<()> {
         let paths = self.paths(id);
         paths.iter().try_for_each(|it| skep_fs::tree::remove(it))

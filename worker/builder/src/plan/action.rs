@@ -139,7 +139,7 @@ pub fn of(
         env: expander.variables.clone(),
         user: settings.config.user.clone(),
         mounts: mounts.collect::<Result<_, _>>()?,
-        network: network,
+        network,
         directory,
     })))
 }

@@ -169,11 +169,17 @@ fn own_addresses(addresses: &[Ipv4Addr]) -> Vec<String> {
 
 /// Returns the address at which containers reach their node: that of the egress bridge. Without the bridge, only a
 /// container on the node's own network reaches it.
-fn node_address() -> IpAddr {
+pub(crate) fn node_address() -> IpAddr {
     let interfaces = nix::ifaddrs::getifaddrs().into_iter().flatten();
     let mut bridge = interfaces.filter(|it| it.interface_name == skep_netd::names::EGRESS_BRIDGE);
     let address = bridge.find_map(|it| Some(it.address?.as_sockaddr_in()?.ip()));
     address.unwrap_or(Ipv4Addr::LOCALHOST).into()
+}
+
+/// Returns the resolv.conf of a container with a network of its own and no DNS options. Blocks.
+pub(crate) fn node_resolv_conf() -> String {
+    let nodes = fs::read_to_string(HOST_RESOLV_CONF).unwrap_or_default();
+    resolv_conf(&DnsConfig::default(), &nodes)
 }
 
 fn hosts(spec: &ContainerSpec, own: &[String], hostname: &str) -> String {
