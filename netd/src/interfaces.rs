@@ -89,10 +89,9 @@ impl Inner {
             .tasks
             .get(&task)
             .ok_or(NetError::NotAttached { task })?;
-        Ok(Record {
-            egress_device: Some(attached.record.egress_name()),
-            ..attached.record.clone()
-        })
+        let mut record = attached.record.clone();
+        record.egress_device = Some(record.egress_name());
+        Ok(record)
     }
 }
 
