@@ -1,5 +1,6 @@
 //! The Docker Engine API, with the `docker` client: Debian's, or the one that `SKEP_DOCKER` names.
 
+mod networks;
 mod node;
 mod objects;
 mod standalone;
@@ -141,6 +142,7 @@ fn the_docker_client_forms_and_runs_a_cluster() {
     node::containers(&swarm);
     node::logs(&swarm);
     node::predefined_networks(&swarm);
+    networks::overlays(&swarm);
     node::discovery_hides_secrets(&swarm);
     credentials(&swarm);
     node::mounted_sockets_survive_an_upgrade(&swarm);

@@ -17,6 +17,7 @@ use skep_harness::world::many::many;
 use skep_harness::world::{Summary, live, live_with_files};
 
 mod allocation;
+mod attachments;
 mod autoscaling;
 mod before;
 mod bench;

@@ -15,6 +15,7 @@ mod entry;
 mod events;
 mod files;
 mod health;
+mod hosts;
 mod namespaces;
 mod network;
 mod overlays;

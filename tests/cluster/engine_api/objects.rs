@@ -189,7 +189,7 @@ pub fn stacks(swarm: &Swarm) {
     swarm.run("docker stack rm shop");
     assert_eq!(
         swarm.run(
-            "docker network ls --format '{{.Name}}'; docker secret ls -q; docker config ls -q"
+            "docker network ls -f type=custom --format '{{.Name}}'; docker secret ls -q; docker config ls -q"
         ),
         "ingress"
     );

@@ -14,7 +14,7 @@ const SERVER: &str = "box sh -c 'hostname > index.html; exec httpd -f'";
 
 impl Swarm {
     #[track_caller]
-    fn is(&self, script: &str, expected: &str) {
+    pub(super) fn is(&self, script: &str, expected: &str) {
         assert_eq!(self.run(script), expected, "{script}");
     }
 
@@ -54,6 +54,7 @@ fn containers_run_in_and_out_of_a_cluster() {
         networks(&swarm, client);
         bridges(&swarm, client);
     }
+    super::networks::bridges(&swarm);
     terminals(&swarm);
     commits::events(&swarm);
     policies(&swarm);
@@ -229,16 +230,15 @@ fn bridges(swarm: &Swarm, client: &str) {
         "bad address",
     );
     swarm.is(
-        &on("CLIENT network ls --format '{{.Name}} {{.Driver}}'"),
+        &on("CLIENT network ls --format '{{.Name}} {{.Driver}}' | grep -E 'back|front'"),
         "back bridge\nfront bridge",
     );
     swarm.refuses(&on("CLIENT network rm back"), "in use");
-    swarm.refuses(&on("CLIENT network disconnect back site"), "stop it first");
     swarm.run(&on(
         "CLIENT stop -t 0 site; CLIENT network disconnect back site; CLIENT start site
          CLIENT network rm back; CLIENT rm -f site; CLIENT network prune -f",
     ));
-    swarm.until(&on("CLIENT network ls -q; ls /run/skep/netns"), "");
+    swarm.until("skep network ls -q; ls /run/skep/netns", "");
 }
 
 fn terminals(swarm: &Swarm) {

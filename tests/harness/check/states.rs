@@ -74,6 +74,10 @@ pub fn nothing_is_held_twice(state: &State) -> Check {
             )?;
         }
     }
+    let containers = state.networks().flat_map(|it| state.containers_on(it.id));
+    for it in containers.chain(state.ended_containers()) {
+        hold(&mut held, (it.network, it.address), it.name.clone())?;
+    }
     for task in state.tasks() {
         for at in &task.attachments {
             hold(

@@ -244,6 +244,11 @@ impl Engine {
             );
         }
         entry.change(|it| it.address = address);
+        warn(
+            id,
+            "cannot update /etc/hosts",
+            self.update_hosts(entry).await,
+        );
         changed.map_err(Error::failed)
     }
 
