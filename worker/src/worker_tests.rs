@@ -82,12 +82,8 @@ fn a_worker_runs_what_it_is_assigned_and_a_new_daemon_continues() {
         let store = Worker::open_store(&config.data_root).unwrap();
         let worker = Worker::start(config.clone(), store.clone()).await.unwrap();
         let (mut session, _) = manager.greet(&[]).await;
-        assert_eq!(
-            session
-                .whole(1, &assignment(1, vec![hello(TaskState::Running)]))
-                .await,
-            ""
-        );
+        let wanted = assignment(1, vec![hello(TaskState::Running)]);
+        assert_eq!(session.whole(1, &wanted).await, "");
         let number = session.reported(TaskState::Running).await;
         session.commit(number).await;
         drop(session);

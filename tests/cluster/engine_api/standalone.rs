@@ -1,6 +1,7 @@
 //! Standalone containers on one node, with `skep` and with `docker`, in and out of a cluster.
 
 mod commits;
+mod isolation;
 
 use serde_json::json;
 use skep_harness::packages;
@@ -51,12 +52,16 @@ fn containers_run_in_and_out_of_a_cluster() {
         volumes(&swarm, client);
         files(&swarm, client);
         commits::commit(&swarm, client);
+        isolation::resources(&swarm, client);
         networks(&swarm, client);
         bridges(&swarm, client);
     }
     super::networks::bridges(&swarm);
     terminals(&swarm);
     commits::events(&swarm);
+    isolation::shared_namespaces(&swarm);
+    isolation::remapped_users(&swarm);
+    isolation::services(&swarm);
     policies(&swarm);
     restarts_and_membership(&swarm);
     swarm.run("skep rm -fv $(skep ps -aq); skep rmi box");
