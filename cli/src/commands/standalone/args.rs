@@ -45,6 +45,8 @@ pub enum StandaloneCommand {
     },
     /// Change the resources or the restart policy of containers.
     Update(Box<UpdateArgs>),
+    /// Create an image from the files and settings of a container.
+    Commit(super::commit::CommitArgs),
     /// Copy files between a container and this machine.
     Cp(CpArgs),
     /// Write the root file system of a container as a tar archive, without its mounts.

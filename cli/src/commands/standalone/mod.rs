@@ -54,6 +54,7 @@ pub async fn run(client: &Client, command: StandaloneCommand) -> anyhow::Result<
             Ok(ExitCode::SUCCESS)
         }
         StandaloneCommand::Update(args) => update(client, &args).await,
+        StandaloneCommand::Commit(args) => commit::run(client, args).await,
         StandaloneCommand::Cp(args) => copy::cp(client, args).await,
         StandaloneCommand::Export { output, container } => {
             copy::export(client, container, output).await

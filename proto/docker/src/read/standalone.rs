@@ -297,7 +297,12 @@ fn settings(fields: &mut DockerFields, spec: &mut ContainerSpec) -> Result<()> {
             .push(entry.with_context(|| format!("ExtraHosts: \"{text}\" is not NAME:ADDRESS"))?);
     }
     super::isolation::namespaces(fields, &mut spec.namespaces)?;
-    for (key, only) in [("CgroupnsMode", "private"), ("Isolation", "default")] {
+    for (key, only) in [
+        ("CgroupnsMode", "private"),
+        ("Isolation", "default"),
+        // The name of Docker's default runtime.
+        ("Runtime", "runc"),
+    ] {
         choice(fields, key, &[(only, ())])?;
     }
     Ok(())
