@@ -61,6 +61,7 @@ impl Engine {
             warn(id, "cannot restore the resources of a container", restored);
         }
         saved?;
+        self.shared.publish(entry, "update");
         if !applies && matches!(entry.status().phase, Phase::Restarting) {
             entry.change(|it| it.phase = Phase::Stopped);
         }
