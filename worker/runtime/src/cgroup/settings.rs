@@ -123,9 +123,9 @@ impl<'a> Change<'a> {
             ("cpuset.mems", "memory nodes", &new.mems),
         ] {
             let parent = path.parent().unwrap_or(path);
-            let (available, all) = match version {
-                Version::One(_) => (read(parent, file), read(parent, file)),
-                Version::Two(_) => (read(parent, &format!("{file}.effective")), "\n".to_owned()),
+            let available = match version {
+                Version::One(_) => read(parent, file),
+                Version::Two(_) => read(parent, &format!("{file}.effective")),
             };
             // cgroup v2 would take such a list and ignore it.
             if let Some(wanted) = wanted.as_ref().filter(|it| is_outside(it, &available)) {
@@ -133,7 +133,8 @@ impl<'a> Change<'a> {
                     "the {what} {wanted} are not available; this node has {available}"
                 ));
             }
-            self.set(path, file, wanted.as_ref().unwrap_or(&all));
+            // The kernel does not empty the list of a cgroup that has processes.
+            self.set(path, file, wanted.as_ref().unwrap_or(&available));
         }
         Ok(())
     }

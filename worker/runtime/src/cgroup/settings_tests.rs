@@ -49,7 +49,7 @@ fn limits_are_set_and_dropped() {
     );
     assert_eq!(
         lines(&files, &limits, &none),
-        "cpu.weight 100;cpu.max max 100000;cpuset.cpus ;cpuset.mems ;io.weight 100;io.weight 8:0 default;\
+        "cpu.weight 100;cpu.max max 100000;cpuset.cpus 0-1;cpuset.mems ;io.weight 100;io.weight 8:0 default;\
          io.max 8:0 wiops=max;memory.swap.max max;memory.max max;"
     );
     assert!(

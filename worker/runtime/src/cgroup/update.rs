@@ -2,6 +2,7 @@
 
 use std::collections::BTreeSet;
 use std::path::Path;
+use std::sync::Once;
 
 use super::settings::{read, settings};
 use super::{CgroupError, Cgroups, Group, Limits, make, write};
@@ -43,7 +44,23 @@ impl Group {
         for (file, value) in settings(self, old, new)? {
             write(&file, &value).map_err(|error| explain(&file, error))?;
         }
+        self.check_soft_limit(new);
         Ok(())
+    }
+
+    /// Recent kernels accept a v1 soft limit and ignore it. That is no reason to refuse a task with a reservation.
+    fn check_soft_limit(&self, limits: &Limits) {
+        static WARNED: Once = Once::new();
+        let path = self
+            .legacy("memory")
+            .filter(|_| limits.memory_reservation.is_some());
+        let kept =
+            path.and_then(|path| read(path, "memory.soft_limit_in_bytes").parse::<u64>().ok());
+        if kept.is_some_and(|bytes| bytes >= UNLIMITED) {
+            WARNED.call_once(|| {
+                tracing::warn!("this kernel ignores soft memory limits in cgroup v1; reserved memory is protected only in cgroup v2");
+            });
+        }
     }
 
     /// Returns the memory limit that is in effect.
