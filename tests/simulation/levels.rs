@@ -168,21 +168,27 @@ fn a_task_with_a_secret_avoids_nodes_without_secret_support() {
 }
 
 #[test]
-fn a_task_with_a_template_avoids_nodes_without_template_support() {
-    let mut before = builders::up_node(1);
-    before.description.level = Feature::Templates.level() - 1;
-    let mut bench = Bench::new(vec![before]);
-    let mut task = builders::task_spec();
-    task.container.env = vec!["SLOT={{.Task.Slot}}".into()];
-    bench.create(1, task);
-    bench.settle();
-    let waits = bench.wanted().remove(0);
-    assert_eq!(waits.node, None);
-    let reason = "no suitable node (release lacks templates on 1 node)";
-    assert_eq!(waits.status.error, reason);
-    bench.edit_node(1, |node| node.description.level = KNOWN);
-    bench.settle();
-    assert_eq!(bench.places(), [1]);
+fn a_task_with_a_newer_option_avoids_nodes_that_would_ignore_it() {
+    let [mut templated, mut weighted] = [(); 2].map(|()| builders::task_spec());
+    templated.container.env = vec!["SLOT={{.Task.Slot}}".into()];
+    weighted.container.cgroup.cpu_shares = 512;
+    for (feature, task) in [
+        (Feature::Templates, templated),
+        (Feature::Isolation, weighted),
+    ] {
+        let mut before = builders::up_node(1);
+        before.description.level = feature.level() - 1;
+        let mut bench = Bench::new(vec![before]);
+        bench.create(1, task);
+        bench.settle();
+        let waits = bench.wanted().remove(0);
+        assert_eq!(waits.node, None);
+        let reason = format!("no suitable node (release lacks {feature} on 1 node)");
+        assert_eq!(waits.status.error, reason);
+        bench.edit_node(1, |node| node.description.level = KNOWN);
+        bench.settle();
+        assert_eq!(bench.places(), [1]);
+    }
 }
 
 #[test]
