@@ -71,10 +71,11 @@ fn deploy(lab: &Lab) {
     lab.run(1, "skep network create --subnet 10.50.0.0/24 plain");
     let created = lab.run(
         1,
-        "skep network create --subnet 10.60.0.0/24 --opt encrypted secret",
+        "skep network create --subnet 10.60.0.0/24 --opt encrypted --attachable secret",
     );
     assert!(!created.contains("WireGuard"), "{created}");
     lab.run(1, "! ss -Huln | grep -E ':479[78] '");
+    standalone_containers_get_their_own_tunnel(lab);
     lab.run(1, "skep service create -d --name web --mode global --network plain --network secret skep/hello");
     lab.until(
         1,
@@ -87,6 +88,23 @@ fn deploy(lab: &Lab) {
     for (from, to) in [(1, 2), (1, 3), (2, 3)] {
         lab.until(from, &lab.ping(&SECRET, to));
     }
+}
+
+/// Neither node has a task on the network, or a key.
+fn standalone_containers_get_their_own_tunnel(lab: &Lab) {
+    for node in [2, 3] {
+        lab.run(
+            node,
+            &format!("skep run -d --name alone --network secret --ip 10.60.0.20{node} skep/hello"),
+        );
+    }
+    lab.until(2, "task ping -c 1 -W 10 -M do -s 1362 10.60.0.203");
+    lab.run(2, "tunnel wg show wg0 latest-handshakes | grep -vw 0");
+    for node in [2, 3] {
+        lab.run(node, "skep rm -f alone");
+        lab.until(node, "! ls /run/skep/netns/wireguard");
+    }
+    println!("standalone containers reach each other through WireGuard");
 }
 
 fn only_the_plain_network_is_readable(lab: &Lab) {

@@ -42,7 +42,7 @@ impl NodeNetwork {
         dial: Dial,
         manager: watch::Receiver<Option<SocketAddr>>,
     ) -> AgentClaim {
-        let client = Arc::new(OverlayClient { dial, manager });
+        let client = Arc::new(OverlayClient::new(dial, manager));
         *self.managers.lock().unwrap_or_else(PoisonError::into_inner) = Arc::downgrade(&client);
         AgentClaim(client)
     }

@@ -55,20 +55,38 @@ pub(crate) fn grants(me: NodeId, view: &View) -> Vec<Grant> {
 /// Calls the manager of the current session.
 #[derive(Clone)]
 pub(crate) struct OverlayClient {
-    pub(crate) dial: Dial,
-    pub(crate) manager: watch::Receiver<Option<SocketAddr>>,
+    dial: Dial,
+    session: watch::Receiver<Option<SocketAddr>>,
+    /// The manager to call once the sessions have ended.
+    last: Option<SocketAddr>,
 }
 
 impl OverlayClient {
-    pub(crate) fn is_connected(&self) -> bool {
-        self.manager.borrow().is_some()
+    pub(crate) fn new(dial: Dial, session: watch::Receiver<Option<SocketAddr>>) -> Self {
+        Self {
+            dial,
+            session,
+            last: None,
+        }
     }
 
-    /// Returns a client for the current manager that outlasts the session.
+    /// A node that leaves has no more sessions, and must not attach its containers again.
+    fn manager(&self) -> Option<SocketAddr> {
+        match self.session.has_changed() {
+            Ok(_) => *self.session.borrow(),
+            Err(_) => self.last,
+        }
+    }
+
+    pub(crate) fn is_connected(&self) -> bool {
+        self.manager().is_some()
+    }
+
+    /// Returns a client for the current manager that outlasts the sessions.
     pub(crate) fn pinned(&self) -> Self {
         Self {
-            dial: self.dial.clone(),
-            manager: watch::channel(*self.manager.borrow()).1,
+            last: self.manager(),
+            ..self.clone()
         }
     }
 
@@ -112,8 +130,9 @@ impl OverlayClient {
     }
 
     async fn attempt(&self, request: v1::EndpointRequest) -> Result<v1::EndpointAnswer, Status> {
-        let manager = *self.manager.borrow();
-        let manager = manager.ok_or_else(|| Status::unavailable("this node has no session"))?;
+        let manager = self
+            .manager()
+            .ok_or_else(|| Status::unavailable("this node has no session"))?;
         let channel = (self.dial)(manager, Some(Role::Manager)).await;
         let channel = channel.map_err(|error| Status::unavailable(error.to_string()))?;
         let mut client = v1::dispatch_client::DispatchClient::new(channel);

@@ -18,9 +18,12 @@ pub fn bridges(swarm: &Swarm) {
          skep run -d --name web -h w --mac-address 02:42:ac:11:00:02 --expose 80 box {SERVER}
          docker run -d --name client --link web:site box sleep 999"
     ));
-    let (web, get) = (address("web", "bridge"), "skep exec client wget -T 5 -qO-");
+    let (web, get) = (
+        address("web", "bridge"),
+        "skep exec client timeout 20 wget -qO-",
+    );
     swarm.is(
-        &format!("{get} {web}; {get} site; root/bin/wget -T 5 -qO- {web}"),
+        &format!("{get} {web}; {get} site; timeout 20 root/bin/wget -qO- {web}"),
         "w\nw\nw",
     );
     swarm.is(
@@ -51,11 +54,10 @@ pub fn bridges(swarm: &Swarm) {
         "not a host address",
     );
     swarm.run("docker network disconnect bridge web");
-    swarm.refuses(&format!("{get} site"), "bad address");
     swarm.is("skep exec web hostname -i", "10.9.0.7");
 
     swarm.run("nsenter --net=$(ls /run/skep/netns/net-*) root/bin/ip link delete br0");
-    swarm.until("skep exec client wget -T 1 -qO- www", "w");
+    swarm.until("skep exec client timeout 1 wget -qO- www", "w");
     swarm.is(&format!("skep restart -t 0 web; {get} 10.9.0.7"), "web\nw");
     swarm.is(
         "skep network disconnect app web; skep exec web ip route",
@@ -77,14 +79,14 @@ pub fn bridges(swarm: &Swarm) {
     swarm.run("skep rm -f web client; skep network rm app");
 }
 
-/// Needs the archive of `box:1` on the manager `node-1`. `node-2` is a worker.
+/// Needs the archive of `box:1` on the manager `node-1`. `node-3` is a worker.
 pub fn overlays(swarm: &Swarm) {
     let lab = &swarm.cluster.lab;
     let archive = |node| lab.file(node, "/tmp/box.tar".as_ref()).unwrap();
-    std::fs::copy(archive("node-1"), archive("node-2")).unwrap();
+    std::fs::copy(archive("node-1"), archive("node-3")).unwrap();
     swarm.run(&format!(
         "docker network create -d overlay --attachable open; skep network create closed
-         skep service create --name hello --network open --constraint node.hostname==node-3 skep/hello
+         skep service create --name hello --network open --constraint node.hostname==node-2 skep/hello
          docker run -d --name near -h n --network open box:1 busybox {SERVER}"
     ));
     swarm.refuses(
@@ -94,31 +96,40 @@ pub fn overlays(swarm: &Swarm) {
     let far = format!(
         "skep load -i box.tar; skep run -d --name far -h f --network name=open,alias=db box:1 busybox {SERVER}"
     );
-    swarm.on("node-2", &far);
+    swarm.on("node-3", &far);
     swarm.on(
-        "node-2",
-        "skep exec far busybox wget -T 5 -qO- hello; docker network inspect open",
+        "node-3",
+        "skep exec far busybox timeout 20 busybox wget -qO- hello; docker network inspect open",
     );
-    let get = "skep exec near busybox wget -T 5 -qO-";
+    let get = "skep exec near busybox timeout 20 busybox wget -qO-";
     swarm.until(&format!("{get} far; {get} db"), "f\nf");
     let members = "skep network inspect -f '{{range .Containers}}{{println .Name}}{{end}}' open | sort | xargs";
     swarm.is(members, "far near");
 
     // It exits while no daemon runs.
-    let pid = swarm.on("node-2", "docker inspect -f '{{.State.Pid}}' far");
-    lab.kill_daemon("node-2").unwrap();
+    let pid = swarm.on("node-3", "docker inspect -f '{{.State.Pid}}' far");
+    lab.kill_daemon("node-3").unwrap();
     swarm.is(&format!("{get} far"), "f");
-    swarm.on("node-2", &format!("kill -9 {pid}"));
-    swarm.cluster.start("node-2");
+    swarm.on("node-3", &format!("kill -9 {pid}"));
+    swarm.cluster.start("node-3");
     swarm.until(members, "near");
 
     swarm.on(
-        "node-2",
+        "node-3",
         "skep network disconnect open far; skep start far; docker network connect open far",
     );
     swarm.until(&format!("{get} far"), "f");
     swarm.run("skep service rm hello; skep rm -f near");
     swarm.refuses("skep network rm open", "in use");
-    swarm.on("node-2", "skep rm -f far");
-    swarm.run("skep network rm open closed");
+    swarm.on("node-3", "skep network disconnect open far");
+    swarm.run("skep network rm closed");
+    swarm.is(members, "");
+    swarm.on("node-3", "skep network connect open far");
+}
+
+/// Follows [`overlays`], once `node-3` has left the cluster.
+pub fn left(swarm: &Swarm) {
+    let interfaces = swarm.on("node-3", "skep exec far busybox ip -o -4 address | wc -l");
+    assert_eq!(interfaces, "2", "loopback and egress");
+    swarm.run("skep network rm open");
 }

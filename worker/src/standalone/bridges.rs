@@ -10,7 +10,7 @@ use skep_proto::assignment::AssignedAttachment;
 use skep_proto::endpoint::{ContainerEndpoint, EndpointConfig};
 use skep_proto::ids::{NetworkId, NodeId, TaskId};
 use skep_proto::network::{Network, NetworkSpec};
-use skep_proto::standalone::BRIDGE;
+use skep_proto::standalone::{BRIDGE, NetworkMode};
 use skep_proto::validate::{self, Invalid};
 use skep_proto::wire::v1;
 
@@ -18,6 +18,8 @@ use super::bridge_table::{BridgeTable, Member, attachment};
 use super::record::{FORMAT, Record, Records};
 use super::{Config, DIRECTORY, Engine, Error, Standalone, lock, off_runtime};
 use crate::clock::wall_now;
+
+const MAX_NAME: usize = 255;
 
 impl Config {
     fn bridge_records(&self) -> Records {
@@ -99,6 +101,28 @@ fn endpoint(
     }
 }
 
+/// Docker allows nearly any name for a bridge.
+fn check_name(name: &str) -> Result<(), Invalid> {
+    let is_odd = |c: char| c.is_control() || "/=".contains(c);
+    let reason = if name.parse::<NetworkMode>().is_ok() && !name.is_empty() {
+        format!("\"{name}\" is a predefined network; choose another name")
+    } else if name.is_empty()
+        || name.len() > MAX_NAME
+        || name.trim() != name
+        || name.contains(is_odd)
+    {
+        format!(
+            "{name:?} is not a name; use up to {MAX_NAME} bytes without '/', '=' or control characters"
+        )
+    } else {
+        return Ok(());
+    };
+    Err(Invalid {
+        field: "NETWORK",
+        reason,
+    })
+}
+
 impl Engine {
     /// Changes the table and gives netd the result under one lock, so that no older view overtakes it.
     pub(super) fn change_bridges<T>(&self, change: impl FnOnce(&mut BridgeTable) -> T) -> T {
@@ -122,7 +146,12 @@ impl Engine {
     }
 
     pub(crate) async fn create_bridge(&self, spec: NetworkSpec) -> Result<NetworkId, Error> {
-        validate::network(&spec)?;
+        check_name(&spec.name)?;
+        let name = "local".to_owned();
+        validate::network(&NetworkSpec {
+            name,
+            ..spec.clone()
+        })?;
         if spec.ingress || spec.encrypted {
             let reason = "a bridge stays on its node, so it is neither encrypted nor for ingress; use overlay".to_owned();
             return Err(Invalid {
