@@ -10,6 +10,7 @@
 
 use std::collections::BTreeMap;
 use std::fs;
+use std::io::Write;
 use std::os::unix::fs::{MetadataExt, PermissionsExt};
 use std::path::{Path, PathBuf};
 use std::process::{Command, Stdio};
@@ -162,7 +163,7 @@ impl Drop for Foreign {
 
 fn plan(directory: &Path) -> ContainerPlan {
     let script = "echo > /scratch/file && busybox test -d /bound/rootfs && busybox test $(busybox hostname) = box \
-                  && exec busybox sleep 600";
+                  && exec busybox sleep 300";
     let scratch = Attachment::Tmpfs {
         target: "/scratch".into(),
         bytes: Some(1 << 20),
@@ -270,16 +271,39 @@ fn cases(directory: &Path, other: i32) -> Vec<(ContainerPlan, &'static str, &'st
     ]
 }
 
-#[tokio::test]
-async fn runc_and_crun_make_the_same_container_of_a_bundle() {
-    let directory = tempfile::tempdir().unwrap();
-    let (top, name) = (directory.path(), format!("skep-oci-{}", std::process::id()));
-    fs::set_permissions(top, fs::Permissions::from_mode(0o755)).unwrap();
+fn create_root(top: &Path) {
     for path in ["bin", "bound", "dev", "proc", "scratch", "sys"] {
         fs::create_dir_all(top.join("rootfs").join(path)).unwrap();
     }
     let busybox = packages::tree(&["busybox-static"]).join("bin/busybox");
     fs::copy(busybox, top.join("rootfs/bin/busybox")).unwrap();
+    // runc enters the directory as the remapped root, and gives a tmpfs the mode of its mount point.
+    for (path, mode) in [("", 0o755), ("rootfs/scratch", 0o1777)] {
+        fs::set_permissions(top.join(path), fs::Permissions::from_mode(mode)).unwrap();
+    }
+}
+
+/// Returns the runtimes that support this machine.
+fn programs() -> &'static [&'static str] {
+    let roots = Hierarchies::detect().unwrap();
+    if roots.legacy.is_empty() || roots.unified_controllers.is_empty() {
+        return &["runc", "crun"];
+    }
+    let note = "crun is NOT tested: it refuses a machine with controllers in both cgroup versions";
+    writeln!(std::io::stderr(), "{note}").unwrap();
+    &["runc"]
+}
+
+#[tokio::test]
+async fn runc_and_crun_make_the_same_container_of_a_bundle() {
+    // After a failure it stays, so that the supervisors can record their exits and end.
+    let directory = tempfile::tempdir().unwrap().keep();
+    let (top, name) = (
+        directory.as_path(),
+        format!("skep-oci-{}", std::process::id()),
+    );
+    create_root(top);
+    let programs = programs();
     let runtime = Runtime::open(RuntimePaths::below(top, Path::new(&name))).unwrap();
     let start = async |plan: &ContainerPlan| {
         let container = runtime.create(&plan.bundle()).await.unwrap();
@@ -303,7 +327,7 @@ async fn runc_and_crun_make_the_same_container_of_a_bundle() {
             serde_json::to_vec(&plan.bundle().spec).unwrap(),
         )
         .unwrap();
-        for program in ["runc", "crun"] {
+        for program in programs.iter().copied() {
             let foreign = Foreign(program, top.to_owned(), plan.id.clone());
             let seen = observe(foreign.start(), joined).await;
             let differing = expected.iter().filter(|(key, value)| seen[*key] != **value);
@@ -325,5 +349,6 @@ async fn runc_and_crun_make_the_same_container_of_a_bundle() {
     {
         drop(fs::remove_dir(parent.join("_supervisors")).and_then(|()| fs::remove_dir(parent)));
     }
+    fs::remove_dir_all(top).unwrap();
     assert_eq!(differences, [""; 0]);
 }
