@@ -75,6 +75,8 @@ COPY app.tar /kept/",
         "FROM base
 RUN mkdir -p /d/old /e && echo 1 > /d/old/f && echo 2 > /e/f && ln /e/f /e/hard && mkfifo /e/pipe && chmod 2750 /e
 RUN rm -r /d /usr/bin/vi && mkdir /d && echo 3 > /d/new && chown 9:9 /e/f && mv /etc/group /etc/group-
+# This version of BuildKit would leave missing mount points behind.
+RUN mkdir /cache /fast /src
 RUN --mount=type=cache,target=/cache --mount=type=tmpfs,target=/fast --mount=source=app,target=/src cp /src/main /main
 USER 33:40
 RUN echo $(id -u) $(id -G) $HOME $PWD $(umask) > /tmp/who",

@@ -165,9 +165,8 @@ impl Rig {
             "mkdir {WORK}/huge && cd {WORK}/huge && {files} && printf 'FROM scratch\\nCOPY . /' > Dockerfile"
         );
         self.cluster.shell(NODES[0], &script);
-        let idle = Peak::of_daemon(&self.cluster)?;
-        std::thread::park_timeout(PAUSE);
-        let (idle, peak) = (idle.ended(), Peak::of_daemon(&self.cluster)?);
+        let idle = Peak::of_daemon(&self.cluster)?.ended();
+        let peak = Peak::of_daemon(&self.cluster)?;
         let taken = self.time(Tool::Skep, "build huge")?;
         ensure!(idle > 0, "the daemon's memory was not read");
         let growth = peak.ended().saturating_sub(idle) as f64 / 1024.0;

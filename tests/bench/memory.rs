@@ -30,6 +30,7 @@ impl Peak {
             Arc::new(AtomicBool::new(false)),
             Arc::new(AtomicU64::new(0)),
         );
+        max.store(held(&proc, &pid), Ordering::Relaxed);
         let (ended, peak) = (Arc::clone(&stop), Arc::clone(&max));
         let thread = std::thread::spawn(move || {
             while !ended.load(Ordering::Relaxed) {

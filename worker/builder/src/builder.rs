@@ -12,7 +12,7 @@ use skep_image::{Store, StoredImage};
 use skep_proto::limits::BUILD_SECRETS;
 use skep_runtime::runtime::RuntimePaths;
 use tokio::runtime::Handle;
-use tokio::sync::mpsc;
+use tokio::sync::{mpsc, oneshot};
 use tokio_util::sync::CancellationToken;
 use tokio_util::task::TaskTracker;
 
@@ -98,9 +98,14 @@ impl Builder {
         Box::pin(async move {
             let _cancels = cancel.clone().drop_guard();
             let (handle, shared) = (Handle::current(), this.shared);
-            let building = this.builds.spawn_blocking(move || {
-                let failed = |error: io::Error| BuildError::Failed(error.to_string());
-                let directory = prepare(&shared).map_err(failed)?;
+            let (sender, result) = oneshot::channel();
+            this.builds.spawn_blocking(move || {
+                let directory = match prepare(&shared) {
+                    Ok(directory) => directory,
+                    Err(error) => {
+                        return drop(sender.send(Err(BuildError::Failed(error.to_string()))));
+                    }
+                };
                 let mut job = Job {
                     shared: &shared,
                     options: &options,
@@ -111,11 +116,27 @@ impl Builder {
                     imported: ImportedCache::default(),
                     endpoints: Mutex::default(),
                 };
-                build(&mut job, context)
+                let built = build(&mut job, context);
+                drop(job);
+                // Removing the context takes about as long as a cached build, so only a failure waits for it.
+                let _context = built.is_ok().then_some(directory);
+                drop(events);
+                drop(sender.send(built));
             });
-            let built = building.await;
-            built.unwrap_or_else(|it| Err(BuildError::Failed(format!("the build failed: {it}"))))
+            let panicked = |_| {
+                Err(BuildError::Failed(
+                    "the build failed unexpectedly; see the daemon's log".to_owned(),
+                ))
+            };
+            result.await.unwrap_or_else(panicked)
         })
+    }
+
+    /// Waits until no build runs or cleans up.
+    #[cfg(test)]
+    pub(crate) async fn until_idle(&self) {
+        self.builds.close();
+        self.builds.wait().await;
     }
 
     /// Removes the cache that was last used before `before` and that no running build needs, and returns the bytes

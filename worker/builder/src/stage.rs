@@ -47,7 +47,10 @@ impl State {
             ("variant", platform.variant()),
         ];
         let fields = fields.into_iter().filter(|(_, value)| !value.is_empty());
+        let mut settings = Settings::default();
+        "/".clone_into(&mut settings.config.working_dir);
         Self {
+            settings,
             inherited: fields
                 .map(|(name, value)| (name.to_owned(), value.into()))
                 .collect(),

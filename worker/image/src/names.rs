@@ -89,7 +89,12 @@ impl Store {
         };
         let bytes = serde_json::to_vec(&record).map_err(|error| malformed("a name", error))?;
         let _guard = self.naming();
-        files::write_atomic(&self.scratch(), &self.name_path(name), &bytes)?;
+        let path = self.name_path(name);
+        // The content of a name's file is synced before it appears, so only its directory entry may not be durable.
+        match fs::read(&path).is_ok_and(|stored| stored == bytes) {
+            true => files::sync_directory(&self.root().join("names"))?,
+            false => files::write_atomic(&self.scratch(), &path, &bytes)?,
+        }
         self.by_name().insert(name.to_owned(), digest);
         Ok(())
     }

@@ -150,6 +150,7 @@ impl Rig {
     }
 
     pub fn assert_nothing_left(&self) {
+        self.runtime.block_on(self.builder.until_idle());
         for path in [
             "build/tmp",
             "run/tmp",
