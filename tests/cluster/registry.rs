@@ -317,6 +317,29 @@ fn three_nodes_pull_from_a_registry_of_every_kind() {
     }
 }
 
+/// Node 1 has the image `own` under `name`.
+fn another_platform_has_its_own_name(cluster: &Cluster, name: &str, own: &str) {
+    let import = ["image", "import", "--platform", "linux/arm/v6", "-", name];
+    let imported = given(cluster, "node-1", &import, &images::tar(&[("arm", "")]));
+    assert_eq!(imported.code, 0, "{imported:?}");
+    let unclear = cluster.tried("node-1", &format!("push {name}"));
+    assert!(
+        unclear.err.contains("choose one with --platform"),
+        "{unclear:?}"
+    );
+    for command in ["push", "pull", "save -o /dev/null"] {
+        cluster.typed(
+            "node-1",
+            &format!("{command} --platform linux/arm/v6 {name}"),
+        );
+    }
+    let id = cluster.typed(
+        "node-1",
+        &format!("image inspect --format {{{{.Id}}}} {name}"),
+    );
+    assert_eq!(id.trim(), own);
+}
+
 /// Node 1 pushes an image that it has pulled, and one that it has imported.
 fn pushes(cluster: &Cluster, host: &str, kind: Kind, as_user: &dyn Fn(&[&str]) -> CommandOutput) {
     let prints = |line: &str, part: &str| {
@@ -361,6 +384,9 @@ fn pushes(cluster: &Cluster, host: &str, kind: Kind, as_user: &dyn Fn(&[&str]) -
     prints("image push -a HOST/new", &format!("2: digest: {digest}"));
     prints("rmi -f HOST/new:1", "Deleted");
     prints("pull --platform linux HOST/new:1", &digest);
+    if kind == Kind::Plain {
+        another_platform_has_its_own_name(cluster, &name, &digest);
+    }
     let foreign = as_user(&["pull", "--platform", "linux/s390x", &name]);
     assert!(
         foreign.err.contains("not available for linux/s390x"),

@@ -182,10 +182,14 @@ fn deletions(removals: &[v1::RemoveImageAnswer]) -> Result<Value> {
 }
 
 pub async fn remove(call: Call) -> Reply {
-    details(&call).await?;
+    let image = details(&call).await?;
+    let names = image["RepoTags"].as_array().cloned().unwrap_or_default();
+    // In Docker, `force` with one of several names removes only that name.
+    let only_untags =
+        names.len() > 1 && !call.name.contains('@') && names.contains(&familiar(&call.name).into());
     let request = v1::RemoveImageRequest {
         reference: call.name.clone(),
-        force: call.flag("force"),
+        force: call.flag("force") && !only_untags,
     };
     let removal = call.backend.call(rpc::REMOVE_IMAGE, &request).await;
     ok(&deletions(&[

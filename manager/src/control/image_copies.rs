@@ -22,6 +22,10 @@ use crate::dispatch::image_copies::{Attempt, COPIES, Placement, cluster_only};
 const INTERVAL: Duration = Duration::from_secs(1);
 /// How long a node that could not fetch an image is passed over.
 const RETRY_AFTER: Duration = Duration::from_secs(30);
+/// How long other nodes come before it.
+const FAILURE_TTL: Duration = Duration::from_secs(600);
+/// A user's call gives up after this many nodes have failed.
+const MAX_FAILURES: usize = 3;
 /// Copies under way at a time, so that the loss of a node does not fill the network.
 const MAX_RUNNING: usize = 8;
 /// How long a user's call waits for a copy, and how often it looks.
@@ -47,7 +51,7 @@ impl Copies {
     fn recent(&self) -> MutexGuard<'_, Recent> {
         let mut recent = self.recent.lock().unwrap_or_else(PoisonError::into_inner);
         recent.requests.retain(|_, at| at.elapsed() < REQUEST_TTL);
-        recent.failures.retain(|_, it| it.0.elapsed() < RETRY_AFTER);
+        recent.failures.retain(|_, it| it.0.elapsed() < FAILURE_TTL);
         recent
     }
 }
@@ -107,14 +111,15 @@ impl Control {
                 image,
                 services,
             };
-            let attempt = |node| match recent.failures.contains_key(&(image, node)) {
-                true => Some(Attempt::Failed),
-                false => running.get(&(image, node)).map(|_| Attempt::Running),
+            let attempt = |node| match recent.failures.get(&(image, node)) {
+                Some((at, _)) if at.elapsed() < RETRY_AFTER => Some(Attempt::Failed),
+                _ if running.contains_key(&(image, node)) => Some(Attempt::Running),
+                failure => failure.map(|_| Attempt::Due),
             };
             let mut targets = placement.targets(&attempt);
             // After an election, a node that has not reported yet may have the second copy.
             if !targets.is_empty() && !placement.is_known() {
-                targets.retain(|node| attempt(*node).is_some());
+                targets.retain(|node| attempt(*node) == Some(Attempt::Running));
             }
             wanted.extend(targets.into_iter().map(|node| (image, node)));
         }
@@ -152,6 +157,13 @@ impl Control {
     ) -> Result<v1::ReplicateImageAnswer, Status> {
         self.read().await?;
         let (started, mut is_requested) = (Instant::now(), false);
+        {
+            // The user may have removed the cause of earlier failures.
+            let mut recent = self.copies.recent();
+            if !recent.requests.contains_key(&image) {
+                recent.failures.retain(|copy, _| copy.0 != image);
+            }
+        }
         loop {
             let mut answer = self.copies_of(image);
             // A new image is reported a moment after it was built.
@@ -181,7 +193,7 @@ impl Control {
         let recent = self.copies.recent();
         let failed = |node| recent.failures.get(&(image, node)).map(|_| Attempt::Failed);
         let failures = recent.failures.iter().filter(|(copy, _)| copy.0 == image);
-        let failures = Vec::from_iter(failures.map(|(_, it)| it.1.as_str()).take(3));
+        let failures = Vec::from_iter(failures.map(|(_, it)| it.1.as_str()).take(MAX_FAILURES));
         let keepers = placement.keepers().into_iter();
         let nodes = Vec::from_iter(keepers.map(|it| it.description.hostname.clone()));
         let reason = match placement.state.nodes().count() {
@@ -191,7 +203,7 @@ impl Control {
             _ => "the other nodes are down, or run an older release".to_owned(),
         };
         v1::ReplicateImageAnswer {
-            pending: !placement.targets(&failed).is_empty(),
+            pending: failures.len() < MAX_FAILURES && !placement.targets(&failed).is_empty(),
             nodes,
             reason,
         }

@@ -46,6 +46,8 @@ pub fn cluster_only(state: &State) -> BTreeMap<Digest, Vec<ServiceId>> {
 pub enum Attempt {
     Running,
     Failed,
+    /// It failed long enough ago to be repeated, unless another node has not been tried.
+    Due,
 }
 
 /// One image, and where it is.
@@ -127,7 +129,8 @@ impl Placement<'_> {
         nodes.sort_by_cached_key(|it| {
             let effort = (
                 !self.holds(it),
-                attempt(it.id).is_none(),
+                attempt(it.id) != Some(Attempt::Running),
+                attempt(it.id) == Some(Attempt::Due),
                 !busy.contains(&it.id),
             );
             (is_drained(it), effort, self.image_count(it), it.id)
@@ -164,7 +167,8 @@ mod tests {
         state
     }
 
-    /// Each word is a node: it `h`olds the image, is `d`rained, is down (`x`), is `o`ld, has `f`ailed, or is `c`opying.
+    /// Each word is a node: it `h`olds the image, is `d`rained, is down (`x`), is `o`ld, has `f`ailed, may `r`etry, or
+    /// is `c`opying.
     fn decide(nodes: &str) -> (Vec<u128>, Vec<u128>) {
         let nodes = Vec::from_iter((1..).map(NodeId::new).zip(nodes.split(' ')));
         let (mut seen, mut changes) = (Liveness::default(), Vec::new());
@@ -190,6 +194,7 @@ mod tests {
         };
         let attempt = |node| match *nodes.iter().find(|it| it.0 == node)? {
             (_, "f") => Some(Attempt::Failed),
+            (_, "r") => Some(Attempt::Due),
             (_, "c") => Some(Attempt::Running),
             _ => None,
         };
@@ -204,7 +209,7 @@ mod tests {
 
     #[test]
     fn two_nodes_that_stay_keep_an_image() {
-        let cases: [(&str, &[u128], &[u128]); 11] = [
+        let cases: [(&str, &[u128], &[u128]); 13] = [
             ("h", &[], &[1]),
             ("h - -", &[2], &[1]),
             ("h h h", &[], &[1, 2]),
@@ -215,6 +220,8 @@ mod tests {
             ("hd h h", &[], &[2, 3]),
             ("h d", &[2], &[1]),
             ("h o f x -", &[5], &[1]),
+            ("h r -", &[3], &[1]),
+            ("h f r", &[3], &[1]),
             ("h - c", &[3], &[1]),
         ];
         for (nodes, targets, kept) in cases {

@@ -90,7 +90,9 @@ fn imports_and_pushes(swarm: &Swarm) {
         &format!("docker pull --platform linux/s390x {name}:1"),
         "not available for linux/s390x",
     );
-    swarm.run(&format!("docker rmi {name}:1"));
+    swarm.run(&format!(
+        "docker tag {name}:1 {name}:2 && docker rmi -f {name}:2 && docker rmi {name}:1"
+    ));
 }
 
 pub fn containers(swarm: &Swarm) {

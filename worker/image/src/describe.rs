@@ -45,6 +45,8 @@ impl Store {
             "Id": stored.digest.to_string(),
             "RepoTags": self.names_of(&stored.digest),
             "RepoDigests": repo_digests(&self.names_of(&stored.digest), self.pushed_digest(stored).unwrap_or(stored.digest)),
+            "Parent": take("parent").as_str().unwrap_or_default(),
+            "Comment": take("comment").as_str().unwrap_or_default(),
             "Created": take("created"),
             "Author": take("author"),
             "Architecture": take("architecture"),

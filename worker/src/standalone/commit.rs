@@ -156,6 +156,7 @@ fn store_image(
 ) -> Result<Arc<StoredImage>, Error> {
     let (mut document, mut layers) = store.open_image(base).map_err(Error::failed)?;
     describe(&mut document, layers.len(), config, step);
+    document.insert("parent".to_owned(), base.to_string().into());
     let rootfs = store.prepare_rootfs(id, base).map_err(Error::failed)?;
     let omit = RUNTIME_FILES.iter().filter(|it| **it != "/etc");
     let omit: Vec<PathBuf> = omit.map(PathBuf::from).collect();

@@ -180,7 +180,8 @@ async fn ls(client: &Client, args: LsArgs) -> anyhow::Result<ExitCode> {
     for image in &here {
         let digest = wire::digest(&image.digest, "digest")?.to_string();
         let mut names = image.names.clone();
-        if names.is_empty() {
+        // A spare copy has a name only in the cluster.
+        if names.is_empty() && rows.iter().all(|row| row.digest != digest) {
             names.push("<none>".to_owned());
         }
         for name in names {

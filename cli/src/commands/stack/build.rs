@@ -36,6 +36,7 @@ pub async fn all(
                 .map(|it| format!("{}={}", it.0, it.1))
                 .collect(),
             labels: build.labels.into_iter().collect(),
+            cache_from: build.cache_from,
             no_cache: build.no_cache,
             pull: build.pull,
             network: build.network,

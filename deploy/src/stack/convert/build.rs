@@ -9,8 +9,9 @@ use crate::stack::compose::{BUILD_DIRECTORY, Project, ProjectEnv, Request};
 use crate::stack::location::ComposeError;
 use crate::stack::{Entry, Node, Value};
 
-const KEYS: [&str; 10] = [
+const KEYS: [&str; 11] = [
     "args",
+    "cache_from",
     "context",
     "dockerfile",
     "labels",
@@ -45,6 +46,8 @@ pub struct ServiceBuild {
     pub secrets: BTreeMap<String, Vec<u8>>,
     /// The network of `RUN` steps.
     pub network: Option<String>,
+    /// Images whose steps count as cached.
+    pub cache_from: Vec<String>,
     /// Whether cached steps run again.
     pub no_cache: bool,
     /// Whether base images are pulled even if the node has them.
@@ -103,6 +106,7 @@ fn read(fields: &Fields<'_>) -> Result<ServiceBuild, ComposeError> {
     let context = fields.text("context")?.or(fields.text(BUILD_DIRECTORY)?);
     Ok(ServiceBuild {
         tags: fields.words("tags")?,
+        cache_from: fields.words("cache_from")?,
         context: context.unwrap_or_default().into(),
         dockerfile: fields.owned("dockerfile")?,
         target: fields.owned("target")?,
