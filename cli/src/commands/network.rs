@@ -20,7 +20,7 @@ use tonic::Code;
 use super::client::{
     Client, RpcError, is_not_found, request, require_cluster_feature, with_retries,
 };
-use super::objects::{for_each, labels};
+use super::objects::{PruneFilter, for_each, labels};
 use super::rows::{NetworkRow, stamp};
 use super::{docker, image};
 use crate::args::objects::ListArgs;
@@ -273,12 +273,18 @@ async fn remove(client: &Client, reference: &str) -> anyhow::Result<()> {
 }
 
 async fn prune(client: &Client, args: &PruneArgs) -> anyhow::Result<ExitCode> {
+    let filter = PruneFilter::parse(&args.filter)?;
     let prompt = "This removes the overlays and this node's bridges that no service or running container uses. Are you sure? [y/N] ";
     if !args.force && !image::local::confirm(prompt)? {
         return Ok(ExitCode::SUCCESS);
     }
     let mut unused = entries(client).await?;
     unused.retain(|it| it.services.is_empty() && it.containers.is_empty());
+    unused.retain(|it| {
+        let network = it.network.as_ref();
+        let found = network.and_then(|it| Some((it.created_ms, &it.spec.as_ref()?.labels)));
+        found.is_some_and(|(created_ms, labels)| filter.selects(created_ms, labels))
+    });
     for network in rows(unused)?.into_iter().filter(|it| !it.ingress) {
         match remove(client, &network.id).await {
             Ok(()) => output::line(&network.name)?,

@@ -14,7 +14,7 @@ fn address(container: &str, network: &str) -> String {
 /// Needs the image `box` on a node without containers.
 pub fn bridges(swarm: &Swarm) {
     swarm.run(&format!(
-        "docker network create --subnet 10.9.0.0/24 --ip-range 10.9.0.128/25 --gateway 10.9.0.254 app
+        "docker network create --subnet 10.9.0.0/24 --ip-range 10.9.0.128/25 --gateway 10.9.0.254 --label a=b app
          skep run -d --name web -h w --mac-address 02:42:ac:11:00:02 --expose 80 box {SERVER}
          docker run -d --name client --link web:site box sleep 999"
     ));
@@ -76,7 +76,8 @@ pub fn bridges(swarm: &Swarm) {
             403
         );
     }
-    swarm.run("skep rm -f web client; skep network rm app");
+    swarm.run("skep rm -f web client; skep network prune -f --filter 'label!=a'");
+    swarm.is("skep network prune -f --filter label=a=b", "app");
 }
 
 /// Needs the archive of `box:1` on the manager `node-1`. `node-3` is a worker.

@@ -80,6 +80,9 @@ pub struct DoctorArgs {
 /// Arguments of `skep network prune`.
 #[derive(Args, Debug)]
 pub struct PruneArgs {
+    /// Only these networks: until=WHEN, `label=NAME[=VALUE]` or `label!=NAME[=VALUE]`.
+    #[arg(long, value_name = "FILTER")]
+    pub filter: Vec<String>,
     /// Do not prompt for confirmation.
     #[arg(long, short)]
     pub force: bool,

@@ -2,14 +2,13 @@
 
 use std::process::ExitCode;
 
-use anyhow::bail;
 use skep_proto::wire::v1;
 use tonic::Code;
 
 use super::args::PruneArgs;
-use crate::args::read;
 use crate::commands::client::{Client, rpc_error};
 use crate::commands::image::local::confirm;
+use crate::commands::objects::PruneFilter;
 use crate::output;
 use crate::output::size::decimal;
 
@@ -18,30 +17,13 @@ use crate::output::size::decimal;
 /// # Errors
 /// Fails if a filter is invalid or the daemon cannot be asked.
 pub async fn prune(client: &Client, args: PruneArgs) -> anyhow::Result<ExitCode> {
-    let (mut until, mut labels) = (u64::MAX, Vec::new());
-    for filter in &args.filter {
-        match filter.split_once('=') {
-            Some(("until", _)) => {
-                until = until.min(read::until(filter).map_err(anyhow::Error::msg)?)
-            }
-            Some((key @ ("label" | "label!"), label)) => labels.push((label, key == "label")),
-            _ => bail!(
-                "--filter {filter}: expected until=WHEN, label=NAME[=VALUE] or label!=NAME[=VALUE]"
-            ),
-        }
-    }
+    let filter = PruneFilter::parse(&args.filter)?;
     let prompt =
         "This removes the stopped standalone containers of this node. Are you sure? [y/N] ";
     if !args.force && !confirm(prompt)? {
         return Ok(ExitCode::SUCCESS);
     }
-    let is_selected = |it: &v1::ContainerEntry| {
-        let has = |label: &str| match label.split_once('=') {
-            Some((name, value)) => it.labels.get(name).is_some_and(|it| it == value),
-            None => it.labels.contains_key(label),
-        };
-        it.created_ms < until && labels.iter().all(|(label, wanted)| has(label) == *wanted)
-    };
+    let is_selected = |it: &v1::ContainerEntry| filter.selects(it.created_ms, &it.labels);
     let reclaimed = prune_now(client, &is_selected).await?;
     output::line(&format!("Total reclaimed space: {}", decimal(reclaimed)))?;
     Ok(ExitCode::SUCCESS)
