@@ -129,6 +129,10 @@ impl State {
         })?;
         let object = || format!("network \"{}\"", network.spec.name);
         check_version(object, version, Some(network.version))?;
+        // Before the services, which may only be stopping.
+        if let Some(user) = self.containers_on(id).next() {
+            return Err(super::container::in_use(object(), user));
+        }
         // Gated by feature level, because older managers must reach the same result.
         let level = self.cluster().map_or(FIRST, |it| it.feature_level);
         let past_lets_go = level >= Feature::PastNetworks.level();
@@ -139,9 +143,6 @@ impl State {
                 object: object(),
                 user,
             });
-        }
-        if let Some(user) = self.containers_on(id).next() {
-            return Err(super::container::in_use(object(), user));
         }
         let frees_gateways = level >= Feature::CustomIngress.level();
         let of_task = |(_, holder): &(Ipv4Addr, Holder)| match holder {
