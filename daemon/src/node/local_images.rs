@@ -153,9 +153,10 @@ impl Node {
             _ => {
                 let digest = held.digest;
                 stays_in_cluster = !force && self.check_spare(reference, digest).await?;
-                let collected = self.on_store(move |store| store.remove(&digest)).await?;
-                gone.deleted = Some(digest);
-                gone.reclaimed = collected.bytes;
+                let remove = move |store: &Store| remove_or_untag(store, &digest, force);
+                if let Some(collected) = self.on_store(remove).await? {
+                    (gone.deleted, gone.reclaimed) = (Some(digest), collected.bytes);
+                }
                 gone.untagged = names;
             }
         }
@@ -322,6 +323,24 @@ fn is_older(created: &str, limit: u64) -> bool {
 /// refers to now.
 fn name_in(reference: &str) -> Option<String> {
     (!reference.contains('@')).then(|| familiar(reference))
+}
+
+/// Removes an image. As in Docker, with `force` one that standalone containers use loses its names and stays.
+fn remove_or_untag(
+    store: &Store,
+    digest: &Digest,
+    force: bool,
+) -> Result<Option<skep_image::Collected>, ImageError> {
+    let names = store.names_of(digest);
+    match store.remove(digest) {
+        Err(error) if force && error.is_used_by_standalone() && !names.is_empty() => {
+            for name in &names {
+                store.untag(name, digest)?;
+            }
+            Ok(None)
+        }
+        removed => removed.map(Some),
+    }
 }
 
 /// Finds an image by name, digest or digest prefix. Of several with one name, it is that of this node's platform.

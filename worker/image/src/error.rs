@@ -103,8 +103,8 @@ pub enum ImageError {
     /// The image is not on this node.
     #[error("image {0} is not on this node")]
     Absent(Digest),
-    /// Tasks use the image.
-    #[error("image {image} is used by task {tasks}: remove the service first")]
+    /// Tasks or standalone containers use the image.
+    #[error("image {image} is used by {}", users(.tasks))]
     Used {
         /// The image.
         image: Digest,
@@ -193,5 +193,26 @@ pub(super) fn malformed(what: impl Into<String>, reason: impl ToString) -> Image
     ImageError::Malformed {
         what: what.into(),
         reason: reason.to_string(),
+    }
+}
+
+impl ImageError {
+    /// Whether only standalone containers keep an image from being removed.
+    pub fn is_used_by_standalone(&self) -> bool {
+        matches!(self, Self::Used { tasks, .. } if are_standalone(tasks))
+    }
+}
+
+fn are_standalone(ids: &str) -> bool {
+    let is_standalone = |id: &str| id.parse().is_ok_and(skep_proto::ids::TaskId::is_standalone);
+    ids.split(", ").all(is_standalone)
+}
+
+fn users(ids: &str) -> String {
+    match are_standalone(ids) {
+        true => format!(
+            "container {ids}: remove it first, or remove only the image's names with --force"
+        ),
+        false => format!("task {ids}: remove the service first"),
     }
 }

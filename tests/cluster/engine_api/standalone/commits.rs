@@ -36,7 +36,11 @@ pub(super) fn commit(swarm: &Swarm, client: &str) {
     swarm.is("docker ps -af before=newest --format '{{.Names}}'", "copy");
     swarm.run(&on("tar cz root/seed | CLIENT cp - newest:/tmp; CLIENT cp newest:/tmp/root/seed/file - | grep -aq seeded"));
     swarm.prints(&on("CLIENT history saved:1"), "why");
-    swarm.run(&on("CLIENT rm -v copy newest; CLIENT rmi saved:1"));
+    swarm.refuses(&on("CLIENT rmi saved:1"), "used by container");
+    swarm.is(&on("CLIENT rmi -f saved:1"), "Untagged: saved:1");
+    swarm.run(&on(
+        "CLIENT start -a copy; CLIENT rm -v copy newest; skep image prune -f",
+    ));
 }
 
 pub(super) fn events(swarm: &Swarm) {
