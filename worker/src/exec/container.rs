@@ -29,8 +29,9 @@ use tokio_util::sync::CancellationToken;
 use super::containers::Containers;
 use super::forward::Forwarders;
 use super::pull::ImagePuller;
-use super::{ContainerRequest, ExecError, Exit, InjectedFile, RecoveredContainer, inject};
-use crate::UserRemap;
+use super::{
+    ContainerRequest, ExecError, Exit, InjectedFile, RecoveredContainer, UserRemap, inject,
+};
 use crate::health::Check;
 use crate::metrics::metrics;
 use crate::volumes::Volumes;

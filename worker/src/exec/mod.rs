@@ -10,6 +10,7 @@ mod forward;
 mod inject;
 mod pull;
 mod request;
+mod userns;
 
 use std::time::Duration;
 
@@ -20,6 +21,7 @@ use skep_proto::time::WallTime;
 #[doc(hidden)]
 pub use crate::compat::in_exec::*;
 pub use request::{ContainerRequest, Joined, Joins};
+pub use userns::UserRemap;
 
 /// A failed container operation, with a message for the user.
 #[derive(Clone, PartialEq, Eq, Debug, thiserror::Error)]

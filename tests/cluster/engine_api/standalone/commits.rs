@@ -26,7 +26,7 @@ pub(super) fn commit(swarm: &Swarm, client: &str) {
         "[sh -c] 1 commit",
     );
     swarm.is(
-        &on("CLIENT create --name newest box >/dev/null; CLIENT ps -l --format '{{.Names}}'"),
+        &on("CLIENT create --name newest box true >/dev/null; CLIENT ps -l --format '{{.Names}}'"),
         "newest",
     );
     swarm.is(

@@ -8,8 +8,7 @@ use skep_proto::validate;
 use skep_runtime::bundle::{ContainerPlan, Ipc, Namespaces, Pid, Remap, Resources, Tuning};
 
 use super::{ContainerExec, off_runtime};
-use crate::UserRemap;
-use crate::exec::{ContainerRequest, ExecError, Joined};
+use crate::exec::{ContainerRequest, ExecError, Joined, UserRemap};
 
 /// Returns the namespaces of a container on a node with this setting.
 pub(super) fn namespaces(
