@@ -113,7 +113,10 @@ fn a_container_brings_the_network_to_its_node_and_uses_it() {
         );
     }
     bench.remove(WEB);
-    bench.converge();
+    for _ in 0..3 {
+        bench.converge();
+        bench.acknowledge();
+    }
     bench.refuses(bench.no_network(), "container \"c1\"");
     bench.detach(2, 1);
     bench.put(bench.no_network());
