@@ -45,7 +45,10 @@ pub fn builds(swarm: &Swarm) {
         swarm.run(&format!("{build} -q app")),
         swarm.run("docker image inspect -f '{{.Id}}' app:1")
     );
-    swarm.refuses(&format!("{build} --memory 1g app"), "memory is not");
+    swarm.refuses(
+        &format!("{build} --cgroup-parent other app"),
+        "cgroupparent is not",
+    );
     swarm.refuses(&format!("echo FROM | ({build} -)"), "Dockerfile:1:");
     let failing = format!("printf 'FROM box:1\\nRUN [\"busybox\", \"false\"]' | ({build} -)");
     swarm.refuses(&failing, "exited with code 1");

@@ -45,7 +45,7 @@ pub(super) fn commit(swarm: &Swarm, client: &str) {
 
 pub(super) fn events(swarm: &Swarm) {
     swarm.run(
-        "skep run --rm -l watched box true; skep run -d --name a -l watched box sleep 999
+        "skep run --rm -l watched box true; skep run -d --name a -l watched --stop-signal KILL box sleep 999
          skep rename a b; skep container pause b; skep container unpause b; skep stop b; skep rm b",
     );
     let past = "docker events --since 1 --until $(date +%s.%N) -f label=watched \
