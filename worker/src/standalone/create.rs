@@ -80,9 +80,12 @@ impl Engine {
         &self,
         name: String,
         mut spec: StandaloneSpec,
+        platform: Option<ImagePlatform>,
     ) -> Result<TaskId, Error> {
         validate::standalone(&spec)?;
-        let image = self.find_image(&spec.task.container.image.name).await?;
+        let image = self
+            .find_image(&spec.task.container.image.name, platform)
+            .await?;
         self.complete(&mut spec, &image)?;
         self.resolve_networks(&mut spec.options).await?;
         let id = TaskId::standalone(rand::random());
@@ -111,7 +114,11 @@ impl Engine {
         }
     }
 
-    async fn find_image(&self, reference: &str) -> Result<Arc<StoredImage>, Error> {
+    async fn find_image(
+        &self,
+        reference: &str,
+        platform: Option<ImagePlatform>,
+    ) -> Result<Arc<StoredImage>, Error> {
         let (config, reference) = (self.shared.config.clone(), reference.to_owned());
         off_runtime(move || {
             let digest = match (config.find_image)(&config.store, &reference) {
@@ -121,6 +128,11 @@ impl Engine {
                 found => found,
             };
             let image = digest.and_then(|digest| config.store.image(&digest));
+            let image = match platform {
+                None => image,
+                Some(platform) => (image.filter(|it| it.platform == platform))
+                    .or_else(|| config.store.named_for(&familiar(&reference), &platform)),
+            };
             image.ok_or_else(|| Error::NoImage(familiar(&reference)))
         })
         .await
