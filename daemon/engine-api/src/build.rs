@@ -1,15 +1,18 @@
 //! Image builds in Docker's classic protocol: the request is the context, and the response is JSON lines.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::time::Duration;
 
 use data_encoding::BASE64URL_NOPAD;
 use futures_util::{StreamExt, stream};
 use http_body_util::BodyExt;
+use hyper::body::Incoming;
 use serde_json::{Value, json};
 use skep_docker::DockerFields;
 use skep_proto::image::{familiar, normal_registry};
 use skep_proto::wire::v1::build_progress::Event;
 use skep_proto::wire::{self, v1};
+use tokio::runtime::Handle;
 
 use crate::error::{Error, Result};
 use crate::request::{self, Call};
@@ -24,6 +27,8 @@ const UNSUPPORTED: [&str; 5] = [
     "cgroupparent",
     "securityopt",
 ];
+
+const DISCARD_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// The error for the requests of a BuildKit client.
 pub fn no_buildkit() -> Error {
@@ -184,12 +189,27 @@ impl Transcript {
     }
 }
 
+/// The body of a request. If the build is refused, the rest is read and discarded for a while: a client whose write
+/// fails reports that, and not the response.
+struct Upload(Option<Incoming>);
+
+impl Drop for Upload {
+    fn drop(&mut self) {
+        if let Some((mut body, runtime)) = self.0.take().zip(Handle::try_current().ok()) {
+            let discard = async move { while let Some(Ok(_)) = body.frame().await {} };
+            runtime.spawn(async { tokio::time::timeout(DISCARD_TIMEOUT, discard).await });
+        }
+    }
+}
+
 /// Builds an image. The context is streamed to disk, so the limit on request bodies does not apply.
 pub async fn build(call: Call) -> Reply {
-    let options = options(&call)?;
+    let (options, quiet) = (options(&call), call.flag("q"));
+    let upload = Upload(Some(call.http.into_body()));
+    let options = options?;
     let mut transcript = Transcript {
         exited: None,
-        quiet: call.flag("q"),
+        quiet,
         tags: options.tags.iter().map(|tag| familiar(tag)).collect(),
     };
     let first = v1::BuildInput {
@@ -197,9 +217,9 @@ pub async fn build(call: Call) -> Reply {
         ..Default::default()
     };
     // If the upload breaks, no message has `end`.
-    let chunks = stream::unfold(Some(call.http.into_body()), |body| async move {
+    let chunks = stream::unfold(Some(upload), |body| async move {
         let (mut body, mut input) = (body?, v1::BuildInput::default());
-        match body.frame().await {
+        match body.0.as_mut()?.frame().await {
             Some(frame) => input.context = frame.ok()?.into_data().unwrap_or_default(),
             None => input.end = true,
         }

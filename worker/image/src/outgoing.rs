@@ -112,11 +112,11 @@ impl Store {
                 sources: sources(&neighbours, digest),
             })
         };
+        let may_change = !self.keeps_digest(image);
         let mut layers: Vec<OutgoingBlob> = Vec::new();
         for layer in &parts.layers {
             if !layers.iter().any(|it| it.digest == layer.digest) {
-                // An index refers to the manifest as it is.
-                let is_plain = index.is_none() && self.compression(&layer.digest).is_empty();
+                let is_plain = may_change && self.compression(&layer.digest).is_empty();
                 layers.push(open(layer.digest, is_plain)?);
             }
         }
@@ -129,12 +129,17 @@ impl Store {
         })
     }
 
+    /// Returns whether an image is pushed as it is, because a registry or an index knows it by its digest.
+    fn keeps_digest(&self, image: &StoredImage) -> bool {
+        image.documents.len() > 2 || self.was_pulled(&image.digest)
+    }
+
     /// Returns the digest that an image has in a registry, if a push has compressed its layers. Blocks.
     pub fn pushed_digest(&self, image: &StoredImage) -> Option<Digest> {
         let plain = image.parts.iter().filter(|(blob, diff_id)| blob == diff_id);
         let compressed = plain.map(|(blob, _)| Some((*blob, self.known_gzip(blob)?)));
         let compressed = compressed.collect::<Option<BTreeMap<_, _>>>()?;
-        if compressed.is_empty() || image.documents.len() > 2 {
+        if compressed.is_empty() || self.keeps_digest(image) {
             return None;
         }
         let manifest = self.outgoing_document(image.digest, MANIFEST_TYPE).ok()?;
