@@ -23,11 +23,6 @@ pub async fn id(call: &Call) -> Result<String> {
 }
 
 pub async fn create(mut call: Call) -> Reply {
-    if call.param("platform").is_some() {
-        return Err(Error::invalid(
-            "platform is not supported: a container runs on the node's platform",
-        ));
-    }
     let json = call.json().await?;
     let mut reader = Reader::new(call.version);
     let spec = read::standalone(&mut reader, json)?;
@@ -38,6 +33,7 @@ pub async fn create(mut call: Call) -> Reply {
             .trim_start_matches('/')
             .to_owned(),
         spec: Some((&spec).into()),
+        platform: call.param("platform").unwrap_or_default().to_owned(),
     };
     let response = call.backend.call(rpc::CREATE_CONTAINER, &request).await;
     created(&json!({ "Id": response.map_err(conflict)?.id, "Warnings": reader.warnings }))

@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 use std::os::unix::fs::DirBuilderExt;
 use std::sync::Arc;
 
-use skep_image::{StoredImage, familiar};
+use skep_image::{ImagePlatform, StoredImage, familiar};
 use skep_proto::ids::TaskId;
 use skep_proto::image::BUILT_IN;
 use skep_proto::spec::{Mount, MountSource, PortSpec, Protocol, PublishMode, PullPolicy};

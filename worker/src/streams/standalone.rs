@@ -60,12 +60,18 @@ impl v1::standalone_server::Standalone for StandaloneService {
         &self,
         request: Request<v1::CreateContainerRequest>,
     ) -> Result<Response<v1::CreateContainerAnswer>, Status> {
-        let v1::CreateContainerRequest { name, spec } = request.into_inner();
+        let v1::CreateContainerRequest {
+            name,
+            spec,
+            platform,
+        } = request.into_inner();
+        let platform =
+            skep_image::ImagePlatform::chosen(&platform).map_err(Status::invalid_argument)?;
         let spec: Result<StandaloneSpec, _> = wire::message(spec, "spec");
         let spec = spec.map_err(|error| Status::invalid_argument(error.to_string()))?;
         let id = self
             .0
-            .perform(move |engine| async move { engine.create(name, spec).await });
+            .perform(move |engine| async move { engine.create(name, spec, platform).await });
         let id = id.await?.to_string();
         Ok(Response::new(v1::CreateContainerAnswer { id }))
     }

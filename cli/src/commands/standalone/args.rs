@@ -175,6 +175,9 @@ pub struct CreateArgs {
         hide_possible_values = true
     )]
     pub pull: PullArg,
+    /// Platform of the image [default: the node's].
+    #[arg(long, value_name = "OS/ARCH")]
+    pub platform: Option<String>,
     /// Do not report a pull.
     #[arg(long, short)]
     pub quiet: bool,

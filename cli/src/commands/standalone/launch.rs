@@ -70,11 +70,13 @@ pub(super) async fn create(
 ) -> anyhow::Result<String> {
     let (name, cidfile) = (args.name.clone(), args.cidfile.clone());
     let (policy, quiet) = (args.pull, args.quiet);
+    let platform = args.platform.clone().unwrap_or_default();
     let spec = spec::build(args, attaches)?;
     skep_proto::validate::standalone(&spec)?;
     let request = v1::CreateContainerRequest {
         name: name.unwrap_or_default(),
         spec: Some((&spec).into()),
+        platform,
     };
     let Some(path) = cidfile else {
         return create_from(
@@ -126,7 +128,7 @@ async fn create_from(
     let pull = v1::PullRequest {
         name: image.to_owned(),
         auth: login::of_image(image)?.as_ref().map(v1::RegistryAuth::from),
-        platform: String::new(),
+        platform: request.platform.clone(),
         prefer_cluster: policy != PullArg::Always,
     };
     let response = client.images.clone().pull(pull).await;

@@ -35,6 +35,11 @@ pub(super) fn commit(swarm: &Swarm, client: &str) {
     );
     swarm.is("docker ps -af before=newest --format '{{.Names}}'", "copy");
     swarm.run(&on("tar cz root/seed | CLIENT cp - newest:/tmp; CLIENT cp newest:/tmp/root/seed/file - | grep -aq seeded"));
+    swarm.run(&on("CLIENT run --rm --platform linux saved:1 true"));
+    swarm.refuses(
+        &on("CLIENT run --pull never --platform linux/s390x saved:1 true"),
+        "No such image",
+    );
     swarm.prints(&on("CLIENT history saved:1"), "why");
     swarm.refuses(&on("CLIENT rmi saved:1"), "used by container");
     swarm.is(&on("CLIENT rmi -f saved:1"), "Untagged: saved:1");
