@@ -61,7 +61,6 @@ fn containers_run_in_and_out_of_a_cluster() {
     commits::events(&swarm);
     isolation::shared_namespaces(&swarm);
     isolation::remapped_users(&swarm);
-    isolation::services(&swarm);
     policies(&swarm);
     restarts_and_membership(&swarm);
     swarm.run("skep rm -fv $(skep ps -aq); skep rmi box");
@@ -333,6 +332,7 @@ fn restarts_and_membership(swarm: &Swarm) {
     lab.stop_daemon(NODE).unwrap();
     swarm.cluster.start(NODE);
     is_unharmed();
+    isolation::services(swarm);
     swarm.run("skep swarm leave --force");
     is_unharmed();
 

@@ -116,5 +116,5 @@ pub(super) fn services(swarm: &Swarm) {
         "8388608 remap",
     );
     swarm.run("skep service rm tuned; skep secret rm key");
-    swarm.until("skep ps -aq", "");
+    swarm.until("skep ps -aq --filter name=tuned", "");
 }
