@@ -119,7 +119,9 @@ pub async fn list(call: Call) -> Reply {
 
 pub async fn inspect(call: Call) -> Reply {
     let (network, _) = get(&call).await?;
-    if call.param("scope").is_some_and(|it| it != kind(&network).1) {
+    // Services can use `host` and `none`, so these are in both scopes.
+    let is_other = |scope| scope != kind(&network).1 && Predefined::of(network.id).is_none();
+    if call.param("scope").is_some_and(is_other) {
         return Err(Error::not_found(format!(
             "network {} not found in this scope",
             call.name
