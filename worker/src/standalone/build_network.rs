@@ -10,16 +10,19 @@ use skep_proto::ids::TaskId;
 use skep_proto::network::Predefined;
 use skep_proto::spec::{ContainerSpec, TaskSpec};
 use skep_proto::standalone::{NetworkMode, StandaloneOptions, StandaloneSpec};
+use tokio::runtime::Handle;
 
 use super::record::{History, Record};
 use super::{Engine, Entry, Error, Standalone, create, off_runtime, warn};
 use crate::exec::container::{node_address, node_resolv_conf};
 
 /// The place of a container on a network. The container is in no list, and never runs.
-struct Connection(Arc<Engine>, Arc<Entry>);
+struct Connection(Arc<Engine>, Arc<Entry>, Handle);
 
 impl Drop for Connection {
     fn drop(&mut self) {
+        // A step that fails drops it on the thread of its stage.
+        let _runtime = self.2.enter();
         let (engine, entry) = (Arc::clone(&self.0), Arc::clone(&self.1));
         self.0.spawn(Box::pin(async move {
             let (id, records) = (entry.id, engine.records.clone());
@@ -74,7 +77,11 @@ async fn connect(engine: Arc<Engine>, network: Option<String>) -> Result<Endpoin
         history: History::default(),
     };
     let mut request = create::request(id, &record.name, &record.spec);
-    let connection = Connection(Arc::clone(&engine), Entry::new(id, record));
+    let connection = Connection(
+        Arc::clone(&engine),
+        Entry::new(id, record),
+        Handle::current(),
+    );
     let records = engine.records.clone();
     let resolv_conf = off_runtime(move || {
         records.mark_leftover(id).map_err(Error::failed)?;
