@@ -301,8 +301,8 @@ fn credentials(swarm: &Swarm) {
 fn dissolve(swarm: &Swarm) {
     swarm.refuses("docker node rm node-3", "is up");
     swarm.on("node-3", "docker swarm leave");
-    networks::left(swarm);
     swarm.run("docker node rm --force node-3");
+    networks::left(swarm);
     swarm.until("docker node ls -q | wc -l", "2");
     swarm.prints("docker swarm leave --force; docker info", "Swarm: inactive");
 }

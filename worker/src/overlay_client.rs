@@ -82,8 +82,14 @@ impl OverlayClient {
         self.manager().is_some()
     }
 
-    /// Returns a client for the current manager that outlasts the sessions.
-    pub(crate) fn pinned(&self) -> Self {
+    /// Returns a client that outlasts the sessions, for a node that leaves. If it has addresses to free, it waits for a
+    /// session first.
+    pub(crate) async fn pinned(&self, has_grants: bool) -> Self {
+        if has_grants {
+            let mut session = self.session.clone();
+            let opened = async { session.wait_for(Option::is_some).await.is_ok() };
+            let _ = timeout(ATTEMPT_TIMEOUT, opened).await;
+        }
         Self {
             last: self.manager(),
             ..self.clone()

@@ -29,6 +29,7 @@ use crate::exec::container::ContainerExec;
 use crate::exec::containers;
 use crate::members::Members;
 use crate::node_network::{AgentClaim, NodeNetwork};
+use crate::overlay_client::grants;
 use crate::report::Outbox;
 use crate::session::address::OwnAddress;
 use crate::session::{ClusterInfo, Session};
@@ -365,12 +366,10 @@ impl Worker {
     /// # Errors
     /// When something cannot be removed.
     pub async fn leave(self) -> Result<(), WorkerError> {
-        let managers = self.network.0.pinned();
-        let view = self
-            .agent
-            .netd()
-            .upgrade()
-            .and_then(|it| it.assigned_view());
+        let netd = self.agent.netd().upgrade();
+        let view = netd.and_then(|it| it.assigned_view());
+        let held = view.map_or_else(Vec::new, |(me, view)| grants(me, &view));
+        let managers = self.network.0.pinned(!held.is_empty()).await;
         self.session.abort();
         self.drills.stop().await;
         let containers = self.containers().all();
@@ -379,11 +378,7 @@ impl Worker {
         if !self.agent.give_up(timeout).await {
             tracing::warn!("some tasks did not end in {timeout:?}");
         }
-        if let Some((me, view)) = view {
-            managers
-                .release(crate::overlay_client::grants(me, &view))
-                .await;
-        }
+        managers.release(held).await;
         self.agent.stop().await;
         let Self {
             agent,

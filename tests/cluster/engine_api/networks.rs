@@ -128,7 +128,7 @@ pub fn overlays(swarm: &Swarm) {
     swarm.on("node-3", "skep network connect open far");
 }
 
-/// Follows [`overlays`], once `node-3` has left the cluster.
+/// Follows [`overlays`], once `node-3` has left the cluster and was removed.
 pub fn left(swarm: &Swarm) {
     let interfaces = swarm.on("node-3", "skep exec far busybox ip -o -4 address | wc -l");
     assert_eq!(interfaces, "2", "loopback and egress");
