@@ -51,6 +51,7 @@ fn containers_run_in_and_out_of_a_cluster() {
         life_cycle(&swarm, client);
         volumes(&swarm, client);
         files(&swarm, client);
+        refused_copies(&swarm, client);
         commits::commit(&swarm, client);
         isolation::resources(&swarm, client);
         networks(&swarm, client);
@@ -173,6 +174,29 @@ fn files(swarm: &Swarm, client: &str) {
     swarm.is(
         &on("CLIENT export files | tar t | grep -E '^(vol|seed|proc)'; CLIENT rm -v files"),
         "proc/\nseed/\nvol/\nfiles",
+    );
+}
+
+/// A copy that the container would not see is an error.
+fn refused_copies(swarm: &Swarm, client: &str) {
+    swarm.run(&format!(
+        "echo old > mounted; echo new > given
+         {client} create --name target -v $PWD/mounted:/mounted -v $PWD:/ro:ro --tmpfs /t -v /t/kept box sleep 999
+         {client} cp given target:/t/kept"
+    ));
+    let refuses =
+        |path: &str, reason| swarm.refuses(&format!("{client} cp given target:{path}"), reason);
+    refuses("/t", "/t/given: it is on a tmpfs");
+    refuses("/dev/shm", "tmpfs");
+    refuses("/etc/hosts", "mount point");
+    swarm.run(&format!(
+        "{client} start target; {client} cp given target:/t"
+    ));
+    refuses("/mounted", "mount point");
+    refuses("/ro", "/ro/given: Read-only");
+    swarm.is(
+        "skep exec target cat /mounted /t/given /t/kept/given; skep rm -fv target",
+        "old\nnew\nnew\ntarget",
     );
 }
 

@@ -16,7 +16,7 @@ use std::os::fd::OwnedFd;
 use std::os::unix::ffi::OsStrExt;
 use std::path::{Path, PathBuf};
 
-use rustix::fs::{AtFlags, Mode, OFlags, ResolveFlags, Stat};
+use rustix::fs::{AtFlags, Dev, Mode, OFlags, ResolveFlags, Stat};
 use rustix::io::Errno;
 
 use ids::Ids;
@@ -31,7 +31,12 @@ const CAPABILITY_RECORD: &str = "SCHILY.xattr.security.capability";
 
 /// A directory that paths cannot leave. A path that ends in a slash follows a link; any other names the link itself.
 #[derive(Debug)]
-pub struct Root(OwnedFd, Ids);
+pub struct Root {
+    directory: OwnedFd,
+    ids: Ids,
+    /// The file systems whose content is about to be discarded.
+    discarded: Vec<Dev>,
+}
 
 fn at(path: &Path, error: &io::Error) -> io::Error {
     io::Error::new(error.kind(), format!("{}: {error}", path.display()))
@@ -55,20 +60,35 @@ impl Root {
         let flags = OFlags::PATH | OFlags::DIRECTORY | OFlags::CLOEXEC;
         let opened = rustix::fs::open(path, flags, Mode::empty());
         let opened = opened.map_err(|errno| at(path, &errno.into()))?;
-        Ok(Self(opened, Ids::default()))
+        Ok(Self {
+            directory: opened,
+            ids: Ids::default(),
+            discarded: Vec::new(),
+        })
     }
 
     /// Makes archives have the ids of a user namespace, given the host's ids for its users and groups from 0 on.
     #[must_use]
     pub fn remapped(self, users: Range<u32>, groups: Range<u32>) -> Self {
-        Self(self.0, Ids { users, groups })
+        let ids = Ids { users, groups };
+        Self { ids, ..self }
+    }
+
+    /// Refuses to extract into the tmpfs mounts of a stopped container, which its next start creates anew.
+    #[must_use]
+    pub fn without_tmpfs(self, mount_points: &[PathBuf]) -> Self {
+        let found = mount_points
+            .iter()
+            .map(|path| self.directory(path).and_then(rustix::fs::fstat));
+        let discarded = found.flatten().map(|it| it.st_dev).collect();
+        Self { discarded, ..self }
     }
 
     fn directory(&self, path: &Path) -> Result<OwnedFd, Errno> {
         let flags = OFlags::PATH | OFlags::DIRECTORY | OFlags::CLOEXEC;
         let resolve = ResolveFlags::IN_ROOT | ResolveFlags::NO_MAGICLINKS;
         crate::resolve::openat2(
-            &self.0,
+            &self.directory,
             Path::new("/").join(path),
             flags,
             Mode::empty(),

@@ -7,6 +7,7 @@ use std::os::unix::fs::{FileTypeExt, MetadataExt};
 use std::path::{Path, PathBuf};
 
 use skep_fs::layers::merged_at;
+use skep_proto::spec::{Mount, MountSource};
 use skep_runtime::runtime::Container;
 
 use super::run::create_sources;
@@ -36,21 +37,22 @@ pub(crate) enum Change {
 
 impl Engine {
     /// Runs blocking work with a run of the container. If it has none, one is created and never started, which mounts its
-    /// root and its volumes exactly as a start would.
+    /// root and its volumes exactly as a start would. The work then also gets the mount points whose content ends with it.
     pub(crate) async fn with_run<T: Send + 'static>(
         &self,
         entry: &Entry,
-        work: Box<dyn FnOnce(Container) -> T + Send>,
+        work: Box<dyn FnOnce(Container, Vec<PathBuf>) -> T + Send>,
     ) -> Result<T, Error> {
         let turn = entry.live_turn().await?;
         if let Some(run) = entry.run() {
             drop(turn);
-            return tokio::task::spawn_blocking(move || work(run))
+            return tokio::task::spawn_blocking(move || work(run, Vec::new()))
                 .await
                 .map_err(Error::failed);
         }
+        let tmpfs = tmpfs_targets(&entry.record().mounts);
         let done = match self.create_idle_run(entry).await {
-            Ok(run) => tokio::task::spawn_blocking(move || work(run))
+            Ok(run) => tokio::task::spawn_blocking(move || work(run, tmpfs))
                 .await
                 .map_err(Error::failed),
             Err(error) => Err(error),
@@ -98,6 +100,18 @@ impl Engine {
         });
         compared.await.map_err(Error::failed)?
     }
+}
+
+/// Returns where a container with these mounts has a tmpfs of its own.
+fn tmpfs_targets(mounts: &[Mount]) -> Vec<PathBuf> {
+    let standard = ["/dev", "/dev/shm"].map(PathBuf::from).into_iter();
+    let standard = standard.filter(|path| !mounts.iter().any(|it| path.starts_with(&it.target)));
+    let own = mounts
+        .iter()
+        .filter(|it| matches!(it.source, MountSource::Tmpfs { .. }));
+    standard
+        .chain(own.map(|it| PathBuf::from(&it.target)))
+        .collect()
 }
 
 fn is_whiteout(about: &fs::Metadata) -> bool {

@@ -1,7 +1,7 @@
 //! The RPC service that copies files from and to containers.
 
 use std::io::{self, BufWriter, Read, Write};
-use std::path::Path;
+use std::path::{Path, PathBuf};
 
 use futures_util::{StreamExt, stream};
 use skep_fs::archive::{Mounts, Owners, Root};
@@ -64,9 +64,9 @@ fn as_root_of<T: Send>(ids: IdMap, work: impl FnOnce() -> io::Result<T> + Send) 
 }
 
 /// Does blocking work in the root of a container.
-fn in_root<T: Send>(run: &Container, work: Work<T>) -> Result<T, Status> {
+fn in_root<T: Send>(run: &Container, tmpfs: &[PathBuf], work: Work<T>) -> Result<T, Status> {
     let path = format!("/proc/{}/root", run.pid().unwrap_or_default());
-    let root = Root::open(Path::new(&path));
+    let root = Root::open(Path::new(&path)).map(|it| it.without_tmpfs(tmpfs));
     // Checked after each step: the PID of a container that has exited may be another process's, and its mounts are gone.
     let check = || match run.ended() {
         Some(_) => Err(Status::failed_precondition(
@@ -98,11 +98,10 @@ impl StandaloneService {
         work: Work<T>,
     ) -> Result<T, Status> {
         let found = self.0.find(reference);
-        let work: Box<dyn FnOnce(Container) -> Result<T, Status> + Send> =
-            Box::new(move |run| in_root(&run, work));
+        let work = Box::new(move |run: Container, tmpfs: Vec<PathBuf>| in_root(&run, &tmpfs, work));
         match found.map_err(|error| Status::not_found(error.to_string()))? {
             Found::Task(run) => {
-                let done = tokio::task::spawn_blocking(move || work(run)).await;
+                let done = tokio::task::spawn_blocking(move || work(run, Vec::new())).await;
                 done.map_err(|_| Status::unavailable("the daemon is shutting down"))?
             }
             Found::Standalone(entry) => {

@@ -138,7 +138,7 @@ async fn download(
         Owners::Current
     };
     let unpacked = tokio::task::spawn_blocking(move || {
-        root.unpack(Path::new("/"), owners, &mut archive)?;
+        root.unpack(Path::new(""), owners, &mut archive)?;
         // The daemon reports a failure after the end of the archive.
         io::copy(&mut archive, &mut io::sink())
     });

@@ -58,7 +58,7 @@ impl Root {
         let mut packer = Packer {
             archive: tar::Builder::new(output),
             mounts,
-            ids: self.1.clone(),
+            ids: self.ids.clone(),
             links: BTreeMap::new(),
         };
         let (directory, own) = self.locate(path).map_err(|errno| at(path, &errno.into()))?;

@@ -9,7 +9,8 @@ use std::path::{Component, Path, PathBuf};
 use std::sync::atomic::{AtomicU64, Ordering};
 
 use rustix::fs::{
-    self, AtFlags, FileType, Gid, Mode, OFlags, Timespec, Timestamps, Uid, XattrFlags,
+    self, AtFlags, FileType, Gid, Mode, OFlags, StatxAttributes, StatxFlags, Timespec, Timestamps,
+    Uid, XattrFlags,
 };
 use rustix::io::Errno;
 use tar::{EntryType, Header};
@@ -49,7 +50,7 @@ impl Attributes {
             Owners::Current => (None, 0o1777),
         };
         let owner = owner.map(|it| {
-            root.1
+            root.ids
                 .to_host(it)
                 .ok_or_else(|| invalid("its owner is out of range"))
         });
@@ -132,7 +133,7 @@ impl Root {
             if path.as_os_str().is_empty() || kind.is_pax_global_extensions() {
                 continue;
             }
-            let failed = |error| at(&path, &error);
+            let failed = |error| at(&target.join(&path), &error);
             let attributes = Attributes::of(entry.header(), owners, self).map_err(failed)?;
             unpacker
                 .add(&path, &mut entry, &attributes)
@@ -141,13 +142,13 @@ impl Root {
         }
         // Last, since writing to a directory changes its time, and its mode may forbid that.
         for (path, attributes) in directories.iter().rev() {
+            let whole = target.join(path);
             let set = || -> io::Result<()> {
-                let whole = target.join(path);
                 let (directory, name) = self.locate(&whole)?;
                 let flags = OFlags::DIRECTORY | OFlags::NOFOLLOW | OFlags::CLOEXEC;
                 attributes.set(&fs::openat(directory, name, flags, Mode::empty())?.into())
             };
-            set().map_err(|error| at(path, &error))?;
+            set().map_err(|error| at(&whole, &error))?;
         }
         Ok(())
     }
@@ -182,11 +183,30 @@ impl Unpacker<'_> {
         attributes: &Attributes,
     ) -> io::Result<()> {
         let (directory, name) = (self.parent(path)?, path.file_name().unwrap_or_default());
-        let existing = fs::statat(&directory, name, AtFlags::SYMLINK_NOFOLLOW).ok();
-        let existing =
-            existing.map(|it| FileType::from_raw_mode(it.st_mode) == FileType::Directory);
+        let found = fs::statx(
+            &directory,
+            name,
+            AtFlags::SYMLINK_NOFOLLOW,
+            StatxFlags::TYPE,
+        )
+        .ok();
+        let existing = found.map(|it| FileType::from_raw_mode(it.stx_mode.into()).is_dir());
         match (entry.header().entry_type().is_dir(), existing) {
             (true, Some(true)) => return Ok(()),
+            // A rename from another mount namespace would succeed, and detach the mount.
+            (_, Some(false))
+                if found
+                    .is_some_and(|it| it.stx_attributes.contains(StatxAttributes::MOUNT_ROOT)) =>
+            {
+                return Err(invalid(
+                    "it is a mount point and cannot be replaced; change the mount's source, or write to it with exec",
+                ));
+            }
+            _ if self.root.discarded.contains(&fs::fstat(&directory)?.st_dev) => {
+                return Err(invalid(
+                    "it is on a tmpfs, which is empty at each start; start the container first",
+                ));
+            }
             (true, None) => {
                 return Ok(fs::mkdirat(&directory, name, attributes.mode | Mode::RWXU)?);
             }
@@ -258,7 +278,7 @@ impl Unpacker<'_> {
         for record in entry.pax_extensions()?.into_iter().flatten().flatten() {
             if self.owners == Owners::Archive && record.key_bytes() == CAPABILITY_RECORD.as_bytes()
             {
-                let value = self.root.1.capability_to_host(record.value_bytes());
+                let value = self.root.ids.capability_to_host(record.value_bytes());
                 fs::fsetxattr(&file, CAPABILITY, &value, XattrFlags::empty())?;
             }
         }
