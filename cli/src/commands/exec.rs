@@ -1,8 +1,9 @@
 //! `skep task exec` and `skep container exec`: runs a command in a container, attached to this terminal.
 
 pub mod args;
+mod printer;
 
-use std::io::{self, IsTerminal, Write};
+use std::io::{self, IsTerminal};
 use std::process::ExitCode;
 
 use anyhow::Context;
@@ -13,7 +14,7 @@ use skep_proto::wire::v1::exec_output::What as Out;
 use tokio::signal::unix::{Signal, SignalKind, signal};
 use tokio::sync::mpsc;
 use tokio_stream::wrappers::ReceiverStream;
-use tonic::{Response, Status, Streaming};
+use tonic::{Response, Streaming};
 
 use super::client::{Client, rpc_error};
 use super::service::container::{read_entries, with_value};
@@ -22,6 +23,7 @@ pub use crate::compat::in_commands_exec::*;
 use crate::output;
 use crate::terminal::{self, RawMode};
 use args::ExecArgs;
+pub(super) use printer::Printer;
 
 /// The capacity of the send queue.
 const SEND_QUEUE: usize = 4;
@@ -68,7 +70,9 @@ pub async fn run(client: &Client, args: ExecArgs, place: ExecScope) -> anyhow::R
     // The guard restores the terminal on every return path.
     let _raw = (tty && interactive).then(RawMode::begin).transpose()?;
     let session = Session::new(sender, detach_keys, tty, true)?;
-    session.run(outputs, interactive).await
+    session
+        .run(outputs, interactive, Printer::new(true, true))
+        .await
 }
 
 fn start(args: ExecArgs) -> anyhow::Result<v1::ExecStart> {
@@ -174,6 +178,7 @@ impl Session {
         mut self,
         mut outputs: Streaming<v1::ExecOutput>,
         interactive: bool,
+        mut printer: Printer,
     ) -> anyhow::Result<ExitCode> {
         let mut typed = interactive.then(terminal::input);
         if !interactive {
@@ -183,8 +188,8 @@ impl Session {
             let mut caught = None;
             tokio::select! {
                 output = outputs.message() => {
-                    if let Some(ended) = shown(output)? {
-                        return Ok(ended);
+                    if let Some(ended) = printer.print(output)? {
+                        return Ok(code(ended));
                     }
                 }
                 bytes = next(&mut typed, &self.sender) => match bytes {
@@ -258,27 +263,6 @@ async fn next(
     // This fails once the process has exited, which the output stream reports.
     drop(to.reserve_many(2).await);
     typed.recv().await
-}
-
-/// Writes the process's output, and returns its exit code if it has exited.
-fn shown(output: Result<Option<v1::ExecOutput>, Status>) -> anyhow::Result<Option<ExitCode>> {
-    let write = |mut to: Box<dyn Write>, bytes: &[u8]| {
-        match to.write_all(bytes).and_then(|()| to.flush()) {
-            // A caller that has closed the pipe still needs the exit code.
-            Err(error) if error.kind() == io::ErrorKind::BrokenPipe => Ok(()),
-            other => other,
-        }
-    };
-    let output = output.map_err(|status| rpc_error(&status))?;
-    let output = output.context("the connection to the daemon ended before the command exited")?;
-    match output.what {
-        Some(Out::Output(bytes)) => write(Box::new(io::stdout().lock()), &bytes)?,
-        Some(Out::Errors(bytes)) => write(Box::new(io::stderr().lock()), &bytes)?,
-        Some(Out::Exit(exit)) => return Ok(Some(code(exit.code))),
-        Some(Out::Failure(failure)) => anyhow::bail!(failure.reason),
-        Some(Out::Started(_)) | None => {}
-    }
-    Ok(None)
 }
 
 #[cfg(test)]

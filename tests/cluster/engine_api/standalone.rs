@@ -59,6 +59,7 @@ fn containers_run_in_and_out_of_a_cluster() {
     }
     super::networks::bridges(&swarm);
     terminals(&swarm);
+    unwritable_output(&swarm);
     commits::events(&swarm);
     isolation::shared_namespaces(&swarm);
     isolation::remapped_users(&swarm);
@@ -76,6 +77,10 @@ fn streams(swarm: &Swarm, client: &str) {
         &format!("{run} box sh -c 'printf a; printf b >&2' 2> err; echo; cat err"),
         "a\nb",
     );
+    swarm.is(
+        &format!("{run} -a STDERR box sh -c 'echo a; echo b >&2' 2>&1"),
+        "b",
+    );
     // Far more than the pipes hold, in both directions, and not text.
     swarm.run(&format!(
         "head -c 5000000 /dev/urandom > in; {run} -i box cat < in | cmp - in"
@@ -90,6 +95,18 @@ fn streams(swarm: &Swarm, client: &str) {
         swarm.exits(&format!("{run} {command}"), code);
     }
     swarm.until(&format!("{client} ps -aq"), "");
+}
+
+fn unwritable_output(swarm: &Swarm) {
+    let piped = |command: &str| format!("{{ {command} || echo $? > code; }} | head -n 1; cat code");
+    swarm.is(
+        &piped("skep run --name loud box sh -c 'while sleep 0.05; do echo y; done'"),
+        "y\n141",
+    );
+    swarm.is(&piped("skep exec loud yes"), "y\n141");
+    swarm.exits("skep run --rm box echo lost > /dev/full", 1);
+    swarm.run("skep rm -f loud");
+    swarm.until("skep ps -aq", "");
 }
 
 fn life_cycle(swarm: &Swarm, client: &str) {

@@ -2,7 +2,7 @@
 
 use std::path::PathBuf;
 
-use clap::{Arg, ArgAction, Args, Subcommand};
+use clap::{Arg, ArgAction, Args, Subcommand, ValueEnum};
 use skep_proto::spec::{Mount, ResourceChange};
 use skep_proto::standalone::Restart;
 
@@ -90,6 +90,17 @@ pub struct SessionArgs {
     pub sig_proxy: bool,
 }
 
+/// A standard stream.
+#[derive(ValueEnum, Clone, Copy, PartialEq, Eq, Debug)]
+pub enum Stream {
+    /// The input; it needs --interactive.
+    Stdin,
+    /// The output.
+    Stdout,
+    /// The error output.
+    Stderr,
+}
+
 /// Arguments of `skep run`.
 #[derive(Args, Debug)]
 #[command(
@@ -99,6 +110,16 @@ pub struct RunArgs {
     /// Run in the background and print the container's ID.
     #[arg(long, short)]
     pub detach: bool,
+    /// Attach only to this stream, and to stdin with -i; repeat it for several [default: stdout, stderr].
+    #[arg(
+        long,
+        short,
+        value_enum,
+        ignore_case = true,
+        value_name = "STREAM",
+        conflicts_with = "detach"
+    )]
+    pub attach: Vec<Stream>,
     /// Options of the attached client.
     #[command(flatten)]
     pub session: SessionArgs,

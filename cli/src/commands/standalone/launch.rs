@@ -7,10 +7,10 @@ use anyhow::{Context, bail, ensure};
 use skep_proto::wire::v1;
 use tonic::Code;
 
-use super::args::{AttachArgs, CreateArgs, RunArgs, SessionArgs, StartArgs};
+use super::args::{AttachArgs, CreateArgs, RunArgs, SessionArgs, StartArgs, Stream};
 use super::spec;
 use crate::commands::client::{Client, rpc_error};
-use crate::commands::exec::{self, Session};
+use crate::commands::exec::{self, Printer, Session};
 use crate::commands::image::args::PullArg;
 use crate::commands::objects::for_each;
 use crate::terminal::RawMode;
@@ -23,6 +23,8 @@ pub const NOT_STARTED: u8 = 125;
 #[derive(Clone, Copy)]
 struct Streams {
     input: bool,
+    output: bool,
+    errors: bool,
     tty: bool,
 }
 
@@ -53,12 +55,18 @@ async fn create_and_start(client: &Client, args: RunArgs) -> anyhow::Result<Exit
             .await?
             .map_or(ExitCode::SUCCESS, exec::failed));
     }
+    let has = |stream| args.attach.is_empty() || args.attach.contains(&stream);
     let streams = Streams {
         input: args.create.interactive,
+        output: has(Stream::Stdout),
+        errors: has(Stream::Stderr),
         tty: args.create.tty,
     };
     let streams = streams.check()?;
     let id = create(client, args.create, true).await?;
+    if !streams.output && !streams.errors {
+        output::line(&id)?;
+    }
     follow(client, id, streams, args.session, true).await
 }
 
@@ -182,7 +190,8 @@ async fn follow(
     let _raw = (streams.tty && streams.input)
         .then(RawMode::begin)
         .transpose()?;
-    session.run(outputs, streams.input).await
+    let printer = Printer::new(streams.output, streams.errors);
+    session.run(outputs, streams.input, printer).await
 }
 
 /// Returns a container, and the streams that it offers to a client that wants its input or not.
@@ -198,6 +207,8 @@ async fn look_up(
     let options = entry.standalone.as_ref().and_then(|it| it.options.as_ref());
     let streams = Streams {
         input: input && options.is_some_and(|it| it.open_stdin),
+        output: true,
+        errors: true,
         tty: details
             .spec
             .and_then(|it| it.container)
