@@ -110,7 +110,11 @@ impl Local for LocalService {
         control::validate_init_spec(&wanted.spec)?;
         let listen = address(message.listen, "listen")?
             .ok_or_else(|| Status::invalid_argument("listen: is missing"))?;
-        let made = run_to_completion(async move { node.init(advertise, listen, wanted).await });
+        let made = run_to_completion(async move {
+            let created = node.init(advertise, listen, wanted).await?;
+            node.publish_local_names(true).await;
+            Ok(created)
+        });
         Ok(Response::new(initialized(made.await?)))
     }
 
@@ -153,8 +157,11 @@ impl Local for LocalService {
         let (node, token) = (self.node.clone(), message.token);
         let wanted = (message.labels, availability(message.availability)?);
         let joined = run_to_completion(async move {
-            node.join(&token, managers, (advertise, listen), wanted)
-                .await
+            let joined = node
+                .join(&token, managers, (advertise, listen), wanted)
+                .await?;
+            node.publish_local_names(false).await;
+            Ok(joined)
         });
         let joined = joined.await?;
         Ok(Response::new(v1::JoinClusterAnswer {

@@ -1,7 +1,10 @@
 //! Image load and import: stores images on this node and publishes their names to the cluster.
 
+use std::convert::Infallible;
 use std::sync::Arc;
+use std::time::Duration;
 
+use anyhow::Context;
 use skep_image::{ImageConfig, ImagePlatform, Loaded, Store};
 use skep_proto::ids::RequestId;
 use skep_proto::image::{Digest, Image};
@@ -9,8 +12,12 @@ use skep_proto::wire::WireId;
 use skep_proto::wire::v1;
 use skep_proto::wire::v1::control_client::ControlClient;
 use skep_worker::Worker;
+use tokio::time::{Instant, timeout_at};
 
 use super::state::{Node, Phase};
+
+/// How long `swarm init` and `swarm join` spend on the node's image names.
+const PUBLISH_TIMEOUT: Duration = Duration::from_secs(15);
 
 /// What an image name must refer to for the cluster to remove it.
 pub(super) enum NameTarget {
@@ -88,12 +95,12 @@ impl Node {
         Ok(tokio::task::spawn_blocking(move || act(&store)).await??)
     }
 
-    /// Tags images in this node's store.
+    /// Gives images in this node's store the names that a user chose.
     pub(super) async fn name_images(&self, images: &[Image]) -> anyhow::Result<()> {
         let images = images.to_vec();
         let name = move |store: &Store| {
             let mut images = images.iter().filter(|image| !image.name.is_empty());
-            images.try_for_each(|image| store.set_name(&image.name, image.digest))
+            images.try_for_each(|image| store.set_local_name(&image.name, image.digest))
         };
         self.on_store(name).await
     }
@@ -104,6 +111,35 @@ impl Node {
             return Ok(());
         }
         self.publish(images).await
+    }
+
+    /// Publishes the names that users gave on this node before it created or joined its cluster. Those of a node that joins
+    /// count as a worker's, so that they change nothing about the images that the cluster uses already.
+    pub(crate) async fn publish_local_names(&self, is_founder: bool) {
+        let found = self.on_store(|store| Ok::<_, Infallible>(store.local_names()));
+        let (found, deadline) = (
+            found.await.unwrap_or_default(),
+            Instant::now() + PUBLISH_TIMEOUT,
+        );
+        for (name, held) in found {
+            let images = [Image {
+                name,
+                digest: held.digest,
+                size: held.size,
+                named_by: None,
+            }];
+            let publish = async {
+                if is_founder {
+                    return self.publish(&images).await;
+                }
+                let phase = self.phase.lock().await;
+                publish_from_worker(phase.worker().context("the node has left")?, &images).await
+            };
+            let published = timeout_at(deadline, publish).await;
+            if let Err(error) = published.context("the leader does not respond").flatten() {
+                tracing::warn!(image = images[0].name, %error, "cannot publish an image name to the cluster; tag the image again to retry");
+            }
+        }
     }
 
     /// Removes a name from the cluster if it refers to `means`, and returns whether it did. Only a manager can do this.

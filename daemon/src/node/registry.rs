@@ -174,7 +174,9 @@ impl Node {
                 with_causes(&error)
             );
         }
-        self.name_images(std::slice::from_ref(&image)).await?;
+        let (name, digest) = (image.name.clone(), image.digest);
+        self.on_store(move |store| store.set_name(&name, digest))
+            .await?;
         Ok(PullOutcome { image, present })
     }
 

@@ -65,7 +65,7 @@ fn containers_run_in_and_out_of_a_cluster() {
     isolation::remapped_users(&swarm);
     policies(&swarm);
     restarts_and_membership(&swarm);
-    swarm.run("skep rm -fv $(skep ps -aq); skep rmi box");
+    swarm.run("skep rm -fv $(skep ps -aq); skep rmi box localhost/early");
     let left = "cd $(docker info -f '{{.DockerRootDir}}'); find standalone images/rootfs /run/skep -mindepth 1 \
                 -name '?*standalone*' && echo checked";
     swarm.until(left, "checked");
@@ -360,7 +360,7 @@ fn restarts_and_membership(swarm: &Swarm) {
     is_unharmed();
     swarm.is("skep wait late; skep rm late", "8\nlate");
 
-    swarm.run("skep swarm init; skep service create --name hello -p 9090:80 skep/hello");
+    swarm.run("skep tag box localhost/early; skep swarm init; skep service create --name hello -p 9090:80 skep/hello");
     is_unharmed();
     swarm.refuses("skep run --rm -p 9090:80 box true", "publishes it");
     swarm.refuses(

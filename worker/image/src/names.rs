@@ -5,7 +5,7 @@
 
 use std::collections::BTreeMap;
 use std::fs;
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 use std::sync::{Arc, MutexGuard, PoisonError};
 
 use serde::{Deserialize, Serialize};
@@ -26,6 +26,14 @@ struct Record {
     version: u32,
     name: String,
     digest: String,
+    /// A user gave the name on this node; it is not from a registry or another node.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    local: bool,
+}
+
+fn read_record(path: &Path) -> Option<Record> {
+    let record = serde_json::from_slice::<Record>(&fs::read(path).ok()?).ok();
+    record.filter(|record| record.version == VERSION)
 }
 
 fn key(name: &str, platform: &ImagePlatform) -> String {
@@ -63,9 +71,7 @@ impl Store {
     pub(super) fn read_names(&self) -> Result<BTreeMap<String, Digest>, ImageError> {
         let mut names = BTreeMap::new();
         for path in entries(&self.root().join("names"))? {
-            let record = fs::read(&path).ok();
-            let record = record.and_then(|bytes| serde_json::from_slice::<Record>(&bytes).ok());
-            let record = record.filter(|record| record.version == VERSION);
+            let record = read_record(&path);
             let named = record.and_then(|it| Some((it.name, it.digest.parse::<Digest>().ok()?)));
             if named.is_none() {
                 tracing::warn!(path = %path.display(), "cannot read an image's name: restore or remove the file");
@@ -80,12 +86,32 @@ impl Store {
     /// # Errors
     /// Fails if the image is not in the store.
     pub fn set_name(&self, name: &str, digest: Digest) -> Result<(), ImageError> {
+        self.write_name(name, digest, false)
+    }
+
+    /// Like [`Self::set_name`], for a name that a user gives on this node, as with a build, a load or a tag.
+    pub fn set_local_name(&self, name: &str, digest: Digest) -> Result<(), ImageError> {
+        self.write_name(name, digest, true)
+    }
+
+    /// Returns the images of this node's platform that have a name from [`Self::set_local_name`]. Blocks.
+    pub fn local_names(&self) -> Vec<(String, Arc<StoredImage>)> {
+        let names = self.by_name().clone().into_iter();
+        names
+            .filter(|(key, _)| read_record(&self.name_path(key)).is_some_and(|it| it.local))
+            .filter_map(|(key, digest)| Some((key, self.image(&digest)?)))
+            .filter(|(_, image)| image.platform.is_own())
+            .collect()
+    }
+
+    fn write_name(&self, name: &str, digest: Digest, local: bool) -> Result<(), ImageError> {
         let image = self.image(&digest).ok_or(ImageError::Absent(digest))?;
         let name = &key(name, &image.platform);
         let record = Record {
             version: VERSION,
             name: name.to_owned(),
             digest: digest.to_string(),
+            local,
         };
         let bytes = serde_json::to_vec(&record).map_err(|error| malformed("a name", error))?;
         let _guard = self.naming();

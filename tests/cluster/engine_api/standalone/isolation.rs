@@ -100,12 +100,13 @@ pub(super) fn remapped_users(swarm: &Swarm) {
     swarm.run("skep rm -f mapped; skep volume rm kept");
 }
 
+/// Its image got its name before the cluster was created.
 pub(super) fn services(swarm: &Swarm) {
     swarm.run(
-        "skep image import root.tar tuned; echo hidden | skep secret create key -
+        "echo hidden | skep secret create key -
          skep service create --name tuned --userns remap --cpuset-cpus 0 --limit-memory 32m --memory-swap 8m --limit-pids 20 \
              --secret source=key,uid=7,mode=0400 --user 7 --health-cmd 'cat /run/secrets/key' --health-interval 100ms \
-             --stop-signal KILL --update-monitor 100ms tuned sleep 999
+             --stop-signal KILL --update-monitor 100ms localhost/early sleep 999
          docker service update -d --label-add a=b tuned",
     );
     let task = "$(skep ps -q --filter name=tuned)";
