@@ -231,15 +231,7 @@ fn status(error: BuildError) -> Status {
 }
 
 fn options(message: v1::BuildOptions, tags: &[String]) -> Result<Options, String> {
-    for tag in tags {
-        if Reference::parse(tag)
-            .map_err(|it| it.to_string())?
-            .digest
-            .is_some()
-        {
-            return Err(format!("\"{tag}\": a tag name cannot contain a digest"));
-        }
-    }
+    tags.iter().try_for_each(|tag| Reference::check_tag(tag))?;
     let host = |text: &String| {
         let is_name = |name: &str| !name.is_empty() && !name.contains(char::is_whitespace);
         let pair = text

@@ -23,6 +23,7 @@ pub async fn commit(mut call: Call) -> Reply {
         changes: call.params("changes").map(str::to_owned).collect(),
         config: config.map(|it| it.to_string()).unwrap_or_default(),
         without_pause: call.param("pause").is_some() && !call.flag("pause"),
+        name: name.clone().unwrap_or_default(),
     };
     let image = call.backend.call(rpc::COMMIT_CONTAINER, &request).await;
     let reference = wire::digest(&image.map_err(conflict)?.digest, "digest")?.to_string();

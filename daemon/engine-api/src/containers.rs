@@ -1,6 +1,7 @@
 //! The containers of this node.
 
 use std::cmp::Ordering;
+use std::ops::RangeInclusive;
 
 use http::StatusCode;
 use serde_json::{Value, json};
@@ -163,15 +164,23 @@ fn shown_details(details: &v1::InspectContainerAnswer, access: Access) -> Result
     Ok(without_nulls(shown))
 }
 
-/// Whether a container publishes a port of `wanted`, such as `8080` or `8000-8080/udp`, on its node.
-fn publishes(container: &v1::ContainerEntry, wanted: &str) -> bool {
+/// Parses a `publish` filter, such as `8080` or `8000-8080/udp`.
+fn port_range(wanted: &str) -> Option<(RangeInclusive<u32>, &str)> {
     let (range, protocol) = wanted.split_once('/').unwrap_or((wanted, "tcp"));
     let (first, last) = range.split_once('-').unwrap_or((range, range));
-    let range = first.parse::<u32>().ok().zip(last.parse::<u32>().ok());
+    let port = |text: &str| text.parse::<u16>().ok().map(u32::from);
+    let range = port(first)?..=port(last)?;
+    (!range.is_empty() && matches!(protocol, "tcp" | "udp" | "sctp")).then_some((range, protocol))
+}
+
+/// Whether a container publishes a port of `wanted` on its node.
+fn publishes(container: &v1::ContainerEntry, wanted: &str) -> bool {
+    let Some((range, protocol)) = port_range(wanted) else {
+        return false;
+    };
     container.ports.iter().any(|port| {
         let is_udp = port.protocol() == v1::Protocol::Udp;
-        protocol == if is_udp { "udp" } else { "tcp" }
-            && range.is_some_and(|(first, last)| (first..=last).contains(&port.published))
+        protocol == if is_udp { "udp" } else { "tcp" } && range.contains(&port.published)
     })
 }
 
@@ -224,6 +233,11 @@ pub async fn list(call: Call) -> Reply {
             "dead",
         ],
     )?;
+    filters.check("health", &["starting", "healthy", "unhealthy", "none"])?;
+    filters.check_with("publish", "PORT[-PORT][/PROTOCOL]", &|it| {
+        port_range(it).is_some()
+    })?;
+    filters.check_with("exited", "an exit code", &|it| it.parse::<i32>().is_ok())?;
     let is_task = filters.flag("is-task")?;
     let limit = call
         .number::<i64>("limit")?

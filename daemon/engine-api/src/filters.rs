@@ -103,14 +103,19 @@ impl Filters {
 
     /// Fails if `key` has a value other than those in `allowed`.
     pub fn check(&self, key: &str, allowed: &[&str]) -> Result<()> {
-        match self
-            .values(key)
-            .iter()
-            .find(|it| !allowed.contains(&it.as_str()))
-        {
+        self.check_with(key, &allowed.join(", "), &|it| allowed.contains(&it))
+    }
+
+    /// Refuses a value that is not valid, and says what is `expected`.
+    pub fn check_with(
+        &self,
+        key: &str,
+        expected: &str,
+        is_valid: &dyn Fn(&str) -> bool,
+    ) -> Result<()> {
+        match self.values(key).iter().find(|it| !is_valid(it)) {
             Some(value) => Err(Error::invalid(format!(
-                "invalid filter '{key}={value}'; use {}",
-                allowed.join(", ")
+                "invalid filter '{key}={value}'; use {expected}"
             ))),
             None => Ok(()),
         }

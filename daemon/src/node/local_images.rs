@@ -96,10 +96,7 @@ impl Node {
     /// # Errors
     /// Fails if the image is not on this node or the name is invalid.
     pub async fn tag_image(&self, reference: &str, name: &str) -> anyhow::Result<()> {
-        let parsed = Reference::parse(name)?;
-        if parsed.digest.is_some() {
-            bail!("\"{name}\": a tag name cannot contain a digest");
-        }
+        Reference::check_tag(name).map_err(anyhow::Error::msg)?;
         let held = find(&self.store, reference)?;
         let image = Image {
             name: familiar(name),

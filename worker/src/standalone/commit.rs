@@ -5,6 +5,7 @@ use std::sync::Arc;
 
 use serde_json::{Map, Value, json};
 use skep_builder::ApplyChanges;
+use skep_image::registry::Reference;
 use skep_image::{ImageConfig, Store, StoredImage};
 use skep_proto::ids::TaskId;
 use skep_proto::image::Digest;
@@ -23,6 +24,12 @@ impl Engine {
         entry: &Entry,
         request: v1::CommitContainerRequest,
     ) -> Result<Arc<StoredImage>, Error> {
+        if !request.name.is_empty() {
+            Reference::check_tag(&request.name).map_err(|reason| Invalid {
+                field: "IMAGE",
+                reason,
+            })?;
+        }
         let _turn = entry.live_turn().await?;
         let (id, record) = (entry.id, entry.record());
         let inherited = self.shared.config.effective_config(&record);
@@ -52,6 +59,7 @@ impl Engine {
         let details = [
             ("comment", request.message),
             ("imageID", image.digest.to_string()),
+            ("imageRef", request.name),
         ];
         self.shared.publish_with(entry, "commit", &details);
         Ok(image)

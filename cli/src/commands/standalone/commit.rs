@@ -47,6 +47,7 @@ pub(super) async fn run(client: &Client, args: CommitArgs) -> anyhow::Result<Exi
         changes: args.change,
         config: String::new(),
         without_pause: !args.pause,
+        name: args.image.clone().unwrap_or_default(),
     };
     let response = client.standalone.clone().commit(request).await;
     let image = response.map_err(|status| rpc_error(&status))?.into_inner();

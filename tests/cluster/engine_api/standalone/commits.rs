@@ -10,6 +10,9 @@ pub(super) fn commit(swarm: &Swarm, client: &str) {
     ));
     swarm.until(&on("CLIENT logs edited"), "up");
     swarm.refuses(&on("CLIENT commit -c 'RUN true' edited"), "RUN");
+    let images = swarm.run("docker images -aq");
+    swarm.refuses("skep commit edited 'no name'", "no name");
+    swarm.is("docker images -aq", &images);
     swarm.run(&on(
         "CLIENT commit -m why -c 'LABEL by=commit' -c 'ENTRYPOINT [\"sh\", \"-c\"]' edited saved:1",
     ));
@@ -33,6 +36,7 @@ pub(super) fn commit(swarm: &Swarm, client: &str) {
         &on("CLIENT ps -f status=exited --format '{{.Names}}'"),
         "copy",
     );
+    swarm.refuses("docker ps -f publish=http", "invalid filter");
     swarm.is("docker ps -af before=newest --format '{{.Names}}'", "copy");
     swarm.run(&on("tar cz root/seed | CLIENT cp - newest:/tmp; CLIENT cp newest:/tmp/root/seed/file - | grep -aq seeded"));
     swarm.run(&on("CLIENT run --rm --platform linux saved:1 true"));

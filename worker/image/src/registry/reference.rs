@@ -28,6 +28,17 @@ pub struct ReferenceError {
 }
 
 impl Reference {
+    /// Checks that an image can be given this name.
+    ///
+    /// # Errors
+    /// Says why it cannot.
+    pub fn check_tag(name: &str) -> Result<(), String> {
+        match Self::parse(name).map_err(|it| it.to_string())?.digest {
+            Some(_) => Err(format!("\"{name}\": a tag name cannot contain a digest")),
+            None => Ok(()),
+        }
+    }
+
     /// Parses an image reference.
     ///
     /// # Errors
