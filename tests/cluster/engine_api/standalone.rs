@@ -128,6 +128,10 @@ fn life_cycle(swarm: &Swarm, client: &str) {
         "1\n2\nexited 3",
     );
     swarm.refuses("skep rmi box", "standalone");
+    swarm.run(&on(
+        "CLIENT run -d --rm --name brief box sleep 999; CLIENT exec brief touch /kept
+         CLIENT restart -t 0 brief; CLIENT exec brief ls /kept; CLIENT rm -f brief",
+    ));
 
     swarm.run(&on(
         "CLIENT run -d --name trap box sh -c 'trap \"exit 4\" TERM; echo up; sleep 999 & wait'",

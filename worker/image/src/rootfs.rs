@@ -44,7 +44,11 @@ impl Store {
         let place = self.rootfs_path(&task);
         files::make_directory(&place)?;
         let used = place.join(IMAGE_FILE);
-        fs::write(&used, image.to_string()).doing("write", &used)?;
+        let text = image.to_string();
+        // Truncating it would lose it on a full disk.
+        if !fs::read_to_string(&used).is_ok_and(|stored| stored == text) {
+            fs::write(&used, text).doing("write", &used)?;
+        }
         let directory = |name: &str| -> Result<PathBuf, ImageError> {
             let path = place.join(name);
             match fs::DirBuilder::new().mode(0o755).create(&path) {
@@ -60,6 +64,15 @@ impl Store {
             at: directory("root")?,
             image: held,
         })
+    }
+
+    /// Lets a root file system be mounted again after a volatile mount, which leaves a mark that forbids it.
+    pub fn clear_volatile_mark(&self, task: TaskId) -> Result<(), ImageError> {
+        files::remove_tree(
+            &self
+                .rootfs_path(&task.to_string())
+                .join("work/work/incompat"),
+        )
     }
 
     /// Removes a task's writable layer and ends its use of the image. Idempotent.

@@ -177,6 +177,8 @@ pub struct Bundle {
     pub log_path: Option<PathBuf>,
     /// Whether attached clients may write to its standard input, which is empty otherwise.
     pub input: bool,
+    /// Whether its overlay root need not survive a power failure. Unmounting any other syncs the whole file system below it.
+    pub volatile: bool,
     /// Whether other containers may join its IPC namespace.
     pub shares_ipc: bool,
     /// Its CPU weight in cgroup v2, in place of the one that its shares convert to.
@@ -258,6 +260,7 @@ impl ContainerPlan {
             log_compress: false,
             log_path: None,
             input: false,
+            volatile: false,
             shares_ipc: !matches!(self.namespaces.ipc, Ipc::Private | Ipc::None),
             cpu_weight: self.reserved_weight(),
         }

@@ -61,7 +61,7 @@ fn become_container(plan: &LaunchPlan, prepared: &Prepared) -> Result<(), Fault>
     if let Some((wanted, namespace)) = plan.users.as_ref().zip(namespace) {
         users::map_layers(wanted, namespace)?;
     }
-    let root = steps::mount_root(&plan.root)?;
+    let root = steps::mount_root(&plan.root, plan.root_volatile)?;
     let shared = |step: &Step| matches!(step, Step::Bind { propagation, .. } if *propagation == libc::MS_SHARED);
     let attacher = Attacher {
         root: root.as_fd(),

@@ -44,6 +44,8 @@ pub struct LaunchPlan {
     pub steps: Vec<Step>,
     /// True if the root mount becomes read-only after the steps.
     pub root_read_only: bool,
+    /// True if an overlay root is never synced to disk.
+    pub root_volatile: bool,
     /// The program that the child finally executes.
     pub program: Program,
     /// True if it gets its own pseudo-terminal for input and output.

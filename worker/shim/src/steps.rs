@@ -25,7 +25,7 @@ const OPTIONS_LIMIT: usize = 4096;
 const PROPAGATED_LIMIT: usize = skep_shim::plan::MAX_PROPAGATED_BINDS;
 
 /// Mounts the root in this namespace and returns a descriptor of it.
-pub fn mount_root(root: &Root) -> Result<OwnedFd, Fault> {
+pub fn mount_root(root: &Root, volatile: bool) -> Result<OwnedFd, Fault> {
     match root {
         Root::Directory(path) => {
             let copy = mount::copy(path, true).during(Operation::OpenRoot)?;
@@ -38,11 +38,11 @@ pub fn mount_root(root: &Root) -> Result<OwnedFd, Fault> {
             work,
             at,
         } => {
-            match new_overlay(lower, upper, work) {
+            match new_overlay(lower, upper, work, volatile) {
                 Ok(mounted) => attach_at(mounted.as_fd(), at)?,
                 // Kernels before 6.7 do not accept layers one by one.
                 Err(Errno(libc::EINVAL)) => {
-                    old_overlay(lower, (upper, work), at).during(Operation::MountRoot)?;
+                    old_overlay(lower, (upper, work, volatile), at).during(Operation::MountRoot)?;
                 }
                 Err(errno) => return Err(errno).during(Operation::MountRoot),
             }
@@ -51,17 +51,25 @@ pub fn mount_root(root: &Root) -> Result<OwnedFd, Fault> {
     }
 }
 
-fn new_overlay(lower: &[CString], upper: &CStr, work: &CStr) -> kernel::Result<OwnedFd> {
+fn new_overlay(
+    lower: &[CString],
+    upper: &CStr,
+    work: &CStr,
+    volatile: bool,
+) -> kernel::Result<OwnedFd> {
     let context = mount::begin(c"overlay")?;
     for layer in lower {
         mount::configure(context.as_fd(), c"lowerdir+", Some(layer))?;
     }
     mount::configure(context.as_fd(), c"upperdir", Some(upper))?;
     mount::configure(context.as_fd(), c"workdir", Some(work))?;
+    if volatile {
+        mount::configure(context.as_fd(), c"volatile", None)?;
+    }
     mount::finish(context.as_fd(), 0)
 }
 
-fn old_overlay(lower: &[CString], own: (&CStr, &CStr), at: &CStr) -> kernel::Result<()> {
+fn old_overlay(lower: &[CString], own: (&CStr, &CStr, bool), at: &CStr) -> kernel::Result<()> {
     let mut open: Layers = [const { None }; MAX_LAYERS];
     let mut text = [0; OPTIONS_LIMIT];
     mount::mount_overlay(at, old_options(lower, own, &mut open, &mut text)?)
@@ -72,7 +80,7 @@ fn old_overlay(lower: &[CString], own: (&CStr, &CStr), at: &CStr) -> kernel::Res
 /// namespace, as overlayfs requires.
 fn old_options<'t>(
     lower: &[CString],
-    (upper, work): (&CStr, &CStr),
+    (upper, work, volatile): (&CStr, &CStr, bool),
     open: &mut Layers,
     text: &'t mut [u8; OPTIONS_LIMIT],
 ) -> kernel::Result<&'t CStr> {
@@ -90,7 +98,8 @@ fn old_options<'t>(
         before = ":";
     }
     let (upper, work) = (upper.to_bytes(), work.to_bytes());
-    for part in [&b",upperdir="[..], upper, &b",workdir="[..], work] {
+    let flags: &[u8] = if volatile { b",volatile" } else { b"" };
+    for part in [&b",upperdir="[..], upper, &b",workdir="[..], work, flags] {
         rest.write_all(part).map_err(|_| too_long)?;
     }
     CStr::from_bytes_until_nul(text).map_err(|_| too_long)
@@ -433,11 +442,12 @@ mod tests {
         let lower = vec![path.clone(); MAX_LAYERS];
         let mut open: Layers = [const { None }; MAX_LAYERS];
         let mut text = [0; OPTIONS_LIMIT];
-        let options = old_options(&lower, (&path, &path), &mut open, &mut text).expect("options");
+        let options =
+            old_options(&lower, (&path, &path, true), &mut open, &mut text).expect("options");
         let options = options.to_str().expect("text");
         let (layers, own) = options.split_once(',').expect("two parts");
         assert_eq!(layers.matches("/proc/self/fd/").count(), MAX_LAYERS);
         let path = path.to_str().expect("text");
-        assert_eq!(own, format!("upperdir={path},workdir={path}"));
+        assert_eq!(own, format!("upperdir={path},workdir={path},volatile"));
     }
 }

@@ -38,7 +38,7 @@ use crate::volumes::Volumes;
 pub(crate) use files::{node_address, node_resolv_conf};
 use placeholders::Placeholders;
 pub(crate) use plan::{arguments as default_arguments, default_environment};
-pub(crate) use runs::RunStreams;
+pub(crate) use runs::RunOptions;
 use skep_image::registry::Registries;
 use skep_image::{Source, Store};
 use skep_runtime::blocking;

@@ -140,7 +140,7 @@ impl Engine {
 
     /// Removes a container, with its anonymous volumes if `volumes` is set.
     pub(crate) async fn remove(
-        &self,
+        self: &Arc<Self>,
         entry: &Entry,
         force: bool,
         volumes: bool,

@@ -238,7 +238,7 @@ impl Engine {
 
     /// Removes a container that does not run, in its turn. A failure leaves it to be removed again.
     pub(super) async fn remove_stopped(
-        &self,
+        self: &Arc<Self>,
         entry: &Entry,
         with_volumes: bool,
     ) -> Result<(), Error> {
@@ -253,8 +253,15 @@ impl Engine {
         })
         .await?;
         entry.change(|it| it.phase = Phase::Removing);
-        let (detached, discarded) = tokio::join!(self.disconnect(entry), self.discard(id));
-        detached.and(discarded)?;
+        if is_durable {
+            let (detached, discarded) = tokio::join!(self.disconnect(entry), self.discard(id));
+            detached.and(discarded)?;
+        } else {
+            // The client of `run --rm` waits for the exit code, and has no use for the files.
+            self.disconnect(entry).await?;
+            self.exec.release_claims(id).await?;
+            self.discard_later(id);
+        }
         lock(&self.shared.entries).remove(&id);
         lock(&self.shared.names).retain(|_, holder| *holder != id);
         lock(&entry.clients).clear();
@@ -262,6 +269,19 @@ impl Engine {
         self.shared.publish(entry, "destroy");
         entry.change(|it| it.phase = Phase::Removed);
         Ok(())
+    }
+
+    /// Deletes what is left of a container whose record is marked as removed. After a failure, the next daemon tries again.
+    pub(super) fn discard_later(self: &Arc<Self>, id: TaskId) {
+        let engine = Arc::clone(self);
+        self.spawn(Box::pin(async move {
+            warn(
+                id,
+                "cannot detach a removed container",
+                engine.netd.detach(id).await,
+            );
+            warn(id, "cannot finish a removal", engine.discard(id).await);
+        }));
     }
 
     /// Deletes all files of a container, its record last.

@@ -12,7 +12,7 @@ use skep_runtime::runtime::Container;
 
 use super::run::create_sources;
 use super::{Engine, Entry, Error, create, warn};
-use crate::exec::container::RunStreams;
+use crate::exec::container::RunOptions;
 
 /// What the runtime creates in every container.
 pub(super) const RUNTIME_FILES: [&str; 9] = [
@@ -78,13 +78,14 @@ impl Engine {
         request.spec.privileges.devices.clear();
         request.spec.cgroup = Default::default();
         (request.spec.namespaces.pid, request.spec.namespaces.ipc) = Default::default();
-        let streams = RunStreams {
+        let settings = RunOptions {
             log: self.shared.config.log_path(id),
             input: false,
+            volatile: false,
         };
         Ok(self
             .exec
-            .create_run(&request, &self.netd.host_netns(), streams)
+            .create_run(&request, &self.netd.host_netns(), settings)
             .await?)
     }
 

@@ -13,7 +13,7 @@ use std::str::FromStr;
 
 use prost::Message;
 use skep_proto::ids::TaskId;
-use skep_proto::spec::{Mount, PortSpec};
+use skep_proto::spec::{Mount, MountSource, PortSpec};
 use skep_proto::standalone::StandaloneSpec;
 use skep_proto::wire::{self, WireError, v1};
 
@@ -103,6 +103,12 @@ struct Stored {
 }
 
 impl Record {
+    /// Whether nothing that the container writes outlives it.
+    pub(super) fn is_disposable(&self) -> bool {
+        let is_kept = |it: &Mount| !it.read_only && !matches!(it.source, MountSource::Tmpfs { .. });
+        self.spec.options.auto_remove && !self.mounts.iter().any(is_kept)
+    }
+
     fn to_bytes(&self) -> Vec<u8> {
         let stored = Stored {
             name: self.name.clone(),

@@ -97,17 +97,7 @@ impl Engine {
                 tracing::error!(container.id = %id, error, "cannot read a container's record; leaving the container as it is until the record is restored, or replaced by the word \"removed\"");
                 return;
             }
-            Loaded::Removed => {
-                let engine = Arc::clone(self);
-                return self.spawn(Box::pin(async move {
-                    warn(
-                        id,
-                        "cannot detach a removed container",
-                        engine.netd.detach(id).await,
-                    );
-                    warn(id, "cannot finish a removal", engine.discard(id).await);
-                }));
-            }
+            Loaded::Removed => return self.discard_later(id),
         };
         self.recover_bridges(id, &record).await;
         let run = self.exec.container(id).ok();

@@ -9,7 +9,7 @@ use super::record::Record;
 use super::{Engine, Entry, Error, Phase, Status, create, lock, off_runtime, warn};
 use crate::clock::wall_now;
 use crate::exec::ExecError;
-use crate::exec::container::RunStreams;
+use crate::exec::container::RunOptions;
 
 /// Docker's delay before a restart. It doubles with each run that ends quickly.
 const FIRST_DELAY: Duration = Duration::from_millis(100);
@@ -109,13 +109,14 @@ impl Engine {
         let mut request = create::request(id, &record.name, &record.spec);
         let namespace = self.connect(entry, &mut request).await?;
         let owners = self.find_owners(&mut request)?;
-        let streams = RunStreams {
+        let settings = RunOptions {
             log: self.shared.config.log_path(id),
             input: options.open_stdin,
+            volatile: record.is_disposable(),
         };
         let run = self
             .exec
-            .create_run(&request, &namespace.path, streams)
+            .create_run(&request, &namespace.path, settings)
             .await?;
         owners.check()?;
         let sockets = self.netd.take_dns_sockets(id);

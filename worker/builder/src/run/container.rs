@@ -33,7 +33,9 @@ pub fn run(
 ) -> io::Result<()> {
     let (runtime, handle) = (job.shared.runtime()?, &job.waiter.handle);
     let (command, is_offline) = (plan.args.clone(), plan.network == Network::New);
-    let bundle = job.options.limits.bundle(plan).map_err(io::Error::other)?;
+    let mut bundle = job.options.limits.bundle(plan).map_err(io::Error::other)?;
+    // Its changes become durable as a layer.
+    bundle.volatile = true;
     let container = handle.block_on(runtime.create(&bundle)).map_err(failure)?;
     let not_started = |error: io::Error| match platform.is_own() {
         true => error,

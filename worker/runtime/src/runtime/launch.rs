@@ -129,6 +129,7 @@ fn build(bundle: &Bundle, around: PlanInputs<'_>) -> Result<LaunchPlan, PlanErro
             .as_ref()
             .and_then(|root| root.readonly())
             .unwrap_or(false),
+        root_volatile: bundle.volatile,
         program: program(process, around.filter)?,
         terminal: process.terminal().unwrap_or(false),
         input: bundle.input,

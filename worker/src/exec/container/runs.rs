@@ -14,12 +14,14 @@ use super::{ContainerExec, chain, mounts, off_runtime};
 use crate::exec::{ContainerRequest, ExecError};
 use crate::volumes::VolumeRequest;
 
-/// The standard streams of a run.
-pub(crate) struct RunStreams {
+/// The settings of a run that a task does not have.
+pub(crate) struct RunOptions {
     /// The log file that all runs append to.
     pub(crate) log: PathBuf,
     /// Whether clients can attach to its input.
     pub(crate) input: bool,
+    /// See [`Bundle::volatile`].
+    pub(crate) volatile: bool,
 }
 
 impl<S: Source + 'static> ContainerExec<S> {
@@ -59,13 +61,21 @@ impl<S: Source + 'static> ContainerExec<S> {
         &self,
         request: &ContainerRequest,
         netns: &Path,
-        streams: RunStreams,
+        options: RunOptions,
     ) -> Result<Container, ExecError> {
         let image = self.origins.obtained(request).await?;
+        let (store, id) = (self.store.clone(), request.id);
+        off_runtime(move || {
+            store
+                .clear_volatile_mark(id)
+                .map_err(|error| ExecError::from_chain(&error))
+        })
+        .await?;
         self.volumes.mark_started(request.id);
         let connect = |bundle: &mut Bundle| {
-            bundle.log_path = Some(streams.log);
-            bundle.input = streams.input;
+            bundle.log_path = Some(options.log);
+            bundle.input = options.input;
+            bundle.volatile = options.volatile;
         };
         let container = self.make(request, image, netns, connect).await?;
         self.forward_log(request.id, &container);
@@ -81,6 +91,21 @@ impl<S: Source + 'static> ContainerExec<S> {
             self.containers().remove(&id);
         }
         Ok(())
+    }
+
+    /// Does the part of a removal that a user's next command may depend on: it ends the container's use of its volumes and
+    /// image, and sends the rest of its log.
+    pub(crate) async fn release_claims(&self, id: TaskId) -> Result<(), ExecError> {
+        self.forwarders.finish(id).await;
+        let (store, volumes) = (self.store.clone(), self.volumes.clone());
+        off_runtime(move || {
+            volumes
+                .release(id)
+                .map_err(|error| ExecError::from_chain(&error))?;
+            store.forget_use(&id.to_string());
+            Ok(())
+        })
+        .await
     }
 
     /// Takes up the runs that a previous daemon left. Nothing is removed.
