@@ -1,7 +1,8 @@
 //! Cache keys: digests of everything that decides the result of a step. Pure.
 //!
-//! The key of a `RUN` has the layers below it, its command and environment, and the files that it mounts; never the
-//! content of a secret. The key of a `COPY` has only the entries of its layer, without their times.
+//! The key of a `RUN` has the layers below it, the key of the previous `RUN`, its command and environment, and the files
+//! that it mounts; never the content of a secret.
+//! The key of a `COPY` has only the entries of its layer, without their times.
 
 use aws_lc_rs::digest::{Context, SHA256};
 use skep_image::layer_tar::{Content, Entry};

@@ -13,6 +13,7 @@ use std::sync::PoisonError;
 use oci_spec::runtime::Capability;
 use skep_image::layer_tar::LayerTar;
 use skep_image::{ImagePlatform, Layer};
+use skep_proto::image::Digest;
 use skep_proto::spec::host::GATEWAY;
 use skep_runtime::bundle::{self, Attachment, Bind, ContainerPlan, LogLimits, RootSource};
 
@@ -42,13 +43,20 @@ struct BindSource {
     direct: Option<PathBuf>,
 }
 
+/// What a command runs on.
+pub struct Base<'a> {
+    pub layers: &'a [Layer],
+    /// The key of the previous `RUN`, whose result may be in a cache mount rather than in a layer.
+    pub previous: Option<Digest>,
+    pub platform: ImagePlatform,
+}
+
 /// `files` returns the files of a stage, an image or the context.
 pub fn run(
     job: &Job<'_>,
     step: u32,
     run: &Run,
-    layers: &[Layer],
-    platform: &ImagePlatform,
+    base: &Base<'_>,
     files: &dyn Fn(Option<&str>) -> io::Result<Files>,
 ) -> io::Result<Outcome> {
     let (mut binds, mut caches) = (Vec::new(), BTreeMap::new());
@@ -71,7 +79,12 @@ pub fn run(
     }
     let mounted = binds.iter().map(|bind| bind.transfer.key(&job.waiter));
     let mounted = mounted.collect::<io::Result<Vec<_>>>()?;
-    let below: Vec<_> = layers.iter().map(Layer::diff_id).collect();
+    let below: Vec<_> = base
+        .layers
+        .iter()
+        .map(Layer::diff_id)
+        .chain(base.previous)
+        .collect();
     job.cached(key::of_run(run, &below, &mounted, job.options), &mut || {
         let _claim = job.shared.cache_mounts.claim(&caches, &job.waiter)?;
         let network = run.network.as_ref().unwrap_or(&job.options.network);
@@ -83,8 +96,8 @@ pub fn run(
             env: run.env.clone(),
             mounts: Vec::new(),
         };
-        let plan = sandbox.plan(run, View(job.store().directories(layers)), &binds)?;
-        container::run(job, step, plan, platform)?;
+        let plan = sandbox.plan(run, View(job.store().directories(base.layers)), &binds)?;
+        container::run(job, step, plan, &base.platform)?;
         let idle = job.endpoints.lock();
         idle.unwrap_or_else(PoisonError::into_inner)
             .extend(sandbox.endpoint.take());

@@ -8,6 +8,7 @@ use std::sync::{Arc, Mutex, OnceLock, PoisonError};
 use jiff::Timestamp;
 use serde_json::{Map, Value, json};
 use skep_image::{ImagePlatform, Layer, StoredImage};
+use skep_proto::image::Digest;
 
 use crate::cache_from::KEY_FIELD;
 use crate::copy::{self, Files};
@@ -38,6 +39,8 @@ struct State {
     inherited: Map<String, Value>,
     /// How many of the layers, and of the history entries, are those of its base image.
     base: (usize, usize),
+    /// The cache key of its latest `RUN`.
+    last_run: Option<Digest>,
 }
 
 impl State {
@@ -110,6 +113,7 @@ impl State {
             history,
             created,
             inherited: document,
+            last_run: None,
         })
     }
 
@@ -303,7 +307,14 @@ impl Stages<'_> {
             }
             Some(Action::Copy(it)) => copy::copy(job, &it, &files(it.from.as_deref())?, onto()),
             Some(Action::Run(it)) => {
-                run::run(job, id, &it, &state.layers, &state.platform(), &files)
+                let base = run::Base {
+                    layers: &state.layers,
+                    previous: state.last_run,
+                    platform: state.platform(),
+                };
+                let outcome = run::run(job, id, &it, &base, &files)?;
+                state.last_run = outcome.key;
+                Ok(outcome)
             }
         }
     }

@@ -67,3 +67,15 @@ fn pruning_keeps_images_whole() {
     assert_eq!(rig.store.remove(&digest).unwrap().layers, 3);
     assert_eq!(rig.build(FILE).cached(), "......");
 }
+
+#[test]
+fn a_step_without_a_layer_invalidates_the_later_ones() {
+    let rig = Rig::new();
+    let file = "FROM box AS compile\nRUN --mount=type=cache,dst=/c --mount=src=v,dst=/v cp /v /c/bin\n\
+                FROM compile\nRUN --mount=type=cache,dst=/c cp /c/bin /out";
+    for version in ["one", "two", "one"] {
+        rig.write("v", version);
+        rig.build(file)
+            .has(&[("/out", &format!("644 0:0 {version}"))]);
+    }
+}
