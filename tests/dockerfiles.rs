@@ -47,6 +47,8 @@ COPY short /followed
 COPY root /
 COPY two.txt /bin/
 COPY app/lib /bin
+COPY app/lib skip /merged
+COPY ../two.txt /clamped
 COPY none* /nothing/"#,
     ),
     (
@@ -101,7 +103,10 @@ ENV A=1 B="two words" C=$GIVEN
 ENV OLD form with spaces
 ENV A=${A}2 D=$A E=${UNSET:-fallback} F=${GIVEN:+set} G='$A' H=\$A
 LABEL "a.b"="c d" arg=$DEFAULT
-RUN echo "$A|$D|$DEFAULT|$GIVEN|${UNSET-none}" > /seen"#,
+RUN echo "$A|$D|$DEFAULT|$GIVEN|${UNSET-none}" > /seen
+ARG B=later
+ENV I=$B
+RUN echo $B > /overridden"#,
     ),
     (
         "settings",

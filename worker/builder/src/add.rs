@@ -80,7 +80,7 @@ pub fn unpack(
     let mut head = Vec::new();
     File::open(file)?.take(512).read_to_end(&mut head)?;
     let program = match head.as_slice() {
-        _ if head.get(257..262) == Some(b"ustar") => None,
+        _ if context::is_tar(&head) => None,
         [0x1f, 0x8b, ..] | [0x28, 0xb5, 0x2f, 0xfd, ..] => None,
         [0xfd, b'7', b'z', b'X', b'Z', 0, ..] => Some("xz"),
         [b'B', b'Z', b'h', b'1'..=b'9', ..] => Some("bzip2"),

@@ -60,6 +60,19 @@ pub fn pack(directory: &Path, ignore: &Ignore, output: &mut dyn Write) -> io::Re
     archive.finish()
 }
 
+/// Returns whether the first 512 bytes of a file are a tar header. The oldest format has only its checksum to show that.
+pub fn is_tar(head: &[u8]) -> bool {
+    const CHECKSUM: std::ops::Range<usize> = 148..156;
+    let counted =
+        |(at, byte): (usize, &u8)| u32::from(if CHECKSUM.contains(&at) { b' ' } else { *byte });
+    head.get(..512).is_some_and(|head| {
+        let stored = String::from_utf8_lossy(&head[CHECKSUM]);
+        let stored = u32::from_str_radix(stored.trim_matches([' ', '\0']), 8);
+        head[257..].starts_with(b"ustar")
+            || stored == Ok(head.iter().enumerate().map(counted).sum())
+    })
+}
+
 /// Starts the confined child that unpacks an archive into `directory`.
 pub(crate) fn unpacker(directory: &Path) -> Result<Unpacking, UnpackError> {
     let limits = Limits {

@@ -12,6 +12,8 @@ use crate::text;
 pub use lines::Heredoc;
 use lines::Line;
 
+const HIDDEN_SPACE: &str = "\x01";
+
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct Dockerfile {
     /// The `ARG` instructions before the first stage.
@@ -166,13 +168,18 @@ fn check_stage(base: &Base, earlier: &[Stage]) -> Result<(), String> {
             "\"{name}\" is not a stage name: use a letter, then letters, digits, \"-\", \"_\" and \".\""
         ));
     }
-    match earlier.iter().find(|it| it.base.name == base.name) {
-        Some(same) => Err(format!(
-            "the stage in line {} is also named \"{name}\"",
-            same.from.line
-        )),
-        None => Ok(()),
-    }
+    Ok(())
+}
+
+/// Hides the quoted spaces in flags, at which the parser crate would end them. Offsets stay the same.
+fn with_whole_flags(text: &str, escape: char) -> String {
+    let words = crate::expand::split(text, escape).into_iter().skip(1);
+    let flags = words
+        .take_while(|it| it.starts_with("--"))
+        .filter(|it| it.contains(' '));
+    flags.fold(text.to_owned(), |text, flag| {
+        text.replacen(&flag, &flag.replace(' ', HIDDEN_SPACE), 1)
+    })
 }
 
 fn instruction(line: &Line, escape: char) -> Result<Instruction, String> {
@@ -186,12 +193,19 @@ fn instruction(line: &Line, escape: char) -> Result<Instruction, String> {
             (Kind::Onbuild(text), Vec::new())
         }
         // It clears the entrypoint of the base image, but the parser crate refuses it.
-        "ENTRYPOINT" if rest.split_whitespace().collect::<String>() == "[]" => {
+        "ENTRYPOINT" if matches!(&*rest.split_whitespace().collect::<String>(), "[]" | "") => {
             (Kind::Entrypoint(Command::Exec(Vec::new())), Vec::new())
         }
         _ => {
             let head = format!("# escape={escape}\nFROM scratch\n");
-            let source = format!("{head}{}{}", line.text, line.bodies);
+            let text = match keyword.as_str() {
+                "RUN" => with_whole_flags(&line.text, escape),
+                "COPY" | "ADD" => {
+                    lines::with_attached_markers(&with_whole_flags(&line.text, escape), line)
+                }
+                _ => line.text.clone(),
+            };
+            let source = format!("{head}{text}{}", line.bodies);
             let parsed = syntax::parse_iter(&source).map(|mut all| all.nth(1).transpose());
             let parsed = parsed.flatten().map_err(|error| format!("{error:#}"))?;
             let parsed = parsed.ok_or("expected an instruction")?;
@@ -238,7 +252,7 @@ fn flags(keyword: &str, parsed: &syntax::Instruction<'_>) -> Result<Vec<(String,
         let value = flag.value.as_ref().map(|it| &*it.value);
         let value = value.or(matches!(name, "link" | "parents").then_some("true"));
         let value = value.ok_or_else(|| format!("--{name} needs a value: --{name}=VALUE"))?;
-        flags.push((name.to_owned(), value.to_owned()));
+        flags.push((name.to_owned(), value.replace(HIDDEN_SPACE, " ")));
     }
     Ok(flags)
 }

@@ -4,7 +4,7 @@ use std::collections::BTreeSet;
 
 use skep_image::ImagePlatform;
 
-use crate::dockerfile::{self, Dockerfile, Instruction, Kind};
+use crate::dockerfile::{self, Dockerfile, Instruction, Kind, Stage};
 use crate::error::{BuildError, LineError};
 use crate::expand::{Expander, Variables, split};
 use crate::options::Options;
@@ -32,6 +32,12 @@ impl Graph {
         let in_file = |error: LineError| error.in_file(&options.dockerfile);
         let file = dockerfile::parse(bytes).map_err(in_file)?;
         let mut globals = platform_args(&options.platform);
+        let last = || file.stages.last()?.base.name.clone();
+        let stage = options.target.clone().or_else(last);
+        globals.insert(
+            "TARGETSTAGE".to_owned(),
+            stage.unwrap_or_else(|| "default".to_owned()),
+        );
         for (name, value) in &mut globals {
             options.args.get(name).inspect(|it| value.clone_from(it));
         }
@@ -41,7 +47,7 @@ impl Graph {
         }
         let target = match &options.target {
             None => file.stages.len() - 1,
-            Some(name) => named(&file, name).ok_or_else(|| {
+            Some(name) => named(&file.stages, name).ok_or_else(|| {
                 let names = file.stages.iter().filter_map(|it| it.base.name.as_deref());
                 BuildError::Invalid(format!(
                     "{} has no stage \"{name}\"; its named stages are: {}",
@@ -78,7 +84,7 @@ impl Graph {
         };
         self.platform(index)?;
         let name = expander.word(&stage.base.image)?;
-        match named(&self.file, &name).filter(|earlier| *earlier < index) {
+        match named(&self.file.stages[..index], &name) {
             Some(earlier) => Ok(Origin::Stage(earlier)),
             None if name.is_empty() => Err(format!(
                 "the image name {} is empty; declare its ARG before the first FROM",
@@ -90,7 +96,9 @@ impl Graph {
 
     /// Returns what `--from=NAME` means in a stage.
     pub fn origin(&self, name: &str, index: usize) -> Result<Origin, String> {
-        match name.parse().ok().or_else(|| named(&self.file, name)) {
+        let stages = &self.file.stages;
+        let by_name = || named(&stages[..index], name).or_else(|| named(stages, name));
+        match name.parse().ok().or_else(by_name) {
             Some(earlier) if earlier < index => Ok(Origin::Stage(earlier)),
             Some(_) => Err(format!(
                 "stage {name} must come before the one that uses it"
@@ -152,9 +160,10 @@ pub fn base_images(dockerfile: &[u8], options: &Options) -> Result<BTreeSet<Stri
     Ok(needs.map_err(|it| it.in_file(&options.dockerfile))?.1)
 }
 
-fn named(file: &Dockerfile, name: &str) -> Option<usize> {
+/// Of several stages with one name, the last counts.
+fn named(stages: &[Stage], name: &str) -> Option<usize> {
     let name = Some(name.to_lowercase());
-    file.stages.iter().position(|stage| stage.base.name == name)
+    stages.iter().rposition(|stage| stage.base.name == name)
 }
 
 fn image(name: String) -> Origin {

@@ -29,6 +29,7 @@ mod selection;
 mod squash;
 mod stage;
 mod text;
+mod transfer;
 mod view;
 
 pub use builder::{Builder, BuilderPaths};

@@ -1,6 +1,7 @@
 //! Turns an instruction into a change of the image's configuration, or into an action on its files. Pure.
 
 mod action;
+mod chmod;
 mod mount;
 #[cfg(test)]
 mod tests;
@@ -15,6 +16,7 @@ use crate::dockerfile::{Command, Instruction, Kind};
 use crate::expand::{Expander, Variables, split};
 use crate::text::absolute;
 pub use action::{Action, Copy, Input, Run};
+pub use chmod::Chmod;
 pub use mount::{Mount, MountKind, Permissions};
 
 /// Build arguments that reach `RUN` without being declared, in upper or lower case, and are not part of cache keys.
@@ -76,12 +78,11 @@ impl Settings {
         self.on_build.take().unwrap_or_default()
     }
 
-    /// Returns the arguments and, overriding them, the environment.
+    /// Returns the environment and the arguments. For a name that both have, the later instruction counts.
     fn variables(&self) -> Variables {
-        let mut variables = self.args.clone();
         let env = self.config.env.iter().filter_map(|it| it.split_once('='));
-        variables.extend(env.map(|(name, value)| (name.to_owned(), value.to_owned())));
-        variables
+        let env = env.map(|(name, value)| (name.to_owned(), value.to_owned()));
+        env.chain(self.args.clone()).collect()
     }
 
     /// Applies an instruction, and returns what is left to do.
@@ -148,6 +149,7 @@ impl Settings {
     }
 
     fn set_env(&mut self, name: &str, value: &str) {
+        self.args.remove(name);
         let (prefix, entry) = (format!("{name}="), format!("{name}={value}"));
         let env = &mut self.config.env;
         match env.iter_mut().find(|known| known.starts_with(&prefix)) {
@@ -185,8 +187,13 @@ pub fn declare_globals(
 
 /// Returns the arguments to which an `ARG` gives a value.
 fn declare(text: &str, expander: Expander<'_>, from: Arguments<'_>) -> Result<Variables, String> {
-    let mut declared = Variables::new();
+    let (mut declared, mut known) = (Variables::new(), expander.variables.clone());
     for word in split(text, expander.escape) {
+        // Unlike in an `ENV`, a value sees the earlier ones of its line.
+        let expander = Expander {
+            variables: &known,
+            ..expander
+        };
         let pair = word.split_once('=');
         let name = not_empty(expander.word(pair.map_or(&word, |it| it.0))?)?;
         let value = match (from.given.get(&name), pair) {
@@ -194,7 +201,9 @@ fn declare(text: &str, expander: Expander<'_>, from: Arguments<'_>) -> Result<Va
             (None, Some((_, default))) => Some(expander.word(default)?),
             (None, None) => from.globals.get(&name).cloned(),
         };
-        declared.extend(value.map(|value| (name, value)));
+        let entry = value.map(|value| (name, value));
+        known.extend(entry.clone());
+        declared.extend(entry);
     }
     Ok(declared)
 }

@@ -18,12 +18,13 @@ use skep_proto::spec::host::GATEWAY;
 use skep_runtime::bundle::{self, Attachment, Bind, ContainerPlan, LogLimits, RootSource};
 
 use crate::cache_mounts::set_permissions;
-use crate::copy::{self, Files, Transfer};
+use crate::copy::{self, Files};
 use crate::expand::Variables;
 use crate::job::{Job, Outcome};
 use crate::options::{Endpoint, Network};
 use crate::plan::{Mount, MountKind, PROXY_ARGS, Permissions, Run};
 use crate::scratch::{Scratch, cannot};
+use crate::transfer::Transfer;
 use crate::view::View;
 use crate::{context, key};
 
@@ -137,8 +138,17 @@ fn bind_source(files: &Files, path: &str) -> io::Result<BindSource> {
     // A layer's directory may hold whiteouts.
     let directory = found.single_directory().filter(|_| files.from.is_none());
     let direct = found.regular_file().map(Path::to_owned).or(directory);
+    let mut top = found
+        .entry(Path::new("/source"))?
+        .filter(|_| found.is_directory());
+    if let Some(top) = top.as_mut().filter(|_| files.from.is_none()) {
+        top.owner = (0, 0);
+    }
     let items = Vec::from_iter(files.item(Path::new("source"), found)?);
-    let transfer = Transfer::plain(items, "/source");
+    let transfer = Transfer {
+        top,
+        ..Transfer::plain(items, "/source")
+    };
     Ok(BindSource { transfer, direct })
 }
 

@@ -22,8 +22,13 @@ impl Selection {
     pub fn takes(&self, root: &Path, file: &Found) -> bool {
         let path = file.path.strip_prefix(root).unwrap_or(&file.path);
         let path = path.to_string_lossy();
+        // The caller reports a directory that cannot be read.
+        let has_taken = || {
+            file.children()
+                .map_or(true, |all| all.iter().any(|it| self.takes(root, it)))
+        };
         if self.exclude.excludes(&path)
-            && !(file.is_directory() && self.exclude.has_exceptions_below(&path))
+            && !(file.is_directory() && self.exclude.has_exceptions_below(&path) && has_taken())
         {
             return false;
         }

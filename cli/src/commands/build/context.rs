@@ -6,7 +6,7 @@ use std::sync::{Arc, OnceLock};
 
 use anyhow::{Context as _, bail};
 use skep_builder::Ignore;
-use skep_builder::context::{IGNORE_FILE, pack};
+use skep_builder::context::{IGNORE_FILE, is_tar, pack};
 use skep_fs::input;
 use skep_proto::limits::DOCKERFILE;
 use skep_proto::wire::v1;
@@ -97,7 +97,7 @@ fn from_stdin(file: Option<&Path>) -> anyhow::Result<Inputs> {
         [0xfd, b'7', b'z', ..] | [b'B', b'Z', b'h', ..] => {
             bail!("the context must be a tar archive that is plain or compressed with gzip or zstd")
         }
-        _ => head.get(257..262) == Some(b"ustar"),
+        _ => is_tar(&head),
     };
     if !is_archive && file.is_some() {
         bail!("standard input is not a tar archive, so --file has nothing to refer to");

@@ -57,6 +57,17 @@ pub fn cut(text: &str, escape: char) -> Result<Vec<Line>, LineError> {
     Ok(lines)
 }
 
+/// Removes the space in `<< EOF`, which the parser crate does not accept in a `COPY`.
+pub fn with_attached_markers(text: &str, line: &Line) -> String {
+    match line.heredocs.is_empty() {
+        true => text.to_owned(),
+        false => split(text, '\\')
+            .join(" ")
+            .replace(" << ", " <<")
+            .replace(" <<- ", " <<-"),
+    }
+}
+
 /// What opens a heredoc.
 struct Marker {
     delimiter: String,
@@ -77,7 +88,7 @@ fn markers(text: &str) -> Vec<Marker> {
         let rest = rest.strip_prefix("<<").filter(|it| !it.contains('<'))?;
         let attached = rest.strip_prefix('-').unwrap_or(rest);
         let delimiter = match attached {
-            "" => words.get(index + 1).filter(|_| keyword == "RUN")?,
+            "" => words.get(index + 1)?,
             attached => attached,
         };
         Some(Marker {

@@ -62,7 +62,6 @@ fn errors_name_the_line() {
         ("FROM a\nRUN --security=insecure a", 2, "not supported"),
         ("FROM a\nCOPY --from a b c", 2, "needs a value"),
         ("FROM a\nADD --link --link a b", 2, "twice"),
-        ("FROM a AS x\nFROM b AS X", 2, "line 1"),
         ("FROM a AS 1", 1, "stage name"),
         ("FROM a\nONBUILD FROM b", 2, "cannot follow"),
         ("FROM a\nONBUILD ONBUILD USER b", 2, "cannot follow"),

@@ -3,8 +3,8 @@
 use serde::Serialize;
 use skep_proto::image::Digest;
 
-use super::Settings;
 use super::mount::{self, Mount};
+use super::{Chmod, Settings};
 use crate::dockerfile::{Command, Instruction, Kind, Source};
 use crate::expand::{Expander, Variables};
 use crate::options::Network;
@@ -42,8 +42,8 @@ pub struct Copy {
     /// Whether archives are unpacked.
     pub unpacks: bool,
     pub chown: Option<String>,
-    pub chmod: Option<u32>,
-    /// Whether the files of earlier steps are disregarded.
+    pub chmod: Option<Chmod>,
+    /// Whether it replaces files of earlier steps whatever their type.
     pub link: bool,
     /// Whether sources keep their parent directories.
     pub parents: bool,
@@ -111,7 +111,7 @@ pub fn of(
                 destination: absolute(&directory, &destination),
                 unpacks: *is_add,
                 chown: flag("chown")?,
-                chmod: flag("chmod")?.as_deref().map(mount::mode).transpose()?,
+                chmod: flag("chmod")?.as_deref().map(str::parse).transpose()?,
                 link: flag("link")?.map_or(Ok(false), |it| mount::boolean(&it))?,
                 parents: flag("parents")?.map_or(Ok(false), |it| mount::boolean(&it))?,
                 exclude: step
@@ -138,7 +138,9 @@ pub fn of(
         script,
         env: expander.variables.clone(),
         user: settings.config.user.clone(),
-        mounts: mounts.collect::<Result<_, _>>()?,
+        mounts: mounts
+            .filter_map(Result::transpose)
+            .collect::<Result<_, _>>()?,
         network,
         directory,
     })))

@@ -79,8 +79,8 @@ impl Fields {
     }
 }
 
-/// A relative target starts at `directory`.
-pub fn parse(text: &str, directory: &str) -> Result<Mount, String> {
+/// A relative target starts at `directory`. Returns `None` for a mount that is left out.
+pub fn parse(text: &str, directory: &str) -> Result<Option<Mount>, String> {
     let fields = text.split(',').filter(|it| !it.is_empty());
     let fields = fields.map(|it| it.split_once('=').unwrap_or((it, "true")));
     let fields = fields.map(|(name, value)| (name.to_ascii_lowercase(), value.to_owned()));
@@ -88,6 +88,21 @@ pub fn parse(text: &str, directory: &str) -> Result<Mount, String> {
     let target = fields.take(&["target", "dst", "destination"]);
     let mut target = target.map(|path| absolute(directory, &path));
     let name = fields.take(&["type"]).unwrap_or_else(|| "bind".to_owned());
+    match name.as_str() {
+        // As in a build that Docker is given no agent for.
+        "ssh" if fields.switch(&["required"])? != Some(true) => return Ok(None),
+        // These fields only repeat what such a mount is.
+        "cache" => fields
+            .0
+            .retain(|name, value| !matches!((&**name, &**value), ("source" | "src", "/" | "."))),
+        "secret" if fields.writable(false)? => {
+            return Err("--mount: a secret is read-only".to_owned());
+        }
+        "tmpfs" if !fields.writable(true)? => {
+            return Err("--mount: a tmpfs cannot be read-only".to_owned());
+        }
+        _ => {}
+    }
     let kind = kind(&name, &mut fields, &mut target).map_err(|it| format!("--mount: {it}"))?;
     if let Some(field) = fields.0.keys().next() {
         return Err(format!(
@@ -96,7 +111,7 @@ pub fn parse(text: &str, directory: &str) -> Result<Mount, String> {
     }
     match (target.as_deref(), &kind) {
         (Some("/"), _) => Err("--mount: the target cannot be /".to_owned()),
-        (Some(_), _) | (None, MountKind::Secret { .. }) => Ok(Mount { target, kind }),
+        (Some(_), _) | (None, MountKind::Secret { .. }) => Ok(Some(Mount { target, kind })),
         (None, _) => Err("--mount: target is missing".to_owned()),
     }
 }

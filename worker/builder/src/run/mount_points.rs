@@ -76,7 +76,14 @@ fn add(
             _ => fs::create_dir(&at)?,
         }
         let entry = existing.as_ref().map(|it| it.entry(&at)).transpose()?;
-        let new = || Entry::new(at.clone(), Content::Directory, 0o755, crate::copy::now());
+        let new = || {
+            Entry::new(
+                at.clone(),
+                Content::Directory,
+                0o755,
+                crate::transfer::now(),
+            )
+        };
         let entry = entry.flatten().unwrap_or_else(new);
         let (mode, (uid, gid)) = (entry.mode, entry.owner);
         set_permissions(&at, Permissions { mode, uid, gid })?;

@@ -98,6 +98,44 @@ fn copy_stays_inside_the_context_and_the_image() {
     assert_eq!(fs::read_dir(outside).unwrap().count(), 1);
 }
 
+#[test]
+fn a_linked_copy_keeps_directories_and_its_cache() {
+    let rig = Rig::new();
+    rig.write("f", "x");
+    let copies = "COPY --link f /tmp/\nCOPY --link --chmod=+x f /bin/\nCOPY --link f /etc/group/";
+    rig.build(&format!("FROM box\n{copies}")).has(&[
+        ("/tmp", "1777 0:0 [f]"),
+        ("/usr/bin/f", "755 0:0 x"),
+        ("/etc/group", "755 0:0 [f]"),
+    ]);
+    assert_eq!(
+        rig.build(&format!("FROM box\nRUN touch /new\n{copies}"))
+            .cached(),
+        "..ccc"
+    );
+}
+
+#[test]
+fn unusual_forms_mean_what_they_do_in_buildkit() {
+    let rig = Rig::new();
+    rig.write("d/a", "a");
+    rig.write("e/b", "b");
+    let built = rig.build(
+        "FROM box AS twice\nRUN mkdir -m 700 /data && chown 7 /data\nFROM twice AS twice\nARG TARGETSTAGE\nENTRYPOINT\n\
+         COPY d e /merged\nCOPY ../d/a /clamped\nCOPY << EOF /spaced\n$TARGETSTAGE\nEOF\n\
+         COPY --exclude=* --exclude=!**/a . /few/\n\
+         RUN --mount=from=twice,src=/data,dst=\"/a b\" --mount=type=secret,id=s,readonly --mount=type=tmpfs,dst=/t,rw \
+         --mount=type=cache,source=/,dst=/c stat -c '%a %u' '/a b'",
+    );
+    built.has(&[
+        ("/merged", "755 0:0 [a b]"),
+        ("/clamped", "644 0:0 a"),
+        ("/spaced", "644 0:0 twice\n"),
+        ("/few", "755 0:0 [d]"),
+    ]);
+    assert_eq!(built.output(), "700 7\n");
+}
+
 /// Serves `hello` at /file, and nothing else.
 fn serve() -> String {
     let listener = std::net::TcpListener::bind("127.0.0.1:0").unwrap();
@@ -119,6 +157,7 @@ fn add_unpacks_archives_and_downloads() {
     let rig = Rig::new();
     rig.write("tmp/inner", "x");
     let script = "tar --owner=9 --group=9 -cf a.tar tmp/inner; gzip -k a.tar tmp/inner; xz -k a.tar; \
+                  tar --format=v7 -cf old.tar a.tar; \
                   head -c 512 a.tar > cut.tar";
     let mut shell = Command::new("sh");
     assert!(
@@ -133,13 +172,14 @@ fn add_unpacks_archives_and_downloads() {
     let sum = "sha256:2cf24dba5fb0a30e26e83b2ac5b9e29e1b161e5c1fa7425e73043362938b9824";
     let built = rig.build(&format!(
         "FROM box\nADD a.tar /\nADD a.tar.gz /gz\nADD --chown=1:2 a.tar.xz /xz\nADD tmp/inner.gz /plain/\n\
-         COPY a.tar /plain/\nADD --checksum={sum} {url}/file?v=1 /got/"
+         ADD old.tar /old\nCOPY a.tar /plain/\nADD --checksum={sum} {url}/file?v=1 /got/"
     ));
     built.has(&[
         ("/tmp", "1777 0:0 [inner]"),
         ("/gz/tmp/inner", "644 9:9 x"),
         ("/xz/tmp/inner", "644 1:2 x"),
         ("/plain", "755 0:0 [a.tar inner.gz]"),
+        ("/old", "755 0:0 [a.tar]"),
         ("/got/file", "600 0:0 hello"),
     ]);
     let wrong = sum.replace('c', "d");
