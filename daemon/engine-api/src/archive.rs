@@ -28,6 +28,9 @@ async fn path(call: &Call) -> Result<v1::ContainerPath> {
 
 /// The name of a path in its archive, which Docker's client relies on.
 fn name(path: &str) -> &str {
+    if path.trim_start_matches('/').is_empty() {
+        return "/";
+    }
     let name = Path::new(path).file_name().and_then(|it| it.to_str());
     name.filter(|_| !path.ends_with("/.")).unwrap_or(".")
 }

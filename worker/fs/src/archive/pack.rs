@@ -21,7 +21,7 @@ const VIRTUAL_FILE_SYSTEMS: [rustix::fs::FsWord; 2] = [0x9fa0, 0x6265_6572];
 /// Whether an archive has the content of the mounts below its path. Their mount points are always there.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum Mounts {
-    /// All but `/proc` and `/sys`.
+    /// All but `/dev`, `/proc` and `/sys`.
     With,
     /// None.
     Without,
@@ -39,6 +39,8 @@ struct Packer<'w> {
     archive: tar::Builder<&'w mut dyn Write>,
     mounts: Mounts,
     ids: Ids,
+    /// The inode of `/dev`, unless that is what is being copied.
+    dev: Option<(u64, u64)>,
     /// The first name of each file that has several.
     links: BTreeMap<(u64, u64), PathBuf>,
 }
@@ -59,11 +61,16 @@ impl Root {
             archive: tar::Builder::new(output),
             mounts,
             ids: self.ids.clone(),
+            dev: None,
             links: BTreeMap::new(),
         };
         let (directory, own) = self.locate(path).map_err(|errno| at(path, &errno.into()))?;
         let top = packer.add(&directory, own, name.to_owned());
         let mut levels = Vec::from_iter(top.map_err(|error| at(path, &error))?);
+        packer.dev = self
+            .stat(Path::new("/dev"))
+            .ok()
+            .map(|it| (it.st_dev, it.st_ino));
         while let Some(level) = levels.last_mut() {
             let Some(name) = level.names.pop() else {
                 levels.pop();
@@ -107,6 +114,7 @@ impl Packer<'_> {
         let stat = rustix::fs::fstat(&file)?;
         let is_omitted = is_mount
             && (self.mounts == Mounts::Without
+                || self.dev == Some((stat.st_dev, stat.st_ino))
                 || VIRTUAL_FILE_SYSTEMS.contains(&rustix::fs::fstatfs(&file)?.f_type));
         let kind = match FileType::from_raw_mode(stat.st_mode) {
             FileType::RegularFile if !is_omitted => {
@@ -189,7 +197,7 @@ impl Packer<'_> {
         header.set_device_major(rustix::fs::major(stat.st_rdev))?;
         header.set_device_minor(rustix::fs::minor(stat.st_rdev))?;
         let mut name = path.as_os_str().as_bytes().to_vec();
-        name.extend(kind.is_dir().then_some(b'/'));
+        name.extend((kind.is_dir() && name != b"/").then_some(b'/'));
         let mut records =
             Vec::from_iter((!capability.is_empty()).then_some((CAPABILITY_RECORD, capability)));
         // The setters of the tar crate would drop a leading `./`, which Docker's client replaces to rename a directory.
