@@ -233,6 +233,16 @@ pub(crate) fn clear(all: &[Hierarchy], lab: &str, machine: Option<&str>) -> Resu
     })
 }
 
+/// Thaws the paused containers of a machine. In cgroup v1 they could not die, and would keep its PID 1 from exiting.
+pub(crate) fn thaw(all: &[Hierarchy], lab: &str, machine: &str) {
+    let mut groups = Vec::from_iter(all.iter().map(|h| h.group(lab).join(machine)));
+    while let Some(group) = groups.pop() {
+        if fs::write(group.join("freezer.state"), "THAWED").is_ok() {
+            groups.extend(children(&group));
+        }
+    }
+}
+
 fn end_all(group: &Path) {
     // A frozen process cannot die, so thaw it first. Each cgroup version has only one of these files.
     let _ = fs::write(group.join("freezer.state"), "THAWED");

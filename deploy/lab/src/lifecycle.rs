@@ -86,6 +86,7 @@ pub(crate) fn kill(paths: &LabPaths, name: &str) -> Result<(), LabError> {
     // Disconnect first: peers must see silence, not connections closed by dying processes.
     links::detach(alive(paths, record.switch()?)?, name)?;
     disks::thaw(paths, m);
+    cgroups::thaw(&record.hierarchies, &record.name, name);
     init.kill(EXIT_TIMEOUT)
         .map_err(LabError::io(format!("kill PID 1 of {name}")))?;
     remove_leftovers(paths, &record, m)

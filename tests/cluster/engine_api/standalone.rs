@@ -334,6 +334,7 @@ fn restarts_and_membership(swarm: &Swarm) {
     swarm.run("skep swarm leave --force");
     is_unharmed();
 
+    swarm.run("skep pause plain");
     lab.kill(NODE).unwrap();
     swarm.cluster.start(NODE);
     swarm.serves("127.0.0.1:8080", "w");
