@@ -66,6 +66,11 @@ impl MountBuilder {
                 self.volume.sticky = flag(key, value)?;
                 self.only_for.push((key.to_owned(), "volume"));
             }
+            "consistency"
+                if matches!(
+                    value,
+                    Some("default" | "consistent" | "cached" | "delegated")
+                ) => {}
             "bind-propagation" => self.propagation = Some(propagation(&text()?)?),
             "bind-nonrecursive" => self.recursive = Some(!flag(key, value)?),
             "bind-recursive" => self.recursive = Some(self.recursion(&text()?)?),
@@ -243,6 +248,8 @@ pub fn short(text: &str) -> Result<Mount, String> {
         match option {
             "ro" => draft.read_only = true,
             "rw" => draft.read_only = false,
+            // Containers have no SELinux label, so nothing needs one, and every mount on Linux is consistent.
+            "z" | "Z" | "consistent" | "cached" | "delegated" => {}
             "nocopy" => draft.take("volume-nocopy", None)?,
             "sticky" => draft.take("sticky", None)?,
             word => {

@@ -119,12 +119,13 @@ fn the_short_form_matches_docker() {
         "/b",
         true,
     );
+    assert_eq!(short("/a:/b:Z,ro,cached"), short("/a:/b:ro"));
     for wrong in [
         "",
         "a:",
         ":/b",
         "a:b:c:d",
-        "a:/b:z",
+        "a:/b:y",
         "rows:/v:rslave",
         "/a:/b:nocopy",
     ] {

@@ -78,6 +78,13 @@ pub struct StandaloneOptions {
     pub create_sources: Vec<String>,
 }
 
+/// Converts Docker's stop timeout. A negative one is the longest duration that a spec can have.
+pub fn stop_timeout(seconds: i64) -> std::time::Duration {
+    std::time::Duration::from_secs(
+        u64::try_from(seconds).unwrap_or(crate::limits::DURATION.max as u64),
+    )
+}
+
 impl StandaloneOptions {
     /// Sets the networks as a user lists them; none is the default bridge.
     ///
@@ -123,6 +130,20 @@ impl StandaloneOptions {
     /// Whether it has a network namespace of its own with more than loopback.
     pub fn is_bridged(&self) -> bool {
         self.network == NetworkMode::Bridge || !self.endpoints.is_empty()
+    }
+
+    /// Removes the published ports of a container on the network `host` or `none`, as Docker does. Returns a warning if it
+    /// had any.
+    pub fn discard_unusable_ports(&mut self) -> Option<String> {
+        let publishes = self.publish_all || !self.ports.is_empty();
+        let is_unusable = !self.is_bridged() && matches!(self.network, NetworkMode::Predefined(_));
+        (publishes && is_unusable).then(|| {
+            (self.ports, self.publish_all) = (Vec::new(), false);
+            format!(
+                "published ports are discarded on the network {}",
+                self.network
+            )
+        })
     }
 
     /// Returns Docker's `NetworkMode`: its first network.

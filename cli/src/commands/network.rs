@@ -83,7 +83,11 @@ async fn create(client: &Client, args: CreateArgs) -> anyhow::Result<ExitCode> {
         ip_range: args.ip_range,
         encrypted: validate::is_encrypted(&options),
     };
-    if args.driver == "bridge" {
+    let needs_cluster =
+        spec.ingress || spec.attachable || spec.encrypted || args.foreign.scope.is_some();
+    if args.driver == "bridge"
+        || (args.driver == "auto" && !needs_cluster && bridges::is_alone(client).await)
+    {
         anyhow::ensure!(
             args.foreign.scope.is_none(),
             "--scope: a bridge is local to its node; omit the option"

@@ -196,6 +196,7 @@ fn networks(swarm: &Swarm, client: &str) {
         "none",
     );
     swarm.refuses(&on("CLIENT run --rm -p 8080:80 box true"), "publishes it");
+    swarm.prints(&on("CLIENT run --rm --rm -w /a -w /t -v /tmp:/t:z --stop-timeout -1 --net host -p 8080:80 box ls root.tar 2>&1"), "ports are discarded");
     swarm.refuses(
         &on("CLIENT run --rm --network other box true"),
         "network other not found",
@@ -207,7 +208,7 @@ fn networks(swarm: &Swarm, client: &str) {
 fn bridges(swarm: &Swarm, client: &str) {
     let on = |script: &str| script.replace("CLIENT", client);
     swarm.run(&on(&format!(
-        "CLIENT network create -d bridge front; CLIENT network create -d bridge --internal --subnet 10.9.0.0/24 back
+        "CLIENT network create front; CLIENT network create -d bridge --internal --subnet 10.9.0.0/24 back
          CLIENT create --name web -h w --network front --network-alias www -p 8080:80 {SERVER}
          CLIENT network connect --alias api back web; CLIENT start web"
     )));

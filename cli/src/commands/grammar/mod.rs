@@ -19,6 +19,7 @@ use short::ShortForm;
     version,
     propagate_version = true,
     arg_required_else_help = true,
+    args_override_self = true,
     after_help = short::SHORT_FORMS
 )]
 pub struct Cli {

@@ -104,8 +104,9 @@ pub struct RmArgs {
 pub struct CreateArgs {
     /// Network name.
     pub name: String,
-    /// Network driver; overlay is for services, bridge for the standalone containers of this node.
-    #[arg(long, short, default_value = "overlay", value_parser = ["overlay", "bridge"])]
+    /// Network driver; overlay is for services, bridge for the standalone containers of this node, and auto is overlay in a
+    /// cluster and bridge outside one.
+    #[arg(long, short, default_value = "auto", value_parser = ["auto", "overlay", "bridge"])]
     pub driver: String,
     /// Subnet in CIDR format [default: from the cluster's address pool].
     #[arg(long, value_name = "SUBNET")]

@@ -184,9 +184,14 @@ pub struct CreateArgs {
     /// Signal that stops the container [default: the image's, then SIGTERM].
     #[arg(long, value_name = "SIGNAL", value_parser = read::signal)]
     pub stop_signal: Option<i32>,
-    /// Seconds to wait after the stop signal before SIGKILL.
-    #[arg(long, value_name = "SECONDS", default_value = "10")]
-    pub stop_timeout: u64,
+    /// Seconds to wait after the stop signal before SIGKILL; -1 is unlimited.
+    #[arg(
+        long,
+        value_name = "SECONDS",
+        default_value = "10",
+        allow_negative_numbers = true
+    )]
+    pub stop_timeout: i64,
     /// When to pull the image: missing, always or never.
     #[arg(
         long,

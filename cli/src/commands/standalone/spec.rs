@@ -1,10 +1,8 @@
 //! Converts the flags of `run` and `create` into a spec.
 
-use std::time::Duration;
-
 use anyhow::{Context, ensure};
 use skep_proto::spec::{ContainerSpec, Mount, MountSource, Propagation, TaskSpec};
-use skep_proto::standalone::{StandaloneOptions, StandaloneSpec};
+use skep_proto::standalone::{StandaloneOptions, StandaloneSpec, stop_timeout};
 
 use super::args::CreateArgs;
 use crate::commands::objects::labels;
@@ -34,7 +32,7 @@ pub(super) fn build(mut args: CreateArgs, attaches: bool) -> anyhow::Result<Stan
     container.hostname = args.hostname;
     container.tty = args.tty;
     container.stop_signal = args.stop_signal;
-    container.stop_grace = Duration::from_secs(args.stop_timeout);
+    container.stop_grace = stop_timeout(args.stop_timeout);
     let resources = args.limits.change(&args.container.shared.cgroup);
     apply_container(&args.container.shared, &mut container);
     apply_health(&args.health, &mut container.health)?;
@@ -56,6 +54,9 @@ pub(super) fn build(mut args: CreateArgs, attaches: bool) -> anyhow::Result<Stan
         ..StandaloneOptions::default()
     };
     args.networks.apply(&mut options)?;
+    if let Some(warning) = options.discard_unusable_ports() {
+        output::notice(&format!("Warning: {warning}"));
+    }
     Ok(StandaloneSpec { task, options })
 }
 

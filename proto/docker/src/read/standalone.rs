@@ -9,7 +9,7 @@ use skep_proto::spec::{
     ContainerSpec, LogDriver, MountSource, PortSpec, Privileges, Protocol, PublishMode, Seccomp,
     TaskSpec, host,
 };
-use skep_proto::standalone::{Restart, StandaloneOptions, StandaloneSpec};
+use skep_proto::standalone::{Restart, StandaloneOptions, StandaloneSpec, stop_timeout};
 use skep_proto::{mount as mount_syntax, port, unit};
 
 use super::container::{device, health, ulimits};
@@ -71,6 +71,7 @@ pub fn standalone(reader: &mut Reader, mut json: Value) -> Result<StandaloneSpec
             .ports
             .extend(ports(&target, bound).context("PortBindings")?);
     }
+    reader.warnings.extend(options.discard_unusable_ports());
     options.create_sources = mounts(reader, &mut host, &mut task.container)?;
     for text in volumes.keys() {
         let anonymous = mount_syntax::short(text)
@@ -196,7 +197,7 @@ fn config(reader: &mut Reader, fields: &mut DockerFields) -> Result<ContainerSpe
         .map_err(Error::msg)
         .context("StopSignal")?;
     if let Some(seconds) = number(fields, "StopTimeout")? {
-        spec.stop_grace = std::time::Duration::from_secs(seconds);
+        spec.stop_grace = stop_timeout(seconds);
     }
     spec.health = health(reader, fields.below("Healthcheck"), None)?;
     Ok(spec)
