@@ -59,6 +59,7 @@ fn containers_run_in_and_out_of_a_cluster() {
         bridges(&swarm, client);
     }
     super::networks::bridges(&swarm);
+    references(&swarm);
     terminals(&swarm);
     unwritable_output(&swarm);
     commits::events(&swarm);
@@ -220,9 +221,9 @@ fn bridges(swarm: &Swarm, client: &str) {
     );
     swarm.is(
         &on(&format!(
-            "CLIENT rename web site; CLIENT run --rm --network back {get} site api"
+            "CLIENT rename web site; CLIENT run --rm --network back {get} site api; CLIENT exec site wget -qO- $(docker ps -q -f name=site)"
         )),
-        "w\nw",
+        "w\nw\nw",
     );
     swarm.is(
         &on("CLIENT run --rm --network back box ip route | cut -d ' ' -f 1"),
@@ -242,6 +243,15 @@ fn bridges(swarm: &Swarm, client: &str) {
          CLIENT network rm back; CLIENT rm -f site; CLIENT network prune -f",
     ));
     swarm.until("skep network ls -q; ls /run/skep/netns", "");
+}
+
+fn references(swarm: &Swarm) {
+    swarm.run(&format!(
+        "skep run -d --name old -h w --add-host own:127.0.0.1 {SERVER}; skep run -d --name linked --link old:db box sleep 999
+         skep create --name side --network container:old --pid container:old box wget -qO- own; skep rename old new"
+    ));
+    swarm.until("skep start -a side; skep exec linked wget -qO- db", "w\nw");
+    swarm.run("skep rm -f side linked new");
 }
 
 fn terminals(swarm: &Swarm) {

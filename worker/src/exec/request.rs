@@ -38,12 +38,14 @@ pub struct ContainerRequest {
 }
 
 /// The running containers whose namespaces a container joins.
-#[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
+#[derive(Clone, PartialEq, Eq, Debug, Default)]
 pub struct Joins {
     /// For the PID namespace.
     pub pid: Option<Joined>,
     /// For the IPC namespace.
     pub ipc: Option<Joined>,
+    /// The `/etc/hosts` of the container whose network it shares, as a path on the node.
+    pub hosts: Option<std::path::PathBuf>,
 }
 
 /// A running container.

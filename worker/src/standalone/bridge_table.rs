@@ -186,7 +186,7 @@ impl BridgeTable {
             services: Vec::from_iter(self.on(it.id).map(|(task, member, at)| ServiceView {
                 id: ServiceId::new(task.bits()),
                 name: member.name.clone(),
-                aliases: at.aliases.clone(),
+                aliases: [at.aliases.as_slice(), &[task.hostname()]].concat(),
                 vip: None,
             })),
             ..empty_view(it)

@@ -161,7 +161,7 @@ impl Engine {
     }
 
     pub(crate) async fn rename(&self, entry: &Entry, name: String) -> Result<(), Error> {
-        let _turn = entry.live_turn().await?;
+        let turn = entry.live_turn().await?;
         self.shared.reserve_name(&name, entry.id)?;
         let mut record = Record::clone(&entry.record());
         let before = std::mem::replace(&mut record.name, name.clone());
@@ -172,6 +172,38 @@ impl Engine {
         saved?;
         self.shared
             .publish_with(entry, "rename", &[("oldName", format!("/{before}"))]);
+        drop(turn);
+        self.rename_links(&before, &name).await
+    }
+
+    /// Links on the default bridge are to a container, whereas those on other bridges are to a name.
+    async fn rename_links(&self, old: &str, new: &str) -> Result<(), Error> {
+        let mut linking = Vec::from_iter(lock(&self.shared.entries).values().cloned());
+        linking.retain(|it| {
+            it.record()
+                .spec
+                .options
+                .links
+                .iter()
+                .any(|it| it.container == old)
+        });
+        for entry in linking {
+            let Ok(_turn) = entry.live_turn().await else {
+                continue;
+            };
+            let mut record = Record::clone(&entry.record());
+            for link in record
+                .spec
+                .options
+                .links
+                .iter_mut()
+                .filter(|it| it.container == old)
+            {
+                new.clone_into(&mut link.container);
+            }
+            self.replace(&entry, record).await?;
+            self.refresh_member(entry.id, &entry.record()).await;
+        }
         Ok(())
     }
 

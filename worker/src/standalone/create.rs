@@ -87,6 +87,7 @@ impl Engine {
             .find_image(&spec.task.container.image.name, platform)
             .await?;
         self.complete(&mut spec, &image)?;
+        self.pin_owners(&mut spec);
         self.resolve_networks(&mut spec.options).await?;
         let id = TaskId::standalone(rand::random());
         self.check_resources(id, &spec).await?;

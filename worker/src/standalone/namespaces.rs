@@ -1,6 +1,7 @@
-//! Finds the containers that `--pid` and `--ipc` name.
+//! Finds the containers that `--pid`, `--ipc` and `--network` name.
 
 use skep_proto::spec::{IpcMode, PidMode};
+use skep_proto::standalone::{NetworkMode, StandaloneSpec};
 use skep_runtime::runtime::Container;
 
 use super::{Engine, Error, Found};
@@ -25,6 +26,25 @@ fn refused(what: &str, why: &str) -> Error {
 }
 
 impl Engine {
+    /// Replaces the names of the containers that a new one joins by their ids, so that a rename does not redirect it.
+    pub(super) fn pin_owners(&self, spec: &mut StandaloneSpec) {
+        let pin = |reference: &mut String| {
+            if let Ok(entry) = self.shared.entry(reference) {
+                *reference = entry.id.to_string();
+            }
+        };
+        let namespaces = &mut spec.task.container.namespaces;
+        if let PidMode::Container(reference) = &mut namespaces.pid {
+            pin(reference);
+        }
+        if let IpcMode::Container(reference) = &mut namespaces.ipc {
+            pin(reference);
+        }
+        if let NetworkMode::Container(reference) = &mut spec.options.network {
+            pin(reference);
+        }
+    }
+
     /// Completes `request` with the containers whose namespaces it joins.
     pub(super) fn find_owners(&self, request: &mut ContainerRequest) -> Result<Owners, Error> {
         let mut owners = Vec::new();

@@ -6,7 +6,7 @@ use std::io;
 use std::net::{Ipv4Addr, SocketAddr};
 use std::os::fd::AsRawFd;
 use std::os::unix::fs::MetadataExt;
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -142,6 +142,12 @@ impl Engine {
         let file = file.ok_or_else(|| refused("it is not running"))?;
         let own = std::fs::metadata("/proc/self/ns/net").map_err(Error::failed)?;
         request.host_network = file.metadata().map_err(Error::failed)?.ino() == own.ino();
+        if request.spec.hosts.is_empty() && request.spec.hostname.is_none() {
+            // Only the generated file: one that a user has mounted may not be meant for others.
+            let generated = Path::new(other.id()).join("hosts");
+            let mut sources = other.mounts().iter().filter_map(|it| it.source.clone());
+            request.joins.hosts = sources.find(|it| it.ends_with(&generated));
+        }
         if request.spec.hostname.is_none() {
             let name = other
                 .env()

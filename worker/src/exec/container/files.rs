@@ -95,7 +95,9 @@ pub(super) fn hostname(files: &Path, task: TaskId) -> PathBuf {
 pub(super) fn mounts(files: &Path, request: &ContainerRequest) -> Vec<(Attachment, Owner)> {
     let (spec, directory) = (&request.spec, files.join(request.id.to_string()));
     let names = FILES.iter().map(|name| {
-        let bind = Bind::new(directory.join(name), Path::new("/etc").join(name));
+        let shared = request.joins.hosts.clone().filter(|_| *name == "hosts");
+        let source = shared.unwrap_or_else(|| directory.join(name));
+        let bind = Bind::new(source, Path::new("/etc").join(name));
         (Attachment::Bind(bind), Owner::Names)
     });
     let secrets = spec.secrets.iter().map(|used| &used.target);

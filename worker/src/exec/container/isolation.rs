@@ -15,7 +15,7 @@ pub(super) fn namespaces(
     request: &ContainerRequest,
     node: UserRemap,
 ) -> Result<Namespaces, ExecError> {
-    let (modes, joins) = (&request.spec.namespaces, request.joins);
+    let (modes, joins) = (&request.spec.namespaces, &request.joins);
     let process = |joined: Option<Joined>| {
         let missing = || ExecError::new("only a standalone container can join another container");
         joined.map(|it| it.pid).ok_or_else(missing)
