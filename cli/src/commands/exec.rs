@@ -2,6 +2,7 @@
 
 pub mod args;
 mod printer;
+mod signals;
 
 use std::io::{self, IsTerminal};
 use std::process::ExitCode;
@@ -11,7 +12,6 @@ use skep_docker::detach::Matcher;
 use skep_proto::wire::v1;
 use skep_proto::wire::v1::exec_input::What as In;
 use skep_proto::wire::v1::exec_output::What as Out;
-use tokio::signal::unix::{Signal, SignalKind, signal};
 use tokio::sync::mpsc;
 use tokio_stream::wrappers::ReceiverStream;
 use tonic::{Response, Streaming};
@@ -24,6 +24,8 @@ use crate::output;
 use crate::terminal::{self, RawMode};
 use args::ExecArgs;
 pub(super) use printer::Printer;
+pub(super) use signals::Proxy;
+use signals::{Reaction, Signals};
 
 /// The capacity of the send queue.
 const SEND_QUEUE: usize = 4;
@@ -69,7 +71,7 @@ pub async fn run(client: &Client, args: ExecArgs, place: ExecScope) -> anyhow::R
     }
     // The guard restores the terminal on every return path.
     let _raw = (tty && interactive).then(RawMode::begin).transpose()?;
-    let session = Session::new(sender, detach_keys, tty, true)?;
+    let session = Session::new(sender, detach_keys, tty, Proxy::Exec)?;
     session
         .run(outputs, interactive, Printer::new(true, true))
         .await
@@ -130,31 +132,7 @@ fn code(number: i32) -> ExitCode {
 pub(super) struct Session {
     sender: mpsc::Sender<v1::ExecInput>,
     keys: Matcher,
-    tty: bool,
     signals: Signals,
-    /// Whether signals are passed on; otherwise they end this process.
-    proxies: bool,
-}
-
-/// The signals that are handled during a session.
-struct Signals {
-    resized: Signal,
-    interrupt: Signal,
-    terminate: Signal,
-    quit: Signal,
-    hangup: Signal,
-}
-
-impl Signals {
-    fn new() -> io::Result<Self> {
-        Ok(Self {
-            resized: signal(SignalKind::window_change())?,
-            interrupt: signal(SignalKind::interrupt())?,
-            terminate: signal(SignalKind::terminate())?,
-            quit: signal(SignalKind::quit())?,
-            hangup: signal(SignalKind::hangup())?,
-        })
-    }
 }
 
 impl Session {
@@ -163,14 +141,12 @@ impl Session {
         sender: mpsc::Sender<v1::ExecInput>,
         detach_keys: Vec<u8>,
         tty: bool,
-        proxies: bool,
+        proxy: Proxy,
     ) -> anyhow::Result<Self> {
         Ok(Self {
             sender,
             keys: Matcher::new(if tty { detach_keys } else { Vec::new() }),
-            tty,
-            signals: Signals::new().context("cannot install signal handlers")?,
-            proxies,
+            signals: Signals::new(proxy, tty).context("cannot install signal handlers")?,
         })
     }
 
@@ -185,7 +161,6 @@ impl Session {
             self.send(In::End(v1::ExecNothing {})).await;
         }
         loop {
-            let mut caught = None;
             tokio::select! {
                 output = outputs.message() => {
                     if let Some(ended) = printer.print(output)? {
@@ -207,20 +182,11 @@ impl Session {
                         self.send(In::End(v1::ExecNothing {})).await;
                     }
                 },
-                _ = self.signals.resized.recv(), if self.tty => {
-                    self.send(In::Resize(terminal_size())).await;
-                }
-                // On a raw terminal, these keys arrive as input bytes instead.
-                _ = self.signals.interrupt.recv() => caught = Some(2),
-                _ = self.signals.terminate.recv() => caught = Some(15),
-                _ = self.signals.quit.recv() => caught = Some(3),
-                // The terminal has hung up, so the user is gone.
-                _ = self.signals.hangup.recv() => return Ok(code(129)),
-            }
-            match caught {
-                Some(number) if self.proxies => self.signal(number),
-                Some(number) => return Ok(code(128 + number)),
-                None => {}
+                reaction = self.signals.next() => match reaction {
+                    Reaction::Resize => self.send(In::Resize(terminal_size())).await,
+                    Reaction::Forward(number) => self.signal(number),
+                    Reaction::Exit(number) => return Ok(code(128 + number)),
+                },
             }
         }
     }

@@ -283,6 +283,15 @@ fn terminals(swarm: &Swarm) {
         crate::terminal::skep()
     );
     swarm.exits(&signalled, 9);
+    let ignored = format!(
+        "{} run --name deaf box sh -c 'trap \"echo got\" HUP USR1 TERM; echo up; while :; do sleep 9 & wait; done' > heard &
+         n=0; for it in HUP USR1 TERM TERM TERM; do
+           n=$((n + 1)); until [ \"$(grep -sc . heard)\" = $n ]; do kill -0 $! || exit 1; sleep 0.05; done; kill -$it $!
+         done; wait $!",
+        crate::terminal::skep()
+    );
+    swarm.exits(&ignored, 143);
+    swarm.run("skep kill deaf; skep rm deaf");
 }
 
 fn policies(swarm: &Swarm) {

@@ -10,7 +10,7 @@ use tonic::Code;
 use super::args::{AttachArgs, CreateArgs, RunArgs, SessionArgs, StartArgs, Stream};
 use super::spec;
 use crate::commands::client::{Client, rpc_error};
-use crate::commands::exec::{self, Printer, Session};
+use crate::commands::exec::{self, Printer, Proxy, Session};
 use crate::commands::image::args::PullArg;
 use crate::commands::objects::for_each;
 use crate::terminal::RawMode;
@@ -181,8 +181,13 @@ async fn follow(
     let (sender, input) = exec::requests(start);
     let response = client.standalone.clone().attach(input).await;
     let outputs = response.map_err(|status| rpc_error(&status))?.into_inner();
+    let proxy = if args.sig_proxy {
+        Proxy::Container
+    } else {
+        Proxy::Off
+    };
     // Before the start, so that a signal cannot end this process and leave the container running.
-    let session = Session::new(sender, args.detach_keys.0, streams.tty, args.sig_proxy)?;
+    let session = Session::new(sender, args.detach_keys.0, streams.tty, proxy)?;
     if starts && let Some(failure) = start_one(client, reference).await? {
         return Ok(exec::failed(failure));
     }
