@@ -14,7 +14,7 @@ pub(super) fn commit(swarm: &Swarm, client: &str) {
     swarm.refuses("skep commit edited 'no name'", "no name");
     swarm.is("docker images -aq", &images);
     swarm.run(&on(
-        "CLIENT commit -m why -c 'LABEL by=commit' -c 'ENTRYPOINT [\"sh\", \"-c\"]' edited saved:1",
+        "CLIENT commit -m why -c 'VOLUME relative' -c 'LABEL by=commit' -c 'ENTRYPOINT [\"sh\", \"-c\"]' edited saved:1",
     ));
     swarm.is(
         &on("CLIENT exec edited echo thawed; CLIENT rm -fv edited"),
@@ -39,7 +39,9 @@ pub(super) fn commit(swarm: &Swarm, client: &str) {
     swarm.refuses("docker ps -f publish=http", "invalid filter");
     swarm.is("docker ps -af before=newest --format '{{.Names}}'", "copy");
     swarm.run(&on("tar cz root/seed | CLIENT cp - newest:/tmp; CLIENT cp newest:/tmp/root/seed/file - | grep -aq seeded"));
-    swarm.run(&on("CLIENT run --rm --platform linux saved:1 true"));
+    swarm.run(&on(
+        "CLIENT run --rm --platform linux saved:1 'grep /relative /proc/mounts'",
+    ));
     swarm.refuses(
         &on("CLIENT run --pull never --platform linux/s390x saved:1 true"),
         "No such image",

@@ -103,6 +103,9 @@ pub fn parse(text: &str, directory: &str) -> Result<Option<Mount>, String> {
         }
         _ => {}
     }
+    if name != "secret" && directory != "/" {
+        target.get_or_insert_with(|| directory.to_owned());
+    }
     let kind = kind(&name, &mut fields, &mut target).map_err(|it| format!("--mount: {it}"))?;
     if let Some(field) = fields.0.keys().next() {
         return Err(format!(
@@ -112,7 +115,7 @@ pub fn parse(text: &str, directory: &str) -> Result<Option<Mount>, String> {
     match (target.as_deref(), &kind) {
         (Some("/"), _) => Err("--mount: the target cannot be /".to_owned()),
         (Some(_), _) | (None, MountKind::Secret { .. }) => Ok(Some(Mount { target, kind })),
-        (None, _) => Err("--mount: target is missing".to_owned()),
+        (None, _) => Err("--mount: target is missing, and there is no WORKDIR".to_owned()),
     }
 }
 

@@ -125,7 +125,7 @@ fn unusual_forms_mean_what_they_do_in_buildkit() {
          COPY d e /merged\nCOPY ../d/a /clamped\nCOPY << EOF /spaced\n$TARGETSTAGE\nEOF\n\
          COPY --exclude=* --exclude=!**/a . /few/\n\
          RUN --mount=from=twice,src=/data,dst=\"/a b\" --mount=type=secret,id=s,readonly --mount=type=tmpfs,dst=/t,rw \
-         --mount=type=cache,source=/,dst=/c stat -c '%a %u' '/a b'",
+         --mount=type=cache,source=/,dst=/c stat -c '%a %u' '/a b'\nWORKDIR /s\nRUN --mount=type=bind ls d",
     );
     built.has(&[
         ("/merged", "755 0:0 [a b]"),
@@ -133,7 +133,7 @@ fn unusual_forms_mean_what_they_do_in_buildkit() {
         ("/spaced", "644 0:0 twice\n"),
         ("/few", "755 0:0 [d]"),
     ]);
-    assert_eq!(built.output(), "700 7\n");
+    assert_eq!(built.output(), "700 7\na\n");
 }
 
 /// Serves `hello` at /file, and nothing else.

@@ -73,10 +73,10 @@ pub(super) fn with_targets(
         let reason = format!("the image declares more than {MAX_DECLARED} volumes");
         return Err(ExecError::new(reason));
     }
-    let declared = image.config.volumes.keys().filter(|it| it.starts_with('/'));
+    let declared = image.config.volumes.keys();
     let declared = declared.map(|target| Mount {
         source: MountSource::Volume(VolumeUse::default()),
-        target: target.clone(),
+        target: Path::new("/").join(target).to_string_lossy().into_owned(),
         read_only: false,
     });
     let all: Vec<Mount> = mounts.iter().cloned().chain(declared).collect();
