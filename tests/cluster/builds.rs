@@ -86,6 +86,7 @@ fn a_folder_is_built_deployed_and_rolled_out() {
     // The daemon serves no request before it has cleaned up.
     assert!(!sleeps());
     others_use_the_image(&cluster, skep);
+    ambiguous_builds_are_refused(&cluster);
     let pruned = cluster.typed("node-1", "builder prune -f");
     assert!(!pruned.contains(" 0B"), "{pruned}");
 
@@ -96,6 +97,27 @@ fn a_folder_is_built_deployed_and_rolled_out() {
         failed.err.contains("Dockerfile:2: COPY none /"),
         "{failed:?}"
     );
+}
+
+fn ambiguous_builds_are_refused(cluster: &Cluster) {
+    for (services, reason) in [
+        (
+            "a: {image: localhost/x, build: .}, b: {image: localhost/x, build: {labels: [b=1]}}",
+            "build different images",
+        ),
+        (
+            "a: {image: localhost/x, build: ., platform: linux/s390x}",
+            "for linux/s390x",
+        ),
+    ] {
+        let folder = Folder::new(&format!("services: {{{services}}}"));
+        std::fs::write(folder.file().with_file_name("Dockerfile"), "FROM kept").unwrap();
+        let failed = folder.stack(cluster, &["deploy", "--build"]);
+        assert!(
+            failed.code == 15 && failed.err.contains(reason),
+            "{failed:?}"
+        );
+    }
 }
 
 /// Only node 1 has the image `kept`.

@@ -2,9 +2,11 @@
 
 use std::collections::BTreeMap;
 
-use anyhow::Context;
+use anyhow::{Context, ensure};
 use skep_deploy::stack::{DesiredStack, ServiceBuild};
+use skep_image::ImagePlatform;
 use skep_proto::image::Digest;
+use skep_proto::spec::PLATFORM_LABEL;
 use skep_proto::wire::v1;
 use tonic::{Code, Response};
 
@@ -20,8 +22,10 @@ pub async fn all(
     wanted: &mut DesiredStack,
     quiet: bool,
 ) -> anyhow::Result<()> {
-    let mut built = BTreeMap::new();
+    let (mut built, mut first_services) = (BTreeMap::new(), BTreeMap::new());
     for build in builds {
+        let service = format!("{}_{}", wanted.stack, build.service);
+        check_platform(wanted, &service)?;
         if !quiet {
             output::notice(&format!("Building {}", build.image));
         }
@@ -45,7 +49,15 @@ pub async fn all(
         };
         let digest = image(client, &args, build.secrets).await;
         let digest = digest.with_context(|| format!("cannot build service {}", build.service))?;
-        built.insert(skep_image::familiar(&build.image), digest);
+        let name = skep_image::familiar(&build.image);
+        let is_same = *built.entry(name.clone()).or_insert(digest) == digest;
+        let first = first_services.entry(name).or_insert(build.service.clone());
+        ensure!(
+            is_same,
+            "services {first} and {} build different images with the name {}; give each its own image",
+            build.service,
+            build.image
+        );
     }
     for (name, digest) in &built {
         replicate(client, name, *digest, quiet).await?;
@@ -58,6 +70,20 @@ pub async fn all(
             (image.name, image.digest) = (name, Some(*digest));
         }
     }
+    Ok(())
+}
+
+/// The cluster distributes only images of the platform of the node that has built them.
+fn check_platform(wanted: &DesiredStack, name: &str) -> anyhow::Result<()> {
+    let service = wanted.services.iter().find(|it| it.spec.name == name);
+    let Some(platform) = service.and_then(|it| it.spec.labels.get(PLATFORM_LABEL)) else {
+        return Ok(());
+    };
+    let chosen = ImagePlatform::chosen(platform).map_err(anyhow::Error::msg)?;
+    ensure!(
+        chosen.is_none_or(|it| it.is_own()),
+        "cannot build service {name} for {platform} here; deploy from a manager of that platform, or use skep build --push"
+    );
     Ok(())
 }
 
