@@ -234,7 +234,7 @@ impl Local for LocalService {
             .unwrap_or_default();
         let images = self
             .node
-            .import_image(reader, name, config, platform)
+            .import_image(reader, name, config, (platform, settings.message))
             .await
             .map_err(|error| refused(&error))?;
         Ok(Response::new(answer(&images)))

@@ -362,10 +362,13 @@ fn pushes(cluster: &Cluster, host: &str, kind: Kind, as_user: &dyn Fn(&[&str]) -
     prints("push HOST/copy:1", "Layer already exists");
 
     let name = format!("{host}/new:1");
-    let import = ["image", "import", "-c", "USER 7", "-", &name];
+    let import = ["import", "-m", "why", "-c", "USER 7", "-", &name];
     let imported = given(cluster, "node-1", &import, &images::tar(&[("own", host)]));
     assert_eq!(imported.code, 0, "{imported:?}");
-    prints("image inspect --format {{.Config.User}} HOST/new:1", "7");
+    prints(
+        "image inspect --format {{.Config.User}}{{.Comment}} HOST/new:1",
+        "7why",
+    );
     prints("push HOST/new:1", "Pushed");
     // The layer was compressed, so the digest is not the image's ID.
     let shown = cluster.skep(
@@ -386,12 +389,24 @@ fn pushes(cluster: &Cluster, host: &str, kind: Kind, as_user: &dyn Fn(&[&str]) -
     prints("pull --platform linux HOST/new:1", &digest);
     if kind == Kind::Plain {
         another_platform_has_its_own_name(cluster, &name, &digest);
+        a_pruned_name_means_the_registry_again(cluster, &name);
     }
     let foreign = as_user(&["pull", "--platform", "linux/s390x", &name]);
     assert!(
         foreign.err.contains("not available for linux/s390x"),
         "{foreign:?}"
     );
+}
+
+fn a_pruned_name_means_the_registry_again(cluster: &Cluster, base: &str) {
+    let name = format!("{base}-built");
+    let build = ["build", "--push", "-t", &name, "-"];
+    let built = given(cluster, "node-1", &build, b"FROM scratch\nCOPY <<E /f\nE");
+    assert_eq!(built.code, 0, "{built:?}");
+    cluster.typed("node-1", "image prune -af");
+    assert!(!cluster.typed("node-1", "image ls").contains(&name));
+    cluster.typed("node-1", &format!("create --name pulled {name} /f"));
+    cluster.typed("node-1", "rm pulled");
 }
 
 #[test]

@@ -313,11 +313,6 @@ async fn import(call: Call) -> Reply {
             "importing from a URL is not supported: send the archive, with fromSrc=-",
         ));
     }
-    if call.param("message").is_some() {
-        return Err(Error::invalid(
-            "message is not supported: an imported image has no history",
-        ));
-    }
     let first = v1::ImageChunk {
         name: call
             .param("repo")
@@ -326,6 +321,7 @@ async fn import(call: Call) -> Reply {
             .unwrap_or_default(),
         settings: Some(v1::ImportSettings {
             platform: platform(&call),
+            message: call.param("message").unwrap_or_default().to_owned(),
             changes: call.params("changes").map(str::to_owned).collect(),
             ..Default::default()
         }),

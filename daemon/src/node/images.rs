@@ -25,6 +25,8 @@ pub(super) enum NameTarget {
     This(Digest),
     /// An image that no node has any more.
     Nothing,
+    /// The image with this digest, which at most one node has.
+    LastCopy(Digest),
 }
 
 impl Node {
@@ -58,7 +60,7 @@ impl Node {
         mut reader: impl std::io::Read + Send + 'static,
         name: String,
         config: ImageConfig,
-        platform: ImagePlatform,
+        (platform, comment): (ImagePlatform, String),
     ) -> anyhow::Result<Vec<Image>> {
         let is_published = platform.is_own() && !name.is_empty();
         let name = if name.is_empty() {
@@ -67,7 +69,7 @@ impl Node {
             skep_image::familiar(&name)
         };
         let loaded = self
-            .on_store(move |store| store.import_for(&mut reader, &config, &platform))
+            .on_store(move |store| store.import_for(&mut reader, &config, &platform, &comment))
             .await?;
         let image = Image {
             name,
@@ -166,6 +168,7 @@ impl Node {
             let image = entry.image.as_ref().filter(|image| image.name == name);
             image.is_some_and(|image| match means {
                 NameTarget::This(digest) => image.digest == digest.0,
+                NameTarget::LastCopy(digest) => image.digest == digest.0 && entry.nodes.len() <= 1,
                 NameTarget::Nothing => entry.nodes.is_empty(),
             })
         };

@@ -169,7 +169,7 @@ impl Node {
         let present = self.store.image(&image.digest).is_some();
         if let Err(error) = cluster.fetch(image.digest, progress).await {
             bail!(
-                "cannot get the cluster's image {}: {}",
+                "cannot get the cluster's image {}: {}; to use a registry's instead, remove the name on a manager with skep image rm",
                 image.name,
                 with_causes(&error)
             );

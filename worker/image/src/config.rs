@@ -132,6 +132,8 @@ pub(super) struct Document {
     #[serde(default, deserialize_with = "or_default")]
     pub(super) config: ImageConfig,
     pub(super) rootfs: RootfsIds,
+    #[serde(skip_deserializing, skip_serializing_if = "String::is_empty")]
+    comment: String,
 }
 
 /// The image's layers, lowest first.
@@ -187,12 +189,14 @@ impl Document {
         config: &ImageConfig,
         diff_ids: &[Digest],
         platform: &ImagePlatform,
+        comment: &str,
     ) -> Result<Vec<u8>, ImageError> {
         let document = Self {
             architecture: platform.architecture().to_owned(),
             variant: platform.variant().to_owned(),
             os: "linux".to_owned(),
             config: config.clone(),
+            comment: comment.to_owned(),
             rootfs: RootfsIds {
                 kind: "layers".to_owned(),
                 diff_ids: diff_ids.iter().map(ToString::to_string).collect(),

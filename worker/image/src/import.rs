@@ -25,7 +25,7 @@ impl Store {
         reader: &mut dyn Read,
         config: &ImageConfig,
     ) -> Result<Loaded, ImageError> {
-        self.import_for(reader, config, &ImagePlatform::default())
+        self.import_for(reader, config, &ImagePlatform::default(), "")
     }
 
     /// Like [`Store::import`], for files of any platform.
@@ -34,10 +34,11 @@ impl Store {
         reader: &mut dyn Read,
         config: &ImageConfig,
         platform: &ImagePlatform,
+        comment: &str,
     ) -> Result<Loaded, ImageError> {
         let what = "the root file system";
         self.bring(what, reader, |reader| {
-            self.import_layer(what, reader, config, platform)
+            self.import_layer(what, reader, config, platform, comment)
         })
     }
 
@@ -47,6 +48,7 @@ impl Store {
         reader: &mut dyn Read,
         config: &ImageConfig,
         platform: &ImagePlatform,
+        comment: &str,
     ) -> Result<Loaded, ImageError> {
         let read_error = |source| ImageError::Read {
             what: what.to_owned(),
@@ -69,7 +71,7 @@ impl Store {
         // Committing the layer syncs the whole file system, which makes the blob durable too.
         let (diff_id, _) = layer.commit(self, what, None)?;
         let (digest, size) = blob.commit(self)?;
-        self.of_one_layer(Part { digest, size }, diff_id, config, platform)
+        self.of_one_layer(Part { digest, size }, diff_id, config, platform, comment)
     }
 
     /// Creates an image from one layer whose blob and directory are already stored.
@@ -79,8 +81,9 @@ impl Store {
         diff_id: Digest,
         config: &ImageConfig,
         platform: &ImagePlatform,
+        comment: &str,
     ) -> Result<Loaded, ImageError> {
-        let config = Document::write(config, &[diff_id], platform)?;
+        let config = Document::write(config, &[diff_id], platform, comment)?;
         let manifest = Manifest {
             config: Part {
                 digest: self.put(&config)?,

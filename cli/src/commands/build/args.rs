@@ -49,6 +49,9 @@ pub struct BuildArgs {
     /// Pull base images even if this node has them.
     #[arg(long)]
     pub pull: bool,
+    /// Push the image under each of its names.
+    #[arg(long, requires = "tags")]
+    pub push: bool,
     /// Network of RUN steps: default, host, none or a bridge network.
     #[arg(long, value_name = "NETWORK")]
     pub network: Option<String>,

@@ -19,6 +19,8 @@ use skep_proto::wire::{self, v1};
 use tonic::Code;
 
 use crate::commands::client::{Client, rpc_error};
+use crate::commands::image::args::PushArgs;
+use crate::commands::image::push;
 use crate::login::Logins;
 use crate::output::{self, size::decimal};
 use args::{BuildArgs, BuilderCommand, LimitArgs, ProgressArg, PruneArgs, SecretArg};
@@ -48,6 +50,15 @@ async fn build(client: &Client, args: &BuildArgs) -> anyhow::Result<()> {
     write_id(&id)?;
     if args.quiet {
         output::line(&id)?;
+    }
+    for name in args.tags.iter().filter(|_| args.push) {
+        let args = PushArgs {
+            name: name.clone(),
+            all_tags: false,
+            platform: args.platform.clone(),
+            quiet: args.quiet,
+        };
+        push::run(client, args).await?;
     }
     Ok(())
 }

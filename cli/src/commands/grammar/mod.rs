@@ -87,7 +87,7 @@ pub enum Command {
     /// Manage stacks from Compose files.
     #[command(subcommand)]
     Stack(Box<super::stack::args::StackCommand>),
-    /// Import from Docker.
+    /// Import from Docker; with a file, short for `image import`.
     #[command(subcommand)]
     Import(super::import::args::ImportCommand),
     /// Log in to a registry.

@@ -12,6 +12,9 @@ use super::Cli;
 /// # Errors
 /// Returns clap's usage error, or the requested help.
 pub fn read(mut words: Vec<OsString>) -> Result<Cli, clap::Error> {
+    if let Some(at) = image_import(&words) {
+        words.insert(at, "image".into());
+    }
     loop {
         let error = match Cli::try_parse_from(&words) {
             Ok(cli) => return Ok(cli),
@@ -22,6 +25,17 @@ pub fn read(mut words: Vec<OsString>) -> Result<Cli, clap::Error> {
         };
         drop(words.splice(at..=at, plain));
     }
+}
+
+/// Returns the index of the command `import` if it is Docker's, of an image, and not `import swarm`.
+fn image_import(words: &[OsString]) -> Option<usize> {
+    let word = |at: usize| words.get(at).map(|it| it.to_string_lossy());
+    let mut at = 1;
+    while word(at)?.starts_with('-') {
+        at += 1 + usize::from(matches!(&*word(at)?, "-H" | "--host" | "--context"));
+    }
+    let is_own = matches!(&*word(at + 1)?, "swarm" | "help" | "-h" | "--help");
+    (word(at)? == "import" && !is_own).then_some(at)
 }
 
 /// Returns the index of the boolean flag that clap rejected for having a value, and its equivalent without one (`None`

@@ -165,7 +165,11 @@ pub struct ImportArgs {
     /// Tar archive; `-` is standard input.
     pub file: PathBuf,
     /// Image name and tag.
+    #[arg(default_value = "", hide_default_value = true)]
     pub name: String,
+    /// Comment of the image.
+    #[arg(long, short)]
+    pub message: Option<String>,
     /// Apply a Dockerfile instruction to the image, such as 'CMD ["/app"]' or 'ENV MODE=live'.
     #[arg(long, short, value_name = "INSTRUCTION")]
     pub change: Vec<String>,

@@ -5,7 +5,7 @@ pub(super) mod local;
 pub mod origin;
 mod progress;
 mod pull;
-mod push;
+pub(super) mod push;
 pub(super) mod save;
 
 use std::process::ExitCode;
@@ -73,6 +73,7 @@ async fn import(client: &Client, args: ImportArgs) -> anyhow::Result<ExitCode> {
         name: args.name,
         settings: Some(v1::ImportSettings {
             changes: args.change,
+            message: args.message.unwrap_or_default(),
             platform: args.platform.unwrap_or_default(),
             ..Default::default()
         }),

@@ -11,7 +11,7 @@ use crate::commands::client::{Client, rpc_error};
 use crate::{login, output};
 
 /// Pushes an image of this node.
-pub(super) async fn run(client: &Client, args: PushArgs) -> anyhow::Result<ExitCode> {
+pub async fn run(client: &Client, args: PushArgs) -> anyhow::Result<ExitCode> {
     let message = v1::PushRequest {
         name: args.name.clone(),
         auth: login::of_image(&args.name)?
