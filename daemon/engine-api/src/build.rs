@@ -28,6 +28,7 @@ const UNSUPPORTED: [&str; 5] = [
     "securityopt",
 ];
 
+const SESSION_DELAY: Duration = Duration::from_secs(2);
 const DISCARD_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// The error for the requests of a BuildKit client.
@@ -35,6 +36,13 @@ pub fn no_buildkit() -> Error {
     Error::unsupported(
         "BuildKit's protocol is not supported; set DOCKER_BUILDKIT=0 for the classic one, or use: skep build",
     )
+}
+
+/// Refuses a BuildKit session late. A client shows only the status of this request, and the first error that it gets, so
+/// its build request has to fail first.
+pub async fn session(_: Call) -> Reply {
+    tokio::time::sleep(SESSION_DELAY).await;
+    Err(no_buildkit())
 }
 
 /// Reads a parameter that is a JSON object of strings. A null value is left out.

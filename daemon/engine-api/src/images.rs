@@ -120,7 +120,17 @@ async fn details(call: &Call) -> Result<Value> {
 }
 
 pub async fn inspect(call: Call) -> Reply {
-    ok(&details(&call).await?)
+    let mut image = details(&call).await?;
+    // Docker shows these keys even if the image does not set them.
+    if let Some(config) = image["Config"].as_object_mut() {
+        for key in ["Cmd", "Entrypoint", "Env", "Labels", "OnBuild", "Volumes"] {
+            config.entry(key).or_insert(Value::Null);
+        }
+        for key in ["User", "WorkingDir"] {
+            config.entry(key).or_insert("".into());
+        }
+    }
+    ok(&image)
 }
 
 pub async fn history(call: Call) -> Reply {

@@ -180,6 +180,7 @@ fn node(method: &str, path: &[&str], execs: Execs) -> Option<Route> {
         ("GET", ["containers", id, "changes"]) => to!(archive::changes; id),
         ("DELETE", ["containers", id]) => to!(standalone::remove; id),
         ("POST", ["build"]) => to!(build::build),
+        ("POST", ["session"]) => to!(build::session),
         ("POST", ["build", "prune"]) => to!(build::prune),
         ("GET", ["containers", id, "logs"]) => to!(logs::of_container; id),
         ("GET", ["containers", id, "stats"]) => to!(stats::stream; id),

@@ -47,6 +47,8 @@ impl Store {
             "RepoDigests": repo_digests(&self.names_of(&stored.digest), self.pushed_digest(stored).unwrap_or(stored.digest)),
             "Parent": take("parent").as_str().unwrap_or_default(),
             "Comment": take("comment").as_str().unwrap_or_default(),
+            "Container": take("container").as_str().unwrap_or_default(),
+            "ContainerConfig": take("container_config"),
             "Created": take("created"),
             "Author": take("author"),
             "Architecture": take("architecture"),

@@ -33,6 +33,9 @@ impl Engine {
         let _turn = entry.live_turn().await?;
         let (id, record) = (entry.id, entry.record());
         let inherited = self.shared.config.effective_config(&record);
+        // Not its variables, which `--change` may be there to hide.
+        let origin =
+            json!({ "Image": record.spec.task.container.image.name, "Cmd": inherited.cmd });
         let config = configure(inherited, &request)?;
         let group = entry.run().map(|run| run.group().clone());
         let group = group.filter(|it| !it.is_frozen());
@@ -51,7 +54,8 @@ impl Engine {
         let stored = tokio::task::spawn_blocking(move || {
             let freeze = |frozen| group.iter().try_for_each(|it| it.set_frozen(frozen));
             let stored = freeze(true).map_err(Error::failed);
-            let stored = stored.and_then(|()| store_image(&store, id, &base, &config, step));
+            let stored =
+                stored.and_then(|()| store_image(&store, (id, origin), &base, &config, step));
             let thawed = freeze(false).map_err(Error::failed);
             stored.and_then(|image| thawed.map(|()| image))
         });
@@ -154,10 +158,10 @@ fn describe(
     document.insert("history".to_owned(), history.into());
 }
 
-/// Blocks.
+/// `origin` describes the container itself. Blocks.
 fn store_image(
     store: &Store,
-    id: TaskId,
+    (id, origin): (TaskId, Value),
     base: &Digest,
     config: &ImageConfig,
     step: Map<String, Value>,
@@ -165,6 +169,8 @@ fn store_image(
     let (mut document, mut layers) = store.open_image(base).map_err(Error::failed)?;
     describe(&mut document, layers.len(), config, step);
     document.insert("parent".to_owned(), base.to_string().into());
+    document.insert("container".to_owned(), id.to_string().into());
+    document.insert("container_config".to_owned(), origin);
     let rootfs = store.prepare_rootfs(id, base).map_err(Error::failed)?;
     let omit = RUNTIME_FILES.iter().filter(|it| **it != "/etc");
     let omit: Vec<PathBuf> = omit.map(PathBuf::from).collect();
