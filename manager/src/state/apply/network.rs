@@ -7,6 +7,7 @@ use ipnet::Ipv4Net;
 use skep_proto::ids::NetworkId;
 use skep_proto::level::{FIRST, Feature};
 use skep_proto::network::{Network, OVERLAY_MTU, WIREGUARD_OVERHEAD};
+use skep_proto::node::NodeState;
 use skep_proto::service::Service;
 
 use super::check_version;
@@ -138,7 +139,18 @@ impl State {
         let past_lets_go = level >= Feature::PastNetworks.level();
         let holds = |it: &&Arc<Service>| !past_lets_go || self.is_on(it, id);
         if let Some(service) = self.services_on(id).find(holds) {
-            let user = format!("service \"{}\"", service.spec.name);
+            let mut user = format!("service \"{}\"", service.spec.name);
+            let mut nodes = self
+                .tasks_of(service.id)
+                .filter_map(|it| self.node(it.node?));
+            if service.removed.is_some()
+                && let Some(node) = nodes.find(|it| it.status.state == NodeState::Down)
+            {
+                user = format!(
+                    "a task of the removed {user} on the down node {}",
+                    node.description.hostname
+                );
+            }
             return Err(ApplyError::InUse {
                 object: object(),
                 user,
