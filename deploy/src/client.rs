@@ -197,7 +197,14 @@ pub fn text_of(status: &Status) -> String {
         return UNIMPLEMENTED_HINT.to_owned();
     }
     let nobody = status.source().and_then(NoManager::below);
-    nobody.map_or_else(|| status.message().to_owned(), |it| it.to_string())
+    match (nobody, status.source(), status.code()) {
+        (Some(nobody), ..) => nobody.to_string(),
+        (None, Some(_), Code::Unknown) => format!(
+            "the connection to the daemon was lost: {}",
+            status.message()
+        ),
+        _ => status.message().to_owned(),
+    }
 }
 
 /// Returns whether `error` means that no server is reachable, as opposed to an invalid request.

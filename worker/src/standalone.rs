@@ -54,6 +54,8 @@ pub(crate) use events::now_ns;
 
 /// The directory of standalone containers in the data root and in the exec root.
 const DIRECTORY: &str = "standalone";
+/// The exit code of a container that did not start for another reason than its command.
+const NOT_STARTED: i32 = 125;
 /// The directory of their logs, below the data root.
 pub const LOGS: &str = "standalone/logs";
 
@@ -109,7 +111,7 @@ impl Error {
             Self::Failed(error) => error.exit_code(),
             _ => None,
         }
-        .unwrap_or(125)
+        .unwrap_or(NOT_STARTED)
     }
 }
 

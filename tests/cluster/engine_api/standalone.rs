@@ -247,11 +247,18 @@ fn bridges(swarm: &Swarm, client: &str) {
 
 fn references(swarm: &Swarm) {
     swarm.run(&format!(
-        "skep run -d --name old -h w --add-host own:127.0.0.1 {SERVER}; skep run -d --name linked --link old:db box sleep 999
+        "skep run -d --name old -p 80 -h w --add-host own:127.0.0.1 {SERVER}; skep run -d --name linked --link old:db box sleep 999
          skep create --name side --network container:old --pid container:old box wget -qO- own; skep rename old new"
     ));
     swarm.until("skep start -a side; skep exec linked wget -qO- db", "w\nw");
-    swarm.run("skep rm -f side linked new");
+    swarm.run("skep run -d --name later --restart on-failure:1 --pid container:new box sleep 999; skep stop -t 0 new");
+    let state = "docker inspect -f '{{.State.Status}} {{.State.ExitCode}}' later";
+    swarm.until(state, "restarting 125");
+    swarm.run("skep start new");
+    swarm.until("docker inspect -f '{{.State.Status}}' later", "running");
+    swarm.refuses("skep pause linked; skep start linked", "paused");
+    swarm.is("skep network disconnect bridge new; skep port new", "");
+    swarm.run("skep rm -f side linked later new");
 }
 
 fn terminals(swarm: &Swarm) {

@@ -88,7 +88,10 @@ async fn connect(engine: Arc<Engine>, network: Option<String>) -> Result<Endpoin
         Ok(node_resolv_conf())
     });
     let resolv_conf = resolv_conf.await?;
-    let namespace = engine.connect(&connection.1, &mut request).await?.path;
+    let namespace = engine
+        .connect(&connection.1, &mut request, super::overlays::LEADER_TIMEOUT)
+        .await?
+        .path;
     Ok(Endpoint {
         namespace,
         resolv_conf,

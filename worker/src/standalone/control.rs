@@ -54,6 +54,11 @@ impl Engine {
             let exits = entry.status().exits;
             match entry.run() {
                 None => return self.start_run(entry, false).await.map(|()| true),
+                Some(run) if run.group().is_frozen() => {
+                    return Err(Error::Conflict(
+                        "the container is paused; resume it with unpause".to_owned(),
+                    ));
+                }
                 Some(run) if run.ended().is_none() => return Ok(false),
                 // Its exit is about to be handled.
                 Some(_) => drop(turn),

@@ -18,7 +18,6 @@ use skep_proto::spec::{PortSpec, Protocol};
 use skep_proto::standalone::NetworkMode;
 use socket2::{Domain, Socket, Type};
 
-use super::overlays::LEADER_TIMEOUT;
 use super::{Engine, Entry, Error, Found};
 use crate::exec::{ContainerRequest, ExecError};
 
@@ -58,6 +57,7 @@ impl Engine {
         &self,
         entry: &Entry,
         request: &mut ContainerRequest,
+        leader_timeout: Duration,
     ) -> Result<Namespace, Error> {
         let (id, record) = (entry.id, entry.record());
         let mut namespace = Namespace {
@@ -95,7 +95,7 @@ impl Engine {
         };
         let mut attachments = Vec::new();
         for used in &options.endpoints {
-            let given = self.join_network(id, &record, used, LEADER_TIMEOUT).await?;
+            let given = self.join_network(id, &record, used, leader_timeout).await?;
             interfaces
                 .macs
                 .extend(used.mac.map(|it| (given.network, it)));

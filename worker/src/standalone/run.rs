@@ -5,8 +5,9 @@ use std::time::{Duration, UNIX_EPOCH};
 
 use skep_runtime::runtime::{Container, Ended, TerminalSize};
 
+use super::overlays::LEADER_TIMEOUT;
 use super::record::Record;
-use super::{Engine, Entry, Error, Phase, Status, create, lock, off_runtime, warn};
+use super::{Engine, Entry, Error, NOT_STARTED, Phase, Status, create, lock, off_runtime, warn};
 use crate::clock::wall_now;
 use crate::exec::ExecError;
 use crate::exec::container::RunOptions;
@@ -14,6 +15,7 @@ use crate::exec::container::RunOptions;
 /// Docker's delay before a restart. It doubles with each run that ends quickly.
 const FIRST_DELAY: Duration = Duration::from_millis(100);
 const MAX_DELAY: Duration = Duration::from_secs(60);
+const POLICY_LEADER_TIMEOUT: Duration = Duration::from_secs(3);
 /// A run of this many milliseconds resets the delay.
 const LONG_RUN_MS: u64 = 10_000;
 /// The exit code of a container whose exit was not observed.
@@ -78,7 +80,13 @@ impl Engine {
                 0
             };
         });
-        let error = match self.launch(entry).await {
+        // A policy tries again by itself, and must not keep a user's `stop` waiting.
+        let leader_timeout = if by_policy {
+            POLICY_LEADER_TIMEOUT
+        } else {
+            LEADER_TIMEOUT
+        };
+        let error = match self.launch(entry, leader_timeout).await {
             Ok((run, record)) => {
                 self.reset_health(entry.id, &record).await;
                 entry.change(|it| {
@@ -94,20 +102,31 @@ impl Engine {
         for client in std::mem::take(&mut *lock(&entry.clients)) {
             drop(client.sender.send(Err(error.clone())));
         }
-        entry.change(|it| it.note_end(error.exit_code(), error.to_string(), by_policy));
+        entry.change(|it| {
+            // After a reboot, a container that it joins or a manager may only be later. That uses up no retry.
+            if error.exit_code() == NOT_STARTED {
+                let restarts = &mut it.record_mut().history.restarts;
+                *restarts = restarts.saturating_sub(1);
+            }
+            it.note_end(error.exit_code(), error.to_string(), by_policy);
+        });
         self.after_end(entry).await;
         Err(error)
     }
 
     /// Creates and starts a run. Its record is saved in between, so no program runs that the record does not know of.
-    async fn launch(&self, entry: &Entry) -> Result<(Container, Record), Error> {
+    async fn launch(
+        &self,
+        entry: &Entry,
+        leader_timeout: Duration,
+    ) -> Result<(Container, Record), Error> {
         let (id, mut record) = (entry.id, Record::clone(&entry.record()));
         let options = record.spec.options.clone();
         self.exec.delete_run(id).await?;
         self.create_log(id).await?;
         create_sources(options.create_sources).await?;
         let mut request = create::request(id, &record.name, &record.spec);
-        let namespace = self.connect(entry, &mut request).await?;
+        let namespace = self.connect(entry, &mut request, leader_timeout).await?;
         let owners = self.find_owners(&mut request)?;
         let settings = RunOptions {
             log: self.shared.config.log_path(id),

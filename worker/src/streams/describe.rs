@@ -20,7 +20,10 @@ pub(super) fn entry(standalone: &Standalone, entry: &Entry) -> v1::ContainerEntr
         _ if history.started_ms == 0 => v1::ContainerState::Created,
         _ => v1::ContainerState::Exited,
     };
-    let ports = record.ports.iter().filter(|_| run.is_some());
+    let ports = record
+        .ports
+        .iter()
+        .filter(|_| run.is_some() && record.spec.options.is_bridged());
     let ports: Vec<v1::PortSpec> = ports.map(Into::into).collect();
     let binding = |port: &v1::PortSpec| v1::PortBinding {
         protocol: port.protocol,

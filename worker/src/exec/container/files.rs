@@ -97,7 +97,12 @@ pub(super) fn mounts(files: &Path, request: &ContainerRequest) -> Vec<(Attachmen
     let names = FILES.iter().map(|name| {
         let shared = request.joins.hosts.clone().filter(|_| *name == "hosts");
         let source = shared.unwrap_or_else(|| directory.join(name));
-        let bind = Bind::new(source, Path::new("/etc").join(name));
+        // Tasks of release 0.1.0 may rely on writing to them.
+        let read_only = spec.read_only && request.id.is_standalone();
+        let bind = Bind {
+            read_only,
+            ..Bind::new(source, Path::new("/etc").join(name))
+        };
         (Attachment::Bind(bind), Owner::Names)
     });
     let secrets = spec.secrets.iter().map(|used| &used.target);
