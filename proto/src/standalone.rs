@@ -1,5 +1,7 @@
 //! Containers that users run on one node, outside any service. Names and defaults follow Docker. Pure.
 
+mod device_rule;
+
 use std::fmt;
 use std::str::FromStr;
 
@@ -7,6 +9,7 @@ use crate::endpoint::{EndpointConfig, Link, MacAddress};
 use crate::ids::TaskId;
 use crate::network::{Network, Predefined};
 use crate::spec::{PortSpec, TaskSpec};
+pub use device_rule::DeviceRule;
 
 /// The name of the network that a container is on by default.
 pub const BRIDGE: &str = "bridge";
@@ -76,6 +79,14 @@ pub struct StandaloneOptions {
     pub volumes_from: Vec<String>,
     /// Sources of bind mounts that are created as directories if they are missing.
     pub create_sources: Vec<String>,
+    /// For the entries of `ports` that take any free port of a range, by index: the end of that range.
+    pub range_ends: std::collections::BTreeMap<usize, u16>,
+    /// Whether it shares the node's host and domain name.
+    pub host_uts: bool,
+    /// Its NIS domain name; empty is none.
+    pub domainname: String,
+    /// Further devices that it may use.
+    pub device_rules: Vec<DeviceRule>,
 }
 
 /// Converts Docker's stop timeout. A negative one is the longest duration that a spec can have.
@@ -130,6 +141,18 @@ impl StandaloneOptions {
     /// Whether it has a network namespace of its own with more than loopback.
     pub fn is_bridged(&self) -> bool {
         self.network == NetworkMode::Bridge || !self.endpoints.is_empty()
+    }
+
+    /// Adds the ports of one `-p`. As in Docker, a range for a single target stands for any free port of it.
+    pub fn publish(&mut self, mut ports: Vec<PortSpec>) {
+        if let [first, .., last] = ports.as_slice()
+            && first.target == last.target
+        {
+            self.range_ends
+                .extend(last.published.map(|end| (self.ports.len(), end)));
+            ports.truncate(1);
+        }
+        self.ports.append(&mut ports);
     }
 
     /// Removes the published ports of a container on the network `host` or `none`, as Docker does. Returns a warning if it

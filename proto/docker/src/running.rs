@@ -29,7 +29,7 @@ pub fn running(response: &v1::InspectContainerAnswer) -> anyhow::Result<Value> {
     let spec = response.spec.clone().map(TaskSpec::try_from).transpose()?;
     let spec = spec.as_ref();
     let digest = spec.and_then(|spec| spec.container.image.digest);
-    let ports = bindings(&published_ports(it)?);
+    let ports = bindings(&published_ports(it)?, &Default::default());
     let networks = it
         .networks
         .iter()
@@ -75,13 +75,16 @@ fn add_standalone(shown: &mut Value, state: &v1::StandaloneState) -> anyhow::Res
     shown["RestartCount"] = state.restarts.into();
     super::network::add_endpoints(shown, &options);
     let config = &mut shown["Config"];
+    config["Domainname"] = options.domainname.clone().into();
     config["OpenStdin"] = options.open_stdin.into();
     config["StdinOnce"] = options.stdin_once.into();
     config["AttachStdin"] = options.stdin_once.into();
     crate::written::show(&options.written, shown);
     let host = &mut shown["HostConfig"];
     host["NetworkMode"] = options.first_network().into();
-    host["PortBindings"] = bindings(&options.ports);
+    host["PortBindings"] = bindings(&options.ports, &options.range_ends);
+    host["UTSMode"] = if options.host_uts { "host" } else { "" }.into();
+    host["DeviceCgroupRules"] = json!(texts(&options.device_rules));
     host["PublishAllPorts"] = options.publish_all.into();
     host["AutoRemove"] = options.auto_remove.into();
     host["VolumesFrom"] = options.volumes_from.into();
@@ -202,15 +205,16 @@ fn mount(mount: &v1::ContainerMount) -> Value {
 }
 
 /// As `{"80/tcp": [{"HostIp": "0.0.0.0", "HostPort": "8080"}]}`.
-fn bindings(ports: &[PortSpec]) -> Value {
+fn bindings(ports: &[PortSpec], range_ends: &std::collections::BTreeMap<usize, u16>) -> Value {
     let mut shown = Map::new();
-    for port in ports {
+    for (index, port) in ports.iter().enumerate() {
         let protocol = match port.protocol {
             Protocol::Tcp => "tcp",
             Protocol::Udp => "udp",
         };
         let name = format!("{}/{protocol}", port.target);
-        let published = port.published.map(|it| it.to_string()).unwrap_or_default();
+        let mut published = port.published.map(|it| it.to_string()).unwrap_or_default();
+        published.extend(range_ends.get(&index).map(|end| format!("-{end}")));
         let open = json!({ "HostIp": host_endpoint(port).ip().to_string(), "HostPort": published });
         let all = shown.entry(name).or_insert_with(|| json!([]));
         all.as_array_mut()

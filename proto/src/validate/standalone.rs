@@ -66,16 +66,37 @@ pub fn standalone(spec: &StandaloneSpec) -> Result<(), Invalid> {
         ..error
     })?;
     LogConfig::of(spec.task.log.as_ref()).map_err(|reason| invalid("--log-driver", reason))?;
-    ports(&options.ports)?;
+    let fixed = options
+        .ports
+        .iter()
+        .enumerate()
+        .filter(|(index, _)| !options.range_ends.contains_key(index));
+    ports(&Vec::from_iter(fixed.map(|(_, port)| port.clone())))?;
     for used in &options.endpoints {
         dns_names(used.aliases.iter().chain(&container.hostname))?;
     }
+    check_conflicts(spec)
+}
+
+fn check_conflicts(spec: &StandaloneSpec) -> Result<(), Invalid> {
+    let (container, options) = (&spec.task.container, &spec.options);
+    let is_odd = |c: char| c.is_control() || c.is_whitespace();
     let publishes = options.publish_all || !options.ports.is_empty();
     let shares_network = matches!(
         options.network,
         NetworkMode::Container(_) | NetworkMode::Predefined(Predefined::Host)
     );
     let conflicts = [
+        (
+            options.domainname.len() > 64 || options.domainname.contains(is_odd),
+            "--domainname",
+            "use up to 64 bytes without spaces",
+        ),
+        (
+            options.host_uts && (container.hostname.is_some() || !options.domainname.is_empty()),
+            "--uts",
+            "the container has the node's names; omit this option, or --hostname and --domainname",
+        ),
         (
             shares_network && !options.endpoints.is_empty(),
             "--network",

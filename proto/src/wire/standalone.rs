@@ -45,6 +45,18 @@ impl From<&StandaloneOptions> for v1::StandaloneOptions {
             }),
             volumes_from: options.volumes_from.clone(),
             create_sources: options.create_sources.clone(),
+            range_ends: options
+                .range_ends
+                .iter()
+                .map(|(index, end)| (*index as u64, (*end).into()))
+                .collect(),
+            host_uts: options.host_uts,
+            domainname: options.domainname.clone(),
+            device_rules: options
+                .device_rules
+                .iter()
+                .map(ToString::to_string)
+                .collect(),
         }
     }
 }
@@ -60,6 +72,13 @@ impl TryFrom<v1::StandaloneOptions> for StandaloneOptions {
             )),
             None => None,
         };
+        let ends = options.range_ends.into_iter().map(|(index, end)| {
+            Ok((
+                usize::try_from(index).unwrap_or(usize::MAX),
+                number(end, "range_ends")?,
+            ))
+        });
+        let rules: Result<_, String> = options.device_rules.iter().map(|it| it.parse()).collect();
         let (network, restart) = (options.network.parse(), options.restart.parse());
         Ok(Self {
             network: network.map_err(|reason: String| WireError::new("network", reason))?,
@@ -77,6 +96,10 @@ impl TryFrom<v1::StandaloneOptions> for StandaloneOptions {
             terminal,
             volumes_from: options.volumes_from,
             create_sources: options.create_sources,
+            range_ends: ends.collect::<Result<_, WireError>>()?,
+            host_uts: options.host_uts,
+            domainname: options.domainname,
+            device_rules: rules.map_err(|reason| WireError::new("device_rules", reason))?,
         })
     }
 }

@@ -55,6 +55,7 @@ fn containers_run_in_and_out_of_a_cluster() {
         copies::refused_copies(&swarm, client);
         commits::commit(&swarm, client);
         isolation::resources(&swarm, client);
+        isolation::names_and_devices(&swarm, client);
         networks(&swarm, client);
         bridges(&swarm, client);
     }
@@ -202,7 +203,15 @@ fn networks(swarm: &Swarm, client: &str) {
         &on("CLIENT run --rm --network other box true"),
         "network other not found",
     );
-    swarm.run(&on("CLIENT rm -f web; CLIENT run --rm -p 8080:80 box true"));
+    let ranged = on("CLIENT run -d --rm -p 8080-8081:80 box sleep 999");
+    swarm.is(
+        &format!("{ranged} > id; skep port $(cat id) 80"),
+        "0.0.0.0:8081",
+    );
+    swarm.refuses(&ranged, "free port");
+    swarm.run(&on(
+        "CLIENT rm -f web $(cat id); CLIENT run --rm -p 8080:80 box true",
+    ));
     swarm.until("skep ps -aq", "");
 }
 

@@ -20,10 +20,14 @@ use crate::exec::{ContainerRequest, ExecError};
 
 /// Returns the request for a container that has no network yet.
 pub(super) fn request(id: TaskId, name: &str, spec: &StandaloneSpec) -> ContainerRequest {
+    let mut container = spec.task.container.clone();
+    if spec.options.host_uts {
+        container.hostname = Some(crate::resources::hostname());
+    }
     ContainerRequest {
         id,
         name: name.to_owned(),
-        spec: spec.task.container.clone(),
+        spec: container,
         limits: spec.task.limits,
         reservations: spec.task.reservations,
         log: spec.task.log.clone(),

@@ -80,7 +80,7 @@ impl Engine {
         (request.spec.namespaces.pid, request.spec.namespaces.ipc) = Default::default();
         let settings = RunOptions {
             log: self.shared.config.log_path(id),
-            input: false,
+            container: Default::default(),
             volatile: false,
         };
         Ok(self

@@ -15,7 +15,7 @@ use skep_proto::endpoint::BRIDGE_ID;
 use skep_proto::error::with_causes;
 use skep_proto::network::Predefined;
 use skep_proto::spec::{PortSpec, Protocol};
-use skep_proto::standalone::NetworkMode;
+use skep_proto::standalone::{NetworkMode, StandaloneOptions};
 use socket2::{Domain, Socket, Type};
 
 use super::{Engine, Entry, Error, Found};
@@ -23,6 +23,9 @@ use crate::exec::{ContainerRequest, ExecError};
 
 /// Interval between checks whether the agent is gone.
 const AGENT_POLL: Duration = Duration::from_secs(1);
+
+/// Held from the choice of a port in a range until it is published, since replicas that start together would choose the same.
+static CHOOSING: tokio::sync::Mutex<()> = tokio::sync::Mutex::const_new(());
 
 /// The network namespace for a run.
 pub(super) struct Namespace {
@@ -33,18 +36,34 @@ pub(super) struct Namespace {
     _open: Option<File>,
 }
 
-/// Gives each port without a published one a port that is free now.
-fn choose_ports(wanted: &[PortSpec]) -> io::Result<Vec<PortSpec>> {
+/// Gives each port that has no published one, or a range, a port that is free now.
+fn choose_ports(options: &StandaloneOptions) -> io::Result<Vec<PortSpec>> {
     // They stay open to the end, so that no port is chosen twice.
     let mut probes = Vec::new();
-    let mut ports = wanted.to_vec();
-    for port in ports.iter_mut().filter(|it| it.published.is_none()) {
+    let mut ports = options.ports.clone();
+    for (index, port) in ports.iter_mut().enumerate() {
+        let mut candidates = match (port.published, options.range_ends.get(&index)) {
+            (None, _) => 0..=0,
+            (Some(first), Some(last)) => first..=*last,
+            (Some(_), None) => continue,
+        };
         let kind = match port.protocol {
             Protocol::Tcp => Type::STREAM,
             Protocol::Udp => Type::DGRAM,
         };
         let probe = Socket::new(Domain::IPV4, kind, None)?;
-        probe.bind(&SocketAddr::from((Ipv4Addr::UNSPECIFIED, 0)).into())?;
+        // Closed connections do not occupy a port, but this listener does.
+        probe.set_reuse_address(kind == Type::STREAM)?;
+        if !candidates.any(|it| {
+            probe
+                .bind(&SocketAddr::from((Ipv4Addr::UNSPECIFIED, it)).into())
+                .is_ok()
+        }) {
+            return Err(io::ErrorKind::AddrInUse.into());
+        }
+        if kind == Type::STREAM {
+            probe.listen(0)?;
+        }
         port.published = probe.local_addr()?.as_socket().map(|it| it.port());
         probes.push(probe);
     }
@@ -79,7 +98,11 @@ impl Engine {
         if !record.spec.options.is_bridged() {
             return Ok(namespace);
         }
-        namespace.ports = choose_ports(&record.spec.options.ports)
+        let _choosing = match record.spec.options.range_ends.is_empty() {
+            true => None,
+            false => Some(CHOOSING.lock().await),
+        };
+        namespace.ports = choose_ports(&record.spec.options)
             .map_err(|error| ExecError::new(format!("cannot find a free port: {error}")))?;
         let ports = namespace.ports.iter().map(|port| HostPort {
             protocol: port.protocol,

@@ -130,7 +130,7 @@ impl Engine {
         let owners = self.find_owners(&mut request)?;
         let settings = RunOptions {
             log: self.shared.config.log_path(id),
-            input: options.open_stdin,
+            container: record.spec.options.clone(),
             volatile: record.is_disposable(),
         };
         let run = self

@@ -98,16 +98,16 @@ impl StandaloneService {
         work: Work<T>,
     ) -> Result<T, Status> {
         let found = self.0.find(reference);
-        let work = Box::new(move |run: Container, tmpfs: Vec<PathBuf>| in_root(&run, &tmpfs, work));
+        let work = move |run: Container, tmpfs: Vec<PathBuf>| in_root(&run, &tmpfs, work);
         match found.map_err(|error| Status::not_found(error.to_string()))? {
             Found::Task(run) => {
                 let done = tokio::task::spawn_blocking(move || work(run, Vec::new())).await;
                 done.map_err(|_| Status::unavailable("the daemon is shutting down"))?
             }
             Found::Standalone(entry) => {
-                let done = self
-                    .0
-                    .perform(move |engine| async move { engine.with_run(&entry, work).await });
+                let done = self.0.perform(move |engine| async move {
+                    engine.with_run(&entry, Box::new(work)).await
+                });
                 done.await?
             }
         }

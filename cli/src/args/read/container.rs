@@ -33,6 +33,8 @@ pub enum Security {
     NoNewPrivileges(bool),
     /// The seccomp profile.
     Seccomp(Seccomp),
+    /// No AppArmor profile or no SELinux label, which no container has.
+    Unlabelled,
 }
 
 /// Splits a command as a shell does: quotes and backslashes preserve spaces. Nothing is expanded.
@@ -167,6 +169,7 @@ pub fn security(text: &str) -> Result<Security, String> {
         ("no-new-privileges", "false") => Ok(Security::NoNewPrivileges(false)),
         ("seccomp", "unconfined") => Ok(Security::Seccomp(Seccomp::Unconfined)),
         ("seccomp", "builtin") => Ok(Security::Seccomp(Seccomp::Docker)),
+        ("apparmor", "unconfined") | ("label", "disable") => Ok(Security::Unlabelled),
         ("seccomp", _) => Err(
             "unsupported seccomp profile; expected seccomp=builtin (Docker's profile, the default) or \
              seccomp=unconfined"

@@ -75,6 +75,7 @@ pub(super) fn secure(privileges: &mut Privileges, options: &[Security]) {
         match option {
             Security::NoNewPrivileges(kept) => privileges.no_new_privileges = *kept,
             Security::Seccomp(policy) => privileges.seccomp = *policy,
+            Security::Unlabelled => {}
         }
     }
 }

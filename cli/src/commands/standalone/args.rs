@@ -4,7 +4,7 @@ use std::path::PathBuf;
 
 use clap::{Arg, ArgAction, Args, Subcommand, ValueEnum};
 use skep_proto::spec::{Mount, ResourceChange};
-use skep_proto::standalone::Restart;
+use skep_proto::standalone::{DeviceRule, Restart};
 
 use crate::args::read;
 use crate::args::read::container::Words;
@@ -163,6 +163,15 @@ pub struct CreateArgs {
     /// Container host name.
     #[arg(long, short, value_name = "NAME")]
     pub hostname: Option<String>,
+    /// Container NIS domain name.
+    #[arg(long, value_name = "NAME")]
+    pub domainname: Option<String>,
+    /// UTS namespace: host shares the node's host name.
+    #[arg(long, value_name = "MODE", value_parser = ["host"])]
+    pub uts: Option<String>,
+    /// Allow devices by number, such as 'c 188:* rwm'.
+    #[arg(long, value_name = "RULE")]
+    pub device_cgroup_rule: Vec<DeviceRule>,
     /// Its networks.
     #[command(flatten)]
     pub networks: super::networks::NetworkArgs,
@@ -279,6 +288,7 @@ fn for_standalone(flag: Arg) -> Arg {
     let id = flag.get_id().clone();
     match id.as_str() {
         "hosts" => flag.long("add-host"),
+        "dns_option" => flag.alias("dns-opt"),
         "group" => flag.long("group-add"),
         "entrypoint" => flag
             .value_parser(word)
@@ -379,6 +389,9 @@ pub struct CpArgs {
     /// Follow a symbolic link at the end of the source.
     #[arg(long, short = 'L')]
     pub follow_link: bool,
+    /// Accepted for Docker compatibility; no progress is ever shown.
+    #[arg(long, short, hide = true)]
+    pub quiet: bool,
     /// A path, `CONTAINER:PATH`, or - for a tar archive on standard input. `DIR/.` is a directory's content.
     pub source: String,
     /// A path, `CONTAINER:PATH`, or - for a tar archive on standard output.

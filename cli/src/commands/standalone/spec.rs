@@ -42,7 +42,9 @@ pub(super) fn build(mut args: CreateArgs, attaches: bool) -> anyhow::Result<Stan
     resources.apply(&mut task)?;
     task.log = args.log.driver(None)?;
     let mut options = StandaloneOptions {
-        ports: args.publish.concat(),
+        host_uts: args.uts.is_some(),
+        domainname: args.domainname.unwrap_or_default(),
+        device_rules: args.device_cgroup_rule,
         publish_all: args.publish_all,
         restart: args.restart,
         auto_remove: args.rm,
@@ -53,6 +55,9 @@ pub(super) fn build(mut args: CreateArgs, attaches: bool) -> anyhow::Result<Stan
         create_sources,
         ..StandaloneOptions::default()
     };
+    for ports in args.publish {
+        options.publish(ports);
+    }
     args.networks.apply(&mut options)?;
     if let Some(warning) = options.discard_unusable_ports() {
         output::notice(&format!("Warning: {warning}"));

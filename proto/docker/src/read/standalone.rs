@@ -55,6 +55,9 @@ pub fn standalone(reader: &mut Reader, mut json: Value) -> Result<StandaloneSpec
         open_stdin: fields.flag("OpenStdin"),
         stdin_once: fields.flag("StdinOnce"),
         written,
+        host_uts: choice(&mut host, "UTSMode", &[("private", false), ("host", true)])?,
+        domainname: fields.text("Domainname").unwrap_or_default(),
+        device_rules: parsed_list(&mut host, "DeviceCgroupRules")?,
         terminal: size.filter(|(rows, columns)| *rows > 0 && *columns > 0),
         volumes_from: host.texts("VolumesFrom"),
         ..StandaloneOptions::default()
@@ -67,9 +70,7 @@ pub fn standalone(reader: &mut Reader, mut json: Value) -> Result<StandaloneSpec
         options.exposed.extend(ports.context("ExposedPorts")?);
     }
     for (target, bound) in bindings {
-        options
-            .ports
-            .extend(ports(&target, bound).context("PortBindings")?);
+        ports(&target, bound, &mut options).context("PortBindings")?;
     }
     reader.warnings.extend(options.discard_unusable_ports());
     options.create_sources = mounts(reader, &mut host, &mut task.container)?;
@@ -115,7 +116,7 @@ fn networks(
     let mut all: Vec<EndpointConfig> = all.collect::<Result<_>>()?;
     if let Some(first) = all.first_mut() {
         first.mac = first.mac.or(parsed(config, "MacAddress")?);
-        let mut more = links(host)?;
+        let mut more: Vec<Link> = parsed_list(host, "Links")?;
         more.retain(|it| !first.links.contains(it));
         first.links.append(&mut more);
     }
@@ -130,10 +131,12 @@ fn parsed<T: std::str::FromStr<Err: std::fmt::Display>>(
     value.map_err(|reason| Error::msg(format!("{key}: {reason}")))
 }
 
-fn links(fields: &mut DockerFields) -> Result<Vec<Link>> {
-    let links: Result<Vec<Link>, String> =
-        fields.texts("Links").iter().map(|it| it.parse()).collect();
-    links.map_err(Error::msg).context("Links")
+fn parsed_list<T: std::str::FromStr<Err = String>>(
+    fields: &mut DockerFields,
+    key: &'static str,
+) -> Result<Vec<T>> {
+    let all: Result<Vec<T>, String> = fields.texts(key).iter().map(|it| it.parse()).collect();
+    all.map_err(Error::msg).context(key)
 }
 
 /// Reads Docker's `EndpointSettings` for a network.
@@ -146,7 +149,7 @@ pub fn endpoint(network: String, mut fields: DockerFields) -> Result<EndpointCon
         aliases: fields.texts("Aliases"),
         address: parsed(&mut ipam, "IPv4Address")?,
         mac: parsed(&mut fields, "MacAddress")?,
-        links: links(&mut fields)?,
+        links: parsed_list(&mut fields, "Links")?,
         ..EndpointConfig::on(network)
     };
     // They describe an existing endpoint. Clients send them back, and Docker ignores them.
@@ -204,9 +207,8 @@ fn config(reader: &mut Reader, fields: &mut DockerFields) -> Result<ContainerSpe
 }
 
 /// Reads the bindings of one port, such as `80/tcp`.
-fn ports(target: &str, bound: Value) -> Result<Vec<PortSpec>> {
+fn ports(target: &str, bound: Value, options: &mut StandaloneOptions) -> Result<()> {
     let mut outer = DockerFields::new(serde_json::json!({ target: bound }));
-    let mut found = Vec::new();
     for mut binding in outer.items(target) {
         let published = binding.text("HostPort").unwrap_or_default();
         let address = port::host_address(&binding.text("HostIp").unwrap_or_default());
@@ -214,25 +216,23 @@ fn ports(target: &str, bound: Value) -> Result<Vec<PortSpec>> {
         let text = format!("{published}:{target}");
         let parsed =
             port::ports(&text).map_err(|reason| Error::msg(format!("\"{text}\" {reason}")))?;
-        let [one] = parsed.as_slice() else {
-            bail!(
-                "\"{text}\": a range for one port is not supported; give one port, or none for any"
-            );
-        };
-        found.push(PortSpec {
-            protocol: match one.protocol.as_str() {
-                "tcp" => Protocol::Tcp,
-                "udp" => Protocol::Udp,
-                other => bail!("the protocol {other} is not supported; use tcp or udp"),
-            },
-            target: one.target,
-            published: one.published,
-            mode: PublishMode::Host,
-            address: address.map_err(Error::msg)?,
+        let address = address.map_err(Error::msg)?;
+        let all = parsed.iter().map(|one| {
+            Ok(PortSpec {
+                protocol: match one.protocol.as_str() {
+                    "tcp" => Protocol::Tcp,
+                    "udp" => Protocol::Udp,
+                    other => bail!("the protocol {other} is not supported; use tcp or udp"),
+                },
+                target: one.target,
+                published: one.published,
+                mode: PublishMode::Host,
+                address,
+            })
         });
+        options.publish(all.collect::<Result<_>>()?);
     }
-    finish_strictly("", outer)?;
-    Ok(found)
+    finish_strictly("", outer)
 }
 
 /// Returns the bind sources that are created if they are missing.
@@ -382,8 +382,8 @@ mod tests {
             (json!({ "NetworkMode": "host" }), "combined"),
             (json!({ "SecurityOpt": ["seccomp={}"] }), "seccomp"),
             (
-                json!({ "PortBindings": { "80/tcp": [{ "HostPort": "1-9" }] } }),
-                "range",
+                json!({ "PortBindings": { "80/tcp": [{ "HostPort": "9-1" }] } }),
+                "9-1",
             ),
             (
                 json!({ "PortBindings": { "80/tcp": 1 } }),

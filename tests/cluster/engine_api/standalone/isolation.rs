@@ -35,6 +35,26 @@ pub(super) fn resources(swarm: &Swarm, client: &str) {
     );
 }
 
+pub(super) fn names_and_devices(swarm: &Swarm, client: &str) {
+    let (run, uts) = (format!("{client} run --rm"), "readlink /proc/self/ns/uts");
+    swarm.is(&format!("{run} --uts host box {uts}"), &swarm.run(uts));
+    swarm.refuses(&format!("{run} --uts host -h other box true"), "--uts");
+    // The kernel's log, which no container may open by default.
+    let open = "box sh -ec 'mknod /dev/k c 1 11; : > /dev/k; cat /proc/sys/kernel/domainname'";
+    swarm.refuses(
+        &format!("{run} --device-cgroup-rule 'a 2:* w' {open}"),
+        "not permitted",
+    );
+    swarm.is(
+        &format!("{run} --device-cgroup-rule 'c 1:11 w' --domainname lan {open}"),
+        "lan",
+    );
+    swarm.refuses(
+        &format!("{run} --read-only --security-opt label=disable box touch /etc/hosts"),
+        "Read-only",
+    );
+}
+
 pub(super) fn shared_namespaces(swarm: &Swarm) {
     swarm.run("skep run -d --name owner --ipc shareable box sleep 901; skep run -d --name closed box sleep 902");
     let join = "docker run --rm --pid container:owner --ipc container:owner box";

@@ -7,6 +7,7 @@ use skep_image::Source;
 use skep_proto::ids::TaskId;
 use skep_proto::image::Digest;
 use skep_proto::spec::{Mount, MountSource};
+use skep_proto::standalone::StandaloneOptions;
 use skep_runtime::bundle::Bundle;
 use skep_runtime::runtime::Container;
 
@@ -18,8 +19,7 @@ use crate::volumes::VolumeRequest;
 pub(crate) struct RunOptions {
     /// The log file that all runs append to.
     pub(crate) log: PathBuf,
-    /// Whether clients can attach to its input.
-    pub(crate) input: bool,
+    pub(crate) container: StandaloneOptions,
     /// See [`Bundle::volatile`].
     pub(crate) volatile: bool,
 }
@@ -74,7 +74,8 @@ impl<S: Source + 'static> ContainerExec<S> {
         self.volumes.mark_started(request.id);
         let connect = |bundle: &mut Bundle| {
             bundle.log_path = Some(options.log);
-            bundle.input = options.input;
+            bundle.input = options.container.open_stdin;
+            bundle.apply_standalone(&options.container);
             bundle.volatile = options.volatile;
         };
         let container = self.make(request, image, netns, connect).await?;
