@@ -8,13 +8,16 @@ use anyhow::Context;
 use skep_image::{ImageConfig, ImagePlatform, Loaded, Store};
 use skep_proto::ids::RequestId;
 use skep_proto::image::{Digest, Image};
+use skep_proto::service::Service;
 use skep_proto::wire::WireId;
-use skep_proto::wire::v1;
 use skep_proto::wire::v1::control_client::ControlClient;
+use skep_proto::wire::{self, v1};
 use skep_worker::Worker;
 use tokio::time::{Instant, timeout_at};
 
 use super::state::{Node, Phase};
+
+type Control = ControlClient<skep_manager::UserService>;
 
 /// How long `swarm init` and `swarm join` spend on the node's image names.
 const PUBLISH_TIMEOUT: Duration = Duration::from_secs(15);
@@ -25,8 +28,6 @@ pub(super) enum NameTarget {
     This(Digest),
     /// An image that no node has any more.
     Nothing,
-    /// The image with this digest, which at most one node has.
-    LastCopy(Digest),
 }
 
 impl Node {
@@ -150,12 +151,31 @@ impl Node {
         name: &str,
         means: NameTarget,
     ) -> anyhow::Result<bool> {
+        let Some((control, known)) = self.cluster_names().await? else {
+            return Ok(false);
+        };
+        let fits = |entry: &v1::ImageEntry| {
+            let image = entry.image.as_ref().filter(|image| image.name == name);
+            image.is_some_and(|image| match means {
+                NameTarget::This(digest) => image.digest == digest.0,
+                NameTarget::Nothing => entry.nodes.is_empty(),
+            })
+        };
+        if !known.images.iter().any(fits) {
+            return Ok(false);
+        }
+        forget(&control, name).await?;
+        Ok(true)
+    }
+
+    /// Returns the images of the cluster, and a client to change them, if this node is a manager.
+    async fn cluster_names(&self) -> anyhow::Result<Option<(Control, v1::ListImagesAnswer)>> {
         let is_manager = match &*self.phase.lock().await {
             Phase::Active(active) => active.manager.is_some(),
             Phase::Inactive | Phase::Locked(_) => false,
         };
         if !is_manager {
-            return Ok(false);
+            return Ok(None);
         }
         let user_service = self.user_service().await.map_err(anyhow::Error::msg)?;
         let control = ControlClient::new(user_service);
@@ -164,27 +184,39 @@ impl Node {
             async move { control.list_images(v1::ListImagesRequest::default()).await }
         })
         .await?;
-        let fits = |entry: &v1::ImageEntry| {
-            let image = entry.image.as_ref().filter(|image| image.name == name);
-            image.is_some_and(|image| match means {
-                NameTarget::This(digest) => image.digest == digest.0,
-                NameTarget::LastCopy(digest) => image.digest == digest.0 && entry.nodes.len() <= 1,
-                NameTarget::Nothing => entry.nodes.is_empty(),
-            })
+        Ok(Some((control, known)))
+    }
+
+    /// Removes the names of pruned images from the cluster if no other node has them, so that they mean the registry's
+    /// images again. Call it before the managers learn of the removal.
+    pub(super) async fn untag_pruned(&self, gone: &[Digest]) -> anyhow::Result<()> {
+        let Some((control, known)) = self.cluster_names().await? else {
+            return Ok(());
         };
-        if !known.images.iter().any(fits) {
-            return Ok(false);
+        let last = known.images.into_iter().filter(|it| it.nodes.len() <= 1);
+        let mut last = Vec::from_iter(last.filter_map(|it| it.image));
+        // Nobody pushes to a name without a slash, which would turn into a stranger's image.
+        last.retain(|image| image.name.contains('/') && gone.iter().any(|it| image.digest == it.0));
+        if last.is_empty() {
+            return Ok(());
         }
-        let message = v1::ForgetImageRequest {
-            request: RequestId::new(rand::random()).to_bytes(),
-            name: name.to_owned(),
-        };
-        crate::call::on_leader(|| {
-            let (mut control, message) = (control.clone(), message.clone());
-            async move { control.forget_image(message).await }
-        })
-        .await?;
-        Ok(true)
+        let listed = crate::call::on_leader(|| {
+            let mut control = control.clone().max_decoding_message_size(usize::MAX);
+            async move {
+                control
+                    .list_services(v1::ListServicesRequest::default())
+                    .await
+            }
+        });
+        // Its name is what keeps an earlier image of a service on two nodes.
+        for entry in listed.await?.services {
+            let service: Service = wire::message(entry.service, "service")?;
+            last.retain(|it| it.name != service.spec.task.container.image.name);
+        }
+        for image in last {
+            forget(&control, &image.name).await?;
+        }
+        Ok(())
     }
 
     async fn publish(&self, images: &[Image]) -> anyhow::Result<()> {
@@ -221,6 +253,19 @@ impl Node {
         };
         held.into_iter().map(image).collect()
     }
+}
+
+async fn forget(control: &Control, name: &str) -> anyhow::Result<()> {
+    let message = v1::ForgetImageRequest {
+        request: RequestId::new(rand::random()).to_bytes(),
+        name: name.to_owned(),
+    };
+    crate::call::on_leader(|| {
+        let (mut control, message) = (control.clone(), message.clone());
+        async move { control.forget_image(message).await }
+    })
+    .await?;
+    Ok(())
 }
 
 async fn publish_from_worker(worker: &Worker, images: &[Image]) -> anyhow::Result<()> {

@@ -242,31 +242,17 @@ impl Node {
             Ok::<_, ImageError>((gone, rest))
         });
         let (gone, rest) = pruned.await?;
-        self.untag_pruned(&gone).await;
+        let deleted = Vec::from_iter(gone.iter().filter_map(|it| it.deleted));
+        if !deleted.is_empty()
+            && let Err(error) = self.untag_pruned(&deleted).await
+        {
+            tracing::warn!(%error, "cannot remove the names of pruned images from the cluster; use skep image rm");
+        }
         let sum = gone
             .iter()
             .fold(rest, |sum, one| sum.saturating_add(one.reclaimed));
         self.images_changed().await;
         Ok((gone, sum))
-    }
-
-    /// Removes the names of pruned images from the cluster if no other node has them, so that they mean the registry's
-    /// images again. Call it before the managers learn of the removal.
-    async fn untag_pruned(&self, gone: &[ImageRemoval]) {
-        for (digest, names) in gone
-            .iter()
-            .filter_map(|it| Some((it.deleted?, &it.untagged)))
-        {
-            // Nobody pushes to a name without a slash, which would turn into a stranger's image.
-            for name in names.iter().filter(|it| it.contains('/')) {
-                if let Err(error) = self
-                    .untag_in_cluster(name, NameTarget::LastCopy(digest))
-                    .await
-                {
-                    return tracing::warn!(image = name, %error, "cannot remove the names of pruned images from the cluster; use skep image rm");
-                }
-            }
-        }
     }
 
     /// Returns the disk usage of the images.
