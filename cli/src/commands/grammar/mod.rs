@@ -1,5 +1,6 @@
 //! The command-line grammar, with Docker's names. Only parses; makes no decisions.
 
+mod quick;
 pub mod shell;
 pub mod short;
 pub mod switch;

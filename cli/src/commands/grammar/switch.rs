@@ -12,6 +12,9 @@ use super::Cli;
 /// # Errors
 /// Returns clap's usage error, or the requested help.
 pub fn read(mut words: Vec<OsString>) -> Result<Cli, clap::Error> {
+    if let Some(cli) = super::quick::read(&words) {
+        return Ok(cli);
+    }
     if let Some(at) = image_import(&words) {
         words.insert(at, "image".into());
     }
