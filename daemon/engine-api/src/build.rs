@@ -5,8 +5,10 @@ use std::time::Duration;
 
 use data_encoding::BASE64URL_NOPAD;
 use futures_util::{StreamExt, stream};
+use http::header::UPGRADE;
 use http_body_util::BodyExt;
 use hyper::body::Incoming;
+use hyper_util::rt::TokioIo;
 use serde_json::{Value, json};
 use skep_docker::DockerFields;
 use skep_proto::image::{familiar, normal_registry};
@@ -28,7 +30,6 @@ const UNSUPPORTED: [&str; 5] = [
     "securityopt",
 ];
 
-const SESSION_DELAY: Duration = Duration::from_secs(2);
 const DISCARD_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// The error for the requests of a BuildKit client.
@@ -38,11 +39,23 @@ pub fn no_buildkit() -> Error {
     )
 }
 
-/// Refuses a BuildKit session late. A client shows only the status of this request, and the first error that it gets, so
-/// its build request has to fail first.
-pub async fn session(_: Call) -> Reply {
-    tokio::time::sleep(SESSION_DELAY).await;
-    Err(no_buildkit())
+/// Holds a BuildKit session open while its build is refused. If this request failed, the client would show only its status.
+pub async fn session(mut call: Call) -> Reply {
+    let protocol = call
+        .http
+        .headers_mut()
+        .remove(UPGRADE)
+        .ok_or_else(no_buildkit)?;
+    let upgrade = hyper::upgrade::on(&mut call.http);
+    tokio::spawn(tokio::time::timeout(DISCARD_TIMEOUT, async {
+        let mut connection = TokioIo::new(upgrade.await.ok()?);
+        tokio::io::copy(&mut connection, &mut tokio::io::sink())
+            .await
+            .ok()
+    }));
+    let mut response = crate::exec::switching_protocols("application/octet-stream")?;
+    response.headers_mut().insert(UPGRADE, protocol);
+    Ok(response)
 }
 
 /// Reads a parameter that is a JSON object of strings. A null value is left out.

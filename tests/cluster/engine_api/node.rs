@@ -54,6 +54,7 @@ pub fn builds(swarm: &Swarm) {
     swarm.refuses(&failing, "exited with code 1");
     let (status, body) = swarm.request("node-1", "", "POST /build?version=2", "");
     assert!(status == 501 && body.to_string().contains("DOCKER_BUILDKIT=0"));
+    swarm.refuses("export DOCKER_BUILDKIT=1; docker build app", "BuildKit");
     swarm.run("docker rmi app:1");
     let (_, pruned) = swarm.request("node-1", "", "POST /build/prune", "");
     assert!(pruned["SpaceReclaimed"].as_u64() > Some(0), "{pruned}");
