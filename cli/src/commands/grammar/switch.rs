@@ -26,7 +26,12 @@ pub fn read(mut words: Vec<OsString>) -> Result<Cli, clap::Error> {
         let Some((at, plain)) = flag_with_value(&error, &words) else {
             return Err(error);
         };
-        drop(words.splice(at..=at, plain));
+        let rest = words.split_off(at + 1);
+        let word = words.pop().unwrap_or_default();
+        // The last one counts: `--rm --rm=false`.
+        let name = word.to_str().and_then(|it| it.split('=').next());
+        words.retain(|earlier| earlier.to_str() != name);
+        words.extend(plain.into_iter().chain(rest));
     }
 }
 
@@ -119,6 +124,7 @@ mod tests {
             ("--detach=true", (false, false)),
             ("--detach=false", (true, false)),
             ("--detach=0 --quiet=1", (true, true)),
+            ("--detach --detach=false -q -q", (true, true)),
             ("-d=true", (false, false)),
             ("-d=false", (true, false)),
             ("-d=0 -q=1", (true, true)),
