@@ -32,7 +32,7 @@ impl LocalService {
 }
 
 fn refused(error: &anyhow::Error) -> Status {
-    Status::failed_precondition(format!("{error:#}"))
+    Status::failed_precondition(skep_proto::error::with_causes(&**error))
 }
 
 /// Runs a membership change to completion, even if the client disconnects. Between two steps the node appears to be in

@@ -205,6 +205,15 @@ fn mount(mount: &v1::ContainerMount) -> Value {
 }
 
 /// As `{"80/tcp": [{"HostIp": "0.0.0.0", "HostPort": "8080"}]}`.
+/// The inverse of [`skep_proto::standalone::stop_timeout`].
+fn stop_timeout(grace: std::time::Duration) -> i64 {
+    let is_limited = grace < skep_proto::standalone::stop_timeout(-1);
+    i64::try_from(grace.as_secs())
+        .ok()
+        .filter(|_| is_limited)
+        .unwrap_or(-1)
+}
+
 fn bindings(ports: &[PortSpec], range_ends: &std::collections::BTreeMap<usize, u16>) -> Value {
     let mut shown = Map::new();
     for (index, port) in ports.iter().enumerate() {
@@ -280,7 +289,7 @@ fn config(
         "WorkingDir": response.workdir,
         "Labels": it.labels,
         "StopSignal": container.and_then(|it| it.stop_signal).map(signal).unwrap_or_default(),
-        "StopTimeout": container.map(|it| it.stop_grace.as_secs()).unwrap_or_default(),
+        "StopTimeout": container.map(|it| stop_timeout(it.stop_grace)).unwrap_or_default(),
         "Healthcheck": container.and_then(|it| it.health.as_ref()).map(health),
     })
 }

@@ -203,10 +203,10 @@ fn networks(swarm: &Swarm, client: &str) {
         &on("CLIENT run --rm --network other box true"),
         "network other not found",
     );
-    let ranged = on("CLIENT run -d --rm -p 8080-8081:80 box sleep 999");
+    let ranged = on("CLIENT run -d --rm -p 8080-8082:80 -p 8081:81 box sleep 999");
     swarm.is(
         &format!("{ranged} > id; skep port $(cat id) 80"),
-        "0.0.0.0:8081",
+        "0.0.0.0:8082",
     );
     swarm.refuses(&ranged, "free port");
     swarm.run(&on(

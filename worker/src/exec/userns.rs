@@ -1,5 +1,6 @@
 //! The node's `userns-remap` setting: which of its ids the users of a remapped container have.
 
+use skep_proto::spec::UsernsMode;
 use skep_runtime::bundle::{IdMap, IdRange};
 
 /// A range that neither useradd nor systemd hands out. Files keep the container's ids on disk, so it can change freely.
@@ -33,6 +34,15 @@ impl Default for UserRemap {
 }
 
 impl UserRemap {
+    /// Returns whether a container with this `--userns` is remapped.
+    pub(crate) fn applies(self, mode: UsernsMode) -> bool {
+        match mode {
+            UsernsMode::Default => self.by_default,
+            UsernsMode::Host => false,
+            UsernsMode::Remap => true,
+        }
+    }
+
     /// Reads a setting: empty, `default`, or `USER[:GROUP]` with ranges in /etc/subuid and /etc/subgid.
     ///
     /// # Errors

@@ -148,6 +148,15 @@ impl Engine {
         let (container, options) = (&mut spec.task.container, &mut spec.options);
         container.image.digest = Some(image.digest);
         container.pull = PullPolicy::Never;
+        if options.host_uts && self.shared.config.remap.applies(container.namespaces.user) {
+            let reason =
+                "it does not work with remapped users; omit it, or use --userns host".to_owned();
+            return Err(Invalid {
+                field: "--uts",
+                reason,
+            }
+            .into());
+        }
         let exposed = options
             .exposed
             .iter()

@@ -55,7 +55,9 @@ impl Engine {
             .into_values()
             .chain(held.overlays.into_values());
         let addresses: Vec<Ipv4Addr> = addresses.chain(default).collect();
-        let hostname = status.record.spec.task.container.hostname.clone();
+        let hostname = super::create::request(id, "", &status.record.spec)
+            .spec
+            .hostname;
         let hostname = hostname.unwrap_or_else(|| id.hostname());
         let path = self
             .shared

@@ -1,6 +1,6 @@
 //! Connects a run to its network, and repairs the network while no agent does.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::fs::File;
 use std::io;
 use std::net::{Ipv4Addr, SocketAddr};
@@ -13,6 +13,7 @@ use std::time::Duration;
 use skep_netd::{HostPort, InterfaceOptions};
 use skep_proto::endpoint::BRIDGE_ID;
 use skep_proto::error::with_causes;
+use skep_proto::ids::TaskId;
 use skep_proto::network::Predefined;
 use skep_proto::spec::{PortSpec, Protocol};
 use skep_proto::standalone::{NetworkMode, StandaloneOptions};
@@ -41,6 +42,11 @@ fn choose_ports(options: &StandaloneOptions) -> io::Result<Vec<PortSpec>> {
     // They stay open to the end, so that no port is chosen twice.
     let mut probes = Vec::new();
     let mut ports = options.ports.clone();
+    let fixed = ports
+        .iter()
+        .enumerate()
+        .filter(|(index, _)| !options.range_ends.contains_key(index));
+    let fixed = BTreeSet::from_iter(fixed.map(|(_, it)| (it.protocol, it.published)));
     for (index, port) in ports.iter_mut().enumerate() {
         let mut candidates = match (port.published, options.range_ends.get(&index)) {
             (None, _) => 0..=0,
@@ -54,11 +60,8 @@ fn choose_ports(options: &StandaloneOptions) -> io::Result<Vec<PortSpec>> {
         let probe = Socket::new(Domain::IPV4, kind, None)?;
         // Closed connections do not occupy a port, but this listener does.
         probe.set_reuse_address(kind == Type::STREAM)?;
-        if !candidates.any(|it| {
-            probe
-                .bind(&SocketAddr::from((Ipv4Addr::UNSPECIFIED, it)).into())
-                .is_ok()
-        }) {
+        let bind = |number| probe.bind(&SocketAddr::from((Ipv4Addr::UNSPECIFIED, number)).into());
+        if !candidates.any(|it| !fixed.contains(&(port.protocol, Some(it))) && bind(it).is_ok()) {
             return Err(io::ErrorKind::AddrInUse.into());
         }
         if kind == Type::STREAM {
@@ -167,9 +170,10 @@ impl Engine {
         request.host_network = file.metadata().map_err(Error::failed)?.ino() == own.ino();
         if request.spec.hosts.is_empty() && request.spec.hostname.is_none() {
             // Only the generated file: one that a user has mounted may not be meant for others.
-            let generated = Path::new(other.id()).join("hosts");
+            let owner = |path: &Path| path.parent()?.file_name()?.to_str()?.parse::<TaskId>().ok();
             let mut sources = other.mounts().iter().filter_map(|it| it.source.clone());
-            request.joins.hosts = sources.find(|it| it.ends_with(&generated));
+            request.joins.hosts =
+                sources.find(|it| it.ends_with("hosts") && owner(it).is_some() && it.exists());
         }
         if request.spec.hostname.is_none() {
             let name = other

@@ -3,7 +3,7 @@
 use std::io;
 use std::task::Poll;
 
-use libc::{SIGHUP, SIGINT, SIGQUIT, SIGTERM, SIGUSR1, SIGUSR2, SIGWINCH};
+use libc::{SIGALRM, SIGHUP, SIGINT, SIGQUIT, SIGTERM, SIGUSR1, SIGUSR2, SIGWINCH};
 use tokio::signal::unix::{Signal, signal};
 
 use crate::output;
@@ -35,7 +35,7 @@ pub struct Signals {
 impl Signals {
     /// Installs the handlers.
     pub fn new(proxy: Proxy, tty: bool) -> io::Result<Self> {
-        let numbers = [SIGHUP, SIGINT, SIGQUIT, SIGTERM, SIGUSR1, SIGUSR2].into_iter();
+        let numbers = [SIGALRM, SIGHUP, SIGINT, SIGQUIT, SIGTERM, SIGUSR1, SIGUSR2].into_iter();
         let handlers = numbers
             .chain(tty.then_some(SIGWINCH))
             .map(|number| Ok((number, signal(number.into())?)));

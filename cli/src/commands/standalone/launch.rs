@@ -82,7 +82,7 @@ pub(super) async fn create(
     let spec = spec::build(args, attaches)?;
     skep_proto::validate::standalone(&spec)?;
     let request = v1::CreateContainerRequest {
-        name: name.unwrap_or_default(),
+        name: name.unwrap_or_default().trim_start_matches('/').to_owned(),
         spec: Some((&spec).into()),
         platform,
     };

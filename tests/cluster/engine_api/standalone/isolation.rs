@@ -117,6 +117,10 @@ pub(super) fn remapped_users(swarm: &Swarm) {
         "skep run --rm --privileged --userns remap box true",
         "--userns host",
     );
+    swarm.refuses(
+        "skep create --uts host --userns remap box true",
+        "--userns host",
+    );
     swarm.run("skep rm -f mapped; skep volume rm kept");
 }
 

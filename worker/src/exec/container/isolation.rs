@@ -3,7 +3,7 @@
 use std::os::unix::fs::{FileTypeExt, MetadataExt};
 
 use skep_image::Source;
-use skep_proto::spec::{IpcMode, PidMode, UsernsMode};
+use skep_proto::spec::{IpcMode, PidMode};
 use skep_proto::validate;
 use skep_runtime::bundle::{ContainerPlan, Ipc, Namespaces, Pid, Remap, Resources, Tuning};
 
@@ -20,11 +20,7 @@ pub(super) fn namespaces(
         let missing = || ExecError::new("only a standalone container can join another container");
         joined.map(|it| it.pid).ok_or_else(missing)
     };
-    let is_remapped = match modes.user {
-        UsernsMode::Default => node.by_default,
-        UsernsMode::Host => false,
-        UsernsMode::Remap => true,
-    };
+    let is_remapped = node.applies(modes.user);
     if is_remapped {
         validate::remapped(&request.spec).map_err(|error| ExecError::new(error.reason))?;
         if joins
