@@ -370,11 +370,18 @@ fn restarts_and_membership(swarm: &Swarm) {
     swarm.run("skep swarm leave --force");
     is_unharmed();
 
-    swarm.run("skep pause plain");
+    swarm.run("skep pause plain; skep run -d --name retried --restart on-failure:1 box sh -c 'mkdir /x && exit 1; sleep 999'");
+    swarm.until(
+        "docker inspect -f '{{.State.Status}} {{.RestartCount}}' retried",
+        "running 1",
+    );
     lab.kill(NODE).unwrap();
     swarm.cluster.start(NODE);
     swarm.serves("127.0.0.1:8080", "w");
     let all = "docker ps -a --format '{{.Names}} {{.State}}' | sort";
-    swarm.until(all, "plain exited\nstopped exited\nweb running");
+    swarm.until(
+        all,
+        "plain exited\nretried running\nstopped exited\nweb running",
+    );
     swarm.is("skep wait plain", "255");
 }

@@ -91,7 +91,7 @@ impl Engine {
     }
 
     async fn recover(self: &Arc<Self>, id: TaskId, loaded: Loaded) {
-        let record = match loaded {
+        let mut record = match loaded {
             Loaded::Container(record) => *record,
             Loaded::Unreadable(error) => {
                 tracing::error!(container.id = %id, error, "cannot read a container's record; leaving the container as it is until the record is restored, or replaced by the word \"removed\"");
@@ -101,6 +101,14 @@ impl Engine {
         };
         self.recover_bridges(id, &record).await;
         let run = self.exec.container(id).ok();
+        // Reboots must not add up to the limit of `on-failure`.
+        if record.history.running
+            && run
+                .as_ref()
+                .is_none_or(|it| it.ended().is_some_and(|it| it.code == LOST))
+        {
+            record.history.restarts = 0;
+        }
         let (was_running, entry) = (record.history.running, Entry::new(id, record));
         // A namespace is not freed by itself, and a start may have been interrupted before it was recorded.
         let has_network = was_running || self.netd.has_netns(id);

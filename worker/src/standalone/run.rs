@@ -16,6 +16,8 @@ use crate::exec::container::RunOptions;
 const FIRST_DELAY: Duration = Duration::from_millis(100);
 const MAX_DELAY: Duration = Duration::from_secs(60);
 const POLICY_LEADER_TIMEOUT: Duration = Duration::from_secs(3);
+/// Attempts in a row whose failure to start uses up no retry. They take about five minutes.
+const FREE_ATTEMPTS: u32 = 14;
 /// A run of this many milliseconds resets the delay.
 const LONG_RUN_MS: u64 = 10_000;
 /// The exit code of a container whose exit was not observed.
@@ -104,7 +106,7 @@ impl Engine {
         }
         entry.change(|it| {
             // After a reboot, a container that it joins or a manager may only be later. That uses up no retry.
-            if error.exit_code() == NOT_STARTED {
+            if error.exit_code() == NOT_STARTED && it.short_runs < FREE_ATTEMPTS {
                 let restarts = &mut it.record_mut().history.restarts;
                 *restarts = restarts.saturating_sub(1);
             }
