@@ -1,4 +1,4 @@
-//! Upgrades a cluster from the previous release to this one, node by node, and checks that it works at every step.
+//! Upgrades a cluster from an earlier release to this one, node by node, and checks that it works at every step.
 
 #![expect(
     clippy::unwrap_used,
@@ -14,27 +14,30 @@ use skep_proto::level::KNOWN;
 
 const SKEP: &str = env!("CARGO_BIN_EXE_skep-tested");
 /// The last release.
-const BEFORE: &str = "08d0bc4";
+const LAST: &str = "8efa3663";
 /// Daemon and command line of a node.
 const INSTALLED: &str = "/run/lab/bin/skep-tested";
 const NODES: usize = 4;
 
-/// The binary of the last release: `SKEP_RELEASED`, or else built once from the git history.
-fn former() -> PathBuf {
-    if let Some(built) = std::env::var_os("SKEP_RELEASED") {
-        return built.into();
+/// The binary of a release, built once from the git history. `SKEP_RELEASED` may name that of the last release.
+fn former(release: &str) -> PathBuf {
+    let place = Path::new(env!("CARGO_TARGET_TMPDIR")).join(release);
+    if let Some(binary) = std::env::var_os("SKEP_RELEASED").filter(|_| release == LAST) {
+        // The nodes have their own /tmp, but see the target directory.
+        std::fs::create_dir_all(&place).unwrap();
+        std::fs::copy(binary, place.join("skep")).unwrap();
+        return place.join("skep");
     }
-    let place = Path::new(env!("CARGO_TARGET_TMPDIR")).join(BEFORE);
     let build = "mkdir -p \"$1\"; git archive \"$0\" | tar -xC \"$1\"; cd \"$1\"; \
                  CARGO_INCREMENTAL=0 cargo build --locked --workspace --bin skep --target-dir target";
     let mut shell = Command::new("sh");
-    shell.args(["-ec", build, BEFORE]).arg(&place);
+    shell.args(["-ec", build, release]).arg(&place);
     let built = shell
         .current_dir(concat!(env!("CARGO_MANIFEST_DIR"), "/.."))
         .status();
     assert!(
         built.unwrap().success(),
-        "cannot build {BEFORE}; a shallow clone lacks it: git fetch --unshallow"
+        "cannot build {release}; a shallow clone lacks it: git fetch --unshallow"
     );
     place.join("target/debug/skep")
 }
@@ -93,7 +96,17 @@ fn works(cluster: &Cluster) {
 
 #[test]
 fn two_releases_run_side_by_side_and_no_container_stops() {
-    let (former, this) = (former(), Path::new(SKEP));
+    upgrade_from(LAST, 6);
+}
+
+#[test]
+fn a_cluster_of_the_first_release_is_upgraded_directly() {
+    upgrade_from("08d0bc4", 5);
+}
+
+/// `level` is the feature level of the release.
+fn upgrade_from(release: &str, level: u32) {
+    let (former, this) = (former(release), Path::new(SKEP));
     let cluster = Cluster::bare(SKEP, NODES);
     (1..=NODES).for_each(|it| install(&cluster, &node(it), &former));
     let cluster = cluster.founded(3, 1);
@@ -132,14 +145,16 @@ fn two_releases_run_side_by_side_and_no_container_stops() {
     }
     for on in ["node-3", "node-4"] {
         install(&cluster, on, this);
-        cluster.until("the level has risen", risen);
+        cluster.until("the level is that of this release", || {
+            level == KNOWN || risen()
+        });
         works(&cluster);
     }
     assert_eq!(containers(), before);
     stops_cleanly(&cluster, "node-4");
 }
 
-/// A container that the last release started gets its stop signal, and its volume is unmounted when it has stopped.
+/// A container that the earlier release started gets its stop signal, and its volume is unmounted when it has stopped.
 fn stops_cleanly(cluster: &Cluster, on: &str) {
     let mounted = || {
         cluster

@@ -1,4 +1,4 @@
-//! The schema keeps everything that the release has, and gates every new field that managers store.
+//! The schema keeps everything that the releases have, and gates every new field that managers store.
 
 #![expect(
     clippy::unwrap_used,
@@ -10,9 +10,11 @@ use std::path::{Path, PathBuf};
 
 use protox::prost_reflect::{DescriptorPool, Kind, MessageDescriptor};
 
-/// The feature level of the release whose schema is in `RELEASED`.
-const RELEASED_LEVEL: u32 = 5;
-const RELEASED: &str = "../tests/fixtures/08d0bc4/schema";
+/// The schema and the feature level of each release.
+const RELEASES: [(&str, u32); 2] = [
+    ("../tests/fixtures/08d0bc4/schema", 5),
+    ("../tests/fixtures/8efa3663/schema", 6),
+];
 /// Everything in the Raft log, in snapshots and in backups is inside this message.
 const STORED: &str = "skep.v1.Record";
 const GATE: &str = "// Gate: Feature::";
@@ -109,10 +111,10 @@ fn new_stored(old: &DescriptorPool, new: &DescriptorPool) -> BTreeMap<String, (S
     found
 }
 
-/// The new stored fields of the schema in `directory` whose comment names no feature that is `known`.
-fn ungated(directory: &Path, known: impl Fn(&str) -> bool) -> Vec<String> {
+/// The new stored fields of the schema in `directory` whose comment names no feature newer than the release.
+fn ungated(directory: &Path, (released, level): (&str, u32)) -> Vec<String> {
     let new = compile(directory);
-    let mut found = new_stored(&compile(&here(RELEASED)), &new);
+    let mut found = new_stored(&compile(&here(released)), &new);
     found.retain(|_, (file, path)| {
         let file = new.get_file_by_name(file).unwrap();
         let source = file
@@ -126,13 +128,13 @@ fn ungated(directory: &Path, known: impl Fn(&str) -> bool) -> Vec<String> {
             .split_once(GATE.trim_start_matches('/'));
         let feature =
             comment.and_then(|(_, rest)| rest.split(|c: char| !c.is_alphanumeric()).next());
-        !feature.is_some_and(&known)
+        !feature.is_some_and(|name| is_new_feature(name, level))
     });
     found.into_keys().collect()
 }
 
 /// Whether `Feature::level` gives this feature a level above the release's.
-fn is_new_feature(name: &str) -> bool {
+fn is_new_feature(name: &str, released_level: u32) -> bool {
     let source = std::fs::read_to_string(here("src/level.rs")).unwrap();
     let arms = source
         .split_once("pub fn level(self)")
@@ -145,33 +147,35 @@ fn is_new_feature(name: &str) -> bool {
         .filter_map(|arm| arm.split_once("=>"))
         .any(|(features, level)| {
             let mut features = features.split(|c: char| !c.is_alphanumeric());
-            features.any(|it| it == name) && level.trim().parse::<u32>().unwrap() > RELEASED_LEVEL
+            features.any(|it| it == name) && level.trim().parse::<u32>().unwrap() > released_level
         })
 }
 
 #[test]
 fn every_released_field_and_rpc_still_exists() {
-    let (old, new) = (
-        interface(&compile(&here(RELEASED))),
-        interface(&compile(&here("schema"))),
-    );
-    assert!(old.len() > 1000, "{}", old.len());
-    assert_eq!(old.difference(&new).collect::<Vec<_>>(), [""; 0]);
+    let new = interface(&compile(&here("schema")));
+    for (released, _) in RELEASES {
+        let old = interface(&compile(&here(released)));
+        assert!(old.len() > 1000, "{}", old.len());
+        assert_eq!(old.difference(&new).collect::<Vec<_>>(), [""; 0]);
+    }
 }
 
 #[test]
 fn every_new_stored_field_names_its_feature() {
-    assert_eq!(
-        ungated(&here("schema"), is_new_feature),
-        [""; 0],
-        "older managers drop these silently: write them only at a new feature level, and put {GATE}NAME above each"
-    );
+    for release in RELEASES {
+        assert_eq!(
+            ungated(&here("schema"), release),
+            [""; 0],
+            "older managers drop these silently: write them only at a new feature level, and put {GATE}NAME above each"
+        );
+    }
 }
 
 #[test]
 fn a_stored_field_without_a_new_feature_is_found() {
     let copy = tempfile::tempdir().unwrap();
-    for file in std::fs::read_dir(here(RELEASED))
+    for file in std::fs::read_dir(here(RELEASES[0].0))
         .unwrap()
         .map(Result::unwrap)
     {
@@ -184,7 +188,7 @@ fn a_stored_field_without_a_new_feature_is_found() {
         std::fs::write(copy.path().join(file.file_name()), text).unwrap();
     }
     assert_eq!(
-        ungated(copy.path(), is_new_feature),
+        ungated(copy.path(), RELEASES[0]),
         ["skep.v1.Meta.bare", "skep.v1.Meta.old"]
     );
 }

@@ -1,24 +1,106 @@
-//! What scripts written against a release depend on still exists.
+//! What scripts written against a release depend on still exists, and a daemon takes over what a release stored.
 
+use std::fs::File;
+use std::path::{Path, PathBuf};
+
+use skep_harness::cluster::Cluster;
 use skep_harness::interface;
 
 use crate::SKEP;
 
-const RELEASED: &str = include_str!("../fixtures/08d0bc4/interface.txt");
+const NODE: &str = "node-1";
+
+/// The file of this name in the fixture of each release that has it.
+fn fixtures(name: &str) -> Vec<PathBuf> {
+    let all = Path::new(env!("CARGO_MANIFEST_DIR")).join("fixtures");
+    let files = all
+        .read_dir()
+        .unwrap()
+        .map(|it| it.unwrap().path().join(name));
+    let files: Vec<PathBuf> = files.filter(|it| it.exists()).collect();
+    assert!(!files.is_empty(), "no release has {name}");
+    files
+}
 
 #[test]
-fn every_released_command_flag_key_and_metric_still_exists() {
+fn every_released_command_flag_key_metric_and_route_still_exists() {
     let mut present = interface::commands();
     present.extend(interface::outputs(SKEP));
-    for kind in ["command", "flag", "json", "config", "metric"] {
+    let lists = fixtures("interface.txt").into_iter();
+    let released: String = lists
+        .map(|it| std::fs::read_to_string(it).unwrap())
+        .collect();
+    for kind in [
+        "command", "flag", "json", "config", "metric", "route", "api",
+    ] {
         assert!(
-            RELEASED.lines().any(|line| line.starts_with(kind)),
+            released.lines().any(|line| line.starts_with(kind)),
             "{kind}"
         );
     }
-    let gone: Vec<&str> = RELEASED
+    let gone: Vec<&str> = released
         .lines()
         .filter(|line| !present.contains(*line))
         .collect();
     assert_eq!(gone, [""; 0]);
+}
+
+/// Boots a node with the data root that `tests/fixture/main.rs` recorded.
+fn boot_with(data_root: &Path) -> Cluster {
+    let cluster = Cluster::bare(SKEP, 1);
+    cluster.lab.stop_daemon(NODE).unwrap();
+    let archive = cluster.lab.file(NODE, "/tmp/root.tar".as_ref()).unwrap();
+    let (packed, archive) = (File::open(data_root), File::create(archive));
+    zstd::stream::copy_decode(packed.unwrap(), archive.unwrap()).unwrap();
+    cluster.shell(
+        NODE,
+        "cd /run/lab/store; rm -r data; mkdir data; tar --xattrs --xattrs-include='*' -C data -xf /tmp/root.tar",
+    );
+    cluster.lab.kill(NODE).unwrap();
+    cluster.start(NODE);
+    cluster
+}
+
+#[test]
+fn a_daemon_takes_over_the_containers_bridges_and_build_cache_of_each_release() {
+    for data_root in fixtures("standalone.tar.zst") {
+        let cluster = boot_with(&data_root);
+        let program = cluster.lab.program().unwrap();
+        let run = |script: &str| {
+            let prelude = format!("cd /tmp; skep() {{ {} \"$@\"; }}", program.display());
+            cluster.shell(NODE, &format!("{prelude}\n{script}"))
+        };
+        let states = "skep container inspect -f '{{.State.Status}} {{.State.ExitCode}}' server printed failed created";
+        cluster.until("the restart policy starts the server", || {
+            run(states) == "running 0\nexited 0\nexited 3\ncreated 0\n"
+        });
+        cluster.until("the server listens on its published port", || {
+            let get = "run --rm --network host app:1 get http://127.0.0.1:8080/";
+            cluster.tried(NODE, get).out.contains("hostname: served")
+        });
+        for (script, expected) in [
+            (
+                "skep run --rm --network back app:1 resolve www",
+                "10.9.0.7\n",
+            ),
+            ("skep network inspect -f '{{.Labels.tier}}' back", "back\n"),
+            ("skep volume inspect -f '{{.Labels.tier}}' data", "back\n"),
+            (
+                "for it in page note data/note anonymous/note; do skep cp server:/$it - | tar -xO; done",
+                "built\nwritten\nwritten\nwritten\n",
+            ),
+            (
+                "skep container inspect -f '{{.HostConfig.Memory}}' server",
+                "67108864\n",
+            ),
+            ("skep logs printed | wc -l", "2\n"),
+            ("skep start created; skep wait created", "created\n4\n"),
+        ] {
+            assert_eq!(run(script), expected, "{}: {script}", data_root.display());
+        }
+        let built = run(
+            r#"printf 'FROM base:1\nRUN --mount=type=cache,target=/cache ["/hello", "print", "1"]' | skep build - 2>&1"#,
+        );
+        assert!(built.contains("CACHED"), "{built}");
+    }
 }

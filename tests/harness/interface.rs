@@ -1,6 +1,9 @@
-//! Lists what scripts can depend on: commands, flags, JSON keys, configuration keys and metric names.
+//! Lists what scripts can depend on: commands, flags, JSON keys, configuration keys, metric names and the
+//! routes of the Engine API.
 //!
 //! The list of a release is kept with its fixture, and every later release must still have each line.
+
+mod engine_api;
 
 use std::collections::BTreeSet;
 use std::io::{Read, Write};
@@ -19,6 +22,8 @@ const SET_UP: &str = "
         --mount source=rows,target=/rows --label com.docker.stack.namespace=shop --limit-memory 64m \
         --update-monitor 100ms --restart-delay 0s skep/hello
     service update --env-add A=2 web
+    network create -d bridge app
+    run -d --name solo --network app -p 8081:80 skep/hello
     token create ci
     drill task web --max-recovery 100s";
 
@@ -27,7 +32,8 @@ const LISTS: &str = "service ls, service ps web, service inspect web, node ls, n
     task inspect TASK, network ls, network inspect front, secret ls, secret inspect key, config ls, \
     config inspect motd, volume ls, volume inspect rows, image ls, image inspect skep/hello, container ls, \
     container inspect TASK, container stats --no-stream, stack ls, stack ps shop, stack services shop, token ls, \
-    context ls, rollout history web, drill ls, drill inspect DRILL, system info, system df";
+    context ls, rollout history web, drill ls, drill inspect DRILL, system info, system df, \
+    container inspect solo, network inspect app, image history skep/hello";
 /// Commands that print JSON as they are.
 const OTHERS: &str =
     "events --since rev:0 --until 0s --format json, drill plan task web --output json";
@@ -70,7 +76,7 @@ pub fn commands() -> BTreeSet<String> {
     lines
 }
 
-/// The JSON keys, configuration keys and metric names that `program` shows in a lab.
+/// The JSON keys, configuration keys, metric names and Engine API routes that `program` shows in a lab.
 ///
 /// # Panics
 /// When the lab cannot be set up.
@@ -114,6 +120,8 @@ pub fn outputs(program: &str) -> BTreeSet<String> {
         .lines()
         .filter_map(|line| line.strip_prefix("# TYPE "));
     lines.extend(types.map(|name| format!("metric {name}")));
+    lines.extend(engine_api::keys(&cluster));
+    lines.extend(engine_api::routes(&cluster));
     lines
 }
 
@@ -145,7 +153,7 @@ fn paths(value: &Value, path: &str, lines: &mut BTreeSet<String>) {
             .for_each(|it| paths(it, &format!("{path}[]"), lines)),
         // The keys of these maps are data, which differs from run to run.
         Value::Object(_)
-            if [".vips", ".Networks", ".addresses"]
+            if [".vips", ".Networks", ".addresses", ".Containers"]
                 .iter()
                 .any(|it| path.ends_with(it)) => {}
         Value::Object(keys) => {

@@ -13,11 +13,13 @@ use skep_manager::{Config, ElectionTimeout, Manager, Vault};
 use skep_proto::channel::{self, Identity};
 use skep_proto::file::{FileId, FileKind};
 use skep_proto::unlock::Autolock;
+use skep_proto::volume_move::MovePhase;
 use skep_proto::wire::v1;
 use skep_proto::wire::v1::control_client::ControlClient;
 use skep_worker::db::Db;
 use skep_worker::identity::IdentityStore;
 use skep_worker::step::Moment;
+use skep_worker::volumes::Volumes;
 
 /// A directory for each release; `docs/contributing.md` says how one is made.
 fn releases() -> Vec<PathBuf> {
@@ -26,6 +28,11 @@ fn releases() -> Vec<PathBuf> {
     let releases: Vec<PathBuf> = entries.map(|it| it.expect("an entry").path()).collect();
     assert!(!releases.is_empty());
     releases
+}
+
+/// Whether the service `db` and the move of its volume are in the fixture. They came with the standalone node.
+fn has_volume_move(release: &Path) -> bool {
+    release.join("standalone.tar.zst").exists()
 }
 
 /// A node's data root of that release.
@@ -86,6 +93,19 @@ fn holds_all(state: &State) {
     assert!(state.tokens().any(|it| it.token.spec.name == "ci"));
 }
 
+fn holds_volume_move(state: &State) {
+    let moves = &state.cluster().expect("a cluster").volume_moves;
+    let [moved] = &moves[..] else {
+        panic!("expected one move: {moves:?}");
+    };
+    assert!(
+        moved.has("rows") && moved.phase == MovePhase::Done,
+        "{moved:?}"
+    );
+    let target = state.node(moved.to).expect("the target");
+    assert_eq!(target.description.hostname, "node-2");
+}
+
 #[tokio::test(flavor = "multi_thread")]
 async fn a_manager_opens_the_data_of_each_release() {
     channel::install_provider();
@@ -121,6 +141,9 @@ async fn a_manager_opens_the_data_of_each_release() {
         })
         .await;
         holds_all(&manager.state());
+        if has_volume_move(&release) {
+            holds_volume_move(&manager.state());
+        }
         manager.stop().await;
     }
 }
@@ -166,9 +189,36 @@ fn a_backup_of_each_release_is_read() {
     for release in releases() {
         let mut file = File::open(release.join("backup")).expect("a backup");
         let content = Backup::read(&mut file).expect("it is understood").content();
+        let services = if has_volume_move(&release) { 4 } else { 3 };
         assert_eq!(
             (content.nodes, content.services, content.networks),
-            (2, 3, 2)
+            (2, services, 2)
         );
+    }
+}
+
+#[test]
+fn both_copies_of_a_moved_volume_of_each_release_are_read() {
+    let releases: Vec<_> = releases()
+        .into_iter()
+        .filter(|it| has_volume_move(it))
+        .collect();
+    assert!(!releases.is_empty());
+    for release in releases {
+        for (node, is_old_copy) in [("manager", true), ("worker", false)] {
+            let root = unpacked(&release, node);
+            let volumes = Volumes::open(&root.path().join("volumes")).expect("volumes");
+            let volume = volumes.inspect("rows").expect("the volume");
+            assert_eq!(
+                fs::read(volume.path.join("row")).expect("a file"),
+                b"kept\n"
+            );
+            let status = volume.status;
+            assert_eq!(
+                status.contains("moved to node-2"),
+                is_old_copy,
+                "{node}: {status}"
+            );
+        }
     }
 }
