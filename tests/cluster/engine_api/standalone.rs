@@ -34,8 +34,8 @@ impl Swarm {
     }
 }
 
-#[test]
-fn containers_run_in_and_out_of_a_cluster() {
+/// Runs a scenario on a new node that has the image `box`, and checks that removing its containers leaves no files.
+fn on_new_node(scenario: impl FnOnce(&Swarm)) {
     let swarm = Swarm::with_nodes(1);
     let tree = packages::tree(&["busybox-static"]);
     let config = json!({ "Cmd": ["sh"], "Env": ["PATH=/bin"], "StopSignal": "SIGKILL" });
@@ -47,31 +47,53 @@ fn containers_run_in_and_out_of_a_cluster() {
          for it in $(root/bin/busybox --list); do [ $it = busybox ] || ln -s busybox root/bin/$it; done
          tar -C root -cf root.tar .; skep image import root.tar box",
     );
-    for client in ["skep", "docker"] {
-        streams(&swarm, client);
-        life_cycle(&swarm, client);
-        volumes(&swarm, client);
-        copies::files(&swarm, client);
-        copies::refused_copies(&swarm, client);
-        commits::commit(&swarm, client);
-        isolation::resources(&swarm, client);
-        isolation::names_and_devices(&swarm, client);
-        networks(&swarm, client);
-        bridges(&swarm, client);
-    }
-    super::networks::bridges(&swarm);
-    references(&swarm);
-    terminals(&swarm);
-    unwritable_output(&swarm);
-    commits::events(&swarm);
-    isolation::shared_namespaces(&swarm);
-    isolation::remapped_users(&swarm);
-    policies(&swarm);
-    restarts_and_membership(&swarm);
-    swarm.run("skep rm -fv $(skep ps -aq); skep rmi box localhost/early");
+    scenario(&swarm);
+    swarm.run(
+        "for it in $(skep ps -aq); do skep rm -fv $it; done
+         skep rmi box $(docker images --format '{{.Repository}}' | grep localhost/)",
+    );
     let left = "cd $(docker info -f '{{.DockerRootDir}}'); find standalone images/rootfs /run/skep -mindepth 1 \
                 -name '?*standalone*' && echo checked";
     swarm.until(left, "checked");
+}
+
+fn with_both_clients(scenario: fn(&Swarm, &str)) {
+    on_new_node(|swarm| {
+        scenario(swarm, "skep");
+        scenario(swarm, "docker");
+    });
+}
+
+/// Declares a test for each `name: runner(scenario)`.
+macro_rules! tests {
+    ($($name:ident: $runner:ident($scenario:path),)*) => {$(
+        #[test]
+        fn $name() {
+            $runner($scenario);
+        }
+    )*};
+}
+
+tests! {
+    run_passes_streams_and_exit_codes: with_both_clients(streams),
+    containers_are_created_started_stopped_and_removed: with_both_clients(life_cycle),
+    volumes_are_filled_shared_and_removed: with_both_clients(volumes),
+    cp_diff_and_export_see_the_files: with_both_clients(copies::files),
+    cp_refuses_a_target_that_the_container_would_not_see: with_both_clients(copies::refused_copies),
+    commit_creates_an_image: with_both_clients(commits::commit),
+    resource_limits_are_applied_and_updated: with_both_clients(isolation::resources),
+    host_names_and_device_rules_are_applied: with_both_clients(isolation::names_and_devices),
+    ports_are_published_in_each_network_mode: with_both_clients(networks),
+    bridges_resolve_names_and_isolate: with_both_clients(bridges),
+    running_containers_change_networks: on_new_node(super::networks::bridges),
+    references_to_a_container_survive_its_rename: on_new_node(references),
+    terminals_and_signals_reach_the_container: on_new_node(terminals),
+    unwritable_output_ends_the_client: on_new_node(unwritable_output),
+    events_follow_the_life_cycle: on_new_node(commits::events),
+    namespaces_are_shared: on_new_node(isolation::shared_namespaces),
+    users_are_remapped: on_new_node(isolation::remapped_users),
+    restart_policies_and_health_checks_apply: on_new_node(policies),
+    containers_run_in_and_out_of_a_cluster: on_new_node(restarts_and_membership),
 }
 
 fn streams(swarm: &Swarm, client: &str) {
