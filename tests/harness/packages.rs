@@ -33,17 +33,19 @@ pub fn cache() -> PathBuf {
 /// When they cannot be had, with the sentence that helps.
 pub fn tree(packages: &[&str]) -> PathBuf {
     let cache = cache();
-    let lock = fs::File::create(cache.join("lock")).expect("a lock file");
-    // Tests of other programs want the same.
-    let _guard = Flock::lock(lock, FlockArg::LockExclusive).expect("the packages' lock");
     let tree = cache.join(format!("tree-{}", packages.join("+")));
+    // A tree appears by a rename, so a test whose tree exists need not wait for the download of another.
+    if tree.exists() {
+        return tree;
+    }
+    let lock = fs::File::create(cache.join("lock")).expect("a lock file");
+    let _guard = Flock::lock(lock, FlockArg::LockExclusive).expect("the packages' lock");
     if tree.exists() {
         return tree;
     }
     list(&cache);
     let fresh = tempfile::tempdir_in(&cache).expect("a directory to unpack in");
-    for package in with_libraries(&cache, packages) {
-        let archive = download(&cache, &package);
+    for archive in download(&cache, &with_libraries(&cache, packages)) {
         run(Command::new("dpkg-deb")
             .arg("-x")
             .arg(&archive)
@@ -119,6 +121,9 @@ fn apt(cache: &Path, program: &str) -> Command {
         format!("Dir::State={own}"),
         format!("Dir::Cache={own}"),
         "Dir::State::status=/dev/null".to_owned(),
+        // Container images turn these off, and each call would then parse the lists again.
+        "Dir::Cache::pkgcache=pkgcache.bin".to_owned(),
+        "Dir::Cache::srcpkgcache=srcpkgcache.bin".to_owned(),
     ] {
         command.args(["-o", &option]);
     }
@@ -163,28 +168,26 @@ fn library(name: &str) -> bool {
     (name.starts_with("lib") || name.starts_with("zlib")) && !left_out
 }
 
-fn download(cache: &Path, package: &str) -> PathBuf {
-    let found = || {
+/// Returns the archives of the packages, after downloading those that the cache lacks.
+fn download(cache: &Path, packages: &BTreeSet<String>) -> Vec<PathBuf> {
+    let find = |package: &str| {
         let prefix = format!("{package}_");
-        let entries = fs::read_dir(cache)
-            .expect("the cache")
-            .filter_map(Result::ok);
-        let mut paths = entries.map(|entry| entry.path());
-        paths.find(|path| {
-            let name = path
-                .file_name()
-                .and_then(|name| name.to_str())
-                .unwrap_or_default();
-            name.starts_with(&prefix) && path.extension().is_some_and(|ending| ending == "deb")
-        })
+        let entries = fs::read_dir(cache).expect("the cache");
+        let mut names = entries.filter_map(|entry| entry.ok()?.file_name().into_string().ok());
+        let name = names.find(|name| name.starts_with(&prefix) && name.ends_with(".deb"))?;
+        Some(cache.join(name))
     };
-    if let Some(path) = found() {
-        return path;
+    let missing: Vec<&String> = packages.iter().filter(|it| find(it).is_none()).collect();
+    if !missing.is_empty() {
+        run(apt(cache, "apt-get")
+            .current_dir(cache)
+            .args(["download", "-qq"])
+            .args(missing));
     }
-    run(apt(cache, "apt-get")
-        .current_dir(cache)
-        .args(["download", "-qq", package]));
-    found().unwrap_or_else(|| panic!("apt-get download {package} left nothing; {HELP}"))
+    let archive = |package: &String| {
+        find(package).unwrap_or_else(|| panic!("apt-get download {package} left nothing; {HELP}"))
+    };
+    packages.iter().map(archive).collect()
 }
 
 fn run(command: &mut Command) -> String {
