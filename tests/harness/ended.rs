@@ -5,12 +5,13 @@ pub use crate::compat::in_ended::*;
 use std::io::Read;
 use std::process::{Child, Command, Stdio};
 use std::thread;
-use std::time::{Duration, Instant};
+use std::time::Duration;
+
+use rustix::event::{PollFd, PollFlags, Timespec, poll};
+use rustix::process::{Pid, PidfdFlags, pidfd_open};
 
 /// No command of a test takes longer, not beside many others: `service update` alone waits for an update's end.
 const COMMAND_TIMEOUT: Duration = Duration::from_secs(180);
-/// The interval between attempts.
-const POLL_INTERVAL: Duration = Duration::from_millis(2);
 
 /// What a command ended with.
 #[derive(Debug)]
@@ -62,14 +63,12 @@ pub fn ended(command: &mut Command) -> Result<CommandOutput, CommandOutput> {
 }
 
 fn code_in_time(child: &mut Child) -> Option<i32> {
-    let begin = Instant::now();
-    while begin.elapsed() < COMMAND_TIMEOUT {
-        if let Some(status) = child.try_wait().expect("a child of ours") {
-            return Some(status.code().unwrap_or(-1));
-        }
-        thread::park_timeout(POLL_INTERVAL);
-    }
-    None
+    let process = pidfd_open(Pid::from_child(child), PidfdFlags::empty()).expect("a child of ours");
+    let timeout = Timespec::try_from(COMMAND_TIMEOUT).expect("a short timeout");
+    let mut exit = [PollFd::new(&process, PollFlags::IN)];
+    rustix::io::retry_on_intr(|| poll(&mut exit, Some(&timeout))).expect("a pidfd can be polled");
+    let status = child.try_wait().expect("a child of ours")?;
+    Some(status.code().unwrap_or(-1))
 }
 
 fn read(stream: Option<impl Read>) -> String {
