@@ -1,4 +1,4 @@
-//! Tests of real builds. They need root and a static /bin/busybox.
+//! Tests of real builds. They need root and a static busybox.
 
 mod cache;
 mod files;

@@ -86,7 +86,9 @@ impl Rig {
             root,
         };
         fs::create_dir(rig.path("")).unwrap();
-        fs::copy("/bin/busybox", rig.path("busybox")).expect("install busybox-static");
+        // `tests/with-programs` sets the variable on a machine without busybox-static.
+        let busybox = std::env::var("SKEP_BUSYBOX").unwrap_or_else(|_| "/bin/busybox".into());
+        fs::copy(busybox, rig.path("busybox")).expect("install busybox-static");
         let base = rig.build(BOX).image().digest;
         rig.store.set_name("box", base).unwrap();
         fs::remove_file(rig.path("busybox")).unwrap();
