@@ -1,51 +1,82 @@
 //! A lock that gives a test's cluster shared or exclusive use of the machine.
+//!
+//! It also limits how many tests have a cluster at once. So a test binary can run with many threads, and a test that waits
+//! for exclusive use holds up no other.
+
+use std::collections::HashSet;
+use std::sync::{Condvar, Mutex, MutexGuard, PoisonError};
+use std::thread::{self, ThreadId};
 
 #[doc(hidden)]
 pub use crate::compat::in_turn::*;
-use std::sync::{Condvar, Mutex, PoisonError};
 
-/// Clusters that are up, or [`EXCLUSIVE`].
-static UP: Mutex<usize> = Mutex::new(0);
+static HOLDERS: Mutex<Holders> = Mutex::new(Holders {
+    threads: Vec::new(),
+    is_exclusive: false,
+});
 static CHANGED: Condvar = Condvar::new();
-const EXCLUSIVE: usize = usize::MAX;
 
-/// A cluster's place on the machine. It is free again when this goes.
-#[derive(Debug)]
-pub struct MachineLock(Kind);
-
-#[derive(Debug, PartialEq, Eq)]
-enum Kind {
-    Shared,
-    Alone,
+struct Holders {
+    /// The thread that started each cluster.
+    threads: Vec<ThreadId>,
+    is_exclusive: bool,
 }
 
+impl Holders {
+    /// A test that has a cluster may start another, or two such tests could wait for each other.
+    fn admits(&self, thread: ThreadId, limit: usize) -> bool {
+        let tests: HashSet<&ThreadId> = self.threads.iter().collect();
+        !self.is_exclusive && (tests.contains(&thread) || tests.len() < limit)
+    }
+}
+
+fn holders() -> MutexGuard<'static, Holders> {
+    HOLDERS.lock().unwrap_or_else(PoisonError::into_inner)
+}
+
+/// `SKEP_LABS`, or one more than the cores: a lab test spends part of its time waiting for timeouts.
+fn limit() -> usize {
+    match std::env::var("SKEP_LABS") {
+        Ok(text) => text.parse::<usize>().expect("SKEP_LABS is a number").max(1),
+        Err(_) => thread::available_parallelism().map_or(1, usize::from) + 1,
+    }
+}
+
+/// A cluster's share of the machine, released on drop.
+#[derive(Debug)]
+pub struct MachineLock(ThreadId);
+
 impl MachineLock {
-    /// Beside others of this process; waits for one that is alone.
+    /// Waits until this process has capacity for another cluster.
     pub fn shared() -> Self {
-        let up = UP.lock().unwrap_or_else(PoisonError::into_inner);
-        let waited = CHANGED.wait_while(up, |up| *up == EXCLUSIVE);
-        *waited.unwrap_or_else(PoisonError::into_inner) += 1;
-        Self(Kind::Shared)
+        let (thread, limit) = (thread::current().id(), limit());
+        Self::acquire(false, |holders| holders.admits(thread, limit))
     }
 
-    /// Beside none of this process: waits until there is none, and lets none begin before it goes. For what is measured
-    /// under load, where two cores are just enough for one.
+    /// Waits until this process has no cluster, and lets none start. For measurements under load, where two cores are just
+    /// enough for one.
     pub fn alone() -> Self {
-        let up = UP.lock().unwrap_or_else(PoisonError::into_inner);
-        let waited = CHANGED.wait_while(up, |up| *up > 0);
-        *waited.unwrap_or_else(PoisonError::into_inner) = EXCLUSIVE;
-        Self(Kind::Alone)
+        Self::acquire(true, |holders| holders.threads.is_empty())
+    }
+
+    fn acquire(is_exclusive: bool, is_free: impl Fn(&Holders) -> bool) -> Self {
+        let waited = CHANGED.wait_while(holders(), |holders| !is_free(holders));
+        let mut holders = waited.unwrap_or_else(PoisonError::into_inner);
+        let thread = thread::current().id();
+        holders.threads.push(thread);
+        holders.is_exclusive = is_exclusive;
+        Self(thread)
     }
 }
 
 impl Drop for MachineLock {
     fn drop(&mut self) {
-        let mut up = UP.lock().unwrap_or_else(PoisonError::into_inner);
-        *up = match self.0 {
-            Kind::Shared => up.saturating_sub(1),
-            Kind::Alone => 0,
-        };
-        drop(up);
+        let mut holders = holders();
+        if let Some(index) = holders.threads.iter().position(|it| *it == self.0) {
+            holders.threads.swap_remove(index);
+        }
+        holders.is_exclusive = false;
+        drop(holders);
         CHANGED.notify_all();
     }
 }
