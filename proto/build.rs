@@ -26,6 +26,35 @@ const FILES: &[&str] = &[
     "standalone.proto",
 ];
 
+/// RPCs that were added to a released service. Their methods get a default body, so that an older implementation of the
+/// server trait still compiles. tonic's own default bodies would remove the associated stream types. An RPC that streams
+/// its response cannot be listed, because its associated type can have no default.
+const ADDED: &[(&str, &str)] = &[
+    ("Blobs", "copy_image"),
+    ("Containers", "diagnose_network"),
+    ("Control", "check_changes"),
+    ("Control", "rebalance_services"),
+    ("Control", "replicate_image"),
+    ("Dispatch", "change_endpoint"),
+    ("Dispatch", "needed_images"),
+    ("Dispatch", "renew_leases"),
+    ("Local", "set_data_path"),
+    ("Streams", "anonymous_volumes"),
+    ("Streams", "diagnose_network"),
+    ("Streams", "usage"),
+    ("Volumes", "restore_volume"),
+];
+
+/// Gives a method of a generated server trait a body that returns `UNIMPLEMENTED`.
+fn add_default_body(code: &mut String, service: &str, method: &str) -> Option<()> {
+    let find = |from: usize, text: &str| Some(from + code[from..].find(text)?);
+    let start = find(0, &format!("pub trait {service}:"))?;
+    let end = find(find(start, &format!("async fn {method}("))?, ";")?;
+    let body = format!("{{ drop(request); Err(tonic::Status::unimplemented({method:?})) }}");
+    code.replace_range(end..=end, &body);
+    Some(())
+}
+
 fn main() -> Result<(), Box<dyn std::error::Error>> {
     let schema = Path::new("schema");
     println!("cargo::rerun-if-changed=schema");
@@ -75,5 +104,12 @@ fn main() -> Result<(), Box<dyn std::error::Error>> {
             ".skep.v1.PlannedFile",
         ])
         .compile_fds(descriptors)?;
+    let generated = out.join("skep.v1.rs");
+    let mut code = std::fs::read_to_string(&generated)?;
+    for (service, method) in ADDED {
+        add_default_body(&mut code, service, method)
+            .ok_or_else(|| format!("the server trait {service} has no method {method}"))?;
+    }
+    std::fs::write(generated, code)?;
     Ok(())
 }

@@ -26,7 +26,7 @@ mod watch;
 mod wireguard;
 
 use std::collections::BTreeSet;
-use std::future::Future;
+use std::future::{Future, ready};
 use std::io;
 use std::net::{SocketAddr, TcpListener, TcpStream, UdpSocket};
 use std::os::fd::OwnedFd;
@@ -107,43 +107,56 @@ pub trait Kernel: Send + Sync + 'static {
     fn look(&self, ns: &Ns) -> impl Future<Output = Result<NamespaceSnapshot, KernelError>> + Send;
 
     /// Returns whether the kernel has WireGuard. Loads its module if necessary.
-    fn has_wireguard(&self) -> impl Future<Output = bool> + Send;
+    fn has_wireguard(&self) -> impl Future<Output = bool> + Send {
+        ready(false)
+    }
 
-    /// Returns the content of netd's nftables tables in a namespace.
-    fn rules(&self, ns: &Ns) -> impl Future<Output = Result<Ruleset, KernelError>> + Send;
+    /// Returns the content of netd's nftables tables in a namespace. By default none, so a check rewrites them.
+    fn rules(&self, _ns: &Ns) -> impl Future<Output = Result<Ruleset, KernelError>> + Send {
+        ready(Ok(Ruleset::default()))
+    }
 
     /// Reads sysctls below `/proc/sys/net`; `None` for one that does not exist.
     fn settings(
         &self,
-        ns: &Ns,
+        _ns: &Ns,
         keys: Vec<String>,
-    ) -> impl Future<Output = Result<Vec<Option<String>>, KernelError>> + Send;
+    ) -> impl Future<Output = Result<Vec<Option<String>>, KernelError>> + Send {
+        ready(Ok(vec![None; keys.len()]))
+    }
 
     /// Counts the TCP sockets that keep a namespace alive, including those that are closed but have data to send.
     fn tcp_sockets(&self, _ns: &Ns) -> impl Future<Output = Result<usize, KernelError>> + Send {
-        std::future::ready(Ok(0))
+        ready(Ok(0))
     }
 
     /// Waits until a namespace that netd has worked in changes, or for `timeout`. Changes between calls are kept.
+    /// By default it waits for ever, so netd runs no checks.
     fn changes(
         &self,
-        timeout: Duration,
-    ) -> impl Future<Output = Result<Changes, KernelError>> + Send;
+        _timeout: Duration,
+    ) -> impl Future<Output = Result<Changes, KernelError>> + Send {
+        std::future::pending()
+    }
 
     /// Creates a non-blocking socket in a namespace. Returns `None` if the kernel has no real sockets.
     fn socket(
         &self,
-        ns: &Ns,
-        domain: socket2::Domain,
-        kind: socket2::Type,
-    ) -> impl Future<Output = Result<Option<socket2::Socket>, KernelError>> + Send;
+        _ns: &Ns,
+        _domain: socket2::Domain,
+        _kind: socket2::Type,
+    ) -> impl Future<Output = Result<Option<socket2::Socket>, KernelError>> + Send {
+        ready(Ok(None))
+    }
 
     /// Opens a non-blocking packet socket for peer probes on the bridge in a network's namespace. Returns `None` if the
     /// kernel has no real sockets.
     fn probe_socket(
         &self,
-        ns: &Ns,
-    ) -> impl Future<Output = Result<Option<socket2::Socket>, KernelError>> + Send;
+        _ns: &Ns,
+    ) -> impl Future<Output = Result<Option<socket2::Socket>, KernelError>> + Send {
+        ready(Ok(None))
+    }
 
     /// Runs steps in their order and stops at the first that fails.
     fn run(

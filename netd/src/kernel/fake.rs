@@ -8,7 +8,7 @@ use std::path::{Path, PathBuf};
 use std::sync::{Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
-use super::{Changes, Kernel, KernelError};
+use super::{Kernel, KernelError};
 use crate::names::{Mac, Ns, SHARED_PARENT, SHARED_PORT};
 use crate::nft::{Datum, Edit, Table};
 use crate::ruleset::Ruleset;
@@ -410,24 +410,6 @@ impl Kernel for FakeKernel {
         let mut world = self.world();
         let settings = &world.space(ns, "inspect")?.settings;
         Ok(keys.iter().map(|key| settings.get(key).cloned()).collect())
-    }
-
-    /// Nothing else changes this kernel, so there is never a reason to check it.
-    async fn changes(&self, _timeout: Duration) -> Result<Changes, KernelError> {
-        std::future::pending().await
-    }
-
-    async fn socket(
-        &self,
-        _ns: &Ns,
-        _domain: socket2::Domain,
-        _kind: socket2::Type,
-    ) -> Result<Option<socket2::Socket>, KernelError> {
-        Ok(None)
-    }
-
-    async fn probe_socket(&self, _ns: &Ns) -> Result<Option<socket2::Socket>, KernelError> {
-        Ok(None)
     }
 
     async fn run(&self, ns: &Ns, steps: Vec<Step>) -> Result<(), KernelError> {
