@@ -13,3 +13,5 @@ mod ci_jobs;
 mod notify;
 #[path = "delivered/package.rs"]
 mod package;
+#[path = "delivered/version.rs"]
+mod version;

@@ -42,6 +42,7 @@ pub mod token;
 pub mod unit;
 pub mod unlock;
 pub mod validate;
+pub mod version;
 pub mod view;
 pub mod volume_move;
 pub mod wire;

@@ -7,7 +7,10 @@ use std::sync::atomic::{AtomicU32, Ordering};
 use std::time::{Duration, Instant};
 
 use serde_json::Value;
+use skep_deploy::client::Client;
+use skep_deploy::rollout::follow;
 use skep_lab::{DaemonStatus, Lab, LabOptions};
+use skep_proto::rollout::{Request, Until};
 
 #[doc(hidden)]
 pub use crate::compat::in_cluster::*;
@@ -19,6 +22,8 @@ use crate::turn::MachineLock;
 pub const DEADLINE: Duration = Duration::from_secs(120);
 /// The interval between attempts.
 pub(crate) const POLL_INTERVAL: Duration = Duration::from_millis(50);
+/// An attempt usually starts the CLI, so a long wait backs off to this interval and leaves the CPU to other tests.
+const MAX_POLL_INTERVAL: Duration = Duration::from_millis(250);
 
 static LABS: AtomicU32 = AtomicU32::new(0);
 
@@ -162,8 +167,8 @@ impl Cluster {
 
     /// Runs `skep ARGS` in a node; it must succeed. Gives what it printed.
     ///
-    /// A service that is made or scaled so is waited for until its tasks run. A user's command also sees whether they stay,
-    /// which takes 5 s by default: a test of that uses [`Self::attempt`].
+    /// After `service create` and `service scale` it waits until the tasks run, but not for the monitor time, which is
+    /// 5 s by default. A test that depends on that time uses [`Self::attempt`] or `rollout status`.
     ///
     /// # Panics
     /// When it fails, with its output.
@@ -178,9 +183,33 @@ impl Cluster {
         let out = self.succeed(on, &[&["service", verb, "--detach"], rest].concat());
         // The id of the service that was made, or `NAME scaled to NUMBER` for each.
         for service in out.lines().filter_map(|line| line.split(' ').next()) {
-            self.succeed(on, &["rollout", "status", "--quiet", service]);
+            self.until_running(on, service);
         }
         out
+    }
+
+    /// Waits as `rollout status` does, except for the monitor time.
+    fn until_running(&self, on: &str, service: &str) {
+        let socket = self.lab.socket(on).expect("a node that is on");
+        let request = Request {
+            until: Until::There,
+            ..Request::NEWEST
+        };
+        let deadline = Some(Instant::now() + DEADLINE);
+        let wait = async {
+            let client = Client::local(&socket).await?;
+            follow(&client, service, request, deadline, &mut |_| Ok(())).await
+        };
+        let mut runtime = tokio::runtime::Builder::new_current_thread();
+        let runtime = runtime.enable_all().build().expect("a runtime");
+        // The caller may be in a runtime of its own.
+        let result = std::thread::scope(|scope| scope.spawn(move || runtime.block_on(wait)).join());
+        let result = result.expect("the wait does not panic");
+        assert!(
+            result.as_ref().is_ok_and(|it| it.code() == 0),
+            "service {service} on {on}: {result:?}\n{}",
+            self.logs()
+        );
     }
 
     /// As [`Self::skep`], with the words of a line.
@@ -309,7 +338,8 @@ impl Cluster {
                 "not in time: {what}\n{}",
                 self.logs()
             );
-            std::thread::park_timeout(POLL_INTERVAL);
+            let interval = (begin.elapsed() / 4).clamp(POLL_INTERVAL, MAX_POLL_INTERVAL);
+            std::thread::park_timeout(interval);
         }
     }
 

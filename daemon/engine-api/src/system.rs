@@ -68,7 +68,7 @@ pub async fn version(call: Call) -> Reply {
         "Os": "linux",
         "Arch": arch,
         "KernelVersion": machine.kernel,
-        "GitCommit": "",
+        "GitCommit": skep_proto::version::commit().unwrap_or_default(),
         "GoVersion": "",
     });
     let version = env!("CARGO_PKG_VERSION");

@@ -22,7 +22,7 @@ impl Node {
     /// Returns the daemon's status.
     pub async fn status(&self) -> v1::StatusAnswer {
         let hostname = resources::describe(&self.config.labels).hostname;
-        let engine = env!("CARGO_PKG_VERSION").to_owned();
+        let engine = skep_proto::version::full().to_owned();
         let phase = self.phase.lock().await;
         let active = match &*phase {
             Phase::Active(active) => active,

@@ -17,7 +17,7 @@ use short::ShortForm;
 #[derive(Parser, Debug)]
 #[command(
     name = "skep",
-    version,
+    version = skep_proto::version::full(),
     propagate_version = true,
     arg_required_else_help = true,
     args_override_self = true,
