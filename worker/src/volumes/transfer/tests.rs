@@ -195,6 +195,31 @@ fn every_kind_of_file_and_change_arrives() {
 }
 
 #[test]
+fn holes_smaller_than_a_block_stay_holes() {
+    let mut rig = Rig::new();
+    let file = fs::File::create(rig.content("source").join("sparse")).unwrap();
+    for index in 0..20 {
+        file.write_all_at(b"x", index * BLOCK + 9000).unwrap();
+    }
+    file.write_all_at(&[1; 100_000], 0).unwrap();
+    file.set_len(20 * BLOCK - 5).unwrap();
+    rig.pass(false);
+    // The second pass has to clear what the first has written.
+    file.write_all_at(&[0; 90_000], 10).unwrap();
+    rig.source.seal("rows", &rig.party).unwrap();
+    assert!(rig.pass(true).0);
+    rig.assert_equal();
+    let blocks = |side| {
+        rig.content(side)
+            .join("sparse")
+            .metadata()
+            .unwrap()
+            .blocks()
+    };
+    assert!(blocks("target") <= blocks("source"), "{}", blocks("target"));
+}
+
+#[test]
 fn a_copy_that_differs_or_is_cut_off_is_never_installed() {
     let mut rig = Rig::new();
     shell(

@@ -31,6 +31,9 @@ use crate::volumes::moving::{Party, Stage};
 use crate::volumes::record::{Record, VolumeDir};
 use crate::volumes::{VolumeError, Volumes};
 
+/// The smallest hole that common file systems store.
+static ZERO_PAGE: [u8; 4096] = [0; 4096];
+
 /// Receives one pass. Returns whether the copy is now verified.
 pub(crate) fn receive(
     volumes: &Volumes,
@@ -250,21 +253,36 @@ fn create(path: &Path) -> io::Result<File> {
     Ok(rustix::fs::open(path, flags, Mode::RUSR | Mode::WUSR)?.into())
 }
 
+/// Writes a block, with a hole for each run of pages that are all zeros.
 fn write_block(file: &File, block: &v1::FileBlock) -> io::Result<()> {
-    let offset = block.index.checked_mul(BLOCK).ok_or_else(invalid)?;
-    if !block.bytes.is_empty() {
-        return file.write_all_at(&block.bytes, offset);
+    let start = block.index.checked_mul(BLOCK).ok_or_else(invalid)?;
+    if block.bytes.is_empty() {
+        return punch_hole(file, start, BLOCK);
     }
-    match rustix::fs::fallocate(
-        file,
-        FallocateFlags::PUNCH_HOLE | FallocateFlags::KEEP_SIZE,
-        offset,
-        BLOCK,
-    ) {
-        Err(Errno::OPNOTSUPP) => file.write_all_at(
-            &vec![0; usize::try_from(BLOCK).map_err(io::Error::other)?],
-            offset,
-        ),
+    let (size, mut done) = (file.metadata()?.len(), 0);
+    let is_zero = |page: &[u8]| *page == ZERO_PAGE[..page.len()];
+    let pages = Vec::from_iter(block.bytes.chunks(ZERO_PAGE.len()).map(is_zero));
+    for run in pages.chunk_by(bool::eq) {
+        let end = block.bytes.len().min(done + run.len() * ZERO_PAGE.len());
+        let offset = start.checked_add(done as u64).ok_or_else(invalid)?;
+        if !run[0] {
+            file.write_all_at(&block.bytes[done..end], offset)?;
+        } else if offset < size {
+            // An earlier pass may have written here.
+            punch_hole(file, offset, (end - done) as u64)?;
+        }
+        done = end;
+    }
+    Ok(())
+}
+
+fn punch_hole(file: &File, offset: u64, length: u64) -> io::Result<()> {
+    let flags = FallocateFlags::PUNCH_HOLE | FallocateFlags::KEEP_SIZE;
+    match rustix::fs::fallocate(file, flags, offset, length) {
+        Err(Errno::OPNOTSUPP) => {
+            let zeros = vec![0; usize::try_from(length).map_err(io::Error::other)?];
+            file.write_all_at(&zeros, offset)
+        }
         other => Ok(other?),
     }
 }
