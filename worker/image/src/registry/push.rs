@@ -1,10 +1,11 @@
-//! Pushes an image: its blobs, then its manifest, which is read back. Plain layers are compressed; nothing else is
+//! Pushes an image: its blobs, then its manifest. Plain layers are compressed; nothing else is
 //! converted.
 
 use std::collections::BTreeMap;
 
 use futures_util::future::{BoxFuture, FutureExt};
 use futures_util::stream::{self, TryStreamExt};
+use reqwest::StatusCode;
 use reqwest::header::CONTENT_TYPE;
 use skep_proto::image::Digest;
 
@@ -36,7 +37,7 @@ pub struct Pushed {
 }
 
 impl Registries {
-    /// Pushes an image to the tag of `target`. Succeeds only if the registry then serves the manifest under that tag.
+    /// Pushes an image to the tag of `target`. Succeeds once the registry has accepted the manifest.
     ///
     /// # Errors
     /// The error names the cause and the next step. Blobs that were uploaded are skipped by the next push.
@@ -145,8 +146,10 @@ impl Session<'_> {
             tagged = index;
         }
         let tag = &self.context.image.tag;
-        with_retries(|| self.put_manifest(tagged, tag).boxed()).await?;
-        with_retries(|| self.verify(tagged.digest).boxed()).await?;
+        // Reading may be denied to whoever may push, so only an unclear response is followed by a check.
+        if with_retries(|| self.put_manifest(tagged, tag).boxed()).await? != StatusCode::CREATED {
+            with_retries(|| self.verify(tagged.digest).boxed()).await?;
+        }
         Ok(Pushed {
             digest: tagged.digest,
             size: tagged.bytes.len() as u64,
@@ -168,7 +171,7 @@ impl Session<'_> {
         &self,
         document: &OutgoingDocument,
         reference: &str,
-    ) -> Result<(), RegistryError> {
+    ) -> Result<StatusCode, RegistryError> {
         let url = self.url(&format!("manifests/{reference}"));
         let request = || {
             let request = self
@@ -177,7 +180,14 @@ impl Session<'_> {
                 .header(CONTENT_TYPE, &document.media_type);
             request.body(document.bytes.clone())
         };
-        self.send(None, &request).await.map(drop)
+        let response = self.send(None, &request).await?;
+        let stored = response.headers().get("docker-content-digest");
+        let stored = stored.and_then(|it| it.to_str().ok()?.parse::<Digest>().ok());
+        if let Some(stored) = stored.filter(|it| *it != document.digest) {
+            let sent = document.digest;
+            return Err(self.wrong(&format!("it has stored the manifest {sent} as {stored}")));
+        }
+        Ok(response.status())
     }
 
     /// Checks what the registry serves under the tag.

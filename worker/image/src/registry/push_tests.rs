@@ -256,7 +256,6 @@ async fn every_step_is_retried() {
         ("PUT /upload", FakeResponse::none()),
         ("PUT /upload", FakeResponse::new(404, "{}")),
         ("PUT /v2/app/manifests", FakeResponse::none()),
-        ("GET /v2/app/manifests", busy()),
     ];
     for (start, failure) in cases {
         let seen = AtomicUsize::new(0);
@@ -278,7 +277,7 @@ async fn every_step_is_retried() {
 }
 
 #[tokio::test]
-async fn a_push_fails_unless_the_registry_serves_the_manifest() {
+async fn a_push_fails_unless_the_registry_accepts_the_manifest() {
     let response = FakeResponse::new;
     let denied = r#"{"errors": [{"message": "quota exceeded"}]}"#;
     for (start, failure, reason) in [
@@ -292,19 +291,24 @@ async fn a_push_fails_unless_the_registry_serves_the_manifest() {
         ("PUT /upload", response(413, ""), "Too Large"),
         ("PUT /upload", response(200, ""), "did not store it"),
         (
+            "PUT /upload",
+            response(307, "").header("location", "/upload"),
+            "too many redirects",
+        ),
+        (
             "PUT /v2/app/manifests",
             response(400, denied),
             "quota exceeded",
         ),
         (
             "PUT /v2/app/manifests",
-            response(201, ""),
+            response(200, ""),
             "does not serve the tag",
         ),
         (
-            "GET /v2/app/manifests",
-            response(200, "{}"),
-            "the tag refers to",
+            "PUT /v2/app/manifests",
+            response(201, "").header("docker-content-digest", &digest_of(b"{}").to_string()),
+            "has stored the manifest",
         ),
     ] {
         let rig = Rig::new(move |it| it.line.starts_with(start).then(|| failure.clone())).await;
@@ -386,4 +390,40 @@ async fn an_index_is_pushed_only_if_the_repository_has_its_other_manifests() {
     let expected = ["manifest", "manifest.list"]
         .map(|it| format!("application/vnd.docker.distribution.{it}.v2+json"));
     assert_eq!(types, expected.into());
+}
+
+#[tokio::test]
+async fn a_push_needs_no_right_to_pull() {
+    for status in [403, 412] {
+        let is_read = |line: &str| line.starts_with("GET /v2/app") || line.starts_with("HEAD");
+        let rig = Rig::new(move |it| is_read(&it.line).then(|| FakeResponse::new(status, "{}")));
+        let rig = rig.await;
+        assert_eq!(rig.push().await.unwrap().0.digest, rig.digest);
+        assert_eq!(rig.count("GET /v2/app"), 0);
+    }
+}
+
+#[tokio::test]
+async fn a_redirected_upload_is_sent_again_and_the_password_stays_with_the_registry() {
+    let storage = Fake::start(|_| FakeResponse::new(201, "")).await;
+    let bucket = format!("http://{}/bucket", storage.address);
+    let rig = Rig::new(move |request| {
+        let redirect = |status, to: &str| FakeResponse::new(status, "").header("location", to);
+        if !request.headers.contains_key("authorization") {
+            return Some(
+                FakeResponse::new(401, "").header("www-authenticate", "Basic realm=\"x\""),
+            );
+        }
+        match request.line.as_str() {
+            "PUT /moved" => Some(redirect(308, &bucket)),
+            line => (line.starts_with("PUT /upload")).then(|| redirect(307, "/moved")),
+        }
+    })
+    .await;
+    rig.push().await.unwrap();
+    let requests = storage.requests.lock().unwrap();
+    for layer in &rig.sample.layers {
+        let upload = requests.iter().find(|it| it.bytes == *layer).unwrap();
+        assert!(!upload.headers.contains_key("authorization"));
+    }
 }

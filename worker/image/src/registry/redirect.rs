@@ -5,10 +5,10 @@
 
 use reqwest::header::{AUTHORIZATION, LOCATION};
 use reqwest::redirect::Policy;
-use reqwest::{Method, RequestBuilder, Response};
+use reqwest::{Method, RequestBuilder, Response, StatusCode, Url};
 
 /// Maximum number of redirects within one origin, and of changes of origin.
-const MAX_REDIRECTS: usize = 5;
+pub(super) const MAX_REDIRECTS: usize = 5;
 
 /// Returns the client's policy: it stops where the origin changes, and refuses a change from https to plain http.
 pub(super) fn policy() -> Policy {
@@ -24,6 +24,17 @@ pub(super) fn policy() -> Policy {
             attempt.stop()
         }
     })
+}
+
+/// Returns where a response asks for its request to be repeated, with the same method and body.
+pub(super) fn repeat_at(response: &Response) -> Option<Url> {
+    let repeats = [
+        StatusCode::TEMPORARY_REDIRECT,
+        StatusCode::PERMANENT_REDIRECT,
+    ];
+    let location = response.headers().get(LOCATION)?.to_str().ok()?;
+    let url = response.url().join(location).ok();
+    url.filter(|_| repeats.contains(&response.status()))
 }
 
 /// Sends a request and follows its redirects. A redirect that is not followed is returned as the response.

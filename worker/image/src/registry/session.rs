@@ -140,7 +140,7 @@ impl<'a> Session<'a> {
             None => self.new_token(&scope, None).await?,
         };
         let sent = token.as_ref().map(|it| it.header.clone());
-        let mut response = self.send_once(build(), token).await?;
+        let mut response = self.send_following(build, token).await?;
         if response.status() == StatusCode::UNAUTHORIZED
             && let Some(challenge) = Challenge::of(&self.endpoint, &response)
         {
@@ -152,7 +152,7 @@ impl<'a> Session<'a> {
             if let Some(token) = self.new_token(&scope, demanded).await?
                 && Some(&token.header) != sent.as_ref()
             {
-                response = self.send_once(build(), Some(token)).await?;
+                response = self.send_following(build, Some(token)).await?;
             }
         }
         let context = &self.context;
@@ -197,9 +197,32 @@ impl<'a> Session<'a> {
         Ok(token)
     }
 
+    /// Also follows the redirects that the HTTP client leaves: it cannot send a streamed body again, and sends no body to
+    /// another origin.
+    async fn send_following(
+        &self,
+        build: &(dyn Fn() -> RequestBuilder + Sync),
+        token: Option<Token>,
+    ) -> Result<Response, RegistryError> {
+        let mut target = None;
+        for _ in 0..=redirect::MAX_REDIRECTS {
+            let response = self.send_once(build(), target, token.clone()).await?;
+            let Some(next) = redirect::repeat_at(&response) else {
+                return Ok(response);
+            };
+            if response.url().scheme() == "https" && next.scheme() != "https" {
+                return Err(self.wrong("it redirects from https to plain http"));
+            }
+            target = Some(next);
+        }
+        Err(self.wrong("too many redirects"))
+    }
+
+    /// `target` replaces the URL of the request.
     async fn send_once(
         &self,
         request: RequestBuilder,
+        target: Option<Url>,
         token: Option<Token>,
     ) -> Result<Response, RegistryError> {
         // The query of an upload URL may hold its signature.
@@ -211,7 +234,10 @@ impl<'a> Session<'a> {
                 .unreachable(&self.context, &self.endpoint, error)
         };
         let (client, request) = request.build_split();
-        let request = request.map_err(failed)?;
+        let mut request = request.map_err(failed)?;
+        if let Some(target) = target {
+            *request.url_mut() = target;
+        }
         // A registry may direct an upload to another server, which gets no credentials.
         let own = Url::parse(&self.endpoint.base);
         let is_own = own.is_ok_and(|own| own.origin() == request.url().origin());

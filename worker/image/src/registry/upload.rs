@@ -96,9 +96,13 @@ impl Session<'_> {
         let request = || self.client.head(self.url(path)).headers(accept(MANIFESTS));
         match self.send(None, &request).await {
             Ok(_) => Ok(true),
-            // Some registries deny reading a repository that does not exist yet. If the login is at fault, the next request
-            // says why, which the response to HEAD cannot.
-            Err(RegistryError::Absent { .. } | RegistryError::Refused { .. }) => Ok(false),
+            // Some registries deny reading a repository that does not exist yet, or content that is not signed. If the
+            // login is at fault, the next request says why, which the response to HEAD cannot.
+            Err(
+                RegistryError::Absent { .. }
+                | RegistryError::Refused { .. }
+                | RegistryError::Wrong { .. },
+            ) => Ok(false),
             Err(error) => Err(error),
         }
     }
