@@ -1,5 +1,6 @@
 //! The images of this node, and requests to registries.
 
+mod platforms;
 pub mod push;
 
 use futures_util::stream::{self, BoxStream, StreamExt};
@@ -108,6 +109,8 @@ async fn details(call: &Call) -> Result<Value> {
         Ok(response) => {
             let mut shown: Value = serde_json::from_str(&response.json).map_err(Error::internal)?;
             shown["VirtualSize"] = shown["Size"].clone();
+            let wanted = call.params("platform").chain(call.params("platforms"));
+            platforms::check(&call.name, &shown, wanted)?;
             Ok(shown)
         }
         // Clients recognise these words.
@@ -260,14 +263,8 @@ fn progress(message: v1::PullProgress) -> Result<Vec<u8>> {
     Ok(out)
 }
 
-/// Reads the parameter `platform`, which is text in some routes and a JSON object in others.
 fn platform(call: &Call) -> String {
-    let text = call.param("platform").unwrap_or_default();
-    let Ok(fields @ Value::Object(_)) = serde_json::from_str(text) else {
-        return text.to_owned();
-    };
-    let parts = ["os", "architecture", "variant"].map(|it| fields[it].as_str().unwrap_or_default());
-    parts.join("/").trim_end_matches('/').to_owned()
+    platforms::text(call.param("platform").unwrap_or_default())
 }
 
 pub async fn pull(call: Call) -> Reply {
@@ -389,6 +386,9 @@ pub async fn load(call: Call) -> Reply {
 }
 
 pub async fn save(call: Call) -> Reply {
+    if call.params("platform").nth(1).is_some() {
+        return Err(Error::invalid("platform: an archive can have only one"));
+    }
     let names = call
         .params("names")
         .chain(Some(call.name.as_str()).filter(|it| !it.is_empty()));
