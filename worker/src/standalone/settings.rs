@@ -59,6 +59,9 @@ fn merge(mut config: ImageConfig, spec: &StandaloneSpec) -> ImageConfig {
     if let Some(signal) = container.stop_signal {
         config.stop_signal = signal.to_string();
     }
+    for port in &spec.options.exposed {
+        config.exposed_ports.insert(port.clone(), json!({}));
+    }
     for port in &spec.options.ports {
         let protocol = match port.protocol {
             Protocol::Tcp => "tcp",
@@ -143,6 +146,19 @@ mod tests {
         ] {
             assert_eq!(config.pointer(pointer), Some(&expected), "{pointer}");
         }
+    }
+
+    #[test]
+    fn exposed_ports_are_added_to_those_of_the_image() {
+        let image = json!({ "ExposedPorts": { "80/tcp": {} } });
+        let mut spec = StandaloneSpec {
+            task: TaskSpec::new(ContainerSpec::new("app")),
+            options: Default::default(),
+        };
+        spec.options.exposed = vec!["53/udp".into()];
+        let config = merge(serde_json::from_value(image).unwrap(), &spec);
+        let ports = Vec::from_iter(config.exposed_ports.into_keys());
+        assert_eq!(ports, ["53/udp", "80/tcp"]);
     }
 
     #[test]
