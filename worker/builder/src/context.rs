@@ -1,5 +1,6 @@
 //! The build context: packed by the client, and unpacked to disk by the daemon.
 
+use std::collections::BTreeMap;
 use std::fs;
 use std::io::{self, Write};
 use std::path::{Path, PathBuf};
@@ -27,12 +28,12 @@ pub const IGNORE_FILE: &str = ".dockerignore";
 pub fn pack(directory: &Path, ignore: &Ignore, output: &mut dyn Write) -> io::Result<()> {
     let mut archive = LayerTar::new(output);
     let mut pending = vec![(PathBuf::new(), false)];
+    // Excluded directories, each of which is written before the first file that an exception keeps in it.
+    let mut withheld = BTreeMap::new();
     while let Some((parent, is_excluded)) = pending.pop() {
         let listed = directory.join(&parent);
         let entries = match fs::read_dir(&listed) {
-            Err(error) if is_excluded && error.kind() == io::ErrorKind::PermissionDenied => {
-                continue;
-            }
+            Err(error) if is_excluded && is_denied(&error) => continue,
             entries => entries.map_err(cannot("read", &listed))?,
         };
         for file in entries {
@@ -40,24 +41,39 @@ pub fn pack(directory: &Path, ignore: &Ignore, output: &mut dyn Write) -> io::Re
             let (path, source) = (parent.join(file.file_name()), file.path());
             let name = path.to_string_lossy();
             let is_excluded = ignore.excludes(&name);
-            if file.file_type()?.is_dir() && (!is_excluded || ignore.has_exceptions_below(&name)) {
+            let is_dir = file.file_type()?.is_dir();
+            if is_dir && (!is_excluded || ignore.has_exceptions_below(&name)) {
                 pending.push((path.clone(), is_excluded));
-            }
-            if is_excluded {
+            } else if is_excluded {
                 continue;
             }
             let entry = file
                 .metadata()
                 .and_then(|it| Entry::read(&source, &it, path));
-            if let Some(mut entry) = entry.map_err(cannot("read", &source))? {
-                entry.owner = (0, 0);
-                // The rest describes the client's machine, not the file.
-                entry.xattrs.retain(|name, _| name == "security.capability");
-                archive.append(&entry)?;
+            if is_excluded && entry.as_ref().is_err_and(is_denied) {
+                continue;
+            }
+            let Some(mut entry) = entry.map_err(cannot("read", &source))? else {
+                continue;
+            };
+            entry.owner = (0, 0);
+            // The rest describes the client's machine, not the file.
+            entry.xattrs.retain(|name, _| name == "security.capability");
+            if is_excluded {
+                withheld.insert(entry.path.clone(), entry);
+                continue;
+            }
+            let parents = Vec::from_iter(parent.ancestors().filter_map(|it| withheld.remove(it)));
+            for entry in parents.iter().rev().chain([&entry]) {
+                archive.append(entry)?;
             }
         }
     }
     archive.finish()
+}
+
+fn is_denied(error: &io::Error) -> bool {
+    error.kind() == io::ErrorKind::PermissionDenied
 }
 
 /// Returns whether the first 512 bytes of a file are a tar header. The oldest format has only its checksum to show that.
