@@ -98,7 +98,7 @@ pub fn unpack(
         match unpacked {
             Ok(unpacked) => Ok((unpacked.entries > 0).then_some(unpacked.implied)),
             // A compressed file that is no archive.
-            Err(UnpackError::Refused(_)) if is_empty => Ok(None),
+            Err(UnpackError::Refused(_)) if is_empty && !context::is_tar(&head) => Ok(None),
             Err(error) => Err(io::Error::other(error)),
         }
     };

@@ -164,7 +164,7 @@ fn inputs(
             let starts = |prefixes: &[&str]| prefixes.iter().any(|it| path.starts_with(it));
             let is_url = starts(&["http://", "https://"]);
             let is_repository = path
-                .split('#')
+                .split(['#', '?'])
                 .next()
                 .is_some_and(|it| it.ends_with(".git"));
             if is_add && (starts(&["git@", "git://", "ssh://"]) || is_url && is_repository) {

@@ -84,6 +84,7 @@ fn invalid_values_are_refused() {
         ("COPY --from=$U a b", "--from is empty"),
         ("COPY http://a/b c", "use ADD"),
         ("ADD https://a/b.git#v1 c", "Git"),
+        ("ADD https://a/b.git?ref=v1 c", "Git"),
         ("ADD --checksum=md5:0 http://a/b c", "not a digest"),
         ("RUN --network=front a", "default, host or none"),
         (
