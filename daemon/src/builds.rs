@@ -163,9 +163,8 @@ impl Builds for BuildsService {
         let mut options = options(message, &tags).map_err(Status::invalid_argument)?;
         options.networks = Some(Arc::new(self.node.standalone()));
         let (events, receiver) = mpsc::channel(QUEUE_CAPACITY);
-        let building = self
-            .builder
-            .build(options, context(first, inputs), images, events);
+        let leased = self.builder.with_lease();
+        let building = leased.build(options, context(first, inputs), images, events);
         let node = self.node.clone();
         let result = async move {
             let image = building.await.map_err(status)?;
@@ -178,6 +177,7 @@ impl Builds for BuildsService {
                     ))
                 })?;
             }
+            drop(leased);
             Ok(WireEvent::Image(v1::Image::from(&Image {
                 name: String::new(),
                 digest: image.digest,

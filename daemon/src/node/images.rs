@@ -39,7 +39,11 @@ impl Node {
         &self,
         mut reader: impl std::io::Read + Send + 'static,
     ) -> anyhow::Result<Vec<Image>> {
-        let loaded = self.on_store(move |store| store.load(&mut reader)).await?;
+        let load = move |store: &Store| {
+            let leased = store.with_lease();
+            leased.load(&mut reader).map(|loaded| (loaded, leased))
+        };
+        let (loaded, _leased) = self.on_store(load).await?;
         let all: Vec<Image> = loaded.iter().flat_map(images).collect();
         let named: Vec<Image> = all
             .iter()
@@ -69,9 +73,12 @@ impl Node {
         } else {
             skep_image::familiar(&name)
         };
-        let loaded = self
-            .on_store(move |store| store.import_for(&mut reader, &config, &platform, &comment))
-            .await?;
+        let import = move |store: &Store| {
+            let leased = store.with_lease();
+            let loaded = leased.import_for(&mut reader, &config, &platform, &comment);
+            loaded.map(|loaded| (loaded, leased))
+        };
+        let (loaded, _leased) = self.on_store(import).await?;
         let image = Image {
             name,
             digest: loaded.digest,
@@ -96,6 +103,16 @@ impl Node {
     ) -> anyhow::Result<T> {
         let store = self.store.clone();
         Ok(tokio::task::spawn_blocking(move || act(&store)).await??)
+    }
+
+    /// Keeps an image, which need not be stored yet, from being pruned until the result is dropped.
+    pub(super) async fn lease_image(&self, digest: Digest) -> anyhow::Result<Store> {
+        let lease = move |store: &Store| {
+            let leased = store.with_lease();
+            leased.add_to_lease(digest);
+            Ok::<_, Infallible>(leased)
+        };
+        self.on_store(lease).await
     }
 
     /// Gives images in this node's store the names that a user chose.

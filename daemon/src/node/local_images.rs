@@ -205,7 +205,7 @@ impl Node {
     /// milliseconds) if given. Then removes unreferenced blobs.
     ///
     /// # Errors
-    /// Fails if the store cannot be changed.
+    /// Fails if something cannot be removed, after it has tried the rest.
     pub async fn prune_images(
         &self,
         all: bool,
@@ -216,32 +216,18 @@ impl Node {
         let images = Vec::from_iter(images.filter(is_selected));
         let images = self.without_kept(images).await?;
         let pruned = self.on_store(move |store| {
-            let mut gone = Vec::new();
+            let (mut gone, mut failures) = (Vec::new(), Vec::new());
             for held in images.iter().filter_map(|it| store.image(it)) {
-                let names = store.names_of(&held.digest);
-                if store.in_use(&held.digest) || !(all || names.is_empty()) {
-                    continue;
-                }
-                if let Some(limit) = before_ms
-                    && !is_older(&store.origin(&held)?.0, limit)
-                {
-                    continue;
-                }
-                match store.remove(&held.digest) {
-                    // A task started using it after the check above.
-                    Err(ImageError::Used { .. } | ImageError::BuiltIn(_)) => {}
-                    other => gone.push(ImageRemoval {
-                        reclaimed: other?.bytes,
-                        untagged: names,
-                        deleted: Some(held.digest),
-                    }),
+                match prune_image(store, &held, all, before_ms) {
+                    Ok(removal) => gone.extend(removal),
+                    Err(error) => failures.push(error),
                 }
             }
-            store.forget_leases()?;
-            let rest = store.collect()?.bytes;
-            Ok::<_, ImageError>((gone, rest))
+            let rest = store.forget_leases().and_then(|()| store.collect());
+            let rest = rest.map_err(|error| failures.push(error));
+            Ok::<_, ImageError>((gone, rest.unwrap_or_default().bytes, failures))
         });
-        let (gone, rest) = pruned.await?;
+        let (gone, rest, failures) = pruned.await?;
         let deleted = Vec::from_iter(gone.iter().filter_map(|it| it.deleted));
         if !deleted.is_empty()
             && let Err(error) = self.untag_pruned(&deleted).await
@@ -252,6 +238,11 @@ impl Node {
             .iter()
             .fold(rest, |sum, one| sum.saturating_add(one.reclaimed));
         self.images_changed().await;
+        let (removed, failed) = (gone.len(), failures.len());
+        if let Some(first) = failures.into_iter().next() {
+            let summary = format!("{removed} images were pruned, and {failed} removals failed");
+            return Err(anyhow::Error::new(first).context(summary));
+        }
         Ok((gone, sum))
     }
 
@@ -289,7 +280,17 @@ impl Node {
         }
     }
 
-    /// Resolves the images to save, each with the names it was requested by.
+    /// Returns the names that a reference to save stands for: without a tag or a digest, all those of its repository.
+    fn tags_of(&self, reference: &str, platform: Option<&ImagePlatform>) -> Vec<String> {
+        let mut tags = repository_tags(reference, self.store.names().into_keys());
+        tags.retain(|tag| platform.is_none_or(|it| self.store.named_for(tag, it).is_some()));
+        if tags.is_empty() {
+            tags.push(reference.to_owned());
+        }
+        tags
+    }
+
+    /// Resolves the images to save, each with the names it was requested by. A name without a tag means all its tags.
     ///
     /// # Errors
     /// Fails if an image is not on this node.
@@ -299,20 +300,43 @@ impl Node {
         platform: Option<&ImagePlatform>,
     ) -> anyhow::Result<Vec<(Arc<StoredImage>, Vec<String>)>> {
         let mut found: Vec<(Arc<StoredImage>, Vec<String>)> = Vec::new();
-        for reference in references {
-            let held = self.image_for(reference, platform)?;
+        for reference in references.iter().flat_map(|it| self.tags_of(it, platform)) {
+            let held = self.image_for(&reference, platform)?;
             let is_its = |name: &String| self.store.names_of(&held.digest).contains(name);
-            let name = Some(familiar(reference)).filter(is_its);
+            let name = Some(familiar(&reference)).filter(is_its);
             match found
                 .iter_mut()
                 .find(|(known, _)| known.digest == held.digest)
             {
-                Some((_, names)) => names.extend(name),
+                Some((_, names)) => {
+                    let name = name.filter(|it| !names.contains(it));
+                    names.extend(name);
+                }
                 None => found.push((held, name.into_iter().collect())),
             }
         }
         Ok(found)
     }
+}
+
+/// Removes an image if the options of a prune select it. Blocks.
+fn prune_image(
+    store: &Store,
+    image: &StoredImage,
+    all: bool,
+    before_ms: Option<u64>,
+) -> Result<Option<ImageRemoval>, ImageError> {
+    if let Some(limit) = before_ms
+        && !is_older(&store.origin(image)?.0, limit)
+    {
+        return Ok(None);
+    }
+    let pruned = store.prune_image(&image.digest, all)?;
+    Ok(pruned.map(|(untagged, freed)| ImageRemoval {
+        untagged,
+        deleted: Some(image.digest),
+        reclaimed: freed.bytes,
+    }))
 }
 
 /// Returns whether an image was created before `limit` (Unix milliseconds). An imported image has no creation time and
@@ -326,6 +350,18 @@ fn is_older(created: &str, limit: u64) -> bool {
 /// refers to now.
 fn name_in(reference: &str) -> Option<String> {
     (!reference.contains('@')).then(|| familiar(reference))
+}
+
+/// Returns those of `names` that are in the repository `reference`; none if that has a tag or a digest.
+fn repository_tags(reference: &str, names: impl Iterator<Item = String>) -> Vec<String> {
+    let last = reference.rsplit('/').next().unwrap_or(reference);
+    if last.contains([':', '@']) {
+        return Vec::new();
+    }
+    let latest = familiar(reference);
+    let repository = latest.strip_suffix(":latest");
+    let is_in_repository = |name: &String| name.rsplit_once(':').map(|it| it.0) == repository;
+    names.filter(is_in_repository).collect()
 }
 
 /// Removes an image. As in Docker, with `force` one that standalone containers use loses its names and stays.
@@ -374,7 +410,22 @@ pub(super) fn find(store: &Store, reference: &str) -> anyhow::Result<Arc<StoredI
 
 #[cfg(test)]
 mod tests {
-    use super::is_older;
+    use super::{is_older, repository_tags};
+
+    #[test]
+    fn a_name_without_a_tag_selects_its_whole_repository() {
+        let names = "app:1 app:latest app:5000/db:1 app2:1 app/db:1";
+        for (reference, expected) in [
+            ("app", "app:1 app:latest"),
+            ("docker.io/library/app", "app:1 app:latest"),
+            ("app:5000/db", "app:5000/db:1"),
+            ("app:latest", ""),
+            ("app@sha256:00", ""),
+        ] {
+            let tags = repository_tags(reference, names.split(' ').map(str::to_owned));
+            assert_eq!(tags.join(" "), expected, "{reference}");
+        }
+    }
 
     #[test]
     fn an_image_without_a_creation_time_is_not_old() {

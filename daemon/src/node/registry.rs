@@ -122,6 +122,7 @@ impl Node {
         let selected = pull.platform.map(|it| it.select(&resolved)).transpose();
         let digest = selected.with_context(|| format!("cannot pull {}", pull.name))?;
         let digest = digest.unwrap_or(resolved.digest);
+        let _leased = self.lease_image(digest).await?;
         let present = self.store.image(&digest).is_some();
         let source = self.registries.source(reference.at(digest), auth.clone());
         let held = self.store.fetch_telling(&source, digest, progress).await;
@@ -166,6 +167,7 @@ impl Node {
         image: Image,
         progress: &Progress,
     ) -> anyhow::Result<PullOutcome> {
+        let _leased = self.lease_image(image.digest).await?;
         let present = self.store.image(&image.digest).is_some();
         if let Err(error) = cluster.fetch(image.digest, progress).await {
             bail!(

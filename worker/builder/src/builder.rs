@@ -54,6 +54,8 @@ impl BuilderPaths {
 #[derive(Clone, Debug)]
 pub struct Builder {
     shared: Arc<Shared>,
+    /// The handle of the store through which built images are created.
+    output: Store,
     builds: TaskTracker,
     stop: CancellationToken,
 }
@@ -76,11 +78,21 @@ impl Builder {
             let leftovers = [entries(&shared.scratch), entries(&shared.volatile)].concat();
             skep_fs::cleanup::start(leftovers, skep_fs::tree::remove);
             Self {
+                output: shared.store.clone(),
                 shared,
                 builds: TaskTracker::new(),
                 stop: CancellationToken::new(),
             }
         })
+    }
+
+    /// Returns a builder whose images are not pruned while it or a clone exists, so that the caller can name them.
+    #[must_use]
+    pub fn with_lease(&self) -> Self {
+        Self {
+            output: self.output.with_lease(),
+            ..self.clone()
+        }
     }
 
     /// Builds an image and stores it without a name. Dropping the future cancels the build.
@@ -97,7 +109,7 @@ impl Builder {
         let (this, cancel) = (self.clone(), self.stop.child_token());
         Box::pin(async move {
             let _cancels = cancel.clone().drop_guard();
-            let (handle, shared) = (Handle::current(), this.shared);
+            let (handle, shared, output) = (Handle::current(), this.shared, this.output);
             let (sender, result) = oneshot::channel();
             this.builds.spawn_blocking(move || {
                 let directory = match prepare(&shared) {
@@ -108,6 +120,7 @@ impl Builder {
                 };
                 let mut job = Job {
                     shared: &shared,
+                    output,
                     options: &options,
                     images: &*images,
                     events: &events,

@@ -78,6 +78,8 @@ fn cancelled() -> io::Error {
 /// One build.
 pub struct Job<'a> {
     pub shared: &'a Shared,
+    /// Creates the image, under the caller's lease.
+    pub output: Store,
     pub options: &'a Options,
     pub images: &'a dyn BaseImages,
     pub events: &'a mpsc::Sender<Event>,

@@ -116,6 +116,7 @@ impl Store {
         &self,
         digest: Digest,
     ) -> Result<std::sync::Arc<super::StoredImage>, ImageError> {
+        self.add_to_lease(digest);
         if let Some(held) = self.image(&digest) {
             return Ok(held);
         }

@@ -140,6 +140,7 @@ impl Store {
                 layers: layers.iter().map(|layer| layer.0.part.blob).collect(),
             };
             let digest = self.put(&manifest.write(|part| self.compression(&part.digest))?)?;
+            self.add_to_lease(digest);
             self.image(&digest).map_or_else(|| self.seal(digest), Ok)
         };
         create().map_err(|error| self.or_full(error, || "a new image".to_owned()))

@@ -37,6 +37,8 @@ pub(super) struct GcRoots {
     built_in: Option<Digest>,
     /// Which task uses which image.
     pub(super) uses: BTreeMap<String, Digest>,
+    /// Images that an operation is about to name.
+    pub(super) image_leases: super::image_lease::ImageLeases,
     /// Layers that belong to no image yet.
     pub(super) layers: super::layer_cache::LayerRoots,
     /// Images that had lost a part when the store was opened.
@@ -226,32 +228,35 @@ impl Store {
     /// # Errors
     /// Fails if a task uses the image or it does not exist.
     pub fn remove(&self, digest: &Digest) -> Result<Collected, ImageError> {
-        {
-            let keep = self.keep();
-            if self.image(digest).is_none() {
-                return Err(ImageError::Absent(*digest));
-            }
-            if keep.built_in == Some(*digest) {
-                return Err(ImageError::BuiltIn(*digest));
-            }
-            let tasks = keep.uses.iter().filter(|(_, used)| *used == digest);
-            let tasks: Vec<&str> = tasks.map(|(task, _)| task.as_str()).collect();
-            if !tasks.is_empty() {
-                return Err(ImageError::Used {
-                    image: *digest,
-                    tasks: tasks.join(", "),
-                });
-            }
-            for name in self.keys_of(digest) {
-                self.forget_name(&name)?;
-            }
-            // A name that outlived the record would bring the image back.
-            files::sync_directory(&self.root().join("names"))?;
-            // The image is removed once this is durable; the rest is cleanup.
-            self.remove_record(digest)?;
-            self.forget_image(digest);
-        }
+        self.remove_locked(&self.keep(), digest)?;
         self.collect()
+    }
+
+    /// Removes an image's names and record, and leaves its parts to the next collection.
+    pub(super) fn remove_locked(&self, keep: &GcRoots, digest: &Digest) -> Result<(), ImageError> {
+        if self.image(digest).is_none() {
+            return Err(ImageError::Absent(*digest));
+        }
+        if keep.built_in == Some(*digest) {
+            return Err(ImageError::BuiltIn(*digest));
+        }
+        let tasks = keep.uses.iter().filter(|(_, used)| *used == digest);
+        let tasks: Vec<&str> = tasks.map(|(task, _)| task.as_str()).collect();
+        if !tasks.is_empty() {
+            return Err(ImageError::Used {
+                image: *digest,
+                tasks: tasks.join(", "),
+            });
+        }
+        for name in self.keys_of(digest) {
+            self.forget_name(&name)?;
+        }
+        // A name that outlived the record would bring the image back.
+        files::sync_directory(&self.root().join("names"))?;
+        // The image is removed once this is durable; the rest is cleanup.
+        self.remove_record(digest)?;
+        self.forget_image(digest);
+        Ok(())
     }
 
     /// Removes blobs and layers that no image references and no fetch leases. Removes no layers while a task uses a

@@ -19,6 +19,7 @@ mod fetch;
 mod files;
 mod gc;
 mod hasher;
+mod image_lease;
 mod implied;
 mod import;
 mod layer;

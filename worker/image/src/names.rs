@@ -105,6 +105,8 @@ impl Store {
     }
 
     fn write_name(&self, name: &str, digest: Digest, local: bool) -> Result<(), ImageError> {
+        let leased = self.with_lease();
+        leased.add_to_lease(digest);
         let image = self.image(&digest).ok_or(ImageError::Absent(digest))?;
         let name = &key(name, &image.platform);
         let record = Record {

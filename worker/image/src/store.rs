@@ -29,6 +29,8 @@ use skep_fs::{cleanup, tree};
 #[derive(Clone, Debug)]
 pub struct Store {
     pub(super) inner: Arc<Inner>,
+    /// See [`Store::with_lease`].
+    pub(super) image_lease: Option<Arc<()>>,
 }
 
 #[derive(Debug)]
@@ -126,6 +128,7 @@ impl Store {
                 wide: Mutex::default(),
                 _lock: lock,
             }),
+            image_lease: None,
         };
         store.sweep()?;
         store.set_uses(store.find_uses()?);
@@ -212,6 +215,7 @@ impl Store {
 
     /// Registers an image as complete, once all its parts are stored.
     pub(super) fn seal(&self, digest: Digest) -> Result<Arc<StoredImage>, ImageError> {
+        self.add_to_lease(digest);
         // Hold the lock, or a concurrent collection would remove parts that only this image references.
         let mut keep = self.keep();
         let held = Arc::new(self.look(digest)?);

@@ -6,7 +6,7 @@ use std::sync::Arc;
 use serde_json::{Map, Value, json};
 use skep_builder::ApplyChanges;
 use skep_image::registry::Reference;
-use skep_image::{ImageConfig, Store, StoredImage};
+use skep_image::{ImageConfig, Store, StoredImage, familiar};
 use skep_proto::ids::TaskId;
 use skep_proto::image::Digest;
 use skep_proto::validate::Invalid;
@@ -17,7 +17,9 @@ use super::settings::set_variables;
 use super::{Engine, Entry, Error};
 
 impl Engine {
-    /// Creates an image without a name. A running container is paused meanwhile: it could otherwise replace a directory
+    /// Creates an image, and names it on this node; the client publishes the name.
+    ///
+    /// A running container is paused meanwhile: it could otherwise replace a directory
     /// by a link while that is read, and so get files of the node into the image.
     pub(crate) async fn commit(
         &self,
@@ -48,16 +50,22 @@ impl Engine {
         let image = record.spec.task.container.image.clone();
         let base = image.digest.ok_or(Error::NoImage(image.name))?;
         let (store, step) = (
-            self.shared.config.store.clone(),
+            self.shared.config.store.with_lease(),
             step(&record.history.command, &request),
         );
+        let name = (!request.name.is_empty()).then(|| familiar(&request.name));
         let stored = tokio::task::spawn_blocking(move || {
             let freeze = |frozen| group.iter().try_for_each(|it| it.set_frozen(frozen));
             let stored = freeze(true).map_err(Error::failed);
             let stored =
                 stored.and_then(|()| store_image(&store, (id, origin), &base, &config, step));
             let thawed = freeze(false).map_err(Error::failed);
-            stored.and_then(|image| thawed.map(|()| image))
+            let image = stored.and_then(|image| thawed.map(|()| image))?;
+            if let Some(name) = name {
+                let named = store.set_local_name(&name, image.digest);
+                named.map_err(Error::failed)?;
+            }
+            Ok::<_, Error>(image)
         });
         let image = stored.await.map_err(Error::failed)??;
         let details = [

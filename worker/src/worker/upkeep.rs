@@ -133,8 +133,10 @@ impl Collector {
             if self.unneeded(vec![image]).await?.is_empty() {
                 continue;
             }
-            match self.on_store(move |store| store.remove(&digest)).await? {
-                Ok(freed) => {
+            let prune = move |store: &Store| store.prune_image(&digest, true);
+            match self.on_store(prune).await? {
+                Ok(None) => {}
+                Ok(Some((_, freed))) => {
                     tracing::info!(image.digest = %digest, size = %HumanBytes(freed.bytes), "removed an unused image to free disk space")
                 }
                 Err(error) => {

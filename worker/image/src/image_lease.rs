@@ -1,0 +1,110 @@
+//! Protects images from pruning between their creation and their naming.
+//!
+//! Such an image has no name and no container, like one that nobody wants. So an operation works through a handle with a
+//! lease, and pruning skips the images of that handle until its last clone is dropped. Leases are in memory only: after a
+//! crash no operation is left to name the image.
+
+use std::sync::{Arc, Weak};
+
+use skep_proto::image::Digest;
+
+use super::error::ImageError;
+use super::gc::Collected;
+use super::store::Store;
+
+/// The leased images, each with the handle that holds it.
+#[derive(Debug, Default)]
+pub(super) struct ImageLeases(Vec<(Digest, Weak<()>)>);
+
+impl ImageLeases {
+    fn contains(&self, digest: &Digest) -> bool {
+        let mut all = self.0.iter();
+        all.any(|(image, holder)| image == digest && holder.strong_count() > 0)
+    }
+}
+
+impl Store {
+    /// Returns a handle with a new lease. The images that it creates, loads or imports are not pruned while it or a clone
+    /// exists.
+    #[must_use]
+    pub fn with_lease(&self) -> Self {
+        Self {
+            inner: Arc::clone(&self.inner),
+            image_lease: Some(Arc::default()),
+        }
+    }
+
+    /// Adds an image, which need not be stored yet, to the lease of this handle, if it has one. Blocks.
+    pub fn add_to_lease(&self, digest: Digest) {
+        if let Some(lease) = &self.image_lease {
+            let leases = &mut self.keep().image_leases.0;
+            leases.retain(|(_, holder)| holder.strong_count() > 0);
+            leases.push((digest, Arc::downgrade(lease)));
+        }
+    }
+
+    /// Removes an image unless it is gone, built in, used or leased, or has a name and `named_too` is false. Returns its
+    /// names and what was freed. Blocks.
+    ///
+    /// # Errors
+    /// Fails if its files cannot be removed.
+    pub fn prune_image(
+        &self,
+        digest: &Digest,
+        named_too: bool,
+    ) -> Result<Option<(Vec<String>, Collected)>, ImageError> {
+        // Leases are taken under this lock, and a name is written under a lease.
+        let keep = self.keep();
+        if keep.image_leases.contains(digest) {
+            return Ok(None);
+        }
+        let names = self.names_of(digest);
+        if !named_too && !names.is_empty() {
+            return Ok(None);
+        }
+        match self.remove_locked(&keep, digest) {
+            Err(ImageError::Absent(_) | ImageError::BuiltIn(_) | ImageError::Used { .. }) => {
+                return Ok(None);
+            }
+            removed => removed?,
+        }
+        drop(keep);
+        Ok(Some((names, self.collect()?)))
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::super::samples::{Sample, Tar};
+    use super::*;
+
+    #[test]
+    fn a_new_image_is_not_pruned_before_its_lease_ends() {
+        let layer = Tar::new().file("file", b"text").done();
+        let sample = Sample::compressed(std::slice::from_ref(&layer), <[u8]>::to_vec);
+        let archive = sample.oci_archive(|blob| Some(blob.to_vec()));
+        let creations: [&dyn Fn(&Store) -> Digest; 3] = [
+            &|store| store.create_image(Default::default(), &[]).unwrap().digest,
+            &|store| store.load(&mut archive.as_slice()).unwrap()[0].digest,
+            &|store| {
+                let imported = store.import(&mut layer.as_slice(), &Default::default());
+                imported.unwrap().digest
+            },
+        ];
+        let root = tempfile::tempdir().unwrap();
+        let store = Store::open(root.path()).unwrap();
+        for create in creations {
+            // The second time, the image is there already.
+            for _ in 0..2 {
+                let leased = store.with_lease();
+                let digest = create(&leased);
+                assert_eq!(store.prune_image(&digest, true).unwrap(), None);
+            }
+            let digest = create(&store);
+            store.set_name("app:1", digest).unwrap();
+            assert_eq!(store.prune_image(&digest, false).unwrap(), None);
+            let (names, _) = store.prune_image(&digest, true).unwrap().unwrap();
+            assert_eq!((names, store.image(&digest)), (vec!["app:1".into()], None));
+        }
+    }
+}
