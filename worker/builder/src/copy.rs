@@ -7,6 +7,7 @@ use std::os::unix::ffi::OsStringExt;
 use std::path::{Path, PathBuf};
 
 use skep_image::layer_tar::{Content, Entry};
+use skep_proto::image::Digest;
 use skep_runtime::bundle::{RootSource, User};
 
 use crate::add;
@@ -130,7 +131,14 @@ fn without(exclude: &Ignore, mut item: Item) -> Option<Item> {
     Some(item)
 }
 
-pub fn copy(job: &Job<'_>, copy: &Copy, files: &Files, onto: View) -> io::Result<Outcome> {
+/// `below` identifies the results of the earlier steps, whose files are `onto`.
+pub fn copy(
+    job: &Job<'_>,
+    copy: &Copy,
+    files: &Files,
+    onto: View,
+    below: &[Digest],
+) -> io::Result<Outcome> {
     let (mut items, mut temporary) = (Vec::new(), Vec::new());
     for input in &copy.inputs {
         match input {
@@ -177,11 +185,17 @@ pub fn copy(job: &Job<'_>, copy: &Copy, files: &Files, onto: View) -> io::Result
         mode: copy.chmod.clone(),
         ..Transfer::plain(items, &copy.destination)
     };
-    transfer.store(job)
+    transfer.store(job, if copy.link { &[] } else { below })
 }
 
 /// Creates a working directory for `user`, if it is missing.
-pub fn workdir(job: &Job<'_>, path: &str, user: &str, onto: View) -> io::Result<Outcome> {
+pub fn workdir(
+    job: &Job<'_>,
+    path: &str,
+    user: &str,
+    onto: View,
+    below: &[Digest],
+) -> io::Result<Outcome> {
     if onto
         .find(Path::new(path))?
         .is_some_and(|it| it.is_directory())
@@ -197,7 +211,7 @@ pub fn workdir(job: &Job<'_>, path: &str, user: &str, onto: View) -> io::Result<
         onto,
         ..Transfer::plain(vec![nothing], path)
     };
-    transfer.store(job)
+    transfer.store(job, below)
 }
 
 /// Resolves `USER[:GROUP]`. A number without a group is also the group's.

@@ -2,7 +2,7 @@
 //!
 //! The key of a `RUN` has the layers below it, the key of the previous `RUN`, its command and environment, and the files
 //! that it mounts; never the content of a secret.
-//! The key of a `COPY` has only the entries of its layer, without their times.
+//! The key of a `COPY` has the entries of its layer, without their times, and except with `--link` the same earlier results.
 
 use aws_lc_rs::digest::{Context, SHA256};
 use skep_image::layer_tar::{Content, Entry};
@@ -69,6 +69,18 @@ impl std::io::Write for Hasher {
     fn flush(&mut self) -> std::io::Result<()> {
         Ok(())
     }
+}
+
+/// Returns the key of a step that copies the entries with the digest `files` onto `below`.
+///
+/// A cached layer has the file times of the build that wrote it. Reused after other steps, it could make a reverted source
+/// look older than what `make` has left in a cache mount.
+pub fn of_copy(files: Digest, below: &[Digest]) -> Digest {
+    let mut hasher = Hasher::key("copy");
+    for digest in below.iter().chain([&files]) {
+        hasher.field(&digest.0);
+    }
+    hasher.finish()
 }
 
 /// Returns the key of a command that runs on `layers`. `binds` are the digests of the files that it mounts.

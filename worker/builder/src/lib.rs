@@ -23,6 +23,7 @@ mod limits;
 mod options;
 mod pattern;
 mod plan;
+mod repeats;
 mod run;
 mod scratch;
 mod selection;

@@ -47,8 +47,8 @@ struct BindSource {
 /// What a command runs on.
 pub struct Base<'a> {
     pub layers: &'a [Layer],
-    /// The key of the previous `RUN`, whose result may be in a cache mount rather than in a layer.
-    pub previous: Option<Digest>,
+    /// Identifies the results of the earlier steps.
+    pub results: Vec<Digest>,
     pub platform: ImagePlatform,
 }
 
@@ -80,13 +80,8 @@ pub fn run(
     }
     let mounted = binds.iter().map(|bind| bind.transfer.key(&job.waiter));
     let mounted = mounted.collect::<io::Result<Vec<_>>>()?;
-    let below: Vec<_> = base
-        .layers
-        .iter()
-        .map(Layer::diff_id)
-        .chain(base.previous)
-        .collect();
-    job.cached(key::of_run(run, &below, &mounted, job.options), &mut || {
+    let key = key::of_run(run, &base.results, &mounted, job.options);
+    job.cached(key, &mut || {
         let _claim = job.shared.cache_mounts.claim(&caches, &job.waiter)?;
         let network = run.network.as_ref().unwrap_or(&job.options.network);
         let mut sandbox = Sandbox {

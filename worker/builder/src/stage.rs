@@ -71,6 +71,13 @@ impl State {
         ImagePlatform::of_image(field("architecture"), field("variant"))
     }
 
+    /// Identifies what its steps have done, for the key of the next: its layers, and its latest `RUN`, whose result may be
+    /// in a cache mount.
+    fn results(&self) -> Vec<Digest> {
+        let layers = self.layers.iter().map(Layer::diff_id);
+        layers.chain(self.last_run).collect()
+    }
+
     /// Replaces the layers above those of the base image by one.
     fn squash(&mut self, job: &Job<'_>) -> Result<(), skep_image::ImageError> {
         let (store, (layers, entries)) = (job.store(), self.base);
@@ -196,7 +203,7 @@ pub fn build(job: &Job<'_>, graph: &Graph) -> Result<Arc<StoredImage>, BuildErro
     let labels = job.options.labels.clone();
     state.settings.config.labels.extend(labels);
     let squashed = job.options.squash.then(|| state.squash(job)).transpose();
-    let image = squashed.and_then(|_| job.store().create_image(state.document(), &state.layers));
+    let image = squashed.and_then(|_| job.output.create_image(state.document(), &state.layers));
     image.map_err(|error| BuildError::Failed(format!("cannot store the image: {error}")))
 }
 
@@ -302,14 +309,24 @@ impl Stages<'_> {
         }
         match action {
             None => Ok(Outcome::default()),
-            Some(Action::Workdir(path)) => {
-                copy::workdir(job, &path, &state.settings.config.user, onto())
-            }
-            Some(Action::Copy(it)) => copy::copy(job, &it, &files(it.from.as_deref())?, onto()),
+            Some(Action::Workdir(path)) => copy::workdir(
+                job,
+                &path,
+                &state.settings.config.user,
+                onto(),
+                &state.results(),
+            ),
+            Some(Action::Copy(it)) => copy::copy(
+                job,
+                &it,
+                &files(it.from.as_deref())?,
+                onto(),
+                &state.results(),
+            ),
             Some(Action::Run(it)) => {
                 let base = run::Base {
                     layers: &state.layers,
-                    previous: state.last_run,
+                    results: state.results(),
                     platform: state.platform(),
                 };
                 let outcome = run::run(job, id, &it, &base, &files)?;

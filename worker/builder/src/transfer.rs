@@ -9,8 +9,9 @@ use skep_image::layer_tar::{Content, Entry, LayerTar};
 use skep_proto::image::Digest;
 
 use crate::job::{Job, Outcome, Waiter};
-use crate::key::Hasher;
+use crate::key::{self, Hasher};
 use crate::plan::Chmod;
+use crate::repeats::Repeats;
 use crate::selection::Selection;
 use crate::view::{Found, View};
 
@@ -29,7 +30,7 @@ pub enum Item {
     },
 }
 
-/// The entries of one layer. They are listed twice, for the key and for the layer, so that they need not fit in memory.
+/// The entries of one layer. They are listed anew for each use, so that they need not fit in memory.
 pub struct Transfer {
     pub items: Vec<Item>,
     /// The files of the earlier steps.
@@ -78,20 +79,28 @@ impl Transfer {
     }
 
     pub fn write(&self, archive: &mut LayerTar<'_>, waiter: &Waiter) -> io::Result<()> {
+        let mut repeats = Repeats::find(&|each| {
+            self.list(&mut |entry| {
+                entry.inspect(|entry| each(entry));
+                waiter.check()
+            })
+        })?;
         self.list(&mut |entry| {
-            match entry {
-                Some(entry) => archive.append(entry)?,
+            match entry.map(|it| repeats.filter(it)) {
+                Some(Some(entry)) => archive.append(entry)?,
+                Some(None) => {}
                 None => archive.forget_links(),
             }
             waiter.check()
         })
     }
 
-    pub fn store(&self, job: &Job<'_>) -> io::Result<Outcome> {
+    /// Stores the layer, or finds it in the cache. `below` are the results of the earlier steps that its key includes.
+    pub fn store(&self, job: &Job<'_>, below: &[Digest]) -> io::Result<Outcome> {
         if self.items.is_empty() {
             return Ok(Outcome::default());
         }
-        job.cached(self.key(&job.waiter)?, &mut || {
+        job.cached(key::of_copy(self.key(&job.waiter)?, below), &mut || {
             let layer = job
                 .store()
                 .write_layer(&mut |it| self.write(it, &job.waiter));
@@ -194,6 +203,9 @@ impl Walk<'_, '_> {
             let path = entry.path.display();
             let reason = format!("cannot replace the directory {path} with a file");
             return Err(io::Error::other(reason));
+        } else if self.directories.contains(&entry.path) {
+            // It replaces a directory of an earlier source, which a later one has to create again.
+            self.directories.retain(|it| !it.starts_with(&entry.path));
         }
         entry.owner = self.transfer.owner.unwrap_or(entry.owner);
         if let Some(mode) = &self.transfer.mode

@@ -2,7 +2,7 @@
 
 use std::fs;
 use std::os::unix::fs::PermissionsExt;
-use std::time::SystemTime;
+use std::time::{Duration, SystemTime};
 
 use super::rig::Rig;
 use crate::Options;
@@ -77,5 +77,21 @@ fn a_step_without_a_layer_invalidates_the_later_ones() {
         rig.write("v", version);
         rig.build(file)
             .has(&[("/out", &format!("644 0:0 {version}"))]);
+    }
+}
+
+#[test]
+fn a_reverted_source_is_rebuilt_by_a_tool_that_compares_times() {
+    let rig = Rig::new();
+    let file = "FROM box\nCOPY version /\nCOPY source /\n\
+                RUN --mount=type=cache,dst=/c [ /source -nt /c/app ] || [ ! -e /c/app ] && cp -p /source /c/app; cp /c/app /";
+    for (release, source) in [(1, "good"), (2, "faulty"), (3, "good")] {
+        rig.write("version", &release.to_string());
+        rig.write("source", source);
+        let edited = SystemTime::UNIX_EPOCH + Duration::from_secs(release * 1000);
+        let written = fs::File::open(rig.path("source")).unwrap();
+        written.set_modified(edited).unwrap();
+        rig.build(file)
+            .has(&[("/app", &format!("644 0:0 {source}"))]);
     }
 }

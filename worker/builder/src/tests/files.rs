@@ -158,7 +158,7 @@ fn add_unpacks_archives_and_downloads() {
     rig.write("tmp/inner", "x");
     let script = "tar --owner=9 --group=9 -cf a.tar tmp/inner; gzip -k a.tar tmp/inner; xz -k a.tar; \
                   tar --format=v7 -cf old.tar a.tar; \
-                  head -c 512 a.tar > cut.tar";
+                  head -c 512 a.tar > cut.tar; tar -Pcf up.tar ../context/a.tar";
     let mut shell = Command::new("sh");
     assert!(
         shell
@@ -185,6 +185,7 @@ fn add_unpacks_archives_and_downloads() {
     let wrong = sum.replace('c', "d");
     for (step, reason) in [
         ("ADD cut.tar /".to_owned(), "cannot unpack cut.tar"),
+        ("ADD up.tar /".to_owned(), "cannot unpack up.tar"),
         (format!("ADD {url}/none /"), "404"),
         (format!("ADD --checksum={wrong} {url}/file /"), sum),
     ] {
@@ -223,4 +224,52 @@ fn an_archive_brings_its_dockerfile_and_must_be_complete() {
         assert!(error.contains(reason), "{error}");
     }
     rig.assert_nothing_left();
+}
+
+#[test]
+fn overlapping_sources_give_each_path_once() {
+    let rig = Rig::new();
+    for path in [
+        "p.json",
+        "a/conf/mode",
+        "b/conf/mode",
+        "r/bin/t",
+        "r/usr/bin/t",
+    ] {
+        rig.write(path, path);
+    }
+    fs::set_permissions(rig.path("b/conf"), fs::Permissions::from_mode(0o700)).unwrap();
+    let built = rig.build("FROM box\nCOPY p.json p*.json /app/\nCOPY a b /srv/\nCOPY r /");
+    built.has(&[
+        ("/app", "755 0:0 [p.json]"),
+        ("/srv/conf", "700 0:0 [mode]"),
+        ("/srv/conf/mode", "644 0:0 b/conf/mode"),
+    ]);
+    // The blob of a built layer is not compressed, so it has the name of the unpacked layer.
+    for layer in &built.image().layers[..3] {
+        let blobs = rig.root.path().join("images/blobs/sha256");
+        let blob = blobs.join(layer.file_name().unwrap());
+        let listed = Command::new("tar").arg("-tf").arg(blob).output().unwrap();
+        let listed = String::from_utf8(listed.stdout).unwrap();
+        let distinct = std::collections::BTreeSet::from_iter(listed.lines());
+        assert!(distinct.len() > 1, "{listed}");
+        assert_eq!(distinct.len(), listed.lines().count(), "{listed}");
+    }
+}
+
+#[test]
+fn an_ignored_directory_with_an_exception_keeps_its_mode() {
+    let rig = Rig::new();
+    for path in ["keys/ssh/host", "keys/other", "logs/old"] {
+        rig.write(path, "");
+    }
+    rig.write(".dockerignore", "*\n!keys/ssh/host\n!logs/.keep");
+    for (path, mode) in [("keys", 0o700), ("keys/ssh", 0o1777)] {
+        fs::set_permissions(rig.path(path), fs::Permissions::from_mode(mode)).unwrap();
+    }
+    rig.build("FROM box\nCOPY . /app").has(&[
+        ("/app", "755 0:0 [keys]"),
+        ("/app/keys", "700 0:0 [ssh]"),
+        ("/app/keys/ssh", "1777 0:0 [host]"),
+    ]);
 }
