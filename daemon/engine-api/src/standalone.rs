@@ -191,6 +191,7 @@ pub async fn prune(call: Call) -> Reply {
         }
     };
     let (mut deleted, mut reclaimed) = (Vec::new(), 0_u64);
+    let mut failure = None;
     for container in unused {
         let request = v1::RemoveContainerRequest {
             reference: container.id.clone(),
@@ -207,8 +208,9 @@ pub async fn prune(call: Call) -> Reply {
             }
             // It was started or removed meanwhile.
             Err(error) if error.status.is_client_error() => {}
-            Err(error) => return Err(error),
+            Err(error) => failure = failure.or(Some(error)),
         }
     }
+    failure.map_or(Ok(()), Err)?;
     ok(&json!({ "ContainersDeleted": deleted, "SpaceReclaimed": reclaimed }))
 }

@@ -29,7 +29,8 @@ pub async fn prune(client: &Client, args: PruneArgs) -> anyhow::Result<ExitCode>
     Ok(ExitCode::SUCCESS)
 }
 
-/// Removes the selected containers, prints their IDs, and returns the bytes that they took.
+/// Removes the selected containers, prints their IDs, and returns the bytes that they took. A failure is returned after
+/// the others were tried.
 pub(in crate::commands) async fn prune_now(
     client: &Client,
     is_selected: &(dyn Fn(&v1::ContainerEntry) -> bool + Sync),
@@ -54,7 +55,7 @@ pub(in crate::commands) async fn prune_now(
         .map_err(|status| rpc_error(&status))?
         .into_inner()
         .container_bytes;
-    let mut reclaimed = 0;
+    let (mut reclaimed, mut failed) = (0, 0);
     for container in unused {
         let request = v1::RemoveContainerRequest {
             reference: container.id.clone(),
@@ -65,10 +66,18 @@ pub(in crate::commands) async fn prune_now(
                 reclaimed += sizes.get(&container.id).copied().unwrap_or(0);
                 output::line(&container.id)?;
             }
-            // It was started or removed meanwhile.
+            // It was started or removed meanwhile, or its record is damaged.
             Err(status) if matches!(status.code(), Code::FailedPrecondition | Code::NotFound) => {}
-            Err(status) => return Err(rpc_error(&status)),
+            Err(status) => {
+                let (id, reason) = (container.id, status.message());
+                output::notice(&format!("{id} was not removed: {reason}"));
+                failed += 1;
+            }
         }
     }
+    anyhow::ensure!(
+        failed == 0,
+        "cannot remove {failed} of the stopped containers"
+    );
     Ok(reclaimed)
 }

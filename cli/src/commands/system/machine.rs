@@ -306,19 +306,31 @@ pub async fn prune(client: &Client, args: PruneArgs) -> anyhow::Result<ExitCode>
         return Ok(ExitCode::SUCCESS);
     }
     let is_old = |it: &v1::ContainerEntry| args.filter.is_none_or(|until| it.created_ms < until);
-    let mut reclaimed = crate::commands::standalone::prune_now(client, &is_old).await?;
+    // One step may free the space for whose lack another has failed, so all of them run.
+    let mut steps = vec![crate::commands::standalone::prune_now(client, &is_old).await];
     if args.volumes {
-        let sizes = fetch_usage(client).await?.volume_bytes;
-        for name in volume::prune_anonymous(client).await? {
-            reclaimed = reclaimed.saturating_add(sizes.get(&name).copied().unwrap_or(0));
-        }
+        steps.push(prune_volumes(client).await);
     }
-    reclaimed =
-        reclaimed.saturating_add(image::local::prune_now(client, args.all, args.filter).await?);
-    let cache = crate::commands::build::prune_now(client, false, args.filter).await?;
-    reclaimed = reclaimed.saturating_add(cache);
+    steps.push(image::local::prune_now(client, args.all, args.filter).await);
+    steps.push(crate::commands::build::prune_now(client, false, args.filter).await);
+    let mut failures = Vec::from_iter(
+        steps
+            .iter()
+            .filter_map(|it| Some(format!("{:#}", it.as_ref().err()?))),
+    );
+    failures.dedup();
+    anyhow::ensure!(failures.is_empty(), "{}", failures.join("; "));
+    let reclaimed = steps.into_iter().flatten().fold(0, u64::saturating_add);
     output::line(&format!("Total reclaimed space: {}", decimal(reclaimed)))?;
     Ok(ExitCode::SUCCESS)
+}
+
+/// Removes the unused anonymous volumes, and returns the bytes that they took.
+async fn prune_volumes(client: &Client) -> anyhow::Result<u64> {
+    let sizes = fetch_usage(client).await?.volume_bytes;
+    let removed = volume::prune_anonymous(client).await?;
+    let sizes = removed.iter().filter_map(|name| sizes.get(name).copied());
+    Ok(sizes.fold(0, u64::saturating_add))
 }
 
 #[cfg(test)]
