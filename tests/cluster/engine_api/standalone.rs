@@ -2,6 +2,7 @@
 
 mod commits;
 mod copies;
+mod damage;
 mod isolation;
 
 use serde_json::json;
@@ -66,6 +67,8 @@ fn containers_run_in_and_out_of_a_cluster() {
     commits::events(&swarm);
     isolation::shared_namespaces(&swarm);
     isolation::remapped_users(&swarm);
+    damage::volumes_of_others(&swarm);
+    damage::records(&swarm);
     policies(&swarm);
     restarts_and_membership(&swarm);
     swarm.run("skep rm -fv $(skep ps -aq); skep rmi box localhost/early");

@@ -291,7 +291,8 @@ impl Engine {
     /// Gives a running container the networks of its record, in its turn. Overlays wait for a session.
     pub(super) async fn converge(&self, entry: &Entry) -> Result<(), Error> {
         let (id, record) = (entry.id, entry.record());
-        if entry.run().is_none_or(|it| it.ended().is_some()) {
+        // A damaged record does not say which networks the container should have.
+        if entry.damage.is_some() || entry.run().is_none_or(|it| it.ended().is_some()) {
             return Ok(());
         }
         self.remove_unwanted(entry).await?;

@@ -133,6 +133,7 @@ impl Engine {
     ) -> Result<(), Error> {
         entry.change(|it| it.keeps = true);
         let restarted = async {
+            entry.check_intact()?;
             self.stop(entry, options).await?;
             self.start(entry).await?;
             self.shared.publish(entry, "restart");
@@ -152,6 +153,8 @@ impl Engine {
     ) -> Result<(), Error> {
         if force {
             self.halt(entry, KILL).await?;
+        } else {
+            entry.check_intact()?;
         }
         let _turn = entry.turn().await;
         let status = entry.status();

@@ -1,5 +1,5 @@
-//! Creates and removes standalone containers. The record is written last and marked first, so whatever has no record is
-//! a leftover.
+//! Creates and removes standalone containers. The record's file is marked for removal before a creation and before a
+//! removal, so the next daemon cleans up after either.
 
 use std::collections::BTreeMap;
 use std::os::unix::fs::DirBuilderExt;
@@ -78,6 +78,22 @@ fn inherit_mounts(own: &mut Vec<Mount>, others: &[Mount], read_only: bool) {
     }
 }
 
+pub(super) fn volume_names(mounts: &[Mount]) -> impl Iterator<Item = &String> {
+    mounts.iter().filter_map(|mount| match &mount.source {
+        MountSource::Volume(volume) => volume.name.as_ref(),
+        _ => None,
+    })
+}
+
+/// Returns the volumes that a container has without having named them.
+fn anonymous_volumes(record: &Record) -> impl Iterator<Item = String> {
+    let is_anonymous = |name: &&String| {
+        record.history.inherited_volumes.contains(name)
+            || volume_names(&record.spec.task.container.mounts).all(|it| it != *name)
+    };
+    volume_names(&record.mounts).filter(is_anonymous).cloned()
+}
+
 impl Engine {
     /// Creates a container; an empty `name` is generated.
     pub(crate) async fn create(
@@ -90,7 +106,7 @@ impl Engine {
         let image = self
             .find_image(&spec.task.container.image.name, platform)
             .await?;
-        self.complete(&mut spec, &image)?;
+        let inherited = self.complete(&mut spec, &image)?;
         self.pin_owners(&mut spec);
         self.resolve_networks(&mut spec.options).await?;
         let id = TaskId::standalone(rand::random());
@@ -100,7 +116,7 @@ impl Engine {
             false => name,
         };
         self.shared.reserve_name(&name, id)?;
-        match self.store(id, name.clone(), spec, &image).await {
+        match self.store(id, name.clone(), spec, &image, inherited).await {
             Ok(record) => {
                 let entry = Entry::new(id, record);
                 lock(&self.shared.entries).insert(id, Arc::clone(&entry));
@@ -109,11 +125,9 @@ impl Engine {
             }
             Err(error) => {
                 lock(&self.shared.names).remove(&name);
-                warn(
-                    id,
-                    "cannot clean up after a failed creation",
-                    self.discard(id).await,
-                );
+                let settled = self.settle_volumes(id, Vec::new(), true).await;
+                let cleaned = settled.and(self.discard(id).await);
+                warn(id, "cannot clean up after a failed creation", cleaned);
                 Err(error)
             }
         }
@@ -143,8 +157,12 @@ impl Engine {
         .await
     }
 
-    /// Fills in what depends on the image and on other containers.
-    fn complete(&self, spec: &mut StandaloneSpec, image: &StoredImage) -> Result<(), Error> {
+    /// Fills in what depends on the image and on other containers. Returns the anonymous volumes that it has from those.
+    fn complete(
+        &self,
+        spec: &mut StandaloneSpec,
+        image: &StoredImage,
+    ) -> Result<Vec<String>, Error> {
         let (container, options) = (&mut spec.task.container, &mut spec.options);
         container.image.digest = Some(image.digest);
         container.pull = PullPolicy::Never;
@@ -170,6 +188,8 @@ impl Engine {
         for port in &mut options.ports {
             port.mode = PublishMode::Host;
         }
+        let named = Vec::from_iter(volume_names(&container.mounts).cloned());
+        let mut inherited = Vec::new();
         for text in &options.volumes_from {
             let invalid = |reason| Invalid {
                 field: "--volumes-from",
@@ -182,9 +202,13 @@ impl Engine {
             // Not "not found", which makes a client pull the image.
             let other = self.shared.entry(reference);
             let other = other.map_err(|error| invalid(error.to_string()))?;
-            inherit_mounts(&mut container.mounts, &other.record().mounts, mode == "ro");
+            other.check_intact()?;
+            let other = other.record();
+            inherit_mounts(&mut container.mounts, &other.mounts, mode == "ro");
+            inherited.extend(anonymous_volumes(&other).filter(|it| !named.contains(it)));
         }
-        Ok(validate::standalone(spec)?)
+        validate::standalone(spec)?;
+        Ok(inherited)
     }
 
     async fn store(
@@ -193,18 +217,28 @@ impl Engine {
         name: String,
         spec: StandaloneSpec,
         image: &StoredImage,
+        inherited_volumes: Vec<String>,
     ) -> Result<Record, Error> {
         let request = request(id, &name, &spec);
         let command = default_arguments(&image.config, &request.spec).map_err(|error| Invalid {
             field: "COMMAND",
             reason: error.to_string(),
         })?;
+        let (records, auto_remove) = (self.records.clone(), spec.options.auto_remove);
+        off_runtime(move || {
+            records.mark_creating(id, auto_remove).map_err(|error| {
+                let directory = records.0.display();
+                ExecError::new(format!("cannot create a record in {directory}: {error}")).into()
+            })
+        })
+        .await?;
         let record = Record {
             mounts: self.exec.prepare_storage(&request, image.digest).await?,
             ports: Vec::new(),
             history: History {
                 created_ms: wall_now().unix_millis(),
                 command,
+                inherited_volumes,
                 env: default_environment(&image.config, &request),
                 ..History::default()
             },
@@ -237,6 +271,9 @@ impl Engine {
     }
 
     pub(super) async fn save(&self, id: TaskId, record: Record) -> Result<(), Error> {
+        // A stand-in must not replace a damaged record.
+        let entry = lock(&self.shared.entries).get(&id).cloned();
+        entry.map_or(Ok(()), |it| it.check_intact())?;
         let records = self.records.clone();
         off_runtime(move || {
             records.save(id, &record).map_err(|error| {
@@ -257,16 +294,12 @@ impl Engine {
         with_volumes: bool,
     ) -> Result<(), Error> {
         let (id, record) = (entry.id, entry.record());
-        let (records, volumes) = (self.records.clone(), self.shared.config.volumes.clone());
-        let is_durable = !record.spec.options.auto_remove;
-        off_runtime(move || {
-            if !with_volumes {
-                volumes.keep_anonymous(id).map_err(Error::failed)?;
-            }
-            records.mark_removed(id, is_durable).map_err(Error::failed)
-        })
-        .await?;
+        let (records, is_durable) = (self.records.clone(), !record.spec.options.auto_remove);
+        let mark = move || records.mark_removed(id, with_volumes, is_durable);
+        off_runtime(move || mark().map_err(Error::failed)).await?;
         entry.change(|it| it.phase = Phase::Removing);
+        let inherited = record.history.inherited_volumes.clone();
+        self.settle_volumes(id, inherited, with_volumes).await?;
         if is_durable {
             let (detached, discarded) = tokio::join!(self.disconnect(entry), self.discard(id));
             detached.and(discarded)?;
@@ -283,6 +316,18 @@ impl Engine {
         self.shared.publish(entry, "destroy");
         entry.change(|it| it.phase = Phase::Removed);
         Ok(())
+    }
+
+    /// Removes or keeps the anonymous volumes of a container that is being removed.
+    pub(super) async fn settle_volumes(
+        &self,
+        id: TaskId,
+        inherited: Vec<String>,
+        remove: bool,
+    ) -> Result<(), Error> {
+        let volumes = self.shared.config.volumes.clone();
+        let settle = move || volumes.settle_anonymous(id, &inherited, remove);
+        off_runtime(move || settle().map_err(Error::failed)).await
     }
 
     /// Deletes what is left of a container whose record is marked as removed. After a failure, the next daemon tries again.

@@ -70,6 +70,8 @@ impl Client {
 /// A standalone container.
 pub(crate) struct Entry {
     pub(crate) id: TaskId,
+    /// Why its record cannot be read, and what to do about it.
+    pub(crate) damage: Option<String>,
     status: watch::Sender<Status>,
     /// Held by the operation that changes it.
     turn: tokio::sync::Mutex<()>,
@@ -78,6 +80,10 @@ pub(crate) struct Entry {
 
 impl Entry {
     pub(super) fn new(id: TaskId, record: Record) -> Arc<Self> {
+        Self::with_damage(id, record, None)
+    }
+
+    pub(super) fn with_damage(id: TaskId, record: Record, damage: Option<String>) -> Arc<Self> {
         let status = Status {
             record: Arc::new(record),
             phase: Phase::Stopped,
@@ -89,6 +95,7 @@ impl Entry {
         };
         Arc::new(Self {
             id,
+            damage,
             status: watch::Sender::new(status),
             turn: tokio::sync::Mutex::new(()),
             clients: Mutex::default(),
@@ -120,7 +127,7 @@ impl Entry {
         self.turn.lock().await
     }
 
-    /// Like [`Self::turn`], but fails once its removal has begun.
+    /// Like [`Self::turn`], but fails once its removal has begun, or if its record is damaged.
     pub(super) async fn live_turn(&self) -> Result<MutexGuard<'_, ()>, Error> {
         let turn = self.turn().await;
         let Status { phase, record, .. } = self.status();
@@ -130,7 +137,7 @@ impl Entry {
                 "container {0} is partly removed; finish that with: skep rm {0}",
                 record.name
             ))),
-            _ => Ok(turn),
+            _ => self.check_intact().map(|()| turn),
         }
     }
 

@@ -69,6 +69,7 @@ impl Engine {
     async fn create_idle_run(&self, entry: &Entry) -> Result<Container, Error> {
         let (id, record) = (entry.id, entry.record());
         self.exec.delete_run(id).await?;
+        self.check_volumes(&record).await?;
         self.create_log(id).await?;
         create_sources(record.spec.options.create_sources.clone()).await?;
         let mut request = create::request(id, &record.name, &record.spec);

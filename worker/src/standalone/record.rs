@@ -1,7 +1,7 @@
 //! The records of standalone containers: a file for each, with a format byte and a protobuf message.
 //!
 //! A file that starts with [`REMOVED`] says that its container is to be removed. Overwriting those bytes is atomic, and works
-//! on a full disk. The record of a container with `--rm` is not synced, so its name has a suffix: if a power failure
+//! on a full disk. Its anonymous volumes are removed only if the file starts with [`REMOVED_WITH_VOLUMES`]. The record of a container with `--rm` is not synced, so its name has a suffix: if a power failure
 //! damages it, the container is removed all the same.
 
 use std::collections::BTreeMap;
@@ -17,8 +17,11 @@ use skep_proto::spec::{Mount, MountSource, PortSpec};
 use skep_proto::standalone::StandaloneSpec;
 use skep_proto::wire::{self, WireError, v1};
 
+use super::reserve;
+
 pub(super) const FORMAT: u8 = 1;
 const REMOVED: &[u8] = b"removed";
+const REMOVED_WITH_VOLUMES: &[u8] = b"removed+volumes";
 const TEMPORARY: &str = "-rm";
 
 /// The name of a record's file.
@@ -86,6 +89,9 @@ pub(crate) struct History {
     pub command: Vec<String>,
     #[prost(string, repeated, tag = "11")]
     pub env: Vec<String>,
+    /// The anonymous volumes of other containers that it has through `--volumes-from`.
+    #[prost(string, repeated, tag = "15")]
+    pub inherited_volumes: Vec<String>,
 }
 
 #[derive(Clone, PartialEq, Message)]
@@ -141,13 +147,29 @@ impl Record {
     }
 }
 
+/// Reads the name, which is the first field, from a damaged record.
+fn leading_name(bytes: &[u8]) -> Option<String> {
+    const NAME_TAG: u8 = 0x0a;
+    let mut rest = bytes.strip_prefix(&[FORMAT, NAME_TAG])?;
+    let length = prost::decode_length_delimiter(&mut rest).ok()?;
+    let name = str::from_utf8(rest.get(..length)?).ok()?;
+    let is_valid = skep_proto::validate::container_name(name).is_ok();
+    is_valid.then(|| name.to_owned())
+}
+
 /// What a record's file holds.
 #[derive(PartialEq, Eq, Debug)]
 pub(super) enum Loaded {
     Container(Box<Record>),
-    Removed,
+    Removed {
+        with_volumes: bool,
+    },
     /// Its container is left as it is.
-    Unreadable(String),
+    Unreadable {
+        reason: String,
+        /// The container's name, if that part of the record is intact.
+        name: Option<String>,
+    },
 }
 
 /// The directory of records. All methods block.
@@ -178,17 +200,26 @@ impl Records {
 
     pub(super) fn load(&self) -> io::Result<BTreeMap<TaskId, Loaded>> {
         let loaded = |name: &FileName, read: io::Result<Vec<u8>>| match read {
-            Ok(bytes) if bytes.starts_with(REMOVED) => Loaded::Removed,
+            Ok(bytes) if bytes.starts_with(REMOVED) => Loaded::Removed {
+                with_volumes: bytes.starts_with(REMOVED_WITH_VOLUMES),
+            },
             Ok(bytes) => match Record::from_bytes(&bytes) {
                 Ok(record) => Loaded::Container(Box::new(record)),
                 Err(_) if name.is_temporary && bytes.first().is_none_or(|it| *it <= FORMAT) => {
-                    Loaded::Removed
+                    Loaded::Removed { with_volumes: true }
                 }
-                Err(error) => Loaded::Unreadable(error.to_string()),
+                Err(error) => Loaded::Unreadable {
+                    reason: error.to_string(),
+                    name: leading_name(&bytes),
+                },
             },
-            Err(error) => Loaded::Unreadable(error.to_string()),
+            Err(error) => Loaded::Unreadable {
+                reason: error.to_string(),
+                name: None,
+            },
         };
         let all = self.read_all::<FileName>()?.into_iter();
+        reserve::create(&self.0);
         Ok(all
             .map(|(name, read)| (name.id, loaded(&name, read)))
             .collect())
@@ -196,11 +227,14 @@ impl Records {
 
     pub(super) fn save(&self, id: TaskId, record: &Record) -> io::Result<()> {
         let is_temporary = record.spec.options.auto_remove;
-        self.write(
-            &file_name(id, is_temporary),
-            &record.to_bytes(),
-            !is_temporary,
-        )
+        let (name, bytes) = (file_name(id, is_temporary), record.to_bytes());
+        match self.write(&name, &bytes, !is_temporary) {
+            // A stop that is not recorded would be undone by the next daemon.
+            Err(full) if record.history.stopped && reserve::is_needed(&full) => {
+                reserve::replace(&self.0, &name, &bytes).map_err(|_| full)
+            }
+            written => written,
+        }
     }
 
     /// Replaces a file atomically.
@@ -225,18 +259,34 @@ impl Records {
     }
 
     /// Notes that a container is to be removed.
-    pub(super) fn mark_removed(&self, id: TaskId, is_durable: bool) -> io::Result<()> {
+    pub(super) fn mark_removed(
+        &self,
+        id: TaskId,
+        with_volumes: bool,
+        is_durable: bool,
+    ) -> io::Result<()> {
+        // The newline overwrites the suffix of an earlier attempt.
+        let marker = if with_volumes {
+            REMOVED_WITH_VOLUMES
+        } else {
+            b"removed\n"
+        };
         for path in self.paths(id) {
             let mut file = match OpenOptions::new().write(true).open(path) {
                 Err(error) if error.kind() == io::ErrorKind::NotFound => continue,
                 opened => opened?,
             };
-            file.write_all(REMOVED)?;
+            file.write_all(marker)?;
             if is_durable {
                 file.sync_data()?;
             }
         }
         Ok(())
+    }
+
+    /// Makes the next daemon remove a container whose creation is interrupted. Its first record replaces the mark.
+    pub(super) fn mark_creating(&self, id: TaskId, auto_remove: bool) -> io::Result<()> {
+        self.write(&file_name(id, auto_remove), REMOVED_WITH_VOLUMES, false)
     }
 
     /// Makes the next daemon remove whatever has this ID.
@@ -287,10 +337,15 @@ mod tests {
         assert!(!unfinished.exists());
         for damaged in [&[][..], &[0; 64], &[2], &[FORMAT], &record.to_bytes()[..9]] {
             fs::write(&path, damaged).unwrap();
-            assert!(matches!(load(), Some(Loaded::Unreadable(_))), "{damaged:?}");
+            let Some(Loaded::Unreadable { name, .. }) = load() else {
+                panic!("{damaged:?}");
+            };
+            assert_eq!(name.as_deref(), (damaged.len() == 9).then_some("db"));
         }
-        records.mark_removed(id, true).unwrap();
-        assert_eq!(load(), Some(Loaded::Removed));
+        for with_volumes in [true, false] {
+            records.mark_removed(id, with_volumes, true).unwrap();
+            assert_eq!(load(), Some(Loaded::Removed { with_volumes }));
+        }
         records.delete(id).unwrap();
         assert_eq!(load(), None);
 
@@ -298,9 +353,9 @@ mod tests {
         records.save(id, &record).unwrap();
         assert_eq!(load(), Some(Loaded::Container(Box::new(record))));
         fs::write(&temporary, []).unwrap();
-        assert_eq!(load(), Some(Loaded::Removed));
+        assert_eq!(load(), Some(Loaded::Removed { with_volumes: true }));
         fs::write(&temporary, [FORMAT + 1]).unwrap();
-        assert!(matches!(load(), Some(Loaded::Unreadable(_))));
+        assert!(matches!(load(), Some(Loaded::Unreadable { .. })));
         records.delete(id).unwrap();
         assert_eq!(load(), None);
     }

@@ -21,8 +21,8 @@ fn starts_with_daemon(record: &Record) -> bool {
     history.started_ms > 0 && may_restart && policy.applies(history.exit_code, history.restarts)
 }
 
-/// Restores the claims on images and volumes, whose files are not synced, and adds the containers whose creation was
-/// interrupted as removed ones. Blocks.
+/// Restores the claims on images and volumes, whose files are not synced, and adds the containers that have files
+/// but no record. Blocks.
 fn check_storage(config: &Config, found: &mut BTreeMap<TaskId, Loaded>) -> Result<(), Error> {
     for (id, loaded) in found.iter() {
         let Loaded::Container(record) = loaded else {
@@ -43,15 +43,24 @@ fn check_storage(config: &Config, found: &mut BTreeMap<TaskId, Loaded>) -> Resul
             config.volumes.mark_stopped(*id);
         }
     }
-    let mut users: BTreeSet<TaskId> = config.volumes.users().map_err(Error::failed)?;
-    users.extend(config.store.rootfs_tasks().map_err(Error::failed)?);
-    for id in users.into_iter().filter(|id| id.is_standalone()) {
-        found
-            .entry(id)
-            .or_insert_with(|| match config.store.was_mounted(id) {
-                true => Loaded::Unreadable("it is missing".to_owned()),
-                false => Loaded::Removed,
-            });
+    let users: BTreeSet<TaskId> = config.volumes.users().map_err(Error::failed)?;
+    let with_rootfs = config.store.rootfs_tasks().map_err(Error::failed)?;
+    for id in users
+        .iter()
+        .chain(&with_rootfs)
+        .filter(|id| id.is_standalone())
+    {
+        found.entry(*id).or_insert_with(|| {
+            // Others may have written to the volumes of a container that never ran.
+            if users.contains(id) || config.store.was_mounted(*id) {
+                let reason = "it is missing".to_owned();
+                Loaded::Unreadable { reason, name: None }
+            } else {
+                Loaded::Removed {
+                    with_volumes: false,
+                }
+            }
+        });
     }
     Ok(())
 }
@@ -93,11 +102,14 @@ impl Engine {
     async fn recover(self: &Arc<Self>, id: TaskId, loaded: Loaded) {
         let mut record = match loaded {
             Loaded::Container(record) => *record,
-            Loaded::Unreadable(error) => {
-                tracing::error!(container.id = %id, error, "cannot read a container's record; leaving the container as it is until the record is restored, or replaced by the word \"removed\"");
-                return;
+            Loaded::Unreadable { reason, name } => {
+                return self.recover_damaged(id, &reason, name).await;
             }
-            Loaded::Removed => return self.discard_later(id),
+            Loaded::Removed { with_volumes } => {
+                let settled = self.settle_volumes(id, Vec::new(), with_volumes).await;
+                warn(id, "cannot remove the volumes of a container", settled);
+                return self.discard_later(id);
+            }
         };
         self.recover_bridges(id, &record).await;
         let run = self.exec.container(id).ok();

@@ -125,6 +125,7 @@ impl Engine {
         let (id, mut record) = (entry.id, Record::clone(&entry.record()));
         let options = record.spec.options.clone();
         self.exec.delete_run(id).await?;
+        self.check_volumes(&record).await?;
         self.create_log(id).await?;
         create_sources(options.create_sources).await?;
         let mut request = create::request(id, &record.name, &record.spec);

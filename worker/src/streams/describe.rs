@@ -17,7 +17,7 @@ pub(super) fn entry(standalone: &Standalone, entry: &Entry) -> v1::ContainerEntr
         Phase::Running(run) if run.group().is_frozen() => v1::ContainerState::Paused,
         Phase::Running(_) => v1::ContainerState::Running,
         Phase::Restarting => v1::ContainerState::Restarting,
-        _ if history.started_ms == 0 => v1::ContainerState::Created,
+        _ if history.started_ms == 0 && entry.damage.is_none() => v1::ContainerState::Created,
         _ => v1::ContainerState::Exited,
     };
     let ports = record
@@ -43,9 +43,9 @@ pub(super) fn entry(standalone: &Standalone, entry: &Entry) -> v1::ContainerEntr
         exit_code: has_ended.then_some(history.exit_code),
         ended_ms: history.ended_ms,
         reason: if has_ended {
-            history.error.clone()
+            entry.damage.as_ref().unwrap_or(&history.error).clone()
         } else {
-            String::new()
+            entry.damage.clone().unwrap_or_default()
         },
         image: container.image.name.clone(),
         command: history.command.clone(),

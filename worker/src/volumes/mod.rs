@@ -13,6 +13,7 @@
 //! finished or taken back. This module
 //! never removes content that was not asked to be removed, save that of a nameless volume, which goes with its task.
 
+mod anonymous;
 mod directories;
 mod driver;
 mod error;
@@ -151,10 +152,8 @@ impl Volumes {
         }));
         for place in volumes.places()? {
             // A missing user file must not delete an anonymous volume: its task does that when it is released.
-            if let Ok(Record {
-                task: Some(task), ..
-            }) = place.read()
-            {
+            let record = place.read().ok().filter(Record::goes_with_task);
+            if let Some(task) = record.and_then(|it| it.task) {
                 place.restore_user(&task, &task);
                 continue;
             }
@@ -329,7 +328,10 @@ impl Volumes {
         if !wanted.options.is_empty() && record.options != wanted.options {
             return Err(other(&name, &record));
         }
-        if record.rebuilt {
+        // Whoever mounts a task's anonymous volume by name expects it to outlive the task.
+        let is_adopted = wanted.name.is_some() && record.goes_with_task();
+        record.task.take_if(|_| is_adopted);
+        if record.rebuilt || is_adopted {
             place.write(&record)?;
         }
         place.use_by(&task, request.task_name)?;

@@ -38,20 +38,6 @@ impl Volumes {
         self.place(name).content()
     }
 
-    /// Lets the anonymous volumes that a container uses outlive it. Blocks.
-    pub(crate) fn keep_anonymous(&self, task: TaskId) -> Result<(), VolumeError> {
-        for place in self.used_by(&task.to_string())? {
-            let lock = self.lock_of(&place.name);
-            let _turn = self.guard(&lock, &place);
-            if let Ok(mut record) = place.read()
-                && record.task.take().is_some()
-            {
-                place.write(&record)?;
-            }
-        }
-        Ok(())
-    }
-
     /// Makes a task a user of a volume that its container mounts, if the file that says so is missing. Blocks shortly.
     pub fn restore_user(&self, volume: &str, task: TaskId, task_name: &str) {
         let place = self.place(volume);
@@ -118,7 +104,7 @@ impl Volumes {
         } else if !plain {
             dir.unmount()?;
         }
-        if record.is_some_and(|it| it.task.is_some()) && dir.used_by()?.is_empty() {
+        if record.is_some_and(|it| it.goes_with_task()) && dir.used_by()?.is_empty() {
             cleanup::start(vec![self.set_aside(dir)?], record::clear);
         }
         Ok(())

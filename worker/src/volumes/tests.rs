@@ -1,5 +1,6 @@
 //! Tests of volumes on a real disk; those that mount need root.
 
+mod anonymous;
 mod copies;
 mod locking;
 mod records;

@@ -1,0 +1,103 @@
+//! Containers whose record or volume is damaged.
+//!
+//! A container without a readable record may still run and write, so it is listed with a stand-in record that is never saved. It keeps its name,
+//! files and volumes. It can be stopped, and removed with `--force`, which a prune does not use.
+
+use std::sync::Arc;
+
+use skep_proto::ids::TaskId;
+use skep_proto::spec::{ContainerSpec, TaskSpec};
+use skep_proto::standalone::StandaloneSpec;
+use skep_runtime::runtime::State;
+
+use super::create::volume_names;
+use super::record::{History, Record};
+use super::run::LOST;
+use super::{Engine, Entry, Error, Phase, lock, off_runtime};
+use crate::exec::ExecError;
+use crate::exec::containers::NAME;
+use crate::volumes::VolumeError;
+
+/// What lists show in place of the image.
+const IMAGE: &str = "<damaged record>";
+
+impl Entry {
+    /// Fails with the way to repair or remove the container if its record is damaged.
+    pub(super) fn check_intact(&self) -> Result<(), Error> {
+        let damage = self.damage.clone();
+        damage.map_or(Ok(()), |text| Err(Error::Conflict(text)))
+    }
+}
+
+impl Engine {
+    /// Fails if a volume of a container is gone. Mounting it would create an empty one in its place.
+    pub(super) async fn check_volumes(&self, record: &Record) -> Result<(), Error> {
+        let names = Vec::from_iter(volume_names(&record.mounts).cloned());
+        if names.is_empty() {
+            return Ok(());
+        }
+        let volumes = self.shared.config.volumes.clone();
+        let is_missing =
+            move |name: &String| matches!(volumes.inspect(name), Err(VolumeError::Unknown(_)));
+        match off_runtime(move || Ok(names.into_iter().find(is_missing))).await? {
+            None => Ok(()),
+            Some(name) => Err(ExecError::new(format!(
+                "volume {name} of container {} is missing; restore it, or create an empty one with: skep volume create {name}",
+                record.name
+            ))
+            .into()),
+        }
+    }
+
+    /// Lists a container whose record cannot be read for `reason`, and follows its run if it has one.
+    pub(super) async fn recover_damaged(
+        self: &Arc<Self>,
+        id: TaskId,
+        reason: &str,
+        name: Option<String>,
+    ) {
+        let damage = format!(
+            "the record of container {id} is damaged ({reason}); restore {} and restart the daemon, or remove the \
+             container with: skep rm --force {id}",
+            self.records.0.join(id.to_string()).display()
+        );
+        tracing::error!(container.id = %id, "{damage}");
+        let mut run = self.exec.container(id).ok();
+        let name = name.or_else(|| run.as_ref()?.labels().get(NAME).cloned());
+        let name = name.unwrap_or_else(|| id.to_string());
+        if let Some(found) = &run
+            && !matches!(found.state().await, Ok(State::Running) | Err(_))
+        {
+            run = None;
+        }
+        let record = Record {
+            name: name.clone(),
+            spec: StandaloneSpec {
+                task: TaskSpec::new(ContainerSpec::new(IMAGE)),
+                options: Default::default(),
+            },
+            mounts: Vec::new(),
+            ports: Vec::new(),
+            history: History {
+                created_ms: run.as_ref().map_or(0, |it| it.created_ms()),
+                started_ms: run.as_ref().map_or(0, |it| it.created_ms()),
+                running: run.is_some(),
+                exit_code: LOST,
+                error: damage.clone(),
+                ..History::default()
+            },
+        };
+        let entry = Entry::with_damage(id, record, Some(damage));
+        entry.change(|it| it.has_network = self.netd.has_netns(id));
+        // An intact container may have taken the name while an earlier release hid this one.
+        lock(&self.shared.names).entry(name).or_insert(id);
+        lock(&self.shared.entries).insert(id, Arc::clone(&entry));
+        match run {
+            Some(run) => {
+                entry.change(|it| it.phase = Phase::Running(run.clone()));
+                self.supervise(&entry, run);
+            }
+            None => self.shared.config.volumes.mark_stopped(id),
+        }
+    }
+}

@@ -1,0 +1,67 @@
+//! Decides when an anonymous volume is removed.
+//!
+//! That of a task goes with the task. That of a standalone container goes only when a container that has it as an
+//! anonymous volume is removed with its volumes: having no user is never enough.
+
+use skep_fs::cleanup;
+use skep_proto::ids::TaskId;
+
+use super::record::{self, Record, VolumeDir};
+use super::{VolumeError, Volumes};
+
+impl Record {
+    /// Whether the volume is removed once it has no user.
+    pub(super) fn goes_with_task(&self) -> bool {
+        self.task.is_some() && !self.is_of_container()
+    }
+
+    fn is_of_container(&self) -> bool {
+        let id = self.task.as_ref().and_then(|it| it.parse().ok());
+        id.is_some_and(TaskId::is_standalone)
+    }
+}
+
+impl Volumes {
+    /// Removes or keeps the anonymous volumes of a stopped standalone container that is being removed: its own, and those
+    /// that it has `inherited` through `--volumes-from`. One that another container uses stays. Needs no free space. Blocks.
+    pub(crate) fn settle_anonymous(
+        &self,
+        container: TaskId,
+        inherited: &[String],
+        remove: bool,
+    ) -> Result<(), VolumeError> {
+        let id = container.to_string();
+        let is_anonymous = |dir: &VolumeDir| dir.read().ok().filter(Record::is_of_container);
+        // The lock of another volume may be held for as long as its server is down.
+        for dir in self
+            .used_by(&id)?
+            .iter()
+            .filter(|it| is_anonymous(it).is_some())
+        {
+            let lock = self.lock_of(&dir.name);
+            let _guard = self.guard(&lock, dir);
+            let Some(record) = is_anonymous(dir) else {
+                continue;
+            };
+            let is_own = record.task.as_ref() == Some(&id) || inherited.contains(&dir.name);
+            let is_last = dir.used_by()?.keys().all(|user| *user == id);
+            if remove && is_own && is_last {
+                cleanup::start(vec![self.set_aside(dir)?], record::clear);
+            } else if remove && is_own {
+                // Under the lock, so that one of two containers that are removed at once is the last.
+                dir.forget_user(&id)?;
+            } else if is_own || is_last {
+                disown(dir, record);
+            }
+        }
+        Ok(())
+    }
+}
+
+/// Makes a volume one that only `volume rm` and `volume prune` remove. It stays even if that cannot be recorded.
+fn disown(dir: &VolumeDir, mut record: Record) {
+    record.task = None;
+    if let Err(error) = dir.write(&record) {
+        tracing::warn!(volume = dir.name, %error, "cannot record that a volume has outlived its container");
+    }
+}
