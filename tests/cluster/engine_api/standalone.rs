@@ -2,6 +2,7 @@
 
 mod commits;
 mod copies;
+mod damage;
 mod isolation;
 
 use serde_json::json;
@@ -92,6 +93,8 @@ tests! {
     events_follow_the_life_cycle: on_new_node(commits::events),
     namespaces_are_shared: on_new_node(isolation::shared_namespaces),
     users_are_remapped: on_new_node(isolation::remapped_users),
+    only_the_owner_removes_an_anonymous_volume: on_new_node(damage::volumes_of_others),
+    a_damaged_record_is_listed_and_loses_no_data: on_new_node(damage::records),
     restart_policies_and_health_checks_apply: on_new_node(policies),
     containers_run_in_and_out_of_a_cluster: on_new_node(restarts_and_membership),
 }
