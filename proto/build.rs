@@ -26,14 +26,18 @@ const FILES: &[&str] = &[
     "standalone.proto",
 ];
 
+/// The files of the package `skep.v2`, whose types can grow.
+const FILES_V2: &[&str] = &["cluster_volumes.proto"];
+
 fn main() -> Result<(), Box<dyn std::error::Error>> {
     let schema = Path::new("schema");
     println!("cargo::rerun-if-changed=schema");
     let files = FILES.iter().map(|file| schema.join(file));
     let descriptors = protox::compile(files, [schema])?;
+    let descriptors_v2 = protox::compile(FILES_V2.iter().map(|file| schema.join(file)), [schema])?;
     // List all RPC methods, so that authorization code can cover every one of them.
     let mut calls = Vec::new();
-    for file in &descriptors.file {
+    for file in descriptors.file.iter().chain(&descriptors_v2.file) {
         for service in &file.service {
             let path = format!("/{}.{}", file.package(), service.name());
             calls.extend(
@@ -46,6 +50,11 @@ fn main() -> Result<(), Box<dyn std::error::Error>> {
     }
     let out = PathBuf::from(std::env::var("OUT_DIR")?);
     std::fs::write(out.join("calls.rs"), format!("&{calls:?}"))?;
+    tonic_prost_build::configure()
+        .btree_map(".")
+        .type_attribute(".", "#[non_exhaustive]")
+        .generate_default_stubs(true)
+        .compile_fds(descriptors_v2)?;
     tonic_prost_build::configure()
         .btree_map(".")
         .bytes(".skep.v1.BlobChunk")

@@ -21,7 +21,8 @@ use anyhow::Context;
 
 #[doc(hidden)]
 pub use crate::compat::in_root::*;
-use commands::grammar::{self, Cli, Command};
+use commands::grammar::additions::{Action, Invocation};
+use commands::grammar::{self, Command};
 use endpoint::TargetOptions;
 
 /// Exit code for an invalid command line, as in Docker. The usual 2 is taken: here it means that something would
@@ -46,7 +47,7 @@ pub fn run() -> ExitCode {
     {
         return check::user_namespace_main();
     }
-    let cli = match grammar::switch::read(std::env::args_os().collect()) {
+    let cli = match grammar::switch::read_all(std::env::args_os().collect()) {
         Ok(cli) => cli,
         Err(error) => return report_parse_error(&grammar::without_mount_options(error)),
     };
@@ -76,10 +77,16 @@ fn report_parse_error(error: &clap::Error) -> ExitCode {
     }
 }
 
-fn dispatch(cli: Cli) -> anyhow::Result<ExitCode> {
+fn dispatch(cli: Invocation) -> anyhow::Result<ExitCode> {
     let host = cli.host.as_deref();
     let options = TargetOptions::of(cli.context, cli.host.clone());
-    match cli.command {
+    let command = match cli.action {
+        Action::Command(command) => command,
+        Action::Addition(addition) => {
+            return runtime()?.block_on(commands::run_addition(addition, &options));
+        }
+    };
+    match command {
         Command::Daemon(args) => skep_daemon::run(skep_daemon::config::read(args, host)?),
         Command::Lab(args) => lab::run(args),
         Command::Demo(args) => demo::run(args.keep),
@@ -87,12 +94,13 @@ fn dispatch(cli: Cli) -> anyhow::Result<ExitCode> {
         Command::Completion(args) => commands::shell::complete(args),
         Command::Man(args) => commands::shell::manual(&args),
         Command::Context(command) => commands::context::run(command, &options),
-        command => {
-            let runtime = tokio::runtime::Builder::new_current_thread()
-                .enable_all()
-                .build()
-                .context("cannot start the async runtime")?;
-            runtime.block_on(commands::run(command, &options))
-        }
+        command => runtime()?.block_on(commands::run(command, &options)),
     }
+}
+
+fn runtime() -> anyhow::Result<tokio::runtime::Runtime> {
+    let runtime = tokio::runtime::Builder::new_current_thread()
+        .enable_all()
+        .build();
+    runtime.context("cannot start the async runtime")
 }

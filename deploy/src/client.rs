@@ -1,5 +1,6 @@
 //! The API client: the connection to a daemon or a remote cluster, and retries while the cluster has no leader.
 
+use std::collections::BTreeMap;
 use std::error::Error as _;
 use std::future::Future;
 use std::path::Path;
@@ -10,6 +11,7 @@ use skep_proto::channel::{
 };
 use skep_proto::ids::RequestId;
 use skep_proto::level::Feature;
+use skep_proto::option;
 use skep_proto::wire::v1;
 use skep_proto::wire::v1::bridges_client::BridgesClient;
 use skep_proto::wire::v1::builds_client::BuildsClient;
@@ -24,6 +26,7 @@ use skep_proto::wire::v1::streams_client::StreamsClient;
 use skep_proto::wire::v1::tokens_client::TokensClient;
 use skep_proto::wire::v1::volume_moves_client::VolumeMovesClient;
 use skep_proto::wire::v1::volumes_client::VolumesClient;
+use skep_proto::wire::v2::cluster_volumes_client::ClusterVolumesClient;
 use tonic::metadata::{Ascii, MetadataValue};
 use tonic::service::Interceptor;
 use tonic::service::interceptor::InterceptedService;
@@ -38,10 +41,10 @@ const UNIMPLEMENTED_HINT: &str = "the server runs an older release, which does n
 const MAX_RESPONSE_BYTES: usize = 256 << 20;
 
 /// A transport that adds the token, if any, to each call.
-type AuthTransport = InterceptedService<Transport, CallAuth>;
+pub type AuthTransport = InterceptedService<Transport, CallAuth>;
 
 /// A channel to the local daemon or to a remote cluster.
-type Transport = Either<Channel, RemoteChannel>;
+pub type Transport = Either<Channel, RemoteChannel>;
 
 /// The credentials sent with each call.
 #[derive(Clone)]
@@ -103,7 +106,17 @@ pub struct Client {
     pub streams: StreamsClient<AuthTransport>,
 }
 
-impl Client {
+/// A [`Client`], and the clients of the services that are newer than that type.
+#[derive(Clone)]
+#[non_exhaustive]
+pub struct Connection {
+    /// The services up to feature level 6.
+    pub client: Client,
+    /// The copies of volumes on all nodes.
+    pub cluster_volumes: ClusterVolumesClient<AuthTransport>,
+}
+
+impl Connection {
     /// Connects to the daemon that listens on the Unix socket `path`.
     ///
     /// # Errors
@@ -138,6 +151,36 @@ impl Client {
                 &CallAuth::NotFromHere,
             ))
         })
+    }
+
+    fn over(transport: &Transport, cluster: &CallAuth, node: &CallAuth) -> Self {
+        let authorized = InterceptedService::new(transport.clone(), cluster.clone());
+        Self {
+            client: Client::over(transport, cluster, node),
+            cluster_volumes: ClusterVolumesClient::new(authorized)
+                .max_decoding_message_size(MAX_RESPONSE_BYTES),
+        }
+    }
+}
+
+impl Client {
+    /// Like [`Connection::local`].
+    ///
+    /// # Errors
+    /// Fails if the socket is unreachable.
+    pub fn local(path: &Path) -> BoxFuture<'_, Result<Self, ConnectError>> {
+        Box::pin(async move { Ok(Connection::local(path).await?.client) })
+    }
+
+    /// Like [`Connection::remote`].
+    ///
+    /// # Errors
+    /// Fails if no manager of the token's cluster responds.
+    pub fn remote(
+        managers: Managers,
+        token: AccessToken,
+    ) -> BoxFuture<'static, anyhow::Result<Self>> {
+        Box::pin(async move { Ok(Connection::remote(managers, token).await?.client) })
     }
 
     /// `cluster` is sent with cluster calls, `node` with node-local calls.
@@ -253,10 +296,35 @@ pub fn require_feature(feature: Feature, level: u32) -> anyhow::Result<()> {
 /// # Errors
 /// Fails if the level is too low or cannot be fetched.
 pub async fn require_cluster_feature(client: &Client, feature: Feature) -> anyhow::Result<()> {
+    require_feature(feature, feature_level(client).await?)
+}
+
+/// Checks that all managers support the service options that these labels set. An older manager would store them as
+/// labels without a meaning.
+///
+/// # Errors
+/// Fails if the level is too low or cannot be fetched.
+pub async fn require_options(
+    client: &Client,
+    labels: &BTreeMap<String, String>,
+    old: Option<&BTreeMap<String, String>>,
+) -> anyhow::Result<()> {
+    let Some(feature) = option::changed(labels, old).map(|(it, _)| it.feature).max() else {
+        return Ok(());
+    };
+    feature
+        .require(feature_level(client).await?)
+        .map_err(anyhow::Error::msg)
+}
+
+/// Returns the feature level of the cluster.
+///
+/// # Errors
+/// Fails if it cannot be fetched.
+pub async fn feature_level(client: &Client) -> anyhow::Result<u32> {
     let cluster = with_retries(|| {
         let mut control = client.control.clone();
         async move { control.get_cluster(v1::GetClusterRequest::default()).await }
-    })
-    .await?;
-    require_feature(feature, cluster.feature_level)
+    });
+    Ok(cluster.await?.feature_level)
 }

@@ -10,6 +10,7 @@ use skep_proto::channel::{self, Credentials, Identity};
 use skep_proto::cluster::Cluster;
 use skep_proto::ids::{NodeId, RaftId};
 use skep_proto::image::Image;
+use skep_proto::level::ClusterFeature;
 use skep_proto::node::{ManagerStatus, Node, Role};
 use skep_proto::unlock::Autolock;
 use skep_proto::wire::v1::ca_server::CaServer;
@@ -20,6 +21,7 @@ use skep_proto::wire::v1::reachability_server::ReachabilityServer;
 use skep_proto::wire::v1::streams_server::StreamsServer;
 use skep_proto::wire::v1::tokens_server::TokensServer;
 use skep_proto::wire::v1::volume_moves_server::VolumeMovesServer;
+use skep_proto::wire::v2::cluster_volumes_server::ClusterVolumesServer;
 use tokio::sync::watch;
 use tokio::task::JoinSet;
 use tokio_util::sync::CancellationToken;
@@ -42,7 +44,7 @@ use crate::raft::{
 use crate::raft_store::RaftStore;
 use crate::recovery::Backup;
 use crate::remote::RemoteAuth;
-use crate::state::{Change, Entry, State};
+use crate::state::{Change, Entry, State, VolumeOperation};
 use crate::streams::Relay;
 
 /// Timeout for the first election. A single manager elects itself in milliseconds, but a stalling disk can delay that.
@@ -236,6 +238,9 @@ impl Manager {
             raft,
             address: bootstrap.address,
         });
+        let records_volumes =
+            bootstrap.cluster.feature_level >= ClusterFeature::VolumeOwnership.level();
+        let operation = records_volumes.then_some(VolumeOperation::Enable(None).into());
         let mut changes = vec![
             Change::PutCluster(Arc::new(bootstrap.cluster)),
             Change::PutNode(Arc::new(Node {
@@ -249,12 +254,13 @@ impl Manager {
                 .into_iter()
                 .map(|image| Change::PutImage(Arc::new(image))),
         );
+        let entry = Entry {
+            atomic: true,
+            changes,
+            ..Entry::default()
+        };
         self.store
-            .propose(Entry {
-                atomic: true,
-                changes,
-                ..Entry::default()
-            })
+            .propose_with(entry, Vec::from_iter(operation))
             .await?;
         Ok(())
     }
@@ -291,7 +297,8 @@ impl Manager {
         let routes =
             routes.add_service(self.with_auth::<DrillsServer<Control>, _>(self.user_service()));
         let routes = routes
-            .add_service(self.with_auth::<VolumeMovesServer<Control>, _>(self.user_service()));
+            .add_service(self.with_auth::<VolumeMovesServer<Control>, _>(self.user_service()))
+            .add_service(self.with_auth::<ClusterVolumesServer<Control>, _>(self.user_service()));
         let routes =
             routes.add_service(self.with_auth::<TokensServer<Control>, _>(self.user_service()));
         let routes = routes.add_service(self.with_auth::<StreamsServer<Relay>, _>(self.streams()));
@@ -340,6 +347,7 @@ impl Manager {
         let services = Routes::new(ControlServer::new(self.control.clone()))
             .add_service(TokensServer::new(self.control.clone()))
             .add_service(VolumeMovesServer::new(self.control.clone()))
+            .add_service(ClusterVolumesServer::new(self.control.clone()))
             .add_service(DrillsServer::new(self.control.clone()));
         Forward::new(services, self.leader_state.clone(), self.peers.clone())
     }

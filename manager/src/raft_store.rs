@@ -14,7 +14,8 @@ use crate::actor;
 use crate::metrics::{metrics, seconds_since};
 use crate::plan::drill::Voters;
 use crate::raft::{Consensus, ProposeError, Published, ReadError, Voting};
-use crate::state::{Answer, Change, Entry, Outcome, State};
+use crate::record::encode_log_entry;
+use crate::state::{Answer, Change, Entry, LogEntry, Operation, Outcome, State};
 
 /// A handle to read the replicated state and propose changes. Cheap to clone.
 #[derive(Clone)]
@@ -106,15 +107,27 @@ impl RaftStore {
         response: Answer,
         changes: Vec<Change>,
     ) -> Result<Outcome, ProposeError> {
-        self.propose(Entry {
+        self.command_with(request, response, changes, Vec::new())
+            .await
+    }
+
+    /// Like [`Self::command`], with operations after the changes.
+    pub(crate) async fn command_with(
+        &self,
+        request: RequestId,
+        response: Answer,
+        changes: Vec<Change>,
+        operations: Vec<Operation>,
+    ) -> Result<Outcome, ProposeError> {
+        let entry = Entry {
             request: Some(request),
             answer: response,
             atomic: true,
             by: actor::current_actor(),
             changes,
             ..Entry::default()
-        })
-        .await
+        };
+        self.propose_with(entry, operations).await
     }
 
     /// Timestamps and proposes an entry.
@@ -122,6 +135,15 @@ impl RaftStore {
     /// # Errors
     /// Fails if the commit cannot be confirmed.
     pub async fn propose(&self, entry: Entry) -> Result<Outcome, ProposeError> {
+        self.propose_with(entry, Vec::new()).await
+    }
+
+    /// Like [`Self::propose`], with operations after the changes. The cluster must be at their feature level.
+    pub(crate) async fn propose_with(
+        &self,
+        entry: Entry,
+        operations: Vec<Operation>,
+    ) -> Result<Outcome, ProposeError> {
         let entry = Entry {
             time: self.now(),
             wall: wall_time(),
@@ -129,7 +151,8 @@ impl RaftStore {
             ..entry
         };
         let begin = Instant::now();
-        let proposed = self.consensus.propose(&entry).await?;
+        let bytes = encode_log_entry(&LogEntry::new(entry, operations));
+        let proposed = self.consensus.propose_encoded(bytes.into()).await?;
         metrics().proposals.observe(seconds_since(begin));
         Ok(proposed.outcome)
     }

@@ -8,9 +8,9 @@ use std::fmt;
 /// The level that every release supports.
 pub const FIRST: u32 = 1;
 /// The level that this release supports.
-pub const KNOWN: u32 = 6;
+pub const KNOWN: u32 = 7;
 
-/// A feature added after level [`FIRST`].
+/// A feature of the levels 2 to 6. Later ones are in [`ClusterFeature`].
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
 pub enum Feature {
     /// Secrets and configs.
@@ -172,6 +172,44 @@ impl fmt::Display for Feature {
             Self::Revisions => "incremental service revisions",
             Self::ServicePatches => "service patches",
             Self::WorkersNames => "image names created by workers",
+        })
+    }
+}
+
+/// A feature of level 7 or later.
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
+#[non_exhaustive]
+pub enum ClusterFeature {
+    /// Managers record which copy of a local volume is current.
+    VolumeOwnership,
+}
+
+impl ClusterFeature {
+    /// Returns the first level that supports it.
+    pub const fn level(self) -> u32 {
+        match self {
+            Self::VolumeOwnership => 7,
+        }
+    }
+
+    /// Checks that a cluster at `level` supports it.
+    ///
+    /// # Errors
+    /// Returns the message for the user.
+    pub fn require(self, level: u32) -> Result<(), String> {
+        if level >= self.level() {
+            return Ok(());
+        }
+        Err(format!(
+            "not all managers support {self} yet: upgrade them first (skep node ls shows the release of each)"
+        ))
+    }
+}
+
+impl fmt::Display for ClusterFeature {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str(match self {
+            Self::VolumeOwnership => "volume ownership",
         })
     }
 }

@@ -26,6 +26,7 @@ pub mod login;
 pub mod mount;
 pub mod network;
 pub mod node;
+pub mod option;
 pub mod pair;
 pub mod port;
 pub mod resources;

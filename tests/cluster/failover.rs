@@ -32,14 +32,7 @@ fn a_task_with_a_volume_rides_out_a_cut_and_stays_with_its_data() {
     let cluster = cluster(1, 2);
     let create = "service create -d --name db --constraint node.role==worker --restart-delay 0s --stop-grace-period 1s \
                   --update-monitor 500ms --mount source=rows,target=/rows box:1 sleep 600";
-    let created = cluster.tried("node-1", create);
-    assert!(
-        created
-            .err
-            .contains("db keeps data in the local volume rows"),
-        "{}",
-        created.err
-    );
+    cluster.typed("node-1", create);
     let (task, home) = only(&cluster, "node-1", "db");
     cluster.skep(
         "node-1",
@@ -70,7 +63,11 @@ fn a_task_with_a_volume_rides_out_a_cut_and_stays_with_its_data() {
         .tried("node-1", &format!("drill plan node {home}"))
         .out;
     assert!(plan.contains("db waits 60s for this node"), "{plan}");
-    cluster.typed("node-1", "swarm update --stateful-lost-after 0s");
+    let updated = cluster.tried("node-1", "swarm update --stateful-lost-after 0s");
+    assert!(
+        updated.code == 0 && updated.err.contains("empty volume"),
+        "{updated:?}"
+    );
     cluster.lab.kill(&home).unwrap();
     cluster.until("it is replaced", || {
         only(&cluster, "node-1", "db").1 != home

@@ -178,7 +178,10 @@ fn a_worker_follows_new_managers_and_host_names_and_its_removal_names_its_volume
     );
     let removed = cluster.tried("node-2", "node rm --force renamed");
     assert!(
-        removed.code == 0 && removed.err.contains("sticky volume rows of service db"),
+        removed.code == 0
+            && removed
+                .err
+                .contains("skep volume use rows --service db.1 --empty"),
         "{removed:?}"
     );
 }

@@ -6,7 +6,6 @@ use std::collections::BTreeSet;
 use std::io::{Read, Write};
 use std::net::TcpStream;
 
-use clap::CommandFactory;
 use serde_json::Value;
 
 use crate::cluster::Cluster;
@@ -35,10 +34,7 @@ const OTHERS: &str =
 /// Every command, alias, flag and enumerated value of this build.
 pub fn commands() -> BTreeSet<String> {
     let mut lines = BTreeSet::new();
-    let mut open = vec![(
-        "skep".to_owned(),
-        skep_cli::commands::grammar::Cli::command(),
-    )];
+    let mut open = vec![("skep".to_owned(), skep_cli::commands::grammar::command())];
     while let Some((path, command)) = open.pop() {
         lines.insert(format!("command {path}"));
         lines.extend(

@@ -1,5 +1,7 @@
 //! The gRPC service that moves volumes between nodes. A manager directs it, and the source sends straight to the target.
 
+mod copies;
+
 use std::collections::BTreeMap;
 use std::io;
 use std::net::SocketAddr;

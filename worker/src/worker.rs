@@ -197,6 +197,7 @@ impl Worker {
         outbox.volumes(config.volumes.names()?);
         let agent = Agent::open(config.node, exec.clone(), netd, db.clone(), outbox.clone());
         let agent = agent.await?;
+        config.volumes.join(config.node, agent.assignment());
         let sources = sources(&config, &agent);
         let drills = Drills::open(&agent, &db, fault_injectors(&config)).await?;
         let managers = known_managers(&db, &config.managers)?;

@@ -4,7 +4,7 @@ use std::ops::{Deref, DerefMut};
 use std::process::ExitCode;
 
 use anyhow::Context;
-use skep_deploy::client::Client as ApiClient;
+use skep_deploy::client::{AuthTransport, Client as ApiClient, Connection};
 pub use skep_deploy::client::{
     CallAuth, RpcError, is_not_found, is_unreachable, request, require_cluster_feature,
     require_feature, rpc_error, text_of, with_retries,
@@ -12,6 +12,7 @@ pub use skep_deploy::client::{
 use skep_deploy::rollout::RolloutResult;
 use skep_proto::channel::NoManager;
 pub use skep_proto::channel::repeats;
+use skep_proto::wire::v2::cluster_volumes_client::ClusterVolumesClient;
 use tonic::{Code, Status, Streaming};
 
 #[doc(hidden)]
@@ -21,7 +22,7 @@ use crate::output::hangup::stdout_closed;
 
 /// The API client for the target that the flags and the environment select.
 #[derive(Clone)]
-pub struct Client(ApiClient);
+pub struct Client(Connection);
 
 impl Client {
     /// Connects to the target that `options` selects.
@@ -31,7 +32,7 @@ impl Client {
     pub async fn connect(options: &TargetOptions) -> anyhow::Result<Self> {
         Ok(Self(match options.reach()? {
             Target::Socket(path) => {
-                let client = ApiClient::local(&path).await;
+                let client = Connection::local(&path).await;
                 match (&options.token, &options.host) {
                     (Some(_), None) => client.context(
                         "SKEP_TOKEN is set, but no SKEP_HOST gives the cluster's address",
@@ -39,8 +40,12 @@ impl Client {
                     _ => client?,
                 }
             }
-            Target::Outside(managers, token) => ApiClient::remote(managers, token).await?,
+            Target::Outside(managers, token) => Connection::remote(managers, token).await?,
         }))
+    }
+
+    pub(crate) fn cluster_volumes(&self) -> ClusterVolumesClient<AuthTransport> {
+        self.0.cluster_volumes.clone()
     }
 }
 
@@ -48,13 +53,13 @@ impl Deref for Client {
     type Target = ApiClient;
 
     fn deref(&self) -> &ApiClient {
-        &self.0
+        &self.0.client
     }
 }
 
 impl DerefMut for Client {
     fn deref_mut(&mut self) -> &mut ApiClient {
-        &mut self.0
+        &mut self.0.client
     }
 }
 

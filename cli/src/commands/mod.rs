@@ -45,6 +45,7 @@ use crate::endpoint::TargetOptions;
 use build::args::BuilderCommand;
 use client::Client;
 use grammar::Command;
+use grammar::additions::Addition;
 use service::args::ServiceCommand;
 use watch::args::WaitArgs;
 
@@ -111,6 +112,22 @@ pub async fn run(command: Command, options: &TargetOptions) -> anyhow::Result<Ex
         | Command::Completion(_)
         | Command::Man(_) => Ok(ExitCode::SUCCESS),
         Command::Logout(args) => login::log_out(&args),
+    }
+}
+
+/// Like [`run`], for a command that [`Command`] cannot hold.
+pub(crate) async fn run_addition(
+    addition: Addition,
+    options: &TargetOptions,
+) -> anyhow::Result<ExitCode> {
+    let client = &Client::connect(options).await?;
+    match addition {
+        Addition::VolumeLs(args) => volume::cluster::ls(client, args).await,
+        Addition::VolumeRm(args, node) => volume::cluster::rm(client, args, &node).await,
+        Addition::VolumeUse(args) => volume::cluster::use_copy(client, args).await,
+        Addition::SwarmUpdate(args, on_loss) => {
+            swarm::update(client, args, Some(on_loss.into())).await
+        }
     }
 }
 

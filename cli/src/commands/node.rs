@@ -7,7 +7,7 @@ use std::process::ExitCode;
 
 use anyhow::Context;
 use skep_deploy::query;
-use skep_proto::node::{Node, NodeSpec, Role};
+use skep_proto::node::{Availability, Node, NodeSpec, Role};
 use skep_proto::spec::MountSource;
 use skep_proto::wire::v1;
 use tonic::Code;
@@ -18,6 +18,7 @@ use super::objects::{for_each, labels};
 use super::rows::NodeRow;
 use super::swarm::args::{NodeCommand, NodePsArgs, NodeRmArgs, NodeUpdateArgs, RoleArg};
 use super::task::capital;
+use super::volume::cluster;
 use super::{docker, task};
 use crate::args::objects::{InspectArgs, ListArgs};
 use crate::output::{self, Column, ListLayout};
@@ -135,7 +136,14 @@ async fn ps(client: &Client, args: NodePsArgs) -> anyhow::Result<ExitCode> {
 }
 
 async fn update(client: &Client, args: NodeUpdateArgs) -> anyhow::Result<ExitCode> {
-    change(client, &args.node, |spec| edit(spec, &args)).await?;
+    let before = change(client, &args.node, |spec| edit(spec, &args)).await?;
+    let drains = args
+        .availability
+        .is_some_and(|it| Availability::from(it).drains());
+    if drains && !before.spec.availability.drains() {
+        let warnings = cluster::drain_warnings(client, &before.id.to_string()).await;
+        warnings.iter().for_each(|it| output::notice(it));
+    }
     output::line(&args.node)?;
     Ok(ExitCode::SUCCESS)
 }
@@ -219,7 +227,10 @@ async fn assign(client: &Client, nodes: &[String], role: Role) -> anyhow::Result
 async fn rm(client: &Client, args: NodeRmArgs) -> anyhow::Result<ExitCode> {
     let force = args.force;
     for_each(&args.nodes, |reference| async move {
-        let sticky = sticky_volumes(client, &reference).await?;
+        let warnings = match cluster::removal_warnings(client, &reference).await {
+            Some(warnings) => warnings,
+            None => sticky_volumes(client, &reference).await?,
+        };
         let message = v1::RemoveNodeRequest {
             request: request(),
             reference: reference.clone(),
@@ -230,21 +241,16 @@ async fn rm(client: &Client, args: NodeRmArgs) -> anyhow::Result<ExitCode> {
             async move { control.remove_node(message).await }
         })
         .await?;
-        for (volume, service) in sticky {
-            output::notice(&format!(
-                "Warning: the sticky volume {volume} of service {service} was only on {reference}. Its data stays on \
-                 that machine; the service's tasks start on another node with an empty volume."
-            ));
-        }
+        warnings.iter().for_each(|it| output::notice(it));
         Ok(output::line(&reference)?)
     })
     .await
 }
 
-/// The sticky volumes that only this node has, each with a service that waits for it.
-async fn sticky_volumes(client: &Client, node: &str) -> anyhow::Result<Vec<(String, String)>> {
+/// Warns of the sticky volumes that only this node has, in a cluster below feature level 7.
+async fn sticky_volumes(client: &Client, reference: &str) -> anyhow::Result<Vec<String>> {
     let node = Node::try_from(
-        get(client, node)
+        get(client, reference)
             .await?
             .node
             .context("the response has no node")?,
@@ -267,7 +273,11 @@ async fn sticky_volumes(client: &Client, node: &str) -> anyhow::Result<Vec<(Stri
                     .as_ref()
                     .filter(|it| volume.sticky && only_here.contains(*it))
             {
-                found.push((name.clone(), service.spec.name.clone()));
+                found.push(format!(
+                    "Warning: the sticky volume {name} of service {} was only on {reference}. Its data stays on that \
+                     machine; the service's tasks start on another node with an empty volume.",
+                    service.spec.name
+                ));
             }
         }
     }

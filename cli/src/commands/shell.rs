@@ -6,10 +6,9 @@ use std::path::Path;
 use std::process::ExitCode;
 
 use anyhow::Context;
-use clap::CommandFactory;
 use clap_complete::{generate, shells};
 
-use crate::commands::grammar::Cli;
+use crate::commands::grammar;
 use crate::commands::grammar::shell::{CompletionArgs, ManArgs, Shell};
 
 /// The program name.
@@ -30,7 +29,7 @@ pub fn complete(args: CompletionArgs) -> anyhow::Result<ExitCode> {
 pub fn manual(args: &ManArgs) -> anyhow::Result<ExitCode> {
     let Some(directory) = &args.dir else {
         let mut page = Vec::new();
-        clap_mangen::Man::new(Cli::command())
+        clap_mangen::Man::new(grammar::command())
             .render(&mut page)
             .context("cannot write the manual page")?;
         return print(&page);
@@ -40,7 +39,7 @@ pub fn manual(args: &ManArgs) -> anyhow::Result<ExitCode> {
 }
 
 fn script(shell: Shell) -> Vec<u8> {
-    let mut command = Cli::command();
+    let mut command = grammar::command();
     let mut script = Vec::new();
     match shell {
         Shell::Bash => generate(shells::Bash, &mut command, NAME, &mut script),
@@ -54,7 +53,7 @@ fn script(shell: Shell) -> Vec<u8> {
 fn pages(directory: &Path) -> anyhow::Result<()> {
     fs::create_dir_all(directory)
         .with_context(|| format!("cannot create {}", directory.display()))?;
-    clap_mangen::generate_to(Cli::command(), directory)
+    clap_mangen::generate_to(grammar::command(), directory)
         .with_context(|| format!("cannot write manual pages into {}", directory.display()))
 }
 

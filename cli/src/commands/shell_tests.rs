@@ -63,7 +63,7 @@ fn every_command_has_a_page() {
     let below = directory.path().join("man/man1");
     pages(&below).unwrap();
     let mut names = Vec::new();
-    wanted(&Cli::command(), "skep", &mut names);
+    wanted(&grammar::command(), "skep", &mut names);
     assert!(names.len() > 60, "{names:?}");
     for name in &names {
         let page = fs::read_to_string(below.join(name)).unwrap_or_default();

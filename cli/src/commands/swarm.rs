@@ -13,10 +13,13 @@ use std::time::Duration;
 
 use anyhow::Context;
 use skep_daemon::listen_addr::resolve;
+use skep_deploy::client::feature_level;
 use skep_proto::cluster::ClusterSpec;
 use skep_proto::ids::NodeId;
-use skep_proto::level::Feature;
+use skep_proto::level::{ClusterFeature, Feature};
+use skep_proto::message;
 use skep_proto::node::Availability;
+use skep_proto::wire::v2;
 use skep_proto::wire::{self, v1};
 
 use super::client::{Client, request, rpc_error, with_retries};
@@ -43,7 +46,7 @@ pub async fn run(client: &Client, command: SwarmCommand) -> anyhow::Result<ExitC
         SwarmCommand::Leave(args) => leave(client, args).await,
         SwarmCommand::Unlock => unlock::unlock(client).await,
         SwarmCommand::UnlockKey(args) => unlock::key(client, &args).await,
-        SwarmCommand::Update(args) => update(client, args).await,
+        SwarmCommand::Update(args) => update(client, args, None).await,
         SwarmCommand::Backup(args) => backup::save(client, &args).await,
         SwarmCommand::Restore(args) => backup::restore(client, &args).await,
     }
@@ -197,7 +200,17 @@ async fn join_token(client: &Client, args: JoinTokenArgs) -> anyhow::Result<Exit
 }
 
 /// Updates the cluster settings.
-async fn update(client: &Client, args: ClusterArgs) -> anyhow::Result<ExitCode> {
+pub(super) async fn update(
+    client: &Client,
+    args: ClusterArgs,
+    on_loss: Option<v2::VolumeLoss>,
+) -> anyhow::Result<ExitCode> {
+    let ownership = ClusterFeature::VolumeOwnership;
+    if on_loss.is_some() {
+        ownership
+            .require(feature_level(client).await?)
+            .map_err(anyhow::Error::msg)?;
+    }
     let millis = |duration: Option<Duration>| {
         duration.map(|it| u64::try_from(it.as_millis()).unwrap_or(u64::MAX))
     };
@@ -229,6 +242,22 @@ async fn update(client: &Client, args: ClusterArgs) -> anyhow::Result<ExitCode> 
         async move { control.update_cluster(message).await }
     })
     .await?;
+    if let Some(on_loss) = on_loss {
+        let message = message!(v2::SetVolumeLossRequest {
+            request: request(),
+            on_loss: on_loss.into()
+        });
+        with_retries(|| {
+            let (mut volumes, message) = (client.cluster_volumes(), message.clone());
+            async move { volumes.set_volume_loss(message).await }
+        })
+        .await?;
+    } else if stateful.is_some() && cluster.feature_level >= ownership.level() {
+        output::notice(
+            "Warning: after that time, a task whose node is lost starts elsewhere with an empty volume. To prevent \
+             that: skep swarm update --on-volume-loss wait",
+        );
+    }
     output::line("Swarm updated.")?;
     if let Some(requested) = args.autolock {
         unlock::report_autolock(client, requested, cluster.autolock).await?;

@@ -2,6 +2,7 @@
 
 pub mod args;
 mod backup;
+pub(super) mod cluster;
 pub(super) mod moves;
 
 use std::collections::BTreeMap;

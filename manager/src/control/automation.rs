@@ -1,4 +1,4 @@
-//! The leader's periodic work that needs data from the nodes: autoscaling, automatic rebalancing and volume moves.
+//! The leader's periodic work that needs data from the nodes: autoscaling, automatic rebalancing, and volumes.
 
 use std::time::Duration;
 
@@ -28,7 +28,8 @@ impl Control {
                     self.autoscale(),
                     self.copy_images(),
                     self.rebalance_for_arrivals(),
-                    self.move_volumes()
+                    self.move_volumes(),
+                    self.track_volumes()
                 )
             };
             tokio::select! {

@@ -6,10 +6,12 @@ use std::time::Instant;
 
 use skep_proto::ids::{NodeId, RequestId};
 use skep_proto::node::{Availability, Node};
+use skep_proto::task::TaskState;
 use tonic::Status;
 
 use super::{Control, resolve};
 use crate::plan::drain::unschedulable_after_drain;
+use crate::plan::volumes;
 use crate::state::{Answer, Change, State};
 
 /// Maximum number of unschedulable tasks named in the error.
@@ -51,6 +53,21 @@ impl Control {
 
     fn all_find_a_place(&self, state: &State, node: &Node) -> Result<(), Status> {
         let seen = self.live.seen(Instant::now(), state.meta().looked);
+        let mut here = state.tasks_on(node.id);
+        if let Some(task) = here.find(|it| {
+            it.desired <= TaskState::Running
+                && !it.status.state.ended()
+                && volumes::waits_for(state, it)
+        }) {
+            let (host, service) = (&node.description.hostname, state.service(task.service));
+            return Err(Status::failed_precondition(format!(
+                "cannot drain node {host}: {}.{} keeps its data there, in volume {}; use --move-volumes to take it \
+                 along, or --force to stop the task until the node is active again",
+                service.map_or("", |it| &it.spec.name),
+                task.slot,
+                state.volumes_of(task.id).join(", ")
+            )));
+        }
         let left = unschedulable_after_drain(state, &seen, self.store.now(), node.id);
         let Some((_, why)) = left.first() else {
             return Ok(());

@@ -156,7 +156,9 @@ fn service(draft: &State, mut spec: ServiceSpec) -> Result<Service, Refusal> {
         ));
     };
     rollout::keeps_a_node(draft, old, &spec).map_err(|status| Refusal("--constraint", status))?;
-    Ok(revised(draft, old, spec, author))
+    let new = revised(draft, old, spec, author);
+    crate::plan::volumes::check_update(draft, old, &new).map_err(Status::failed_precondition)?;
+    Ok(new)
 }
 
 fn planned(message: v1::PlannedChange) -> Result<Planned, Status> {

@@ -34,6 +34,7 @@ mod show;
 mod tasks;
 mod tokens;
 mod volume_moves;
+mod volumes;
 mod warnings;
 mod watch;
 
@@ -49,7 +50,7 @@ use crate::leader::LiveState;
 use crate::plan::level;
 use crate::raft::Consensus;
 use crate::raft_store::RaftStore;
-use crate::state::{Answer, Change, State};
+use crate::state::{Answer, Change, Operation, State};
 use crate::streams::Relay;
 
 #[doc(hidden)]
@@ -132,9 +133,21 @@ impl Control {
         response: Answer,
         changes: Vec<Change>,
     ) -> Result<u64, Status> {
+        self.commit_with(request, response, changes, Vec::new())
+            .await
+    }
+
+    /// Like [`Self::commit`], with operations after the changes.
+    async fn commit_with(
+        &self,
+        request: RequestId,
+        response: Answer,
+        changes: Vec<Change>,
+        operations: Vec<Operation>,
+    ) -> Result<u64, Status> {
         let outcome = self
             .store
-            .command(request, response, changes)
+            .command_with(request, response, changes, operations)
             .await
             .map_err(|error| errors::not_committed(&error))?;
         errors::check(&outcome)?;

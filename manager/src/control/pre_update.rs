@@ -15,7 +15,7 @@ use super::images::ImageOptions;
 use super::services::{new_service, validate_spec};
 use super::{Control, errors};
 use crate::plan::{Author, job_before, run_again, stuck, waits_again, waits_for};
-use crate::state::State;
+use crate::state::{State, slot_volumes};
 
 /// A pre-update job as requested by the user.
 #[derive(Clone)]
@@ -88,6 +88,7 @@ pub(super) fn first(
 ) -> Result<ServiceWrite, Status> {
     let mut job = job_before(&new.spec, options.image, options.args);
     job.task.platforms = options.platforms;
+    slot_volumes::name_as_in(&new, &mut job.task);
     let name = validate::name("--before-update: the job", &job.name);
     name.map_err(|error| errors::invalid(&error))?;
     validate_spec(state, &job, Some(&new.spec))?;

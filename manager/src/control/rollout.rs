@@ -21,7 +21,7 @@ use super::{Control, MAX_ATTEMPTS, files, resolve, warnings};
 use crate::plan::level::reached;
 use crate::plan::{
     Author, CanaryError, aborted, no_suitable_node, paused, promoted, resumed, revised,
-    rolled_back, stop_failed_tasks, with_canary,
+    rolled_back, stop_failed_tasks, volumes, with_canary,
 };
 use crate::raft::{MAX_ENTRY_LEN, Replicated};
 use crate::state::{Answer, Change, Entry, State};
@@ -299,9 +299,12 @@ impl Control {
                 let unchanged = true;
                 return Ok(ChangeOutcome {
                     unchanged,
+                    warnings: volumes::left_behind(&state, &old),
                     ..ChangeOutcome::of(old, revision)
                 });
             };
+            volumes::check_update(&state, &old, &made.service)
+                .map_err(Status::failed_precondition)?;
             let revision = made.service.revision;
             let warnings = warnings::of_change(&state, &old, &made.service);
             let changed = |service| ChangeOutcome {

@@ -76,7 +76,7 @@ impl v1::control_server::Control for Control {
         image.keep_platforms = message.keep_platforms;
         let author = author(message.by, message.why)?;
         let request = request_id(&message.request)?;
-        let mut warnings = super::warnings::of_new(&spec);
+        let mut warnings = super::warnings::of_new(&self.store.stale(), &spec);
         let (id, unresolved) = self.create(request, spec, image, author).await?;
         warnings.extend(unresolved);
         Ok(Response::new(v1::CreateServiceAnswer {

@@ -9,8 +9,8 @@ use skep_proto::level::Feature;
 use skep_proto::login::Logins;
 use skep_proto::service::{PortBinding, Service};
 use skep_proto::spec::{PortSpec, Protocol, ServiceSpec};
-use skep_proto::validate;
 use skep_proto::wire::{WireId, v1};
+use skep_proto::{option, validate};
 use tonic::Status;
 
 use super::images::ImageOptions;
@@ -203,6 +203,16 @@ pub(super) fn validate_spec(
     }
     for feature in spec.required_features() {
         reached(state, feature).map_err(|below| errors::below(&below))?;
+    }
+    let level = state.cluster().map_or(0, |it| it.feature_level);
+    for (option, value) in option::changed(&spec.labels, old.map(|it| &it.labels)) {
+        option
+            .check(value)
+            .map_err(|why| Status::invalid_argument(format!("service {:?}: {why}", spec.name)))?;
+        option
+            .feature
+            .require(level)
+            .map_err(Status::failed_precondition)?;
     }
     check_lost_after(state, spec)?;
     check_reserved_ports(state, spec, old)?;

@@ -9,12 +9,13 @@ use skep_proto::cluster::{Cluster, ClusterSpec};
 use skep_proto::ids::RequestId;
 use skep_proto::level::Feature;
 use skep_proto::node::NodeState;
+use skep_proto::option::VolumeLoss;
 use skep_proto::unlock::UnlockKey;
 use skep_proto::wire::{self, WireError, v1};
 use tonic::Status;
 
 use super::Control;
-use crate::state::{Answer, Change};
+use crate::state::{Answer, Change, VolumeOperation};
 
 /// Minimum and maximum heartbeat period. Several heartbeats must fit into the time after which a node is marked down.
 const HEARTBEAT_RANGE: (Duration, Duration) = (Duration::from_millis(50), Duration::from_secs(60));
@@ -103,7 +104,11 @@ impl Control {
             (Some(false), _) => None,
             (_, kept) => kept.clone(),
         };
-        if spec == old.spec && unlock == old.unlock {
+        // Whoever sets the time after which stateful tasks are replaced expects that they are.
+        let replaces = settings.stateful_lost_after.is_some() && state.records_volumes();
+        let operation =
+            replaces.then_some(VolumeOperation::SetOnLoss(Some(VolumeLoss::Empty)).into());
+        if spec == old.spec && unlock == old.unlock && !replaces {
             return Ok(old);
         }
         if unlock.is_some() && old.unlock.is_none() {
@@ -116,8 +121,13 @@ impl Control {
             ..Cluster::clone(&old)
         };
         let changes = vec![Change::PutCluster(Arc::new(new))];
-        self.commit(request, Answer::Cluster(old.id), changes)
-            .await?;
+        self.commit_with(
+            request,
+            Answer::Cluster(old.id),
+            changes,
+            Vec::from_iter(operation),
+        )
+        .await?;
         if paced {
             // Workers learn the heartbeat period when their session opens, so reopen all sessions.
             self.live.open_anew();

@@ -18,7 +18,7 @@ use super::Control;
 use super::rollout::ChangeOutcome;
 use crate::leader::LiveState;
 use crate::plan::{ServiceSummary, service_summary, why};
-use crate::state::State;
+use crate::state::{State, VolumeUser};
 
 /// A range of taken ports is reported by its first ones.
 const MAX_PROBLEMS: usize = 100;
@@ -79,6 +79,10 @@ pub(super) fn watched(state: &State, task: &Task) -> v1::TaskEntry {
         status.error = format!("its node is down: {}", node.status.message);
     }
     let service = state.service(task.service);
+    if let Some((status, note)) = shown.status.as_mut().zip(volume_note(state, task)) {
+        let separator = if status.message.is_empty() { "" } else { "; " };
+        status.message = format!("{note}{separator}{}", status.message);
+    }
     v1::TaskEntry {
         canary: service.is_some_and(|service| is_canary(service, task)),
         task: Some(shown),
@@ -87,6 +91,19 @@ pub(super) fn watched(state: &State, task: &Task) -> v1::TaskEntry {
         ports: own_ports(service, task),
         spec: None,
     }
+}
+
+/// Says what keeps a task from starting, or where it has left data behind.
+fn volume_note(state: &State, task: &Task) -> Option<String> {
+    let names = Some(state.volumes_of(task.id)).filter(|it| !it.is_empty())?;
+    if task.status.state < TaskState::Starting {
+        return state.volume_delay(task).map(str::to_owned);
+    }
+    let user = VolumeUser::new(&state.service(task.service)?.spec.name, task.slot);
+    names.iter().find_map(|name| {
+        let host = state.data_left_by(&user, name)?;
+        Some(format!("earlier data of volume {name} is on {host}"))
+    })
 }
 
 /// Returns the host-mode ports of a running task.

@@ -159,9 +159,17 @@ impl Control {
             to,
             shared: &shared,
         };
-        let record = volume_move::prepare(&state, request, self.store.now()).map_err(|reason| {
+        let refusal = |name: &str, reason| {
             Status::failed_precondition(format!("cannot move volume {name}: {reason}"))
-        })?;
+        };
+        let record = volume_move::prepare(&state, request, self.store.now())
+            .map_err(|it| refusal(&name, it))?;
+        if message.name.is_empty()
+            && let Some((name, reason)) =
+                volume_move::drain_obstacle(&state, request, self.store.now())
+        {
+            return Err(refusal(&name, reason));
+        }
         self.commit_move(volume_move::start(&state, record)).await?;
         Ok(Some(message.id))
     }

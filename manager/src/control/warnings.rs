@@ -1,12 +1,16 @@
 //! Warnings about a service or network that is created or changed. Pure.
 
+use std::sync::Arc;
+
 use skep_proto::constraint::{Constraint, Key, Operator};
-use skep_proto::ids::NetworkId;
+use skep_proto::ids::{NetworkId, ServiceId};
 use skep_proto::log::LogConfig;
+use skep_proto::login::Logins;
 use skep_proto::service::Service;
 use skep_proto::spec::{Mode, ServiceSpec};
 
-use crate::plan::{lacks_encryption, revoked};
+use super::services::new_service;
+use crate::plan::{Author, lacks_encryption, revoked, volumes};
 use crate::state::State;
 
 const UNMONITORED: &str = "with an update monitor of 0s, a task that crashes after its start goes unnoticed and the \
@@ -16,16 +20,33 @@ const UNMONITORED: &str = "with an update monitor of 0s, a task that crashes aft
 const MAX_NAMED: usize = 5;
 
 /// Warnings about a new service.
-pub(super) fn of_new(spec: &ServiceSpec) -> Vec<String> {
+pub(super) fn of_new(state: &State, spec: &ServiceSpec) -> Vec<String> {
+    let service = new_service(
+        ServiceId::new(u128::MAX),
+        Arc::new(spec.clone()),
+        Logins::default(),
+        Author::default(),
+    );
+    let mut warnings = of_spec(state, &service);
+    warnings.extend(volumes::left_behind(state, &service));
+    warnings
+}
+
+fn of_spec(state: &State, service: &Service) -> Vec<String> {
+    let spec = &*service.spec;
     let unmonitored = spec.update.monitor.is_zero() && !spec.mode.is_job();
     let log = LogConfig::of(spec.task.log.as_ref());
     let mut warnings = log.map(|it| it.warnings).unwrap_or_default();
     warnings.extend(unmonitored.then(|| UNMONITORED.to_owned()));
-    warnings.extend(unpinned(spec));
+    if state.records_volumes() {
+        warnings.extend(volumes::warnings(state, service));
+    } else {
+        warnings.extend(unpinned(spec));
+    }
     warnings
 }
 
-/// Warns of a service that may be started on a node without its data.
+/// Warns of a service that may be started on a node without its data, below feature level 7.
 fn unpinned(spec: &ServiceSpec) -> Option<String> {
     let pins = |it: &Constraint| {
         let specific = !matches!(it.key, Key::Role | Key::Os | Key::Arch);
@@ -58,9 +79,13 @@ pub(super) fn of_count(requested: Mode, spec: &ServiceSpec) -> Option<String> {
 pub(super) fn of_change(state: &State, old: &Service, new: &Service) -> Vec<String> {
     let replaces = !old.spec.same_tasks(&new.spec);
     let mut warnings = Vec::new();
-    if replaces || old.spec.update.monitor != new.spec.update.monitor {
-        warnings.extend(of_new(&new.spec));
+    if replaces
+        || old.spec.update.monitor != new.spec.update.monitor
+        || old.spec.lost_after != new.spec.lost_after
+    {
+        warnings.extend(of_spec(state, new));
     }
+    warnings.extend(volumes::left_behind(state, new));
     if replaces {
         warnings.extend(revoked(state, old, &new.spec));
     }

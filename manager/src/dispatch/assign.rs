@@ -26,7 +26,7 @@ use skep_proto::view::{
 
 #[doc(hidden)]
 pub use crate::compat::in_dispatch_assign::*;
-use crate::plan::slot_volumes::template_labels;
+use crate::state::slot_volumes::template_labels;
 use crate::state::{Holder, State, local_endpoint};
 
 /// The standard VXLAN port, used if the state has no cluster object.
@@ -77,6 +77,9 @@ fn assigned(state: &State, task: &Task) -> Option<Arc<AssignedTask>> {
     // A terminated task must not start again, even on a worker that has forgotten it.
     let desired = if ended {
         task.desired.max(TaskState::Shutdown)
+    } else if task.desired == TaskState::Running && state.volume_delay(task).is_some() {
+        // A node mounts volumes only when it starts a task. One that runs already is not affected.
+        TaskState::Ready
     } else {
         task.desired
     };

@@ -215,6 +215,10 @@ fn waiting_tasks(state: &State, node: NodeId, fault: Duration) -> BTreeSet<Strin
         let wait = super::stateful::lost_after(state, task).filter(|_| !spec.mode.is_global());
         let name = &spec.name;
         match wait {
+            _ if wait <= Some(fault) && super::volumes::waits_for(state, task) => Some(format!(
+                "{name} waits for its volume on this node, so it recovers only after the node returns; allow for that \
+                 with --max-recovery"
+            )),
             Some(wait) if wait > fault => Some(format!(
                 "{name} waits {wait:?} for this node, so it recovers only after the node returns; allow for that with \
                  --max-recovery"

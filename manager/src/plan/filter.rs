@@ -15,8 +15,8 @@ use skep_proto::service::{PortBinding, Service};
 use skep_proto::spec::{Mount, MountSource, Platform, PublishMode, TaskSpec};
 use skep_proto::task::{Task, TaskState};
 
-use super::{slot_volumes, volume_move};
-use crate::state::{State, uses};
+use super::{volume_move, volumes};
+use crate::state::{State, slot_volumes, uses};
 
 /// Why a node cannot take a task, in the order in which the filters run.
 #[derive(Clone, PartialEq, Eq, PartialOrd, Ord, Debug)]
@@ -55,6 +55,8 @@ pub enum Unfit {
     VolumeMoving(String),
     /// The node has an old copy of this volume, which was moved away.
     VolumeMoved(String),
+    /// This volume of the task stands for a share on other nodes, and was not created on this one.
+    Share(String),
 }
 
 impl Unfit {
@@ -77,6 +79,7 @@ impl Unfit {
             Self::Volume(volume) => format!("sticky volume {volume} missing"),
             Self::VolumeMoving(volume) => format!("volume {volume} is being moved"),
             Self::VolumeMoved(volume) => format!("old copy of volume {volume}"),
+            Self::Share(volume) => format!("shared volume {volume} missing"),
             Self::Former => "previous task not stopped yet".to_owned(),
         }
     }
@@ -97,6 +100,23 @@ pub(super) fn unfit(
         .or_else(|| occupied(state, service, spec, node))
         .or_else(|| volume_move::unusable(state, slot_volumes::written_names(spec), node))
         .or_else(|| lacks_volume(state, service, spec, node))
+}
+
+/// Like [`unfit`], for the node that has the task's data: a pause does not exclude it.
+pub(super) fn unfit_with_data(
+    state: &State,
+    service: &Service,
+    spec: &TaskSpec,
+    node: &Node,
+) -> Option<Unfit> {
+    let is_paused = node.spec.availability == Availability::Pause;
+    let mut all = all_unfit(state, service, spec, node).into_iter();
+    all.find(|it| !(is_paused && *it == Unfit::NotActive))
+}
+
+/// Whether a node takes new tasks right now.
+pub(super) fn takes_tasks(node: &Node) -> bool {
+    unready(node).next().is_none()
 }
 
 /// Returns every filter that excludes `node` for this spec.
@@ -244,9 +264,9 @@ fn too_many(state: &State, service: &Service, spec: &TaskSpec, node: &Node) -> O
 }
 
 /// Once any node has a sticky volume, the task waits for that node, even if it is down. Tasks of global services are
-/// exempt, because they are bound to their node.
+/// exempt, because they are bound to their node. With records of volumes, [`volumes::unfit`] decides instead.
 fn lacks_volume(state: &State, service: &Service, spec: &TaskSpec, node: &Node) -> Option<Unfit> {
-    if service.spec.mode.is_global() {
+    if service.spec.mode.is_global() || state.records_volumes() {
         return None;
     }
     let has = |node: &Node, name: &String| volume_move::holds(state, node, name);
@@ -262,7 +282,8 @@ fn lacks_volume(state: &State, service: &Service, spec: &TaskSpec, node: &Node) 
 
 /// Returns the first filter that excludes `node` for this task, but maybe not for others with its spec.
 pub(super) fn unfit_for_task(state: &State, task: &Task, node: &Node) -> Option<Unfit> {
-    former(state, task, node.id).or_else(|| {
+    let unfit = former(state, task, node.id).or_else(|| volumes::unfit(state, task, node));
+    unfit.or_else(|| {
         let spec = state.template(task.service, task.template)?;
         let templated = slot_volumes::written_names(spec).any(|it| it.contains("{{"));
         if !templated || volume_move::all(state).is_empty() {

@@ -35,12 +35,12 @@ mod restart;
 pub mod rotation;
 mod scale_down;
 mod schedule;
-pub(crate) mod slot_volumes;
 mod spread;
 mod stateful;
 mod summary;
 mod update;
 pub mod volume_move;
+pub mod volumes;
 pub mod why;
 
 use std::collections::BTreeSet;

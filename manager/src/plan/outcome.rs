@@ -15,6 +15,7 @@ use skep_proto::time::ClusterTime;
 use super::orchestrate::{self, Claim, claim};
 use super::{attempt, filter, restart, update};
 use crate::state::State;
+use crate::state::slot_volumes::written_names;
 
 /// A task without a node gets this long for one to join, return or be labelled.
 const PLACEMENT_GRACE: Duration = Duration::from_secs(10);
@@ -171,7 +172,10 @@ impl Survey<'_> {
     fn without_node(&mut self, service: &Service, task: &Task) -> SlotState {
         let frees_up = || capacity::frees_up(self.state, service, task);
         let frees_up = match (task.slot, task.status.state) {
-            (Slot::Replica(_), TaskState::Pending) => {
+            // Each slot has its own node with its data.
+            (Slot::Replica(_), TaskState::Pending)
+                if written_names(&service.spec.task).next().is_none() =>
+            {
                 *self.frees_up.entry(task.template).or_insert_with(frees_up)
             }
             _ => frees_up(),

@@ -17,7 +17,7 @@ use skep_proto::spec::{Mount, MountSource, RestartCondition, TaskSpec};
 use skep_proto::task::{Slot, Task, TaskState};
 
 use super::draft::Draft;
-use super::{attempt, level, orchestrate};
+use super::{attempt, level, orchestrate, volumes};
 use crate::state::{Change, State};
 
 /// Runs before the surplus slots are emptied.
@@ -122,6 +122,8 @@ fn keep_running(draft: &mut Draft<'_>, service: &Service, replicas: u32, surplus
         let placed = wanted.iter().any(|it| it.node.is_some());
         (!wanted.iter().any(stays)).then_some((placed, slot))
     });
+    // A slot with data keeps it, even while it has no task that runs.
+    let vacant = vacant.filter(|(_, slot)| !volumes::has_record(state, service, *slot));
     let vacant: BTreeSet<(bool, Slot)> = vacant.collect();
     for ((_, slot), task) in vacant.into_iter().zip(surplus) {
         if draft.full() {

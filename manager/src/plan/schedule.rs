@@ -19,7 +19,8 @@ use super::filter::{self, Unfit, count};
 use super::spread::{Candidates, Leaf, Rank};
 use super::stateful::{self, Home};
 use super::volume_move;
-use crate::state::{Change, FAILURES_KEPT, State};
+use super::volumes::{self, Placement};
+use crate::state::{Change, FAILURES_KEPT, State, slot_volumes};
 
 /// How long a service's failures on a node count against it.
 const FAILURE_WINDOW: Duration = Duration::from_secs(300);
@@ -98,30 +99,42 @@ fn place_global(draft: &mut Draft<'_>, service: &Service, spec: &TaskSpec, tasks
 /// any node will do.
 fn place_directed(draft: &mut Draft<'_>, service: &Service, spec: &TaskSpec, id: TaskId) -> bool {
     let state = &draft.state;
-    if service.rebalance.is_none() && !spec.is_stateful() && volume_move::all(state).is_empty() {
+    if service.rebalance.is_none() && slot_volumes::written_names(spec).next().is_none() {
         return false;
     }
     let Some(task) = state.task(id).cloned() else {
         return false;
     };
     let mut awaited = None;
+    let explain = |unfit| filter::explain(&BTreeMap::from([(unfit, 1)]));
     let moved = volume_move::place(state, service, spec, &task);
     let place = moved.map(|it| it.map_err(|hold| hold.reason)).or_else(|| {
-        let place = match super::rebalance::target(state, service, task.slot) {
-            Some(node) => filter::unfit(state, service, spec, node).map_or(Ok(node.id), Err),
+        if let Some(node) = super::rebalance::target(state, service, task.slot) {
+            return Some(
+                filter::unfit(state, service, spec, node)
+                    .map(explain)
+                    .map_or(Ok(node.id), Err),
+            );
+        }
+        match volumes::place(state, &task, Some(draft.seen), draft.now) {
+            Some(Placement::Anywhere) => None,
+            Some(Placement::Node(node)) => Some(Ok(node)),
+            Some(Placement::Wait(wait)) => {
+                awaited = wait.until;
+                Some(Err(wait.text()))
+            }
             None => match stateful::home((state, draft.seen, draft.now), service, spec, &task) {
-                Home::Node(node) => Ok(node.id),
-                Home::Busy(unfit) => Err(unfit),
+                Home::Node(node) => Some(Ok(node.id)),
+                Home::Busy(unfit) => Some(Err(explain(unfit))),
                 Home::Awaited(until) => {
                     awaited = Some(until);
-                    return Some(Err(
+                    Some(Err(
                         "waiting for the node with its volume to return".to_owned()
-                    ));
+                    ))
                 }
-                Home::Anywhere => return None,
+                Home::Anywhere => None,
             },
-        };
-        Some(place.map_err(|unfit| filter::explain(&BTreeMap::from([(unfit, 1)]))))
+        }
     });
     let Some(place) = place else {
         return false;

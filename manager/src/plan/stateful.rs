@@ -1,4 +1,7 @@
 //! Keeps tasks with a local volume with their data: they wait longer for their node, and return to it. Pure.
+//!
+//! Where a task returns to is inferred here only below feature level 7, and for a volume that is named after its node.
+//! Otherwise [`super::volumes`] decides.
 
 use std::cmp::Reverse;
 use std::sync::Arc;
@@ -10,8 +13,8 @@ use skep_proto::spec::TaskSpec;
 use skep_proto::task::{Slot, Task, TaskState};
 use skep_proto::time::ClusterTime;
 
-use super::slot_volumes::{self, SlotVolume};
 use super::{Liveness, SessionState, filter, node_loss, volume_move};
+use crate::state::slot_volumes::{self, SlotVolume};
 use crate::state::{FAILURES_KEPT, State};
 
 /// How long the node of a task may be silent before the task is replaced; `None` for as soon as the node is down.
@@ -88,7 +91,12 @@ pub(super) fn home<'a>(
 }
 
 /// Returns when a task of this slot that ran on a down node is replaced. An update or a new slot waits as long.
-fn awaited_until(state: &State, spec: &TaskSpec, task: &Task, node: &Node) -> Option<ClusterTime> {
+pub(super) fn awaited_until(
+    state: &State,
+    spec: &TaskSpec,
+    task: &Task,
+    node: &Node,
+) -> Option<ClusterTime> {
     let could_run =
         node.spec.availability == Availability::Active && filter::unsuitable(spec, node).is_none();
     let wait = lost_after(state, task).filter(|_| could_run && state.is_down(node.id))?;

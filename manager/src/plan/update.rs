@@ -25,7 +25,7 @@ use skep_proto::time::ClusterTime;
 
 use super::draft::Draft;
 use super::orchestrate::{Claim, claim};
-use super::{attempt, filter, restart};
+use super::{attempt, filter, restart, volumes};
 use crate::state::{Change, Entry, State};
 
 pub(super) use adopt::adopt;
@@ -114,7 +114,12 @@ fn advance(draft: &mut Draft<'_>, service: &Service) -> Reversal {
     }
     release(draft, service, &slots, &mut update);
     let capacity = canary::remaining_slots(&draft.state, service, &update);
+    let replacing = update.replacing.clone();
     let chosen = choose(&slots, &mut update, capacity);
+    if let Some(reason) = volume_obstacle(&draft.state, service, &chosen) {
+        update.replacing = replacing;
+        return failure::stop_now(draft, service, &mut update, &reason);
+    }
     let nowhere = slots.is_empty() && has_tasks(&draft.state, service);
     if !chosen.is_empty() {
         canary::begins(&mut update);
@@ -141,6 +146,14 @@ fn advance(draft: &mut Draft<'_>, service: &Service) -> Reversal {
         free_capacity(draft, service, &slots, &update);
     }
     Reversal::No
+}
+
+/// Returns why the new task of one of these slots could not run on the node that has its data.
+fn volume_obstacle(state: &State, service: &Service, slots: &[&SlotTasks]) -> Option<String> {
+    slots.iter().find_map(|it| {
+        let old = service.templates.get(&it.old.first()?.template)?;
+        volumes::obstacle(state, service, it.slot, old)
+    })
 }
 
 /// Keeps the tasks that need no new container; says whether there were any.
@@ -330,6 +343,9 @@ fn fits_without(draft: &Draft<'_>, service: &Service, new: &Task, old: &Task) ->
     let (Some(spec), Some(node)) = (spec, node) else {
         return false;
     };
+    if volumes::has_record(&without, service, new.slot) {
+        return filter::unfit_with_data(&without, service, spec, node).is_none();
+    }
     filter::unfit(&without, service, spec, node).is_none()
 }
 

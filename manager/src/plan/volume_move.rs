@@ -17,12 +17,13 @@ use skep_proto::time::ClusterTime;
 use skep_proto::volume_move::{MovePhase, VolumeMove};
 
 use super::draft::Draft;
-use super::{attempt, orchestrate, slot_volumes};
-use crate::state::{Change, State};
+use super::{attempt, orchestrate};
+use crate::state::{Change, State, slot_volumes};
 
 pub use placement::holders;
 pub(super) use placement::{Remedy, arrival, data_node, holds, place, unusable};
 use placement::{awaited, claims, lists};
+pub(crate) use prepare::drain_obstacle;
 pub use prepare::{MoveRequest, next_to_drain, prepare, start};
 
 /// How long the record of a failed move stays at least, so that its client learns the reason.
@@ -42,8 +43,7 @@ pub fn find(state: &State, id: u64) -> Option<&VolumeMove> {
 
 /// Returns the host name of a node, or its id once it has been removed.
 pub fn host(state: &State, node: NodeId) -> String {
-    let known = state.node(node);
-    known.map_or_else(|| node.to_string(), |it| it.description.hostname.clone())
+    state.host(node)
 }
 
 /// Whether a task mounts a volume of the move. An unplaced one is taken to be on the source.
@@ -195,6 +195,18 @@ fn edited(state: &State, edit: impl FnOnce(&mut Vec<VolumeMove>)) -> Option<Chan
     let mut cluster = Cluster::clone(state.cluster()?);
     edit(&mut cluster.volume_moves);
     Some(Change::PutCluster(Arc::new(cluster)))
+}
+
+/// Returns the change that makes the old copy of a finished move an ordinary volume again, if there is one.
+pub(crate) fn forget_old_copy(state: &State, node: NodeId, name: &str) -> Option<Change> {
+    let left = |it: &VolumeMove| it.phase == MovePhase::Done && it.from == node && it.has(name);
+    all(state).iter().find(|it| left(it))?;
+    edited(state, |moves| {
+        for record in moves.iter_mut().filter(|it| left(it)) {
+            record.volumes.retain(|it| it != name);
+        }
+        moves.retain(|it| !it.volumes.is_empty());
+    })
 }
 
 /// Returns the change that takes a move into `phase`, unless it has left the phase that `seen` has.

@@ -14,6 +14,7 @@ use skep_proto::time::ClusterTime;
 use super::filter::{self, Unfit};
 use super::restart;
 use super::volume_move::{self, Remedy};
+use super::volumes::{self, Placement};
 #[doc(hidden)]
 pub use crate::compat::in_plan_why::*;
 use crate::state::State;
@@ -48,11 +49,62 @@ pub fn why(state: &State, task: &Task, now: ClusterTime) -> Explanation {
         && task.status.state == TaskState::Pending;
     let spec = service.templates.get(&task.template);
     match spec.filter(|_| waits) {
-        Some(spec) => no_node(state, service, spec, task),
+        Some(spec) => {
+            let wait = match volumes::place(state, task, None, now) {
+                Some(Placement::Wait(wait))
+                    if volume_move::place(state, service, spec, task).is_none() =>
+                {
+                    Some(wait)
+                }
+                _ => None,
+            };
+            match wait {
+                Some(wait) => for_volume(state, (service, spec), task, wait),
+                None => no_node(state, service, spec, task),
+            }
+        }
         None => Explanation {
             reason: other_reason(state, service, task, now),
             ..Explanation::default()
         },
+    }
+}
+
+/// Explains a task that waits for its data. Any one of the changes ends the wait.
+fn for_volume(
+    state: &State,
+    (service, spec): (&Service, &TaskSpec),
+    task: &Task,
+    wait: volumes::Wait,
+) -> Explanation {
+    let explainer = Explainer {
+        state,
+        service,
+        spec,
+    };
+    let (mut nodes, mut changes) = (Vec::new(), Vec::new());
+    if let Some(node) = wait.node.and_then(|id| state.node(id)) {
+        let unfit = filter::unfit_with_data(state, service, spec, node);
+        let unfit = unfit
+            .or_else(|| filter::unfit_for_task(state, task, node))
+            .unwrap_or(Unfit::NotActive);
+        changes.push(explainer.change(node, &unfit));
+        nodes.push(NodeRejection {
+            node: node.id,
+            by: vec![explainer.describe(node, &unfit)],
+        });
+    }
+    for advice in wait.advice {
+        changes.push(if changes.is_empty() {
+            advice
+        } else {
+            format!("or, {advice}")
+        });
+    }
+    Explanation {
+        reason: wait.reason,
+        nodes,
+        changes,
     }
 }
 
@@ -134,7 +186,7 @@ fn cost(unfit: &Unfit) -> u32 {
         Unfit::NotUp | Unfit::DiskFault => 6,
         Unfit::Release(_) | Unfit::NoWireguard => 7,
         Unfit::VolumeMoving(_) => 0,
-        Unfit::Volume(_) | Unfit::VolumeMoved(_) => 8,
+        Unfit::Volume(_) | Unfit::VolumeMoved(_) | Unfit::Share(_) => 8,
         Unfit::Platform(_) => 20,
     }
 }
@@ -194,6 +246,7 @@ impl Explainer<'_> {
             | Unfit::MaxPerNode(_)
             | Unfit::VolumeMoving(_)
             | Unfit::VolumeMoved(_)
+            | Unfit::Share(_)
             | Unfit::NoWireguard
             | Unfit::Former => unfit.text(),
         }
@@ -248,6 +301,9 @@ impl Explainer<'_> {
             Unfit::VolumeMoving(volume) => format!("wait until volume {volume} has been moved"),
             Unfit::VolumeMoved(volume) => {
                 format!("remove the old copy on {name}: skep volume rm {volume}")
+            }
+            Unfit::Share(volume) => {
+                format!("create volume {volume} on {name}, with its driver options")
             }
             Unfit::Former => format!("wait until the previous task has stopped on {name}"),
             Unfit::Volume(volume) => format!(
@@ -353,6 +409,7 @@ fn other_reason(state: &State, service: &Service, task: &Task, now: ClusterTime)
             "its node {} has a disk fault: {}",
             node.description.hostname, node.description.disk_fault
         ),
+        Some(_) if let Some(delay) = state.volume_delay(task) => format!("it is {delay}"),
         Some(_) if (task.desired, status.state) == (TaskState::Ready, TaskState::Ready) => {
             "it is ready, and starts when the previous task has stopped".to_owned()
         }

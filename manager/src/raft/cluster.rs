@@ -35,9 +35,15 @@ impl Replicated for State {
         record::decode_entry(&bytes).map_err(|error| CodecFailure(error.to_string()))
     }
 
+    fn apply_encoded(&mut self, index: u64, bytes: Bytes) -> Result<Outcome, CodecFailure> {
+        let entry =
+            record::decode_log_entry(&bytes).map_err(|error| CodecFailure(error.to_string()))?;
+        Ok(self.apply_log_entry(index, &entry))
+    }
+
     fn encode_snapshot(&self, out: &mut dyn Write) -> io::Result<()> {
-        for object in self.objects() {
-            let bytes = record::encode_object(&object);
+        for object in self.snapshot_objects() {
+            let bytes = record::encode_snapshot_object(&object);
             let len = u32::try_from(bytes.len()).map_err(io::Error::other)?;
             out.write_all(&len.to_le_bytes())?;
             out.write_all(&bytes)?;
@@ -53,7 +59,7 @@ impl Replicated for State {
             input.read_exact(&mut len)?;
             let len = u32::from_le_bytes(len);
             if len == u32::MAX {
-                return Ok(Self::from_objects(objects));
+                return Ok(Self::from_snapshot(objects));
             }
             if len > MAX_OBJECT_BYTES {
                 let why = format!("snapshot object of {len} bytes exceeds the size limit");
@@ -61,7 +67,7 @@ impl Replicated for State {
             }
             let mut bytes = vec![0; usize::try_from(len).map_err(io::Error::other)?];
             input.read_exact(&mut bytes)?;
-            let object = record::decode_object(&bytes)
+            let object = record::decode_snapshot_object(&bytes)
                 .map_err(|error| io::Error::new(io::ErrorKind::InvalidData, error.to_string()))?;
             objects.push(object);
         }

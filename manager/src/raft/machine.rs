@@ -41,6 +41,10 @@ pub trait Replicated: Clone + Default + Send + Sync + 'static {
     fn encode_entry(entry: &Self::Entry) -> Result<Bytes, CodecFailure>;
     /// Decodes an entry; fails on anything unknown to this version.
     fn decode_entry(bytes: Bytes) -> Result<Self::Entry, CodecFailure>;
+    /// Decodes and applies the entry at `index`. A state overrides this if its log also holds newer kinds of entry.
+    fn apply_encoded(&mut self, index: u64, bytes: Bytes) -> Result<Self::Outcome, CodecFailure> {
+        Ok(self.apply(index, &Self::decode_entry(bytes)?))
+    }
     /// Writes all of the state.
     fn encode_snapshot(&self, out: &mut dyn Write) -> io::Result<()>;
     /// Reads what `encode_snapshot` wrote.
@@ -133,13 +137,16 @@ impl<S: Replicated> Machine<S> {
         let response = match payload {
             EntryPayload::Blank => Answer::default(),
             EntryPayload::Normal(command) => {
-                let entry = S::decode_entry(command.0).map_err(|error| {
-                    io::Error::new(
-                        io::ErrorKind::InvalidData,
-                        format!("cannot apply log entry {}: {error}", id.index),
-                    )
-                })?;
-                Answer(Some(Box::new(self.state.apply(id.index, &entry))))
+                let outcome = self
+                    .state
+                    .apply_encoded(id.index, command.0)
+                    .map_err(|error| {
+                        io::Error::new(
+                            io::ErrorKind::InvalidData,
+                            format!("cannot apply log entry {}: {error}", id.index),
+                        )
+                    })?;
+                Answer(Some(Box::new(outcome)))
             }
             EntryPayload::Membership(membership) => {
                 self.membership = StoredMembership::new(Some(id), membership);

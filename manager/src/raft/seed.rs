@@ -46,9 +46,9 @@ impl<S: Replicated> Consensus<S> {
         for entry in entries.map_err(config.io("read the log"))? {
             applied = entry.log_id.index;
             if let EntryPayload::Normal(command) = entry.payload {
-                let entry = S::decode_entry(command.0)
+                state
+                    .apply_encoded(applied, command.0)
                     .map_err(|error| OpenError::Raft(format!("log entry {applied}: {error}")))?;
-                state.apply(applied, &entry);
             }
         }
         // Joining the writer thread blocks on disk I/O.

@@ -194,13 +194,8 @@ where
     message(Some(from), field)
 }
 
-fn unknown_change() -> WireError {
-    let reason = "has a kind that this release does not support; upgrade this manager";
-    WireError::new("change", reason)
-}
-
 fn read_change(from: v1::Change) -> Result<Change, WireError> {
-    let change = from.change.ok_or_else(unknown_change)?;
+    let change = from.change.ok_or_else(|| super::unknown_kind("change"))?;
     Ok(match change {
         Wire::PutCluster(cluster) => {
             Change::PutCluster(Arc::new(convert(*cluster, "put_cluster")?))

@@ -4,17 +4,22 @@
 //! manager; it is never skipped, because replicas would diverge.
 
 mod entry;
+mod extended;
 mod object;
 mod patch;
 #[cfg(test)]
 mod tests;
+mod volumes;
 
 use prost::Message;
 use skep_proto::wire::{WireError, v1};
 
 use crate::state::{Change, Entry, Object};
 
-/// Version of the encoding that this release writes.
+pub use extended::{decode_log_entry, encode_log_entry};
+pub(crate) use extended::{decode_snapshot_object, encode_snapshot_object};
+
+/// Version of the encoding of an [`Entry`] or an [`Object`].
 pub const VERSION: u32 = 1;
 
 /// Why a record cannot be read.
@@ -25,7 +30,7 @@ pub enum RecordError {
     Malformed(String),
     /// A later release wrote it.
     #[error(
-        "cannot read a record of version {0}: this release supports up to {VERSION}; upgrade this manager"
+        "cannot read a record of version {0}, which a later release has written; upgrade this manager"
     )]
     Version(u32),
     /// The record has an unexpected or unknown kind.
@@ -82,6 +87,11 @@ pub fn decode_object(bytes: &[u8]) -> Result<Object, RecordError> {
             expected: "an object",
         }),
     }
+}
+
+fn unknown_kind(field: &str) -> WireError {
+    let reason = "has a kind that this release does not support; upgrade this manager";
+    WireError::new(field, reason)
 }
 
 fn encode(content: v1::record::Content) -> Vec<u8> {

@@ -78,12 +78,7 @@ fn write_kind(object: &Object) -> Wire {
 }
 
 pub(super) fn read(from: v1::Object) -> Result<Object, WireError> {
-    let object = from.object.ok_or_else(|| {
-        WireError::new(
-            "object",
-            "has a kind that this release does not support; upgrade this manager",
-        )
-    })?;
+    let object = from.object.ok_or_else(|| super::unknown_kind("object"))?;
     Ok(match object {
         Wire::Meta(meta) => Object::Meta(read_meta(meta)?),
         Wire::Cluster(it) => Object::Cluster(Arc::new(message(Some(it), "cluster")?)),

@@ -24,6 +24,7 @@ const INSIDE: &[&str] = &[
     "/skep.v1.Standalone/",
     "/skep.v1.VolumeTransfer/",
     "/skep.v1.Volumes/",
+    "/skep.v2.NodeVolumes/",
 ];
 
 #[test]

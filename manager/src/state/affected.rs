@@ -40,6 +40,7 @@ impl State {
     pub fn concerned_since(&self, before: &Self) -> AffectedNodes {
         let mut nodes = BTreeSet::new();
         let few = self.settings_alike(before)
+            && self.volumes.concern_few(&before.volumes, &mut nodes)
             && self.nodes_concern_few(before, &mut nodes)
             && self.services_concern_few(before, &mut nodes)
             && self.networks_concern_few(before, &mut nodes)

@@ -249,6 +249,23 @@ impl State {
         }
     }
 
+    /// Records the events that the last change has caused for volumes.
+    pub(super) fn record_volume_events(&mut self, entry: &Entry) {
+        let events = std::mem::take(&mut self.volumes.events);
+        if self.journal.recording == Recording::Off {
+            return;
+        }
+        for event in events {
+            let note =
+                PendingEvent::new(EventKind::Volume, Action::Update, &event.name, &event.name);
+            let attributes = event.attributes.into_iter();
+            self.keep(
+                attributes.fold(note, |it, (name, value)| it.attr(name, value)),
+                entry,
+            );
+        }
+    }
+
     fn keep(&mut self, note: PendingEvent, entry: &Entry) {
         let revision = self.meta.index;
         let last = self.journal.kept.get_max().map(|(place, _)| *place);

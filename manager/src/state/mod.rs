@@ -18,12 +18,15 @@ mod files;
 mod files_tests;
 mod index;
 mod object;
+mod operation;
 mod patch;
 mod read;
 mod removals;
+pub(crate) mod slot_volumes;
 #[cfg(test)]
 mod tests;
 mod tokens;
+pub(crate) mod volumes;
 
 use std::net::Ipv4Addr;
 use std::sync::Arc;
@@ -52,9 +55,12 @@ pub use drills::DRILLS_KEPT;
 pub use endpoint::local_endpoint;
 pub use events::{EVENTS_AGE, EVENTS_BYTES, EVENTS_KEPT, EventPosition};
 pub use files::uses;
+pub(crate) use object::SnapshotObject;
 pub use object::{Meta, Object};
+pub use operation::{LogEntry, Operation};
 pub use patch::ServicePatch;
 pub use removals::REMOVALS_KEPT;
+pub use volumes::{CopyReport, VolumeOperation, VolumeUser};
 
 /// Maximum number of image names per worker, since every manager keeps them in memory.
 pub const MAX_IMAGE_NAMES: usize = 1000;
@@ -95,6 +101,7 @@ pub struct State {
     revisions: OrdMap<NetworkId, u64>,
     /// Dirty marks: objects changed since the planner last saw them, with the log index of the last change.
     marks: OrdMap<Mark, u64>,
+    volumes: volumes::VolumeTables,
     journal: events::Journal,
     index: Index,
 }

@@ -20,6 +20,7 @@ use skep_proto::task::{Slot, Task};
 use skep_proto::time::ClusterTime;
 use skep_proto::token::StoredToken;
 
+use super::volumes::{Volume, VolumeSettings};
 use super::{AppliedRequest, Mark, Restarts, State, TaskTimes};
 
 /// The state's metadata, apart from its tables.
@@ -86,8 +87,43 @@ pub enum Object {
     Event(Arc<Event>),
 }
 
+/// One object of a snapshot of any feature level.
+pub(crate) enum SnapshotObject {
+    Object(Object),
+    VolumeSettings(VolumeSettings),
+    Volume(String, Arc<Volume>),
+}
+
 impl State {
-    /// Returns all objects, in the order that `from_objects` requires.
+    /// Returns the whole state, in the order that `from_snapshot` requires.
+    pub(crate) fn snapshot_objects(&self) -> impl Iterator<Item = SnapshotObject> + '_ {
+        let settings = self.volume_settings().cloned();
+        let volumes = self.all_volumes();
+        self.objects()
+            .map(SnapshotObject::Object)
+            .chain(settings.map(SnapshotObject::VolumeSettings))
+            .chain(volumes.map(|(name, it)| SnapshotObject::Volume(name.clone(), it.clone())))
+    }
+
+    pub(crate) fn from_snapshot(objects: impl IntoIterator<Item = SnapshotObject>) -> Self {
+        let mut state = Self::default();
+        for object in objects {
+            match object {
+                SnapshotObject::Object(object) => state.load(object),
+                SnapshotObject::VolumeSettings(settings) => state.load_volume_settings(settings),
+                SnapshotObject::Volume(name, volume) => state.load_volume(&name, volume),
+            }
+        }
+        state
+    }
+
+    /// Returns the state as a manager would load it from a snapshot, with its indexes rebuilt.
+    #[must_use]
+    pub fn reloaded(&self) -> Self {
+        Self::from_snapshot(self.snapshot_objects())
+    }
+
+    /// Returns the objects of the feature levels up to 6, in the order that `from_objects` requires.
     pub fn objects(&self) -> impl Iterator<Item = Object> + '_ {
         std::iter::once(Object::Meta(self.meta))
             .chain(self.cluster.iter().cloned().map(Object::Cluster))

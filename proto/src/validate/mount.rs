@@ -110,7 +110,7 @@ pub(super) fn sticky_is_named(mounts: &[Mount]) -> Result<(), Invalid> {
         {
             let reason = format!(
                 "sticky needs a name that is the same for all tasks, but \"{name}\" is a template; use a fixed \
-                 name, or omit sticky"
+                 name, or --on-volume-loss wait instead of sticky"
             );
             return Err(invalid("--mount", reason));
         }

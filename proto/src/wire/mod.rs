@@ -25,6 +25,7 @@ mod spec;
 mod standalone;
 mod task;
 mod token;
+pub mod v2;
 mod view;
 
 #[cfg(test)]

@@ -195,9 +195,22 @@ fn reached_its_place(state: &State, task: &Task) -> bool {
     let Some(spec) = state.template(task.service, task.template) else {
         return false;
     };
+    let reason = &task.status.error;
     match task.status.state {
         TaskState::Running => task.desired == TaskState::Running,
+        // Only the user ends a wait for a lost copy, or for the choice of one.
+        TaskState::Pending
+            if !reason.contains("waiting for") && reason.contains("skep volume use") =>
+        {
+            true
+        }
+        TaskState::Pending if reason.contains("old copy of volume") => true,
         TaskState::Pending => state.nodes().all(|node| {
+            if reason.starts_with("waiting for")
+                && !reason.contains(&format!("{},", node.description.hostname))
+            {
+                return true;
+            }
             let free = node
                 .description
                 .resources

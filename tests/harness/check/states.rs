@@ -184,7 +184,13 @@ pub fn unfit_nodes_get_no_new_task(before: &State, after: &State) -> Check {
             continue;
         }
         let fit = after.node(id).is_some_and(|node| {
-            node.status.state == NodeState::Up && node.spec.availability == Availability::Active
+            // A paused node still takes the tasks whose data it has.
+            let spec = after.template(task.service, task.template);
+            let resumes = node.spec.availability == Availability::Pause
+                && after.records_volumes()
+                && spec.is_some_and(|it| !it.container.mounts.is_empty());
+            node.status.state == NodeState::Up
+                && (node.spec.availability == Availability::Active || resumes)
         });
         if !fit {
             return Err(format!("task {} was given to {id}", task.id));
@@ -243,7 +249,7 @@ pub fn replicas_agree(one: &State, other: &State) -> Check {
 /// # Errors
 /// Names the log index.
 pub fn indexes_follow_from_objects(state: &State) -> Check {
-    if State::from_objects(state.objects()) == *state {
+    if state.reloaded() == *state {
         return Ok(());
     }
     Err(format!(

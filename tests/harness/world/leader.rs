@@ -78,6 +78,8 @@ pub enum Kind {
     Plan,
     /// Workers' reports.
     Report,
+    /// What nodes say about their volumes.
+    Volumes,
     /// A command.
     Command(RequestId),
 }

@@ -1,7 +1,7 @@
 //! The work of a simulated leader, even a stale one: it serves users, plans, collects reports and sends assignments.
 
 use skep_manager::plan::{Ids, Scope, plan_within};
-use skep_manager::state::{ApplyError, Entry, Outcome};
+use skep_manager::state::{ApplyError, LogEntry, Outcome};
 use skep_proto::time::{ClusterTime, WallTime};
 
 use super::bug::{self, Bug};
@@ -73,6 +73,9 @@ impl World {
             && let Some(entry) = leader.gather(time)
         {
             self.propose(number, leader, entry, Kind::Report);
+        }
+        if self.has_space(number) {
+            self.track_volumes(number, leader);
         }
         self.plan(number, leader);
         for (node, assignment) in leader.dispatch(&state, now) {
@@ -165,9 +168,15 @@ impl World {
         manager.is_some_and(|it| it.has_space(self.now))
     }
 
-    fn propose(&mut self, number: u64, leader: &mut Leader, entry: Entry, kind: Kind) {
+    pub(super) fn propose(
+        &mut self,
+        number: u64,
+        leader: &mut Leader,
+        entry: impl Into<LogEntry>,
+        kind: Kind,
+    ) {
         if let Some(manager) = self.managers.get_mut(&number) {
-            let at = manager.write(Payload::Entry(entry.into()));
+            let at = manager.write(Payload::Entry(entry.into().into()));
             leader.wait_for(kind, at, self.now);
         }
     }

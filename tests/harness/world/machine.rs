@@ -209,6 +209,11 @@ impl Machine {
             .collect()
     }
 
+    /// A task of its assignment.
+    pub fn assigned(&self, id: TaskId) -> Option<&AssignedTask> {
+        self.assignment.as_ref()?.tasks.get(&id).map(AsRef::as_ref)
+    }
+
     /// Tasks that have a volume mounted.
     pub fn mounted(&self) -> BTreeSet<TaskId> {
         let held = self.held.iter().filter(|(_, held)| held.mounted);

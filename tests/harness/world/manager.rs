@@ -7,7 +7,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
-use skep_manager::state::{Entry, State};
+use skep_manager::state::{LogEntry, State};
 
 use super::clock::{Anchor, WallClock};
 use super::leader::Leader;
@@ -39,7 +39,7 @@ pub enum Payload {
     /// Nothing: the first of each leader.
     Blank,
     /// What is to be applied.
-    Entry(Arc<Entry>),
+    Entry(Arc<LogEntry>),
     /// Who takes part from here on.
     Members(Arc<Members>),
 }
@@ -313,7 +313,7 @@ impl Manager {
 
     /// Begins with what its snapshot holds.
     fn load(&mut self) {
-        self.state = State::from_objects(self.snapshot.state.objects());
+        self.state = self.snapshot.state.reloaded();
         (self.applied, self.commit) = (self.snapshot.records, self.snapshot.records);
     }
 
@@ -485,8 +485,8 @@ impl Manager {
 fn half(record: Record) -> Record {
     let what = match record.what {
         Payload::Entry(entry) => {
-            let mut entry = Entry::clone(&entry);
-            entry.changes.truncate(entry.changes.len() / 2);
+            let mut entry = LogEntry::clone(&entry);
+            entry.entry.changes.truncate(entry.entry.changes.len() / 2);
             Payload::Entry(Arc::new(entry))
         }
         Payload::Blank | Payload::Members(_) => Payload::Blank,

@@ -22,11 +22,12 @@ pub mod partial;
 pub mod rng;
 mod settled;
 mod user;
+mod volumes;
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::sync::Arc;
 
-use skep_manager::state::{Change, Entry, Outcome, State};
+use skep_manager::state::{Change, Entry, LogEntry, Outcome, State, VolumeOperation};
 use skep_proto::assignment::Assignment;
 use skep_proto::ids::NodeId;
 use skep_proto::service::UpdateState;
@@ -42,6 +43,7 @@ use machine::{Heartbeat, Machine};
 use manager::{Disk, Manager, Members, Payload, Record};
 use rng::Rng;
 use user::User;
+pub use volumes::VolumeSummary;
 
 /// Milliseconds of a tick.
 const TICK: u64 = 100;
@@ -135,6 +137,8 @@ struct World {
     mail: BTreeMap<(u64, u64), (Host, Host, InFlight)>,
     posted: u64,
     user: User,
+    /// `None` if services have no named volumes.
+    disks: Option<volumes::Disks>,
     summary: Summary,
     broken: Vec<InvariantViolation>,
     /// States up to this place of the log were checked; this is the last of them.
@@ -168,9 +172,26 @@ pub fn live_with_files(seed: u64, bug: Option<Bug>) -> Result<Summary, Vec<Invar
     world.live()
 }
 
+/// Lives one world in which most services have a local volume. Without `records`, managers infer where the data is, as
+/// below feature level 7.
+///
+/// # Errors
+/// As [`live`].
+pub fn live_with_volumes(
+    seed: u64,
+    records: bool,
+) -> Result<VolumeSummary, Vec<InvariantViolation>> {
+    let mut world = World::new(seed, None);
+    (world.user.volumes, world.disks) = (true, Some(volumes::Disks::default()));
+    let enable = records.then_some(VolumeOperation::Enable(None).into());
+    world.begin_with_entry(LogEntry::new(Entry::default(), Vec::from_iter(enable)));
+    world.live()?;
+    Ok(world.disks.map(|it| it.summary).unwrap_or_default())
+}
+
 impl World {
-    fn live(mut self) -> Result<Summary, Vec<InvariantViolation>> {
-        let world = &mut self;
+    fn live(&mut self) -> Result<Summary, Vec<InvariantViolation>> {
+        let world = self;
         for _ in 0..FAULTS {
             world.suffer();
             world.tick();
@@ -227,6 +248,7 @@ impl World {
             mail: BTreeMap::new(),
             posted: 0,
             user: User::default(),
+            disks: None,
             summary: Summary::default(),
             broken: Vec::new(),
             checked: 0,
@@ -242,10 +264,14 @@ impl World {
 
     /// Puts an entry into all logs, before anything else happens.
     fn begin_with(&mut self, changes: Vec<Change>) {
-        let entry = Arc::new(Entry {
+        self.begin_with_entry(LogEntry::from(Entry {
             changes,
             ..Entry::default()
-        });
+        }));
+    }
+
+    fn begin_with_entry(&mut self, entry: LogEntry) {
+        let entry = Arc::new(entry);
         for manager in self.managers.values_mut() {
             manager.write(Payload::Entry(entry.clone()));
             manager.sync(Disk::Prompt);
@@ -269,6 +295,7 @@ impl World {
         self.retire();
         self.follow();
         self.run_machines();
+        self.use_disks();
     }
 
     fn state(&self, number: u64) -> State {
@@ -288,13 +315,16 @@ impl World {
         let manager = self.managers.get_mut(&number)?;
         let before = manager.state.clone();
         let bug = self.bug.filter(|bug| *bug != Bug::UnknownTaskPanics);
-        let outcome = bug::apply(bug, number, &mut manager.state, place as u64, entry);
+        let outcome = match bug {
+            Some(_) => bug::apply(bug, number, &mut manager.state, place as u64, &entry.entry),
+            None => manager.state.apply_log_entry(place as u64, entry),
+        };
         let after = manager.state.clone();
         if place > self.checked {
             self.checked = place;
             self.summary.entries += 1;
             self.summary.checked += 1;
-            self.check_states(&before, &after);
+            self.check_states(&before, &after, entry);
             self.newest = after;
         } else if place == self.checked {
             let agree = check::replicas_agree(&self.newest, &after);
@@ -303,7 +333,7 @@ impl World {
         Some((place, outcome))
     }
 
-    fn check_states(&mut self, before: &State, after: &State) {
+    fn check_states(&mut self, before: &State, after: &State, entry: &LogEntry) {
         let newest = |state: &State| state.files().map(|file| file.newest()).sum::<u64>();
         self.summary.rotations += newest(after).saturating_sub(newest(before).max(2));
         if after.tasks().count() > before.tasks().count() {
@@ -317,7 +347,14 @@ impl World {
         self.note(6, check::unfit_nodes_get_no_new_task(before, after));
         self.note(7, check::a_removed_service_leaves_nothing(after));
         self.note(13, check::acknowledged_is_kept(after, &self.user.certain()));
-        self.note(14, check::updates_keep_what_they_promise(before, after));
+        let chosen = self
+            .disks
+            .as_mut()
+            .is_some_and(|it| it.observe(before, after, entry));
+        // A user's choice of another copy stops tasks, whatever an update has promised.
+        if !chosen {
+            self.note(14, check::updates_keep_what_they_promise(before, after));
+        }
         self.count_updates(before, after);
     }
 
@@ -360,7 +397,7 @@ impl World {
             manager.keep_snapshot(|| !sending);
             if load {
                 let agree = check::indexes_follow_from_objects(&manager.state);
-                manager.state = State::from_objects(manager.state.objects());
+                manager.state = manager.state.reloaded();
                 self.note(11, agree);
             }
         }
@@ -376,7 +413,7 @@ impl World {
             if let Some(record) = self.rng.pick(&self.log)
                 && let Payload::Entry(entry) = &record.what
             {
-                changes.extend(self.rng.pick(&entry.changes).cloned());
+                changes.extend(self.rng.pick(&entry.entry.changes).cloned());
             }
         }
         let entry = Entry {

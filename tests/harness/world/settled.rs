@@ -94,7 +94,11 @@ impl World {
                 check::acknowledged_is_kept(&state, &self.user.confirmed),
             ),
         ];
-        named(checks).collect()
+        let losses = self
+            .disks
+            .as_ref()
+            .map_or(Ok(()), |it| it.losses_have_events(&state));
+        named(checks).chain(named([(20, losses)])).collect()
     }
 }
 

@@ -4,10 +4,11 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
+use skep_manager::plan::volumes::{Choice, choose};
 use skep_manager::plan::{
     Author, aborted, new_network, paused, promoted, resumed, revised, rolled_back, with_canary,
 };
-use skep_manager::state::{Answer, ApplyError, Change, Entry, State};
+use skep_manager::state::{Answer, ApplyError, Change, Entry, LogEntry, State};
 use skep_proto::constraint::{Constraint, Key};
 use skep_proto::file::{FileId, Rotation};
 use skep_proto::ids::{NetworkId, NodeId, RequestId};
@@ -20,8 +21,8 @@ use skep_proto::spec::{
 };
 use skep_proto::time::{ClusterTime, WallTime};
 
-use super::files;
 use super::rng::Rng;
+use super::{files, volumes};
 use crate::builders::{self, MIB};
 
 /// What a user asks for.
@@ -59,6 +60,8 @@ pub enum Command {
     Rotate(FileId, Rotation),
     /// `node rm` of a node that is down
     RemoveNode(NodeId),
+    /// `volume use`
+    UseVolume(Choice),
 }
 
 impl Command {
@@ -85,6 +88,8 @@ impl Command {
 pub struct User {
     /// It uses secrets and configs.
     pub files: bool,
+    /// It uses named volumes.
+    pub volumes: bool,
     /// Asked and not answered.
     pub asked: Option<PendingCommand>,
     /// Confirmed changes: the mode of each service by name, `None` for one that was removed.
@@ -118,6 +123,10 @@ impl User {
             Command::Create(service) if self.files => {
                 Command::Create(with_files(service, state, rng))
             }
+            Command::Create(service) if self.volumes => {
+                Command::Create(volumes::give(&service, rng))
+            }
+            Command::Network(..) if self.volumes => Command::UseVolume(volumes::choice(rng)),
             other => other,
         };
         self.asked = Some(PendingCommand {
@@ -369,8 +378,20 @@ pub fn entry(
     pending: &PendingCommand,
     state: &State,
     (time, wall): (ClusterTime, WallTime),
-) -> Option<Entry> {
+) -> Option<LogEntry> {
+    let mut entry = LogEntry::from(Entry {
+        time,
+        wall,
+        request: Some(pending.request),
+        by: "user@host".into(),
+        atomic: true,
+        ..Entry::default()
+    });
     let (change, response) = match &pending.command {
+        Command::UseVolume(choice) => {
+            entry.operations.push(choose(state, choice).ok()?.into());
+            return Some(entry);
+        }
         Command::Create(service) => {
             let response = Answer::Service(service.id);
             (Change::PutService(service.clone()), response)
@@ -429,16 +450,8 @@ pub fn entry(
             (Change::DeleteNetwork { network, version }, Answer::Done)
         }
     };
-    Some(Entry {
-        time,
-        wall,
-        request: Some(pending.request),
-        answer: response,
-        looked: None,
-        by: "user@host".into(),
-        atomic: true,
-        changes: vec![change],
-    })
+    (entry.entry.changes, entry.entry.answer) = (vec![change], response);
+    Some(entry)
 }
 
 /// A node with another spec.

@@ -4,6 +4,7 @@
 //! ROOT/NAME/volume.json   what it was made with
 //! ROOT/NAME/_data         its content, or where what it stands for is mounted while it is used
 //! ROOT/NAME/move.json     its part in a move between nodes, if any; move.STAGE.ID.PEER on a full disk
+//! ROOT/NAME/uses.json     when each slot of a service last started on it
 //! ROOT/NAME/users/TASK    a file for each task that uses it
 //! ```
 //!
@@ -13,6 +14,7 @@
 //! finished or taken back. This module
 //! never removes content that was not asked to be removed, save that of a nameless volume, which goes with its task.
 
+mod copies;
 mod directories;
 mod driver;
 mod error;
@@ -64,6 +66,7 @@ struct Inner {
     stopped: Mutex<BTreeSet<String>>,
     /// The exec root with the Docker Engine API's sockets, whose directories tasks mount like volumes.
     api_root: OnceLock<PathBuf>,
+    membership: Mutex<Option<copies::Membership>>,
 }
 
 /// A volume, as listed and inspected.
@@ -148,6 +151,7 @@ impl Volumes {
             locks: Mutex::default(),
             stopped: Mutex::default(),
             api_root: OnceLock::new(),
+            membership: Mutex::default(),
         }));
         for place in volumes.places()? {
             // A missing user file must not delete an anonymous volume: its task does that when it is released.
@@ -335,6 +339,8 @@ impl Volumes {
         place.use_by(&task, request.task_name)?;
         if let Some(mounted) = BackingMount::of(&record.options) {
             mounted.mount(&name, &place.content())?;
+        } else if wanted.name.is_some() {
+            self.note_use(&place, request.task);
         }
         let filled = self.fill(&place, &mut record, request)?;
         if let Some(subpath) = &wanted.subpath {

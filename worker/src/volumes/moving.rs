@@ -178,7 +178,7 @@ impl VolumeDir {
     }
 
     /// Removes the marker. The overridden file goes first, so that it never counts again.
-    fn unmark(&self) -> Result<(), VolumeError> {
+    pub(super) fn unmark(&self) -> Result<(), VolumeError> {
         let named = self.named_marker()?.map(|(path, _)| path);
         for path in [self.root.join(FILE)].into_iter().chain(named) {
             match fs::remove_file(&path) {

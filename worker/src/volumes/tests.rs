@@ -2,6 +2,7 @@
 
 mod copies;
 mod locking;
+mod ownership;
 mod records;
 mod unmounting;
 

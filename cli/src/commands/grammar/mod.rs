@@ -1,5 +1,6 @@
 //! The command-line grammar, with Docker's names. Only parses; makes no decisions.
 
+pub(crate) mod additions;
 mod quick;
 pub mod shell;
 pub mod short;
@@ -11,6 +12,7 @@ use clap::{Args, Parser, Subcommand};
 use super::container::args::ContainerCommand;
 use super::image::args::ImageCommand;
 use super::system::args::SystemCommand;
+pub use additions::command;
 use short::ShortForm;
 
 /// A Swarm-style container scheduler in one binary.
@@ -74,7 +76,7 @@ pub enum Command {
     /// Manage configs.
     #[command(subcommand)]
     Config(super::file::args::FileCommand),
-    /// Manage the volumes on this node, and move volumes between nodes.
+    /// Manage the volumes on this node, and their copies in the cluster.
     #[command(subcommand)]
     Volume(super::volume::args::VolumeCommand),
     /// Manage images.

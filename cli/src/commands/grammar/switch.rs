@@ -6,20 +6,33 @@ use clap::Parser;
 use clap::error::{ContextKind, ContextValue, ErrorKind};
 
 use super::Cli;
+use super::additions::{self, Invocation};
 
-/// Parses `words`, starting with the program name.
+/// Parses `words`, starting with the program name, without the commands and flags that [`Cli`] cannot hold.
 ///
 /// # Errors
 /// Returns clap's usage error, or the requested help.
-pub fn read(mut words: Vec<OsString>) -> Result<Cli, clap::Error> {
+pub fn read(words: Vec<OsString>) -> Result<Cli, clap::Error> {
+    read_with(words, |words| Cli::try_parse_from(words))
+}
+
+/// Like [`read`], for all commands and flags.
+pub(crate) fn read_all(words: Vec<OsString>) -> Result<Invocation, clap::Error> {
+    read_with(words, additions::parse)
+}
+
+fn read_with<T: From<Cli>>(
+    mut words: Vec<OsString>,
+    parse: fn(&[OsString]) -> Result<T, clap::Error>,
+) -> Result<T, clap::Error> {
     if let Some(cli) = super::quick::read(&words) {
-        return Ok(cli);
+        return Ok(cli.into());
     }
     if let Some(at) = image_import(&words) {
         words.insert(at, "image".into());
     }
     loop {
-        let error = match Cli::try_parse_from(&words) {
+        let error = match parse(&words) {
             Ok(cli) => return Ok(cli),
             Err(error) => error,
         };
@@ -86,7 +99,7 @@ fn short(error: &clap::Error, words: &[OsString]) -> Option<usize> {
     // Other words may look the same, such as `-e=1`. The rejected one ends the shortest prefix that fails to parse.
     let mut places = (0..words.len()).filter(|at| is_short(&words[*at]));
     places.find(|at| {
-        let read = Cli::try_parse_from(&words[..=*at]);
+        let read = additions::parse(&words[..=*at]);
         read.is_err_and(|error| names_the_sign(&error))
     })
 }

@@ -15,7 +15,7 @@ use tonic::{Code, Response};
 use crate::commands::client::{Client, request, with_retries};
 use crate::commands::node_lookup;
 use crate::commands::swarm::args::DrainArgs;
-use crate::commands::volume::moves;
+use crate::commands::volume::{cluster, moves};
 use crate::output;
 
 /// The exit code on timeout, as of timeout(1). The drain continues.
@@ -35,6 +35,7 @@ pub(super) async fn run(client: &Client, args: DrainArgs) -> anyhow::Result<Exit
         true => to_move(client, &reference).await?,
         false => Slots::new(),
     };
+    let warnings = cluster::drain_warnings(client, &reference).await;
     let message = v1::DrainNodeRequest {
         request: request(),
         reference: reference.clone(),
@@ -45,6 +46,7 @@ pub(super) async fn run(client: &Client, args: DrainArgs) -> anyhow::Result<Exit
         async move { control.drain_node(message).await }
     })
     .await?;
+    warnings.iter().for_each(|it| output::notice(it));
     if !args.wait {
         output::line(&args.node)?;
         return Ok(ExitCode::SUCCESS);

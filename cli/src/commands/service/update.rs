@@ -75,6 +75,9 @@ async fn update(client: &Client, args: UpdateArgs) -> anyhow::Result<ExitCode> {
     for feature in new.required_features() {
         require_feature(feature, level)?;
     }
+    for (option, _) in skep_proto::option::changed(&new.labels, Some(&old.spec.labels)) {
+        option.feature.require(level).map_err(anyhow::Error::msg)?;
+    }
     if args.replicas.is_some() && new.autoscale.is_some() {
         refuse_autoscaled(&old.spec)?;
     }

@@ -78,6 +78,28 @@ pub struct MoveArgs {
     pub cancel: bool,
 }
 
+/// Choose which copy of a volume its services use, or start them with an empty one.
+///
+/// Tasks that run on another copy are replaced. No copy is removed.
+#[derive(Args, Debug)]
+#[command(
+    after_help = "Examples:\n  skep volume use shop_rows --node node-2\n  skep volume use shop_rows --empty"
+)]
+pub(crate) struct UseArgs {
+    /// Volume name.
+    #[arg(value_name = "VOLUME")]
+    pub(crate) name: String,
+    /// The node that has the copy, or gets the empty volume.
+    #[arg(long, value_name = "NODE", required_unless_present = "empty")]
+    pub(crate) node: Option<String>,
+    /// Only for this service or slot; needed if the volume's users have separate copies.
+    #[arg(long, value_name = "SERVICE[.SLOT]")]
+    pub(crate) service: Option<String>,
+    /// Start with an empty volume. A copy on that node is renamed.
+    #[arg(long)]
+    pub(crate) empty: bool,
+}
+
 /// Arguments of `skep volume create`.
 #[derive(Args, Debug)]
 pub struct CreateArgs {

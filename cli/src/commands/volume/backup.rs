@@ -72,6 +72,7 @@ pub(super) async fn restore(client: &Client, args: RestoreArgs) -> anyhow::Resul
             response.skipped_attributes
         ));
     }
+    super::cluster::advise_after_restore(client, &args.name).await;
     output::line(&args.name)?;
     Ok(ExitCode::SUCCESS)
 }

@@ -118,6 +118,10 @@ async fn build_plan(
     if let Some(feature) = features.next() {
         crate::client::require_cluster_feature(session.client, feature).await?;
     }
+    let mut labels = desired.services.iter().map(|it| &it.spec.labels);
+    if let Some(labels) = labels.find(|it| skep_proto::option::changed(it, None).next().is_some()) {
+        crate::client::require_options(session.client, labels, None).await?;
+    }
     let mut plan = plan(desired, &present)?;
     let changing = plan.changing();
     for step in plan.files.iter_mut().filter(|step| step.present) {

@@ -90,7 +90,9 @@ fn known(map: &Map, shape: &'static MapSchema, path: &str) -> Result<(), Compose
         applies.chain(shape.ignored.iter().copied())
     };
     for (key, entry) in map {
-        if !key.starts_with("x-") && !names().any(|name| name == key) {
+        // Other tools own the other extensions, but a misplaced one of skep's would be silently without effect.
+        let is_foreign = key.starts_with("x-") && key != "x-skep" && !path.contains("x-skep");
+        if !is_foreign && !names().any(|name| name == key) {
             let place = if path.is_empty() {
                 String::new()
             } else {

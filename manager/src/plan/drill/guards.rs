@@ -12,7 +12,7 @@ use skep_proto::task::{Task, TaskState};
 use super::{AffectedService, DrillImpact, DrillPlanner, Voters, has_container, is_up, name, runs};
 use crate::plan::drain::unschedulable_after_drain;
 use crate::plan::restart::tries_again;
-use crate::plan::service_summary;
+use crate::plan::{service_summary, stateful, volumes};
 use crate::state::State;
 
 /// Why the fault of a drill that has started must not happen after all.
@@ -121,7 +121,14 @@ impl DrillPlanner<'_> {
         }
         if self.options.kind.cuts() {
             let left = unschedulable_after_drain(self.state, self.seen, self.now, drilled.node);
-            found.extend(left.into_iter().take(3).map(|(task, why)| {
+            // These need no other node: they wait for this one.
+            let outlasts =
+                |task: &Task| stateful::lost_after(self.state, task) > Some(self.options.lasts);
+            let waiting = self.state.tasks_on(drilled.node).filter(|it| runs(it));
+            let waiting = waiting.filter(|it| outlasts(it) || volumes::waits_for(self.state, it));
+            let waiting: BTreeSet<String> = waiting.map(|it| self.task_name(it)).collect();
+            let left = left.into_iter().filter(|(task, _)| !waiting.contains(task));
+            found.extend(left.take(3).map(|(task, why)| {
                 format!("{task} could not be rescheduled: {why}; add capacity for it first")
             }));
         }

@@ -11,6 +11,7 @@ use skep_proto::time::WallTime;
 
 use crate::plan::filter::{self, Unfit};
 use crate::plan::orchestrate::{Claim, claim};
+use crate::plan::volumes::{self, Placement};
 use crate::state::{Change, Entry, State};
 
 /// Whether a node takes `task` now, or will once the tasks that are stopping have ended.
@@ -25,13 +26,31 @@ pub(super) fn frees_up(state: &State, service: &Service, task: &Task) -> bool {
             .flat_map(|it| state.tasks_of(it.id));
         return tasks.any(|it| it.node.is_some_and(|id| !state.is_down(id)));
     }
-    let nodes: Vec<&Arc<Node>> = match task.slot {
-        Slot::Node(home) => state.node(home).into_iter().collect(),
-        Slot::Replica(_) => state.nodes().collect(),
+    let placement = volumes::place(state, task, None, state.time());
+    let nodes: Vec<&Arc<Node>> = match (&placement, task.slot) {
+        (Some(Placement::Node(_)), _) => return true,
+        (Some(Placement::Wait(wait)), _) if wait.until.is_some() => return true,
+        (Some(Placement::Wait(wait)), _) => wait
+            .node
+            .and_then(|id| state.node(id))
+            .into_iter()
+            .collect(),
+        (_, Slot::Node(home)) => state.node(home).into_iter().collect(),
+        (_, Slot::Replica(_)) => state.nodes().collect(),
+    };
+    let has_data = matches!(placement, Some(Placement::Wait(_)))
+        && volumes::has_record(state, service, task.slot);
+    let unfit = |state: &State, node: &Node| {
+        let filters = if has_data {
+            filter::unfit_with_data
+        } else {
+            filter::unfit
+        };
+        filters(state, service, spec, node).or_else(|| volumes::unfit(state, task, node))
     };
     let mut full = Vec::new();
     for node in nodes {
-        match filter::unfit(state, service, spec, node) {
+        match unfit(state, node) {
             None => return true,
             Some(
                 Unfit::Cpu
@@ -57,8 +76,7 @@ pub(super) fn frees_up(state: &State, service: &Service, task: &Task) -> bool {
     };
     let mut later = state.draft();
     later.apply(state.applied().saturating_add(1), &entry);
-    full.iter()
-        .any(|node| filter::unfit(&later, service, spec, node).is_none())
+    full.iter().any(|node| unfit(&later, node).is_none())
 }
 
 /// Services whose update goes on and does not wait for a node itself.

@@ -14,8 +14,9 @@ use skep_proto::volume_move::{MovePhase, VolumeMove};
 
 use super::{all, host};
 use crate::plan::filter::{self, Unfit};
-use crate::plan::slot_volumes::{self, SlotVolume};
+use crate::plan::volumes;
 use crate::state::State;
+use crate::state::slot_volumes::{self, SlotVolume};
 
 /// Whether a node reports a volume, which may be an old copy.
 pub(super) fn lists(node: &Node, name: &String) -> bool {
@@ -35,10 +36,16 @@ pub(in crate::plan) fn holds(state: &State, node: &Node, name: &String) -> bool 
 
 /// Returns the nodes that have a volume, without those that only have an old copy.
 pub fn holders<'a>(state: &'a State, name: &String) -> Vec<&'a Arc<Node>> {
-    state
+    let is_outdated = |node: NodeId| {
+        state
+            .volume(name)
+            .and_then(|it| it.copies.get(&node))
+            .is_some_and(|it| it.outdated)
+    };
+    let holders = state
         .nodes()
-        .filter(|node| holds(state, node, name))
-        .collect()
+        .filter(|node| holds(state, node, name) && !is_outdated(node.id));
+    holders.collect()
 }
 
 fn moves_any(record: &VolumeMove, volumes: &[SlotVolume]) -> bool {
@@ -62,15 +69,22 @@ pub(in crate::plan) fn data_node<'a>(
     task: &Task,
     volumes: &[SlotVolume],
 ) -> Option<&'a Arc<Node>> {
-    let mut node = task.node?;
-    for record in all(state).iter().filter(|it| it.phase == MovePhase::Done) {
-        if record.from == node && task.created <= record.since && moves_any(record, volumes) {
-            node = record.to;
-        }
-    }
-    let node = state.node(node)?;
+    let node = state.node(slot_volumes::moved_to(state, task, volumes)?)?;
     let has = volumes.iter().any(|it| holds(state, node, &it.name));
     has.then_some(node)
+}
+
+/// Returns the node that has the data of a task's slot: by the records, or without them by the slot's last task.
+pub(super) fn slot_node<'a>(
+    state: &'a State,
+    task: &Task,
+    volumes: &[SlotVolume],
+) -> Option<&'a Node> {
+    if state.records_volumes() && volumes.iter().any(|it| it.portable) {
+        return volumes::node_of(state, state.service(task.service)?, task.slot);
+    }
+    let last = slot_volumes::last_placed(state, task.service, task.slot)?;
+    data_node(state, last, volumes).map(|it| &**it)
 }
 
 /// The scheduler filter: a node takes no task that mounts a volume which is arriving, sealed or an old copy there.
@@ -110,7 +124,7 @@ pub(super) fn awaited<'a>(state: &'a State, task: &Task) -> Option<(&'a VolumeMo
     let moves = || all(state).iter().filter(|it| moves_any(it, &volumes));
     moves().next()?;
     let last = slot_volumes::last_placed(state, task.service, task.slot);
-    let known = last.and_then(|it| data_node(state, it, &volumes));
+    let known = slot_node(state, task, &volumes);
     let concerns = |record: &&VolumeMove| match known {
         Some(node) => record.from == node.id,
         None => {
@@ -125,7 +139,7 @@ pub(super) fn awaited<'a>(state: &'a State, task: &Task) -> Option<(&'a VolumeMo
         };
     }
     let Some((last, node)) = last.zip(known) else {
-        let lost = moves().rfind(|it| is_lost(state, it, &volumes))?;
+        let lost = moves().rfind(|it| !state.records_volumes() && is_lost(state, it, &volumes))?;
         return Some((lost, Awaited::Recovery));
     };
     let spec = state.template(task.service, task.template)?;
@@ -207,6 +221,10 @@ pub(in crate::plan) fn place(
             )),
         ),
         Awaited::Node(node) => {
+            // The records give the same node, and better advice.
+            if state.records_volumes() && volumes::waits_for(state, task) {
+                return None;
+            }
             let unfit = filter::unfit(state, service, spec, node)
                 .or_else(|| filter::unfit_for_task(state, task, node));
             let Some(unfit) = unfit else {
@@ -248,6 +266,9 @@ pub(super) fn claims<'a>(state: &'a State, node: &Node) -> Vec<Claim<'a>> {
             let last = slot_volumes::last_run(state, service.id, slot);
             let elsewhere = |it: &Arc<Task>| !it.status.state.ended() && it.node != Some(node.id);
             let here = match last.and_then(|it| data_node(state, it, &volumes)) {
+                _ if state.records_volumes() && volumes.iter().all(|it| it.portable) => {
+                    volumes::node_of(state, service, slot).is_some_and(|it| it.id == node.id)
+                }
                 Some(holder) => holder.id == node.id,
                 None if last.is_some_and(elsewhere) => false,
                 None => volumes

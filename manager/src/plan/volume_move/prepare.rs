@@ -11,11 +11,11 @@ use skep_proto::task::{Slot, Task, TaskState};
 use skep_proto::time::ClusterTime;
 use skep_proto::volume_move::{MovePhase, VolumeMove};
 
-use super::placement::{claims, data_node, holds, is_old_copy};
+use super::placement::{claims, holds, is_old_copy, slot_node};
 use super::{all, edited, host, uses};
 use crate::plan::attempt;
 use crate::plan::filter::{self, Unfit};
-use crate::plan::slot_volumes::{self, SlotVolume};
+use crate::state::slot_volumes::{self, SlotVolume};
 use crate::state::{Change, State};
 
 /// Maximum number of volume names in all records, which share one log entry.
@@ -42,9 +42,7 @@ pub struct MoveRequest<'a> {
 fn residents<'a>(state: &'a State, node: &'a Node) -> impl Iterator<Item = &'a Arc<Task>> {
     let returning = state.pending().filter(move |task| {
         let volumes = slot_volumes::of_task(state, task, Some(node));
-        let last = slot_volumes::last_placed(state, task.service, task.slot);
-        let holder = last.and_then(|it| data_node(state, it, &volumes));
-        holder.is_some_and(|it| it.id == node.id)
+        slot_node(state, task, &volumes).is_some_and(|it| it.id == node.id)
     });
     let tasks = state.tasks_on(node.id).chain(returning);
     tasks.filter(|it| it.desired <= TaskState::Running && !it.status.state.ended())
@@ -61,11 +59,44 @@ fn users(state: &State, node: &Node) -> Vec<(Slot, Vec<SlotVolume>)> {
 /// Returns a local volume of a node that a replicated service needs, also a stopped one. A volume that cannot move comes
 /// first, so that the drain is refused before it stops anything.
 pub fn next_to_drain(state: &State, node: &Node, shared: &[String]) -> Option<String> {
+    let next = to_drain(state, node, shared)
+        .into_iter()
+        .min_by_key(|it| it.portable);
+    next.map(|it| it.name)
+}
+
+/// Returns a volume of a node that a drain has to move and cannot, with the reason.
+pub(crate) fn drain_obstacle(
+    state: &State,
+    request: MoveRequest<'_>,
+    now: ClusterTime,
+) -> Option<(String, String)> {
+    let mut checked = BTreeSet::new();
+    for volume in to_drain(state, request.from, request.shared) {
+        if checked.contains(&volume.name) {
+            continue;
+        }
+        match prepare(
+            state,
+            MoveRequest {
+                name: &volume.name,
+                ..request
+            },
+            now,
+        ) {
+            Ok(record) => checked.extend(record.volumes),
+            Err(reason) => return Some((volume.name, reason)),
+        }
+    }
+    None
+}
+
+fn to_drain(state: &State, node: &Node, shared: &[String]) -> Vec<SlotVolume> {
     let users = users(state, node).into_iter();
     let replicated = users.filter(|(slot, _)| matches!(slot, Slot::Replica(_)));
     let volumes = replicated.flat_map(|(_, volumes)| volumes);
     let local = volumes.filter(|it| holds(state, node, &it.name) && !shared.contains(&it.name));
-    local.min_by_key(|it| it.portable).map(|it| it.name)
+    local.collect()
 }
 
 /// Returns the volumes that must move with `name`, and the shared ones that the same tasks mount.
@@ -246,6 +277,11 @@ pub(super) fn obstacle(state: &State, record: &VolumeMove) -> Option<String> {
         .iter()
         .find(|it| to.description.volumes.contains(it))
     {
+        if let Some((user, _)) = state.volume(name).and_then(|it| it.users_on(to.id).next()) {
+            return Some(format!(
+                "node {target} has a volume named {name}, which is the current copy of {user}"
+            ));
+        }
         let what = if is_old_copy(state, to, name) {
             "an old copy of"
         } else {

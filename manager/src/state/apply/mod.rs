@@ -21,13 +21,22 @@ use skep_proto::service::Service;
 use skep_proto::time::ClusterTime;
 
 use super::{
-    AppliedRequest, ApplyError, Change, Dropped, Entry, MAX_IMAGE_NAMES, Mark, Outcome,
-    REQUESTS_KEPT, State,
+    AppliedRequest, ApplyError, Change, Dropped, Entry, LogEntry, MAX_IMAGE_NAMES, Mark, Operation,
+    Outcome, REQUESTS_KEPT, State,
 };
 
 impl State {
     /// Applies the log entry at `index`. Replicas that apply the same log reach the same state.
     pub fn apply(&mut self, index: u64, entry: &Entry) -> Outcome {
+        self.apply_with(index, entry, &[])
+    }
+
+    /// Like [`State::apply`], for an entry of any feature level.
+    pub fn apply_log_entry(&mut self, index: u64, entry: &LogEntry) -> Outcome {
+        self.apply_with(index, &entry.entry, &entry.operations)
+    }
+
+    fn apply_with(&mut self, index: u64, entry: &Entry, operations: &[Operation]) -> Outcome {
         self.meta.index = self.meta.index.max(index);
         self.meta.time = self.meta.time.max(entry.time);
         self.forget_requests();
@@ -41,8 +50,9 @@ impl State {
         self.note_looked(entry.looked);
         // While a clone exists, each write copies a path through its table. A rejected change writes nothing, so a
         // single change needs no rollback copy.
-        let before = (entry.atomic && entry.changes.len() > 1).then(|| self.clone());
-        let dropped = self.apply_all(entry);
+        let count = entry.changes.len().saturating_add(operations.len());
+        let before = (entry.atomic && count > 1).then(|| self.clone());
+        let dropped = self.apply_all(entry, operations);
         if entry.atomic && !dropped.is_empty() {
             if let Some(before) = before {
                 *self = before;
@@ -66,7 +76,7 @@ impl State {
         }
     }
 
-    fn apply_all(&mut self, entry: &Entry) -> Vec<Dropped> {
+    fn apply_all(&mut self, entry: &Entry, operations: &[Operation]) -> Vec<Dropped> {
         let mut dropped = Vec::new();
         for (position, change) in entry.changes.iter().enumerate() {
             let before = self.witness(change);
@@ -78,6 +88,14 @@ impl State {
             } else if let Some(before) = before {
                 self.record(before, entry);
             }
+            self.record_volume_events(entry);
+        }
+        for (position, operation) in operations.iter().enumerate() {
+            if let Err(reason) = self.apply_operation(operation) {
+                let position = position.saturating_add(entry.changes.len());
+                dropped.push(Dropped { position, reason });
+            }
+            self.record_volume_events(entry);
         }
         dropped
     }
@@ -92,6 +110,7 @@ impl State {
         self.meta.index = self.meta.index.max(index);
         self.meta.time = self.meta.time.max(time);
         let done = self.apply_one(change);
+        self.volumes.events.clear();
         if done.is_err() {
             self.mark_subject(change);
         }
@@ -148,7 +167,9 @@ impl State {
         check_version(|| "the cluster".into(), cluster.version, current)?;
         let mut cluster = Cluster::clone(cluster);
         cluster.version = self.meta.index;
-        self.cluster = Some(Arc::new(cluster));
+        if let Some(old) = self.cluster.replace(Arc::new(cluster)) {
+            self.track_cluster(&old);
+        }
         self.mark(Mark::Cluster);
         Ok(())
     }

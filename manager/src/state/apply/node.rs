@@ -74,7 +74,12 @@ impl State {
                 }
             }
         }
+        let lists_others =
+            old.is_none_or(|old| old.description.volumes != node.description.volumes);
         self.index_node(id, Some(Arc::new(node)));
+        if lists_others {
+            self.track_volume_list(id);
+        }
         self.mark(Mark::Node(id));
         if !same {
             self.touch_networks_of(id);
@@ -93,6 +98,7 @@ impl State {
             self.touch_all_networks();
         }
         self.end_containers_of(id);
+        self.track_node_removal(id);
         self.index_gateway(id, None);
         self.index_node(id, None);
         let failed = self.failures.keys().filter(|(_, node)| *node == id);

@@ -209,6 +209,7 @@ impl State {
             });
         }
         self.index_service(id, None);
+        self.forget_lost_users();
         let failed: Vec<_> = self
             .failures
             .keys()

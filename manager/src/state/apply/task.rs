@@ -39,7 +39,7 @@ impl State {
             .node
             .filter(|_| old.as_ref().is_none_or(|old| old.node.is_none()))
         {
-            self.check_space(node, &spec)?;
+            self.check_space(task, node, &spec)?;
         }
         if old.is_none() && task.start_at.is_some() {
             self.note_restart(task);
@@ -103,8 +103,9 @@ impl State {
         })
     }
 
-    /// Checks that the node is up, is active and has enough free resources for the task.
-    fn check_space(&self, id: NodeId, spec: &TaskSpec) -> Result<(), ApplyError> {
+    /// Checks that the node is up, is active and has enough free resources for the task. A paused node still takes the
+    /// tasks whose data it has.
+    fn check_space(&self, task: &Task, id: NodeId, spec: &TaskSpec) -> Result<(), ApplyError> {
         let refuses = |reason| Err(ApplyError::NodeRefuses { node: id, reason });
         let Some(node) = self.nodes.get(&id) else {
             return refuses("it does not exist");
@@ -112,7 +113,8 @@ impl State {
         if node.status.state != NodeState::Up {
             return refuses("it is not up");
         }
-        if node.spec.availability != Availability::Active {
+        let resumes = node.spec.availability == Availability::Pause && self.has_data_for(task, id);
+        if node.spec.availability != Availability::Active && !resumes {
             return refuses("it is not active");
         }
         let free = node.description.resources.less(self.load_of(id).reserved);
@@ -145,6 +147,16 @@ impl State {
         task.desired = desired;
         self.replace_task(Some(&old), task);
         Ok(())
+    }
+
+    /// Stops a task that should run, unless it has ended.
+    pub(in crate::state) fn shut_down(&mut self, id: TaskId) {
+        let live = |it: &&Arc<Task>| it.desired <= TaskState::Running && !it.status.state.ended();
+        if let Some(old) = self.task(id).filter(live).cloned() {
+            let mut task = Task::clone(&old);
+            task.desired = TaskState::Shutdown;
+            self.replace_task(Some(&old), task);
+        }
     }
 
     pub(super) fn replaced(&mut self, id: TaskId, revision: u64) -> Result<(), ApplyError> {
@@ -304,7 +316,8 @@ impl State {
                 self.touch(at.network);
             }
         }
-        self.index_task(task.id, Some((task, times)));
+        self.index_task(task.id, Some((task.clone(), times)));
+        self.track_volumes(old, &task);
     }
 
     /// Bumps the revision of the networks on which the task's endpoint changed.

@@ -261,6 +261,7 @@ const EXTENSION: MapSchema = MapSchema {
         ("autoscale", Map(&AUTOSCALE)),
         ("lost_after", Value),
         ("on_partition", Value),
+        (skep_proto::option::ON_VOLUME_LOSS.key, Value),
     ],
     ignored: &[],
 };

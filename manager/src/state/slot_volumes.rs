@@ -8,21 +8,23 @@ use skep_proto::expand::{self, TemplateContext, TemplateInputs};
 use skep_proto::ids::{NodeId, ServiceId, TaskId};
 use skep_proto::node::Node;
 use skep_proto::service::Service;
-use skep_proto::spec::{ContainerSpec, Mount, MountSource, TaskSpec};
+use skep_proto::spec::{ContainerSpec, Mode, Mount, MountSource, TaskSpec};
 use skep_proto::task::{Slot, Task, TaskState};
 
-use crate::state::State;
+use skep_proto::volume_move::MovePhase;
+
+use super::State;
 
 /// A named volume that may have its data on the node of its task.
 #[derive(Clone, Debug)]
-pub(super) struct SlotVolume {
+pub(crate) struct SlotVolume {
     /// Its name, with templates expanded.
-    pub(super) name: String,
-    pub(super) writable: bool,
+    pub(crate) name: String,
+    pub(crate) writable: bool,
     /// The next task of the slot uses the same name, on any node.
-    pub(super) portable: bool,
+    pub(crate) portable: bool,
     /// No other slot of the service uses the name. Replicas that share one each have the volume of their node.
-    pub(super) exclusive: bool,
+    pub(crate) exclusive: bool,
 }
 
 fn name_in(mount: &Mount) -> Option<&String> {
@@ -33,7 +35,7 @@ fn name_in(mount: &Mount) -> Option<&String> {
 }
 
 /// Returns the names as they are written in a spec, also those of read-only mounts.
-pub(super) fn written_names(spec: &TaskSpec) -> impl Iterator<Item = &String> {
+pub(crate) fn written_names(spec: &TaskSpec) -> impl Iterator<Item = &String> {
     spec.container.mounts.iter().filter_map(name_in)
 }
 
@@ -112,7 +114,7 @@ impl Subject<'_> {
 }
 
 /// Returns the volumes that a task mounts, or would mount, on a node.
-pub(super) fn of_task(state: &State, task: &Task, node: Option<&Node>) -> Vec<SlotVolume> {
+pub(crate) fn of_task(state: &State, task: &Task, node: Option<&Node>) -> Vec<SlotVolume> {
     let found = state
         .service(task.service)
         .zip(state.template(task.service, task.template));
@@ -128,7 +130,7 @@ pub(super) fn of_task(state: &State, task: &Task, node: Option<&Node>) -> Vec<Sl
 }
 
 /// Returns the volumes that the next task of a slot would mount on a node.
-pub(super) fn of_slot(service: &Service, slot: Slot, node: &Node) -> Vec<SlotVolume> {
+pub(crate) fn of_slot(service: &Service, slot: Slot, node: &Node) -> Vec<SlotVolume> {
     let subject = Subject {
         service,
         template: service.template,
@@ -138,8 +140,77 @@ pub(super) fn of_slot(service: &Service, slot: Slot, node: &Node) -> Vec<SlotVol
     subject.volumes(Some(node), TaskId::new(0))
 }
 
+/// Returns the volumes of a slot that managers keep a record of, each once. A name with a node or task template binds no slot.
+pub(crate) fn owned(
+    service: &Service,
+    (template, spec): (u64, &TaskSpec),
+    slot: Slot,
+) -> Vec<SlotVolume> {
+    let subject = Subject {
+        service,
+        template,
+        spec,
+        slot,
+    };
+    let mut volumes = subject.volumes(None, TaskId::new(0));
+    volumes.retain(|it| it.portable);
+    volumes.sort_by(|a, b| (&a.name, b.writable).cmp(&(&b.name, a.writable)));
+    volumes.dedup_by(|a, b| a.name == b.name);
+    let single_job = matches!(service.spec.mode, Mode::ReplicatedJob { total: 0 | 1, .. });
+    for volume in &mut volumes {
+        volume.exclusive = (volume.exclusive || single_job) && matches!(slot, Slot::Replica(_));
+    }
+    volumes
+}
+
+/// Like [`owned`], for a task.
+pub(crate) fn owned_by_task(state: &State, task: &Task) -> Vec<SlotVolume> {
+    let found = state
+        .service(task.service)
+        .zip(state.template(task.service, task.template));
+    found.map_or_else(Vec::new, |(service, spec)| {
+        owned(service, (task.template, spec), task.slot)
+    })
+}
+
+/// Returns the node to which moves have taken the volumes that a placed task used, or else its own.
+pub(crate) fn moved_to(state: &State, task: &Task, volumes: &[SlotVolume]) -> Option<NodeId> {
+    let mut node = task.node?;
+    for record in state.cluster().into_iter().flat_map(|it| &it.volume_moves) {
+        let follows =
+            record.phase == MovePhase::Done && record.from == node && task.created <= record.since;
+        if follows && volumes.iter().any(|it| record.has(&it.name)) {
+            node = record.to;
+        }
+    }
+    Some(node)
+}
+
+/// Replaces the templates in the volume names of `job` as for the first slot of `service`, whose volumes it is to mount.
+pub(crate) fn name_as_in(service: &Service, job: &mut TaskSpec) {
+    let subject = Subject {
+        service,
+        template: service.template,
+        spec: &service.spec.task,
+        slot: Slot::Replica(1),
+    };
+    for mount in &mut job.container.mounts {
+        let of_service =
+            name_in(mount).is_some_and(|it| it.contains(".Service") && !it.contains(".Node"));
+        let name = of_service
+            .then(|| subject.expand(mount, None, TaskId::new(0)))
+            .flatten();
+        if let Some(name) =
+            name.filter(|it| subject.expand(mount, None, TaskId::new(1)).as_ref() == Some(it))
+            && let MountSource::Volume(volume) = &mut mount.source
+        {
+            volume.name = Some(name);
+        }
+    }
+}
+
 /// Returns the slots above the replica count for which a node may have a volume, judging by the numbers in its names.
-pub(super) fn scaled_down(service: &Service, node: &Node) -> BTreeSet<u32> {
+pub(crate) fn scaled_down(service: &Service, node: &Node) -> BTreeSet<u32> {
     let [first, second] = [1, 2].map(|slot| of_slot(service, Slot::Replica(slot), node));
     let mut slots = BTreeSet::new();
     for (first, second) in first.iter().zip(&second) {
@@ -167,12 +238,12 @@ fn has_run(state: &State, task: &Task) -> bool {
 }
 
 /// Returns the task of a slot that last ran, or else the one that was last placed.
-pub(super) fn last_placed(state: &State, service: ServiceId, slot: Slot) -> Option<&Arc<Task>> {
+pub(crate) fn last_placed(state: &State, service: ServiceId, slot: Slot) -> Option<&Arc<Task>> {
     let placed = state.tasks_in(service, slot).filter(|it| it.node.is_some());
     placed.max_by_key(|it| (has_run(state, it), it.created, it.id))
 }
 
 /// Returns the task of a slot that last ran.
-pub(super) fn last_run(state: &State, service: ServiceId, slot: Slot) -> Option<&Arc<Task>> {
+pub(crate) fn last_run(state: &State, service: ServiceId, slot: Slot) -> Option<&Arc<Task>> {
     last_placed(state, service, slot).filter(|it| has_run(state, it))
 }

@@ -1,0 +1,244 @@
+//! The `skep volume` commands for the copies on all nodes, and what other commands say about those.
+
+use std::process::ExitCode;
+
+use serde::Serialize;
+use skep_proto::message;
+use skep_proto::time::WallTime;
+use skep_proto::wire::v1;
+use skep_proto::wire::v2::{self, CopyStatus, VolumeLoss};
+use tonic::{Code, Response};
+
+use super::args::{RmArgs, UseArgs};
+use crate::args::objects::ListArgs;
+use crate::commands::client::{Client, is_not_found, request, with_retries};
+use crate::commands::node_lookup;
+use crate::commands::objects::for_each;
+use crate::commands::rows::{ago, time};
+use crate::output::{self, Column};
+
+/// A copy of a volume in a list.
+#[derive(Serialize, Debug)]
+struct CopyRow {
+    name: String,
+    node: String,
+    node_down: bool,
+    /// `current`, `outdated`, `unused`, `shared`, `lost` or `new`.
+    status: String,
+    /// As SERVICE.SLOT.
+    users: Vec<String>,
+    /// Whether a task is assigned to it.
+    in_use: bool,
+    /// When a task last started or stopped on it, in RFC 3339; empty if none has.
+    last_use: String,
+}
+
+impl CopyRow {
+    fn of(copy: v2::VolumeCopy) -> Self {
+        let status = copy
+            .status()
+            .as_str_name()
+            .trim_start_matches("COPY_STATUS_");
+        Self {
+            status: status.to_lowercase(),
+            name: copy.name,
+            node: copy.node,
+            node_down: copy.node_down,
+            users: copy.users.into_iter().map(|it| it.name).collect(),
+            in_use: copy.in_use,
+            last_use: copy
+                .last_use_ms
+                .map(WallTime::from_unix_millis)
+                .map(time)
+                .unwrap_or_default(),
+        }
+    }
+}
+
+const COLUMNS: &[Column<CopyRow>] = &[
+    ("VOLUME NAME", |row, _| row.name.clone()),
+    ("NODE", |row, _| {
+        format!("{}{}", row.node, if row.node_down { " (down)" } else { "" })
+    }),
+    ("STATUS", |row, _| row.status.clone()),
+    ("USED BY", |row, _| row.users.join(", ")),
+    ("LAST USE", |row, _| {
+        match (row.in_use, row.last_use.as_str()) {
+            (true, _) => "in use".to_owned(),
+            (false, "") => String::new(),
+            (false, at) => ago(at),
+        }
+    }),
+];
+
+async fn list(
+    client: &Client,
+    name: &str,
+    node: &str,
+) -> Result<Response<v2::ListCopiesResponse>, tonic::Status> {
+    let message = message!(v2::ListCopiesRequest {
+        name: name.to_owned(),
+        node: node.to_owned(),
+    });
+    client.cluster_volumes().list_copies(message).await
+}
+
+/// Lists copies for a notice. A cluster that records none, a worker and a token without that right give none.
+async fn known(client: &Client, name: &str, node: &str) -> v2::ListCopiesResponse {
+    list(client, name, node)
+        .await
+        .map(Response::into_inner)
+        .unwrap_or_default()
+}
+
+pub(in crate::commands) async fn ls(client: &Client, args: ListArgs) -> anyhow::Result<ExitCode> {
+    let response = with_retries(|| list(client, "", "")).await?;
+    let rows: Vec<CopyRow> = response.copies.into_iter().map(CopyRow::of).collect();
+    output::named(&rows, COLUMNS, |row| &row.name, &args)?;
+    Ok(ExitCode::SUCCESS)
+}
+
+pub(in crate::commands) async fn use_copy(
+    client: &Client,
+    args: UseArgs,
+) -> anyhow::Result<ExitCode> {
+    let node = match &args.node {
+        Some(node) => node_lookup::reference(client, node).await?,
+        None => String::new(),
+    };
+    let message = message!(v2::UseCopyRequest {
+        request: request(),
+        name: args.name.clone(),
+        node,
+        service: args.service.unwrap_or_default(),
+        empty: args.empty,
+    });
+    let response = with_retries(|| {
+        let (mut volumes, message) = (client.cluster_volumes(), message.clone());
+        async move { volumes.use_copy(message).await }
+    })
+    .await?;
+    let users = match response.users.as_slice() {
+        [] => "the next service that mounts it".to_owned(),
+        users => users.join(", "),
+    };
+    let what = if args.empty {
+        "A new volume"
+    } else {
+        "The copy"
+    };
+    output::notice(&format!(
+        "{what} on {} is now current for {users}.",
+        response.node
+    ));
+    output::line(&args.name)?;
+    Ok(ExitCode::SUCCESS)
+}
+
+pub(in crate::commands) async fn rm(
+    client: &Client,
+    args: RmArgs,
+    node: &str,
+) -> anyhow::Result<ExitCode> {
+    // With --force, an unknown node must not pass for a missing volume.
+    let node = &node_lookup::reference(client, node).await?;
+    node_lookup::get(client, node).await?;
+    for_each(&args.volumes, |name| async move {
+        let message = message!(v2::RemoveCopyRequest {
+            name: name.clone(),
+            node: node.clone(),
+        });
+        let removed = with_retries(|| {
+            let (mut volumes, message) = (client.cluster_volumes(), message.clone());
+            async move { volumes.remove_copy(message).await }
+        });
+        match removed.await {
+            Err(error) if args.force && is_not_found(&error) => Ok(()),
+            removed => removed.and_then(|_| Ok(output::line(&name)?)),
+        }
+    })
+    .await
+}
+
+/// Returns the current copies on a node: the volume, the host name, a slot that uses it and what becomes of that.
+async fn users_on(client: &Client, node: &str) -> Vec<(String, String, String, VolumeLoss)> {
+    let copies = known(client, "", node).await.copies.into_iter();
+    let copies = copies.filter(|it| it.status() == CopyStatus::Current);
+    let users = copies.flat_map(|copy| {
+        let users = copy
+            .users
+            .into_iter()
+            .filter(|it| it.on_loss() != VolumeLoss::Unspecified);
+        users.map(move |it| {
+            (
+                copy.name.clone(),
+                copy.node.clone(),
+                it.name.clone(),
+                it.on_loss(),
+            )
+        })
+    });
+    users.collect()
+}
+
+/// Returns the warnings for a drain of a node.
+pub(in crate::commands) async fn drain_warnings(client: &Client, node: &str) -> Vec<String> {
+    let users = users_on(client, node).await.into_iter();
+    let warnings = users.map(|(volume, node, user, on_loss)| {
+        let effect = match on_loss {
+            VolumeLoss::Empty => "starts on another node without that data",
+            _ => "waits until the node is active again",
+        };
+        format!("Warning: volume {volume} stays on {node}, and {user} {effect}. To take it along: skep node drain --move-volumes {node}")
+    });
+    warnings.collect()
+}
+
+/// Returns the warnings for the removal of a node, or `None` if the cluster does not record its volumes.
+pub(in crate::commands) async fn removal_warnings(
+    client: &Client,
+    node: &str,
+) -> Option<Vec<String>> {
+    if list(client, "", node)
+        .await
+        .is_err_and(|it| matches!(it.code(), Code::Unimplemented | Code::FailedPrecondition))
+    {
+        return None;
+    }
+    let warnings = users_on(client, node).await.into_iter().map(|(volume, node, user, on_loss)| {
+        let effect = match on_loss {
+            VolumeLoss::Empty => "starts on another node with an empty volume".to_owned(),
+            _ => format!(
+                "waits until you choose another copy with: skep volume use {volume} --service {user} --node NODE, or \
+                 an empty volume with: skep volume use {volume} --service {user} --empty"
+            ),
+        };
+        format!("Warning: the current copy of volume {volume} was on {node}, and stays on that machine. {user} {effect}")
+    });
+    Some(warnings.collect())
+}
+
+/// Says how to make a volume that was just restored on this node the current one, if it is not.
+pub(super) async fn advise_after_restore(client: &Client, name: &str) {
+    let Ok(status) = client.local.clone().status(v1::StatusRequest {}).await else {
+        return;
+    };
+    let (role, host) = (status.get_ref().role(), &status.get_ref().hostname);
+    let advice = format!("to use this one: skep volume use {name} --node {host}");
+    if role == v1::Role::Worker {
+        output::notice(&format!(
+            "A service that has used another copy of this volume keeps that one; on a manager, {advice}"
+        ));
+    } else if role == v1::Role::Manager {
+        let copies = known(client, name, "").await.copies;
+        if let Some(copy) = copies
+            .iter()
+            .find(|it| it.node != *host && !it.users.is_empty())
+        {
+            output::notice(&format!(
+                "Warning: services keep using, or waiting for, the copy on {}; {advice}",
+                copy.node
+            ));
+        }
+    }
+}

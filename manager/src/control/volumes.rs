@@ -1,0 +1,168 @@
+//! The `ClusterVolumes` gRPC service: lists the copies of volumes, and carries out users' decisions about them.
+
+mod list;
+mod upkeep;
+
+use skep_proto::ids::{NodeId, RequestId};
+use skep_proto::level::ClusterFeature;
+use skep_proto::wire::v2::cluster_volumes_server::ClusterVolumes;
+use skep_proto::wire::{self, v2};
+use skep_proto::{message, validate};
+use tonic::{Request, Response, Status};
+
+use super::{Control, errors, resolve, retry_on_conflict};
+use crate::plan::volume_move;
+use crate::plan::volumes::{self, Choice};
+use crate::state::{Answer, Change, State, VolumeOperation};
+
+type RpcResult<T> = Result<Response<T>, Status>;
+
+#[tonic::async_trait]
+impl ClusterVolumes for Control {
+    async fn list_copies(
+        &self,
+        request: Request<v2::ListCopiesRequest>,
+    ) -> RpcResult<v2::ListCopiesResponse> {
+        let state = self.read_volumes().await?;
+        let node = optional_node(&state, &request.get_ref().node)?;
+        Ok(Response::new(list::copies(
+            &state,
+            &request.get_ref().name,
+            node,
+        )))
+    }
+
+    async fn use_copy(
+        &self,
+        request: Request<v2::UseCopyRequest>,
+    ) -> RpcResult<v2::UseCopyResponse> {
+        retry_on_conflict(|| self.choose_copy(request.get_ref()))
+            .await
+            .map(Response::new)
+    }
+
+    async fn remove_copy(
+        &self,
+        request: Request<v2::RemoveCopyRequest>,
+    ) -> RpcResult<v2::RemoveCopyResponse> {
+        let (state, message) = (self.read_volumes().await?, request.into_inner());
+        let (name, node) = (message.name, resolve::node(&state, &message.node)?);
+        check_name(&name)?;
+        let host = &node.description.hostname;
+        let users = state
+            .volume(&name)
+            .filter(|it| it.usable(node.id).is_some_and(|it| !it.shared));
+        let mut users = users.into_iter().flat_map(|it| it.users_on(node.id));
+        if let Some((user, _)) =
+            users.find(|(user, _)| volumes::on_loss(&state, user, &name).is_some())
+        {
+            return Err(Status::failed_precondition(format!(
+                "cannot remove volume {name} on node {host}: it is the current copy of {user}; remove that service, \
+                 or give it another copy with: skep volume use"
+            )));
+        }
+        drop(users);
+        let message = message!(v2::NodeCopyRequest { name });
+        upkeep::in_time(async { self.node_volumes(node.id).await?.delete_copy(message).await })
+            .await?;
+        Ok(Response::new(v2::RemoveCopyResponse::default()))
+    }
+
+    async fn set_volume_loss(
+        &self,
+        request: Request<v2::SetVolumeLossRequest>,
+    ) -> RpcResult<v2::SetVolumeLossResponse> {
+        let (state, message) = (self.read_volumes().await?, request.into_inner());
+        let on_loss = v2::VolumeLoss::try_from(message.on_loss);
+        let on_loss = on_loss.map_err(|_| {
+            Status::invalid_argument("on_loss: this release does not know the value")
+        })?;
+        let (id, response) = (
+            request_id(&message.request)?,
+            Answer::Cluster(self.cluster(&state)?.id),
+        );
+        let operation = VolumeOperation::SetOnLoss(on_loss.into());
+        self.commit_with(id, response, Vec::new(), vec![operation.into()])
+            .await?;
+        Ok(Response::new(v2::SetVolumeLossResponse::default()))
+    }
+}
+
+fn request_id(bytes: &[u8]) -> Result<RequestId, Status> {
+    wire::request_id(bytes).map_err(|error| errors::malformed(&error))
+}
+
+fn check_name(name: &str) -> Result<(), Status> {
+    validate::volume_name("VOLUME", name).map_err(|error| errors::invalid(&error))
+}
+
+fn optional_node(state: &State, reference: &str) -> Result<Option<NodeId>, Status> {
+    let node = (!reference.is_empty()).then(|| resolve::node(state, reference));
+    Ok(node.transpose()?.map(|it| it.id))
+}
+
+impl Control {
+    /// Reads a state that has the records of volumes.
+    async fn read_volumes(&self) -> Result<State, Status> {
+        let state = self.read().await?;
+        let level = self.cluster(&state)?.feature_level;
+        ClusterFeature::VolumeOwnership
+            .require(level)
+            .map_err(Status::failed_precondition)?;
+        if !state.records_volumes() {
+            return Err(Status::unavailable(
+                "the cluster is about to record its volumes; try again",
+            ));
+        }
+        Ok(state)
+    }
+
+    async fn choose_copy(
+        &self,
+        message: &v2::UseCopyRequest,
+    ) -> Result<v2::UseCopyResponse, Status> {
+        let (state, id, name) = (
+            self.read_volumes().await?,
+            request_id(&message.request)?,
+            &message.name,
+        );
+        if let Some(Answer::Node(node)) = state.answered(id).map(|it| &it.answer) {
+            return Ok(chosen(&state, name, *node));
+        }
+        check_name(name)?;
+        let choice = Choice {
+            name: name.clone(),
+            node: optional_node(&state, &message.node)?,
+            service: message.service.clone(),
+            empty: message.empty,
+        };
+        let refusal =
+            |reason| Status::failed_precondition(format!("cannot use volume {name}: {reason}"));
+        let operation = volumes::choose(&state, &choice).map_err(refusal)?;
+        let VolumeOperation::Use { node, .. } = operation else {
+            return Err(Status::internal("a choice has become another operation"));
+        };
+        let mut changes: Vec<Change> = Vec::new();
+        let copy = state.volume(name).and_then(|it| it.copies.get(&node));
+        if copy.is_some_and(|it| it.closed) {
+            let message = message!(v2::NodeCopyRequest { name: name.clone() });
+            upkeep::in_time(async { self.node_volumes(node).await?.reopen_copy(message).await })
+                .await?;
+            changes.extend(volume_move::forget_old_copy(&state, node, name));
+        }
+        self.commit_with(id, Answer::Node(node), changes, vec![operation.into()])
+            .await?;
+        Ok(chosen(&self.store.stale(), name, node))
+    }
+}
+
+fn chosen(state: &State, name: &str, node: NodeId) -> v2::UseCopyResponse {
+    let users = state
+        .volume(name)
+        .into_iter()
+        .flat_map(|it| it.users_on(node));
+    message!(v2::UseCopyResponse {
+        node: state.host(node),
+        users: users.map(|(user, _)| user.to_string()).collect(),
+    })
+}

@@ -1,0 +1,97 @@
+//! Builds the list of the copies of volumes. Pure.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use skep_proto::ids::NodeId;
+use skep_proto::message;
+use skep_proto::time::WallTime;
+use skep_proto::wire::v2::CopyStatus;
+use skep_proto::wire::{WireId, v2};
+
+use crate::plan::volumes;
+use crate::state::volumes::{Presence, Volume};
+use crate::state::{State, VolumeUser};
+
+/// Lists the copies of one volume, or of all if `name` is empty, on one node or on all.
+pub(super) fn copies(state: &State, name: &str, node: Option<NodeId>) -> v2::ListCopiesResponse {
+    let is_asked = |it: &str| name.is_empty() || it == name;
+    let mut copies = Vec::new();
+    for (name, record) in state.all_volumes().filter(|it| is_asked(it.0)) {
+        let mut users: BTreeMap<NodeId, BTreeSet<&VolumeUser>> = BTreeMap::new();
+        let placed = record
+            .mounts
+            .iter()
+            .filter(|((user, _), _)| !record.users.contains_key(user));
+        for (user, binding) in placed
+            .map(|((user, _), it)| (user, &it.binding))
+            .chain(&record.users)
+        {
+            users.entry(binding.node).or_default().insert(user);
+        }
+        users.extend(
+            record
+                .copies
+                .keys()
+                .filter(|it| !users.contains_key(it))
+                .map(|it| (*it, BTreeSet::new()))
+                .collect::<Vec<_>>(),
+        );
+        let asked = users
+            .into_iter()
+            .filter(|(at, _)| node.is_none_or(|it| it == *at));
+        copies.extend(asked.map(|(at, users)| copy(state, (name, record), at, &users)));
+    }
+    copies.sort_by(|a, b| (&a.name, &a.node).cmp(&(&b.name, &b.node)));
+    let waiting =
+        volumes::waiting(state)
+            .filter(|it| is_asked(&it.1))
+            .map(|(task, volume, reason)| {
+                let service = state.service(task.service).map_or("", |it| &it.spec.name);
+                let name = VolumeUser::new(service, task.slot).to_string();
+                message!(v2::WaitingTask {
+                    name,
+                    volume,
+                    reason
+                })
+            });
+    let on_loss = state.volume_settings().and_then(|it| it.on_loss);
+    message!(v2::ListCopiesResponse {
+        copies,
+        waiting: waiting.collect(),
+        on_loss: v2::VolumeLoss::from(on_loss).into(),
+    })
+}
+
+fn copy(
+    state: &State,
+    (name, record): (&str, &Volume),
+    node: NodeId,
+    users: &BTreeSet<&VolumeUser>,
+) -> v2::VolumeCopy {
+    let copy = record.copies.get(&node);
+    let is_bound = record.users_on(node).next().is_some();
+    let status = match copy {
+        None => CopyStatus::Lost,
+        Some(it) if it.shared => CopyStatus::Shared,
+        Some(it) if it.outdated => CopyStatus::Outdated,
+        Some(it) if it.presence == Presence::Expected || it.set_aside.is_some() => CopyStatus::New,
+        Some(_) if is_bound || !users.is_empty() => CopyStatus::Current,
+        Some(_) => CopyStatus::Unused,
+    };
+    let users = users.iter().map(|user| {
+        message!(v2::VolumeUser {
+            name: user.to_string(),
+            on_loss: v2::VolumeLoss::from(volumes::on_loss(state, user, name)).into(),
+        })
+    });
+    message!(v2::VolumeCopy {
+        name: name.to_owned(),
+        node: state.host(node),
+        node_id: node.to_bytes(),
+        status: status.into(),
+        users: users.collect(),
+        last_use_ms: copy.and_then(|it| it.last_use).map(WallTime::unix_millis),
+        in_use: record.mounts_on(node).next().is_some(),
+        node_down: state.is_down(node),
+    })
+}

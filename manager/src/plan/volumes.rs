@@ -1,0 +1,149 @@
+//! Keeps tasks with their local volumes, by the records in the state. Pure.
+//!
+//! `home` finds the node with a slot's data, `placement` decides what a pending task does about it, `changes` checks a
+//! new spec against it, `choice` carries out a user's decision, and `upkeep` lists what the leader has to ask of nodes.
+
+mod changes;
+mod choice;
+mod home;
+mod placement;
+mod upkeep;
+
+use skep_proto::drill::ALLOW_EMPTY_VOLUMES;
+use skep_proto::option::VolumeLoss;
+use skep_proto::service::Service;
+use skep_proto::spec::{MountSource, TaskSpec};
+use skep_proto::task::{Slot, Task};
+use skep_proto::time::ClusterTime;
+
+use crate::state::slot_volumes::{self, SlotVolume};
+use crate::state::{State, VolumeUser};
+
+pub use changes::check_update;
+pub(crate) use changes::{left_behind, obstacle, warnings};
+pub use choice::{Choice, choose};
+pub(super) use home::{has_record, node_of};
+pub(super) use placement::{Placement, Wait, place, unfit};
+pub(crate) use placement::{waiting, waits_for};
+pub use upkeep::{Request, requests};
+
+/// A slot with a task spec, and the volumes that it mounts.
+struct Subject<'a> {
+    state: &'a State,
+    service: &'a Service,
+    spec: &'a TaskSpec,
+    user: VolumeUser,
+    volumes: Vec<SlotVolume>,
+    /// What nodes said about the content of a copy before this time is out of date.
+    since: ClusterTime,
+}
+
+/// What happens to a task whose node is lost, and who said so.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+enum Policy {
+    Wait,
+    /// It follows from another setting.
+    ImpliedEmpty,
+    /// The service declares that its data is disposable.
+    Empty,
+}
+
+impl<'a> Subject<'a> {
+    /// Returns `None` if no record applies to the slot.
+    fn new(state: &'a State, service: &'a Service, template: u64, slot: Slot) -> Option<Self> {
+        if !(state.records_volumes() && matches!(slot, Slot::Replica(_))) {
+            return None;
+        }
+        let spec = service.templates.get(&template)?;
+        let volumes = slot_volumes::owned(service, (template, spec), slot);
+        (!volumes.is_empty()).then(|| Self {
+            state,
+            service,
+            spec,
+            user: VolumeUser::new(&service.spec.name, slot),
+            volumes,
+            since: ClusterTime::ZERO,
+        })
+    }
+
+    /// For the next task of a slot.
+    fn of_slot(state: &'a State, service: &'a Service, slot: Slot) -> Option<Self> {
+        Self::new(state, service, service.template, slot)
+    }
+
+    fn of_task(state: &'a State, task: &Task) -> Option<Self> {
+        let subject = Self::new(
+            state,
+            state.service(task.service)?,
+            task.template,
+            task.slot,
+        )?;
+        Some(Self {
+            since: task.created,
+            ..subject
+        })
+    }
+
+    /// Returns the service whose update waits for this job.
+    fn parent(&self) -> Option<&'a Service> {
+        self.state.updated_after(self.service).map(|it| &**it)
+    }
+
+    fn is_sticky(&self) -> bool {
+        let mut mounts = self.spec.container.mounts.iter();
+        mounts.any(|it| matches!(&it.source, MountSource::Volume(volume) if volume.sticky))
+    }
+
+    fn policy(&self) -> Policy {
+        let spec = &self.service.spec;
+        let allows_empty = spec
+            .labels
+            .get(ALLOW_EMPTY_VOLUMES)
+            .is_some_and(|it| it == "true");
+        let has_own_data = |volume: &SlotVolume| {
+            let recorded = self
+                .state
+                .volume(&volume.name)
+                .and_then(|it| it.users.get(&self.user));
+            volume.exclusive || recorded.is_some_and(|it| it.exclusive)
+        };
+        let of_cluster = self.state.volume_settings().and_then(|it| it.on_loss);
+        match (VolumeLoss::of(&spec.labels), of_cluster) {
+            // A migration on an empty volume would let the update go on.
+            _ if self.parent().is_some() => Policy::Wait,
+            (Some(VolumeLoss::Empty), _) => Policy::Empty,
+            (Some(_), _) => Policy::Wait,
+            _ if self.is_sticky() => Policy::Wait,
+            _ if spec.lost_after.is_some() || allows_empty => Policy::ImpliedEmpty,
+            (_, Some(VolumeLoss::Empty)) => Policy::ImpliedEmpty,
+            (_, None) if !self.volumes.iter().any(has_own_data) => Policy::ImpliedEmpty,
+            _ => Policy::Wait,
+        }
+    }
+
+    /// Returns the start of the `volume use` command for this slot's copy of a volume.
+    fn use_command(&self, name: &str) -> String {
+        let users = self
+            .state
+            .volume(name)
+            .into_iter()
+            .flat_map(|it| it.users.values());
+        let mut nodes = users.map(|it| it.node);
+        let first = nodes.next();
+        if nodes.all(|it| Some(it) == first) {
+            format!("skep volume use {name}")
+        } else {
+            format!("skep volume use {name} --service {}", self.user)
+        }
+    }
+}
+
+/// Returns what happens to a user when the node of this volume is lost, or `None` if it does not mount it any more.
+pub(crate) fn on_loss(state: &State, user: &VolumeUser, name: &str) -> Option<VolumeLoss> {
+    let subject = Subject::of_slot(state, state.service_named(&user.service)?, user.slot)?;
+    subject.volumes.iter().find(|it| it.name == name)?;
+    Some(match subject.policy() {
+        Policy::Wait => VolumeLoss::Wait,
+        Policy::ImpliedEmpty | Policy::Empty => VolumeLoss::Empty,
+    })
+}

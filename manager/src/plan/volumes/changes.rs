@@ -1,0 +1,202 @@
+//! Checks a new spec of a service against the nodes that have its data. Pure.
+
+use std::collections::BTreeSet;
+
+use skep_proto::node::Node;
+use skep_proto::option::ON_VOLUME_LOSS;
+use skep_proto::service::Service;
+use skep_proto::spec::{Mode, TaskSpec};
+use skep_proto::task::{Slot, Task, TaskState, TaskStatus};
+use skep_proto::time::WallTime;
+
+use super::home::Home;
+use super::placement::{is_live, split};
+use super::{Policy, Subject};
+use crate::plan::filter::{self, Unfit};
+use crate::state::slot_volumes;
+use crate::state::volumes::{Presence, is_pinned};
+use crate::state::{Change, Entry, State, VolumeUser};
+
+/// Warnings of one kind for one service.
+const MAX_WARNINGS: usize = 3;
+/// Slots that are examined for warnings, which replicas mostly share.
+const MAX_SLOTS: u32 = 100;
+
+/// Returns the slots that have or will have a task. A service that is scaled to 0 keeps the data of its first.
+fn slots(service: &Service, limit: u32) -> impl Iterator<Item = Slot> {
+    let count = match service.spec.mode {
+        _ if slot_volumes::written_names(&service.spec.task)
+            .next()
+            .is_none() =>
+        {
+            0
+        }
+        Mode::Replicated { replicas } => replicas.max(1),
+        Mode::ReplicatedJob { .. } => 1,
+        Mode::Global | Mode::GlobalJob => 0,
+    };
+    (1..=count.min(limit)).map(Slot::Replica)
+}
+
+/// Checks that the tasks of `new`, a revision of `old`, can run on the nodes that have their data.
+///
+/// # Errors
+/// Fails with the reason and the remedy.
+pub fn check_update(state: &State, old: &Service, new: &Service) -> Result<(), String> {
+    if old.spec.same_tasks(&new.spec) {
+        return Ok(());
+    }
+    let found = slots(new, u32::MAX).find_map(|slot| obstacle(state, new, slot, &old.spec.task));
+    found.map_or(Ok(()), Err)
+}
+
+/// Returns why a task with the spec of `service` could not follow one with the spec `old` on the node with its data.
+pub(crate) fn obstacle(
+    state: &State,
+    service: &Service,
+    slot: Slot,
+    old: &TaskSpec,
+) -> Option<String> {
+    let subject =
+        Subject::of_slot(state, service, slot).filter(|it| it.policy() != Policy::Empty)?;
+    let at = match subject.home() {
+        Home::Own(at) => at,
+        Home::Split(one, other) => {
+            return Some(format!("{}: {}", subject.user, split(&one, &other).text()));
+        }
+        _ => return None,
+    };
+    let node = at.node;
+    // The policy has decided already what becomes of the data on such a node.
+    if state.is_down(node.id)
+        || node.spec.availability.drains()
+        || filter::unsuitable(old, node).is_some()
+    {
+        return None;
+    }
+    let mut tasks = state.tasks_in(service.id, slot);
+    let runs_there = tasks.any(|it| it.node == Some(node.id) && is_live(it));
+    let unfit = if runs_there {
+        subject.lasting_unfit(node)?
+    } else {
+        filter::unsuitable(subject.spec, node)?
+    };
+    let (volume, host) = (&at.volume, &node.description.hostname);
+    Some(format!(
+        "{} cannot run on {host}, which has its volume {volume}: {}; move the volume first: skep volume move {volume} \
+         --from {host} --to NODE (if the constraints exclude that node, scale the service to 0 for the move)",
+        subject.user,
+        unfit.text()
+    ))
+}
+
+impl Subject<'_> {
+    /// Returns why a node refuses this slot's next task even after its predecessor and all stopping tasks have ended.
+    fn lasting_unfit(&self, node: &Node) -> Option<Unfit> {
+        let lasting = |state: &State| {
+            let mut all = filter::all_unfit(state, self.service, self.spec, node).into_iter();
+            all.find(|it| {
+                use Unfit::{DiskFault, NetworkFault, NotActive, NotUp, VolumeMoving};
+                !matches!(
+                    it,
+                    NotUp | NotActive | NetworkFault | DiskFault | VolumeMoving(_)
+                )
+            })
+        };
+        lasting(self.state)?;
+        let ends = |task: &Task| {
+            let is_own = (task.service, task.slot) == (self.service.id, self.user.slot);
+            !task.status.state.ended() && (is_own || task.desired > TaskState::Running)
+        };
+        let ending = self.state.tasks_on(node.id).filter(|it| ends(it));
+        let changes = ending.map(|it| Change::Observed {
+            task: it.id,
+            status: TaskStatus::of(TaskState::Shutdown, WallTime::default()),
+        });
+        let entry = Entry {
+            changes: changes.collect(),
+            ..Entry::default()
+        };
+        let mut later = self.state.draft();
+        later.apply(self.state.applied().saturating_add(1), &entry);
+        lasting(&later)
+    }
+
+    /// Warns of a copy with data that this slot's next task does not get, or of an outdated one that it gets.
+    fn surprise(&self) -> Option<String> {
+        let node = match self.home() {
+            Home::Own(at) | Home::Existing(at) => Some(at.node.id),
+            Home::Ambiguous(volume, nodes) if self.policy() != Policy::Empty => {
+                return Some(self.ambiguous(volume, &nodes).text());
+            }
+            Home::None => None,
+            _ => return None,
+        };
+        let user = &self.user;
+        self.volumes.iter().find_map(|volume| {
+            let (name, record) = (&volume.name, self.state.volume(&volume.name)?);
+            let own = record.users.get(user);
+            if own.is_some_and(|it| Some(it.node) == node || it.service == self.service.id) {
+                return None;
+            }
+            let copies = record.copies.iter().filter(|(_, it)| it.presence > Presence::Expected && !it.shared);
+            let copies: Vec<_> = copies.filter_map(|(id, it)| Some((self.state.node(*id)?, it))).collect();
+            let is_pinned_to = |at: &Node| is_pinned(self.spec) && self.suits(at);
+            if let Some((at, _)) = copies.iter().find(|(at, it)| it.outdated && !it.closed && is_pinned_to(at)) {
+                let host = &at.description.hostname;
+                return Some(format!("{user} is pinned to {host}, so it gets the outdated copy of volume {name} there"));
+            }
+            let is_used = |at: &Node| record.users_on(at.id).next().is_some();
+            let matters = |at: &Node| own.map_or(self.follows(volume), |it| it.node == at.id);
+            let has_one = node.is_some_and(|id| record.users_on(id).next().is_some());
+            let (at, _) = copies.iter().find(|(at, it)| {
+                Some(at.id) != node && !it.outdated && (is_used(at) || !it.empty) && matters(at) && !has_one
+            })?;
+            let host = &at.description.hostname;
+            Some(format!(
+                "{user} does not get the data of volume {name} on {host}, because it runs on another node; see: skep \
+                 volume ls --cluster"
+            ))
+        })
+    }
+}
+
+/// Returns what the user should know about the volumes of a service that is created or whose tasks are replaced.
+pub(crate) fn warnings(state: &State, service: &Service) -> Vec<String> {
+    let subjects =
+        slots(service, MAX_SLOTS).filter_map(|slot| Subject::of_slot(state, service, slot));
+    let subjects: Vec<Subject<'_>> = subjects.collect();
+    let implied = subjects
+        .iter()
+        .filter(|it| it.policy() == Policy::ImpliedEmpty && !is_pinned(it.spec));
+    let implied = implied.flat_map(|it| &it.volumes).find(|it| it.writable).map(|volume| {
+        format!(
+            "{} keeps data in the local volume {}; if its node is lost or drained, it starts on another node with an \
+             empty volume. To prevent that, use --{} wait (x-skep.{} in a stack)",
+            service.spec.name, volume.name, ON_VOLUME_LOSS.flag, ON_VOLUME_LOSS.key
+        )
+    });
+    let surprises = subjects
+        .iter()
+        .filter_map(Subject::surprise)
+        .take(MAX_WARNINGS);
+    implied.into_iter().chain(surprises).collect()
+}
+
+/// Names the copies on which the slots of a service have left data behind.
+pub(crate) fn left_behind(state: &State, service: &Service) -> Vec<String> {
+    let mut found = BTreeSet::new();
+    for slot in slots(service, MAX_SLOTS) {
+        let user = VolumeUser::new(&service.spec.name, slot);
+        for volume in slot_volumes::owned(service, (service.template, &service.spec.task), slot) {
+            found.extend(state.data_left_by(&user, &volume.name).map(|host| {
+                let name = &volume.name;
+                format!(
+                    "{user} has left its earlier data in volume {name} on {host}; go back to it with: skep volume use \
+                     {name} --service {user} --node {host}, or remove it with: skep volume rm {name} --node {host}"
+                )
+            }));
+        }
+    }
+    found.into_iter().take(MAX_WARNINGS).collect()
+}

@@ -1,0 +1,343 @@
+//! Decides whether a pending task goes to its data, waits for it or gives it up. Pure.
+
+use std::collections::BTreeMap;
+
+use skep_proto::ids::NodeId;
+use skep_proto::node::{Availability, Node, NodeState};
+use skep_proto::task::{Task, TaskState};
+use skep_proto::time::ClusterTime;
+
+use super::home::{Home, Located};
+use super::{Policy, Subject};
+use crate::plan::filter::{self, Unfit};
+use crate::plan::{Liveness, SessionState, stateful};
+use crate::state::State;
+use crate::state::volumes::{Presence, is_pinned, reports_volumes};
+
+/// Nodes that one message names.
+const MAX_NAMED: usize = 5;
+
+/// What a pending task does for the sake of its volumes.
+pub(in crate::plan) enum Placement {
+    /// It goes to any node.
+    Anywhere,
+    /// It goes to this node.
+    Node(NodeId),
+    Wait(Wait),
+}
+
+/// Why a task stays pending.
+#[derive(Default)]
+pub(in crate::plan) struct Wait {
+    pub(in crate::plan) volume: String,
+    pub(in crate::plan) reason: String,
+    /// Each is a way to end the wait.
+    pub(in crate::plan) advice: Vec<String>,
+    /// The only node that can take it.
+    pub(in crate::plan) node: Option<NodeId>,
+    /// When it gives its data up.
+    pub(in crate::plan) until: Option<ClusterTime>,
+}
+
+impl Wait {
+    /// Returns the text for the task's status.
+    pub(in crate::plan) fn text(&self) -> String {
+        let parts = std::iter::once(&self.reason).chain(&self.advice);
+        parts.map(String::as_str).collect::<Vec<_>>().join("; ")
+    }
+}
+
+/// Places a pending task. Returns `None` if no record applies to it.
+pub(in crate::plan) fn place(
+    state: &State,
+    task: &Task,
+    seen: Option<&Liveness>,
+    now: ClusterTime,
+) -> Option<Placement> {
+    let subject = Subject::of_task(state, task)?;
+    if state.volume_restore().is_some_and(|it| it.holds_all) {
+        return Some(Placement::Wait(Wait {
+            reason: "waiting for the nodes to report their volumes after a restore".to_owned(),
+            ..Wait::default()
+        }));
+    }
+    let (policy, home) = (subject.policy(), subject.home());
+    Some(match home {
+        Home::None => Placement::Anywhere,
+        Home::Own(at) => subject.go_to(task, &at, true, seen, now),
+        Home::Existing(at) => subject.go_to(task, &at, false, seen, now),
+        Home::Lost(..) | Home::Split(..) if policy != Policy::Wait => subject.give_up(task),
+        Home::Ambiguous(..) if policy == Policy::Empty => Placement::Anywhere,
+        Home::Lost(volume, node) => Placement::Wait(subject.lost(volume, node)),
+        Home::Ambiguous(volume, nodes) => Placement::Wait(subject.ambiguous(volume, &nodes)),
+        Home::Split(one, other) => Placement::Wait(split(&one, &other)),
+    })
+}
+
+/// Returns the pending tasks that wait for a volume, with its name and the reason.
+pub(crate) fn waiting(state: &State) -> impl Iterator<Item = (&Task, String, String)> {
+    state
+        .pending()
+        .filter_map(|task| match place(state, task, None, state.time())? {
+            Placement::Wait(wait) => Some((&**task, wait.volume.clone(), wait.text())),
+            Placement::Anywhere | Placement::Node(_) => None,
+        })
+}
+
+/// Whether the next task of this one's slot would wait for its node, however long that is away.
+pub(crate) fn waits_for(state: &State, task: &Task) -> bool {
+    Subject::of_task(state, task)
+        .is_some_and(|it| it.policy() == Policy::Wait && matches!(it.home(), Home::Own(_)))
+}
+
+/// The scheduler filter for a task that may go to any node.
+pub(in crate::plan) fn unfit(state: &State, task: &Task, node: &Node) -> Option<Unfit> {
+    let subject = Subject::of_task(state, task)?;
+    let waits = subject.policy() == Policy::Wait;
+    subject.volumes.iter().find_map(|volume| {
+        let (name, record) = (&volume.name, state.volume(&volume.name)?);
+        let own = record.users.get(&subject.user);
+        let Some(copy) = record.copies.get(&node.id) else {
+            let mut present = record
+                .copies
+                .values()
+                .filter(|it| it.presence > Presence::Expected);
+            if waits && subject.is_sticky() && present.clone().any(|it| !it.outdated) {
+                return Some(Unfit::Volume(name.clone()));
+            }
+            // The node would create a local volume in place of the share.
+            let is_share = (waits || volume.exclusive) && present.any(|it| it.shared);
+            return is_share.then(|| Unfit::Share(name.clone()));
+        };
+        let chosen =
+            is_pinned(subject.spec) && own.is_none_or(|it| it.service != subject.service.id);
+        let is_own = own.is_some_and(|it| it.node == node.id) || subject.parent().is_some();
+        // An outdated copy is set aside first, which is impossible while others use it.
+        let blocked = copy.outdated
+            && !(chosen || is_own)
+            && reports_volumes(node)
+            && !record.is_idle(state, node.id);
+        (copy.closed || blocked).then(|| Unfit::VolumeMoved(name.clone()))
+    })
+}
+
+impl Subject<'_> {
+    fn unfit_on(&self, task: &Task, node: &Node, is_own: bool) -> Option<Unfit> {
+        let unfit = if is_own {
+            filter::unfit_with_data(self.state, self.service, self.spec, node)
+        } else {
+            filter::unfit(self.state, self.service, self.spec, node)
+        };
+        unfit.or_else(|| filter::unfit_for_task(self.state, task, node))
+    }
+
+    fn go_to(
+        &self,
+        task: &Task,
+        at: &Located<'_>,
+        is_own: bool,
+        seen: Option<&Liveness>,
+        now: ClusterTime,
+    ) -> Placement {
+        let (state, node) = (self.state, at.node);
+        let Some(unfit) = self.unfit_on(task, node, is_own) else {
+            return Placement::Node(node.id);
+        };
+        let mut slot = state.tasks_in(task.service, task.slot);
+        let has_predecessor = slot.any(|it| it.node == Some(node.id) && !it.status.state.ended());
+        let is_busy = unfit == Unfit::Former
+            || has_predecessor
+                && Some(&unfit) == filter::occupied(state, self.service, self.spec, node).as_ref();
+        // A rebooted node may report its failed task before it counts as up.
+        let session = seen
+            .and_then(|it| it.nodes.get(&node.id))
+            .map(|it| it.session);
+        let is_down = state.is_down(node.id) && session != Some(SessionState::Opening);
+        let until = stateful::awaited_until(state, self.spec, task, node).filter(|it| *it > now);
+        // Other constraints in a new deploy are a planned change, unlike other labels on the node.
+        let is_redeployed = is_own
+            && self
+                .own_bindings()
+                .all(|it| it.2.service != self.service.id);
+        let is_lost = is_down && until.is_none()
+            || node.spec.availability.drains()
+            || !self.suits(node) && !is_redeployed
+            || unfit == Unfit::NetworkFault;
+        let is_transient = is_busy
+            || matches!(
+                unfit,
+                Unfit::NotUp | Unfit::DiskFault | Unfit::VolumeMoving(_)
+            );
+        let policy = self.policy();
+        let gives_up = match policy {
+            Policy::Wait => false,
+            Policy::ImpliedEmpty => is_lost,
+            Policy::Empty => is_lost || !(is_transient || unfit == Unfit::NotActive && is_own),
+        };
+        if gives_up {
+            return self.give_up(task);
+        }
+        let mut wait = Wait {
+            volume: at.volume.clone(),
+            node: Some(node.id),
+            until: until.filter(|_| policy != Policy::Wait),
+            ..Wait::default()
+        };
+        if is_busy {
+            wait.reason = filter::explain(&BTreeMap::from([(Unfit::Former, 1)]));
+        } else {
+            (wait.reason, wait.advice) = self.explain(at, &unfit);
+        }
+        Placement::Wait(wait)
+    }
+
+    /// Leaves data behind, but stays with the rest of it and with those that shared it.
+    fn give_up(&self, task: &Task) -> Placement {
+        let mut nodes = Vec::new();
+        for (_, record, own) in self.own_bindings() {
+            nodes.extend(record.usable(own.node).map(|_| own.node));
+            let moved = record
+                .users
+                .values()
+                .filter(|it| it.previous == Some(own.node));
+            let moving = record.mounts.iter().filter(|((user, _), _)| {
+                record.users.get(user).is_some_and(|it| it.node == own.node)
+            });
+            let others = moved.chain(moving.map(|(_, it)| &it.binding));
+            nodes.extend(
+                others
+                    .filter(|it| it.exclusive && own.exclusive)
+                    .map(|it| it.node),
+            );
+        }
+        let mut nodes = nodes.into_iter().filter_map(|id| self.state.node(id));
+        let fit = nodes.find(|it| self.unfit_on(task, it, false).is_none());
+        fit.map_or(Placement::Anywhere, |it| Placement::Node(it.id))
+    }
+
+    fn explain(&self, at: &Located<'_>, unfit: &Unfit) -> (String, Vec<String>) {
+        let (volume, node, host) = (&at.volume, at.node, &at.node.description.hostname);
+        let kind = if self.is_sticky() {
+            "sticky volume"
+        } else {
+            "volume"
+        };
+        let (cause, advice) = match unfit {
+            Unfit::NotUp if node.status.state == NodeState::Down => {
+                ("it is down".to_owned(), self.alternatives(volume, node.id))
+            }
+            Unfit::NotActive if node.spec.availability != Availability::Pause => (
+                "it is drained".to_owned(),
+                vec![format!(
+                    "to move the volume: skep node drain --move-volumes {host}"
+                )],
+            ),
+            Unfit::NotUp | Unfit::VolumeMoving(_) => (unfit.text(), Vec::new()),
+            Unfit::Constraint(_) | Unfit::Platform(_) | Unfit::MaxPerNode(_) => {
+                let to_move = format!(
+                    "to move the volume: skep volume move {volume} --from {host} --to NODE"
+                );
+                (
+                    unfit.text(),
+                    [vec![to_move], self.alternatives(volume, node.id)].concat(),
+                )
+            }
+            _ => (
+                unfit.text(),
+                vec![format!(
+                    "to move the volume: skep volume move {volume} --from {host} --to NODE"
+                )],
+            ),
+        };
+        (
+            format!("waiting for {host}, which has {kind} {volume}: {cause}"),
+            advice,
+        )
+    }
+
+    /// Returns the ways to go on without the copy on `node`.
+    fn alternatives(&self, volume: &str, node: NodeId) -> Vec<String> {
+        let command = self.use_command(volume);
+        let record = self.state.volume(volume);
+        let spare = record.and_then(|record| {
+            let others = record.copies.iter().filter(|(at, copy)| {
+                **at != node
+                    && copy.presence > Presence::Expected
+                    && record.users_on(**at).next().is_none()
+            });
+            others.min_by_key(|(_, it)| (it.outdated, std::cmp::Reverse(it.last_use)))
+        });
+        let spare = spare.map(|(node, copy)| {
+            let (host, kind) = (
+                self.state.host(*node),
+                if copy.outdated {
+                    "outdated copy"
+                } else {
+                    "copy"
+                },
+            );
+            format!("to use the {kind} on {host}: {command} --node {host}")
+        });
+        let empty = format!("to start with an empty volume: {command} --empty");
+        spare.into_iter().chain([empty]).collect()
+    }
+
+    fn lost(&self, volume: String, node: NodeId) -> Wait {
+        let place = match self.state.node(node) {
+            Some(node) => format!("is no longer on {}", node.description.hostname),
+            None => "was on a node that has been removed".to_owned(),
+        };
+        Wait {
+            reason: format!("the current copy of volume {volume} {place}"),
+            advice: self.alternatives(&volume, node),
+            volume,
+            ..Wait::default()
+        }
+    }
+
+    pub(super) fn ambiguous(&self, volume: String, nodes: &[&Node]) -> Wait {
+        let hosts: Vec<&str> = nodes
+            .iter()
+            .take(MAX_NAMED)
+            .map(|it| &*it.description.hostname)
+            .collect();
+        let more = if nodes.len() > MAX_NAMED {
+            " and more"
+        } else {
+            ""
+        };
+        Wait {
+            reason: format!(
+                "volume {volume} exists on {}{more}, and nothing tells which copy is current",
+                hosts.join(", ")
+            ),
+            advice: vec![format!(
+                "to choose one: {} --node NODE",
+                self.use_command(&volume)
+            )],
+            volume,
+            ..Wait::default()
+        }
+    }
+}
+
+pub(super) fn split(one: &Located<'_>, other: &Located<'_>) -> Wait {
+    let [here, there] = [one, other].map(|it| &it.node.description.hostname);
+    Wait {
+        volume: other.volume.clone(),
+        reason: format!(
+            "volume {} is on {here}, but volume {} is on {there}",
+            one.volume, other.volume
+        ),
+        advice: vec![format!(
+            "to bring them together: skep volume move {} --from {there} --to {here}",
+            other.volume
+        )],
+        ..Wait::default()
+    }
+}
+
+/// Whether a task should run and has not ended.
+pub(super) fn is_live(task: &Task) -> bool {
+    task.desired <= TaskState::Running && !task.status.state.ended()
+}

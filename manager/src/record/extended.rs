@@ -1,0 +1,124 @@
+//! Version 2 of the encoding: records with an operation or an object that version 1 has no field for.
+//!
+//! Any other record is still written as version 1, which older managers can read.
+
+use prost::{Message, Oneof};
+use skep_proto::wire::v1;
+
+use super::{RecordError, VERSION, entry, object, unknown_kind, volumes};
+use crate::state::{LogEntry, Operation, SnapshotObject};
+
+/// Needs feature level 7.
+pub(super) const EXTENDED_VERSION: u32 = 2;
+
+/// `v1::Record`, with more fields.
+#[derive(Clone, PartialEq, Message)]
+struct Record {
+    #[prost(uint32, tag = "1")]
+    version: u32,
+    #[prost(oneof = "Content", tags = "2, 3, 5, 6")]
+    content: Option<Content>,
+    #[prost(message, repeated, tag = "4")]
+    operations: Vec<StoredOperation>,
+}
+
+#[derive(Clone, PartialEq, Oneof)]
+enum Content {
+    #[prost(message, tag = "2")]
+    Entry(v1::Entry),
+    #[prost(message, boxed, tag = "3")]
+    Object(Box<v1::Object>),
+    #[prost(message, tag = "5")]
+    VolumeSettings(volumes::StoredSettings),
+    #[prost(message, tag = "6")]
+    Volume(volumes::StoredVolume),
+}
+
+/// Exactly one field is set.
+#[derive(Clone, PartialEq, Message)]
+struct StoredOperation {
+    #[prost(message, optional, tag = "1")]
+    volume: Option<volumes::StoredOperation>,
+}
+
+/// Encodes an entry of any feature level.
+pub fn encode_log_entry(entry: &LogEntry) -> Vec<u8> {
+    if entry.operations.is_empty() {
+        return super::encode_entry(&entry.entry);
+    }
+    let operations = entry
+        .operations
+        .iter()
+        .map(|Operation::Volume(it)| StoredOperation {
+            volume: Some(volumes::write_operation(it)),
+        });
+    encode(
+        Content::Entry(entry::write(&entry.entry)),
+        operations.collect(),
+    )
+}
+
+/// Decodes an entry of any feature level.
+///
+/// # Errors
+/// Fails if any part of it is unknown or invalid.
+pub fn decode_log_entry(bytes: &[u8]) -> Result<LogEntry, RecordError> {
+    let record = decode(bytes)?;
+    let Some(Content::Entry(header)) = record.content else {
+        return Err(RecordError::Kind {
+            expected: "an entry",
+        });
+    };
+    let mut operations = Vec::new();
+    for stored in record.operations {
+        let volume = stored.volume.ok_or_else(|| unknown_kind("operation"))?;
+        operations.push(volumes::read_operation(volume)?.into());
+    }
+    Ok(LogEntry::new(entry::read(header)?, operations))
+}
+
+pub(crate) fn encode_snapshot_object(object: &SnapshotObject) -> Vec<u8> {
+    let content = match object {
+        SnapshotObject::Object(object) => return super::encode_object(object),
+        SnapshotObject::VolumeSettings(it) => Content::VolumeSettings(volumes::write_settings(it)),
+        SnapshotObject::Volume(name, it) => Content::Volume(volumes::write_volume(name, it)),
+    };
+    encode(content, Vec::new())
+}
+
+pub(crate) fn decode_snapshot_object(bytes: &[u8]) -> Result<SnapshotObject, RecordError> {
+    Ok(match decode(bytes)?.content {
+        Some(Content::Object(it)) => SnapshotObject::Object(object::read(*it)?),
+        Some(Content::VolumeSettings(it)) => {
+            SnapshotObject::VolumeSettings(volumes::read_settings(&it)?)
+        }
+        Some(Content::Volume(it)) => {
+            let (name, volume) = volumes::read_volume(it)?;
+            SnapshotObject::Volume(name, volume)
+        }
+        Some(Content::Entry(_)) | None => {
+            return Err(RecordError::Kind {
+                expected: "an object",
+            });
+        }
+    })
+}
+
+fn encode(content: Content, operations: Vec<StoredOperation>) -> Vec<u8> {
+    let record = Record {
+        version: EXTENDED_VERSION,
+        content: Some(content),
+        operations,
+    };
+    record.encode_to_vec()
+}
+
+fn decode(bytes: &[u8]) -> Result<Record, RecordError> {
+    let record =
+        Record::decode(bytes).map_err(|error| RecordError::Malformed(error.to_string()))?;
+    if (VERSION..=EXTENDED_VERSION).contains(&record.version) {
+        Ok(record)
+    } else {
+        Err(RecordError::Version(record.version))
+    }
+}

@@ -1,0 +1,51 @@
+//! Changes to the kinds of object that are newer than feature level 6. Pure.
+//!
+//! [`Entry`] and [`super::Change`] are released types that cannot grow, so a [`LogEntry`] wraps them.
+
+use super::{ApplyError, Entry, State, VolumeOperation};
+
+/// A change that [`super::Change`] has no variant for.
+#[derive(Clone, PartialEq, Eq, Debug)]
+#[non_exhaustive]
+pub enum Operation {
+    /// A change to the records of volumes.
+    Volume(VolumeOperation),
+}
+
+/// A log entry of any feature level.
+#[derive(Clone, PartialEq, Eq, Debug, Default)]
+#[non_exhaustive]
+pub struct LogEntry {
+    /// The header, and the changes that are applied first.
+    pub entry: Entry,
+    /// Applied after the changes. Their positions in an outcome follow those of the changes.
+    pub operations: Vec<Operation>,
+}
+
+impl LogEntry {
+    /// Adds operations to an entry.
+    pub fn new(entry: Entry, operations: Vec<Operation>) -> Self {
+        Self { entry, operations }
+    }
+}
+
+impl From<Entry> for LogEntry {
+    fn from(entry: Entry) -> Self {
+        Self::new(entry, Vec::new())
+    }
+}
+
+impl From<VolumeOperation> for Operation {
+    fn from(operation: VolumeOperation) -> Self {
+        Self::Volume(operation)
+    }
+}
+
+impl State {
+    /// A rejected operation writes nothing.
+    pub(super) fn apply_operation(&mut self, operation: &Operation) -> Result<(), ApplyError> {
+        match operation {
+            Operation::Volume(operation) => self.apply_volume_operation(operation),
+        }
+    }
+}

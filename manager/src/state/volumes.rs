@@ -1,0 +1,475 @@
+//! The records of named local volumes: which nodes have a copy, and which copy is current for each user. Pure.
+//!
+//! `apply` derives them from the placement and status of tasks, the volume lists of nodes and the phases of moves, so
+//! a record is never behind the task that uses it. They exist once [`VolumeOperation::Enable`] is committed.
+
+mod nodes;
+mod operations;
+mod restore;
+mod tasks;
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::fmt;
+use std::sync::Arc;
+
+use imbl::{OrdMap, OrdSet};
+use skep_proto::constraint::{Constraint, Key, Operator};
+use skep_proto::ids::{NodeId, ServiceId, TaskId};
+use skep_proto::level::ClusterFeature;
+use skep_proto::node::Node;
+use skep_proto::option::VolumeLoss;
+use skep_proto::spec::TaskSpec;
+use skep_proto::task::{Slot, Task, TaskState};
+use skep_proto::time::{ClusterTime, WallTime};
+
+use super::State;
+pub use operations::{CopyReport, VolumeOperation};
+
+/// Bytes of a volume's name that start the name of a copy that is set aside. The rest of the 255 is for the suffix.
+const MAX_STEM: usize = 220;
+
+/// A slot of a service, by name: it outlives the service.
+#[derive(Clone, PartialEq, Eq, PartialOrd, Ord, Debug)]
+#[non_exhaustive]
+pub struct VolumeUser {
+    /// The name of the service.
+    pub service: Arc<str>,
+    /// The slot.
+    pub slot: Slot,
+}
+
+impl VolumeUser {
+    /// Creates a user.
+    pub fn new(service: &str, slot: Slot) -> Self {
+        let service = service.into();
+        Self { service, slot }
+    }
+}
+
+impl fmt::Display for VolumeUser {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match self.slot {
+            Slot::Replica(number) => write!(f, "{}.{number}", self.service),
+            Slot::Node(_) => f.write_str(&self.service),
+        }
+    }
+}
+
+/// All that is known of one volume name.
+#[derive(Clone, PartialEq, Eq, Debug, Default)]
+pub(crate) struct Volume {
+    pub(crate) copies: BTreeMap<NodeId, VolumeCopy>,
+    /// The current copy of each user. It is lost if that node has no usable copy.
+    pub(crate) users: BTreeMap<VolumeUser, Binding>,
+    /// The placed tasks that have not ended.
+    pub(crate) mounts: BTreeMap<(VolumeUser, TaskId), Mount>,
+}
+
+/// The evidence that a copy exists.
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug, Default)]
+pub(crate) enum Presence {
+    /// None: a task is about to create it.
+    #[default]
+    Expected,
+    /// A task has started on it.
+    Created,
+    /// Its node lists it.
+    Listed,
+}
+
+/// A volume on one node.
+#[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
+pub(crate) struct VolumeCopy {
+    pub(crate) presence: Presence,
+    /// Its last writer has gone to another copy.
+    pub(crate) outdated: bool,
+    /// It is the source of a move, and its node admits no task to it.
+    pub(crate) closed: bool,
+    /// A move has brought it here.
+    pub(crate) moved_in: bool,
+    /// Its data is on a share or a disk, so it binds no user.
+    pub(crate) shared: bool,
+    /// It had no content at the time `checked`.
+    pub(crate) empty: bool,
+    /// When its node was last asked about it.
+    pub(crate) checked: Option<ClusterTime>,
+    /// It is to be renamed, with this number in the new name. No task starts on it until then.
+    pub(crate) set_aside: Option<u64>,
+    pub(crate) last_use: Option<WallTime>,
+}
+
+/// Where a user's data is.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub(crate) struct Binding {
+    pub(crate) node: NodeId,
+    /// The service that had the user's name at that time.
+    pub(crate) service: ServiceId,
+    /// The log index of the placement, move or choice that it follows from. An older one never replaces it.
+    pub(crate) generation: u64,
+    pub(crate) writable: bool,
+    /// At some time no other slot of the service used the name.
+    pub(crate) exclusive: bool,
+    /// The node on which it left its earlier data.
+    pub(crate) previous: Option<NodeId>,
+}
+
+/// A task's use of a volume.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub(crate) struct Mount {
+    /// What its user's binding becomes when it starts.
+    pub(crate) binding: Binding,
+    /// False for a global task, which never changes node, and for one of the many tasks of a job.
+    pub(crate) binds: bool,
+    pub(crate) started: bool,
+}
+
+/// The cluster-wide part of the records.
+#[derive(Clone, PartialEq, Eq, Debug, Default)]
+pub(crate) struct VolumeSettings {
+    /// For services that do not say.
+    pub(crate) on_loss: Option<VolumeLoss>,
+    pub(crate) restore: Option<Restore>,
+}
+
+/// After a restore, the records may be older than what the nodes have.
+#[derive(Clone, PartialEq, Eq, Debug)]
+pub(crate) struct Restore {
+    /// Its log index.
+    pub(crate) index: u64,
+    /// The nodes that have not reported their volumes since. No task with a volume starts on them.
+    pub(crate) pending: BTreeSet<NodeId>,
+    /// None starts on the other nodes either.
+    pub(crate) holds_all: bool,
+}
+
+/// An event about a volume, before the change that causes it is complete.
+#[derive(Clone, PartialEq, Eq, Debug)]
+pub(super) struct VolumeEvent {
+    pub(super) name: String,
+    pub(super) attributes: Vec<(&'static str, String)>,
+}
+
+#[derive(Clone, PartialEq, Eq, Debug, Default)]
+pub(super) struct VolumeTables {
+    settings: Option<Arc<VolumeSettings>>,
+    records: OrdMap<String, Arc<Volume>>,
+    by_node: OrdSet<(NodeId, String)>,
+    by_task: OrdMap<TaskId, Arc<[String]>>,
+    /// Listed copies that their node was never asked about.
+    unchecked: OrdSet<(NodeId, String)>,
+    /// Copies that are to be set aside.
+    renaming: OrdSet<(NodeId, String)>,
+    /// Volumes of which only lost users remain.
+    without_copies: OrdSet<String>,
+    /// Empty between changes.
+    pub(super) events: Vec<VolumeEvent>,
+}
+
+impl Volume {
+    /// Returns a node's copy, unless tasks cannot use it.
+    pub(crate) fn usable(&self, node: NodeId) -> Option<&VolumeCopy> {
+        self.copies.get(&node).filter(|it| !it.closed)
+    }
+
+    pub(crate) fn users_on(&self, node: NodeId) -> impl Iterator<Item = (&VolumeUser, &Binding)> {
+        self.users.iter().filter(move |(_, it)| it.node == node)
+    }
+
+    pub(crate) fn mounts_on(&self, node: NodeId) -> impl Iterator<Item = &(VolumeUser, TaskId)> {
+        let here = self.mounts.iter();
+        here.filter_map(move |(key, it)| (it.binding.node == node).then_some(key))
+    }
+
+    pub(crate) fn mounts_of(&self, user: &VolumeUser) -> impl Iterator<Item = (TaskId, &Mount)> {
+        let key = |id| (user.clone(), TaskId::new(id));
+        let own = self.mounts.range(key(0)..=key(u128::MAX));
+        own.map(|((_, task), mount)| (*task, mount))
+    }
+
+    /// Whether a node's copy is current for no user, and no task that should run mounts it.
+    pub(crate) fn is_idle(&self, state: &State, node: NodeId) -> bool {
+        self.users_on(node).next().is_none()
+            && !self
+                .mounts_on(node)
+                .any(|(_, task)| is_wanted(state, *task))
+    }
+
+    fn has_writer(&self, node: NodeId) -> bool {
+        self.users_on(node).any(|(_, it)| it.writable)
+    }
+}
+
+pub(crate) fn is_wanted(state: &State, task: TaskId) -> bool {
+    let task = state.task(task);
+    task.is_some_and(|it| it.desired <= TaskState::Running)
+}
+
+/// Whether a spec names its node. For a new service, that is a choice of the copy there.
+pub(crate) fn is_pinned(spec: &TaskSpec) -> bool {
+    spec.constraints.iter().any(|it: &Constraint| {
+        matches!(it.key, Key::Id | Key::Hostname)
+            && it.operator == Operator::Equal
+            && it.or.is_empty()
+    })
+}
+
+/// Whether a node reports the details of its volumes, and can set one aside.
+pub(crate) fn reports_volumes(node: &Node) -> bool {
+    node.description.level >= ClusterFeature::VolumeOwnership.level()
+}
+
+/// Returns the name that a copy gets when it is set aside.
+pub(crate) fn aside_name(name: &str, number: u64) -> String {
+    let stem = name.get(..MAX_STEM).unwrap_or(name);
+    format!("{stem}.outdated-{number}")
+}
+
+fn set_member<T: Ord + Clone>(set: &mut OrdSet<T>, item: T, is_member: bool) {
+    if is_member {
+        set.insert(item);
+    } else {
+        set.remove(&item);
+    }
+}
+
+/// The indexes that a copy is in: `by_node`, `unchecked` and `renaming`.
+fn memberships(copy: &VolumeCopy) -> [bool; 3] {
+    let unchecked = copy.presence == Presence::Listed && copy.checked.is_none();
+    [true, unchecked, copy.set_aside.is_some()]
+}
+
+impl VolumeTables {
+    /// Stores a record whose copies were `before`, or removes an empty one.
+    fn store(&mut self, name: &str, before: &BTreeMap<NodeId, VolumeCopy>, volume: Arc<Volume>) {
+        let added = volume.copies.keys().filter(|it| !before.contains_key(it));
+        for node in before.keys().chain(added) {
+            let [was, is] = [before, &volume.copies].map(|it| it.get(node).map(memberships));
+            if was != is {
+                let sets = [&mut self.by_node, &mut self.unchecked, &mut self.renaming];
+                for (set, is) in sets.into_iter().zip(is.unwrap_or_default()) {
+                    set_member(set, (*node, name.to_owned()), is);
+                }
+            }
+        }
+        let exists = *volume != Volume::default();
+        let lost = exists && volume.copies.is_empty();
+        set_member(&mut self.without_copies, name.to_owned(), lost);
+        if exists {
+            self.records.insert(name.to_owned(), volume);
+        }
+    }
+
+    /// Adds the nodes on which other tasks may start than in `before`. Returns `false` if that may be any node.
+    pub(super) fn concern_few(&self, before: &Self, nodes: &mut BTreeSet<NodeId>) -> bool {
+        use imbl::ordset::DiffItem::{Add, Remove};
+        let changed = before.renaming.diff(&self.renaming);
+        nodes.extend(changed.map(|(Add(it) | Remove(it))| it.0));
+        self.restore() == before.restore()
+    }
+
+    fn restore(&self) -> Option<&Restore> {
+        self.settings.as_ref()?.restore.as_ref()
+    }
+}
+
+impl State {
+    /// Whether the cluster records where volumes are. That starts with feature level 7.
+    pub fn records_volumes(&self) -> bool {
+        self.volumes.settings.is_some()
+    }
+
+    pub(crate) fn volume_settings(&self) -> Option<&VolumeSettings> {
+        self.volumes.settings.as_deref()
+    }
+
+    pub(crate) fn volume_restore(&self) -> Option<&Restore> {
+        self.volumes.restore()
+    }
+
+    pub(crate) fn volume(&self, name: &str) -> Option<&Volume> {
+        self.volumes.records.get(name).map(|it| &**it)
+    }
+
+    pub(crate) fn all_volumes(&self) -> impl Iterator<Item = (&String, &Arc<Volume>)> {
+        self.volumes.records.iter()
+    }
+
+    /// Returns the names of the copies on a node.
+    pub(crate) fn volumes_on(&self, node: NodeId) -> impl Iterator<Item = &String> {
+        let from = self.volumes.by_node.range((node, String::new())..);
+        from.map_while(move |(at, name)| (*at == node).then_some(name))
+    }
+
+    /// Returns the names of the volumes that a placed task mounts, until it has ended.
+    pub(crate) fn volumes_of(&self, task: TaskId) -> &[String] {
+        self.volumes.by_task.get(&task).map_or(&[], |it| it)
+    }
+
+    pub(crate) fn unchecked_copies(&self) -> impl Iterator<Item = &(NodeId, String)> {
+        self.volumes.unchecked.iter()
+    }
+
+    pub(crate) fn copies_to_set_aside(&self) -> impl Iterator<Item = &(NodeId, String)> {
+        self.volumes.renaming.iter()
+    }
+
+    /// Returns why the node of a task must not start it yet, if so.
+    pub(crate) fn volume_delay(&self, task: &Task) -> Option<&'static str> {
+        let (names, node) = (self.volumes.by_task.get(&task.id)?, task.node?);
+        let holds = |it: &Restore| it.holds_all || it.pending.contains(&node);
+        if matches!(task.slot, Slot::Replica(_)) && self.volume_restore().is_some_and(holds) {
+            return Some("waiting for the nodes to report their volumes after a restore");
+        }
+        let mut copies = names
+            .iter()
+            .filter_map(|it| self.volume(it)?.copies.get(&node));
+        copies
+            .any(|it| it.set_aside.is_some())
+            .then_some("waiting for its node to set an outdated copy of its volume aside")
+    }
+
+    /// Returns the node on which a user has left an outdated copy behind, other than by a move.
+    pub(crate) fn data_left_by(&self, user: &VolumeUser, name: &str) -> Option<String> {
+        let volume = self.volume(name)?;
+        let node = volume.users.get(user)?.previous?;
+        volume
+            .usable(node)
+            .filter(|it| it.outdated)
+            .map(|_| self.host(node))
+    }
+
+    /// Returns the host name of a node, or its id once it has been removed.
+    pub(crate) fn host(&self, node: NodeId) -> String {
+        let known = self.node(node);
+        known.map_or_else(|| node.to_string(), |it| it.description.hostname.clone())
+    }
+
+    pub(crate) fn load_volume_settings(&mut self, settings: VolumeSettings) {
+        self.volumes.settings = Some(Arc::new(settings));
+    }
+
+    pub(crate) fn load_volume(&mut self, name: &str, volume: Arc<Volume>) {
+        for (_, task) in volume.mounts.keys() {
+            let mut names = self.volumes_of(*task).to_vec();
+            names.push(name.to_owned());
+            names.sort();
+            self.volumes.by_task.insert(*task, names.into());
+        }
+        self.volumes.store(name, &BTreeMap::new(), volume);
+    }
+
+    fn edit_volume_settings(&mut self, edit: impl FnOnce(&mut VolumeSettings)) {
+        if let Some(settings) = &mut self.volumes.settings {
+            edit(Arc::make_mut(settings));
+        }
+    }
+
+    /// Changes the record of a volume, which is created if necessary.
+    fn edit_volume(&mut self, name: &str, edit: impl FnOnce(&mut VolumeEdit<'_>)) {
+        let mut record = self.volumes.records.remove(name).unwrap_or_default();
+        let before = record.copies.clone();
+        let mut change = VolumeEdit {
+            state: self,
+            name,
+            volume: Arc::make_mut(&mut record),
+            events: Vec::new(),
+            stop: Vec::new(),
+        };
+        edit(&mut change);
+        let VolumeEdit { events, stop, .. } = change;
+        self.volumes.store(name, &before, record);
+        self.volumes.events.extend(events);
+        for task in stop {
+            self.shut_down(task);
+        }
+    }
+}
+
+/// A record that is being changed.
+struct VolumeEdit<'a> {
+    state: &'a State,
+    name: &'a str,
+    volume: &'a mut Volume,
+    events: Vec<VolumeEvent>,
+    /// Tasks that are not on their current copy any more.
+    stop: Vec<TaskId>,
+}
+
+impl VolumeEdit<'_> {
+    fn event(&mut self, node: NodeId, status: &str, more: &[(&'static str, String)]) {
+        let mut attributes = vec![
+            ("node", self.state.host(node)),
+            ("status", status.to_owned()),
+        ];
+        attributes.extend_from_slice(more);
+        let name = self.name.to_owned();
+        self.events.push(VolumeEvent { name, attributes });
+    }
+
+    /// Forgets a copy that no task is going to create.
+    fn drop_if_unneeded(&mut self, node: NodeId) {
+        let volume = &mut *self.volume;
+        if volume
+            .copies
+            .get(&node)
+            .is_some_and(|it| it.presence == Presence::Expected)
+            && volume.users_on(node).next().is_none()
+            && volume.mounts_on(node).next().is_none()
+        {
+            volume.copies.remove(&node);
+        }
+    }
+
+    /// Makes a copy current for a user, and notes the data that it leaves behind.
+    fn bind(&mut self, user: &VolumeUser, mut new: Binding) {
+        let old = self.volume.users.get(user).copied();
+        let is_shared = |node| self.volume.copies.get(&node).is_some_and(|it| it.shared);
+        let left = old.filter(|it| it.node != new.node && !is_shared(it.node));
+        new.exclusive |= old.is_some_and(|it| it.exclusive);
+        new.previous = left.map(|it| it.node).or(old.and_then(|it| it.previous));
+        self.volume.users.insert(user.clone(), new);
+        if let Some(copy) = self.volume.copies.get_mut(&new.node) {
+            copy.outdated &= !new.writable;
+        }
+        let Some(left) = left else { return };
+        let more = [
+            ("user", user.to_string()),
+            ("from", self.state.host(left.node)),
+        ];
+        self.event(new.node, "current", &more);
+        if left.writable && new.exclusive {
+            // Jobs and removed services have no task that could take them along.
+            let follows = |user: &VolumeUser| {
+                let service = self.state.service_named(&user.service);
+                service.is_none_or(|it| it.spec.mode.is_job())
+            };
+            for (user, other) in &mut self.volume.users {
+                if other.node == left.node && follows(user) {
+                    (other.node, other.generation) = (new.node, new.generation);
+                }
+            }
+        }
+        if left.writable {
+            self.outdate(left.node);
+        }
+        self.drop_if_unneeded(left.node);
+    }
+
+    /// Marks a copy as outdated, unless it is current for a writer.
+    fn outdate(&mut self, node: NodeId) {
+        if !self.volume.has_writer(node)
+            && let Some(copy) = self.volume.copies.get_mut(&node)
+            && !(copy.outdated || copy.shared)
+        {
+            copy.outdated = true;
+            self.event(node, "outdated", &[]);
+        }
+    }
+
+    /// Stops the tasks of a user, except those on one node.
+    fn stop_tasks_of(&mut self, user: &VolumeUser, except: Option<NodeId>) {
+        let own = self.volume.mounts_of(user);
+        let elsewhere = own.filter(|(_, it)| Some(it.binding.node) != except);
+        self.stop.extend(elsewhere.map(|(task, _)| task));
+    }
+}

@@ -1,0 +1,250 @@
+//! The changes to the records of volumes that follow from no other object. Pure.
+
+use skep_proto::ids::{NodeId, ServiceId};
+use skep_proto::option::VolumeLoss;
+use skep_proto::time::ClusterTime;
+
+use super::{Binding, Presence, VolumeCopy, VolumeEdit, VolumeSettings, VolumeUser, aside_name};
+use crate::state::{ApplyError, State};
+
+/// A change to the records of volumes.
+#[derive(Clone, PartialEq, Eq, Debug)]
+#[non_exhaustive]
+pub enum VolumeOperation {
+    /// Starts the records from the nodes' volume lists and the tasks, with this cluster setting. Only the first counts.
+    Enable(Option<VolumeLoss>),
+    /// Sets what happens when a node is lost, for services that do not say.
+    SetOnLoss(Option<VolumeLoss>),
+    /// What a node says about some of its copies.
+    Report {
+        /// The node.
+        node: NodeId,
+        /// When it was asked.
+        asked: ClusterTime,
+        /// The copies.
+        copies: Vec<CopyReport>,
+    },
+    /// A node has reported all its copies since the restore.
+    Reported(NodeId),
+    /// Stops waiting for all nodes after a restore.
+    Resume,
+    /// A node has set a copy aside.
+    SetAside {
+        /// The volume.
+        name: String,
+        /// The node.
+        node: NodeId,
+        /// The number in the new name.
+        number: u64,
+        /// False if the copy was empty, and so kept its name.
+        renamed: bool,
+    },
+    /// A user's choice of a copy. Tasks that run on another one are stopped.
+    Use {
+        /// The volume.
+        name: String,
+        /// The node.
+        node: NodeId,
+        /// Those for which it becomes current.
+        users: Vec<VolumeUser>,
+        /// They get a new volume there.
+        empty: bool,
+    },
+}
+
+/// What a node says about one copy.
+#[derive(Clone, PartialEq, Eq, Debug, Default)]
+#[non_exhaustive]
+pub struct CopyReport {
+    /// The volume.
+    pub name: String,
+    /// The node does not have it.
+    pub missing: bool,
+    /// It stands for a share or a disk.
+    pub shared: bool,
+    /// It has no content.
+    pub empty: bool,
+    /// It is the source of a move.
+    pub closed: bool,
+    /// A move has brought it there.
+    pub moved_in: bool,
+    /// After a restore: the log index at which each user last started on it.
+    pub uses: Vec<(VolumeUser, u64)>,
+}
+
+impl State {
+    pub(in crate::state) fn apply_volume_operation(
+        &mut self,
+        operation: &VolumeOperation,
+    ) -> Result<(), ApplyError> {
+        match operation {
+            VolumeOperation::Enable(_) if self.records_volumes() => {}
+            VolumeOperation::Enable(on_loss) => {
+                self.load_volume_settings(VolumeSettings {
+                    on_loss: *on_loss,
+                    restore: None,
+                });
+                self.adopt_copies();
+                self.adopt_tasks();
+            }
+            _ if !self.records_volumes() => {
+                let object = "the record of volumes".to_owned();
+                return Err(ApplyError::Missing { object });
+            }
+            VolumeOperation::SetOnLoss(on_loss) => {
+                self.edit_volume_settings(|it| it.on_loss = *on_loss)
+            }
+            VolumeOperation::Report {
+                node,
+                asked,
+                copies,
+            } => self.report_copies(*node, *asked, copies),
+            VolumeOperation::Reported(node) => self.end_restore_of(*node),
+            VolumeOperation::Resume => self.edit_volume_settings(|settings| {
+                settings
+                    .restore
+                    .iter_mut()
+                    .for_each(|it| it.holds_all = false);
+            }),
+            VolumeOperation::SetAside {
+                name,
+                node,
+                number,
+                renamed,
+            } => {
+                self.edit_volume(name, |edit| edit.finish_set_aside(*node, *number, *renamed));
+            }
+            VolumeOperation::Use {
+                name,
+                node,
+                users,
+                empty,
+            } => {
+                self.check_choice(name, *node, users, *empty)?;
+                self.edit_volume(name, |edit| edit.choose(*node, users, *empty));
+            }
+        }
+        Ok(())
+    }
+
+    fn report_copies(&mut self, node: NodeId, asked: ClusterTime, reports: &[CopyReport]) {
+        if self.node(node).is_none() {
+            return;
+        }
+        let restore = self
+            .volume_restore()
+            .filter(|it| it.pending.contains(&node))
+            .cloned();
+        for report in reports {
+            let mut moves = self.cluster().into_iter().flat_map(|it| &it.volume_moves);
+            let is_moving = moves.any(|it| it.phase.is_active() && it.has(&report.name));
+            drop(moves);
+            self.edit_volume(&report.name, |edit| {
+                if restore.is_some() && !report.missing {
+                    edit.volume.copies.entry(node).or_default().presence = Presence::Listed;
+                }
+                if let Some(copy) = edit
+                    .volume
+                    .copies
+                    .get_mut(&node)
+                    .filter(|_| !report.missing)
+                {
+                    (copy.shared, copy.empty, copy.checked) =
+                        (report.shared, report.empty, Some(asked));
+                    copy.moved_in |= report.moved_in;
+                    if report.shared {
+                        (copy.set_aside, copy.outdated) = (None, false);
+                    }
+                    if report.closed && !is_moving {
+                        edit.close(node);
+                    }
+                }
+                if let Some(restore) = &restore {
+                    edit.correct(node, report, restore);
+                }
+            });
+        }
+    }
+
+    /// Checks that the copy exists or, for a new one, that no other user would lose the copy that the node has.
+    pub(crate) fn check_choice(
+        &self,
+        name: &str,
+        node: NodeId,
+        users: &[VolumeUser],
+        empty: bool,
+    ) -> Result<(), ApplyError> {
+        let object = format!("volume {name} on node {}", self.host(node));
+        let volume = self.volume(name);
+        let copy = volume.and_then(|it| it.copies.get(&node));
+        let exists =
+            copy.is_some_and(|it| it.presence > Presence::Expected && it.set_aside.is_none());
+        if self.node(node).is_none() || !(empty || exists) {
+            return Err(ApplyError::Missing { object });
+        }
+        let Some(volume) = volume.filter(|_| empty && copy.is_some()) else {
+            return Ok(());
+        };
+        let bound = volume.users_on(node).map(|(user, _)| user);
+        let mut others = bound.chain(volume.mounts_on(node).map(|(user, _)| user));
+        match others.find(|it| !users.contains(it)) {
+            Some(user) => Err(ApplyError::InUse {
+                object,
+                user: user.to_string(),
+            }),
+            None => Ok(()),
+        }
+    }
+}
+
+impl VolumeEdit<'_> {
+    fn finish_set_aside(&mut self, node: NodeId, number: u64, renamed: bool) {
+        let copy = self.volume.copies.get_mut(&node);
+        let Some(copy) = copy.filter(|it| it.set_aside == Some(number)) else {
+            return;
+        };
+        copy.set_aside = None;
+        if renamed {
+            *copy = VolumeCopy::default();
+            self.drop_if_unneeded(node);
+            self.event(
+                node,
+                "set aside",
+                &[("name.new", aside_name(self.name, number))],
+            );
+        }
+    }
+
+    pub(super) fn choose(&mut self, node: NodeId, users: &[VolumeUser], empty: bool) {
+        let was_unknown = self.volume.users.is_empty();
+        if empty {
+            self.set_aside(node);
+        }
+        let copy = self.volume.copies.entry(node).or_default();
+        (copy.outdated, copy.closed) = (false, false);
+        let names: Vec<String> = users.iter().map(ToString::to_string).collect();
+        let status = if empty { "emptied" } else { "chosen" };
+        self.event(node, status, &[("user", names.join(","))]);
+        for user in users {
+            let service = self.state.service_named(&user.service);
+            let known = self.volume.users.get(user);
+            let new = Binding {
+                node,
+                service: service.map_or(ServiceId::new(0), |it| it.id),
+                generation: self.state.applied(),
+                writable: known.is_none_or(|it| it.writable),
+                exclusive: false,
+                previous: None,
+            };
+            self.bind(user, new);
+            self.stop_tasks_of(user, Some(node).filter(|_| !empty));
+        }
+        if was_unknown {
+            let others = self.volume.copies.keys().copied().filter(|it| *it != node);
+            let idle: Vec<NodeId> = others
+                .filter(|it| self.volume.is_idle(self.state, *it))
+                .collect();
+            idle.into_iter().for_each(|it| self.outdate(it));
+        }
+    }
+}

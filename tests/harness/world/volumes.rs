@@ -1,0 +1,318 @@
+//! Local volumes in a simulated world: the disks of the machines, the leader's calls to them, and invariant 20.
+//!
+//! Each task that starts appends its id to its volume. The check reads only these disks and what the user asked for.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
+use std::time::Duration;
+
+use skep_manager::plan::volumes::{Choice, Request, requests};
+use skep_manager::state::{
+    Change, CopyReport, Entry, LogEntry, Operation, State, VolumeOperation, VolumeUser,
+};
+use skep_proto::assignment::AssignedTask;
+use skep_proto::event::EventKind;
+use skep_proto::ids::{NodeId, TaskId};
+use skep_proto::message;
+use skep_proto::node::{Node, NodeState};
+use skep_proto::option::ON_VOLUME_LOSS;
+use skep_proto::service::Service;
+use skep_proto::spec::{Mount, MountSource, ServiceSpec, VolumeUse};
+use skep_proto::task::{Slot, TaskState};
+
+use super::World;
+use super::leader::{Kind, Leader};
+use super::links::Host;
+use super::rng::Rng;
+use crate::builders;
+use crate::check::Check;
+
+/// Services with these volumes wait for their data, by their label or by default.
+const WAITING: [&str; 3] = ["rows", "labelled", "own-{{.Task.Slot}}"];
+/// Services with this volume have `--lost-after`, so they may start empty when its node is lost or drained.
+const DISPOSABLE: &str = "cache";
+
+/// What happened to volumes, so that a test can tell that something did.
+#[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
+#[non_exhaustive]
+pub struct VolumeSummary {
+    /// Tasks that started on the earlier writes of their slot.
+    pub kept: u64,
+    /// Tasks that were allowed to start without them.
+    pub emptied: u64,
+    /// Copies that were renamed.
+    pub set_aside: u64,
+}
+
+#[derive(Debug, Default)]
+pub(super) struct Disks {
+    /// The writes in each copy.
+    copies: BTreeMap<(NodeId, String), BTreeSet<TaskId>>,
+    /// The writes of each slot that its next task must see.
+    expected: BTreeMap<(String, VolumeUser), BTreeSet<TaskId>>,
+    /// The tasks that have started, with their volume and slot.
+    started: BTreeMap<TaskId, (String, VolumeUser)>,
+    /// Volumes for which the user, or a policy together with a fault, has allowed a loss.
+    excused: BTreeSet<String>,
+    /// Those that a task then did not get.
+    emptied: BTreeSet<String>,
+    pub(super) summary: VolumeSummary,
+}
+
+/// Gives most services a volume. Each name has one policy, and several services may share it.
+pub(super) fn give(service: &Service, rng: &mut Rng) -> Arc<Service> {
+    let mut spec = ServiceSpec::clone(&service.spec);
+    let name = WAITING.get(rng.index(4)).copied().unwrap_or(DISPOSABLE);
+    spec.lost_after = (name == DISPOSABLE).then_some(Duration::from_secs(3));
+    // Replicas that share a name do not wait by default.
+    if name == "labelled" || name == "rows" && spec.mode.replicas() != Some(1) {
+        spec.labels
+            .insert(ON_VOLUME_LOSS.label.into(), "wait".into());
+    }
+    if rng.in_thousand(850) {
+        spec.task.container.mounts = vec![Mount {
+            source: MountSource::Volume(VolumeUse {
+                name: Some(name.to_owned()),
+                ..VolumeUse::default()
+            }),
+            target: "/data".into(),
+            read_only: rng.in_thousand(150),
+        }];
+    }
+    Arc::new(builders::service(service.id.bits(), spec))
+}
+
+/// Draws the arguments of `volume use`.
+pub(super) fn choice(rng: &mut Rng) -> Choice {
+    let empty = rng.in_thousand(500);
+    message!(Choice {
+        name: ["labelled", "own-2", DISPOSABLE][rng.index(3)].to_owned(),
+        node: (!empty || rng.in_thousand(500)).then(|| NodeId::new(u128::from(1 + rng.below(4)))),
+        service: rng
+            .in_thousand(500)
+            .then(|| format!("s{}.1", rng.below(4)))
+            .unwrap_or_default(),
+        empty,
+    })
+}
+
+fn volume_of(task: &AssignedTask) -> Option<(String, bool)> {
+    let mount = task.spec.container.mounts.first()?;
+    let MountSource::Volume(volume) = &mount.source else {
+        return None;
+    };
+    let name = volume
+        .name
+        .as_ref()?
+        .replace("{{.Task.Slot}}", &task.slot.to_string());
+    Some((name, !mount.read_only))
+}
+
+impl Disks {
+    fn names(&self, node: NodeId) -> Vec<String> {
+        let here = self.copies.keys().filter(|it| it.0 == node);
+        here.map(|it| it.1.clone()).collect()
+    }
+
+    /// Notes the faults and commands that allow a loss, and the tasks that have taken another slot. Returns whether the
+    /// entry is a user's choice of a copy.
+    pub(super) fn observe(&mut self, before: &State, state: &State, entry: &LogEntry) -> bool {
+        for (id, name) in self.copies.keys() {
+            let is_away = |node: &Arc<Node>| {
+                node.status.state == NodeState::Down
+                    || node.spec.availability.drains()
+                    || before
+                        .node(*id)
+                        .is_some_and(|it| it.spec.labels != node.spec.labels)
+            };
+            if state
+                .node(*id)
+                .is_none_or(|it| name == DISPOSABLE && is_away(it))
+            {
+                self.excused.insert(name.clone());
+            }
+        }
+        for (id, (name, user)) in &mut self.started {
+            let Some(slot) = state
+                .task(*id)
+                .map(|it| it.slot)
+                .filter(|it| *it != user.slot)
+            else {
+                continue;
+            };
+            let writes = self.expected.remove(&(name.clone(), user.clone()));
+            user.slot = slot;
+            self.expected
+                .extend(writes.map(|it| ((name.clone(), user.clone()), it)));
+        }
+        let Some(Operation::Volume(VolumeOperation::Use { name, .. })) = entry.operations.first()
+        else {
+            return false;
+        };
+        self.excused.insert(name.clone());
+        true
+    }
+
+    /// 20: a task sees all earlier writes to its slot's volume.
+    fn start(&mut self, state: &State, node: NodeId, task: &AssignedTask) -> Check {
+        let Some((name, writes)) = volume_of(task).filter(|_| !self.started.contains_key(&task.id))
+        else {
+            return Ok(());
+        };
+        let user = VolumeUser::new(&task.service_name, task.slot);
+        self.started.insert(task.id, (name.clone(), user.clone()));
+        let copy = self.copies.entry((node, name.clone())).or_default();
+        copy.extend(writes.then_some(task.id));
+        // A machine that was cut off may start a task that has been replaced. Jobs follow the data of services.
+        let is_wanted = state
+            .task(task.id)
+            .is_some_and(|it| it.desired <= TaskState::Running);
+        let is_service = state
+            .service(task.service)
+            .is_some_and(|it| !it.spec.mode.is_job());
+        if !(is_wanted && is_service && matches!(task.slot, Slot::Replica(_))) {
+            return Ok(());
+        }
+        let expected = self
+            .expected
+            .entry((name.clone(), user.clone()))
+            .or_default();
+        if expected.is_subset(copy) {
+            self.summary.kept += u64::from(!expected.is_empty());
+        } else if self.excused.contains(&name) {
+            self.summary.emptied += 1;
+            self.emptied.insert(name);
+            expected.clear();
+        } else {
+            return Err(format!(
+                "{user} ({}) has started on {node} without its writes to {name}",
+                task.id
+            ));
+        }
+        expected.extend(writes.then_some(task.id));
+        Ok(())
+    }
+
+    /// The second half of 20: an event says so if a task has started without its data.
+    pub(super) fn losses_have_events(&self, state: &State) -> Check {
+        let events = state
+            .events_after((0, 0))
+            .filter(|it| it.kind == EventKind::Volume);
+        let named: BTreeSet<&String> = events
+            .filter(|it| it.attributes.get("status").is_some())
+            .map(|it| &it.id)
+            .collect();
+        match self.emptied.iter().find(|it| !named.contains(it)) {
+            Some(name) => Err(format!("no event says that a task has lost volume {name}")),
+            None => Ok(()),
+        }
+    }
+
+    /// Serves a request of the leader, as a node does.
+    fn serve(
+        &mut self,
+        node: NodeId,
+        request: Request,
+        running: &BTreeSet<TaskId>,
+        entry: &Entry,
+    ) -> Option<VolumeOperation> {
+        match request {
+            Request::Inspect(names) => {
+                let copies = names.into_iter().filter_map(|name| {
+                    let empty = self.copies.get(&(node, name.clone()))?.is_empty();
+                    Some(message!(CopyReport { name, empty }))
+                });
+                let (asked, copies) = (entry.time, copies.collect());
+                Some(VolumeOperation::Report {
+                    node,
+                    asked,
+                    copies,
+                })
+            }
+            Request::SetAside {
+                name,
+                number,
+                new_name,
+            } => {
+                let (old, new) = ((node, name.clone()), (node, new_name));
+                let is_done = self.copies.contains_key(&new) || !self.copies.contains_key(&old);
+                if !is_done
+                    && running
+                        .iter()
+                        .any(|it| self.started.get(it).is_some_and(|it| it.0 == name))
+                {
+                    return None;
+                }
+                let renamed = is_done || self.copies.get(&old).is_some_and(|it| !it.is_empty());
+                if renamed && !is_done {
+                    let writes = self.copies.remove(&old)?;
+                    self.copies.insert(new, writes);
+                    self.summary.set_aside += 1;
+                }
+                Some(VolumeOperation::SetAside {
+                    name,
+                    node,
+                    number,
+                    renamed,
+                })
+            }
+            _ => None,
+        }
+    }
+}
+
+impl World {
+    /// Lets the tasks that have started in this tick open their volumes.
+    pub(super) fn use_disks(&mut self) {
+        let Some(disks) = &mut self.disks else { return };
+        let mut checks = Vec::new();
+        for machine in self.machines.values() {
+            let running = machine
+                .running()
+                .into_iter()
+                .filter_map(|it| machine.assigned(it));
+            checks.extend(running.map(|task| disks.start(&self.newest, machine.node, task)));
+        }
+        checks.into_iter().for_each(|it| self.note(20, it));
+    }
+
+    /// Commits the volume lists of the machines that a leader reaches, and what they respond to its requests.
+    pub(super) fn track_volumes(&mut self, number: u64, leader: &mut Leader) {
+        let is_confirmed = self
+            .managers
+            .get(&number)
+            .is_some_and(|it| it.is_confirmed(self.now));
+        if self.disks.is_none() || leader.proposed(Kind::Volumes) || !is_confirmed {
+            return;
+        }
+        let (state, (time, wall)) = (self.state(number), self.time(number));
+        let Some(disks) = &mut self.disks else { return };
+        let mut entry = LogEntry::from(Entry {
+            time,
+            wall,
+            ..Entry::default()
+        });
+        let mut requests = requests(&state);
+        for machine in self.machines.values().filter(|it| it.runs(self.now)) {
+            let reached = self
+                .links
+                .converse(Host::Manager(number), Host::Machine(machine.node));
+            let Some(known) = state.node(machine.node).filter(|_| reached) else {
+                continue;
+            };
+            let volumes = disks.names(machine.node);
+            if known.description.volumes != volumes {
+                let mut node = Node::clone(known);
+                node.description.volumes = volumes;
+                entry.entry.changes.push(Change::PutNode(Arc::new(node)));
+            }
+            let request = requests.remove(&machine.node);
+            let operation = request
+                .and_then(|it| disks.serve(machine.node, it, &machine.running(), &entry.entry));
+            entry.operations.extend(operation.map(Into::into));
+        }
+        if !(entry.entry.changes.is_empty() && entry.operations.is_empty()) {
+            self.propose(number, leader, entry, Kind::Volumes);
+        }
+    }
+}

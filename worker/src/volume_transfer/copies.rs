@@ -1,0 +1,117 @@
+//! The `NodeVolumes` gRPC service: tells managers about this node's volumes, and carries out their decisions.
+
+use std::sync::Arc;
+
+use skep_proto::message;
+use skep_proto::wire::v2::node_volumes_server::NodeVolumes;
+use skep_proto::wire::{WireId, v2};
+use tonic::codegen::BoxStream;
+use tonic::{Code, Request, Response, Status};
+
+use super::{TransferServer, blocking};
+use crate::volumes::{VolumeError, Volumes};
+
+type RpcResult<T> = Result<Response<T>, Status>;
+
+impl TransferServer {
+    /// Runs a manager's request that may change the names of the volumes, and reports the new list.
+    async fn change<T: Send + 'static>(
+        &self,
+        work: impl FnOnce(&Volumes) -> Result<T, VolumeError> + Send + 'static,
+    ) -> Result<T, Status> {
+        let inner = Arc::clone(&self.0);
+        blocking(move || {
+            let result = work(&inner.volumes)?;
+            inner.outbox.volumes(inner.volumes.names()?);
+            Ok(result)
+        })
+        .await
+    }
+}
+
+#[tonic::async_trait]
+impl NodeVolumes for TransferServer {
+    async fn inspect_copies(
+        &self,
+        request: Request<v2::InspectCopiesRequest>,
+    ) -> RpcResult<BoxStream<v2::CopyDetails>> {
+        self.admit_manager(&request)?;
+        let (volumes, names) = (self.0.volumes.clone(), request.into_inner().names);
+        let details = blocking(move || {
+            let with_uses = names.is_empty();
+            let names = if with_uses { volumes.names()? } else { names };
+            Ok(Vec::from_iter(
+                names
+                    .into_iter()
+                    .filter_map(|name| details(&volumes, name, with_uses)),
+            ))
+        });
+        Ok(Response::new(Box::pin(tokio_stream::iter(
+            details.await?.into_iter().map(Ok),
+        ))))
+    }
+
+    async fn set_copy_aside(
+        &self,
+        request: Request<v2::SetCopyAsideRequest>,
+    ) -> RpcResult<v2::SetCopyAsideResponse> {
+        self.admit_manager(&request)?;
+        let message = request.into_inner();
+        let renamed = self
+            .change(move |it| it.rename_copy(&message.name, &message.new_name))
+            .await?;
+        Ok(Response::new(message!(v2::SetCopyAsideResponse {
+            renamed
+        })))
+    }
+
+    async fn reopen_copy(
+        &self,
+        request: Request<v2::NodeCopyRequest>,
+    ) -> RpcResult<v2::NodeCopyResponse> {
+        self.admit_manager(&request)?;
+        self.change(move |it| it.reopen_copy(&request.get_ref().name))
+            .await?;
+        Ok(Response::new(v2::NodeCopyResponse::default()))
+    }
+
+    async fn delete_copy(
+        &self,
+        request: Request<v2::NodeCopyRequest>,
+    ) -> RpcResult<v2::NodeCopyResponse> {
+        self.admit_manager(&request)?;
+        let removed = self
+            .change(move |it| it.remove_copy(&request.get_ref().name))
+            .await;
+        // A user is told of a container that uses it; retrying would not help.
+        removed.map_err(|status| match status.code() {
+            Code::Aborted => Status::failed_precondition(status.message()),
+            _ => status,
+        })?;
+        Ok(Response::new(v2::NodeCopyResponse::default()))
+    }
+}
+
+fn details(volumes: &Volumes, name: String, with_uses: bool) -> Option<v2::CopyDetails> {
+    let details = volumes.copy_details(&name)?;
+    let uses = details
+        .uses
+        .into_iter()
+        .filter(|_| with_uses)
+        .map(|(it, running)| {
+            message!(v2::LastUse {
+                service: it.service,
+                slot: it.slot,
+                index: it.index,
+                running: running.map(WireId::to_bytes),
+            })
+        });
+    Some(message!(v2::CopyDetails {
+        name,
+        shared: details.shared,
+        empty: details.empty,
+        closed: details.closed,
+        moved_in: details.moved_in,
+        uses: uses.collect(),
+    }))
+}

@@ -1,0 +1,227 @@
+//! What managers need to know about a named volume as one copy among several, and what they may do with it.
+//!
+//! `uses.json` notes when each slot last started on the volume. Managers that were restored from an older backup learn
+//! from it which copy is current.
+
+use std::fs;
+use std::sync::{Arc, PoisonError};
+
+use serde::{Deserialize, Serialize};
+use skep_proto::assignment::Assignment;
+use skep_proto::ids::{NodeId, TaskId};
+use skep_proto::task::Slot;
+use skep_proto::validate;
+use tokio::sync::watch;
+
+use super::error::IoContext;
+use super::moving::Stage;
+use super::record::{self, VolumeDir};
+use super::{VolumeError, Volumes, fill};
+use skep_fs::cleanup;
+
+const FILE: &str = "uses.json";
+/// Slots that are noted; those that used it longest ago go first.
+const MAX_USES: usize = 1024;
+
+/// This node's membership in a cluster.
+#[derive(Clone, Debug)]
+pub(super) struct Membership {
+    node: NodeId,
+    assignment: watch::Receiver<Option<Arc<Assignment>>>,
+}
+
+#[derive(Default, Serialize, Deserialize)]
+struct Uses {
+    /// Log indexes mean nothing in another cluster, in which this machine is another node.
+    node: String,
+    uses: Vec<LastUse>,
+}
+
+/// The last task of a slot that started on a volume.
+#[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
+pub(crate) struct LastUse {
+    pub(crate) service: String,
+    pub(crate) slot: u32,
+    /// The log index of the node's assignment at that time.
+    pub(crate) index: u64,
+    task: String,
+}
+
+/// The state of a named volume.
+#[derive(Clone, PartialEq, Eq, Debug)]
+pub(crate) struct CopyDetails {
+    /// It has driver options, so its data is elsewhere.
+    pub(crate) shared: bool,
+    pub(crate) empty: bool,
+    /// It is the source of a move.
+    pub(crate) closed: bool,
+    pub(crate) moved_in: bool,
+    /// Each with its task, if that has not stopped.
+    pub(crate) uses: Vec<(LastUse, Option<TaskId>)>,
+}
+
+impl VolumeDir {
+    /// A damaged file only means that this node cannot correct restored managers.
+    fn uses(&self, node: NodeId) -> Vec<LastUse> {
+        let stored = fs::read(self.root.join(FILE)).ok();
+        let stored: Uses = stored
+            .and_then(|it| serde_json::from_slice(&it).ok())
+            .unwrap_or_default();
+        if stored.node == node.to_string() {
+            stored.uses
+        } else {
+            Vec::new()
+        }
+    }
+
+    /// The content of a share is not looked at: its server may hang.
+    fn is_shared_or_empty(&self) -> (bool, bool) {
+        let shared = self.read().is_ok_and(|it| !it.options.is_empty());
+        (
+            shared,
+            !shared && self.read().is_ok() && fill::is_empty(&self.content()).unwrap_or(false),
+        )
+    }
+}
+
+impl Volumes {
+    /// Starts to note which slots use the volumes.
+    pub(crate) fn join(&self, node: NodeId, assignment: watch::Receiver<Option<Arc<Assignment>>>) {
+        *self
+            .0
+            .membership
+            .lock()
+            .unwrap_or_else(PoisonError::into_inner) = Some(Membership { node, assignment });
+    }
+
+    fn membership(&self) -> Option<(NodeId, Arc<Assignment>)> {
+        let membership = self
+            .0
+            .membership
+            .lock()
+            .unwrap_or_else(PoisonError::into_inner)
+            .clone()?;
+        let assignment = membership.assignment.borrow().clone()?;
+        Some((membership.node, assignment))
+    }
+
+    /// Notes that a task is about to start on a volume, whose lock is held. A full disk does not keep it from starting.
+    pub(super) fn note_use(&self, dir: &VolumeDir, task: TaskId) {
+        let Some((node, assignment)) = self.membership() else {
+            return;
+        };
+        let Some((service, Slot::Replica(slot))) = assignment
+            .tasks
+            .get(&task)
+            .map(|it| (&it.service_name, it.slot))
+        else {
+            return;
+        };
+        let mut uses = dir.uses(node);
+        uses.retain(|it| (&it.service, it.slot) != (service, slot));
+        uses.drain(..uses.len().saturating_sub(MAX_USES - 1));
+        uses.push(LastUse {
+            service: service.clone(),
+            slot,
+            index: assignment.generation.index,
+            task: task.to_string(),
+        });
+        let node = node.to_string();
+        if let Err(error) = dir.write_json(FILE, &Uses { node, uses }) {
+            tracing::warn!(volume = dir.name, %error, "cannot note the use of a volume");
+        }
+    }
+
+    /// Returns the state of a named volume, or `None` if there is none. Blocks, but takes no lock.
+    pub(crate) fn copy_details(&self, name: &str) -> Option<CopyDetails> {
+        let dir = self.place(name);
+        if validate::volume_name("VOLUME", name).is_err() || !dir.root.exists() {
+            return None;
+        }
+        let stage = dir.marker().ok().flatten().map(|it| it.stage);
+        let uses = self
+            .membership()
+            .map(|(node, _)| dir.uses(node))
+            .unwrap_or_default();
+        let uses = uses.into_iter().map(|it| {
+            let runs = dir.is_used_by(&it.task) && !self.stopped().contains(&it.task);
+            let task = it.task.parse().ok().filter(|_| runs);
+            (it, task)
+        });
+        let (shared, empty) = dir.is_shared_or_empty();
+        Some(CopyDetails {
+            shared,
+            empty,
+            closed: matches!(stage, Some(Stage::Sealed | Stage::Retired)),
+            moved_in: stage == Some(Stage::Installed),
+            uses: uses.collect(),
+        })
+    }
+
+    /// Fails if a container uses a volume, other than that of a task which has stopped.
+    fn check_unused(&self, dir: &VolumeDir) -> Result<(), VolumeError> {
+        let assignment = self.membership().map(|it| it.1).unwrap_or_default();
+        let is_task = |id: &String| {
+            id.parse()
+                .is_ok_and(|id: TaskId| assignment.tasks.contains_key(&id))
+        };
+        let mut users = dir.used_by()?;
+        users.retain(|id, _| !(is_task(id) && self.stopped().contains(id)));
+        if users.is_empty() || dir.is_retired() {
+            return Ok(());
+        }
+        Err(VolumeError::InUse {
+            name: dir.name.clone(),
+            users: users.into_values().collect::<Vec<_>>().join(", "),
+        })
+    }
+
+    /// Renames a volume that has local content, and returns whether it now has the new name. Idempotent: what a task
+    /// has created under the old name since then stays. Blocks.
+    pub(crate) fn rename_copy(&self, name: &str, new_name: &str) -> Result<bool, VolumeError> {
+        validate::volume_name("VOLUME", new_name)?;
+        self.locked(name, |dir| {
+            let target = self.place(new_name);
+            if target.root.exists() || !dir.root.exists() {
+                return Ok(true);
+            }
+            dir.check_not_moving()?;
+            // Even an empty volume is not new while its last task may still write to it.
+            self.check_unused(dir)?;
+            if dir.is_shared_or_empty() != (false, false) {
+                return Ok(false);
+            }
+            fs::rename(&dir.root, &target.root).doing("rename the volume", &dir.root)?;
+            record::sync_directory(&self.0.root)?;
+            // Stopped tasks mount the old name, so they do not keep this one from being removed.
+            let mut users = target.used_by()?.into_keys();
+            users
+                .try_for_each(|task| target.forget_user(&task))
+                .map(|()| true)
+        })
+    }
+
+    /// Admits tasks to a volume that a move has closed. Blocks.
+    pub(crate) fn reopen_copy(&self, name: &str) -> Result<(), VolumeError> {
+        self.locked(name, |dir| {
+            dir.read()?;
+            match dir.marker()?.map(|it| it.stage) {
+                Some(Stage::Sealed | Stage::Retired) => dir.unmark(),
+                _ => dir.check_not_moving(),
+            }
+        })
+    }
+
+    /// Like [`Self::remove`], but a stopped task in the history does not keep the volume. Blocks.
+    pub(crate) fn remove_copy(&self, name: &str) -> Result<(), VolumeError> {
+        self.locked(name, |dir| {
+            dir.read()?;
+            if !dir.is_retired() {
+                dir.check_not_moving()?;
+            }
+            self.check_unused(dir)?;
+            cleanup::start(vec![self.set_aside(dir)?], record::clear);
+            Ok(())
+        })
+    }
+}
