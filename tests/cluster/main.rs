@@ -41,6 +41,7 @@ mod one_node;
 mod outcomes;
 mod outsider;
 mod overlay;
+mod ownership;
 mod partial;
 mod programs;
 mod published;

@@ -14,7 +14,7 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use skep_harness::check::Invariant;
 use skep_harness::world::bug::Bug;
 use skep_harness::world::many::many;
-use skep_harness::world::{Summary, live, live_with_files};
+use skep_harness::world::{Summary, live, live_with_files, live_with_volumes};
 
 mod allocation;
 mod attachments;
@@ -35,6 +35,7 @@ mod limits;
 mod losses;
 mod modes;
 mod nodes;
+mod ownership;
 mod parsers;
 mod partial;
 mod passes;
@@ -58,6 +59,8 @@ mod writers;
 const SEEDS: u64 = 500;
 /// Seeds of worlds with secrets and configs.
 const SEEDS_WITH_FILES: u64 = 60;
+/// Seeds of worlds with local volumes.
+const SEEDS_WITH_VOLUMES: u64 = 120;
 /// A planted bug has to be caught within so many seeds.
 const CAUGHT_WITHIN: u64 = 60;
 
@@ -123,6 +126,44 @@ fn secrets_and_configs_are_where_they_are_needed_and_nowhere_else() {
         sum.rotations > SEEDS_WITH_FILES,
         "hardly anything was rotated"
     );
+}
+
+#[test]
+fn volumes_keep_their_writes() {
+    let (first, count) = (
+        chosen("SKEP_SEED", 1),
+        chosen("SKEP_SEEDS", SEEDS_WITH_VOLUMES),
+    );
+    let (mut kept, mut emptied, mut set_aside, mut failed) = (0, 0, 0, Vec::new());
+    for seed in first..first + count {
+        match live_with_volumes(seed, true) {
+            Ok(it) => {
+                (kept, emptied, set_aside) = (
+                    kept + it.kept,
+                    emptied + it.emptied,
+                    set_aside + it.set_aside,
+                )
+            }
+            Err(broken) => failed.push(format!("seed {seed}: {broken:?}")),
+        }
+    }
+    assert!(failed.is_empty(), "{}", failed.join("\n"));
+    println!(
+        "{count} worlds with volumes: {kept} starts on their data, {emptied} without, {set_aside} copies set aside"
+    );
+    assert!(
+        count < 100 || kept > count && emptied > 0 && set_aside > 0,
+        "hardly anything happens to volumes"
+    );
+}
+
+#[test]
+fn without_records_of_volumes_writes_are_lost() {
+    let loses = |seed| {
+        live_with_volumes(seed, false)
+            .is_err_and(|it| it.iter().any(|it| it.invariant == Invariant(20)))
+    };
+    assert!((1..=CAUGHT_WITHIN).any(loses));
 }
 
 #[test]

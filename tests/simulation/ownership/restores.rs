@@ -1,0 +1,113 @@
+//! Moves, and managers that were restored from a backup older than what the nodes have.
+
+use skep_manager::plan::volume_move::{self, MoveRequest};
+use skep_manager::plan::volumes::{self, Request};
+use skep_manager::state::{CopyReport, Entry, VolumeOperation, VolumeUser};
+use skep_proto::ids::NodeId;
+use skep_proto::task::Slot;
+use skep_proto::volume_move::MovePhase;
+
+use super::database;
+use crate::bench::{Bench, plain};
+
+/// A log index between the backup and the restore.
+const LOST_INDEX: u64 = 5000;
+
+fn restore(bench: &mut Bench) {
+    bench.state.apply(2 * LOST_INDEX, &Entry::default());
+    bench.edit_cluster(|it| it.incarnation += 1);
+    let requests = volumes::requests(&bench.state);
+    assert!(requests.len() == 3 && requests.values().all(|it| *it == Request::InspectAll));
+    assert!(!bench.may_start());
+}
+
+fn reports(bench: &mut Bench, node: u128, edit: impl FnOnce(&mut CopyReport)) {
+    bench.inspects(node, edit);
+    bench.operate(VolumeOperation::Reported(NodeId::new(node)));
+    bench.converge();
+}
+
+fn used_at(index: u64) -> impl Fn(&mut CopyReport) {
+    move |it| it.uses = vec![(VolumeUser::new("web", Slot::Replica(1)), index)]
+}
+
+fn missing(report: &mut CopyReport) {
+    report.missing = true;
+}
+
+#[test]
+fn the_copy_that_was_used_last_is_current_whichever_node_reports_first() {
+    for order in [[1, 2, 3], [2, 3, 1], [3, 1, 2]] {
+        for (last, restarted) in [(1, false), (2, true)] {
+            let mut bench = database(3, 1, plain);
+            let (task, backup) = (bench.only().id, bench.state.applied());
+            restore(&mut bench);
+            for node in order {
+                match node {
+                    1 => reports(&mut bench, 1, used_at(backup)),
+                    _ if last == 1 => reports(&mut bench, node, missing),
+                    _ => reports(
+                        &mut bench,
+                        node,
+                        used_at(LOST_INDEX - u64::try_from(node).unwrap()),
+                    ),
+                }
+            }
+            assert!(bench.places() == [last] && bench.may_start(), "{order:?}");
+            assert_eq!(bench.only().id != task, restarted);
+        }
+    }
+}
+
+#[test]
+fn a_move_after_the_backup_is_followed_even_if_its_target_is_late() {
+    let sources: [fn(&mut CopyReport); 2] = [|it| it.closed = true, missing];
+    for source in sources {
+        let mut bench = database(3, 1, plain);
+        restore(&mut bench);
+        reports(&mut bench, 1, source);
+        reports(&mut bench, 3, missing);
+        bench.operate(VolumeOperation::Resume);
+        bench.converge();
+        bench.waits_with("the current copy of volume rows is no longer on node-1");
+        reports(&mut bench, 2, |it| it.moved_in = true);
+        assert!(bench.places() == [2] && bench.may_start());
+    }
+}
+
+#[test]
+fn a_move_takes_the_record_along_and_outlives_the_service() {
+    let mut bench = database(3, 1, plain);
+    let request = MoveRequest {
+        id: 1,
+        name: "rows",
+        from: &bench.node(1),
+        to: Some(NodeId::new(3)),
+        shared: &[],
+    };
+    let now = bench.state.time();
+    let record = volume_move::prepare(&bench.state, request, now).unwrap();
+    bench.put(volume_move::start(&bench.state, record).unwrap());
+    for phase in [MovePhase::Stopping, MovePhase::Switching, MovePhase::Done] {
+        if phase == MovePhase::Done {
+            assert_eq!(bench.places(), [0]);
+            bench.lists(3, &["rows"]);
+        }
+        let record = volume_move::all(&bench.state)[0].clone();
+        bench.put(volume_move::enter(&bench.state, &record, phase, now).unwrap());
+        bench.converge();
+    }
+    assert_eq!(bench.places(), [3]);
+    let mut lost = bench.clone();
+    bench.redeploy(1, plain);
+    assert_eq!(bench.other_places(), [3]);
+
+    lost.lose(3);
+    lost.remove_node(3);
+    lost.converge();
+    lost.waits_with("to use the outdated copy on node-1");
+    // The user deletes the move's marker on the source.
+    lost.put(volume_move::expire(&lost.state, 1, &[], now).unwrap());
+    lost.converge();
+    assert!(lost.places() == [1] && lost.may_start());
+}
