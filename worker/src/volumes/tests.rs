@@ -3,6 +3,7 @@
 mod anonymous;
 mod copies;
 mod locking;
+mod ownership;
 mod records;
 mod unmounting;
 
