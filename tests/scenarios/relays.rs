@@ -1,21 +1,35 @@
 //! The leader's side of relayed sessions: whose word it takes for the node and its address.
 
-use skep_harness::in_process::SingleManager;
+use std::net::SocketAddr;
+
+use skep_harness::in_process::{SingleManager, until};
 use skep_proto::channel::{self, Identity};
 use skep_proto::ids::NodeId;
-use skep_proto::node::{NodeDescription, Role};
+use skep_proto::node::{NodeDescription, NodeState, Role};
 use skep_proto::wire::v1;
+use tokio_stream::StreamExt;
 use tonic::codegen::http::uri::PathAndQuery;
-use tonic::{Code, Request, Status};
+use tonic::{Code, Request, Response, Status, Streaming};
 
 /// Opens a session as a relay does, with the host name `relayed`.
 async fn relay(
     manager: &SingleManager,
     identity: &Identity,
-    (node, from): (NodeId, &str),
+    origin: (NodeId, &str),
 ) -> Result<(), Status> {
+    let session = open(manager.address, identity, origin, "relayed").await;
+    session.map(drop)
+}
+
+/// Opens a relayed session, which lasts until the result is dropped.
+async fn open(
+    manager: SocketAddr,
+    identity: &Identity,
+    (node, from): (NodeId, &str),
+    hostname: &str,
+) -> Result<Response<Streaming<v1::ManagerMessage>>, Status> {
     let description = NodeDescription {
-        hostname: "relayed".into(),
+        hostname: hostname.into(),
         ..NodeDescription::default()
     };
     let hello = v1::WorkerMessage {
@@ -25,7 +39,7 @@ async fn relay(
             ..Default::default()
         })),
     };
-    let mut request = Request::new(tokio_stream::once(hello));
+    let mut request = Request::new(tokio_stream::once(hello).chain(tokio_stream::pending()));
     let headers = [
         ("skep-forwarded-node", node.to_string()),
         ("skep-forwarded-for", from.into()),
@@ -35,12 +49,12 @@ async fn relay(
             .metadata_mut()
             .insert(name, value.parse().expect("a header"));
     }
-    let channel = channel::connect(manager.address, Some(Role::Manager), identity).await;
+    let channel = channel::connect(manager, Some(Role::Manager), identity).await;
     let mut client = tonic::client::Grpc::new(channel.expect("a connection"));
     client.ready().await.expect("a connection");
     let path = PathAndQuery::from_static("/skep.v1.RelayedDispatch/Session");
     let codec = tonic_prost::ProstCodec::<_, v1::ManagerMessage>::default();
-    client.streaming(request, path, codec).await.map(drop)
+    client.streaming(request, path, codec).await
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -83,4 +97,33 @@ async fn only_a_manager_relays_and_only_for_a_member_that_is_no_clone() {
         name(manager.identity.peer().node).as_deref(),
         Some("manager")
     );
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_clone_that_loses_the_race_for_a_session_leaves_the_description_alone() {
+    let manager = SingleManager::found().await;
+    for round in 0..3 {
+        let node = manager.worker(&format!("original-{round}")).await.node;
+        let known = || manager.manager.state().node(node).cloned().expect("a node");
+        until("its session has ended", async || {
+            known().status.state == NodeState::Down
+        })
+        .await;
+        let mut machines = tokio::task::JoinSet::new();
+        for number in 1..=4 {
+            let (address, identity) = (manager.address, manager.identity.clone());
+            machines.spawn(async move {
+                let (name, from) = (format!("copy-{number}"), format!("192.0.2.{number}"));
+                let session = open(address, &identity, (node, &from), &name).await;
+                session.ok().map(|session| (name, session))
+            });
+        }
+        // The first session sends no heartbeat, so a later machine may take it over.
+        let mut admitted = Vec::new();
+        while let Some(opened) = machines.join_next().await {
+            admitted.extend(opened.expect("a result"));
+        }
+        let (last, _) = admitted.last().expect("one is admitted");
+        assert_eq!(known().description.hostname, *last);
+    }
 }

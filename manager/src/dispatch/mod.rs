@@ -3,6 +3,7 @@
 //! `assign` is a function of the committed state; a session sends the changes in its result, with one unacknowledged
 //! message at a time. This module makes no decisions and holds no state except messages in flight.
 
+mod admission;
 pub mod assign;
 pub(crate) mod connect_back;
 mod containers;
@@ -41,6 +42,7 @@ pub struct Dispatch {
     leadership: watch::Receiver<LeaderState>,
     views: Views,
     notifier: Notifier,
+    admissions: admission::Admissions,
     /// Held while an endpoint of a standalone container is changed.
     endpoints: std::sync::Arc<tokio::sync::Mutex<()>>,
 }
@@ -61,6 +63,7 @@ impl Dispatch {
             leadership,
             views: Views::default(),
             notifier,
+            admissions: admission::Admissions::default(),
             endpoints: std::sync::Arc::default(),
         }
     }

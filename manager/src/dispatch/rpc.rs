@@ -22,8 +22,8 @@ use super::images::name_image;
 use super::needed_images::NeededImages;
 use super::session::{self, FromWorker, ToWorker};
 use super::{Dispatch, describe};
-use crate::leader::LeaderState;
 use crate::leader::live::ClaimVerdict;
+use crate::leader::{LeaderState, Session};
 use crate::plan::fence;
 use crate::state::State;
 
@@ -66,36 +66,29 @@ impl v1::dispatch_server::Dispatch for Dispatch {
         if let Some(from) = from {
             self.reject_clone(node, from).await?;
         }
-        if !describe::describe(self, node, description, address).await {
-            return Err(Status::unavailable(
-                "cannot save the node's description; open the session again",
-            ));
-        }
-        // The other machine may have reconnected while this description was committed.
+        let admission = self.admissions.lock(node).await;
+        // Another machine may have opened the session since the first check.
         if from.is_some_and(|from| self.is_alone(node, from) != ClaimVerdict::Yes) {
             return Err(taken());
         }
-        let full = session::full_deadline(&state);
-        let open = self
-            .live
-            .open((node, from), Instant::now(), full)
-            .ok_or_else(not_leading)?;
-        if let Some(images) = images {
-            self.live.images(&open, images.into_iter().collect());
-        }
-        let welcome = welcome(&self.store.stale(), open.number);
-        let (from_worker, inbox) = mpsc::channel(CHANNEL_CAPACITY);
-        let (to_worker, outgoing) = mpsc::channel(CHANNEL_CAPACITY);
-        tokio::spawn(listen(messages, from_worker));
-        let dispatch = self.clone();
-        tokio::spawn(async move {
-            tracing::info!(node.id = %node, "session opened");
-            let reason = session::run(dispatch, open, term, inbox, to_worker).await;
-            tracing::info!(node.id = %node, reason, "session closed");
+        let (dispatch, full) = (self.clone(), session::full_deadline(&state));
+        // In a task of its own: a cancelled call must not release the lock while its description is being committed.
+        let opened = tokio::spawn(async move {
+            let _admission = admission;
+            if !describe::describe(&dispatch, node, description, address).await {
+                return Err(Status::unavailable(
+                    "cannot save the node's description; open the session again",
+                ));
+            }
+            let open = dispatch.live.open((node, from), Instant::now(), full);
+            let open = open.ok_or_else(not_leading)?;
+            if let Some(images) = images {
+                dispatch.live.images(&open, images.into_iter().collect());
+            }
+            Ok(dispatch.spawn_session(open, term, messages))
         });
-        let answers = futures_util::stream::once(async move { Ok(welcome) })
-            .chain(ReceiverStream::new(outgoing).map(|outgoing| Ok(message(outgoing))));
-        Ok(Response::new(Box::pin(answers)))
+        let response = Response::new(opened.await.map_err(|_| not_leading())??);
+        Ok(response)
     }
 
     async fn holders(
@@ -214,6 +207,27 @@ fn holder(holder: Holder) -> v1::Holder {
 }
 
 impl Dispatch {
+    /// Runs an open session in the background, and returns its messages to the worker.
+    fn spawn_session(
+        self,
+        open: Session,
+        term: u64,
+        messages: Streaming<v1::WorkerMessage>,
+    ) -> ManagerMessages {
+        let (node, welcome) = (open.node, welcome(&self.store.stale(), open.number));
+        let (from_worker, inbox) = mpsc::channel(CHANNEL_CAPACITY);
+        let (to_worker, outgoing) = mpsc::channel(CHANNEL_CAPACITY);
+        tokio::spawn(listen(messages, from_worker));
+        tokio::spawn(async move {
+            tracing::info!(node.id = %node, "session opened");
+            let reason = session::run(self, open, term, inbox, to_worker).await;
+            tracing::info!(node.id = %node, reason, "session closed");
+        });
+        let answers = futures_util::stream::once(async move { Ok(welcome) })
+            .chain(ReceiverStream::new(outgoing).map(|outgoing| Ok(message(outgoing))));
+        Box::pin(answers)
+    }
+
     /// Rejects a duplicate node. A machine that connects from another address while the first still sends heartbeats is
     /// a clone of it.
     async fn reject_clone(&self, node: NodeId, from: IpAddr) -> Result<(), Status> {
