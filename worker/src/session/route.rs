@@ -10,7 +10,7 @@ use skep_proto::node::Role;
 use skep_proto::wire::v1::dispatch_client::DispatchClient;
 use skep_proto::wire::{WireId, v1};
 use tokio::sync::watch;
-use tokio::time::{sleep, timeout};
+use tokio::time::{MissedTickBehavior, interval, sleep, timeout};
 
 use super::{ClusterInfo, SessionError};
 use crate::connect;
@@ -20,6 +20,8 @@ use crate::dial::Dial;
 const PROBE_TIMEOUT: Duration = Duration::from_secs(1);
 /// Delay before the other routes are tested again.
 const PROBE_INTERVAL: Duration = Duration::from_millis(250);
+/// Interval between tests of the session's own manager. They overlap, because a lost SYN is repeated only after a second.
+const REDIAL_INTERVAL: Duration = Duration::from_millis(200);
 /// A leader that was only stalled responds on all routes within this time, and keeps its sessions.
 const STALL_MARGIN: Duration = Duration::from_millis(100);
 /// Interval at which a relayed session tests the direct route.
@@ -128,6 +130,30 @@ impl Route {
 
     async fn detour(&self) -> SocketAddr {
         sleep(self.silence).await;
+        let via = tokio::select! {
+            via = self.other_manager() => via,
+            via = self.same_manager() => via,
+        };
+        sleep(STALL_MARGIN).await;
+        via
+    }
+
+    /// Returns once a new connection to the session's manager works. After a short partition, the old one stays silent
+    /// until TCP's next retransmission, which may come after the node is marked down.
+    async fn same_manager(&self) -> SocketAddr {
+        let (mut probes, mut ticker) = (FuturesUnordered::new(), interval(REDIAL_INTERVAL));
+        ticker.set_missed_tick_behavior(MissedTickBehavior::Delay);
+        loop {
+            tokio::select! {
+                _ = ticker.tick() => probes.push(self.probe(self.manager)),
+                Some(probed) = probes.next() => if let Some(manager) = probed {
+                    return manager;
+                },
+            }
+        }
+    }
+
+    async fn other_manager(&self) -> SocketAddr {
         loop {
             let mut probes = FuturesUnordered::new();
             let mut others = self.info.borrow().managers.clone();
@@ -137,7 +163,6 @@ impl Route {
             }
             while let Some(probed) = probes.next().await {
                 if let Some(via) = probed {
-                    sleep(STALL_MARGIN).await;
                     return via;
                 }
             }

@@ -21,6 +21,17 @@ async fn a_silent_session_moves_to_a_manager_that_reaches_the_leader() {
 }
 
 #[tokio::test]
+async fn a_silent_session_is_reopened_if_its_manager_responds_on_a_new_connection() {
+    let (node, mut manager) = (Node::new().await, Manager::new().await);
+    let managers = [manager.address];
+    let _stop = start(&node, &managers);
+    let (silent, _) = manager.greet(&managers).await;
+    silent.send(ToWorker::BeatAck(v1::BeatAck {})).await;
+    let (_session, hello) = manager.greet(&managers).await;
+    assert_eq!(hello.version, VERSION);
+}
+
+#[tokio::test]
 async fn a_refused_node_keeps_its_tasks() {
     // A manager that does not know the node, and one from before the node's cluster was restored.
     for (key, value) in [("skep-unknown", 1), (channel::REMOVED, 0)] {
