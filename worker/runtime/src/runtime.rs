@@ -9,6 +9,7 @@ mod descendants;
 mod ended;
 mod error;
 mod exec_start;
+mod exit_file;
 mod held;
 mod launch;
 mod namespaces;
@@ -37,7 +38,7 @@ use super::seccomp::{self, Filter};
 use super::shim::{Connection, Launcher, ShimError};
 #[doc(hidden)]
 pub use crate::compat::in_runtime::*;
-use container::{lost, read_exit};
+use exit_file::{find_exit, interrupted, lost, write_exit};
 use oci_spec::runtime::LinuxSeccomp;
 pub use paths::Anchor;
 pub use paths::Mounted;
@@ -356,7 +357,7 @@ async fn reconnect(record: Record, paths: ContainerPaths) -> Container {
         let ended = record.ended(exit);
         Container::past(Arc::clone(&record), Arc::clone(&paths), ended)
     };
-    if let Some(exit) = read_exit(&paths.ended()) {
+    if let Some(exit) = find_exit(&paths) {
         return past(&exit);
     }
     let call = async {
@@ -370,22 +371,27 @@ async fn reconnect(record: Record, paths: ContainerPaths) -> Container {
         }
         // The supervisor could not write the exit status to disk, so it waited to report it and has now exited.
         Ok((_, Reply::Ended(exit))) => {
-            container::write_exit(&paths.ended(), &exit);
+            write_exit(&paths.ended(), &exit);
             return past(&exit);
         }
         _ => {}
     }
-    if let Some(exit) = read_exit(&paths.ended()) {
+    if let Some(exit) = find_exit(&paths) {
         return past(&exit);
     }
-    let exit = lost("the container's supervisor is gone; it was killed or the machine restarted");
+    let why = "the container's supervisor is gone; it was killed or the machine restarted";
+    let exit = if paths.volatile.exists() {
+        lost(why)
+    } else {
+        interrupted(why)
+    };
     // It still runs if only the socket is gone, as after the exec root was removed or changed.
     let grace = record.stop_grace.unwrap_or(skep_proto::spec::STOP_GRACE);
     record.group.request_stop(record.stop_signal, grace).await;
     if let Err(error) = record.group.kill(CREATE_TIMEOUT).await {
         tracing::warn!(container.id = %record.id, %error, "cannot kill an orphaned container");
     }
-    container::write_exit(&paths.ended(), &exit);
+    write_exit(&paths.ended(), &exit);
     past(&exit)
 }
 

@@ -40,6 +40,7 @@ fn main() -> ExitCode {
     }
     kernel::identity::set_name(c"skep-shim");
     kernel::identity::ignore_signals(child::IGNORED);
+    kernel::identity::hold_termination();
     // Avoid the OOM killer, since the container dies with its supervisor. Without `CAP_SYS_RESOURCE` this fails
     // harmlessly.
     let _ = kernel::write_file(c"/proc/self/oom_score_adj", b"-999");

@@ -2,6 +2,7 @@
 //!
 //! It never restarts a container and never decides that one should stop.
 
+use super::exit_file::{find_exit, interrupted, lost, was_interrupted, write_exit};
 use super::paths::{ContainerPaths, Mounted, Record};
 use super::{Ended, RuntimeError};
 use crate::cgroup::{Group, Stats};
@@ -9,7 +10,7 @@ use crate::shim;
 use crate::shim::{Connection, ShimError};
 use rustix::process::Pid;
 use skep_shim::plan::IdMap;
-use skep_shim::protocol::{self, Exit, Failure, Reply, Request, Stage, StateRecord};
+use skep_shim::protocol::{Exit, Reply, Request, Stage};
 use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
@@ -324,8 +325,14 @@ impl Container {
             return Ok(());
         }
         self.stop(grace).await?;
-        write_exit(&self.place.ended(), &lost("its machine was stopped"));
+        write_exit(&self.place.ended(), &interrupted("its machine was stopped"));
         Ok(())
+    }
+
+    /// Whether it was ended by its machine's shutdown or power loss. Blocks shortly.
+    #[must_use]
+    pub fn was_interrupted(&self) -> bool {
+        was_interrupted(&self.place)
     }
 
     /// Waits until it has exited.
@@ -427,7 +434,7 @@ impl ExitWatcher {
     /// Handles a vanished supervisor: either its state file has the exit status, or it was killed together with the
     /// container.
     async fn without_supervisor(&self) -> Exit {
-        if let Some(exit) = read_exit(&self.place.ended()) {
+        if let Some(exit) = find_exit(&self.place) {
             return exit;
         }
         if let Err(error) = self.record.group.kill(KILL_TIMEOUT).await {
@@ -436,37 +443,5 @@ impl ExitWatcher {
         let exit = lost("the container's supervisor was killed, and the container with it");
         write_exit(&self.place.ended(), &exit);
         exit
-    }
-}
-
-/// Reads a container's exit status from its state file.
-pub(super) fn read_exit(path: &Path) -> Option<Exit> {
-    match protocol::decode_state(&std::fs::read(path).ok()?)? {
-        StateRecord::Ended(exit) => Some(exit),
-        StateRecord::Created { .. } => None,
-    }
-}
-
-/// Writes the exit status on behalf of a supervisor that could not.
-pub(super) fn write_exit(path: &Path, exit: &Exit) {
-    let unfinished = path.with_extension("new");
-    let bytes = protocol::encode_state(&StateRecord::Ended(exit.clone()));
-    // If this fails, the next daemon reports the container as lost.
-    let _ = std::fs::write(&unfinished, bytes).and_then(|()| std::fs::rename(&unfinished, path));
-}
-
-/// Returns the exit status of a container whose exit was not observed.
-pub(super) fn lost(why: &str) -> Exit {
-    let failure = Failure {
-        act: why.to_owned(),
-        errno: 0,
-        code: 255,
-    };
-    Exit {
-        code: 255,
-        signal: None,
-        oom_kills: 0,
-        at_ms: super::now_ms(),
-        failure: Some(failure),
     }
 }

@@ -1,6 +1,6 @@
 //! A container's exit status and its description. Pure.
 
-use super::container::lost;
+use super::exit_file::lost;
 use skep_shim::protocol::{Exit, Failure};
 use std::io;
 use std::time::{Duration, SystemTime, UNIX_EPOCH};

@@ -222,11 +222,35 @@ pub fn filter_calls(program: &[u8], flags: u64) -> Result<()> {
     })
 }
 
-/// Restores the default action of signals that the supervisor ignores.
+/// Restores the default action of signals that the supervisor ignores, and unblocks SIGTERM.
 pub fn default_signals(signals: &[i32]) {
     for signal in signals {
         // SAFETY: the default action installs no handler.
         unsafe { libc::signal(*signal, libc::SIG_DFL) };
+    }
+    mask_termination(libc::SIG_UNBLOCK);
+}
+
+/// Keeps a SIGTERM pending, although it is ignored, for [`was_terminated`].
+pub fn hold_termination() {
+    mask_termination(libc::SIG_BLOCK);
+}
+
+fn mask_termination(how: i32) {
+    // SAFETY: all zeroes are the empty set, which outlives both calls.
+    unsafe {
+        let mut set: libc::sigset_t = std::mem::zeroed();
+        libc::sigaddset(&raw mut set, libc::SIGTERM);
+        libc::sigprocmask(how, &raw const set, std::ptr::null_mut());
+    }
+}
+
+/// Whether this process has got SIGTERM since [`hold_termination`].
+pub fn was_terminated() -> bool {
+    // SAFETY: all zeroes are the empty set, which outlives both calls.
+    unsafe {
+        let mut set: libc::sigset_t = std::mem::zeroed();
+        libc::sigpending(&raw mut set) == 0 && libc::sigismember(&raw const set, libc::SIGTERM) == 1
     }
 }
 

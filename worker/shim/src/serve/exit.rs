@@ -1,6 +1,7 @@
 //! What the supervisor does once the container's main process has exited.
 
 use super::Supervisor;
+use crate::kernel::identity;
 use crate::kernel::wait::{self, WaitStatus};
 use crate::lease::{self, Lease};
 use crate::log::Stream;
@@ -64,10 +65,7 @@ impl Supervisor {
 
     /// Writes the state file, notifies the waiting connections and removes the socket.
     pub(super) fn end(mut self, exit: &Exit) -> ExitCode {
-        let noted = write_state_file(
-            &self.container.plan.notes.ended,
-            &StateRecord::Ended(exit.clone()),
-        );
+        let noted = write_state_file(self.exit_path(), &StateRecord::Ended(exit.clone()));
         // Once a daemon knows of the exit, it may start another supervisor at the same path.
         let socket = self.container.plan.notes.socket.clone();
         if noted.is_ok() {
@@ -90,6 +88,19 @@ impl Supervisor {
         drop((self.container, self.connections, self.held, self.lease));
         self.clients.finish();
         ExitCode::SUCCESS
+    }
+
+    /// Where the exit status is written. A machine that shuts down sends SIGTERM to all processes, so an exit after that
+    /// signal says nothing about the program. It goes to the state file that a reboot removes: a daemon finds it only if
+    /// the machine went on.
+    fn exit_path(&self) -> &str {
+        let notes = &self.container.plan.notes;
+        let is_watched = self.connections.iter().any(|it| it.waits);
+        if identity::was_terminated() && !is_watched {
+            &notes.created
+        } else {
+            &notes.ended
+        }
     }
 
     /// Waits for a daemon to connect and sends it the exit status, since the state file could not be written.

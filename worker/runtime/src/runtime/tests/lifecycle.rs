@@ -174,6 +174,7 @@ async fn a_container_killed_by_a_reboot_has_not_completed() {
         let found = rig.runtime.recover().await.unwrap();
         let ended = found[0].ended().unwrap();
         assert_eq!((ended.code, ended.reason.is_none()), (code, code == 0));
+        assert_eq!(found[0].was_interrupted(), code != 0);
         container.delete().await.unwrap();
         rig.assert_nothing_left(id);
     }

@@ -258,3 +258,24 @@ async fn a_cancelled_creation_leaves_nothing() {
     until("it is removed", || !record.exists()).await;
     rig.assert_nothing_left("unwanted");
 }
+
+#[tokio::test]
+async fn an_exit_after_sigterm_to_the_supervisor_counts_only_if_no_reboot_follows() {
+    for (reboots, code) in [(true, 255), (false, 7)] {
+        let rig = Rig::new("last-term");
+        let pid = run_daemon(&rig);
+        let supervisor = supervisor_of(&rig, "long");
+        let target = Pid::from_raw(supervisor).unwrap();
+        rustix::process::kill_process(target, rustix::process::Signal::TERM).unwrap();
+        std::fs::write(format!("/proc/{pid}/root/go"), "").unwrap();
+        until("the supervisor exits", || !is_alive(supervisor)).await;
+        if reboots {
+            std::fs::remove_dir_all(rig.paths.exec_root.join("long")).unwrap();
+        }
+        let found = rig.runtime.recover().await.unwrap();
+        assert_eq!(found[0].ended().map(|ended| ended.code), Some(code));
+        assert_eq!(found[0].was_interrupted(), reboots);
+        found[0].delete().await.unwrap();
+        rig.assert_nothing_left("long");
+    }
+}
