@@ -347,7 +347,11 @@ fn a_returning_node_finds_its_canary_replaced() {
 
 #[test]
 fn new_slots_get_the_last_complete_version_even_without_tasks_of_it() {
-    let mut bench = Bench::serving(2, 2, config());
+    let at_once = UpdateConfig {
+        parallelism: 2,
+        ..config()
+    };
+    let mut bench = Bench::serving(2, 2, at_once);
     bench.edit_cluster(|it| it.spec.task_history = 0);
     bench.new_version();
     bench.watched();

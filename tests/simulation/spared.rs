@@ -44,7 +44,7 @@ fn a_constraint_replaces_only_the_tasks_whose_node_does_not_meet_it() {
         bench.label(1, "disk", "ssd");
         let [first, second] = ids(&bench).try_into().unwrap();
         bench.change(only_on("node.labels.disk==ssd"));
-        bench.converge();
+        bench.converge_past_first_batch();
         bench.at(10_000);
         assert!(ids(&bench).contains(&first) && !ids(&bench).contains(&second));
         assert_eq!(bench.update().state, UpdateState::Completed);

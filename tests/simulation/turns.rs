@@ -98,7 +98,7 @@ fn released_capacity_goes_to_the_same_slot() {
     bench.remove_node(1);
     bench.settle();
     bench.new_version();
-    bench.converge();
+    bench.converge_past_first_batch();
     assert_eq!((bench.running(1), bench.running(2)), (0, 2));
 }
 
@@ -114,6 +114,7 @@ fn a_start_first_task_is_placed_on_the_old_node_and_may_start_slowly() {
         bench.settle();
         assert_eq!(bench.running(1) + bench.running(2), 3);
         bench.run();
+        bench.at(5000);
     }
 }
 
@@ -132,7 +133,7 @@ fn an_update_continues_when_the_awaited_task_is_lost_with_its_node() {
     let home = bench.wanted()[0].node.unwrap();
     bench.new_version();
     bench.remove_node(home.bits());
-    bench.converge();
+    bench.converge_past_first_batch();
     assert_eq!(bench.running(2), 3);
 }
 
@@ -262,7 +263,7 @@ fn a_resumed_update_retries_regardless_of_the_restart_policy() {
     let (mut bench, _) = start_update(|it| it.task.restart.condition = RestartCondition::None);
     bench.fail_new();
     resume(&mut bench);
-    bench.converge();
+    bench.converge_past_first_batch();
     assert_eq!(bench.running(2), 2);
 }
 
@@ -304,6 +305,7 @@ fn a_rollback_has_its_own_settings_which_can_be_changed() {
 #[test]
 fn a_failed_update_rolls_back_its_own_replicas_at_once_and_only_once() {
     let mut bench = running(1, 1, |it| {
+        it.update.parallelism = 2;
         (it.update.failure_action, it.rollback.failure_action) =
             (FailureAction::Rollback, FailureAction::Rollback);
     });

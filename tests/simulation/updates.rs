@@ -112,6 +112,13 @@ impl Bench {
         panic!("it does not come to rest");
     }
 
+    /// As `converge`, and again once the first batch has survived the monitor time.
+    pub(super) fn converge_past_first_batch(&mut self) {
+        self.converge();
+        self.now += u64::try_from(self.update().config.monitor.as_millis()).unwrap();
+        self.converge();
+    }
+
     pub(super) fn fail_new(&mut self) {
         let template = self.service().template;
         let new = self.tasks(|task| {
@@ -147,15 +154,18 @@ fn replicas_are_replaced_one_by_one_and_monitored() {
     loop {
         least = least.min(bench.running(1) + bench.running(2));
         if !bench.step_workers() {
-            break;
+            if bench.now > 0 {
+                break;
+            }
+            bench.now = 5000;
         }
         bench.settle();
     }
     assert_eq!((least, bench.running(2)), (2, 3));
     let last = bench.settle();
     assert_eq!(bench.update().state, UpdateState::Updating, "it is watched");
-    assert_eq!(last.wake_at, Some(ClusterTime::from_millis(5000)));
-    bench.now = 5000;
+    assert_eq!(last.wake_at, Some(ClusterTime::from_millis(10_000)));
+    bench.now = 10_000;
     bench.settle();
     let update = bench.update();
     assert_eq!(update.state, UpdateState::Completed);
@@ -212,9 +222,10 @@ fn the_next_batch_waits_for_the_delay() {
     bench.converge();
     assert_eq!((bench.running(1), bench.running(2)), (2, 2));
     assert_eq!(
-        bench.settle().wake_at,
-        Some(ClusterTime::from_millis(5000)).max(Some(ClusterTime::from_millis(10_000)))
+        bench.at(5000).wake_at,
+        Some(ClusterTime::from_millis(10_000))
     );
+    assert_eq!(bench.running(1), 2);
     bench.now = 10_000;
     bench.converge();
     assert_eq!(bench.running(2), 4);
@@ -230,7 +241,7 @@ fn start_first_stops_the_old_one_once_the_new_one_runs() {
     bench.reports(&new[0], TaskState::Running, None);
     bench.settle();
     assert_eq!((bench.running(1), bench.running(2)), (1, 1));
-    bench.converge();
+    bench.converge_past_first_batch();
     assert_eq!((bench.running(1), bench.running(2)), (0, 2));
 }
 
@@ -244,7 +255,7 @@ fn start_first_with_a_host_port_replaces_the_old_task_in_place() {
     let mut bench = Bench::with(vec![builders::up_node(1), builders::up_node(2)], spec);
     bench.converge();
     bench.new_version();
-    bench.converge();
+    bench.converge_past_first_batch();
     assert_eq!((bench.running(1), bench.running(2)), (0, 2));
 }
 
@@ -273,7 +284,7 @@ fn a_new_task_that_exits_pauses_the_update_and_the_others_stay() {
     assert_eq!(bench.running(1), 2);
     let resumed = resumed(&bench.service(), "resumed".into()).unwrap();
     bench.put(Change::PutService(Arc::new(resumed)));
-    bench.converge();
+    bench.converge_past_first_batch();
     assert_eq!(bench.running(2), 3);
 }
 
@@ -361,7 +372,7 @@ fn a_task_lost_with_its_node_is_no_failure_and_keeps_its_version() {
     let again =
         bench.tasks(|task| task.slot == untouched[0].slot && task.desired == TaskState::Running);
     assert_eq!(again[0].template, 1, "it is not its turn");
-    bench.converge();
+    bench.converge_past_first_batch();
     bench.now = 20_000;
     bench.converge();
     assert_eq!(bench.update().state, UpdateState::Completed);
@@ -382,7 +393,7 @@ fn a_change_during_an_update_continues_from_the_current_state() {
     );
     assert_eq!(update.replacing.len(), 1);
     assert_eq!(bench.running(1), 2, "no second slot is given up");
-    bench.converge();
+    bench.converge_past_first_batch();
     assert_eq!(bench.running(3), 3);
 }
 

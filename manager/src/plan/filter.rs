@@ -277,7 +277,7 @@ pub(super) fn unfit_for_task(state: &State, task: &Task, node: &Node) -> Option<
 /// same volumes, where there are any. Nor does a task that is moved come back to its node.
 fn former(state: &State, task: &Task, node: NodeId) -> Option<Unfit> {
     let service = state.service(task.service);
-    if let Some(service) = service.filter(|it| !it.moving.is_empty()) {
+    if let Some(service) = service.filter(|it| !it.moving.is_empty() && it.updating().is_none()) {
         let mut slot = state.tasks_in(task.service, task.slot);
         if slot.any(|it| it.node == Some(node) && service.moving.contains(&it.id)) {
             return Some(Unfit::Former);

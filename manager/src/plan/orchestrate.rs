@@ -1,5 +1,6 @@
 //! Reconciles the slots of each service, and keeps one task desired to run in each slot. Pure.
 
+use std::collections::BTreeSet;
 use std::sync::Arc;
 
 use skep_proto::ids::{NodeId, ServiceId, TaskId};
@@ -10,7 +11,7 @@ use skep_proto::task::{Slot, Task, TaskState, TaskStatus};
 use skep_proto::time::ClusterTime;
 
 use super::draft::{Draft, Slots};
-use super::{MAX_PASS_OBJECTS, attempt, filter, job, update};
+use super::{MAX_PASS_OBJECTS, attempt, filter, job, scale_down, update};
 use crate::state::{Change, State};
 
 pub(super) fn fill_slots(draft: &mut Draft<'_>) {
@@ -33,6 +34,7 @@ pub(super) fn fill_slots(draft: &mut Draft<'_>) {
                 _ => all_slots(&draft.state, &service),
             },
         };
+        let mut surplus = BTreeSet::new();
         for slot in slots {
             if draft.full() {
                 return;
@@ -40,8 +42,19 @@ pub(super) fn fill_slots(draft: &mut Draft<'_>) {
             match claim(&draft.state, &service, slot) {
                 Claim::Fill => fill(draft, &service, slot),
                 Claim::Keep => {}
-                Claim::Empty => empty(draft, id, slot),
+                Claim::Empty => drop(surplus.insert(slot)),
             }
+        }
+        if let Some(replicas) = service.unfinished().and(service.spec.mode.replicas()) {
+            // A slot that was spared goes after a change in another.
+            let first = Slot::Replica(replicas.saturating_add(1));
+            surplus.extend(draft.state.slots_from(id, first));
+        }
+        for slot in surplus.difference(&scale_down::spared_slots(&draft.state, &service)) {
+            if draft.full() {
+                return;
+            }
+            empty(draft, id, *slot);
         }
     }
 }

@@ -6,14 +6,14 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
-use skep_proto::rollout::{self, Outcome, Request, RequestKind, SlotState, Tasks};
+use skep_proto::rollout::{self, Outcome, OutcomeState, Request, RequestKind, SlotState, Tasks};
 use skep_proto::service::{Service, Update};
 use skep_proto::spec::Mode;
 use skep_proto::task::{Slot, Task, TaskState};
 use skep_proto::time::ClusterTime;
 
 use super::orchestrate::{self, Claim, claim};
-use super::{attempt, filter, restart, update};
+use super::{attempt, fence, filter, restart, update};
 use crate::state::State;
 
 /// A task without a node gets this long for one to join, return or be labelled.
@@ -43,7 +43,32 @@ pub fn outcome(
         frees_up: BTreeMap::new(),
     };
     let tasks = survey.tasks(service);
-    (rollout::outcome(request, service, &tasks), survey.wake_at)
+    let mut outcome = rollout::outcome(request, service, &tasks);
+    if outcome.state == OutcomeState::Succeeded
+        && !survey.any_version
+        && let Some(reason) = unfenced(state, service)
+    {
+        let state = OutcomeState::InProgress;
+        outcome = Outcome { state, reason };
+    }
+    (outcome, survey.wake_at)
+}
+
+/// Why the fencing that a service asks for does not hold yet: a task from before it has no lease that could expire.
+fn unfenced(state: &State, service: &Service) -> Option<String> {
+    if !service.spec.task.fenced {
+        return None;
+    }
+    let (task, node) = state.tasks_of(service.id).find_map(|task| {
+        let node = state.node(task.node.filter(|id| state.is_down(*id))?)?;
+        let may_run = !task.status.state.ended() && !fence::is_fenced(state, task);
+        may_run.then_some((task, &node.description.hostname))
+    })?;
+    Some(format!(
+        "fencing does not hold yet: the earlier task of {} is not fenced and may still run on node {node}, which is \
+         down; bring the node back, or switch it off and remove it with: skep node rm {node}",
+        name(service, task.slot)
+    ))
 }
 
 struct Survey<'a> {

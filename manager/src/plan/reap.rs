@@ -144,7 +144,7 @@ fn drop_templates(draft: &mut Draft<'_>, id: ServiceId) {
     let before = draft.base.tasks_of(id).chain(draft.state.tasks_of(id));
     let mut named: BTreeSet<u64> = before.map(|task| task.template).collect();
     named.insert(service.template);
-    named.extend(update::template_before(&service));
+    named.extend(update::previous_template(&service));
     let mut new = Service::clone(&service);
     new.templates.retain(|revision, _| named.contains(revision));
     if new.templates.len() < service.templates.len() {

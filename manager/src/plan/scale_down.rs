@@ -17,7 +17,7 @@ use skep_proto::spec::{Mount, MountSource, RestartCondition, TaskSpec};
 use skep_proto::task::{Slot, Task, TaskState};
 
 use super::draft::Draft;
-use super::{attempt, level, orchestrate};
+use super::{attempt, level, orchestrate, update};
 use crate::state::{Change, State};
 
 /// Runs before the surplus slots are emptied.
@@ -69,6 +69,43 @@ fn running_above(state: &State, service: &Service, replicas: u32) -> Vec<Arc<Tas
         tasks.find(|it| runs(state, service, it) && !state.gives_way(it))
     });
     running.cloned().collect()
+}
+
+/// Returns the surplus slots that stay for now, during an unfinished update: one with a running task for each remaining
+/// slot whose task is on a node but does not run. Those new tasks may never work. A slot without a node does not count,
+/// because it may need a surplus task's place.
+pub(super) fn spared_slots(state: &State, service: &Service) -> BTreeSet<Slot> {
+    let replicas = service.spec.mode.replicas();
+    let updates = service.removed.is_none() && service.unfinished().is_some();
+    let Some(replicas) = replicas.filter(|_| updates) else {
+        return BTreeSet::new();
+    };
+    let works = |task: &Arc<Task>| {
+        (task.status.state, task.desired) == (TaskState::Running, TaskState::Running)
+    };
+    let first = Slot::Replica(replicas.saturating_add(1));
+    let surplus = state.slots_from(service.id, first).filter(|slot| {
+        let mut tasks = state.tasks_in(service.id, *slot);
+        tasks.any(|it| works(it) && !state.gives_way(it))
+    });
+    let surplus: BTreeSet<Slot> = surplus.collect();
+    if surplus.is_empty() {
+        return surplus;
+    }
+    let lacking = (1..=replicas).map(Slot::Replica).filter(|slot| {
+        let tasks = || state.tasks_in(service.id, *slot);
+        let on_its_way = |task: &Arc<Task>| {
+            task.desired <= TaskState::Running
+                && (task.node.is_some() || task.status.error.is_empty())
+                && !attempt::has_done_its_work(state, service, task)
+        };
+        !tasks().any(works) && tasks().any(on_its_way)
+    });
+    surplus
+        .into_iter()
+        .zip(lacking)
+        .map(|(slot, _)| slot)
+        .collect()
 }
 
 /// Whether tasks may have data on their node that another node lacks.
@@ -226,7 +263,7 @@ pub(super) fn end_moves(draft: &mut Draft<'_>) {
     }
 }
 
-fn end_moves_of(draft: &mut Draft<'_>, id: ServiceId) {
+pub(super) fn end_moves_of(draft: &mut Draft<'_>, id: ServiceId) {
     let service = draft.state.service(id).filter(|it| !it.moving.is_empty());
     let Some(service) = service.cloned() else {
         return;
@@ -248,7 +285,9 @@ fn end_moves_of(draft: &mut Draft<'_>, id: ServiceId) {
         let new: Vec<_> = others
             .filter(|it| it.id != old.id && it.desired <= TaskState::Running)
             .collect();
-        if service.unfinished().is_some() || new.iter().copied().any(hopeless) {
+        let is_prepared =
+            matches!(new[..], [only] if update::is_prepared_beside(&service, old, only));
+        if !is_prepared && (service.unfinished().is_some() || new.iter().copied().any(hopeless)) {
             called_off.extend(new.iter().map(|it| it.id));
         } else {
             moving.insert(old.id);

@@ -9,7 +9,9 @@ mod adopt;
 mod before;
 mod canary;
 mod failure;
+mod first_batch;
 mod held;
+mod prepare;
 mod revise;
 mod revoked;
 mod served;
@@ -25,14 +27,15 @@ use skep_proto::time::ClusterTime;
 
 use super::draft::Draft;
 use super::orchestrate::{Claim, claim};
-use super::{attempt, filter, restart};
+use super::{attempt, filter, restart, scale_down};
 use crate::state::{Change, Entry, State};
 
 pub(super) use adopt::adopt;
 pub use before::{BeforeError, job_before, run_again, stuck, waits_again, waits_for};
 pub use canary::{CanaryError, aborted, promoted, with_canary};
 pub(super) use failure::{has_unnoticed_failure, too_many};
-pub(super) use held::{given_up, target_revision, template_before, template_for};
+pub(super) use held::{given_up, previous_template, target_revision, template_for};
+pub(super) use prepare::is_prepared_beside;
 pub use revise::{
     Author, RollbackError, earlier, first_revision, paused, resumed, revised, rolled_back,
     stop_failed_tasks,
@@ -75,7 +78,10 @@ pub(super) fn advance_all(draft: &mut Draft<'_>) {
         let Some(service) = draft.state.service(id).cloned() else {
             continue;
         };
-        if advance(draft, &service) == Reversal::Back
+        let reversal = advance(draft, &service);
+        // After a failure, so that the slot of a new task that was being prepared is left to its old task.
+        scale_down::end_moves_of(draft, id);
+        if reversal == Reversal::Back
             && let Some(service) = draft.state.service(id).cloned()
         {
             advance(draft, &service);
@@ -114,7 +120,8 @@ fn advance(draft: &mut Draft<'_>, service: &Service) -> Reversal {
     }
     release(draft, service, &slots, &mut update);
     let capacity = canary::remaining_slots(&draft.state, service, &update);
-    let chosen = choose(&slots, &mut update, capacity);
+    let unproven = first_batch::remaining_slots(draft, service, &slots, &update);
+    let chosen = choose(&slots, &mut update, capacity, unproven);
     let nowhere = slots.is_empty() && has_tasks(&draft.state, service);
     if !chosen.is_empty() {
         canary::begins(&mut update);
@@ -131,14 +138,22 @@ fn advance(draft: &mut Draft<'_>, service: &Service) -> Reversal {
             update: Arc::new(update.clone()),
         });
     }
+    let kept = prepare::keep_old_tasks(draft, service, &update, &chosen);
     for slot_tasks in chosen {
         if draft.full() {
             return Reversal::No;
         }
-        replace(draft, service, &update, slot_tasks);
+        replace(
+            draft,
+            service,
+            &update,
+            slot_tasks,
+            kept.contains(&slot_tasks.slot),
+        );
     }
-    if update.config.order == UpdateOrder::StartFirst {
-        free_capacity(draft, service, &slots, &update);
+    match update.config.order {
+        UpdateOrder::StartFirst => free_capacity(draft, service, &slots, &update),
+        UpdateOrder::StopFirst => prepare::stop_old_tasks(draft, service, &slots, &update),
     }
     Reversal::No
 }
@@ -241,12 +256,13 @@ pub(super) fn takes_another_slot(state: &State, service: &Service, update: &Upda
         && canary::remaining_slots(state, service, update) > 0
 }
 
-/// Selects the slots to replace now, including at most `capacity` that have not been started on. Idle slots do not count
-/// against the parallelism.
+/// Selects the slots to replace now, including at most `capacity` that have not been started on. Idle slots count
+/// neither against the parallelism nor against `unproven`, the rest of the first batch.
 fn choose<'a>(
     slots: &'a [SlotTasks],
     update: &mut Update,
     mut capacity: usize,
+    mut unproven: usize,
 ) -> Vec<&'a SlotTasks> {
     let max = parallelism(update);
     let mut chosen = Vec::new();
@@ -256,11 +272,12 @@ fn choose<'a>(
             continue;
         }
         let idle = slot_tasks.idle();
-        if capacity == 0 || !(idle || update.replacing.len() < max) {
+        if capacity == 0 || !(idle || unproven > 0 && update.replacing.len() < max) {
             continue;
         }
         capacity = capacity.saturating_sub(1);
         if !idle {
+            unproven = unproven.saturating_sub(1);
             update.replacing.insert(slot_tasks.slot);
         }
         chosen.push(slot_tasks);
@@ -268,10 +285,17 @@ fn choose<'a>(
     chosen
 }
 
-fn replace(draft: &mut Draft<'_>, service: &Service, update: &Update, slot_tasks: &SlotTasks) {
+/// Creates the new task of a slot. If `is_kept`, the old one runs until the new one is ready.
+fn replace(
+    draft: &mut Draft<'_>,
+    service: &Service,
+    update: &Update,
+    slot_tasks: &SlotTasks,
+    is_kept: bool,
+) {
     let first = update.config.order == UpdateOrder::StartFirst;
     let beside = first && slot_tasks.running().is_some();
-    if !beside {
+    if !beside && !is_kept {
         for task in &slot_tasks.old {
             draft.replace(task.id, update.to);
         }

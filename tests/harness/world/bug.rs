@@ -254,7 +254,8 @@ fn changed_task(bug: Bug, before: &State, after: &State) -> Option<Task> {
             bind(task, after.nodes().next()?.id)
         }
         Bug::StopsTooMany => {
-            let task = running(after, before)?;
+            // An endpoint that changes without its network's revision would trip the dispatcher's check first.
+            let task = running(after, before).filter(|it| it.attachments.is_empty())?;
             let service = after.service(task.service)?;
             let update = service.updating()?;
             (!update.replacing.contains(&task.slot)).then_some(Task {

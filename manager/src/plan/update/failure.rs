@@ -124,11 +124,16 @@ pub(super) fn first_end(state: &State, service: &Service, slot: Slot) -> Cluster
 
 /// Whether the failures exceed the maximum failure ratio.
 pub(in crate::plan) fn too_many(update: &Update) -> bool {
+    exceeds_ratio(update, update.failed.len())
+}
+
+/// Whether so many failed slots exceed the maximum failure ratio.
+pub(super) fn exceeds_ratio(update: &Update, failed: usize) -> bool {
     // For a canary, the ratio applies to the canary slots only.
     let of = update
         .canary_of()
         .map_or(update.total, |first| first.min(update.total));
-    let failed = u64::try_from(update.failed.len()).unwrap_or(u64::MAX);
+    let failed = u64::try_from(failed).unwrap_or(u64::MAX);
     let may = u64::from(update.config.max_failure_millionths).saturating_mul(u64::from(of.max(1)));
     failed.saturating_mul(1_000_000) > may
 }

@@ -6,11 +6,11 @@ use std::sync::Arc;
 
 use skep_proto::ids::TaskId;
 use skep_proto::node::NodeState;
-use skep_proto::service::Service;
+use skep_proto::service::{Service, UpdateState};
 use skep_proto::spec::UpdateOrder;
 use skep_proto::task::{Slot, Task, TaskState};
 
-use super::canary;
+use super::{canary, failure};
 use crate::plan::draft::{Draft, SlotFilter};
 use crate::plan::{attempt, fence};
 use crate::state::{Change, State};
@@ -136,9 +136,17 @@ pub(in crate::plan) fn template_for(state: &State, service: &Service, slot: Slot
     }
 }
 
-/// Returns the previous template, which new slots get while a canary is not promoted or a pre-update job runs.
-pub(in crate::plan) fn template_before(service: &Service) -> Option<u64> {
-    let update = service.unfinished().filter(|it| it.holds_back())?;
+/// Returns the previous template if new slots get it: while a canary is not promoted, a pre-update job runs, or the update
+/// is paused by its failures.
+fn template_before(service: &Service) -> Option<u64> {
+    let update = service.unfinished()?;
+    let has_failed = update.state == UpdateState::Paused && failure::too_many(update);
+    previous_template(service).filter(|_| update.holds_back() || has_failed)
+}
+
+/// Returns the template that an unfinished update falls back to.
+pub(in crate::plan) fn previous_template(service: &Service) -> Option<u64> {
+    let update = service.unfinished().filter(|it| !it.state.rolls_back())?;
     let before = &service.kept(update.from)?.spec.task;
     let same = service
         .templates

@@ -1,0 +1,112 @@
+//! A stop-first update keeps the old task until the new one has its image, and reports only what holds.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use skep_harness::builders;
+use skep_manager::plan::{SessionState, outcome, resumed};
+use skep_manager::state::Change;
+use skep_proto::image::Digest;
+use skep_proto::rollout::{OutcomeState, Request};
+use skep_proto::service::UpdateState;
+use skep_proto::spec::{FailureAction, PublishMode, ServiceSpec};
+use skep_proto::task::{Task, TaskState};
+use skep_proto::time::ClusterTime;
+
+use crate::bench::{Bench, plain, running};
+use crate::stateful::with_volume;
+
+const IMAGE: Digest = Digest([2; 32]);
+
+fn new_image(spec: &mut ServiceSpec) {
+    spec.task.container.image.name = "localhost/web:2".into();
+    spec.task.container.image.digest = Some(IMAGE);
+}
+
+/// A service of one replica on one node, whose update has begun; its old and its new task.
+fn updating(change: impl FnOnce(&mut ServiceSpec)) -> (Bench, Arc<Task>, Arc<Task>) {
+    let mut bench = running(1, 1, change);
+    let old = bench.only();
+    bench.change(new_image);
+    let new = bench.tasks(|it| it.template == 2).remove(0);
+    (bench, old, new)
+}
+
+#[test]
+fn the_old_task_runs_until_the_new_one_is_ready_and_never_beside_it() {
+    for change in [plain, |it: &mut ServiceSpec| with_volume(it, "rows")] {
+        let (mut bench, old, new) = updating(change);
+        bench.reports(&new, TaskState::Preparing, None);
+        bench.at(60_000);
+        let desired = |bench: &Bench| (bench.task(&old).desired, bench.task(&new).desired);
+        assert_eq!(desired(&bench), (TaskState::Running, TaskState::Ready));
+        bench.reports(&new, TaskState::Ready, None);
+        bench.settle();
+        assert_eq!(desired(&bench), (TaskState::Shutdown, TaskState::Ready));
+        bench.converge();
+        bench.at(65_000);
+        assert_eq!(bench.update().state, UpdateState::Completed);
+        assert!(bench.running(2) == 1 && bench.service().moving.is_empty());
+    }
+}
+
+#[test]
+fn a_missing_image_fails_the_update_and_leaves_the_old_task() {
+    for (action, state) in [
+        (FailureAction::Pause, UpdateState::Paused),
+        (FailureAction::Rollback, UpdateState::RollbackCompleted),
+    ] {
+        let (mut bench, old, new) = updating(|it| it.update.failure_action = action);
+        bench.complains(&new, TaskState::Rejected, "no such image", None);
+        bench.converge();
+        bench.at(60_000);
+        assert_eq!((bench.update().state, bench.only().id), (state, old.id));
+        assert_eq!(bench.tasks(|_| true).len(), 2);
+        if let Some(resumed) = resumed(&bench.service(), "resumed".into()) {
+            bench.put(Change::PutService(Arc::new(resumed)));
+            bench.converge();
+            assert_eq!((bench.running(1), bench.running(2)), (0, 1));
+        }
+    }
+}
+
+#[test]
+fn a_new_task_that_needs_the_place_of_the_old_one_gets_it() {
+    let cases: [fn(&mut ServiceSpec); 2] = [
+        |it| it.task.max_per_node = Some(1),
+        |it| it.ports = vec![builders::publish(Some(8080), PublishMode::Host)],
+    ];
+    for change in cases {
+        let (mut bench, ..) = updating(change);
+        bench.converge();
+        assert_eq!((bench.running(1), bench.running(2)), (0, 1));
+    }
+}
+
+#[test]
+fn nothing_waits_for_an_image_that_every_node_has() {
+    let mut bench = running(2, 1, plain);
+    for node in bench.seen.nodes.values_mut() {
+        node.images = Arc::new([IMAGE].into());
+    }
+    bench.change(new_image);
+    assert_eq!(bench.running(1), 0);
+}
+
+#[test]
+fn fencing_is_not_reported_while_an_unfenced_task_may_run() {
+    let mut bench = running(2, 1, |it| it.lost_after = Some(Duration::from_secs(600)));
+    bench.session(1, SessionState::Silent);
+    bench.change(|it| it.task.fenced = true);
+    bench.run();
+    bench.at(60_000);
+    let result = |bench: &Bench| {
+        let now = ClusterTime::from_millis(bench.now);
+        outcome(&bench.state, &bench.service(), Request::NEWEST, now).0
+    };
+    assert_eq!(result(&bench).state, OutcomeState::InProgress);
+    assert!(result(&bench).reason.contains("fencing does not hold yet"));
+    bench.session(1, SessionState::Open);
+    bench.converge();
+    assert_eq!(result(&bench).state, OutcomeState::Succeeded);
+}
