@@ -97,10 +97,19 @@ pub async fn serve(config: Config) -> anyhow::Result<()> {
     notifier.ready();
     let alive = tokio::spawn(notifier.clone().keep_alive());
     let fatal = signals.wait_for_shutdown(&node).await;
+    // A busy systemd and the containers' grace periods may together take longer than the unit's stop timeout.
+    let extension = tokio::spawn(notifier.clone().extend_stop());
     let stops = ShutdownScope::now().await;
+    if stops == ShutdownScope::Daemon {
+        extension.abort();
+    }
     notifier.stopping();
     builder.stop().await;
     node.hand_over().await;
+    if stops == ShutdownScope::Machine {
+        node.stop_tasks_for_shutdown().await;
+    }
+    extension.abort();
     stop.cancel();
     node.stop(stops).await;
     users.abort();

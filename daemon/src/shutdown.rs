@@ -5,8 +5,11 @@ use std::time::Duration;
 
 use tokio::process::Command;
 
-/// The timeout for `systemctl`; systemd responds at once, even during a shutdown.
-const SYSTEMCTL_TIMEOUT: Duration = Duration::from_secs(2);
+/// How long systemd is waited for. It is busiest during a shutdown, when a wrong guess costs the containers their grace
+/// period.
+const SYSTEMCTL_TIMEOUT: Duration = Duration::from_secs(60);
+/// `systemctl` prints nothing if it gives up on systemd, which it does after 25 s.
+const ATTEMPTS: usize = 3;
 
 /// What is being stopped.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -23,13 +26,29 @@ impl ShutdownScope {
         if std::env::var_os("NOTIFY_SOCKET").is_none() {
             return Self::Daemon;
         }
-        let mut question = Command::new("systemctl");
-        question.arg("is-system-running").stdin(Stdio::null());
-        let response = question.kill_on_drop(true).output();
-        match tokio::time::timeout(SYSTEMCTL_TIMEOUT, response).await {
-            Ok(Ok(response)) => Self::by(&response.stdout),
-            _ => Self::Daemon,
+        let mut systemctl = Command::new("systemctl");
+        systemctl.arg("is-system-running");
+        Self::query(systemctl).await
+    }
+
+    async fn query(mut command: Command) -> Self {
+        command.stdin(Stdio::null()).kill_on_drop(true);
+        let response = async {
+            for _ in 0..ATTEMPTS {
+                let output = command.output().await.ok()?.stdout;
+                if !output.is_empty() {
+                    return Some(output);
+                }
+            }
+            None
+        };
+        if let Ok(Some(response)) = tokio::time::timeout(SYSTEMCTL_TIMEOUT, response).await {
+            return Self::by(&response);
         }
+        tracing::warn!(
+            "systemctl does not say whether the machine shuts down; leaving the containers running"
+        );
+        Self::Daemon
     }
 
     /// Parses the output of `systemctl is-system-running`.
@@ -44,6 +63,18 @@ impl ShutdownScope {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[tokio::test]
+    async fn a_shutdown_is_recognised_after_a_failed_query_and_a_slow_one() {
+        let directory = tempfile::tempdir().unwrap();
+        let mut systemctl = Command::new("sh");
+        let script = "mkdir asked && exit 1; sleep 2.1; echo stopping; exit 1";
+        systemctl.args(["-c", script]).current_dir(&directory);
+        assert_eq!(
+            ShutdownScope::query(systemctl).await,
+            ShutdownScope::Machine
+        );
+    }
 
     #[test]
     fn only_a_stopping_system_counts_as_shutdown() {

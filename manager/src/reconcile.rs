@@ -10,7 +10,7 @@ use tokio_util::sync::CancellationToken;
 
 use crate::leader::LiveState;
 use crate::metrics::{metrics, seconds_since};
-use crate::plan::{Ids, Liveness, Plan, Scope, plan_within};
+use crate::plan::{Ids, Liveness, Plan, Scope, plan_with_shutdowns};
 use crate::raft::ProposeError;
 use crate::raft_store::{RaftStore, wall_time};
 use crate::state::{Change, Entry, State};
@@ -48,7 +48,8 @@ pub async fn run(
             leading_since,
             ..live.seen(instant, looked)
         };
-        let pass = plan_within(scope, &state, &seen, (now, wall_time()), &mut ids);
+        let nodes = (&seen, &live.shutting_down());
+        let pass = plan_with_shutdowns(scope, &state, nodes, (now, wall_time()), &mut ids);
         metrics().plans.observe(seconds_since(instant));
         let littered = pass.looked.is_some() && state.marks().nth(MAX_MARKS).is_some();
         if !pass.changes.is_empty() || littered {

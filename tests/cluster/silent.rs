@@ -2,6 +2,7 @@
 
 use skep_harness::cluster::{Cluster, node};
 use skep_harness::load::{Load, Stop};
+use skep_lab::DaemonStatus;
 
 use crate::SKEP;
 use crate::programs::addresses;
@@ -52,8 +53,31 @@ fn unnoticed(act: impl FnOnce(&Cluster, &dyn Fn(u64))) {
     assert!(lost == 0, "{lost} lost: {some:#?}\n{}", events());
 }
 
+/// Restarts a node's daemon under a stand-in for systemd, stops it for a shutdown of the machine, and starts it again.
+fn shut_down(cluster: &Cluster, node: &str) {
+    let mut nodes = cluster.lab.nodes().unwrap().into_iter();
+    let DaemonStatus::Running(pid) = nodes.find(|it| it.name == node).unwrap().daemon else {
+        panic!("the daemon of {node} does not run");
+    };
+    cluster.shell(node, &format!("cat /proc/{pid}/cmdline >/tmp/cmdline"));
+    cluster.lab.stop_daemon(node).unwrap();
+    let script = r#"
+        mkdir /tmp/bin; printf '#!/bin/sh\necho stopping\n' >/tmp/bin/systemctl; chmod +x /tmp/bin/systemctl
+        PATH=/tmp/bin:$PATH NOTIFY_SOCKET=/tmp/notify xargs -0 -a /tmp/cmdline \
+            sh -c 'echo $$ >/tmp/pid; exec "$@"' sh >/tmp/log 2>&1 &
+        until skep-tested system info 2>&1 | grep -q 'Connected: true'; do sleep 0.05; done
+        skep-tested ps -q | wc -l; kill $(cat /tmp/pid); wait; cat /tmp/log"#;
+    let output = cluster.shell(node, script);
+    assert!(!output.starts_with('0'), "it had no task: {output}");
+    assert!(!output.contains("has not withdrawn"), "{output}");
+    cluster.start(node);
+    cluster.until("all nodes are ready", || cluster.ready() == 3);
+    let tasks = cluster.running(node, "web");
+    assert!(tasks.iter().all(|task| task["node"] != node), "{tasks:?}");
+}
+
 #[test]
-fn an_unresponsive_node_is_replaced_and_rejoins_without_losing_requests() {
+fn a_node_that_hangs_or_shuts_down_is_replaced_and_rejoins_without_losing_requests() {
     unnoticed(|cluster, more| {
         let leader = cluster.leader("node-1").unwrap();
         let followers = [1, 2, 3].map(node).into_iter();
@@ -69,6 +93,8 @@ fn an_unresponsive_node_is_replaced_and_rejoins_without_losing_requests() {
         });
         more(500);
         cluster.signal(&silent, "CONT");
+        cluster.until("all nodes are ready", || cluster.ready() == 3);
+        shut_down(cluster, &leader);
     });
 }
 

@@ -46,6 +46,7 @@ mod reasons;
 mod rebalancing;
 mod rollouts;
 mod roots;
+mod shutdowns;
 mod silent;
 mod spared;
 mod stateful;

@@ -16,7 +16,7 @@ use skep_proto::view::View;
 use tokio::sync::{Mutex, watch};
 use tokio::task::JoinSet;
 
-use crate::clock::Clock;
+use crate::clock::{Clock, wall_now};
 use crate::db::{Db, DbError};
 use crate::exec::{ExecError, RecoveredContainer, RecoveredStage};
 use crate::health_log::HealthLog;
@@ -27,6 +27,7 @@ use crate::task::{Contents, DesiredTask, Driver, DriverDeps, Exec, TaskAssignmen
 use skep_proto::error::with_causes;
 
 mod network;
+pub(crate) mod shutdown;
 
 /// Why an assignment is rejected.
 #[derive(Debug, thiserror::Error)]
@@ -71,6 +72,7 @@ pub(crate) struct Agent<E, K> {
     /// The current assignment; changed only while `state` is locked.
     assignment: watch::Sender<Option<Arc<Assignment>>>,
     view: watch::Sender<Option<Arc<View>>>,
+    notice: shutdown::Notice,
 }
 
 #[derive(Default)]
@@ -83,6 +85,8 @@ struct State {
     running: JoinSet<()>,
     /// The agent was stopped: a later assignment starts no driver.
     stopped: bool,
+    /// While the machine shuts down: the tasks that this node stops by itself.
+    halting: Option<BTreeSet<TaskId>>,
 }
 
 impl<E: Exec, K: Kernel> Agent<E, K> {
@@ -115,8 +119,12 @@ impl<E: Exec, K: Kernel> Agent<E, K> {
         for container in containers {
             let known = found.remove(&container.task).unwrap_or_default();
             let note = tools.exec.note(container.task);
+            // It has neither completed nor failed, so it is reported as shut down. A recorded end came before the reboot.
+            let is_interrupted = !matches!(known.stage, Stage::Ended(_))
+                && tools.exec.was_interrupted(container.task);
             let local = Local {
                 note,
+                stopped: known.stopped.or(is_interrupted.then_some(now)),
                 ..merged(known, &container)
             };
             found.insert(container.task, local);
@@ -136,6 +144,7 @@ impl<E: Exec, K: Kernel> Agent<E, K> {
             state: Arc::default(),
             assignment: watch::channel(None).0,
             view: watch::channel(None).0,
+            notice: shutdown::Notice::default(),
         });
         let mut state = agent.state.lock().await;
         state.found = found;
@@ -255,7 +264,7 @@ impl<E: Exec, K: Kernel> Agent<E, K> {
             .values()
             .map(|task| {
                 let ports = host_ports(&view, task.service);
-                let task = Arc::clone(task);
+                let task = shutdown::overridden(task, state.halting.as_ref());
                 let contents = own_contents(&state.contents, &task);
                 let order = TaskAssignment {
                     task,
@@ -289,7 +298,7 @@ impl<E: Exec, K: Kernel> Agent<E, K> {
         if state.stopped {
             return;
         }
-        let mut local = state.found.remove(&id).unwrap_or_default();
+        let mut local = state.found.remove(&id).unwrap_or_else(unstarted);
         if let Some(order) = &wanted {
             local.grace = Some(order.task.spec.container.stop_grace);
         }
@@ -367,6 +376,14 @@ impl<E: Exec, K: Kernel> Agent<E, K> {
     }
 }
 
+/// Returns the state of a task that has just been assigned.
+fn unstarted() -> Local {
+    Local {
+        since: wall_now(),
+        ..Local::default()
+    }
+}
+
 /// Handles the end of a driver: forgets its task, or returns a new driver if the task was assigned again meanwhile.
 async fn forget<E, K>(
     state: &Mutex<State>,
@@ -381,7 +398,7 @@ async fn forget<E, K>(
     };
     let local = Local {
         grace: Some(order.task.spec.container.stop_grace),
-        ..Local::default()
+        ..unstarted()
     };
     let (sender, receiver) = watch::channel(Some(order));
     state.drivers.insert(id, sender);

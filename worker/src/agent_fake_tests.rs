@@ -13,6 +13,8 @@ pub(super) enum FakeStage {
 /// Containers in memory; they outlive the agent, as supervisors do.
 #[derive(Default)]
 pub(crate) struct FakeExec {
+    /// Its containers were ended by a reboot.
+    pub(super) interrupted: AtomicBool,
     pub(super) containers: StdMutex<BTreeMap<TaskId, FakeStage>>,
     changed: watch::Sender<()>,
     /// Fetching goes on for ever.
@@ -181,6 +183,10 @@ impl Exec for FakeExec {
                 },
             })
             .collect())
+    }
+
+    fn was_interrupted(&self, _task: TaskId) -> bool {
+        self.interrupted.load(Ordering::SeqCst)
     }
 
     fn images(&self) -> Vec<Digest> {

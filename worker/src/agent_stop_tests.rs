@@ -221,3 +221,42 @@ async fn an_idle_node_that_leaves_stops_accepting_cluster_traffic() {
     assert!(led().is_empty());
     assert!(node.kernel.namespaces().await.unwrap().is_empty());
 }
+
+#[tokio::test]
+async fn a_task_that_a_reboot_ended_is_shut_down_whatever_its_exit_code() {
+    let mut node = Node::new().await;
+    node.assign(1, vec![task(TaskState::Running)]).await;
+    node.reported(TASK, TaskState::Running).await;
+    node.agent().stop().await;
+    node.exec.exit(TASK, 255);
+    node.exec.interrupted.store(true, Ordering::SeqCst);
+    node.restart().await;
+    node.reported(TASK, TaskState::Shutdown).await;
+}
+
+#[tokio::test]
+async fn a_shutdown_signals_a_task_once_it_is_withdrawn_or_no_leader_does_that() {
+    for leader_withdraws in [true, false] {
+        let node = Node::new().await;
+        let mut serving = task(TaskState::Running);
+        serving.drained = false;
+        node.assign(1, vec![serving]).await;
+        node.reported(TASK, TaskState::Running).await;
+        let leader = async {
+            let (notice, mut metadata) = (node.agent().notice(), Default::default());
+            notice.due().await;
+            if leader_withdraws {
+                assert!(notice.add_to(&mut metadata));
+            }
+            notice.record(&metadata);
+            if leader_withdraws {
+                tokio::time::sleep(Duration::from_millis(100)).await;
+                assert_eq!(node.exec.acts(), ["fetch", "create", "start"]);
+                node.assign(2, vec![task(TaskState::Shutdown)]).await;
+            }
+            node.reported(TASK, TaskState::Shutdown).await;
+        };
+        tokio::join!(node.agent().stop_tasks(Duration::ZERO), leader);
+        assert_eq!(node.exec.acts()[3..], ["signal"]);
+    }
+}

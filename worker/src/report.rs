@@ -100,6 +100,18 @@ impl Outbox {
         inner.tasks.sent.remove(&task);
     }
 
+    /// Returns the tasks whose status matches.
+    pub(crate) fn tasks_where(&self, matches: fn(&TaskStatus) -> bool) -> Vec<TaskId> {
+        let inner = self.inner();
+        let tasks = inner.tasks.now.iter().filter(|(_, status)| matches(status));
+        tasks.map(|(task, _)| *task).collect()
+    }
+
+    /// Returns whether managers have yet to commit the status of a task.
+    pub(crate) fn has_uncommitted_tasks(&self) -> bool {
+        !self.inner().tasks.unsent(1).is_empty()
+    }
+
     /// Sets the revisions of all programmed networks.
     pub fn networks(&self, revisions: impl IntoIterator<Item = (NetworkId, u64)>) {
         let now: BTreeMap<_, _> = revisions.into_iter().collect();

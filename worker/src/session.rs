@@ -72,6 +72,8 @@ enum SessionError {
     Drilled,
     #[error("this node's host name or address changed")]
     Renamed,
+    #[error("this machine is shutting down, which a new session announces")]
+    ShuttingDown,
     #[error("it has stopped responding, and the leader is reachable through {0}")]
     Detour(SocketAddr),
     #[error("the leader is reachable without a relay again")]
@@ -283,8 +285,12 @@ impl<E: Exec, K: Kernel> Session<E, K> {
         if let Some(leader) = unreached.and_then(|it| it.to_string().parse().ok()) {
             request.metadata_mut().insert(channel::RELAY, leader);
         }
+        let shuts_down = self.agent.notice().add_to(request.metadata_mut());
         let greeted = async {
             let response = client.session(request).await?;
+            if shuts_down {
+                self.agent.notice().record(response.metadata());
+            }
             let relayed_to = named_leader(response.metadata());
             let mut stream = response.into_inner();
             match stream.message().await?.and_then(|first| first.message) {
@@ -342,6 +348,7 @@ impl<E: Exec, K: Kernel> Session<E, K> {
                     with_heartbeats(&mut ticker, sender, &outbox, applied).await??;
                 }
                 reason = &mut better_route => return Err(reason),
+                () = self.agent.notice().due() => return Err(SessionError::ShuttingDown),
                 () = outbox.wait() => {}
                 Ok(()) = address.changed() => return Err(SessionError::Renamed),
                 _ = ticker.tick() => {

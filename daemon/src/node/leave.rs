@@ -135,6 +135,17 @@ impl Node {
         }
     }
 
+    /// Stops this node's tasks because the machine shuts down. Call it while the listeners, the manager and the standalone
+    /// containers still run, since tasks may use them until they exit.
+    pub(crate) async fn stop_tasks_for_shutdown(&self) {
+        let stopped = match &*self.phase.lock().await {
+            Phase::Inactive => return,
+            Phase::Locked(locked) => locked.worker.stop_tasks(),
+            Phase::Active(active) => active.worker.stop_tasks(),
+        };
+        stopped.await;
+    }
+
     /// Stops the worker and manager, after [`Node::hand_over`]. Containers keep running if only the daemon stops, since
     /// it is expected to restart.
     pub async fn stop(&self, stops: ShutdownScope) {

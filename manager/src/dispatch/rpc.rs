@@ -14,6 +14,7 @@ use skep_proto::node::NodeDescription;
 use skep_proto::wire::{self, WireError, WireId, v1};
 use tokio::sync::mpsc;
 use tokio_stream::wrappers::ReceiverStream;
+use tonic::metadata::MetadataValue;
 use tonic::{Request, Response, Status, Streaming};
 
 use super::holders::{Holder, HolderState, holders};
@@ -29,6 +30,8 @@ use crate::state::State;
 
 /// The protocol version that this manager supports.
 const VERSION: u32 = 1;
+/// Metadata of a session whose machine is shutting down. The response repeats it, which an older leader does not.
+const SHUTDOWN: &str = "skep-shutdown";
 /// Timeout for a worker's hello message.
 const HELLO_TIMEOUT: Duration = Duration::from_secs(5);
 /// Maximum duration of the duplicate node check; shorter than the worker's response timeout.
@@ -58,6 +61,7 @@ impl v1::dispatch_server::Dispatch for Dispatch {
             .await
             .map_err(|error| Status::unavailable(error.to_string()))?;
         let known = state.node(node).ok_or_else(removed)?;
+        let is_shutting_down = request.metadata().contains_key(SHUTDOWN);
         let mut messages = request.into_inner();
         let (description, images, mut address) = hello(&mut messages).await?;
         address.from = from;
@@ -82,12 +86,17 @@ impl v1::dispatch_server::Dispatch for Dispatch {
             }
             let open = dispatch.live.open((node, from), Instant::now(), full);
             let open = open.ok_or_else(not_leading)?;
+            dispatch.live.set_shutting_down(&open, is_shutting_down);
             if let Some(images) = images {
                 dispatch.live.images(&open, images.into_iter().collect());
             }
             Ok(dispatch.spawn_session(open, term, messages))
         });
-        let response = Response::new(opened.await.map_err(|_| not_leading())??);
+        let mut response = Response::new(opened.await.map_err(|_| not_leading())??);
+        if is_shutting_down {
+            let accepted = MetadataValue::from_static("1");
+            response.metadata_mut().insert(SHUTDOWN, accepted);
+        }
         Ok(response)
     }
 

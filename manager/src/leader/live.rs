@@ -19,6 +19,7 @@ use crate::plan::{self, Liveness, NodeLiveness};
 use crate::state::State;
 
 mod faults;
+mod shutdown;
 
 pub use faults::DISK_FAULT_GRACE;
 
@@ -58,6 +59,8 @@ struct NodeLive {
     ready: bool,
     /// The node announced that it is leaving the cluster.
     left: bool,
+    /// The node announced in its last session that its machine is shutting down.
+    shutting_down: bool,
     /// The node counts as silent from this time on.
     deadline: Instant,
     /// While the node reports a disk fault: it counts as down from this time on.
@@ -442,6 +445,7 @@ impl NodeLive {
             session: None,
             ready: false,
             left: false,
+            shutting_down: false,
             deadline,
             disk_deadline: None,
             networks: BTreeMap::new(),

@@ -77,6 +77,11 @@ pub(super) fn restarts<'a>(state: &'a State, task: &Task) -> Option<&'a Arc<Rest
     restarts.filter(|it| it.template == task.template)
 }
 
+/// Whether a task that is desired to run was ended by its machine's shutdown or power loss.
+pub(super) fn ended_with_machine(task: &Task) -> bool {
+    task.status.state == TaskState::Shutdown && task.desired <= TaskState::Running
+}
+
 /// Whether a task has the restart condition `none`.
 pub(super) fn runs_once(state: &State, task: &Task) -> bool {
     let spec = state.template(task.service, task.template);
@@ -117,7 +122,11 @@ pub(super) fn interrupted_beside<'a>(
     let last = new.max_by_key(|it| (it.desired <= TaskState::Running, it.created, it.id))?;
     let node = last.node.and_then(|id| state.node(id));
     let by_node = state.times(last.id).lost || node.is_none_or(|it| it.spec.availability.drains());
-    (by_node && is_spent(state, last)).then_some(last)
+    // The update never stops a running task of its own. A shutdown does, and leaves no trace on the node.
+    let times = state.times(last.id);
+    let was_running =
+        times.running.is_some() && times.ended.is_none_or(|it| Some(it) > times.stopping);
+    ((by_node || was_running) && is_spent(state, last)).then_some(last)
 }
 
 /// Whether a task with the restart condition `none` was stopped after it had started.

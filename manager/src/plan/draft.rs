@@ -27,6 +27,8 @@ pub(super) struct Draft<'a> {
     pub(super) incomplete: bool,
     /// Tasks that an update replaces, with its target revision.
     pub(super) replaced: BTreeMap<TaskId, u64>,
+    /// Nodes that are up and whose machines are shutting down.
+    pub(super) shutting_down: BTreeSet<NodeId>,
     known: BTreeSet<Key>,
     scope: Scope,
 }
@@ -72,6 +74,7 @@ impl<'a> Draft<'a> {
             late: Vec::new(),
             incomplete: false,
             replaced: BTreeMap::new(),
+            shutting_down: BTreeSet::new(),
             known: BTreeSet::new(),
             scope,
         }

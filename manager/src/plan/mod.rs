@@ -35,6 +35,7 @@ mod restart;
 pub mod rotation;
 mod scale_down;
 mod schedule;
+mod shutdown;
 pub(crate) mod slot_volumes;
 mod spread;
 mod stateful;
@@ -127,6 +128,17 @@ pub fn plan_within(
     (now, wall): (ClusterTime, WallTime),
     ids: &mut Ids,
 ) -> Plan {
+    plan_with_shutdowns(scope, state, (seen, &BTreeSet::new()), (now, wall), ids)
+}
+
+/// Like [`plan_within`], while the machines of the nodes in `shutting_down` shut down.
+pub fn plan_with_shutdowns(
+    scope: Scope,
+    state: &State,
+    (seen, shutting_down): (&Liveness, &BTreeSet<NodeId>),
+    (now, wall): (ClusterTime, WallTime),
+    ids: &mut Ids,
+) -> Plan {
     let settings_changed = state
         .marks()
         .any(|(mark, at)| mark == Mark::Cluster && at > seen.looked);
@@ -135,6 +147,7 @@ pub fn plan_within(
     level::raise(&mut draft);
     rotation::end(&mut draft);
     nodes::update_and_evict(&mut draft);
+    shutdown::stop_tasks(&mut draft, shutting_down);
     fence::end_expired(&mut draft);
     volume_move::stop_users(&mut draft);
     scale_down::prepare(&mut draft);

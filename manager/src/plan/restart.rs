@@ -13,7 +13,7 @@ use skep_proto::time::ClusterTime;
 
 use super::draft::{Draft, SlotFilter};
 use super::orchestrate::{self, Claim};
-use super::update;
+use super::{attempt, update};
 use crate::state::{Change, Restarts, State};
 
 /// Number of consecutive failures that use the policy's delay; after that, each delay is twice the previous one.
@@ -69,6 +69,11 @@ fn try_again(draft: &mut Draft<'_>, service: &Service, task: &Task) {
     let ended = draft.state.times(task.id).ended.unwrap_or(draft.now);
     let failed = draft.state.failures_in_row(task);
     orchestrate::end(draft, task.id);
+    if attempt::ended_with_machine(task) {
+        // As after the loss of its node: no delay, and no attempt is used up.
+        orchestrate::start_new_task(draft, service, task.slot);
+        return;
+    }
     // If the task ended before its start time, the delay counts from that time.
     let from = task.start_at.map_or(ended, |start| start.max(ended));
     let start_at = from.after(delay(&spec, failed));
@@ -95,8 +100,9 @@ fn policy(state: &State, service: &Service, task: &Task) -> Option<RestartPolicy
     let ended = state.times(task.id).ended.unwrap_or(state.time());
     let before = state.restarts(service.id, task.slot);
     let before = before.filter(|before| before.template == template);
-    let again = should_restart(spec.restart.condition, task.status.state)
-        && !used_up(&spec.restart, before.map(AsRef::as_ref), ended);
+    let has_attempts = attempt::ended_with_machine(task)
+        || !used_up(&spec.restart, before.map(AsRef::as_ref), ended);
+    let again = should_restart(spec.restart.condition, task.status.state) && has_attempts;
     again.then(|| spec.restart.clone())
 }
 

@@ -49,6 +49,9 @@ pub(super) fn place(draft: &mut Draft<'_>) {
         } else {
             let mut tasks = tasks;
             tasks.retain(|id| !place_directed(draft, &service, &spec, *id));
+            if !draft.shutting_down.is_empty() {
+                tasks.retain(|id| !place_awaiting(draft, &service, &spec, *id));
+            }
             if !tasks.is_empty() {
                 place_group(draft, &service, &spec, &tasks);
             }
@@ -137,6 +140,23 @@ fn place_directed(draft: &mut Draft<'_>, service: &Service, spec: &TaskSpec, id:
     true
 }
 
+/// Handles a task that waits for a node to reboot. Returns `false` if it does not.
+fn place_awaiting(draft: &mut Draft<'_>, service: &Service, spec: &TaskSpec, id: TaskId) -> bool {
+    let Some(task) = draft.state.task(id).cloned() else {
+        return false;
+    };
+    match super::shutdown::awaited_node(draft, service, spec, &task) {
+        None => return false,
+        Some(_) if draft.full_for(id) => {}
+        Some(Ok(node)) => assign(draft, &task, node),
+        Some(Err(unfit)) => {
+            let reason = filter::explain(&BTreeMap::from([(unfit, 1)]));
+            set_pending_reason(draft, &task, &reason);
+        }
+    }
+    true
+}
+
 /// Places tasks with the same spec: if one finds no node, none does, unless the reason applies to that task alone.
 fn place_group(draft: &mut Draft<'_>, service: &Service, spec: &TaskSpec, tasks: &[TaskId]) {
     let leaving = replaced_soon(&draft.state, service.id);
@@ -218,7 +238,11 @@ fn candidates(
             0
         };
         let leaf = found.hang(&spec.spread, node, has);
-        match filter::unfit(&draft.state, service, spec, node) {
+        let leaves = draft
+            .shutting_down
+            .contains(&node.id)
+            .then_some(Unfit::NotUp);
+        match leaves.or_else(|| filter::unfit(&draft.state, service, spec, node)) {
             None => {
                 let rank = rank((&draft.state, draft.now), service.id, node, leaving);
                 found.offer(leaf, rank);

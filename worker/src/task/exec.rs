@@ -114,6 +114,11 @@ pub trait Exec: Send + Sync + 'static {
         String::new()
     }
 
+    /// Returns whether a recovered container was ended by its machine's shutdown or power loss.
+    fn was_interrupted(&self, _task: TaskId) -> bool {
+        false
+    }
+
     /// Returns a task's health check: the service's, or else the image's.
     fn check(&self, _task: &AssignedTask) -> impl Future<Output = Option<Check>> + Send {
         std::future::ready(None)
@@ -217,6 +222,10 @@ impl<S: Source + 'static> Exec for ContainerExec<S> {
 
     fn note(&self, task: TaskId) -> String {
         Self::note(self, task)
+    }
+
+    fn was_interrupted(&self, task: TaskId) -> bool {
+        self.container(task).is_ok_and(|it| it.was_interrupted())
     }
 
     fn volumes(&self) -> Vec<String> {

@@ -3,6 +3,7 @@
 use std::sync::Arc;
 use std::time::Duration;
 
+use futures_util::future::BoxFuture;
 use skep_proto::ids::TaskId;
 use skep_proto::spec::STOP_GRACE;
 use tokio::task::JoinSet;
@@ -12,7 +13,16 @@ use skep_proto::error::with_causes;
 use skep_runtime::runtime::Container;
 
 impl Worker {
-    /// Stops all containers, each with its stop signal and grace period, and then itself.
+    /// Stops the tasks as a drain does: they are withdrawn from all nodes before they get their stop signal. No task starts
+    /// afterwards. It ends in bounded time, also without a leader.
+    pub fn stop_tasks(&self) -> BoxFuture<'static, ()> {
+        let containers = self.containers().all();
+        let grace = containers.iter().map(|it| self.grace_of(it)).max();
+        let agent = Arc::clone(&self.agent);
+        Box::pin(async move { agent.stop_tasks(grace.unwrap_or_default()).await })
+    }
+
+    /// Stops the containers that [`Self::stop_tasks`] has left, each with its stop signal and grace period, and then itself.
     ///
     /// Managers are not asked to wait for the daemon: once the session ends they route no traffic here, and other nodes take
     /// over the tasks. Tasks on a block device therefore stop and unmount it first, while the session lasts. So do fenced
