@@ -4,6 +4,7 @@
 //! The outcome itself is decided by [`skep_proto::rollout::outcome`].
 
 mod exit;
+mod explain;
 mod fallback;
 mod follow;
 
@@ -12,6 +13,7 @@ pub use crate::compat::in_rollout::*;
 #[doc(hidden)]
 pub use crate::compat::{Goal, Standing, verdict};
 pub use exit::{RolloutResult, held, worst};
+pub use explain::explain;
 pub use fallback::{Fallback, RolloutSnapshot, placement_timeout};
 pub use follow::{OnSnapshot, SlotProgress, Snapshot, follow, result_of_error, with_last_error};
 pub use skep_proto::rollout::Until;

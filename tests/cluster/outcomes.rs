@@ -17,7 +17,7 @@ configs: {page: {content: first}}
 const FAILING_JOB: &str = "services:
   job:
     image: box:1
-    command: [sh, -c, exit 3]
+    command: [sh, -c, echo no such table; exit 3]
     deploy: {mode: replicated-job, restart_policy: {condition: none}}
 ";
 
@@ -87,8 +87,16 @@ fn a_rollback_restores_contents_unless_they_were_revoked(cluster: &Cluster) {
     assert_eq!(page(), "third");
 
     folder.write(FAILING_JOB);
-    for _ in 0..2 {
-        expect(&folder.stack(cluster, &["deploy"]), 11, "the job failed");
+    for progress in ["0 out of 1 tasks", ""] {
+        let failed = folder.stack(cluster, &["deploy"]);
+        expect(&failed, 11, progress);
+        for once in [
+            "the job failed",
+            "| no such table",
+            "skep service ps shop_job",
+        ] {
+            assert_eq!(failed.err.matches(once).count(), 1, "{failed:?}");
+        }
     }
 }
 

@@ -59,7 +59,7 @@ const OCI_TYPES: &str = "worker/runtime/src/bundle.rs";
 const FORBIDDEN: [&str; 5] = ["util", "utils", "helper", "helpers", "common"];
 
 /// The API boundary, where generated types are converted.
-const API_BOUNDARY: [&str; 20] = [
+const API_BOUNDARY: [&str; 21] = [
     "deploy/dashboard/src/",
     "daemon/src/",
     "daemon/engine-api/src/",
@@ -75,6 +75,7 @@ const API_BOUNDARY: [&str; 20] = [
     "worker/src/",
     "deploy/src/client.rs",
     "deploy/src/query.rs",
+    "deploy/src/rollout/explain.rs",
     "deploy/src/rollout/follow.rs",
     "deploy/src/stack/apply/",
     "deploy/src/drill/driver/",

@@ -7,7 +7,7 @@ use std::time::Instant;
 
 use anyhow::bail;
 use serde::Serialize;
-use skep_deploy::rollout::{RolloutResult, Snapshot, follow, result_of_error};
+use skep_deploy::rollout::{RolloutResult, Snapshot, explain, follow, result_of_error};
 use skep_proto::rollout::{OutcomeState, Request};
 
 use super::client::Client;
@@ -57,6 +57,10 @@ struct Watch {
     wait: WaitArgs,
     progress: Progress,
     problems: Vec<String>,
+    /// What the request waits for, once that was shown.
+    obstacle: Option<String>,
+    /// The output of the task that failed, and the next step.
+    explanation: Vec<String>,
 }
 
 impl Watch {
@@ -72,6 +76,8 @@ impl Watch {
             wait,
             progress,
             problems: Vec::new(),
+            obstacle: None,
+            explanation: Vec::new(),
         }
     }
 
@@ -85,7 +91,9 @@ impl Watch {
             .wait
             .timeout
             .and_then(|it| Instant::now().checked_add(it));
-        follow(client, service, request, deadline, &mut |it| self.show(it)).await
+        let end = follow(client, service, request, deadline, &mut |it| self.show(it)).await?;
+        self.explanation = explain(client, service, &end).await;
+        Ok(end)
     }
 
     fn show(&mut self, snapshot: &Snapshot) -> anyhow::Result<()> {
@@ -96,6 +104,11 @@ impl Watch {
         let verifies = verifies.then_some(snapshot.service.spec.update.monitor);
         self.progress
             .show(count(done), count(wanted), &snapshot.slots, verifies);
+        let obstacle = snapshot.obstacle();
+        if self.obstacle.as_deref() != obstacle {
+            self.obstacle = obstacle.map(str::to_owned);
+            obstacle.into_iter().for_each(|it| self.progress.notice(it));
+        }
         if self.wait.output == Some(OutputArg::Json) && !self.wait.quiet {
             print_json(&Event::of(snapshot))?;
         }
@@ -103,6 +116,9 @@ impl Watch {
     }
 
     fn finish(self, service: &str, end: &RolloutResult) -> anyhow::Result<()> {
+        if !self.explanation.is_empty() {
+            self.progress.notice(&self.explanation.join("\n"));
+        }
         if self.wait.output == Some(OutputArg::Json) {
             return report_json(service, end);
         }

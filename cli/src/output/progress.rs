@@ -102,6 +102,14 @@ impl Progress {
         }
     }
 
+    /// Prints text above the bars, also in quiet mode.
+    pub(crate) fn notice(&self, text: &str) {
+        match self {
+            Self::Bars { all, .. } => all.suspend(|| super::write::notice(text)),
+            Self::Quiet | Self::Lines { .. } => super::write::notice(text),
+        }
+    }
+
     /// Prints the outcome and leaves the final state of the bars on screen.
     pub fn finish(self, verdict: &str) {
         match self {

@@ -7,7 +7,7 @@ use futures_util::future::BoxFuture;
 use skep_proto::rollout::{Outcome, OutcomeState, Request, RequestKind};
 use skep_proto::service::Service;
 use skep_proto::spec::Mode;
-use skep_proto::task::{Task, TaskState};
+use skep_proto::task::{Task, TaskState, TaskStatus};
 use skep_proto::wire::v1;
 use tonic::Code;
 
@@ -55,17 +55,27 @@ pub struct Snapshot {
 impl Snapshot {
     /// How many tasks run, or of a job have succeeded, and how many should.
     pub fn counts(&self) -> (u32, u32) {
-        match (self.completed, self.service.spec.mode) {
-            (None, _) => (self.running, self.desired),
-            (Some(done), Mode::ReplicatedJob { total, .. }) => (done, total),
-            (Some(done), _) => (done, done.saturating_add(self.desired)),
-        }
+        let wanted = wanted(
+            &self.service,
+            self.completed,
+            self.desired,
+            self.slots.len(),
+        );
+        // A start-first update runs more for a moment.
+        (self.completed.unwrap_or(self.running).min(wanted), wanted)
     }
 
     /// Why the first task that does not run does not, in parentheses; empty if all run.
     pub fn waiting(&self) -> String {
         let slot = self.slots.iter().find(|slot| slot.rung < STEPS);
         slot.map_or_else(String::new, |it| format!(" ({}: {})", it.slot, it.message))
+    }
+
+    /// What the request waits for, if neither the tasks nor the update show it.
+    pub fn obstacle(&self) -> Option<&str> {
+        let waits = self.outcome.state == OutcomeState::InProgress;
+        let reason = &*self.outcome.reason;
+        (waits && self.service.unfinished().is_none() && !reason.is_empty()).then_some(reason)
     }
 
     fn at_timeout(&self) -> RolloutResult {
@@ -78,8 +88,11 @@ impl Snapshot {
         } else {
             "run"
         };
-        let update = self.service.unfinished();
-        let update = update.map_or_else(String::new, |it| format!(": {}", it.message));
+        let update = self.service.unfinished().map(|it| &it.message);
+        let why = update
+            .or(Some(&self.outcome.reason))
+            .filter(|it| !it.is_empty());
+        let update = why.map_or_else(String::new, |why| format!(": {why}"));
         RolloutResult::TimedOut(format!(
             "{done} of {wanted} tasks {verb}{update}{}",
             self.waiting()
@@ -205,21 +218,12 @@ fn read(
 ) -> anyhow::Result<Snapshot> {
     let service = progress.service.clone();
     let service = Service::try_from(service.context("the response has no service")?)?;
-    let (mut tasks, mut slots) = (Vec::new(), Vec::new());
+    let mut tasks = Vec::new();
     for entry in &progress.tasks {
-        let task = Task::try_from(entry.task.clone().context("the response has no task")?)?;
-        // A task of another service belongs to the `--before-update` job.
-        let before = task.service != service.id;
-        if before || task.template == service.template {
-            let mut shown = slot(&task, progress.desired);
-            if before {
-                "before".clone_into(&mut shown.slot);
-            }
-            slots.push((task.slot, shown));
-        }
-        tasks.push(task);
+        tasks.push(Task::try_from(
+            entry.task.clone().context("the response has no task")?,
+        )?);
     }
-    slots.sort_by_key(|(slot, _)| *slot);
     let snapshot = RolloutSnapshot {
         service: &service,
         tasks: &tasks,
@@ -231,9 +235,22 @@ fn read(
         Some(outcome) => Outcome::try_from(outcome)?,
         None => fallback.outcome(snapshot, now),
     };
+    // A task of another service belongs to the `--before-update` job.
+    tasks.retain(|task| task.service != service.id || task.template == service.template);
+    tasks.sort_by_key(|task| task.slot);
+    let wanted = wanted(&service, progress.completed, progress.desired, tasks.len());
+    let slots = tasks.iter().map(|task| SlotProgress {
+        slot: if task.service == service.id {
+            format!("{}/{wanted}", task.slot)
+        } else {
+            "before".to_owned()
+        },
+        rung: rung(task.status.state),
+        message: describe(&task.status, outcome.state.is_final()),
+    });
     Ok(Snapshot {
+        slots: slots.collect(),
         service,
-        slots: slots.into_iter().map(|(_, shown)| shown).collect(),
         running: progress.running,
         desired: progress.desired,
         problems: progress.problems.clone(),
@@ -250,27 +267,41 @@ fn broken(status: &tonic::Status) -> bool {
     )
 }
 
-fn slot(task: &Task, desired: u32) -> SlotProgress {
-    let status = &task.status;
+/// How many tasks should run, or of a job should succeed. A job's task that failed for good is no longer `desired`, but is
+/// among its `tasks`.
+fn wanted(service: &Service, completed: Option<u32>, desired: u32, tasks: usize) -> u32 {
+    match (completed, service.spec.mode) {
+        (None, _) => desired,
+        (Some(_), Mode::ReplicatedJob { total, .. }) => total,
+        (Some(done), _) => done
+            .saturating_add(desired)
+            .max(u32::try_from(tasks).unwrap_or(u32::MAX)),
+    }
+}
+
+/// Returns a task's state and its reason on one line. Once the outcome is final, that says why a task ended.
+fn describe(status: &TaskStatus, is_final: bool) -> String {
+    let state = status.state.to_string();
     let reason = if status.error.is_empty() {
         &status.message
     } else {
         &status.error
     };
-    let message = match status.state {
-        TaskState::Running => "running".to_owned(),
-        state if reason.is_empty() => state.to_string(),
-        state => format!("{state}: {reason}"),
-    };
-    let rung = match status.state {
+    // A health check's output may have many lines.
+    let reason = reason.lines().next().unwrap_or_default().trim_end();
+    let is_plain = status.state == TaskState::Running || is_final && status.state.ended();
+    if is_plain || reason.is_empty() || reason == state {
+        state
+    } else {
+        format!("{state}: {reason}")
+    }
+}
+
+fn rung(state: TaskState) -> u64 {
+    match state {
         TaskState::Running | TaskState::Complete => STEPS,
         ended if ended.ended() => 0,
         state => u64::from(state as u8),
-    };
-    SlotProgress {
-        slot: format!("{}/{desired}", task.slot),
-        rung,
-        message,
     }
 }
 
@@ -292,6 +323,36 @@ mod tests {
     use tonic::Status;
 
     use super::*;
+
+    #[test]
+    fn a_task_is_described_on_one_line_without_repetition() {
+        use TaskState::{Failed, Starting};
+        for (state, message, error, is_final, expected) in [
+            (Starting, "starting", "", false, "starting"),
+            (
+                Starting,
+                "",
+                "not healthy: 503\r\n<html>",
+                false,
+                "starting: not healthy: 503",
+            ),
+            (
+                Failed,
+                "",
+                "exited with code 3",
+                false,
+                "failed: exited with code 3",
+            ),
+            (Failed, "", "exited with code 3", true, "failed"),
+        ] {
+            let status = TaskStatus {
+                message: message.into(),
+                error: error.into(),
+                ..TaskStatus::of(state, Default::default())
+            };
+            assert_eq!(describe(&status, is_final), expected);
+        }
+    }
 
     #[test]
     fn a_manager_error_maps_to_its_exit_code() {

@@ -18,6 +18,8 @@ pub struct DeployProgress {
     form: ProgressMode,
     /// Whether to print the final JSON object, even in quiet mode.
     json: bool,
+    /// The results of services that did not converge. They are printed at the end, where the worst is the last line.
+    failures: Mutex<Vec<RolloutResult>>,
 }
 
 /// The summary bar and the task bars of each service.
@@ -49,7 +51,11 @@ impl DeployProgress {
             None => ProgressMode::Lines,
         };
         let json = output == Some(OutputArg::Json);
-        Self { form, json }
+        Self {
+            form,
+            json,
+            failures: Mutex::default(),
+        }
     }
 
     /// Reports the overall result with `text`.
@@ -61,6 +67,9 @@ impl DeployProgress {
             for (sum, tasks) in lock(services).values() {
                 tasks.iter().chain([sum]).for_each(ProgressBar::abandon);
             }
+        }
+        for other in lock(&self.failures).iter().filter(|it| *it != end) {
+            output::notice(&other.to_string());
         }
         if self.json {
             return print_json(&serde_json::json!({
@@ -89,7 +98,10 @@ impl Observer for DeployProgress {
     }
 
     fn notice(&self, text: &str) {
-        output::notice(text);
+        match &self.form {
+            ProgressMode::Bars { all, .. } => all.suspend(|| output::notice(text)),
+            _ => output::notice(text),
+        }
     }
 
     fn service(&self, summary: ServiceSummary<'_>) {
@@ -128,16 +140,17 @@ impl Observer for DeployProgress {
 
     fn ended(&self, end: &RolloutResult) {
         match &self.form {
-            ProgressMode::Lines => output::notice(&end.to_string()),
-            ProgressMode::Bars { all, .. } => all.suspend(|| output::notice(&end.to_string())),
+            ProgressMode::Lines | ProgressMode::Bars { .. } => {
+                lock(&self.failures).push(end.clone())
+            }
             // The final line or object reports the worst result.
             ProgressMode::Quiet | ProgressMode::Json => {}
         }
     }
 }
 
-fn lock(bars: &Mutex<ServiceBars>) -> MutexGuard<'_, ServiceBars> {
-    bars.lock().unwrap_or_else(PoisonError::into_inner)
+fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
+    mutex.lock().unwrap_or_else(PoisonError::into_inner)
 }
 
 fn print_json(event: &impl Serialize) -> anyhow::Result<()> {

@@ -7,7 +7,7 @@ use skep_proto::ids::ServiceId;
 use skep_proto::rollout::{Request, RequestKind, Until};
 
 use super::session::{ServiceSummary, Session};
-use crate::rollout::{RolloutResult, Snapshot, follow, result_of_error};
+use crate::rollout::{RolloutResult, Snapshot, explain, follow, result_of_error};
 use crate::stack::desired::Condition;
 
 /// Waits for the services of a deploy.
@@ -60,7 +60,11 @@ impl Waiter<'_> {
         let mut shown = String::new();
         let mut show = |snapshot: &Snapshot| {
             let (running, desired) = (snapshot.running, snapshot.desired);
-            let line = format!("{running} out of {desired} tasks{}", snapshot.waiting());
+            let (done, wanted) = snapshot.counts();
+            let why = snapshot
+                .obstacle()
+                .map_or_else(|| snapshot.waiting(), |it| format!(" ({it})"));
+            let line = format!("{done} out of {wanted} tasks{why}");
             if shown != line {
                 self.session.observer.service(ServiceSummary {
                     service: &of.name,
@@ -95,6 +99,10 @@ impl Waiter<'_> {
             }
             end => end,
         };
+        let explanation = explain(self.session.client, &of.name, &end).await;
+        if !explanation.is_empty() {
+            self.session.observer.notice(&explanation.join("\n"));
+        }
         let end = end.of(&of.name);
         match end {
             // Free the screen for the services that have not converged yet.
