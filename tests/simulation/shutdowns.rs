@@ -55,7 +55,8 @@ fn a_task_is_withdrawn_from_all_nodes_before_it_is_signalled() {
 
 #[test]
 fn tasks_that_belong_on_the_node_wait_for_it() {
-    let cases: [(fn(&mut ServiceSpec), &[u128]); 5] = [
+    type Edit = fn(&mut ServiceSpec);
+    let cases: [(Edit, &[u128]); 5] = [
         (plain, &[2]),
         (|it| with_volume(it, "rows"), &[1]),
         (|it| it.lost_after = Some(Duration::from_secs(600)), &[1]),
