@@ -1,4 +1,4 @@
-//! Builds the list of the copies of volumes. Pure.
+//! Builds the list of the copies of volumes.
 
 use std::collections::{BTreeMap, BTreeSet};
 
