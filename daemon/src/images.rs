@@ -97,9 +97,13 @@ impl Images for ImagesService {
             platform: image.platform.map(|it| it.to_string()).unwrap_or_default(),
             pushed: image.pushed.map(|it| it.0.to_vec()),
         });
-        Ok(Response::new(v1::ListNodeImagesAnswer {
+        let response = v1::ListNodeImagesAnswer {
             images: images.collect(),
-        }))
+        };
+        Ok(crate::warnings::attach(
+            response,
+            &self.node.image_damage().await,
+        ))
     }
 
     async fn inspect(

@@ -33,6 +33,7 @@ mod shutdown;
 mod socket;
 mod streams;
 mod volumes;
+pub mod warnings;
 
 use std::process::ExitCode;
 

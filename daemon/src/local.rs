@@ -75,7 +75,11 @@ impl Local for LocalService {
         _: Request<v1::DescribeRequest>,
     ) -> Result<Response<v1::DescribeAnswer>, Status> {
         let described = self.node.describe().await;
-        Ok(Response::new(described.map_err(|error| refused(&error))?))
+        let described = described.map_err(|error| refused(&error))?;
+        Ok(crate::warnings::attach(
+            described,
+            &self.node.damage().await,
+        ))
     }
 
     async fn stored(

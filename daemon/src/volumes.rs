@@ -84,9 +84,12 @@ impl VolumesRpc for VolumesService {
         &self,
         _: Request<v1::ListVolumesRequest>,
     ) -> Result<Response<v1::ListVolumesAnswer>, Status> {
-        let volumes = self.on_volumes(Volumes::list).await?;
+        let (volumes, damage) = self.on_volumes(|it| Ok((it.list()?, it.damage()))).await?;
         let volumes = volumes.into_iter().map(shown).collect();
-        Ok(Response::new(v1::ListVolumesAnswer { volumes }))
+        Ok(crate::warnings::attach(
+            v1::ListVolumesAnswer { volumes },
+            &damage,
+        ))
     }
 
     async fn get_volume(

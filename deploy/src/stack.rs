@@ -13,7 +13,7 @@ mod validate;
 
 pub(crate) use compose::tree::{Entry, Map, Node, Value};
 pub use compose::{Project, ProjectEnv, Request, parse_variables};
-pub use convert::{ServiceBuild, convert, load_with_builds};
+pub use convert::{Preview, ServiceBuild, convert, load_preview, load_with_builds};
 
 pub use location::{ComposeError, SourceLocation};
 pub use plan::{ExistingObjects, ExistingService, FileStep, Plan, Step, plan};

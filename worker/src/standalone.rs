@@ -246,6 +246,14 @@ impl Standalone {
         }
     }
 
+    /// Describes each container whose record is damaged, with the way to repair or remove it.
+    pub fn damage(&self) -> Vec<String> {
+        self.all()
+            .iter()
+            .filter_map(|it| it.damage.clone())
+            .collect()
+    }
+
     pub(crate) fn all(&self) -> Vec<Arc<Entry>> {
         lock(&self.shared.entries).values().cloned().collect()
     }

@@ -121,8 +121,16 @@ async fn create(client: &Client, args: CreateArgs) -> anyhow::Result<ExitCode> {
 async fn all(client: &Client) -> anyhow::Result<Vec<VolumeRow>> {
     let mut volumes = client.volumes.clone();
     let response = volumes.list_volumes(v1::ListVolumesRequest {}).await;
-    let response = response.map_err(|status| rpc_error(&status))?.into_inner();
-    Ok(response.volumes.into_iter().map(VolumeRow::of).collect())
+    let response = response.map_err(|status| rpc_error(&status))?;
+    for warning in skep_daemon::warnings::of(&response) {
+        output::notice(&format!("Warning: {warning}"));
+    }
+    Ok(response
+        .into_inner()
+        .volumes
+        .into_iter()
+        .map(VolumeRow::of)
+        .collect())
 }
 
 async fn ls(client: &Client, args: ListArgs) -> anyhow::Result<ExitCode> {

@@ -35,6 +35,18 @@ pub async fn create(mut call: Call) -> Reply {
         spec: Some((&spec).into()),
         platform: call.param("platform").unwrap_or_default().to_owned(),
     };
+    let cgroup = &spec.task.container.cgroup;
+    if cgroup.swappiness.is_some() || cgroup.oom_kill_disable {
+        let machine = call
+            .backend
+            .call(rpc::DESCRIBE, &v1::DescribeRequest {})
+            .await;
+        if machine.is_ok_and(|it| it.cgroups == "unified") {
+            let warning =
+                "MemorySwappiness and OomKillDisable are ignored: this node has cgroup v2";
+            reader.warnings.push(warning.to_owned());
+        }
+    }
     let response = call.backend.call(rpc::CREATE_CONTAINER, &request).await;
     created(&json!({ "Id": response.map_err(conflict)?.id, "Warnings": reader.warnings }))
 }

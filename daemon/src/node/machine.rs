@@ -97,6 +97,26 @@ impl Node {
         })
     }
 
+    /// Describes the damaged images.
+    pub(crate) async fn image_damage(&self) -> Vec<String> {
+        let store = self.store.clone();
+        tokio::task::spawn_blocking(move || store.damage())
+            .await
+            .unwrap_or_default()
+    }
+
+    /// Describes the damaged standalone containers, images and volumes.
+    pub(crate) async fn damage(&self) -> Vec<String> {
+        let volumes = self.volumes.clone();
+        let volumes = tokio::task::spawn_blocking(move || volumes.damage()).await;
+        [
+            self.standalone.damage(),
+            self.image_damage().await,
+            volumes.unwrap_or_default(),
+        ]
+        .concat()
+    }
+
     /// Returns this node's disk usage.
     ///
     /// # Errors

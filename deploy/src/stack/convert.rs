@@ -17,7 +17,7 @@ use std::path::Path;
 use super::compose::{Project, ProjectEnv};
 use super::desired::DesiredStack;
 use super::location::{ComposeError, SourceLocation};
-pub use build::{ServiceBuild, load_with_builds};
+pub use build::{Preview, ServiceBuild, load_preview, load_with_builds};
 use fields::Fields;
 use skep_proto::file::FileKind;
 use skep_proto::validate;

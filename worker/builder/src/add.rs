@@ -2,13 +2,12 @@
 
 use std::fs::{self, File};
 use std::io::{self, Read, Write};
-use std::os::unix::process::CommandExt;
 use std::path::Path;
-use std::process::{Command, Stdio};
 use std::time::{Duration, UNIX_EPOCH};
 
+use skep_image::Decompressor;
 use skep_image::layer_tar::{Content, Entry};
-use skep_image::unpack::{UnpackError, Unpacking};
+use skep_image::unpack::UnpackError;
 use skep_proto::image::Digest;
 
 use crate::context;
@@ -18,8 +17,6 @@ use crate::scratch::{Scratch, cannot};
 
 /// How long a server may stay silent.
 const TIMEOUT: Duration = Duration::from_secs(60);
-/// The user and group of a decompressor.
-const NOBODY: u32 = 65534;
 
 /// Downloads a file into `directory`.
 pub fn download(
@@ -82,17 +79,22 @@ pub fn unpack(
     let program = match head.as_slice() {
         _ if context::is_tar(&head) => None,
         [0x1f, 0x8b, ..] | [0x28, 0xb5, 0x2f, 0xfd, ..] => None,
-        [0xfd, b'7', b'z', b'X', b'Z', 0, ..] => Some("xz"),
-        [b'B', b'Z', b'h', b'1'..=b'9', ..] => Some("bzip2"),
-        _ => return Ok(None),
+        head => match Decompressor::program_for(head) {
+            None => return Ok(None),
+            program => program,
+        },
     };
     let scratch = Scratch::new(parent)?;
     let unpack = || {
         let mut unpacking = context::unpacker(scratch.path()).map_err(io::Error::other)?;
+        let mut file = File::open(file)?;
         match program {
-            Some(program) => decompress(program, File::open(file)?, &mut unpacking)?,
-            None => drop(io::copy(&mut File::open(file)?, &mut unpacking)?),
-        }
+            Some(program) => io::copy(
+                &mut Decompressor::start(program, file.into())?,
+                &mut unpacking,
+            )?,
+            None => io::copy(&mut file, &mut unpacking)?,
+        };
         let unpacked = unpacking.finish();
         let is_empty = fs::read_dir(scratch.path())?.next().is_none();
         match unpacked {
@@ -104,26 +106,4 @@ pub fn unpack(
     };
     let implied = unpack().map_err(cannot("unpack", name))?;
     Ok(implied.map(|implied| (scratch, implied)))
-}
-
-/// Decompresses with a program of the node.
-fn decompress(program: &str, file: File, output: &mut Unpacking) -> io::Result<()> {
-    let mut command = Command::new(program);
-    command.arg("-dc").uid(NOBODY).gid(NOBODY).current_dir("/");
-    command
-        .stdin(file)
-        .stdout(Stdio::piped())
-        .stderr(Stdio::null());
-    let mut child = command.spawn().map_err(|error| {
-        io::Error::other(format!(
-            "cannot run {program}: {error}; install it on the node"
-        ))
-    })?;
-    let copied = child.stdout.take().map(|mut it| io::copy(&mut it, output));
-    let status = child.wait()?;
-    copied.transpose()?;
-    match status.success() {
-        true => Ok(()),
-        false => Err(io::Error::other(format!("{program} failed: {status}"))),
-    }
 }

@@ -2,6 +2,7 @@
 
 use skep_image::ImageConfig;
 
+use crate::budget::Budget;
 use crate::dockerfile;
 use crate::expand::Variables;
 use crate::plan::{Arguments, Settings};
@@ -21,9 +22,10 @@ pub trait ApplyChanges {
 impl ApplyChanges for ImageConfig {
     fn apply_changes(&mut self, changes: &[String]) -> Result<(), String> {
         let mut settings = Settings::keeping(self.clone());
+        let budget = Budget::default();
         let lines = changes.iter().flat_map(|it| it.lines()).map(str::trim);
         for line in lines.filter(|it| !it.is_empty()) {
-            apply(&mut settings, line)
+            apply(&mut settings, line, &budget)
                 .map_err(|reason| format!("invalid change \"{line}\": {reason}"))?;
         }
         *self = settings.config;
@@ -31,7 +33,7 @@ impl ApplyChanges for ImageConfig {
     }
 }
 
-fn apply(settings: &mut Settings, line: &str) -> Result<(), String> {
+fn apply(settings: &mut Settings, line: &str, budget: &Budget) -> Result<(), String> {
     let keyword = line.split_once(char::is_whitespace);
     let (keyword, _) = keyword.ok_or("expected an instruction and its arguments")?;
     if !SUPPORTED
@@ -44,6 +46,7 @@ fn apply(settings: &mut Settings, line: &str) -> Result<(), String> {
     let arguments = Arguments {
         given: none,
         globals: none,
+        budget,
     };
     // The only action is to create the working directory, which a container's start does too.
     settings

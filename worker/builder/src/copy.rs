@@ -139,7 +139,7 @@ pub fn copy(
     onto: View,
     below: &[Digest],
 ) -> io::Result<Outcome> {
-    let (mut items, mut temporary) = (Vec::new(), Vec::new());
+    let (mut items, mut temporary, mut checkouts) = (Vec::new(), Vec::new(), Vec::new());
     for input in &copy.inputs {
         match input {
             Input::Text(name, text) => {
@@ -151,6 +151,12 @@ pub fn copy(
                 let entry = add::download(url, *checksum, scratch.path(), &job.waiter)?;
                 items.push(Item::File(entry));
                 temporary.push(scratch);
+            }
+            Input::Git(repository) => {
+                let checkout = repository.check_out_for(job)?;
+                let root = View(vec![checkout.path().to_owned()]).root();
+                items.push(tree(root, Some((0, 0)), Vec::new()));
+                checkouts.push(checkout);
             }
             Input::Path(path) if copy.parents => items.extend(files.with_parents(path)?),
             Input::Path(path) => {

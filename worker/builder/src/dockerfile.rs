@@ -14,6 +14,9 @@ use lines::Line;
 
 const HIDDEN_SPACE: &str = "\x01";
 
+/// The names and values of an instruction's flags, or why they cannot be used. That fails only a build that needs its stage.
+type Flags = Result<Vec<(String, String)>, String>;
+
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct Dockerfile {
     /// The `ARG` instructions before the first stage.
@@ -43,8 +46,7 @@ pub struct Instruction {
     /// As it is written, on one line and without heredocs.
     pub text: String,
     pub escape: char,
-    /// Names and values. Only supported names occur.
-    pub flags: Vec<(String, String)>,
+    flags: Flags,
     pub kind: Kind,
 }
 
@@ -89,9 +91,18 @@ pub enum Source {
 }
 
 impl Instruction {
+    /// Fails if a flag is unsupported or malformed.
+    pub fn check_flags(&self) -> Result<(), String> {
+        self.flags.as_ref().map(drop).map_err(String::clone)
+    }
+
     /// Returns the values of a flag.
     pub fn flag<'a>(&'a self, name: &'a str) -> impl Iterator<Item = &'a str> {
-        let named = self.flags.iter().filter(move |(known, _)| known == name);
+        let named = self
+            .flags
+            .iter()
+            .flatten()
+            .filter(move |(known, _)| known == name);
         named.map(|(_, value)| value.as_str())
     }
 }
@@ -189,12 +200,12 @@ fn instruction(line: &Line, escape: char) -> Result<Instruction, String> {
     let (kind, flags) = match keyword.as_str() {
         "ONBUILD" => {
             let text = format!("{}{}", rest.trim(), line.bodies);
-            trigger(&text, line.number)?;
-            (Kind::Onbuild(text), Vec::new())
+            let checked = trigger(&text, line.number)?.check_flags();
+            (Kind::Onbuild(text), checked.map(|()| Vec::new()))
         }
         // It clears the entrypoint of the base image, but the parser crate refuses it.
         "ENTRYPOINT" if matches!(&*rest.split_whitespace().collect::<String>(), "[]" | "") => {
-            (Kind::Entrypoint(Command::Exec(Vec::new())), Vec::new())
+            (Kind::Entrypoint(Command::Exec(Vec::new())), Ok(Vec::new()))
         }
         _ => {
             let head = format!("# escape={escape}\nFROM scratch\n");
@@ -211,7 +222,7 @@ fn instruction(line: &Line, escape: char) -> Result<Instruction, String> {
             let parsed = parsed.ok_or("expected an instruction")?;
             let from = |offset: usize| line.text.get(offset.saturating_sub(head.len())..);
             let kind = kind(&parsed, line, &|it| from(it).unwrap_or_default().trim())?;
-            (kind, flags(&keyword, &parsed)?)
+            (kind, flags(&keyword, &parsed))
         }
     };
     Ok(Instruction {
@@ -223,13 +234,16 @@ fn instruction(line: &Line, escape: char) -> Result<Instruction, String> {
     })
 }
 
-fn flags(keyword: &str, parsed: &syntax::Instruction<'_>) -> Result<Vec<(String, String)>, String> {
+fn flags(keyword: &str, parsed: &syntax::Instruction<'_>) -> Flags {
     use syntax::Instruction as Parsed;
     let (given, known): (&[syntax::Flag<'_>], &str) = match parsed {
         Parsed::From(it) => (&it.options, "platform"),
         Parsed::Run(it) => (&it.options, "mount network"),
         Parsed::Copy(it) => (&it.options, "from chown chmod link parents exclude"),
-        Parsed::Add(it) => (&it.options, "chown chmod link checksum exclude"),
+        Parsed::Add(it) => (
+            &it.options,
+            "chown chmod link checksum exclude keep-git-dir",
+        ),
         Parsed::Healthcheck(it) => (
             &it.options,
             "interval timeout start-period start-interval retries",
@@ -250,7 +264,7 @@ fn flags(keyword: &str, parsed: &syntax::Instruction<'_>) -> Result<Vec<(String,
             return Err(format!("--{name} is given twice"));
         }
         let value = flag.value.as_ref().map(|it| &*it.value);
-        let value = value.or(matches!(name, "link" | "parents").then_some("true"));
+        let value = value.or(matches!(name, "link" | "parents" | "keep-git-dir").then_some("true"));
         let value = value.ok_or_else(|| format!("--{name} needs a value: --{name}=VALUE"))?;
         flags.push((name.to_owned(), value.replace(HIDDEN_SPACE, " ")));
     }

@@ -6,7 +6,11 @@ use std::str::Chars;
 
 use skep_proto::limits::{DOCKERFILE, VARIABLE_DEPTH};
 
+use crate::budget::Budget;
 use crate::pattern::{self, Star};
+
+/// Matching takes up to one step for each pair of a pattern's and a value's bytes. So many steps are charged as a byte.
+const STEPS_PER_BYTE: usize = 16;
 
 /// Values by name.
 pub type Variables = BTreeMap<String, String>;
@@ -38,6 +42,7 @@ pub fn split(text: &str, escape: char) -> Vec<String> {
 pub struct Expander<'a> {
     pub variables: &'a Variables,
     pub escape: char,
+    pub budget: &'a Budget,
 }
 
 impl Expander<'_> {
@@ -131,7 +136,9 @@ impl Lexer<'_> {
     fn variable(&mut self) -> Result<String, String> {
         let is_braced = self.chars.next_if_eq(&'{').is_some();
         let name = self.name();
-        let value = self.expander.variables.get(&name).cloned();
+        let value = self.expander.variables.get(&name);
+        self.expander.budget.charge(value.map_or(0, String::len))?;
+        let value = value.cloned();
         match (is_braced, name.is_empty()) {
             (false, true) => return Ok("$".to_owned()),
             (false, false) => return Ok(value.unwrap_or_default()),
@@ -145,6 +152,11 @@ impl Lexer<'_> {
         let expanded = self.modified(&name, value);
         self.depth -= 1;
         expanded
+    }
+
+    fn charge_match(&self, pattern: &str, value: &str) -> Result<(), String> {
+        let steps = pattern.len().saturating_mul(value.len());
+        self.expander.budget.charge(steps / STEPS_PER_BYTE)
     }
 
     /// Expands what follows `${NAME`.
@@ -163,7 +175,9 @@ impl Lexer<'_> {
             ('#' | '%', false) => {
                 let is_doubled = self.chars.next_if_eq(&operator).is_some();
                 let pattern = self.until(&['}'], Mode::Pattern)?.0;
-                trim(&value.unwrap_or_default(), &pattern, operator, is_doubled)
+                let value = value.unwrap_or_default();
+                self.charge_match(&pattern, &value)?;
+                trim(&value, &pattern, operator, is_doubled)
             }
             ('/', false) => {
                 let is_doubled = self.chars.next_if_eq(&operator).is_some();
@@ -173,12 +187,14 @@ impl Lexer<'_> {
                     _ => String::new(),
                 };
                 let value = value.unwrap_or_default();
+                self.charge_match(&pattern, &value)?;
                 let regex = pattern::compile("", &pattern, Star::Longest, "")?;
                 let count = regex.find_iter(&value).count();
                 let count = if is_doubled { count } else { 1 };
                 if count.saturating_mul(new.len()) > DOCKERFILE.max {
                     return Err(too_long());
                 }
+                self.expander.budget.charge(count * new.len())?;
                 Ok(regex.replacen(&value, count, regex::NoExpand(&new)).into())
             }
             _ => Err(format!(
@@ -213,7 +229,12 @@ mod tests {
         let variables = [("A", "a b"), ("E", ""), ("P", "x/y/z.tar.gz")];
         let variables = &variables.map(|(k, v)| (k.into(), v.into())).into();
         let escape = '\\';
-        act(Expander { variables, escape })
+        let budget = &Budget::default();
+        act(Expander {
+            variables,
+            escape,
+            budget,
+        })
     }
 
     #[test]

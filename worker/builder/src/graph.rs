@@ -4,6 +4,7 @@ use std::collections::BTreeSet;
 
 use skep_image::ImagePlatform;
 
+use crate::budget::Budget;
 use crate::dockerfile::{self, Dockerfile, Instruction, Kind, Stage};
 use crate::error::{BuildError, LineError};
 use crate::expand::{Expander, Variables, split};
@@ -25,6 +26,7 @@ pub struct Graph {
     /// The platform arguments, and those declared before the first stage.
     pub globals: Variables,
     pub target: usize,
+    pub budget: Budget,
 }
 
 impl Graph {
@@ -41,8 +43,9 @@ impl Graph {
         for (name, value) in &mut globals {
             options.args.get(name).inspect(|it| value.clone_from(it));
         }
+        let budget = Budget::default();
         for arg in &file.args {
-            let declared = plan::declare_globals(arg, &options.args, &mut globals);
+            let declared = plan::declare_globals(arg, &options.args, &mut globals, &budget);
             declared.map_err(|reason| in_file(LineError::new(arg.line, reason)))?;
         }
         let target = match &options.target {
@@ -60,6 +63,7 @@ impl Graph {
             file,
             globals,
             target,
+            budget,
         };
         graph.needs().map_err(in_file)?;
         Ok(graph)
@@ -71,6 +75,7 @@ impl Graph {
         let expander = Expander {
             variables: &self.globals,
             escape: from.escape,
+            budget: &self.budget,
         };
         ImagePlatform::chosen(&expander.word(from.flag("platform").next().unwrap_or_default())?)
     }
@@ -81,7 +86,9 @@ impl Graph {
         let expander = Expander {
             variables: &self.globals,
             escape: stage.from.escape,
+            budget: &self.budget,
         };
+        stage.from.check_flags()?;
         self.platform(index)?;
         let name = expander.word(&stage.base.image)?;
         match named(&self.file.stages[..index], &name) {
@@ -120,6 +127,7 @@ impl Graph {
                     pending.push(base.map_err(|reason| LineError::new(stage.from.line, reason))?);
                     for step in &stage.instructions {
                         let fault = |reason: String| LineError::new(step.line, reason);
+                        step.check_flags().map_err(fault)?;
                         for name in sources(step) {
                             pending.push(self.origin(name, index).map_err(fault)?);
                         }
@@ -202,7 +210,7 @@ mod tests {
 
     const FILE: &str = "ARG V=1\nARG BASE=os:$V\n\
         FROM --platform=$BUILDPLATFORM $BASE AS Tools\n\
-        FROM --platform=plan9/mips unused\n\
+        FROM --platform=plan9/mips --new=1 unused\nRUN --security=insecure a\nONBUILD ADD --unpack a b\n\
         FROM tools AS compile\nARG MODE\nRUN --mount=from=lib,target=/l x\n\
         FROM scratch\nCOPY --from=2 a b\nCOPY --from=$LATER a b";
 
@@ -242,6 +250,27 @@ mod tests {
             (FILE, Some("x"), "F has no stage \"x\""),
             ("FROM a AS x\nCOPY --from=x a b", None, "F:2: stage x must"),
             ("FROM a\nCOPY --from=7 a b", None, "F:2: stage 7 must"),
+            (
+                "FROM a\nADD --parents a b",
+                None,
+                "F:2: ADD --parents is not",
+            ),
+            (
+                "FROM a\nONBUILD RUN --security=insecure a",
+                None,
+                "F:2: RUN --security is not",
+            ),
+            ("FROM --new=1 a", None, "F:1: FROM --new is not"),
+            (
+                "FROM a\nCOPY --from a b c",
+                None,
+                "F:2: --from needs a value",
+            ),
+            (
+                "FROM a\nADD --link --link a b",
+                None,
+                "F:2: --link is given twice",
+            ),
             ("FROM $U", None, "F:1: the image name $U is empty"),
             (
                 "FROM --platform=plan9/mips a",

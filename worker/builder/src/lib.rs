@@ -6,6 +6,7 @@
 //! the image store, which is also the cache.
 
 mod add;
+mod budget;
 mod builder;
 mod cache_from;
 mod cache_mounts;
@@ -15,6 +16,7 @@ mod copy;
 mod dockerfile;
 mod error;
 mod expand;
+pub mod git;
 mod graph;
 mod ignore;
 mod job;

@@ -6,12 +6,15 @@ mod mount;
 #[cfg(test)]
 mod tests;
 
+use std::collections::BTreeMap;
+
 use serde::{Deserialize, Serialize};
 use serde_json::json;
 use skep_image::{ImageConfig, ImageHealth};
 use skep_proto::limits::{ARGUMENTS, PORTS};
 use skep_proto::unit;
 
+use crate::budget::{Budget, ENTRY_BYTES, json_size};
 use crate::dockerfile::{Command, Instruction, Kind};
 use crate::expand::{Expander, Variables, split};
 use crate::text::absolute;
@@ -37,6 +40,7 @@ pub struct Arguments<'a> {
     pub given: &'a Variables,
     /// Declared before the first stage.
     pub globals: &'a Variables,
+    pub budget: &'a Budget,
 }
 
 /// The `config` of an image, and what else the instructions of a stage have set so far.
@@ -51,9 +55,15 @@ pub struct Settings {
     on_build: Option<Vec<String>>,
     #[serde(skip)]
     pub author: Option<String>,
-    /// The declared arguments that have a value.
+    /// The environment and the declared arguments. For a name that both have, the later instruction counts.
     #[serde(skip)]
-    args: Variables,
+    variables: Variables,
+    /// The position of each name in the environment.
+    #[serde(skip)]
+    positions: BTreeMap<String, usize>,
+    /// How many entries of the environment are in those two.
+    #[serde(skip)]
+    indexed: usize,
     /// Whether this stage has had a `CMD`.
     #[serde(skip)]
     has_cmd: bool,
@@ -78,11 +88,33 @@ impl Settings {
         self.on_build.take().unwrap_or_default()
     }
 
-    /// Returns the environment and the arguments. For a name that both have, the later instruction counts.
-    fn variables(&self) -> Variables {
-        let env = self.config.env.iter().filter_map(|it| it.split_once('='));
-        let env = env.map(|(name, value)| (name.to_owned(), value.to_owned()));
-        env.chain(self.args.clone()).collect()
+    /// Returns about the memory that a copy takes.
+    pub fn size(&self) -> usize {
+        let config = &self.config;
+        let lists = [&config.env, &config.cmd, &config.entrypoint].into_iter();
+        let lists = lists.chain(&self.shell).chain(&self.on_build);
+        let entries = lists
+            .chain(config.healthcheck.iter().map(|it| &it.test))
+            .map(Vec::len)
+            .sum::<usize>()
+            + config.labels.len()
+            + config.exposed_ports.len()
+            + config.volumes.len()
+            + self.variables.len()
+            + self.positions.len();
+        let text = json_size(&(self, &self.author, &self.variables, &self.positions));
+        text.saturating_add(entries * ENTRY_BYTES)
+    }
+
+    /// Makes variables of the entries that the base image has put into the environment.
+    fn index_env(&mut self) {
+        for (position, entry) in self.config.env.iter().enumerate().skip(self.indexed) {
+            if let Some((name, value)) = entry.split_once('=') {
+                self.variables.insert(name.to_owned(), value.to_owned());
+                self.positions.entry(name.to_owned()).or_insert(position);
+            }
+        }
+        self.indexed = self.config.env.len();
     }
 
     /// Applies an instruction, and returns what is left to do.
@@ -91,21 +123,26 @@ impl Settings {
         step: &Instruction,
         arguments: Arguments<'_>,
     ) -> Result<Option<Action>, String> {
-        let variables = &self.variables();
+        step.check_flags()?;
+        self.index_env();
+        let variables = &self.variables;
         if variables.len() > ARGUMENTS.max {
             return Err(ARGUMENTS.exceeded());
         }
-        let escape = step.escape;
-        let expander = Expander { variables, escape };
+        let (escape, budget) = (step.escape, arguments.budget);
+        let expander = Expander {
+            variables,
+            escape,
+            budget,
+        };
         match &step.kind {
             Kind::From(_) => {}
-            Kind::Arg(text) => {
-                let declared = declare(text, expander, arguments)?;
-                self.args.extend(declared);
+            Kind::Arg(text) => declare(text, escape, arguments, &mut self.variables)?,
+            Kind::Env(text) => {
+                for (name, value) in pairs(text, expander)? {
+                    self.set_env(name, value);
+                }
             }
-            Kind::Env(text) => pairs(text, expander)?
-                .iter()
-                .for_each(|(name, value)| self.set_env(name, value)),
             Kind::Label(text) => self.config.labels.extend(pairs(text, expander)?),
             Kind::Maintainer(name) => self.author = Some(name.clone()),
             Kind::User(user) => self.config.user = expander.word(user)?,
@@ -116,6 +153,7 @@ impl Settings {
             Kind::Expose(words) => {
                 for word in expander.word(&words.join(" "))?.split_whitespace() {
                     let ports = ports(word)?.into_iter().map(|port| (port, json!({})));
+                    budget.charge(ports.len() * ENTRY_BYTES)?;
                     self.config.exposed_ports.extend(ports);
                 }
             }
@@ -126,9 +164,11 @@ impl Settings {
                 }
             }
             Kind::Shell(words) => self.shell = Some(words.clone()),
-            Kind::Cmd(command) => (self.config.cmd, self.has_cmd) = (self.words(command), true),
+            Kind::Cmd(command) => {
+                (self.config.cmd, self.has_cmd) = (self.words(command, budget)?, true)
+            }
             Kind::Entrypoint(command) => {
-                self.config.entrypoint = self.words(command);
+                self.config.entrypoint = self.words(command, budget)?;
                 // The base image's command was meant for its entrypoint.
                 self.config.cmd.retain(|_| self.has_cmd);
             }
@@ -148,25 +188,27 @@ impl Settings {
         Ok(None)
     }
 
-    fn set_env(&mut self, name: &str, value: &str) {
-        self.args.remove(name);
-        let (prefix, entry) = (format!("{name}="), format!("{name}={value}"));
-        let env = &mut self.config.env;
-        match env.iter_mut().find(|known| known.starts_with(&prefix)) {
+    fn set_env(&mut self, name: String, value: String) {
+        let (env, entry) = (&mut self.config.env, format!("{name}={value}"));
+        let position = *self.positions.entry(name.clone()).or_insert(env.len());
+        match env.get_mut(position) {
             Some(known) => *known = entry,
             None => env.push(entry),
         }
+        self.indexed = env.len();
+        self.variables.insert(name, value);
     }
 
     /// Returns the program and arguments of a command.
-    fn words(&self, command: &Command) -> Vec<String> {
+    fn words(&self, command: &Command, budget: &Budget) -> Result<Vec<String>, String> {
+        let line = match command {
+            Command::Exec(words) => return Ok(words.clone()),
+            Command::Shell(line) => line,
+        };
         let shell = self.shell.clone().filter(|it| !it.is_empty());
         let shell = shell.unwrap_or_else(|| vec!["/bin/sh".to_owned(), "-c".to_owned()]);
-        match command {
-            Command::Exec(words) => words.clone(),
-
-            Command::Shell(line) => shell.into_iter().chain([line.clone()]).collect(),
-        }
+        budget.charge(shell.iter().map(|it| it.len() + ENTRY_BYTES).sum())?;
+        Ok(shell.into_iter().chain([line.clone()]).collect())
     }
 }
 
@@ -175,24 +217,34 @@ pub fn declare_globals(
     step: &Instruction,
     given: &Variables,
     globals: &mut Variables,
+    budget: &Budget,
 ) -> Result<(), String> {
-    if let Kind::Arg(text) = &step.kind {
-        let (variables, escape) = (&*globals, step.escape);
-        let arguments = Arguments { given, globals };
-        let declared = declare(text, Expander { variables, escape }, arguments)?;
-        globals.extend(declared);
-    }
-    Ok(())
+    let Kind::Arg(text) = &step.kind else {
+        return Ok(());
+    };
+    // One without a value keeps the value that it has.
+    let arguments = Arguments {
+        given,
+        globals: &Variables::new(),
+        budget,
+    };
+    declare(text, step.escape, arguments, globals)
 }
 
-/// Returns the arguments to which an `ARG` gives a value.
-fn declare(text: &str, expander: Expander<'_>, from: Arguments<'_>) -> Result<Variables, String> {
-    let (mut declared, mut known) = (Variables::new(), expander.variables.clone());
-    for word in split(text, expander.escape) {
+/// Adds the arguments to which an `ARG` gives a value to `variables`.
+fn declare(
+    text: &str,
+    escape: char,
+    from: Arguments<'_>,
+    variables: &mut Variables,
+) -> Result<(), String> {
+    let budget = from.budget;
+    for word in split(text, escape) {
         // Unlike in an `ENV`, a value sees the earlier ones of its line.
         let expander = Expander {
-            variables: &known,
-            ..expander
+            variables,
+            escape,
+            budget,
         };
         let pair = word.split_once('=');
         let name = not_empty(expander.word(pair.map_or(&word, |it| it.0))?)?;
@@ -201,11 +253,10 @@ fn declare(text: &str, expander: Expander<'_>, from: Arguments<'_>) -> Result<Va
             (None, Some((_, default))) => Some(expander.word(default)?),
             (None, None) => from.globals.get(&name).cloned(),
         };
-        let entry = value.map(|value| (name, value));
-        known.extend(entry.clone());
-        declared.extend(entry);
+        budget.charge(value.as_ref().map_or(0, String::len))?;
+        variables.extend(value.map(|value| (name, value)));
     }
-    Ok(declared)
+    Ok(())
 }
 
 /// Reads `NAME=VALUE…`, or the older `NAME VALUE`.

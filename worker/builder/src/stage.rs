@@ -9,7 +9,9 @@ use jiff::Timestamp;
 use serde_json::{Map, Value, json};
 use skep_image::{ImagePlatform, Layer, StoredImage};
 use skep_proto::image::Digest;
+use skep_proto::limits::{Limit, Unit};
 
+use crate::budget::json_size;
 use crate::cache_from::KEY_FIELD;
 use crate::copy::{self, Files};
 use crate::dockerfile::{self, Instruction};
@@ -25,6 +27,14 @@ use crate::{run, squash};
 const STACK_BYTES: usize = 16 << 20;
 /// The characters of an instruction that an error repeats.
 const QUOTED_CHARS: usize = 100;
+/// About the memory of a step and its history entry, besides its text.
+const STEP_BYTES: usize = 700;
+/// The image store reads no larger document.
+const CONFIGURATION: Limit = Limit {
+    what: "the size of the image's settings and history",
+    max: 8 << 20,
+    unit: Unit::Bytes,
+};
 
 /// An image under construction.
 #[derive(Clone, Default)]
@@ -59,6 +69,13 @@ impl State {
                 .collect(),
             ..Self::default()
         }
+    }
+
+    /// Returns about the memory that a copy takes.
+    fn size(&self) -> usize {
+        let text = json_size(&(&self.history, &self.inherited));
+        let history = text.saturating_add(self.history.len() * STEP_BYTES);
+        history.saturating_add(self.settings.size())
     }
 
     fn platform(&self) -> ImagePlatform {
@@ -199,7 +216,11 @@ pub fn build(job: &Job<'_>, graph: &Graph) -> Result<Arc<StoredImage>, BuildErro
             .cloned()
             .unwrap_or(BuildError::Cancelled)
     };
-    let mut state = Arc::unwrap_or_clone(built.ok_or_else(failure)?);
+    let built = built.ok_or_else(failure)?;
+    if json_size(&(&built.settings, &built.history)) > CONFIGURATION.max {
+        return Err(BuildError::Failed(CONFIGURATION.exceeded()));
+    }
+    let mut state = Arc::unwrap_or_clone(built);
     let labels = job.options.labels.clone();
     state.settings.config.labels.extend(labels);
     let squashed = job.options.squash.then(|| state.squash(job)).transpose();
@@ -213,6 +234,10 @@ impl Stages<'_> {
             self.failure.get_or_init(|| BuildError::Failed(reason));
         }
         self.job.waiter.cancel.cancel();
+    }
+
+    fn charge(&self, bytes: usize) -> io::Result<()> {
+        self.graph.budget.charge(bytes).map_err(io::Error::other)
     }
 
     /// Returns the result of a stage, and builds it unless another thread does.
@@ -233,8 +258,11 @@ impl Stages<'_> {
             let base = base.clone().map_err(io::Error::other)?;
             let platform = self.graph.platform(index).map_err(io::Error::other)?;
             let platform = platform.as_ref().unwrap_or(&self.job.options.platform);
-            state = Arc::unwrap_or_clone(self.state_of(base, platform)?);
+            let base = self.state_of(base, platform)?;
+            self.charge(base.size())?;
+            state = Arc::unwrap_or_clone(base);
             for text in state.settings.start_stage() {
+                self.charge(STEP_BYTES)?;
                 let trigger = dockerfile::trigger(&text, stage.from.line);
                 steps
                     .push(trigger.map_err(|it| io::Error::other(format!("ONBUILD {text}: {it}")))?);
@@ -294,9 +322,11 @@ impl Stages<'_> {
         state: &mut State,
     ) -> io::Result<Outcome> {
         let job = self.job;
+        self.charge(STEP_BYTES + step.text.len())?;
         let arguments = Arguments {
             given: &job.options.args,
             globals: &self.graph.globals,
+            budget: &self.graph.budget,
         };
         let action = state.settings.apply(step, arguments);
         let files = |from: Option<&str>| self.files(from, index);

@@ -2,6 +2,7 @@
 
 mod cache;
 mod files;
+mod git;
 mod options;
 mod rig;
 mod steps;

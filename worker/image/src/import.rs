@@ -7,6 +7,7 @@ use skep_proto::image::Digest;
 use super::archive::Loaded;
 use super::blob::BlobWriter;
 use super::config::{Document, ImageConfig};
+use super::decompress::Decompressor;
 use super::error::{ImageError, IoContext};
 use super::layer::LayerWriter;
 use super::manifest::{Manifest, Part};
@@ -16,6 +17,46 @@ use super::unpack::Window;
 
 /// Number of magic bytes that identify a compressed stream.
 const MAGIC_LEN: u64 = 4;
+
+type Import<'a> = &'a (dyn Fn(&mut dyn Read) -> Result<Loaded, ImageError> + Sync);
+
+/// Gives `import` the stream, decompressed if it is xz or bzip2, which a layer cannot be.
+fn with_decompressor(
+    what: &str,
+    reader: &mut dyn Read,
+    import: Import<'_>,
+) -> Result<Loaded, ImageError> {
+    let failed = |source| ImageError::Read {
+        what: what.to_owned(),
+        source,
+    };
+    let mut head = Vec::new();
+    let read = reader.take(Decompressor::MAGIC_LEN).read_to_end(&mut head);
+    read.map_err(failed)?;
+    let mut whole = head.as_slice().chain(reader);
+    let Some(program) = Decompressor::program_for(&head) else {
+        return import(&mut whole);
+    };
+    let (pipe, mut input) = io::pipe().map_err(failed)?;
+    let mut output = Decompressor::start(program, pipe.into()).map_err(failed)?;
+    std::thread::scope(|scope| {
+        let importing =
+            std::thread::Builder::new().spawn_scoped(scope, move || import(&mut output));
+        let importing = importing.map_err(failed)?;
+        let copied = io::copy(&mut whole, &mut input);
+        drop(input);
+        let imported = importing
+            .join()
+            .unwrap_or_else(|it| std::panic::resume_unwind(it));
+        match copied {
+            // With a closed pipe, the import has the reason.
+            Err(error) if error.kind() != io::ErrorKind::BrokenPipe || imported.is_ok() => {
+                Err(failed(error))
+            }
+            _ => imported,
+        }
+    })
+}
 
 impl Store {
     /// Imports a plain or compressed tar stream; `config` says how to run it. The digest depends only on the stream and
@@ -38,7 +79,9 @@ impl Store {
     ) -> Result<Loaded, ImageError> {
         let what = "the root file system";
         self.bring(what, reader, |reader| {
-            self.import_layer(what, reader, config, platform, comment)
+            with_decompressor(what, reader, &|reader| {
+                self.import_layer(what, reader, config, platform, comment)
+            })
         })
     }
 
@@ -111,5 +154,38 @@ impl Store {
             (Ok(Ok(_)), [0x28, 0xb5, 0x2f, 0xfd]) => "+zstd",
             _ => "",
         }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn xz_and_bzip2_give_the_image_of_the_plain_archive() {
+        let root = tempfile::tempdir().unwrap();
+        let script = "seq 100000 >f; tar -cf a f; xz -1k a; bzip2 -k a";
+        let mut shell = std::process::Command::new("sh");
+        assert!(
+            shell
+                .args(["-ec", script])
+                .current_dir(&root)
+                .status()
+                .unwrap()
+                .success()
+        );
+        let store = Store::open(&root.path().join("store")).unwrap();
+        let read = |name: &str| std::fs::read(root.path().join(name)).unwrap();
+        let import = |mut bytes: &[u8]| store.import(&mut bytes, &ImageConfig::default());
+        for name in ["a.xz", "a.bz2"] {
+            let bytes = read(name);
+            assert!(
+                import(&bytes[..bytes.len() - 4]).is_err(),
+                "{name} is truncated"
+            );
+        }
+        assert!(store.images().is_empty());
+        let digests = ["a.xz", "a.bz2", "a"].map(|it| import(&read(it)).unwrap().digest);
+        assert_eq!(digests, [digests[2]; 3]);
     }
 }

@@ -80,6 +80,25 @@ impl Store {
         Ok(names.map(str::to_owned).collect())
     }
 
+    /// Describes each image that has lost a part, with the way to repair or remove it. Blocks if there is one.
+    pub fn damage(&self) -> Vec<String> {
+        let damaged = self.keep().damaged.clone();
+        if damaged.is_empty() {
+            return Vec::new();
+        }
+        let names = self.read_names().unwrap_or_default();
+        let describe = |digest: &Digest| {
+            let own = names.iter().filter(|(_, named)| *named == digest);
+            let own: String = own.map(|(name, _)| format!(" ({name})")).collect();
+            format!(
+                "image {digest}{own} is damaged: a file in {} is missing or corrupt; restore it and restart the daemon, \
+                 pull or load the image again, or remove it with: skep image prune",
+                self.root().display()
+            )
+        };
+        damaged.iter().map(describe).collect()
+    }
+
     /// Gives up the damaged images with their names, so that the next collection takes their parts.
     pub(super) fn forget_damaged(&self) -> Result<(), ImageError> {
         let mut keep = self.keep();

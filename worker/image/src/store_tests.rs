@@ -230,6 +230,8 @@ fn a_damaged_file_deletes_nothing_and_putting_it_back_restores_the_image() {
             fixture.store.collect().unwrap();
             let stored = fixture.store.image(&image).is_some();
             assert_eq!(stored, !file.starts_with("blobs"), "{file} {left:?}");
+            let damage = fixture.store.damage().concat();
+            assert_eq!(damage.contains("(app:1) is damaged"), !stored, "{damage}");
             fs::write(&path, &bytes).unwrap();
             assert_eq!(files(&fixture), all, "{file} {left:?}");
             fixture = fixture.reopen();

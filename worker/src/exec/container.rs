@@ -210,12 +210,14 @@ impl<S: Source + 'static> ContainerExec<S> {
 
     /// Sends a container's log to its collector, if it has one. The container runs either way.
     fn forward_log(&self, task: TaskId, container: &Container) {
-        let (directory, watched) = (self.files.join(task.to_string()), container.clone());
+        let watched = container.clone();
         let ended = Box::new(move || watched.ended().is_some());
-        if let Err(error) = self
-            .forwarders
-            .start(task, &directory, container.log_path(), ended)
-        {
+        self.start_forwarder(task, container.log_path(), ended);
+    }
+
+    fn start_forwarder(&self, task: TaskId, log: PathBuf, ended: Box<dyn Fn() -> bool + Send>) {
+        let directory = self.files.join(task.to_string());
+        if let Err(error) = self.forwarders.start(task, &directory, log, ended) {
             tracing::warn!(task.id = %task, %error, "cannot forward a log; it is kept on the node only");
         }
     }
@@ -400,8 +402,8 @@ impl<S: Source + 'static> ContainerExec<S> {
     /// # Errors
     /// Fails if the container cannot be deleted, or its resources cannot be released.
     pub async fn remove(&self, task: TaskId) -> Result<(), ExecError> {
+        self.forwarders.finish(task).await;
         if let Ok(container) = self.container(task) {
-            self.forwarders.finish(task).await;
             container.delete().await.map_err(chain)?;
         }
         self.release(task).await?;

@@ -22,7 +22,7 @@ use std::time::{Duration, Instant, SystemTime, UNIX_EPOCH};
 
 use serde::{Deserialize, Serialize};
 use skep_proto::ids::TaskId;
-use skep_proto::log::{Collector, LogConfig, LogSubject};
+use skep_proto::log::{Address, Collector, LogConfig, LogSubject};
 use skep_proto::spec::LogDriver;
 use skep_runtime::logs::{Next, Position, Range, Reader, Record};
 use tokio::sync::oneshot;
@@ -38,6 +38,12 @@ const CURSOR: &str = "log-cursor";
 const POLL: Duration = Duration::from_millis(200);
 /// How long the removal of a container waits for a collector that is connected but slow.
 const DRAIN_TIMEOUT: Duration = Duration::from_secs(5);
+/// The longest pause after a UDP datagram: 1,000 a second are expected of every collector.
+const MAX_INTERVAL: Duration = Duration::from_millis(1);
+/// The same while a removal waits.
+const MAX_DRAIN_INTERVAL: Duration = Duration::from_micros(100);
+/// Shorter pauses are added up, because a sleep takes longer than it is asked to.
+const MIN_SLEEP: Duration = Duration::from_millis(2);
 
 /// What is fixed when a container is created. Later releases read it.
 #[derive(Clone, Debug, Serialize, Deserialize)]
@@ -96,7 +102,16 @@ struct Handle {
 struct Signals {
     /// Deliver what is left, unless that fails.
     drain: AtomicBool,
+    /// Nothing more is written to the log.
+    complete: AtomicBool,
     stop: AtomicBool,
+}
+
+impl Handle {
+    /// Stops the thread, and returns what is closed when it has ended.
+    fn stop(mut self) -> oneshot::Receiver<()> {
+        std::mem::replace(&mut self.done, oneshot::channel().1)
+    }
 }
 
 impl Drop for Handle {
@@ -112,6 +127,7 @@ impl Forwarders {
     }
 
     /// Starts to send the log at `log`, if `directory` has settings for that. `ended` tells whether it is complete.
+    /// It takes over from the forwarder of an earlier run.
     pub(super) fn start(
         &self,
         task: TaskId,
@@ -124,9 +140,6 @@ impl Forwarders {
             read => serde_json::from_slice(&read?)?,
         };
         let mut all = self.lock();
-        if all.contains_key(&task) {
-            return Ok(());
-        }
         let (collector, signals) = (settings.collector()?, Arc::<Signals>::default());
         let mut options = OpenOptions::new();
         let cursor = options.read(true).write(true).create(true).truncate(false);
@@ -144,10 +157,13 @@ impl Forwarders {
             signals: signals.clone(),
         };
         let (running, done) = oneshot::channel();
+        let earlier = all.remove(&task).map(Handle::stop);
         let thread = thread::Builder::new()
             .name("log forwarder".into())
             .spawn(move || {
                 let _running: oneshot::Sender<()> = running;
+                // They share the saved position.
+                drop(earlier.map(oneshot::Receiver::blocking_recv));
                 while let Err(error) = forwarder.run() {
                     if !forwarder.pause(FAILURE, &error) {
                         break;
@@ -164,6 +180,13 @@ impl Forwarders {
             },
         );
         Ok(())
+    }
+
+    /// Lets the forwarder of a stopped container end once it has delivered everything, however long that takes.
+    pub(super) fn complete(&self, task: TaskId) {
+        if let Some(handle) = self.lock().get(&task) {
+            handle.signals.complete.store(true, Ordering::Relaxed);
+        }
     }
 
     /// Delivers the rest of a log that is about to be deleted. Does not wait for a collector that is down.
@@ -220,6 +243,13 @@ fn nanos(record: &Record) -> u64 {
     u64::try_from(since.as_nanos()).unwrap_or(u64::MAX)
 }
 
+/// Returns the pause after each of `count` UDP datagrams. UDP has no flow control, and a collector drops what does not fit
+/// its buffer. So lines are spread evenly, at twice the rate at which they were written, which also clears a backlog.
+fn interval(written_in: Duration, count: usize) -> Duration {
+    let count = u32::try_from(count).unwrap_or(u32::MAX).max(1);
+    (written_in / 2 / count).min(MAX_INTERVAL)
+}
+
 struct Forwarder {
     task: TaskId,
     log: PathBuf,
@@ -247,7 +277,8 @@ impl Forwarder {
         while !self.signals.stop.load(Ordering::Relaxed) {
             // Checked before reading, so that everything written before the exit is read.
             let drains = self.signals.drain.load(Ordering::Relaxed);
-            let complete = drains || self.probation.is_none() && (self.ended)();
+            let ended = self.signals.complete.load(Ordering::Relaxed) || (self.ended)();
+            let complete = drains || self.probation.is_none() && ended;
             self.check_probation()?;
             let Next::Records(mut records) = reader.read_on()? else {
                 if complete {
@@ -264,7 +295,12 @@ impl Forwarder {
                 continue;
             };
             let (batch, position) = (self.encoder.batch(&records), reader.position()?);
-            while let Err(error) = self.send(&batch, saved) {
+            let written_in = Duration::from_nanos(time.saturating_sub(saved.time));
+            let interval = match self.collector.address {
+                Address::Udp(_) => interval(written_in, batch.messages.len()),
+                _ => Duration::ZERO,
+            };
+            while let Err(error) = self.send(&batch, saved, interval) {
                 if self.rewind() {
                     return Err(error);
                 }
@@ -325,8 +361,8 @@ impl Forwarder {
         self.rewinds > 0
     }
 
-    /// Sends a batch that follows the position `from`.
-    fn send(&mut self, batch: &Batch, from: Cursor) -> io::Result<()> {
+    /// Sends a batch that follows the position `from`, with `interval` between datagrams.
+    fn send(&mut self, batch: &Batch, from: Cursor, interval: Duration) -> io::Result<()> {
         let mut known = self.connection.take();
         let is_open = match known.as_mut().map_or(Ok(false), Connection::is_open) {
             Err(error) if self.probation.is_some() => return Err(error),
@@ -342,14 +378,25 @@ impl Forwarder {
                 connection
             }
         };
-        connection.send(batch, &self.signals.stop)?;
+        let mut owed = Duration::ZERO;
+        connection.send(batch, &self.signals.stop, &mut || {
+            let drains = self.signals.drain.load(Ordering::Relaxed);
+            owed += if drains {
+                interval.min(MAX_DRAIN_INTERVAL)
+            } else {
+                interval
+            };
+            if owed >= MIN_SLEEP {
+                thread::park_timeout(std::mem::take(&mut owed));
+            }
+        })?;
         self.connection = Some(connection);
         Ok(())
     }
 
     /// Waits after a failure, and returns whether to try again.
     fn pause(&mut self, what: &str, error: &io::Error) -> bool {
-        let Signals { drain, stop } = &*self.signals;
+        let Signals { drain, stop, .. } = &*self.signals;
         if stop.load(Ordering::Relaxed) {
             return false;
         }

@@ -113,6 +113,10 @@ impl Engine {
         };
         self.recover_bridges(id, &record).await;
         let run = self.exec.container(id).ok();
+        if run.is_none() && record.spec.task.log.is_some() {
+            self.exec
+                .forward_stopped_log(id, self.shared.config.log_path(id));
+        }
         // Reboots must not add up to the limit of `on-failure`.
         if record.history.running
             && run

@@ -16,6 +16,7 @@
 
 mod anonymous;
 mod copies;
+mod damage;
 mod directories;
 mod driver;
 mod error;

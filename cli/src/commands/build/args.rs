@@ -22,7 +22,7 @@ pub enum BuilderCommand {
 #[derive(Args, Debug, Default)]
 #[command(after_help = "Example:\n  skep build -t shop/web:1 --build-arg VERSION=1 .")]
 pub struct BuildArgs {
-    /// Directory with the build context; `-` reads a tar archive or a Dockerfile from standard input.
+    /// Directory or Git URL with the build context; `-` reads a tar archive or a Dockerfile from standard input.
     #[arg(value_name = "PATH")]
     pub context: PathBuf,
     /// Name and optional tag of the image; may be repeated.

@@ -7,6 +7,7 @@ use std::sync::{Arc, OnceLock};
 use anyhow::{Context as _, bail};
 use skep_builder::Ignore;
 use skep_builder::context::{IGNORE_FILE, is_tar, pack};
+use skep_builder::git::{Checkout, Repository};
 use skep_fs::input;
 use skep_proto::limits::DOCKERFILE;
 use skep_proto::wire::v1;
@@ -25,6 +26,8 @@ pub struct Inputs {
     /// `None` if it is in an archive.
     pub dockerfile_text: Option<Vec<u8>>,
     pub context: Context,
+    /// Has the files of a Git context until it is dropped.
+    pub checkout: Option<Checkout>,
 }
 
 pub enum Context {
@@ -44,8 +47,15 @@ pub fn open(path: &Path, file: Option<&Path>) -> anyhow::Result<Inputs> {
         return from_stdin(file);
     }
     let text = path.to_string_lossy();
-    if !path.is_dir() && (text.contains("://") || text.starts_with("git@")) {
-        bail!("a URL cannot be the build context; clone or download it first");
+    if !path.is_dir()
+        && let Some(repository) = Repository::parse(&text).map_err(anyhow::Error::msg)?
+    {
+        return from_repository(&repository, file);
+    }
+    if !path.is_dir() && text.contains("://") {
+        bail!(
+            "a URL as the build context must be a Git repository, ending with .git; download anything else first"
+        );
     }
     if !path.is_dir() {
         bail!("the build context {text} is not a directory");
@@ -84,7 +94,47 @@ pub fn open(path: &Path, file: Option<&Path>) -> anyhow::Result<Inputs> {
         dockerfile_text: Some(content.with_context(|| format!("cannot read {dockerfile}"))?),
         dockerfile,
         context: Context::Directory(path.to_owned(), ignore),
+        checkout: None,
     })
+}
+
+/// Clones a repository. As in Docker, `file` is a path in it.
+fn from_repository(repository: &Repository, file: Option<&Path>) -> anyhow::Result<Inputs> {
+    let checkout = repository.check_out(&std::env::temp_dir())?;
+    let root = checkout.path();
+    let default = ["Dockerfile", "dockerfile"]
+        .into_iter()
+        .find(|it| root.join(it).exists());
+    let name = file.or(default.map(Path::new));
+    let name = name.context("the repository has no Dockerfile; name one with --file")?;
+    let is_stdin = name == Path::new("-");
+    // Otherwise a link in the repository could have a file of this machine read and sent.
+    for read in [
+        name.display().to_string(),
+        format!("{}{IGNORE_FILE}", name.display()),
+        IGNORE_FILE.to_owned(),
+    ] {
+        if root
+            .join(&read)
+            .canonicalize()
+            .is_ok_and(|it| !it.starts_with(root))
+        {
+            bail!(
+                "{read} is outside the build context; give a Dockerfile of this machine with: --file - <FILE"
+            );
+        }
+    }
+    let path = if is_stdin {
+        name.to_owned()
+    } else {
+        root.join(name)
+    };
+    let mut inputs = open(root, Some(&path))?;
+    if !is_stdin {
+        inputs.dockerfile = name.display().to_string();
+    }
+    inputs.checkout = Some(checkout);
+    Ok(inputs)
 }
 
 fn from_stdin(file: Option<&Path>) -> anyhow::Result<Inputs> {
@@ -111,6 +161,7 @@ fn from_stdin(file: Option<&Path>) -> anyhow::Result<Inputs> {
             true => Context::Archive(head),
             false => Context::Empty,
         },
+        checkout: None,
     })
 }
 

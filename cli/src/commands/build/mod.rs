@@ -102,6 +102,7 @@ pub(super) async fn image(
         args.progress
     };
     let mut progress = BuildProgress::new(form);
+    let _checkout = inputs.checkout;
     let (messages, unsent) = context::send(options, inputs.context);
     let following = async {
         let response = client.builds.clone().build(messages).await;

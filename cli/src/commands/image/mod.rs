@@ -173,10 +173,11 @@ async fn ls(client: &Client, args: LsArgs) -> anyhow::Result<ExitCode> {
         .clone()
         .list(v1::ListNodeImagesRequest {})
         .await;
-    let here = here
-        .map_err(|status| rpc_error(&status))?
-        .into_inner()
-        .images;
+    let here = here.map_err(|status| rpc_error(&status))?;
+    for warning in skep_daemon::warnings::of(&here) {
+        output::notice(&format!("Warning: {warning}"));
+    }
+    let here = here.into_inner().images;
     let mut rows = in_cluster(client, &here).await?;
     for image in &here {
         let digest = wire::digest(&image.digest, "digest")?.to_string();

@@ -70,7 +70,7 @@ pub struct DeployArgs {
     #[command(flatten)]
     pub files: FileArgs,
     /// Build the images of services that have a build section, on this node, and deploy those.
-    #[arg(long, conflicts_with = "plan")]
+    #[arg(long)]
     pub build: bool,
     /// Remove services that are no longer in the files.
     #[arg(long)]

@@ -29,9 +29,13 @@ pub async fn all(
         if !quiet {
             output::notice(&format!("Building {}", build.image));
         }
+        // The path of the Dockerfile in a repository stays relative.
+        let directory = Some(build.context.clone())
+            .filter(|it| it.is_absolute())
+            .unwrap_or_default();
         let args = BuildArgs {
             tags: [vec![build.image.clone()], build.tags].concat(),
-            file: build.dockerfile.map(|name| build.context.join(name)),
+            file: build.dockerfile.map(|name| directory.join(name)),
             context: build.context,
             target: build.target,
             args: build
@@ -71,6 +75,21 @@ pub async fn all(
         }
     }
     Ok(())
+}
+
+/// For a plan: names the images of the `built` services as [`all`] would, and says that they are not compared.
+pub fn assume(built: &[String], wanted: &mut DesiredStack) {
+    let services = wanted.services.iter_mut();
+    for service in services.filter(|it| built.contains(&it.spec.name)) {
+        let image = &mut service.spec.task.container.image;
+        if image.digest.is_none() {
+            image.name = skep_image::familiar(&image.name);
+        }
+        output::notice(&format!(
+            "Note: --build builds image {} of service {}; changes to its content are not shown",
+            image.name, service.spec.name
+        ));
+    }
 }
 
 /// The cluster distributes only images of the platform of the node that has built them.

@@ -35,7 +35,7 @@ pub async fn run(to: &TargetOptions, args: DeployArgs) -> anyhow::Result<ExitCod
             files: args.files,
             prune: args.prune,
         };
-        return diff(to, diff_args, Some(image_options(&args.origin))).await;
+        return show_plan(to, diff_args, Some(image_options(&args.origin)), args.build).await;
     }
     // The timeout is for the rollout, and starts after the builds.
     let loaded = match args.build {
@@ -73,21 +73,43 @@ pub async fn diff(
     args: DiffArgs,
     images: Option<ImageOptions<'_>>,
 ) -> anyhow::Result<ExitCode> {
+    show_plan(to, args, images, false).await
+}
+
+/// A service without `image` can only be built. With `builds`, every service with a `build` section is.
+async fn show_plan(
+    to: &TargetOptions,
+    args: DiffArgs,
+    images: Option<ImageOptions<'_>>,
+    builds: bool,
+) -> anyhow::Result<ExitCode> {
     let progress = DeployProgress::new(false, Some(OutputArg::Lines));
     let finish = |end: &RolloutResult| {
         progress.finish(&args.stack, end, &summary(end))?;
         anyhow::Ok(ExitCode::from(end.code()))
     };
     let differing = async {
-        let (client, wanted) = load(to, &args.stack, &args.files).await?;
+        let preview = files::preview(&args.files, &args.stack)?;
+        let mut wanted = files::wanted(&args.stack, &preview.project)?;
+        let built = preview
+            .built
+            .iter()
+            .filter(|(_, has_image)| builds || !**has_image);
+        let built = Vec::from_iter(built.map(|(name, _)| format!("{}_{name}", args.stack)));
+        build::assume(&built, &mut wanted);
+        let client = connect(to).await?;
         let session = Session {
             client: &client,
             observer: &progress,
             user: &current_user(),
         };
-        let plan = apply::compare(session, &wanted, args.prune, images).await?;
+        // The check resolves the tags of all services or of none, and an image that is to be built may not exist yet.
+        let checked = images.filter(|_| built.is_empty());
+        let mut plan = apply::compare(session, &wanted, args.prune, checked).await?;
         let mut lines = lines(&plan, args.prune, &names(&client, &plan).await?);
         if let Some(images) = images {
+            plan.services
+                .retain(|it| !built.contains(&it.wanted.spec.name));
             for (old, new) in apply::image_changes(session, &plan, images).await? {
                 lines.push(format!("~ service {}", new.name));
                 // The networks are unchanged, so their names are not needed.

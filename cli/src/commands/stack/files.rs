@@ -5,7 +5,8 @@ use std::path::Path;
 
 use anyhow::Context;
 use skep_deploy::stack::{
-    DesiredStack, Project, ProjectEnv, Request, ServiceBuild, convert, load_with_builds,
+    DesiredStack, Preview, Project, ProjectEnv, Request, ServiceBuild, convert, load_preview,
+    load_with_builds,
 };
 use skep_proto::limits::STACK_FILE;
 
@@ -41,26 +42,39 @@ pub fn read_for(
     args: &FileArgs,
     built: Option<&str>,
 ) -> anyhow::Result<(Project, Vec<ServiceBuild>)> {
-    let request = Request {
-        files: args.files.clone(),
-        env_files: args.env_files.clone(),
-        profiles: args.profiles.iter().cloned().collect(),
-    };
+    let request = request(args);
     let (project, builds) = match built {
         Some(stack) => load_with_builds(stack, &request, &project_env()?)?,
         None => (Project::load(&request, &project_env()?)?, Vec::new()),
     };
-    for warning in &project.warnings {
+    warn(&project.warnings);
+    Ok((project, builds))
+}
+
+/// Like [`read_for`], for a command that builds nothing.
+pub fn preview(args: &FileArgs, stack: &str) -> anyhow::Result<Preview> {
+    let preview = load_preview(stack, &request(args), &project_env()?)?;
+    warn(&preview.project.warnings);
+    Ok(preview)
+}
+
+fn request(args: &FileArgs) -> Request {
+    Request {
+        files: args.files.clone(),
+        env_files: args.env_files.clone(),
+        profiles: args.profiles.iter().cloned().collect(),
+    }
+}
+
+fn warn(warnings: &[String]) {
+    for warning in warnings {
         output::notice(&format!("Warning: {warning}"));
     }
-    Ok((project, builds))
 }
 
 /// Converts the project into the desired state of stack `stack`, and prints the warnings about its values.
 pub fn wanted(stack: &str, project: &Project) -> anyhow::Result<DesiredStack> {
     let desired = convert(stack, project, &project_env()?)?;
-    for warning in &desired.warnings {
-        output::notice(&format!("Warning: {warning}"));
-    }
+    warn(&desired.warnings);
     Ok(desired)
 }

@@ -41,11 +41,11 @@ pub async fn run(options: &TargetOptions, command: StackCommand) -> anyhow::Resu
 
 /// Runs `skep stack config`, which needs no cluster.
 fn config(args: &ConfigArgs) -> anyhow::Result<ExitCode> {
-    let project = files::read(&args.files)?;
     // Values are validated only when they are converted into specs. The shortest stack name makes no name too long.
-    files::wanted("s", &project)?.validate_as_new()?;
+    let preview = files::preview(&args.files, "s")?;
+    files::wanted("s", &preview.project)?.validate_as_new()?;
     if !args.quiet {
-        output::line(project.canonical().trim_end())?;
+        output::line(preview.canonical.trim_end())?;
     }
     Ok(ExitCode::SUCCESS)
 }

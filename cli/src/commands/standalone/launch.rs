@@ -8,7 +8,7 @@ use skep_proto::wire::v1;
 use tonic::Code;
 
 use super::args::{AttachArgs, CreateArgs, RunArgs, SessionArgs, StartArgs, Stream};
-use super::spec;
+use super::{ignored, spec};
 use crate::commands::client::{Client, rpc_error};
 use crate::commands::exec::{self, Printer, Proxy, Session};
 use crate::commands::image::args::PullArg;
@@ -81,6 +81,8 @@ pub(super) async fn create(
     let platform = args.platform.clone().unwrap_or_default();
     let spec = spec::build(args, attaches)?;
     skep_proto::validate::standalone(&spec)?;
+    let cgroup = &spec.task.container.cgroup;
+    ignored::warn(client, cgroup.swappiness.is_some(), cgroup.oom_kill_disable).await;
     let request = v1::CreateContainerRequest {
         name: name.unwrap_or_default().trim_start_matches('/').to_owned(),
         spec: Some((&spec).into()),

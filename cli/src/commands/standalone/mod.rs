@@ -3,6 +3,7 @@
 pub mod args;
 pub mod commit;
 mod copy;
+mod ignored;
 mod launch;
 pub mod networks;
 mod prune;
@@ -70,6 +71,13 @@ async fn update(client: &Client, args: &UpdateArgs) -> anyhow::Result<ExitCode> 
         args.restart.is_some() || *resources != ResourceChange::default(),
         "nothing to change; give an option such as --memory or --restart"
     );
+    let has_swappiness = resources.swappiness.is_some_and(|it| it >= 0);
+    ignored::warn(
+        client,
+        has_swappiness,
+        resources.oom_kill_disable == Some(true),
+    )
+    .await;
     for_each(&args.containers, |reference| async move {
         let request = v1::UpdateContainerRequest {
             reference: reference.clone(),

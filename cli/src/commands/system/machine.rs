@@ -19,6 +19,8 @@ use crate::output::{self, Column, Format, ListLayout};
 struct SystemInfo {
     status: v1::StatusAnswer,
     machine: v1::DescribeAnswer,
+    /// About damaged objects.
+    warnings: Vec<String>,
     /// The numbers of managers and nodes, if this node is a manager that can list them.
     nodes: Option<(usize, usize)>,
 }
@@ -27,7 +29,8 @@ async fn fetch_info(client: &Client) -> anyhow::Result<SystemInfo> {
     let status = client.local.clone().status(v1::StatusRequest {}).await;
     let status = status.map_err(|status| rpc_error(&status))?.into_inner();
     let machine = client.local.clone().describe(v1::DescribeRequest {}).await;
-    let machine = machine.map_err(|status| rpc_error(&status))?.into_inner();
+    let machine = machine.map_err(|status| rpc_error(&status))?;
+    let (warnings, machine) = (skep_daemon::warnings::of(&machine), machine.into_inner());
     // A stale read works on a manager without a quorum.
     let stale = v1::ListNodesRequest {
         read: Some(v1::Read { stale: true }),
@@ -49,6 +52,7 @@ async fn fetch_info(client: &Client) -> anyhow::Result<SystemInfo> {
     Ok(SystemInfo {
         status,
         machine,
+        warnings,
         nodes,
     })
 }
@@ -90,11 +94,12 @@ fn fields(about: &SystemInfo) -> anyhow::Result<Value> {
         v1::LocalState::Error => "error",
         v1::LocalState::Inactive | v1::LocalState::Unspecified => "inactive",
     };
-    let missing: Vec<String> = machine
+    let warnings: Vec<String> = machine
         .features
         .iter()
         .filter(|feature| !feature.present)
         .map(|feature| format!("the kernel has no {}", feature.name))
+        .chain(about.warnings.iter().cloned())
         .collect();
     let (managers, nodes) = about.nodes.unwrap_or_default();
     let own = status.advertise.clone().map(SocketAddr::try_from);
@@ -125,7 +130,7 @@ fn fields(about: &SystemInfo) -> anyhow::Result<Value> {
         "Features": machine.features.iter()
             .map(|feature| (feature.name.clone(), Value::from(feature.present)))
             .collect::<serde_json::Map<_, _>>(),
-        "Warnings": missing,
+        "Warnings": warnings,
         "Swarm": {
             "LocalNodeState": swarm,
             "NodeID": id::<NodeId>(status.node.as_ref(), "node")?,

@@ -155,10 +155,7 @@ fn build(mut node: Node, path: &str, base: &PathBase) -> Result<Node, ComposeErr
     }
     let map = named(&mut node, path)?;
     change(map, "context", path, |node, path| match node.as_text() {
-        Some(text) if text.contains("://") || text.starts_with("git@") => {
-            let reason = format!("{path}: a URL is not supported; clone or download it first");
-            Err(ComposeError::new(&node.at, reason))
-        }
+        Some(text) if text.contains("://") || text.starts_with("git@") => Ok(node),
         Some(text) => Ok(Node::text(&node.at, base.absolute(text))),
         None => Err(node.unlike(path, "a directory")),
     })?;

@@ -7,7 +7,7 @@ use std::path::{Path, PathBuf};
 use super::fields::Fields;
 use crate::stack::compose::{BUILD_DIRECTORY, Project, ProjectEnv, Request};
 use crate::stack::location::ComposeError;
-use crate::stack::{Entry, Node, Value};
+use crate::stack::{Entry, Map, Node, Value};
 
 const KEYS: [&str; 11] = [
     "args",
@@ -32,7 +32,7 @@ pub struct ServiceBuild {
     pub image: String,
     /// Further names.
     pub tags: Vec<String>,
-    /// The directory with the build context.
+    /// The directory with the build context, or the URL of a Git repository.
     pub context: PathBuf,
     /// The path of the Dockerfile, relative to the context.
     pub dockerfile: Option<String>,
@@ -66,31 +66,16 @@ pub fn load_with_builds(
 ) -> Result<(Project, Vec<ServiceBuild>), ComposeError> {
     let (mut project, secrets) = Project::read(request, around, true)?;
     let (mut builds, warnings) = (Vec::new(), RefCell::default());
-    let Value::Map(root) = &mut project.root.value else {
-        return Ok((project, builds));
-    };
-    let Some(Value::Map(services)) = root.get_mut("services").map(|it| &mut it.node.value) else {
-        return Ok((project, builds));
-    };
-    for (name, entry) in services {
-        let Value::Map(service) = &mut entry.node.value else {
+    for (name, service) in services(&mut project.root) {
+        let Some(section) = take_section(service, stack, name) else {
             continue;
         };
-        let Some(section) = service.remove("build") else {
-            continue;
-        };
-        service.retain(|key, it| key != "pull_policy" || it.node.as_text() != Some("build"));
-        let default = Node::text(&section.at, format!("{stack}_{name}").to_lowercase());
-        let image = service.entry("image".into()).or_insert(Entry::new(default));
         let fields = Fields::new(&section.node, format!("services.{name}.build"), &warnings)?;
-        let mut keys = section.node.as_map().into_iter().flat_map(|it| it.keys());
-        if let Some(key) = keys.find(|it| !KEYS.contains(&it.as_str()) && !it.starts_with("x-")) {
-            let reason = format!("it is not supported; the keys are {}", KEYS.join(", "));
-            return Err(fields.wrong_at(key, reason));
-        }
+        check_keys(&section.node, &fields)?;
+        let image = service.get("image").and_then(|it| it.node.as_text());
         let mut build = ServiceBuild {
             service: name.clone(),
-            image: image.node.as_text().unwrap_or_default().to_owned(),
+            image: image.unwrap_or_default().to_owned(),
             ..read(&fields)?
         };
         for used in fields.items("secrets")? {
@@ -100,6 +85,106 @@ pub fn load_with_builds(
         builds.push(build);
     }
     Ok((project, builds))
+}
+
+/// A project whose images are not built.
+#[non_exhaustive]
+pub struct Preview {
+    /// As [`load_with_builds`] returns it.
+    pub project: Project,
+    /// The project as one file, with its `build` sections and their secrets.
+    pub canonical: String,
+    /// The services that have a `build` section, and whether each also has `image`.
+    pub built: BTreeMap<String, bool>,
+}
+
+/// Loads a project as [`load_with_builds`] does, but reads no secret of a build. A key that cannot be built is a warning.
+///
+/// # Errors
+/// Fails with the first error and its location.
+pub fn load_preview(
+    stack: &str,
+    request: &Request,
+    around: &ProjectEnv<'_>,
+) -> Result<Preview, ComposeError> {
+    let (mut project, secrets) = Project::read(request, around, true)?;
+    let (mut shown, mut built, warnings) = (project.clone(), BTreeMap::new(), RefCell::default());
+    let mut used_secrets = Map::new();
+    for (name, service) in services(&mut project.root) {
+        let has_image = service.contains_key("image");
+        let Some(section) = take_section(service, stack, name) else {
+            continue;
+        };
+        let fields = Fields::new(&section.node, format!("services.{name}.build"), &warnings)?;
+        read(&fields)?;
+        let unsupported = check_keys(&section.node, &fields).err();
+        project
+            .warnings
+            .extend(unsupported.map(|it| it.to_string()));
+        for used in fields.items("secrets")? {
+            let name = used.needed("source")?;
+            let defined = secrets.as_ref().and_then(|it| it.as_map()?.get(name));
+            used_secrets.extend(defined.map(|it| (name.to_owned(), it.clone())));
+        }
+        built.insert(name.clone(), has_image);
+    }
+    restore_builds(&mut shown.root, used_secrets);
+    Ok(Preview {
+        project,
+        canonical: shown.canonical(),
+        built,
+    })
+}
+
+/// Turns the `build` sections into ones that load from any directory, and defines the secrets that only they use.
+fn restore_builds(root: &mut Node, secrets: Map) {
+    for (_, service) in services(root) {
+        if let Some(Value::Map(section)) = service.get_mut("build").map(|it| &mut it.node.value)
+            && let Some(directory) = section.remove(BUILD_DIRECTORY)
+        {
+            section.entry("context".into()).or_insert(directory);
+        }
+    }
+    let none = Entry::new(Node::map(&root.at, []));
+    if let Value::Map(root) = &mut root.value
+        && !secrets.is_empty()
+        && let Value::Map(all) = &mut root.entry("secrets".into()).or_insert(none).node.value
+    {
+        for (name, entry) in secrets {
+            all.entry(name).or_insert(entry);
+        }
+    }
+}
+
+fn services(root: &mut Node) -> impl Iterator<Item = (&String, &mut Map)> {
+    fn map(node: &mut Node) -> Option<&mut Map> {
+        match &mut node.value {
+            Value::Map(map) => Some(map),
+            _ => None,
+        }
+    }
+    let all = map(root).and_then(|it| map(&mut it.get_mut("services")?.node));
+    all.into_iter()
+        .flatten()
+        .filter_map(|(name, it)| Some((name, map(&mut it.node)?)))
+}
+
+/// Removes the `build` section of a service, and gives the service the name of its image.
+fn take_section(service: &mut Map, stack: &str, name: &str) -> Option<Entry> {
+    let section = service.remove("build")?;
+    service.retain(|key, it| key != "pull_policy" || it.node.as_text() != Some("build"));
+    let default = Node::text(&section.at, format!("{stack}_{name}").to_lowercase());
+    service.entry("image".into()).or_insert(Entry::new(default));
+    Some(section)
+}
+
+fn check_keys(section: &Node, fields: &Fields<'_>) -> Result<(), ComposeError> {
+    let mut keys = section.as_map().into_iter().flat_map(|it| it.keys());
+    let Some(key) = keys.find(|it| !KEYS.contains(&it.as_str()) && !it.starts_with("x-")) else {
+        return Ok(());
+    };
+    let reason = format!("it is not supported; the keys are {}", KEYS.join(", "));
+    Err(fields.wrong_at(key, reason))
 }
 
 fn read(fields: &Fields<'_>) -> Result<ServiceBuild, ComposeError> {
@@ -151,6 +236,14 @@ mod tests {
     use super::*;
 
     fn load(first: &str, second: &str) -> Result<(Project, Vec<ServiceBuild>), ComposeError> {
+        with_files(first, second, load_with_builds)
+    }
+
+    fn with_files<T>(
+        first: &str,
+        second: &str,
+        load: fn(&str, &Request, &ProjectEnv<'_>) -> T,
+    ) -> T {
         let read = |path: &Path| match path.to_str() {
             Some("/p/a.yaml") => Ok(first.as_bytes().to_vec()),
             Some("/p/b.yaml") => Ok(second.as_bytes().to_vec()),
@@ -166,7 +259,7 @@ mod tests {
             files: vec!["a.yaml".into(), "b.yaml".into()],
             ..Request::default()
         };
-        load_with_builds("Shop", &request, &around)
+        load("Shop", &request, &around)
     }
 
     #[test]
@@ -197,11 +290,34 @@ mod tests {
     }
 
     #[test]
+    fn a_preview_prints_a_file_with_the_same_builds() {
+        let none = "services: {}";
+        let text = "services:\n  web: {build: {args: [A=$$a], secrets: [token]}}\n  \
+                    api: {image: x, build: 'git://localhost/a#v1'}\nsecrets: {token: {file: token}}";
+        let preview = with_files(text, none, load_preview).unwrap();
+        assert_eq!(
+            preview.built,
+            [("api".into(), true), ("web".into(), false)].into()
+        );
+        let (project, builds) = load(text, none).unwrap();
+        assert_eq!(preview.project.canonical(), project.canonical());
+        assert_eq!(builds[0].context, Path::new("git://localhost/a#v1"));
+        assert!(load(&preview.canonical, none).unwrap().1 == builds);
+        assert!(!preview.canonical.contains(BUILD_DIRECTORY));
+
+        let preview = with_files(
+            "services: {a: {build: {ssh: [default]}}}",
+            none,
+            load_preview,
+        );
+        assert!(preview.unwrap().project.warnings[0].contains("build.ssh: it is not supported"));
+    }
+
+    #[test]
     fn what_cannot_be_built_is_refused() {
         for (build, reason) in [
             ("{ssh: [default]}", "build.ssh: it is not supported"),
             ("{secrets: [none]}", "secret \"none\": define it"),
-            ("'https://example.invalid/a.git'", "URL"),
             ("[a]", "expected a map"),
         ] {
             let text = format!("services: {{a: {{build: {build}}}}}");

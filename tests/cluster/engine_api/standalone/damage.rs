@@ -37,6 +37,10 @@ pub(super) fn records(swarm: &Swarm) {
         "skep ps --format '{{.Names}} {{.Image}}'",
         "db <damaged record>",
     );
+    swarm.is(
+        "skep info | grep -c 'WARNING: the record of container'",
+        "2",
+    );
     swarm.refuses("skep create --name db box true", "already in use");
     swarm.refuses(&format!("skep start {store}"), "is damaged (it is missing)");
     swarm.run("docker stop -t 0 db; skep container prune -f; skep volume prune -f");

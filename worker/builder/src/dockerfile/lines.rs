@@ -3,6 +3,9 @@
 //! The parser crate knows only a single heredoc at the start of a `RUN` command, and would read the body of any other as
 //! instructions. So it gets one instruction at a time.
 
+use std::cell::OnceCell;
+use std::collections::BTreeMap;
+
 use crate::error::LineError;
 use crate::expand::{Expander, split};
 
@@ -34,6 +37,10 @@ pub fn cut(text: &str, escape: char) -> Result<Vec<Line>, LineError> {
         !line.is_empty() && !line.starts_with('#')
     };
     let (mut rest, mut lines) = (text.lines().enumerate(), Vec::new());
+    let ends = Ends {
+        text,
+        last: Default::default(),
+    };
     while let Some((index, first)) = rest.find(is_code) {
         let (mut text, mut next) = (String::new(), Some(first));
         while let Some(line) = next {
@@ -49,7 +56,7 @@ pub fn cut(text: &str, escape: char) -> Result<Vec<Line>, LineError> {
             bodies: String::new(),
         };
         for marker in markers(&line.text) {
-            let read = read_heredoc(&marker, &mut rest, &mut line);
+            let read = read_heredoc(&marker, &ends, &mut rest, &mut line);
             read.map_err(|reason| LineError::new(index + 1, reason))?;
         }
         lines.extend((!line.text.is_empty()).then_some(line));
@@ -100,24 +107,57 @@ fn markers(text: &str) -> Vec<Marker> {
     words.iter().enumerate().filter_map(marker).collect()
 }
 
+/// Returns a line as it is compared with a delimiter.
+fn as_delimiter(line: &str, strips_tabs: bool, is_exact: bool) -> &str {
+    let line = if is_exact { line } else { line.trim_end() };
+    if strips_tabs {
+        line.trim_start_matches('\t')
+    } else {
+        line
+    }
+}
+
+/// Tells whether a heredoc has an end, without reading the rest of the file for each one.
+struct Ends<'a> {
+    text: &'a str,
+    /// For each form of [`as_delimiter`], the index of the last line with a text.
+    last: [[OnceCell<BTreeMap<&'a str, usize>>; 2]; 2],
+}
+
+impl Ends<'_> {
+    fn has(&self, name: &str, from: usize, strips_tabs: bool, is_exact: bool) -> bool {
+        let last = self.last[usize::from(strips_tabs)][usize::from(is_exact)].get_or_init(|| {
+            let lines = self
+                .text
+                .lines()
+                .map(|it| as_delimiter(it, strips_tabs, is_exact));
+            let mut last = BTreeMap::new();
+            last.extend(lines.zip(0..));
+            last
+        });
+        last.get(name).is_some_and(|index| *index >= from)
+    }
+}
+
 fn read_heredoc(
     marker: &Marker,
+    ends: &Ends<'_>,
     rest: &mut std::iter::Enumerate<std::str::Lines<'_>>,
     line: &mut Line,
 ) -> Result<(), String> {
     let expander = Expander {
         variables: &Default::default(),
         escape: '\\',
+        budget: &Default::default(),
     };
     let name = expander.word(&marker.delimiter)?;
-    let strip = |text: &str| match marker.strips_tabs {
-        true => text.trim_start_matches('\t').to_owned(),
-        false => text.to_owned(),
-    };
+    let (from, strips_tabs) = (
+        rest.clone().next().map_or(usize::MAX, |it| it.0),
+        marker.strips_tabs,
+    );
     // Spaces after the delimiter cannot be seen, so such a line ends the heredoc if no exact one does.
-    let is_exact = rest.clone().any(|(_, text)| strip(text) == name);
-    let is_end = |text: &str| strip(if is_exact { text } else { text.trim_end() }) == name;
-    if name.is_empty() || !rest.clone().any(|(_, text)| is_end(text)) {
+    let is_exact = ends.has(&name, from, strips_tabs, true);
+    if name.is_empty() || !ends.has(&name, from, strips_tabs, is_exact) {
         return match marker.is_spaced {
             true => Ok(()),
             false => Err(format!(
@@ -127,12 +167,12 @@ fn read_heredoc(
     }
     let mut body = String::new();
     for (_, text) in rest {
-        if is_end(text) {
+        if as_delimiter(text, strips_tabs, is_exact) == name {
             line.bodies.extend(["\n", name.as_str()]);
             break;
         }
         line.bodies.extend(["\n", text]);
-        body.extend([strip(text).as_str(), "\n"]);
+        body.extend([as_delimiter(text, strips_tabs, true), "\n"]);
     }
     line.heredocs.push(Heredoc {
         expands: !marker.delimiter.contains(['"', '\'']),

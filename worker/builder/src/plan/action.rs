@@ -7,6 +7,7 @@ use super::mount::{self, Mount};
 use super::{Chmod, Settings};
 use crate::dockerfile::{Command, Instruction, Kind, Source};
 use crate::expand::{Expander, Variables};
+use crate::git::Repository;
 use crate::options::Network;
 use crate::text::absolute;
 
@@ -23,7 +24,10 @@ impl Action {
     pub fn is_online(&self) -> bool {
         match self {
             Self::Workdir(_) => false,
-            Self::Copy(copy) => copy.inputs.iter().any(|it| matches!(it, Input::Url(..))),
+            Self::Copy(copy) => copy
+                .inputs
+                .iter()
+                .any(|it| matches!(it, Input::Url(..) | Input::Git(_))),
             Self::Run(run) => run.network == Some(Network::Host),
         }
     }
@@ -59,6 +63,7 @@ pub enum Input {
     Text(String, String),
     /// With the digest that its content must have.
     Url(String, Option<Digest>),
+    Git(Repository),
 }
 
 /// A `RUN`. All of it is part of the cache key.
@@ -104,9 +109,20 @@ pub fn of(
             if from.is_none() && step.flag("from").next().is_some() {
                 return Err("--from is empty".to_owned());
             }
+            let mut inputs = inputs(sources, *is_add, expander)?;
+            if let Some(checksum) = flag("checksum")? {
+                require_checksum(&mut inputs, &checksum)?;
+            }
+            if let Some(keep) = flag("keep-git-dir")? {
+                for input in &mut inputs {
+                    if let Input::Git(repository) = input {
+                        repository.keeps_git_dir = mount::boolean(&keep)?;
+                    }
+                }
+            }
             return Ok(Some(Action::Copy(Copy {
                 from,
-                inputs: inputs(sources, *is_add, flag("checksum")?, expander)?,
+                inputs,
                 into_directory: matches!(last, Some("" | "." | "..")),
                 destination: absolute(&directory, &destination),
                 unpacks: *is_add,
@@ -134,7 +150,7 @@ pub fn of(
         }
     };
     Ok(Some(Action::Run(Run {
-        args: settings.words(&command),
+        args: settings.words(&command, expander.budget)?,
         script,
         env: expander.variables.clone(),
         user: settings.config.user.clone(),
@@ -146,14 +162,7 @@ pub fn of(
     })))
 }
 
-fn inputs(
-    sources: &[Source],
-    is_add: bool,
-    checksum: Option<String>,
-    expander: Expander<'_>,
-) -> Result<Vec<Input>, String> {
-    let checksum = checksum.map(|it| it.parse::<Digest>()).transpose();
-    let checksum = checksum.map_err(|error| error.to_string())?;
+fn inputs(sources: &[Source], is_add: bool, expander: Expander<'_>) -> Result<Vec<Input>, String> {
     let input = |source: &Source| match source {
         Source::Heredoc(it) if it.expands => {
             Ok(Input::Text(it.name.clone(), expander.heredoc(&it.body)?))
@@ -161,25 +170,34 @@ fn inputs(
         Source::Heredoc(it) => Ok(Input::Text(it.name.clone(), it.body.clone())),
         Source::Path(path) => {
             let path = expander.word(path)?;
-            let starts = |prefixes: &[&str]| prefixes.iter().any(|it| path.starts_with(it));
-            let is_url = starts(&["http://", "https://"]);
-            let is_repository = path
-                .split(['#', '?'])
-                .next()
-                .is_some_and(|it| it.ends_with(".git"));
-            if is_add && (starts(&["git@", "git://", "ssh://"]) || is_url && is_repository) {
-                return Err("ADD cannot clone a Git repository; use RUN git clone".to_owned());
+            if is_add && let Some(repository) = Repository::parse(&path)? {
+                if repository.uses_ssh() {
+                    return Err(
+                        "ADD has no SSH key for a Git repository; use its https:// URL".to_owned(),
+                    );
+                }
+                return Ok(Input::Git(repository));
             }
+            let is_url = ["http://", "https://"]
+                .iter()
+                .any(|it| path.starts_with(it));
             match (is_url, is_add) {
-                (true, true) => Ok(Input::Url(path, checksum)),
+                (true, true) => Ok(Input::Url(path, None)),
                 (true, false) => Err("COPY cannot download a URL; use ADD".to_owned()),
                 (false, _) => Ok(Input::Path(path)),
             }
         }
     };
-    let inputs = sources.iter().map(input).collect::<Result<Vec<_>, _>>()?;
-    match (checksum, inputs.as_slice()) {
-        (None, _) | (_, [Input::Url(..)]) => Ok(inputs),
+    sources.iter().map(input).collect()
+}
+
+fn require_checksum(inputs: &mut [Input], checksum: &str) -> Result<(), String> {
+    match inputs {
+        [Input::Url(_, digest)] => {
+            *digest = Some(checksum.parse::<Digest>().map_err(|it| it.to_string())?);
+            Ok(())
+        }
+        [Input::Git(repository)] => repository.require_commit(checksum),
         _ => Err("--checksum needs a single URL as the source".to_owned()),
     }
 }

@@ -14,6 +14,7 @@ fn apply(body: &str) -> Result<(Settings, Option<Action>), String> {
     let arguments = Arguments {
         given: &[("GIVEN".into(), "g".into())].into(),
         globals: &[("TOP".into(), "t".into())].into(),
+        budget: &Budget::default(),
     };
     let mut last = None;
     for step in &file.stages[0].instructions {
@@ -83,8 +84,9 @@ fn invalid_values_are_refused() {
         ("COPY --chmod=u+q a b", "not a mode"),
         ("COPY --from=$U a b", "--from is empty"),
         ("COPY http://a/b c", "use ADD"),
-        ("ADD https://a/b.git#v1 c", "Git"),
-        ("ADD https://a/b.git?ref=v1 c", "Git"),
+        ("ADD git@a:b.git c", "no SSH key"),
+        ("ADD https://a/b.git?page=1 c", "Git URL"),
+        ("ADD --checksum=v1 https://a/b.git c", "not a commit"),
         ("ADD --checksum=md5:0 http://a/b c", "not a digest"),
         ("RUN --network=front a", "default, host or none"),
         (
@@ -121,4 +123,40 @@ fn a_run_key_follows_what_the_command_can_see() {
     ] {
         assert_eq!(key(body) == key("RUN a"), is_same, "{body}");
     }
+}
+
+#[test]
+fn small_dockerfiles_cannot_exceed_the_budget() {
+    let large = format!("ARG a=x\n{}", "ARG a=$a$a\n".repeat(19));
+    let shell = format!("SHELL [{}\"a\"]\n", "\"a\",".repeat(10_000));
+    for body in [
+        large.clone() + &"LABEL v=$a\n".repeat(500),
+        large.clone() + "ENV" + &" v=$a".repeat(500),
+        large.clone() + "COPY" + &" $a".repeat(500),
+        large.clone() + "USER " + &"${a:+b}".repeat(500),
+        large + "USER ${a#" + &"*x".repeat(5000) + "}",
+        "EXPOSE 1-20000\n".repeat(50),
+        shell + &"CMD a\n".repeat(100),
+    ] {
+        let error = apply(&body).map(drop).unwrap_err();
+        assert!(error.contains("total size"), "{error}");
+    }
+}
+
+#[test]
+fn the_cost_of_a_line_does_not_follow_the_number_of_variables() {
+    let cpu = || {
+        let now = rustix::time::clock_gettime(rustix::time::ClockId::ThreadCPUTime);
+        std::time::Duration::try_from(now).unwrap()
+    };
+    let cost = |lines: usize| {
+        let lines =
+            (0..lines).map(|it| format!("ENV E{it}=$PATH\nARG A{it}=$E0\nRUN a << b{it}\n"));
+        let body = lines.collect::<String>().replace("RUN", "ONBUILD RUN");
+        let start = cpu();
+        apply(&body).unwrap();
+        cpu() - start
+    };
+    let (few, many) = (cost(400), cost(4000));
+    assert!(many < few * 25, "{few:?} {many:?}");
 }

@@ -159,3 +159,18 @@ fn a_build_that_ends_early_leaves_only_its_finished_steps() {
     assert_eq!(rig.store.images().len(), 1);
     assert_eq!(rig.build("FROM box\nRUN touch /done").cached(), ".c");
 }
+
+#[test]
+fn stages_and_the_image_count_toward_limits() {
+    let rig = Rig::new();
+    let large = format!("FROM scratch AS s0\nARG a=x\n{}", "ARG a=$a$a\n".repeat(19));
+    let stages = (1..200).map(|it| format!("FROM s{} AS s{it}\n", it - 1));
+    let labels = (0..20).map(|it| format!("LABEL v{it}=$a\n"));
+    for (rest, reason) in [
+        (stages.collect::<String>(), "total size"),
+        (labels.collect(), "settings and history"),
+    ] {
+        let error = rig.build(&format!("{large}{rest}")).error();
+        assert!(error.contains(reason), "{error}");
+    }
+}

@@ -5,13 +5,15 @@ use std::path::Path;
 use std::sync::Arc;
 
 use rustls::client::danger::{HandshakeSignatureValid, ServerCertVerified, ServerCertVerifier};
-use rustls::client::verify_server_name;
+use rustls::client::{WebPkiServerVerifier, verify_server_name};
 use rustls::crypto::{CryptoProvider, aws_lc_rs};
 use rustls::pki_types::pem::PemObject;
 use rustls::pki_types::{CertificateDer, PrivateKeyDer, ServerName, UnixTime};
 use rustls::server::ParsedCertificate;
 use rustls::sign::{CertifiedKey, SingleCertAndKey};
-use rustls::{CertificateError, ClientConfig, DigitallySignedStruct, Error, SignatureScheme};
+use rustls::{
+    CertificateError, ClientConfig, DigitallySignedStruct, Error, RootCertStore, SignatureScheme,
+};
 
 use super::settings::Trust;
 
@@ -56,10 +58,10 @@ impl HostCerts {
         let roots = self.trusted.clone();
         let chains = match trust {
             Trust::Anything => None,
-            Trust::Verified => Some(rustls_platform_verifier::Verifier::new_with_extra_roots(
-                roots,
-                provider.clone(),
-            )),
+            Trust::Verified => Some(
+                rustls_platform_verifier::Verifier::new_with_extra_roots(roots, provider.clone())
+                    .map(|it| Arc::new(it) as _),
+            ),
         };
         let verifier = Verifier {
             chains,
@@ -94,12 +96,33 @@ pub fn client_identity(
     }
 }
 
+/// Returns a verifier that accepts the `trusted` certificates and those that they have issued; with `None`, any certificate.
+pub fn server_verifier(
+    trusted: Option<Vec<CertificateDer<'static>>>,
+) -> Arc<dyn ServerCertVerifier> {
+    let provider = Arc::new(aws_lc_rs::default_provider());
+    let chains = trusted.as_ref().map(|trusted| {
+        let mut roots = RootCertStore::empty();
+        roots.add_parsable_certificates(trusted.iter().cloned());
+        let chains =
+            WebPkiServerVerifier::builder_with_provider(roots.into(), provider.clone()).build();
+        chains
+            .map(|it| it as _)
+            .map_err(|it| Error::General(it.to_string()))
+    });
+    Arc::new(Verifier {
+        chains,
+        trusted: trusted.unwrap_or_default(),
+        provider,
+    })
+}
+
 /// Verifies as Docker does: a server may also present a trusted certificate itself. `openssl req -x509` marks its
 /// self-signed certificates as CAs, which the standard verifier refuses from a server.
 #[derive(Debug)]
 struct Verifier {
     /// `None` accepts any certificate. An error, as on a machine without root certificates, must not stop plain http.
-    chains: Option<Result<rustls_platform_verifier::Verifier, Error>>,
+    chains: Option<Result<Arc<dyn ServerCertVerifier>, Error>>,
     trusted: Vec<CertificateDer<'static>>,
     provider: Arc<CryptoProvider>,
 }

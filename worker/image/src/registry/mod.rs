@@ -26,7 +26,7 @@ use std::sync::{Arc, Mutex, PoisonError};
 use std::time::{Duration, Instant};
 
 pub use auth::RegistryAuth;
-pub use certificates::client_identity;
+pub use certificates::{client_identity, server_verifier};
 pub use error::RegistryError;
 pub(super) use error::is_final;
 pub use login::LoggedIn;

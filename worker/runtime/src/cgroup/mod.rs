@@ -10,6 +10,7 @@ mod error;
 mod kernel;
 mod limits;
 mod nested;
+mod protection;
 mod settings;
 mod stop;
 #[cfg(test)]
@@ -24,6 +25,7 @@ pub use limits::Limits;
 pub use usage::Usage;
 
 use skep_shim::plan;
+use std::collections::BTreeSet;
 use std::ffi::CString;
 use std::io;
 use std::os::unix::ffi::OsStrExt;
@@ -104,6 +106,8 @@ impl Cgroups {
                 self.hand_down(&path);
             }
             make(&path.join(SUPERVISORS))?;
+            // For the containers of an earlier release. A failure surfaces when a reservation is set.
+            let _ = protection::update(&path);
         }
         Ok(())
     }
@@ -302,17 +306,20 @@ impl Group {
 
     fn pids(&self) -> Vec<rustix::process::Pid> {
         let path = self.unified.as_deref().or_else(|| self.legacy("freezer"));
-        let path = path
-            .or_else(|| self.legacy("pids"))
-            .map(|path| path.join("cgroup.procs"));
-        let text = path
-            .and_then(|path| std::fs::read_to_string(path).ok())
-            .unwrap_or_default();
-        let numbers = text.lines().filter_map(|line| line.parse().ok());
-        numbers.filter_map(rustix::process::Pid::from_raw).collect()
+        let Some(top) = path.or_else(|| self.legacy("pids")) else {
+            return Vec::new();
+        };
+        let groups = [top.to_owned()].into_iter().chain(nested::below(top));
+        let text = Vec::from_iter(groups.map(|it| settings::read(&it, "cgroup.procs"))).join("\n");
+        // In v1, the threads of one process may be in several groups.
+        let numbers: BTreeSet<i32> = text.lines().filter_map(|line| line.parse().ok()).collect();
+        numbers
+            .into_iter()
+            .filter_map(rustix::process::Pid::from_raw)
+            .collect()
     }
 
-    /// Returns the PIDs of its processes.
+    /// Returns the PIDs of its processes, also of those in nested cgroups.
     #[must_use]
     pub fn processes(&self) -> Vec<i32> {
         let pids = self.pids();
@@ -421,7 +428,11 @@ impl Group {
             }
             _ => true,
         };
-        self.paths().iter().filter(|path| !gone(path)).count() == 0
+        let reserving = self.unified.as_deref().filter(|it| protection::of(it) > 0);
+        let is_removed = self.paths().iter().filter(|path| !gone(path)).count() == 0;
+        // After a failure, the parent only has more protection than it needs.
+        let _ = reserving.and_then(Path::parent).map(protection::update);
+        is_removed
     }
 }
 

@@ -11,7 +11,7 @@ pub(super) fn remove(top: &Path) {
 }
 
 /// Returns all descendants of `top`, each after its parent.
-fn below(top: &Path) -> Vec<PathBuf> {
+pub(super) fn below(top: &Path) -> Vec<PathBuf> {
     let mut found = inside(top);
     let mut next = 0;
     while let Some(group) = found.get(next) {
@@ -22,7 +22,8 @@ fn below(top: &Path) -> Vec<PathBuf> {
     found
 }
 
-fn inside(group: &Path) -> Vec<PathBuf> {
+/// Returns the children of `group`.
+pub(super) fn inside(group: &Path) -> Vec<PathBuf> {
     let entries = std::fs::read_dir(group).into_iter().flatten().flatten();
     let groups = entries.filter(|entry| entry.file_type().is_ok_and(|kind| kind.is_dir()));
     groups.map(|entry| entry.path()).collect()

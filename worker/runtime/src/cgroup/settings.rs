@@ -43,7 +43,7 @@ pub(super) fn settings(group: &Group, old: &Limits, new: &Limits) -> Result<Sett
         let (Version::One(path) | Version::Two(path)) = change.controller("pids")?;
         change.set(path, "pids.max", or(new.pids, "max"));
     }
-    change.only_in_version_1()?;
+    change.only_in_version_1();
     // Last, since lowering the limit reclaims memory, which cannot be undone.
     change.memory()?;
     Ok(change.settings)
@@ -203,25 +203,25 @@ impl<'a> Change<'a> {
         Ok(())
     }
 
-    fn only_in_version_1(&mut self) -> Result<(), CgroupError> {
-        let (new, memory) = (self.new, self.group.legacy("memory"));
-        let path = |option: &str| {
-            let reason = format!("{option} needs cgroup v1, and this node has v2; omit it");
-            memory.ok_or(CgroupError::Unsupported(reason))
+    fn only_in_version_1(&mut self) {
+        let new = self.new;
+        let Some(path) = self.group.legacy("memory") else {
+            if new.swappiness.is_some() || new.oom_kill_disable {
+                let cgroup = &self.group.unified;
+                tracing::warn!(
+                    ?cgroup,
+                    "--memory-swappiness and --oom-kill-disable are ignored: cgroup v2 does not have them"
+                );
+            }
+            return;
         };
         if self.has(|it| it.swappiness.is_some()) {
-            let path = path("--memory-swappiness")?;
             let inherited = read(path.parent().unwrap_or(path), "memory.swappiness");
             self.set(path, "memory.swappiness", or(new.swappiness, &inherited));
         }
         if self.has(|it| it.oom_kill_disable) {
-            self.set(
-                path("--oom-kill-disable")?,
-                "memory.oom_control",
-                u8::from(new.oom_kill_disable),
-            );
+            self.set(path, "memory.oom_control", u8::from(new.oom_kill_disable));
         }
-        Ok(())
     }
 
     fn memory(&mut self) -> Result<(), CgroupError> {

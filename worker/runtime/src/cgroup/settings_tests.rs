@@ -58,6 +58,16 @@ fn limits_are_set_and_dropped() {
 }
 
 #[test]
+fn options_of_version_1_are_ignored() {
+    let limits = Limits {
+        swappiness: Some(0),
+        oom_kill_disable: true,
+        ..Limits::default()
+    };
+    assert_eq!(lines(&[], &Limits::default(), &limits), "");
+}
+
+#[test]
 fn what_the_node_cannot_apply_is_refused() {
     let refusal = |change: fn(&mut Limits)| {
         let mut limits = Limits::default();
@@ -65,8 +75,6 @@ fn what_the_node_cannot_apply_is_refused() {
         lines(&[], &Limits::default(), &limits)
     };
     for (found, words) in [
-        (refusal(|it| it.swappiness = Some(0)), "needs cgroup v1"),
-        (refusal(|it| it.oom_kill_disable = true), "needs cgroup v1"),
         (
             refusal(|it| it.cpus = Some("1-2".into())),
             "this node has 0-1",

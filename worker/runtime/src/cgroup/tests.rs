@@ -45,6 +45,37 @@ fn unified(directory: &Path) -> Cgroups {
 }
 
 #[test]
+fn the_parent_is_protected_by_the_sum_of_the_reservations() {
+    let directory = tempfile::tempdir().unwrap();
+    let (groups, parent) = (unified(directory.path()), directory.path().join("skep"));
+    let reserving = |bytes| Limits {
+        memory_reservation: Some(bytes),
+        ..Limits::default()
+    };
+    let one = groups.make("one", &reserving(100)).unwrap();
+    groups.make("two", &reserving(20)).unwrap();
+    assert_eq!(protection::of(&parent), 120);
+    one.update(&reserving(100), &Limits::default()).unwrap();
+    assert_eq!(protection::of(&parent), 20);
+    // As an earlier release left it.
+    std::fs::write(parent.join("memory.low"), "0").unwrap();
+    unified(directory.path());
+    assert_eq!(protection::of(&parent), 20);
+}
+
+#[test]
+fn processes_in_nested_groups_are_listed() {
+    let directory = tempfile::tempdir().unwrap();
+    let group = unified(directory.path()).existing("one");
+    for (path, pids) in [("", "7\n"), ("init.scope", ""), ("init.scope/a", "9\n8\n")] {
+        let path = directory.path().join("skep/one").join(path);
+        std::fs::create_dir_all(&path).unwrap();
+        std::fs::write(path.join("cgroup.procs"), pids).unwrap();
+    }
+    assert_eq!(group.processes(), [7, 8, 9]);
+}
+
+#[test]
 fn version_2_gets_its_own_files() {
     let directory = tempfile::tempdir().unwrap();
     let groups = unified(directory.path());

@@ -5,7 +5,7 @@ use std::path::Path;
 use std::sync::Once;
 
 use super::settings::{read, settings};
-use super::{CgroupError, Cgroups, Group, Limits, make, write};
+use super::{CgroupError, Cgroups, Group, Limits, make, protection, write};
 
 /// Rounds of moving processes to a new cpuset. A further one is needed only after a fork during the one before.
 const MAX_MOVES: usize = 100;
@@ -35,6 +35,7 @@ impl Group {
             for (file, value) in settings(self, new, old).unwrap_or_default() {
                 let _ = write(&file, &value);
             }
+            let _ = self.protect_parent(new, old);
         })
     }
 
@@ -45,7 +46,18 @@ impl Group {
             write(&file, &value).map_err(|error| explain(&file, error))?;
         }
         self.check_soft_limit(new);
-        Ok(())
+        self.protect_parent(old, new)
+    }
+
+    /// A reservation in cgroup v2 needs one in the parent.
+    fn protect_parent(&self, old: &Limits, new: &Limits) -> Result<(), CgroupError> {
+        let is_changed = self.counts_unified && old.memory_reservation != new.memory_reservation;
+        let parent = self
+            .unified
+            .as_deref()
+            .and_then(Path::parent)
+            .filter(|_| is_changed);
+        parent.map_or(Ok(()), protection::update)
     }
 
     /// Recent kernels accept a v1 soft limit and ignore it. That is no reason to refuse a task with a reservation.

@@ -84,14 +84,19 @@ impl<S: Source + 'static> ContainerExec<S> {
         Ok(container)
     }
 
-    /// Kills and deletes a container's run, if it has one.
+    /// Kills and deletes a container's run, if it has one. Its log stays, and is still sent to its collector.
     pub(crate) async fn delete_run(&self, id: TaskId) -> Result<(), ExecError> {
         if let Ok(container) = self.container(id) {
-            self.forwarders.finish(id).await;
             container.delete().await.map_err(chain)?;
+            self.forwarders.complete(id);
             self.containers().remove(&id);
         }
         Ok(())
+    }
+
+    /// Sends what a previous daemon has not delivered of the log of a container without a run.
+    pub(crate) fn forward_stopped_log(&self, id: TaskId, log: PathBuf) {
+        self.start_forwarder(id, log, Box::new(|| true));
     }
 
     /// Does the part of a removal that a user's next command may depend on: it ends the container's use of its volumes and

@@ -88,8 +88,13 @@ impl Connection {
         self.stream.is_some()
     }
 
-    /// Sends a batch. A collector that is slow is waited for, since a new connection would repeat lines.
-    pub(super) fn send(&mut self, batch: &Batch, stop: &AtomicBool) -> io::Result<()> {
+    /// Sends a batch, and calls `pace` after each datagram. A collector that is slow is waited for, since a new connection would repeat lines.
+    pub(super) fn send(
+        &mut self,
+        batch: &Batch,
+        stop: &AtomicBool,
+        pace: &mut dyn FnMut(),
+    ) -> io::Result<()> {
         let Some(stream) = &mut self.stream else {
             for message in &batch.messages {
                 match waiting(stop, &mut || self.socket.send(message)) {
@@ -97,6 +102,7 @@ impl Connection {
                     Err(error) if error.raw_os_error() == Some(libc::EMSGSIZE) => {}
                     sent => drop(sent?),
                 }
+                pace();
             }
             // A closed port is reported after the datagram that went to it.
             return self.socket.take_error()?.map_or(Ok(()), Err);

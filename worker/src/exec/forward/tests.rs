@@ -325,7 +325,12 @@ async fn a_collector_that_does_not_read_does_not_hold_up_a_removal() {
 
 #[test]
 fn tls_checks_the_collector_unless_told_not_to() {
-    let issued = rcgen::generate_simple_self_signed(["localhost".to_owned()]).unwrap();
+    // As from `openssl req -x509`.
+    let mut params = rcgen::CertificateParams::new(["localhost".to_owned()]).unwrap();
+    params.is_ca = rcgen::IsCa::Ca(rcgen::BasicConstraints::Unconstrained);
+    let signing_key = rcgen::KeyPair::generate().unwrap();
+    let cert = params.self_signed(&signing_key).unwrap();
+    let issued = rcgen::CertifiedKey { cert, signing_key };
     let key =
         rustls::pki_types::PrivateKeyDer::try_from(issued.signing_key.serialize_der()).unwrap();
     let provider = Arc::new(rustls::crypto::aws_lc_rs::default_provider());
@@ -361,4 +366,56 @@ fn tls_checks_the_collector_unless_told_not_to() {
         }
         assert_eq!(line.ends_with(" - one\n"), trusted);
     }
+}
+
+#[test]
+fn datagrams_are_sent_at_twice_the_rate_of_writing_or_the_minimum() {
+    for (written_ms, count, micros) in [
+        (100, 1000, 50),
+        (60_000, 10, 1000),
+        (0, 500, 0),
+        (1, 0, 500),
+    ] {
+        let found = interval(Duration::from_millis(written_ms), count);
+        assert_eq!(found, Duration::from_micros(micros));
+    }
+}
+
+#[test]
+fn the_log_of_a_stopped_container_waits_for_its_collector() {
+    let mut rig = Rig::new();
+    let path = rig.path("socket");
+    rig.configure(&format!(
+        "syslog syslog-address=unixgram://{}",
+        path.display()
+    ));
+    rig.write("stdout", "1\n");
+    let all = rig.start();
+    all.complete(TASK);
+    // A second run, which stops too.
+    rig.write("stdout", "2\n");
+    all.start(
+        TASK,
+        rig.directory.path(),
+        rig.path("log"),
+        Box::new(|| false),
+    )
+    .unwrap();
+    all.complete(TASK);
+    let socket = UnixDatagram::bind(&path).unwrap();
+    let mut handle = all.lock().remove(&TASK).unwrap();
+    let start = Instant::now();
+    while handle.done.try_recv() == Err(oneshot::error::TryRecvError::Empty) {
+        assert!(start.elapsed() < TIMEOUT, "the forwarder does not end");
+        thread::park_timeout(Duration::from_millis(10));
+    }
+    socket.set_nonblocking(true).unwrap();
+    let mut buffer = [0; 200];
+    let next = || {
+        socket
+            .recv(&mut buffer)
+            .ok()
+            .map(|length| char::from(buffer[length - 2]))
+    };
+    assert_eq!(String::from_iter(std::iter::from_fn(next)), "12");
 }

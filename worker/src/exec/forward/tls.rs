@@ -3,14 +3,10 @@
 use std::io;
 use std::sync::Arc;
 
-use rustls::client::danger::{HandshakeSignatureValid, ServerCertVerified, ServerCertVerifier};
-use rustls::crypto::{self, WebPkiSupportedAlgorithms};
+use rustls::crypto;
 use rustls::pki_types::pem::PemObject;
-use rustls::pki_types::{CertificateDer, PrivateKeyDer, ServerName, UnixTime};
-use rustls::{
-    ClientConfig, ClientConnection, DigitallySignedStruct, RootCertStore, SignatureScheme,
-    StreamOwned,
-};
+use rustls::pki_types::{CertificateDer, PrivateKeyDer, ServerName};
+use rustls::{ClientConfig, ClientConnection, StreamOwned};
 use skep_fs::input;
 use skep_proto::limits::INPUT_FILE;
 use skep_proto::log::Tls;
@@ -35,22 +31,18 @@ pub(super) fn connect(
 
 fn config(settings: &Tls) -> io::Result<ClientConfig> {
     let provider = Arc::new(crypto::aws_lc_rs::default_provider());
-    let any = AnyCertificate(provider.signature_verification_algorithms);
     let builder =
         ClientConfig::builder_with_provider(provider).with_safe_default_protocol_versions();
     let builder = builder.map_err(io::Error::other)?;
-    let builder = if settings.skip_verify {
-        builder
-            .dangerous()
-            .with_custom_certificate_verifier(Arc::new(any))
-    } else {
-        let mut roots = RootCertStore::empty();
-        roots.add_parsable_certificates(match &settings.ca {
-            Some(path) => certificates(path)?,
-            None => rustls_native_certs::load_native_certs().certs,
-        });
-        builder.with_root_certificates(roots)
+    let trusted = match &settings.ca {
+        _ if settings.skip_verify => None,
+        Some(path) => Some(certificates(path)?),
+        None => Some(rustls_native_certs::load_native_certs().certs),
     };
+    let verifier = skep_image::registry::server_verifier(trusted);
+    let builder = builder
+        .dangerous()
+        .with_custom_certificate_verifier(verifier);
     let Some((chain, key)) = &settings.identity else {
         return Ok(builder.with_no_client_auth());
     };
@@ -70,43 +62,4 @@ fn read(path: &str) -> io::Result<Vec<u8>> {
 fn certificates(path: &str) -> io::Result<Vec<CertificateDer<'static>>> {
     let all: Result<_, _> = CertificateDer::pem_slice_iter(&read(path)?).collect();
     all.map_err(|error| unusable(path, &error))
-}
-
-/// The verifier of `syslog-tls-skip-verify`.
-#[derive(Debug)]
-struct AnyCertificate(WebPkiSupportedAlgorithms);
-
-impl ServerCertVerifier for AnyCertificate {
-    fn verify_server_cert(
-        &self,
-        _: &CertificateDer<'_>,
-        _: &[CertificateDer<'_>],
-        _: &ServerName<'_>,
-        _: &[u8],
-        _: UnixTime,
-    ) -> Result<ServerCertVerified, rustls::Error> {
-        Ok(ServerCertVerified::assertion())
-    }
-
-    fn verify_tls12_signature(
-        &self,
-        message: &[u8],
-        certificate: &CertificateDer<'_>,
-        signature: &DigitallySignedStruct,
-    ) -> Result<HandshakeSignatureValid, rustls::Error> {
-        crypto::verify_tls12_signature(message, certificate, signature, &self.0)
-    }
-
-    fn verify_tls13_signature(
-        &self,
-        message: &[u8],
-        certificate: &CertificateDer<'_>,
-        signature: &DigitallySignedStruct,
-    ) -> Result<HandshakeSignatureValid, rustls::Error> {
-        crypto::verify_tls13_signature(message, certificate, signature, &self.0)
-    }
-
-    fn supported_verify_schemes(&self) -> Vec<SignatureScheme> {
-        self.0.supported_schemes()
-    }
 }

@@ -66,7 +66,9 @@ fn a_mounted_volume_with_a_damaged_record_is_refused_until_it_is_repaired() {
             assert!(refused.contains(words), "{refused}");
         }
         assert_eq!(rig.volumes().names().unwrap(), ["memory"]);
+        assert!(rig.volumes().damage().concat().contains("volume memory"));
         assert_eq!(create().unwrap().options, memory);
+        assert!(rig.volumes().damage().is_empty());
     }
 }
 
