@@ -84,7 +84,8 @@ impl VolumesRpc for VolumesService {
         &self,
         _: Request<v1::ListVolumesRequest>,
     ) -> Result<Response<v1::ListVolumesAnswer>, Status> {
-        let (volumes, damage) = self.on_volumes(|it| Ok((it.list()?, it.damage()))).await?;
+        let (mut volumes, damage) = self.on_volumes(|it| Ok((it.list()?, it.damage()))).await?;
+        self.node.add_slot_users(&mut volumes).await;
         let volumes = volumes.into_iter().map(shown).collect();
         Ok(crate::warnings::attach(
             v1::ListVolumesAnswer { volumes },

@@ -22,6 +22,7 @@ use skep_proto::wire::v1::streams_server::StreamsServer;
 use skep_proto::wire::v1::tokens_server::TokensServer;
 use skep_proto::wire::v1::volume_moves_server::VolumeMovesServer;
 use skep_proto::wire::v2::cluster_volumes_server::ClusterVolumesServer;
+use skep_proto::wire::v2::volume_users_server::VolumeUsersServer;
 use tokio::sync::watch;
 use tokio::task::JoinSet;
 use tokio_util::sync::CancellationToken;
@@ -302,6 +303,8 @@ impl Manager {
         let routes =
             routes.add_service(self.with_auth::<TokensServer<Control>, _>(self.user_service()));
         let routes = routes.add_service(self.with_auth::<StreamsServer<Relay>, _>(self.streams()));
+        let users = VolumeUsersServer::new(self.control.clone());
+        let routes = routes.add_service(self.for_nodes(users));
         let dispatch = DispatchServer::new(self.dispatch.clone());
         let relayed = Relayed(self.for_nodes(dispatch.clone()));
         let routes = routes.add_service(self.for_managers(relayed));

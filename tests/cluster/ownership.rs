@@ -69,6 +69,11 @@ fn planned_changes_keep_the_data(cluster: &Cluster, home: &str, other: &str) {
         "node-1",
         &[&["service", "update", "--force"], &migration[..], &["db"]].concat(),
     );
+    cluster.typed("node-1", "service scale db=0");
+    cluster.until("no task holds the volume", || {
+        !cluster.typed(home, "volume inspect rows").contains("db.1")
+    });
+    assert_eq!(cluster.typed(home, "volume prune --all --force"), "");
     cluster.typed("node-1", "service rm db");
     cluster.typed("node-1", CREATE);
     cluster.typed(

@@ -48,10 +48,13 @@ pub struct NeededImage {
 }
 
 impl ClusterImages {
-    async fn client(&self) -> Option<DispatchClient<Channel>> {
+    pub(crate) async fn leader_channel(&self) -> Option<Channel> {
         let leader = (*self.leader.borrow())?;
-        let channel = (self.dial)(leader, Some(Role::Manager)).await;
-        channel.ok().map(DispatchClient::new)
+        (self.dial)(leader, Some(Role::Manager)).await.ok()
+    }
+
+    async fn client(&self) -> Option<DispatchClient<Channel>> {
+        self.leader_channel().await.map(DispatchClient::new)
     }
 
     /// Returns those of this node's images that the cluster needs, or `None` if the leader does not respond.

@@ -1,6 +1,6 @@
 //! This node's volumes. They exist without a cluster; in one, they are reported to the managers.
 
-use skep_worker::volumes::Volumes;
+use skep_worker::volumes::{Volume, Volumes};
 
 use super::state::Node;
 
@@ -8,6 +8,13 @@ impl Node {
     /// Returns this node's volumes.
     pub fn volumes(&self) -> &Volumes {
         &self.volumes
+    }
+
+    /// Adds the users that only the managers know: slots that have no task on this node at present.
+    pub(crate) async fn add_slot_users(&self, volumes: &mut [Volume]) {
+        if let Some(cluster) = self.cluster_images().await {
+            self.volumes.add_slot_users(&cluster, volumes).await;
+        }
     }
 
     /// Reports this node's current volumes to the managers.

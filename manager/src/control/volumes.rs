@@ -6,8 +6,9 @@ mod upkeep;
 use skep_proto::ids::{NodeId, RequestId};
 use skep_proto::level::ClusterFeature;
 use skep_proto::wire::v2::cluster_volumes_server::ClusterVolumes;
+use skep_proto::wire::v2::volume_users_server::VolumeUsers;
 use skep_proto::wire::{self, v2};
-use skep_proto::{message, validate};
+use skep_proto::{channel, message, validate};
 use tonic::{Request, Response, Status};
 
 use super::{Control, errors, resolve, retry_on_conflict};
@@ -85,6 +86,20 @@ impl ClusterVolumes for Control {
         self.commit_with(id, response, Vec::new(), vec![operation.into()])
             .await?;
         Ok(Response::new(v2::SetVolumeLossResponse::default()))
+    }
+}
+
+#[tonic::async_trait]
+impl VolumeUsers for Control {
+    async fn list_own_copies(
+        &self,
+        request: Request<v2::ListOwnCopiesRequest>,
+    ) -> RpcResult<v2::ListOwnCopiesResponse> {
+        let node = channel::caller(&request)?.node;
+        let copies = list::copies(&self.read().await?, "", Some(node)).copies;
+        Ok(Response::new(message!(v2::ListOwnCopiesResponse {
+            copies
+        })))
     }
 }
 

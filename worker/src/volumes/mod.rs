@@ -27,6 +27,7 @@ pub(crate) mod moving;
 mod populate;
 mod record;
 mod redact;
+mod slots;
 #[cfg(test)]
 mod tests;
 pub(crate) mod transfer;
