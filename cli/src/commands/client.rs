@@ -44,6 +44,10 @@ impl Client {
         }))
     }
 
+    pub(crate) fn connection(&self) -> &Connection {
+        &self.0
+    }
+
     pub(crate) fn cluster_volumes(&self) -> ClusterVolumesClient<AuthTransport> {
         self.0.cluster_volumes.clone()
     }

@@ -24,7 +24,7 @@ pub struct DashboardArgs {
 /// Fails if the cluster cannot be read or the port is taken.
 pub async fn run(client: &Client, args: DashboardArgs) -> anyhow::Result<ExitCode> {
     query::nodes(client).await?;
-    let dashboard = Dashboard::bind((**client).clone(), args.port).await;
+    let dashboard = Dashboard::bind_with(client.connection().clone(), args.port).await;
     let dashboard = dashboard.with_context(|| {
         format!(
             "cannot listen on 127.0.0.1:{}; choose another --port",

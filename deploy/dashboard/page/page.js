@@ -25,6 +25,7 @@ const TONES = {
   ready: "good", running: "good", completed: "good", complete: "good", passed: "good", up: "good",
   down: "bad", failed: "bad", rejected: "bad", orphaned: "bad", paused: "bad", rollback_paused: "bad",
   shutdown: "muted", remove: "muted",
+  current: "good", shared: "good", lost: "bad", unused: "muted",
 };
 
 const view = /** @type {HTMLElement} */ (document.getElementById("view"));
@@ -162,6 +163,17 @@ function serviceView({ service, labels, rollout, revisions, tasks, moreTasks, pe
   ];
 }
 
+/** @type {(volumes: {copies: Record<string, any>[], waiting: {name: string, volume: string, reason: string}[]}) => Child} */
+function volumesView({ copies, waiting }) {
+  const rows = copies.map((copy) => [copy.name, [copy.node, copy.nodeDown && [" ", status("down")]], status(copy.status),
+    copy.users.join(", "), copy.inUse ? "in use" : time(copy.lastUse ?? 0)]);
+  return [
+    waiting.length > 0 && [heading("Waiting for a volume"),
+      table(["Task", "Volume", "Reason"], waiting.map(({ name, volume, reason }) => [name, volume, reason]), "")],
+    heading("Volumes"), table(["Name", "Node", "Status", "Used by", "Last use"], rows, "No named volumes."),
+  ];
+}
+
 /** @type {(events: {at: number, type: string, action: string, by: string, attributes: Labels}[]) => Child} */
 function eventsView(events) {
   const rows = events.map(({ at, type, action, by, attributes: { name, ...rest } }) =>
@@ -185,6 +197,7 @@ function route() {
     return { tab, paths: [`services/${id}`, `services/${id}/logs`], draw: serviceView };
   }
   if (tab === "services") return { tab, paths: ["overview"], draw: servicesView };
+  if (tab === "volumes") return { tab, paths: ["volumes"], draw: volumesView };
   if (tab === "events") return { tab, paths: ["events"], draw: eventsView };
   if (tab === "drills") return { tab, paths: ["drills"], draw: drillsView };
   return { tab: "nodes", paths: ["overview", "usage"], draw: nodesView };

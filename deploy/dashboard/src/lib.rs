@@ -19,7 +19,7 @@ use hyper::header::{self, HeaderValue};
 use hyper::server::conn::http1;
 use hyper::{Method, Request, Response, StatusCode};
 use hyper_util::rt::{TokioIo, TokioTimer};
-use skep_deploy::client::Client;
+use skep_deploy::client::{Client, Connection};
 use subtle::ConstantTimeEq;
 use tokio::net::TcpListener;
 use tokio::task::JoinSet;
@@ -54,6 +54,8 @@ pub struct Dashboard {
 
 struct Site {
     client: Client,
+    /// For the Volumes view.
+    connection: Option<Connection>,
     /// The first segment of every path.
     token: String,
     events: RecentEvents,
@@ -65,10 +67,23 @@ impl Dashboard {
     /// # Errors
     /// Fails if the port cannot be bound.
     pub async fn bind(client: Client, port: u16) -> io::Result<Self> {
+        Self::listen(client, None, port).await
+    }
+
+    /// Like [`Self::bind`], and also serves the Volumes view.
+    ///
+    /// # Errors
+    /// Fails if the port cannot be bound.
+    pub async fn bind_with(connection: Connection, port: u16) -> io::Result<Self> {
+        Self::listen(connection.client.clone(), Some(connection), port).await
+    }
+
+    async fn listen(client: Client, connection: Option<Connection>, port: u16) -> io::Result<Self> {
         let listener = TcpListener::bind((Ipv4Addr::LOCALHOST, port)).await?;
         let token = format!("{:032x}", rand::random::<u128>());
         let site = Arc::new(Site {
             client,
+            connection,
             token,
             events: RecentEvents::default(),
         });
@@ -138,6 +153,7 @@ impl Site {
         let query: BoxFuture<'_, _> = match path.split('/').collect::<Vec<_>>().as_slice() {
             ["api", "overview"] => Box::pin(queries::overview(client)),
             ["api", "usage"] => Box::pin(queries::usage(client)),
+            ["api", "volumes"] => Box::pin(queries::volumes(self.connection.as_ref())),
             ["api", "drills"] => Box::pin(queries::drills(client)),
             ["api", "events"] => Box::pin(std::future::ready(self.events.list())),
             ["api", "services", id] => Box::pin(queries::service(client, id)),

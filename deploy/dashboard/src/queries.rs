@@ -2,9 +2,9 @@
 
 use std::collections::BTreeMap;
 
-use anyhow::Result;
+use anyhow::{Context, Result};
 use serde_json::{Value, json};
-use skep_deploy::client::{Client, rpc_error};
+use skep_deploy::client::{Client, Connection, rpc_error};
 use skep_deploy::{drill, query};
 use skep_proto::drill::Drill;
 use skep_proto::ids::NodeId;
@@ -12,7 +12,7 @@ use skep_proto::node::Node;
 use skep_proto::service::Service;
 use skep_proto::spec::{Mode, ServiceSpec};
 use skep_proto::task::{Task, TaskState};
-use skep_proto::wire::{self, v1};
+use skep_proto::wire::{self, v1, v2};
 use tonic::{Response, Status};
 
 /// The tasks of a service that are listed: first those that do not run, then the newest.
@@ -271,8 +271,45 @@ pub(crate) async fn drills(client: &Client) -> Result<Value> {
     Ok(rows.collect())
 }
 
+/// The copies of the named volumes on all nodes, and the tasks that wait for one.
+pub(crate) async fn volumes(connection: Option<&Connection>) -> Result<Value> {
+    let connection = connection.context("this dashboard has no client for volumes")?;
+    let mut volumes = connection.cluster_volumes.clone();
+    let listed = volumes.list_copies(v2::ListCopiesRequest::default()).await;
+    Ok(volume_rows(&message(listed)?))
+}
+
+fn volume_rows(listed: &v2::ListCopiesResponse) -> Value {
+    let copies = listed.copies.iter().map(|it| {
+        json!({
+            "name": it.name, "node": it.node, "nodeDown": it.node_down,
+            "status": it.status().as_str_name().trim_start_matches("COPY_STATUS_").to_lowercase(),
+            "users": Vec::from_iter(it.users.iter().map(|it| &it.name)),
+            "inUse": it.in_use, "lastUse": it.last_use_ms,
+        })
+    });
+    let waiting = listed.waiting.iter();
+    let waiting =
+        waiting.map(|it| json!({ "name": it.name, "volume": it.volume, "reason": it.reason }));
+    json!({ "copies": copies.collect::<Value>(), "waiting": waiting.collect::<Value>() })
+}
+
 #[cfg(test)]
 mod tests {
+    #[test]
+    fn a_copy_has_the_status_that_the_command_line_shows() {
+        use skep_proto::{message, wire::v2};
+        let copy = message!(v2::VolumeCopy {
+            status: v2::CopyStatus::Outdated.into(),
+            users: vec![message!(v2::VolumeUser {
+                name: "db.1".to_owned()
+            })],
+        });
+        let rows = super::volume_rows(&message!(v2::ListCopiesResponse { copies: vec![copy] }));
+        assert_eq!(rows["copies"][0]["status"], "outdated");
+        assert_eq!(rows["copies"][0]["users"][0], "db.1");
+    }
+
     #[test]
     fn a_log_line_loses_its_colours_and_keeps_its_text() {
         assert_eq!(
