@@ -182,6 +182,8 @@ impl fmt::Display for Feature {
 pub enum ClusterFeature {
     /// Managers record which copy of a local volume is current.
     VolumeOwnership,
+    /// Volumes of plugins in services.
+    VolumePlugins,
 }
 
 impl ClusterFeature {
@@ -189,6 +191,7 @@ impl ClusterFeature {
     pub const fn level(self) -> u32 {
         match self {
             Self::VolumeOwnership => 7,
+            Self::VolumePlugins => 7,
         }
     }
 
@@ -210,6 +213,7 @@ impl fmt::Display for ClusterFeature {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.write_str(match self {
             Self::VolumeOwnership => "volume ownership",
+            Self::VolumePlugins => "volume plugins",
         })
     }
 }

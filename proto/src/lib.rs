@@ -46,6 +46,7 @@ pub mod validate;
 pub mod version;
 pub mod view;
 pub mod volume_move;
+pub mod volume_plugin;
 pub mod wire;
 #[doc(hidden)]
 pub use crate::compat::in_root::*;

@@ -70,6 +70,7 @@ mod unpacked;
 mod unreachable;
 mod updates;
 mod volume_moves;
+mod volume_plugins;
 mod volumes;
 mod watching;
 

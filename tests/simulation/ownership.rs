@@ -1,6 +1,7 @@
 //! Volume ownership, one rule at a time. `volumes_keep_their_writes` in the main simulation combines them with all else.
 
 mod losses;
+mod plugins;
 mod restores;
 
 use std::sync::Arc;

@@ -35,6 +35,8 @@ struct Inner {
     /// `None` until the volumes have been listed.
     volumes: Option<Vec<String>>,
     volumes_sent: Option<Vec<String>>,
+    /// The engine labels with those of volume plugins; `None` until the plugins have been probed.
+    labels: Option<BTreeMap<String, String>>,
     taken_ports: Vec<(Protocol, u16)>,
     taken_sent: Vec<(Protocol, u16)>,
     /// `None` until the network has been checked.
@@ -135,6 +137,15 @@ impl Outbox {
     pub fn volumes(&self, volumes: Vec<String>) {
         self.inner().volumes = Some(volumes);
         self.changed.notify_one();
+    }
+
+    /// Sets this node's engine labels, which name its volume plugins.
+    pub(crate) fn set_labels(&self, labels: BTreeMap<String, String>) {
+        self.inner().labels = Some(labels);
+    }
+
+    pub(crate) fn labels(&self) -> Option<BTreeMap<String, String>> {
+        self.inner().labels.clone()
     }
 
     /// Sets the published ports that another program on this node is using.

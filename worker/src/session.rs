@@ -37,7 +37,9 @@ mod removed;
 mod route;
 
 pub use cluster_info::{ClusterInfo, REMOVED};
-use outgoing::{Sender, send, send_beat, send_drill_status, send_roots, with_heartbeats};
+use outgoing::{
+    Sender, send, send_beat, send_drill_status, send_labels, send_roots, with_heartbeats,
+};
 use route::{Route, Search, SessionOutcome};
 
 /// The protocol version.
@@ -198,6 +200,7 @@ impl<E: Exec, K: Kernel> Session<E, K> {
         };
         // Read first: a name that changes while the session opens must count as changed.
         let hostname = resources::hostname();
+        self.labels = self.outbox.labels().unwrap_or_else(|| self.labels.clone());
         let unreached = leader.filter(|leader| *leader != manager);
         let opened = self.open(channel.clone(), own, unreached).await;
         let Opened {
@@ -354,6 +357,7 @@ impl<E: Exec, K: Kernel> Session<E, K> {
                 _ = ticker.tick() => {
                     send_beat(sender, &outbox)?;
                     sent_roots = send_roots(sender, (self.worn)(), sent_roots)?;
+                    send_labels(sender, &outbox, &mut self.labels)?;
                     // Managers learn the name when a session opens.
                     if resources::hostname() != hostname {
                         return Err(SessionError::Renamed);

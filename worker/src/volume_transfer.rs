@@ -13,6 +13,7 @@ use futures_util::StreamExt;
 use skep_proto::channel;
 use skep_proto::ids::NodeId;
 use skep_proto::node::Role;
+use skep_proto::volume_plugin::{SCOPE_LABEL, Scope};
 use skep_proto::wire::v1::VolumeStep;
 use skep_proto::wire::v1::volume_transfer_client::VolumeTransferClient;
 use skep_proto::wire::{self, WireError, v1};
@@ -27,7 +28,7 @@ use crate::session::ClusterInfo;
 use crate::volumes::moving::Party;
 use crate::volumes::transfer::read::{self, Pass, Sent};
 use crate::volumes::transfer::{interrupted, write};
-use crate::volumes::{VolumeError, Volumes};
+use crate::volumes::{Volume, VolumeError, Volumes};
 
 /// Chunks that wait on each side of the connection.
 const QUEUED_CHUNKS: usize = 4;
@@ -246,10 +247,11 @@ impl v1::volume_transfer_server::VolumeTransfer for TransferServer {
         self.admit_manager(&request)?;
         let volumes = self.0.volumes.clone();
         let all = blocking(move || volumes.list()).await?.into_iter();
-        let names = all
-            .filter(|it| !it.options.is_empty())
-            .map(|it| it.name)
-            .collect();
+        let is_shared = |it: &Volume| match it.labels.get(SCOPE_LABEL) {
+            Some(scope) => Scope::of(scope) == Scope::Global,
+            None => !it.options.is_empty(),
+        };
+        let names = all.filter(is_shared).map(|it| it.name).collect();
         Ok(Response::new(v1::SelectedVolumes { names }))
     }
 

@@ -12,8 +12,8 @@ use std::process::ExitCode;
 use serde::Serialize;
 use serde_json::{Value, json};
 use skep_proto::time::WallTime;
-use skep_proto::validate;
 use skep_proto::wire::v1;
+use skep_proto::{validate, volume_plugin};
 
 use super::client::{Client, rpc_error};
 use super::objects::{for_each, labels};
@@ -43,9 +43,9 @@ pub async fn run(client: &Client, command: VolumeCommand) -> anyhow::Result<Exit
 #[derive(Serialize, Debug)]
 struct VolumeRow {
     name: String,
-    /// `local`
+    /// `local`, or a plugin.
     driver: String,
-    /// `local`: a volume belongs to one node.
+    /// `local` if it belongs to one node, or `global`.
     scope: String,
     mountpoint: String,
     node: String,
@@ -62,11 +62,12 @@ struct VolumeRow {
 }
 
 impl VolumeRow {
-    fn of(volume: v1::Volume) -> Self {
+    fn of(mut volume: v1::Volume) -> Self {
+        let (driver, scope) = volume_plugin::take_driver(&mut volume.labels);
         Self {
             name: volume.name,
-            driver: "local".into(),
-            scope: "local".into(),
+            driver,
+            scope: scope.as_str().into(),
             mountpoint: volume.path,
             node: volume.node,
             labels: volume.labels,
@@ -106,10 +107,12 @@ const COLUMNS: &[Column<VolumeRow>] = &[
 async fn create(client: &Client, args: CreateArgs) -> anyhow::Result<ExitCode> {
     let options = labels(&args.opt)?;
     validate::volume_driver("--opt", Some(&args.driver), &options)?;
+    let mut labels = labels(&args.label)?;
+    volume_plugin::request_driver(&mut labels, &args.driver);
     let message = v1::CreateVolumeRequest {
         name: args.name,
         options,
-        labels: labels(&args.label)?,
+        labels,
     };
     let mut volumes = client.volumes.clone();
     let made = volumes.create_volume(message).await;
@@ -191,7 +194,8 @@ async fn prune_those(
 ) -> anyhow::Result<Vec<String>> {
     let mut gone = Vec::new();
     for row in all(client).await? {
-        if !row.dangling || !which(&row) {
+        // Another node may be using the volume of a plugin.
+        if !row.dangling || row.driver != volume_plugin::LOCAL || !which(&row) {
             continue;
         }
         match remove(client, row.name.clone()).await {

@@ -16,10 +16,14 @@ use crate::swarm;
 fn shown(entry: &v1::NodeEntry, tls: &Value) -> Result<Value> {
     let mut shown = skep_docker::node(entry).map_err(Error::internal)?;
     shown["UpdatedAt"] = shown["CreatedAt"].clone();
-    shown["Description"]["Engine"]["Plugins"] = json!([
-        { "Type": "Network", "Name": "overlay" },
-        { "Type": "Volume", "Name": "local" },
-    ]);
+    let description = entry.node.as_ref().and_then(|it| it.description.as_ref());
+    let drivers = description
+        .into_iter()
+        .flat_map(|it| skep_proto::volume_plugin::drivers(&it.labels));
+    let plugins = std::iter::once(("Network", "overlay")).chain(drivers.map(|it| ("Volume", it)));
+    shown["Description"]["Engine"]["Plugins"] = plugins
+        .map(|(kind, name)| json!({ "Type": kind, "Name": name }))
+        .collect();
     shown["Description"]["TLSInfo"] = match entry.rooted {
         Some(true) => tls.clone(),
         _ => json!({}),

@@ -219,7 +219,9 @@ fn missing(path: &[&str]) -> Error {
         ["images", .., "search"] => Error::unsupported("searching for images is not supported"),
         // `docker inspect` tries every kind of object, and goes on only after this status.
         ["plugins", _, "json"] => Error::not_found("plugins are not supported"),
-        ["plugins", ..] => Error::unsupported("plugins are not supported"),
+        ["plugins", ..] => Error::unsupported(
+            "managed plugins are not supported; run a volume plugin as a host service",
+        ),
         _ => Error::not_found("page not found"),
     }
 }

@@ -91,6 +91,7 @@ pub async fn info(call: Call) -> Reply {
     let missing = machine.features.iter().filter(|it| !it.present);
     let warnings = missing.map(|it| format!("WARNING: the kernel has no {}", it.name));
     let warnings = Some(warnings.collect::<Vec<_>>()).filter(|it| !it.is_empty());
+    let drivers = Vec::from_iter(skep_proto::volume_plugin::drivers(&machine.labels));
     let labels = machine
         .labels
         .iter()
@@ -107,7 +108,7 @@ pub async fn info(call: Call) -> Reply {
         "Driver": "overlay",
         "DriverStatus": [],
         "DockerRootDir": machine.data_root,
-        "Plugins": { "Volume": ["local"], "Network": ["overlay"], "Authorization": null, "Log": null },
+        "Plugins": { "Volume": drivers, "Network": ["overlay"], "Authorization": null, "Log": null },
         "MemoryLimit": has("memory"),
         "CpuCfsQuota": has("cpu"),
         "CpuCfsPeriod": has("cpu"),

@@ -2,8 +2,9 @@
 
 use http::StatusCode;
 use serde_json::{Value, json};
-use skep_docker::read::{ApiVersion, choice, finish_strictly};
+use skep_docker::read::{ApiVersion, finish_strictly};
 use skep_proto::time::WallTime;
+use skep_proto::volume_plugin::{self, DRIVER_LABEL, LOCAL};
 use skep_proto::wire::v1;
 
 use crate::error::{Error, Result};
@@ -12,13 +13,15 @@ use crate::response::{Reply, created, empty, ok};
 use crate::rpc::{self, Backend};
 
 pub fn shown(volume: &v1::Volume) -> Value {
+    let mut labels = volume.labels.clone();
+    let (driver, scope) = volume_plugin::take_driver(&mut labels);
     json!({
         "Name": volume.name,
-        "Driver": "local",
-        "Scope": "local",
+        "Driver": driver,
+        "Scope": scope.as_str(),
         "Mountpoint": volume.path,
         "CreatedAt": skep_docker::time(WallTime::from_unix_millis(volume.created_ms)),
-        "Labels": volume.labels,
+        "Labels": labels,
         "Options": volume.options,
     })
 }
@@ -34,7 +37,10 @@ pub async fn list(call: Call) -> Reply {
     volumes.retain(|it| {
         filters.part("name", &it.name)
             && filters.labels("label", &it.labels)
-            && filters.exact("driver", "local")
+            && filters.exact(
+                "driver",
+                it.labels.get(DRIVER_LABEL).map_or(LOCAL, String::as_str),
+            )
             && dangling.is_none_or(|dangling| dangling == it.users.is_empty())
     });
     ok(&json!({ "Volumes": volumes.iter().map(shown).collect::<Value>(), "Warnings": null }))
@@ -56,11 +62,12 @@ pub async fn inspect(call: Call) -> Reply {
 
 pub async fn create(mut call: Call) -> Reply {
     let mut fields = call.fields().await?;
-    choice(&mut fields, "Driver", &[("local", ())])?;
+    let (driver, mut labels) = (fields.text("Driver"), fields.table("Labels"));
+    volume_plugin::request_driver(&mut labels, driver.as_deref().unwrap_or(LOCAL));
     let request = v1::CreateVolumeRequest {
         name: fields.text("Name"),
         options: fields.table("DriverOpts"),
-        labels: fields.table("Labels"),
+        labels,
     };
     finish_strictly("", fields)?;
     created(&shown(
@@ -104,9 +111,11 @@ pub async fn prune(call: Call) -> Reply {
         .await?
         .volumes
     {
-        // As in Docker, a volume that mounts a file system is never pruned.
-        let prunable =
-            volume.users.is_empty() && volume.options.is_empty() && (volume.anonymous || named_too);
+        // As in Docker, a volume that mounts a file system or belongs to a plugin is never pruned.
+        let prunable = volume.users.is_empty()
+            && volume.options.is_empty()
+            && !volume.labels.contains_key(DRIVER_LABEL)
+            && (volume.anonymous || named_too);
         if !prunable || !filters.prunes(&volume.labels) {
             continue;
         }

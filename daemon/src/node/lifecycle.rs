@@ -43,6 +43,7 @@ impl Node {
         store.set_threshold(config.image_gc_threshold);
         let volumes = Worker::open_volumes(&config.data_root)?;
         volumes.offer_engine_api(&config.exec_root);
+        volumes.enable_plugins(&config.labels);
         let network = NodeNetwork::default();
         let standalone = Standalone::open(standalone::Config {
             data_root: config.data_root.clone(),

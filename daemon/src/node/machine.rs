@@ -76,6 +76,9 @@ impl Node {
             (features::control_groups(), features.collect())
         });
         let ((cgroups, controllers), features) = looked.await?;
+        let (volumes, labels) = (self.volumes.clone(), self.config.labels.clone());
+        let labels =
+            tokio::task::spawn_blocking(move || volumes.with_plugin_labels(&labels)).await?;
         let counts = self.counts().await?;
         let kernel = described.labels.get(resources::KERNEL);
         Ok(v1::DescribeAnswer {
@@ -89,7 +92,7 @@ impl Node {
             cgroups: cgroups.to_owned(),
             controllers,
             features,
-            labels: self.config.labels.clone(),
+            labels,
             images: u32::try_from(self.store.images().len()).unwrap_or(u32::MAX),
             running: counts.running,
             paused: counts.paused,
@@ -209,7 +212,15 @@ fn sizes_of(volumes: &Volumes) -> anyhow::Result<(v1::Usage, BTreeMap<String, u6
     let (mut usage, mut each) = (v1::Usage::default(), BTreeMap::new());
     let mut walk = SizeWalker::default();
     for volume in volumes.list()? {
-        let size = walk.size(&volume.path);
+        // The data of a plugin is elsewhere, and its mount may hang.
+        let is_of_plugin = volume
+            .labels
+            .contains_key(skep_proto::volume_plugin::DRIVER_LABEL);
+        let size = if is_of_plugin {
+            0
+        } else {
+            walk.size(&volume.path)
+        };
         count(&mut usage, size, !volume.users.is_empty());
         each.insert(volume.name, size);
     }

@@ -74,7 +74,16 @@ impl<'a> Shared<'a> {
         if !self.keys.follows(&key, name) {
             draft.put(&["name"], draft.text(name));
         }
-        let elsewhere = settings.contains_key("device");
+        let plugin = kind
+            .as_deref()
+            .and_then(skep_proto::volume_plugin::plugin_of);
+        if let Some(plugin) = plugin {
+            draft.lose(
+                "driver",
+                &format!("the plugin itself; run {plugin} as a host service on the nodes"),
+            );
+        }
+        let elsewhere = plugin.is_some() || settings.contains_key("device");
         match validate::volume_driver("driver", kind.as_deref(), &settings) {
             Ok(()) => {
                 draft.put_text(&["driver"], kind);

@@ -336,8 +336,8 @@ fn invalid_shared_objects_are_refused() {
             "the networks of a stack are overlays",
         ),
         (
-            shared("volumes", "{driver: rexray}"),
-            "compose.yaml:6:15: volumes.s.driver: there is no volume driver",
+            shared("volumes", "{driver: rex?ray}"),
+            "compose.yaml:6:15: volumes.s.driver: \"rex?ray\" is not a valid volume driver",
         ),
         (shared("volumes", "{drivr: x}"), "did you mean \"driver\"?"),
     ] {

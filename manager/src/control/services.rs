@@ -205,6 +205,12 @@ pub(super) fn validate_spec(
         reached(state, feature).map_err(|below| errors::below(&below))?;
     }
     let level = state.cluster().map_or(0, |it| it.feature_level);
+    if crate::plan::volumes::uses_plugin(&spec.task) {
+        let plugins = skep_proto::level::ClusterFeature::VolumePlugins;
+        plugins
+            .require(level)
+            .map_err(Status::failed_precondition)?;
+    }
     for (option, value) in option::changed(&spec.labels, old.map(|it| &it.labels)) {
         option
             .check(value)

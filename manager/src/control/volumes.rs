@@ -48,6 +48,7 @@ impl ClusterVolumes for Control {
         let (state, message) = (self.read_volumes().await?, request.into_inner());
         let (name, node) = (message.name, resolve::node(&state, &message.node)?);
         check_name(&name)?;
+        volumes::check_removal(&state, &name, &node).map_err(Status::failed_precondition)?;
         let host = &node.description.hostname;
         let users = state
             .volume(&name)

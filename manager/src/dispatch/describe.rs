@@ -1,5 +1,6 @@
 //! Stores the descriptions that nodes report.
 
+use std::collections::BTreeMap;
 use std::net::IpAddr;
 use std::sync::Arc;
 
@@ -173,6 +174,19 @@ fn usable_keys(state: &State, node: NodeId, reported: &[WireguardKey]) -> Vec<Wi
 pub async fn keep_roots(dispatch: &Dispatch, node: NodeId, roots: Roots) -> bool {
     let change = |known: &NodeDescription| NodeDescription {
         roots: Some(roots),
+        ..known.clone()
+    };
+    redescribe(dispatch, node, change).await
+}
+
+/// Commits a node's engine labels, which name its volume plugins.
+pub async fn keep_labels(
+    dispatch: &Dispatch,
+    node: NodeId,
+    labels: &BTreeMap<String, String>,
+) -> bool {
+    let change = |known: &NodeDescription| NodeDescription {
+        labels: labels.clone(),
         ..known.clone()
     };
     redescribe(dispatch, node, change).await

@@ -396,7 +396,12 @@ async fn listen(mut messages: Streaming<v1::WorkerMessage>, sender: mpsc::Sender
 fn decode_message(message: v1::WorkerMessage) -> Result<Option<FromWorker>, WireError> {
     use v1::worker_message::Message;
     Ok(match message.message {
-        None | Some(Message::Hello(_)) => None,
+        None => None,
+        Some(Message::Hello(it)) => {
+            let description: Option<NodeDescription> =
+                wire::optional(it.description, "description")?;
+            description.map(|it| FromWorker::Labels(it.labels))
+        }
         Some(Message::Beat(it)) => Some(FromWorker::Beat(it.disk_fault)),
         Some(Message::Stopping(_)) => Some(FromWorker::Stopping),
         Some(Message::Roots(roots)) => Some(FromWorker::Roots(roots.try_into()?)),

@@ -3,7 +3,7 @@
 //! The worker first gets the full assignment, then differences, with one unacknowledged at a time; changes made
 //! meanwhile go into the next. It counts as up once it has acknowledged the first.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::net::SocketAddr;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
@@ -19,7 +19,9 @@ use skep_proto::task::TaskStatus;
 use skep_proto::time::ClusterTime;
 use tokio::sync::mpsc;
 
-use super::describe::{keep_disk_fault, keep_network_health, keep_roots, keep_volumes};
+use super::describe::{
+    keep_disk_fault, keep_labels, keep_network_health, keep_roots, keep_volumes,
+};
 use super::views::Views;
 use super::{Dispatch, assign, drills};
 use crate::leader::{RESTART_GRACE, Session};
@@ -47,6 +49,8 @@ pub enum FromWorker {
     Drill(DrillId, Option<UndoReport>),
     /// The worker now uses these root CAs, and has persisted them.
     Roots(Roots),
+    /// The worker's engine labels have changed.
+    Labels(BTreeMap<String, String>),
     /// The worker's daemon is stopping for a restart.
     Stopping,
 }
@@ -160,10 +164,11 @@ async fn session_loop(
                         tokio::spawn(drills::commit_report(dispatch.clone(), session.node, id, undone));
                     }
                     FromWorker::Roots(roots) => {
-                        if report_sender.send(Durable::Roots(roots)).await.is_err() {
-                            break "cannot commit the worker's root CA status";
-                        }
+                        let sent = report_sender.send(Durable::Roots(roots)).await;
+                        if sent.is_err() { break "cannot commit the worker's root CA status" }
                     }
+                    // If the receiver is gone, the session ends anyway.
+                    FromWorker::Labels(labels) => drop(report_sender.send(Durable::Labels(labels)).await),
                     FromWorker::Stopping => { stopping = true; break "the worker's daemon is stopping" }
                     FromWorker::Acknowledged(sequence, refused) => {
                         teller.acknowledged(sequence, refused.is_some());
@@ -221,6 +226,8 @@ enum Durable {
         volumes: Option<Vec<String>>,
         network: Option<NetworkHealth>,
     },
+    /// The worker's engine labels.
+    Labels(BTreeMap<String, String>),
     /// The root CAs that the worker uses.
     Roots(Roots),
     /// From a heartbeat.
@@ -245,6 +252,12 @@ async fn commit_reports(
             } => (number, tasks, volumes, network),
             Durable::Roots(roots) => {
                 if !keep_roots(&dispatch, session.node, roots).await {
+                    break;
+                }
+                continue;
+            }
+            Durable::Labels(labels) => {
+                if !keep_labels(&dispatch, session.node, &labels).await {
                     break;
                 }
                 continue;

@@ -57,6 +57,10 @@ pub enum Unfit {
     VolumeMoved(String),
     /// This volume of the task stands for a share on other nodes, and was not created on this one.
     Share(String),
+    /// This volume plugin is not on the node, or does not respond.
+    Driver(String),
+    /// The task wants this volume from a plugin, and the node has a local one of that name.
+    OtherDriver(String),
 }
 
 impl Unfit {
@@ -80,6 +84,8 @@ impl Unfit {
             Self::VolumeMoving(volume) => format!("volume {volume} is being moved"),
             Self::VolumeMoved(volume) => format!("old copy of volume {volume}"),
             Self::Share(volume) => format!("shared volume {volume} missing"),
+            Self::Driver(plugin) => format!("volume plugin {plugin} missing"),
+            Self::OtherDriver(volume) => format!("volume {volume} has the local driver"),
             Self::Former => "previous task not stopped yet".to_owned(),
         }
     }
@@ -97,6 +103,7 @@ pub(super) fn unfit(
         .or_else(|| too_old(state, spec, node))
         .or_else(|| cannot_encrypt(state, spec, node))
         .or_else(|| unsuitable(spec, node))
+        .or_else(|| volumes::lacks_driver(state, spec, node))
         .or_else(|| occupied(state, service, spec, node))
         .or_else(|| volume_move::unusable(state, slot_volumes::written_names(spec), node))
         .or_else(|| lacks_volume(state, service, spec, node))
@@ -131,6 +138,7 @@ pub(super) fn all_unfit(
     found.extend(cannot_encrypt(state, spec, node));
     found.extend(unmet(spec, node).map(Unfit::Constraint));
     found.extend(wrong_platform(spec, node));
+    found.extend(volumes::lacks_driver(state, spec, node));
     found.extend(short_of(state, spec, node));
     found.extend(too_many(state, service, spec, node));
     found.extend(ports_in_use(state, service, node).map(Unfit::Port));

@@ -7,6 +7,7 @@ mod changes;
 mod choice;
 mod home;
 mod placement;
+mod plugins;
 mod upkeep;
 
 use skep_proto::drill::ALLOW_EMPTY_VOLUMES;
@@ -25,6 +26,8 @@ pub use choice::{Choice, choose};
 pub(super) use home::{has_record, node_of};
 pub(super) use placement::{Placement, Wait, place, unfit};
 pub(crate) use placement::{waiting, waits_for};
+pub(super) use plugins::lacks_driver;
+pub(crate) use plugins::{check_removal, uses_plugin};
 pub use upkeep::{Request, requests};
 
 /// A slot with a task spec, and the volumes that it mounts.

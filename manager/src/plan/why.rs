@@ -184,9 +184,9 @@ fn cost(unfit: &Unfit) -> u32 {
         Unfit::Port(_) => 3,
         Unfit::Cpu | Unfit::Memory | Unfit::Generic(_) => 4,
         Unfit::NotUp | Unfit::DiskFault => 6,
-        Unfit::Release(_) | Unfit::NoWireguard => 7,
+        Unfit::Release(_) | Unfit::NoWireguard | Unfit::Driver(_) => 7,
         Unfit::VolumeMoving(_) => 0,
-        Unfit::Volume(_) | Unfit::VolumeMoved(_) | Unfit::Share(_) => 8,
+        Unfit::Volume(_) | Unfit::VolumeMoved(_) | Unfit::Share(_) | Unfit::OtherDriver(_) => 8,
         Unfit::Platform(_) => 20,
     }
 }
@@ -247,6 +247,8 @@ impl Explainer<'_> {
             | Unfit::VolumeMoving(_)
             | Unfit::VolumeMoved(_)
             | Unfit::Share(_)
+            | Unfit::Driver(_)
+            | Unfit::OtherDriver(_)
             | Unfit::NoWireguard
             | Unfit::Former => unfit.text(),
         }
@@ -304,6 +306,10 @@ impl Explainer<'_> {
             }
             Unfit::Share(volume) => {
                 format!("create volume {volume} on {name}, with its driver options")
+            }
+            Unfit::Driver(plugin) => format!("start the volume plugin {plugin} on {name}"),
+            Unfit::OtherDriver(it) => {
+                format!("remove the local volume: skep volume rm {it} --node {name}")
             }
             Unfit::Former => format!("wait until the previous task has stopped on {name}"),
             Unfit::Volume(volume) => format!(

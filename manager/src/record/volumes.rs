@@ -63,6 +63,8 @@ struct StoredCopyReport {
     moved_in: bool,
     #[prost(message, repeated, tag = "7")]
     uses: Vec<StoredUse>,
+    #[prost(bool, tag = "15")]
+    plugin: bool,
 }
 
 #[derive(Clone, PartialEq, Message)]
@@ -152,6 +154,8 @@ struct StoredCopy {
     set_aside: Option<u64>,
     #[prost(uint64, optional, tag = "10")]
     last_use_ms: Option<u64>,
+    #[prost(bool, tag = "15")]
+    plugin: bool,
 }
 
 #[derive(Clone, PartialEq, Message)]
@@ -295,6 +299,7 @@ fn write_report(report: &CopyReport) -> StoredCopyReport {
         name: report.name.clone(),
         missing: report.missing,
         shared: report.shared,
+        plugin: report.plugin,
         empty: report.empty,
         closed: report.closed,
         moved_in: report.moved_in,
@@ -312,6 +317,7 @@ fn read_report(from: StoredCopyReport) -> Result<CopyReport, WireError> {
         name: from.name,
         missing: from.missing,
         shared: from.shared,
+        plugin: from.plugin,
         empty: from.empty,
         closed: from.closed,
         moved_in: from.moved_in,
@@ -354,6 +360,7 @@ pub(super) fn write_volume(name: &str, volume: &Volume) -> StoredVolume {
         closed: copy.closed,
         moved_in: copy.moved_in,
         shared: copy.shared,
+        plugin: copy.plugin,
         empty: copy.empty,
         checked_ms: copy.checked.map(ClusterTime::millis),
         set_aside: copy.set_aside,
@@ -394,6 +401,7 @@ pub(super) fn read_volume(from: StoredVolume) -> Result<(String, Arc<Volume>), W
             closed: it.closed,
             moved_in: it.moved_in,
             shared: it.shared,
+            plugin: it.plugin,
             empty: it.empty,
             checked: it.checked_ms.map(ClusterTime::from_millis),
             set_aside: it.set_aside,

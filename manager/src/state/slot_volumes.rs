@@ -20,6 +20,8 @@ use super::State;
 pub(crate) struct SlotVolume {
     /// Its name, with templates expanded.
     pub(crate) name: String,
+    /// The plugin that its mount names.
+    pub(crate) plugin: Option<String>,
     pub(crate) writable: bool,
     /// The next task of the slot uses the same name, on any node.
     pub(crate) portable: bool,
@@ -29,7 +31,9 @@ pub(crate) struct SlotVolume {
 
 fn name_in(mount: &Mount) -> Option<&String> {
     match &mount.source {
-        MountSource::Volume(volume) if volume.is_local() => volume.name.as_ref(),
+        MountSource::Volume(volume) if volume.is_local() || volume.plugin().is_some() => {
+            volume.name.as_ref()
+        }
         _ => None,
     }
 }
@@ -104,6 +108,10 @@ impl Subject<'_> {
             };
             Some(SlotVolume {
                 name,
+                plugin: match &mount.source {
+                    MountSource::Volume(volume) => volume.plugin().map(str::to_owned),
+                    _ => None,
+                },
                 writable: !mount.read_only,
                 portable,
                 exclusive: single || expand::may_name_slot(written),

@@ -89,6 +89,8 @@ pub(crate) struct VolumeCopy {
     pub(crate) moved_in: bool,
     /// Its data is on a share or a disk, so it binds no user.
     pub(crate) shared: bool,
+    /// A plugin holds its data, so it cannot be renamed or moved.
+    pub(crate) plugin: bool,
     /// It had no content at the time `checked`.
     pub(crate) empty: bool,
     /// When its node was last asked about it.

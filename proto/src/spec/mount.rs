@@ -58,6 +58,11 @@ impl super::ContainerSpec {
 }
 
 impl VolumeUse {
+    /// Returns the plugin that its driver refers to, if it is not the built-in one.
+    pub fn plugin(&self) -> Option<&str> {
+        crate::volume_plugin::plugin_of(self.driver.as_deref()?)
+    }
+
     /// Whether its data is on the node. A driver or a device may hold it elsewhere.
     pub fn is_local(&self) -> bool {
         self.driver

@@ -5,6 +5,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use super::container::absolute;
 use super::{Invalid, invalid};
 use crate::spec::{Mount, MountSource, VolumeUse};
+use crate::volume_plugin;
 
 /// Maximum length of a volume name: that of a file name.
 const MAX_VOLUME_NAME: usize = 255;
@@ -171,17 +172,24 @@ pub fn volume_name(field: &'static str, name: &str) -> Result<(), Invalid> {
     Err(invalid(field, reason))
 }
 
-/// Checks a volume driver and its options.
+/// Checks a volume driver and its options. A plugin checks its own options.
 ///
 /// # Errors
-/// Reports an unknown driver, or an unknown or missing option.
+/// Reports an invalid driver name, or an unknown or missing option.
 pub fn volume_driver(
     field: &'static str,
     driver: Option<&str>,
     options: &BTreeMap<String, String>,
 ) -> Result<(), Invalid> {
-    if let Some(driver) = driver.filter(|driver| *driver != "local") {
-        let reason = format!("there is no volume driver \"{driver}\"; only local is built in");
+    if let Some((driver, plugin)) = driver.and_then(|it| Some((it, volume_plugin::plugin_of(it)?)))
+    {
+        if volume_plugin::is_name(plugin) {
+            return Ok(());
+        }
+        let reason = format!(
+            "\"{driver}\" is not a valid volume driver: use local, or the name of a plugin, which has up to 64 \
+             letters, digits, \"-\", \"_\" and \".\""
+        );
         return Err(invalid(field, reason));
     }
     let unknown = |key: &&String| !LOCAL_OPTIONS.contains(&key.as_str());

@@ -60,7 +60,10 @@ fn volume_names_and_options_are_validated() {
         "stay in it",
     );
     refused(&[volume(|one| one.subpath = Some("/x".into()))], "relative");
-    refused(&[volume(|one| one.driver = Some("ceph".into()))], "local");
+    refused(
+        &[volume(|one| one.driver = Some("ceph rbd".into()))],
+        "local",
+    );
     let options = |keys: &[&str]| {
         let pairs = keys.iter().map(|key| ((*key).to_owned(), "x".to_owned()));
         pairs.collect::<BTreeMap<_, _>>()

@@ -1,5 +1,7 @@
 //! Queues a session's messages to the manager.
 
+use std::collections::BTreeMap;
+
 use skep_proto::node::Roots;
 use skep_proto::wire::v1;
 use tokio::sync::mpsc;
@@ -54,6 +56,23 @@ pub(super) fn send_roots(
         send(sender, v1::worker_message::Message::Roots(roots.into()))?;
     }
     Ok(roots)
+}
+
+/// Sends the engine labels if they differ from `reported`. A new session would do too, but interrupts this node's traffic.
+pub(super) fn send_labels(
+    sender: &Sender,
+    outbox: &Outbox,
+    reported: &mut BTreeMap<String, String>,
+) -> Result<(), SessionError> {
+    let Some(labels) = outbox.labels().filter(|it| it != reported) else {
+        return Ok(());
+    };
+    *reported = labels;
+    let hello = v1::Hello {
+        description: Some((&crate::resources::describe(reported)).into()),
+        ..v1::Hello::default()
+    };
+    send(sender, v1::worker_message::Message::Hello(hello))
 }
 
 /// Runs `work` while sending heartbeats: applying a message writes to disk, which can be slow.

@@ -43,6 +43,7 @@ fn check_storage(config: &Config, found: &mut BTreeMap<TaskId, Loaded>) -> Resul
             config.volumes.mark_stopped(*id);
         }
     }
+    config.volumes.release_idle_plugin_volumes();
     let users: BTreeSet<TaskId> = config.volumes.users().map_err(Error::failed)?;
     let with_rootfs = config.store.rootfs_tasks().map_err(Error::failed)?;
     for id in users

@@ -136,7 +136,12 @@ pub trait Exec: Send + Sync + 'static {
 // Each method calls an inherent method, which takes precedence over a trait method of the same name.
 impl<S: Source + 'static> Exec for ContainerExec<S> {
     async fn fetch(&self, task: &AssignedTask) -> Result<(), ExecError> {
-        self.pull(&container_request(task)).await
+        self.pull(&container_request(task)).await?;
+        // The creation of the container reports a template that cannot be expanded.
+        match super::templates::expand_templates(task) {
+            Ok(task) => self.prepare_volumes(&task.spec.container.mounts).await,
+            Err(_) => Ok(()),
+        }
     }
 
     async fn create(&self, task: &AssignedTask, netns: &Path) -> Result<(), ExecError> {

@@ -109,6 +109,7 @@ fn details(volumes: &Volumes, name: String, with_uses: bool) -> Option<v2::CopyD
     Some(message!(v2::CopyDetails {
         name,
         shared: details.shared,
+        plugin: details.plugin,
         empty: details.empty,
         closed: details.closed,
         moved_in: details.moved_in,

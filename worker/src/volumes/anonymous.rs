@@ -46,7 +46,13 @@ impl Volumes {
             let is_own = record.task.as_ref() == Some(&id) || inherited.contains(&dir.name);
             let is_last = dir.used_by()?.keys().all(|user| *user == id);
             if remove && is_own && is_last {
-                cleanup::start(vec![self.set_aside(dir)?], record::clear);
+                // A plugin that fails must not keep the container from being removed.
+                if let Err(error) = self.remove_from_plugin(dir) {
+                    tracing::warn!(%error, "an anonymous volume outlives its container");
+                    disown(dir, record);
+                    continue;
+                }
+                cleanup::start(vec![self.remove_directory(dir)?], record::clear);
             } else if remove && is_own {
                 // Under the lock, so that one of two containers that are removed at once is the last.
                 dir.forget_user(&id)?;
@@ -59,7 +65,7 @@ impl Volumes {
 }
 
 /// Makes a volume one that only `volume rm` and `volume prune` remove. It stays even if that cannot be recorded.
-fn disown(dir: &VolumeDir, mut record: Record) {
+pub(super) fn disown(dir: &VolumeDir, mut record: Record) {
     record.task = None;
     if let Err(error) = dir.write(&record) {
         tracing::warn!(volume = dir.name, %error, "cannot record that a volume has outlived its container");

@@ -50,8 +50,9 @@ pub(crate) struct LastUse {
 /// The state of a named volume.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub(crate) struct CopyDetails {
-    /// It has driver options, so its data is elsewhere.
+    /// Its data is on a share or a disk, or with a plugin whose scope is global.
     pub(crate) shared: bool,
+    pub(crate) plugin: bool,
     pub(crate) empty: bool,
     /// It is the source of a move.
     pub(crate) closed: bool,
@@ -76,7 +77,7 @@ impl VolumeDir {
 
     /// The content of a share is not looked at: its server may hang.
     fn is_shared_or_empty(&self) -> (bool, bool) {
-        let shared = self.read().is_ok_and(|it| !it.options.is_empty());
+        let shared = self.read().is_ok_and(|it| !it.is_plain());
         (
             shared,
             !shared && self.read().is_ok() && fill::is_empty(&self.content()).unwrap_or(false),
@@ -135,9 +136,11 @@ impl Volumes {
     /// Returns the state of a named volume, or `None` if there is none. Blocks, but takes no lock.
     pub(crate) fn copy_details(&self, name: &str) -> Option<CopyDetails> {
         let dir = self.place(name);
-        if validate::volume_name("VOLUME", name).is_err() || !dir.root.exists() {
-            return None;
-        }
+        validate::volume_name("VOLUME", name).ok()?;
+        let plugin = match self.describe(&dir) {
+            Err(VolumeError::Unknown(_)) => return None,
+            record => record.ok().and_then(|it| it.plugin),
+        };
         let stage = dir.marker().ok().flatten().map(|it| it.stage);
         let uses = self
             .membership()
@@ -148,9 +151,13 @@ impl Volumes {
             let task = it.task.parse().ok().filter(|_| runs);
             (it, task)
         });
-        let (shared, empty) = dir.is_shared_or_empty();
+        let (shared, empty) = match &plugin {
+            Some(plugin) => (plugin.global, plugin.fresh && !plugin.global),
+            None => dir.is_shared_or_empty(),
+        };
         Some(CopyDetails {
             shared,
+            plugin: plugin.is_some(),
             empty,
             closed: matches!(stage, Some(Stage::Sealed | Stage::Retired)),
             moved_in: stage == Some(Stage::Installed),
@@ -215,7 +222,7 @@ impl Volumes {
     /// Like [`Self::remove`], but a stopped task in the history does not keep the volume. Blocks.
     pub(crate) fn remove_copy(&self, name: &str) -> Result<(), VolumeError> {
         self.locked(name, |dir| {
-            dir.read()?;
+            self.look_up(dir)?;
             if !dir.is_retired() {
                 dir.check_not_moving()?;
             }

@@ -55,14 +55,25 @@ impl Volumes {
         sync_directory(&self.0.root)
     }
 
-    /// Removes a volume by one rename. Returns where its files are now, which are still to be cleared.
+    /// Removes a volume, from its plugin and by one rename. Returns where its files are now, which are still to be cleared.
     pub(super) fn set_aside(&self, dir: &VolumeDir) -> Result<PathBuf, VolumeError> {
+        self.remove_from_plugin(dir)?;
+        self.remove_directory(dir)
+    }
+
+    pub(super) fn remove_directory(&self, dir: &VolumeDir) -> Result<PathBuf, VolumeError> {
         dir.unmount()?;
+        // Also after a local volume: managers ask again about a name only if it has left the node's list.
+        self.0.plugins.forget(&dir.name);
         let gone = self
             .0
             .root
             .join(format!("{REMOVING_PREFIX}{:032x}", rand::random::<u128>()));
-        fs::rename(&dir.root, &gone).doing("remove the volume", &dir.root)?;
+        match fs::rename(&dir.root, &gone) {
+            // A plugin merely listed it.
+            Err(error) if error.kind() == std::io::ErrorKind::NotFound => {}
+            renamed => renamed.doing("remove the volume", &dir.root)?,
+        }
         sync_directory(&self.0.root)?;
         Ok(gone)
     }

@@ -2,7 +2,7 @@
 //!
 //! Its server may be gone forever, so anything that may wait for one runs on its own thread.
 
-mod deadline;
+pub(super) mod deadline;
 
 use std::collections::BTreeMap;
 use std::fs::{self, File};
@@ -194,6 +194,38 @@ pub(super) fn unmount_device(at: &Path) -> Result<(), String> {
         make_mount_point(at);
     }
     Ok(())
+}
+
+/// Binds the path at which a plugin has mounted a volume.
+pub(super) fn bind(time: Duration, source: &Path, at: &Path) -> Result<(), String> {
+    if !deadline::settled(time, "unmount", at) {
+        return Err(format!("its last unmount has not finished after {time:?}"));
+    }
+    let (source, path) = (source.to_owned(), at.to_owned());
+    let bound = deadline::within(time, "mount", at, move || {
+        let (none, tree) = (None::<&str>, MsFlags::MS_REC);
+        make_mount_point(&path);
+        mount(Some(&source), &path, none, tree | MsFlags::MS_BIND, none)?;
+        // An unmount here must not propagate to the plugin's own mounts.
+        mount(none, &path, none, tree | MsFlags::MS_SLAVE, none)
+    });
+    bound?.map_err(|errno| errno.desc().to_owned())
+}
+
+/// Undoes [`bind`], also in the mount namespaces of containers that have a copy of it.
+pub(super) fn unbind(at: &Path) -> Result<(), Errno> {
+    unmount(at)?;
+    if fs::remove_dir(at).is_ok() {
+        make_mount_point(at);
+    }
+    Ok(())
+}
+
+/// Returns whether the file system at `at` works, or `None` if it does not respond.
+pub(super) fn responds(time: Duration, at: &Path) -> Option<bool> {
+    let (path, flags) = (at.to_owned(), AtFlags::STATX_FORCE_SYNC);
+    let check = move || statx(CWD, &path, flags, StatxFlags::BASIC_STATS).is_ok();
+    deadline::within(time, "mount", at, check).ok()
 }
 
 /// Creates the directory if it is missing. If that fails, so does the mount.

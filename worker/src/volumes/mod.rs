@@ -4,6 +4,7 @@
 //! ROOT/NAME/volume.json   what it was made with
 //! ROOT/NAME/_data         its content, or where what it stands for is mounted while it is used
 //! ROOT/NAME/move.json     its part in a move between nodes, if any; move.STAGE.ID.PEER on a full disk
+//! ROOT/NAME/mount.json    the ID of its mount, while a plugin may have it mounted
 //! ROOT/NAME/uses.json     when each slot of a service last started on it
 //! ROOT/NAME/users/TASK    a file for each task that uses it
 //! ```
@@ -21,8 +22,10 @@ mod driver;
 mod error;
 mod fill;
 mod guard;
+mod listing;
 mod mounting;
 pub(crate) mod moving;
+mod plugin;
 mod populate;
 mod record;
 mod redact;
@@ -41,7 +44,7 @@ use rustix::fs::{Mode, OFlags, ResolveFlags};
 use skep_proto::ids::TaskId;
 use skep_proto::spec::VolumeUse;
 use skep_proto::time::WallTime;
-use skep_proto::validate;
+use skep_proto::{validate, volume_plugin};
 
 #[doc(hidden)]
 pub use crate::compat::in_volumes::*;
@@ -68,6 +71,8 @@ struct Inner {
     /// The exec root with the Docker Engine API's sockets, whose directories tasks mount like volumes.
     api_root: OnceLock<PathBuf>,
     membership: Mutex<Option<copies::Membership>>,
+    plugins: Arc<plugin::Registry>,
+    releases: plugin::Releases,
 }
 
 /// A volume, as listed and inspected.
@@ -77,9 +82,9 @@ pub struct Volume {
     pub name: String,
     /// The path of its content on this node.
     pub path: PathBuf,
-    /// Options of the local driver.
+    /// Options of its driver.
     pub options: BTreeMap<String, String>,
-    /// Labels.
+    /// Labels. For the volume of a plugin, they include those that [`volume_plugin::take_driver`] reads.
     pub labels: BTreeMap<String, String>,
     /// Its creation time.
     pub created: WallTime,
@@ -153,6 +158,8 @@ impl Volumes {
             stopped: Mutex::default(),
             api_root: OnceLock::new(),
             membership: Mutex::default(),
+            plugins: Arc::default(),
+            releases: plugin::Releases::default(),
         }));
         for place in volumes.places()? {
             // A missing user file must not delete an anonymous volume: its task does that when it is released.
@@ -173,7 +180,8 @@ impl Volumes {
         (self.place(name).content() == path).then(|| name.to_owned())
     }
 
-    /// Creates a volume, or returns the existing one. Generates a name if none is given. Blocks.
+    /// Creates a volume, or returns the existing one. Generates a name if none is given. The label
+    /// [`volume_plugin::DRIVER_LABEL`] selects a plugin. Blocks.
     ///
     /// # Errors
     /// [`VolumeError::Other`] if it exists with different options.
@@ -184,19 +192,28 @@ impl Volumes {
         labels: &BTreeMap<String, String>,
     ) -> Result<Volume, VolumeError> {
         let (name, mut labels) = (name.map(str::to_owned), labels.clone());
-        let name = name.unwrap_or_else(|| {
+        let driver = labels.remove(volume_plugin::DRIVER_LABEL);
+        if name.is_none() {
             labels.insert(ANONYMOUS.to_owned(), String::new());
-            format!(
-                "{:032x}{:032x}",
-                rand::random::<u128>(),
-                rand::random::<u128>()
-            )
-        });
+        }
+        let wanted = VolumeUse {
+            name,
+            driver,
+            options: options.clone(),
+            labels: labels.clone(),
+            ..VolumeUse::default()
+        };
+        let name = wanted.name.clone().unwrap_or_else(record::random_name);
         validate::volume_name("VOLUME", &name)?;
         validate::volume_sizes(options, &labels)?;
-        validate::volume_driver("--opt", None, options)?;
+        validate::volume_driver("--opt", wanted.driver.as_deref(), options)?;
         let (lock, place) = (self.lock_of(&name), self.place(&name));
         let _turn = self.guard(&lock, &place);
+        self.repair_plugin_record(&place, &wanted)?;
+        match self.plugin_volume(&place, &wanted, None) {
+            Ok(None) | Err(VolumeError::Damaged { .. }) => {}
+            made => return made.and_then(|_| self.show(&place)),
+        }
         match place.read() {
             Ok(held) if held.options == *options => {}
             Ok(held) => return Err(other(&name, &held)),
@@ -215,70 +232,6 @@ impl Volumes {
         self.show(&place)
     }
 
-    /// Lists all volumes by name. An unreadable one is skipped with a warning. Blocks.
-    ///
-    /// # Errors
-    /// [`VolumeError::Files`].
-    pub fn list(&self) -> Result<Vec<Volume>, VolumeError> {
-        let mut found = Vec::new();
-        for place in self.places()? {
-            match self.show(&place) {
-                Ok(volume) => found.push(volume),
-                Err(VolumeError::Unknown(_)) => {}
-                Err(error) => {
-                    tracing::warn!(volume = place.name, %error, "skipping an unreadable volume")
-                }
-            }
-        }
-        Ok(found)
-    }
-
-    /// Lists the names of the named volumes in ascending order. Blocks.
-    ///
-    /// # Errors
-    /// [`VolumeError::Files`].
-    pub fn names(&self) -> Result<Vec<String>, VolumeError> {
-        let named = |dir: &VolumeDir| match dir.read() {
-            Ok(record) => !record.is_anonymous(),
-            Err(VolumeError::Unknown(_)) => false,
-            // Its data is here all the same, and a sticky task must not start with an empty volume elsewhere.
-            Err(_) => validate::volume_name("VOLUME", &dir.name).is_ok(),
-        };
-        let incoming = |dir: &VolumeDir| {
-            dir.marker()
-                .is_ok_and(|it| it.is_some_and(|it| it.is_incoming()))
-        };
-        let places = self
-            .places()?
-            .into_iter()
-            .filter(|dir| named(dir) && !incoming(dir));
-        Ok(places.map(|dir| dir.name).collect())
-    }
-
-    /// Checks that managers can store one more volume name of this node.
-    fn check_capacity(&self, name: &String) -> Result<(), VolumeError> {
-        // Directory names are cheap to list, and nearly always within the limit with the anonymous ones included.
-        let all = self.places()?;
-        if validate::node_volumes(all.iter().map(|it| &it.name).chain([name])).is_err() {
-            validate::node_volumes(self.names()?.iter().chain([name]))?;
-        }
-        Ok(())
-    }
-
-    /// When a volume last appeared or went. Blocks shortly.
-    pub(crate) fn modified(&self) -> Option<std::time::SystemTime> {
-        fs::metadata(&self.0.root).ok()?.modified().ok()
-    }
-
-    /// One volume. Blocks.
-    ///
-    /// # Errors
-    /// [`VolumeError::Unknown`].
-    pub fn inspect(&self, name: &str) -> Result<Volume, VolumeError> {
-        validate::volume_name("VOLUME", name)?;
-        self.show(&self.place(name))
-    }
-
     /// Removes a volume with its content. Blocks.
     ///
     /// # Errors
@@ -287,7 +240,7 @@ impl Volumes {
         validate::volume_name("VOLUME", name)?;
         let (lock, place) = (self.lock_of(name), self.place(name));
         let _turn = self.guard(&lock, &place);
-        place.read()?;
+        self.look_up(&place)?;
         if !place.is_retired() {
             place.check_not_moving()?;
         }
@@ -318,7 +271,9 @@ impl Volumes {
         let (lock, place) = (self.lock_of(&name), self.place(&name));
         let _turn = self.guard(&lock, &place);
         place.check_not_moving()?;
-        let (mut record, new) = match place.read() {
+        let owner = wanted.name.is_none().then_some(request.task);
+        let of_plugin = self.plugin_volume(&place, wanted, owner)?;
+        let (mut record, mut new) = match of_plugin.map_or_else(|| place.read(), Ok) {
             Ok(record) => (record, false),
             Err(VolumeError::Unknown(_)) => {
                 wanted
@@ -339,9 +294,15 @@ impl Volumes {
             place.write(&record)?;
         }
         place.use_by(&task, request.task_name)?;
-        if let Some(mounted) = BackingMount::of(&record.options) {
-            mounted.mount(&name, &place.content())?;
-        } else if wanted.name.is_some() {
+        let is_shared = if let Some(global) = record.plugin.as_ref().map(|it| it.global) {
+            new = self.mount_plugin_volume(&place, &mut record)?;
+            global
+        } else if let Some(mounted) = BackingMount::of(&record.options) {
+            mounted.mount(&name, &place.content()).map(|()| true)?
+        } else {
+            false
+        };
+        if !is_shared && wanted.name.is_some() {
             self.note_use(&place, request.task);
         }
         let filled = self.fill(&place, &mut record, request)?;
@@ -412,23 +373,6 @@ impl Volumes {
         Ok(found)
     }
 
-    fn show(&self, dir: &VolumeDir) -> Result<Volume, VolumeError> {
-        let record = dir.read()?;
-        Ok(Volume {
-            name: dir.name.clone(),
-            path: dir.content(),
-            anonymous: record.is_anonymous(),
-            options: record.options,
-            labels: record.labels,
-            created: WallTime::from_unix_millis(record.created_ms),
-            users: dir.holders()?,
-            status: dir.marker().map_or_else(
-                |error| error.to_string(),
-                |it| it.and_then(|it| it.status()).unwrap_or_default(),
-            ),
-        })
-    }
-
     fn lock_of(&self, name: &str) -> Arc<Mutex<()>> {
         let mut locks = self.0.locks.lock().unwrap_or_else(PoisonError::into_inner);
         locks.retain(|_, lock| Arc::strong_count(lock) > 1);
@@ -442,10 +386,11 @@ impl Volumes {
 }
 
 fn other(name: &str, held: &Record) -> VolumeError {
-    let shown = held
-        .options
-        .iter()
-        .map(|(key, value)| format!("{key}={}", redact::option(key, value)));
+    let shown = held.options.iter().map(|(key, value)| match held.plugin {
+        // Any option of a plugin may be a credential.
+        Some(_) => key.clone(),
+        None => format!("{key}={}", redact::option(key, value)),
+    });
     let shown: Vec<String> = shown.collect();
     VolumeError::Other {
         name: name.to_owned(),

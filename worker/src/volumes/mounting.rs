@@ -6,13 +6,13 @@ use std::sync::{MutexGuard, PoisonError, TryLockError};
 use skep_proto::ids::TaskId;
 
 use super::driver::{self, BackingMount};
-use super::record::{self, VolumeDir};
+use super::record::{self, Record, VolumeDir};
 use super::{VolumeError, Volumes};
 use skep_fs::cleanup;
 
 impl Volumes {
     /// Notes that a task's container has ended, and unmounts its volumes that no other task needs. It stays their user.
-    /// Blocks for a few seconds for each volume at most.
+    /// Blocks for a few seconds for each volume at most, and for the timeout of a plugin.
     ///
     /// # Errors
     /// [`VolumeError::Unmount`] while a block device may still be mounted; the other volumes are unmounted all the same.
@@ -44,11 +44,20 @@ impl Volumes {
         place.restore_user(&task.to_string(), task_name);
     }
 
-    /// Tasks that use a volume on a block device. Blocks.
+    /// Unmounts the volumes whose users were all found stopped after a restart. Waits for no plugin.
+    pub(crate) fn release_idle_plugin_volumes(&self) {
+        for dir in self.places().unwrap_or_default() {
+            if let Some(record) = plugin_record(&dir) {
+                self.release_to_plugin(&dir, &record, false);
+            }
+        }
+    }
+
+    /// Tasks that use a volume on a block device, which that of a plugin may be. Blocks.
     pub fn on_block_devices(&self) -> BTreeSet<TaskId> {
         let places = self.places().unwrap_or_default().into_iter();
         let users = places
-            .filter(is_exclusive)
+            .filter(|it| is_exclusive(it) || plugin_record(it).is_some())
             .flat_map(|place| place.used_by().unwrap_or_default().into_keys());
         users.filter_map(|task| task.parse().ok()).collect()
     }
@@ -65,7 +74,7 @@ impl Volumes {
     }
 
     /// Whether all its users have stopped.
-    fn is_idle(&self, dir: &VolumeDir) -> bool {
+    pub(super) fn is_idle(&self, dir: &VolumeDir) -> bool {
         dir.used_by().is_ok_and(|users| {
             let stopped = self.stopped();
             users.keys().all(|task| stopped.contains(task))
@@ -75,6 +84,10 @@ impl Volumes {
     /// Unmounts an idle volume, and removes an anonymous one without a user. If the volume is locked, the holder of the lock
     /// does it afterwards.
     pub(super) fn let_go(&self, dir: &VolumeDir) -> Result<(), VolumeError> {
+        if let Some(record) = plugin_record(dir) {
+            self.release_to_plugin(dir, &record, true);
+            return Ok(());
+        }
         // Repeats only if a user arrived between the two checks; it may have left again while the lock was held.
         while self.is_idle(dir) {
             let lock = self.lock_of(&dir.name);
@@ -112,10 +125,16 @@ impl Volumes {
 
     /// Like `let_go`, but logs an error instead of returning it.
     pub(super) fn look_after(&self, dir: &VolumeDir) {
-        if let Err(error) = self.let_go(dir) {
+        if let Some(record) = plugin_record(dir) {
+            self.release_to_plugin(dir, &record, false);
+        } else if let Err(error) = self.let_go(dir) {
             tracing::warn!(volume = dir.name, %error, "cannot release an unused volume");
         }
     }
+}
+
+fn plugin_record(dir: &VolumeDir) -> Option<Record> {
+    dir.read().ok().filter(|it| it.plugin.is_some())
 }
 
 /// Whether two nodes that mount it at once could corrupt it. That is assumed of a mounted volume with an unreadable record.

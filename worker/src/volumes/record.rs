@@ -10,6 +10,7 @@ use std::time::UNIX_EPOCH;
 use serde::{Deserialize, Serialize};
 
 use super::error::{IoContext, VolumeError};
+use super::plugin::PluginRecord;
 use super::{driver, fill};
 use skep_fs::{cleanup, tree};
 
@@ -23,6 +24,8 @@ pub const ANONYMOUS: &str = "com.docker.volume.anonymous";
 
 /// The record format version; a daemon leaves newer records untouched.
 const VERSION: u32 = 1;
+/// That of a plugin's volume, which an earlier release must not take for an empty directory.
+const PLUGIN_VERSION: u32 = 2;
 /// The content directory.
 const CONTENT: &str = "_data";
 /// The record file.
@@ -60,6 +63,8 @@ pub(super) struct Record {
     /// The number of the copy that populates it.
     #[serde(default)]
     pub(super) copy: u64,
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub(super) plugin: Option<PluginRecord>,
     /// It is derived from the directory, and not on disk yet.
     #[serde(skip)]
     pub(super) rebuilt: bool,
@@ -80,8 +85,22 @@ impl Record {
             task,
             filling: false,
             copy: 0,
+            plugin: None,
             rebuilt: false,
         }
+    }
+
+    pub(super) fn with_plugin(self, plugin: PluginRecord) -> Self {
+        Self {
+            version: PLUGIN_VERSION,
+            plugin: Some(plugin),
+            ..self
+        }
+    }
+
+    /// Whether its data is in its own directory.
+    pub(super) fn is_plain(&self) -> bool {
+        self.options.is_empty() && self.plugin.is_none()
     }
 
     pub(super) fn is_anonymous(&self) -> bool {
@@ -155,7 +174,7 @@ impl VolumeDir {
             version: u32,
         }
         if let Ok(Versioned { version }) = serde_json::from_slice(&bytes)
-            && version > VERSION
+            && version > PLUGIN_VERSION
         {
             return Err(VolumeError::Unreadable {
                 name: self.name.clone(),
@@ -301,6 +320,11 @@ pub(super) fn anonymous_name(task: &str, target: &str) -> String {
     use aws_lc_rs::digest::{SHA256, digest};
     let digest = digest(&SHA256, format!("{task}:{target}").as_bytes());
     data_encoding::HEXLOWER.encode(digest.as_ref())
+}
+
+/// Returns 64 hexadecimal digits, like Docker's IDs.
+pub(super) fn random_name() -> String {
+    data_encoding::HEXLOWER.encode(&rand::random::<[u8; 32]>())
 }
 
 /// Makes directory entries durable.

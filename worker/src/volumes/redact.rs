@@ -1,5 +1,7 @@
 //! Hides credentials in a volume's options, for errors and logs. Pure.
 
+use std::collections::BTreeMap;
+
 const HIDDEN: &str = "********";
 /// Parts of the names of mount options whose value is, or may be, a credential.
 const SECRET: [&str; 7] = ["pass", "pwd", "secret", "key", "token", "cred", "auth"];
@@ -26,6 +28,23 @@ pub(super) fn option(key: &str, value: &str) -> String {
         "device" => device(value),
         _ => value.to_owned(),
     }
+}
+
+/// A plugin's message without the credentials among the options that it was given.
+pub(super) fn message(text: &str, options: &BTreeMap<String, String>) -> String {
+    let mut text = text.to_owned();
+    for (key, value) in options.iter().filter(|it| !it.1.is_empty()) {
+        let is_secret = SECRET
+            .iter()
+            .any(|it| key.to_ascii_lowercase().contains(it));
+        let shown = if is_secret {
+            HIDDEN.to_owned()
+        } else {
+            mount_options(&device(value))
+        };
+        text = text.replace(value, &shown);
+    }
+    text
 }
 
 /// A list of mount options without credentials.

@@ -4,6 +4,7 @@ mod anonymous;
 mod copies;
 mod locking;
 mod ownership;
+mod plugins;
 mod records;
 mod unmounting;
 

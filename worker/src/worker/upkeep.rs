@@ -37,7 +37,11 @@ pub(super) fn run(
     outbox: &Arc<Outbox>,
     leader: &watch::Receiver<Option<SocketAddr>>,
 ) -> BoxFuture<'static, ()> {
-    let adopting = report_adopted(config.volumes.clone(), Arc::clone(outbox));
+    let adopting = report_adopted(
+        config.volumes.clone(),
+        config.labels.clone(),
+        Arc::clone(outbox),
+    );
     let collector = Collector {
         store: store.clone(),
         registries: config.registries.clone(),
@@ -55,14 +59,31 @@ pub(super) fn run(
     })
 }
 
-/// Tells managers of volumes that are copied in or removed by hand.
-async fn report_adopted(volumes: Volumes, outbox: Arc<Outbox>) {
+/// Returns an outbox that names the volume plugins already, so that the first session does not withdraw them.
+pub(super) async fn outbox(config: &Config) -> Arc<Outbox> {
+    let outbox = Arc::default();
+    report_plugins(&config.volumes, &config.labels, &outbox).await;
+    outbox
+}
+
+/// Tells managers which volume plugins respond. `labels` are the configured engine labels.
+async fn report_plugins(volumes: &Volumes, labels: &BTreeMap<String, String>, outbox: &Outbox) {
+    let (volumes, labels) = (volumes.clone(), labels.clone());
+    if let Ok(labels) = spawn_blocking(move || volumes.with_plugin_labels(&labels)).await {
+        outbox.set_labels(labels);
+    }
+}
+
+/// Tells managers of volume plugins, and of volumes that those list or that are copied in or removed by hand.
+async fn report_adopted(volumes: Volumes, labels: BTreeMap<String, String>, outbox: Arc<Outbox>) {
     let mut seen = None;
     loop {
         sleep(INTERVAL).await;
-        let volumes = volumes.clone();
+        report_plugins(&volumes, &labels, &outbox).await;
+        let (volumes, before) = (volumes.clone(), seen.clone());
         let changed = spawn_blocking(move || {
-            let modified = volumes.modified().filter(|at| Some(*at) != seen)?;
+            let modified = (volumes.modified()?, volumes.plugin_volumes());
+            (Some(&modified) != before.as_ref()).then_some(())?;
             Some((modified, volumes.names().ok()?))
         });
         if let Ok(Some((modified, names))) = changed.await {

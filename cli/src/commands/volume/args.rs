@@ -106,7 +106,7 @@ pub struct CreateArgs {
     /// Volume name [default: generated].
     #[arg(value_name = "VOLUME")]
     pub name: Option<String>,
-    /// Volume driver.
+    /// Volume driver: local, or the name of a plugin.
     #[arg(long, short, default_value = "local", value_name = "NAME")]
     pub driver: String,
     /// Driver option; for the local driver: type=nfs, device=:/export, o=addr=10.0.0.1,rw.

@@ -236,6 +236,7 @@ fn report(details: v2::CopyDetails) -> CopyReport {
         name: details.name,
         missing: false,
         shared: details.shared,
+        plugin: details.plugin,
         empty: details.empty,
         closed: details.closed,
         moved_in: details.moved_in,

@@ -16,7 +16,7 @@ use skep_proto::task::{Slot, Task, TaskState};
 
 use super::{SlotTasks, failure, fits_without};
 use crate::plan::draft::Draft;
-use crate::plan::{SessionState, filter, level};
+use crate::plan::{SessionState, filter, level, volumes};
 use crate::state::Change;
 
 /// Returns those of the `chosen` slots whose old task goes on running for now.
@@ -55,13 +55,14 @@ fn applies(draft: &Draft<'_>, service: &Service, update: &Update) -> bool {
         && level::reached(&draft.state, Feature::KeptTasks).is_ok()
         && !needs_place_of_old_task(service)
         && a_failure_stops(update)
-        && may_lack_image(draft, service)
+        // A node has plugins create their volumes along with the pull.
+        && (volumes::uses_plugin(&service.spec.task) || may_lack_image(draft, service))
 }
 
 /// Whether the new task must go to the node with its data, where the old one may be in its way.
 fn needs_place_of_old_task(service: &Service) -> bool {
     let (spec, mut ports) = (&service.spec.task, service.spec.ports.iter());
-    spec.is_stateful()
+    (spec.is_stateful() || volumes::uses_plugin(spec))
         && (spec.reservations != Resources::default()
             || !spec.generic.is_empty()
             || spec.max_per_node.is_some()

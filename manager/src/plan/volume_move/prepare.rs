@@ -150,6 +150,15 @@ pub fn prepare(
         );
     }
     let (volumes, shared) = group(state, from, name, shared);
+    let is_of_plugin = |name: &&String| {
+        let copy = state.volume(name).and_then(|it| it.copies.get(&from.id));
+        copy.is_some_and(|it| it.plugin)
+    };
+    if let Some(name) = volumes.iter().find(is_of_plugin) {
+        return Err(format!(
+            "volume {name} belongs to a plugin with the local scope, and skep cannot move it"
+        ));
+    }
     let active = || all(state).iter().filter(|it| it.phase.is_active());
     if let Some(busy) = volumes.iter().find(|name| active().any(|it| it.has(name))) {
         return Err(format!("volume {busy} is being moved already"));

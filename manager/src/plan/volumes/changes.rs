@@ -46,6 +46,7 @@ pub fn check_update(state: &State, old: &Service, new: &Service) -> Result<(), S
     if old.spec.same_tasks(&new.spec) {
         return Ok(());
     }
+    super::plugins::check_update(state, old, new)?;
     let found = slots(new, u32::MAX).find_map(|slot| obstacle(state, new, slot, &old.spec.task));
     found.map_or(Ok(()), Err)
 }
@@ -57,6 +58,9 @@ pub(crate) fn obstacle(
     slot: Slot,
     old: &TaskSpec,
 ) -> Option<String> {
+    if let Some(reason) = super::plugins::obstacle(state, service, slot, old) {
+        return Some(reason);
+    }
     let subject =
         Subject::of_slot(state, service, slot).filter(|it| it.policy() != Policy::Empty)?;
     let at = match subject.home() {
@@ -169,7 +173,7 @@ pub(crate) fn warnings(state: &State, service: &Service) -> Vec<String> {
     let implied = subjects
         .iter()
         .filter(|it| it.policy() == Policy::ImpliedEmpty && !is_pinned(it.spec));
-    let implied = implied.flat_map(|it| &it.volumes).find(|it| it.writable).map(|volume| {
+    let implied = implied.flat_map(|it| &it.volumes).find(|it| it.writable && it.plugin.is_none()).map(|volume| {
         format!(
             "{} keeps data in the local volume {}; if its node is lost or drained, it starts on another node with an \
              empty volume. To prevent that, use --{} wait (x-skep.{} in a stack)",

@@ -146,7 +146,9 @@ fn check_node(
             "node {host} does not have it; see: skep volume ls --cluster"
         ));
     }
-    if choice.empty && copy.is_some_and(|it| it.closed || it.shared || !reports_volumes(node)) {
+    if choice.empty
+        && copy.is_some_and(|it| it.closed || it.shared || it.plugin || !reports_volumes(node))
+    {
         return Err(format!(
             "the copy on node {host} cannot be renamed; remove it first, or choose another node"
         ));

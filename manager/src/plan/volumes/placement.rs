@@ -107,16 +107,16 @@ pub(in crate::plan) fn unfit(state: &State, task: &Task, node: &Node) -> Option<
             }
             // The node would create a local volume in place of the share.
             let is_share = (waits || volume.exclusive) && present.any(|it| it.shared);
-            return is_share.then(|| Unfit::Share(name.clone()));
+            return (is_share && volume.plugin.is_none()).then(|| Unfit::Share(name.clone()));
         };
         let chosen =
             is_pinned(subject.spec) && own.is_none_or(|it| it.service != subject.service.id);
         let is_own = own.is_some_and(|it| it.node == node.id) || subject.parent().is_some();
-        // An outdated copy is set aside first, which is impossible while others use it.
+        // An outdated copy is set aside first, which is impossible while others use it, and for a plugin.
         let blocked = copy.outdated
             && !(chosen || is_own)
             && reports_volumes(node)
-            && !record.is_idle(state, node.id);
+            && (copy.plugin || !record.is_idle(state, node.id));
         (copy.closed || blocked).then(|| Unfit::VolumeMoved(name.clone()))
     })
 }
@@ -166,7 +166,7 @@ impl Subject<'_> {
         let is_transient = is_busy
             || matches!(
                 unfit,
-                Unfit::NotUp | Unfit::DiskFault | Unfit::VolumeMoving(_)
+                Unfit::NotUp | Unfit::DiskFault | Unfit::VolumeMoving(_) | Unfit::Driver(_)
             );
         let policy = self.policy();
         let gives_up = match policy {
@@ -231,6 +231,14 @@ impl Subject<'_> {
                 vec![format!(
                     "to move the volume: skep node drain --move-volumes {host}"
                 )],
+            ),
+            Unfit::Driver(plugin) => (
+                unfit.text(),
+                vec![format!("start the plugin {plugin} there")],
+            ),
+            Unfit::OtherDriver(_) => (
+                unfit.text(),
+                vec!["use another name, or remove that volume".to_owned()],
             ),
             Unfit::NotUp | Unfit::VolumeMoving(_) => (unfit.text(), Vec::new()),
             Unfit::Constraint(_) | Unfit::Platform(_) | Unfit::MaxPerNode(_) => {

@@ -62,6 +62,8 @@ pub struct CopyReport {
     pub missing: bool,
     /// It stands for a share or a disk.
     pub shared: bool,
+    /// A plugin holds its data.
+    pub plugin: bool,
     /// It has no content.
     pub empty: bool,
     /// It is the source of a move.
@@ -151,6 +153,7 @@ impl State {
                 {
                     (copy.shared, copy.empty, copy.checked) =
                         (report.shared, report.empty, Some(asked));
+                    copy.plugin = report.plugin;
                     copy.moved_in |= report.moved_in;
                     if report.shared {
                         (copy.set_aside, copy.outdated) = (None, false);

@@ -5,6 +5,7 @@ use std::collections::BTreeSet;
 use skep_proto::ids::{NodeId, TaskId};
 use skep_proto::service::Service;
 use skep_proto::task::{Slot, Task, TaskState};
+use skep_proto::volume_plugin::{Scope, scope_on};
 
 use super::{Binding, Mount, Presence, VolumeEdit, VolumeUser, is_pinned, reports_volumes};
 use crate::state::State;
@@ -71,8 +72,16 @@ impl State {
             .get(&task.template)
             .is_some_and(|it| is_pinned(it));
         for volume in &volumes {
-            let mount = mount(&service, task, volume, (node, self.applied()));
+            let mut mount = mount(&service, task, volume, (node, self.applied()));
+            let plugin = self.node(node).zip(volume.plugin.as_ref());
+            let scope = plugin.and_then(|(node, it)| scope_on(&node.description.labels, it));
+            let is_global = scope == Some(Scope::Global);
+            mount.binds &= !is_global;
             self.edit_volume(&volume.name, |edit| {
+                if scope.is_some() {
+                    let copy = edit.volume.copies.entry(node).or_default();
+                    (copy.plugin, copy.shared) = (true, is_global);
+                }
                 if matches!(task.slot, Slot::Replica(_)) {
                     edit.protect_other_data(&user, mount.binding, pinned);
                 }

@@ -73,18 +73,16 @@ pub fn standalone(reader: &mut Reader, mut json: Value) -> Result<StandaloneSpec
         ports(&target, bound, &mut options).context("PortBindings")?;
     }
     reader.warnings.extend(options.discard_unusable_ports());
-    options.create_sources = mounts(reader, &mut host, &mut task.container)?;
+    let driver = host.text("VolumeDriver").filter(|it| it != "local");
+    options.create_sources = mounts(reader, &mut host, &mut task.container, driver.as_ref())?;
     for text in volumes.keys() {
-        let anonymous = mount_syntax::short(text)
+        let mut anonymous = mount_syntax::short(text)
             .map_err(Error::msg)
             .context("Volumes")?;
-        if task
-            .container
-            .mounts
-            .iter()
-            .all(|it| it.target != anonymous.target)
-        {
-            task.container.mounts.push(anonymous);
+        set_driver(&mut anonymous.source, driver.as_ref());
+        let mounts = &mut task.container.mounts;
+        if mounts.iter().all(|it| it.target != anonymous.target) {
+            mounts.push(anonymous);
         }
     }
     resources(&mut host, &mut task)?;
@@ -235,20 +233,29 @@ fn ports(target: &str, bound: Value, options: &mut StandaloneOptions) -> Result<
     finish_strictly("", outer)
 }
 
+/// Applies `VolumeDriver`, which is for the volumes of `Binds` and `Volumes`.
+fn set_driver(source: &mut MountSource, driver: Option<&String>) {
+    if let MountSource::Volume(volume) = source {
+        volume.driver = driver.cloned();
+    }
+}
+
 /// Returns the bind sources that are created if they are missing.
 fn mounts(
     reader: &mut Reader,
     host: &mut DockerFields,
     spec: &mut ContainerSpec,
+    driver: Option<&String>,
 ) -> Result<Vec<String>> {
     let mut sources = Vec::new();
     for text in host.texts("Binds") {
-        let mount = mount_syntax::short(&text)
+        let mut mount = mount_syntax::short(&text)
             .map_err(Error::msg)
             .context("Binds")?;
         if let MountSource::Bind { path, .. } = &mount.source {
             sources.push(path.clone());
         }
+        set_driver(&mut mount.source, driver);
         spec.mounts.push(mount);
     }
     for fields in host.items("Mounts") {
@@ -259,7 +266,6 @@ fn mounts(
         spec.mounts
             .push(mount.map_err(Error::msg).context("Tmpfs")?);
     }
-    choice(host, "VolumeDriver", &[("local", ())])?;
     Ok(sources)
 }
 

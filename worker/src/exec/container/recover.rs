@@ -130,6 +130,7 @@ impl<S: Source + 'static> ContainerExec<S> {
                     found.push(lost(task, error.to_string()));
                 }
             }
+            volumes.release_idle_plugin_volumes();
             Ok(found)
         })
         .await

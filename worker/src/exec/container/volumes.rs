@@ -2,13 +2,13 @@
 
 use std::path::{Path, PathBuf};
 
-use skep_proto::spec::{MountSource, VolumeUse};
+use skep_proto::spec::{Mount, MountSource, VolumeUse};
 
 use super::super::{ContainerRequest, ExecError};
 use super::mounts::{self, Owner, Planned};
-use super::{files, targets};
+use super::{ContainerExec, files, off_runtime, targets};
 use crate::volumes::{AcquiredVolume, VolumeOrigin, VolumeRequest, Volumes};
-use skep_image::StoredImage;
+use skep_image::{Source, StoredImage};
 
 /// The mounts and volumes acquired for a task.
 #[derive(Debug, Default)]
@@ -19,6 +19,24 @@ pub(super) struct Acquired {
     pub(super) volumes: Vec<PathBuf>,
     /// A notice for the user; empty if there is none.
     pub(super) note: String,
+}
+
+impl<S: Source + 'static> ContainerExec<S> {
+    /// Has plugins create the named volumes among `mounts`. Cancel-safe.
+    pub(crate) async fn prepare_volumes(&self, mounts: &[Mount]) -> Result<(), ExecError> {
+        if !mounts
+            .iter()
+            .any(|it| matches!(it.source, MountSource::Volume(_)))
+        {
+            return Ok(());
+        }
+        let (volumes, mounts) = (self.volumes.clone(), mounts.to_vec());
+        off_runtime(move || {
+            let prepared = volumes.prepare_plugin_volumes(&mounts);
+            prepared.map_err(|error| ExecError::from_chain(&error))
+        })
+        .await
+    }
 }
 
 /// Gives a task its volumes and plans its mounts. `own` is where containers have their own files. Blocks for as long as a

@@ -19,7 +19,7 @@ static FINISHED: Condvar = Condvar::new();
 ///
 /// # Errors
 /// Returns a message for the user if it timed out or no thread could be started.
-pub(super) fn within<T: Send + 'static>(
+pub(in crate::volumes) fn within<T: Send + 'static>(
     time: Duration,
     kind: &'static str,
     path: &Path,

@@ -23,7 +23,7 @@ const BUFFER: usize = 256 << 10;
 /// Maximum number of segments of a sparse file. A restore accepts 100,000.
 const MAX_SEGMENTS: usize = 90_000;
 
-pub(super) const HAS_OPTIONS: &str = "it has driver options, so its data is on a share, a disk or in a directory of its own; use tar there";
+pub(super) const HAS_OPTIONS: &str = "it has driver options or a plugin, so its data is on a share, a disk or in a directory of its own; use tar there";
 
 /// What may have made a backup inconsistent.
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
@@ -45,7 +45,7 @@ impl Volumes {
             reason: reason.to_string(),
         };
         let open = |dir: &VolumeDir| {
-            if !dir.read()?.options.is_empty() {
+            if !self.describe(dir)?.is_plain() {
                 return Err(failed(&HAS_OPTIONS));
             }
             if dir.marker()?.is_some_and(|it| it.is_incoming()) {

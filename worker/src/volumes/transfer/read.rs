@@ -76,9 +76,9 @@ pub(crate) fn send(
 ) -> Result<Sent, VolumeError> {
     let (root, record) = volumes.locked(&request.name, |dir| {
         let (record, sealed) = (dir.read()?, dir.stage(request.id)? == Some(Stage::Sealed));
-        if !record.options.is_empty() || request.verify && !sealed {
+        if !record.is_plain() || request.verify && !sealed {
             return Err(io::Error::other(
-                "it has driver options, or is open to tasks",
+                "it has driver options or a plugin, or is open to tasks",
             ))
             .doing("send", &dir.root);
         }

@@ -71,7 +71,7 @@ impl Volumes {
                 users: users.join(", "),
             });
         }
-        if !record.options.is_empty() {
+        if !record.is_plain() {
             return Err(refused(&dir.name, HAS_OPTIONS));
         }
         let content = dir.content();

@@ -1,0 +1,149 @@
+//! Keeps tasks off nodes that cannot give them the volumes of their plugins. Pure.
+
+use std::collections::BTreeMap;
+
+use skep_proto::node::Node;
+use skep_proto::service::Service;
+use skep_proto::spec::{MountSource, TaskSpec, VolumeUse};
+use skep_proto::task::Slot;
+use skep_proto::volume_plugin;
+
+use super::home::node_of;
+use super::placement::is_live;
+use crate::plan::filter::{self, Unfit};
+use crate::state::{State, slot_volumes};
+
+fn volumes(spec: &TaskSpec) -> impl Iterator<Item = &VolumeUse> {
+    let mounts = spec.container.mounts.iter();
+    mounts.filter_map(|mount| match &mount.source {
+        MountSource::Volume(volume) => Some(volume),
+        _ => None,
+    })
+}
+
+/// Whether a mount of this spec names a plugin.
+pub(crate) fn uses_plugin(spec: &TaskSpec) -> bool {
+    volumes(spec).any(|it| it.plugin().is_some())
+}
+
+/// The scheduler filter. It evicts no task, because a plugin may only be restarting.
+pub(in crate::plan) fn lacks_driver(state: &State, spec: &TaskSpec, node: &Node) -> Option<Unfit> {
+    volumes(spec).find_map(|volume| {
+        let plugin = volume.plugin()?;
+        if volume_plugin::scope_on(&node.description.labels, plugin).is_none() {
+            return Some(Unfit::Driver(plugin.to_owned()));
+        }
+        let name = volume.name.as_ref()?;
+        let copy = state.volume(name)?.copies.get(&node.id)?;
+        (copy.checked.is_some() && !copy.plugin).then(|| Unfit::OtherDriver(name.clone()))
+    })
+}
+
+/// Returns why a task with the spec of `service` could not get its volumes in place of a live one with the spec `old`.
+pub(super) fn obstacle(
+    state: &State,
+    service: &Service,
+    slot: Slot,
+    old: &TaskSpec,
+) -> Option<String> {
+    let spec = &service.spec.task;
+    if !(uses_plugin(spec) || uses_plugin(old)) {
+        return None;
+    }
+    let mut tasks = state.tasks_in(service.id, slot).filter(|it| is_live(it));
+    let current = state.node(tasks.find_map(|it| it.node)?)?;
+    if let Some(name) = redefined(spec, old) {
+        return Some(format!(
+            "volume {name} exists with another driver or other options; use another name, or remove the service and \
+             the volume first"
+        ));
+    }
+    let suits = |node: &Node| filter::unsuitable(spec, node).is_none();
+    let only = match slot {
+        // A global task on a node that the new spec excludes is not replaced.
+        Slot::Node(_) => Some(Some(&**current).filter(|it| suits(it))?),
+        Slot::Replica(_) => {
+            node_of(state, service, slot).filter(|it| suits(it) && !state.is_down(it.id))
+        }
+    };
+    if let Some(node) = only {
+        let (reason, host) = (
+            lacks_driver(state, spec, node)?.text(),
+            &node.description.hostname,
+        );
+        return Some(format!(
+            "the next task of {} has to run on {host}: {reason}",
+            service.spec.name
+        ));
+    }
+    let mut excluded = BTreeMap::new();
+    for node in state
+        .nodes()
+        .filter(|it| it.id == current.id || filter::takes_tasks(it))
+    {
+        let unfit = filter::unsuitable(spec, node).or_else(|| lacks_driver(state, spec, node))?;
+        filter::count(&mut excluded, unfit);
+    }
+    Some(format!(
+        "{}: {}",
+        service.spec.name,
+        filter::explain(&excluded)
+    ))
+}
+
+/// Returns a volume that `new` defines differently than `old` did, if one of them names a plugin.
+fn redefined<'a>(new: &'a TaskSpec, old: &TaskSpec) -> Option<&'a String> {
+    volumes(new)
+        .filter(|it| it.driver.is_some())
+        .find_map(|new| {
+            let name = new.name.as_ref().filter(|it| !it.contains(".Task.ID"))?;
+            let old = volumes(old).find(|it| it.name == new.name && it.driver.is_some())?;
+            let has_other_options =
+                !(new.options.is_empty() || old.options.is_empty()) && new.options != old.options;
+            (new.plugin() != old.plugin() || new.plugin().is_some() && has_other_options)
+                .then_some(name)
+        })
+}
+
+/// Checks a new spec against each live task of a service.
+pub(super) fn check_update(state: &State, old: &Service, new: &Service) -> Result<(), String> {
+    if !(uses_plugin(&new.spec.task) || uses_plugin(&old.spec.task)) {
+        return Ok(());
+    }
+    let mut tasks = state.tasks_of(old.id).filter(|it| is_live(it));
+    let found =
+        tasks.find_map(|it| obstacle(state, new, it.slot, old.templates.get(&it.template)?));
+    found.map_or(Ok(()), Err)
+}
+
+/// Fails if a removal on this node would delete a volume that a plugin also gives to tasks elsewhere.
+pub(crate) fn check_removal(state: &State, name: &str, node: &Node) -> Result<(), String> {
+    let Some(record) = state.volume(name) else {
+        return Ok(());
+    };
+    let own = record.copies.get(&node.id);
+    let is_separate = own.is_some_and(|it| it.checked.is_some() && !(it.plugin && it.shared));
+    if is_separate || !record.copies.values().any(|it| it.plugin && it.shared) {
+        return Ok(());
+    }
+    let placed = record.mounts.iter().next();
+    let placed =
+        placed.map(|((user, _), it)| format!("{user} uses it on {}", state.host(it.binding.node)));
+    let user = placed.or_else(|| {
+        let mut pending = state.pending();
+        let task = pending.find(|task| {
+            slot_volumes::owned_by_task(state, task)
+                .iter()
+                .any(|it| it.name == name)
+        })?;
+        Some(format!(
+            "service {} is about to use it",
+            state.service(task.service)?.spec.name
+        ))
+    });
+    user.map_or(Ok(()), |user| {
+        Err(format!(
+            "cannot remove volume {name}: its plugin would delete it for all nodes, and {user}"
+        ))
+    })
+}
