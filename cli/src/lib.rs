@@ -82,6 +82,7 @@ fn dispatch(cli: Invocation) -> anyhow::Result<ExitCode> {
     let options = TargetOptions::of(cli.context, cli.host.clone());
     let command = match cli.action {
         Action::Command(command) => command,
+        Action::FixFirewall => return check::fix_firewall(),
         Action::Addition(addition) => {
             return runtime()?.block_on(commands::run_addition(addition, &options));
         }

@@ -11,6 +11,7 @@ mod bootstrap;
 mod builds;
 mod call;
 mod caller;
+pub mod check;
 mod chunks;
 mod compat;
 pub mod config;

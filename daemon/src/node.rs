@@ -12,6 +12,7 @@ mod local_images;
 mod locked;
 mod machine;
 mod manager_state;
+mod problems;
 mod reconnect;
 mod recovery;
 mod registry;

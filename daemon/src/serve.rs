@@ -98,7 +98,9 @@ pub async fn serve(config: Config) -> anyhow::Result<()> {
     let notifier = Notifier::from_environment();
     notifier.ready();
     let alive = tokio::spawn(notifier.clone().keep_alive());
+    let checks = tokio::spawn(node.clone().watch_machine());
     let fatal = signals.wait_for_shutdown(&node).await;
+    checks.abort();
     // A busy systemd and the containers' grace periods may together take longer than the unit's stop timeout.
     let extension = tokio::spawn(notifier.clone().extend_stop());
     let stops = ShutdownScope::now().await;

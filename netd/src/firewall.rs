@@ -1,6 +1,8 @@
 //! Reads the firewall rules of other programs, to explain why they would block skep's traffic.
 
-use std::collections::BTreeMap;
+mod fix;
+
+use std::collections::{BTreeMap, BTreeSet};
 use std::io;
 use std::path::Path;
 
@@ -10,8 +12,8 @@ use netlink_packet_core::{
 };
 use netlink_packet_netfilter::nftables::{
     ChainAttribute, ChainMessage, DataAttribute, ExpressionAttribute, Expressions, Hook,
-    HookNumber, Immediate, InetHookNumber, ListAttribute, NfTablesMessage, RuleAttribute,
-    RuleMessage, Verdict, VerdictAttribute,
+    HookNumber, Immediate, InetHookNumber, ListAttribute, Meta, MetaKey, NfTablesMessage, Payload,
+    RuleAttribute, RuleMessage, Verdict, VerdictAttribute,
 };
 use netlink_packet_netfilter::{
     NetfilterHeader, NetfilterMessage, NetfilterMessageInner, NetfilterProtoFamily,
@@ -20,6 +22,8 @@ use netlink_sys::protocols::NETLINK_NETFILTER;
 use netlink_sys::{Socket, SocketAddr};
 
 use crate::names::TABLE;
+
+pub use fix::{FIX_COMMAND, Program, blocked_forwarding, programs};
 
 /// The name prefix of skep's interfaces in the host namespace.
 const INTERFACE_PREFIX: &[u8] = b"skep";
@@ -35,6 +39,12 @@ pub const FIREWALLD: &str = "firewalld";
 const LOOKUP: &[u8] = b"lookup";
 /// NF_DROP.
 const DROP: u32 = 0;
+/// NF_ACCEPT.
+const ACCEPT: u32 = 1;
+/// A load of the source address: the network header, and the offset in it.
+const SOURCE_ADDRESS: [Payload; 2] = [Payload::Base(1), Payload::Offset(12)];
+/// The names or prefixes of interfaces on which no other node's packets arrive.
+const LOCAL_INTERFACES: [&[u8]; 4] = [b"lo\0", INTERFACE_PREFIX, b"docker", b"br-"];
 /// The name of the iptables target that rejects packets.
 const REJECT: &[u8] = b"REJECT";
 
@@ -74,62 +84,6 @@ pub fn has_legacy_filter() -> bool {
     tables.lines().any(|table| table == "filter")
 }
 
-/// Returns what drops the forwarded packets of containers, and the commands that allow them.
-pub fn blocked_forwarding(rules: &Rules) -> Option<(String, String)> {
-    let firewalld = |chain: &Chain| chain.table == FIREWALLD;
-    // firewalld rejects in its last rule, and is configured with its own commands.
-    let shut =
-        |chain: &&Chain| chain.drops && !firewalld(chain) && !rules.ours.contains(&chain.table);
-    if let Some(chain) = rules.chains.iter().find(shut) {
-        let Chain {
-            family,
-            table,
-            name,
-            ..
-        } = chain;
-        let found = format!(
-            "chain {name} of table {family} {table} drops forwarded packets, which blocks container egress and \
-             published ports"
-        );
-        return Some((found, accept(chain, rules)));
-    }
-    let rejects =
-        rules.chains.iter().any(firewalld) && !rules.ours.iter().any(|it| it == FIREWALLD);
-    let found = "firewalld rejects traffic that no zone allows, which blocks container egress and published ports";
-    let fix = "firewall-cmd --permanent --zone=trusted --add-interface=skep0 --add-interface=skep-in0 && \
-               firewall-cmd --reload";
-    rejects.then(|| (found.to_owned(), fix.to_owned()))
-}
-
-/// Returns the commands that accept skep's traffic in `chain`.
-fn accept(chain: &Chain, rules: &Rules) -> String {
-    let Chain {
-        family,
-        table,
-        name,
-        ..
-    } = chain;
-    if table == "filter" && name == "FORWARD" {
-        // Docker preserves the rules in `DOCKER-USER`.
-        let user = rules
-            .names
-            .contains(&(table.clone(), "DOCKER-USER".to_owned()));
-        let chain = if user { "DOCKER-USER" } else { "FORWARD" };
-        let program = if *family == "ip6" {
-            "ip6tables"
-        } else {
-            "iptables"
-        };
-        return format!(
-            "{program} -I {chain} -i skep+ -j ACCEPT && {program} -I {chain} -o skep+ -j ACCEPT"
-        );
-    }
-    format!(
-        "nft insert rule {family} {table} {name} iifname '\"skep*\"' accept && \
-         nft insert rule {family} {table} {name} oifname '\"skep*\"' accept"
-    )
-}
-
 /// Reads the chains and rules of this network namespace from the kernel, noting which mention one of `ports`.
 pub fn read(ports: &[u16]) -> io::Result<Rules> {
     let mut rules = Rules::default();
@@ -142,15 +96,9 @@ pub fn read(ports: &[u16]) -> io::Result<Rules> {
         };
         note_chain(family, chain, &mut rules);
     }
-    let all = NfTablesMessage::GetRule(RuleMessage {
-        attributes: Vec::new(),
-    });
     // Whether the last rule of each chain drops everything, in which case the policy is irrelevant.
     let mut shut = BTreeMap::new();
-    for (family, message) in dump(all)? {
-        let NfTablesMessage::NewRule(rule) = message else {
-            continue;
-        };
+    for (family, rule) in firewall_rules(&rules)? {
         note_rule(&rule, ports, &mut rules);
         if let (Some(family), Some((table, chain))) = (family_name(family), table_and_chain(&rule))
         {
@@ -164,11 +112,75 @@ pub fn read(ports: &[u16]) -> io::Result<Rules> {
     Ok(rules)
 }
 
-/// Returns the nft name of `family`, if it is one that this check considers.
+/// Returns the rules of the tables that filter forwarded or incoming packets. skep's own table may be large.
+fn firewall_rules(rules: &Rules) -> io::Result<Vec<(NetfilterProtoFamily, RuleMessage)>> {
+    let chains = rules.chains.iter().chain(&rules.incoming);
+    let tables: BTreeSet<&String> = chains.map(|it| &it.table).collect();
+    let mut found = Vec::new();
+    for table in tables {
+        let attributes = vec![RuleAttribute::Table(table.clone())];
+        for (family, message) in dump(NfTablesMessage::GetRule(RuleMessage { attributes }))? {
+            match message {
+                NfTablesMessage::NewRule(rule) if family_name(family).is_some() => {
+                    found.push((family, rule))
+                }
+                _ => {}
+            }
+        }
+    }
+    Ok(found)
+}
+
+/// Returns whether a firewall accepts all ports from some addresses or on some interface, which may include the other
+/// nodes.
+pub fn accepts_whole_hosts(rules: &Rules) -> io::Result<bool> {
+    let all = firewall_rules(rules)?;
+    Ok(all.iter().any(|(_, rule)| accepts_by_source(rule)))
+}
+
+/// Returns whether a rule accepts by nothing but the source address, or an interface other than loopback and bridges of
+/// containers.
+fn accepts_by_source(rule: &RuleMessage) -> bool {
+    let lists = rule.attributes.iter().filter_map(|it| match it {
+        RuleAttribute::Expressions(expressions) => Some(expressions),
+        _ => None,
+    });
+    let (mut selects, mut accepts) = (false, false);
+    for expression in lists.flatten() {
+        let ListAttribute::Element(parts) = expression else {
+            return false;
+        };
+        for part in parts {
+            match part {
+                ExpressionAttribute::Name(name) if name == "ct" || name == "match" => return false,
+                ExpressionAttribute::Data(Expressions::Payload(load)) => {
+                    if !SOURCE_ADDRESS.iter().all(|it| load.contains(it)) {
+                        return false;
+                    }
+                    selects = true;
+                }
+                ExpressionAttribute::Data(Expressions::Meta(meta)) => {
+                    selects |= meta.contains(&Meta::Key(MetaKey::Iifname));
+                }
+                ExpressionAttribute::Data(Expressions::Cmp(test)) => {
+                    let bytes = bytes(test);
+                    let names = |what: &&[u8]| bytes.windows(what.len()).any(|it| it == *what);
+                    if LOCAL_INTERFACES.iter().any(names) {
+                        return false;
+                    }
+                }
+                _ => {}
+            }
+        }
+        accepts |= has_verdict(parts, ACCEPT);
+    }
+    selects && accepts
+}
+
+/// Returns the nft name of `family`, if it sees IPv4, which containers and nodes use.
 fn family_name(family: NetfilterProtoFamily) -> Option<&'static str> {
     match family {
         NetfilterProtoFamily::IPv4 => Some("ip"),
-        NetfilterProtoFamily::IPv6 => Some("ip6"),
         NetfilterProtoFamily::Inet => Some("inet"),
         _ => None,
     }
@@ -203,8 +215,7 @@ fn note_chain(family: NetfilterProtoFamily, chain: ChainMessage, rules: &mut Rul
     };
     if forward {
         rules.chains.push(chain);
-    } else if incoming && family != "ip6" {
-        // Nodes communicate over IPv4.
+    } else if incoming {
         rules.incoming.push(chain);
     }
 }
@@ -278,7 +289,7 @@ fn drops_all(rule: &RuleMessage) -> bool {
             match name {
                 Some("counter" | "log") => {}
                 Some("reject") => refuses = true,
-                Some("immediate") if is_drop(parts) => refuses = true,
+                Some("immediate") if has_verdict(parts, DROP) => refuses = true,
                 Some("target") if bytes(parts).windows(REJECT.len()).any(|it| it == REJECT) => {
                     refuses = true;
                 }
@@ -289,14 +300,14 @@ fn drops_all(rule: &RuleMessage) -> bool {
     refuses
 }
 
-fn is_drop(parts: &[ExpressionAttribute]) -> bool {
-    let drop = VerdictAttribute::Code(Verdict::Other(DROP));
+fn has_verdict(parts: &[ExpressionAttribute], code: u32) -> bool {
+    let wanted = VerdictAttribute::Code(Verdict::Other(code));
     parts.iter().any(|part| {
         let ExpressionAttribute::Data(Expressions::Immediate(given)) = part else {
             return false;
         };
         given.iter().any(|it| match it {
-            Immediate::Data(DataAttribute::Verdict(verdict)) => verdict.contains(&drop),
+            Immediate::Data(DataAttribute::Verdict(verdict)) => verdict.contains(&wanted),
             _ => false,
         })
     })

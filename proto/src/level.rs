@@ -182,6 +182,8 @@ impl fmt::Display for Feature {
 pub enum ClusterFeature {
     /// Managers record which copy of a local volume is current.
     VolumeOwnership,
+    /// Events for the problems of a node's machine.
+    HostProblemEvents,
 }
 
 impl ClusterFeature {
@@ -189,6 +191,7 @@ impl ClusterFeature {
     pub const fn level(self) -> u32 {
         match self {
             Self::VolumeOwnership => 7,
+            Self::HostProblemEvents => 7,
         }
     }
 
@@ -210,6 +213,7 @@ impl fmt::Display for ClusterFeature {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.write_str(match self {
             Self::VolumeOwnership => "volume ownership",
+            Self::HostProblemEvents => "events for host problems",
         })
     }
 }

@@ -17,6 +17,7 @@ pub mod error;
 pub mod event;
 pub mod expand;
 pub mod file;
+pub mod host_problem;
 pub mod ids;
 pub mod image;
 pub mod level;

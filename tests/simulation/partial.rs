@@ -2,6 +2,7 @@
 
 use skep_harness::world::partial::{KINDS, outlast};
 use skep_manager::plan::SessionState;
+use skep_proto::host_problem::HostProblem;
 use skep_proto::spec::Mode;
 use skep_proto::task::TaskState;
 use skep_proto::view::EndpointState;
@@ -80,4 +81,22 @@ fn a_task_on_a_hung_disk_serves_until_its_replacement_runs() {
     assert_eq!(endpoint(&bench), Some(EndpointState::Live));
     bench.see(&bench.only(), TaskState::Running);
     assert_eq!(endpoint(&bench), None);
+}
+
+#[test]
+fn a_node_that_cannot_run_containers_gets_no_task_and_one_behind_a_firewall_does() {
+    for (problem, places) in [
+        (HostProblem::Containers, [2, 2]),
+        (HostProblem::Firewall, [1, 2]),
+    ] {
+        let mut bench = crate::bench::two();
+        bench.edit_node(1, |it| {
+            it.description
+                .labels
+                .insert(problem.label().into(), "found".into());
+        });
+        bench.create(2, skep_harness::builders::task_spec());
+        bench.settle();
+        assert_eq!(bench.places(), places, "{problem}");
+    }
 }

@@ -87,7 +87,7 @@ const API_BOUNDARY: [&str; 21] = [
 const KERNEL: [&str; 12] = [
     "daemon/src/allocator.rs",
     "daemon/engine-api/src/kernel.rs",
-    "cli/src/check/kernel.rs",
+    "daemon/src/check/kernel.rs",
     "worker/src/unpack_tests.rs",
     "tests/bench/floor.rs",
     "worker/hello/src/",

@@ -9,6 +9,7 @@ use std::sync::{Mutex, MutexGuard, PoisonError};
 #[doc(hidden)]
 pub use crate::compat::in_report::*;
 use skep_proto::assignment::Report;
+use skep_proto::host_problem::HostProblems;
 use skep_proto::ids::{NetworkId, TaskId};
 use skep_proto::image::Digest;
 use skep_proto::network::{NetworkHealth, WireguardKey};
@@ -42,6 +43,8 @@ struct Inner {
     health_sent: Option<NetworkHealth>,
     /// Sent with every heartbeat: reports wait while an assignment is being saved.
     disk_fault: String,
+    /// `None` until they have changed since the worker started.
+    problems: Option<HostProblems>,
     in_flight: Option<Report>,
 }
 
@@ -172,6 +175,16 @@ impl Outbox {
     /// Returns why this node cannot write to its disk; empty if it can.
     pub(crate) fn disk_fault(&self) -> String {
         self.inner().disk_fault.clone()
+    }
+
+    /// Sets the problems of this node's machine.
+    pub(crate) fn set_problems(&self, problems: HostProblems) {
+        self.inner().problems = Some(problems);
+    }
+
+    /// Returns the problems of this node's machine, if they were set.
+    pub(crate) fn problems(&self) -> Option<HostProblems> {
+        self.inner().problems.clone()
     }
 
     /// Starts a new session whose `Hello` lists these images. The report in flight may not have been committed, and

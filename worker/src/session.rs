@@ -268,7 +268,7 @@ impl<E: Exec, K: Kernel> Session<E, K> {
             data_path: own.data_path,
             generic: self.generic.clone(),
             roots: (self.worn)(),
-            ..resources::describe(&self.labels)
+            ..resources::describe(&outgoing::engine_labels(&self.labels, &self.outbox))
         };
         description.network.wireguard = self.agent.has_wireguard().await;
         let hello = v1::Hello {
@@ -325,7 +325,7 @@ impl<E: Exec, K: Kernel> Session<E, K> {
         let mut drills = self.drills.subscribe();
         let first = drills.borrow_and_update().clone();
         send_drill_status(sender, first)?;
-        let mut sent_roots = None;
+        let (mut sent_roots, mut sent_problems) = (None, None);
         let (acks, acked) = watch::channel(());
         let mut better_route = std::pin::pin!(route.wait_for_better(acked));
         loop {
@@ -354,6 +354,7 @@ impl<E: Exec, K: Kernel> Session<E, K> {
                 _ = ticker.tick() => {
                     send_beat(sender, &outbox)?;
                     sent_roots = send_roots(sender, (self.worn)(), sent_roots)?;
+                    outgoing::send_problems(sender, &outbox, &mut sent_problems)?;
                     // Managers learn the name when a session opens.
                     if resources::hostname() != hostname {
                         return Err(SessionError::Renamed);

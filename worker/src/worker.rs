@@ -1,6 +1,7 @@
 //! The worker's public interface: assembles its components and shuts them down.
 
 mod halt;
+mod problems;
 mod upkeep;
 
 use std::collections::BTreeMap;

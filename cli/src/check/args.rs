@@ -10,7 +10,7 @@ use crate::output::Format;
 #[derive(Args, Debug, Clone)]
 #[command(
     after_help = "Exit codes: 0 if all requirements are met, 1 if one is missing.\n\
-    The checks run in temporary namespaces and change nothing on the machine."
+    The checks run in temporary namespaces; only --fix changes the machine."
 )]
 pub struct CheckArgs {
     /// Daemon configuration file (TOML) [default: /etc/skep/skep.toml, if it exists].

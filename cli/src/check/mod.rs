@@ -1,34 +1,19 @@
-//! `skep check`: checks that this machine meets the requirements of a node.
-//!
-//! Each probe tries the real operation, on a thread with its own namespaces or on descriptors that are then closed, so
-//! nothing remains however it ends. The check never changes the machine: it prints fixes but does not apply them.
+//! `skep check`: prints whether this machine meets the requirements of a node, and applies the fix for its firewall.
 
 pub mod args;
-mod cgroups;
-mod finding;
-mod firewall;
-mod incoming;
-mod kernel;
-mod machine;
-mod namespace;
-mod network;
-mod overlay;
-mod syscalls;
-pub mod warning;
 
-use std::path::Path;
 use std::process::ExitCode;
 
 use crate::args::objects::ListArgs;
 use crate::output::{self, Column, Format};
 use args::CheckArgs;
+use skep_daemon::check::{findings, fix};
 use skep_daemon::config;
 use skep_daemon::config::DaemonArgs;
 
 #[doc(hidden)]
 pub use crate::compat::in_check::*;
-pub use finding::{Finding, State};
-pub use syscalls::{USERNS_PROBE_ARG, user_namespace_main};
+pub use skep_daemon::check::{Finding, State, USERNS_PROBE_ARG, user_namespace_main, warning};
 
 /// The table columns; fixes are printed below the table.
 const COLUMNS: &[Column<Finding>] = &[
@@ -65,28 +50,20 @@ pub fn run(args: CheckArgs) -> anyhow::Result<ExitCode> {
     Ok(code(&findings))
 }
 
-/// Runs all checks.
-fn findings(data_root: &Path, control: u16, data_path: u16) -> Vec<Finding> {
-    let mut all = machine::privileges();
-    all.push(machine::release());
-    all.extend(syscalls::findings());
-    all.push(overlay::finding(data_root, "overlay"));
-    all.extend(cgroups::findings());
-    all.extend(network::findings());
-    all.extend(firewall_findings(control, data_path));
-    all.extend(machine::ports(data_root, control, data_path));
-    all.push(machine::clock());
-    all.push(machine::mtu());
-    all.push(machine::disk_space(data_root));
-    all
-}
-
-/// Checks the firewall for forwarded and for incoming traffic.
-fn firewall_findings(control: u16, data_path: u16) -> Vec<Finding> {
-    let legacy = firewall::has_legacy_filter();
-    let rules = firewall::read(&[control, data_path]);
-    let incoming = incoming::judge(&rules, legacy, control, data_path);
-    vec![firewall::judge(rules, legacy), incoming]
+/// Runs `skep check --fix`.
+pub(crate) fn fix_firewall() -> anyhow::Result<ExitCode> {
+    let steps = fix::steps()?;
+    for step in &steps {
+        output::line(&step.to_string())?;
+        step.apply()?;
+    }
+    fix::verify()?;
+    output::line(if steps.is_empty() {
+        "Nothing to do: no firewall drops the traffic of containers."
+    } else {
+        "The firewall now passes the traffic of containers. For the ports between nodes, see: skep check"
+    })?;
+    Ok(ExitCode::SUCCESS)
 }
 
 fn fix_lines(findings: &[Finding]) -> Vec<String> {
@@ -111,5 +88,26 @@ fn code(findings: &[Finding]) -> ExitCode {
 }
 
 #[cfg(test)]
-#[path = "tests.rs"]
-mod tests;
+mod tests {
+    use super::*;
+
+    #[test]
+    fn only_missing_requirements_fail_the_check() {
+        let finding = |check: &str, state, fix: Option<&str>| Finding {
+            check: check.to_owned(),
+            state,
+            found: String::new(),
+            mend: fix.map(str::to_owned),
+        };
+        let good = finding("a", State::Ok, None);
+        let less = finding("c", State::Degraded, Some("e"));
+        let bad = finding("f", State::Missing, Some("h"));
+        assert_eq!(code(&[good.clone(), less.clone()]), ExitCode::SUCCESS);
+        assert_eq!(code(&[good.clone(), bad.clone()]), ExitCode::FAILURE);
+        assert!(fix_lines(std::slice::from_ref(&good)).is_empty());
+        assert_eq!(
+            fix_lines(&[good, less, bad]),
+            ["", "c is degraded: e", "f is missing: h"]
+        );
+    }
+}

@@ -7,6 +7,7 @@ use std::process::ExitCode;
 
 use anyhow::Context;
 use skep_deploy::query;
+use skep_proto::host_problem::HostProblem;
 use skep_proto::node::{Availability, Node, NodeSpec, Role};
 use skep_proto::spec::MountSource;
 use skep_proto::wire::v1;
@@ -56,6 +57,10 @@ const COLUMNS: &[Column<NodeRow>] = &[
             format!("{state} (disk fault)")
         } else if row.state == "ready" && !row.network_fault.is_empty() {
             format!("{state} (network fault)")
+        } else if let Some(problem) = HostProblem::read(&row.engine_labels).keys().next()
+            && row.state == "ready"
+        {
+            format!("{state} ({problem})")
         } else {
             state
         }

@@ -2,6 +2,7 @@
 
 use std::collections::BTreeMap;
 
+use skep_proto::host_problem::HostProblem;
 use skep_proto::node::NodeState;
 
 use super::state::{Node, Phase};
@@ -47,6 +48,13 @@ impl Node {
             "Size of the images in this node's store",
             unlabelled(bytes),
         );
+        let problems = self.problems.borrow().clone();
+        let problems = HostProblem::ALL.iter().map(|kind| {
+            let labels = vec![("problem", kind.name().to_owned())];
+            (labels, i64::from(problems.contains_key(kind)))
+        });
+        let help = "1 while this machine has the problem";
+        take("host_problem", help, problems.collect());
         let phase = self.phase.lock().await;
         let Some(worker) = phase.worker() else {
             take(

@@ -8,6 +8,7 @@ use anyhow::{Context, bail};
 use skep_image::registry::Registries;
 use skep_manager::{Manager, UserService, Vault};
 use skep_proto::channel::{Credentials, Identity};
+use skep_proto::host_problem::HostProblem;
 use skep_proto::ids::RaftId;
 use skep_proto::image::{BUILT_IN, Image};
 use skep_proto::node::Availability;
@@ -66,8 +67,10 @@ impl Node {
             network,
             standalone,
             fatal: watch::Sender::new(None),
+            problems: watch::Sender::default(),
             config,
         });
+        node.check_containers().await;
         match Membership::recover(&node.config.data_root, node.has_cluster_state())? {
             Some(membership) => node.begin(membership).await?,
             None => node.finish_leaving().await?,
@@ -199,7 +202,7 @@ impl Node {
             exec_root: self.config.exec_root.clone(),
             cgroup_parent: CGROUP.into(),
             remap: self.config.remap,
-            labels: self.config.labels.clone(),
+            labels: HostProblem::written(&self.config.labels, &self.problems.borrow()),
             generic: self.config.generic.clone(),
             managers,
             door: membership.advertise,

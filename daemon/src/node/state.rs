@@ -7,6 +7,7 @@ use skep_image::Store;
 use skep_image::registry::Registries;
 use skep_manager::{Manager, UserService};
 use skep_proto::channel::Identity;
+use skep_proto::host_problem::HostProblems;
 use skep_proto::ids::{ClusterId, NodeId};
 use skep_proto::node::Role;
 use skep_proto::unlock::UnlockKey;
@@ -46,6 +47,8 @@ pub struct Node {
     pub(super) user_service: RwLock<Option<UserService>>,
     pub(super) streams: Streams,
     pub(super) fatal: watch::Sender<Option<String>>,
+    /// What is wrong with this machine.
+    pub(super) problems: watch::Sender<HostProblems>,
 }
 
 impl Node {

@@ -7,6 +7,7 @@ use serde_json::{Value, json};
 use skep_deploy::client::{Client, rpc_error};
 use skep_deploy::{drill, query};
 use skep_proto::drill::Drill;
+use skep_proto::host_problem::HostProblem;
 use skep_proto::ids::NodeId;
 use skep_proto::node::Node;
 use skep_proto::service::Service;
@@ -61,7 +62,10 @@ pub(crate) async fn overview(client: &Client) -> Result<Value> {
 fn node(entry: v1::NodeEntry) -> Result<Value> {
     let node: Node = wire::message(entry.node, "node")?;
     let has = &node.description;
-    let mut faults = [&has.disk_fault, &has.network.fault].into_iter();
+    let problems = HostProblem::read(&has.labels);
+    let mut faults = [&has.disk_fault, &has.network.fault]
+        .into_iter()
+        .chain(problems.values());
     let fault = faults.find(|fault| !fault.is_empty());
     Ok(json!({
         "id": node.id.to_string(),

@@ -3,6 +3,7 @@
 use std::sync::Arc;
 
 use skep_proto::constraint::{Constraint, Key, Operator};
+use skep_proto::host_problem::HostProblem;
 use skep_proto::ids::{NetworkId, ServiceId};
 use skep_proto::log::LogConfig;
 use skep_proto::login::Logins;
@@ -29,6 +30,7 @@ pub(super) fn of_new(state: &State, spec: &ServiceSpec) -> Vec<String> {
     );
     let mut warnings = of_spec(state, &service);
     warnings.extend(volumes::left_behind(state, &service));
+    warnings.extend(of_hosts(state));
     warnings
 }
 
@@ -89,7 +91,29 @@ pub(super) fn of_change(state: &State, old: &Service, new: &Service) -> Vec<Stri
     if replaces {
         warnings.extend(revoked(state, old, &new.spec));
     }
+    warnings.extend(of_hosts(state));
     warnings
+}
+
+/// Returns one warning for each problem that machines have. Any node that is up may publish a service's ports.
+fn of_hosts(state: &State) -> Vec<String> {
+    let warning = |kind: &HostProblem| {
+        let up = state.nodes().filter(|it| !state.is_down(it.id));
+        let affected = up.map(|it| &it.description);
+        let affected =
+            affected.filter_map(|it| Some((&*it.hostname, it.labels.get(kind.label())?)));
+        let mut affected: Vec<(&str, &String)> = affected.collect();
+        affected.sort();
+        let ((first, found), others) = affected.split_first()?;
+        let others = match others.len() {
+            0 => String::new(),
+            count => format!(" (and {count} more; see skep node ls)"),
+        };
+        Some(format!(
+            "node {first}{others}: {kind}: {found}; for the fix, run there: skep check"
+        ))
+    };
+    HostProblem::ALL.iter().filter_map(warning).collect()
 }
 
 /// Warnings about a new network.

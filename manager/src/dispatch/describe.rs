@@ -3,6 +3,7 @@
 use std::net::IpAddr;
 use std::sync::Arc;
 
+use skep_proto::host_problem::{HostProblem, HostProblems};
 use skep_proto::ids::{NodeId, RaftId};
 use skep_proto::level::Feature;
 use skep_proto::network::{NetworkHealth, WireguardKey};
@@ -32,6 +33,25 @@ pub struct AddressReport {
     pub gone: bool,
     /// The interface that had the address has another one, so the machine is no clone.
     pub same_interface: bool,
+}
+
+/// A part of a node's description that changes during a session.
+pub enum Described {
+    /// The worker now uses these root CAs, and has persisted them.
+    Roots(Roots),
+    /// Why it cannot write to its disk; empty if it can.
+    DiskFault(String),
+    /// The problems of its machine.
+    Problems(HostProblems),
+}
+
+/// Commits a part of a node's description. Returns `false` on failure.
+pub async fn keep_part(dispatch: &Dispatch, node: NodeId, part: Described) -> bool {
+    match part {
+        Described::Roots(roots) => keep_roots(dispatch, node, roots).await,
+        Described::DiskFault(fault) => keep_disk_fault(dispatch, node, &fault).await,
+        Described::Problems(problems) => keep_problems(dispatch, node, problems).await,
+    }
 }
 
 /// Commits a node's description and address if they have changed. Returns `false` on failure. Volumes arrive later, in a
@@ -142,12 +162,24 @@ pub async fn keep_network_health(
 }
 
 /// Commits why a node cannot write to its disk. Below its feature level the report is discarded.
-pub async fn keep_disk_fault(dispatch: &Dispatch, node: NodeId, fault: &str) -> bool {
+async fn keep_disk_fault(dispatch: &Dispatch, node: NodeId, fault: &str) -> bool {
     if reached(&dispatch.store.stale(), Feature::DiskFaults).is_err() {
         return true;
     }
     let change = |known: &NodeDescription| NodeDescription {
         disk_fault: fault[..fault.floor_char_boundary(MAX_HEALTH_TEXT)].to_owned(),
+        ..known.clone()
+    };
+    redescribe(dispatch, node, change).await
+}
+
+/// Commits the problems of a node's machine.
+async fn keep_problems(dispatch: &Dispatch, node: NodeId, mut problems: HostProblems) -> bool {
+    for found in problems.values_mut() {
+        found.truncate(found.floor_char_boundary(MAX_HEALTH_TEXT));
+    }
+    let change = |known: &NodeDescription| NodeDescription {
+        labels: HostProblem::written(&known.labels, &problems),
         ..known.clone()
     };
     redescribe(dispatch, node, change).await
@@ -170,7 +202,7 @@ fn usable_keys(state: &State, node: NodeId, reported: &[WireguardKey]) -> Vec<Wi
 }
 
 /// Commits the root CAs that a node's certificate chains to and that it trusts.
-pub async fn keep_roots(dispatch: &Dispatch, node: NodeId, roots: Roots) -> bool {
+async fn keep_roots(dispatch: &Dispatch, node: NodeId, roots: Roots) -> bool {
     let change = |known: &NodeDescription| NodeDescription {
         roots: Some(roots),
         ..known.clone()

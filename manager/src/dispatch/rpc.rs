@@ -8,6 +8,7 @@ use std::time::{Duration, Instant};
 use futures_util::{Stream, StreamExt};
 use skep_proto::assignment::Report;
 use skep_proto::channel::{self, Connection};
+use skep_proto::host_problem::HostProblem;
 use skep_proto::ids::NodeId;
 use skep_proto::image::Digest;
 use skep_proto::node::NodeDescription;
@@ -17,6 +18,7 @@ use tokio_stream::wrappers::ReceiverStream;
 use tonic::metadata::MetadataValue;
 use tonic::{Request, Response, Status, Streaming};
 
+use super::describe::Described;
 use super::holders::{Holder, HolderState, holders};
 use super::image_copies::{Placement, cluster_only};
 use super::images::name_image;
@@ -396,10 +398,16 @@ async fn listen(mut messages: Streaming<v1::WorkerMessage>, sender: mpsc::Sender
 fn decode_message(message: v1::WorkerMessage) -> Result<Option<FromWorker>, WireError> {
     use v1::worker_message::Message;
     Ok(match message.message {
-        None | Some(Message::Hello(_)) => None,
+        None => None,
+        // A repeated hello has only the engine labels.
+        Some(Message::Hello(it)) => it.description.map(|description| {
+            FromWorker::Described(Described::Problems(HostProblem::read(&description.labels)))
+        }),
         Some(Message::Beat(it)) => Some(FromWorker::Beat(it.disk_fault)),
         Some(Message::Stopping(_)) => Some(FromWorker::Stopping),
-        Some(Message::Roots(roots)) => Some(FromWorker::Roots(roots.try_into()?)),
+        Some(Message::Roots(roots)) => {
+            Some(FromWorker::Described(Described::Roots(roots.try_into()?)))
+        }
         Some(Message::Acknowledgement(it)) => Some(FromWorker::Acknowledged(
             it.sequence,
             Some(it.refused).filter(|text| !text.is_empty()),

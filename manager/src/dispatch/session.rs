@@ -19,7 +19,7 @@ use skep_proto::task::TaskStatus;
 use skep_proto::time::ClusterTime;
 use tokio::sync::mpsc;
 
-use super::describe::{keep_disk_fault, keep_network_health, keep_roots, keep_volumes};
+use super::describe::{Described, keep_network_health, keep_part, keep_volumes};
 use super::views::Views;
 use super::{Dispatch, assign, drills};
 use crate::leader::{RESTART_GRACE, Session};
@@ -45,8 +45,8 @@ pub enum FromWorker {
     Acknowledged(u64, Option<String>),
     /// A drill's fault is scheduled, or has been undone.
     Drill(DrillId, Option<UndoReport>),
-    /// The worker now uses these root CAs, and has persisted them.
-    Roots(Roots),
+    /// A part of the node's description has changed.
+    Described(Described),
     /// The worker's daemon is stopping for a restart.
     Stopping,
 }
@@ -159,9 +159,9 @@ async fn session_loop(
                         let undone = undone.map(|it| teller.guard.explain(id, it));
                         tokio::spawn(drills::commit_report(dispatch.clone(), session.node, id, undone));
                     }
-                    FromWorker::Roots(roots) => {
-                        if report_sender.send(Durable::Roots(roots)).await.is_err() {
-                            break "cannot commit the worker's root CA status";
+                    FromWorker::Described(part) => {
+                        if report_sender.send(Durable::Described(part)).await.is_err() {
+                            break "cannot commit the node's description";
                         }
                     }
                     FromWorker::Stopping => { stopping = true; break "the worker's daemon is stopping" }
@@ -221,10 +221,7 @@ enum Durable {
         volumes: Option<Vec<String>>,
         network: Option<NetworkHealth>,
     },
-    /// The root CAs that the worker uses.
-    Roots(Roots),
-    /// From a heartbeat.
-    DiskFault(String),
+    Described(Described),
 }
 
 /// Commits the worker's reports in order and acknowledges each. Returns on the first failed commit: the session then
@@ -243,14 +240,8 @@ async fn commit_reports(
                 volumes,
                 network,
             } => (number, tasks, volumes, network),
-            Durable::Roots(roots) => {
-                if !keep_roots(&dispatch, session.node, roots).await {
-                    break;
-                }
-                continue;
-            }
-            Durable::DiskFault(fault) => {
-                if !keep_disk_fault(&dispatch, session.node, &fault).await {
+            Durable::Described(part) => {
+                if !keep_part(&dispatch, session.node, part).await {
                     break;
                 }
                 continue;
@@ -336,7 +327,10 @@ impl<'a> SessionSender<'a> {
             return;
         }
         dispatch.live.disk(self.session, !is_sound, now);
-        self.is_disk_sound = reports.try_send(Durable::DiskFault(fault)).is_ok() && is_sound;
+        self.is_disk_sound = reports
+            .try_send(Durable::Described(Described::DiskFault(fault)))
+            .is_ok()
+            && is_sound;
         // The worker is still saving the assignment. A new session would only queue another write behind that one.
         if let Some(sent) = self.sent.as_mut().filter(|_| !is_sound) {
             sent.at = now;

@@ -7,6 +7,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use skep_proto::expand::has_templates;
+use skep_proto::host_problem::HostProblem;
 use skep_proto::ids::NodeId;
 use skep_proto::level::Feature;
 use skep_proto::network::Predefined;
@@ -29,6 +30,8 @@ pub enum Unfit {
     NetworkFault,
     /// It cannot write to its disk.
     DiskFault,
+    /// Its machine lacks something that every container needs.
+    NoContainers,
     /// Its release lacks a feature that the task needs.
     Release(Feature),
     /// The task is on an encrypted network, and the node's kernel has no WireGuard.
@@ -67,6 +70,7 @@ impl Unfit {
             Self::NotActive => "paused or drained".to_owned(),
             Self::NetworkFault => "network fault".to_owned(),
             Self::DiskFault => "disk fault".to_owned(),
+            Self::NoContainers => HostProblem::Containers.to_string(),
             Self::Release(feature) => format!("release lacks {feature}"),
             Self::NoWireguard => "kernel lacks WireGuard for encrypted networks".to_owned(),
             Self::Constraint(text) => format!("{text} not met"),
@@ -149,7 +153,11 @@ fn unready(node: &Node) -> impl Iterator<Item = Unfit> {
     let idle = (node.spec.availability != Availability::Active).then_some(Unfit::NotActive);
     let broken = (!node.description.network.fault.is_empty()).then_some(Unfit::NetworkFault);
     let hung = (!node.description.disk_fault.is_empty()).then_some(Unfit::DiskFault);
-    down.into_iter().chain(idle).chain(broken).chain(hung)
+    let labels = &node.description.labels;
+    let unable = labels
+        .contains_key(HostProblem::Containers.label())
+        .then_some(Unfit::NoContainers);
+    [down, idle, broken, hung, unable].into_iter().flatten()
 }
 
 /// A release that would run the task without a part of its spec, or with templates as they are written. What runs

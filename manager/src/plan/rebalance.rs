@@ -9,7 +9,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use skep_proto::ids::NodeId;
-use skep_proto::node::{Availability, Node, NodeState};
+use skep_proto::node::{Node, NodeState};
 use skep_proto::service::{Rebalance, Service, TaskMove};
 use skep_proto::task::{Slot, TaskState};
 use skep_proto::time::ClusterTime;
@@ -180,14 +180,7 @@ fn separated(state: &State) -> BTreeSet<NodeId> {
 fn available(state: &State) -> impl Iterator<Item = &Node> {
     let separated = separated(state);
     let nodes = state.nodes().map(AsRef::as_ref);
-    nodes.filter(move |node| is_available(node) && !separated.contains(&node.id))
-}
-
-fn is_available(node: &Node) -> bool {
-    node.status.state == NodeState::Up
-        && node.spec.availability == Availability::Active
-        && node.description.network.fault.is_empty()
-        && node.description.disk_fault.is_empty()
+    nodes.filter(move |node| filter::takes_tasks(node) && !separated.contains(&node.id))
 }
 
 /// Decides when to rebalance automatically. It lives in the leader's memory, so to a new leader every node is new.

@@ -4,6 +4,7 @@
 use std::sync::Arc;
 
 use skep_proto::constraint::{Constraint, Key, Operator};
+use skep_proto::host_problem::HostProblem;
 use skep_proto::ids::NodeId;
 use skep_proto::node::{Node, NodeState};
 use skep_proto::service::Service;
@@ -184,7 +185,7 @@ fn cost(unfit: &Unfit) -> u32 {
         Unfit::Port(_) => 3,
         Unfit::Cpu | Unfit::Memory | Unfit::Generic(_) => 4,
         Unfit::NotUp | Unfit::DiskFault => 6,
-        Unfit::Release(_) | Unfit::NoWireguard => 7,
+        Unfit::Release(_) | Unfit::NoWireguard | Unfit::NoContainers => 7,
         Unfit::VolumeMoving(_) => 0,
         Unfit::Volume(_) | Unfit::VolumeMoved(_) | Unfit::Share(_) => 8,
         Unfit::Platform(_) => 20,
@@ -237,6 +238,10 @@ impl Explainer<'_> {
             },
             Unfit::NetworkFault => format!("network fault: {}", node.description.network.fault),
             Unfit::DiskFault => format!("disk fault: {}", node.description.disk_fault),
+            Unfit::NoContainers => {
+                let found = node.description.labels.get(HostProblem::Containers.label());
+                format!("{}: {}", unfit.text(), found.map_or("", String::as_str))
+            }
             Unfit::Release(feature) => {
                 let release = &node.description.engine;
                 format!("its release {release} does not support {feature}")
@@ -269,6 +274,7 @@ impl Explainer<'_> {
             }
             Unfit::NetworkFault => format!("fix the network of {name}: skep network doctor"),
             Unfit::DiskFault => format!("fix the disk of {name}: see its kernel log"),
+            Unfit::NoContainers => format!("find the fix on {name} with: skep check"),
             Unfit::NoWireguard => format!("install the kernel module wireguard on {name}"),
             Unfit::Release(_) => format!("install this release of skep on {name}"),
             Unfit::Constraint(text) => self.meet(name, text),

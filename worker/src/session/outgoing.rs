@@ -1,5 +1,8 @@
 //! Queues a session's messages to the manager.
 
+use std::collections::BTreeMap;
+
+use skep_proto::host_problem::{HostProblem, HostProblems};
 use skep_proto::node::Roots;
 use skep_proto::wire::v1;
 use tokio::sync::mpsc;
@@ -54,6 +57,36 @@ pub(super) fn send_roots(
         send(sender, v1::worker_message::Message::Roots(roots.into()))?;
     }
     Ok(roots)
+}
+
+/// Returns the configured engine labels with the machine's current problems.
+pub(super) fn engine_labels(
+    labels: &BTreeMap<String, String>,
+    outbox: &Outbox,
+) -> BTreeMap<String, String> {
+    let problems = outbox.problems();
+    problems.map_or_else(|| labels.clone(), |it| HostProblem::written(labels, &it))
+}
+
+/// Sends the machine's problems if they differ from `sent`. They go in a repeated hello, which older managers ignore.
+pub(super) fn send_problems(
+    sender: &Sender,
+    outbox: &Outbox,
+    sent: &mut Option<HostProblems>,
+) -> Result<(), SessionError> {
+    let Some(problems) = outbox.problems().filter(|it| Some(it) != sent.as_ref()) else {
+        return Ok(());
+    };
+    let labels = HostProblem::written(&BTreeMap::new(), &problems);
+    let hello = v1::Hello {
+        description: Some(v1::NodeDescription {
+            labels,
+            ..Default::default()
+        }),
+        ..Default::default()
+    };
+    *sent = Some(problems);
+    send(sender, v1::worker_message::Message::Hello(hello))
 }
 
 /// Runs `work` while sending heartbeats: applying a message writes to disk, which can be slow.

@@ -27,6 +27,8 @@ pub(crate) struct Invocation {
 pub(crate) enum Action {
     Command(Command),
     Addition(Addition),
+    /// `check --fix`, which needs no daemon.
+    FixFirewall,
 }
 
 /// A command that [`Command`] has no variant for.
@@ -76,7 +78,12 @@ pub fn command() -> clap::Command {
     let on_loss = option_flag(&ON_VOLUME_LOSS).group("ClusterArgs");
     let on_loss = on_loss
         .help("The default for services: wait for a lost volume, or start with an empty one");
+    let fix = Arg::new("fix").long("fix").action(clap::ArgAction::SetTrue);
+    let fix = fix
+        .conflicts_with("format")
+        .help("Let the traffic of containers pass ufw, firewalld or Docker's rules, also after a reboot; shows each change");
     Cli::command()
+        .mut_subcommand("check", |it| it.arg(fix))
         .mut_subcommand("service", |service| {
             service
                 .mut_subcommand("create", |it| it.args(options()))
@@ -111,6 +118,15 @@ pub(super) fn parse(words: &[OsString]) -> Result<Invocation, clap::Error> {
         });
     }
     let mut cli = Cli::from_arg_matches(&matches).map_err(|it| it.format(&mut command()))?;
+    if matches
+        .subcommand_matches("check")
+        .is_some_and(|it| it.get_flag("fix"))
+    {
+        return Ok(Invocation {
+            action: Action::FixFirewall,
+            ..cli.into()
+        });
+    }
     if let (Command::Service(command), Some((_, (_, flags)))) = (&mut cli.command, leaf) {
         add_option_labels(command, flags);
     }
@@ -176,6 +192,8 @@ mod tests {
                 r#"label_rm: ["skep.on-volume-loss"]"#,
             ),
             ("skep volume list --cluster -q", "VolumeLs("),
+            ("skep check --fix", "FixFirewall"),
+            ("skep check", "Command(Check("),
             ("skep volume ls", "Command(Volume(Ls("),
             ("skep volume rm --node a rows", "VolumeRm("),
             ("skep volume rm rows", "Command(Volume(Rm("),

@@ -12,7 +12,7 @@ use skep_proto::service::{Service, TaskMove};
 use skep_proto::spec::{PublishMode, RestartCondition};
 use skep_proto::task::TaskState;
 
-use super::{available, is_available, separated};
+use super::{available, separated};
 use crate::plan::{filter, scale_down};
 use crate::state::State;
 
@@ -67,7 +67,7 @@ pub fn blocked(state: &State, services: &[&Service], reach: Reach) -> Vec<Servic
         return Vec::new();
     }
     let nodes = state.nodes().map(AsRef::as_ref);
-    let nodes = nodes.filter(|node| is_available(node)).collect();
+    let nodes = nodes.filter(|node| filter::takes_tasks(node)).collect();
     let moves = moves_between(state, services, reach, nodes);
     moves.into_keys().collect()
 }

@@ -4,6 +4,8 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use skep_proto::cluster::Cluster;
 use skep_proto::event::{Action, EventKind};
+use skep_proto::host_problem::HostProblem;
+use skep_proto::level::ClusterFeature;
 use skep_proto::node::{Node, NodeState};
 
 use super::PendingEvent;
@@ -76,8 +78,31 @@ pub(super) fn notes(state: &State, old: Option<&Node>, new: Option<&Node>) -> Ve
     if update.has_changes() {
         notes.push(update);
     }
+    notes.extend(problems(state, old, new));
     notes.extend(volumes(old, new));
     notes
+}
+
+/// Returns an event for each problem of the machine that has appeared, changed or gone.
+fn problems(state: &State, old: &Node, new: &Node) -> Vec<PendingEvent> {
+    // All managers must derive the same events.
+    if state.cluster().map(|it| it.feature_level) < Some(ClusterFeature::HostProblemEvents.level())
+    {
+        return Vec::new();
+    }
+    let event = |kind: &HostProblem| {
+        let [before, found] = [old, new].map(|it| it.description.labels.get(kind.label()));
+        (before != found).then(|| {
+            let name = &new.description.hostname;
+            let event = PendingEvent::new(EventKind::Node, Action::Update, new.id, name)
+                .labels(&new.spec.labels);
+            match found {
+                Some(found) => event.attr("problem", kind.name()).attr("reason", found),
+                None => event.attr("problem.cleared", kind.name()),
+            }
+        })
+    };
+    HostProblem::ALL.iter().filter_map(event).collect()
 }
 
 /// Returns events for named volumes created or removed on a node. Volumes are local: two nodes can each have one with

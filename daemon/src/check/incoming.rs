@@ -27,17 +27,8 @@ pub(super) fn judge(
         let found = "cannot read the nftables rules";
         return Finding::degraded(CHECK, found, "check with: nft list ruleset");
     };
-    let ports: [Port; 2] = [("tcp", control), ("udp", data_path)];
-    let shut = |chain: &&Chain| chain.drops || chain.table == FIREWALLD;
-    for chain in rules.incoming.iter().filter(shut) {
-        let named = |port: u16| rules.named.contains(&(chain.table.clone(), port));
-        let closed: Vec<Port> = ports
-            .into_iter()
-            .filter(|(_, port)| !named(*port))
-            .collect();
-        if !closed.is_empty() {
-            return closed_to(chain, &closed, rules);
-        }
+    if let Some((_, finding)) = blocked(rules, control, data_path) {
+        return finding;
     }
     if legacy {
         return Finding::degraded(
@@ -47,6 +38,23 @@ pub(super) fn judge(
         );
     }
     Finding::ok(CHECK, "not blocked by a firewall")
+}
+
+/// Returns the first chain that has no rule for one of the ports, with the finding.
+pub(super) fn blocked(rules: &Rules, control: u16, data_path: u16) -> Option<(&Chain, Finding)> {
+    let ports: [Port; 2] = [("tcp", control), ("udp", data_path)];
+    let shut = |chain: &&Chain| chain.drops || chain.table == FIREWALLD;
+    rules.incoming.iter().filter(shut).find_map(|chain| {
+        let named = |port: u16| rules.named.contains(&(chain.table.clone(), port));
+        let closed = ports.into_iter().filter(|(_, port)| !named(*port));
+        let closed: Vec<Port> = closed.collect();
+        (!closed.is_empty()).then(|| (chain, closed_to(chain, &closed, rules)))
+    })
+}
+
+/// Whether the ports may be in a set, which is not read. firewalld puts its ports in rules.
+pub(super) fn may_be_in_set(chain: &Chain, rules: &Rules) -> bool {
+    rules.with_sets.contains(&chain.table) && chain.table != FIREWALLD
 }
 
 fn closed_to(chain: &Chain, closed: &[Port], rules: &Rules) -> Finding {
@@ -95,10 +103,10 @@ fn closed_to(chain: &Chain, closed: &[Port], rules: &Rules) -> Finding {
         )
     };
     let ports = ports.join(" and ");
-    // The ports may be in sets, which are not read; firewalld puts its ports in rules.
-    let or_set = match rules.with_sets.contains(table) && table != FIREWALLD {
-        true => ", or a set holds the ports",
-        false => "",
+    let or_set = if may_be_in_set(chain, rules) {
+        ", or a set holds the ports"
+    } else {
+        ""
     };
     // A rule may accept all traffic from an address, regardless of the port.
     let found = format!(

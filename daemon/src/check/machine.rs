@@ -12,15 +12,15 @@ use skep_proto::network::OVERLAY_MTU;
 use super::finding::Finding;
 use super::overlay::existing;
 use super::{firewall, kernel};
-use skep_daemon::address;
-use skep_daemon::address::Candidate;
+use crate::address;
+use crate::address::Candidate;
 
 /// The oldest kernel that skep is tested on.
 const MIN_KERNEL: (u32, u32) = (6, 1);
 /// The bytes that VXLAN encapsulation over IPv4 adds to a packet.
 const VXLAN_OVERHEAD: u16 = 50;
 /// With less free space, images cannot be pulled and managers soon stop writing.
-const MIN_FREE_BYTES: u64 = 1 << 30;
+pub(super) const MIN_FREE_BYTES: u64 = 1 << 30;
 /// Enough free space for several images.
 const RECOMMENDED_FREE_BYTES: u64 = 5 << 30;
 

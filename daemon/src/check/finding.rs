@@ -28,7 +28,8 @@ pub enum State {
 }
 
 impl State {
-    pub(super) fn word(self) -> &'static str {
+    /// Returns its name in the table.
+    pub fn word(self) -> &'static str {
         match self {
             Self::Ok => "ok",
             Self::Degraded => "degraded",

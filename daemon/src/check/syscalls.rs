@@ -26,11 +26,20 @@ const NAMESPACES: [(&str, &str, CloneFlags); 6] = [
 ];
 
 pub(super) fn findings() -> Vec<Finding> {
+    let mut all = required();
+    all.insert(
+        NAMESPACES.len(),
+        user_namespace(OsStr::new("/proc/self/exe")),
+    );
+    all
+}
+
+/// Checks what every container needs.
+pub(super) fn required() -> Vec<Finding> {
     let mut all: Vec<Finding> = NAMESPACES
         .into_iter()
         .map(|(name, option, flag)| namespace(name, option, in_namespaces(flag, || Ok(()))))
         .collect();
-    all.push(user_namespace(OsStr::new("/proc/self/exe")));
     all.push(seccomp(in_namespaces(
         CloneFlags::empty(),
         kernel::install_seccomp_filter,
@@ -38,6 +47,7 @@ pub(super) fn findings() -> Vec<Finding> {
     all.push(clone3(kernel::has_clone_into_cgroup()));
     all.push(pidfd());
     all.push(openat2());
+    all.push(mount_setattr());
     all
 }
 
@@ -153,5 +163,21 @@ fn openat2() -> Finding {
             found: format!("{error}: paths in containers cannot be resolved safely"),
             mend: Some("boot Linux 5.6 or newer".to_owned()),
         },
+    }
+}
+
+fn mount_setattr() -> Finding {
+    match kernel::probe_mount_setattr() {
+        Ok(()) => Finding::ok("mount_setattr", "is available"),
+        Err(error) if error.raw_os_error() == Some(libc::EPERM) => Finding::missing(
+            "mount_setattr",
+            format!("{error}: containers cannot get their mounts"),
+            "run as root, outside of a container",
+        ),
+        Err(error) => Finding::missing(
+            "mount_setattr",
+            format!("{error}: containers cannot get their mounts"),
+            "boot Linux 5.12 or newer",
+        ),
     }
 }

@@ -7,8 +7,8 @@ use std::path::{Path, PathBuf};
 
 use rustix::fs::{Mode, OFlags, openat};
 use rustix::mount::{
-    FsMountFlags, FsOpenFlags, MountAttrFlags, fsconfig_create, fsconfig_set_string, fsmount,
-    fsopen,
+    FsMountFlags, FsOpenFlags, MountAttrFlags, fsconfig_create, fsconfig_set_flag,
+    fsconfig_set_string, fsmount, fsopen,
 };
 
 use super::finding::Finding;
@@ -38,6 +38,16 @@ pub(super) fn finding(data_root: &Path, kind: &str) -> Finding {
             Finding::missing(check, found, fix)
         }
     }
+}
+
+/// Returns why overlayfs cannot work on the data root at all. A disk that is full or failing is another problem.
+pub(super) fn unsupported(data_root: &Path) -> Option<String> {
+    let (act, error) = attempt(data_root, "overlay").err()?;
+    matches!(
+        error.raw_os_error(),
+        Some(libc::ENODEV | libc::ENOSYS | libc::EINVAL)
+    )
+    .then(|| format!("{act} on {}: {error}", data_root.display()))
 }
 
 /// Returns `path`, or its nearest ancestor that exists.
@@ -93,6 +103,8 @@ fn mounted(directory: &Path, kind: &str) -> io::Result<OwnedFd> {
     ] {
         fsconfig_set_string(&system, key, directory.join(name))?;
     }
+    // Unmounting would otherwise sync the whole file system. Kernels before 5.10 lack the option.
+    let _ = fsconfig_set_flag(&system, "volatile");
     fsconfig_create(&system)?;
     Ok(fsmount(
         &system,

@@ -2,8 +2,10 @@
 
 use std::io;
 
-use skep_netd::firewall::blocked_forwarding;
-pub(super) use skep_netd::firewall::{Chain, FIREWALLD, Rules, has_legacy_filter, read};
+pub(super) use skep_netd::firewall::{
+    Chain, FIREWALLD, Rules, accepts_whole_hosts, has_legacy_filter, read,
+};
+use skep_netd::firewall::{FIX_COMMAND, blocked_forwarding};
 
 use super::finding::Finding;
 
@@ -16,6 +18,9 @@ pub(super) fn judge(rules: io::Result<Rules>, legacy: bool) -> Finding {
             let found = format!("cannot read the nftables rules: {error}");
             Finding::degraded(CHECK, found, "check with: nft list ruleset")
         }
+        Ok(Some((found, fix))) if fix == FIX_COMMAND => {
+            Finding::missing(CHECK, found, fix_command())
+        }
         Ok(Some((found, fix))) => Finding::missing(CHECK, found, fix),
         Ok(None) if legacy => Finding::degraded(
             CHECK,
@@ -24,4 +29,10 @@ pub(super) fn judge(rules: io::Result<Rules>, legacy: bool) -> Finding {
         ),
         Ok(None) => Finding::ok(CHECK, "not blocked by a firewall"),
     }
+}
+
+/// Returns `skep check --fix` with the path of this executable, which root's `PATH` may lack.
+pub(super) fn fix_command() -> String {
+    let program = std::env::current_exe().unwrap_or_else(|_| "skep".into());
+    format!("{} check --fix", program.display())
 }

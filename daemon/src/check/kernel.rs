@@ -32,11 +32,16 @@ pub(super) fn is_synchronised() -> io::Result<bool> {
 
 /// Installs an allow-all seccomp filter on the calling thread, which should be short-lived.
 pub(super) fn install_seccomp_filter() -> io::Result<()> {
+    install_filter(&ALLOW)
+}
+
+/// Installs a seccomp filter on the calling thread.
+pub(super) fn install_filter(filter: &[libc::sock_filter]) -> io::Result<()> {
     let program = libc::sock_fprog {
-        len: 1,
-        filter: ALLOW.as_ptr().cast_mut(),
+        len: u16::try_from(filter.len()).map_err(io::Error::other)?,
+        filter: filter.as_ptr().cast_mut(),
     };
-    // SAFETY: the program and its one instruction outlive the call, and the kernel only reads them.
+    // SAFETY: the program and its instructions outlive the call, and the kernel only reads them.
     let response = unsafe {
         libc::syscall(
             libc::SYS_seccomp,
@@ -76,6 +81,26 @@ pub(super) fn has_clone_into_cgroup() -> io::Result<bool> {
     match io::Error::last_os_error() {
         error if error.raw_os_error() == Some(libc::EBADF) => Ok(true),
         error if matches!(error.raw_os_error(), Some(libc::EINVAL | libc::E2BIG)) => Ok(false),
+        error => Err(error),
+    }
+}
+
+/// Fails unless the kernel has `mount_setattr` (Linux 5.12). Passes no attributes, so no mount is changed.
+pub(super) fn probe_mount_setattr() -> io::Result<()> {
+    let no_attributes = std::ptr::null::<u8>();
+    // SAFETY: the path is a C string, and the kernel rejects the size before it reads the attributes.
+    unsafe {
+        libc::syscall(
+            libc::SYS_mount_setattr,
+            -1,
+            c"".as_ptr(),
+            0,
+            no_attributes,
+            0_usize,
+        )
+    };
+    match io::Error::last_os_error() {
+        error if error.raw_os_error() == Some(libc::EINVAL) => Ok(()),
         error => Err(error),
     }
 }

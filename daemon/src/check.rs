@@ -1,0 +1,54 @@
+//! Checks that this machine meets the requirements of a node, for `skep check` and for the running daemon.
+//!
+//! Each probe tries the real operation, on a thread with its own namespaces or on descriptors that are then closed, so
+//! nothing remains however it ends. Only [`fix`] changes the machine.
+
+mod cgroups;
+mod finding;
+mod firewall;
+pub mod fix;
+mod incoming;
+mod kernel;
+mod machine;
+mod namespace;
+mod network;
+mod overlay;
+pub(crate) mod problems;
+mod syscalls;
+mod ufw;
+pub mod warning;
+
+use std::path::Path;
+
+pub use finding::{Finding, State};
+pub use syscalls::{USERNS_PROBE_ARG, user_namespace_main};
+
+/// Runs all checks. The ports are those of control traffic and of the overlay networks.
+pub fn findings(data_root: &Path, control: u16, data_path: u16) -> Vec<Finding> {
+    let mut all = machine::privileges();
+    all.push(machine::release());
+    all.extend(syscalls::findings());
+    all.push(overlay::finding(data_root, "overlay"));
+    all.extend(cgroups::findings());
+    all.extend(network::findings());
+    all.extend(firewall_findings(control, data_path));
+    all.extend(machine::ports(data_root, control, data_path));
+    all.push(machine::clock());
+    all.push(machine::mtu());
+    all.push(machine::disk_space(data_root));
+    all
+}
+
+/// Checks the firewall for forwarded and for incoming traffic.
+fn firewall_findings(control: u16, data_path: u16) -> Vec<Finding> {
+    let legacy = firewall::has_legacy_filter();
+    let rules = firewall::read(&[control, data_path]);
+    let incoming = incoming::judge(&rules, legacy, control, data_path);
+    let outdated = rules.as_ref().ok().and_then(ufw::outdated);
+    let mut all = vec![firewall::judge(rules, legacy), incoming];
+    all.extend(outdated);
+    all
+}
+
+#[cfg(test)]
+mod tests;

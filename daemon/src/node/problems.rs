@@ -1,0 +1,81 @@
+//! Checks this machine while the daemon runs, and tells the managers of its problems.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use skep_proto::host_problem::{HostProblem, HostProblems};
+use tokio::task::spawn_blocking;
+
+use super::state::{Node, Phase};
+use crate::check::problems;
+
+/// The interval between checks. A change counts when two in a row agree, since a firewall's reload passes through other
+/// states.
+const INTERVAL: Duration = Duration::from_secs(1);
+/// Creating namespaces is expensive, so a machine that cannot run containers is probed only once in this many checks.
+const CONTAINERS_PERIOD: u64 = 10;
+
+impl Node {
+    /// Finds out whether containers can start. Managers must know that before they assign a task.
+    pub(super) async fn check_containers(&self) {
+        let root = self.config.data_root.clone();
+        if let Ok(found) = spawn_blocking(move || problems::of_containers(&root)).await {
+            let mut all = self.problems.borrow().clone();
+            all.remove(&HostProblem::Containers);
+            all.extend(found.map(|it| (HostProblem::Containers, it)));
+            self.set_problems(all);
+        }
+    }
+
+    /// Keeps the problems current. Never returns.
+    pub(crate) async fn watch_machine(self: Arc<Self>) {
+        let mut previous = None;
+        for round in 1_u64.. {
+            let (root, ports) = (self.config.data_root.clone(), self.cluster_ports().await);
+            let found = spawn_blocking(move || problems::changing(&root, ports))
+                .await
+                .ok();
+            let unable = self
+                .problems
+                .borrow()
+                .get(&HostProblem::Containers)
+                .cloned();
+            if let Some(mut all) = found.clone().filter(|_| found == previous) {
+                all.extend(unable.clone().map(|it| (HostProblem::Containers, it)));
+                self.set_problems(all);
+            }
+            previous = found;
+            if unable.is_some() && round.is_multiple_of(CONTAINERS_PERIOD) {
+                self.check_containers().await;
+            }
+            if let Some(worker) = self.phase.lock().await.worker() {
+                worker.set_problems(self.problems.borrow().clone());
+            }
+            tokio::time::sleep(INTERVAL).await;
+        }
+    }
+
+    /// Returns the control and data path ports, if the cluster has other nodes.
+    async fn cluster_ports(&self) -> Option<(u16, u16)> {
+        let Phase::Active(active) = &*self.phase.lock().await else {
+            return None;
+        };
+        let manager = active.manager.as_ref();
+        let has_peers = manager.is_none_or(|it| it.state().nodes().nth(1).is_some());
+        let data_path = active.worker.data_path_port().filter(|_| has_peers)?;
+        Some((active.membership.listen.port(), data_path))
+    }
+
+    fn set_problems(&self, all: HostProblems) {
+        let before = self.problems.send_replace(all.clone());
+        for kind in HostProblem::ALL
+            .iter()
+            .filter(|it| before.get(it) != all.get(it))
+        {
+            match all.get(kind) {
+                Some(found) => tracing::warn!("{kind}: {found}; for the fix, run: skep check"),
+                None => tracing::info!(problem = kind.name(), "a problem of this machine is gone"),
+            }
+        }
+    }
+}
