@@ -6,6 +6,7 @@ pub mod client;
 pub mod container;
 pub mod context;
 pub mod dashboard;
+mod deadline;
 pub mod docker;
 pub mod drill;
 pub mod events;
@@ -58,6 +59,16 @@ pub async fn run(command: Command, options: &TargetOptions) -> anyhow::Result<Ex
         Command::Short(short) => short.meant(),
         command => command,
     };
+    let wait = deadline::wait_args(&command).unwrap_or_default();
+    let deadline = deadline::after(wait.timeout);
+    let ended = deadline::limit(deadline, Box::pin(dispatch(command, options))).await;
+    ended.unwrap_or_else(|| {
+        let end = skep_deploy::rollout::RolloutResult::TimedOut(deadline::UNCONFIRMED.to_owned());
+        watch::report("", &end, wait)
+    })
+}
+
+async fn dispatch(command: Command, options: &TargetOptions) -> anyhow::Result<ExitCode> {
     if let Command::Stack(command) = command {
         return stack::run(options, *command).await;
     }

@@ -3,7 +3,6 @@
 pub mod args;
 
 use std::process::ExitCode;
-use std::time::Instant;
 
 use anyhow::bail;
 use serde::Serialize;
@@ -87,10 +86,7 @@ impl Watch {
         service: &str,
         request: Request,
     ) -> anyhow::Result<RolloutResult> {
-        let deadline = self
-            .wait
-            .timeout
-            .and_then(|it| Instant::now().checked_add(it));
+        let deadline = super::deadline::after(self.wait.timeout);
         let end = follow(client, service, request, deadline, &mut |it| self.show(it)).await?;
         self.explanation = explain(client, service, &end).await;
         Ok(end)

@@ -13,9 +13,9 @@ use skep_proto::wire::{self, v1};
 use tonic::{Code, Response};
 
 use crate::commands::client::{Client, request, with_retries};
-use crate::commands::node_lookup;
 use crate::commands::swarm::args::DrainArgs;
 use crate::commands::volume::{cluster, moves};
+use crate::commands::{deadline, node_lookup};
 use crate::output;
 
 /// The exit code on timeout, as of timeout(1). The drain continues.
@@ -27,6 +27,23 @@ type Slots = BTreeSet<(ServiceId, Slot)>;
 
 /// Drains a node. With `--wait`, waits until no task runs on it and, without `--force`, until the replacements run.
 pub(super) async fn run(client: &Client, args: DrainArgs) -> anyhow::Result<ExitCode> {
+    let deadline = deadline::after(Some(args.timeout).filter(|it| !it.is_zero()));
+    let ended = deadline::limit(deadline, drain(client, &args, deadline)).await;
+    ended.unwrap_or_else(|| {
+        let (node, timeout) = (&args.node, args.timeout);
+        output::notice(&format!(
+            "Error: {node} is not drained after {timeout:?}: a volume is still being moved, or the cluster does not \
+             respond; run the command again to continue"
+        ));
+        Ok(ExitCode::from(EXIT_TIMED_OUT))
+    })
+}
+
+async fn drain(
+    client: &Client,
+    args: &DrainArgs,
+    deadline: Option<Instant>,
+) -> anyhow::Result<ExitCode> {
     let reference = node_lookup::reference(client, &args.node).await?;
     if args.move_volumes {
         moves::off_node(client, &reference).await?;
@@ -51,7 +68,6 @@ pub(super) async fn run(client: &Client, args: DrainArgs) -> anyhow::Result<Exit
         output::line(&args.node)?;
         return Ok(ExitCode::SUCCESS);
     }
-    let begin = Instant::now();
     let (mut last, mut lagged) = (None, Vec::new());
     loop {
         let here = still_there(client, &reference).await?;
@@ -80,7 +96,7 @@ pub(super) async fn run(client: &Client, args: DrainArgs) -> anyhow::Result<Exit
             let tasks = if left == 1 { "task" } else { "tasks" };
             output::notice(&format!("{left} {tasks} left to move from {}", args.node));
         }
-        if !args.timeout.is_zero() && begin.elapsed() >= args.timeout {
+        if deadline.is_some_and(|at| Instant::now() >= at) {
             output::notice(&format!(
                 "Error: {left} still to move from {} after {:?}; the drain continues, see what it waits for with: \
                  skep node ps {}, and skep service ls",

@@ -90,7 +90,7 @@ pub struct DeployArgs {
     /// Suppress progress output.
     #[arg(long, short)]
     pub quiet: bool,
-    /// Stop waiting after this time and exit with 12; the rollout continues [default: no timeout].
+    /// Exit with 12 this long after the command started; the rollout continues [default: no timeout].
     #[arg(long, value_name = "DURATION", value_parser = read::duration)]
     pub timeout: Option<Duration>,
     /// Progress format [default: tty on a terminal, otherwise lines].

@@ -1,7 +1,6 @@
 //! `skep stack deploy`, `diff` and `rm`.
 
 use std::process::ExitCode;
-use std::time::Instant;
 
 use skep_deploy::rollout::RolloutResult;
 use skep_deploy::stack::apply::{
@@ -14,6 +13,7 @@ use super::args::{DeployArgs, DiffArgs, FileArgs, OriginArgs, ResolveArg, RmArgs
 use super::display::DeployProgress;
 use super::{build, files};
 use crate::commands::client::{Client, is_unreachable};
+use crate::commands::deadline;
 use crate::commands::objects::for_each;
 use crate::commands::service::{NetworkNames, differences};
 use crate::commands::user::current_user;
@@ -37,28 +37,36 @@ pub async fn run(to: &TargetOptions, args: DeployArgs) -> anyhow::Result<ExitCod
         };
         return diff(to, diff_args, Some(image_options(&args.origin))).await;
     }
-    // The timeout is for the rollout, and starts after the builds.
-    let loaded = match args.build {
-        true => load_and_build(to, &args).await,
-        false => load(to, &args.stack, &args.files).await,
+    let deadline = deadline::after(args.timeout);
+    let loading = async {
+        if args.build {
+            load_and_build(to, &args).await
+        } else {
+            load(to, &args.stack, &args.files).await
+        }
     };
+    let loaded = deadline::limit(deadline, loading).await;
     let progress = DeployProgress::new(args.quiet, args.output);
     let options = DeployOptions {
         prune: args.prune,
         images: image_options(&args.origin),
         detach: args.detach,
-        deadline: args.timeout.map(|timeout| Instant::now() + timeout),
+        deadline,
     };
     let end = match loaded {
-        Ok((client, wanted)) => {
+        Some(Ok((client, wanted))) => {
             let session = Session {
                 client: &client,
                 observer: &progress,
                 user: &current_user(),
             };
-            apply::deploy(session, &wanted, options).await
+            let end = deadline::limit(deadline, apply::deploy(session, &wanted, options)).await;
+            end.unwrap_or_else(|| RolloutResult::TimedOut(deadline::UNCONFIRMED.to_owned()))
         }
-        Err(error) => result_of_failure(error),
+        Some(Err(error)) => result_of_failure(error),
+        None => RolloutResult::TimedOut(
+            "the stack was still being loaded or built; no service was changed".to_owned(),
+        ),
     };
     progress.finish(&args.stack, &end, &summary(&end))?;
     Ok(ExitCode::from(end.code()))

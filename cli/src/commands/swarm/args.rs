@@ -334,7 +334,7 @@ pub struct DrainArgs {
     /// Wait until the node runs no tasks and, without --force, until their replacements run.
     #[arg(long)]
     pub wait: bool,
-    /// Stop waiting after this time; 0s is no timeout.
+    /// Stop waiting this long after the command started; 0s is no timeout.
     #[arg(long, value_name = "DURATION", value_parser = read::duration, default_value = "0s", requires = "wait")]
     pub timeout: Duration,
     /// First move the local volumes of replicated services, also stopped ones, to other nodes, as `volume move` does.

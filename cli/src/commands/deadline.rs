@@ -1,0 +1,89 @@
+//! `--timeout`, which counts from the start of a command and limits all of its phases.
+
+use std::sync::LazyLock;
+use std::time::{Duration, Instant};
+
+use super::grammar::Command;
+use super::service::args::{RolloutCommand, ServiceCommand};
+use super::watch::args::WaitArgs;
+
+/// A phase that watches the deadline itself gets this long to say what it was waiting for.
+const GRACE: Duration = Duration::from_secs(4);
+/// The reason if the time ends in any other phase.
+pub(super) const UNCONFIRMED: &str =
+    "the cluster has not confirmed the request, and may still carry it out";
+
+/// When the deadline was first asked for, which a command does before anything else.
+static STARTED: LazyLock<Instant> = LazyLock::new(Instant::now);
+
+/// Returns when a command with this `--timeout` must end.
+pub(super) fn after(timeout: Option<Duration>) -> Option<Instant> {
+    STARTED.checked_add(timeout?)
+}
+
+/// Runs `work`, or returns `None` shortly after the deadline.
+pub(super) async fn limit<T>(
+    deadline: Option<Instant>,
+    work: impl Future<Output = T>,
+) -> Option<T> {
+    match deadline.and_then(|it| it.checked_add(GRACE)) {
+        Some(at) => tokio::time::timeout_at(at.into(), work).await.ok(),
+        None => Some(work.await),
+    }
+}
+
+/// Returns the flags of a command that waits for the rollout of services.
+pub(super) fn wait_args(command: &Command) -> Option<WaitArgs> {
+    use RolloutCommand::{Abort, Promote, Resume, Status, Undo};
+    Some(match command {
+        Command::Service(ServiceCommand::Create(args)) => args.wait,
+        Command::Service(ServiceCommand::Update(args)) => args.wait,
+        Command::Service(ServiceCommand::Scale(args)) => args.wait,
+        Command::Service(ServiceCommand::Rollback(args)) | Command::Rollout(Undo(args)) => {
+            args.wait
+        }
+        Command::Rollout(Status(args)) => args.wait,
+        Command::Rollout(Resume(args) | Promote(args) | Abort(args)) => args.wait,
+        _ => return None,
+    })
+}
+
+#[cfg(test)]
+mod tests {
+    use clap::Parser;
+
+    use super::*;
+    use crate::commands::grammar::Cli;
+
+    #[tokio::test]
+    async fn a_phase_that_hangs_is_ended() {
+        let past = Instant::now().checked_sub(GRACE);
+        assert_eq!(limit(past, std::future::pending::<()>()).await, None);
+        let slow = tokio::time::sleep(Duration::from_millis(10));
+        assert_eq!(limit(Some(Instant::now()), slow).await, Some(()));
+    }
+
+    #[test]
+    fn every_rollout_command_has_its_timeout_limited() {
+        for line in [
+            "service create app",
+            "service update web",
+            "service scale web=2",
+            "service rollback web",
+            "rollout status web",
+            "rollout resume web",
+            "rollout promote web",
+            "rollout abort web",
+            "rollout undo web",
+        ] {
+            let mut words: Vec<&str> = ["skep"].into_iter().chain(line.split(' ')).collect();
+            words.insert(3, "--timeout=7s");
+            let wait = wait_args(&Cli::try_parse_from(words).unwrap().command);
+            assert_eq!(
+                wait.unwrap().timeout,
+                Some(Duration::from_secs(7)),
+                "{line}"
+            );
+        }
+    }
+}
