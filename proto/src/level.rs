@@ -184,6 +184,8 @@ pub enum ClusterFeature {
     VolumeOwnership,
     /// Volumes of plugins in services.
     VolumePlugins,
+    /// Events for the problems of a node's machine.
+    HostProblemEvents,
 }
 
 impl ClusterFeature {
@@ -192,6 +194,7 @@ impl ClusterFeature {
         match self {
             Self::VolumeOwnership => 7,
             Self::VolumePlugins => 7,
+            Self::HostProblemEvents => 7,
         }
     }
 
@@ -214,6 +217,7 @@ impl fmt::Display for ClusterFeature {
         f.write_str(match self {
             Self::VolumeOwnership => "volume ownership",
             Self::VolumePlugins => "volume plugins",
+            Self::HostProblemEvents => "events for host problems",
         })
     }
 }

@@ -9,6 +9,7 @@ use std::sync::{Mutex, MutexGuard, PoisonError};
 #[doc(hidden)]
 pub use crate::compat::in_report::*;
 use skep_proto::assignment::Report;
+use skep_proto::host_problem::{HostProblem, HostProblems};
 use skep_proto::ids::{NetworkId, TaskId};
 use skep_proto::image::Digest;
 use skep_proto::network::{NetworkHealth, WireguardKey};
@@ -44,6 +45,8 @@ struct Inner {
     health_sent: Option<NetworkHealth>,
     /// Sent with every heartbeat: reports wait while an assignment is being saved.
     disk_fault: String,
+    /// `None` until they have changed since the worker started.
+    problems: Option<HostProblems>,
     in_flight: Option<Report>,
 }
 
@@ -144,8 +147,12 @@ impl Outbox {
         self.inner().labels = Some(labels);
     }
 
-    pub(crate) fn labels(&self) -> Option<BTreeMap<String, String>> {
-        self.inner().labels.clone()
+    /// Returns the engine labels to report: the `configured` ones with this node's plugins and problems.
+    pub(crate) fn labels(&self, configured: &BTreeMap<String, String>) -> BTreeMap<String, String> {
+        let inner = self.inner();
+        let labels = inner.labels.as_ref().unwrap_or(configured);
+        let problems = inner.problems.as_ref();
+        problems.map_or_else(|| labels.clone(), |it| HostProblem::written(labels, it))
     }
 
     /// Sets the published ports that another program on this node is using.
@@ -183,6 +190,11 @@ impl Outbox {
     /// Returns why this node cannot write to its disk; empty if it can.
     pub(crate) fn disk_fault(&self) -> String {
         self.inner().disk_fault.clone()
+    }
+
+    /// Sets the problems of this node's machine.
+    pub(crate) fn set_problems(&self, problems: HostProblems) {
+        self.inner().problems = Some(problems);
     }
 
     /// Starts a new session whose `Hello` lists these images. The report in flight may not have been committed, and

@@ -37,9 +37,7 @@ mod removed;
 mod route;
 
 pub use cluster_info::{ClusterInfo, REMOVED};
-use outgoing::{
-    Sender, send, send_beat, send_drill_status, send_labels, send_roots, with_heartbeats,
-};
+use outgoing::{Sender, send, send_beat, send_drill_status, send_roots, with_heartbeats};
 use route::{Route, Search, SessionOutcome};
 
 /// The protocol version.
@@ -199,10 +197,9 @@ impl<E: Exec, K: Kernel> Session<E, K> {
             }
         };
         // Read first: a name that changes while the session opens must count as changed.
-        let hostname = resources::hostname();
-        self.labels = self.outbox.labels().unwrap_or_else(|| self.labels.clone());
+        let (hostname, labels) = (resources::hostname(), self.outbox.labels(&self.labels));
         let unreached = leader.filter(|leader| *leader != manager);
-        let opened = self.open(channel.clone(), own, unreached).await;
+        let opened = self.open(channel.clone(), own, &labels, unreached).await;
         let Opened {
             welcome,
             relayed_to,
@@ -244,7 +241,7 @@ impl<E: Exec, K: Kernel> Session<E, K> {
                     relayed_to,
                     silence: route::silence(heartbeat, down_after),
                 };
-                self.converse((heartbeat, route), &hostname, &sender, &mut stream)
+                self.converse((heartbeat, route), &hostname, labels, &sender, &mut stream)
                     .await
             }
             Err(error) => Err(error),
@@ -259,6 +256,7 @@ impl<E: Exec, K: Kernel> Session<E, K> {
         &self,
         channel: Channel,
         own: address::OwnAddress,
+        labels: &BTreeMap<String, String>,
         unreached: Option<SocketAddr>,
     ) -> Result<Opened, SessionError> {
         let mut client = v1::dispatch_client::DispatchClient::new(channel)
@@ -271,7 +269,7 @@ impl<E: Exec, K: Kernel> Session<E, K> {
             data_path: own.data_path,
             generic: self.generic.clone(),
             roots: (self.worn)(),
-            ..resources::describe(&self.labels)
+            ..resources::describe(labels)
         };
         description.network.wireguard = self.agent.has_wireguard().await;
         let hello = v1::Hello {
@@ -317,6 +315,7 @@ impl<E: Exec, K: Kernel> Session<E, K> {
         &mut self,
         (heartbeat, route): (Duration, Route),
         hostname: &str,
+        mut sent_labels: BTreeMap<String, String>,
         sender: &Sender,
         stream: &mut Streaming<v1::ManagerMessage>,
     ) -> Result<(), SessionError> {
@@ -357,7 +356,7 @@ impl<E: Exec, K: Kernel> Session<E, K> {
                 _ = ticker.tick() => {
                     send_beat(sender, &outbox)?;
                     sent_roots = send_roots(sender, (self.worn)(), sent_roots)?;
-                    send_labels(sender, &outbox, &mut self.labels)?;
+                    outgoing::send_labels(sender, outbox.labels(&self.labels), &mut sent_labels)?;
                     // Managers learn the name when a session opens.
                     if resources::hostname() != hostname {
                         return Err(SessionError::Renamed);

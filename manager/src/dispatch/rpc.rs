@@ -17,6 +17,7 @@ use tokio_stream::wrappers::ReceiverStream;
 use tonic::metadata::MetadataValue;
 use tonic::{Request, Response, Status, Streaming};
 
+use super::describe::Described;
 use super::holders::{Holder, HolderState, holders};
 use super::image_copies::{Placement, cluster_only};
 use super::images::name_image;
@@ -397,14 +398,15 @@ fn decode_message(message: v1::WorkerMessage) -> Result<Option<FromWorker>, Wire
     use v1::worker_message::Message;
     Ok(match message.message {
         None => None,
-        Some(Message::Hello(it)) => {
-            let description: Option<NodeDescription> =
-                wire::optional(it.description, "description")?;
-            description.map(|it| FromWorker::Labels(it.labels))
-        }
+        // A repeated hello has only the engine labels.
+        Some(Message::Hello(it)) => it
+            .description
+            .map(|description| FromWorker::Described(Described::Labels(description.labels))),
         Some(Message::Beat(it)) => Some(FromWorker::Beat(it.disk_fault)),
         Some(Message::Stopping(_)) => Some(FromWorker::Stopping),
-        Some(Message::Roots(roots)) => Some(FromWorker::Roots(roots.try_into()?)),
+        Some(Message::Roots(roots)) => {
+            Some(FromWorker::Described(Described::Roots(roots.try_into()?)))
+        }
         Some(Message::Acknowledgement(it)) => Some(FromWorker::Acknowledged(
             it.sequence,
             Some(it.refused).filter(|text| !text.is_empty()),

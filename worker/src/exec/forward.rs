@@ -163,7 +163,7 @@ impl Forwarders {
             .spawn(move || {
                 let _running: oneshot::Sender<()> = running;
                 // They share the saved position.
-                drop(earlier.map(oneshot::Receiver::blocking_recv));
+                let _ = earlier.map(oneshot::Receiver::blocking_recv);
                 while let Err(error) = forwarder.run() {
                     if !forwarder.pause(FAILURE, &error) {
                         break;

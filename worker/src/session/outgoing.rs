@@ -58,19 +58,23 @@ pub(super) fn send_roots(
     Ok(roots)
 }
 
-/// Sends the engine labels if they differ from `reported`. A new session would do too, but interrupts this node's traffic.
+/// Sends the engine labels if they differ from `sent`. They go in a repeated hello, which older managers ignore. A new
+/// session would do too, but interrupts this node's traffic.
 pub(super) fn send_labels(
     sender: &Sender,
-    outbox: &Outbox,
-    reported: &mut BTreeMap<String, String>,
+    labels: BTreeMap<String, String>,
+    sent: &mut BTreeMap<String, String>,
 ) -> Result<(), SessionError> {
-    let Some(labels) = outbox.labels().filter(|it| it != reported) else {
+    if labels == *sent {
         return Ok(());
-    };
-    *reported = labels;
+    }
+    sent.clone_from(&labels);
     let hello = v1::Hello {
-        description: Some((&crate::resources::describe(reported)).into()),
-        ..v1::Hello::default()
+        description: Some(v1::NodeDescription {
+            labels,
+            ..Default::default()
+        }),
+        ..Default::default()
     };
     send(sender, v1::worker_message::Message::Hello(hello))
 }
