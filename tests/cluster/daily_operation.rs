@@ -7,7 +7,7 @@ use std::process::{Command, Stdio};
 
 use serde_json::Value;
 use skep_harness::cluster::Cluster;
-use skep_harness::load::{Load, Stop};
+use skep_harness::load::Stop;
 
 use crate::SKEP;
 use crate::archive::shell_root;
@@ -65,7 +65,7 @@ fn a_rebalance_fills_a_returned_node_without_losing_a_request() {
     assert_eq!(nodes_of(&cluster, "web").len(), 1);
 
     let address = SocketAddr::from((cluster.lab.address("node-1").unwrap(), 8080));
-    let load = Load::new(vec![address], 25);
+    let load = cluster.load([address], 25);
     std::thread::scope(|scope| {
         let _stop = Stop(&load);
         scope.spawn(|| cluster.lab.in_network("outside", || load.run()).unwrap());

@@ -270,6 +270,7 @@ fn a_drain_waits_for_stop_first_replacements_to_run() {
         &cluster,
         &[
             "--mount=type=volume,src=files,dst=/files",
+            "--on-volume-loss=empty",
             "--restart-max-attempts=1",
         ],
     );

@@ -124,8 +124,12 @@ fn an_outdated_copy_is_set_aside(cluster: &Cluster, home: &str, other: &str) {
     );
     runs_on(cluster, other);
     assert_eq!(sh(cluster, "echo /rows/*"), "/rows/*\n");
-    let aside = "cat $(skep volume inspect --format {{.Mountpoint}} $(skep volume ls -q | grep rows.outdated-))/log";
-    assert_eq!(cluster.shell(other, aside), "second\n");
+    let names = cluster.typed(other, "volume ls -q");
+    let aside = names.lines().find(|it| it.starts_with("rows.outdated-"));
+    let format = "--format={{.Mountpoint}}";
+    let path = cluster.skep(other, &["volume", "inspect", format, aside.expect(&names)]);
+    let log = cluster.shell(other, &format!("cat {}/log", path.trim()));
+    assert_eq!(log, "second\n");
     cluster.typed("node-1", &format!("volume rm rows --node {home}"));
     cluster.until("the copy is gone", || !copies(cluster).contains(home));
 }

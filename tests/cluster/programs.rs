@@ -8,7 +8,7 @@ use std::path::Path;
 use serde_json::Value;
 use skep_cli::demo::client;
 use skep_harness::cluster::{Cluster, CommandOutput, node};
-use skep_harness::load::{Load, Stop};
+use skep_harness::load::Stop;
 use skep_harness::{packages, programs};
 
 use crate::SKEP;
@@ -121,7 +121,7 @@ fn update(cluster: &Cluster, version: u32, order: &str, parallelism: &str) {
 fn a_rolling_update_under_load_loses_no_request() {
     let cluster = Cluster::alone(SKEP, 3, 0);
     web(&cluster);
-    let load = Load::new(addresses(&cluster), REQUESTS_A_SECOND);
+    let load = cluster.load(addresses(&cluster), REQUESTS_A_SECOND);
     let counted = |page: &str| load.seen().answers.get(page).copied().unwrap_or_default();
     std::thread::scope(|scope| {
         let sending = scope.spawn(|| cluster.lab.in_network("outside", || load.run()));

@@ -5,7 +5,7 @@ use std::os::unix::fs::symlink;
 use std::path::Path;
 
 use skep_harness::cluster::{Cluster, CommandOutput, node};
-use skep_harness::load::{Load, Stop};
+use skep_harness::load::Stop;
 use skep_harness::programs;
 
 use crate::SKEP;
@@ -61,7 +61,7 @@ fn good_bad_and_competing_rollouts_exit_with_their_codes_and_lose_no_request() {
 
     let address = |number| cluster.lab.address(&node(number)).unwrap();
     let addresses = (1..=3).map(|number| SocketAddr::from((address(number), PORT)));
-    let load = Load::new(addresses.collect(), REQUESTS_A_SECOND);
+    let load = cluster.load(addresses, REQUESTS_A_SECOND);
     let counted = |page: &str| load.seen().answers.get(page).copied().unwrap_or_default();
     let still = |page: &str| {
         let seen = counted(page);

@@ -5,7 +5,7 @@ use std::net::SocketAddr;
 use std::sync::atomic::{AtomicBool, AtomicU32, Ordering};
 
 use skep_harness::cluster::{Cluster, node};
-use skep_harness::load::{Load, Stop};
+use skep_harness::load::Stop;
 
 use crate::SKEP;
 
@@ -79,7 +79,7 @@ fn root_rotation_survives_load_leader_loss_and_an_offline_node() {
     let token = cluster.skep("node-1", &["swarm", "join-token", "-q", "worker"]);
     let address = |number| cluster.lab.address(&node(number)).unwrap();
     let addresses = (1..=4).map(|number| SocketAddr::from((address(number), PORT)));
-    let load = Load::new(addresses.collect(), REQUESTS_A_SECOND);
+    let load = cluster.load(addresses, REQUESTS_A_SECOND);
     let leader = cluster.leader("node-1").expect("a leader");
     let on = node(if leader == "node-2" { 3 } else { 2 });
     let (stop, made) = (AtomicBool::new(false), AtomicU32::new(0));

@@ -1,7 +1,7 @@
 //! Nodes whose daemons hang, as on an unresponsive disk, while their kernels and containers keep running.
 
 use skep_harness::cluster::{Cluster, node};
-use skep_harness::load::{Load, Stop};
+use skep_harness::load::Stop;
 use skep_lab::DaemonStatus;
 
 use crate::SKEP;
@@ -17,7 +17,7 @@ const MIN_RESPONSES: u64 = 6 * REQUESTS_A_SECOND as u64;
 fn unnoticed(act: impl FnOnce(&Cluster, &dyn Fn(u64))) {
     let cluster = Cluster::alone(SKEP, 3, 0);
     web(&cluster);
-    let load = Load::new(addresses(&cluster), REQUESTS_A_SECOND);
+    let load = cluster.load(addresses(&cluster), REQUESTS_A_SECOND);
     let answers = || load.seen().answers.get(PAGE).copied().unwrap_or_default();
     let more = |count: u64| {
         let seen = answers();

@@ -1,5 +1,6 @@
 //! A real cluster for tests: daemons in a lab, driven by the command line as a user would.
 
+use std::net::SocketAddr;
 use std::os::unix::net::UnixStream;
 use std::path::Path;
 use std::process::Command;
@@ -16,6 +17,7 @@ use skep_proto::rollout::{Request, Until};
 pub use crate::compat::in_cluster::*;
 use crate::ended;
 pub use crate::ended::CommandOutput;
+use crate::load::Load;
 use crate::turn::MachineLock;
 
 /// Nothing in a test is waited for longer than this.
@@ -341,6 +343,16 @@ impl Cluster {
             let interval = (begin.elapsed() / 4).clamp(POLL_INTERVAL, MAX_POLL_INTERVAL);
             std::thread::park_timeout(interval);
         }
+    }
+
+    /// Returns a load from outside the cluster, once all of its addresses answer.
+    pub fn load(&self, to: impl IntoIterator<Item = SocketAddr>, rate: u32) -> Load {
+        let load = Load::new(to.into_iter().collect(), rate);
+        self.until("the port is published on every node", || {
+            let answered = self.lab.in_network("outside", || load.is_answered());
+            answered.expect("the outside network")
+        });
+        load
     }
 
     /// The end of every daemon's log.

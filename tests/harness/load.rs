@@ -63,6 +63,12 @@ impl Load {
         }
     }
 
+    /// Returns whether every address answers one request, which is not counted. A node publishes a port some time after
+    /// the tasks behind it are reported as running.
+    pub fn is_answered(&self) -> bool {
+        self.to.iter().all(|to| ask(*to).is_ok())
+    }
+
     /// Sends until [`Load::stop`], from the network that the caller is in, and waits for the last answer.
     pub fn run(&self) {
         let begin = *self.begun.get_or_init(Instant::now);

@@ -95,9 +95,8 @@ fn holds_all(state: &State) {
 
 fn holds_volume_move(state: &State) {
     let moves = &state.cluster().expect("a cluster").volume_moves;
-    let [moved] = &moves[..] else {
-        panic!("expected one move: {moves:?}");
-    };
+    assert_eq!(moves.len(), 1, "{moves:?}");
+    let moved = &moves[0];
     assert!(
         moved.has("rows") && moved.phase == MovePhase::Done,
         "{moved:?}"

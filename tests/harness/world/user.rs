@@ -392,10 +392,7 @@ pub fn entry(
             entry.operations.push(choose(state, choice).ok()?.into());
             return Some(entry);
         }
-        Command::Create(service) => {
-            let response = Answer::Service(service.id);
-            (Change::PutService(service.clone()), response)
-        }
+        Command::Create(service) => put(Service::clone(service)),
         Command::Scale(name, mode) => {
             let old = state.service_named(name)?;
             let mut spec = ServiceSpec::clone(&old.spec);
@@ -430,10 +427,8 @@ pub fn entry(
             edited(state, *id, |spec| spec.availability = *availability)?
         }
         Command::Network(id, name) => {
-            let spec = builders::network_spec(name);
-            let network = new_network(state, *id, spec, wall).ok()?;
-            let response = Answer::Network(*id);
-            (Change::PutNetwork(Arc::new(network)), response)
+            let network = new_network(state, *id, builders::network_spec(name), wall).ok()?;
+            (Change::PutNetwork(Arc::new(network)), Answer::Network(*id))
         }
         Command::RemoveNode(id) => {
             let found = state.node(*id);

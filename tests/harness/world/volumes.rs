@@ -88,10 +88,11 @@ pub(super) fn choice(rng: &mut Rng) -> Choice {
     message!(Choice {
         name: ["labelled", "own-2", DISPOSABLE][rng.index(3)].to_owned(),
         node: (!empty || rng.in_thousand(500)).then(|| NodeId::new(u128::from(1 + rng.below(4)))),
-        service: rng
-            .in_thousand(500)
-            .then(|| format!("s{}.1", rng.below(4)))
-            .unwrap_or_default(),
+        service: if rng.in_thousand(500) {
+            format!("s{}.1", rng.below(4))
+        } else {
+            String::new()
+        },
         empty,
     })
 }

@@ -23,7 +23,6 @@ pub(crate) struct Invocation {
 }
 
 #[derive(Debug)]
-#[expect(clippy::large_enum_variant, reason = "there is one for each process")]
 pub(crate) enum Action {
     Command(Command),
     Addition(Addition),
