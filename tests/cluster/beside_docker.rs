@@ -31,6 +31,35 @@ fn answers(cluster: &Cluster, node: &str, port: u16) -> bool {
         .unwrap()
 }
 
+fn the_firewall_is_reported_until_it_is_fixed(cluster: &Cluster, shell: &dyn Fn(&str) -> String) {
+    let is_reported = || {
+        cluster
+            .typed("node-1", "node ls")
+            .contains("Ready (firewall problem)")
+    };
+    cluster.until("the node reports the firewall", is_reported);
+    let scaled = cluster.attempt("node-1", &words("service update -d --label-add a=b web"));
+    assert!(
+        scaled.err.contains("node node-1: firewall problem"),
+        "{scaled:?}"
+    );
+
+    // A lab shares /etc with the machine. After the fix, remove its rules and run its unit as a boot would.
+    let fix = suggested_fix(cluster, "forwarding").unwrap();
+    let unit = "/etc/systemd/system/multi-user.target.wants/skep-forwarding.service";
+    shell(&format!(
+        "unshare -m sh -ec 'mount -t tmpfs none /etc; {fix}; {fix}; \
+         iptables -D DOCKER-USER -i skep+ -j ACCEPT; iptables -D DOCKER-USER -o skep+ -j ACCEPT; \
+         test $(iptables -S | grep -c skep) = 0; sed -n s/^ExecStart=-*//p {unit} | sh'"
+    ));
+    cluster.until("the report is cleared", || !is_reported());
+    let events = cluster.typed("node-1", "events --since 10m --until 0s -f type=node");
+    assert!(
+        events.contains("problem=firewall") && events.contains("problem.cleared=firewall"),
+        "{events}"
+    );
+}
+
 #[test]
 fn a_node_beside_docker_takes_other_ports_and_touches_none_of_its_rules() {
     let cluster = Cluster::bare(SKEP, 2);
@@ -84,32 +113,7 @@ fn a_node_beside_docker_takes_other_ports_and_touches_none_of_its_rules() {
     assert!(!answers(&cluster, "node-1", 8080), "Docker's policy drops");
     assert_eq!(rules(), before);
 
-    let is_reported = || {
-        cluster
-            .typed("node-1", "node ls")
-            .contains("Ready (firewall problem)")
-    };
-    cluster.until("the node reports the firewall", is_reported);
-    let scaled = cluster.attempt("node-1", &words("service update -d --label-add a=b web"));
-    assert!(
-        scaled.err.contains("node node-1: firewall problem"),
-        "{scaled:?}"
-    );
-
-    // A lab shares /etc with the machine. After the fix, remove its rules and run its unit as a boot would.
-    let fix = suggested_fix(&cluster, "forwarding").unwrap();
-    let unit = "/etc/systemd/system/multi-user.target.wants/skep-forwarding.service";
-    shell(&format!(
-        "unshare -m sh -ec 'mount -t tmpfs none /etc; {fix}; {fix}; \
-         iptables -D DOCKER-USER -i skep+ -j ACCEPT; iptables -D DOCKER-USER -o skep+ -j ACCEPT; \
-         test $(iptables -S | grep -c skep) = 0; sed -n s/^ExecStart=-*//p {unit} | sh'"
-    ));
-    cluster.until("the report is cleared", || !is_reported());
-    let events = cluster.typed("node-1", "events --since 10m --until 0s -f type=node");
-    assert!(
-        events.contains("problem=firewall") && events.contains("problem.cleared=firewall"),
-        "{events}"
-    );
+    the_firewall_is_reported_until_it_is_fixed(&cluster, &shell);
     assert_eq!(suggested_fix(&cluster, "forwarding"), None);
     cluster.until("its own port is open", || answers(&cluster, "node-1", 8080));
     let repaired = rules();

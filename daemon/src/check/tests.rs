@@ -214,7 +214,7 @@ fn ports_in_use_fail_the_check() {
     assert!(found[0].mend.as_ref().unwrap().contains("--control-port"));
     assert!(found[1].mend.as_ref().unwrap().contains("ss -lnup"));
 
-    let _lock = skep_daemon::lock::take(directory.path()).unwrap();
+    let _lock = crate::lock::take(directory.path()).unwrap();
     let found = machine::ports(directory.path(), control, path);
     assert!(found.iter().all(|it| it.state == State::Ok), "{found:?}");
 }

@@ -71,11 +71,11 @@ async fn update(client: &Client, args: &UpdateArgs) -> anyhow::Result<ExitCode> 
         args.restart.is_some() || *resources != ResourceChange::default(),
         "nothing to change; give an option such as --memory or --restart"
     );
-    let has_swappiness = resources.swappiness.is_some_and(|it| it >= 0);
+    let has_swappiness = resources.cgroup.swappiness.is_some_and(|it| it >= 0);
     ignored::warn(
         client,
         has_swappiness,
-        resources.oom_kill_disable == Some(true),
+        resources.cgroup.oom_kill_disable == Some(true),
     )
     .await;
     for_each(&args.containers, |reference| async move {

@@ -352,6 +352,7 @@ mod tests {
                 ..Default::default()
             },
             machine: v1::DescribeAnswer::default(),
+            warnings: Vec::new(),
             nodes: None,
         };
         let swarm = &fields(&about).expect("fields")["Swarm"];
@@ -380,6 +381,7 @@ mod tests {
                 }],
                 ..Default::default()
             },
+            warnings: Vec::new(),
             nodes: None,
         };
         let text = text(&fields(&about).expect("fields"));
