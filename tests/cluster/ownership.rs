@@ -127,7 +127,7 @@ fn an_outdated_copy_is_set_aside(cluster: &Cluster, home: &str, other: &str) {
     let names = cluster.typed(other, "volume ls -q");
     let aside = names.lines().find(|it| it.starts_with("rows.outdated-"));
     let format = "--format={{.Mountpoint}}";
-    let path = cluster.skep(other, &["volume", "inspect", format, aside.expect(&names)]);
+    let path = cluster.skep(other, &["volume", "inspect", format, aside.unwrap()]);
     let log = cluster.shell(other, &format!("cat {}/log", path.trim()));
     assert_eq!(log, "second\n");
     cluster.typed("node-1", &format!("volume rm rows --node {home}"));
