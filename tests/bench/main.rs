@@ -43,7 +43,7 @@ use anyhow::Context;
 use report::Line;
 
 /// What can be asked for; without a word, all of it but [`LONG`].
-const FIGURES: [&str; 26] = [
+const FIGURES: [&str; 27] = [
     "start",
     "rate",
     "memory",
@@ -51,6 +51,7 @@ const FIGURES: [&str; 26] = [
     "worker",
     "proposals",
     "plan",
+    "plan-volumes",
     "stack",
     "logs",
     "images",
@@ -108,6 +109,9 @@ fn run(words: &[String]) -> anyhow::Result<()> {
     let whole = runtime.block_on(async {
         if selected("plan") {
             lines.extend(plan::measure().context("plan")?);
+        }
+        if selected("plan-volumes") {
+            lines.extend(plan::measure_volumes().context("plan-volumes")?);
         }
         if selected("proposals") {
             lines.extend(proposals::measure().await.context("proposals")?);

@@ -6,11 +6,13 @@ use std::time::{Duration, Instant};
 use anyhow::ensure;
 use skep_harness::builders;
 use skep_manager::plan::{Ids, Liveness, SessionState, plan};
-use skep_manager::state::{Change, Entry, State};
+use skep_manager::raft::Replicated;
+use skep_manager::record::encode_log_entry;
+use skep_manager::state::{Change, Entry, LogEntry, State, VolumeOperation};
 use skep_proto::constraint::{Constraint, Key};
 use skep_proto::ids::NodeId;
 use skep_proto::node::Node;
-use skep_proto::spec::{ServiceSpec, TaskSpec};
+use skep_proto::spec::{Mount, MountSource, ServiceSpec, TaskSpec, VolumeUse};
 use skep_proto::task::{TaskState, TaskStatus};
 use skep_proto::time::{ClusterTime, WallTime};
 
@@ -25,6 +27,8 @@ const ONE: Duration = Duration::from_millis(5);
 const PASSES: u32 = 1000;
 /// What takes less than a second is planned so often.
 const REPEATS: u32 = 15;
+/// Repetitions of the plans that take seconds.
+const LARGE_REPEATS: u32 = 3;
 
 /// A state with its leader's memory, and what planning took.
 struct Cluster {
@@ -43,10 +47,7 @@ pub fn measure() -> anyhow::Result<Vec<Line>> {
         small.push(cluster.planned);
     }
     let mut large = Cluster::new(5_000);
-    let mut task = builders::task_spec();
-    task.constraints = vec![Constraint::equal(Key::Label("disk".into()), "ssd")];
-    task.spread = vec![Key::Label("zone".into())];
-    large.create("web", 100_000, task)?;
+    large.create("web", 100_000, constrained())?;
     let mut lines = vec![
         rate(
             "10,000 tasks on 1,000 nodes, made and placed",
@@ -63,8 +64,60 @@ pub fn measure() -> anyhow::Result<Vec<Line>> {
             "≥ 30,000/s",
         ),
     ];
-    lines.push(large.one_change()?);
+    let times = Times::new(large.one_change()?);
+    lines.push(Line {
+        what: "plan: one new service among 100,000 running tasks".to_owned(),
+        measured: times.shown(),
+        floor: "5.0 ms, what is to be reached".to_owned(),
+        ratio: times.median().as_secs_f64() / ONE.as_secs_f64(),
+        goal: "≤ 5 ms",
+    });
     Ok(lines)
+}
+
+/// Compares the same plans in two clusters that run 10,000 other tasks: each with a volume of its own, and without.
+pub fn measure_volumes() -> anyhow::Result<Vec<Line>> {
+    let mut times: [[Vec<Duration>; 2]; 4] = Default::default();
+    for round in 0..REPEATS {
+        for (side, has_volumes) in [true, false].into_iter().enumerate() {
+            let mut small = Cluster::with_databases(1_000, has_volumes)?;
+            times[3][side].push(small.planned);
+            small.run_all()?;
+            small.create("web", 10_000, builders::task_spec())?;
+            times[0][side].push(small.planned);
+            if round < LARGE_REPEATS {
+                let mut large = Cluster::with_databases(5_000, has_volumes)?;
+                large.run_all()?;
+                large.create("web", 100_000, constrained())?;
+                times[1][side].push(large.planned);
+                times[2][side].extend(large.one_change()?);
+            }
+        }
+    }
+    let rows = [
+        ("10,000 tasks beside 10,000 volumes", "≤ 1.1 ×"),
+        ("100,000 tasks beside 10,000 volumes", "≤ 1.1 ×"),
+        ("one service beside 10,000 volumes", "≤ 1.1 ×"),
+        ("10,000 tasks that each get a new volume", "none"),
+    ];
+    let lines = rows.into_iter().zip(times).map(|((what, goal), sides)| {
+        let [with, without] = sides.map(Times::new);
+        Line {
+            what: format!("plan: {what}"),
+            measured: with.shown(),
+            floor: format!("without volumes: {}", without.shown()),
+            ratio: with.median().as_secs_f64() / without.median().as_secs_f64(),
+            goal,
+        }
+    });
+    Ok(lines.collect())
+}
+
+fn constrained() -> TaskSpec {
+    let mut task = builders::task_spec();
+    task.constraints = vec![Constraint::equal(Key::Label("disk".into()), "ssd")];
+    task.spread = vec![Key::Label("zone".into())];
+    task
 }
 
 fn rate(what: &str, tasks: u32, took: Duration, peer: f64, goal: &'static str) -> Line {
@@ -102,6 +155,28 @@ impl Cluster {
         cluster
     }
 
+    /// Records volumes, and has placed a service of 10,000 tasks.
+    fn with_databases(nodes: u32, has_volumes: bool) -> anyhow::Result<Self> {
+        let mut cluster = Self::new(nodes);
+        let enable = LogEntry::new(Entry::default(), vec![VolumeOperation::Enable(None).into()]);
+        let index = cluster.state.applied() + 1;
+        cluster
+            .state
+            .apply_encoded(index, encode_log_entry(&enable).into())?;
+        ensure!(cluster.state.records_volumes(), "volumes are not recorded");
+        let mut task = builders::task_spec();
+        task.container.mounts.extend(has_volumes.then(|| Mount {
+            source: MountSource::Volume(VolumeUse {
+                name: Some("rows-{{.Task.Slot}}".to_owned()),
+                ..VolumeUse::default()
+            }),
+            target: "/data".into(),
+            read_only: false,
+        }));
+        cluster.create("db", 10_000, task)?;
+        Ok(cluster)
+    }
+
     fn apply(&mut self, changes: Vec<Change>) {
         let entry = Entry {
             changes,
@@ -132,10 +207,11 @@ impl Cluster {
         self.settle()?;
         self.planned = Duration::ZERO;
         let spec = builders::service_spec(name, replicas, task);
+        let before = self.state.tasks().count();
         self.put(spec);
         self.settle()?;
         let placed = self.state.tasks().filter(|task| task.node.is_some());
-        let placed = placed.count();
+        let placed = placed.count().saturating_sub(before);
         ensure!(
             placed >= replicas as usize,
             "{placed} of {replicas} are placed"
@@ -149,8 +225,8 @@ impl Cluster {
         self.apply(vec![Change::PutService(Arc::new(service))]);
     }
 
-    /// One service of one task more, among those that run.
-    fn one_change(&mut self) -> anyhow::Result<Line> {
+    /// Reports all tasks as running.
+    fn run_all(&mut self) -> anyhow::Result<()> {
         let status = TaskStatus::of(TaskState::Running, WallTime::default());
         let run = self.state.tasks().map(|task| Change::Observed {
             task: task.id,
@@ -158,20 +234,18 @@ impl Cluster {
         });
         let run: Vec<Change> = run.collect();
         self.apply(run);
-        self.settle()?;
+        self.settle()
+    }
+
+    /// One service of one task more, among those that run.
+    fn one_change(&mut self) -> anyhow::Result<Vec<Duration>> {
+        self.run_all()?;
         let mut times = Vec::new();
         for number in 0..REPEATS {
             let name = format!("one-{number}");
             self.create(&name, 1, builders::task_spec())?;
             times.push(self.planned);
         }
-        let times = Times::new(times);
-        Ok(Line {
-            what: "plan: one new service among 100,000 running tasks".to_owned(),
-            measured: times.shown(),
-            floor: "5.0 ms, what is to be reached".to_owned(),
-            ratio: times.median().as_secs_f64() / ONE.as_secs_f64(),
-            goal: "≤ 5 ms",
-        })
+        Ok(times)
     }
 }

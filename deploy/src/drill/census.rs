@@ -1,10 +1,12 @@
 //! What runs in a cluster at one moment, and how that differs from an earlier moment. Pure.
 
+mod volumes;
+
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
 
-use skep_proto::drill::{ALLOW_EMPTY_VOLUMES, DrillKind};
+use skep_proto::drill::DrillKind;
 use skep_proto::ids::{NodeId, ServiceId, TaskId};
 use skep_proto::node::{Availability, Node, NodeState};
 use skep_proto::service::Service;
@@ -12,8 +14,7 @@ use skep_proto::spec::{Mount, MountSource, ServiceSpec, VolumeUse};
 use skep_proto::task::{Slot, Task, TaskState};
 use skep_proto::time::WallTime;
 
-/// The time that a node may need to reach a manager again after a cut.
-const RECONNECT_TIME: Duration = Duration::from_secs(5);
+use volumes::UsedCopy;
 
 /// The fault of a planned drill.
 #[derive(Clone, Copy, Debug)]
@@ -33,6 +34,8 @@ pub struct PlannedFault {
 pub struct Census {
     nodes: BTreeMap<NodeId, Host>,
     pub(super) services: BTreeMap<ServiceId, Running>,
+    /// The recorded copies of volumes, by user (`db.1`).
+    copies: BTreeMap<String, Vec<UsedCopy>>,
 }
 
 #[derive(Clone, Debug)]
@@ -77,6 +80,7 @@ impl Census {
         let mut census = Self {
             nodes: hosts.collect(),
             services: services.collect(),
+            copies: BTreeMap::new(),
         };
         for task in tasks {
             let runs =
@@ -179,114 +183,4 @@ impl Census {
         });
         nodes.chain(services).collect()
     }
-
-    /// The tasks of `now` that replaced one of this census and have an empty volume in place of its data.
-    pub(super) fn emptied(&self, now: &Self) -> Vec<String> {
-        let mut found = Vec::new();
-        for (id, before) in &self.services {
-            let slots: BTreeMap<Slot, NodeId> = before.tasks.values().copied().collect();
-            let tasks = now.services.get(id).into_iter().flat_map(|it| &it.tasks);
-            for (_, (slot, to)) in tasks.filter(|(task, _)| !before.tasks.contains_key(task)) {
-                let (Some(from), Some(host)) = (slots.get(slot), now.nodes.get(to)) else {
-                    continue;
-                };
-                let name = &before.spec.name;
-                found.extend(self.left_behind(&before.spec, *from, *to).map(|volume| {
-                    format!(
-                        "{name}.{slot} came back on {} with {volume} empty; {}",
-                        host.name,
-                        allow(name)
-                    )
-                }));
-            }
-        }
-        found
-    }
-
-    /// Warnings for a plan: the tasks that a fault may bring back on an empty volume. `stateful_wait` is the cluster's
-    /// `stateful_lost_after`.
-    pub fn at_risk(&self, fault: PlannedFault, stateful_wait: Option<Duration>) -> Vec<String> {
-        let (kind, node, killed) = (fault.kind, fault.node, fault.task);
-        let active = self.nodes.get(&node).is_some_and(|it| it.active);
-        let mut found = Vec::new();
-        for service in self
-            .services
-            .values()
-            .filter(|_| kind != DrillKind::RestartDaemon)
-        {
-            let hit = |(task, (_, at)): &(&TaskId, &(Slot, NodeId))| {
-                *at == node && killed.is_none_or(|it| it == **task)
-            };
-            let Some((_, (slot, _))) = service.tasks.iter().find(hit) else {
-                continue;
-            };
-            let stateful = service.spec.task.is_stateful();
-            let wait = service
-                .spec
-                .lost_after
-                .or(stateful_wait.filter(|_| stateful));
-            let outlasts = wait >= Some(fault.lasts.saturating_add(RECONNECT_TIME));
-            // Only a node drill kills the containers behind the cut.
-            if outlasts && kind.cuts() && kind != DrillKind::Node && !service.spec.task.fenced {
-                continue;
-            }
-            let returns = stateful && active && (outlasts || !kind.cuts());
-            let stays = returns
-                || service.spec.mode.is_global()
-                || local_volumes(&service.spec).any(|(_, it)| it.sticky);
-            let places = self.nodes.keys().filter(|to| !stays || **to == node);
-            let volumes: BTreeSet<String> = places
-                .flat_map(|to| self.left_behind(&service.spec, node, *to))
-                .collect();
-            let name = &service.spec.name;
-            found.extend(volumes.iter().map(|volume| {
-                format!(
-                    "{name}.{slot} may come back with {volume} empty, which fails the drill; {}",
-                    allow(name)
-                )
-            }));
-        }
-        found
-    }
-
-    /// The volumes that are new for a task which is replaced on node `to`.
-    fn left_behind<'a>(
-        &'a self,
-        spec: &'a ServiceSpec,
-        from: NodeId,
-        to: NodeId,
-    ) -> impl Iterator<Item = String> + 'a {
-        let allowed = spec
-            .labels
-            .get(ALLOW_EMPTY_VOLUMES)
-            .is_some_and(|it| it == "true");
-        let has = move |name: &String| {
-            self.nodes
-                .get(&to)
-                .is_some_and(|it| it.volumes.contains(name))
-        };
-        local_volumes(spec)
-            .filter(move |_| !allowed)
-            .filter_map(move |(target, volume)| match &volume.name {
-                None => Some(format!("the anonymous volume at {target}")),
-                Some(name) => {
-                    let per_task = name.contains(".Task.ID") || name.contains(".Task.Name");
-                    (per_task || (from != to && !has(name))).then(|| format!("the volume {name}"))
-                }
-            })
-    }
-}
-
-/// The volumes whose data is on the node, with their targets.
-fn local_volumes(spec: &ServiceSpec) -> impl Iterator<Item = (&str, &VolumeUse)> {
-    spec.task.container.mounts.iter().filter_map(|mount| {
-        let MountSource::Volume(volume) = &mount.source else {
-            return None;
-        };
-        volume.is_local().then_some((mount.target.as_str(), volume))
-    })
-}
-
-fn allow(service: &str) -> String {
-    format!("to allow that: skep service update --label-add {ALLOW_EMPTY_VOLUMES}=true {service}")
 }

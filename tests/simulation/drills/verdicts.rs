@@ -6,8 +6,10 @@ use rand::rngs::StdRng;
 use rand::{RngExt, SeedableRng};
 use skep_deploy::drill::{Audit, Census, Findings, PlannedFault, RequestSample, Requests};
 use skep_proto::ids::{ServiceId, TaskId};
+use skep_proto::message;
 use skep_proto::node::Availability;
 use skep_proto::spec::{Mount, MountSource, VolumeUse};
+use skep_proto::wire::{WireId, v2};
 
 use super::*;
 
@@ -71,6 +73,8 @@ struct World {
     /// The nodes on which the volume holds the service's data.
     has_data: BTreeSet<NodeId>,
     crashes: u32,
+    /// The records of volumes that the managers list.
+    copies: Vec<v2::VolumeCopy>,
 }
 
 impl World {
@@ -104,6 +108,7 @@ impl World {
             containers: BTreeMap::new(),
             has_data: BTreeSet::new(),
             crashes: 0,
+            copies: Vec::new(),
         };
         world.step();
         world.has_data = world.of(WEB).map(|(_, node, _)| node).collect();
@@ -163,7 +168,9 @@ impl World {
         let nodes: Vec<_> = state.nodes().map(|it| (Node::clone(it), false)).collect();
         let services: Vec<_> = state.services().map(|it| Service::clone(it)).collect();
         let tasks: Vec<_> = state.tasks().map(|it| it.as_ref().clone()).collect();
-        Census::new(&nodes, &services, &tasks)
+        let mut census = Census::new(&nodes, &services, &tasks);
+        census.add_copies(&self.copies).unwrap();
+        census
     }
 
     /// Whether the plan for a fault of 20 s at the first task warns of an empty volume.
@@ -322,5 +329,46 @@ fn the_plan_warns_of_an_empty_volume_only_if_the_task_may_change_nodes() {
         }
         let case = (kind, cluster, service, paused);
         assert_eq!(world.warns(kind, cluster), warns, "{case:?}");
+    }
+}
+
+#[test]
+fn a_volume_of_the_same_name_on_another_node_is_not_the_data() {
+    use v2::{CopyStatus, VolumeLoss};
+    for (status, on_loss, moves, warns, passes) in [
+        (CopyStatus::Current, VolumeLoss::Empty, true, true, false),
+        (CopyStatus::Current, VolumeLoss::Wait, false, false, true),
+        (CopyStatus::Shared, VolumeLoss::Wait, true, false, true),
+    ] {
+        let mut world = World::new(Case {
+            replicas: 1,
+            monitor: 2000,
+            program: Program::Runs,
+            dependent: None,
+            volume: Some(false),
+            scaled: false,
+            moves,
+        });
+        for node in 1..=4 {
+            let list = |it: &mut Node| it.description.volumes = vec!["rows".into()];
+            world.bench.edit_node(node, list);
+        }
+        let (_, node, _) = world.of(WEB).next().unwrap();
+        let user = message!(v2::VolumeUser {
+            name: "web.1".to_owned(),
+            on_loss: on_loss.into(),
+        });
+        world.copies.push(message!(v2::VolumeCopy {
+            name: "rows".to_owned(),
+            node_id: node.to_bytes(),
+            status: status.into(),
+            users: vec![user],
+        }));
+        let case = (status, on_loss);
+        assert_eq!(world.warns(DrillKind::Node, None), warns, "{case:?}");
+        let reasons = world.drill().reasons;
+        assert_eq!(reasons.is_empty(), passes, "{case:?}: {reasons:?}");
+        let is_named = |it: &String| it.contains("another copy of the volume rows");
+        assert!(reasons.iter().all(is_named), "{reasons:?}");
     }
 }

@@ -54,10 +54,11 @@ pub async fn run(client: &Client, command: DrillCommand) -> anyhow::Result<ExitC
         fill,
         measure: measure.into(),
     };
-    let (report, ending) = match driver::run_drill(client, &host::terminal(), &wanted).await {
-        Ok(report) => report,
-        Err(error) => return Ok(report_error(&error)),
-    };
+    let (report, ending) =
+        match driver::run_drill(client, &host::terminal(client.connection()), &wanted).await {
+            Ok(report) => report,
+            Err(error) => return Ok(report_error(&error)),
+        };
     if let Some(file) = &page {
         write_report(file, &report)?;
     }
@@ -94,7 +95,7 @@ async fn plan(client: &Client, args: PlanArgs) -> anyhow::Result<ExitCode> {
         Ok(plan) => plan,
         Err(error) => return Ok(report_error(&error)),
     };
-    let warnings = driver::warnings(client, kind, args.lasts, &plan).await?;
+    let warnings = driver::plan_warnings(client.connection(), kind, args.lasts, &plan).await?;
     match args.output {
         ReportFormat::Json => output::line(&serde_json::to_string_pretty(&show::planned(
             &plan, &warnings,

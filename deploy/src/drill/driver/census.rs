@@ -8,10 +8,10 @@ use skep_proto::cluster::ClusterSpec;
 use skep_proto::drill::DrillKind;
 use skep_proto::ids::ServiceId;
 use skep_proto::task::Task;
-use skep_proto::wire::{self, v1};
+use skep_proto::wire::{self, v1, v2};
 use tonic::{Code, Response};
 
-use crate::client::{Client, with_retries};
+use crate::client::{Client, Connection, with_retries};
 use crate::clock::wall_time;
 use crate::drill::census::{Census, PlannedFault};
 use crate::query;
@@ -22,8 +22,13 @@ pub async fn now(client: &Client) -> anyhow::Result<Census> {
 }
 
 /// What has to run again after the drill of this plan.
-pub async fn before(client: &Client, plan: &v1::DrillPlan) -> anyhow::Result<Census> {
+pub async fn before(
+    client: &Client,
+    connection: Option<&Connection>,
+    plan: &v1::DrillPlan,
+) -> anyhow::Result<Census> {
     let (mut census, tasks) = with_tasks(client).await?;
+    add_copies(connection, &mut census).await?;
     add_image_volumes(client, &mut census, plan).await?;
     let touched = plan.services.iter().map(|it| wire::id(&it.id, "service"));
     let touched: BTreeSet<_> = touched.collect::<Result<_, _>>()?;
@@ -31,14 +36,35 @@ pub async fn before(client: &Client, plan: &v1::DrillPlan) -> anyhow::Result<Cen
 }
 
 /// What may fail the drill of this plan although it is not refused.
+pub async fn plan_warnings(
+    connection: &Connection,
+    kind: DrillKind,
+    lasts: Duration,
+    plan: &v1::DrillPlan,
+) -> anyhow::Result<Vec<String>> {
+    find_warnings(&connection.client, Some(connection), kind, lasts, plan).await
+}
+
+/// Like [`plan_warnings`], but compares volumes by name.
 pub async fn warnings(
     client: &Client,
     kind: DrillKind,
     lasts: Duration,
     plan: &v1::DrillPlan,
 ) -> anyhow::Result<Vec<String>> {
+    find_warnings(client, None, kind, lasts, plan).await
+}
+
+async fn find_warnings(
+    client: &Client,
+    connection: Option<&Connection>,
+    kind: DrillKind,
+    lasts: Duration,
+    plan: &v1::DrillPlan,
+) -> anyhow::Result<Vec<String>> {
     let task = plan.task.as_ref().map(|task| wire::id(task, "task"));
     let mut census = now(client).await?;
+    add_copies(connection, &mut census).await?;
     let unknown = add_image_volumes(client, &mut census, plan).await.err();
     let cluster = with_retries(|| {
         let mut control = client.control.clone();
@@ -54,6 +80,29 @@ pub async fn warnings(
     let mut warnings = census.at_risk(fault, spec.stateful_lost_after);
     warnings.extend(unknown.map(|error| format!("{error:#}")));
     Ok(warnings)
+}
+
+/// Adds the records of volumes, if the cluster keeps them.
+async fn add_copies(connection: Option<&Connection>, census: &mut Census) -> anyhow::Result<()> {
+    let Some(connection) = connection else {
+        return Ok(());
+    };
+    let response = with_retries(|| {
+        let mut volumes = connection.cluster_volumes.clone();
+        async move {
+            match volumes.list_copies(v2::ListCopiesRequest::default()).await {
+                // The cluster is below feature level 7.
+                Err(it) if matches!(it.code(), Code::Unimplemented | Code::FailedPrecondition) => {
+                    Ok(Response::new(<_>::default()))
+                }
+                response => response,
+            }
+        }
+    });
+    let response = response
+        .await
+        .context("cannot list the copies of volumes")?;
+    Ok(census.add_copies(&response.copies)?)
 }
 
 /// Adds the volumes that images declare, for the services that the drill touches.

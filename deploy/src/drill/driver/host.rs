@@ -6,6 +6,8 @@ use std::time::Duration;
 use futures_util::future::BoxFuture;
 use skep_proto::wire::v1;
 
+use crate::client::Connection;
+
 /// How a target is probed.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub enum ProbeKind {
@@ -45,6 +47,11 @@ pub trait DrillHost: Send + Sync {
 
     /// Reports why a step of a game day was not started.
     fn error(&self, error: &anyhow::Error);
+
+    /// Returns the connection over which the records of volumes are read. Without it, volumes are compared by name.
+    fn connection(&self) -> Option<&Connection> {
+        None
+    }
 
     /// Waits for the user's next request to stop, such as Ctrl-C.
     fn interrupted(&self) -> BoxFuture<'_, ()>;

@@ -134,7 +134,7 @@ async fn run(
         tokio::time::sleep(WARM_UP).await;
     }
     let audit = Audit::new(
-        census::before(client, &plan).await?,
+        census::before(client, host.connection(), &plan).await?,
         !measure.probe.is_empty(),
     );
     let watched = lease(wanted.lasts, measure.max_recovery);

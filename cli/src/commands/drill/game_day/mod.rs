@@ -28,8 +28,13 @@ pub async fn run(client: &Client, args: GameDayArgs) -> anyhow::Result<ExitCode>
     if let Some(file) = &args.report {
         writable(file)?;
     }
-    let (day, code) =
-        driver::run_game_day(client, &host::terminal(), script, args.keep_going).await;
+    let (day, code) = driver::run_game_day(
+        client,
+        &host::terminal(client.connection()),
+        script,
+        args.keep_going,
+    )
+    .await;
     if let Some(file) = &args.report {
         write_text(
             file,
@@ -62,7 +67,8 @@ async fn plan(client: &Client, script: &Script, form: ReportFormat) -> anyhow::R
             0 => Duration::ZERO,
             _ => step.pause,
         };
-        let warnings = driver::warnings(client, kind, step.wanted.lasts, &plan).await?;
+        let warnings =
+            driver::plan_warnings(client.connection(), kind, step.wanted.lasts, &plan).await?;
         match form {
             ReportFormat::Json => {
                 values.push(serde_json::to_value(show::planned(&plan, &warnings))?)

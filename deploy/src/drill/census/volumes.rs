@@ -1,0 +1,209 @@
+//! Finds the tasks that a drill separates from their data. Pure.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::time::Duration;
+
+use skep_proto::drill::{ALLOW_EMPTY_VOLUMES, DrillKind};
+use skep_proto::ids::{NodeId, TaskId};
+use skep_proto::spec::{MountSource, ServiceSpec, VolumeUse};
+use skep_proto::task::Slot;
+use skep_proto::wire::{self, WireError, v2};
+
+use super::{Census, PlannedFault};
+
+/// The time that a node may need to reach a manager again after a cut.
+const RECONNECT_TIME: Duration = Duration::from_secs(5);
+
+/// A copy of a volume that is current for a slot.
+#[derive(Clone, Debug)]
+pub(super) struct UsedCopy {
+    volume: String,
+    node: NodeId,
+    /// Its data is on a share, which other nodes reach too.
+    shared: bool,
+    /// The slot waits for this copy when its node is lost.
+    waits: bool,
+}
+
+impl Census {
+    /// Adds the managers' records of which copy each slot uses. Without them, volumes are compared by name.
+    ///
+    /// # Errors
+    /// Fails if a record has an invalid node ID.
+    pub fn add_copies(&mut self, copies: &[v2::VolumeCopy]) -> Result<(), WireError> {
+        for copy in copies {
+            for user in &copy.users {
+                let used = UsedCopy {
+                    volume: copy.name.clone(),
+                    node: wire::id(&copy.node_id, "node")?,
+                    shared: copy.status() == v2::CopyStatus::Shared,
+                    waits: user.on_loss() == v2::VolumeLoss::Wait,
+                };
+                self.copies.entry(user.name.clone()).or_default().push(used);
+            }
+        }
+        Ok(())
+    }
+
+    fn copies_of(&self, spec: &ServiceSpec, slot: Slot, node: NodeId) -> Vec<&UsedCopy> {
+        let all = self.copies.get(&format!("{}.{slot}", spec.name));
+        all.into_iter()
+            .flatten()
+            .filter(|it| it.node == node)
+            .collect()
+    }
+
+    /// The tasks of `now` that replaced one of this census and lack its data.
+    pub(in crate::drill) fn emptied(&self, now: &Self) -> Vec<String> {
+        let mut found = Vec::new();
+        for (id, before) in &self.services {
+            let slots: BTreeMap<Slot, NodeId> = before.tasks.values().copied().collect();
+            let tasks = now.services.get(id).into_iter().flat_map(|it| &it.tasks);
+            for (_, (slot, to)) in tasks.filter(|(task, _)| !before.tasks.contains_key(task)) {
+                let (Some(from), Some(host)) = (slots.get(slot), now.nodes.get(to)) else {
+                    continue;
+                };
+                let name = &before.spec.name;
+                let volumes = self.left_behind(&before.spec, *slot, (*from, *to), now);
+                found.extend(volumes.iter().map(|volume| {
+                    format!(
+                        "{name}.{slot} came back on {} with {volume}; {}",
+                        host.name,
+                        allow(name)
+                    )
+                }));
+            }
+        }
+        found
+    }
+
+    /// Warnings for a plan: the tasks that a fault may bring back on an empty volume. `stateful_wait` is the cluster's
+    /// `stateful_lost_after`.
+    pub fn at_risk(&self, fault: PlannedFault, stateful_wait: Option<Duration>) -> Vec<String> {
+        let (kind, node, killed) = (fault.kind, fault.node, fault.task);
+        let active = self.nodes.get(&node).is_some_and(|it| it.active);
+        let mut found = Vec::new();
+        for service in self
+            .services
+            .values()
+            .filter(|_| kind != DrillKind::RestartDaemon)
+        {
+            let hit = |(task, (_, at)): &(&TaskId, &(Slot, NodeId))| {
+                *at == node && killed.is_none_or(|it| it == **task)
+            };
+            let Some((_, (slot, _))) = service.tasks.iter().find(hit) else {
+                continue;
+            };
+            let stateful = service.spec.task.is_stateful();
+            let wait = service
+                .spec
+                .lost_after
+                .or(stateful_wait.filter(|_| stateful));
+            let outlasts = wait >= Some(fault.lasts.saturating_add(RECONNECT_TIME));
+            // Only a node drill kills the containers behind the cut.
+            if outlasts && kind.cuts() && kind != DrillKind::Node && !service.spec.task.fenced {
+                continue;
+            }
+            let returns = stateful && active && (outlasts || !kind.cuts());
+            let copies = self.copies_of(&service.spec, *slot, node);
+            let stays = returns
+                || copies.iter().any(|it| it.waits && !it.shared)
+                || service.spec.mode.is_global()
+                || local_volumes(&service.spec).any(|(_, it)| it.sticky);
+            let places = self.nodes.keys().filter(|to| !stays || **to == node);
+            let volumes: BTreeSet<String> = places
+                .flat_map(|to| self.left_behind(&service.spec, *slot, (node, *to), self))
+                .collect();
+            let name = &service.spec.name;
+            found.extend(volumes.iter().map(|volume| {
+                format!(
+                    "{name}.{slot} may come back with {volume}, which fails the drill; {}",
+                    allow(name)
+                )
+            }));
+        }
+        found
+    }
+
+    /// Describes each volume that lacks the data of a slot whose task moves between these nodes, by the time `now`.
+    fn left_behind(
+        &self,
+        spec: &ServiceSpec,
+        slot: Slot,
+        (from, to): (NodeId, NodeId),
+        now: &Self,
+    ) -> Vec<String> {
+        if spec
+            .labels
+            .get(ALLOW_EMPTY_VOLUMES)
+            .is_some_and(|it| it == "true")
+        {
+            return Vec::new();
+        }
+        let has = |name: &String| {
+            self.nodes
+                .get(&to)
+                .is_some_and(|it| it.volumes.contains(name))
+        };
+        let empty = |name: &String| format!("the volume {name} empty");
+        let copies = self.copies_of(spec, slot, from);
+        let by_name = local_volumes(spec).filter_map(|(target, volume)| {
+            let Some(name) = &volume.name else {
+                return Some(format!("the anonymous volume at {target} empty"));
+            };
+            let per_task = name.contains(".Task.ID") || name.contains(".Task.Name");
+            let is_recorded = !(copies.is_empty() || name.contains(".Node."));
+            (per_task || !is_recorded && from != to && !has(name)).then(|| empty(name))
+        });
+        let by_record = copies.iter().filter_map(|copy| {
+            let name = &copy.volume;
+            // The task may have gone to another node and back, where its outdated copy was then renamed.
+            if now.has_set_aside(self, to, name) {
+                return Some(empty(name));
+            }
+            if from == to || copy.shared && (has(name) || is_remote(spec, name)) {
+                None
+            } else if !has(name) {
+                Some(empty(name))
+            } else {
+                (!is_read_only(spec, name)).then(|| format!("another copy of the volume {name}"))
+            }
+        });
+        by_name.chain(by_record).collect()
+    }
+
+    /// Whether a node has renamed its copy of a volume since the census `before`.
+    fn has_set_aside(&self, before: &Self, node: NodeId, name: &str) -> bool {
+        let prefix = format!("{name}.outdated-");
+        let hosts = self.nodes.get(&node).zip(before.nodes.get(&node));
+        hosts.is_some_and(|(now, before)| {
+            let mut new = now.volumes.difference(&before.volumes);
+            new.any(|it| it.starts_with(&prefix))
+        })
+    }
+}
+
+fn is_read_only(spec: &ServiceSpec, name: &str) -> bool {
+    let mut mounts = spec.task.container.mounts.iter().filter(|it| it.read_only);
+    mounts
+        .any(|it| matches!(&it.source, MountSource::Volume(it) if it.name.as_deref() == Some(name)))
+}
+
+/// Whether the spec itself tells a node how to reach this shared volume, as the name of a plugin does.
+fn is_remote(spec: &ServiceSpec, name: &str) -> bool {
+    !local_volumes(spec).any(|(_, it)| it.name.as_deref() == Some(name))
+}
+
+/// The volumes whose data is on the node, with their targets.
+fn local_volumes(spec: &ServiceSpec) -> impl Iterator<Item = (&str, &VolumeUse)> {
+    spec.task.container.mounts.iter().filter_map(|mount| {
+        let MountSource::Volume(volume) = &mount.source else {
+            return None;
+        };
+        volume.is_local().then_some((mount.target.as_str(), volume))
+    })
+}
+
+fn allow(service: &str) -> String {
+    format!("to allow that: skep service update --label-add {ALLOW_EMPTY_VOLUMES}=true {service}")
+}
