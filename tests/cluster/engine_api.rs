@@ -140,6 +140,7 @@ fn the_docker_client_forms_and_runs_a_cluster() {
     node::images_and_volumes(&swarm);
     node::builds(&swarm);
     node::containers(&swarm);
+    objects::tools_see_what_docker_shows(&swarm);
     node::logs(&swarm);
     node::predefined_networks(&swarm);
     networks::overlays(&swarm);

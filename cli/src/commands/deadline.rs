@@ -3,12 +3,16 @@
 use std::sync::LazyLock;
 use std::time::{Duration, Instant};
 
+use skep_proto::channel::retrying_until;
+
 use super::grammar::Command;
 use super::service::args::{RolloutCommand, ServiceCommand};
 use super::watch::args::WaitArgs;
 
 /// A phase that watches the deadline itself gets this long to say what it was waiting for.
 const GRACE: Duration = Duration::from_secs(4);
+/// The wait for a leader ends earlier, so that a cluster without a quorum is reported as such and not as a timeout.
+const RETRY_GRACE: Duration = Duration::from_secs(1);
 /// The reason if the time ends in any other phase.
 pub(super) const UNCONFIRMED: &str =
     "the cluster has not confirmed the request, and may still carry it out";
@@ -26,8 +30,12 @@ pub(super) async fn limit<T>(
     deadline: Option<Instant>,
     work: impl Future<Output = T>,
 ) -> Option<T> {
-    match deadline.and_then(|it| it.checked_add(GRACE)) {
-        Some(at) => tokio::time::timeout_at(at.into(), work).await.ok(),
+    let after = |time| deadline?.checked_add(time);
+    match after(RETRY_GRACE).zip(after(GRACE)) {
+        Some((retries_end, end)) => {
+            let work = retrying_until(retries_end, work);
+            tokio::time::timeout_at(end.into(), work).await.ok()
+        }
         None => Some(work.await),
     }
 }

@@ -125,10 +125,21 @@ fn logins(call: &Call) -> Result<BTreeMap<String, v1::RegistryAuth>> {
 }
 
 fn options(call: &Call) -> Result<v1::BuildOptions> {
-    if call.param("version") == Some("2") {
+    // Version 2 is served as well if the context is the body. Its session then only offers logins, as the header does.
+    let is_buildkit = call.param("version") == Some("2");
+    if is_buildkit
+        && matches!(
+            call.param("remote"),
+            Some("client-session" | "upload-request")
+        )
+    {
         return Err(no_buildkit());
     }
-    let is_set = |name: &&str| call.flag(name) && !matches!(call.param(name), Some("null" | "[]"));
+    let is_set = |name: &&str| {
+        call.flag(name)
+            && !matches!(call.param(name), Some("null" | "[]"))
+            && !(is_buildkit && *name == "session")
+    };
     if let Some(name) = UNSUPPORTED.into_iter().find(is_set) {
         return Err(Error::invalid(format!(
             "{name} is not supported for builds"
@@ -161,6 +172,8 @@ fn options(call: &Call) -> Result<v1::BuildOptions> {
 /// Writes progress in the words that Docker's clients look for.
 struct Transcript {
     quiet: bool,
+    /// The client has asked for version 2, and looks for the image under BuildKit's key.
+    is_buildkit: bool,
     tags: BTreeSet<String>,
     /// The first command that failed.
     exited: Option<v1::BuildStepExited>,
@@ -182,7 +195,11 @@ impl Transcript {
         Ok(match event {
             Some(Event::Image(image)) => {
                 let id = wire::digest(&image.digest, "digest")?;
-                let mut out = line(&json!({ "aux": { "ID": id.to_string() } }));
+                let mut result = json!({ "aux": { "ID": id.to_string() } });
+                if self.is_buildkit {
+                    result["id"] = "moby.image.id".into();
+                }
+                let mut out = line(&result);
                 if self.quiet {
                     return Ok([out, stream(format!("{id}\n"))].concat());
                 }
@@ -226,11 +243,13 @@ impl Drop for Upload {
 /// Builds an image. The context is streamed to disk, so the limit on request bodies does not apply.
 pub async fn build(call: Call) -> Reply {
     let (options, quiet) = (options(&call), call.flag("q"));
+    let is_buildkit = call.param("version") == Some("2");
     let upload = Upload(Some(call.http.into_body()));
     let options = options?;
     let mut transcript = Transcript {
         exited: None,
         quiet,
+        is_buildkit,
         tags: options.tags.iter().map(|tag| familiar(tag)).collect(),
     };
     let first = v1::BuildInput {

@@ -147,6 +147,22 @@ fn shown_details(details: &v1::InspectContainerAnswer, access: Access) -> Result
         keep_only(&mut shown["Config"], &["Hostname", "Image", "Labels"]);
         keep_only(&mut shown["HostConfig"], &["NetworkMode", "PortBindings"]);
         keep_only(&mut shown["State"]["Health"], &["Status", "FailingStreak"]);
+        let state = [
+            "Status",
+            "Running",
+            "Paused",
+            "Restarting",
+            "OOMKilled",
+            "Dead",
+            "Pid",
+            "ExitCode",
+            "StartedAt",
+            "FinishedAt",
+            "Health",
+        ];
+        keep_only(&mut shown["State"], &state);
+        // An error can quote the command.
+        shown["State"]["Error"] = "".into();
         let kept = [
             "Id",
             "Name",

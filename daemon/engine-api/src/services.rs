@@ -316,7 +316,25 @@ async fn replace(call: &Call, service: &Service, json: Value) -> Result<Vec<Stri
         response => response,
     }?;
     notes.extend(response.warnings);
+    if spec == *service.spec {
+        retry_rollout(&call.backend, service).await?;
+    }
     Ok(notes)
+}
+
+/// Resumes a rollout that failures have paused: in Swarm, repeating the update is the way to try it again.
+async fn retry_rollout(backend: &Backend, service: &Service) -> Result<()> {
+    let update = service.unfinished();
+    if update.is_some_and(|it| it.state == UpdateState::Paused && !it.failed.is_empty()) {
+        let request = v1::ChangeRolloutRequest {
+            request: request_id(),
+            reference: service.id.to_string(),
+            action: v1::RolloutAction::Resume.into(),
+            ..Default::default()
+        };
+        backend.call(rpc::CHANGE_ROLLOUT, &request).await?;
+    }
+    Ok(())
 }
 
 pub async fn remove(call: Call) -> Reply {

@@ -19,6 +19,16 @@ use crate::{containers, images, swarm, volumes};
 pub const OLDEST: ApiVersion = ApiVersion(1, 24);
 pub const NEWEST: ApiVersion = ApiVersion(1, 55);
 
+const NETWORK_DRIVERS: [&str; 4] = ["bridge", "host", "null", "overlay"];
+const LOG_DRIVERS: [&str; 6] = [
+    "fluentd",
+    "gelf",
+    "journald",
+    "json-file",
+    "local",
+    "syslog",
+];
+
 /// How long a ping waits for the status, which is not available while the node joins or leaves.
 const STATUS_TIMEOUT: Duration = Duration::from_secs(1);
 /// How long `info` waits for a leader. It must also work in a cluster without one.
@@ -108,7 +118,7 @@ pub async fn info(call: Call) -> Reply {
         "Driver": "overlay",
         "DriverStatus": [],
         "DockerRootDir": machine.data_root,
-        "Plugins": { "Volume": drivers, "Network": ["overlay"], "Authorization": null, "Log": null },
+        "Plugins": { "Volume": drivers, "Network": NETWORK_DRIVERS, "Authorization": null, "Log": LOG_DRIVERS },
         "MemoryLimit": has("memory"),
         "CpuCfsQuota": has("cpu"),
         "CpuCfsPeriod": has("cpu"),

@@ -88,6 +88,18 @@ impl Encoder {
         })
     }
 
+    /// As in Swarm, a task that has ended is not desired to run, also if nothing replaces it.
+    fn desired(&self, task: &Task) -> TaskState {
+        let service = self.services.get(&task.service);
+        match task.status.state {
+            state if !state.ended() || task.desired > TaskState::Running => task.desired,
+            TaskState::Complete if service.is_some_and(|it| it.mode.is_job()) => {
+                TaskState::Complete
+            }
+            _ => TaskState::Shutdown,
+        }
+    }
+
     fn matches(&self, filters: &Filters, task: &Task, service_name: &str) -> bool {
         let service = || self.services.get(&task.service);
         let no_labels = BTreeMap::new();
@@ -95,7 +107,7 @@ impl Encoder {
             && filters.any("name", |it| {
                 format!("{service_name}.{}.{}", task.slot, task.id).starts_with(it)
             })
-            && filters.any("desired-state", |it| task.desired.to_string() == it)
+            && filters.any("desired-state", |it| self.desired(task).to_string() == it)
             && filters.labels("label", service().map_or(&no_labels, |it| &it.labels))
             && filters.exact("runtime", "container")
             && filters.any("_up-to-date", |_| {
@@ -120,9 +132,9 @@ impl Encoder {
             id,
             version,
             service,
-            desired,
             ..
         } = task;
+        let desired = self.desired(task);
         let created = timestamp(self.epoch_ms.saturating_add(task.created.millis()));
         let updated = timestamp(task.status.at.unix_millis()).to_string();
         write!(

@@ -16,6 +16,8 @@ pub(crate) const OPTIONAL: [&str; 4] = [
     "/TaskTemplate/ContainerSpec/StopGracePeriod",
 ];
 
+pub(crate) const IMAGE: &str = "/TaskTemplate/ContainerSpec/Image";
+
 /// Whether settings that were left at their defaults are shown.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum Defaults {
@@ -35,6 +37,24 @@ fn anchor<'a>(json: &'a Value, pointer: &str) -> &'a Value {
         keys.truncate(item + 1);
     }
     json.pointer(&keys.join("/")).unwrap_or(&Value::Null)
+}
+
+/// What the spec has in the place of an echo. An image that was written without a digest stays so when the manager pins
+/// it to one.
+fn applied(json: &Value, pointer: &str, written: &str) -> String {
+    match anchor(json, pointer) {
+        Value::String(image) if pointer == IMAGE && !written.contains('@') => {
+            Value::from(image.split('@').next()).to_string()
+        }
+        value => value.to_string(),
+    }
+}
+
+/// Whether a client has written the image of `spec` without a digest, so that new tasks follow its tag.
+pub(crate) fn follows_tag(spec: &ServiceSpec) -> bool {
+    spec.echoes.get(IMAGE).is_some_and(|it| {
+        !it.written.contains('@') && applied(&service_spec(spec), IMAGE, &it.written) == it.applied
+    })
 }
 
 /// The [`OPTIONAL`] settings that have their defaults.
@@ -78,11 +98,9 @@ pub(crate) fn record(spec: &mut ServiceSpec, written: Vec<(String, Value)>, expl
         (pointer.to_owned(), value)
     });
     let echoes = defaults.chain(written).map(|(pointer, value)| {
-        let echo = Echo {
-            written: value.to_string(),
-            applied: anchor(&json, &pointer).to_string(),
-        };
-        (pointer, echo)
+        let written = value.to_string();
+        let applied = applied(&json, &pointer, &written);
+        (pointer, Echo { written, applied })
     });
     spec.echoes = echoes.collect();
 }
@@ -90,23 +108,32 @@ pub(crate) fn record(spec: &mut ServiceSpec, written: Vec<(String, Value)>, expl
 /// Puts what a client wrote into `shown`, the JSON of `spec` without its empty fields.
 pub fn as_written(spec: &ServiceSpec, shown: &mut Value, mode: Defaults) {
     for pointer in defaults(spec).filter(|_| mode == Defaults::Omitted) {
-        let (parent, key) = pointer.rsplit_once('/').unwrap_or_default();
-        if let Some(Value::Object(fields)) = shown.pointer_mut(parent) {
-            fields.remove(key);
-        }
+        remove(shown, pointer);
     }
     if spec.echoes.is_empty() {
         return;
     }
     let json = service_spec(spec);
     for (pointer, echo) in &spec.echoes {
-        let applied = anchor(&json, pointer).to_string();
-        if applied == echo.applied
-            && let Ok(written) = serde_json::from_str(&echo.written)
-            && let Some(field) = field(shown, pointer)
-        {
-            *field = written;
+        if applied(&json, pointer, &echo.written) != echo.applied {
+            continue;
         }
+        match serde_json::from_str(&echo.written) {
+            Ok(Value::Null) => remove(shown, pointer),
+            Ok(written) => {
+                if let Some(field) = field(shown, pointer) {
+                    *field = written;
+                }
+            }
+            Err(_) => {}
+        }
+    }
+}
+
+fn remove(json: &mut Value, pointer: &str) {
+    let (parent, key) = pointer.rsplit_once('/').unwrap_or_default();
+    if let Some(Value::Object(fields)) = json.pointer_mut(parent) {
+        fields.remove(key);
     }
 }
 

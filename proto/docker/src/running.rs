@@ -79,9 +79,9 @@ fn add_standalone(shown: &mut Value, state: &v1::StandaloneState) -> anyhow::Res
     config["OpenStdin"] = options.open_stdin.into();
     config["StdinOnce"] = options.stdin_once.into();
     config["AttachStdin"] = options.stdin_once.into();
+    shown["HostConfig"]["NetworkMode"] = options.first_network().into();
     crate::written::show(&options.written, shown);
     let host = &mut shown["HostConfig"];
-    host["NetworkMode"] = options.first_network().into();
     host["PortBindings"] = bindings(&options.ports, &options.range_ends);
     host["UTSMode"] = if options.host_uts { "host" } else { "" }.into();
     host["DeviceCgroupRules"] = json!(texts(&options.device_rules));

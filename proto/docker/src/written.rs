@@ -37,9 +37,20 @@ pub(crate) fn record(body: &Value) -> BTreeMap<String, String> {
         .collect()
 }
 
+/// Keeps the mode of the creation, which stays in Docker when networks are connected and disconnected.
+pub(crate) fn record_network_mode(written: &mut BTreeMap<String, String>, mode: &str) {
+    // The name in `container:NAME` is shown as the ID that it refers to.
+    if !mode.contains(':') {
+        written.insert(
+            "/HostConfig/NetworkMode".to_owned(),
+            Value::from(mode).to_string(),
+        );
+    }
+}
+
 /// Puts them into the JSON of an inspection.
 pub(crate) fn show(written: &BTreeMap<String, String>, shown: &mut Value) {
-    for (object, key) in FIELDS {
+    for (object, key) in FIELDS.into_iter().chain([("HostConfig", "NetworkMode")]) {
         let text = written.get(&format!("/{object}/{key}"));
         if let Some(value) = text.and_then(|it| serde_json::from_str(it).ok()) {
             shown[object][key] = value;

@@ -67,11 +67,11 @@ pub enum ConnectError {
         reason: String,
     },
     /// No daemon listens on the socket.
-    #[error("cannot connect to the skep daemon at {}: {reason}; is it running? Start it with \"skep daemon\"", path.display())]
+    #[error("cannot connect to the skep daemon at {}: {reason}", path.display())]
     Daemon {
         /// The socket.
         path: PathBuf,
-        /// The system's error.
+        /// The system's error, and the next step.
         reason: String,
     },
 }
@@ -135,7 +135,16 @@ pub async fn connect_unix(path: &Path) -> Result<Channel, ConnectError> {
         async move { UnixStream::connect(path).await.map(TokioIo::new) }
     });
     let channel = endpoint().connect_with_connector(dial).await;
-    channel.map_err(|error| refused(innermost(&error)))
+    channel.map_err(|error| {
+        let causes = std::iter::successors(error.source(), |it| (*it).source());
+        let mut kinds = causes.filter_map(|it| Some(it.downcast_ref::<io::Error>()?.kind()));
+        let advice = if kinds.any(|it| it == io::ErrorKind::PermissionDenied) {
+            "run the command as root, for example with sudo"
+        } else {
+            "is it running? Start it with \"skep daemon\""
+        };
+        refused(format!("{}; {advice}", innermost(&error)))
+    })
 }
 
 /// Returns whether this machine has `address`. A dynamically assigned address may change after a reboot.

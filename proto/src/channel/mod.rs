@@ -34,7 +34,7 @@ pub use identity::{
 };
 pub use peer::{Peer, PeerError};
 pub use remote::{Managers, NoManager, RemoteChannel, connect_remote};
-pub use retry::{repeats, retry};
+pub use retry::{repeats, retry, retrying_until};
 pub use stamp::Stamp;
 pub use token::{JoinToken, TokenError, root_digest};
 pub(crate) use token::{read_base36, write_base36};

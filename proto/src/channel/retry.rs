@@ -10,6 +10,15 @@ const LEADER_TIMEOUT: Duration = Duration::from_secs(15);
 /// Between two attempts.
 const PAUSE: Duration = Duration::from_millis(50);
 
+tokio::task_local! {
+    static RETRIES_END: Instant;
+}
+
+/// Runs `work` so that no [`retry`] in it continues after `end`. It then fails with the last status.
+pub async fn retrying_until<T>(end: Instant, work: impl Future<Output = T>) -> T {
+    RETRIES_END.scope(end, work).await
+}
+
 /// Returns whether a retry may succeed: there is no leader right now, or the connection broke. Local transport errors
 /// have a source; errors from a manager do not.
 pub fn repeats(status: &Status) -> bool {
@@ -31,9 +40,13 @@ where
     Fut: Future<Output = Result<Response<T>, Status>>,
 {
     let start = Instant::now();
+    let is_over = || {
+        start.elapsed() >= LEADER_TIMEOUT
+            || RETRIES_END.try_with(|end| Instant::now() >= *end) == Ok(true)
+    };
     loop {
         match call().await {
-            Err(status) if repeats(&status) && start.elapsed() < LEADER_TIMEOUT => {
+            Err(status) if repeats(&status) && !is_over() => {
                 tokio::time::sleep(PAUSE).await;
             }
             response => return response.map(Response::into_inner),

@@ -52,7 +52,12 @@ pub fn builds(swarm: &Swarm) {
     swarm.refuses(&format!("echo FROM | ({build} -)"), "Dockerfile:1:");
     let failing = format!("printf 'FROM box:1\\nRUN [\"busybox\", \"false\"]' | ({build} -)");
     swarm.refuses(&failing, "exited with code 1");
-    let (status, body) = swarm.request("node-1", "", "POST /build?version=2", "");
+    let (status, body) = swarm.request(
+        "node-1",
+        "",
+        "POST /build?version=2&remote=client-session",
+        "",
+    );
     assert!(status == 501 && body.to_string().contains("DOCKER_BUILDKIT=0"));
     swarm.refuses("export DOCKER_BUILDKIT=1; docker build app", "BuildKit");
     swarm.run("docker rmi app:1");

@@ -194,3 +194,45 @@ pub fn stacks(swarm: &Swarm) {
         "ingress"
     );
 }
+
+/// What Ansible, Terraform, dockerode and cron schedulers rely on.
+pub fn tools_see_what_docker_shows(swarm: &Swarm) {
+    let body =
+        json!({ "name": "typo", "Image": "box:1", "Entrypoint": ["app --password=swordfish"] });
+    let created = swarm.request(
+        "node-1",
+        "",
+        "POST /containers/create?name=typo",
+        &body.to_string(),
+    );
+    assert_eq!(created.0, 201, "{created:?}");
+    swarm.run("docker network create own; docker network disconnect bridge typo; docker network connect own typo");
+    assert_eq!(
+        swarm.run("docker inspect -f '{{.HostConfig.NetworkMode}}' typo"),
+        "bridge"
+    );
+    swarm.refuses("docker start typo", "swordfish");
+    let (status, shown) = swarm.request("node-1", "--read-only", "GET /containers/typo/json", "");
+    assert!(
+        status == 200 && !shown.to_string().contains("swordfish"),
+        "{shown}"
+    );
+    swarm.run("docker rm typo; docker network rm own");
+
+    swarm.run("docker service create -d --name once --restart-condition none skep/hello exit 0");
+    swarm.until(
+        "docker service ps --format '{{.DesiredState}}' once",
+        "Shutdown",
+    );
+    swarm.run(
+        "docker service update -d --restart-condition any --restart-delay 1h --args 'exit 1' once",
+    );
+    let state = "docker service inspect -f '{{.UpdateStatus.State}}' once";
+    swarm.until(state, "paused");
+    let tasks = swarm.run("docker service ps -q once");
+    swarm.run("docker service update -d --args 'exit 1' once");
+    swarm.cluster.until("the repeated update tries again", || {
+        swarm.run("docker service ps -q once") != tasks
+    });
+    swarm.run("docker service rm once");
+}

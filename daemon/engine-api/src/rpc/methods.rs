@@ -56,6 +56,7 @@ methods! {
     PRUNE_BUILDS = Builds.Prune(PruneBuildsRequest) -> PruneBuildsAnswer;
     CREATE_SERVICE = Control.CreateService(CreateServiceRequest) -> CreateServiceAnswer;
     UPDATE_SERVICE = Control.UpdateService(UpdateServiceRequest) -> UpdateServiceAnswer;
+    CHANGE_ROLLOUT = Control.ChangeRollout(ChangeRolloutRequest) -> UpdateServiceAnswer;
     ROLLBACK_SERVICE = Control.RollbackService(RollbackServiceRequest) -> UpdateServiceAnswer;
     REMOVE_SERVICE = Control.RemoveService(RemoveServiceRequest) -> RemoveServiceAnswer;
     LIST_SERVICES = Control.ListServices(ListServicesRequest) -> ListServicesAnswer;

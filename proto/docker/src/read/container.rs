@@ -3,13 +3,13 @@
 use std::str::FromStr;
 
 use anyhow::{Context, Result, bail};
-use serde_json::json;
+use serde_json::{Value, json};
 use skep_proto::file::FileKind;
 use skep_proto::ids::IdError;
 use skep_proto::image::{ImageRef, familiar};
 use skep_proto::spec::{
-    ContainerSpec, Device, FileUse, HealthCheck, HealthTest, Privileges, STOP_GRACE, Seccomp,
-    Ulimit,
+    ContainerSpec, Device, FileUse, HealthCheck, HealthTest, MountSource, Privileges, STOP_GRACE,
+    Seccomp, Ulimit,
 };
 use skep_proto::{unit, validate};
 
@@ -23,7 +23,13 @@ pub(super) fn read(
     spec: &mut ContainerSpec,
 ) -> Result<()> {
     let name = fields.text("Image");
-    spec.image = image(&name.context("ContainerSpec.Image: an image name is required")?)?;
+    let name = name.context("ContainerSpec.Image: an image name is required")?;
+    spec.image = image(&name)?;
+    if spec.image.digest.is_none() || crate::container::image(&spec.image) != name {
+        reader
+            .written
+            .push((fields.pointer_to("Image"), name.into()));
+    }
     spec.labels = fields.table("Labels");
     spec.entrypoint = fields.texts("Command");
     spec.args = fields.texts("Args");
@@ -34,24 +40,12 @@ pub(super) fn read(
     spec.groups = fields.texts("Groups");
     spec.tty = fields.flag("TTY");
     spec.read_only = fields.flag("ReadOnly");
-    let signal = fields.text("StopSignal").map(|it| unit::signal(&it));
-    spec.stop_signal = signal
-        .transpose()
-        .map_err(anyhow::Error::msg)
-        .context("StopSignal")?;
+    spec.stop_signal = stop_signal(reader, &mut fields)?;
     spec.stop_grace = reader
         .duration(&mut fields, "StopGracePeriod")?
         .unwrap_or(STOP_GRACE);
     spec.health = health(reader, fields.below("Healthcheck"), spec.health.as_ref())?;
-    let mounts = fields.items("Mounts").into_iter();
-    let mounts = mounts.map(|it| mount::read(reader, it, &spec.mounts));
-    let mounts: Vec<_> = mounts.collect::<Result<_>>()?;
-    // `docker service update` sorts them, which must replace no task.
-    let reordered =
-        mounts.len() == spec.mounts.len() && spec.mounts.iter().all(|it| mounts.contains(it));
-    if !reordered {
-        spec.mounts = mounts;
-    }
+    mounts(reader, &mut fields, spec)?;
     spec.secrets = files(FileKind::Secret, fields.items("Secrets"), &spec.secrets)?;
     spec.configs = files(FileKind::Config, fields.items("Configs"), &spec.configs)?;
     resolver(reader, &mut fields, spec)?;
@@ -75,6 +69,54 @@ pub(super) fn read(
     super::isolation::namespaces(&mut fields, &mut spec.namespaces)?;
     choice(&mut fields, "Isolation", &[("default", ())])?;
     reader.finish("ContainerSpec", fields)
+}
+
+fn stop_signal(reader: &mut Reader, fields: &mut DockerFields) -> Result<Option<i32>> {
+    let Some(text) = fields.text("StopSignal") else {
+        return Ok(None);
+    };
+    let number = unit::signal(&text)
+        .map_err(anyhow::Error::msg)
+        .context("StopSignal")?;
+    if crate::container::signal(number) != text {
+        reader
+            .written
+            .push((fields.pointer_to("StopSignal"), text.into()));
+    }
+    Ok(Some(number))
+}
+
+fn mounts(reader: &mut Reader, fields: &mut DockerFields, spec: &mut ContainerSpec) -> Result<()> {
+    let (mut mounts, mut plain) = (Vec::new(), Vec::new());
+    for item in fields.items("Mounts") {
+        let has_options = item.has("BindOptions");
+        let mount = mount::read(reader, item, &spec.mounts)?;
+        if !has_options
+            && matches!(
+                mount.source,
+                MountSource::Bind {
+                    recursive: true,
+                    ..
+                }
+            )
+        {
+            plain.push(mount.target.clone());
+        }
+        mounts.push(mount);
+    }
+    // `docker service update` sorts them, which must replace no task.
+    let reordered =
+        mounts.len() == spec.mounts.len() && spec.mounts.iter().all(|it| mounts.contains(it));
+    if !reordered {
+        spec.mounts = mounts;
+    }
+    for (at, mount) in spec.mounts.iter().enumerate() {
+        if plain.contains(&mount.target) {
+            let pointer = fields.pointer_to(&format!("Mounts/{at}/BindOptions"));
+            reader.written.push((pointer, Value::Null));
+        }
+    }
+    Ok(())
 }
 
 fn image(text: &str) -> Result<ImageRef> {

@@ -100,9 +100,19 @@ pub(super) fn read(
     mut fields: DockerFields,
     task: &mut TaskSpec,
 ) -> Result<()> {
-    let constraints = fields.texts("Constraints");
-    let constraints = constraints.iter().map(|it| parse("Constraints", it));
+    let texts = fields.texts("Constraints");
+    let constraints = texts.iter().map(|it| parse("Constraints", it));
     task.constraints = constraints.collect::<Result<_>>()?;
+    if task
+        .constraints
+        .iter()
+        .zip(&texts)
+        .any(|(it, text)| it.to_string() != *text)
+    {
+        reader
+            .written
+            .push((fields.pointer_to("Constraints"), texts.into()));
+    }
     if reader.decides(&fields, "Preferences", 27) {
         task.spread = spread(reader, &mut fields)?;
     }

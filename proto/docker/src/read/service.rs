@@ -38,7 +38,14 @@ pub fn service(
         let mut written = service_spec(current);
         omit_empty(&mut written);
         let again = read(&mut Reader::new(reader.version), written, source);
-        if again.is_ok_and(|again| again.task == spec.task) {
+        let is_same = |mut again: ServiceSpec| {
+            // The manager's digest stays until the client changes the tasks in some other way.
+            if spec.task.container.image.digest.is_none() && echo::follows_tag(current) {
+                again.task.container.image.digest = None;
+            }
+            again.task == spec.task
+        };
+        if again.is_ok_and(is_same) {
             spec.task = current.task.clone();
         }
     }
@@ -46,8 +53,11 @@ pub fn service(
     // Spelling out a default is no change: clients write back what they have read with `insertDefaults`.
     let essential = |spec: &ServiceSpec| {
         let mut spec = spec.clone();
-        spec.echoes
-            .retain(|pointer, it| !echo::is_default(pointer, it));
+        let is_unpinned = spec.task.container.image.digest.is_none();
+        spec.echoes.retain(|pointer, it| {
+            let is_plain_tag = pointer == echo::IMAGE && is_unpinned && it.written == it.applied;
+            !(is_plain_tag || echo::is_default(pointer, it))
+        });
         spec
     };
     let same = source

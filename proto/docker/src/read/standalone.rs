@@ -65,6 +65,8 @@ pub fn standalone(reader: &mut Reader, mut json: Value) -> Result<StandaloneSpec
     options
         .set_networks(networks(&mut fields, &mut host, endpoints)?)
         .map_err(Error::msg)?;
+    let mode = options.first_network();
+    crate::written::record_network_mode(&mut options.written, &mode);
     for text in exposed.keys() {
         let ports = exposed_ports(text).map_err(Error::msg);
         options.exposed.extend(ports.context("ExposedPorts")?);
@@ -90,6 +92,8 @@ pub fn standalone(reader: &mut Reader, mut json: Value) -> Result<StandaloneSpec
     privileges(&mut host, &mut task.container.privileges)?;
     // The first three say what the client does next, and the others are for images or for the client itself.
     fields.forget(&["AttachStdin", "AttachStdout", "AttachStderr", "ArgsEscaped"]);
+    // The name is a query parameter, which some clients repeat here.
+    fields.forget(&["Name"]);
     host.forget(&["ContainerIDFile"]);
     finish_strictly("HostConfig", host)?;
     finish_strictly("", fields)?;

@@ -335,3 +335,36 @@ fn a_network_is_read_whole_or_refused() {
         assert!(network(json).unwrap_err().to_string().starts_with(key));
     }
 }
+
+#[test]
+fn spellings_are_kept_and_an_image_without_a_digest_follows_its_tag() {
+    let container = json!({
+        "Image": "app",
+        "StopSignal": "15",
+        "Mounts": [{ "Type": "bind", "Source": "/s", "Target": "/b" }],
+    });
+    let placement = json!({ "Constraints": ["node.role == manager"] });
+    let json = json!({ "TaskTemplate": { "ContainerSpec": container, "Placement": placement } });
+    let (mut spec, _) = read(json, None, NEWEST).unwrap();
+    // As the manager does for an image that was loaded into the cluster.
+    let digest = format!("sha256:{}", "1".repeat(64));
+    spec.task.container.image.digest = Some(digest.parse().unwrap());
+    let mut json = shown(&spec, Defaults::Omitted);
+    for key in ["Image", "StopSignal", "Mounts"] {
+        assert_eq!(json["TaskTemplate"]["ContainerSpec"][key], container[key]);
+    }
+    assert_eq!(json["TaskTemplate"]["Placement"], placement);
+    let again = |json: &Value| read(json.clone(), Some(&spec), NEWEST).unwrap().0;
+    assert_eq!(again(&json), spec);
+    json["Mode"]["Replicated"]["Replicas"] = 5.into();
+    assert_eq!(again(&json).task, spec.task);
+    let mut pinned = json.clone();
+    pinned["TaskTemplate"]["ContainerSpec"]["Image"] = format!("app@{digest}").into();
+    let image = |json: &Value| json["TaskTemplate"]["ContainerSpec"]["Image"].clone();
+    assert_eq!(
+        image(&shown(&again(&pinned), Defaults::Omitted)),
+        image(&pinned)
+    );
+    json["TaskTemplate"]["ForceUpdate"] = 1.into();
+    assert_eq!(again(&json).task.container.image.digest, None);
+}
