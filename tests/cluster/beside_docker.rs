@@ -85,7 +85,8 @@ fn a_node_beside_docker_takes_other_ports_and_touches_none_of_its_rules() {
     let taken = cluster.attempt("node-1", &["swarm", "init"]);
     assert!(taken.code != 0 && taken.err.contains("-port"), "{taken:?}");
 
-    let rules = || shell("iptables -S && iptables -t nat -S");
+    // Docker deletes and inserts its jumps again for each network, also after `swarm init` has returned.
+    let rules = || shell("iptables -S | grep -v '^-A FORWARD -j DOCKER-' && iptables -t nat -S");
     let before = rules();
     let made = cluster.attempt(
         "node-1",

@@ -174,7 +174,10 @@ fn volume_commands_refuse_with_a_reason() {
         assert!(output.err.contains(words), "{args:?}: {output:?}");
     };
     refused(&["volume", "rm", "none"], "there is no volume none");
-    refused(&["volume", "create", "-d", "ceph", "rows"], "local");
+    refused(
+        &["volume", "create", "-d", "ceph", "rows"],
+        "plugin ceph is not on this node",
+    );
     refused(
         &["volume", "create", "-o", "size=1g", "rows"],
         "type, device, o",

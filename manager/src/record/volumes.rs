@@ -65,6 +65,10 @@ struct StoredCopyReport {
     uses: Vec<StoredUse>,
     #[prost(bool, tag = "15")]
     plugin: bool,
+    #[prost(uint64, optional, tag = "16")]
+    outdated_at: Option<u64>,
+    #[prost(bytes, optional, tag = "17")]
+    former_node: Option<Vec<u8>>,
 }
 
 #[derive(Clone, PartialEq, Message)]
@@ -303,6 +307,8 @@ fn write_report(report: &CopyReport) -> StoredCopyReport {
         empty: report.empty,
         closed: report.closed,
         moved_in: report.moved_in,
+        outdated_at: report.outdated_at,
+        former_node: report.former_node.map(WireId::to_bytes),
         uses: uses.collect(),
     }
 }
@@ -321,6 +327,11 @@ fn read_report(from: StoredCopyReport) -> Result<CopyReport, WireError> {
         empty: from.empty,
         closed: from.closed,
         moved_in: from.moved_in,
+        outdated_at: from.outdated_at,
+        former_node: from
+            .former_node
+            .map(|it| id(&it, "former_node"))
+            .transpose()?,
     })
 }
 

@@ -3,6 +3,7 @@
 //! `apply` derives them from the placement and status of tasks, the volume lists of nodes and the phases of moves, so
 //! a record is never behind the task that uses it. They exist once [`VolumeOperation::Enable`] is committed.
 
+mod edit;
 mod nodes;
 mod operations;
 mod restore;
@@ -23,6 +24,7 @@ use skep_proto::task::{Slot, Task, TaskState};
 use skep_proto::time::{ClusterTime, WallTime};
 
 use super::State;
+use edit::VolumeEdit;
 pub use operations::{CopyReport, VolumeOperation};
 
 /// Bytes of a volume's name that start the name of a copy that is set aside. The rest of the 255 is for the suffix.
@@ -170,7 +172,13 @@ pub(super) struct VolumeTables {
 impl Volume {
     /// Returns a node's copy, unless tasks cannot use it.
     pub(crate) fn usable(&self, node: NodeId) -> Option<&VolumeCopy> {
-        self.copies.get(&node).filter(|it| !it.closed)
+        let copy = self.copies.get(&node);
+        copy.filter(|it| !(it.closed || self.is_superseded(node)))
+    }
+
+    /// Whether the users of a copy wrote to another one after the backup that the managers were restored from.
+    pub(crate) fn is_superseded(&self, node: NodeId) -> bool {
+        self.copies.get(&node).is_some_and(|it| it.outdated) && self.has_writer(node)
     }
 
     pub(crate) fn users_on(&self, node: NodeId) -> impl Iterator<Item = (&VolumeUser, &Binding)> {
@@ -346,6 +354,18 @@ impl State {
         known.map_or_else(|| node.to_string(), |it| it.description.hostname.clone())
     }
 
+    /// Returns what a command accepts for a node: its host name, or its ID if another node has that name too.
+    pub(crate) fn node_reference(&self, node: NodeId) -> String {
+        let host = self.host(node);
+        if self
+            .nodes()
+            .any(|it| it.id != node && it.description.hostname == host)
+        {
+            return node.to_string();
+        }
+        host
+    }
+
     pub(crate) fn load_volume_settings(&mut self, settings: VolumeSettings) {
         self.volumes.settings = Some(Arc::new(settings));
     }
@@ -384,94 +404,5 @@ impl State {
         for task in stop {
             self.shut_down(task);
         }
-    }
-}
-
-/// A record that is being changed.
-struct VolumeEdit<'a> {
-    state: &'a State,
-    name: &'a str,
-    volume: &'a mut Volume,
-    events: Vec<VolumeEvent>,
-    /// Tasks that are not on their current copy any more.
-    stop: Vec<TaskId>,
-}
-
-impl VolumeEdit<'_> {
-    fn event(&mut self, node: NodeId, status: &str, more: &[(&'static str, String)]) {
-        let mut attributes = vec![
-            ("node", self.state.host(node)),
-            ("status", status.to_owned()),
-        ];
-        attributes.extend_from_slice(more);
-        let name = self.name.to_owned();
-        self.events.push(VolumeEvent { name, attributes });
-    }
-
-    /// Forgets a copy that no task is going to create.
-    fn drop_if_unneeded(&mut self, node: NodeId) {
-        let volume = &mut *self.volume;
-        if volume
-            .copies
-            .get(&node)
-            .is_some_and(|it| it.presence == Presence::Expected)
-            && volume.users_on(node).next().is_none()
-            && volume.mounts_on(node).next().is_none()
-        {
-            volume.copies.remove(&node);
-        }
-    }
-
-    /// Makes a copy current for a user, and notes the data that it leaves behind.
-    fn bind(&mut self, user: &VolumeUser, mut new: Binding) {
-        let old = self.volume.users.get(user).copied();
-        let is_shared = |node| self.volume.copies.get(&node).is_some_and(|it| it.shared);
-        let left = old.filter(|it| it.node != new.node && !is_shared(it.node));
-        new.exclusive |= old.is_some_and(|it| it.exclusive);
-        new.previous = left.map(|it| it.node).or(old.and_then(|it| it.previous));
-        self.volume.users.insert(user.clone(), new);
-        if let Some(copy) = self.volume.copies.get_mut(&new.node) {
-            copy.outdated &= !new.writable;
-        }
-        let Some(left) = left else { return };
-        let more = [
-            ("user", user.to_string()),
-            ("from", self.state.host(left.node)),
-        ];
-        self.event(new.node, "current", &more);
-        if left.writable && new.exclusive {
-            // Jobs and removed services have no task that could take them along.
-            let follows = |user: &VolumeUser| {
-                let service = self.state.service_named(&user.service);
-                service.is_none_or(|it| it.spec.mode.is_job())
-            };
-            for (user, other) in &mut self.volume.users {
-                if other.node == left.node && follows(user) {
-                    (other.node, other.generation) = (new.node, new.generation);
-                }
-            }
-        }
-        if left.writable {
-            self.outdate(left.node);
-        }
-        self.drop_if_unneeded(left.node);
-    }
-
-    /// Marks a copy as outdated, unless it is current for a writer.
-    fn outdate(&mut self, node: NodeId) {
-        if !self.volume.has_writer(node)
-            && let Some(copy) = self.volume.copies.get_mut(&node)
-            && !(copy.outdated || copy.shared)
-        {
-            copy.outdated = true;
-            self.event(node, "outdated", &[]);
-        }
-    }
-
-    /// Stops the tasks of a user, except those on one node.
-    fn stop_tasks_of(&mut self, user: &VolumeUser, except: Option<NodeId>) {
-        let own = self.volume.mounts_of(user);
-        let elsewhere = own.filter(|(_, it)| Some(it.binding.node) != except);
-        self.stop.extend(elsewhere.map(|(task, _)| task));
     }
 }

@@ -111,3 +111,42 @@ fn a_move_takes_the_record_along_and_outlives_the_service() {
     lost.converge();
     assert!(lost.places() == [1] && lost.may_start());
 }
+
+#[test]
+fn a_copy_that_became_outdated_after_the_backup_is_not_used() {
+    let mut bench = database(3, 1, plain);
+    let backup = bench.state.applied();
+    restore(&mut bench);
+    reports(&mut bench, 1, |it| {
+        used_at(backup)(it);
+        it.outdated_at = Some(LOST_INDEX);
+    });
+    reports(&mut bench, 3, missing);
+    bench.operate(VolumeOperation::Resume);
+    bench.converge();
+    bench.waits_with("to use the outdated copy on node-1: skep volume use rows --node node-1");
+    let mut chosen = bench.clone();
+    chosen.choose(Some(1), "", false).unwrap();
+    assert!(chosen.places() == [1] && chosen.may_start());
+    reports(&mut bench, 2, used_at(LOST_INDEX - 1));
+    assert!(bench.places() == [2] && bench.may_start());
+}
+
+#[test]
+fn a_machine_that_joins_again_keeps_its_copy_and_a_clone_does_not() {
+    for (host, is_down, takes_over) in [
+        ("node-1", true, true),
+        ("node-2", true, false),
+        ("node-1", false, false),
+    ] {
+        let mut bench = database(3, 1, plain);
+        if is_down {
+            bench.lose(1);
+        }
+        bench.edit_node(2, |it| it.description.hostname = host.to_owned());
+        bench.lists(2, &["rows"]);
+        bench.inspects(2, |it| it.former_node = Some(NodeId::new(1)));
+        bench.converge();
+        assert_eq!(bench.places() == [2], takes_over, "{host} {is_down}");
+    }
+}

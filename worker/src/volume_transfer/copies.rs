@@ -36,8 +36,12 @@ impl NodeVolumes for TransferServer {
         request: Request<v2::InspectCopiesRequest>,
     ) -> RpcResult<BoxStream<v2::CopyDetails>> {
         self.admit_manager(&request)?;
-        let (volumes, names) = (self.0.volumes.clone(), request.into_inner().names);
+        let (volumes, request) = (self.0.volumes.clone(), request.into_inner());
         let details = blocking(move || {
+            for name in &request.outdated {
+                volumes.note_outdated(name, request.index);
+            }
+            let names = request.names;
             let with_uses = names.is_empty();
             let names = if with_uses { volumes.names()? } else { names };
             Ok(Vec::from_iter(
@@ -97,7 +101,7 @@ fn details(volumes: &Volumes, name: String, with_uses: bool) -> Option<v2::CopyD
     let uses = details
         .uses
         .into_iter()
-        .filter(|_| with_uses)
+        .filter(|_| with_uses || details.former_node.is_some())
         .map(|(it, running)| {
             message!(v2::LastUse {
                 service: it.service,
@@ -114,5 +118,7 @@ fn details(volumes: &Volumes, name: String, with_uses: bool) -> Option<v2::CopyD
         closed: details.closed,
         moved_in: details.moved_in,
         uses: uses.collect(),
+        outdated_at: details.outdated_at,
+        former_node: details.former_node.map(WireId::to_bytes),
     }))
 }

@@ -35,6 +35,9 @@ struct Uses {
     /// Log indexes mean nothing in another cluster, in which this machine is another node.
     node: String,
     uses: Vec<LastUse>,
+    /// The log index at which managers said that the copy is outdated.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    outdated_at: Option<u64>,
 }
 
 /// The last task of a slot that started on a volume.
@@ -59,19 +62,28 @@ pub(crate) struct CopyDetails {
     pub(crate) moved_in: bool,
     /// Each with its task, if that has not stopped.
     pub(crate) uses: Vec<(LastUse, Option<TaskId>)>,
+    /// The log index at which it was outdated, unless a slot has started on it since.
+    pub(crate) outdated_at: Option<u64>,
+    /// The node that noted the uses, if this machine is another one now.
+    pub(crate) former_node: Option<NodeId>,
 }
 
 impl VolumeDir {
     /// A damaged file only means that this node cannot correct restored managers.
-    fn uses(&self, node: NodeId) -> Vec<LastUse> {
+    fn stored_uses(&self) -> Uses {
         let stored = fs::read(self.root.join(FILE)).ok();
-        let stored: Uses = stored
+        stored
             .and_then(|it| serde_json::from_slice(&it).ok())
-            .unwrap_or_default();
-        if stored.node == node.to_string() {
-            stored.uses
-        } else {
-            Vec::new()
+            .unwrap_or_default()
+    }
+
+    /// Returns what was noted as this node, to add to it.
+    fn uses(&self, node: NodeId) -> Uses {
+        let node = node.to_string();
+        let stored = Some(self.stored_uses()).filter(|it| it.node == node);
+        Uses {
+            node,
+            ..stored.unwrap_or_default()
         }
     }
 
@@ -118,7 +130,8 @@ impl Volumes {
         else {
             return;
         };
-        let mut uses = dir.uses(node);
+        let mut stored = dir.uses(node);
+        let uses = &mut stored.uses;
         uses.retain(|it| (&it.service, it.slot) != (service, slot));
         uses.drain(..uses.len().saturating_sub(MAX_USES - 1));
         uses.push(LastUse {
@@ -127,9 +140,27 @@ impl Volumes {
             index: assignment.generation.index,
             task: task.to_string(),
         });
-        let node = node.to_string();
-        if let Err(error) = dir.write_json(FILE, &Uses { node, uses }) {
+        if let Err(error) = dir.write_json(FILE, &stored) {
             tracing::warn!(volume = dir.name, %error, "cannot note the use of a volume");
+        }
+    }
+
+    /// Notes that a copy is outdated at a log index, for managers that are restored from an earlier backup. A failure
+    /// only loses that protection. Blocks.
+    pub(crate) fn note_outdated(&self, name: &str, index: u64) {
+        let Some((node, _)) = self.membership() else {
+            return;
+        };
+        let noted = self.locked(name, |dir| {
+            let outdated_at = Some(index);
+            let uses = Uses {
+                outdated_at,
+                ..dir.uses(node)
+            };
+            dir.write_json(FILE, &uses)
+        });
+        if let Err(error) = noted {
+            tracing::warn!(volume = name, %error, "cannot note that a copy is outdated");
         }
     }
 
@@ -142,11 +173,13 @@ impl Volumes {
             record => record.ok().and_then(|it| it.plugin),
         };
         let stage = dir.marker().ok().flatten().map(|it| it.stage);
-        let uses = self
-            .membership()
-            .map(|(node, _)| dir.uses(node))
-            .unwrap_or_default();
-        let uses = uses.into_iter().map(|it| {
+        let node = self.membership().map(|it| it.0);
+        let stored = node.map(|_| dir.stored_uses()).unwrap_or_default();
+        let former_node = stored.node.parse().ok().filter(|it| Some(*it) != node);
+        let outdated_at = stored
+            .outdated_at
+            .filter(|at| stored.uses.iter().all(|it| it.index < *at));
+        let uses = stored.uses.into_iter().map(|it| {
             let runs = dir.is_used_by(&it.task) && !self.stopped().contains(&it.task);
             let task = it.task.parse().ok().filter(|_| runs);
             (it, task)
@@ -162,6 +195,8 @@ impl Volumes {
             closed: matches!(stage, Some(Stage::Sealed | Stage::Retired)),
             moved_in: stage == Some(Stage::Installed),
             uses: uses.collect(),
+            outdated_at,
+            former_node,
         })
     }
 

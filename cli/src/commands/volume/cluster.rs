@@ -189,7 +189,7 @@ pub(in crate::commands) async fn drain_warnings(client: &Client, node: &str) -> 
             VolumeLoss::Empty => "starts on another node without that data",
             _ => "waits until the node is active again",
         };
-        format!("Warning: volume {volume} stays on {node}, and {user} {effect}. To take it along: skep node drain --move-volumes {node}")
+        format!("Warning: volume {volume} stays on {node}, and any task of {user} {effect}. To take it along: skep node drain --move-volumes {node}")
     });
     warnings.collect()
 }

@@ -100,7 +100,7 @@ async fn finish(client: &Client, id: u64) -> anyhow::Result<()> {
         status.task_error
     );
     output::notice(&format!(
-        "Moved {names} to {to}. Remove the old copy on {from} with: skep volume rm {names}"
+        "Moved {names} to {to}. Remove the old copy on {from} with: skep volume rm {names} --node {from}"
     ));
     Ok(())
 }

@@ -136,9 +136,7 @@ impl Control {
         names: Option<&Vec<String>>,
     ) -> Result<(), Status> {
         let asked = self.store.now();
-        let message = message!(v2::InspectCopiesRequest {
-            names: names.cloned().unwrap_or_default()
-        });
+        let message = inspect_request(&self.store.stale(), node, names);
         let details = in_time(async {
             let mut stream = self
                 .node_volumes(node)
@@ -224,6 +222,26 @@ fn cluster_step(state: &State, leading_since: Instant) -> Option<VolumeOperation
     is_due.then_some(VolumeOperation::Resume)
 }
 
+fn inspect_request(
+    state: &State,
+    node: NodeId,
+    names: Option<&Vec<String>>,
+) -> v2::InspectCopiesRequest {
+    let names = names.cloned().unwrap_or_default();
+    let outdated = names.iter().filter(|name| {
+        state.volume(name).is_some_and(|volume| {
+            let copy = volume.copies.get(&node);
+            copy.is_some_and(|it| it.outdated && !it.closed) && volume.is_idle(state, node)
+        })
+    });
+    let outdated = outdated.cloned().collect();
+    message!(v2::InspectCopiesRequest {
+        names,
+        outdated,
+        index: state.applied(),
+    })
+}
+
 fn report(details: v2::CopyDetails) -> CopyReport {
     let uses = details.uses.iter().map(|it| {
         (
@@ -240,6 +258,10 @@ fn report(details: v2::CopyDetails) -> CopyReport {
         empty: details.empty,
         closed: details.closed,
         moved_in: details.moved_in,
+        outdated_at: details.outdated_at,
+        former_node: details
+            .former_node
+            .and_then(|it| wire::id(&it, "former_node").ok()),
     }
 }
 

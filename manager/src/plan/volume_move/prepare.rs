@@ -156,7 +156,9 @@ pub fn prepare(
     };
     if let Some(name) = volumes.iter().find(is_of_plugin) {
         return Err(format!(
-            "volume {name} belongs to a plugin with the local scope, and skep cannot move it"
+            "volume {name} belongs to a plugin with the local scope, and skep cannot move it. If all nodes reach its \
+             data, start their daemons with --label skep.volume-driver.PLUGIN=global; to start without the data: \
+             skep volume use {name} --empty --node NODE"
         ));
     }
     let active = || all(state).iter().filter(|it| it.phase.is_active());

@@ -111,7 +111,8 @@ pub(in crate::plan) fn unfit(state: &State, task: &Task, node: &Node) -> Option<
         };
         let chosen =
             is_pinned(subject.spec) && own.is_none_or(|it| it.service != subject.service.id);
-        let is_own = own.is_some_and(|it| it.node == node.id) || subject.parent().is_some();
+        let is_own = own.is_some_and(|it| it.node == node.id) && !record.is_superseded(node.id)
+            || subject.parent().is_some();
         // An outdated copy is set aside first, which is impossible while others use it, and for a plugin.
         let blocked = copy.outdated
             && !(chosen || is_own)
@@ -222,15 +223,22 @@ impl Subject<'_> {
         } else {
             "volume"
         };
+        let copy = self
+            .state
+            .volume(volume)
+            .and_then(|it| it.copies.get(&node.id));
+        let is_movable = !copy.is_some_and(|it| it.plugin);
         let (cause, advice) = match unfit {
             Unfit::NotUp if node.status.state == NodeState::Down => {
                 ("it is down".to_owned(), self.alternatives(volume, node.id))
             }
             Unfit::NotActive if node.spec.availability != Availability::Pause => (
                 "it is drained".to_owned(),
-                vec![format!(
-                    "to move the volume: skep node drain --move-volumes {host}"
-                )],
+                vec![if is_movable {
+                    format!("to move the volume: skep node drain --move-volumes {host}")
+                } else {
+                    format!("to end the drain: skep node update --availability active {host}")
+                }],
             ),
             Unfit::Driver(plugin) => (
                 unfit.text(),
@@ -241,6 +249,7 @@ impl Subject<'_> {
                 vec!["use another name, or remove that volume".to_owned()],
             ),
             Unfit::NotUp | Unfit::VolumeMoving(_) => (unfit.text(), Vec::new()),
+            _ if !is_movable => (unfit.text(), self.alternatives(volume, node.id)),
             Unfit::Constraint(_) | Unfit::Platform(_) | Unfit::MaxPerNode(_) => {
                 let to_move = format!(
                     "to move the volume: skep volume move {volume} --from {host} --to NODE"
@@ -284,20 +293,33 @@ impl Subject<'_> {
                     "copy"
                 },
             );
-            format!("to use the {kind} on {host}: {command} --node {host}")
+            let node = self.state.node_reference(*node);
+            format!("to use the {kind} on {host}: {command} --node {node}")
         });
         let empty = format!("to start with an empty volume: {command} --empty");
         spare.into_iter().chain([empty]).collect()
     }
 
     fn lost(&self, volume: String, node: NodeId) -> Wait {
+        let record = self.state.volume(&volume);
+        let is_left = record.is_some_and(|it| it.copies.contains_key(&node));
+        let left = is_left.then(|| {
+            let (host, node) = (self.state.host(node), self.state.node_reference(node));
+            format!(
+                "to use the outdated copy on {host}: {} --node {node}",
+                self.use_command(&volume)
+            )
+        });
         let place = match self.state.node(node) {
             Some(node) => format!("is no longer on {}", node.description.hostname),
             None => "was on a node that has been removed".to_owned(),
         };
         Wait {
             reason: format!("the current copy of volume {volume} {place}"),
-            advice: self.alternatives(&volume, node),
+            advice: left
+                .into_iter()
+                .chain(self.alternatives(&volume, node))
+                .collect(),
             volume,
             ..Wait::default()
         }

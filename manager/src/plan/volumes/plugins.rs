@@ -29,7 +29,16 @@ pub(crate) fn uses_plugin(spec: &TaskSpec) -> bool {
 /// The scheduler filter. It evicts no task, because a plugin may only be restarting.
 pub(in crate::plan) fn lacks_driver(state: &State, spec: &TaskSpec, node: &Node) -> Option<Unfit> {
     volumes(spec).find_map(|volume| {
-        let plugin = volume.plugin()?;
+        let Some(plugin) = volume.plugin() else {
+            // A mount by name alone. The record does not say which plugin has the volume.
+            let name = volume.name.as_ref()?;
+            let copy = state.volume(name)?.copies.get(&node.id)?;
+            let is_missing = copy.plugin
+                && volume_plugin::drivers(&node.description.labels)
+                    .nth(1)
+                    .is_none();
+            return is_missing.then(|| Unfit::Driver(format!("of {name}")));
+        };
         if volume_plugin::scope_on(&node.description.labels, plugin).is_none() {
             return Some(Unfit::Driver(plugin.to_owned()));
         }

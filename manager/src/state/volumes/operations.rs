@@ -72,6 +72,10 @@ pub struct CopyReport {
     pub moved_in: bool,
     /// After a restore: the log index at which each user last started on it.
     pub uses: Vec<(VolumeUser, u64)>,
+    /// The log index at which it was outdated, unless a user has started on it since.
+    pub outdated_at: Option<u64>,
+    /// The node that the machine was when it noted `uses` and `outdated_at`, if that is another one.
+    pub former_node: Option<NodeId>,
 }
 
 impl State {
@@ -162,7 +166,9 @@ impl State {
                         edit.close(node);
                     }
                 }
-                if let Some(restore) = &restore {
+                if report.former_node.is_some() {
+                    edit.take_over(node, report);
+                } else if let Some(restore) = &restore {
                     edit.correct(node, report, restore);
                 }
             });

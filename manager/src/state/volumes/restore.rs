@@ -51,8 +51,63 @@ impl VolumeEdit<'_> {
             for (user, index) in report.uses.iter().filter(|it| it.1 < restore.index) {
                 self.correct_user(user, (node, *index), copy.outdated);
             }
+            if let Some(index) = report.outdated_at.filter(|it| *it < restore.index) {
+                self.supersede(node, index);
+            }
         }
         self.follow_move();
+    }
+
+    /// A copy became outdated after the backup. Its users stay bound to it, and so wait, until the newer one is reported.
+    fn supersede(&mut self, node: NodeId, index: u64) {
+        if self.volume.has_writer(node)
+            && self
+                .volume
+                .users_on(node)
+                .all(|(_, it)| it.generation < index)
+            && let Some(copy) = self.volume.copies.get_mut(&node)
+        {
+            copy.outdated = true;
+            self.event(node, "outdated", &[]);
+            self.stop_tasks_on(node, true);
+        }
+    }
+
+    /// Gives a copy the record that it had under its machine's former node ID. A machine gets a new ID when it joins
+    /// again, or when a backup is restored on it.
+    pub(super) fn take_over(&mut self, node: NodeId, report: &CopyReport) {
+        let state = self.state;
+        let Some(former) = report
+            .former_node
+            .filter(|it| *it != node && state.node(*it).is_some())
+        else {
+            return;
+        };
+        let restore = state
+            .volume_restore()
+            .filter(|it| it.pending.contains(&former));
+        // Otherwise this is a clone of the machine or of the volume, and may be older than the original.
+        let is_same =
+            state.host(former) == state.host(node) && (restore.is_some() || state.is_down(former));
+        if !is_same || !self.volume.is_idle(state, node) {
+            return;
+        }
+        let old = self.volume.copies.remove(&former).unwrap_or_default();
+        let copy = self.volume.copies.entry(node).or_default();
+        copy.outdated |= old.outdated;
+        copy.last_use = old.last_use;
+        for binding in self.volume.users.values_mut() {
+            if binding.node == former {
+                binding.node = node;
+            }
+            binding.previous = binding
+                .previous
+                .map(|it| if it == former { node } else { it });
+        }
+        self.stop_tasks_on(former, true);
+        if let Some(restore) = restore {
+            self.correct(node, report, restore);
+        }
     }
 
     fn correct_user(
