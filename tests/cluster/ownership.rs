@@ -129,6 +129,7 @@ fn an_outdated_copy_is_set_aside(cluster: &Cluster, home: &str, other: &str) {
     );
     runs_on(cluster, other);
     assert_eq!(sh(cluster, "echo /rows/*"), "/rows/*\n");
+    cluster.typed(other, "volume prune --all --force");
     let names = cluster.typed(other, "volume ls -q");
     let aside = names.lines().find(|it| it.starts_with("rows.outdated-"));
     let format = "--format={{.Mountpoint}}";

@@ -393,3 +393,14 @@ fn an_upgrade_records_the_last_task_of_each_slot_and_restarts_nothing() {
     bench.redeploy(2, only_on("node.hostname!=node-3"));
     assert_eq!(bench.other_places(), [1, 2]);
 }
+
+#[test]
+fn a_new_service_does_not_follow_a_replica_that_was_scaled_away() {
+    let mut bench = database(3, 1, plain);
+    for replicas in [2, 1] {
+        bench.scale(replicas);
+        bench.converge();
+    }
+    bench.other(1, |spec| with_volume(spec, "rows"));
+    assert_eq!(bench.other_places(), [1]);
+}

@@ -48,7 +48,8 @@ pub struct NeededImage {
 }
 
 impl ClusterImages {
-    pub(crate) async fn leader_channel(&self) -> Option<Channel> {
+    /// Connects to the leader, if one is known and responds.
+    pub async fn leader_channel(&self) -> Option<Channel> {
         let leader = (*self.leader.borrow())?;
         (self.dial)(leader, Some(Role::Manager)).await.ok()
     }

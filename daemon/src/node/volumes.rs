@@ -13,7 +13,9 @@ impl Node {
     /// Adds the users that only the managers know: slots that have no task on this node at present.
     pub(crate) async fn add_slot_users(&self, volumes: &mut [Volume]) {
         if let Some(cluster) = self.cluster_images().await {
-            self.volumes.add_slot_users(&cluster, volumes).await;
+            self.volumes
+                .add_slot_users(cluster.leader_channel(), volumes)
+                .await;
         }
     }
 

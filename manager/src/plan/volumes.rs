@@ -13,7 +13,7 @@ mod upkeep;
 use skep_proto::drill::ALLOW_EMPTY_VOLUMES;
 use skep_proto::option::VolumeLoss;
 use skep_proto::service::Service;
-use skep_proto::spec::{MountSource, TaskSpec};
+use skep_proto::spec::{Mode, MountSource, TaskSpec};
 use skep_proto::task::{Slot, Task};
 use skep_proto::time::ClusterTime;
 
@@ -141,9 +141,17 @@ impl<'a> Subject<'a> {
     }
 }
 
+/// Whether a service has been scaled down to fewer slots than this one. At 0 it is only stopped, and keeps them all.
+fn is_surplus(service: &Service, slot: Slot) -> bool {
+    matches!((service.spec.mode, slot), (Mode::Replicated { replicas }, Slot::Replica(number)) if (1..number).contains(&replicas))
+}
+
 /// Returns what happens to a user when the node of this volume is lost, or `None` if it does not mount it any more.
 pub(crate) fn on_loss(state: &State, user: &VolumeUser, name: &str) -> Option<VolumeLoss> {
     let subject = Subject::of_slot(state, state.service_named(&user.service)?, user.slot)?;
+    if is_surplus(subject.service, user.slot) {
+        return None;
+    }
     subject.volumes.iter().find(|it| it.name == name)?;
     Some(match subject.policy() {
         Policy::Wait => VolumeLoss::Wait,

@@ -326,7 +326,8 @@ impl State {
     /// Returns why the node of a task must not start it yet, if so.
     pub(crate) fn volume_delay(&self, task: &Task) -> Option<&'static str> {
         let (names, node) = (self.volumes.by_task.get(&task.id)?, task.node?);
-        let holds = |it: &Restore| it.holds_all || it.pending.contains(&node);
+        let can_report = || self.node(node).is_some_and(|it| reports_volumes(it));
+        let holds = |it: &Restore| it.holds_all || it.pending.contains(&node) && can_report();
         if matches!(task.slot, Slot::Replica(_)) && self.volume_restore().is_some_and(holds) {
             return Some("waiting for the nodes to report their volumes after a restore");
         }

@@ -150,3 +150,12 @@ fn a_machine_that_joins_again_keeps_its_copy_and_a_clone_does_not() {
         assert_eq!(bench.places() == [2], takes_over, "{host} {is_down}");
     }
 }
+
+#[test]
+fn records_that_start_after_a_restore_are_corrected_too() {
+    let mut bench = Bench::new((1..=3).map(skep_harness::builders::up_node).collect());
+    bench.edit_cluster(|it| it.incarnation = 2);
+    bench.operate(VolumeOperation::Enable(None));
+    let requests = volumes::requests(&bench.state);
+    assert!(requests.len() == 3 && requests.values().all(|it| *it == Request::InspectAll));
+}

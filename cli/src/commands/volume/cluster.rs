@@ -186,10 +186,13 @@ pub(in crate::commands) async fn drain_warnings(client: &Client, node: &str) -> 
     let users = users_on(client, node).await.into_iter();
     let warnings = users.map(|(volume, node, user, on_loss)| {
         let effect = match on_loss {
-            VolumeLoss::Empty => "starts on another node without that data",
-            _ => "waits until the node is active again",
+            VolumeLoss::Empty => format!(
+                "starts on another node without that data. To go back to it, make the node active and run: skep volume \
+                 use {volume} --service {user} --node {node}. A drain with --move-volumes avoids this"
+            ),
+            _ => format!("waits until the node is active again. To take it along: skep node drain --move-volumes {node}"),
         };
-        format!("Warning: volume {volume} stays on {node}, and any task of {user} {effect}. To take it along: skep node drain --move-volumes {node}")
+        format!("Warning: volume {volume} stays on {node}, and {user} {effect}")
     });
     warnings.collect()
 }

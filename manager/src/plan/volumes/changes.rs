@@ -3,9 +3,9 @@
 use std::collections::BTreeSet;
 
 use skep_proto::node::Node;
-use skep_proto::option::ON_VOLUME_LOSS;
+use skep_proto::option::{ON_VOLUME_LOSS, VolumeLoss};
 use skep_proto::service::Service;
-use skep_proto::spec::{Mode, TaskSpec};
+use skep_proto::spec::{Mode, MountSource, TaskSpec};
 use skep_proto::task::{Slot, Task, TaskState, TaskStatus};
 use skep_proto::time::WallTime;
 
@@ -126,6 +126,19 @@ impl Subject<'_> {
         lasting(&later)
     }
 
+    /// Warns that a new volume may exist on a node that the restored managers have not heard from.
+    fn unreported(&self) -> Option<String> {
+        let pending = &self.state.volume_restore()?.pending;
+        let node = pending.iter().find(|it| self.state.is_down(**it))?;
+        let volume = self.volumes.iter().find(|it| it.exclusive)?;
+        matches!(self.home(), Home::None).then(|| {
+            format!(
+                "{} gets a new volume {}, although {} may have one: that node has not reported since the restore",
+                self.user, volume.name, self.state.host(*node)
+            )
+        })
+    }
+
     /// Warns of a copy with data that this slot's next task does not get, or of an outdated one that it gets.
     fn surprise(&self) -> Option<String> {
         let node = match self.home() {
@@ -184,7 +197,32 @@ pub(crate) fn warnings(state: &State, service: &Service) -> Vec<String> {
         .iter()
         .filter_map(Subject::surprise)
         .take(MAX_WARNINGS);
-    implied.into_iter().chain(surprises).collect()
+    let unreported = subjects.iter().find_map(Subject::unreported);
+    let general = [implied, unreported, bound_directory(service)];
+    general.into_iter().flatten().chain(surprises).collect()
+}
+
+/// Warns of a volume that binds a directory. Nothing tells whether that is local or a share that the host has mounted.
+fn bound_directory(service: &Service) -> Option<String> {
+    let (spec, task) = (&service.spec, &service.spec.task);
+    let waits = VolumeLoss::of(&spec.labels) == Some(VolumeLoss::Wait);
+    if spec.mode.is_global() || is_pinned(task) || !(waits || task.constraints.is_empty()) {
+        return None;
+    }
+    task.container.mounts.iter().find_map(|mount| {
+        let MountSource::Volume(volume) = &mount.source else {
+            return None;
+        };
+        let mut flags = volume.options.get("o")?.split(',');
+        let (name, device) = (volume.name.as_ref()?, volume.options.get("device")?);
+        (!mount.read_only && flags.any(|it| matches!(it, "bind" | "rbind"))).then(|| {
+            format!(
+                "volume {name} binds {device}, and skep does not keep {} on the node with that data, whatever \
+                 --{} says. Unless all nodes share the directory, add a constraint on node.hostname",
+                spec.name, ON_VOLUME_LOSS.flag
+            )
+        })
+    })
 }
 
 /// Names the copies on which the slots of a service have left data behind.

@@ -75,7 +75,11 @@ pub fn choose(state: &State, choice: &Choice) -> Result<VolumeOperation, String>
             };
             let best = nodes.map(|it| it.id).min_by_key(|it| rank(*it));
             best.ok_or_else(|| {
-                "no node can take its tasks; name one with --node to see why".to_owned()
+                let mut fit = state.nodes().filter(|it| fits(it));
+                let reason = fit.find_map(|it| check(it).err());
+                reason.unwrap_or_else(|| {
+                    "no node can take its tasks; name one with --node to see why".to_owned()
+                })
             })?
         }
         None => return Err("name a node with --node, or use --empty".to_owned()),
@@ -150,7 +154,9 @@ fn check_node(
         && copy.is_some_and(|it| it.closed || it.shared || it.plugin || !reports_volumes(node))
     {
         return Err(format!(
-            "the copy on node {host} cannot be renamed; remove it first, or choose another node"
+            "the copy on node {host} cannot be renamed; choose another node, or remove the copy first with: skep volume rm \
+             {} --node {host}",
+            choice.name
         ));
     }
     let refused = state.check_choice(&choice.name, node.id, users, choice.empty);

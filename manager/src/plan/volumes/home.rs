@@ -5,7 +5,7 @@ use skep_proto::node::Node;
 use skep_proto::service::Service;
 use skep_proto::task::Slot;
 
-use super::Subject;
+use super::{Subject, is_surplus};
 use crate::plan::filter;
 use crate::state::slot_volumes::SlotVolume;
 use crate::state::volumes::{Binding, Presence, Volume, is_pinned, reports_volumes};
@@ -152,26 +152,28 @@ impl<'a> Subject<'a> {
         let all = placed
             .map(|((user, _), it)| (user, &it.binding))
             .chain(&record.users);
-        let others: Vec<&Binding> = all
-            .filter(|(user, _)| **user != self.user)
-            .map(|it| it.1)
-            .collect();
-        let usable = others.iter().filter_map(|binding| {
+        let others: Vec<_> = all.filter(|(user, _)| **user != self.user).collect();
+        let usable = others.iter().filter_map(|(user, binding)| {
             record
                 .usable(binding.node)
                 .filter(|it| !(it.shared || it.outdated))?;
             let node = self.state.node(binding.node).filter(|it| self.suits(it))?;
-            Some(((binding.writable, binding.generation), node))
+            // A replica that was added for a while has started last, but on a copy of its own.
+            let is_extra = match self.state.service_named(&user.service) {
+                Some(service) => is_surplus(service, user.slot),
+                None => !binding.exclusive && user.slot != Slot::Replica(1),
+            };
+            Some(((binding.writable, !is_extra, binding.generation), node))
         });
         if let Some((_, node)) = usable.max_by_key(|it| it.0) {
             let volume = volume.name.clone();
             return Some(Home::Existing(Located { volume, node }));
         }
-        let all_lost = others.iter().all(|it| record.usable(it.node).is_none());
+        let all_lost = others.iter().all(|it| record.usable(it.1.node).is_none());
         let lost = others
             .first()
             .filter(|_| all_lost && !is_pinned(self.spec))?;
-        Some(Home::Lost(volume.name.clone(), lost.node))
+        Some(Home::Lost(volume.name.clone(), lost.1.node))
     }
 
     /// Returns the only copy that a user has created or restored, and no slot has used yet.

@@ -106,7 +106,8 @@ pub(in crate::plan) fn unfit(state: &State, task: &Task, node: &Node) -> Option<
                 return Some(Unfit::Volume(name.clone()));
             }
             // The node would create a local volume in place of the share.
-            let is_share = (waits || volume.exclusive) && present.any(|it| it.shared);
+            let is_share = (subject.policy() != Policy::Empty || volume.exclusive)
+                && present.any(|it| it.shared);
             return (is_share && volume.plugin.is_none()).then(|| Unfit::Share(name.clone()));
         };
         let chosen =

@@ -150,6 +150,12 @@ pub(crate) fn check_removal(state: &State, name: &str, node: &Node) -> Result<()
             state.service(task.service)?.spec.name
         ))
     });
+    let user = user.or_else(|| {
+        let mounts = |it: &TaskSpec| volumes(it).any(|it| it.name.as_deref() == Some(name));
+        let mut services = state.services();
+        let service = services.find(|it| it.removed.is_none() && mounts(&it.spec.task))?;
+        Some(format!("service {} mounts it", service.spec.name))
+    });
     user.map_or(Ok(()), |user| {
         Err(format!(
             "cannot remove volume {name}: its plugin would delete it for all nodes, and {user}"

@@ -70,7 +70,7 @@ impl State {
             return;
         };
         if new.incarnation != old.incarnation {
-            self.begin_restore();
+            self.begin_restore(false);
         }
         for record in finished(&new).filter(|it| finished(old).all(|old| old.id != it.id)) {
             for name in &record.volumes {

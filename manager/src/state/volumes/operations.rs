@@ -92,6 +92,10 @@ impl State {
                 });
                 self.adopt_copies();
                 self.adopt_tasks();
+                // The cluster may just have been restored from a backup that has no records.
+                if self.cluster().is_some_and(|it| it.incarnation > 1) {
+                    self.begin_restore(true);
+                }
             }
             _ if !self.records_volumes() => {
                 let object = "the record of volumes".to_owned();

@@ -9,8 +9,11 @@ use super::{Binding, CopyReport, Presence, Restore, VolumeEdit, VolumeUser, repo
 use crate::state::State;
 
 impl State {
-    pub(super) fn begin_restore(&mut self) {
-        let nodes = self.nodes().filter(|it| reports_volumes(it));
+    /// `is_of_old_backup`: the state may be from before the nodes were upgraded, so it does not tell which can report.
+    pub(super) fn begin_restore(&mut self, is_of_old_backup: bool) {
+        let nodes = self
+            .nodes()
+            .filter(|it| is_of_old_backup || reports_volumes(it));
         let restore = Restore {
             index: self.applied(),
             pending: nodes.map(|it| it.id).collect(),

@@ -190,7 +190,9 @@ impl VolumeEdit<'_> {
     fn protect_other_data(&mut self, user: &VolumeUser, new: Binding, pinned: bool) {
         let own = self.volume.users.get(user);
         let chosen = pinned && own.is_none_or(|it| it.service != new.service);
-        let fails_over = own.is_some_and(|it| it.node != new.node) && new.exclusive && new.writable;
+        // A machine that has joined again has a new ID, and still has the data.
+        let is_elsewhere = |it: &Binding| self.state.host(it.node) != self.state.host(new.node);
+        let fails_over = own.is_some_and(is_elsewhere) && new.exclusive && new.writable;
         let Some(copy) = self.volume.copies.get(&new.node) else {
             return;
         };
