@@ -446,12 +446,18 @@ async fn a_cancelled_task_does_not_use_a_late_volume() {
             () = tokio::task::yield_now() => {}
         }
     };
+    // Only the read that has begun is slow.
+    let plain = record.with_extension("plain");
+    fs::write(&plain, &text).unwrap();
+    let first = fs::File::open(&plain).unwrap();
+    fs::rename(&plain, &record).unwrap();
+    let is_replaced = || std::os::unix::fs::MetadataExt::nlink(&first.metadata().unwrap()) == 0;
     drop(creating);
     exec.remove(TASK).await.unwrap();
     io::Write::write_all(&mut server, &text).unwrap();
     drop(server);
     // The record is written anew after the task is a user.
-    while !record.is_file() || !exec.volumes.users().unwrap().is_empty() {
+    while !is_replaced() || !exec.volumes.users().unwrap().is_empty() {
         assert!(Instant::now() < deadline, "it has a user that is gone");
         tokio::task::yield_now().await;
     }
