@@ -17,7 +17,7 @@ mod watch;
 #[doc(hidden)]
 pub use crate::compat::in_drill::*;
 pub use audit::{Audit, Findings};
-pub use census::{Census, PlannedFault};
+pub use census::{Census, CopyUse, PlannedFault};
 pub use game::{GameDay, StepEnd, StepReport};
 pub use html::{game_html, html};
 pub use report::{Budget, DrillInfo, Report, ServiceReport, TimelineEvent, Timings, Verdict};

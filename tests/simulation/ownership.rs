@@ -375,6 +375,9 @@ fn of_several_unknown_copies_the_user_chooses_unless_only_one_has_content() {
         if !is_empty {
             bench.waits_with("skep volume use rows --node");
             bench.choose(Some(3), "", false).unwrap();
+            // The other node is told that its copy is outdated.
+            assert!(volumes::requests(&bench.state).contains_key(&NodeId::new(2)));
+            bench.inspects(2, |_| {});
         }
         assert_eq!(bench.places(), [3]);
         assert!(volumes::requests(&bench.state).is_empty());

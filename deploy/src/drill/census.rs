@@ -14,6 +14,7 @@ use skep_proto::spec::{Mount, MountSource, ServiceSpec, VolumeUse};
 use skep_proto::task::{Slot, Task, TaskState};
 use skep_proto::time::WallTime;
 
+pub use volumes::CopyUse;
 use volumes::UsedCopy;
 
 /// The fault of a planned drill.

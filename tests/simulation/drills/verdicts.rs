@@ -4,12 +4,10 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use rand::rngs::StdRng;
 use rand::{RngExt, SeedableRng};
-use skep_deploy::drill::{Audit, Census, Findings, PlannedFault, RequestSample, Requests};
+use skep_deploy::drill::{Audit, Census, CopyUse, Findings, PlannedFault, RequestSample, Requests};
 use skep_proto::ids::{ServiceId, TaskId};
-use skep_proto::message;
 use skep_proto::node::Availability;
 use skep_proto::spec::{Mount, MountSource, VolumeUse};
-use skep_proto::wire::{WireId, v2};
 
 use super::*;
 
@@ -73,8 +71,8 @@ struct World {
     /// The nodes on which the volume holds the service's data.
     has_data: BTreeSet<NodeId>,
     crashes: u32,
-    /// The records of volumes that the managers list.
-    copies: Vec<v2::VolumeCopy>,
+    /// The copy that the managers have recorded for the first slot.
+    copy: Option<(NodeId, CopyUse)>,
 }
 
 impl World {
@@ -108,7 +106,7 @@ impl World {
             containers: BTreeMap::new(),
             has_data: BTreeSet::new(),
             crashes: 0,
-            copies: Vec::new(),
+            copy: None,
         };
         world.step();
         world.has_data = world.of(WEB).map(|(_, node, _)| node).collect();
@@ -169,7 +167,9 @@ impl World {
         let services: Vec<_> = state.services().map(|it| Service::clone(it)).collect();
         let tasks: Vec<_> = state.tasks().map(|it| it.as_ref().clone()).collect();
         let mut census = Census::new(&nodes, &services, &tasks);
-        census.add_copies(&self.copies).unwrap();
+        if let Some((node, kind)) = self.copy {
+            census.add_copy("web.1", "rows", node, kind);
+        }
         census
     }
 
@@ -334,11 +334,10 @@ fn the_plan_warns_of_an_empty_volume_only_if_the_task_may_change_nodes() {
 
 #[test]
 fn a_volume_of_the_same_name_on_another_node_is_not_the_data() {
-    use v2::{CopyStatus, VolumeLoss};
-    for (status, on_loss, moves, warns, passes) in [
-        (CopyStatus::Current, VolumeLoss::Empty, true, true, false),
-        (CopyStatus::Current, VolumeLoss::Wait, false, false, true),
-        (CopyStatus::Shared, VolumeLoss::Wait, true, false, true),
+    for (case, moves, warns, passes) in [
+        (CopyUse::Leaves, true, true, false),
+        (CopyUse::Waits, false, false, true),
+        (CopyUse::Shared, true, false, true),
     ] {
         let mut world = World::new(Case {
             replicas: 1,
@@ -354,17 +353,7 @@ fn a_volume_of_the_same_name_on_another_node_is_not_the_data() {
             world.bench.edit_node(node, list);
         }
         let (_, node, _) = world.of(WEB).next().unwrap();
-        let user = message!(v2::VolumeUser {
-            name: "web.1".to_owned(),
-            on_loss: on_loss.into(),
-        });
-        world.copies.push(message!(v2::VolumeCopy {
-            name: "rows".to_owned(),
-            node_id: node.to_bytes(),
-            status: status.into(),
-            users: vec![user],
-        }));
-        let case = (status, on_loss);
+        world.copy = Some((node, case));
         assert_eq!(world.warns(DrillKind::Node, None), warns, "{case:?}");
         let reasons = world.drill().reasons;
         assert_eq!(reasons.is_empty(), passes, "{case:?}: {reasons:?}");

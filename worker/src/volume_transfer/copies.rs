@@ -37,6 +37,12 @@ impl NodeVolumes for TransferServer {
     ) -> RpcResult<BoxStream<v2::CopyDetails>> {
         self.admit_manager(&request)?;
         let (volumes, request) = (self.0.volumes.clone(), request.into_inner());
+        if volumes
+            .node()
+            .is_some_and(|it| it.to_bytes() != request.node)
+        {
+            return Err(Status::aborted("another node has this address now"));
+        }
         let details = blocking(move || {
             for name in &request.outdated {
                 volumes.note_outdated(name, request.index);

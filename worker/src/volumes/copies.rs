@@ -107,6 +107,13 @@ impl Volumes {
             .unwrap_or_else(PoisonError::into_inner) = Some(Membership { node, assignment });
     }
 
+    /// Returns this node's ID, which is known before its first assignment.
+    pub(crate) fn node(&self) -> Option<NodeId> {
+        let membership = self.0.membership.lock();
+        let membership = membership.unwrap_or_else(PoisonError::into_inner);
+        membership.as_ref().map(|it| it.node)
+    }
+
     fn membership(&self) -> Option<(NodeId, Arc<Assignment>)> {
         let membership = self
             .0
@@ -148,7 +155,7 @@ impl Volumes {
     /// Notes that a copy is outdated at a log index, for managers that are restored from an earlier backup. A failure
     /// only loses that protection. Blocks.
     pub(crate) fn note_outdated(&self, name: &str, index: u64) {
-        let Some((node, _)) = self.membership() else {
+        let Some(node) = self.node() else {
             return;
         };
         let noted = self.locked(name, |dir| {
@@ -173,7 +180,7 @@ impl Volumes {
             record => record.ok().and_then(|it| it.plugin),
         };
         let stage = dir.marker().ok().flatten().map(|it| it.stage);
-        let node = self.membership().map(|it| it.0);
+        let node = self.node();
         let stored = node.map(|_| dir.stored_uses()).unwrap_or_default();
         let former_node = stored.node.parse().ok().filter(|it| Some(*it) != node);
         let outdated_at = stored

@@ -7,7 +7,6 @@ use skep_proto::drill::{ALLOW_EMPTY_VOLUMES, DrillKind};
 use skep_proto::ids::{NodeId, TaskId};
 use skep_proto::spec::{MountSource, ServiceSpec, VolumeUse};
 use skep_proto::task::Slot;
-use skep_proto::wire::{self, WireError, v2};
 
 use super::{Census, PlannedFault};
 
@@ -19,30 +18,27 @@ const RECONNECT_TIME: Duration = Duration::from_secs(5);
 pub(super) struct UsedCopy {
     volume: String,
     node: NodeId,
-    /// Its data is on a share, which other nodes reach too.
-    shared: bool,
-    /// The slot waits for this copy when its node is lost.
-    waits: bool,
+    kind: CopyUse,
+}
+
+/// What becomes of a slot's use of a copy when its node is lost.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+#[non_exhaustive]
+pub enum CopyUse {
+    /// The data is on a share, which other nodes reach too.
+    Shared,
+    /// The slot waits for the node.
+    Waits,
+    /// The slot goes to another node without the data.
+    Leaves,
 }
 
 impl Census {
-    /// Adds the managers' records of which copy each slot uses. Without them, volumes are compared by name.
-    ///
-    /// # Errors
-    /// Fails if a record has an invalid node ID.
-    pub fn add_copies(&mut self, copies: &[v2::VolumeCopy]) -> Result<(), WireError> {
-        for copy in copies {
-            for user in &copy.users {
-                let used = UsedCopy {
-                    volume: copy.name.clone(),
-                    node: wire::id(&copy.node_id, "node")?,
-                    shared: copy.status() == v2::CopyStatus::Shared,
-                    waits: user.on_loss() == v2::VolumeLoss::Wait,
-                };
-                self.copies.entry(user.name.clone()).or_default().push(used);
-            }
-        }
-        Ok(())
+    /// Adds the managers' record that a slot, such as `db.1`, uses a copy. Without one, volumes are compared by name.
+    pub fn add_copy(&mut self, user: &str, volume: &str, node: NodeId, kind: CopyUse) {
+        let volume = volume.to_owned();
+        let copies = self.copies.entry(user.to_owned()).or_default();
+        copies.push(UsedCopy { volume, node, kind });
     }
 
     fn copies_of(&self, spec: &ServiceSpec, slot: Slot, node: NodeId) -> Vec<&UsedCopy> {
@@ -107,7 +103,7 @@ impl Census {
             let returns = stateful && active && (outlasts || !kind.cuts());
             let copies = self.copies_of(&service.spec, *slot, node);
             let stays = returns
-                || copies.iter().any(|it| it.waits && !it.shared)
+                || copies.iter().any(|it| it.kind == CopyUse::Waits)
                 || service.spec.mode.is_global()
                 || local_volumes(&service.spec).any(|(_, it)| it.sticky);
             let places = self.nodes.keys().filter(|to| !stays || **to == node);
@@ -161,7 +157,7 @@ impl Census {
             if now.has_set_aside(self, to, name) {
                 return Some(empty(name));
             }
-            if from == to || copy.shared && (has(name) || is_remote(spec, name)) {
+            if from == to || copy.kind == CopyUse::Shared && (has(name) || is_remote(spec, name)) {
                 None
             } else if !has(name) {
                 Some(empty(name))

@@ -13,7 +13,7 @@ use tonic::{Code, Response};
 
 use crate::client::{Client, Connection, with_retries};
 use crate::clock::wall_time;
-use crate::drill::census::{Census, PlannedFault};
+use crate::drill::census::{Census, CopyUse, PlannedFault};
 use crate::query;
 
 /// The cluster now.
@@ -102,7 +102,18 @@ async fn add_copies(connection: Option<&Connection>, census: &mut Census) -> any
     let response = response
         .await
         .context("cannot list the copies of volumes")?;
-    Ok(census.add_copies(&response.copies)?)
+    for copy in &response.copies {
+        let node = wire::id(&copy.node_id, "node")?;
+        for user in &copy.users {
+            let kind = match (copy.status(), user.on_loss()) {
+                (v2::CopyStatus::Shared, _) => CopyUse::Shared,
+                (_, v2::VolumeLoss::Wait) => CopyUse::Waits,
+                _ => CopyUse::Leaves,
+            };
+            census.add_copy(&user.name, &copy.name, node, kind);
+        }
+    }
+    Ok(())
 }
 
 /// Adds the volumes that images declare, for the services that the drill touches.

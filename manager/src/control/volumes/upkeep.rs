@@ -239,6 +239,7 @@ fn inspect_request(
         names,
         outdated,
         index: state.applied(),
+        node: wire::WireId::to_bytes(node),
     })
 }
 

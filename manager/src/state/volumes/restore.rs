@@ -90,8 +90,10 @@ impl VolumeEdit<'_> {
             .volume_restore()
             .filter(|it| it.pending.contains(&former));
         // Otherwise this is a clone of the machine or of the volume, and may be older than the original.
-        let is_same =
-            state.host(former) == state.host(node) && (restore.is_some() || state.is_down(former));
+        let address = |id| state.node(id).map(|it| it.address);
+        let is_gone =
+            restore.is_some() || state.is_down(former) || address(former) == address(node);
+        let is_same = is_gone && state.host(former) == state.host(node);
         if !is_same || !self.volume.is_idle(state, node) {
             return;
         }

@@ -57,8 +57,16 @@ fn the_last_use_of_each_slot_counts_only_in_its_cluster() {
     }
     volumes.mark_stopped(TASK);
     assert_eq!(uses(), [("db".to_owned(), 2, 41, None)]);
+    let details = || volumes.copy_details("rows").unwrap();
+    for (index, noted) in [(41, None), (42, Some(42))] {
+        volumes.note_outdated("rows", index);
+        assert_eq!(details().outdated_at, noted);
+    }
     join(&volumes, 2, 7);
-    assert_eq!(uses(), []);
+    assert_eq!(details().former_node, Some(NodeId::new(1)));
+    acquire(&rig, &volumes, TASK);
+    assert_eq!((details().former_node, details().outdated_at), (None, None));
+    assert!(uses().iter().map(|it| it.2).eq([7]));
 }
 
 #[test]
