@@ -124,17 +124,20 @@ fn postgres_keeps_every_commit_through_moves_and_kills() {
     cluster.typed("node-1", "service rm reader");
     end_reader("node-3");
 
-    let refused = cluster.tried("node-1", "node drain --move-volumes node-3");
-    assert!(
-        refused.code == 1 && refused.err.contains("old copy"),
-        "{refused:?}"
-    );
     cluster.until("the old copy is marked", || {
         cluster
             .typed("node-2", "volume ls")
             .contains("moved to node-3")
     });
-    cluster.typed("node-2", "volume rm rows");
+    let inode = || {
+        let path = cluster.typed("node-2", "volume inspect --format {{.Mountpoint}} rows");
+        let path = path.trim();
+        cluster.shell(
+            "node-2",
+            &format!("find {path} -name pg_control -printf '%i %B@'"),
+        )
+    };
+    let before = inode();
     cluster.until("the drain moves it back", || {
         cluster
             .tried("node-1", "node drain --wait --move-volumes node-3")
@@ -142,5 +145,6 @@ fn postgres_keeps_every_commit_through_moves_and_kills() {
             == 0
     });
     commits_on(&cluster, "node-2", out);
+    assert_eq!(inode(), before, "the old copy is patched");
     has_every_commit(&cluster, "node-2", out);
 }

@@ -1,5 +1,6 @@
 //! The gRPC service that moves volumes between nodes. A manager directs it, and the source sends straight to the target.
 
+mod blocks;
 mod copies;
 
 use std::collections::BTreeMap;
@@ -20,6 +21,7 @@ use skep_proto::wire::{self, WireError, v1};
 use tokio::sync::{mpsc, watch};
 use tokio_stream::wrappers::ReceiverStream;
 use tokio_util::sync::CancellationToken;
+use tonic::transport::Channel;
 use tonic::{Request, Response, Status, Streaming};
 
 use crate::dial::Dial;
@@ -45,7 +47,7 @@ struct Inner {
     dial: Dial,
     /// Who may send each incoming volume.
     grants: Mutex<BTreeMap<String, Grant>>,
-    /// What the target has of each outgoing volume, by move. Without an entry, everything is sent.
+    /// What the target has of each outgoing volume, by move. Without an entry, the target is asked.
     sent: Mutex<BTreeMap<(u64, String), Sent>>,
 }
 
@@ -69,6 +71,10 @@ fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
 
 fn malformed(error: WireError) -> Status {
     Status::invalid_argument(error.to_string())
+}
+
+fn not_expected(caller: NodeId) -> Status {
+    Status::permission_denied(format!("no volume is expected from node {caller}"))
 }
 
 /// Runs file operations on a blocking thread. The leader aborts a move at once on `FailedPrecondition` and `NotFound`.
@@ -119,6 +125,21 @@ impl TransferServer {
         }
     }
 
+    async fn connect(&self, target: SocketAddr) -> Result<Channel, Status> {
+        let channel = (self.0.dial)(target, None).await;
+        channel.map_err(|error| {
+            Status::unavailable(format!("the source cannot reach the target: {error}"))
+        })
+    }
+
+    /// Returns the grant under which a node may send a volume.
+    fn grant(&self, caller: NodeId, id: u64, name: &str) -> Result<Grant, Status> {
+        let grant = lock(&self.0.grants).get(name).cloned();
+        grant
+            .filter(|it| (it.source, it.party.id) == (caller, id))
+            .ok_or_else(|| not_expected(caller))
+    }
+
     /// Sends a volume until the target has verified it, or once if no verification is requested.
     async fn send(
         &self,
@@ -127,7 +148,11 @@ impl TransferServer {
         pass: &Arc<Pass>,
     ) -> Result<(), Status> {
         let key = (request.id, request.name.clone());
-        let mut sent = lock(&self.0.sent).remove(&key).unwrap_or_default();
+        let known = lock(&self.0.sent).remove(&key);
+        let mut sent = match known {
+            Some(sent) => sent,
+            None => self.blocks_on_target(request, target, pass).await?,
+        };
         // Writes through a memory mapping may leave a file's times unchanged, and the target may have lost files.
         let remedies: [fn(&mut Sent); 3] =
             [|_| {}, Sent::distrust_times, |it| *it = Sent::default()];
@@ -156,10 +181,7 @@ impl TransferServer {
         before: Sent,
         pass: &Arc<Pass>,
     ) -> Result<(Sent, bool), Status> {
-        let channel = (self.0.dial)(target, None).await;
-        let channel = channel.map_err(|error| {
-            Status::unavailable(format!("the source cannot reach the target: {error}"))
-        })?;
+        let channel = self.connect(target).await?;
         let (chunks, queue) = mpsc::channel(QUEUED_CHUNKS);
         let (volumes, request, reading) =
             (self.0.volumes.clone(), request.clone(), Arc::clone(pass));
@@ -329,19 +351,14 @@ impl v1::volume_transfer_server::VolumeTransfer for TransferServer {
         request: Request<Streaming<v1::VolumeChunk>>,
     ) -> Result<Response<v1::ReceiveVolumeAnswer>, Status> {
         let caller = channel::caller(&request)?.node;
-        let denied =
-            || Status::permission_denied(format!("no volume is expected from node {caller}"));
         if !lock(&self.0.grants).values().any(|it| it.source == caller) {
-            return Err(denied());
+            return Err(not_expected(caller));
         }
         let mut stream = request.into_inner();
         let header = stream.message().await?.and_then(|it| it.header);
         let header =
             header.ok_or_else(|| Status::aborted("the transfer ended before its header"))?;
-        let grant = lock(&self.0.grants).get(&header.name).cloned();
-        let grant = grant
-            .filter(|it| (it.source, it.party.id) == (caller, header.id))
-            .ok_or_else(denied)?;
+        let grant = self.grant(caller, header.id, &header.name)?;
         let (chunks, mut queue) = mpsc::channel(QUEUED_CHUNKS);
         let (volumes, party, revoked) =
             (self.0.volumes.clone(), grant.party, grant.revoked.clone());

@@ -23,8 +23,8 @@ use crate::state::{Change, State, slot_volumes};
 pub use placement::holders;
 pub(super) use placement::{Remedy, arrival, data_node, holds, place, unusable};
 use placement::{awaited, claims, lists};
-pub(crate) use prepare::drain_obstacle;
 pub use prepare::{MoveRequest, next_to_drain, prepare, start};
+pub(crate) use prepare::{drain_obstacle, replaced_by};
 
 /// How long the record of a failed move stays at least, so that its client learns the reason.
 const FAILURE_KEPT: Duration = Duration::from_secs(60);
@@ -209,7 +209,17 @@ pub(crate) fn forget_old_copy(state: &State, node: NodeId, name: &str) -> Option
     })
 }
 
-/// Returns the change that takes a move into `phase`, unless it has left the phase that `seen` has.
+/// Drops volumes from the records of the moves that left them on a node, which has no old copy of them any more.
+fn forget_left_on(moves: &mut Vec<VolumeMove>, node: NodeId, is_gone: impl Fn(&String) -> bool) {
+    let left = |it: &&mut VolumeMove| it.phase == MovePhase::Done && it.from == node;
+    for old in moves.iter_mut().filter(left) {
+        old.volumes.retain(|name| !is_gone(name));
+    }
+    moves.retain(|it| !it.volumes.is_empty());
+}
+
+/// Returns the change that takes a move into `phase`, unless it has left the phase that `seen` has. No move stops tasks
+/// while its target lists an old copy, because `Switching` would take that for the new volume.
 pub fn enter(
     state: &State,
     seen: &VolumeMove,
@@ -217,7 +227,15 @@ pub fn enter(
     now: ClusterTime,
 ) -> Option<Change> {
     find(state, seen.id).filter(|it| it.phase == seen.phase)?;
+    let stops = phase == MovePhase::Stopping;
+    let is_replaced = |name| replaced_by(state, seen, name).is_some();
+    if stops && seen.volumes.iter().any(is_replaced) {
+        return None;
+    }
     edited(state, |moves| {
+        if stops {
+            forget_left_on(moves, seen.to, |name| seen.has(name));
+        }
         for record in moves.iter_mut().filter(|it| it.id == seen.id) {
             (record.phase, record.since) = (phase, now);
             record.error.clone_from(&seen.error);
@@ -254,6 +272,13 @@ pub fn expire(state: &State, id: u64, retired: &[String], now: ClusterTime) -> O
         let needed =
             now.since(record.since) < FAILURE_KEPT || waiting(state, record).next().is_some();
         return edited(state, |moves| moves.retain(|it| it.id != id)).filter(|_| !needed);
+    }
+    // A move back takes the old copy before the node's list shows it, which must not read as a reopened copy.
+    let moves_back = |it: &VolumeMove| {
+        it.phase.is_active() && it.to == record.from && it.volumes.iter().any(|it| record.has(it))
+    };
+    if all(state).iter().any(moves_back) {
+        return None;
     }
     // The user has reopened the old copy, or created another volume of its name.
     let source = state.node(record.from);

@@ -24,6 +24,7 @@ const INSIDE: &[&str] = &[
     "/skep.v1.Standalone/",
     "/skep.v1.VolumeTransfer/",
     "/skep.v1.Volumes/",
+    "/skep.v2.IncomingVolumes/",
     "/skep.v2.NodeVolumes/",
     "/skep.v2.VolumeUsers/",
 ];

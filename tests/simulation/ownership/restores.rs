@@ -1,9 +1,10 @@
 //! Moves, and managers that were restored from a backup older than what the nodes have.
 
-use skep_manager::plan::volume_move::{self, MoveRequest};
+use skep_manager::plan::volume_move::{self, MoveRequest, Step};
 use skep_manager::plan::volumes::{self, Request};
 use skep_manager::state::{CopyReport, Entry, VolumeOperation, VolumeUser};
 use skep_proto::ids::NodeId;
+use skep_proto::level::KNOWN;
 use skep_proto::task::Slot;
 use skep_proto::volume_move::MovePhase;
 
@@ -75,19 +76,87 @@ fn a_move_after_the_backup_is_followed_even_if_its_target_is_late() {
     }
 }
 
+fn start_move(bench: &mut Bench, id: u64, from: u128, to: u128) -> Result<(), String> {
+    let request = MoveRequest {
+        id,
+        name: "rows",
+        from: &bench.node(from),
+        to: Some(NodeId::new(to)),
+        shared: &[],
+    };
+    let record = volume_move::prepare(&bench.state, request, bench.state.time())?;
+    bench.put(volume_move::start(&bench.state, record).unwrap());
+    Ok(())
+}
+
+/// Returns whether the move could enter the phase.
+fn enter(bench: &mut Bench, id: u64, phase: MovePhase) -> bool {
+    let record = volume_move::find(&bench.state, id).unwrap();
+    let Some(change) = volume_move::enter(&bench.state, record, phase, bench.state.time()) else {
+        return false;
+    };
+    bench.put(change);
+    bench.converge();
+    true
+}
+
+fn finish_move(bench: &mut Bench, id: u64, to: u128) {
+    assert!(enter(bench, id, MovePhase::Stopping) && enter(bench, id, MovePhase::Switching));
+    bench.lists(to, &["rows"]);
+    assert!(enter(bench, id, MovePhase::Done));
+    assert_eq!(bench.places(), [to]);
+}
+
+#[test]
+fn a_move_back_stops_no_task_until_the_old_copy_is_gone() {
+    let mut bench = database(3, 1, plain);
+    (1..=3).for_each(|node| bench.edit_node(node, |it| it.description.level = KNOWN));
+    start_move(&mut bench, 1, 1, 2).unwrap();
+    finish_move(&mut bench, 1, 2);
+
+    let mut older = bench.clone();
+    older.edit_node(1, |it| it.description.level = 6);
+    assert!(
+        start_move(&mut older, 2, 2, 1)
+            .unwrap_err()
+            .contains("old copy")
+    );
+    let mut onward = bench.clone();
+    start_move(&mut onward, 2, 2, 3).unwrap();
+    finish_move(&mut onward, 2, 3);
+    assert!(
+        start_move(&mut onward, 3, 3, 1)
+            .unwrap_err()
+            .contains("old copy")
+    );
+
+    start_move(&mut bench, 2, 2, 1).unwrap();
+    let (state, now) = (&bench.state, bench.state.time());
+    assert_eq!(
+        volume_move::next(state, volume_move::find(state, 2).unwrap()),
+        Step::Copy
+    );
+    assert_eq!(volume_move::expire(state, 1, &[], now), None);
+    assert!(!enter(&mut bench, 2, MovePhase::Stopping));
+    for is_taken in [false, true] {
+        let mut failed = bench.clone();
+        if is_taken {
+            failed.lists(1, &[]);
+        }
+        assert!(enter(&mut failed, 2, MovePhase::Failed));
+        assert_eq!(failed.places(), [2]);
+        assert_eq!(failed.choose(Some(1), "", false).is_err(), is_taken);
+    }
+    bench.lists(1, &[]);
+    finish_move(&mut bench, 2, 1);
+    assert!(bench.may_start() && volume_move::find(&bench.state, 1).is_none());
+}
+
 #[test]
 fn a_move_takes_the_record_along_and_outlives_the_service() {
     let mut bench = database(3, 1, plain);
-    let request = MoveRequest {
-        id: 1,
-        name: "rows",
-        from: &bench.node(1),
-        to: Some(NodeId::new(3)),
-        shared: &[],
-    };
     let now = bench.state.time();
-    let record = volume_move::prepare(&bench.state, request, now).unwrap();
-    bench.put(volume_move::start(&bench.state, record).unwrap());
+    start_move(&mut bench, 1, 1, 3).unwrap();
     for phase in [MovePhase::Stopping, MovePhase::Switching, MovePhase::Done] {
         if phase == MovePhase::Done {
             assert_eq!(bench.places(), [0]);

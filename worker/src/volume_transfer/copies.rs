@@ -5,6 +5,7 @@ use std::sync::Arc;
 use skep_proto::message;
 use skep_proto::wire::v2::node_volumes_server::NodeVolumes;
 use skep_proto::wire::{WireId, v2};
+use tokio_util::sync::CancellationToken;
 use tonic::codegen::BoxStream;
 use tonic::{Code, Request, Response, Status};
 
@@ -75,6 +76,19 @@ impl NodeVolumes for TransferServer {
         Ok(Response::new(v2::NodeCopyResponse::default()))
     }
 
+    async fn reuse_copy(
+        &self,
+        request: Request<v2::ReuseCopyRequest>,
+    ) -> RpcResult<v2::NodeCopyResponse> {
+        self.admit_manager(&request)?;
+        // The copy stays if the move is cancelled while it is being read.
+        let cancelled = CancellationToken::new();
+        let _ends_the_reader = cancelled.clone().drop_guard();
+        self.change(move |it| it.reuse_copy(request.get_ref(), &cancelled))
+            .await?;
+        Ok(Response::new(v2::NodeCopyResponse::default()))
+    }
+
     async fn delete_copy(
         &self,
         request: Request<v2::NodeCopyRequest>,
@@ -113,6 +127,7 @@ fn details(volumes: &Volumes, name: String, with_uses: bool) -> Option<v2::CopyD
         empty: details.empty,
         closed: details.closed,
         moved_in: details.moved_in,
+        last_move: details.last_move,
         uses: uses.collect(),
     }))
 }

@@ -57,6 +57,8 @@ pub(crate) struct CopyDetails {
     /// It is the source of a move.
     pub(crate) closed: bool,
     pub(crate) moved_in: bool,
+    /// The last move that has verified it.
+    pub(crate) last_move: Option<u64>,
     /// Each with its task, if that has not stopped.
     pub(crate) uses: Vec<(LastUse, Option<TaskId>)>,
 }
@@ -161,6 +163,7 @@ impl Volumes {
             empty,
             closed: matches!(stage, Some(Stage::Sealed | Stage::Retired)),
             moved_in: stage == Some(Stage::Installed),
+            last_move: dir.last_move(),
             uses: uses.collect(),
         })
     }
@@ -198,14 +201,17 @@ impl Volumes {
             if dir.is_shared_or_empty() != (false, false) {
                 return Ok(false);
             }
-            fs::rename(&dir.root, &target.root).doing("rename the volume", &dir.root)?;
-            record::sync_directory(&self.0.root)?;
-            // Stopped tasks mount the old name, so they do not keep this one from being removed.
-            let mut users = target.used_by()?.into_keys();
-            users
-                .try_for_each(|task| target.forget_user(&task))
-                .map(|()| true)
+            self.rename(dir, &target).map(|()| true)
         })
+    }
+
+    /// Renames a volume that no running container uses, and whose lock is held.
+    pub(super) fn rename(&self, dir: &VolumeDir, target: &VolumeDir) -> Result<(), VolumeError> {
+        fs::rename(&dir.root, &target.root).doing("rename the volume", &dir.root)?;
+        record::sync_directory(&self.0.root)?;
+        // Stopped tasks mount the old name, so they do not keep this one from being removed.
+        let mut users = target.used_by()?.into_keys();
+        users.try_for_each(|task| target.forget_user(&task))
     }
 
     /// Admits tasks to a volume that a move has closed. Blocks.

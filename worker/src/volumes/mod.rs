@@ -4,6 +4,7 @@
 //! ROOT/NAME/volume.json   what it was made with
 //! ROOT/NAME/_data         its content, or where what it stands for is mounted while it is used
 //! ROOT/NAME/move.json     its part in a move between nodes, if any; move.STAGE.ID.PEER on a full disk
+//! ROOT/NAME/digest.json   the last move that verified it, and its digest at that time
 //! ROOT/NAME/mount.json    the ID of its mount, while a plugin may have it mounted
 //! ROOT/NAME/uses.json     when each slot of a service last started on it
 //! ROOT/NAME/users/TASK    a file for each task that uses it
@@ -31,6 +32,7 @@ mod populate;
 mod record;
 mod redact;
 mod slots;
+mod spare;
 #[cfg(test)]
 mod tests;
 pub(crate) mod transfer;
@@ -75,6 +77,7 @@ struct Inner {
     membership: Mutex<Option<copies::Membership>>,
     plugins: Arc<plugin::Registry>,
     releases: plugin::Releases,
+    spares: spare::Spares,
 }
 
 /// A volume, as listed and inspected.
@@ -162,6 +165,7 @@ impl Volumes {
             membership: Mutex::default(),
             plugins: Arc::default(),
             releases: plugin::Releases::default(),
+            spares: spare::Spares::default(),
         }));
         for place in volumes.places()? {
             // A missing user file must not delete an anonymous volume: its task does that when it is released.

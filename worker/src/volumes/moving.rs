@@ -10,11 +10,11 @@ use std::path::PathBuf;
 use std::{fs, io};
 
 use serde::{Deserialize, Serialize};
-use skep_fs::cleanup;
 use skep_proto::validate;
 
 use super::error::IoContext;
 use super::record::{self, Record, VolumeDir};
+use super::spare::Origin;
 use super::{VolumeError, Volumes};
 
 const FILE: &str = "move.json";
@@ -196,7 +196,7 @@ impl VolumeDir {
             .map_or(Ok(()), |status| Err(self.moving(status)))
     }
 
-    fn moving(&self, status: impl Into<String>) -> VolumeError {
+    pub(super) fn moving(&self, status: impl Into<String>) -> VolumeError {
         VolumeError::Moving {
             name: self.name.clone(),
             status: status.into(),
@@ -267,9 +267,9 @@ impl Volumes {
             let now = crate::clock::wall_now().unix_millis();
             let record = Record::new(BTreeMap::new(), BTreeMap::new(), now, None);
             self.appear(dir, |fresh| {
-                fresh
-                    .make(&record)
-                    .and_then(|()| fresh.mark(party, Stage::Arriving))
+                fresh.make(&record)?;
+                self.0.spares.take(name, &fresh.content());
+                fresh.mark(party, Stage::Arriving)
             })?;
             Ok(true)
         })
@@ -339,7 +339,7 @@ impl Volumes {
         Ok(())
     }
 
-    /// Removes an incoming copy.
+    /// Removes an incoming copy. Its content stays for a while, in case the move is repeated.
     pub(crate) fn discard(&self, name: &str, id: u64) -> Result<(), VolumeError> {
         // A later move may be writing to it, and must not be waited for.
         if self.locked(name, |dir| dir.stage(id))?.is_none() {
@@ -347,7 +347,8 @@ impl Volumes {
         }
         self.between_transfers(name, |dir| {
             if let Some(Stage::Arriving | Stage::Verified) = dir.stage(id)? {
-                cleanup::start(vec![self.set_aside(dir)?], record::clear);
+                let gone = self.set_aside(dir)?;
+                self.0.spares.keep(name, gone, Origin::FailedMove);
             }
             Ok(())
         })

@@ -4,6 +4,8 @@
 mod backup;
 #[cfg(test)]
 mod backup_tests;
+pub(crate) mod blocks;
+mod old_copy;
 mod pax;
 pub(crate) mod read;
 mod restore;

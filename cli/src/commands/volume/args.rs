@@ -24,7 +24,7 @@ pub enum VolumeCommand {
     /// Move a volume to another node, with the tasks that use it.
     ///
     /// The data is copied while the tasks run. Then they stop, the rest is copied and verified, and they start on the
-    /// target. The old copy stays until you remove it.
+    /// target. The old copy stays until you remove it or move the volume back.
     #[command(after_help = "Example:\n  skep volume move shop_rows --to node-2")]
     Move(MoveArgs),
     /// Write the content of a volume of this node to a tar archive.

@@ -7,17 +7,20 @@ use std::time::Duration;
 use futures_util::StreamExt;
 use futures_util::stream::FuturesUnordered;
 use skep_proto::ids::NodeId;
+use skep_proto::message;
 use skep_proto::node::Node;
 use skep_proto::volume_move::{MovePhase, VolumeMove};
 use skep_proto::wire::v1::VolumeStep;
 use skep_proto::wire::v1::volume_transfer_client::VolumeTransferClient;
-use skep_proto::wire::{WireId, v1};
+use skep_proto::wire::v2::node_volumes_client::NodeVolumesClient;
+use skep_proto::wire::{WireId, v1, v2};
 use tokio::time::{Instant, sleep, timeout};
 use tonic::transport::Channel;
 use tonic::{Code, Status};
 
 use crate::control::{Control, retry_on_conflict};
 use crate::plan::volume_move::{self, Step};
+use crate::state::volumes::{aside_name, reports_volumes};
 use crate::state::{Change, State};
 
 /// Interval at which the state is checked for new moves, and for the next step of one.
@@ -169,6 +172,7 @@ impl Control {
     }
 
     async fn copy(&self, record: &VolumeMove) -> Result<(), Status> {
+        self.reuse_old_copies(record).await?;
         let names = self.step(record, VolumeStep::Expect).await?;
         for _ in 0..LIVE_PASSES {
             let mut sent = 0u64;
@@ -180,6 +184,56 @@ impl Control {
             }
         }
         Ok(())
+    }
+
+    /// Has the target reuse or rename the old copies that an earlier move left there, and waits until its list shows that.
+    async fn reuse_old_copies(&self, record: &VolumeMove) -> Result<(), Status> {
+        for name in &record.volumes {
+            let replaced = || volume_move::replaced_by(&self.store.stale(), record, name);
+            let Some(left_by) = replaced() else { continue };
+            let last_move = timeout(STEP_TIMEOUT, self.last_move(record.from, name))
+                .await
+                .map_err(|_| no_response())??;
+            let message = message!(v2::ReuseCopyRequest {
+                name: name.clone(),
+                left_by,
+                same_volume: last_move == Some(left_by),
+                new_name: aside_name(name, self.store.stale().applied()),
+            });
+            // It takes as long as one read of the copy. A cancellation or the loss of a node ends the step.
+            let channel = self.channel(record.to).await?;
+            NodeVolumesClient::new(channel).reuse_copy(message).await?;
+            let unlisted = async {
+                while replaced().is_some() {
+                    sleep(POLL_INTERVAL).await;
+                }
+            };
+            timeout(STEP_TIMEOUT, unlisted).await.map_err(|_| {
+                Status::unavailable(format!("the target still lists its old copy of {name}"))
+            })?;
+        }
+        Ok(())
+    }
+
+    /// Returns the last move that has verified a node's copy, if its release can tell.
+    async fn last_move(&self, node: NodeId, name: &str) -> Result<Option<u64>, Status> {
+        let can_tell = self
+            .store
+            .stale()
+            .node(node)
+            .is_some_and(|it| reports_volumes(it));
+        if !can_tell {
+            return Ok(None);
+        }
+        let message = message!(v2::InspectCopiesRequest {
+            names: vec![name.to_owned()]
+        });
+        let mut client = NodeVolumesClient::new(self.channel(node).await?);
+        let mut details = client.inspect_copies(message).await?.into_inner();
+        let details = details.message().await?;
+        let details =
+            details.ok_or_else(|| Status::not_found(format!("the source has no volume {name}")))?;
+        Ok(details.last_move)
     }
 
     async fn finish(&self, record: &VolumeMove) -> Result<(), Status> {
@@ -214,6 +268,10 @@ impl Control {
     }
 
     async fn connect(&self, node: NodeId) -> Result<VolumeTransferClient<Channel>, Status> {
+        self.channel(node).await.map(VolumeTransferClient::new)
+    }
+
+    async fn channel(&self, node: NodeId) -> Result<Channel, Status> {
         let node = self.store.stale().node(node).cloned();
         let (relay, node) = self
             .relay
@@ -221,9 +279,7 @@ impl Control {
             .zip(node)
             .ok_or_else(|| Status::unavailable("the node is unknown"))?;
         let channel = relay.channel(&node).await;
-        channel
-            .map(VolumeTransferClient::new)
-            .map_err(|why| Status::unavailable(format!("cannot reach {why}")))
+        channel.map_err(|why| Status::unavailable(format!("cannot reach {why}")))
     }
 
     pub(super) async fn shared_volumes(&self, node: &Node) -> Result<Vec<String>, Status> {

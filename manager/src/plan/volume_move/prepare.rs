@@ -11,11 +11,12 @@ use skep_proto::task::{Slot, Task, TaskState};
 use skep_proto::time::ClusterTime;
 use skep_proto::volume_move::{MovePhase, VolumeMove};
 
-use super::placement::{claims, holds, is_old_copy, slot_node};
-use super::{all, edited, host, uses};
+use super::placement::{claims, holds, is_old_copy, lists, slot_node};
+use super::{all, edited, forget_left_on, host, uses};
 use crate::plan::attempt;
 use crate::plan::filter::{self, Unfit};
 use crate::state::slot_volumes::{self, SlotVolume};
+use crate::state::volumes::reports_volumes;
 use crate::state::{Change, State};
 
 /// Maximum number of volume names in all records, which share one log entry.
@@ -251,16 +252,29 @@ fn unportable(record: &VolumeMove, user: &str, volumes: &[SlotVolume]) -> Option
 /// Returns the change that starts a move.
 pub fn start(state: &State, new: VolumeMove) -> Option<Change> {
     edited(state, |moves| {
-        // The target has no old copy of these any more.
-        for old in moves
-            .iter_mut()
-            .filter(|it| it.phase == MovePhase::Done && it.from == new.to)
-        {
-            old.volumes.retain(|name| !new.has(name));
-        }
-        moves.retain(|it| !it.volumes.is_empty());
+        forget_left_on(moves, new.to, |name| {
+            new.has(name) && replaced_by(state, &new, name).is_none()
+        });
         moves.push(new);
     })
+}
+
+/// If a move takes a volume back to a node that still lists its old copy, returns the ID of the move which left that.
+/// The node reuses or renames the copy before the transfer starts.
+pub(crate) fn replaced_by(state: &State, record: &VolumeMove, name: &String) -> Option<u64> {
+    let target = state.node(record.to)?;
+    let is_supported = state.records_volumes() && reports_volumes(target);
+    if record.phase != MovePhase::Copying || !is_supported || !lists(target, name) {
+        return None;
+    }
+    let is_reverse = |it: &&VolumeMove| {
+        it.phase == MovePhase::Done && (it.from, it.to) == (record.to, record.from) && it.has(name)
+    };
+    let left = all(state).iter().rfind(is_reverse)?;
+    let is_current = state
+        .volume(name)
+        .is_some_and(|it| it.users_on(record.to).next().is_some());
+    (record.has(name) && !is_current).then_some(left.id)
 }
 
 /// Returns why a move cannot start or go on.
@@ -284,7 +298,7 @@ pub(super) fn obstacle(state: &State, record: &VolumeMove) -> Option<String> {
     if let Some(name) = record
         .volumes
         .iter()
-        .find(|it| to.description.volumes.contains(it))
+        .find(|it| lists(to, it) && replaced_by(state, record, it).is_none())
     {
         if let Some((user, _)) = state.volume(name).and_then(|it| it.users_on(to.id).next()) {
             return Some(format!(
@@ -332,7 +346,11 @@ fn cannot_follow(state: &State, record: &VolumeMove, from: &Node, to: &Node) -> 
         }
         reserved = reserved.plus(spec.reservations);
         let mut unfit = filter::all_unfit(state, service, spec, to).into_iter();
-        let unfit = unfit.find(|it| !matches!(it, Unfit::Volume(_) | Unfit::VolumeMoving(_)));
+        let unfit = unfit.find(|it| match it {
+            Unfit::Volume(_) | Unfit::VolumeMoving(_) => false,
+            Unfit::VolumeMoved(name) => replaced_by(state, record, name).is_none(),
+            _ => true,
+        });
         let short = || {
             (!to.description.resources.holds(reserved)).then(|| "insufficient resources".to_owned())
         };

@@ -12,8 +12,8 @@ use aws_lc_rs::digest::{Context, SHA256};
 use prost::Message;
 use rustix::fs::SeekFrom;
 use rustix::io::Errno;
-use skep_proto::wire::v1;
 use skep_proto::wire::v1::volume_entry::Entry;
+use skep_proto::wire::{v1, v2};
 use tokio_util::sync::CancellationToken;
 
 use super::tree::{self, Visitor, by_descriptor};
@@ -21,12 +21,13 @@ use super::{BLOCK, interrupted};
 use crate::volumes::error::IoContext;
 use crate::volumes::fill;
 use crate::volumes::moving::Stage;
+use crate::volumes::record::{Record, VolumeDir};
 use crate::volumes::{VolumeError, Volumes};
 
 /// A chunk is sent once it has this many bytes.
 const CHUNK: usize = 256 << 10;
 /// What an entry counts for in the progress, besides its content.
-const ENTRY_COST: u64 = 256;
+pub(super) const ENTRY_COST: u64 = 256;
 /// The times of a file that changed less than this many seconds ago may stay the same after another write.
 const TIME_RESOLUTION: i64 = 2;
 /// The node's security policy sets this attribute.
@@ -55,15 +56,39 @@ struct SentFile {
 }
 
 impl Sent {
+    /// Adds a block that the target has listed. A wrong or missing one makes the verification fail at worst.
+    pub(crate) fn add(&mut self, block: &v2::BlockHash) {
+        let hash = |bytes: &[u8]| bytes.try_into().ok().map(u128::from_be_bytes);
+        if let Some((path, content)) = hash(&block.path_hash).zip(hash(&block.content_hash)) {
+            let file = self.0.entry(path).or_default();
+            file.blocks.push((block.index, content));
+        }
+    }
+
     /// Makes the next pass read every file.
     pub(crate) fn distrust_times(&mut self) {
         self.0.values_mut().for_each(|file| file.stamp = None);
     }
 }
 
-fn hash(bytes: &[u8]) -> u128 {
+pub(super) fn hash(bytes: &[u8]) -> u128 {
     let digest = aws_lc_rs::digest::digest(&SHA256, bytes);
     u128::from_be_bytes(digest.as_ref().first_chunk().copied().unwrap_or_default())
+}
+
+/// Returns the record of a volume, if it may be sent.
+fn check_sendable(dir: &VolumeDir, request: &v1::SendVolumeRequest) -> Result<Record, VolumeError> {
+    let (record, sealed) = (dir.read()?, dir.stage(request.id)? == Some(Stage::Sealed));
+    if !record.is_plain() || request.verify && !sealed {
+        return Err(io::Error::other(
+            "it has driver options or a plugin, or is open to tasks",
+        ))
+        .doing("send", &dir.root);
+    }
+    if !sealed {
+        dir.check_not_moving()?;
+    }
+    Ok(record)
 }
 
 /// Sends what differs from `before`, and returns what the target has afterwards.
@@ -75,18 +100,9 @@ pub(crate) fn send(
     emit: &mut dyn FnMut(v1::VolumeChunk) -> io::Result<()>,
 ) -> Result<Sent, VolumeError> {
     let (root, record) = volumes.locked(&request.name, |dir| {
-        let (record, sealed) = (dir.read()?, dir.stage(request.id)? == Some(Stage::Sealed));
-        if !record.is_plain() || request.verify && !sealed {
-            return Err(io::Error::other(
-                "it has driver options or a plugin, or is open to tasks",
-            ))
-            .doing("send", &dir.root);
-        }
-        if !sealed {
-            dir.check_not_moving()?;
-        }
-        Ok((dir.content(), record))
+        Ok((dir.content(), check_sendable(dir, request)?))
     })?;
+    let mut own_digest = None;
     let all = || {
         pass.verifying.store(false, Ordering::Relaxed);
         pass.done.store(0, Ordering::Relaxed);
@@ -126,15 +142,24 @@ pub(crate) fn send(
         push(Entry::Verify(request.verify), true)?;
         if request.verify {
             pass.verifying.store(true, Ordering::Relaxed);
-            push(Entry::Digest(digest(&root, progress)?), true)?;
+            let own = digest(&root, progress)?;
+            push(Entry::Digest(own.clone()), true)?;
+            own_digest = Some(own);
         }
         Ok::<_, io::Error>(sent)
     };
-    all().doing("send", &root)
+    let sent = all().doing("send", &root)?;
+    if let Some(digest) = own_digest {
+        volumes.locked(&request.name, |dir| {
+            dir.note_digest(request.id, &digest);
+            Ok(())
+        })?;
+    }
+    Ok(sent)
 }
 
 /// Returns the disk space that a tree needs.
-fn measure(root: &Path, cancelled: &CancellationToken) -> io::Result<u64> {
+pub(super) fn measure(root: &Path, cancelled: &CancellationToken) -> io::Result<u64> {
     let bytes = AtomicU64::default();
     walk(root, Purpose::Measure, (&bytes, cancelled), &mut |_| Ok(()))?;
     Ok(bytes.into_inner())
@@ -302,7 +327,11 @@ impl Visitor for Walker<'_> {
 }
 
 /// Reads the next block that is no hole. A block of zeros has no bytes.
-fn next_block(file: &File, offset: &mut u64, size: u64) -> io::Result<Option<v1::FileBlock>> {
+pub(super) fn next_block(
+    file: &File,
+    offset: &mut u64,
+    size: u64,
+) -> io::Result<Option<v1::FileBlock>> {
     let index = match rustix::fs::seek(file, SeekFrom::Data(*offset)) {
         Err(Errno::NXIO) => return Ok(None),
         data => data? / BLOCK,

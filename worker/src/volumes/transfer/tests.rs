@@ -1,5 +1,7 @@
 //! Transfers between two volume directories, without a network.
 
+mod reuse;
+
 use std::collections::BTreeMap;
 use std::fs;
 use std::os::unix::fs::{FileExt, MetadataExt};
@@ -78,7 +80,12 @@ impl Rig {
     }
 
     fn content(&self, side: &str) -> PathBuf {
-        self.directory.path().join(side).join("rows/_data")
+        let volumes = if side == "source" {
+            &self.source
+        } else {
+            &self.target
+        };
+        volumes.path_of("rows")
     }
 
     fn read(&mut self, verify: bool) -> (v1::VolumeHeader, Vec<v1::VolumeEntry>, u64) {
@@ -363,8 +370,12 @@ impl Drop for SmallDisk {
 
 impl SmallDisk {
     fn at(path: PathBuf) -> Self {
+        Self::of_size(path, "size=1m")
+    }
+
+    fn of_size(path: PathBuf, option: &str) -> Self {
         let (kind, flags) = (Some("tmpfs"), nix::mount::MsFlags::empty());
-        nix::mount::mount(kind, &path, kind, flags, Some("size=1m")).unwrap();
+        nix::mount::mount(kind, &path, kind, flags, Some(option)).unwrap();
         Self(path)
     }
 
@@ -413,8 +424,14 @@ fn a_copy_that_fills_the_target_is_discarded() {
     rig.pass(false);
     shell(&rig.content("source"), "head -c 3000000 /dev/urandom >big");
     let (header, entries, _) = rig.read(false);
+    let error = rig.write(header.clone(), &entries).unwrap_err().to_string();
+    assert!(error.contains("do not fit"), "{error}");
+    // It has grown since it was measured.
+    let header = v1::VolumeHeader { bytes: 0, ..header };
     let error = rig.write(header, &entries).unwrap_err().to_string();
     assert!(error.contains("No space left"), "{error}");
     rig.target.discard("rows", rig.party.id).unwrap();
     assert!(!disk.0.join("rows").exists());
+    assert!(rig.target.expect("rows", &rig.party).unwrap());
+    assert_eq!(shell(&rig.content("target"), "ls"), "", "nothing is kept");
 }

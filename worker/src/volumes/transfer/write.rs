@@ -32,7 +32,7 @@ use crate::volumes::record::{Record, VolumeDir};
 use crate::volumes::{VolumeError, Volumes};
 
 /// The smallest hole that common file systems store.
-static ZERO_PAGE: [u8; 4096] = [0; 4096];
+pub(super) static ZERO_PAGE: [u8; 4096] = [0; 4096];
 
 /// Receives one pass. Returns whether the copy is now verified.
 pub(crate) fn receive(
@@ -46,24 +46,42 @@ pub(crate) fn receive(
         let root = volumes.locked(&header.name, |dir| prepare(dir, party, &header))?;
         let mut entries = entries.map(|it| it.entry);
         let mut all = || {
+            check_space(&root, header.bytes, &cancelled)?;
             Writer::apply(&root, &mut entries)?;
             // An early sync also shortens the one for which the tasks are stopped.
             rustix::fs::syncfs(File::open(&root)?)?;
             if entries.next().ok_or_else(interrupted)? != Some(Entry::Verify(true)) {
-                return Ok::<_, io::Error>(false);
+                return Ok::<_, io::Error>(None);
             }
             let own = read::digest(&root, (&AtomicU64::default(), &cancelled))?;
-            Ok(entries.next().ok_or_else(interrupted)? == Some(Entry::Digest(own)))
+            let other = entries.next().ok_or_else(interrupted)?;
+            Ok((other == Some(Entry::Digest(own.clone()))).then_some(own))
         };
-        let verified = all().doing("receive", &root)?;
-        if verified {
-            volumes.locked(&header.name, |dir| dir.mark(party, Stage::Verified))?;
-        }
-        Ok(verified)
+        let Some(digest) = all().doing("receive", &root)? else {
+            return Ok(false);
+        };
+        volumes.locked(&header.name, |dir| {
+            dir.note_digest(party.id, &digest);
+            dir.mark(party, Stage::Verified).map(|()| true)
+        })
     })
 }
 
-/// Checks that the volume is expected and fits, and stores its labels. Returns the path of its content.
+/// Checks that a volume of this size fits in the free space and in what its copy takes already.
+fn check_space(root: &Path, bytes: u64, cancelled: &CancellationToken) -> io::Result<()> {
+    let disk = rustix::fs::statvfs(root)?;
+    let missing = bytes.saturating_sub(disk.f_bavail.saturating_mul(disk.f_frsize));
+    if missing == 0 || missing <= read::measure(root, cancelled)? {
+        return Ok(());
+    }
+    Err(io::Error::other(format!(
+        "{} do not fit in {}",
+        HumanBytes(bytes),
+        disk_space::path_with_free_space(root)
+    )))
+}
+
+/// Checks that the volume is expected, and stores its labels. Returns the path of its content.
 fn prepare(
     dir: &VolumeDir,
     party: &Party,
@@ -72,17 +90,6 @@ fn prepare(
     let root = dir.content();
     if dir.stage(party.id)? != Some(Stage::Arriving) {
         return Err(interrupted()).doing("receive", &root);
-    }
-    let disk = rustix::fs::statvfs(&root).doing("receive", &root)?;
-    if disk.f_bavail.saturating_mul(disk.f_frsize) < header.bytes
-        && fill::is_empty(&root).doing("list", &root)?
-    {
-        let reason = format!(
-            "{} do not fit in {}",
-            HumanBytes(header.bytes),
-            disk_space::path_with_free_space(&dir.root)
-        );
-        return Err(io::Error::other(reason)).doing("receive", &root);
     }
     let record: Record = dir.read()?;
     validate::volume_sizes(&record.options, &header.labels)?;

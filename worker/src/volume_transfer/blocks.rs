@@ -1,0 +1,86 @@
+//! The `IncomingVolumes` gRPC service and its client: the target of a move tells the source what it has already.
+
+use std::net::SocketAddr;
+use std::sync::atomic::Ordering;
+
+use skep_proto::wire::v2::incoming_volumes_client::IncomingVolumesClient;
+use skep_proto::wire::v2::incoming_volumes_server::IncomingVolumes;
+use skep_proto::wire::{v1, v2};
+use skep_proto::{channel, message};
+use tokio::runtime::Handle;
+use tokio::sync::mpsc;
+use tokio_stream::wrappers::ReceiverStream;
+use tonic::codegen::BoxStream;
+use tonic::{Code, Request, Response, Status};
+
+use super::{QUEUED_CHUNKS, TransferServer, blocking};
+use crate::volumes::transfer::read::{Pass, Sent};
+use crate::volumes::transfer::{blocks, interrupted};
+
+/// Limits the memory that a target can make its source use. It is 2 TiB of large files.
+const MAX_BLOCKS: usize = 1 << 23;
+
+impl TransferServer {
+    /// Returns what the target has of a volume, or nothing if it cannot tell.
+    pub(super) async fn blocks_on_target(
+        &self,
+        request: &v1::SendVolumeRequest,
+        target: SocketAddr,
+        pass: &Pass,
+    ) -> Result<Sent, Status> {
+        let mut client = IncomingVolumesClient::new(self.connect(target).await?);
+        let message = message!(v2::ListBlocksRequest {
+            id: request.id,
+            name: request.name.clone(),
+        });
+        let listed = async {
+            let mut stream = client.list_blocks(message).await?.into_inner();
+            let (mut sent, mut count) = (Sent::default(), 0);
+            while let Some(response) = stream.message().await? {
+                count += response.blocks.len();
+                if count > MAX_BLOCKS {
+                    return Ok(Sent::default());
+                }
+                pass.done.store(response.done, Ordering::Relaxed);
+                response.blocks.iter().for_each(|it| sent.add(it));
+            }
+            Ok(sent)
+        };
+        listed.await.or_else(|status: Status| match status.code() {
+            // An earlier release, or a copy that cannot be read. A full transfer replaces every file.
+            Code::Unimplemented | Code::FailedPrecondition => Ok(Sent::default()),
+            _ => Err(status),
+        })
+    }
+}
+
+#[tonic::async_trait]
+impl IncomingVolumes for TransferServer {
+    async fn list_blocks(
+        &self,
+        request: Request<v2::ListBlocksRequest>,
+    ) -> Result<Response<BoxStream<v2::ListBlocksResponse>>, Status> {
+        let caller = channel::caller(&request)?.node;
+        let message = request.into_inner();
+        let revoked = self.grant(caller, message.id, &message.name)?.revoked;
+        let (responses, stream) = mpsc::channel(QUEUED_CHUNKS);
+        let (volumes, queue, runtime) =
+            (self.0.volumes.clone(), responses.clone(), Handle::current());
+        let listed = blocking(move || {
+            // A source that has vanished must not hold up the next transfer.
+            let mut emit = |response| {
+                let queued = revoked.run_until_cancelled(queue.send(Ok(response)));
+                let queued = runtime.block_on(queued).and_then(Result::ok);
+                queued.ok_or_else(interrupted)
+            };
+            blocks::list(&volumes, &message, &mut emit)
+        });
+        tokio::spawn(async move {
+            if let Err(status) = listed.await {
+                // The source may be gone.
+                let _ = responses.send(Err(status)).await;
+            }
+        });
+        Ok(Response::new(Box::pin(ReceiverStream::new(stream))))
+    }
+}

@@ -1,0 +1,133 @@
+//! Lists the blocks that an incoming volume has already, so that the source sends only the others.
+//!
+//! The list comes from the content on disk. So it is right after a crash, and no change hides behind equal times.
+
+use std::fs::{File, Metadata};
+use std::io;
+use std::os::unix::ffi::OsStrExt;
+use std::path::Path;
+
+use rustix::fs::FallocateFlags;
+use rustix::io::Errno;
+use skep_proto::message;
+use skep_proto::wire::v2;
+
+use super::read::{self, ENTRY_COST};
+use super::tree::{self, Visitor, by_descriptor};
+use super::write::ZERO_PAGE;
+use super::{BLOCK, interrupted};
+use crate::volumes::error::IoContext;
+use crate::volumes::moving::Stage;
+use crate::volumes::{VolumeError, Volumes};
+
+/// A response is sent after this many examined bytes, which shows progress, and with this many blocks at most.
+const BATCH_BYTES: u64 = 16 << 20;
+const BATCH_BLOCKS: usize = 1024;
+
+/// Emits the hashes of an incoming volume's blocks.
+pub(crate) fn list(
+    volumes: &Volumes,
+    request: &v2::ListBlocksRequest,
+    emit: &mut dyn FnMut(v2::ListBlocksResponse) -> io::Result<()>,
+) -> Result<(), VolumeError> {
+    volumes.transferring(&request.name, || {
+        let root = volumes.locked(&request.name, |dir| match dir.stage(request.id)? {
+            Some(Stage::Arriving) => Ok(dir.content()),
+            _ => Err(interrupted()).doing("read", &dir.root),
+        })?;
+        let mut lister = Lister {
+            emit,
+            blocks: Vec::new(),
+            done: 0,
+            reported: 0,
+        };
+        File::open(&root)
+            .and_then(|root| tree::visit(&root, &mut lister))
+            .and_then(|()| lister.flush())
+            .doing("read", &root)
+    })
+}
+
+struct Lister<'a> {
+    emit: &'a mut dyn FnMut(v2::ListBlocksResponse) -> io::Result<()>,
+    blocks: Vec<v2::BlockHash>,
+    done: u64,
+    /// The value of `done` in the last response.
+    reported: u64,
+}
+
+impl Lister<'_> {
+    fn advance(&mut self, bytes: u64) -> io::Result<()> {
+        self.done += bytes;
+        if self.done - self.reported < BATCH_BYTES && self.blocks.len() < BATCH_BLOCKS {
+            return Ok(());
+        }
+        self.flush()
+    }
+
+    fn flush(&mut self) -> io::Result<()> {
+        self.reported = self.done;
+        (self.emit)(message!(v2::ListBlocksResponse {
+            blocks: std::mem::take(&mut self.blocks),
+            done: self.done,
+        }))
+    }
+}
+
+impl Visitor for Lister<'_> {
+    fn enter(&mut self, _: &Path, _: &File) -> io::Result<()> {
+        self.advance(ENTRY_COST)
+    }
+
+    fn leave(&mut self, _: &File) -> io::Result<()> {
+        Ok(())
+    }
+
+    /// An unlisted name is created anew, so a transfer never patches one file under two names.
+    fn link(&mut self, _: &Path, _: &Path, _: &Metadata) -> io::Result<()> {
+        self.advance(ENTRY_COST)
+    }
+
+    fn special(&mut self, _: &Path, _: Vec<u8>, _: &Metadata) -> io::Result<()> {
+        self.advance(ENTRY_COST)
+    }
+
+    /// Also turns pages of zeros into holes, as a transfer does: the source may have a hole where this copy has none.
+    fn file(&mut self, path: &Path, handle: &File, about: &Metadata) -> io::Result<()> {
+        let mut options = File::options();
+        let file = options.read(true).write(true).open(by_descriptor(handle))?;
+        let path_hash = read::hash(path.as_os_str().as_bytes()).to_be_bytes();
+        let (page_size, mut offset, mut data_end) = (ZERO_PAGE.len() as u64, 0, 0);
+        while let Some(block) = read::next_block(&file, &mut offset, about.len())? {
+            for (number, page) in (0u64..).zip(block.bytes.chunks(ZERO_PAGE.len())) {
+                if *page != ZERO_PAGE[..page.len()] {
+                    let start = block.index * BLOCK + number * page_size;
+                    free_zeros(&file, data_end, start)?;
+                    data_end = start + page_size;
+                }
+            }
+            if !block.bytes.is_empty() {
+                self.blocks.push(message!(v2::BlockHash {
+                    path_hash: path_hash.to_vec(),
+                    index: block.index,
+                    content_hash: read::hash(&block.bytes).to_be_bytes().to_vec(),
+                }));
+            }
+            self.advance(BLOCK.min(about.len()))?;
+        }
+        free_zeros(&file, data_end, about.len().next_multiple_of(page_size))?;
+        self.advance(ENTRY_COST)
+    }
+}
+
+/// Makes a hole of a range that is all zeros, where the file system has holes.
+fn free_zeros(file: &File, start: u64, end: u64) -> io::Result<()> {
+    if start >= end {
+        return Ok(());
+    }
+    let flags = FallocateFlags::PUNCH_HOLE | FallocateFlags::KEEP_SIZE;
+    match rustix::fs::fallocate(file, flags, start, end - start) {
+        Err(Errno::OPNOTSUPP) => Ok(()),
+        other => Ok(other?),
+    }
+}
