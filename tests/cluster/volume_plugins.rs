@@ -48,6 +48,13 @@ fn a_volume_of_rclone_follows_its_task_to_another_node() {
         "volume ls --format {{.Driver}}/{{.Scope}}/{{.Name}}",
     );
     assert_eq!(shown, "rclone/global/rows\n");
+    let task = cluster.typed("node-2", "container ls -q");
+    let format = "{{range .Mounts}}{{.Driver}}{{end}}";
+    let shown = cluster.skep(
+        "node-2",
+        &["container", "inspect", "--format", format, task.trim()],
+    );
+    assert_eq!(shown, "rclone\n");
 
     // Neither a missing driver nor options that the plugin refuses stop the task.
     for driver in ["tape", "rclone"] {

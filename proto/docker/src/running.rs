@@ -1,12 +1,13 @@
 //! A container of this node in the format of Docker's API.
 
 use std::net::{Ipv4Addr, SocketAddr};
+use std::path::Path;
 
 use anyhow::Context;
 use serde_json::{Map, Value, json};
 use skep_proto::ids::NetworkId;
 use skep_proto::network::Predefined;
-use skep_proto::spec::{PortSpec, Protocol, Seccomp, Swap, TaskSpec};
+use skep_proto::spec::{MountSource, PortSpec, Protocol, Seccomp, Swap, TaskSpec};
 use skep_proto::standalone::{BRIDGE, StandaloneOptions};
 use skep_proto::time::WallTime;
 use skep_proto::wire::{self, v1};
@@ -51,7 +52,7 @@ pub fn running(response: &v1::InspectContainerAnswer) -> anyhow::Result<Value> {
         "AppArmorProfile": "",
         "MountLabel": "",
         "ProcessLabel": "",
-        "Mounts": it.mounts.iter().map(mount).collect::<Value>(),
+        "Mounts": it.mounts.iter().map(|it| mount(it, spec)).collect::<Value>(),
         "Config": config(it, response, spec),
         "HostConfig": host(it, spec, &ports),
         "NetworkSettings": {
@@ -184,7 +185,19 @@ pub fn condition(health: &v1::ContainerHealth) -> &'static str {
     }
 }
 
-fn mount(mount: &v1::ContainerMount) -> Value {
+/// Returns the plugin of the volume that a spec mounts at `target`.
+fn plugin_at<'a>(spec: &'a TaskSpec, target: &str) -> Option<&'a str> {
+    let mut mounts = spec.container.mounts.iter();
+    match &mounts
+        .find(|it| Path::new(&it.target) == Path::new(target))?
+        .source
+    {
+        MountSource::Volume(volume) => volume.plugin(),
+        _ => None,
+    }
+}
+
+fn mount(mount: &v1::ContainerMount, spec: Option<&TaskSpec>) -> Value {
     let mut shown = json!({
         "Type": match (mount.volume.as_str(), mount.source.as_str()) {
             ("", "") => "tmpfs",
@@ -199,7 +212,8 @@ fn mount(mount: &v1::ContainerMount) -> Value {
     });
     if !mount.volume.is_empty() {
         shown["Name"] = mount.volume.clone().into();
-        shown["Driver"] = "local".into();
+        let plugin = spec.and_then(|it| plugin_at(it, &mount.target));
+        shown["Driver"] = plugin.unwrap_or("local").into();
     }
     shown
 }

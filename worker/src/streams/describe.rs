@@ -81,14 +81,15 @@ pub(super) fn inspect(standalone: &Standalone, found: &Entry) -> v1::InspectCont
     container.stop_signal = skep_proto::unit::signal(&config.stop_signal).ok();
     // A name without a value unsets a variable.
     let unset = container.env.iter().filter(|it| !it.contains('='));
-    v1::InspectContainerAnswer {
+    let response = v1::InspectContainerAnswer {
         out_of_memory: entry.exit_code.is_some() && record.history.out_of_memory,
         container: Some(entry),
         env: record.history.env.iter().chain(unset).cloned().collect(),
         spec: Some((&task).into()),
         workdir: config.working_dir,
         user: config.user,
-    }
+    };
+    details::with_drivers(response, &standalone.config().volumes)
 }
 
 fn mount(standalone: &Standalone, mount: &Mount) -> v1::ContainerMount {

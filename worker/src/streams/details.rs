@@ -96,6 +96,28 @@ impl Sources {
     }
 }
 
+/// Sets the driver of each plugin's volume in the spec of a response: a mount may name the volume alone.
+pub(super) fn with_drivers(
+    mut response: v1::InspectContainerAnswer,
+    volumes: &Volumes,
+) -> v1::InspectContainerAnswer {
+    let mounted = response.container.iter().flat_map(|it| &it.mounts);
+    let container = response.spec.as_mut().and_then(|it| it.container.as_mut());
+    for mount in container.into_iter().flat_map(|it| &mut it.mounts) {
+        let is_same = |it: &&v1::ContainerMount| Path::new(&it.target) == Path::new(&mount.target);
+        if let Some(found) = mounted
+            .clone()
+            .find(is_same)
+            .filter(|it| !it.volume.is_empty())
+            && let Some(v1::mount::Source::Volume(volume)) = &mut mount.source
+            && let Some(plugin) = volumes.plugin_name(&found.volume)
+        {
+            volume.driver = Some(plugin);
+        }
+    }
+    response
+}
+
 fn networks(assignment: &Assignment, task: &AssignedTask) -> Vec<v1::ContainerNetwork> {
     let view = &assignment.view.networks;
     let network = |id| view.iter().find(|network| network.id == id);

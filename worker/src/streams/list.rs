@@ -49,14 +49,15 @@ pub(super) async fn inspect(
         || (String::new(), String::new()),
         |(workdir, uid, gid)| (workdir.display().to_string(), format!("{uid}:{gid}")),
     );
-    v1::InspectContainerAnswer {
+    let response = v1::InspectContainerAnswer {
         container: Some(entry),
         spec,
         env: container.env().to_vec(),
         workdir,
         user,
         out_of_memory: container.ended().is_some_and(|ended| ended.out_of_memory),
-    }
+    };
+    details::with_drivers(response, &sources.volumes)
 }
 
 fn millis(at: SystemTime) -> u64 {

@@ -179,6 +179,11 @@ impl Volumes {
         read
     }
 
+    /// Returns the plugin that holds a volume's data, if any. Calls no plugin.
+    pub(crate) fn plugin_name(&self, name: &str) -> Option<String> {
+        Some(self.describe(&self.place(name)).ok()?.plugin?.name)
+    }
+
     /// Like [`Self::describe`], but asks the plugins again about an unknown name.
     pub(super) fn look_up(&self, dir: &VolumeDir) -> Result<Record, VolumeError> {
         if !dir.root.exists() {
