@@ -226,7 +226,8 @@ impl Control {
             return Ok(None);
         }
         let message = message!(v2::InspectCopiesRequest {
-            names: vec![name.to_owned()]
+            names: vec![name.to_owned()],
+            node: skep_proto::wire::WireId::to_bytes(node),
         });
         let mut client = NodeVolumesClient::new(self.channel(node).await?);
         let mut details = client.inspect_copies(message).await?.into_inner();
