@@ -263,16 +263,27 @@ fn a_service_keeps_its_minimum_and_its_labels_count() {
 
 #[test]
 fn a_drill_without_recovery_is_refused() {
-    let mut bench = world(1, 2);
-    spec(&mut bench, |spec| {
-        spec.task.restart.condition = RestartCondition::None;
-    });
+    let mut bench = Bench::new(vec![manager(1), builders::up_node(2), builders::up_node(3)]);
+    let mut once = builders::task_spec();
+    once.restart.condition = RestartCondition::None;
+    bench.create(3, once);
+    bench.settle();
+    bench.run();
     for kind in [DrillKind::Node, DrillKind::Task] {
         let target = (kind == DrillKind::Node).then_some(Target::Node(NodeId::new(3)));
         refused(&bench, kind, target, "--restart-condition none");
     }
-    // One that is cut off goes on, and is replaced as lost.
+    // One that is cut off goes on, unless the cut outlasts the wait for its node.
     assert_eq!(look(&bench, DrillKind::Link, of_node(3)).refusals, [""; 0]);
+    let long = DrillOptions {
+        lasts: Duration::from_secs(60),
+        ..drill_options(DrillKind::Link, of_node(3))
+    };
+    let found = assess_drill(&bench.state, &bench.seen, ClusterTime::ZERO, &long).unwrap();
+    assert!(
+        found.refusals.concat().contains("never restarted"),
+        "{found:?}"
+    );
 
     let mut job = Bench::new((1..=2).map(builders::up_node).collect());
     let mode = Mode::ReplicatedJob {

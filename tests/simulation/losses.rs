@@ -239,8 +239,9 @@ fn existing_tasks_count_for_their_zone() {
 
 #[test]
 fn drain_status_covers_only_desired_tasks_on_its_node() {
-    let mut bench = running(1, 1, plain);
-    bench.change(only_on("node.hostname==mars"));
+    let mut bench = running(1, 1, only_on("node.labels.zone!=far"));
+    bench.label(1, "zone", "far");
+    bench.settle();
     assert_eq!(
         unschedulable_after_drain(&bench.state, &bench.seen, ClusterTime::ZERO, NodeId::new(1)),
         []

@@ -168,10 +168,9 @@ fn a_started_task_without_restarts_is_never_started_again() {
         total: 1,
         max_concurrent: 1,
     };
-    let faults: [fn(&mut Bench); 4] = [
+    let faults: [fn(&mut Bench); 3] = [
         |it| it.session(1, SessionState::Silent),
         |it| it.set(1, Availability::Drain),
-        |it| it.set(1, Availability::Surge),
         |it| it.remove_node(1),
     ];
     for (mode, fault) in [Mode::Replicated { replicas: 1 }, job]

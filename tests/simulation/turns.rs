@@ -72,20 +72,22 @@ fn slots_with_nothing_to_lose_are_updated_out_of_turn() {
     let at_once = |bench: &Bench| {
         let mut bench = bench.clone();
         bench.new_version();
-        bench.tasks(|it| it.template == 2).len()
+        let new = bench.tasks(|it| it.template == 2);
+        new.iter().map(|it| it.slot.to_string()).collect::<Vec<_>>()
     };
     assert_eq!(
         at_once(&running(1, 2, |it| it.task.max_per_node = Some(1))),
-        2
+        ["1", "2"]
     );
     let mut bench = running(1, 2, plain);
     bench.see(&bench.wanted()[1], TaskState::Failed);
-    assert_eq!(at_once(&bench), 2, "it has ended");
+    // The only healthy task waits for it.
+    assert_eq!(at_once(&bench), ["2"], "it has ended");
     bench.settle();
-    assert_eq!(at_once(&bench), 2, "it is tried again");
+    assert_eq!(at_once(&bench), ["2"], "it is tried again");
     bench.now = 5000;
     bench.converge();
-    assert_eq!(at_once(&bench), 1, "it runs again");
+    assert_eq!(at_once(&bench), ["1"], "it runs again");
 }
 
 #[test]

@@ -11,7 +11,7 @@ use tonic::Status;
 
 use super::{Control, resolve};
 use crate::plan::drain::unschedulable_after_drain;
-use crate::plan::volumes;
+use crate::plan::stop::{Guard, Purpose, Refusal};
 use crate::state::{Answer, Change, State};
 
 /// Maximum number of unschedulable tasks named in the error.
@@ -42,6 +42,7 @@ impl Control {
             return Ok(old.id);
         }
         if !force {
+            all_may_stop(&state, &old)?;
             self.all_find_a_place(&state, &old)?;
         }
         let mut new = Node::clone(&old);
@@ -53,21 +54,6 @@ impl Control {
 
     fn all_find_a_place(&self, state: &State, node: &Node) -> Result<(), Status> {
         let seen = self.live.seen(Instant::now(), state.meta().looked);
-        let mut here = state.tasks_on(node.id);
-        if let Some(task) = here.find(|it| {
-            it.desired <= TaskState::Running
-                && !it.status.state.ended()
-                && volumes::waits_for(state, it)
-        }) {
-            let (host, service) = (&node.description.hostname, state.service(task.service));
-            return Err(Status::failed_precondition(format!(
-                "cannot drain node {host}: {}.{} keeps its data there, in volume {}; use --move-volumes to take it \
-                 along, or --force to stop the task until the node is active again",
-                service.map_or("", |it| &it.spec.name),
-                task.slot,
-                state.volumes_of(task.id).join(", ")
-            )));
-        }
         let left = unschedulable_after_drain(state, &seen, self.store.now(), node.id);
         let Some((_, why)) = left.first() else {
             return Ok(());
@@ -88,4 +74,34 @@ impl Control {
             names.join(", ")
         )))
     }
+}
+
+/// Refuses a drain that would wait for one of its tasks until the user acts.
+fn all_may_stop(state: &State, node: &Node) -> Result<(), Status> {
+    let mut guard = Guard::new(state);
+    let here = state.tasks_on(node.id);
+    for task in here.filter(|it| it.desired <= TaskState::Running && !it.status.state.ended()) {
+        let Err(refusal) = guard.check(task, Purpose::Drain) else {
+            continue;
+        };
+        let remedy = match refusal {
+            Refusal::DataOnNode(_) => {
+                "use --move-volumes to take it along, or --force to stop the task until the node is active again"
+            }
+            Refusal::RunsOnce => "wait until it has exited, or use --force to stop it anyway",
+            Refusal::LastHealthy => "repair them first, or use --force to stop it anyway",
+            Refusal::FailedVersion => {
+                "roll the service back first, or use --force to stop it anyway"
+            }
+            _ => continue,
+        };
+        let service = state.service(task.service);
+        return Err(Status::failed_precondition(format!(
+            "cannot drain node {}: {}.{} {refusal}; {remedy}",
+            node.description.hostname,
+            service.map_or("", |it| &it.spec.name),
+            task.slot,
+        )));
+    }
+    Ok(())
 }

@@ -200,7 +200,9 @@ fn of_task(draft: &Draft<'_>, id: TaskId) -> Vec<Change> {
         }
         if old.desired != new.desired {
             let (task, desired) = (id, new.desired);
+            // A later step of the pass may have changed the service, which is applied first.
             let replaced = draft.replaced.get(&id);
+            let replaced = replaced.filter(|revision| state.accepts_replaced(old, **revision));
             changes.push(match replaced.filter(|_| desired == TaskState::Shutdown) {
                 Some(revision) => Change::Replaced {
                     task,

@@ -38,6 +38,7 @@ mod schedule;
 mod shutdown;
 mod spread;
 mod stateful;
+pub(crate) mod stop;
 mod summary;
 mod update;
 pub mod volume_move;
@@ -144,6 +145,7 @@ pub fn plan_with_shutdowns(
         .any(|(mark, at)| mark == Mark::Cluster && at > seen.looked);
     let scope = if settings_changed { Scope::Full } else { scope };
     let mut draft = Draft::new(scope, state, seen, (now, wall), ids);
+    draft.shutting_down.clone_from(shutting_down);
     level::raise(&mut draft);
     rotation::end(&mut draft);
     nodes::update_and_evict(&mut draft);

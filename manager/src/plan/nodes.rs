@@ -13,8 +13,9 @@ use skep_proto::time::ClusterTime;
 
 use super::draft::Draft;
 use super::liveness::SessionState;
+use super::stop::{Guard, Purpose};
 use super::{attempt, fence, filter, node_loss, orchestrate, stateful};
-use crate::state::Change;
+use crate::state::{Change, State};
 
 /// A task that is never restarted stays wanted for this long on a node that is down. Nothing takes its place, so giving it
 /// up earlier would only stop its work when the node returns from a short cut.
@@ -24,10 +25,11 @@ pub(super) fn update_and_evict(draft: &mut Draft<'_>) {
     update_statuses(draft);
     let turns = node_loss::eviction_times(&draft.state);
     let help = schedulable_since(draft);
-    // Every pass examines the nodes that are down, because their tasks may become lost later. One sorted set keeps the
-    // order equal to that of a full pass.
+    // Every pass examines the nodes that are down, because their tasks may become lost later, and those that are
+    // drained, because their tasks wait for others. One sorted set keeps the order equal to that of a full pass.
     let mut nodes = draft.nodes();
     nodes.extend(draft.state.down_nodes().map(|node| node.id));
+    nodes.extend(draft.state.surging_nodes());
     for id in nodes {
         match draft.state.node(id).cloned() {
             None => give_up_all(draft, id, "its node is no longer in the cluster"),
@@ -100,18 +102,28 @@ fn live_on(draft: &Draft<'_>, id: NodeId) -> Vec<Arc<Task>> {
     live.cloned().collect()
 }
 
-/// Stops the tasks of a drained node; their slots get new tasks immediately. In a surge drain, a running task waits for
-/// its replacement, unless both would write to the same files.
+/// Stops the tasks of a drained node; their slots get new tasks immediately. Only a forced drain stops them all at once.
 fn drain(draft: &mut Draft<'_>, node: &Node) {
-    for task in live_on(draft, node.id) {
-        let state = &draft.state;
-        let waits = node.spec.availability == Availability::Surge
-            && state.gives_way(&task)
-            && !filter::writes(state, &task)
-            && !attempt::runs_once(state, &task);
-        if task.desired <= TaskState::Running && !waits {
-            orchestrate::end(draft, task.id);
-        }
+    let mut tasks = live_on(draft, node.id);
+    tasks.retain(|task| task.desired <= TaskState::Running);
+    if node.spec.availability == Availability::Surge {
+        let mut guard = Guard::of(draft);
+        tasks.retain(|task| guard.grant(task, Purpose::Drain));
+    }
+    for task in tasks {
+        orchestrate::end(draft, task.id);
+    }
+}
+
+/// How long a task stays wanted once its node is down.
+pub(super) fn wait_on_down_node(state: &State, task: &Task) -> Duration {
+    let timeout = stateful::lost_after(state, task).unwrap_or_default();
+    let wait = timeout.saturating_sub(node_loss::period(state));
+    let started = task.desired == TaskState::Running && task.status.state >= TaskState::Accepted;
+    if started && attempt::runs_once(state, task) {
+        wait.max(RUN_ONCE_GRACE)
+    } else {
+        wait
     }
 }
 
@@ -138,14 +150,7 @@ fn evict_from_down_node(
         if task.desired > TaskState::Running || at_home {
             continue;
         }
-        let timeout = stateful::lost_after(&draft.state, &task);
-        let more = timeout.unwrap_or(period).saturating_sub(period);
-        let started =
-            task.desired == TaskState::Running && task.status.state >= TaskState::Accepted;
-        let more = match started && attempt::runs_once(&draft.state, &task) {
-            true => more.max(RUN_ONCE_GRACE),
-            false => more,
-        };
+        let more = wait_on_down_node(&draft.state, &task);
         let lost = node.status.since.after(more).max(helped);
         let at = turn.map_or(lost, |turn| lost.max(turn));
         if at > draft.now && !drains {

@@ -11,6 +11,7 @@ use skep_proto::task::{Slot, Task, TaskState, TaskStatus};
 use skep_proto::time::ClusterTime;
 
 use super::draft::{Draft, Slots};
+use super::stop::{self, Guard, Purpose};
 use super::{MAX_PASS_OBJECTS, attempt, filter, job, scale_down, update};
 use crate::state::{Change, State};
 
@@ -45,16 +46,16 @@ pub(super) fn fill_slots(draft: &mut Draft<'_>) {
                 Claim::Empty => drop(surplus.insert(slot)),
             }
         }
-        if let Some(replicas) = service.unfinished().and(service.spec.mode.replicas()) {
+        if let Some(replicas) = service.spec.mode.replicas() {
             // A slot that was spared goes after a change in another.
             let first = Slot::Replica(replicas.saturating_add(1));
             surplus.extend(draft.state.slots_from(id, first));
         }
-        for slot in surplus.difference(&scale_down::spared_slots(&draft.state, &service)) {
+        for slot in scale_down::slots_to_empty(draft, id, surplus) {
             if draft.full() {
                 return;
             }
-            empty(draft, id, *slot);
+            empty(draft, id, slot);
         }
     }
 }
@@ -155,14 +156,18 @@ fn fill(draft: &mut Draft<'_>, service: &Service, slot: Slot) {
     }
     let to_run = |task: &&Arc<Task>| task.desired <= TaskState::Running;
     let tasks = draft.state.tasks_in(service.id, slot).filter(to_run);
-    let (leaving, steady): (Vec<Arc<Task>>, Vec<Arc<Task>>) =
+    let (mut leaving, steady): (Vec<Arc<Task>>, Vec<Arc<Task>>) =
         tasks.cloned().partition(|task| draft.state.gives_way(task));
     if steady.is_empty() {
-        start_new_task(draft, service, slot);
+        if !leaving.iter().any(|it| stop::stops_first(&draft.state, it)) {
+            start_new_task(draft, service, slot);
+        }
     } else if steady
         .iter()
         .any(|task| task.status.state == TaskState::Running)
     {
+        let mut guard = Guard::of(draft);
+        leaving.retain(|task| guard.check(task, Purpose::Handover).is_ok());
         for task in leaving {
             draft.replace(task.id, update::target_revision(service));
         }

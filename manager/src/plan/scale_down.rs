@@ -13,10 +13,11 @@ use skep_proto::ids::{NodeId, ServiceId, TaskId};
 use skep_proto::level::Feature;
 use skep_proto::node::{Availability, Node, NodeState};
 use skep_proto::service::Service;
-use skep_proto::spec::{Mount, MountSource, RestartCondition, TaskSpec};
+use skep_proto::spec::TaskSpec;
 use skep_proto::task::{Slot, Task, TaskState};
 
 use super::draft::Draft;
+use super::stop::{self, Guard, Purpose};
 use super::{attempt, level, orchestrate, update, volumes};
 use crate::state::{Change, State};
 
@@ -71,53 +72,23 @@ fn running_above(state: &State, service: &Service, replicas: u32) -> Vec<Arc<Tas
     running.cloned().collect()
 }
 
-/// Returns the surplus slots that stay for now, during an unfinished update: one with a running task for each remaining
-/// slot whose task is on a node but does not run. Those new tasks may never work. A slot without a node does not count,
-/// because it may need a surplus task's place.
-pub(super) fn spared_slots(state: &State, service: &Service) -> BTreeSet<Slot> {
-    let replicas = service.spec.mode.replicas();
-    let updates = service.removed.is_none() && service.unfinished().is_some();
-    let Some(replicas) = replicas.filter(|_| updates) else {
-        return BTreeSet::new();
+/// Returns those of the `surplus` slots that may go now, in ascending order. If some have to stay, the lowest do.
+pub(super) fn slots_to_empty(
+    draft: &Draft<'_>,
+    service: ServiceId,
+    surplus: BTreeSet<Slot>,
+) -> Vec<Slot> {
+    let mut guard = Guard::of(draft);
+    let goes = |slot: &Slot| {
+        let healthy = draft
+            .state
+            .tasks_in(service, *slot)
+            .find(|it| guard.is_healthy(it));
+        healthy.is_none_or(|task| guard.grant(task, Purpose::ScaleDown))
     };
-    let works = |task: &Arc<Task>| {
-        (task.status.state, task.desired) == (TaskState::Running, TaskState::Running)
-    };
-    let first = Slot::Replica(replicas.saturating_add(1));
-    let surplus = state.slots_from(service.id, first).filter(|slot| {
-        let mut tasks = state.tasks_in(service.id, *slot);
-        tasks.any(|it| works(it) && !state.gives_way(it))
-    });
-    let surplus: BTreeSet<Slot> = surplus.collect();
-    if surplus.is_empty() {
-        return surplus;
-    }
-    let lacking = (1..=replicas).map(Slot::Replica).filter(|slot| {
-        let tasks = || state.tasks_in(service.id, *slot);
-        let on_its_way = |task: &Arc<Task>| {
-            task.desired <= TaskState::Running
-                && (task.node.is_some() || task.status.error.is_empty())
-                && !attempt::has_done_its_work(state, service, task)
-        };
-        !tasks().any(works) && tasks().any(on_its_way)
-    });
-    surplus
-        .into_iter()
-        .zip(lacking)
-        .map(|(slot, _)| slot)
-        .collect()
-}
-
-/// Whether tasks may have data on their node that another node lacks.
-pub(super) fn has_local_data(spec: &TaskSpec) -> bool {
-    spec.container
-        .mounts
-        .iter()
-        .any(|mount: &Mount| match mount.source {
-            MountSource::Volume(_) => true,
-            MountSource::Bind { .. } => !mount.read_only,
-            MountSource::Tmpfs { .. } => false,
-        })
+    let mut slots: Vec<Slot> = surplus.into_iter().rev().filter(goes).collect();
+    slots.reverse();
+    slots
 }
 
 /// Whether a template may have put the slot's number into the container.
@@ -140,7 +111,7 @@ fn keep_running(draft: &mut Draft<'_>, service: &Service, replicas: u32, surplus
     if holds_back || specs.any(|it| it.fenced || depends_on_slot(state, it)) {
         return;
     }
-    let local = has_local_data(&service.spec.task);
+    let local = stop::has_local_data(&service.spec.task);
     let stays = |task: &&Arc<Task>| {
         // A new task in a failed slot may run for a moment between two crashes.
         let failed = service
@@ -188,8 +159,7 @@ struct Host<'a> {
 fn to_move(state: &State, service: &Service, replicas: u32) -> BTreeSet<TaskId> {
     let spec = &service.spec.task;
     let mut moving = BTreeSet::new();
-    let once = spec.restart.condition == RestartCondition::None;
-    if once || spec.fenced || has_local_data(spec) || service.unfinished().is_some() {
+    if stop::why_immovable(&service.spec).is_some() || service.unfinished().is_some() {
         return moving;
     }
     let mut hosts: BTreeMap<NodeId, Host<'_>> = BTreeMap::new();

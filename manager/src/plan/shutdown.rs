@@ -18,9 +18,9 @@ use super::{node_loss, orchestrate, stateful};
 pub(super) fn stop_tasks(draft: &mut Draft<'_>, nodes: &BTreeSet<NodeId>) {
     for &node in nodes {
         if draft.state.is_down(node) {
+            draft.shutting_down.remove(&node);
             continue;
         }
-        draft.shutting_down.insert(node);
         let tasks = draft.state.tasks_on(node);
         let running = tasks.filter(|it| it.status.state == TaskState::Running);
         let wanted = running.filter(|it| it.desired <= TaskState::Running);

@@ -6,6 +6,7 @@
 //! had.
 
 mod adopt;
+mod batch;
 mod before;
 mod canary;
 mod failure;
@@ -27,8 +28,8 @@ use skep_proto::time::ClusterTime;
 
 use super::draft::Draft;
 use super::orchestrate::{Claim, claim};
-use super::{attempt, filter, restart, scale_down, volumes};
-use crate::state::{Change, Entry, State};
+use super::{attempt, restart, scale_down};
+use crate::state::{Change, State};
 
 pub(super) use adopt::adopt;
 pub use before::{BeforeError, job_before, run_again, stuck, waits_again, waits_for};
@@ -122,11 +123,13 @@ fn advance(draft: &mut Draft<'_>, service: &Service) -> Reversal {
     let capacity = canary::remaining_slots(&draft.state, service, &update);
     let unproven = first_batch::remaining_slots(draft, service, &slots, &update);
     let replacing = update.replacing.clone();
-    let chosen = choose(&slots, &mut update, capacity, unproven);
-    if let Some(reason) = volume_obstacle(&draft.state, service, &chosen) {
-        update.replacing = replacing;
-        return failure::stop_now(draft, service, &mut update, &reason);
-    }
+    let chosen = match batch::choose(draft, service, &slots, &mut update, (capacity, unproven)) {
+        Ok(chosen) => chosen,
+        Err(reason) => {
+            update.replacing = replacing;
+            return failure::stop_now(draft, service, &mut update, &reason);
+        }
+    };
     let nowhere = slots.is_empty() && has_tasks(&draft.state, service);
     if !chosen.is_empty() {
         canary::begins(&mut update);
@@ -144,7 +147,7 @@ fn advance(draft: &mut Draft<'_>, service: &Service) -> Reversal {
         });
     }
     let kept = prepare::keep_old_tasks(draft, service, &update, &chosen);
-    for slot_tasks in chosen {
+    for it in chosen {
         if draft.full() {
             return Reversal::No;
         }
@@ -152,23 +155,12 @@ fn advance(draft: &mut Draft<'_>, service: &Service) -> Reversal {
             draft,
             service,
             &update,
-            slot_tasks,
-            kept.contains(&slot_tasks.slot),
+            it.tasks,
+            kept.contains(&it.tasks.slot),
         );
     }
-    match update.config.order {
-        UpdateOrder::StartFirst => free_capacity(draft, service, &slots, &update),
-        UpdateOrder::StopFirst => prepare::stop_old_tasks(draft, service, &slots, &update),
-    }
+    batch::stop_old_tasks(draft, service, &slots, &update);
     Reversal::No
-}
-
-/// Returns why the new task of one of these slots could not run on the node that has its data.
-fn volume_obstacle(state: &State, service: &Service, slots: &[&SlotTasks]) -> Option<String> {
-    slots.iter().find_map(|it| {
-        let old = service.templates.get(&it.old.first()?.template)?;
-        volumes::obstacle(state, service, it.slot, old)
-    })
 }
 
 /// Keeps the tasks that need no new container; says whether there were any.
@@ -269,35 +261,6 @@ pub(super) fn takes_another_slot(state: &State, service: &Service, update: &Upda
         && canary::remaining_slots(state, service, update) > 0
 }
 
-/// Selects the slots to replace now, including at most `capacity` that have not been started on. Idle slots count
-/// neither against the parallelism nor against `unproven`, the rest of the first batch.
-fn choose<'a>(
-    slots: &'a [SlotTasks],
-    update: &mut Update,
-    mut capacity: usize,
-    mut unproven: usize,
-) -> Vec<&'a SlotTasks> {
-    let max = parallelism(update);
-    let mut chosen = Vec::new();
-    for slot_tasks in slots.iter().filter(|it| it.current.is_none()) {
-        if update.replacing.contains(&slot_tasks.slot) {
-            chosen.push(slot_tasks);
-            continue;
-        }
-        let idle = slot_tasks.idle();
-        if capacity == 0 || !(idle || unproven > 0 && update.replacing.len() < max) {
-            continue;
-        }
-        capacity = capacity.saturating_sub(1);
-        if !idle {
-            unproven = unproven.saturating_sub(1);
-            update.replacing.insert(slot_tasks.slot);
-        }
-        chosen.push(slot_tasks);
-    }
-    chosen
-}
-
 /// Creates the new task of a slot. If `is_kept`, the old one runs until the new one is ready.
 fn replace(
     draft: &mut Draft<'_>,
@@ -308,10 +271,13 @@ fn replace(
 ) {
     let first = update.config.order == UpdateOrder::StartFirst;
     let beside = first && slot_tasks.running().is_some();
-    if !beside && !is_kept {
-        for task in &slot_tasks.old {
-            draft.replace(task.id, update.to);
-        }
+    let kept = slot_tasks.running().filter(|_| is_kept).map(|it| it.id);
+    for task in slot_tasks
+        .old
+        .iter()
+        .filter(|it| !beside && Some(it.id) != kept)
+    {
+        draft.replace(task.id, update.to);
     }
     let task = Task {
         id: draft.ids.task(),
@@ -332,45 +298,6 @@ fn replace(
         attachments: Vec::new(),
     };
     draft.change(Change::PutTask(Arc::new(task)));
-}
-
-/// Stops the old task if its start-first replacement is unschedulable but would fit without it; the update would
-/// otherwise wait forever.
-fn free_capacity(draft: &mut Draft<'_>, service: &Service, slots: &[SlotTasks], update: &Update) {
-    for slot_tasks in slots {
-        let (Some(new), Some(old)) = (&slot_tasks.current, slot_tasks.running()) else {
-            continue;
-        };
-        let waits = new.status.state == TaskState::Pending && !new.status.error.is_empty();
-        if waits
-            && update.replacing.contains(&slot_tasks.slot)
-            && fits_without(draft, service, new, old)
-        {
-            draft.replace(old.id, update.to);
-        }
-    }
-}
-
-fn fits_without(draft: &Draft<'_>, service: &Service, new: &Task, old: &Task) -> bool {
-    let mut without = draft.state.clone();
-    let entry = Entry {
-        time: draft.now,
-        changes: vec![Change::Observed {
-            task: old.id,
-            status: TaskStatus::of(TaskState::Shutdown, draft.wall),
-        }],
-        ..Entry::default()
-    };
-    without.apply(draft.base.applied().saturating_add(1), &entry);
-    let spec = service.templates.get(&new.template);
-    let node = old.node.and_then(|id| without.node(id));
-    let (Some(spec), Some(node)) = (spec, node) else {
-        return false;
-    };
-    if volumes::has_record(&without, service, new.slot) {
-        return filter::unfit_with_data(&without, service, spec, node).is_none();
-    }
-    filter::unfit(&without, service, spec, node).is_none()
 }
 
 /// Whether all tasks, or all canary tasks, have the new spec and have been monitored for long enough.

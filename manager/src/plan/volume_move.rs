@@ -17,6 +17,7 @@ use skep_proto::time::ClusterTime;
 use skep_proto::volume_move::{MovePhase, VolumeMove};
 
 use super::draft::Draft;
+use super::stop::{Guard, Purpose};
 use super::{attempt, orchestrate};
 use crate::state::{Change, State, slot_volumes};
 
@@ -61,18 +62,33 @@ fn live_users<'a>(state: &'a State, record: &'a VolumeMove) -> impl Iterator<Ite
     live.filter(move |it| uses(state, it, record))
 }
 
-/// Stops the tasks on volumes that are about to change nodes.
+/// Stops the tasks on volumes that are about to change nodes. Those of one move stop together, because none runs again
+/// before all have stopped.
 pub(super) fn stop_users(draft: &mut Draft<'_>) {
-    let state = &draft.state;
-    let holding = all(state)
+    let holding = all(&draft.state)
         .iter()
         .filter(|it| it.phase == MovePhase::Stopping);
-    let wanted = holding
-        .flat_map(|it| live_users(state, it))
-        .filter(|it| it.desired <= TaskState::Running);
-    for task in wanted.map(|it| it.id).collect::<Vec<_>>() {
-        orchestrate::end(draft, task);
+    for record in holding.cloned().collect::<Vec<_>>() {
+        let (state, mut guard) = (&draft.state, Guard::of(draft));
+        let (wanted, stopping): (Vec<_>, Vec<_>) = live_users(state, &record)
+            .cloned()
+            .partition(|it| it.desired <= TaskState::Running);
+        let has_begun = !stopping.is_empty() || waiting(state, &record).next().is_some();
+        if has_begun
+            || wanted
+                .iter()
+                .all(|it| guard.check(it, Purpose::VolumeMove).is_ok())
+        {
+            for task in wanted {
+                orchestrate::end(draft, task.id);
+            }
+        }
     }
+}
+
+/// Whether an unplaced task waits for a move that is under way.
+pub(super) fn delays(state: &State, task: &Task) -> bool {
+    awaited(state, task).is_some_and(|(record, _)| record.phase.is_active())
 }
 
 /// Returns the unplaced tasks that wait for the data of this move.

@@ -92,6 +92,11 @@ impl State {
         self.index.down.iter().filter_map(|id| self.nodes.get(id))
     }
 
+    /// Returns the nodes that are drained without force.
+    pub(crate) fn surging_nodes(&self) -> impl Iterator<Item = NodeId> + '_ {
+        self.index.surging.iter().copied()
+    }
+
     /// Returns whether a node is down. Faster than looking up the node, since few are down.
     pub fn is_down(&self, id: NodeId) -> bool {
         self.index.down.contains(&id)

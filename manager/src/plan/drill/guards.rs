@@ -6,13 +6,12 @@ use skep_proto::drill::{Drill, DrillKind, LABEL, MINIMUM};
 use skep_proto::ids::{NodeId, TaskId};
 use skep_proto::level::Feature;
 use skep_proto::service::Service;
-use skep_proto::spec::RestartCondition;
-use skep_proto::task::{Task, TaskState};
+use skep_proto::task::{Slot, Task, TaskState};
 
 use super::{AffectedService, DrillImpact, DrillPlanner, Voters, has_container, is_up, name, runs};
 use crate::plan::drain::unschedulable_after_drain;
-use crate::plan::restart::tries_again;
-use crate::plan::{service_summary, stateful, volumes};
+use crate::plan::stop::{Guard, Purpose};
+use crate::plan::{fence, node_loss, nodes, service_summary, stateful, volumes};
 use crate::state::State;
 
 /// Why the fault of a drill that has started must not happen after all.
@@ -111,9 +110,7 @@ impl DrillPlanner<'_> {
         if self.options.kind != DrillKind::Task {
             found.extend(quorum(self.state, &self.options.voters, drilled.node));
         }
-        if matches!(self.options.kind, DrillKind::Task | DrillKind::Node) {
-            found.extend(self.against_kill(drilled));
-        }
+        found.extend(self.against_stops(drilled));
         for touched in &drilled.services {
             if let Some(service) = self.state.service(touched.id) {
                 found.extend(self.against_service(service, touched));
@@ -212,13 +209,6 @@ impl DrillPlanner<'_> {
             ));
             return found;
         }
-        let ends = matches!(self.options.kind, DrillKind::Task | DrillKind::Node);
-        if ends && spec.task.restart.condition == RestartCondition::None {
-            found.push(format!(
-                "service \"{name}\" does not restart its tasks (--restart-condition none): a killed task would not \
-                 come back"
-            ));
-        }
         if !service_summary(self.state, service).converged {
             found.push(format!(
                 "service \"{name}\" has not converged: {} of {} tasks are running, or it is being updated; wait \
@@ -231,28 +221,40 @@ impl DrillPlanner<'_> {
         found
     }
 
-    /// Tasks that the fault would kill during their stop, or for good.
-    fn against_kill(&self, drilled: &DrillImpact) -> Vec<String> {
+    /// Asks the guard about each task that the fault would end.
+    fn against_stops(&self, drilled: &DrillImpact) -> Vec<String> {
+        let mut guard = Guard::new(self.state);
         let on_node = self.state.tasks_on(drilled.node);
-        let killed =
+        let touched =
             on_node.filter(|it| has_container(it) && drilled.task.is_none_or(|id| id == it.id));
-        let reasons = killed.filter_map(|task| {
-            let service = self.state.service(task.service)?;
-            let restarts = service.spec.task.restart.condition != RestartCondition::None;
-            if task.desired > TaskState::Running && drilled.task.is_none() {
-                return Some(format!(
-                    "{} is stopping and would lose its grace period: wait until it has stopped",
-                    self.task_name(task)
-                ));
-            }
-            let local = drilled.task.is_some() || service.spec.mode.is_global();
-            (local && restarts && runs(task) && !tries_again(self.state, service, task)).then(|| {
-                format!(
-                    "{} has no restart attempts left (--restart-max-attempts) and would not come back",
-                    self.task_name(task)
-                )
-            })
+        let reasons = touched.filter_map(|task| {
+            let refusal = guard.check(task, self.end_of(task)?).err()?;
+            Some(format!("{} {refusal}", self.task_name(task)))
         });
         reasons.take(3).collect()
+    }
+
+    /// How the fault would end a task on its node, directly or by a timeout; `None` if the task outlives it.
+    fn end_of(&self, task: &Task) -> Option<Purpose> {
+        let (state, kind) = (self.state, self.options.kind);
+        let is_global = matches!(task.slot, Slot::Node(_));
+        match kind {
+            DrillKind::RestartDaemon => None,
+            DrillKind::Task => runs(task).then_some(Purpose::Kill),
+            DrillKind::Node if is_global => Some(Purpose::Kill),
+            DrillKind::Node => Some(Purpose::NodeLoss),
+            DrillKind::Link | DrillKind::Leader | DrillKind::Disk => {
+                let timeout =
+                    node_loss::period(state).saturating_add(nodes::wait_on_down_node(state, task));
+                if task.desired > TaskState::Running {
+                    None
+                } else if !is_global && self.options.lasts >= timeout {
+                    Some(Purpose::NodeLoss)
+                } else {
+                    // Its lease may be about to expire when the cut begins.
+                    (kind.cuts() && fence::is_fenced(state, task)).then_some(Purpose::Kill)
+                }
+            }
+        }
     }
 }

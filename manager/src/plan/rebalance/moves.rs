@@ -5,15 +5,13 @@ use std::collections::BTreeMap;
 
 use skep_proto::constraint::Key;
 use skep_proto::ids::{NodeId, ServiceId, TaskId};
-use skep_proto::network::Predefined;
 use skep_proto::node::Node;
 use skep_proto::resources::Resources;
 use skep_proto::service::{Service, TaskMove};
-use skep_proto::spec::{PublishMode, RestartCondition};
 use skep_proto::task::TaskState;
 
 use super::{available, separated};
-use crate::plan::{filter, scale_down};
+use crate::plan::{filter, stop};
 use crate::state::State;
 
 /// Maximum number of moves of one service in one rebalance. They are stored with the service.
@@ -30,20 +28,11 @@ pub enum Reach {
 
 /// Returns why the tasks of a service are not moved, if so.
 pub fn obstacle(service: &Service) -> Option<&'static str> {
-    let spec = &service.spec;
-    let on_host = spec.ports.iter().any(|it| it.mode == PublishMode::Host)
-        || Predefined::of_task(&spec.task) == Some(Predefined::Host);
+    if let Some(reason) = stop::why_immovable(&service.spec) {
+        return Some(reason);
+    }
     Some(match () {
-        () if spec.mode.replicas().is_none() => "it is not a replicated service",
         () if service.removed.is_some() => "it is being removed",
-        () if scale_down::has_local_data(&spec.task) => {
-            "its tasks have a volume or a writable bind mount"
-        }
-        () if spec.task.fenced => "its tasks are fenced, so a replacement cannot start first",
-        () if spec.task.restart.condition == RestartCondition::None => {
-            "its tasks are never started again"
-        }
-        () if on_host => "clients reach its tasks at the addresses of their nodes",
         () if service.unfinished().is_some() => "an update is not finished",
         () if service.rebalance.is_none() && !service.moving.is_empty() => {
             "its tasks are still moving after a scale-down"

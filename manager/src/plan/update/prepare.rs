@@ -1,4 +1,4 @@
-//! Keeps the old task of a stop-first update running until the new one's node has the image. Pure.
+//! Keeps the old task of a stop-first update running until the new one has a node and its image. Pure.
 //!
 //! The old task is listed in [`Service::moving`], which lets its slot have a second task. A leader of an older release
 //! calls such a move off, and stops the old task at once.
@@ -14,7 +14,8 @@ use skep_proto::service::{Service, Update};
 use skep_proto::spec::{FailureAction, PublishMode, PullPolicy, UpdateOrder};
 use skep_proto::task::{Slot, Task, TaskState};
 
-use super::{SlotTasks, failure, fits_without};
+use super::batch::Chosen;
+use super::failure;
 use crate::plan::draft::Draft;
 use crate::plan::{SessionState, filter, level, volumes};
 use crate::state::Change;
@@ -24,16 +25,18 @@ pub(super) fn keep_old_tasks(
     draft: &mut Draft<'_>,
     service: &Service,
     update: &Update,
-    chosen: &[&SlotTasks],
+    chosen: &[Chosen<'_>],
 ) -> BTreeSet<Slot> {
-    if chosen.is_empty() || !applies(draft, service, update) {
+    if chosen.is_empty() {
         return BTreeSet::new();
     }
-    let old = chosen.iter().filter_map(|it| match it.old.as_slice() {
-        [only] if !update.failed.contains(&it.slot) => it.running().map(|_| only),
-        _ => None,
+    // A node has plugins create their volumes along with the pull.
+    let pulls_first = a_failure_stops(update)
+        && (volumes::uses_plugin(&service.spec.task) || may_lack_image(draft, service));
+    let old = chosen.iter().filter(|it| {
+        it.needs_place || pulls_first && can_keep(draft, service, update, it.tasks.slot)
     });
-    let old: Vec<&Arc<Task>> = old.collect();
+    let old: Vec<&Arc<Task>> = old.filter_map(|it| it.tasks.running()).collect();
     let current = draft.state.service(service.id);
     let Some(mut new) = current
         .filter(|_| !old.is_empty())
@@ -48,15 +51,14 @@ pub(super) fn keep_old_tasks(
     }
 }
 
-fn applies(draft: &Draft<'_>, service: &Service, update: &Update) -> bool {
+/// Whether the old task of a slot can go on running while the new one is prepared.
+pub(super) fn can_keep(draft: &Draft<'_>, service: &Service, update: &Update, slot: Slot) -> bool {
     update.config.order == UpdateOrder::StopFirst
+        && !update.failed.contains(&slot)
         && service.spec.mode.replicas().is_some()
         && service.rebalance.is_none()
         && level::reached(&draft.state, Feature::KeptTasks).is_ok()
         && !needs_place_of_old_task(service)
-        && a_failure_stops(update)
-        // A node has plugins create their volumes along with the pull.
-        && (volumes::uses_plugin(&service.spec.task) || may_lack_image(draft, service))
 }
 
 /// Whether the new task must go to the node with its data, where the old one may be in its way.
@@ -97,33 +99,6 @@ fn may_lack_image(draft: &Draft<'_>, service: &Service) -> bool {
         let live = draft.seen.nodes.get(&node.id);
         !live.is_some_and(|it| it.session == SessionState::Open && it.images.contains(&digest))
     })
-}
-
-/// Stops each old task whose replacement is ready, or needs its place or its address.
-pub(super) fn stop_old_tasks(
-    draft: &mut Draft<'_>,
-    service: &Service,
-    slots: &[SlotTasks],
-    update: &Update,
-) {
-    for slot_tasks in slots
-        .iter()
-        .filter(|it| update.replacing.contains(&it.slot))
-    {
-        let (Some(new), Some(old)) = (&slot_tasks.current, slot_tasks.running()) else {
-            continue;
-        };
-        let is_blocked = !new.status.error.is_empty();
-        let is_due = service.moving.contains(&old.id)
-            && match new.status.state {
-                TaskState::New => is_blocked,
-                TaskState::Pending => is_blocked && fits_without(draft, service, new, old),
-                state => state == TaskState::Ready,
-            };
-        if is_due {
-            draft.replace(old.id, update.to);
-        }
-    }
 }
 
 /// Whether an update is preparing `new` while `old` runs. A rejected task stays until the update has counted it.

@@ -6,15 +6,14 @@ use std::sync::Arc;
 use skep_proto::ids::NodeId;
 use skep_proto::level::Feature;
 use skep_proto::node::{Node, NodeState};
-use skep_proto::spec::Mode;
 use skep_proto::task::{Slot, Task, TaskState};
 use skep_proto::time::ClusterTime;
 use skep_proto::volume_move::{MovePhase, VolumeMove};
 
 use super::placement::{claims, holds, is_old_copy, slot_node};
 use super::{all, edited, host, uses};
-use crate::plan::attempt;
 use crate::plan::filter::{self, Unfit};
+use crate::plan::stop::{Guard, Purpose, Refusal};
 use crate::state::slot_volumes::{self, SlotVolume};
 use crate::state::{Change, State};
 
@@ -315,11 +314,10 @@ fn cannot_follow(state: &State, record: &VolumeMove, from: &Node, to: &Node) -> 
             continue;
         };
         let name = format!("{}.{}", service.spec.name, task.slot);
-        if !matches!(service.spec.mode, Mode::Replicated { .. }) || attempt::runs_once(state, task)
+        if let Err(refusal @ Refusal::CannotMove) =
+            Guard::new(state).check(task, Purpose::VolumeMove)
         {
-            return Some(format!(
-                "it is used by {name}, which is a global task, a job or never restarted"
-            ));
+            return Some(format!("it is used by {name}, which {refusal}"));
         }
         let volumes = slot_volumes::of_task(state, task, Some(from));
         if let Some(reason) = unportable(record, &name, &volumes) {

@@ -161,6 +161,14 @@ impl State {
 
     pub(super) fn replaced(&mut self, id: TaskId, revision: u64) -> Result<(), ApplyError> {
         let old = self.found(id)?;
+        if !self.accepts_replaced(&old, revision) {
+            return Err(ApplyError::NotReplaced { task: id, revision });
+        }
+        self.set_desired(id, TaskState::Shutdown.max(old.desired))
+    }
+
+    /// Whether the update to `revision` is in force, and either goes on in the slot of `old` or has a successor running there.
+    pub(crate) fn accepts_replaced(&self, old: &Task, revision: u64) -> bool {
         let service = self.services.get(&old.service);
         let update = service.and_then(|service| service.update.as_ref());
         let goes_on = update.is_some_and(|update| {
@@ -169,10 +177,7 @@ impl State {
             update.state.goes_on() && lost_nothing
         });
         let leads_to = update.map_or(0, |update| update.to);
-        if leads_to != revision || !(goes_on || self.successor_runs(&old)) {
-            return Err(ApplyError::NotReplaced { task: id, revision });
-        }
-        self.set_desired(id, TaskState::Shutdown.max(old.desired))
+        leads_to == revision && (goes_on || self.successor_runs(old))
     }
 
     /// Returns whether a valid replacement is running in the slot of `old`: a task with the current template or that of

@@ -1,0 +1,364 @@
+//! Decides whether a working task may be stopped on purpose. Pure.
+//!
+//! Updates, scale-downs, drains, moves and drills all ask [`Guard::check`], so each sees what the others have stopped. A
+//! forced drain, a shutdown, the loss of a node and the removal of a service do not ask.
+
+mod census;
+mod place;
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use skep_proto::ids::{NodeId, ServiceId};
+use skep_proto::network::Predefined;
+use skep_proto::service::Service;
+use skep_proto::spec::{
+    Mount, MountSource, PublishMode, RestartCondition, ServiceSpec, TaskSpec, UpdateConfig,
+    UpdateOrder,
+};
+use skep_proto::task::{Task, TaskState};
+
+use super::draft::Draft;
+use super::orchestrate::{Claim, claim};
+use super::{attempt, filter, restart, update, volumes};
+use crate::state::State;
+use census::Census;
+
+/// Why a task is to be stopped.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub(crate) enum Purpose {
+    /// An update replaces it.
+    Update,
+    /// Its slot is scaled away, by a user or the autoscaler.
+    ScaleDown,
+    /// Its node is drained, and it would stop before a replacement runs.
+    Drain,
+    /// A second task was started in its slot: by a drain, a rebalance, a scale-down or a start-first update.
+    Handover,
+    /// Its volume moves to another node.
+    VolumeMove,
+    /// A drill kills it, and its restart policy has to bring it back.
+    Kill,
+    /// A drill has it given up with its node.
+    NodeLoss,
+}
+
+/// Why a task must keep running. The text follows the task's name.
+#[derive(Clone, PartialEq, Eq, Debug, thiserror::Error)]
+pub(crate) enum Refusal {
+    #[error("is never restarted (--restart-condition none) and would not come back")]
+    RunsOnce,
+    #[error("has no restart attempts left (--restart-max-attempts) and would not come back")]
+    NoAttempts,
+    #[error("is a global task, a job or never restarted")]
+    CannotMove,
+    #[error("keeps its data there, in volume {0}")]
+    DataOnNode(String),
+    /// Holds a whole sentence, which names the task or its service.
+    #[error("cannot be replaced: {0}")]
+    DataUnreachable(String),
+    #[error("cannot be replaced: {0}")]
+    NoPlace(String),
+    #[error("waits for its node to take tasks again")]
+    NodeFault,
+    #[error("runs until its replacement has a node and its image")]
+    Unprepared,
+    #[error("runs until its replacement does")]
+    NotReplaced,
+    #[error("runs until other tasks of its service have started")]
+    Unavailable,
+    #[error("is the last healthy task of its service, whose other tasks keep failing")]
+    LastHealthy,
+    #[error("would be replaced by a version that has failed in its slot")]
+    FailedVersion,
+    #[error("is stopping and would lose its grace period: wait until it has stopped")]
+    Stopping,
+}
+
+/// Judges stops in one state. Each stop that it grants counts against the later ones.
+pub(crate) struct Guard<'a> {
+    state: &'a State,
+    shutting_down: &'a BTreeSet<NodeId>,
+    /// Taken when first needed, because it reads all slots of the service.
+    censuses: BTreeMap<ServiceId, Census>,
+}
+
+impl<'a> Guard<'a> {
+    /// A guard that knows of no machine that shuts down.
+    pub(crate) fn new(state: &'a State) -> Self {
+        static NONE: BTreeSet<NodeId> = BTreeSet::new();
+        Self {
+            state,
+            shutting_down: &NONE,
+            censuses: BTreeMap::new(),
+        }
+    }
+
+    /// A guard for the current state of a pass.
+    pub(super) fn of(draft: &'a Draft<'_>) -> Self {
+        Self {
+            shutting_down: &draft.shutting_down,
+            ..Self::new(&draft.state)
+        }
+    }
+
+    /// Decides whether `task` may be stopped now.
+    ///
+    /// # Errors
+    /// Fails with the reason why it must keep running.
+    pub(crate) fn check(&mut self, task: &Task, purpose: Purpose) -> Result<(), Refusal> {
+        let Some(service) = self.state.service(task.service) else {
+            return Ok(());
+        };
+        match purpose {
+            Purpose::Kill | Purpose::NodeLoss => self.check_fault(service, task, purpose),
+            _ if service.removed.is_some() => Ok(()),
+            Purpose::Update => self.check_update(service, task),
+            Purpose::ScaleDown => self.check_scale_down(service, task),
+            Purpose::Drain => self.check_drain(service, task),
+            Purpose::Handover => self.check_handover(task),
+            Purpose::VolumeMove => self.check_volume_move(service, task),
+        }
+    }
+
+    /// Like [`Guard::check`], for a caller that stops the task if it may.
+    pub(super) fn grant(&mut self, task: &Task, purpose: Purpose) -> bool {
+        let is_granted = self.check(task, purpose).is_ok();
+        if is_granted {
+            self.count(task);
+        }
+        is_granted
+    }
+
+    /// Counts a task as stopped. It must have been checked.
+    pub(super) fn count(&mut self, task: &Task) {
+        if self.is_healthy(task)
+            && let Some(service) = self.state.service(task.service)
+            && let Some(census) = self.censuses.get_mut(&task.service)
+        {
+            census.remove(claim(self.state, service, task.slot));
+        }
+    }
+
+    /// Whether a task serves and is to go on serving. A worker reports it as running only once its health check passes.
+    pub(super) fn is_healthy(&self, task: &Task) -> bool {
+        (task.status.state, task.desired) == (TaskState::Running, TaskState::Running)
+            && task.node.is_some_and(|id| self.stays_up(id))
+    }
+
+    fn stays_up(&self, node: NodeId) -> bool {
+        !self.state.is_down(node) && !self.shutting_down.contains(&node)
+    }
+
+    fn census(&mut self, service: &Service) -> Census {
+        let known = self.censuses.get(&service.id).copied();
+        let census = known.unwrap_or_else(|| Census::take(self, service));
+        self.censuses.insert(service.id, census);
+        census
+    }
+
+    /// Refuses if as many slots lack a healthy task as the update settings allow.
+    fn check_pace(&mut self, service: &Service, purpose: Purpose) -> Result<(), Refusal> {
+        let census = self.census(service);
+        // An update replaces failing tasks, or counts them as its failures. Nothing else would end a wait for them.
+        let failing = if purpose == Purpose::Update {
+            census.restarting
+        } else {
+            0
+        };
+        if census
+            .starting
+            .saturating_add(census.waiting)
+            .saturating_add(failing)
+            >= max_unavailable(service)
+        {
+            return Err(Refusal::Unavailable);
+        }
+        Ok(())
+    }
+
+    fn check_update(&mut self, service: &Service, task: &Task) -> Result<(), Refusal> {
+        let (state, is_healthy) = (self.state, self.is_healthy(task));
+        if is_healthy {
+            self.check_pace(service, Purpose::Update)?;
+        }
+        let is_new =
+            |it: &Task| it.template == service.template && it.desired <= TaskState::Running;
+        if let Some(new) = state.tasks_in(service.id, task.slot).find(|it| is_new(it)) {
+            return self.check_prepared(service, task, new);
+        }
+        let old = service.templates.get(&task.template);
+        if let Some(reason) = old.and_then(|old| volumes::obstacle(state, service, task.slot, old))
+        {
+            return Err(Refusal::DataUnreachable(reason));
+        }
+        match settings(service).order {
+            _ if !is_healthy => Ok(()),
+            UpdateOrder::StartFirst => Err(Refusal::NotReplaced),
+            UpdateOrder::StopFirst => self.check_place_for_update(service, task),
+        }
+    }
+
+    /// The old task of an update stops once the new one needs nothing else to start.
+    fn check_prepared(&self, service: &Service, old: &Task, new: &Task) -> Result<(), Refusal> {
+        let stops_first = settings(service).order == UpdateOrder::StopFirst;
+        let is_blocked = !new.status.error.is_empty();
+        let is_due = match new.status.state {
+            // It lacks an address, and the old task has one.
+            TaskState::New => stops_first && is_blocked,
+            TaskState::Pending => is_blocked && self.frees_a_place(service, old),
+            TaskState::Ready => stops_first && new.node.is_some_and(|id| self.stays_up(id)),
+            _ => false,
+        };
+        if is_due {
+            Ok(())
+        } else {
+            Err(Refusal::Unprepared)
+        }
+    }
+
+    /// A surplus task stands in for a remaining slot whose task does not work yet, and may never do so.
+    fn check_scale_down(&mut self, service: &Service, task: &Task) -> Result<(), Refusal> {
+        if service.spec.mode.replicas().is_none() || !self.is_healthy(task) {
+            return Ok(());
+        }
+        // A slot without a node does not count, because it may need a surplus task's place.
+        let census = self.census(service);
+        if census.surplus <= census.starting.saturating_add(census.failing) {
+            return Err(Refusal::Unavailable);
+        }
+        Ok(())
+    }
+
+    fn check_drain(&mut self, service: &Service, task: &Task) -> Result<(), Refusal> {
+        let state = self.state;
+        let is_replicated = service.spec.mode.replicas().is_some();
+        if is_replicated && claim(state, service, task.slot) == Claim::Empty {
+            // The scale-down decides.
+            return if self.is_healthy(task) {
+                Err(Refusal::NotReplaced)
+            } else {
+                Ok(())
+            };
+        }
+        if volumes::waits_for(state, task) {
+            return Err(Refusal::DataOnNode(state.volumes_of(task.id).join(", ")));
+        }
+        let has_started = task.status.state >= TaskState::Starting;
+        if has_started && attempt::runs_once(state, task) && !service.spec.mode.is_global() {
+            return Err(Refusal::RunsOnce);
+        }
+        if !is_replicated || !self.is_healthy(task) {
+            return Ok(());
+        }
+        let mut slot = state.tasks_in(service.id, task.slot);
+        let has_successor = slot.any(|it| it.id != task.id && it.desired <= TaskState::Running);
+        if !stops_first(state, task) || has_successor && service.updating().is_some() {
+            return Err(Refusal::NotReplaced);
+        }
+        let census = self.census(service);
+        if census.healthy <= 1 && census.failing >= max_unavailable(service) {
+            return Err(Refusal::LastHealthy);
+        }
+        let template = update::template_for(state, service, task.slot);
+        let failed = service.update.as_ref().map(|it| &it.failed);
+        if template != task.template && failed.is_some_and(|it| it.contains(&task.slot)) {
+            return Err(Refusal::FailedVersion);
+        }
+        self.check_pace(service, Purpose::Drain)?;
+        // An update may take the slot as soon as nothing runs in it.
+        if service.updating().is_some()
+            && task.template != service.template
+            && let Err(refusal @ Refusal::NoPlace(_)) = self.check_place_for_update(service, task)
+        {
+            return Err(refusal);
+        }
+        let spec = service.templates.get(&template);
+        spec.map_or(Ok(()), |spec| {
+            self.check_other_nodes(service, spec, task, BTreeMap::new())
+        })
+    }
+
+    fn check_handover(&self, task: &Task) -> Result<(), Refusal> {
+        let takes_over =
+            |it: &Task| it.id != task.id && self.is_healthy(it) && !self.state.gives_way(it);
+        let mut slot = self.state.tasks_in(task.service, task.slot);
+        if self.is_healthy(task) && !slot.any(|it| takes_over(it)) {
+            return Err(Refusal::NotReplaced);
+        }
+        Ok(())
+    }
+
+    fn check_volume_move(&mut self, service: &Service, task: &Task) -> Result<(), Refusal> {
+        if service.spec.mode.replicas().is_none() || attempt::runs_once(self.state, task) {
+            return Err(Refusal::CannotMove);
+        }
+        if !self.is_healthy(task) {
+            return Ok(());
+        }
+        if claim(self.state, service, task.slot) == Claim::Empty {
+            // It would not start again.
+            return self.check_scale_down(service, task);
+        }
+        self.check_pace(service, Purpose::VolumeMove)
+    }
+
+    fn check_fault(&self, service: &Service, task: &Task, purpose: Purpose) -> Result<(), Refusal> {
+        if task.desired > TaskState::Running {
+            return Err(Refusal::Stopping);
+        }
+        if attempt::runs_once(self.state, task) {
+            return Err(Refusal::RunsOnce);
+        }
+        let needs_restart = purpose == Purpose::Kill && self.is_healthy(task);
+        if needs_restart && !restart::tries_again(self.state, service, task) {
+            return Err(Refusal::NoAttempts);
+        }
+        Ok(())
+    }
+}
+
+/// The settings of the unfinished update, or else those for the next one.
+fn settings(service: &Service) -> &UpdateConfig {
+    service
+        .unfinished()
+        .map_or(&service.spec.update, |it| &it.config)
+}
+
+/// How many slots may lack a healthy task because of planned stops.
+fn max_unavailable(service: &Service) -> usize {
+    match settings(service).parallelism {
+        0 => usize::MAX,
+        some => usize::try_from(some).unwrap_or(usize::MAX),
+    }
+}
+
+/// Whether no replacement may be started while this task runs.
+pub(super) fn stops_first(state: &State, task: &Task) -> bool {
+    filter::writes(state, task) || attempt::runs_once(state, task)
+}
+
+/// Returns why the tasks of a service are never moved just to spread them, if so.
+pub(super) fn why_immovable(spec: &ServiceSpec) -> Option<&'static str> {
+    let on_host = spec.ports.iter().any(|it| it.mode == PublishMode::Host)
+        || Predefined::of_task(&spec.task) == Some(Predefined::Host);
+    Some(match () {
+        () if spec.mode.replicas().is_none() => "it is not a replicated service",
+        () if has_local_data(&spec.task) => "its tasks have a volume or a writable bind mount",
+        () if spec.task.fenced => "its tasks are fenced, so a replacement cannot start first",
+        () if spec.task.restart.condition == RestartCondition::None => {
+            "its tasks are never started again"
+        }
+        () if on_host => "clients reach its tasks at the addresses of their nodes",
+        () => return None,
+    })
+}
+
+/// Whether tasks may have data on their node that another node lacks.
+pub(super) fn has_local_data(spec: &TaskSpec) -> bool {
+    let mut mounts = spec.container.mounts.iter();
+    mounts.any(|mount: &Mount| match mount.source {
+        MountSource::Volume(_) => true,
+        MountSource::Bind { .. } => !mount.read_only,
+        MountSource::Tmpfs { .. } => false,
+    })
+}

@@ -1,0 +1,104 @@
+//! Counts the slots of a service by whether they have a healthy task, and why not. Pure.
+
+use std::sync::Arc;
+
+use skep_proto::service::Service;
+use skep_proto::task::{Slot, Task, TaskState};
+
+use super::Guard;
+use crate::plan::orchestrate::{Claim, all_slots, claim};
+use crate::plan::{attempt, restart, volume_move};
+
+/// Numbers of slots. One is in none of them if it has done its work, is never filled again, or fits on no node: waiting
+/// for it would not help.
+#[derive(Clone, Copy, Default)]
+pub(super) struct Census {
+    /// With a healthy task, including `surplus`.
+    pub(super) healthy: usize,
+    /// With a healthy task, although they are scaled away.
+    pub(super) surplus: usize,
+    /// Their task is on its first attempt, or waits for its node to return.
+    pub(super) starting: usize,
+    /// Their task gets a node once its predecessor has stopped or its volume has moved.
+    pub(super) waiting: usize,
+    /// Their task has failed, including `restarting`.
+    pub(super) failing: usize,
+    /// Their task is restarted, and an update would replace it or has yet to count it as a failure.
+    pub(super) restarting: usize,
+}
+
+fn add(count: &mut usize) {
+    *count = count.saturating_add(1);
+}
+
+impl Census {
+    pub(super) fn take(guard: &Guard<'_>, service: &Service) -> Self {
+        let (state, mut census) = (guard.state, Self::default());
+        for slot in all_slots(state, service) {
+            let mut tasks = state.tasks_in(service.id, slot);
+            match (
+                claim(state, service, slot),
+                tasks.any(|it| guard.is_healthy(it)),
+            ) {
+                (Claim::Fill, false) => census.add_unhealthy(guard, service, slot),
+                (Claim::Fill | Claim::Keep, true) => add(&mut census.healthy),
+                (Claim::Empty, true) => {
+                    add(&mut census.healthy);
+                    add(&mut census.surplus);
+                }
+                (Claim::Keep | Claim::Empty, false) => {}
+            }
+        }
+        census
+    }
+
+    fn add_unhealthy(&mut self, guard: &Guard<'_>, service: &Service, slot: Slot) {
+        let (state, update) = (guard.state, service.unfinished());
+        let tasks = || state.tasks_in(service.id, slot);
+        let wanted = tasks().filter(|it| it.desired <= TaskState::Running);
+        let Some(task) = wanted.max_by_key(|it| (it.node.is_some(), it.created, it.id)) else {
+            if attempt::interrupted(state, service, slot).is_none() {
+                add(&mut self.starting);
+            }
+            return;
+        };
+        if attempt::has_done_its_work(state, service, task) {
+            return;
+        }
+        let status = &task.status;
+        let is_retry = task.start_at.is_some() && status.state < TaskState::Running;
+        if task.node.is_none() && !status.error.is_empty() {
+            let stops = |it: &Arc<Task>| {
+                !it.status.state.ended() && it.node.is_some_and(|id| !state.is_down(id))
+            };
+            if tasks().any(stops) || volume_move::delays(state, task) {
+                add(&mut self.waiting);
+            }
+        } else if !restart::still_counts(state, service, task) {
+            // A rollback may still fill the slot.
+            if update.is_some() {
+                add(&mut self.failing);
+            }
+        } else if update.is_some_and(|it| it.failed.contains(&slot)) {
+            add(&mut self.failing);
+        } else if is_retry || status.state.ended() {
+            add(&mut self.failing);
+            // A canary does not reach all slots.
+            if update.is_none_or(|it| it.canary_of().is_none()) {
+                add(&mut self.restarting);
+            }
+        } else {
+            add(&mut self.starting);
+        }
+    }
+
+    /// Notes that a slot with this claim loses its healthy task.
+    pub(super) fn remove(&mut self, claim: Claim) {
+        self.healthy = self.healthy.saturating_sub(1);
+        match claim {
+            Claim::Fill => add(&mut self.starting),
+            Claim::Keep => {}
+            Claim::Empty => self.surplus = self.surplus.saturating_sub(1),
+        }
+    }
+}

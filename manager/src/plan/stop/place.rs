@@ -1,0 +1,102 @@
+//! Whether the replacement of a task would find a node. Pure.
+
+use std::collections::BTreeMap;
+
+use skep_proto::ids::TaskId;
+use skep_proto::node::Node;
+use skep_proto::service::Service;
+use skep_proto::spec::TaskSpec;
+use skep_proto::task::{Slot, Task, TaskState, TaskStatus};
+use skep_proto::time::WallTime;
+
+use super::{Guard, Refusal};
+use crate::plan::filter::{self, Unfit};
+use crate::plan::volumes;
+use crate::state::{Change, Entry, State};
+
+impl Guard<'_> {
+    /// An update may stop a task at once only if the new one fits on the same node. Other tasks may take a place elsewhere
+    /// first.
+    pub(super) fn check_place_for_update(
+        &self,
+        service: &Service,
+        old: &Task,
+    ) -> Result<(), Refusal> {
+        let state = self.state;
+        let Some(node) = old.node.and_then(|id| state.node(id)) else {
+            return Ok(());
+        };
+        if unfit(state, service, old.slot, node).is_none() {
+            return Ok(());
+        }
+        let tasks = state
+            .tasks_on(node.id)
+            .filter(|it| !it.status.state.ended());
+        let ending = tasks.filter(|it| it.id == old.id || it.desired > TaskState::Running);
+        let later = without(state, ending.map(|it| it.id));
+        let Some(reason) = unfit(&later, service, old.slot, node) else {
+            return Ok(());
+        };
+        let is_global = matches!(old.slot, Slot::Node(_));
+        if is_global && !filter::takes_tasks(node) {
+            return Err(Refusal::NodeFault);
+        }
+        let turned_away = BTreeMap::from([(reason, 1)]);
+        if is_global || volumes::waits_for(state, old) {
+            return Err(Refusal::NoPlace(filter::explain(&turned_away)));
+        }
+        self.check_other_nodes(service, &service.spec.task, old, turned_away)?;
+        Err(Refusal::Unprepared)
+    }
+
+    /// Whether the new task of an update would fit on the node of `old` without it.
+    pub(super) fn frees_a_place(&self, service: &Service, old: &Task) -> bool {
+        let node = old.node.and_then(|id| self.state.node(id));
+        node.is_some_and(|node| {
+            let later = without(self.state, [old.id].into_iter());
+            unfit(&later, service, old.slot, node).is_none()
+        })
+    }
+
+    /// Refuses if no node other than that of `old` takes a task with this spec.
+    pub(super) fn check_other_nodes(
+        &self,
+        service: &Service,
+        spec: &TaskSpec,
+        old: &Task,
+        mut turned_away: BTreeMap<Unfit, usize>,
+    ) -> Result<(), Refusal> {
+        for node in self.state.nodes().filter(|it| Some(it.id) != old.node) {
+            let leaves = (!self.stays_up(node.id)).then_some(Unfit::NotUp);
+            match leaves.or_else(|| filter::unfit(self.state, service, spec, node)) {
+                Some(unfit) => filter::count(&mut turned_away, unfit),
+                None => return Ok(()),
+            }
+        }
+        Err(Refusal::NoPlace(filter::explain(&turned_away)))
+    }
+}
+
+/// Why the node of a slot's current task would refuse a task with the service's newest spec.
+fn unfit(state: &State, service: &Service, slot: Slot, node: &Node) -> Option<Unfit> {
+    if volumes::has_record(state, service, slot) {
+        return filter::unfit_with_data(state, service, &service.spec.task, node);
+    }
+    filter::unfit(state, service, &service.spec.task, node)
+}
+
+/// The state once these tasks have stopped.
+fn without(state: &State, tasks: impl Iterator<Item = TaskId>) -> State {
+    let changes = tasks.map(|task| Change::Observed {
+        task,
+        status: TaskStatus::of(TaskState::Shutdown, WallTime::default()),
+    });
+    let entry = Entry {
+        time: state.time(),
+        changes: changes.collect(),
+        ..Entry::default()
+    };
+    let mut later = state.draft();
+    later.apply(state.applied().saturating_add(1), &entry);
+    later
+}

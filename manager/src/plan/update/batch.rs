@@ -1,0 +1,92 @@
+//! Selects the slots that an update replaces next, and the old tasks that it stops. Pure.
+
+use skep_proto::ids::TaskId;
+use skep_proto::service::{Service, Update};
+use skep_proto::spec::UpdateOrder;
+use skep_proto::task::TaskState;
+
+use super::{SlotTasks, parallelism, prepare};
+use crate::plan::draft::Draft;
+use crate::plan::stop::{Guard, Purpose, Refusal};
+
+/// A slot that gets its new task now.
+pub(super) struct Chosen<'a> {
+    pub(super) tasks: &'a SlotTasks,
+    /// The old task must run until the new one has a node.
+    pub(super) needs_place: bool,
+}
+
+/// Selects the slots to replace now, including at most `capacity` that have not been started on. Idle slots count
+/// neither against the parallelism nor against `unproven`, the rest of the first batch.
+///
+/// # Errors
+/// Fails with the reason why the update cannot go on.
+pub(super) fn choose<'a>(
+    draft: &Draft<'_>,
+    service: &Service,
+    slots: &'a [SlotTasks],
+    update: &mut Update,
+    (mut capacity, mut unproven): (usize, usize),
+) -> Result<Vec<Chosen<'a>>, String> {
+    let (mut guard, max) = (Guard::of(draft), parallelism(update));
+    let mut chosen = Vec::new();
+    for tasks in slots.iter().filter(|it| it.current.is_none()) {
+        let (has_begun, idle) = (update.replacing.contains(&tasks.slot), tasks.idle());
+        let has_turn = capacity > 0 && (idle || unproven > 0 && update.replacing.len() < max);
+        if !has_begun && !has_turn {
+            continue;
+        }
+        let old = tasks.running().or(tasks.old.first());
+        let can_keep = prepare::can_keep(draft, service, update, tasks.slot);
+        let needs_place = match old.map_or(Ok(()), |old| guard.check(old, Purpose::Update)) {
+            Ok(()) | Err(Refusal::NotReplaced) => false,
+            // A task with data is placed where that is, or once its predecessor has stopped.
+            Err(Refusal::Unprepared) => can_keep && !service.spec.task.is_stateful(),
+            Err(Refusal::NoPlace(_)) if can_keep => true,
+            Err(Refusal::Unavailable | Refusal::NodeFault) => {
+                // The slots that it waits for may need its turn.
+                update.replacing.remove(&tasks.slot);
+                continue;
+            }
+            Err(Refusal::DataUnreachable(reason)) => return Err(reason),
+            Err(refusal) => return Err(format!("{}.{} {refusal}", service.spec.name, tasks.slot)),
+        };
+        if let Some(old) = old.filter(|_| update.config.order == UpdateOrder::StopFirst) {
+            guard.count(old);
+        }
+        if !has_begun {
+            capacity = capacity.saturating_sub(1);
+            if !idle {
+                unproven = unproven.saturating_sub(1);
+                update.replacing.insert(tasks.slot);
+            }
+        }
+        chosen.push(Chosen { tasks, needs_place });
+    }
+    Ok(chosen)
+}
+
+/// Stops each old task whose replacement needs nothing else to start: it is prepared, or lacks the old task's place.
+pub(super) fn stop_old_tasks(
+    draft: &mut Draft<'_>,
+    service: &Service,
+    slots: &[SlotTasks],
+    update: &Update,
+) {
+    let mut guard = Guard::of(draft);
+    let starts_first = update.config.order == UpdateOrder::StartFirst;
+    let begun = slots.iter().filter(|it| {
+        let new = it.current.as_ref();
+        update.replacing.contains(&it.slot)
+            && new.is_some_and(|new| new.desired <= TaskState::Running)
+    });
+    let due: Vec<TaskId> = begun
+        .filter_map(SlotTasks::running)
+        .filter(|old| starts_first || service.moving.contains(&old.id))
+        .filter(|old| guard.grant(old, Purpose::Update))
+        .map(|old| old.id)
+        .collect();
+    for task in due {
+        draft.replace(task, update.to);
+    }
+}
