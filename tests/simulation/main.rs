@@ -51,6 +51,7 @@ mod shutdowns;
 mod silent;
 mod spared;
 mod stateful;
+mod stops;
 mod turns;
 mod unmarked;
 mod updates;

@@ -1,10 +1,12 @@
 //! Checks of `plan` and `apply` as functions.
 
+use std::collections::BTreeSet;
 use std::panic::{AssertUnwindSafe, catch_unwind};
 
-use skep_manager::plan::{Ids, Liveness, MAX_ENTRY_BYTES, Plan, Scope, plan_within};
+use skep_manager::plan::{Ids, Liveness, MAX_ENTRY_BYTES, Plan, Scope, plan_with_shutdowns};
 use skep_manager::record::encode_entry;
 use skep_manager::state::{Entry, Outcome, State};
+use skep_proto::ids::NodeId;
 use skep_proto::time::{ClusterTime, WallTime};
 
 use super::Check;
@@ -20,11 +22,22 @@ pub fn same_input_gives_the_same_plan(
     time: (ClusterTime, WallTime),
     ids: &Ids,
 ) -> Check {
-    let full = plan_within(Scope::Full, state, seen, time, &mut ids.clone());
+    same_plan_with_shutdowns(plan, state, (seen, &BTreeSet::new()), time, ids)
+}
+
+/// Like [`same_input_gives_the_same_plan`], while the machines of some nodes shut down.
+pub(crate) fn same_plan_with_shutdowns(
+    plan: &Plan,
+    state: &State,
+    seen: (&Liveness, &BTreeSet<NodeId>),
+    time: (ClusterTime, WallTime),
+    ids: &Ids,
+) -> Check {
+    let full = plan_with_shutdowns(Scope::Full, state, seen, time, &mut ids.clone());
     if (&full.changes, full.wake_at) != (&plan.changes, plan.wake_at) {
         return Err(format!("incremental: {plan:?}\nfull: {full:?}"));
     }
-    let again = plan_within(Scope::Marked, state, seen, time, &mut ids.clone());
+    let again = plan_with_shutdowns(Scope::Marked, state, seen, time, &mut ids.clone());
     if again != *plan {
         return Err(format!("once: {plan:?}\nagain: {again:?}"));
     }

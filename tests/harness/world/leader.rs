@@ -1,7 +1,7 @@
 //! The leader-only state of a simulated manager: the real manager's liveness tracking, sessions, and proposals not yet
 //! seen committed.
 
-use std::collections::{BTreeMap, VecDeque};
+use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::time::Duration;
 
 use skep_manager::dispatch::assign::assign;
@@ -44,6 +44,8 @@ pub struct Leader {
     pub wake_at: Option<u64>,
     /// Whether the followers can connect to it.
     pub hand_over: HandOver,
+    /// The nodes that were shutting down when it last looked.
+    pub shutting_down: BTreeSet<NodeId>,
     news: watch::Receiver<u64>,
     moments: Moments,
     waiting: VecDeque<PendingProposal>,
@@ -103,6 +105,7 @@ impl Leader {
             reports: BTreeMap::new(),
             described: BTreeMap::new(),
             hand_over: HandOver::default(),
+            shutting_down: BTreeSet::new(),
         }
     }
 

@@ -1,6 +1,6 @@
 //! The work of a simulated leader, even a stale one: it serves users, plans, collects reports and sends assignments.
 
-use skep_manager::plan::{Ids, Scope, plan_within};
+use skep_manager::plan::{Ids, Scope, plan_with_shutdowns};
 use skep_manager::state::{ApplyError, LogEntry, Outcome};
 use skep_proto::time::{ClusterTime, WallTime};
 
@@ -76,6 +76,7 @@ impl World {
         }
         if self.has_space(number) {
             self.track_volumes(number, leader);
+            self.move_volumes(number, leader);
         }
         self.plan(number, leader);
         for (node, assignment) in leader.dispatch(&state, now) {
@@ -142,18 +143,22 @@ impl World {
     }
 
     fn plan(&mut self, number: u64, leader: &mut Leader) {
-        let now = self.now;
+        let (now, shutting_down) = (self.now, self.shutting_down());
+        leader.look |= leader.shutting_down != shutting_down;
+        leader.shutting_down.clone_from(&shutting_down);
         if leader.proposed(Kind::Plan) || !self.has_space(number) || !leader.wakes(now) {
             return;
         }
         let (state, seen) = (self.state(number), leader.seen(now));
         let (time, wall) = self.time(number);
         let ids = leader.ids.clone();
-        let plan = plan_within(Scope::Marked, &state, &seen, (time, wall), &mut leader.ids);
+        let seen = (&seen, &shutting_down);
+        let plan = plan_with_shutdowns(Scope::Marked, &state, seen, (time, wall), &mut leader.ids);
         let plan = bug::marked(self.bug, &state, plan);
-        let same = check::same_input_gives_the_same_plan(&plan, &state, &seen, (time, wall), &ids);
+        let same = check::same_plan_with_shutdowns(&plan, &state, seen, (time, wall), &ids);
         self.summary.checked += 1;
-        let plan = bug::plan(self.bug, &state, plan);
+        let mut plan = bug::plan(self.bug, &state, plan);
+        self.review_stops(&state, &mut plan);
         leader.sleep(now, plan.wake_at.map(|at| at.since(time)));
         if plan.changes.is_empty() {
             leader.looked = plan.looked.unwrap_or(leader.looked);

@@ -14,6 +14,7 @@ use skep_worker::step::{Action, Cause, Ending, HealthState, Local, Moment, Mount
 
 use super::bug::Bug;
 use super::clock::WallClock;
+use super::program::{CRASHES_AFTER, Program};
 use super::rng::Rng;
 
 /// So long, in milliseconds, after its last word a machine lets hear of itself.
@@ -42,6 +43,10 @@ pub struct Machine {
     pub tries: (u64, Option<u64>),
     /// A bug that is planted in it.
     pub bug: Option<Bug>,
+    /// Whether a bad [`Program`] fails here.
+    pub runs_bad_versions: bool,
+    /// It is shutting down, and starts no container.
+    pub shuts_down: bool,
     /// When its daemon started: the origin of its monotonic clock.
     began: u64,
     assignment: Option<Assignment>,
@@ -74,6 +79,8 @@ struct LocalTask {
     act: Option<(Action, u64)>,
     /// Its volumes are mounted, whatever its daemon believes.
     mounted: bool,
+    /// When its container started.
+    started: u64,
 }
 
 /// What a machine says.
@@ -108,6 +115,8 @@ impl Machine {
             connection: None,
             tries: (0, None),
             bug: None,
+            runs_bad_versions: false,
+            shuts_down: false,
             began: 0,
             assignment: None,
             contents: BTreeSet::new(),
@@ -274,11 +283,15 @@ impl Machine {
             wall: self.wall,
             full: now < self.full_until,
             faults,
+            shuts_down: self.shuts_down,
+            program: None,
             rng,
         };
         for id in all {
             let held = self.held.entry(id).or_default();
             let task = assignment.tasks.get(&id).map(AsRef::as_ref);
+            let program = task.and_then(|it| Program::of(&it.spec));
+            context.program = program.filter(|_| self.runs_bad_versions);
             if finish(held, task, &mut context) {
                 self.next_beat = now;
             }
@@ -300,7 +313,9 @@ impl Machine {
             } else if held.act.is_none_or(|(act, _)| act != next.action)
                 && !refuses(self.bug, next.action, &held.local.stage)
             {
-                held.act = Some((next.action, now + context.rng.below(200)));
+                let starts = task.filter(|_| next.action == Action::Start);
+                let more = starts.map_or(0, |it| Program::start_time(&it.spec));
+                held.act = Some((next.action, now + more + context.rng.below(200)));
             }
         }
         self.assignment = Some(assignment);
@@ -315,6 +330,9 @@ struct ActionContext<'a> {
     wall: WallClock,
     full: bool,
     faults: bool,
+    shuts_down: bool,
+    /// The program of the current task, if it can fail.
+    program: Option<Program>,
     rng: &'a mut Rng,
 }
 
@@ -343,17 +361,38 @@ fn finish(
         turn(held, ended(Cause::Exited(code)), context);
         return true;
     }
+    if let Stage::Running { .. } = held.local.stage
+        && context.program == Some(Program::Crashes)
+        && context.now >= held.started + CRASHES_AFTER
+    {
+        turn(held, ended(Cause::Exited(1)), context);
+        return true;
+    }
     let Some((act, due)) = held.act else {
         return false;
     };
-    if due > context.now {
+    let is_stuck = context.shuts_down || context.program == Some(Program::Hangs);
+    if due > context.now || act == Action::Start && is_stuck {
         return false;
     }
     held.act = None;
+    carry_out(held, act, task, context)
+}
+
+/// Completes an action; says whether something changed.
+fn carry_out(
+    held: &mut LocalTask,
+    act: Action,
+    task: Option<&AssignedTask>,
+    context: &mut ActionContext<'_>,
+) -> bool {
     mount(held, act, task, context);
     let stage = match act {
         Action::FetchImage | Action::Create if context.full => ended(Cause::CouldNotBegin),
         Action::FetchImage if context.faults && context.rng.in_thousand(20) => {
+            ended(Cause::CouldNotBegin)
+        }
+        Action::FetchImage if context.program == Some(Program::Missing) => {
             ended(Cause::CouldNotBegin)
         }
         Action::FetchImage => Stage::Fetched,
@@ -369,6 +408,7 @@ fn finish(
             return true;
         }
         Action::Start => {
+            held.started = context.now;
             held.local.health = HealthState::Never;
             Stage::Running { pid: 7 }
         }

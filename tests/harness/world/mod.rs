@@ -19,8 +19,10 @@ mod machine;
 mod manager;
 pub mod many;
 pub mod partial;
+mod program;
 pub mod rng;
 mod settled;
+pub mod stops;
 mod user;
 mod volumes;
 
@@ -139,6 +141,8 @@ struct World {
     user: User,
     /// `None` if services have no named volumes.
     disks: Option<volumes::Disks>,
+    /// `None` unless all stops are planned.
+    stops: Option<stops::Stops>,
     summary: Summary,
     broken: Vec<InvariantViolation>,
     /// States up to this place of the log were checked; this is the last of them.
@@ -249,6 +253,7 @@ impl World {
             posted: 0,
             user: User::default(),
             disks: None,
+            stops: None,
             summary: Summary::default(),
             broken: Vec::new(),
             checked: 0,
@@ -296,6 +301,7 @@ impl World {
         self.follow();
         self.run_machines();
         self.use_disks();
+        self.watch_containers();
     }
 
     fn state(&self, number: u64) -> State {
@@ -352,7 +358,7 @@ impl World {
             .as_mut()
             .is_some_and(|it| it.observe(before, after, entry));
         // A user's choice of another copy stops tasks, whatever an update has promised.
-        if !chosen {
+        if !chosen && !self.stops_beside_updates(before) {
             self.note(14, check::updates_keep_what_they_promise(before, after));
         }
         self.count_updates(before, after);

@@ -22,7 +22,7 @@ use skep_proto::spec::{
 use skep_proto::time::{ClusterTime, WallTime};
 
 use super::rng::Rng;
-use super::{files, volumes};
+use super::{files, stops, volumes};
 use crate::builders::{self, MIB};
 
 /// What a user asks for.
@@ -62,6 +62,8 @@ pub enum Command {
     RemoveNode(NodeId),
     /// `volume use`
     UseVolume(Choice),
+    /// A command of a world with only planned stops.
+    Planned(stops::Request),
 }
 
 impl Command {
@@ -272,7 +274,8 @@ fn scaled(name: String, state: &State, rng: &mut Rng) -> Command {
     }
 }
 
-fn settings(rng: &mut Rng) -> UpdateConfig {
+/// Random update settings.
+pub fn settings(rng: &mut Rng) -> UpdateConfig {
     let actions = [
         FailureAction::Pause,
         FailureAction::Continue,
@@ -392,6 +395,7 @@ pub fn entry(
             entry.operations.push(choose(state, choice).ok()?.into());
             return Some(entry);
         }
+        Command::Planned(request) => (request.change(state, time)?, Answer::Done),
         Command::Create(service) => put(Service::clone(service)),
         Command::Scale(name, mode) => {
             let old = state.service_named(name)?;

@@ -1,0 +1,154 @@
+//! Planned stops of all kinds together keep enough healthy tasks.
+
+use skep_harness::builders::MIB;
+use skep_harness::check::Invariant;
+use skep_harness::world::stops::{StopCounts, live_with_stops};
+use skep_proto::node::Availability;
+use skep_proto::service::UpdateState;
+use skep_proto::spec::{Mode, RestartCondition, ServiceSpec, UpdateOrder};
+use skep_proto::task::TaskState;
+
+use crate::bench::{only_on, plain, running};
+use crate::stateful::with_volume;
+use crate::{CAUGHT_WITHIN, chosen};
+
+const SEEDS: u64 = 24;
+
+#[test]
+fn planned_stops_keep_enough_healthy_tasks() {
+    let (first, count) = (chosen("SKEP_SEED", 1), chosen("SKEP_SEEDS", SEEDS));
+    let (mut sum, mut failed) = (StopCounts::new(), Vec::new());
+    for seed in first..first + count {
+        match live_with_stops(seed, false) {
+            Ok(counts) => {
+                for (cause, stops) in counts {
+                    *sum.entry(cause).or_default() += stops;
+                }
+            }
+            Err(broken) => {
+                for one in broken {
+                    println!("seed {seed} breaks {:?}: {}", one.invariant, one.found);
+                }
+                failed.push(seed);
+            }
+        }
+    }
+    println!("{count} worlds stopped working tasks for: {sum:?}");
+    assert!(
+        failed.is_empty(),
+        "replay with SKEP_SEED and SKEP_SEEDS=1: {failed:?}"
+    );
+    for cause in [
+        "update",
+        "scale-down",
+        "drain",
+        "volume move",
+        "rebalance",
+        "reboot",
+    ] {
+        assert!(
+            count < SEEDS || sum.contains_key(cause),
+            "no {cause} stops a task"
+        );
+    }
+}
+
+#[test]
+fn a_drain_that_stops_all_tasks_at_once_is_caught() {
+    let is_caught = |seed| {
+        let broken = live_with_stops(seed, true).err().unwrap_or_default();
+        broken.iter().any(|it| it.invariant == Invariant(21))
+    };
+    assert!((1..=CAUGHT_WITHIN).any(is_caught));
+}
+
+fn writer(spec: &mut ServiceSpec) {
+    with_volume(spec, "rows-{{.Task.Slot}}");
+}
+
+#[test]
+fn a_drain_stops_as_many_writers_at_once_as_an_update_would() {
+    for (availability, parallelism, left) in [
+        (Availability::Surge, 1, 5),
+        (Availability::Surge, 2, 4),
+        (Availability::Drain, 1, 3),
+    ] {
+        let mut bench = running(2, 6, |it| {
+            writer(it);
+            it.update.parallelism = parallelism;
+        });
+        bench.set(1, availability);
+        bench.settle();
+        assert_eq!((bench.running(1), bench.wanted().len()), (left, 6));
+        bench.converge();
+        assert_eq!((bench.running(1), bench.places()), (6, vec![2; 6]));
+    }
+}
+
+#[test]
+fn a_drain_waits_for_a_task_that_cannot_be_replaced() {
+    let cases: [fn(&mut ServiceSpec); 2] = [
+        |it| it.task.restart.condition = RestartCondition::None,
+        |it| {
+            writer(it);
+            only_on("node.hostname==node-1")(it);
+        },
+    ];
+    for change in cases {
+        let mut bench = running(2, 1, change);
+        let task = bench.only();
+        bench.set(1, Availability::Surge);
+        bench.converge();
+        assert_eq!(bench.only().id, task.id);
+    }
+}
+
+#[test]
+fn a_drain_keeps_the_last_healthy_writer() {
+    let mut bench = running(2, 2, writer);
+    bench.reports(&bench.wanted()[1], TaskState::Failed, Some(1));
+    bench.settle();
+    bench.set(1, Availability::Surge);
+    bench.converge();
+    assert_eq!(bench.running(1), 1);
+    bench.now = 60_000;
+    bench.converge();
+    assert_eq!(bench.places(), [2, 2]);
+}
+
+#[test]
+fn an_update_that_fits_nowhere_stops_nothing() {
+    for (mode, state) in [
+        (Mode::Replicated { replicas: 2 }, UpdateState::Updating),
+        (Mode::Global, UpdateState::Paused),
+    ] {
+        let mut bench = running(2, 0, |it| it.mode = mode);
+        bench.change(|it| it.task.reservations.memory = 4096 * MIB);
+        bench.converge();
+        assert_eq!((bench.running(1), bench.update().state), (2, state));
+    }
+}
+
+#[test]
+fn an_update_replaces_tasks_that_never_became_healthy_first() {
+    let mut bench = running(2, 2, plain);
+    bench.change(|it| (it.task.force, it.update.order) = (1, UpdateOrder::StartFirst));
+    bench.change(|it| it.mode = Mode::Replicated { replicas: 3 });
+    bench.change(|it| (it.task.force, it.update.order) = (2, UpdateOrder::StopFirst));
+    assert_eq!(bench.running(1), 2);
+    bench.converge_past_first_batch();
+    assert_eq!(bench.running(bench.service().template), 3);
+}
+
+#[test]
+fn a_scale_down_keeps_a_task_with_data_until_the_remaining_slot_works() {
+    let mut bench = running(1, 2, writer);
+    let surplus = bench.wanted()[1].clone();
+    bench.reports(&bench.wanted()[0], TaskState::Failed, Some(1));
+    bench.scale(1);
+    bench.converge();
+    assert_eq!(bench.task(&surplus).desired, TaskState::Running);
+    bench.now = 60_000;
+    bench.converge();
+    assert_ne!(bench.only().id, surplus.id);
+}
