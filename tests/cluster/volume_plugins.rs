@@ -18,6 +18,21 @@ fn runs_on(cluster: &Cluster, node: &str) -> u64 {
     pid.unwrap()
 }
 
+fn the_driver_is_shown(cluster: &Cluster) {
+    let shown = cluster.typed(
+        "node-2",
+        "volume ls --format {{.Driver}}/{{.Scope}}/{{.Name}}",
+    );
+    assert_eq!(shown, "rclone/global/rows\n");
+    let task = cluster.typed("node-2", "container ls -q");
+    let format = "{{range .Mounts}}{{.Driver}}{{end}}";
+    let shown = cluster.skep(
+        "node-2",
+        &["container", "inspect", "--format", format, task.trim()],
+    );
+    assert_eq!(shown, "rclone\n");
+}
+
 #[test]
 fn a_volume_of_rclone_follows_its_task_to_another_node() {
     let tree = packages::tree(&["rclone", "fuse3"]);
@@ -43,18 +58,7 @@ fn a_volume_of_rclone_follows_its_task_to_another_node() {
     );
     let pid = runs_on(&cluster, "node-2");
     cluster.shell("node-2", &format!("echo kept > /proc/{pid}/root/rows/file"));
-    let shown = cluster.typed(
-        "node-2",
-        "volume ls --format {{.Driver}}/{{.Scope}}/{{.Name}}",
-    );
-    assert_eq!(shown, "rclone/global/rows\n");
-    let task = cluster.typed("node-2", "container ls -q");
-    let format = "{{range .Mounts}}{{.Driver}}{{end}}";
-    let shown = cluster.skep(
-        "node-2",
-        &["container", "inspect", "--format", format, task.trim()],
-    );
-    assert_eq!(shown, "rclone\n");
+    the_driver_is_shown(&cluster);
 
     // Neither a missing driver nor options that the plugin refuses stop the task.
     for driver in ["tape", "rclone"] {
