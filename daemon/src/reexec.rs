@@ -1,4 +1,4 @@
-//! Re-executes the daemon, for the `restart-daemon` drill.
+//! Re-executes the daemon, for the drills `restart-daemon` and `reboot`.
 
 use std::io;
 use std::os::unix::process::CommandExt;

@@ -65,22 +65,7 @@ pub async fn serve(config: Config) -> anyhow::Result<()> {
     let node = Node::open(config).await?;
     let builder = Builder::open(node.store().clone(), builder_paths).await;
     let stop = CancellationToken::new();
-    let routes = Routes::new(LocalServer::new(LocalService::new(node.clone())))
-        .add_service(BuildsServer::new(BuildsService::new(&node, &builder)))
-        .add_service(ImagesServer::new(ImagesService::new(node.clone())))
-        .add_service(VolumesServer::new(VolumesService::new(node.clone())))
-        .add_service(ManagerProxy::<ControlServer<Control>>::new(&node))
-        .add_service(ManagerProxy::<TokensServer<Control>>::new(&node))
-        .add_service(ManagerProxy::<DrillsServer<Control>>::new(&node))
-        .add_service(ManagerProxy::<VolumeMovesServer<Control>>::new(&node))
-        .add_service(ManagerProxy::<ClusterVolumesServer<Control>>::new(&node))
-        .add_service(StandaloneServer::new(StandaloneService(node.standalone())))
-        .add_service(ContainerFilesServer::new(StandaloneService(
-            node.standalone(),
-        )))
-        .add_service(BridgesServer::new(StandaloneService(node.standalone())))
-        .add_service(ContainersService(node.streams()))
-        .add_service(RelayService(node.streams()));
+    let routes = routes(&node, &builder);
     engine_api.serve(routes.clone(), node.clone());
     let visitors = UnixListenerStream::new(listener)
         .map(|stream| Ok::<_, std::io::Error>(ClientConnection::new(stream?, &hostname().into())));
@@ -93,13 +78,20 @@ pub async fn serve(config: Config) -> anyhow::Result<()> {
         tracing::info!(%address, "serving metrics");
     }
     // Before the daemon is announced: without a handler, a signal would end it without a clean stop.
-    let signals = Signals::install()?;
+    let mut signals = Signals::install()?;
     tracing::info!(socket = %path.display(), "the daemon is ready");
     let notifier = Notifier::from_environment();
     notifier.ready();
     let alive = tokio::spawn(notifier.clone().keep_alive());
     let checks = tokio::spawn(node.clone().watch_machine());
-    let fatal = signals.wait_for_shutdown(&node).await;
+    let fatal = tokio::select! {
+        fatal = signals.wait_for_shutdown(&node) => fatal,
+        duration = node.reboot_drill() => {
+            checks.abort();
+            builder.stop().await;
+            return rehearse_reboot(&node, &stop, signals, duration).await;
+        }
+    };
     checks.abort();
     // A busy systemd and the containers' grace periods may together take longer than the unit's stop timeout.
     let extension = tokio::spawn(notifier.clone().extend_stop());
@@ -124,6 +116,44 @@ pub async fn serve(config: Config) -> anyhow::Result<()> {
     fatal.map_or(Ok(()), |reason| Err(anyhow::anyhow!(reason)))
 }
 
+/// Returns the services of the Unix socket.
+fn routes(node: &Arc<Node>, builder: &Builder) -> Routes {
+    Routes::new(LocalServer::new(LocalService::new(node.clone())))
+        .add_service(BuildsServer::new(BuildsService::new(node, builder)))
+        .add_service(ImagesServer::new(ImagesService::new(node.clone())))
+        .add_service(VolumesServer::new(VolumesService::new(node.clone())))
+        .add_service(ManagerProxy::<ControlServer<Control>>::new(node))
+        .add_service(ManagerProxy::<TokensServer<Control>>::new(node))
+        .add_service(ManagerProxy::<DrillsServer<Control>>::new(node))
+        .add_service(ManagerProxy::<VolumeMovesServer<Control>>::new(node))
+        .add_service(ManagerProxy::<ClusterVolumesServer<Control>>::new(node))
+        .add_service(StandaloneServer::new(StandaloneService(node.standalone())))
+        .add_service(ContainerFilesServer::new(StandaloneService(
+            node.standalone(),
+        )))
+        .add_service(BridgesServer::new(StandaloneService(node.standalone())))
+        .add_service(ContainersService(node.streams()))
+        .add_service(RelayService(node.streams()))
+}
+
+/// Stops as in a shutdown, stays away for `duration`, and starts again. A stop signal meanwhile ends the daemon.
+async fn rehearse_reboot(
+    node: &Arc<Node>,
+    stop: &CancellationToken,
+    mut signals: Signals,
+    duration: std::time::Duration,
+) -> anyhow::Result<()> {
+    node.hand_over().await;
+    node.stop_tasks_for_shutdown().await;
+    stop.cancel();
+    node.stop_for_reboot_drill().await;
+    tracing::warn!("stopped for a reboot drill; starting again in {duration:?}");
+    tokio::select! {
+        () = tokio::time::sleep(duration) => Err(crate::reexec::reexec()).context("cannot restart the daemon"),
+        _ = signals.wait_for_shutdown(node) => Ok(()),
+    }
+}
+
 /// The signals that the daemon handles.
 struct Signals {
     terminate: Signal,
@@ -142,7 +172,7 @@ impl Signals {
     }
 
     /// Waits for SIGTERM, SIGINT or a fatal error, and returns the error if there is one.
-    async fn wait_for_shutdown(mut self, node: &Arc<Node>) -> Option<String> {
+    async fn wait_for_shutdown(&mut self, node: &Arc<Node>) -> Option<String> {
         let mut fatal = std::pin::pin!(node.fatal());
         loop {
             tokio::select! {

@@ -30,6 +30,11 @@ pub const MINIMUM: &str = "drill.minimum";
 /// Label of a service: with the value `true`, its tasks may come back on an empty volume.
 pub const ALLOW_EMPTY_VOLUMES: &str = "drill.allow-empty-volumes";
 
+/// The name of the drill that shuts a node down cleanly and starts it again. See [`DrillKind::is_reboot`].
+pub const REBOOT: &str = "reboot";
+/// The number that asks for that drill in a request. An older manager refuses it.
+pub const REBOOT_REQUEST: i32 = 7;
+
 /// The kind of failure.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
 pub enum DrillKind {
@@ -66,6 +71,29 @@ impl DrillKind {
     /// Returns whether its failure lasts for a requested duration.
     pub fn lasts(self) -> bool {
         self.cuts() || self == Self::Disk
+    }
+
+    /// Returns whether it is a reboot. This type cannot grow, so a reboot is a daemon restart that has a duration.
+    pub fn is_reboot(self, lasts: Duration) -> bool {
+        self == Self::RestartDaemon && !lasts.is_zero()
+    }
+
+    /// Returns the kind whose guards and checks apply. Like a node failure, a reboot ends all tasks of its node.
+    pub fn effect(self, lasts: Duration) -> Self {
+        if self.is_reboot(lasts) {
+            Self::Node
+        } else {
+            self
+        }
+    }
+
+    /// Returns the name that users see for a drill of this duration.
+    pub fn name(self, lasts: Duration) -> String {
+        if self.is_reboot(lasts) {
+            REBOOT.to_owned()
+        } else {
+            self.to_string()
+        }
     }
 }
 

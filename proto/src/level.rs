@@ -186,6 +186,8 @@ pub enum ClusterFeature {
     VolumePlugins,
     /// Events for the problems of a node's machine.
     HostProblemEvents,
+    /// `drill reboot`.
+    RebootDrills,
 }
 
 impl ClusterFeature {
@@ -195,6 +197,7 @@ impl ClusterFeature {
             Self::VolumeOwnership => 7,
             Self::VolumePlugins => 7,
             Self::HostProblemEvents => 7,
+            Self::RebootDrills => 7,
         }
     }
 
@@ -218,6 +221,7 @@ impl fmt::Display for ClusterFeature {
             Self::VolumeOwnership => "volume ownership",
             Self::VolumePlugins => "volume plugins",
             Self::HostProblemEvents => "events for host problems",
+            Self::RebootDrills => "reboot drills",
         })
     }
 }

@@ -178,6 +178,26 @@ fn task_and_daemon_drills_match_an_external_observer() {
         2,
         "it began again: {log}"
     );
+    a_reboot_replaces_the_tasks_of_its_node(&cluster, &on);
+}
+
+fn a_reboot_replaces_the_tasks_of_its_node(cluster: &Cluster, on: &str) {
+    let before = pids(cluster, on, &["web"], 4);
+    let plan = cluster.skep(on, &["drill", "reboot", "node-4", "--plan"]);
+    assert!(plan.starts_with("Drill reboot of node-4"), "{plan}");
+    let args = ["reboot", "node-4", "--for", "4s", "--max-lost", "0"];
+    let report = passes(cluster, || on.to_owned(), &args);
+    assert_eq!(report["drill"]["kind"], "reboot", "{report:#}");
+    assert!(
+        millis(&report["measured"]["lasted_ms"]) >= 4000,
+        "{report:#}"
+    );
+    assert_ne!(pids(cluster, on, &["web"], 4), before);
+    let failed = cluster.skep(on, &["service", "ps", "web", "--filter", "node=node-4"]);
+    assert!(
+        failed.contains("Shutdown") && !failed.contains("Running"),
+        "{failed}"
+    );
 }
 
 #[test]

@@ -1,5 +1,6 @@
 //! Volume ownership, one rule at a time. `volumes_keep_their_writes` in the main simulation combines them with all else.
 
+mod directories;
 mod losses;
 mod plugins;
 mod restores;

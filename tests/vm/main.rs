@@ -10,11 +10,13 @@
     reason = "a broken expectation is to end the test"
 )]
 
+mod cgroups;
 mod disk;
 mod encryption;
 mod machine;
 mod nfs;
 mod package;
+mod reboots;
 
 use std::sync::{Mutex, MutexGuard, PoisonError};
 use std::thread;
@@ -51,11 +53,10 @@ fn three_machines_survive_reboots_and_power_cuts() {
         }
     });
     found(&machines);
+    cgroups::version_2_settings_apply(&machines[0]);
     nfs::rows_follow_their_task(&machines);
-    for machine in &machines {
-        machine.reboot();
-        settled(&machines, "after a reboot");
-    }
+    reboots::lose_no_request_behind_ufw(&machines);
+    settled(&machines, "after the reboots");
     let kept = written_until_the_power_goes(&machines);
     assert!(
         !kept.is_empty(),
@@ -90,11 +91,17 @@ fn prepare(machine: &Machine) {
     machine.run("sed -i 's/^#election-timeout.*/election-timeout = \"2s\"/' /etc/skep/skep.toml");
     machine.run("systemctl restart skep && systemctl is-active skep");
     machine.run("skep check");
+    machine.run(
+        "mkdir -p /root/box/bin && cp /bin/busybox /root/box/bin && chroot /root/box /bin/busybox --install -s /bin && \
+         tar -C /root/box -cf /root/box.tar .",
+    );
 }
 
 /// Makes the cluster and a service with a task for each machine.
 fn found(machines: &[Machine]) {
     machines[0].run("skep swarm init");
+    machines[0].run("skep swarm update --heartbeat-period 2s --down-after 20s");
+    machines[0].run("skep image import /root/box.tar localhost/box:1");
     let token = machines[0].run("skep swarm join-token -q manager");
     for machine in &machines[1..] {
         machine.run(&format!(

@@ -71,6 +71,8 @@ pub(crate) struct Drills<E, K> {
     means: FaultInjectors,
     running: Mutex<Running>,
     updates: watch::Sender<Option<DrillStatus>>,
+    /// How long the daemon is to stay away, once a reboot is due.
+    reboot: watch::Sender<Option<Duration>>,
 }
 
 #[derive(Default)]
@@ -132,12 +134,18 @@ impl<E: Exec, K: Kernel> Drills<E, K> {
                 present: None,
             }),
             updates: watch::Sender::new(reported),
+            reboot: watch::Sender::new(None),
         }
     }
 
     /// Subscribes to the drill status.
     pub(crate) fn subscribe(&self) -> watch::Receiver<Option<DrillStatus>> {
         self.updates.subscribe()
+    }
+
+    /// Watches for a reboot drill, which the daemon carries out.
+    pub(crate) fn reboots(&self) -> watch::Receiver<Option<Duration>> {
+        self.reboot.subscribe()
     }
 
     /// Applies the managers' order: starts a drill, at most once, or stops the current one on `None`.
@@ -200,6 +208,12 @@ impl<E: Exec, K: Kernel> Drills<E, K> {
             () = tokio::time::sleep(fault.fuse) => true,
             () = stop.cancelled() => false,
         };
+        if burnt && fault.what == FaultTarget::Daemon && !fault.lasts.is_zero() {
+            // The next daemon reports its end.
+            self.reboot
+                .send_replace(Some(fault.lasts.min(MAX_DURATION)));
+            return;
+        }
         let failed_after = accepted.elapsed();
         let done = match burnt {
             true => self.fail(&fault, &stop).await,

@@ -133,6 +133,7 @@ pub(crate) async fn run_addition(
 ) -> anyhow::Result<ExitCode> {
     let client = &Client::connect(options).await?;
     match addition {
+        Addition::DrillReboot(args) => drill::reboot(client, args).await,
         Addition::VolumeLs(args) => volume::cluster::ls(client, args).await,
         Addition::VolumeRm(args, node) => volume::cluster::rm(client, args, &node).await,
         Addition::VolumeUse(args) => volume::cluster::use_copy(client, args).await,

@@ -161,6 +161,14 @@ impl Node {
         tokio::join!(standalone, self.stop_member(stops));
     }
 
+    /// Like [`Node::stop`] in a shutdown. Standalone containers keep running: no guard of the drill knows of them.
+    pub(crate) async fn stop_for_reboot_drill(&self) {
+        tokio::join!(
+            self.standalone.shutdown(false),
+            self.stop_member(ShutdownScope::Machine)
+        );
+    }
+
     async fn stop_member(&self, stops: ShutdownScope) {
         match std::mem::replace(&mut *self.phase.lock().await, Phase::Inactive) {
             Phase::Inactive => {}

@@ -68,6 +68,7 @@ impl Node {
             network,
             standalone,
             fatal: watch::Sender::new(None),
+            reboot_drill: watch::Sender::new(None),
             problems: watch::Sender::default(),
             config,
         });
@@ -157,7 +158,15 @@ impl Node {
         reach: (Dial, CurrentRoots),
     ) -> anyhow::Result<Worker> {
         let config = self.worker_config(membership, known_managers(membership), reach);
-        Ok(Worker::start_on(config, self.store.clone(), self.network.clone()).await?)
+        let worker = Worker::start_on(config, self.store.clone(), self.network.clone()).await?;
+        let (mut drills, due) = (worker.reboot_drills(), self.reboot_drill.clone());
+        // It ends with the worker.
+        tokio::spawn(async move {
+            if let Ok(duration) = drills.wait_for(Option::is_some).await {
+                due.send_replace(*duration);
+            }
+        });
+        Ok(worker)
     }
 
     /// Starts the listeners and background tasks for a running worker and an optional manager.
@@ -229,6 +238,13 @@ impl Node {
         if let Some(reason) = reason {
             self.fatal.send_replace(Some(reason.to_string()));
         }
+    }
+
+    /// Waits until a reboot drill is due, and returns its duration.
+    pub(crate) async fn reboot_drill(&self) -> std::time::Duration {
+        let mut due = self.reboot_drill.subscribe();
+        let duration = due.wait_for(Option::is_some).await;
+        duration.ok().and_then(|it| *it).unwrap_or_default()
     }
 
     /// Waits for a fatal error, and returns its message.

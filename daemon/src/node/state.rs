@@ -47,6 +47,8 @@ pub struct Node {
     pub(super) user_service: RwLock<Option<UserService>>,
     pub(super) streams: Streams,
     pub(super) fatal: watch::Sender<Option<String>>,
+    /// The duration of a reboot drill that is due.
+    pub(super) reboot_drill: watch::Sender<Option<std::time::Duration>>,
     /// What is wrong with this machine.
     pub(super) problems: watch::Sender<HostProblems>,
 }

@@ -267,7 +267,7 @@ pub(crate) async fn drills(client: &Client) -> Result<Value> {
     let rows = drills.iter().map(|(it, state)| {
         let report = it.end.as_ref().and_then(|end| serde_json::from_str(&end.report).ok());
         json!({
-            "at": it.begun.unix_millis(), "kind": it.kind.to_string(), "target": it.target, "by": it.by,
+            "at": it.begun.unix_millis(), "kind": it.kind.name(it.lasts), "target": it.target, "by": it.by,
             "verdict": it.end.as_ref().map_or(state, |end| &end.verdict),
             "report": report.as_ref().map(drill::text),
         })

@@ -126,6 +126,15 @@ impl Audit {
             .unwrap_or_default()
     }
 
+    /// The longest stop grace period of any service.
+    pub(super) fn longest_grace(&self) -> std::time::Duration {
+        let services = self.before.services.values();
+        services
+            .map(|it| it.spec.task.container.stop_grace)
+            .max()
+            .unwrap_or_default()
+    }
+
     /// When every replacement will have run for the monitor time of its service.
     fn monitored(&self) -> u64 {
         let services = self

@@ -69,6 +69,7 @@ pub enum Stage {
 #[derive(Clone, Debug)]
 pub struct Watch {
     kind: DrillKind,
+    is_reboot: bool,
     /// Expected delay from acceptance to failure, used until the node reports the exact one.
     fuse: u64,
     /// Per leader: an upper bound on how far its clock is behind the watcher's.
@@ -91,6 +92,7 @@ impl Watch {
     pub fn new(kind: DrillKind, start_delay: u64, leader: &str) -> Self {
         Self {
             kind,
+            is_reboot: false,
             fuse: start_delay,
             clocks: BTreeMap::new(),
             first_leader: leader.to_owned(),
@@ -105,6 +107,11 @@ impl Watch {
             moments: Vec::new(),
             differences: Vec::new(),
         }
+    }
+
+    /// In a reboot, tasks are replaced before their node is down.
+    pub(super) fn of_reboot(self, is_reboot: bool) -> Self {
+        Self { is_reboot, ..self }
     }
 
     /// Returns the current stage.
@@ -198,6 +205,7 @@ impl Watch {
         self.led_by(&leader, at);
         let whole = now.services.iter().all(|it| it.running >= it.desired);
         let there = match self.kind {
+            _ if self.is_reboot => !now.node_up || !whole,
             DrillKind::Task => now.task_ended,
             DrillKind::RestartDaemon => !now.node_present,
             DrillKind::Node | DrillKind::Link | DrillKind::Leader => !now.node_up,
@@ -234,6 +242,7 @@ impl Watch {
     /// Handles a fault that was undone before it was detected.
     fn unseen(&mut self, at: u64) {
         match self.kind {
+            _ if self.is_reboot => self.detected = Some(at),
             // A daemon can restart before its absence is noticed.
             DrillKind::RestartDaemon => self.detected = Some(at),
             // A full disk may affect nothing, in which case there is nothing to recover from.

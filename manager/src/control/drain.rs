@@ -79,12 +79,19 @@ impl Control {
 /// Refuses a drain that would wait for one of its tasks until the user acts.
 fn all_may_stop(state: &State, node: &Node) -> Result<(), Status> {
     let mut guard = Guard::new(state);
+    let is_external = |name: &String| {
+        let copy = state.volume(name).and_then(|it| it.copies.get(&node.id));
+        copy.is_some_and(|it| it.is_external() && !it.shared)
+    };
     let here = state.tasks_on(node.id);
     for task in here.filter(|it| it.desired <= TaskState::Running && !it.status.state.ended()) {
         let Err(refusal) = guard.check(task, Purpose::Drain) else {
             continue;
         };
         let remedy = match refusal {
+            Refusal::DataOnNode(_) if state.volumes_of(task.id).iter().any(is_external) => {
+                "skep cannot move that data; use --force to stop the task until the node is active again"
+            }
             Refusal::DataOnNode(_) => {
                 "use --move-volumes to take it along, or --force to stop the task until the node is active again"
             }

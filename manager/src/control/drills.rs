@@ -9,14 +9,14 @@ use skep_proto::drill::{
     START_DELAY,
 };
 use skep_proto::ids::{DrillId, NodeId, RequestId};
-use skep_proto::level::Feature;
+use skep_proto::level::{ClusterFeature, Feature};
 use skep_proto::suggest::similar_names;
 use skep_proto::time::ClusterTime;
 use tonic::{Code, Status};
 
 use super::{Control, resolve};
 use crate::actor;
-use crate::plan::drill::{DrillImpact, DrillOptions, Target, assess_drill};
+use crate::plan::drill::{DrillImpact, DrillOptions, Target, assess};
 use crate::raft_store::wall_time;
 use crate::state::{Answer, Change, State};
 
@@ -29,7 +29,9 @@ const VERDICTS: [&str; 3] = ["passed", "failed", "stopped"];
 
 /// The arguments of a drill, as given by the user.
 pub(super) struct DrillArgs {
+    /// [`DrillKind::Node`] for a reboot.
     pub(super) kind: DrillKind,
+    pub(super) is_reboot: bool,
     pub(super) target: Option<String>,
     pub(super) fill: Option<Fill>,
     pub(super) duration: Duration,
@@ -46,6 +48,11 @@ impl Control {
         check_limits(request)?;
         let state = self.read().await?;
         self.known(&state, Feature::Drills)?;
+        if request.is_reboot {
+            let supported =
+                ClusterFeature::RebootDrills.require(self.cluster(&state)?.feature_level);
+            supported.map_err(Status::failed_precondition)?;
+        }
         let options = DrillOptions {
             kind: request.kind,
             target: match &request.target {
@@ -58,24 +65,31 @@ impl Control {
             leader: self.me,
             voters: self.store.voters(&state),
         };
-        let found = self.drilled(&state, &options).ok_or_else(|| {
-            Status::failed_precondition(match options.target {
-                Some(Target::Service(_)) => "no task of this service is running".to_owned(),
-                _ => format!("there is no target for a drill of kind {}", options.kind),
-            })
-        })?;
+        let found = self
+            .drilled(&state, &options, request.is_reboot)
+            .ok_or_else(|| {
+                Status::failed_precondition(match options.target {
+                    Some(Target::Service(_)) => "no task of this service is running".to_owned(),
+                    _ => format!("there is no target for a drill of kind {}", options.kind),
+                })
+            })?;
         Ok((state, options, found))
     }
 
-    fn drilled(&self, state: &State, options: &DrillOptions) -> Option<DrillImpact> {
+    fn drilled(
+        &self,
+        state: &State,
+        options: &DrillOptions,
+        is_reboot: bool,
+    ) -> Option<DrillImpact> {
         let seen = self.live.seen(Instant::now(), state.meta().looked);
-        assess_drill(state, &seen, self.store.now(), options)
+        assess(state, &seen, self.store.now(), options, is_reboot)
     }
 
     /// Returns what a drill that has already started affects.
     fn taken(&self, state: &State, drill: &Drill) -> (DrillOptions, DrillImpact) {
         let options = DrillOptions {
-            kind: drill.kind,
+            kind: drill.kind.effect(drill.lasts),
             target: Some(drill.task.map_or(Target::Node(drill.node), Target::Task)),
             fill: drill.fill.unwrap_or_default(),
             lasts: drill.lasts,
@@ -94,7 +108,9 @@ impl Control {
         let found = DrillImpact {
             target: drill.target.clone(),
             refusals: Vec::new(),
-            ..self.drilled(state, &options).unwrap_or_else(gone)
+            ..self
+                .drilled(state, &options, drill.kind.is_reboot(drill.lasts))
+                .unwrap_or_else(gone)
         };
         (options, found)
     }
@@ -112,11 +128,21 @@ impl Control {
             return Ok((drill, state, options, found));
         }
         let (_, options, found) = self.look_at_drill(req).await?;
+        let kind = if req.is_reboot {
+            DrillKind::RestartDaemon
+        } else {
+            options.kind
+        };
+        let lasts = if options.kind.lasts() {
+            req.duration
+        } else {
+            Duration::ZERO
+        };
         if !found.refusals.is_empty() {
             let target = &found.target;
             return Err(Status::failed_precondition(format!(
                 "cannot start the drill {} of {target}: {}",
-                options.kind,
+                kind.name(lasts),
                 found.refusals.join("; ")
             )));
         }
@@ -124,7 +150,7 @@ impl Control {
         let drill = Drill {
             id,
             version: 0,
-            kind: options.kind,
+            kind,
             node: found.node,
             task: found.task,
             fill: (options.kind == DrillKind::Disk).then_some(options.fill),
@@ -133,10 +159,7 @@ impl Control {
             begun: wall_time(),
             begun_at: self.store.now(),
             fuse: START_DELAY,
-            lasts: match options.kind.lasts() {
-                true => req.duration,
-                false => Duration::ZERO,
-            },
+            lasts,
             lease: req.lease,
             services: found.services.iter().map(|it| it.id).collect(),
             obeyed: None,

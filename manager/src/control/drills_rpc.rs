@@ -20,7 +20,7 @@ use tonic::{Request, Response, Status};
 
 use super::drills::{DrillArgs, state_name};
 use super::{Control, errors, forward};
-use crate::plan::drill::{AffectedService, DrillImpact, DrillOptions, behind, steps};
+use crate::plan::drill::{AffectedService, DrillImpact, DrillOptions, behind, reboot_steps, steps};
 use crate::plan::{ServiceSummary, service_summary};
 use crate::raft_store::wall_time;
 use crate::state::{EventPosition, State};
@@ -42,11 +42,15 @@ fn known<T>(read: Result<T, wire::WireError>) -> Result<T, Status> {
 }
 
 fn drill_args(message: &v1::DrillRequest) -> Result<DrillArgs, Status> {
+    let is_reboot = message.kind == skep_proto::drill::REBOOT_REQUEST;
+    let kind = if is_reboot {
+        v1::DrillKind::Node.into()
+    } else {
+        message.kind
+    };
     Ok(DrillArgs {
-        kind: known(wire::enumeration::<v1::DrillKind, DrillKind>(
-            message.kind,
-            "kind",
-        ))?,
+        kind: known(wire::enumeration::<v1::DrillKind, DrillKind>(kind, "kind"))?,
+        is_reboot,
         target: message.target.clone(),
         fill: message.fill.map(Into::into),
         duration: Duration::from_millis(message.lasts_ms),
@@ -65,7 +69,12 @@ impl v1::drills_server::Drills for Control {
     async fn plan_drill(&self, request: Request<v1::DrillRequest>) -> RpcResult<v1::DrillPlan> {
         let req = drill_args(&request.into_inner())?;
         let (state, options, drilled) = self.look_at_drill(&req).await?;
-        Ok(Response::new(plan(&state, &options, drilled)))
+        Ok(Response::new(plan(
+            &state,
+            &options,
+            drilled,
+            req.is_reboot,
+        )))
     }
 
     async fn begin_drill(
@@ -78,7 +87,12 @@ impl v1::drills_server::Drills for Control {
             self.create_drill(id, &drill_args(&message)?).await?;
         Ok(Response::new(v1::BeginDrillAnswer {
             drill: Some((&*drill).into()),
-            plan: Some(plan(&state, &options, drilled)),
+            plan: Some(plan(
+                &state,
+                &options,
+                drilled,
+                drill.kind.is_reboot(drill.lasts),
+            )),
         }))
     }
 
@@ -236,7 +250,13 @@ fn touched(it: &AffectedService) -> v1::DrilledService {
     }
 }
 
-fn plan(state: &State, options: &DrillOptions, drilled: DrillImpact) -> v1::DrillPlan {
+fn plan(
+    state: &State,
+    options: &DrillOptions,
+    drilled: DrillImpact,
+    is_reboot: bool,
+) -> v1::DrillPlan {
+    let steps = if is_reboot { reboot_steps } else { steps };
     v1::DrillPlan {
         kind: v1::DrillKind::from(options.kind).into(),
         node: drilled.node.to_bytes(),

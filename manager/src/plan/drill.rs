@@ -102,6 +102,7 @@ struct DrillPlanner<'a> {
     seen: &'a Liveness,
     now: ClusterTime,
     options: &'a DrillOptions,
+    is_reboot: bool,
 }
 
 /// Selects the target for `options` and computes its impact. Returns `None` if there is no candidate.
@@ -111,7 +112,19 @@ pub fn assess_drill(
     now: ClusterTime,
     options: &DrillOptions,
 ) -> Option<DrillImpact> {
+    assess(state, seen, now, options, false)
+}
+
+/// Like [`assess_drill`]. A reboot has the options of a node drill.
+pub(crate) fn assess(
+    state: &State,
+    seen: &Liveness,
+    now: ClusterTime,
+    options: &DrillOptions,
+    is_reboot: bool,
+) -> Option<DrillImpact> {
     let look = DrillPlanner {
+        is_reboot,
         state,
         seen,
         now,
@@ -203,6 +216,29 @@ pub fn steps(state: &State, options: &DrillOptions, drilled: &DrillImpact) -> Ve
              its daemon exits earlier"
         ));
     }
+    steps
+}
+
+/// Like [`steps`], for a reboot.
+pub(crate) fn reboot_steps(
+    state: &State,
+    options: &DrillOptions,
+    drilled: &DrillImpact,
+) -> Vec<String> {
+    let (node, duration) = (name(state, drilled.node), options.lasts);
+    let mut steps = vec![
+        format!("{node} accepts the drill and records it on disk; {START_DELAY:?} later it begins"),
+        format!(
+            "the tasks of {node} are withdrawn from all nodes and replaced, and get their stop signals and grace periods"
+        ),
+        format!(
+            "the daemon of {node} stops; its machine and its standalone containers keep running"
+        ),
+    ];
+    steps.extend(waiting_tasks(state, drilled.node, duration));
+    steps.push(format!(
+        "{duration:?} later the daemon starts again, even if the client has disconnected"
+    ));
     steps
 }
 

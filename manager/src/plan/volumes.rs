@@ -108,7 +108,8 @@ impl<'a> Subject<'a> {
                 .state
                 .volume(&volume.name)
                 .and_then(|it| it.users.get(&self.user));
-            volume.exclusive || recorded.is_some_and(|it| it.exclusive)
+            // Users may have other means to keep a directory in sync, so only an explicit setting makes a task wait for it.
+            !volume.directory && (volume.exclusive || recorded.is_some_and(|it| it.exclusive))
         };
         let of_cluster = self.state.volume_settings().and_then(|it| it.on_loss);
         match (VolumeLoss::of(&spec.labels), of_cluster) {

@@ -63,8 +63,10 @@ struct StoredCopyReport {
     moved_in: bool,
     #[prost(message, repeated, tag = "7")]
     uses: Vec<StoredUse>,
-    #[prost(bool, tag = "15")]
-    plugin: bool,
+    #[prost(string, optional, tag = "18")]
+    plugin: Option<String>,
+    #[prost(bool, tag = "19")]
+    local_directory: bool,
     #[prost(uint64, optional, tag = "16")]
     outdated_at: Option<u64>,
     #[prost(bytes, optional, tag = "17")]
@@ -158,8 +160,10 @@ struct StoredCopy {
     set_aside: Option<u64>,
     #[prost(uint64, optional, tag = "10")]
     last_use_ms: Option<u64>,
-    #[prost(bool, tag = "15")]
-    plugin: bool,
+    #[prost(string, optional, tag = "16")]
+    plugin: Option<String>,
+    #[prost(bool, tag = "17")]
+    directory: bool,
 }
 
 #[derive(Clone, PartialEq, Message)]
@@ -303,7 +307,8 @@ fn write_report(report: &CopyReport) -> StoredCopyReport {
         name: report.name.clone(),
         missing: report.missing,
         shared: report.shared,
-        plugin: report.plugin,
+        plugin: report.plugin.clone(),
+        local_directory: report.local_directory,
         empty: report.empty,
         closed: report.closed,
         moved_in: report.moved_in,
@@ -324,6 +329,7 @@ fn read_report(from: StoredCopyReport) -> Result<CopyReport, WireError> {
         missing: from.missing,
         shared: from.shared,
         plugin: from.plugin,
+        local_directory: from.local_directory,
         empty: from.empty,
         closed: from.closed,
         moved_in: from.moved_in,
@@ -371,7 +377,8 @@ pub(super) fn write_volume(name: &str, volume: &Volume) -> StoredVolume {
         closed: copy.closed,
         moved_in: copy.moved_in,
         shared: copy.shared,
-        plugin: copy.plugin,
+        plugin: copy.plugin.clone(),
+        directory: copy.directory,
         empty: copy.empty,
         checked_ms: copy.checked.map(ClusterTime::millis),
         set_aside: copy.set_aside,
@@ -413,6 +420,7 @@ pub(super) fn read_volume(from: StoredVolume) -> Result<(String, Arc<Volume>), W
             moved_in: it.moved_in,
             shared: it.shared,
             plugin: it.plugin,
+            directory: it.directory,
             empty: it.empty,
             checked: it.checked_ms.map(ClusterTime::from_millis),
             set_aside: it.set_aside,

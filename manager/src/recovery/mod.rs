@@ -146,9 +146,13 @@ async fn seed(
         .entry(&state, wall_time())
         .ok_or(RecoveryError::NoCluster)?;
     // Revisions that the cluster reached after this state are never used again, so a cursor at one is recognised.
-    let unused = entry.wall.unix_millis().saturating_mul(ENTRIES_PER_MS);
+    let unused = entry
+        .entry
+        .wall
+        .unix_millis()
+        .saturating_mul(ENTRIES_PER_MS);
     let applied = applied.saturating_add(1).max(unused);
-    if let Some(dropped) = state.apply(applied, &entry).dropped.first() {
+    if let Some(dropped) = state.apply_log_entry(applied, &entry).dropped.first() {
         return Err(RecoveryError::Misfit(dropped.reason.to_string()));
     }
     let mut config = raft::Config::new(directory);

@@ -7,10 +7,12 @@ use skep_proto::cluster::Cluster;
 use skep_proto::drill::{Drill, DrillEnd};
 use skep_proto::ids::RaftId;
 use skep_proto::image::Image;
+use skep_proto::level::{ClusterFeature, KNOWN};
 use skep_proto::node::{ManagerStatus, Node, NodeSpec, Role};
+use skep_proto::option::VolumeLoss;
 use skep_proto::time::WallTime;
 
-use crate::state::{Change, Entry, State};
+use crate::state::{Change, Entry, LogEntry, State, VolumeOperation};
 
 /// The only manager after recovery.
 #[derive(Clone, Debug)]
@@ -30,9 +32,18 @@ pub struct Survivor {
 impl Survivor {
     /// Returns the entry that makes this the only manager in `state`, or `None` if there is no cluster. All other
     /// managers become workers; the user decides which to promote again.
-    pub(super) fn entry(self, state: &State, wall: WallTime) -> Option<Entry> {
+    pub(super) fn entry(self, state: &State, wall: WallTime) -> Option<LogEntry> {
         let cluster = state.cluster()?;
+        // The level would rise in a moment anyway. Until the records exist, nodes could start tasks on outdated volumes.
+        let level = self.node.description.level.min(KNOWN);
+        let starts_records =
+            level >= ClusterFeature::VolumeOwnership.level() && !state.records_volumes();
+        let enable =
+            starts_records.then_some(VolumeOperation::Enable(Some(VolumeLoss::Empty)).into());
         let raised = Cluster {
+            feature_level: cluster
+                .feature_level
+                .max(if starts_records { level } else { 0 }),
             incarnation: incarnation_after(cluster, wall),
             ..Cluster::clone(cluster)
         };
@@ -52,13 +63,14 @@ impl Survivor {
         let images = self.images.into_iter().map(Arc::new);
         changes.extend(images.map(Change::PutImage));
         changes.extend(state.drills().filter_map(|it| cancel_drill(it, wall)));
-        Some(Entry {
+        let entry = Entry {
             time: state.time(),
             wall,
             by: self.asked.to_owned(),
             changes,
             ..Entry::default()
-        })
+        };
+        Some(LogEntry::new(entry, enable.into_iter().collect()))
     }
 }
 

@@ -198,7 +198,7 @@ fn the_later_of_two_restores_of_one_backup_wins() {
         let new = survivor(node(NEW, Role::Worker, 9));
         let entry = new.entry(&before, WallTime::from_unix_millis(at)).unwrap();
         let mut state = before.clone();
-        assert!(state.apply(41, &entry).dropped.is_empty());
+        assert!(state.apply_log_entry(41, &entry).dropped.is_empty());
         state.cluster().unwrap().incarnation
     };
     assert!(incarnation(2000) > incarnation(1000));
@@ -274,4 +274,16 @@ async fn force_new_cluster_keeps_all_state() {
     assert_eq!(managers.map(|node| node.id).collect::<Vec<_>>(), [first.id]);
     remove_staging(&directory).unwrap();
     assert!(!home.path().join("manager.next").exists());
+}
+
+#[test]
+fn a_backup_without_volume_records_gets_them_before_any_task_starts() {
+    let mut state = State::default();
+    state.apply(40, &entry());
+    let mut new = Node::clone(&node(NEW, Role::Manager, 9));
+    new.description.level = skep_proto::level::KNOWN;
+    let restore = survivor(Arc::new(new)).entry(&state, WallTime::default());
+    assert!(state.apply_log_entry(41, &restore.unwrap()).fits());
+    let restore = state.volume_restore().unwrap();
+    assert!(restore.holds_all && restore.pending.contains(&WORKER));
 }

@@ -22,6 +22,8 @@ pub(crate) struct SlotVolume {
     pub(crate) name: String,
     /// The plugin that its mount names.
     pub(crate) plugin: Option<String>,
+    /// Its mount binds a directory.
+    pub(crate) directory: bool,
     pub(crate) writable: bool,
     /// The next task of the slot uses the same name, on any node.
     pub(crate) portable: bool,
@@ -31,7 +33,9 @@ pub(crate) struct SlotVolume {
 
 fn name_in(mount: &Mount) -> Option<&String> {
     match &mount.source {
-        MountSource::Volume(volume) if volume.is_local() || volume.plugin().is_some() => {
+        MountSource::Volume(volume)
+            if volume.is_local() || volume.plugin().is_some() || volume.binds_directory() =>
+        {
             volume.name.as_ref()
         }
         _ => None,
@@ -112,12 +116,20 @@ impl Subject<'_> {
                     MountSource::Volume(volume) => volume.plugin().map(str::to_owned),
                     _ => None,
                 },
+                directory: matches!(&mount.source, MountSource::Volume(it) if it.binds_directory()),
                 writable: !mount.read_only,
                 portable,
                 exclusive: single || expand::may_name_slot(written),
             })
         });
         volumes.collect()
+    }
+
+    /// Leaves out bound directories, which only the records keep a task with.
+    fn movable(&self, node: Option<&Node>, task: TaskId) -> Vec<SlotVolume> {
+        let mut volumes = self.volumes(node, task);
+        volumes.retain(|it| !it.directory);
+        volumes
     }
 }
 
@@ -133,7 +145,7 @@ pub(crate) fn of_task(state: &State, task: &Task, node: Option<&Node>) -> Vec<Sl
             spec,
             slot: task.slot,
         };
-        subject.volumes(node, task.id)
+        subject.movable(node, task.id)
     })
 }
 
@@ -145,7 +157,7 @@ pub(crate) fn of_slot(service: &Service, slot: Slot, node: &Node) -> Vec<SlotVol
         spec: &service.spec.task,
         slot,
     };
-    subject.volumes(Some(node), TaskId::new(0))
+    subject.movable(Some(node), TaskId::new(0))
 }
 
 /// Returns the volumes of a slot that managers keep a record of, each once. A name with a node or task template binds no slot.

@@ -80,7 +80,7 @@ pub(crate) enum Presence {
 }
 
 /// A volume on one node.
-#[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
+#[derive(Clone, PartialEq, Eq, Debug, Default)]
 pub(crate) struct VolumeCopy {
     pub(crate) presence: Presence,
     /// Its last writer has gone to another copy.
@@ -91,8 +91,10 @@ pub(crate) struct VolumeCopy {
     pub(crate) moved_in: bool,
     /// Its data is on a share or a disk, so it binds no user.
     pub(crate) shared: bool,
-    /// A plugin holds its data, so it cannot be renamed or moved.
-    pub(crate) plugin: bool,
+    /// The plugin that holds its data.
+    pub(crate) plugin: Option<String>,
+    /// A service's mount has bound a directory for it. One that users have bound themselves counts as a share.
+    pub(crate) directory: bool,
     /// It had no content at the time `checked`.
     pub(crate) empty: bool,
     /// When its node was last asked about it.
@@ -100,6 +102,13 @@ pub(crate) struct VolumeCopy {
     /// It is to be renamed, with this number in the new name. No task starts on it until then.
     pub(crate) set_aside: Option<u64>,
     pub(crate) last_use: Option<WallTime>,
+}
+
+impl VolumeCopy {
+    /// Whether its data is outside of skep's directories, so that it cannot be renamed or moved.
+    pub(crate) fn is_external(&self) -> bool {
+        self.plugin.is_some() || self.directory
+    }
 }
 
 /// Where a user's data is.

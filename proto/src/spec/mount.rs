@@ -63,6 +63,18 @@ impl VolumeUse {
         crate::volume_plugin::plugin_of(self.driver.as_deref()?)
     }
 
+    /// Whether its options bind a directory of the node, which may be local or a share that the node has mounted.
+    pub fn binds_directory(&self) -> bool {
+        let mut flags = self
+            .options
+            .get("o")
+            .into_iter()
+            .flat_map(|it| it.split(','));
+        self.plugin().is_none()
+            && self.options.contains_key("device")
+            && flags.any(|it| matches!(it, "bind" | "rbind"))
+    }
+
     /// Whether its data is on the node. A driver or a device may hold it elsewhere.
     pub fn is_local(&self) -> bool {
         self.driver

@@ -80,8 +80,11 @@ pub fn updates_keep_what_they_promise(before: &State, after: &State) -> Check {
                 .task(task.id)
                 .is_some_and(|old| runs(old) && fit(before, old));
             if stopping && ran && fit(after, task) && !may_end(after, update, task) {
+                let slot = after.tasks_in(task.service, task.slot);
+                let node = task.node.and_then(|id| after.node(id));
+                let slot: Vec<_> = slot.map(|it| (it, before.task(it.id))).collect();
                 return Err(format!(
-                    "{}.{} was stopped and nothing runs there: {update:?}",
+                    "{}.{} was stopped and nothing runs there: {update:?}\n{node:?}\n{slot:?}",
                     service.spec.name, task.slot
                 ));
             }

@@ -90,3 +90,22 @@ fn an_update_that_cannot_get_its_volume_is_refused_and_stops_nothing() {
         );
     }
 }
+
+#[test]
+fn a_volume_that_is_mounted_by_name_needs_its_own_plugin() {
+    let mut bench = running(2, 0, |spec| with_volume(spec, "rows"));
+    bench.operate(VolumeOperation::Enable(None));
+    for (node, plugin) in [(1, "tape"), (2, "disk")] {
+        bench.edit_node(node, |it| {
+            let key = format!("skep.volume-driver.{plugin}");
+            it.description.labels.insert(key, "global".into());
+        });
+        bench.lists(node, &["rows"]);
+        bench.inspects(node, |it| {
+            (it.shared, it.plugin) = (true, Some("disk".into()))
+        });
+    }
+    bench.scale(2);
+    bench.converge();
+    assert_eq!(bench.places(), [2, 2]);
+}

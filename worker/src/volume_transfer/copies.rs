@@ -134,6 +134,7 @@ fn details(volumes: &Volumes, name: String, with_uses: bool) -> Option<v2::CopyD
         name,
         shared: details.shared,
         plugin: details.plugin,
+        local_directory: details.local_directory,
         empty: details.empty,
         closed: details.closed,
         moved_in: details.moved_in,

@@ -13,6 +13,7 @@ use skep_proto::task::Slot;
 use skep_proto::validate;
 use tokio::sync::watch;
 
+use super::driver::BackingMount;
 use super::error::IoContext;
 use super::moving::Stage;
 use super::record::{self, VolumeDir};
@@ -55,7 +56,9 @@ pub(crate) struct LastUse {
 pub(crate) struct CopyDetails {
     /// Its data is on a share or a disk, or with a plugin whose scope is global.
     pub(crate) shared: bool,
-    pub(crate) plugin: bool,
+    pub(crate) plugin: Option<String>,
+    /// It binds a directory on one of this node's own file systems.
+    pub(crate) local_directory: bool,
     pub(crate) empty: bool,
     /// It is the source of a move.
     pub(crate) closed: bool,
@@ -177,10 +180,13 @@ impl Volumes {
     pub(crate) fn copy_details(&self, name: &str) -> Option<CopyDetails> {
         let dir = self.place(name);
         validate::volume_name("VOLUME", name).ok()?;
-        let plugin = match self.describe(&dir) {
+        let record = match self.describe(&dir) {
             Err(VolumeError::Unknown(_)) => return None,
-            record => record.ok().and_then(|it| it.plugin),
+            record => record.ok(),
         };
+        let plugin = record.as_ref().and_then(|it| it.plugin.as_ref());
+        let backing = record.as_ref().filter(|_| plugin.is_none());
+        let backing = backing.and_then(|it| BackingMount::of(&it.options));
         let stage = dir.marker().ok().flatten().map(|it| it.stage);
         let node = self.node();
         let stored = node.map(|_| dir.stored_uses()).unwrap_or_default();
@@ -193,13 +199,14 @@ impl Volumes {
             let task = it.task.parse().ok().filter(|_| runs);
             (it, task)
         });
-        let (shared, empty) = match &plugin {
+        let (shared, empty) = match plugin {
             Some(plugin) => (plugin.global, plugin.fresh && !plugin.global),
             None => dir.is_shared_or_empty(),
         };
         Some(CopyDetails {
             shared,
-            plugin: plugin.is_some(),
+            plugin: plugin.and(record.as_ref()).map(|it| it.driver().to_owned()),
+            local_directory: backing.is_some_and(|it| it.is_local_directory()),
             empty,
             closed: matches!(stage, Some(Stage::Sealed | Stage::Retired)),
             moved_in: stage == Some(Stage::Installed),

@@ -25,6 +25,22 @@ const MOUNT_TIMEOUT: Duration = Duration::from_secs(60);
 /// Timeout for an unmount. With an unresponsive server it takes minutes, which is not worth waiting for.
 const UNMOUNT_TIMEOUT: Duration = Duration::from_secs(5);
 
+/// Timeout for asking which file system a directory is on. Only a share takes that long.
+const STATFS_TIMEOUT: Duration = Duration::from_secs(2);
+/// The statfs(2) types that only one machine can mount at a time: ext2 to ext4, XFS, Btrfs, ZFS, F2FS, bcachefs, JFS, tmpfs
+/// and overlayfs.
+const LOCAL_TYPES: [u32; 9] = [
+    0xEF53,
+    0x5846_5342,
+    0x9123_683E,
+    0x2FC1_2FC1,
+    0xF2F5_2010,
+    0xCA45_1A4E,
+    0x3153_464A,
+    0x0102_1994,
+    0x794C_7630,
+];
+
 /// What to mount for a volume.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub(super) struct BackingMount {
@@ -50,6 +66,20 @@ impl BackingMount {
         let types = fs::read_to_string("/proc/filesystems").unwrap_or_default();
         let on_device = |line: &str| line.strip_prefix('\t') == Some(self.kind.as_str());
         !split(&self.options).0.contains(MsFlags::MS_BIND) && types.lines().any(on_device)
+    }
+
+    /// Whether it binds a directory that is on one of this node's own file systems.
+    pub(super) fn is_local_directory(&self) -> bool {
+        if !split(&self.options).0.contains(MsFlags::MS_BIND) {
+            return false;
+        }
+        let device = self.device.clone();
+        let is_local = move || {
+            let about = rustix::fs::statfs(device.as_str());
+            about.is_ok_and(|it| u32::try_from(it.f_type).is_ok_and(|it| LOCAL_TYPES.contains(&it)))
+        };
+        deadline::within(STATFS_TIMEOUT, "statfs", Path::new(&self.device), is_local)
+            .unwrap_or(false)
     }
 
     /// Mounts it at `at` unless something is already mounted there, and checks that it responds.

@@ -6,6 +6,7 @@ use std::time::Duration;
 use futures_util::future::BoxFuture;
 use skep_proto::ids::TaskId;
 use skep_proto::spec::STOP_GRACE;
+use tokio::sync::watch;
 use tokio::task::JoinSet;
 
 use super::Worker;
@@ -13,6 +14,11 @@ use skep_proto::error::with_causes;
 use skep_runtime::runtime::Container;
 
 impl Worker {
+    /// Watches for a reboot drill. The value is how long the daemon is to stay away after it has stopped as in a shutdown.
+    pub fn reboot_drills(&self) -> watch::Receiver<Option<Duration>> {
+        self.drills.reboots()
+    }
+
     /// Stops the tasks as a drain does: they are withdrawn from all nodes before they get their stop signal. No task starts
     /// afterwards. It ends in bounded time, also without a leader.
     pub fn stop_tasks(&self) -> BoxFuture<'static, ()> {

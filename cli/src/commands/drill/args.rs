@@ -139,6 +139,33 @@ pub struct CutArgs {
     pub measure: MeasureArgs,
 }
 
+/// Rehearse a node's reboot: stop its tasks and its daemon as in a shutdown, then start again.
+///
+/// Its tasks are withdrawn from all nodes, then get their stop signals and grace periods. The machine and its standalone
+/// containers keep running. No request through another node should be lost.
+#[derive(Args, Debug)]
+pub(crate) struct RebootArgs {
+    /// Node ID, ID prefix or host name [default: a node that passes the guards].
+    pub(crate) node: Option<String>,
+    /// How long the daemon stays away after its tasks have stopped.
+    #[arg(long = "for", value_name = "DURATION", value_parser = absence, default_value = "15s")]
+    pub(crate) lasts: Duration,
+    /// Show the target, effects, warnings and refusals, without running the drill.
+    #[arg(long, conflicts_with = "report")]
+    pub(crate) plan: bool,
+    #[command(flatten)]
+    pub(crate) measure: MeasureArgs,
+}
+
+/// Without a duration, the drill would only restart the daemon.
+fn absence(text: &str) -> Result<Duration, String> {
+    let duration = read::duration(text)?;
+    if duration < Duration::from_secs(1) {
+        return Err("the duration must be at least 1 s".to_owned());
+    }
+    Ok(duration)
+}
+
 /// Arguments of `skep drill disk`.
 #[derive(Args, Debug)]
 pub struct DiskArgs {

@@ -12,11 +12,11 @@ use std::time::Duration;
 
 use skep_deploy::drill::driver::{self, DrillOptions, DrillParams, REFUSED};
 use skep_deploy::rollout::result_of_error;
-use skep_proto::drill::DrillKind;
+use skep_proto::drill::{DrillKind, Fill};
 
 use super::client::Client;
 use crate::output;
-use args::{DrillCommand, PlanArgs, ReportFormat, StopArgs};
+use args::{DrillCommand, MeasureArgs, PlanArgs, RebootArgs, ReportFormat, StopArgs};
 use report_file::{writable, write_report};
 
 /// Runs a `skep drill` command.
@@ -43,6 +43,32 @@ pub async fn run(client: &Client, command: DrillCommand) -> anyhow::Result<ExitC
         DrillCommand::Inspect(args) => return show::inspect(client, args).await,
         DrillCommand::Stop(args) => return stop(client, args).await,
     };
+    measure_drill(client, kind, target, (lasts, fill), measure).await
+}
+
+/// Runs `skep drill reboot`.
+pub(crate) async fn reboot(client: &Client, args: RebootArgs) -> anyhow::Result<ExitCode> {
+    let kind = DrillKind::RestartDaemon;
+    if args.plan {
+        let params = DrillParams {
+            kind,
+            target: args.node.as_deref(),
+            lasts: args.lasts,
+            fill: None,
+            max_recovery: Duration::ZERO,
+        };
+        return show_plan(client, params, args.measure.output).await;
+    }
+    measure_drill(client, kind, args.node, (args.lasts, None), args.measure).await
+}
+
+async fn measure_drill(
+    client: &Client,
+    kind: DrillKind,
+    target: Option<String>,
+    (lasts, fill): (Duration, Option<Fill>),
+    measure: MeasureArgs,
+) -> anyhow::Result<ExitCode> {
     let (page, form) = (measure.report.clone(), measure.output);
     if let Some(file) = &page {
         writable(file)?;
@@ -77,30 +103,36 @@ fn report_error(error: &anyhow::Error) -> ExitCode {
 
 async fn plan(client: &Client, args: PlanArgs) -> anyhow::Result<ExitCode> {
     let kind = DrillKind::from(args.kind);
-    let message = driver::drill_request(
-        client,
-        DrillParams {
-            kind,
-            target: args.target.as_deref(),
-            lasts: match kind.lasts() {
-                true => args.lasts,
-                false => Duration::ZERO,
-            },
-            fill: (kind == DrillKind::Disk).then(|| args.fill.into()),
-            max_recovery: Duration::ZERO,
+    let params = DrillParams {
+        kind,
+        target: args.target.as_deref(),
+        lasts: match kind.lasts() {
+            true => args.lasts,
+            false => Duration::ZERO,
         },
-    )
-    .await?;
+        fill: (kind == DrillKind::Disk).then(|| args.fill.into()),
+        max_recovery: Duration::ZERO,
+    };
+    show_plan(client, params, args.output).await
+}
+
+async fn show_plan(
+    client: &Client,
+    params: DrillParams<'_>,
+    format: ReportFormat,
+) -> anyhow::Result<ExitCode> {
+    let (kind, lasts) = (params.kind, params.lasts);
+    let message = driver::drill_request(client, params).await?;
     let plan = match driver::plan(client, &message).await {
         Ok(plan) => plan,
         Err(error) => return Ok(report_error(&error)),
     };
-    let warnings = driver::plan_warnings(client.connection(), kind, args.lasts, &plan).await?;
-    match args.output {
+    let warnings = driver::plan_warnings(client.connection(), kind, lasts, &plan).await?;
+    match format {
         ReportFormat::Json => output::line(&serde_json::to_string_pretty(&show::planned(
             &plan, &warnings,
         ))?)?,
-        ReportFormat::Text => output::line(&show::plan_text(kind, &plan, &warnings))?,
+        ReportFormat::Text => output::line(&show::plan_text(&kind.name(lasts), &plan, &warnings))?,
     }
     Ok(match plan.refusals.is_empty() {
         true => ExitCode::SUCCESS,
@@ -112,7 +144,7 @@ async fn stop(client: &Client, args: StopArgs) -> anyhow::Result<ExitCode> {
     let drill = driver::stop(client, args.drill).await?;
     output::line(&drill.id.to_string())?;
     let undone = drill.undone();
-    if drill.kind.cuts() && !undone {
+    if drill.kind.effect(drill.lasts).cuts() && !undone {
         output::notice(&format!(
             "{} may still be cut off; it reconnects by itself {:?} after the fault started",
             drill.target, drill.lasts

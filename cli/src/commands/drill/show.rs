@@ -6,7 +6,7 @@ use anyhow::Context;
 use serde::Serialize;
 use serde_json::Value;
 use skep_deploy::drill::{PastDrill, Report, Trend, text, trends};
-use skep_proto::drill::{Drill, DrillKind};
+use skep_proto::drill::Drill;
 use skep_proto::wire::v1;
 
 use super::args::ReportArgs;
@@ -68,7 +68,7 @@ pub fn planned<'a>(plan: &'a v1::DrillPlan, warnings: &'a [String]) -> PlanOutpu
 }
 
 /// Formats a plan as text.
-pub fn plan_text(kind: DrillKind, plan: &v1::DrillPlan, warnings: &[String]) -> String {
+pub fn plan_text(kind: &str, plan: &v1::DrillPlan, warnings: &[String]) -> String {
     let mut lines = vec![format!("Drill {kind} of {}", plan.target)];
     let mut part = |title: &str, all: &[String]| {
         if !all.is_empty() {
@@ -133,7 +133,7 @@ fn details(entry: v1::DrillEntry) -> anyhow::Result<DrillDetails> {
     Ok(DrillDetails {
         row: Row {
             id: drill.id.to_string(),
-            kind: drill.kind.to_string(),
+            kind: drill.kind.name(drill.lasts),
             target: drill.target.clone(),
             by: drill.by.clone(),
             begun: time(drill.begun),

@@ -10,6 +10,7 @@ use skep_proto::option::{self, ON_VOLUME_LOSS, ServiceOption, VolumeLoss};
 
 use super::{Cli, Command};
 use crate::args::objects::ListArgs;
+use crate::commands::drill::args::RebootArgs;
 use crate::commands::service::args::ServiceCommand;
 use crate::commands::swarm::args::ClusterArgs;
 use crate::commands::volume::args::{RmArgs, UseArgs};
@@ -33,6 +34,8 @@ pub(crate) enum Action {
 /// A command that [`Command`] has no variant for.
 #[derive(Debug)]
 pub(crate) enum Addition {
+    /// `drill reboot`
+    DrillReboot(RebootArgs),
     /// `volume ls --cluster`
     VolumeLs(ListArgs),
     /// `volume rm --node`
@@ -83,6 +86,9 @@ pub fn command() -> clap::Command {
         .help("Let the traffic of containers pass ufw, firewalld or Docker's rules, also after a reboot; shows each change");
     Cli::command()
         .mut_subcommand("check", |it| it.arg(fix))
+        .mut_subcommand("drill", |it| {
+            it.subcommand(RebootArgs::augment_args(clap::Command::new("reboot")))
+        })
         .mut_subcommand("service", |service| {
             service
                 .mut_subcommand("create", |it| it.args(options()))
@@ -136,6 +142,9 @@ fn addition(command: (&str, &str), flags: &ArgMatches) -> Result<Option<Addition
     let text = |id: &str| flags.try_get_one::<String>(id).ok().flatten();
     Ok(Some(
         match (command, text("node"), text(ON_VOLUME_LOSS.flag)) {
+            (("drill", "reboot"), ..) => {
+                Addition::DrillReboot(RebootArgs::from_arg_matches(flags)?)
+            }
             (("volume", "use"), ..) => Addition::VolumeUse(UseArgs::from_arg_matches(flags)?),
             (("volume", "ls"), ..) if flags.get_flag("cluster") => {
                 Addition::VolumeLs(ListArgs::from_arg_matches(flags)?)
@@ -191,6 +200,7 @@ mod tests {
                 r#"label_rm: ["skep.on-volume-loss"]"#,
             ),
             ("skep volume list --cluster -q", "VolumeLs("),
+            ("skep drill reboot node-2 --for 5s", "DrillReboot("),
             ("skep check --fix", "FixFirewall"),
             ("skep check", "Command(Check("),
             ("skep volume ls", "Command(Volume(Ls("),
@@ -203,6 +213,7 @@ mod tests {
             assert!(action.contains(expected), "{line}: {action}");
         }
         for line in [
+            "skep drill reboot --for 0s",
             "skep volume use rows",
             "skep volume rm --node= rows",
             "skep service create --on-volume-loss never app",

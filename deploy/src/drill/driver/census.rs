@@ -72,7 +72,7 @@ async fn find_warnings(
     });
     let spec: ClusterSpec = wire::message(cluster.await?.spec, "spec")?;
     let fault = PlannedFault {
-        kind,
+        kind: kind.effect(lasts),
         lasts,
         node: wire::id(&plan.node, "node")?,
         task: task.transpose()?,

@@ -77,7 +77,7 @@ async fn run_steps(
             reports.push(skipped(number, step));
             continue;
         }
-        let kind = step.wanted.kind;
+        let kind = step.wanted.kind.name(step.wanted.lasts);
         host.notice(&format!("step {number} of {count}: drill {kind}"));
         let outcome = match index {
             0 => run_step(client, host, number, step).await,
@@ -114,7 +114,7 @@ async fn paused(host: &dyn DrillHost, pause: Duration) -> bool {
 fn skipped(number: usize, step: &Step) -> StepReport {
     StepReport {
         number,
-        drill: step.wanted.kind.to_string(),
+        drill: step.wanted.kind.name(step.wanted.lasts),
         target: step.wanted.target.clone(),
         end: StepEnd::Skipped,
         refused: None,

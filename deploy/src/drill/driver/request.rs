@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use anyhow::Context;
-use skep_proto::drill::{Drill, START_DELAY};
+use skep_proto::drill::{Drill, REBOOT_REQUEST, START_DELAY};
 use skep_proto::wire::v1;
 use tonic::Code;
 
@@ -34,7 +34,11 @@ pub async fn drill_request(
 ) -> anyhow::Result<v1::DrillRequest> {
     Ok(v1::DrillRequest {
         request: request(),
-        kind: v1::DrillKind::from(params.kind).into(),
+        kind: if params.kind.is_reboot(params.lasts) {
+            REBOOT_REQUEST
+        } else {
+            v1::DrillKind::from(params.kind).into()
+        },
         target: params.target.map(str::to_owned),
         lasts_ms: millis(params.lasts),
         lease_ms: millis(lease(params.lasts, params.max_recovery)),

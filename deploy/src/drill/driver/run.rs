@@ -101,7 +101,8 @@ async fn run(
     host: &Arc<dyn DrillHost>,
     wanted: &DrillOptions,
 ) -> anyhow::Result<(Report, Ending)> {
-    let (kind, measure) = (wanted.kind, &wanted.measure);
+    let (kind, measure) = (wanted.kind.effect(wanted.lasts), &wanted.measure);
+    let is_reboot = wanted.kind.is_reboot(wanted.lasts);
     let mut message = drill_request(client, wanted.params()).await?;
     let plan = plan(client, &message).await?;
     if plan.refusals.is_empty() {
@@ -137,7 +138,8 @@ async fn run(
         census::before(client, host.connection(), &plan).await?,
         !measure.probe.is_empty(),
     );
-    let watched = lease(wanted.lasts, measure.max_recovery);
+    let stopping = audit.longest_grace().saturating_mul(is_reboot.into());
+    let watched = lease(wanted.lasts.saturating_add(stopping), measure.max_recovery);
     // A lease that is too long without the monitor time stays so, and is refused.
     let monitored = watched.saturating_add(audit.longest_monitor());
     message.lease_ms = millis(monitored.min(MAX_LEASE).max(watched));
@@ -146,7 +148,7 @@ async fn run(
         client,
         host: &**host,
         clock,
-        watch: Watch::new(kind, millis(START_DELAY), &leader),
+        watch: Watch::new(kind, millis(START_DELAY), &leader).of_reboot(is_reboot),
         requests: Requests::new(targets.iter().map(|target| target.name.clone())),
         progress: requests,
         audit,
@@ -157,7 +159,8 @@ async fn run(
     let target = &watcher.drill.target;
     host.notice(&format!(
         "drill {} of {target} is begun: {}",
-        kind, watcher.drill.id
+        wanted.kind.name(wanted.lasts),
+        watcher.drill.id
     ));
     let ending = watcher.until_back(watched, measure.max_recovery).await;
     if ending == Ending::Seen {
@@ -314,7 +317,7 @@ impl Watcher<'_> {
         let drill = &self.drill;
         let headline = DrillInfo {
             id: drill.id.to_string(),
-            kind: drill.kind.to_string(),
+            kind: drill.kind.name(drill.lasts),
             target: drill.target.clone(),
             by: drill.by.clone(),
             begun: rfc3339(drill.begun),
@@ -338,7 +341,7 @@ impl Watcher<'_> {
             let (mut drills, message) = (self.client.drills.clone(), message.clone());
             async move { drills.end_drill(message).await }
         });
-        if ending == Ending::Interrupted && wanted.kind.cuts() {
+        if ending == Ending::Interrupted && wanted.kind.effect(wanted.lasts).cuts() {
             self.host.notice(&format!(
                 "{} reconnects by itself, at most {:?} after the fault started",
                 drill.target, drill.lasts

@@ -256,6 +256,7 @@ fn report(details: v2::CopyDetails) -> CopyReport {
         missing: false,
         shared: details.shared,
         plugin: details.plugin,
+        local_directory: details.local_directory,
         empty: details.empty,
         closed: details.closed,
         moved_in: details.moved_in,

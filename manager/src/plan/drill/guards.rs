@@ -4,7 +4,7 @@ use std::collections::BTreeSet;
 
 use skep_proto::drill::{Drill, DrillKind, LABEL, MINIMUM};
 use skep_proto::ids::{NodeId, TaskId};
-use skep_proto::level::Feature;
+use skep_proto::level::{ClusterFeature, Feature};
 use skep_proto::service::Service;
 use skep_proto::task::{Slot, Task, TaskState};
 
@@ -38,7 +38,7 @@ pub fn recheck(state: &State, voters: &Voters, drill: &Drill) -> Vec<String> {
     };
     for service in services.into_iter().filter_map(|id| state.service(id)) {
         found.extend(excluded(service));
-        if drill.kind == DrillKind::RestartDaemon {
+        if drill.kind.effect(drill.lasts) == DrillKind::RestartDaemon {
             continue;
         }
         if !drill.services.contains(&service.id) {
@@ -136,9 +136,7 @@ impl DrillPlanner<'_> {
     fn before(&self, other: &Drill) -> String {
         let left = other.begun_at.after(other.lease).since(self.now);
         let left = left.as_secs().saturating_add(1);
-        let Drill {
-            kind, target, by, ..
-        } = other;
+        let (kind, Drill { target, by, .. }) = (other.kind.name(other.lasts), other);
         match other.end {
             None => format!(
                 "another drill is running: {kind} of {target}, started by {by}; it ends by itself within {left} s, \
@@ -164,10 +162,16 @@ impl DrillPlanner<'_> {
                 node.status.state
             ));
         }
-        if !node.description.knows(Feature::Drills) {
+        let can_reboot = node.description.level >= ClusterFeature::RebootDrills.level();
+        if !node.description.knows(Feature::Drills) || self.is_reboot && !can_reboot {
             let release = &node.description.engine;
+            let drills = if self.is_reboot {
+                "reboot drills"
+            } else {
+                "drills"
+            };
             found.push(format!(
-                "{host} runs release {release}, which does not support drills: upgrade it to this release first"
+                "{host} runs release {release}, which does not support {drills}: upgrade it to this release first"
             ));
         }
         if never(node.spec.labels.get(LABEL)) {
@@ -241,7 +245,8 @@ impl DrillPlanner<'_> {
         match kind {
             DrillKind::RestartDaemon => None,
             DrillKind::Task => runs(task).then_some(Purpose::Kill),
-            DrillKind::Node if is_global => Some(Purpose::Kill),
+            // A shutdown uses no restart attempt.
+            DrillKind::Node if is_global && !self.is_reboot => Some(Purpose::Kill),
             DrillKind::Node => Some(Purpose::NodeLoss),
             DrillKind::Link | DrillKind::Leader | DrillKind::Disk => {
                 let timeout =

@@ -23,7 +23,7 @@ pub(super) struct Census {
     pub(super) waiting: usize,
     /// Their task has failed, including `restarting`.
     pub(super) failing: usize,
-    /// Their task is restarted, and an update would replace it or has yet to count it as a failure.
+    /// An update would replace their task, or has yet to count its restart as a failure.
     pub(super) restarting: usize,
 }
 
@@ -76,8 +76,14 @@ impl Census {
             }
         } else if !restart::still_counts(state, service, task) {
             // A rollback may still fill the slot.
-            if update.is_some() {
+            if let Some(update) = update {
                 add(&mut self.failing);
+                let is_replaced = task.template != service.template
+                    && update.canary_of().is_none()
+                    && !update.failed.contains(&slot);
+                if is_replaced {
+                    add(&mut self.restarting);
+                }
             }
         } else if update.is_some_and(|it| it.failed.contains(&slot)) {
             add(&mut self.failing);

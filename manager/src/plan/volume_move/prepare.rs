@@ -121,6 +121,22 @@ fn group(state: &State, from: &Node, name: &str, shared: &[String]) -> (Vec<Stri
     (found.into_iter().collect(), stay.into_iter().collect())
 }
 
+/// Returns a volume with a local directory that a task on a node mounts together with one of `volumes`.
+fn directory_beside<'a>(
+    state: &'a State,
+    node: &'a Node,
+    volumes: &[String],
+) -> Option<&'a String> {
+    let mounted = residents(state, node).map(|it| state.volumes_of(it.id));
+    let mut beside = mounted
+        .filter(|it| it.iter().any(|it| volumes.contains(it)))
+        .flatten();
+    beside.find(|name| {
+        let copy = state.volume(name).and_then(|it| it.copies.get(&node.id));
+        copy.is_some_and(|it| it.directory && !it.shared)
+    })
+}
+
 /// Returns the record of a new move.
 ///
 /// # Errors
@@ -152,13 +168,18 @@ pub fn prepare(
     let (volumes, shared) = group(state, from, name, shared);
     let is_of_plugin = |name: &&String| {
         let copy = state.volume(name).and_then(|it| it.copies.get(&from.id));
-        copy.is_some_and(|it| it.plugin)
+        copy.is_some_and(|it| it.plugin.is_some())
     };
     if let Some(name) = volumes.iter().find(is_of_plugin) {
         return Err(format!(
             "volume {name} belongs to a plugin with the local scope, and skep cannot move it. If all nodes reach its \
              data, start their daemons with --label skep.volume-driver.PLUGIN=global; to start without the data: \
              skep volume use {name} --empty --node NODE"
+        ));
+    }
+    if let Some(name) = directory_beside(state, from, &volumes) {
+        return Err(format!(
+            "its tasks also mount volume {name}, which binds a directory of the node, and skep cannot move that"
         ));
     }
     let active = || all(state).iter().filter(|it| it.phase.is_active());

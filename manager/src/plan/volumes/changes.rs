@@ -3,9 +3,9 @@
 use std::collections::BTreeSet;
 
 use skep_proto::node::Node;
-use skep_proto::option::{ON_VOLUME_LOSS, VolumeLoss};
+use skep_proto::option::ON_VOLUME_LOSS;
 use skep_proto::service::Service;
-use skep_proto::spec::{Mode, MountSource, TaskSpec};
+use skep_proto::spec::{Mode, TaskSpec};
 use skep_proto::task::{Slot, Task, TaskState, TaskStatus};
 use skep_proto::time::WallTime;
 
@@ -86,6 +86,16 @@ pub(crate) fn obstacle(
         filter::unsuitable(subject.spec, node)?
     };
     let (volume, host) = (&at.volume, &node.description.hostname);
+    let copy = state.volume(volume).and_then(|it| it.copies.get(&node.id));
+    if copy.is_some_and(|it| it.is_external()) {
+        return Some(format!(
+            "{} cannot run on {host}, which has its volume {volume}: {}; skep cannot move that volume, so copy the data \
+             yourself and repeat this with --{} empty",
+            subject.user,
+            unfit.text(),
+            ON_VOLUME_LOSS.flag
+        ));
+    }
     Some(format!(
         "{} cannot run on {host}, which has its volume {volume}: {}; move the volume first: skep volume move {volume} \
          --from {host} --to NODE (if the constraints exclude that node, scale the service to 0 for the move)",
@@ -187,6 +197,13 @@ pub(crate) fn warnings(state: &State, service: &Service) -> Vec<String> {
         .iter()
         .filter(|it| it.policy() == Policy::ImpliedEmpty && !is_pinned(it.spec));
     let implied = implied.flat_map(|it| &it.volumes).find(|it| it.writable && it.plugin.is_none()).map(|volume| {
+        if volume.directory {
+            return format!(
+                "volume {} binds a directory; if its node is lost or drained, {} starts on another node with the directory \
+                 that it finds there. Unless all nodes share it, use --{} wait (x-skep.{} in a stack)",
+                volume.name, service.spec.name, ON_VOLUME_LOSS.flag, ON_VOLUME_LOSS.key
+            );
+        }
         format!(
             "{} keeps data in the local volume {}; if its node is lost or drained, it starts on another node with an \
              empty volume. To prevent that, use --{} wait (x-skep.{} in a stack)",
@@ -198,31 +215,8 @@ pub(crate) fn warnings(state: &State, service: &Service) -> Vec<String> {
         .filter_map(Subject::surprise)
         .take(MAX_WARNINGS);
     let unreported = subjects.iter().find_map(Subject::unreported);
-    let general = [implied, unreported, bound_directory(service)];
+    let general = [implied, unreported];
     general.into_iter().flatten().chain(surprises).collect()
-}
-
-/// Warns of a volume that binds a directory. Nothing tells whether that is local or a share that the host has mounted.
-fn bound_directory(service: &Service) -> Option<String> {
-    let (spec, task) = (&service.spec, &service.spec.task);
-    let waits = VolumeLoss::of(&spec.labels) == Some(VolumeLoss::Wait);
-    if spec.mode.is_global() || is_pinned(task) || !(waits || task.constraints.is_empty()) {
-        return None;
-    }
-    task.container.mounts.iter().find_map(|mount| {
-        let MountSource::Volume(volume) = &mount.source else {
-            return None;
-        };
-        let mut flags = volume.options.get("o")?.split(',');
-        let (name, device) = (volume.name.as_ref()?, volume.options.get("device")?);
-        (!mount.read_only && flags.any(|it| matches!(it, "bind" | "rbind"))).then(|| {
-            format!(
-                "volume {name} binds {device}, and skep does not keep {} on the node with that data, whatever \
-                 --{} says. Unless all nodes share the directory, add a constraint on node.hostname",
-                spec.name, ON_VOLUME_LOSS.flag
-            )
-        })
-    })
 }
 
 /// Names the copies on which the slots of a service have left data behind.

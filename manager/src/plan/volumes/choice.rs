@@ -151,7 +151,8 @@ fn check_node(
         ));
     }
     if choice.empty
-        && copy.is_some_and(|it| it.closed || it.shared || it.plugin || !reports_volumes(node))
+        && copy
+            .is_some_and(|it| it.closed || it.shared || it.is_external() || !reports_volumes(node))
     {
         return Err(format!(
             "the copy on node {host} cannot be renamed; choose another node, or remove the copy first with: skep volume rm \

@@ -108,17 +108,22 @@ pub(in crate::plan) fn unfit(state: &State, task: &Task, node: &Node) -> Option<
             // The node would create a local volume in place of the share.
             let is_share = (subject.policy() != Policy::Empty || volume.exclusive)
                 && present.any(|it| it.shared);
-            return (is_share && volume.plugin.is_none()).then(|| Unfit::Share(name.clone()));
+            return (is_share && volume.plugin.is_none() && !volume.directory)
+                .then(|| Unfit::Share(name.clone()));
         };
         let chosen =
             is_pinned(subject.spec) && own.is_none_or(|it| it.service != subject.service.id);
         let is_own = own.is_some_and(|it| it.node == node.id) && !record.is_superseded(node.id)
             || subject.parent().is_some();
-        // An outdated copy is set aside first, which is impossible while others use it, and for a plugin.
+        // An outdated copy is set aside first, which is impossible while others use it, and for external data.
         let blocked = copy.outdated
             && !(chosen || is_own)
             && reports_volumes(node)
-            && (copy.plugin || !record.is_idle(state, node.id));
+            && if copy.directory {
+                waits
+            } else {
+                copy.plugin.is_some() || !record.is_idle(state, node.id)
+            };
         (copy.closed || blocked).then(|| Unfit::VolumeMoved(name.clone()))
     })
 }
@@ -228,7 +233,7 @@ impl Subject<'_> {
             .state
             .volume(volume)
             .and_then(|it| it.copies.get(&node.id));
-        let is_movable = !copy.is_some_and(|it| it.plugin);
+        let is_movable = !copy.is_some_and(|it| it.is_external());
         let (cause, advice) = match unfit {
             Unfit::NotUp if node.status.state == NodeState::Down => {
                 ("it is down".to_owned(), self.alternatives(volume, node.id))

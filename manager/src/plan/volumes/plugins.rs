@@ -30,21 +30,18 @@ pub(crate) fn uses_plugin(spec: &TaskSpec) -> bool {
 pub(in crate::plan) fn lacks_driver(state: &State, spec: &TaskSpec, node: &Node) -> Option<Unfit> {
     volumes(spec).find_map(|volume| {
         let Some(plugin) = volume.plugin() else {
-            // A mount by name alone. The record does not say which plugin has the volume.
-            let name = volume.name.as_ref()?;
-            let copy = state.volume(name)?.copies.get(&node.id)?;
-            let is_missing = copy.plugin
-                && volume_plugin::drivers(&node.description.labels)
-                    .nth(1)
-                    .is_none();
-            return is_missing.then(|| Unfit::Driver(format!("of {name}")));
+            // A mount by name alone.
+            let copy = state.volume(volume.name.as_ref()?)?.copies.get(&node.id)?;
+            let plugin = copy.plugin.as_ref()?;
+            let is_missing = volume_plugin::scope_on(&node.description.labels, plugin).is_none();
+            return is_missing.then(|| Unfit::Driver(plugin.clone()));
         };
         if volume_plugin::scope_on(&node.description.labels, plugin).is_none() {
             return Some(Unfit::Driver(plugin.to_owned()));
         }
         let name = volume.name.as_ref()?;
         let copy = state.volume(name)?.copies.get(&node.id)?;
-        (copy.checked.is_some() && !copy.plugin).then(|| Unfit::OtherDriver(name.clone()))
+        (copy.checked.is_some() && copy.plugin.is_none()).then(|| Unfit::OtherDriver(name.clone()))
     })
 }
 
@@ -131,8 +128,14 @@ pub(crate) fn check_removal(state: &State, name: &str, node: &Node) -> Result<()
         return Ok(());
     };
     let own = record.copies.get(&node.id);
-    let is_separate = own.is_some_and(|it| it.checked.is_some() && !(it.plugin && it.shared));
-    if is_separate || !record.copies.values().any(|it| it.plugin && it.shared) {
+    let is_separate =
+        own.is_some_and(|it| it.checked.is_some() && !(it.plugin.is_some() && it.shared));
+    if is_separate
+        || !record
+            .copies
+            .values()
+            .any(|it| it.plugin.is_some() && it.shared)
+    {
         return Ok(());
     }
     let placed = record.mounts.iter().next();

@@ -2,7 +2,7 @@
 
 use std::sync::Arc;
 
-use skep_proto::drill::{Drill, DrillKind, MAX_REPORT_BYTES};
+use skep_proto::drill::{Drill, MAX_REPORT_BYTES};
 use skep_proto::ids::DrillId;
 
 use super::check_version;
@@ -48,7 +48,7 @@ impl State {
         let mut new = Drill::clone(drill);
         new.version = self.meta.index;
         self.drills.insert(new.id, Arc::new(new));
-        self.forget_drills(drill.kind);
+        self.forget_drills(drill);
         Ok(())
     }
 
@@ -70,8 +70,13 @@ impl State {
     }
 
     /// Prunes old drills per kind, so that many of one kind do not evict those of another.
-    fn forget_drills(&mut self, kind: DrillKind) {
-        let mut own: Vec<_> = self.drills.values().filter(|it| it.kind == kind).collect();
+    fn forget_drills(&mut self, new: &Drill) {
+        let kind = |it: &Drill| (it.kind, it.kind.is_reboot(it.lasts));
+        let mut own: Vec<_> = self
+            .drills
+            .values()
+            .filter(|it| kind(it) == kind(new))
+            .collect();
         own.sort_by_key(|it| (it.begun_at, it.id));
         let spare = own.len().saturating_sub(DRILLS_KEPT);
         let oldest: Vec<DrillId> = own.iter().take(spare).map(|it| it.id).collect();

@@ -34,7 +34,7 @@ pub(super) fn notes(old: Option<&Drill>, new: Option<&Drill>) -> Vec<PendingEven
 
 fn note(action: Action, drill: &Drill) -> PendingEvent {
     PendingEvent::new(EventKind::Drill, action, drill.id, &drill.target)
-        .attr("kind", drill.kind)
+        .attr("kind", drill.kind.name(drill.lasts))
         .attr("node.id", drill.node)
         .attr(
             "task.id",

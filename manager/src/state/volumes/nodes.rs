@@ -174,7 +174,7 @@ impl VolumeEdit<'_> {
     }
 
     fn finish_move(&mut self, from: NodeId, to: NodeId) {
-        let source = self.volume.copies.get(&from).copied().unwrap_or_default();
+        let source = self.volume.copies.get(&from).cloned().unwrap_or_default();
         if let Some(copy) = self.volume.copies.get_mut(&to) {
             (copy.moved_in, copy.outdated, copy.last_use) =
                 (true, source.outdated, source.last_use);

@@ -62,8 +62,10 @@ pub struct CopyReport {
     pub missing: bool,
     /// It stands for a share or a disk.
     pub shared: bool,
-    /// A plugin holds its data.
-    pub plugin: bool,
+    /// The plugin that holds its data.
+    pub plugin: Option<String>,
+    /// It binds a directory on one of the node's own file systems.
+    pub local_directory: bool,
     /// It has no content.
     pub empty: bool,
     /// It is the source of a move.
@@ -159,11 +161,11 @@ impl State {
                     .get_mut(&node)
                     .filter(|_| !report.missing)
                 {
-                    (copy.shared, copy.empty, copy.checked) =
-                        (report.shared, report.empty, Some(asked));
-                    copy.plugin = report.plugin;
+                    copy.shared = report.shared && !(copy.directory && report.local_directory);
+                    (copy.empty, copy.checked) = (report.empty, Some(asked));
+                    copy.plugin.clone_from(&report.plugin);
                     copy.moved_in |= report.moved_in;
-                    if report.shared {
+                    if copy.shared {
                         (copy.set_aside, copy.outdated) = (None, false);
                     }
                     if report.closed && !is_moving {

@@ -42,7 +42,7 @@ impl State {
 impl VolumeEdit<'_> {
     /// Applies what a node reports of a copy for the first time after a restore.
     pub(super) fn correct(&mut self, node: NodeId, report: &CopyReport, restore: &Restore) {
-        let copy = self.volume.copies.get(&node).copied().unwrap_or_default();
+        let copy = self.volume.copies.get(&node).cloned().unwrap_or_default();
         if report.missing {
             if copy.presence > Presence::Expected {
                 self.lose_copy(node, true);

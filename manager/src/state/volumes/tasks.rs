@@ -80,8 +80,9 @@ impl State {
             self.edit_volume(&volume.name, |edit| {
                 if scope.is_some() {
                     let copy = edit.volume.copies.entry(node).or_default();
-                    (copy.plugin, copy.shared) = (true, is_global);
+                    (copy.plugin, copy.shared) = (volume.plugin.clone(), is_global);
                 }
+                edit.note_directory(volume, node);
                 if matches!(task.slot, Slot::Replica(_)) {
                     edit.protect_other_data(&user, mount.binding, pinned);
                 }
@@ -124,6 +125,9 @@ impl State {
                 self.edit_volume(&volume.name, |edit| {
                     if is_live && edit.state.node(node).is_some() {
                         edit.volume.copies.entry(node).or_default();
+                    }
+                    if edit.volume.copies.contains_key(&node) {
+                        edit.note_directory(volume, node);
                     }
                     if is_live {
                         edit.volume.mounts.insert((user.clone(), task.id), mount);
@@ -186,6 +190,16 @@ fn mount(
 }
 
 impl VolumeEdit<'_> {
+    /// Notes that a mount binds a directory. Its node is then asked whether that is local.
+    fn note_directory(&mut self, volume: &SlotVolume, node: NodeId) {
+        if volume.directory {
+            let copy = self.volume.copies.entry(node).or_default();
+            if !std::mem::replace(&mut copy.directory, true) {
+                copy.checked = None;
+            }
+        }
+    }
+
     /// Has a copy set aside if a task that is placed there would take it for its data. An older node cannot do that.
     fn protect_other_data(&mut self, user: &VolumeUser, new: Binding, pinned: bool) {
         let own = self.volume.users.get(user);
@@ -197,7 +211,7 @@ impl VolumeEdit<'_> {
             return;
         };
         if (copy.outdated || fails_over)
-            && !(chosen || copy.shared)
+            && !(chosen || copy.shared || copy.directory)
             && self
                 .state
                 .node(new.node)

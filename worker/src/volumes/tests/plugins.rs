@@ -228,7 +228,7 @@ fn a_listed_volume_is_used_by_name_and_an_anonymous_one_is_removed() {
             .contains_key(volume_plugin::DRIVER_LABEL)
     );
     assert_eq!(volumes.names().unwrap(), ["rows"]);
-    assert!(volumes.copy_details("rows").unwrap().plugin);
+    assert!(volumes.copy_details("rows").unwrap().plugin.is_some());
     mock.acquire(&volumes, TASK, &named("rows")).unwrap();
     mock.acquire(
         &volumes,

@@ -54,11 +54,12 @@ async fn plan(client: &Client, script: &Script, form: ReportFormat) -> anyhow::R
     let (mut texts, mut values) = (Vec::new(), Vec::new());
     for (place, step) in script.steps.iter().enumerate() {
         let (number, kind) = (place.saturating_add(1), step.wanted.kind);
+        let name = kind.name(step.wanted.lasts);
         let plan = match step.plan(client).await {
             Ok(plan) => plan,
             Err(error) => {
                 let code = result_of_error(&error).code();
-                output::notice(&format!("Error: step {number} ({kind}): {error:#}"));
+                output::notice(&format!("Error: step {number} ({name}): {error:#}"));
                 return Ok(ExitCode::from(code));
             }
         };
@@ -77,7 +78,7 @@ async fn plan(client: &Client, script: &Script, form: ReportFormat) -> anyhow::R
                 "Step {number} of {}, after a pause of {}\n{}",
                 script.steps.len(),
                 humantime::format_duration(pause),
-                show::plan_text(kind, &plan, &warnings)
+                show::plan_text(&name, &plan, &warnings)
             )),
         }
     }

@@ -7,7 +7,7 @@ use anyhow::{Context, bail};
 use clap::ValueEnum;
 use serde::Deserialize;
 use skep_deploy::drill::driver::{DrillOptions, MeasureOptions, Probe, Script, Step};
-use skep_proto::drill::{DrillKind, Fill, MAX_DURATION};
+use skep_proto::drill::{DrillKind, Fill, MAX_DURATION, REBOOT};
 use skep_proto::limits::INPUT_FILE;
 
 use crate::args::read;
@@ -108,20 +108,35 @@ impl TryFrom<String> for ProbeUrl {
 
 #[derive(Debug, Clone, Copy, Deserialize)]
 #[serde(try_from = "String")]
-struct Kind(DrillKind);
+struct Kind {
+    kind: DrillKind,
+    has_duration: bool,
+}
 
 impl TryFrom<String> for Kind {
     type Error = String;
 
     fn try_from(text: String) -> Result<Self, String> {
-        let found = KindArg::from_str(&text, false);
-        found.map(|kind| Self(kind.into())).map_err(|_| {
-            let all: Vec<String> = DrillKind::ALL.iter().map(ToString::to_string).collect();
-            format!(
-                "unknown drill \"{text}\"; expected one of {}",
-                all.join(", ")
-            )
-        })
+        if text == REBOOT {
+            return Ok(Self {
+                kind: DrillKind::RestartDaemon,
+                has_duration: true,
+            });
+        }
+        let found = KindArg::from_str(&text, false).map(DrillKind::from);
+        found
+            .map(|kind| Self {
+                kind,
+                has_duration: kind.lasts(),
+            })
+            .map_err(|_| {
+                let mut all: Vec<String> = DrillKind::ALL.iter().map(ToString::to_string).collect();
+                all.push(REBOOT.to_owned());
+                format!(
+                    "unknown drill \"{text}\"; expected one of {}",
+                    all.join(", ")
+                )
+            })
     }
 }
 
@@ -148,7 +163,7 @@ pub fn parse(text: &str) -> anyhow::Result<Script> {
     }
     let steps = form.steps.iter().enumerate().map(|(place, step)| {
         let number = place.saturating_add(1);
-        build_step(&form, step).with_context(|| format!("step {number} ({})", step.drill.0))
+        build_step(&form, step).with_context(|| format!("step {number} ({})", step.drill.kind))
     });
     Ok(Script {
         steps: steps.collect::<Result<_, _>>()?,
@@ -157,24 +172,25 @@ pub fn parse(text: &str) -> anyhow::Result<Script> {
 }
 
 fn build_step(all: &RawScript, step: &RawStep) -> anyhow::Result<Step> {
-    let kind = step.drill.0;
+    let Kind { kind, has_duration } = step.drill;
     if kind == DrillKind::Leader && step.target.is_some() {
         bail!("target: a leader drill always targets the current leader; remove it");
     }
     if kind != DrillKind::Disk && (step.reserve.is_some() || step.allow_shared.is_some()) {
         bail!("reserve, allow-shared: a drill of kind {kind} fills no disk; remove them");
     }
-    if !kind.lasts() && step.lasts.is_some() {
+    if !has_duration && step.lasts.is_some() {
         bail!("for: a drill of kind {kind} has no duration; remove it");
     }
     let or = |own: Option<DurationValue>, of_all: Option<DurationValue>, default: Duration| {
         own.or(of_all).map_or(default, |span| span.0)
     };
-    let duration = match kind.lasts() {
-        true => or(step.lasts, all.lasts, FAULT_DURATION),
-        false => Duration::ZERO,
+    let duration = if has_duration {
+        or(step.lasts, all.lasts, FAULT_DURATION)
+    } else {
+        Duration::ZERO
     };
-    if kind.lasts() && !(Duration::from_secs(1)..=MAX_DURATION).contains(&duration) {
+    if has_duration && !(Duration::from_secs(1)..=MAX_DURATION).contains(&duration) {
         bail!(
             "for: the duration must be between 1 s and {} s",
             MAX_DURATION.as_secs()
