@@ -302,21 +302,7 @@ fn like(pattern: &str, text: &str) -> bool {
     if !pattern.contains('*') && pattern.is_ascii() && text.is_ascii() {
         return pattern.eq_ignore_ascii_case(text);
     }
-    let (pattern, text) = (pattern.to_lowercase(), text.to_lowercase());
-    let mut pieces = pattern.split('*');
-    let Some(mut rest) = pieces.next().and_then(|first| text.strip_prefix(first)) else {
-        return false;
-    };
-    let mut last = None;
-    for piece in pieces {
-        if let Some(middle) = last.replace(piece) {
-            let Some(at) = rest.find(middle) else {
-                return false;
-            };
-            rest = rest.get(at + middle.len()..).unwrap_or_default();
-        }
-    }
-    last.map_or(rest.is_empty(), |last| rest.ends_with(last))
+    crate::glob::matches(&pattern.to_lowercase(), &text.to_lowercase())
 }
 
 impl fmt::Display for Constraint {

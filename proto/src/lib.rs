@@ -6,6 +6,7 @@
 //! This crate depends on no other skep crate, uses no clock and opens no file.
 
 pub mod assignment;
+pub mod backoff;
 pub mod channel;
 pub mod cluster;
 mod compat;
@@ -17,6 +18,7 @@ pub mod error;
 pub mod event;
 pub mod expand;
 pub mod file;
+pub mod glob;
 pub mod host_problem;
 pub mod ids;
 pub mod image;

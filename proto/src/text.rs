@@ -2,20 +2,28 @@
 
 /// Decodes UTF-8, or UTF-16 that starts with a byte-order mark, and drops the mark. `None` if it is neither.
 pub fn decode(bytes: &[u8]) -> Option<String> {
+    let (text, is_exact) = decode_lossy(bytes);
+    is_exact.then_some(text)
+}
+
+/// Like [`decode`], but replaces what is invalid by U+FFFD. Also returns whether all was valid.
+pub fn decode_lossy(bytes: &[u8]) -> (String, bool) {
     let (rest, unit): (_, fn([u8; 2]) -> u16) = match bytes {
         [0xff, 0xfe, rest @ ..] => (rest, u16::from_le_bytes),
         [0xfe, 0xff, rest @ ..] => (rest, u16::from_be_bytes),
         _ => {
-            return std::str::from_utf8(bytes)
-                .ok()
-                .map(|it| without_bom(it).to_owned());
+            let text = String::from_utf8_lossy(bytes);
+            return (without_bom(&text).to_owned(), str::from_utf8(bytes).is_ok());
         }
     };
-    let (units, []) = rest.as_chunks::<2>() else {
-        return None;
-    };
+    let (units, odd) = rest.as_chunks::<2>();
+    let mut is_exact = odd.is_empty();
     let chars = char::decode_utf16(units.iter().copied().map(unit));
-    chars.map(Result::ok).collect()
+    let text = chars
+        .inspect(|it| is_exact &= it.is_ok())
+        .map(|it| it.unwrap_or(char::REPLACEMENT_CHARACTER))
+        .collect();
+    (text, is_exact)
 }
 
 /// Drops a leading byte-order mark.

@@ -9,6 +9,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use skep_netd::Kernel;
+use skep_proto::backoff::Backoff;
 use skep_proto::assignment::Assignment;
 use skep_proto::channel;
 use skep_proto::difference::Difference;
@@ -46,8 +47,8 @@ const VERSION: u32 = 1;
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(3);
 /// Initial delay after a failed attempt; it doubles.
 const INITIAL_BACKOFF: Duration = Duration::from_millis(50);
-/// Maximum delay, kept short so that a new leader does not wait for its workers.
-const MAX_BACKOFF: Duration = Duration::from_secs(1);
+/// The maximum is short, so that a new leader does not wait for its workers.
+const BACKOFF: Backoff = Backoff::new(INITIAL_BACKOFF, Duration::from_secs(1));
 /// Number of messages queued for a slow manager.
 const QUEUE: usize = 64;
 /// Maximum message size in bytes: enough for an assignment of thousands of tasks with its view.
@@ -144,7 +145,7 @@ async fn wait_for_stop(stopping: &mut watch::Receiver<bool>) {
 impl<E: Exec, K: Kernel> Session<E, K> {
     /// Runs sessions until the daemon stops.
     pub(crate) async fn run(mut self) {
-        let mut pause = INITIAL_BACKOFF;
+        let mut backoff = BACKOFF;
         let mut search = Search::default();
         self.peers.set(self.managers.clone());
         while !*self.stopping.borrow() {
@@ -160,7 +161,7 @@ impl<E: Exec, K: Kernel> Session<E, K> {
             let known = search.leader;
             search.record(end, &self.managers);
             match end {
-                SessionOutcome::Stood { .. } => pause = INITIAL_BACKOFF,
+                SessionOutcome::Stood { .. } => backoff = BACKOFF,
                 SessionOutcome::Rival => continue,
                 // A new leader is already counting towards this node's deadline.
                 SessionOutcome::Refused { leader, .. } if leader.is_some() && leader != known => {
@@ -172,10 +173,9 @@ impl<E: Exec, K: Kernel> Session<E, K> {
             let jitter = rand::random_range(0.5..1.0);
             let mut stopping = self.stopping.clone();
             tokio::select! {
-                () = tokio::time::sleep(pause.mul_f64(jitter)) => {}
+                () = tokio::time::sleep(backoff.next_delay().mul_f64(jitter)) => {}
                 () = wait_for_stop(&mut stopping) => {}
             }
-            pause = pause.saturating_mul(2).min(MAX_BACKOFF);
         }
     }
 

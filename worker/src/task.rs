@@ -9,6 +9,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use skep_netd::{HostPort, Kernel, Netd};
+use skep_proto::backoff::Backoff;
 use skep_proto::assignment::AssignedTask;
 use skep_proto::file::{Content, FileId};
 use skep_proto::ids::TaskId;
@@ -345,7 +346,7 @@ impl<E: Exec, K: Kernel> Driver<E, K> {
     }
 
     async fn remove(&mut self) {
-        let mut delay = RETRY_DELAY;
+        let mut backoff = Backoff::new(RETRY_DELAY, MAX_REMOVE_DELAY);
         loop {
             let removed = self.tools.exec.remove(self.id).await;
             let detached = self.tools.netd.detach(self.id).await;
@@ -354,8 +355,7 @@ impl<E: Exec, K: Kernel> Driver<E, K> {
             }
             self.warn("cannot remove a task; retrying", removed);
             self.warn("cannot detach a task; retrying", detached);
-            tokio::time::sleep(delay).await;
-            delay = delay.saturating_mul(2).min(MAX_REMOVE_DELAY);
+            tokio::time::sleep(backoff.next_delay()).await;
         }
         let ending = match &self.local.stage {
             Stage::Ended(ending) | Stage::Removed(ending) => ending.clone(),

@@ -3,6 +3,7 @@
 use std::fmt;
 use std::str::FromStr;
 
+use crate::glob::matches_path;
 use crate::image::{DEFAULT_REGISTRY, familiar, split_registry};
 use crate::limits::IMAGE_PATTERN;
 
@@ -37,11 +38,11 @@ impl ImagePattern {
         let tagged = self
             .tag
             .as_ref()
-            .is_none_or(|pattern| glob(pattern, tag.unwrap_or_default()));
+            .is_none_or(|pattern| matches_path(pattern, tag.unwrap_or_default()));
         let (registries, paths) = split_registry(&self.repository);
         let (registry, path) = split_registry(repository);
         let same_kind = (registries == DEFAULT_REGISTRY) == (registry == DEFAULT_REGISTRY);
-        tagged && same_kind && glob(registries, registry) && glob(paths, path)
+        tagged && same_kind && matches_path(registries, registry) && matches_path(paths, path)
     }
 
     /// Returns whether the pattern restricts tags. If so, a reference with only a digest must not bypass the
@@ -59,37 +60,6 @@ fn split(name: &str) -> Option<(&str, Option<&str>)> {
         None => (name, None),
     };
     (!repository.is_empty()).then_some((repository, tag))
-}
-
-/// Returns whether `text` matches `pattern`. Backtracks only to the last `*`, so no input makes it slow.
-fn glob(pattern: &str, text: &str) -> bool {
-    let (pattern, text) = (pattern.as_bytes(), text.as_bytes());
-    let (mut at, mut read) = (0, 0);
-    let mut star: Option<(usize, usize)> = None;
-    while let Some(byte) = text.get(read) {
-        match pattern.get(at) {
-            Some(b'*') => {
-                star = Some((at + 1, read));
-                at += 1;
-            }
-            Some(same) if same == byte => {
-                at += 1;
-                read += 1;
-            }
-            _ => match star {
-                // The star consumes one more byte, unless that is a `/`.
-                Some((after, from)) if text.get(from).is_some_and(|byte| *byte != b'/') => {
-                    star = Some((after, from + 1));
-                    at = after;
-                    read = from + 1;
-                }
-                _ => return false,
-            },
-        }
-    }
-    pattern
-        .get(at..)
-        .is_some_and(|rest| rest.iter().all(|byte| *byte == b'*'))
 }
 
 impl FromStr for ImagePattern {

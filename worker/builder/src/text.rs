@@ -9,22 +9,13 @@ pub fn decode(bytes: &[u8]) -> Result<String, LineError> {
     if bytes.len() > DOCKERFILE.max {
         return Err(LineError::new(1, DOCKERFILE.exceeded()));
     }
-    let wide = |rest: &[u8], unit: fn([u8; 2]) -> u16| {
-        let units: Vec<u16> = rest.as_chunks().0.iter().copied().map(unit).collect();
-        String::from_utf16_lossy(&units)
-    };
-    let text = match bytes {
-        [0xff, 0xfe, rest @ ..] => wide(rest, u16::from_le_bytes),
-        [0xfe, 0xff, rest @ ..] => wide(rest, u16::from_be_bytes),
-        _ => String::from_utf8_lossy(bytes).into_owned(),
-    };
+    let (text, is_exact) = skep_proto::text::decode_lossy(bytes);
     let text = text.trim_start_matches('\u{feff}');
     let text = match text.contains('\n') {
         true => text.replace("\r\n", "\n"),
         false => text.replace('\r', "\n"),
     };
-    let is_utf8 = std::str::from_utf8(bytes).is_ok();
-    let is_broken = |line: &str| line.contains('\0') || !is_utf8 && line.contains('\u{fffd}');
+    let is_broken = |line: &str| line.contains('\0') || !is_exact && line.contains('\u{fffd}');
     // A comment may be in any encoding.
     let broken = text
         .lines()

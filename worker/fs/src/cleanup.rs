@@ -6,12 +6,12 @@ use std::sync::mpsc;
 use std::thread;
 use std::time::Duration;
 
+use skep_proto::backoff::Backoff;
+
 /// How long the caller waits for the first attempt. Most leftovers are gone by then.
 const WAIT: Duration = Duration::from_secs(1);
-/// The first pause after a failure; it doubles.
-const FIRST_RETRY: Duration = Duration::from_secs(2);
-/// The longest: what cannot be removed, such as an immutable file, is logged this often.
-const MAX_RETRY_DELAY: Duration = Duration::from_secs(300);
+/// What cannot be removed, such as an immutable file, is logged every five minutes.
+const BACKOFF: Backoff = Backoff::new(Duration::from_secs(2), Duration::from_secs(300));
 
 /// Removes each path with `remove` on a thread of its own, which logs failures and retries until it succeeds. The paths must
 /// never be used again. What is left when the daemon ends is found at its next start.
@@ -21,7 +21,7 @@ pub fn start(mut paths: Vec<PathBuf>, remove: fn(&Path) -> io::Result<()>) {
     }
     let (attempted, first_attempt) = mpsc::channel();
     let work = move || {
-        let mut pause = FIRST_RETRY;
+        let mut backoff = BACKOFF;
         loop {
             paths.retain(|path| {
                 let failure = remove(path).err();
@@ -35,8 +35,7 @@ pub fn start(mut paths: Vec<PathBuf>, remove: fn(&Path) -> io::Result<()>) {
             if paths.is_empty() {
                 return;
             }
-            thread::park_timeout(pause);
-            pause = pause.saturating_mul(2).min(MAX_RETRY_DELAY);
+            thread::park_timeout(backoff.next_delay());
         }
     };
     match thread::Builder::new()

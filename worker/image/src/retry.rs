@@ -5,10 +5,12 @@
 use std::io;
 use std::time::{Duration, Instant};
 
+use skep_proto::backoff::Backoff;
+
 /// Maximum number of attempts without progress.
 const MAX_ATTEMPTS: u32 = 6;
-/// Maximum delay before the second attempt; it doubles after each attempt.
-const INITIAL_BACKOFF: Duration = Duration::from_millis(250);
+/// The delays before jitter.
+const BACKOFF: Backoff = Backoff::new(Duration::from_millis(250), RETRY_TIMEOUT);
 /// No attempt starts later than this after the first.
 const RETRY_TIMEOUT: Duration = Duration::from_secs(30);
 
@@ -27,6 +29,7 @@ pub enum RetryHint {
 #[derive(Clone, Copy, Debug)]
 pub(super) struct RetryBudget {
     attempts: u32,
+    backoff: Backoff,
     until: Option<Instant>,
 }
 
@@ -34,6 +37,7 @@ impl RetryBudget {
     pub(super) fn new() -> Self {
         Self {
             attempts: 1,
+            backoff: BACKOFF,
             until: Instant::now().checked_add(RETRY_TIMEOUT),
         }
     }
@@ -57,8 +61,7 @@ impl RetryBudget {
         if self.attempts >= MAX_ATTEMPTS {
             return None;
         }
-        let doubled = INITIAL_BACKOFF.saturating_mul(1 << (self.attempts - 1));
-        let own = doubled.mul_f64(share);
+        let own = self.backoff.next_delay().mul_f64(share);
         let pause = match again {
             RetryHint::Never => return None,
             RetryHint::Soon => own,

@@ -5,6 +5,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use skep_netd::{Kernel, Limits, NetError};
+use skep_proto::backoff::Backoff;
 use skep_proto::assignment::Assignment;
 use skep_proto::error::with_causes;
 use skep_proto::ids::NodeId;
@@ -19,10 +20,8 @@ use crate::clock::wall_now;
 use crate::db::Db;
 use crate::task::{DriverDeps, Exec};
 
-/// Initial retry delay after a view could not be fully programmed; it doubles each time.
-const INITIAL_BACKOFF: Duration = Duration::from_millis(250);
-/// Maximum retry delay.
-const MAX_BACKOFF: Duration = Duration::from_secs(10);
+/// Retry delays after a view could not be fully programmed.
+const BACKOFF: Backoff = Backoff::new(Duration::from_millis(250), Duration::from_secs(10));
 /// After a view that took this long, the next one is delayed if it is waiting already.
 const SLOW_VIEW: Duration = Duration::from_millis(50);
 const MAX_VIEW_PAUSE: Duration = Duration::from_millis(750);
@@ -68,7 +67,7 @@ pub(super) async fn program_views<E: Exec, K: Kernel>(
     me: NodeId,
     mut views: watch::Receiver<Option<Arc<View>>>,
 ) {
-    let mut pause: Option<Duration> = None;
+    let (mut pause, mut backoff) = (None, BACKOFF);
     loop {
         let retry = async {
             match pause {
@@ -81,7 +80,7 @@ pub(super) async fn program_views<E: Exec, K: Kernel>(
                 if changed.is_err() {
                     return;
                 }
-                pause = None;
+                (pause, backoff) = (None, BACKOFF);
             }
             () = retry => {}
         }
@@ -99,11 +98,7 @@ pub(super) async fn program_views<E: Exec, K: Kernel>(
         // Before the status of the first task, so that its peers can reach it once it runs.
         tools.outbox.wireguard_keys(tools.netd.wireguard_keys());
         tools.outbox.networks(acks.revisions);
-        pause = (!acks.failures.is_empty()).then(|| {
-            pause.map_or(INITIAL_BACKOFF, |pause| {
-                pause.saturating_mul(2).min(MAX_BACKOFF)
-            })
-        });
+        pause = (!acks.failures.is_empty()).then(|| backoff.next_delay());
         // A view costs a transaction in every container. While views keep coming, collect more changes in each.
         let took = begin.elapsed();
         if took >= SLOW_VIEW && views.has_changed().unwrap_or(false) {

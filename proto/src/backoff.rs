@@ -1,0 +1,36 @@
+//! Exponential back-off between the attempts of an operation. The caller waits, and adds jitter if it needs any. Pure.
+
+use std::time::Duration;
+
+/// Delays that double, up to a maximum.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub struct Backoff {
+    next: Duration,
+    max: Duration,
+}
+
+impl Backoff {
+    /// Starts with the delay `first`. To start over, use a copy of this value.
+    pub const fn new(first: Duration, max: Duration) -> Self {
+        Self { next: first, max }
+    }
+
+    /// Returns the delay after one more failure.
+    pub fn next_delay(&mut self) -> Duration {
+        let delay = self.next.min(self.max);
+        self.next = delay.saturating_mul(2);
+        delay
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn delays_double_up_to_the_maximum() {
+        let mut backoff = Backoff::new(Duration::from_secs(2), Duration::from_secs(9));
+        let delays = [(); 5].map(|()| backoff.next_delay().as_secs());
+        assert_eq!(delays, [2, 4, 8, 9, 9]);
+    }
+}
