@@ -9,8 +9,8 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use skep_netd::Kernel;
-use skep_proto::backoff::Backoff;
 use skep_proto::assignment::Assignment;
+use skep_proto::backoff::Backoff;
 use skep_proto::channel;
 use skep_proto::difference::Difference;
 use skep_proto::node::{NodeDescription, NodeMembership, Roots};

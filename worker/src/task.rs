@@ -9,8 +9,8 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use skep_netd::{HostPort, Kernel, Netd};
-use skep_proto::backoff::Backoff;
 use skep_proto::assignment::AssignedTask;
+use skep_proto::backoff::Backoff;
 use skep_proto::file::{Content, FileId};
 use skep_proto::ids::TaskId;
 use skep_proto::network::Predefined;

@@ -10,6 +10,8 @@ use std::path::{Path, PathBuf};
 use std::sync::{Mutex, MutexGuard, PoisonError};
 use std::time::SystemTime;
 
+use skep_fs::walk::Node;
+
 use tokio::sync::Notify;
 
 use crate::job::Waiter;
@@ -145,16 +147,7 @@ impl CacheMounts {
 }
 
 fn size(root: &Path) -> u64 {
-    let (mut pending, mut bytes) = (vec![root.to_owned()], 0);
-    while let Some(directory) = pending.pop() {
-        for entry in fs::read_dir(directory).into_iter().flatten().flatten() {
-            match entry.metadata() {
-                Ok(about) if about.is_dir() => pending.push(entry.path()),
-                about => bytes += about.map_or(0, |it| it.blocks() * 512),
-            }
-        }
-    }
-    bytes
+    Node::directory(root).map_or(0, |it| it.total(|file| file.blocks() * 512))
 }
 
 pub fn set_permissions(path: &Path, permissions: Permissions) -> io::Result<()> {

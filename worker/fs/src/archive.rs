@@ -1,13 +1,18 @@
-//! Copies files to and from tar archives, below a root that another program may change meanwhile.
+//! Tar archives: the [`Reader`] and [`Writer`] that all of skep uses, and `cp`, which copies files through them below a
+//! [`Root`] that another program may change meanwhile.
 //!
 //! Every path is resolved by the kernel as if that root were `/`, and every later step works on a descriptor and one
 //! name, so no link leads outside.
 
+mod entry;
 mod ids;
 mod pack;
+mod pax;
+mod reader;
 #[cfg(test)]
 mod tests;
 mod unpack;
+mod writer;
 
 use std::ffi::OsStr;
 use std::io;
@@ -19,15 +24,25 @@ use std::path::{Path, PathBuf};
 use rustix::fs::{AtFlags, Dev, Mode, OFlags, ResolveFlags, Stat};
 use rustix::io::Errno;
 
+use crate::error_at as at;
+pub use entry::Entry;
 use ids::Ids;
 pub use pack::Mounts;
+pub use reader::Reader;
+pub use tar::EntryType;
 pub use unpack::Owners;
+pub use writer::{Format, Writer};
 
 /// Links that one path may pass, as in the kernel.
 const MAX_LINKS: usize = 40;
 /// The one extended attribute that is copied, as in Docker.
-const CAPABILITY: &str = "security.capability";
-const CAPABILITY_RECORD: &str = "SCHILY.xattr.security.capability";
+const CAPABILITY: &[u8] = b"security.capability";
+/// Headers and content take whole blocks of this size.
+pub(crate) const BLOCK: usize = 512;
+/// Maximum size of an entry's extension headers: paths and extended attributes.
+const MAX_EXTENSION: usize = 1 << 20;
+/// Bytes of a file that are copied at a time.
+const BUFFER: usize = 256 << 10;
 
 /// A directory that paths cannot leave. A path that ends in a slash follows a link; any other names the link itself.
 #[derive(Debug)]
@@ -38,8 +53,8 @@ pub struct Root {
     discarded: Vec<Dev>,
 }
 
-fn at(path: &Path, error: &io::Error) -> io::Error {
-    io::Error::new(error.kind(), format!("{}: {error}", path.display()))
+fn invalid(reason: impl Into<String>) -> io::Error {
+    io::Error::new(io::ErrorKind::InvalidData, reason.into())
 }
 
 /// Returns the last name of a path as it is written: `.` if the path ends in a slash or in dots.

@@ -3,18 +3,16 @@
 //! Such a tree can have any depth, so nothing here recurses, builds a path or keeps a descriptor for each level, all of
 //! which [`std::fs::remove_dir_all`] does. No link is followed and no mount is entered.
 
-use std::ffi::{CStr, CString};
+use std::ffi::{CStr, CString, OsStr};
 use std::io;
-use std::os::fd::{AsFd, OwnedFd};
+use std::os::fd::{AsFd, BorrowedFd, OwnedFd};
 use std::os::unix::ffi::OsStrExt;
 use std::path::Path;
 
 use rustix::fs::{AtFlags, Dir, Mode, OFlags, ResolveFlags, fstat, openat2, unlinkat};
 use rustix::io::Errno;
 
-const DIRECTORY: OFlags = OFlags::DIRECTORY
-    .union(OFlags::NOFOLLOW)
-    .union(OFlags::CLOEXEC);
+use crate::create::DIRECTORY;
 
 /// A directory between the top of the tree and the one that is open.
 struct Level {
@@ -32,15 +30,23 @@ pub fn remove(path: &Path) -> io::Result<()> {
     let (Some(parent), Some(name)) = (path.parent(), path.file_name()) else {
         return Err(io::ErrorKind::InvalidInput.into());
     };
-    let name = CString::new(name.as_bytes())?;
     let flags = OFlags::DIRECTORY | OFlags::CLOEXEC;
     let parent = match rustix::fs::open(Path::new(".").join(parent), flags, Mode::empty()) {
         Err(Errno::NOENT) => return Ok(()),
         other => other?,
     };
+    remove_at(parent, name)
+}
+
+/// Like [`remove`], for a name in an open directory.
+///
+/// # Errors
+/// As for [`remove`].
+pub fn remove_at(parent: impl AsFd, name: &OsStr) -> io::Result<()> {
+    let name = CString::new(name.as_bytes())?;
     let mut removal = Removal { failure: None };
-    if removal.remove_entry(&parent, &name) {
-        removal.remove_below(parent, name)?;
+    if removal.remove_entry(parent.as_fd(), &name) {
+        removal.remove_below(parent.as_fd().try_clone_to_owned()?, name)?;
     }
     removal.failure.map_or(Ok(()), |errno| Err(errno.into()))
 }
@@ -91,7 +97,7 @@ impl Removal {
         for entry in Dir::read_from(&open)? {
             let entry = entry?;
             let name = entry.file_name();
-            if name != c"." && name != c".." && self.remove_entry(&open, name) {
+            if name != c"." && name != c".." && self.remove_entry(open.as_fd(), name) {
                 pending.push(name.to_owned());
             }
         }
@@ -100,7 +106,7 @@ impl Removal {
     }
 
     /// Removes a file or an empty directory. True for a directory that has to be emptied first.
-    fn remove_entry(&mut self, directory: &OwnedFd, name: &CStr) -> bool {
+    fn remove_entry(&mut self, directory: BorrowedFd<'_>, name: &CStr) -> bool {
         let removed = match unlinkat(directory, name, AtFlags::empty()) {
             Err(Errno::ISDIR) => unlinkat(directory, name, AtFlags::REMOVEDIR),
             other => other,

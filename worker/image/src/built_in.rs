@@ -2,6 +2,8 @@
 
 use std::io;
 
+use skep_fs::archive::{Entry, EntryType, Format, Writer};
+use skep_fs::attributes::Attributes;
 use skep_proto::image::BUILT_IN;
 
 use super::archive::Loaded;
@@ -71,19 +73,16 @@ impl Store {
 
 /// Builds a reproducible tar stream: identical on every machine.
 fn layer(program: &[u8]) -> io::Result<Vec<u8>> {
-    let mut archive = tar::Builder::new(Vec::new());
+    let mut bytes = Vec::new();
+    let mut archive = Writer::new(&mut bytes, Format::Docker);
     let mut add = |path: &str, mode: u32, content: &[u8]| {
-        let mut header = tar::Header::new_ustar();
-        header.set_entry_type(match path.ends_with('/') {
-            true => tar::EntryType::Directory,
-            false => tar::EntryType::Regular,
-        });
-        header.set_size(u64::try_from(content.len()).unwrap_or(u64::MAX));
-        header.set_mode(mode);
-        header.set_uid(0);
-        header.set_gid(0);
-        header.set_mtime(0);
-        archive.append_data(&mut header, path, content)
+        let kind = if path.ends_with('/') {
+            EntryType::Directory
+        } else {
+            EntryType::Regular
+        };
+        let attributes = Attributes::new(mode, (0, 0), (0, 0));
+        archive.append(&Entry::new(kind, path, attributes), content)
     };
     add("./", 0o755, &[])?;
     for (path, mode) in DIRECTORIES {
@@ -92,5 +91,5 @@ fn layer(program: &[u8]) -> io::Result<Vec<u8>> {
     add("etc/group", 0o644, GROUPS)?;
     add("etc/passwd", 0o644, USERS)?;
     add("hello", 0o755, program)?;
-    archive.into_inner()
+    archive.finish().map(|()| bytes)
 }

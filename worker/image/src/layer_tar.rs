@@ -3,20 +3,20 @@
 use std::collections::BTreeMap;
 use std::ffi::OsString;
 use std::fs::{self, File, Metadata};
-use std::io::{self, Read, Write};
+use std::io::{self, Write};
 use std::os::unix::ffi::OsStrExt;
 use std::os::unix::fs::{FileTypeExt, MetadataExt, OpenOptionsExt};
 use std::path::{Path, PathBuf};
 
-use rustix::io::Errno;
-use tar::{EntryType, Header};
+use skep_fs::archive::{self, EntryType, Format, Writer};
+use skep_fs::attributes::{Attributes, is_portable, xattrs_at};
+use skep_fs::error_at;
+use skep_fs::walk::{Node, Visit};
 
 /// Begins the name of an entry that removes a file of a lower layer.
 const WHITEOUT: &str = ".wh.";
 /// The name of the entry that hides all that lower layers have in its directory.
 const OPAQUE: &str = ".wh..wh..opq";
-/// The extended attributes that mean the same on every machine.
-const PORTABLE: [&str; 3] = ["user.", "security.capability", "system.posix_acl_"];
 
 /// A file of a layer.
 #[derive(Clone, PartialEq, Eq, Debug)]
@@ -90,16 +90,40 @@ impl Entry {
             kind if kind.is_block_device() => Content::Block(about.rdev()),
             _ => return Ok(None),
         };
-        let mut xattrs = xattrs(source)?;
-        xattrs.retain(|name, _| PORTABLE.iter().any(|known| name.starts_with(known)));
+        let xattrs = xattrs_at(source, is_portable)?.into_iter();
+        let xattrs =
+            xattrs.filter_map(|(name, value)| Some((String::from_utf8(name).ok()?, value)));
         Ok(Some(Self {
             path,
             content,
             mode: about.mode() & 0o7777,
             owner: (about.uid(), about.gid()),
             mtime: u64::try_from(about.mtime()).unwrap_or(0),
-            xattrs,
+            xattrs: xattrs.collect(),
         }))
+    }
+
+    /// Returns it as in the archive, where it is a hard link if the file has had the name `first`.
+    fn header(&self, first: Option<&PathBuf>) -> archive::Entry {
+        let (kind, link, device) = match &self.content {
+            _ if first.is_some() => (EntryType::Link, first, 0),
+            Content::Directory => (EntryType::Directory, None, 0),
+            Content::File { .. } | Content::Bytes(_) => (EntryType::Regular, None, 0),
+            Content::Symlink(target) => (EntryType::Symlink, Some(target), 0),
+            Content::Fifo => (EntryType::Fifo, None, 0),
+            Content::Char(device) => (EntryType::Char, None, *device),
+            Content::Block(device) => (EntryType::Block, None, *device),
+        };
+        let mtime = i64::try_from(self.mtime).unwrap_or(i64::MAX);
+        let mut attributes = Attributes::new(self.mode, self.owner, (mtime, 0));
+        let xattrs = self.xattrs.clone().into_iter();
+        attributes.xattrs = xattrs.map(|(name, value)| (name.into(), value)).collect();
+        let path = relative(&self.path).as_os_str().as_bytes();
+        let mut header = archive::Entry::new(kind, path, attributes);
+        header.path.extend(kind.is_dir().then_some(b'/'));
+        header.link = link.map_or(Vec::new(), |it| it.as_os_str().as_bytes().to_vec());
+        header.device = device;
+        header
     }
 }
 
@@ -108,31 +132,9 @@ pub fn is_whiteout(about: &Metadata) -> bool {
     about.file_type().is_char_device() && about.rdev() == 0
 }
 
-fn xattrs(path: &Path) -> io::Result<BTreeMap<String, Vec<u8>>> {
-    let mut names = match rustix::fs::llistxattr_query(path) {
-        Ok(0) | Err(Errno::OPNOTSUPP) => return Ok(BTreeMap::new()),
-        length => vec![0_u8; length?],
-    };
-    let length = rustix::fs::llistxattr(path, &mut names[..])?;
-    names.truncate(length);
-    let names = names.split(|byte| *byte == 0).filter(|it| !it.is_empty());
-    let mut found = BTreeMap::new();
-    for name in names.filter_map(|name| std::str::from_utf8(name).ok()) {
-        let mut value = match rustix::fs::lgetxattr_query(path, name) {
-            // An attribute private to a security module.
-            Err(Errno::OPNOTSUPP | Errno::NODATA) => continue,
-            length => vec![0_u8; length?],
-        };
-        let length = rustix::fs::lgetxattr(path, name, &mut value[..])?;
-        value.truncate(length);
-        found.insert(name.to_owned(), value);
-    }
-    Ok(found)
-}
-
 /// The tar stream of a layer. It depends only on the entries and their order.
 pub struct LayerTar<'a> {
-    archive: tar::Builder<&'a mut dyn Write>,
+    archive: Writer<'a>,
     /// The first name of each file that has several.
     links: BTreeMap<(u64, u64), PathBuf>,
 }
@@ -141,21 +143,15 @@ impl<'a> LayerTar<'a> {
     /// Starts a stream.
     pub fn new(output: &'a mut dyn Write) -> Self {
         Self {
-            archive: tar::Builder::new(output),
+            archive: Writer::new(output, Format::Docker),
             links: BTreeMap::new(),
         }
     }
 
     /// Adds a file. Its directory should have been added before.
     pub fn append(&mut self, entry: &Entry) -> io::Result<()> {
-        let name = entry.path.file_name().unwrap_or_default();
-        let written = match name.as_bytes().starts_with(WHITEOUT.as_bytes()) {
-            true => Err(io::Error::other(
-                "a layer cannot hold a name that starts with .wh.",
-            )),
-            false => self.write(entry),
-        };
-        written.map_err(|error| at(&entry.path, &error))
+        self.write_file(entry)
+            .map_err(|error| error_at(&entry.path, &error))
     }
 
     /// Hides a file or a directory of the lower layers.
@@ -174,41 +170,58 @@ impl<'a> LayerTar<'a> {
     ///
     /// Nothing may write to the directory meanwhile: its container must have exited, or be paused.
     pub fn append_upper(&mut self, upper: &Path, omit: &[PathBuf]) -> io::Result<()> {
-        let mut pending = names_below(upper, Path::new(""))?;
-        while let Some(path) = pending.pop() {
-            if omit.iter().any(|it| relative(it) == path) {
-                continue;
+        let vanished = Node::directory(upper)?.walk(Path::new(""), &mut |node, visit| {
+            if omit.iter().any(|it| relative(it) == node.path) && node.depth > 0 {
+                node.skip_content();
+            } else if visit != Visit::Leave && node.depth > 0 {
+                self.write_change(&upper.join(&node.path), node)?;
             }
-            let source = upper.join(&path);
-            let about = fs::symlink_metadata(&source).map_err(|error| at(&path, &error))?;
-            if is_whiteout(&about) {
-                self.remove(&path)?;
-                continue;
-            }
-            let Some(entry) = Entry::read(&source, &about, path.clone())? else {
-                continue;
-            };
-            let overlay = xattrs(&source)?;
-            let overlay = |name: &str| overlay.get(&format!("trusted.overlay.{name}"));
-            if overlay("redirect").or(overlay("metacopy")).is_some() {
-                let reason = "its content is in a lower layer; set the parameters metacopy and redirect_dir of the \
-                              kernel module overlay to N";
-                return Err(at(&path, &io::Error::other(reason)));
-            }
-            self.append(&entry)?;
-            if about.is_dir() {
-                if overlay("opaque").is_some_and(|value| value == b"y") {
-                    self.mark(path.join(OPAQUE))?;
-                }
-                pending.extend(names_below(upper, &path)?);
-            }
+            Ok(())
+        })?;
+        if vanished > 0 {
+            return Err(io::Error::other("files were removed while they were read"));
         }
         Ok(())
     }
 
     /// Ends the stream.
     pub fn finish(self) -> io::Result<()> {
-        self.archive.into_inner()?.flush()
+        self.archive.finish()
+    }
+
+    fn write_change(&mut self, source: &Path, node: &Node) -> io::Result<()> {
+        if is_whiteout(&node.about) {
+            return self.remove(&node.path);
+        }
+        let Some(entry) = Entry::read(source, &node.about, node.path.clone())? else {
+            return Ok(());
+        };
+        let overlay = xattrs_at(source, |name| name.starts_with(b"trusted.overlay."))?;
+        let overlay = |name: &str| {
+            let name = format!("trusted.overlay.{name}");
+            overlay.iter().find(|it| it.0 == name.as_bytes())
+        };
+        if overlay("redirect").or(overlay("metacopy")).is_some() {
+            return Err(io::Error::other(
+                "its content is in a lower layer; set the parameters metacopy and redirect_dir of the kernel module \
+                 overlay to N",
+            ));
+        }
+        self.write_file(&entry)?;
+        if node.about.is_dir() && overlay("opaque").is_some_and(|it| it.1 == b"y") {
+            self.mark(node.path.join(OPAQUE))?;
+        }
+        Ok(())
+    }
+
+    fn write_file(&mut self, entry: &Entry) -> io::Result<()> {
+        let name = entry.path.file_name().unwrap_or_default();
+        if name.as_bytes().starts_with(WHITEOUT.as_bytes()) {
+            return Err(io::Error::other(
+                "a layer cannot hold a name that starts with .wh.",
+            ));
+        }
+        self.write(entry)
     }
 
     fn mark(&mut self, path: PathBuf) -> io::Result<()> {
@@ -225,89 +238,25 @@ impl<'a> LayerTar<'a> {
             first = self.links.get(inode).cloned();
             self.links.entry(*inode).or_insert_with(|| path.to_owned());
         }
-        let (kind, size, link) = match (&entry.content, &first) {
-            (_, Some(first)) => (EntryType::Link, 0, Some(first)),
-            (Content::Directory, _) => (EntryType::Directory, 0, None),
-            (Content::File { size, .. }, _) => (EntryType::Regular, *size, None),
-            (Content::Bytes(bytes), _) => (EntryType::Regular, bytes.len() as u64, None),
-            (Content::Symlink(target), _) => (EntryType::Symlink, 0, Some(target)),
-            (Content::Fifo, _) => (EntryType::Fifo, 0, None),
-            (Content::Char(_), _) => (EntryType::Char, 0, None),
-            (Content::Block(_), _) => (EntryType::Block, 0, None),
-        };
-        let header = self.header(entry, kind, size, link)?;
+        let header = entry.header(first.as_ref());
         match &entry.content {
-            Content::Bytes(bytes) => self.archive.append(&header, bytes.as_slice()),
-            Content::File { source, .. } if first.is_none() => {
+            Content::Bytes(bytes) => self.archive.append(&header, bytes),
+            Content::File { source, size, .. } if first.is_none() => {
                 let mut options = File::options();
-                options.read(true).custom_flags(libc::O_NOFOLLOW);
-                let mut body = options.open(source)?.take(size);
-                self.archive.append(&header, &mut body)?;
-                match body.limit() {
-                    0 => Ok(()),
-                    _ => Err(io::Error::other("it was truncated while it was read")),
+                let mut file = options
+                    .read(true)
+                    .custom_flags(libc::O_NOFOLLOW)
+                    .open(source)?;
+                if !self.archive.append_from(&header, *size, &mut file)? {
+                    return Err(io::Error::other("it was truncated while it was read"));
                 }
+                Ok(())
             }
-            _ => self.archive.append(&header, io::empty()),
+            _ => self.archive.append(&header, &[]),
         }
-    }
-
-    /// Returns the header of an entry, after writing what does not fit into it as PAX records.
-    fn header(
-        &mut self,
-        entry: &Entry,
-        kind: EntryType,
-        size: u64,
-        link: Option<&PathBuf>,
-    ) -> io::Result<Header> {
-        let mut header = Header::new_ustar();
-        header.set_entry_type(kind);
-        header.set_size(size);
-        header.set_mode(entry.mode);
-        header.set_uid(entry.owner.0.into());
-        header.set_gid(entry.owner.1.into());
-        header.set_mtime(entry.mtime);
-        if let Content::Char(device) | Content::Block(device) = entry.content {
-            header.set_device_major(rustix::fs::major(device))?;
-            header.set_device_minor(rustix::fs::minor(device))?;
-        }
-        let mut name = relative(&entry.path).as_os_str().as_bytes().to_vec();
-        name.extend(kind.is_dir().then_some(b'/'));
-        let link = link.map_or(&[][..], |link| link.as_os_str().as_bytes());
-        let mut records: Vec<(String, &[u8])> = Vec::new();
-        // The setters of the tar crate would normalize the target of a link.
-        let fields = header.as_old_mut();
-        for (key, field, value) in [
-            ("path", &mut fields.name, name.as_slice()),
-            ("linkpath", &mut fields.linkname, link),
-        ] {
-            field.iter_mut().zip(value).for_each(|(to, it)| *to = *it);
-            if value.len() > field.len() {
-                records.push((key.to_owned(), value));
-            }
-        }
-        for (name, value) in &entry.xattrs {
-            records.push((format!("SCHILY.xattr.{name}"), value));
-        }
-        let records = records.iter().map(|(key, value)| (key.as_str(), *value));
-        self.archive.append_pax_extensions(records)?;
-        header.set_cksum();
-        Ok(header)
     }
 }
 
 fn relative(path: &Path) -> &Path {
     path.strip_prefix("/").unwrap_or(path)
-}
-
-fn at(path: &Path, error: &io::Error) -> io::Error {
-    io::Error::new(error.kind(), format!("{}: {error}", path.display()))
-}
-
-/// Returns the paths in a directory of `root`, the last one first.
-fn names_below(root: &Path, directory: &Path) -> io::Result<Vec<PathBuf>> {
-    let names = fs::read_dir(root.join(directory))?.map(|it| Ok(directory.join(it?.file_name())));
-    let mut names = names.collect::<io::Result<Vec<_>>>()?;
-    names.sort_by(|one, other| other.cmp(one));
-    Ok(names)
 }

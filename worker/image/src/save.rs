@@ -1,10 +1,12 @@
 //! `image save`: writes images as one archive that is valid both as an OCI layout and in `docker save` format.
 
 use std::collections::BTreeSet;
-use std::io::{self, Read, Write};
+use std::io::{self, Write};
 use std::sync::Arc;
 
 use serde_json::json;
+use skep_fs::archive::{Entry, EntryType, Format, Writer};
+use skep_fs::attributes::Attributes;
 use skep_proto::image::Digest;
 
 use super::error::{ImageError, malformed};
@@ -17,7 +19,7 @@ impl Store {
         images: &[(Arc<StoredImage>, Vec<String>)],
         to: &mut dyn Write,
     ) -> Result<(), ImageError> {
-        let mut archive = tar::Builder::new(to);
+        let mut archive = Writer::new(to, Format::Docker);
         let mut written: BTreeSet<Digest> = BTreeSet::new();
         let (mut entries, mut legacy) = (Vec::new(), Vec::new());
         for (held, names) in images {
@@ -63,24 +65,21 @@ impl Store {
             ("manifest.json", json!(legacy)),
         ] {
             let bytes = serde_json::to_vec(&document).map_err(|error| malformed(name, error))?;
-            add(&mut archive, name, bytes.len(), &mut bytes.as_slice())?;
+            archive.append(&entry(name), &bytes).map_err(save_error)?;
         }
         archive.finish().map_err(save_error)
     }
 
-    fn save_blob(
-        &self,
-        archive: &mut tar::Builder<&mut dyn Write>,
-        digest: &Digest,
-    ) -> Result<(), ImageError> {
+    fn save_blob(&self, archive: &mut Writer<'_>, digest: &Digest) -> Result<(), ImageError> {
         let (mut file, size) = self.open_blob(digest)?;
-        let size = usize::try_from(size).unwrap_or(usize::MAX);
-        add(
-            archive,
-            &format!("blobs/sha256/{}", digest.hex()),
-            size,
-            &mut file,
-        )
+        let entry = entry(&format!("blobs/sha256/{}", digest.hex()));
+        if !archive
+            .append_from(&entry, size, &mut file)
+            .map_err(save_error)?
+        {
+            return Err(save_error(io::ErrorKind::UnexpectedEof.into()));
+        }
+        Ok(())
     }
 
     fn media_type(&self, digest: &Digest) -> Result<&'static str, ImageError> {
@@ -92,22 +91,12 @@ impl Store {
     }
 }
 
-fn add(
-    archive: &mut tar::Builder<&mut dyn Write>,
-    path: &str,
-    size: usize,
-    content: &mut dyn Read,
-) -> Result<(), ImageError> {
-    let mut header = tar::Header::new_ustar();
-    header.set_entry_type(tar::EntryType::Regular);
-    header.set_size(u64::try_from(size).unwrap_or(u64::MAX));
-    header.set_mode(0o644);
-    header.set_uid(0);
-    header.set_gid(0);
-    header.set_mtime(0);
-    archive
-        .append_data(&mut header, path, content)
-        .map_err(save_error)
+fn entry(path: &str) -> Entry {
+    Entry::new(
+        EntryType::Regular,
+        path,
+        Attributes::new(0o644, (0, 0), (0, 0)),
+    )
 }
 
 fn save_error(source: io::Error) -> ImageError {

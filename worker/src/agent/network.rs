@@ -5,8 +5,8 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use skep_netd::{Kernel, Limits, NetError};
-use skep_proto::backoff::Backoff;
 use skep_proto::assignment::Assignment;
+use skep_proto::backoff::Backoff;
 use skep_proto::error::with_causes;
 use skep_proto::ids::NodeId;
 use skep_proto::network::{NetworkHealth, OVERLAY_MTU};

@@ -6,16 +6,18 @@ mod backup;
 mod backup_tests;
 pub(crate) mod blocks;
 mod old_copy;
-mod pax;
 pub(crate) mod read;
 mod restore;
 #[cfg(test)]
 mod tests;
-mod tree;
 pub(crate) mod write;
 
 use std::io;
+use std::path::Path;
 
+use skep_fs::walk::{Node, Visit, Visitor};
+
+use super::fill::MAX_DEPTH;
 pub use backup::BackupSummary;
 
 /// Files are compared and sent in blocks of this size.
@@ -27,4 +29,25 @@ pub(crate) fn interrupted() -> io::Error {
         io::ErrorKind::ConnectionAborted,
         "the transfer was interrupted",
     )
+}
+
+/// Returns whether an extended attribute is part of a volume. The node's security policy sets the SELinux label.
+fn is_copied(xattr: &[u8]) -> bool {
+    xattr != b"security.selinux"
+}
+
+/// Visits the content of a volume, which must be one file system and not too deep.
+fn visit(root: Node, visitor: &mut Visitor<'_>) -> io::Result<()> {
+    let mut checked = |node: &Node, visit: Visit<'_>| {
+        if node.is_mount {
+            return Err(io::Error::other("a file system is mounted there"));
+        }
+        if visit == Visit::Enter && node.depth > MAX_DEPTH {
+            return Err(io::Error::other(format!(
+                "more than {MAX_DEPTH} directories deep"
+            )));
+        }
+        visitor(node, visit)
+    };
+    root.walk(Path::new("/"), &mut checked).map(drop)
 }

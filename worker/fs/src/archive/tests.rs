@@ -67,7 +67,7 @@ fn a_refused_entry_leaves_what_was_there() {
     for (bytes, reason) in [
         (
             packed(from.path(), "new", "file")[..1024].to_vec(),
-            "ends inside",
+            "ends within a file",
         ),
         (packed(from.path(), "new", "directory"), "cannot replace"),
         (packed(from.path(), "/", "file"), "cannot replace"),
@@ -78,4 +78,67 @@ fn a_refused_entry_leaves_what_was_there() {
         assert_eq!(fs::read_to_string(to.path().join("file")).unwrap(), "old");
         assert_eq!(fs::read_dir(to.path()).unwrap().count(), 2);
     }
+}
+
+fn header(kind: EntryType, size: u64) -> tar::Header {
+    let mut header = tar::Header::new_ustar();
+    header.as_old_mut().name[0] = b'a';
+    header.set_entry_type(kind);
+    header.set_size(size);
+    header.set_mode(0o644);
+    header.set_uid(0);
+    header.set_gid(3_000_000);
+    header.set_mtime(5);
+    header.set_cksum();
+    header
+}
+
+#[test]
+fn headers_that_never_end_are_refused_without_reading_them() {
+    let mut sparse = tar::Builder::new(Vec::new());
+    let records = [
+        ("GNU.sparse.major", &b"1"[..]),
+        ("GNU.sparse.realsize", b"9"),
+    ];
+    sparse.append_pax_extensions(records).unwrap();
+    let huge = |kind| header(kind, 1 << 32).as_bytes().to_vec();
+    for (start, reason) in [
+        (huge(EntryType::XHeader), "longer than 1 MiB"),
+        (huge(EntryType::GNULongName), "longer than 1 MiB"),
+        (
+            [sparse.get_ref().clone(), huge(EntryType::Regular)].concat(),
+            "no number",
+        ),
+    ] {
+        let to = tempfile::tempdir().unwrap();
+        let mut input = io::Read::chain(&*start, io::Read::take(io::repeat(b'1'), 1 << 16));
+        let root = Root::open(to.path()).unwrap();
+        let error = root
+            .unpack("/".as_ref(), Owners::Current, &mut input)
+            .unwrap_err();
+        assert!(error.to_string().contains(reason), "{error}");
+    }
+}
+
+/// Earlier releases wrote layers with the tar crate, and the digests of layers must stay.
+#[test]
+fn the_docker_format_has_the_bytes_of_the_tar_crate() {
+    let mut builder = tar::Builder::new(Vec::new());
+    let records = [("SCHILY.xattr.user.a%", &b"\n"[..])];
+    builder.append_pax_extensions(records).unwrap();
+    builder
+        .append(&header(EntryType::Regular, 4), &b"text"[..])
+        .unwrap();
+
+    let mut attributes = crate::attributes::Attributes::new(0o644, (0, 3_000_000), (5, 9));
+    attributes
+        .xattrs
+        .push((b"user.a%".to_vec(), b"\n".to_vec()));
+    let mut bytes = Vec::new();
+    let mut writer = Writer::new(&mut bytes, Format::Docker);
+    writer
+        .append(&Entry::new(EntryType::Regular, "a", attributes), b"text")
+        .unwrap();
+    writer.finish().unwrap();
+    assert_eq!(bytes, builder.into_inner().unwrap());
 }

@@ -1,21 +1,19 @@
 //! Extracts a tar archive into an existing tree. A file appears by one rename, so an interruption leaves the old one.
 
 use std::ffi::OsStr;
-use std::fs::File;
 use std::io::{self, Read};
 use std::os::fd::OwnedFd;
 use std::os::unix::ffi::OsStrExt;
 use std::path::{Component, Path, PathBuf};
 use std::sync::atomic::{AtomicU64, Ordering};
 
-use rustix::fs::{
-    self, AtFlags, FileType, Gid, Mode, OFlags, StatxAttributes, StatxFlags, Timespec, Timestamps,
-    Uid, XattrFlags,
-};
+use rustix::fs::{self, AtFlags, FileType, Mode, StatxAttributes, StatxFlags};
 use rustix::io::Errno;
-use tar::{EntryType, Header};
+use tar::EntryType;
 
-use super::{CAPABILITY, CAPABILITY_RECORD, Root, at};
+use super::{CAPABILITY, Entry, Reader, Root, at, invalid};
+use crate::attributes::Unsupported;
+use crate::create::{self, DIRECTORY};
 
 /// Makes the names of unfinished files unique in this process.
 static UNFINISHED: AtomicU64 = AtomicU64::new(0);
@@ -29,67 +27,6 @@ pub enum Owners {
     Fixed(u32, u32),
     /// The user of this process.
     Current,
-}
-
-struct Attributes {
-    owner: Option<(Uid, Gid)>,
-    mode: Mode,
-    times: Timestamps,
-}
-
-impl Attributes {
-    fn of(header: &Header, owners: Owners, root: &Root) -> io::Result<Self> {
-        // -1 is no id.
-        let id = |id: u64| {
-            let id = u32::try_from(id).ok().filter(|id| *id != u32::MAX);
-            id.ok_or_else(|| invalid("its owner is out of range"))
-        };
-        let (owner, mask) = match owners {
-            Owners::Archive => (Some((id(header.uid()?)?, id(header.gid()?)?)), 0o7777),
-            Owners::Fixed(user, group) => (Some((user, group)), 0o1777),
-            Owners::Current => (None, 0o1777),
-        };
-        let owner = owner.map(|it| {
-            root.ids
-                .to_host(it)
-                .ok_or_else(|| invalid("its owner is out of range"))
-        });
-        let owner = owner.transpose()?;
-        let time = Timespec {
-            tv_sec: i64::try_from(header.mtime()?).unwrap_or(0),
-            tv_nsec: 0,
-        };
-        Ok(Self {
-            owner: owner.map(|(user, group)| (Uid::from_raw(user), Gid::from_raw(group))),
-            mode: Mode::from_raw_mode(header.mode()? & mask),
-            times: Timestamps {
-                last_access: time,
-                last_modification: time,
-            },
-        })
-    }
-
-    fn set(&self, file: &File) -> io::Result<()> {
-        // The owner first, since changing it clears the setuid bit.
-        if let Some((user, group)) = self.owner {
-            fs::fchown(file, Some(user), Some(group))?;
-        }
-        fs::fchmod(file, self.mode)?;
-        Ok(fs::futimens(file, &self.times)?)
-    }
-
-    /// For a link or a device, which cannot be opened.
-    fn set_at(&self, directory: &OwnedFd, name: &str) -> io::Result<()> {
-        let flags = AtFlags::SYMLINK_NOFOLLOW;
-        if let Some((user, group)) = self.owner {
-            fs::chownat(directory, name, Some(user), Some(group), flags)?;
-        }
-        Ok(fs::utimensat(directory, name, &self.times, flags)?)
-    }
-}
-
-fn invalid(reason: &str) -> io::Error {
-    io::Error::new(io::ErrorKind::InvalidData, reason)
 }
 
 /// Returns the path of an entry below the target directory.
@@ -111,6 +48,7 @@ struct Unpacker<'a> {
     root: &'a Root,
     target: &'a Path,
     owners: Owners,
+    archive: Reader<&'a mut dyn Read>,
 }
 
 impl Root {
@@ -121,32 +59,34 @@ impl Root {
     pub fn unpack(&self, target: &Path, owners: Owners, input: &mut dyn Read) -> io::Result<()> {
         self.directory(target)
             .map_err(|errno| at(target, &errno.into()))?;
-        let unpacker = Unpacker {
+        let mut unpacker = Unpacker {
             root: self,
             target,
             owners,
+            archive: Reader::new(input),
         };
-        let (mut archive, mut directories) = (tar::Archive::new(input), Vec::new());
-        for entry in archive.entries()? {
-            let mut entry = entry?;
-            let (path, kind) = (relative(&entry.path_bytes())?, entry.header().entry_type());
-            if path.as_os_str().is_empty() || kind.is_pax_global_extensions() {
+        let mut directories = Vec::new();
+        let unreadable = |error: io::Error| match error.kind() {
+            io::ErrorKind::InvalidData => invalid(format!("invalid tar archive: {error}")),
+            _ => error,
+        };
+        while let Some(mut entry) = unpacker.archive.next_entry().map_err(unreadable)? {
+            let path = relative(&entry.path)?;
+            if path.as_os_str().is_empty() {
                 continue;
             }
-            let failed = |error| at(&target.join(&path), &error);
-            let attributes = Attributes::of(entry.header(), owners, self).map_err(failed)?;
-            unpacker
-                .add(&path, &mut entry, &attributes)
-                .map_err(failed)?;
-            directories.extend(kind.is_dir().then_some((path, attributes)));
+            let added = unpacker.restrict(&mut entry);
+            let added = added.and_then(|()| unpacker.add(&path, &entry));
+            added.map_err(|error| at(&target.join(&path), &error))?;
+            directories.extend(entry.is_directory().then_some((path, entry.attributes)));
         }
         // Last, since writing to a directory changes its time, and its mode may forbid that.
         for (path, attributes) in directories.iter().rev() {
             let whole = target.join(path);
             let set = || -> io::Result<()> {
                 let (directory, name) = self.locate(&whole)?;
-                let flags = OFlags::DIRECTORY | OFlags::NOFOLLOW | OFlags::CLOEXEC;
-                attributes.set(&fs::openat(directory, name, flags, Mode::empty())?.into())
+                let opened = fs::openat(directory, name, DIRECTORY, Mode::empty())?;
+                attributes.set(opened, Unsupported::Fail).map(drop)
             };
             set().map_err(|error| at(&whole, &error))?;
         }
@@ -155,6 +95,28 @@ impl Root {
 }
 
 impl Unpacker<'_> {
+    /// Changes the attributes in the archive to those that the file gets.
+    fn restrict(&self, entry: &mut Entry) -> io::Result<()> {
+        let keeps_capability = self.owners == Owners::Archive && entry.is_file();
+        let (attributes, ids) = (&mut entry.attributes, &self.root.ids);
+        let (owner, mask) = match self.owners {
+            Owners::Archive => (attributes.owner, 0o7777),
+            Owners::Fixed(user, group) => (Some((user, group)), 0o1777),
+            Owners::Current => (None, 0o1777),
+        };
+        let to_host = |it| {
+            ids.to_host(it)
+                .ok_or_else(|| invalid("its owner is out of range"))
+        };
+        attributes.owner = owner.map(to_host).transpose()?;
+        attributes.mode &= mask;
+        let xattrs = attributes.xattrs.iter();
+        let kept = xattrs.filter(|it| keeps_capability && it.0 == CAPABILITY);
+        let kept = kept.map(|(name, value)| (name.clone(), ids.capability_to_host(value)));
+        attributes.xattrs = kept.collect();
+        Ok(())
+    }
+
     /// Opens the directory of an entry, and creates it if the archive has not listed it.
     fn parent(&self, path: &Path) -> io::Result<OwnedFd> {
         let parent = path.parent().unwrap_or(path);
@@ -176,12 +138,7 @@ impl Unpacker<'_> {
         Ok(self.root.directory(&whole)?)
     }
 
-    fn add(
-        &self,
-        path: &Path,
-        entry: &mut tar::Entry<'_, &mut dyn Read>,
-        attributes: &Attributes,
-    ) -> io::Result<()> {
+    fn add(&mut self, path: &Path, entry: &Entry) -> io::Result<()> {
         let (directory, name) = (self.parent(path)?, path.file_name().unwrap_or_default());
         let found = fs::statx(
             &directory,
@@ -191,7 +148,7 @@ impl Unpacker<'_> {
         )
         .ok();
         let existing = found.map(|it| FileType::from_raw_mode(it.stx_mode.into()).is_dir());
-        match (entry.header().entry_type().is_dir(), existing) {
+        match (entry.is_directory(), existing) {
             (true, Some(true)) => return Ok(()),
             // A rename from another mount namespace would succeed, and detach the mount.
             (_, Some(false))
@@ -208,7 +165,8 @@ impl Unpacker<'_> {
                 ));
             }
             (true, None) => {
-                return Ok(fs::mkdirat(&directory, name, attributes.mode | Mode::RWXU)?);
+                let mode = Mode::from_raw_mode(entry.attributes.mode) | Mode::RWXU;
+                return Ok(fs::mkdirat(&directory, name, mode)?);
             }
             (true, Some(false)) => return Err(invalid("a directory cannot replace a file")),
             (false, Some(true)) => return Err(invalid("a file cannot replace a directory")),
@@ -216,7 +174,7 @@ impl Unpacker<'_> {
         }
         let number = UNFINISHED.fetch_add(1, Ordering::Relaxed);
         let fresh = format!(".skep-cp-{}-{number}", std::process::id());
-        let created = self.create(&directory, &fresh, entry, attributes);
+        let created = self.create(&directory, fresh.as_ref(), entry);
         let renamed =
             created.and_then(|()| Ok(fs::renameat(&directory, &fresh, &directory, name)?));
         // It is still there after a failure, or if both names were links to one file.
@@ -224,64 +182,24 @@ impl Unpacker<'_> {
         renamed
     }
 
-    fn create(
-        &self,
-        directory: &OwnedFd,
-        name: &str,
-        entry: &mut tar::Entry<'_, &mut dyn Read>,
-        attributes: &Attributes,
-    ) -> io::Result<()> {
-        let link = entry.link_name_bytes().unwrap_or_default().into_owned();
-        let header = entry.header();
-        let node = |kind, device| fs::mknodat(directory, name, kind, attributes.mode, device);
-        let device = || -> io::Result<fs::Dev> {
-            let (major, minor) = (header.device_major()?, header.device_minor()?);
-            Ok(fs::makedev(major.unwrap_or(0), minor.unwrap_or(0)))
-        };
-        match header.entry_type() {
-            EntryType::Regular | EntryType::Continuous | EntryType::GNUSparse => {
-                return self.write_file(directory, name, entry, attributes);
-            }
-            EntryType::Link => {
-                let first = self.target.join(relative(&link)?);
+    fn create(&mut self, directory: &OwnedFd, name: &OsStr, entry: &Entry) -> io::Result<()> {
+        if entry.is_file() {
+            let file = create::file(directory, name)?;
+            self.archive.extract(&file)?;
+            return entry.attributes.set(&file, Unsupported::Fail).map(drop);
+        }
+        match (entry.kind, entry.special()) {
+            (EntryType::Link, _) => {
+                let first = self.target.join(relative(&entry.link)?);
                 let (from, first) = self.root.locate(&first)?;
-                return Ok(fs::linkat(from, first, directory, name, AtFlags::empty())?);
+                Ok(fs::linkat(from, first, directory, name, AtFlags::empty())?)
             }
-            EntryType::Symlink => fs::symlinkat(OsStr::from_bytes(&link), directory, name)?,
-            EntryType::Fifo => node(FileType::Fifo, 0)?,
             // Anyone whom its mode admits could use the device.
-            EntryType::Char | EntryType::Block if self.owners != Owners::Archive => {
-                return Err(invalid(
-                    "a device is copied only with its owner; use --archive",
-                ));
-            }
-            EntryType::Char => node(FileType::CharacterDevice, device()?)?,
-            EntryType::Block => node(FileType::BlockDevice, device()?)?,
-            _ => return Err(invalid("its type is not supported")),
+            (EntryType::Char | EntryType::Block, _) if self.owners != Owners::Archive => Err(
+                invalid("a device is copied only with its owner; use --archive"),
+            ),
+            (_, Some(special)) => special.create(directory, name, &entry.attributes),
+            (_, None) => Err(invalid("its type is not supported")),
         }
-        attributes.set_at(directory, name)
-    }
-
-    fn write_file(
-        &self,
-        directory: &OwnedFd,
-        name: &str,
-        entry: &mut tar::Entry<'_, &mut dyn Read>,
-        attributes: &Attributes,
-    ) -> io::Result<()> {
-        let flags = OFlags::WRONLY | OFlags::CREATE | OFlags::EXCL | OFlags::CLOEXEC;
-        let mut file = File::from(fs::openat(directory, name, flags, Mode::RUSR | Mode::WUSR)?);
-        if io::copy(entry, &mut file)? != entry.size() {
-            return Err(invalid("the archive ends inside it"));
-        }
-        attributes.set(&file)?;
-        for record in entry.pax_extensions()?.into_iter().flatten().flatten() {
-            if self.owners == Owners::Archive && record.key_bytes() == CAPABILITY_RECORD.as_bytes()
-            {
-                let value = self.root.ids.capability_to_host(record.value_bytes());
-                fs::fsetxattr(&file, CAPABILITY, &value, XattrFlags::empty())?;
-            }
-        }
-        Ok(())
     }
 }

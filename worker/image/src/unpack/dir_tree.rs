@@ -3,11 +3,13 @@
 //! The kernel resolves every parent with the root as its `/`, so symbolic links are followed but cannot escape.
 
 use std::collections::BTreeSet;
+use std::ffi::OsStr;
 use std::os::fd::{AsFd, BorrowedFd, OwnedFd};
+use std::os::unix::ffi::OsStrExt;
 use std::rc::Rc;
 
 use rustix::fs::{
-    AtFlags, Dir, FileType, Gid, Mode, OFlags, ResolveFlags, Timespec, Timestamps, UTIME_OMIT, Uid,
+    AtFlags, FileType, Gid, Mode, OFlags, ResolveFlags, Timespec, Timestamps, UTIME_OMIT, Uid,
     chownat, fstat, futimens, mkdirat, mknodat, statat, unlinkat,
 };
 use rustix::io::{Errno, Result};
@@ -15,8 +17,6 @@ use skep_fs::resolve::openat2;
 
 use super::path::EntryPath;
 
-/// Maximum depth of a tree that is removed when an entry replaces it.
-const MAX_DEPTH: usize = 512;
 /// Maximum number of implied directories recorded: their paths are returned in one message.
 const MAX_IMPLIED: usize = 4000;
 
@@ -193,7 +193,8 @@ impl Tree {
             Existing::Whiteout | Existing::Other => unlinkat(directory, name, AtFlags::empty()),
             Existing::Directory => {
                 self.last = None;
-                remove_tree(directory, name, MAX_DEPTH)
+                skep_fs::tree::remove_at(directory, OsStr::from_bytes(name))
+                    .map_err(|error| Errno::from_io_error(&error).unwrap_or(Errno::IO))
             }
         }
     }
@@ -271,22 +272,4 @@ fn mkdir_as_root(directory: BorrowedFd<'_>, name: &[u8]) -> Result<()> {
     mkdirat(directory, name, Mode::from_raw_mode(0o755))?;
     let (uid, gid) = (Some(Uid::ROOT), Some(Gid::ROOT));
     chownat(directory, name, uid, gid, AtFlags::SYMLINK_NOFOLLOW)
-}
-
-fn remove_tree(directory: BorrowedFd<'_>, name: &[u8], depth: usize) -> Result<()> {
-    let deeper = depth.checked_sub(1).ok_or(Errno::LOOP)?;
-    let flags = ResolveFlags::IN_ROOT | ResolveFlags::NO_SYMLINKS;
-    let tree = openat2(directory, name, DIRECTORY, Mode::empty(), flags)?;
-    for entry in Dir::read_from(&tree)? {
-        let entry = entry?;
-        let inner = entry.file_name().to_bytes();
-        if inner == b"." || inner == b".." {
-            continue;
-        }
-        match unlinkat(&tree, inner, AtFlags::empty()) {
-            Err(Errno::ISDIR) => remove_tree(tree.as_fd(), inner, deeper)?,
-            other => other?,
-        }
-    }
-    unlinkat(directory, name, AtFlags::REMOVEDIR)
 }

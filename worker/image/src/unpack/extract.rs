@@ -2,22 +2,20 @@
 //!
 //! Runs only in the confined child. If an entry cannot be created exactly, the whole stream is rejected.
 
-use std::fs::File;
-use std::io::{self, Read, Seek, SeekFrom, Write};
+use std::ffi::OsStr;
+use std::io::{self, Read};
 use std::os::fd::{AsFd, BorrowedFd, OwnedFd};
+use std::os::unix::ffi::OsStrExt;
 
-use rustix::fs::{AtFlags, FileType, Mode, OFlags, linkat, mknodat, openat, symlinkat};
-use tar::EntryType;
+use rustix::fs::{AtFlags, Mode, chmodat, linkat};
+use rustix::io::Errno;
+use skep_fs::archive::{Entry, EntryType, Reader};
+use skep_fs::attributes::{Unsupported, is_portable};
+use skep_fs::create;
 
-use super::attributes;
+use super::Kind;
 use super::dir_tree::{Marks, Tree};
 use super::path::{EntryPath, NameKind, PathError, meaning};
-use super::pax;
-use super::reader::{Entry, TarReader};
-use super::{Kind, Limits};
-
-/// Copy buffer size in bytes.
-const BUFFER: usize = 256 << 10;
 
 /// Why an entry could not be extracted.
 #[derive(Debug, thiserror::Error)]
@@ -25,13 +23,11 @@ pub(super) enum ExtractError {
     #[error("its name is invalid: {0}")]
     Path(#[from] PathError),
     #[error("{0}")]
-    System(#[from] rustix::io::Errno),
+    System(#[from] Errno),
     #[error("{0}")]
     Stream(#[from] io::Error),
     #[error("it has an unknown entry type ({0})")]
     Kind(u8),
-    #[error("the stream contains more than {0} bytes of files")]
-    Bytes(u64),
 }
 
 /// The state of an extraction.
@@ -39,23 +35,16 @@ pub(super) enum ExtractError {
 pub(super) struct Extractor {
     tree: Tree,
     kind: Kind,
-    limits: Limits,
-    /// Bytes of files written.
-    written: u64,
     /// Extended attributes that were not set.
     pub(super) skipped_attributes: u64,
-    buffer: Vec<u8>,
 }
 
 impl Extractor {
-    pub(super) fn new(root: OwnedFd, kind: Kind, limits: Limits) -> Self {
+    pub(super) fn new(root: OwnedFd, kind: Kind) -> Self {
         Self {
             tree: Tree::new(root),
             kind,
-            limits,
-            written: 0,
             skipped_attributes: 0,
-            buffer: vec![0; BUFFER],
         }
     }
 
@@ -63,16 +52,14 @@ impl Extractor {
     pub(super) fn make<R: Read>(
         &mut self,
         entry: &mut Entry,
-        stream: &mut TarReader<R>,
+        stream: &mut Reader<R>,
     ) -> Result<(), ExtractError> {
         let place = EntryPath::read(&entry.path)?;
         if self.kind == Kind::Archive {
             return self.make_plain(&place, entry, stream);
         }
         if self.kind == Kind::Volume {
-            for (name, _) in &mut entry.xattrs {
-                *name = pax::attribute_name(name);
-            }
+            entry.unescape_xattrs();
             return self.make_entry(&place, entry, stream);
         }
         match meaning(&place.name)? {
@@ -92,11 +79,11 @@ impl Extractor {
         &mut self,
         path: &EntryPath,
         entry: &mut Entry,
-        stream: &mut TarReader<R>,
+        stream: &mut Reader<R>,
     ) -> Result<(), ExtractError> {
-        (entry.uid, entry.gid) = (0, 0);
-        entry.xattrs.clear();
-        entry.mode = if is_directory(entry) { 0o755 } else { 0o644 };
+        entry.attributes.owner = Some((0, 0));
+        entry.attributes.xattrs.clear();
+        entry.attributes.mode = if entry.is_directory() { 0o755 } else { 0o644 };
         match entry.kind {
             EntryType::Char | EntryType::Block | EntryType::Fifo => Ok(()),
             _ => self.make_entry(path, entry, stream),
@@ -106,21 +93,17 @@ impl Extractor {
     fn make_entry<R: Read>(
         &mut self,
         path: &EntryPath,
-        entry: &Entry,
-        stream: &mut TarReader<R>,
+        entry: &mut Entry,
+        stream: &mut Reader<R>,
     ) -> Result<(), ExtractError> {
-        if is_directory(entry) {
+        if entry.is_directory() {
             let directory = self.tree.make_directory(path)?;
-            self.set_open(directory.as_fd(), entry)?;
             // This may be the directory whose time `leave` restores, so leave it first.
             self.tree.leave()?;
-            return Ok(attributes::set_times(
-                &directory,
-                &attributes::times(entry),
-            )?);
+            return self.set_attributes(directory.as_fd(), entry);
         }
         if path.is_root() {
-            return Err(ExtractError::System(rustix::io::Errno::ISDIR));
+            return Err(Errno::ISDIR.into());
         }
         let parent = self.tree.directory(&path.parent)?;
         // Look up a hard link's target first: it may be the entry that is about to be replaced.
@@ -132,32 +115,16 @@ impl Extractor {
             return Ok(());
         }
         self.tree.clear(parent.as_fd(), &path.name)?;
-        let name = path.name.as_slice();
-        match entry.kind {
-            EntryType::Regular | EntryType::Continuous | EntryType::GNUSparse => {
-                let flags = OFlags::WRONLY
-                    | OFlags::CREATE
-                    | OFlags::EXCL
-                    | OFlags::NOFOLLOW
-                    | OFlags::CLOEXEC;
-                let file = openat(&parent, name, flags, Mode::from_raw_mode(0o600))?;
-                self.fill(File::from(file), entry, stream)
-            }
-            EntryType::Link => match target.flatten() {
-                Some((directory, target)) => {
-                    Ok(linkat(directory, target, &parent, name, AtFlags::empty())?)
-                }
-                None => Ok(()),
-            },
-            EntryType::Symlink => {
-                symlinkat(entry.link.as_slice(), &parent, name)?;
-                Ok(attributes::set_link(&parent, name, entry)?)
-            }
-            EntryType::Char => self.node(&parent, name, entry, FileType::CharacterDevice),
-            EntryType::Block => self.node(&parent, name, entry, FileType::BlockDevice),
-            EntryType::Fifo => self.node(&parent, name, entry, FileType::Fifo),
-            other => Err(ExtractError::Kind(other.as_byte())),
+        let name = OsStr::from_bytes(&path.name);
+        if let Some((directory, target)) = target.flatten() {
+            return Ok(linkat(directory, target, &parent, name, AtFlags::empty())?);
         }
+        if !entry.is_file() {
+            return self.make_special(&parent, name, entry);
+        }
+        let file = create::file(&parent, name)?;
+        stream.extract(&file)?;
+        self.set_attributes(file.as_fd(), entry)
     }
 
     /// Returns the directory and name of a hard link's target, or `None` if it links to itself.
@@ -178,73 +145,42 @@ impl Extractor {
         Ok(Some((directory, target.name)))
     }
 
-    fn set_open(&mut self, file: BorrowedFd<'_>, entry: &Entry) -> Result<(), ExtractError> {
+    fn set_attributes(
+        &mut self,
+        file: BorrowedFd<'_>,
+        entry: &mut Entry,
+    ) -> Result<(), ExtractError> {
         if self.kind == Kind::Volume {
-            attributes::remove_acls(|name| rustix::fs::fremovexattr(file, name))?;
+            remove_acls(|name| rustix::fs::fremovexattr(file, name))?;
         }
-        self.skipped_attributes += attributes::set_open(file, entry)?;
+        let attributes = &mut entry.attributes;
+        let foreign = attributes.xattrs.extract_if(.., |it| !is_portable(&it.0));
+        self.skipped_attributes += foreign.count() as u64;
+        self.skipped_attributes += attributes.set(file, Unsupported::Skip)?;
         Ok(())
     }
 
-    fn node(
+    fn make_special(
         &mut self,
         parent: &OwnedFd,
-        name: &[u8],
+        name: &OsStr,
         entry: &Entry,
-        kind: FileType,
     ) -> Result<(), ExtractError> {
-        let (major, minor) = entry.device;
-        let device = rustix::fs::makedev(major, minor);
-        mknodat(parent, name, kind, Mode::from_raw_mode(0o600), device)?;
+        let unknown = ExtractError::Kind(entry.kind.as_byte());
+        let special = entry.special().ok_or(unknown)?;
+        special.create_private(parent, name, &entry.attributes)?;
+        if entry.kind == EntryType::Symlink {
+            return Ok(());
+        }
         if self.kind == Kind::Volume {
             // A device cannot be opened here, and there is no call that takes a directory and a name.
             rustix::process::fchdir(parent)?;
-            attributes::remove_acls(|acl| rustix::fs::lremovexattr(name, acl))?;
+            remove_acls(|acl| rustix::fs::lremovexattr(name, acl))?;
         }
-        self.skipped_attributes += entry.xattrs.len() as u64;
-        Ok(attributes::set_node(parent, name, entry)?)
-    }
-
-    fn fill<R: Read>(
-        &mut self,
-        mut file: File,
-        entry: &Entry,
-        stream: &mut TarReader<R>,
-    ) -> Result<(), ExtractError> {
-        match &entry.sparse {
-            None => self.copy(&mut file, stream, u64::MAX)?,
-            Some(sparse) => {
-                for (offset, length) in &sparse.pieces {
-                    file.seek(SeekFrom::Start(*offset))?;
-                    self.copy(&mut file, stream, *length)?;
-                }
-                file.set_len(sparse.length)?;
-            }
-        }
-        self.set_open(file.as_fd(), entry)?;
-        Ok(attributes::set_times(&file, &attributes::times(entry))?)
-    }
-
-    fn copy(
-        &mut self,
-        file: &mut File,
-        stream: &mut impl Read,
-        length: u64,
-    ) -> Result<(), ExtractError> {
-        let mut stream = stream.take(length);
-        loop {
-            let read = stream.read(&mut self.buffer)?;
-            let Some(part) = self.buffer.get(..read).filter(|part| !part.is_empty()) else {
-                return Ok(());
-            };
-            self.written = self
-                .written
-                .saturating_add(u64::try_from(read).unwrap_or(u64::MAX));
-            if self.written > self.limits.bytes {
-                return Err(ExtractError::Bytes(self.limits.bytes));
-            }
-            file.write_all(part)?;
-        }
+        self.skipped_attributes += entry.attributes.xattrs.len() as u64;
+        // Nobody else writes here, so the name has not become a link.
+        let mode = Mode::from_raw_mode(entry.attributes.mode);
+        Ok(chmodat(parent, name, mode, AtFlags::empty())?)
     }
 
     /// Finishes the extraction and returns the opaque and the implied directories.
@@ -254,7 +190,13 @@ impl Extractor {
     }
 }
 
-/// Pre-POSIX archives mark a directory only with a trailing slash.
-fn is_directory(entry: &Entry) -> bool {
-    entry.kind.is_dir() || (entry.kind.is_file() && entry.path.ends_with(b"/"))
+/// Removes the ACLs that a new entry has inherited from the default ACL of its directory. `remove` removes an attribute.
+fn remove_acls(remove: impl Fn(&str) -> Result<(), Errno>) -> Result<(), Errno> {
+    for name in ["system.posix_acl_access", "system.posix_acl_default"] {
+        match remove(name) {
+            Ok(()) | Err(Errno::NODATA | Errno::OPNOTSUPP) => {}
+            Err(error) => return Err(error),
+        }
+    }
+    Ok(())
 }

@@ -4,13 +4,10 @@
 //! capabilities before it reads the first byte. The daemon only feeds it and checks its result: it never parses a layer
 //! itself, and never uses a directory before its digest is verified.
 
-mod attributes;
 mod confine;
 mod dir_tree;
 mod extract;
 mod path;
-mod pax;
-mod reader;
 mod stream;
 
 use std::ffi::OsStr;

@@ -4,8 +4,9 @@ use std::fmt;
 use std::io::{self, Read};
 use std::os::fd::OwnedFd;
 
+use skep_fs::archive::Reader;
+
 use super::extract::{ExtractError, Extractor};
-use super::reader::TarReader;
 use super::{Kind, Limits, Unpacked, Window};
 use crate::hasher::Hasher;
 
@@ -40,7 +41,7 @@ impl StreamError {
             Self::Entry { fault, .. } | Self::Finish(fault) => match fault {
                 ExtractError::System(errno) => io::Error::from(*errno).kind(),
                 ExtractError::Stream(error) => error.kind(),
-                ExtractError::Path(_) | ExtractError::Kind(_) | ExtractError::Bytes(_) => {
+                ExtractError::Path(_) | ExtractError::Kind(_) => {
                     return false;
                 }
             },
@@ -109,8 +110,8 @@ pub(super) fn unpack(
         bytes: 0,
         limit: limits.bytes,
     };
-    let mut stream = TarReader::new(hashed);
-    let mut extractor = Extractor::new(root, kind, limits);
+    let mut stream = Reader::new(hashed);
+    let mut extractor = Extractor::new(root, kind);
     let mut entries = 0;
     loop {
         let next = stream.next_entry().map_err(|error| match entries {
@@ -131,7 +132,7 @@ pub(super) fn unpack(
     }
     let skipped_attributes = extractor.skipped_attributes;
     let marks = extractor.finish().map_err(StreamError::Finish)?;
-    let has_end_marker = stream.has_end_marker;
+    let has_end_marker = stream.has_end_marker();
     let mut hashed = stream.into_inner();
     if kind == Kind::Volume {
         check_end(has_end_marker, &mut hashed)?;

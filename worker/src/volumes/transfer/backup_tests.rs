@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 use std::fs;
 use std::io::{self, Read};
-use std::os::unix::fs::{FileExt, MetadataExt};
+use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
 
 use rustix::fs::XattrFlags;
@@ -288,24 +288,4 @@ fn changes_during_a_backup_are_reported() {
     let mut out = Watched(Vec::new(), Meanwhile(Some(remove)));
     assert!(rig.volumes.back_up("copy", &mut out).is_err());
     assert!(rig.refusal("fresh", &*out.0).contains("truncated"));
-}
-
-#[test]
-fn the_smallest_holes_are_filled_to_limit_the_segments() {
-    let file = tempfile::tempfile().unwrap();
-    let starts = [0, 1, 2, 60, 61, 200].map(|it| it << 16);
-    for start in starts {
-        file.write_all_at(&[1; 4096], start).unwrap();
-    }
-    let size = file.metadata().unwrap().len();
-    let segments = |max| super::backup::segments(&file, size, max).unwrap();
-    assert_eq!(segments(6), starts.map(|it| (it, 4096)));
-    assert_eq!(
-        segments(3),
-        [
-            (0, starts[2] + 4096),
-            (starts[3], starts[1] + 4096),
-            (starts[5], 4096)
-        ]
-    );
 }

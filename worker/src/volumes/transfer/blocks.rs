@@ -2,18 +2,17 @@
 //!
 //! The list comes from the content on disk. So it is right after a crash, and no change hides behind equal times.
 
-use std::fs::{File, Metadata};
+use std::fs::File;
 use std::io;
 use std::os::unix::ffi::OsStrExt;
-use std::path::Path;
 
 use rustix::fs::FallocateFlags;
 use rustix::io::Errno;
+use skep_fs::walk::{Node, Visit, by_descriptor};
 use skep_proto::message;
 use skep_proto::wire::v2;
 
 use super::read::{self, ENTRY_COST};
-use super::tree::{self, Visitor, by_descriptor};
 use super::write::ZERO_PAGE;
 use super::{BLOCK, interrupted};
 use crate::volumes::error::IoContext;
@@ -41,8 +40,8 @@ pub(crate) fn list(
             done: 0,
             reported: 0,
         };
-        File::open(&root)
-            .and_then(|root| tree::visit(&root, &mut lister))
+        Node::directory(&root)
+            .and_then(|root| super::visit(root, &mut |node, visit| lister.visit(node, visit)))
             .and_then(|()| lister.flush())
             .doing("read", &root)
     })
@@ -72,28 +71,19 @@ impl Lister<'_> {
             done: self.done,
         }))
     }
-}
 
-impl Visitor for Lister<'_> {
-    fn enter(&mut self, _: &Path, _: &File) -> io::Result<()> {
-        self.advance(ENTRY_COST)
-    }
-
-    fn leave(&mut self, _: &File) -> io::Result<()> {
-        Ok(())
-    }
-
-    /// An unlisted name is created anew, so a transfer never patches one file under two names.
-    fn link(&mut self, _: &Path, _: &Path, _: &Metadata) -> io::Result<()> {
-        self.advance(ENTRY_COST)
-    }
-
-    fn special(&mut self, _: &Path, _: Vec<u8>, _: &Metadata) -> io::Result<()> {
-        self.advance(ENTRY_COST)
+    fn visit(&mut self, node: &Node, visit: Visit<'_>) -> io::Result<()> {
+        match visit {
+            Visit::File => self.file(node),
+            Visit::Leave => Ok(()),
+            // An unlisted name is created anew, so a transfer never patches one file under two names.
+            Visit::Enter | Visit::Link(_) | Visit::Special => self.advance(ENTRY_COST),
+        }
     }
 
     /// Also turns pages of zeros into holes, as a transfer does: the source may have a hole where this copy has none.
-    fn file(&mut self, path: &Path, handle: &File, about: &Metadata) -> io::Result<()> {
+    fn file(&mut self, node: &Node) -> io::Result<()> {
+        let (path, handle, about) = (&node.path, &node.handle, &node.about);
         let mut options = File::options();
         let file = options.read(true).write(true).open(by_descriptor(handle))?;
         let path_hash = read::hash(path.as_os_str().as_bytes()).to_be_bytes();

@@ -3,19 +3,18 @@
 //! Both nodes of a move note its ID and the verified digest in `digest.json`. The ID on the target shows that its volume
 //! continues the old copy, and the digest on the source that the old copy has nothing of its own.
 
-use std::fs::{self, File, Metadata};
+use std::fs;
 use std::io;
 use std::os::unix::fs::MetadataExt;
-use std::path::Path;
 use std::sync::atomic::AtomicU64;
 
 use data_encoding::HEXLOWER;
 use serde::{Deserialize, Serialize};
+use skep_fs::walk::{Node, Visit};
 use skep_proto::validate;
 use skep_proto::wire::v2;
 use tokio_util::sync::CancellationToken;
 
-use super::tree::{self, Visitor};
 use super::{interrupted, read};
 use crate::volumes::error::IoContext;
 use crate::volumes::moving::Stage;
@@ -71,9 +70,16 @@ impl VolumeDir {
         let noted = noted.ok_or_else(|| {
             io::Error::other("nothing shows that the incoming volume was copied from it")
         })?;
-        let mut links = Links::default();
-        tree::visit(&File::open(self.content())?, &mut links)?;
-        if links.all != links.inside {
+        // A transfer writes in place, which would also change a backup made with `cp -al`.
+        let (mut all_names, mut names_inside) = (0, 0);
+        super::visit(Node::directory(&self.content())?, &mut |node, visit| {
+            names_inside += u64::from(node.about.is_file());
+            if visit == Visit::File {
+                all_names += node.about.nlink();
+            }
+            Ok(())
+        })?;
+        if all_names != names_inside {
             return Err(io::Error::other(
                 "a file has a hard link outside the volume",
             ));
@@ -82,38 +88,6 @@ impl VolumeDir {
         if HEXLOWER.encode(&digest) != noted.sha256 {
             return Err(io::Error::other("it was modified after the move"));
         }
-        Ok(())
-    }
-}
-
-/// Counts the names of regular files. A transfer writes in place, which would also change a backup made with `cp -al`.
-#[derive(Default)]
-struct Links {
-    all: u64,
-    inside: u64,
-}
-
-impl Visitor for Links {
-    fn enter(&mut self, _: &Path, _: &File) -> io::Result<()> {
-        Ok(())
-    }
-
-    fn leave(&mut self, _: &File) -> io::Result<()> {
-        Ok(())
-    }
-
-    fn link(&mut self, _: &Path, _: &Path, about: &Metadata) -> io::Result<()> {
-        self.inside += u64::from(about.is_file());
-        Ok(())
-    }
-
-    fn special(&mut self, _: &Path, _: Vec<u8>, _: &Metadata) -> io::Result<()> {
-        Ok(())
-    }
-
-    fn file(&mut self, _: &Path, _: &File, about: &Metadata) -> io::Result<()> {
-        self.inside += 1;
-        self.all += about.nlink();
         Ok(())
     }
 }

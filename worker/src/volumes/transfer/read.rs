@@ -12,14 +12,14 @@ use aws_lc_rs::digest::{Context, SHA256};
 use prost::Message;
 use rustix::fs::SeekFrom;
 use rustix::io::Errno;
+use skep_fs::attributes::Attributes;
+use skep_fs::walk::{Node, Visit};
 use skep_proto::wire::v1::volume_entry::Entry;
 use skep_proto::wire::{v1, v2};
 use tokio_util::sync::CancellationToken;
 
-use super::tree::{self, Visitor, by_descriptor};
-use super::{BLOCK, interrupted};
+use super::{BLOCK, interrupted, is_copied};
 use crate::volumes::error::IoContext;
-use crate::volumes::fill;
 use crate::volumes::moving::Stage;
 use crate::volumes::record::{Record, VolumeDir};
 use crate::volumes::{VolumeError, Volumes};
@@ -30,8 +30,6 @@ const CHUNK: usize = 256 << 10;
 pub(super) const ENTRY_COST: u64 = 256;
 /// The times of a file that changed less than this many seconds ago may stay the same after another write.
 const TIME_RESOLUTION: i64 = 2;
-/// The node's security policy sets this attribute.
-pub(super) const SELINUX: &[u8] = b"security.selinux";
 
 /// The progress of a transfer.
 #[derive(Default)]
@@ -219,7 +217,9 @@ fn walk<'a>(
         emit,
         sent: Sent::default(),
     };
-    tree::visit(&File::open(root)?, &mut walker)?;
+    super::visit(Node::directory(root)?, &mut |node, visit| {
+        walker.visit(node, visit)
+    })?;
     Ok(walker.sent)
 }
 
@@ -231,45 +231,36 @@ impl Walker<'_> {
             false => Ok(()),
         }
     }
-}
 
-fn name_of(path: &Path) -> Vec<u8> {
-    path.file_name().unwrap_or_default().as_bytes().to_vec()
-}
-
-impl Visitor for Walker<'_> {
-    fn enter(&mut self, path: &Path, _: &File) -> io::Result<()> {
-        if path.as_os_str().is_empty() {
-            return Ok(());
-        }
+    fn visit(&mut self, node: &Node, visit: Visit<'_>) -> io::Result<()> {
+        let name = node.name().as_bytes().to_vec();
+        let entry = match visit {
+            Visit::Enter if node.depth == 0 => return Ok(()),
+            Visit::Enter => Entry::Enter(name),
+            Visit::Leave => {
+                let directory = node.open()?;
+                let attributes = attributes(&directory.metadata()?, Some(&directory))?;
+                return (self.emit)(Entry::Leave(attributes));
+            }
+            Visit::Link(first) => {
+                let first = first.as_os_str().as_bytes().to_vec();
+                Entry::Link(v1::HardLink { name, first })
+            }
+            Visit::Special => Entry::Special(v1::SpecialFile {
+                name,
+                attributes: Some(attributes(&node.about, None)?),
+                link_target: node.link_target()?,
+                device: node.about.rdev(),
+            }),
+            Visit::File => return self.file(node, name),
+        };
         self.advance(ENTRY_COST)?;
-        (self.emit)(Entry::Enter(name_of(path)))
+        (self.emit)(entry)
     }
 
-    fn leave(&mut self, directory: &File) -> io::Result<()> {
-        let attributes = attributes(&directory.metadata()?, Some(directory))?;
-        (self.emit)(Entry::Leave(attributes))
-    }
-
-    fn link(&mut self, path: &Path, first: &Path, _: &Metadata) -> io::Result<()> {
+    fn file(&mut self, node: &Node, name: Vec<u8>) -> io::Result<()> {
         self.advance(ENTRY_COST)?;
-        let (name, first) = (name_of(path), first.as_os_str().as_bytes().to_vec());
-        (self.emit)(Entry::Link(v1::HardLink { name, first }))
-    }
-
-    fn special(&mut self, path: &Path, link_target: Vec<u8>, about: &Metadata) -> io::Result<()> {
-        self.advance(ENTRY_COST)?;
-        (self.emit)(Entry::Special(v1::SpecialFile {
-            name: name_of(path),
-            attributes: Some(attributes(about, None)?),
-            link_target,
-            device: about.rdev(),
-        }))
-    }
-
-    fn file(&mut self, path: &Path, handle: &File, about: &Metadata) -> io::Result<()> {
-        self.advance(ENTRY_COST)?;
-        let name = name_of(path);
+        let (path, about) = (&node.path, &node.about);
         let mut left = about.len().min(about.blocks().saturating_mul(512));
         let key = hash(path.as_os_str().as_bytes());
         let before = match self.purpose {
@@ -286,7 +277,7 @@ impl Visitor for Walker<'_> {
             (self.emit)(Entry::Keep(name))?;
             return self.advance(left);
         }
-        let file = File::open(by_descriptor(handle))?;
+        let file = node.open()?;
         (self.emit)(if before.is_some() {
             Entry::Patch(name)
         } else {
@@ -368,25 +359,13 @@ fn stamp(about: &Metadata) -> Option<u128> {
 }
 
 /// Returns a file's attributes; the extended ones only if it is `open`.
-pub(super) fn attributes(about: &Metadata, open: Option<&File>) -> io::Result<v1::FileAttributes> {
-    let mut extended = Vec::new();
-    if let Some(file) = open {
-        let mut names = fill::names(file)?;
-        names.sort_unstable();
-        for name in names.into_iter().filter(|it| it.as_bytes() != SELINUX) {
-            // The kernel's limit for a value.
-            let mut value = vec![0; 64 << 10];
-            match rustix::fs::fgetxattr(file, &name, value.as_mut_slice()) {
-                Err(Errno::NODATA) => continue,
-                length => value.truncate(length?),
-            }
-            value.shrink_to_fit();
-            extended.push(v1::ExtendedAttribute {
-                name: name.into_bytes(),
-                value,
-            });
-        }
-    }
+fn attributes(about: &Metadata, open: Option<&File>) -> io::Result<v1::FileAttributes> {
+    let xattrs = match open {
+        Some(file) => Attributes::default().with_xattrs(file, is_copied)?.xattrs,
+        None => Vec::new(),
+    };
+    let extended = xattrs.into_iter();
+    let extended = extended.map(|(name, value)| v1::ExtendedAttribute { name, value });
     Ok(v1::FileAttributes {
         mode: about.mode(),
         uid: about.uid(),
@@ -394,6 +373,6 @@ pub(super) fn attributes(about: &Metadata, open: Option<&File>) -> io::Result<v1
         modified_seconds: about.mtime(),
         modified_nanos: about.mtime_nsec(),
         size: if about.is_file() { about.len() } else { 0 },
-        extended,
+        extended: extended.collect(),
     })
 }

@@ -1,5 +1,6 @@
 //! Transfers between two volume directories, without a network.
 
+mod copiers;
 mod reuse;
 
 use std::collections::BTreeMap;
@@ -193,10 +194,11 @@ fn every_kind_of_file_and_change_arrives() {
         "only the changed block is sent"
     );
     rig.assert_equal();
-    let names =
-        crate::volumes::fill::names(&fs::File::open(rig.content("target").join("big")).unwrap())
-            .unwrap();
-    assert_eq!(names, [c"user.new".to_owned()]);
+    let names = skep_fs::attributes::xattr_names(
+        &fs::File::open(rig.content("target").join("big")).unwrap(),
+    )
+    .unwrap();
+    assert_eq!(names, [b"user.new"]);
     rig.target.install(&["rows".into()], &rig.party).unwrap();
     assert_eq!(rig.target.inspect("rows").unwrap().labels["team"], "a");
 }

@@ -4,29 +4,28 @@
 //! was opened without following a link.
 
 use std::collections::BTreeSet;
-use std::ffi::{CString, OsStr};
+use std::ffi::OsStr;
 use std::fs::{self, File};
 use std::io;
 use std::os::unix::ffi::OsStrExt;
-use std::os::unix::fs::{FileExt, PermissionsExt};
+use std::os::unix::fs::FileExt;
 use std::path::{Path, PathBuf};
 use std::sync::atomic::AtomicU64;
 
-use rustix::fs::{
-    AtFlags, FallocateFlags, FileType, Mode, OFlags, ResolveFlags, Timespec, Timestamps, XattrFlags,
-};
+use rustix::fs::{FallocateFlags, FileType, Mode};
 use rustix::io::Errno;
+use skep_fs::attributes::{Attributes, Unsupported, xattr_names};
+use skep_fs::create::{self, DIRECTORY, Special};
 use skep_fs::disk_space::{self, HumanBytes};
+use skep_fs::walk::by_descriptor;
 use skep_proto::validate;
 use skep_proto::wire::v1;
 use skep_proto::wire::v1::volume_entry::Entry;
 use tokio_util::sync::CancellationToken;
 
-use super::read::{self, SELINUX};
-use super::tree::by_descriptor;
-use super::{BLOCK, interrupted};
+use super::{BLOCK, interrupted, is_copied, read};
 use crate::volumes::error::IoContext;
-use crate::volumes::fill::{self, DIRECTORY, MAX_DEPTH};
+use crate::volumes::fill::MAX_DEPTH;
 use crate::volumes::moving::{Party, Stage};
 use crate::volumes::record::{Record, VolumeDir};
 use crate::volumes::{VolumeError, Volumes};
@@ -139,14 +138,9 @@ impl Writer {
                 .next()
                 .ok_or_else(interrupted)?
                 .ok_or_else(invalid)?;
-            writer.entry(entry).map_err(|error| {
-                io::Error::new(
-                    error.kind(),
-                    format!(
-                        "{}: {error}",
-                        writer.place.0.join(&writer.place.1).display()
-                    ),
-                )
+            let applied = writer.entry(entry);
+            applied.map_err(|error| {
+                skep_fs::error_at(&writer.place.0.join(&writer.place.1), &error)
             })?;
         }
         Ok(())
@@ -165,10 +159,16 @@ impl Writer {
         Ok(by_descriptor(&level.open).join(&self.place.1))
     }
 
-    /// Like [`Self::mention`], and removes what is there.
-    fn replace(&mut self, name: &[u8]) -> io::Result<PathBuf> {
-        let path = self.mention(name)?;
-        skep_fs::tree::remove(&path).map(|()| path)
+    /// Like [`Self::mention`], and removes what is there. Returns the directory and the name.
+    fn replace(&mut self, name: &[u8]) -> io::Result<(&File, &OsStr)> {
+        skep_fs::tree::remove(&self.mention(name)?)?;
+        self.current()
+    }
+
+    /// Returns the current directory, and the last name in it.
+    fn current(&self) -> io::Result<(&File, &OsStr)> {
+        let level = self.levels.last().ok_or_else(invalid)?;
+        Ok((&level.open, self.place.1.as_os_str()))
     }
 
     fn entry(&mut self, entry: Entry) -> io::Result<()> {
@@ -177,15 +177,19 @@ impl Writer {
             Entry::Leave(attributes) => self.leave(&attributes),
             Entry::Keep(name) => self.mention(&name).map(drop),
             Entry::Create(name) => {
-                self.file = Some(create(&self.replace(&name)?)?);
+                let (directory, name) = self.replace(&name)?;
+                self.file = Some(create::file(directory, name)?);
                 Ok(())
             }
             Entry::Patch(name) => {
                 let path = self.mention(&name)?;
-                self.file = Some(match path.symlink_metadata().is_ok_and(|it| it.is_file()) {
-                    true => File::options().write(true).open(path)?,
+                self.file = Some(if path.symlink_metadata().is_ok_and(|it| it.is_file()) {
+                    File::options().write(true).open(path)?
+                } else {
                     // The verification notices what is missing.
-                    false => skep_fs::tree::remove(&path).and_then(|()| create(&path))?,
+                    skep_fs::tree::remove(&path)?;
+                    let (directory, name) = self.current()?;
+                    create::file(directory, name)?
                 });
                 Ok(())
             }
@@ -195,7 +199,16 @@ impl Writer {
                 file.set_len(attributes.size)?;
                 set_attributes(&file, &attributes)
             }
-            Entry::Special(special) => make_special(&self.replace(&special.name)?, &special),
+            Entry::Special(special) => {
+                let attributes = special.attributes.as_ref().ok_or_else(invalid)?;
+                let kind = FileType::from_raw_mode(attributes.mode);
+                let (directory, name) = self.replace(&special.name)?;
+                Special::new(kind, &special.link_target, special.device).create(
+                    directory,
+                    name,
+                    &from_wire(attributes),
+                )
+            }
             Entry::Link(link) => self.link(&link),
             Entry::Verify(_) | Entry::Digest(_) => Err(invalid()),
         }
@@ -235,29 +248,15 @@ impl Writer {
     }
 
     fn link(&mut self, link: &v1::HardLink) -> io::Result<()> {
-        let path = self.replace(&link.name)?;
+        self.replace(&link.name)?;
+        let (directory, name) = self.current()?;
         let first = Path::new(OsStr::from_bytes(&link.first));
-        let (parent, name) = first.parent().zip(first.file_name()).ok_or_else(invalid)?;
-        let root = &self.levels.first().ok_or_else(invalid)?.open;
-        let resolve = ResolveFlags::BENEATH | ResolveFlags::NO_SYMLINKS;
-        let parent = skep_fs::resolve::openat2(
-            root,
-            Path::new(".").join(parent),
-            DIRECTORY,
-            Mode::empty(),
-            resolve,
-        )?;
-        match rustix::fs::linkat(parent, name, rustix::fs::CWD, &path, AtFlags::empty()) {
+        match create::hard_link(&self.levels[0].open, first, directory, name) {
             // The verification notices what is missing.
-            Err(Errno::NOENT) => Ok(()),
-            other => Ok(other?),
+            Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(()),
+            other => other,
         }
     }
-}
-
-fn create(path: &Path) -> io::Result<File> {
-    let flags = OFlags::WRONLY | OFlags::CREATE | OFlags::EXCL | OFlags::CLOEXEC;
-    Ok(rustix::fs::open(path, flags, Mode::RUSR | Mode::WUSR)?.into())
 }
 
 /// Writes a block, with a hole for each run of pages that are all zeros.
@@ -294,57 +293,20 @@ fn punch_hole(file: &File, offset: u64, length: u64) -> io::Result<()> {
     }
 }
 
-fn times(attributes: &v1::FileAttributes) -> Timestamps {
-    let time = Timespec {
-        tv_sec: attributes.modified_seconds,
-        tv_nsec: attributes.modified_nanos,
-    };
-    Timestamps {
-        last_access: time,
-        last_modification: time,
-    }
+fn from_wire(wire: &v1::FileAttributes) -> Attributes {
+    let mtime = (wire.modified_seconds, wire.modified_nanos);
+    let mut attributes = Attributes::new(wire.mode, (wire.uid, wire.gid), mtime);
+    let xattrs = wire.extended.iter();
+    attributes.xattrs = xattrs
+        .map(|it| (it.name.clone(), it.value.clone()))
+        .collect();
+    attributes
 }
 
-/// The owner comes first, since changing it clears set-user-id bits and capabilities.
 fn set_attributes(file: &File, attributes: &v1::FileAttributes) -> io::Result<()> {
-    std::os::unix::fs::fchown(file, Some(attributes.uid), Some(attributes.gid))?;
     // They are from an earlier pass, or inherited from the directory's default ACL.
-    for name in fill::names(file)?
-        .iter()
-        .filter(|it| it.as_bytes() != SELINUX)
-    {
+    for name in xattr_names(file)?.into_iter().filter(|it| is_copied(it)) {
         rustix::fs::fremovexattr(file, name)?;
     }
-    for it in &attributes.extended {
-        let name = CString::new(it.name.as_slice())?;
-        rustix::fs::fsetxattr(file, &name, &it.value, XattrFlags::empty()).map_err(|errno| {
-            io::Error::other(format!(
-                "cannot set the attribute {}: {errno}",
-                name.to_string_lossy()
-            ))
-        })?;
-    }
-    file.set_permissions(fs::Permissions::from_mode(attributes.mode))?;
-    Ok(rustix::fs::futimens(file, &times(attributes))?)
-}
-
-fn make_special(path: &Path, special: &v1::SpecialFile) -> io::Result<()> {
-    let attributes = special.attributes.as_ref().ok_or_else(invalid)?;
-    let kind = FileType::from_raw_mode(attributes.mode);
-    match kind {
-        FileType::Symlink => {
-            std::os::unix::fs::symlink(OsStr::from_bytes(&special.link_target), path)?
-        }
-        _ => rustix::fs::mknodat(rustix::fs::CWD, path, kind, Mode::empty(), special.device)?,
-    }
-    std::os::unix::fs::lchown(path, Some(attributes.uid), Some(attributes.gid))?;
-    if kind != FileType::Symlink {
-        fs::set_permissions(path, fs::Permissions::from_mode(attributes.mode))?;
-    }
-    Ok(rustix::fs::utimensat(
-        rustix::fs::CWD,
-        path,
-        &times(attributes),
-        AtFlags::SYMLINK_NOFOLLOW,
-    )?)
+    from_wire(attributes).set(file, Unsupported::Fail).map(drop)
 }

@@ -3,72 +3,59 @@
 //! PAX records are read by their lengths, since values such as file capabilities may contain any byte. Memory per entry
 //! is bounded; a body is read by the caller, or skipped.
 
-use std::io::{self, Read};
+use std::fs::File;
+use std::io::{self, Read, Seek, SeekFrom, Write};
 
 use tar::{EntryType, GnuExtSparseHeader, GnuSparseHeader, Header};
 
 use super::pax::{self, Pax};
+use super::{BLOCK, BUFFER, Entry, MAX_EXTENSION, invalid};
+use crate::attributes::Attributes;
 
-const BLOCK: usize = 512;
-/// Maximum size of an entry's extension headers: paths and extended attributes.
-const MAX_EXTENSION: u64 = 1 << 20;
 /// Maximum number of data segments in one sparse file.
 const MAX_PIECES: usize = 100_000;
 
 /// The layout of a sparse file.
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
-pub(super) struct Sparse {
+struct Sparse {
     /// Length of the file.
-    pub(super) length: u64,
+    length: u64,
     /// Offset and length of each piece, in the order of the body.
-    pub(super) pieces: Vec<(u64, u64)>,
-}
-
-/// One entry without its body.
-#[derive(Clone, Debug)]
-pub(super) struct Entry {
-    pub(super) path: Vec<u8>,
-    pub(super) link: Vec<u8>,
-    pub(super) kind: EntryType,
-    pub(super) mode: u32,
-    pub(super) uid: u32,
-    pub(super) gid: u32,
-    /// Seconds and nanoseconds since 1970.
-    pub(super) mtime: (i64, u32),
-    pub(super) device: (u32, u32),
-    /// Extended attributes, as the stream names them.
-    pub(super) xattrs: Vec<(Vec<u8>, Vec<u8>)>,
-    pub(super) sparse: Option<Sparse>,
+    pieces: Vec<(u64, u64)>,
 }
 
 /// A tar stream.
 #[derive(Debug)]
-pub(super) struct TarReader<R> {
+pub struct Reader<R> {
     inner: R,
     /// Unread bytes of the current body.
     rest: u64,
     /// Zero bytes that pad the body to a whole block.
     padding: u64,
-    /// Whether a block of zeros has ended the entries, rather than the end of the stream.
-    pub(super) has_end_marker: bool,
+    /// The layout of the current body, if it has holes.
+    sparse: Option<Sparse>,
+    buffer: Vec<u8>,
+    has_end_marker: bool,
 }
 
-fn broken(what: impl Into<String>) -> io::Error {
-    io::Error::new(io::ErrorKind::InvalidData, what.into())
-}
-
-impl<R: Read> TarReader<R> {
-    pub(super) fn new(inner: R) -> Self {
+impl<R: Read> Reader<R> {
+    /// Starts to read an uncompressed stream.
+    pub fn new(inner: R) -> Self {
         Self {
             inner,
             rest: 0,
             padding: 0,
+            sparse: None,
+            buffer: vec![0; BUFFER],
             has_end_marker: false,
         }
     }
 
     /// Returns the next entry, or `None` at the end. Skips the rest of the current body.
-    pub(super) fn next_entry(&mut self) -> io::Result<Option<Entry>> {
+    ///
+    /// # Errors
+    /// Fails if the stream is invalid or exceeds a limit.
+    pub fn next_entry(&mut self) -> io::Result<Option<Entry>> {
         let (mut long_path, mut long_link, mut extensions) = (None, None, None);
         loop {
             self.skip_body()?;
@@ -92,8 +79,43 @@ impl<R: Read> TarReader<R> {
         }
     }
 
+    /// Writes the body of the current entry into an empty file, with its holes.
+    ///
+    /// # Errors
+    /// Fails if the body is incomplete or the file cannot be written.
+    pub fn extract(&mut self, mut file: &File) -> io::Result<()> {
+        let Some(sparse) = self.sparse.take() else {
+            return self.copy(file, self.rest);
+        };
+        for (offset, length) in sparse.pieces {
+            file.seek(SeekFrom::Start(offset))?;
+            self.copy(file, length)?;
+        }
+        file.set_len(sparse.length)
+    }
+
+    fn copy(&mut self, mut file: &File, length: u64) -> io::Result<()> {
+        let after = self.rest.checked_sub(length);
+        let after = after.ok_or_else(|| invalid("a sparse file is shorter than its map"))?;
+        while self.rest > after {
+            let wanted = usize::try_from(self.rest - after).map_or(BUFFER, |it| it.min(BUFFER));
+            let part = &mut self.buffer[..wanted];
+            if fill(&mut self.inner, part)? < wanted {
+                return Err(invalid("it ends within a file"));
+            }
+            self.rest -= wanted as u64;
+            file.write_all(part)?;
+        }
+        Ok(())
+    }
+
+    /// Returns whether a block of zeros has ended the entries, rather than the end of the stream.
+    pub fn has_end_marker(&self) -> bool {
+        self.has_end_marker
+    }
+
     /// Returns the underlying stream at its current position.
-    pub(super) fn into_inner(self) -> R {
+    pub fn into_inner(self) -> R {
         self.inner
     }
 
@@ -102,7 +124,7 @@ impl<R: Read> TarReader<R> {
             self.begin_body(size);
         }
         let kind = header.entry_type();
-        let sparse = match pax.sparse {
+        self.sparse = match pax.sparse {
             Some(pieces) => Some(self.pax_sparse(pieces)?),
             None if kind.is_gnu_sparse() => Some(self.gnu_sparse(header)?),
             None => None,
@@ -110,6 +132,12 @@ impl<R: Read> TarReader<R> {
         // GNU tar writes a time before 1970 in two's complement.
         let seconds = header.mtime().unwrap_or(0).cast_signed();
         let number = |value: io::Result<Option<u32>>| value.ok().flatten().unwrap_or(0);
+        let (major, minor) = (number(header.device_major()), number(header.device_minor()));
+        let user = owner(pax.uid, &header.as_old().uid, header.uid())?;
+        let group = owner(pax.gid, &header.as_old().gid, header.gid())?;
+        let mtime = pax.mtime.unwrap_or((seconds, 0));
+        let mut attributes = Attributes::new(header.mode()?, (user, group), mtime);
+        attributes.xattrs = pax.xattrs;
         Ok(Entry {
             path: pax.path.unwrap_or_else(|| header.path_bytes().into_owned()),
             link: pax.link.unwrap_or_else(|| {
@@ -119,13 +147,8 @@ impl<R: Read> TarReader<R> {
                     .unwrap_or_default()
             }),
             kind,
-            mode: header.mode()?,
-            uid: owner(pax.uid, &header.as_old().uid, header.uid())?,
-            gid: owner(pax.gid, &header.as_old().gid, header.gid())?,
-            mtime: pax.mtime.unwrap_or((seconds, 0)),
-            device: (number(header.device_major()), number(header.device_minor())),
-            xattrs: pax.xattrs,
-            sparse,
+            device: rustix::fs::makedev(major, minor),
+            attributes,
         })
     }
 
@@ -138,7 +161,7 @@ impl<R: Read> TarReader<R> {
             return Ok(None);
         }
         if filled < BLOCK {
-            return Err(broken("it ends within a header"));
+            return Err(invalid("it ends within a header"));
         }
         let sum: u32 = header
             .as_bytes()
@@ -153,7 +176,7 @@ impl<R: Read> TarReader<R> {
             })
             .sum();
         if header.cksum().ok() != Some(sum) {
-            return Err(broken("a header's checksum is wrong"));
+            return Err(invalid("a header's checksum is wrong"));
         }
         Ok(Some(header))
     }
@@ -168,15 +191,15 @@ impl<R: Read> TarReader<R> {
         let skipped = self.rest.saturating_add(self.padding);
         let passed = io::copy(&mut self.inner.by_ref().take(skipped), &mut io::sink())?;
         if passed < self.rest {
-            return Err(broken("it ends within a file"));
+            return Err(invalid("it ends within a file"));
         }
         (self.rest, self.padding) = (0, 0);
         Ok(())
     }
 
     fn extension(&mut self) -> io::Result<Vec<u8>> {
-        if self.rest > MAX_EXTENSION {
-            return Err(broken("an extension header is longer than 1 MiB"));
+        if self.rest > MAX_EXTENSION as u64 {
+            return Err(invalid("an extension header is longer than 1 MiB"));
         }
         let mut bytes = Vec::new();
         self.read_to_end(&mut bytes)?;
@@ -186,7 +209,7 @@ impl<R: Read> TarReader<R> {
     fn gnu_sparse(&mut self, header: &Header) -> io::Result<Sparse> {
         let gnu = header
             .as_gnu()
-            .ok_or_else(|| broken("a sparse file has no GNU header"))?;
+            .ok_or_else(|| invalid("a sparse file has no GNU header"))?;
         let mut sparse = Sparse {
             length: gnu.real_size()?,
             pieces: Vec::new(),
@@ -196,7 +219,7 @@ impl<R: Read> TarReader<R> {
         while more {
             let mut next = GnuExtSparseHeader::new();
             if fill(&mut self.inner, next.as_mut_bytes())? < BLOCK {
-                return Err(broken("it ends within a sparse file's map"));
+                return Err(invalid("it ends within a sparse file's map"));
             }
             add_pieces(&mut sparse, next.sparse())?;
             more = next.is_extended();
@@ -226,7 +249,7 @@ impl<R: Read> TarReader<R> {
         while wanted.is_none_or(|wanted| numbers.len() < wanted) {
             let mut block = [0; BLOCK];
             if fill(self, &mut block)? < BLOCK {
-                return Err(broken("it ends within a sparse file's map"));
+                return Err(invalid("it ends within a sparse file's map"));
             }
             for byte in block {
                 if byte != b'\n' {
@@ -238,12 +261,12 @@ impl<R: Read> TarReader<R> {
                     .and_then(|text| text.trim_matches('\0').parse::<u64>().ok());
                 digits.clear();
                 let number = number
-                    .ok_or_else(|| broken("a sparse file's map has a line with no number"))?;
+                    .ok_or_else(|| invalid("a sparse file's map has a line with no number"))?;
                 match wanted {
                     None => {
                         let pieces = usize::try_from(number).unwrap_or(usize::MAX);
                         if pieces > MAX_PIECES {
-                            return Err(broken("a sparse file has too many segments"));
+                            return Err(invalid("a sparse file has too many segments"));
                         }
                         wanted = pieces.checked_mul(2);
                     }
@@ -254,12 +277,15 @@ impl<R: Read> TarReader<R> {
             if digits.iter().all(|byte| *byte == 0) {
                 digits.clear();
             }
+            if digits.len() > BLOCK {
+                return Err(invalid("a sparse file's map has a line with no number"));
+            }
         }
         Ok(numbers)
     }
 }
 
-impl<R: Read> Read for TarReader<R> {
+impl<R: Read> Read for Reader<R> {
     /// Reads from the current body.
     fn read(&mut self, buffer: &mut [u8]) -> io::Result<usize> {
         let wanted = usize::try_from(self.rest).map_or(buffer.len(), |rest| rest.min(buffer.len()));
@@ -268,7 +294,7 @@ impl<R: Read> Read for TarReader<R> {
         };
         let read = self.inner.read(part)?;
         if read == 0 {
-            return Err(broken("it ends within a file"));
+            return Err(invalid("it ends within a file"));
         }
         self.rest = self
             .rest
@@ -297,7 +323,7 @@ fn owner(pax: Option<u64>, field: &[u8], header: io::Result<u64>) -> io::Result<
     u32::try_from(id)
         .ok()
         .filter(|id| *id != u32::MAX)
-        .ok_or_else(|| broken(format!("{id} is not a valid user or group id")))
+        .ok_or_else(|| invalid(format!("{id} is not a valid user or group id")))
 }
 
 fn add_pieces(sparse: &mut Sparse, headers: &[GnuSparseHeader]) -> io::Result<()> {
@@ -305,7 +331,7 @@ fn add_pieces(sparse: &mut Sparse, headers: &[GnuSparseHeader]) -> io::Result<()
         sparse.pieces.push((header.offset()?, header.length()?));
     }
     if sparse.pieces.len() > MAX_PIECES {
-        return Err(broken("a sparse file has too many segments"));
+        return Err(invalid("a sparse file has too many segments"));
     }
     Ok(())
 }
@@ -316,13 +342,13 @@ fn checked(sparse: Sparse) -> io::Result<Sparse> {
         let next = offset.checked_add(*length).filter(|_| *offset >= end);
         end = next
             .filter(|next| *next <= sparse.length)
-            .ok_or_else(|| broken("a sparse file's map does not fit its length"))?;
+            .ok_or_else(|| invalid("a sparse file's map does not fit its length"))?;
     }
     Ok(sparse)
 }
 
 /// Reads until the buffer is full or the stream ends.
-fn fill(reader: &mut impl Read, buffer: &mut [u8]) -> io::Result<usize> {
+pub(super) fn fill(reader: &mut dyn Read, buffer: &mut [u8]) -> io::Result<usize> {
     let mut filled = 0;
     while let Some(rest) = buffer.get_mut(filled..).filter(|rest| !rest.is_empty()) {
         match reader.read(rest) {

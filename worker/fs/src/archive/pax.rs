@@ -2,6 +2,8 @@
 
 use std::io;
 
+use super::invalid;
+
 /// The fields that an extended header adds to the plain one.
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
 pub(super) struct Pax {
@@ -10,7 +12,7 @@ pub(super) struct Pax {
     pub(super) size: Option<u64>,
     pub(super) uid: Option<u64>,
     pub(super) gid: Option<u64>,
-    pub(super) mtime: Option<(i64, u32)>,
+    pub(super) mtime: Option<(i64, i64)>,
     pub(super) xattrs: Vec<(Vec<u8>, Vec<u8>)>,
     pub(super) sparse: Option<SparseMap>,
 }
@@ -24,17 +26,13 @@ pub(super) enum SparseMap {
     InBody { length: u64 },
 }
 
-fn broken(what: &str) -> io::Error {
-    io::Error::new(io::ErrorKind::InvalidData, what)
-}
-
 /// Reads the records of one extended header.
 pub(super) fn read(mut bytes: &[u8]) -> io::Result<Pax> {
     let mut pax = Pax::default();
     let (mut sparse, mut text_acl) = (Vec::new(), None);
     while !bytes.is_empty() {
         let (key, value, rest) =
-            record(bytes).ok_or_else(|| broken("a PAX record is malformed"))?;
+            record(bytes).ok_or_else(|| invalid("a PAX record is malformed"))?;
         bytes = rest;
         match key {
             b"path" => pax.path = Some(value.to_vec()),
@@ -100,12 +98,12 @@ fn number(value: &[u8]) -> io::Result<u64> {
     std::str::from_utf8(value)
         .ok()
         .and_then(|text| text.parse().ok())
-        .ok_or_else(|| broken("a numeric PAX record is not a number"))
+        .ok_or_else(|| invalid("a numeric PAX record is not a number"))
 }
 
 /// Seconds with an optional fraction; may be negative.
-fn time(value: &[u8]) -> io::Result<(i64, u32)> {
-    let bad = || broken("a PAX time is malformed");
+fn time(value: &[u8]) -> io::Result<(i64, i64)> {
+    let bad = || invalid("a PAX time is malformed");
     let text = std::str::from_utf8(value).map_err(|_| bad())?;
     let (whole, fraction) = text.split_once('.').unwrap_or((text, ""));
     let seconds: i64 = whole.parse().map_err(|_| bad())?;
@@ -114,7 +112,7 @@ fn time(value: &[u8]) -> io::Result<(i64, u32)> {
         .chain("000000000".chars())
         .take(9)
         .collect();
-    let nanos: u32 = digits.parse().map_err(|_| bad())?;
+    let nanos = i64::from(digits.parse::<u32>().map_err(|_| bad())?);
     if whole.starts_with('-') && nanos > 0 {
         return Ok((seconds.saturating_sub(1), 1_000_000_000 - nanos));
     }
@@ -146,7 +144,7 @@ fn add_sparse(pax: &mut Pax, records: &[(&[u8], &[u8])]) -> io::Result<()> {
         }
         (None, Some(b"1")) => SparseMap::InBody { length },
         _ => {
-            return Err(broken(
+            return Err(invalid(
                 "it has a sparse file in a format older than 2006, which is not supported",
             ));
         }
