@@ -1,12 +1,12 @@
 //! The daemon's record of its cluster membership: one small file, replaced atomically.
 
 use std::fs::{self, File};
-use std::io::Write;
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr};
-use std::path::{Path, PathBuf};
+use std::path::Path;
 
 use anyhow::{Context, bail};
 use serde::{Deserialize, Serialize};
+use skep_fs::atomic;
 use skep_proto::channel::{Credentials, Identity, has_address};
 use skep_proto::ids::{ClusterId, NodeId, RaftId};
 use skep_worker::{OwnAddress, interface_of};
@@ -296,19 +296,11 @@ fn remove(root: &Path, name: &str) -> anyhow::Result<()> {
 }
 
 fn replace(path: &Path, content: &[u8]) -> anyhow::Result<()> {
-    let new: PathBuf = path.with_extension("new");
-    let written = File::create(&new).and_then(|mut file| {
-        file.write_all(content)?;
-        file.sync_all()
-    });
-    written.with_context(|| format!("write {}", new.display()))?;
-    fs::rename(&new, path).with_context(|| format!("replace {}", path.display()))?;
-    path.parent().map_or(Ok(()), sync_directory)
+    atomic::replace(path, content, 0o666).with_context(|| format!("write {}", path.display()))
 }
 
 fn sync_directory(path: &Path) -> anyhow::Result<()> {
-    let synced = File::open(path).and_then(|directory| directory.sync_all());
-    synced.with_context(|| format!("sync {}", path.display()))
+    atomic::sync_directory(path).with_context(|| format!("sync {}", path.display()))
 }
 
 #[cfg(test)]

@@ -1,6 +1,7 @@
 //! The changes of `skep check --fix`: they let the traffic of containers pass ufw, firewalld and Docker's rules, now and
 //! after a reboot. Each can be repeated.
 
+use std::os::unix::fs::PermissionsExt;
 use std::path::{Path, PathBuf};
 use std::process::{Command, Stdio};
 use std::{fmt, fs};
@@ -148,13 +149,16 @@ impl Step {
 /// Replaces a file atomically and keeps its mode. ufw would not start with half of one.
 fn replace(path: &Path, text: &str) -> std::io::Result<()> {
     path.parent().map_or(Ok(()), fs::create_dir_all)?;
-    let new = path.with_extension("skep-new");
-    fs::write(&new, text)?;
-    if let Ok(old) = fs::metadata(path) {
-        fs::set_permissions(&new, old.permissions())?;
-    }
-    fs::File::open(&new)?.sync_all()?;
-    fs::rename(&new, path)
+    let old = fs::metadata(path).ok().map(|it| it.permissions());
+    let mode = old.as_ref().map_or(0o666, PermissionsExt::mode);
+    skep_fs::atomic::replace_through(
+        &path.with_extension("skep-new"),
+        path,
+        text.as_bytes(),
+        mode,
+    )?;
+    // The umask may have cleared some bits.
+    old.map_or(Ok(()), |old| fs::set_permissions(path, old))
 }
 
 impl fmt::Display for Step {

@@ -3,8 +3,8 @@
 //! The log records a manager's votes and acknowledgements. Without it, or with a second log under the same Raft id, the
 //! manager could contradict them. Its containers keep running in either case.
 
-use std::fs::{self, File};
-use std::io::{self, Write};
+use std::fs;
+use std::io;
 use std::net::SocketAddr;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
@@ -118,11 +118,7 @@ impl Node {
         let text = self.aside_text();
         tracing::error!("{text}");
         let path = self.aside_file();
-        let kept = File::create(&path).and_then(|mut file| {
-            writeln!(file, "{text}")?;
-            file.sync_all()?;
-            File::open(&self.config.data_root)?.sync_all()
-        });
+        let kept = skep_fs::atomic::replace(&path, format!("{text}\n").as_bytes(), 0o666);
         kept.with_context(|| format!("cannot write {}", path.display()))
     }
 

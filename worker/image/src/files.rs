@@ -29,7 +29,7 @@ pub(super) fn sync_file(file: &File, path: &Path) -> Result<(), ImageError> {
 
 /// Makes directory entries durable.
 pub(super) fn sync_directory(directory: &Path) -> Result<(), ImageError> {
-    let make = || File::open(directory)?.sync_all();
+    let make = || skep_fs::atomic::sync_directory(directory);
     #[cfg(test)]
     let make = || super::crash::record_sync(directory, &SyncScope::Entries, make);
     make().doing("sync", directory)

@@ -1,9 +1,8 @@
 //! Stores this node's key and certificate on disk. With autolock, a manager's key is sealed by a `KeySeal` that the
 //! daemon provides; this module knows no cluster keys.
 
-use std::fs::{self, OpenOptions};
-use std::io::{self, Write};
-use std::os::unix::fs::OpenOptionsExt;
+use std::fs;
+use std::io;
 use std::path::{Path, PathBuf};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
@@ -247,18 +246,7 @@ impl IdentityStore {
     }
 
     fn replace(&self, stored: &Stored, tagged: bool) -> io::Result<()> {
-        let root = &self.0.root;
-        let fresh = root.join(format!("{FILE}.new"));
-        let mut file = OpenOptions::new()
-            .write(true)
-            .create(true)
-            .truncate(true)
-            .mode(0o600)
-            .open(&fresh)?;
-        file.write_all(&stored.to_bytes(tagged)?)?;
-        file.sync_all()?;
-        fs::rename(&fresh, self.path())?;
-        fs::File::open(root)?.sync_all()
+        skep_fs::atomic::replace(&self.path(), &stored.to_bytes(tagged)?, 0o600)
     }
 
     fn unreadable(&self, reason: String) -> IdentityFault {

@@ -5,13 +5,14 @@
 //! damages it, the container is removed all the same.
 
 use std::collections::BTreeMap;
-use std::fs::{self, File, OpenOptions};
+use std::fs::{self, OpenOptions};
 use std::io::{self, Write};
-use std::os::unix::fs::{DirBuilderExt, OpenOptionsExt};
+use std::os::unix::fs::DirBuilderExt;
 use std::path::PathBuf;
 use std::str::FromStr;
 
 use prost::Message;
+use skep_fs::atomic;
 use skep_proto::ids::TaskId;
 use skep_proto::spec::{Mount, MountSource, PortSpec};
 use skep_proto::standalone::StandaloneSpec;
@@ -240,21 +241,10 @@ impl Records {
     /// Replaces a file atomically.
     pub(super) fn write(&self, name: &str, bytes: &[u8], is_durable: bool) -> io::Result<()> {
         let path = self.0.join(name);
-        let fresh = path.with_extension("new");
-        let write = || -> io::Result<()> {
-            let mut options = OpenOptions::new();
-            options.write(true).create(true).truncate(true).mode(0o600);
-            let mut file = options.open(&fresh)?;
-            file.write_all(bytes)?;
-            if is_durable {
-                file.sync_all()?;
-            }
-            fs::rename(&fresh, &path)
-        };
-        write().inspect_err(|_| drop(fs::remove_file(&fresh)))?;
-        match is_durable {
-            true => File::open(&self.0)?.sync_all(),
-            false => Ok(()),
+        if is_durable {
+            atomic::replace(&path, bytes, 0o600)
+        } else {
+            atomic::replace_unsynced(&path, bytes, 0o600)
         }
     }
 

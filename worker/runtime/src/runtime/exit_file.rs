@@ -29,10 +29,9 @@ fn read_exit(path: &Path) -> Option<Exit> {
 
 /// Writes the exit status on behalf of a supervisor that could not.
 pub(super) fn write_exit(path: &Path, exit: &Exit) {
-    let unfinished = path.with_extension("new");
     let bytes = protocol::encode_state(&StateRecord::Ended(exit.clone()));
     // If this fails, the next daemon reports the container as lost.
-    let _ = std::fs::write(&unfinished, bytes).and_then(|()| std::fs::rename(&unfinished, path));
+    let _ = skep_fs::atomic::replace_unsynced(path, &bytes, 0o666);
 }
 
 /// Returns the exit status of a container whose exit was not observed.

@@ -1,9 +1,7 @@
 //! Per-container files: hostname, hosts, resolv.conf and the optional init.
 
 use std::fs;
-use std::io::Write;
 use std::net::{IpAddr, Ipv4Addr};
-use std::os::unix::fs::OpenOptionsExt;
 use std::path::{Path, PathBuf};
 
 use skep_proto::ids::TaskId;
@@ -44,23 +42,12 @@ fn failed(path: &Path, error: &std::io::Error) -> ExecError {
 /// a full disk.
 pub(super) fn open(files: &Path) -> Result<(), ExecError> {
     fs::create_dir_all(files).map_err(|error| failed(files, &error))?;
-    let (init, fresh) = (files.join(INIT_FILE), files.join("init.new"));
+    let init = files.join(INIT_FILE);
     if fs::read(&init).is_ok_and(|held| held == PROGRAM) {
         return Ok(());
     }
-    let write = || -> std::io::Result<()> {
-        let mut options = fs::OpenOptions::new();
-        let mut file = options
-            .write(true)
-            .create(true)
-            .truncate(true)
-            .mode(0o555)
-            .open(&fresh)?;
-        file.write_all(PROGRAM)?;
-        // Existing containers keep the old file.
-        fs::rename(&fresh, &init)
-    };
-    write().map_err(|error| failed(&init, &error))
+    // Existing containers keep the old file.
+    skep_fs::atomic::replace_unsynced(&init, PROGRAM, 0o555).map_err(|error| failed(&init, &error))
 }
 
 /// Saves a task's notice for the lifetime of its container.
