@@ -4,11 +4,9 @@ use std::fs::{self, File};
 use std::os::unix::fs::MetadataExt;
 use std::process::{Command, Stdio};
 
-use rustix::process::Signal;
-
 use super::error::LabError;
 use super::record::{LabPaths, Machine};
-use super::{Lab, lifecycle, mounts};
+use super::{layout, running};
 
 /// The image, in the node's store.
 const IMAGE: &str = "disk.img";
@@ -17,9 +15,8 @@ const SIZE: u64 = 8 << 30;
 /// The major number of loop devices.
 const LOOP_MAJOR: u32 = 7;
 
-pub(crate) fn add(paths: &LabPaths, name: &str) -> Result<(), LabError> {
-    let record = paths.read()?;
-    let m = lifecycle::node(&record, name)?;
+/// Creates the empty image of a node's disk.
+pub(crate) fn create(paths: &LabPaths, name: &str) -> Result<(), LabError> {
     let image = paths.store_of(name).join(IMAGE);
     let created = File::create_new(&image).and_then(|file| file.set_len(SIZE));
     created.map_err(LabError::io(format!("create {}", image.display())))?;
@@ -35,9 +32,7 @@ pub(crate) fn add(paths: &LabPaths, name: &str) -> Result<(), LabError> {
         let _ = fs::remove_file(&image);
         return Err(error);
     }
-    lifecycle::signal_daemon(paths, name, Signal::KILL)?;
-    mount(paths, m)?;
-    lifecycle::start(paths, name)
+    Ok(())
 }
 
 /// Mounts the node's disk, if it has one. The loop device is released with the node's mount namespace.
@@ -45,19 +40,16 @@ pub(crate) fn mount(paths: &LabPaths, m: &Machine) -> Result<(), LabError> {
     if !paths.store_of(&m.name).join(IMAGE).exists() {
         return Ok(());
     }
-    let image = format!("{}/{IMAGE}", mounts::STORE);
+    let image = format!("{}/{IMAGE}", layout::STORE);
     let argv = [
         "mount",
         "-o",
         "loop,noinit_itable",
         &image,
-        mounts::DATA_ROOT,
+        layout::DATA_ROOT,
     ];
-    let lab = Lab {
-        place: paths.clone(),
-    };
     run(
-        &mut lab.command(&m.name, &argv)?,
+        &mut running::command(paths, &m.name, &argv)?,
         format!("mount the disk of {}", m.name),
     )
 }
@@ -65,8 +57,8 @@ pub(crate) fn mount(paths: &LabPaths, m: &Machine) -> Result<(), LabError> {
 pub(crate) fn hang(paths: &LabPaths, name: &str) -> Result<(), LabError> {
     let _lock = paths.lock()?;
     let mut record = paths.read()?;
-    let m = lifecycle::node(&record, name)?;
-    lifecycle::alive(paths, m)?;
+    let m = running::node(&record, name)?;
+    running::alive(paths, m)?;
     let root = own_disk(paths, m).ok_or_else(|| LabError::NoDisk { node: name.into() })?;
     if !m.hung {
         fsfreeze("--freeze", root, name)?;
@@ -85,8 +77,8 @@ pub(crate) fn thaw(paths: &LabPaths, m: &Machine) {
 
 /// Opens the node's data root if that is a loop device of its own. Freezing any other would stop the host.
 fn own_disk(paths: &LabPaths, m: &Machine) -> Option<File> {
-    let pid = lifecycle::alive(paths, m).ok()?.pid;
-    let root = File::open(format!("/proc/{pid}/root{}", mounts::DATA_ROOT)).ok()?;
+    let pid = running::alive(paths, m).ok()?.pid;
+    let root = File::open(format!("/proc/{pid}/root{}", layout::DATA_ROOT)).ok()?;
     let device = root.metadata().ok()?.dev();
     let host = fs::metadata(paths.store_of(&m.name)).ok()?.dev();
     (device != host && rustix::fs::major(device) == LOOP_MAJOR).then_some(root)

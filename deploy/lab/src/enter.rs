@@ -16,7 +16,7 @@ use rustix::event::{PollFd, PollFlags, poll};
 use rustix::process::{Pid, PidfdFlags, pidfd_open, pidfd_send_signal};
 
 use super::record::{LabPaths, Record};
-use super::{cgroups, lifecycle, machine, mounts};
+use super::{cgroups, layout, running};
 
 /// Converts an exit status to the exit code that a shell would report.
 pub(crate) fn code_of(status: ExitStatus) -> u8 {
@@ -37,7 +37,7 @@ pub(crate) fn enter(
     };
     let target = record
         .machine(name)
-        .and_then(|m| lifecycle::alive(paths, m))
+        .and_then(|m| running::alive(paths, m))
         .map_err(|e| e.to_string())?;
     let spaces = open_all(target.pid).map_err(|e| format!("open the namespaces of {name}: {e}"))?;
     cgroups::enter(&record.hierarchies, &record.name, name)
@@ -73,10 +73,10 @@ fn open_all(pid: i32) -> io::Result<Vec<(File, CloneFlags)>> {
 }
 
 fn command(argv: &[OsString], here: Option<&Path>) -> Command {
-    let mut command = machine::runner(true);
+    let mut command = running::runner(true);
     command
         .args(argv)
-        .env("SKEP_HOST", format!("unix://{}", mounts::SOCKET));
+        .env("SKEP_HOST", format!("unix://{}", layout::SOCKET));
     command.env("PATH", path());
     // Use the caller's working directory if it exists in the machine too.
     command.current_dir(here.filter(|dir| dir.is_dir()).unwrap_or(Path::new("/")));
@@ -87,7 +87,7 @@ fn command(argv: &[OsString], here: Option<&Path>) -> Command {
 pub(crate) fn path() -> OsString {
     let inherited =
         std::env::var_os("PATH").unwrap_or_else(|| "/usr/sbin:/usr/bin:/sbin:/bin".into());
-    let mut path = OsString::from(mounts::BIN);
+    let mut path = OsString::from(layout::BIN);
     path.push(":");
     path.push(inherited);
     path

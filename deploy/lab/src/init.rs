@@ -16,7 +16,7 @@ use rustix::event::{PollFd, PollFlags, poll};
 
 use super::control::{self, InitRequest, InitResponse};
 use super::record::{Kind, LabPaths, Machine, Record};
-use super::{enter, machine, mounts, options};
+use super::{enter, layout, mounts, options, running};
 
 struct Init {
     /// The daemon's command line; `None` if this machine runs no daemon.
@@ -72,7 +72,7 @@ fn argv(record: &Record, machine: &Machine) -> Option<Vec<String>> {
     let (Kind::Node(_), Some(file)) = (machine.kind, record.daemon.file_name()) else {
         return None;
     };
-    let mut argv = vec![format!("{}/{}", mounts::BIN, file.to_string_lossy())];
+    let mut argv = vec![format!("{}/{}", layout::BIN, file.to_string_lossy())];
     argv.extend(options::fill(
         &record.daemon_args,
         &machine.name,
@@ -141,10 +141,10 @@ impl Init {
         if self.daemon.is_some() {
             return Err("the daemon is already running".into());
         }
-        let open = || File::options().create(true).append(true).open(mounts::LOG);
-        let output = open().map_err(|e| format!("open {}: {e}", mounts::LOG))?;
-        let errors = open().map_err(|e| format!("open {}: {e}", mounts::LOG))?;
-        let child = machine::runner(false)
+        let open = || File::options().create(true).append(true).open(layout::LOG);
+        let output = open().map_err(|e| format!("open {}: {e}", layout::LOG))?;
+        let errors = open().map_err(|e| format!("open {}: {e}", layout::LOG))?;
+        let child = running::runner(false)
             .args(argv)
             .env("PATH", enter::path())
             .current_dir("/")

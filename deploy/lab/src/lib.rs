@@ -17,6 +17,7 @@ mod down;
 mod enter;
 mod error;
 mod init;
+mod layout;
 mod lifecycle;
 mod links;
 mod machine;
@@ -25,6 +26,8 @@ mod options;
 mod procs;
 mod ranges;
 mod record;
+mod running;
+mod status;
 mod up;
 
 use std::net::Ipv4Addr;
@@ -34,80 +37,15 @@ use std::process::{Child, Command, Output, Stdio};
 pub use error::LabError;
 pub use machine::entry;
 pub use options::{DaemonOptions, LabOptions, NodeRole, Roots};
+pub use record::OUTSIDE;
+pub use status::{Cable, DaemonStatus, LabStatus, NodeStatus, Power};
 
 use record::LabPaths;
-
-/// The client machine: it is not a node, and is used to call published ports from outside the cluster.
-pub const OUTSIDE: &str = "outside";
 
 /// A running lab. Dropping it leaves the lab running; only [`Lab::down`] removes it.
 #[derive(Debug, Clone)]
 pub struct Lab {
     place: LabPaths,
-}
-
-/// The current status of one machine of a lab.
-#[derive(Debug, Clone, PartialEq, Eq, serde::Serialize)]
-pub struct NodeStatus {
-    /// `node-1` … `node-N`, or `outside`.
-    pub name: String,
-    /// The node's intended role; `None` for `outside`.
-    pub role: Option<NodeRole>,
-    /// Its address on the switch.
-    pub address: Ipv4Addr,
-    /// Whether its PID 1 is running.
-    pub power: Power,
-    /// Whether it is connected to the switch.
-    pub cable: Cable,
-    /// The machines that receive nothing from it.
-    pub cut_to: Vec<String>,
-    /// Whether its disk hangs.
-    pub hung: bool,
-    /// The status of its daemon.
-    pub daemon: DaemonStatus,
-}
-
-/// Whether a machine is running.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, serde::Serialize)]
-#[serde(rename_all = "lowercase")]
-pub enum Power {
-    /// Its PID 1 is running.
-    On,
-    /// It was killed, or never started.
-    Off,
-}
-
-/// Whether a machine is connected to the switch.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, serde::Serialize, serde::Deserialize)]
-#[serde(rename_all = "lowercase")]
-pub enum Cable {
-    /// Connected.
-    Plugged,
-    /// Disconnected at the switch: the node keeps its carrier but receives nothing.
-    Cut,
-}
-
-/// The status of a node's daemon.
-#[derive(Debug, Clone, PartialEq, Eq, serde::Serialize)]
-#[serde(rename_all = "lowercase")]
-pub enum DaemonStatus {
-    /// Running, with this pid inside the node.
-    Running(u32),
-    /// Not running; the text says how it last exited, if it ever ran.
-    Stopped(Option<String>),
-    /// The machine is off, or is one that never runs a daemon.
-    Absent,
-}
-
-/// One entry of [`Lab::ls`].
-#[derive(Debug, Clone, PartialEq, Eq, serde::Serialize)]
-pub struct LabStatus {
-    /// The lab's name.
-    pub name: String,
-    /// Its nodes and `outside`; empty if the lab is incomplete.
-    pub nodes: Vec<NodeStatus>,
-    /// Whether `up` completed; if not, only `down` works.
-    pub whole: bool,
 }
 
 impl Lab {
@@ -179,17 +117,7 @@ impl Lab {
     /// number if a signal killed it, or 127 if the program does not exist. Killing the command also kills the process
     /// inside.
     pub fn command(&self, node: &str, argv: &[&str]) -> Result<Command, LabError> {
-        let record = self.place.read()?;
-        lifecycle::alive(&self.place, record.machine(node)?)?;
-        let mut command = Command::new(&record.program);
-        command
-            .arg(machine::SUBCOMMAND)
-            .arg("enter")
-            .arg(&self.place.run)
-            .arg(node)
-            .arg("--")
-            .args(argv);
-        Ok(command)
+        running::command(&self.place, node, argv)
     }
 
     /// Runs `argv` to completion inside the node, with no input, and returns its output.
@@ -225,7 +153,7 @@ impl Lab {
     /// Returns the path of the daemon's binary inside the lab's machines.
     pub fn program(&self) -> Result<PathBuf, LabError> {
         let daemon = self.place.read()?.daemon;
-        Ok(Path::new(mounts::BIN).join(daemon.file_name().unwrap_or_default()))
+        Ok(Path::new(layout::BIN).join(daemon.file_name().unwrap_or_default()))
     }
 
     /// Runs `work` on a thread in the machine's network namespace and waits for it. Sockets that it opens stay in that
@@ -235,7 +163,7 @@ impl Lab {
         node: &str,
         work: impl FnOnce() -> T + Send,
     ) -> Result<T, LabError> {
-        let init = lifecycle::alive(&self.place, self.place.read()?.machine(node)?)?;
+        let init = running::alive(&self.place, self.place.read()?.machine(node)?)?;
         links::inside(
             &links::open(&format!("/proc/{}/ns/net", init.pid))?,
             node,
@@ -251,7 +179,7 @@ impl Lab {
         pid: u32,
         work: impl FnOnce() -> T + Send,
     ) -> Result<T, LabError> {
-        let init = lifecycle::alive(&self.place, self.place.read()?.machine(node)?)?;
+        let init = running::alive(&self.place, self.place.read()?.machine(node)?)?;
         let path = format!("/proc/{}/root/proc/{pid}/ns/net", init.pid);
         links::inside(&links::open(&path)?, node, work)
     }
@@ -288,14 +216,14 @@ impl Lab {
 
     /// Drops all packets between two machines.
     pub fn cut_between(&self, one: &str, other: &str) -> Result<(), LabError> {
-        lifecycle::alive(&self.place, self.place.read()?.machine(other)?)?;
+        running::alive(&self.place, self.place.read()?.machine(other)?)?;
         self.cut_one_way(one, other)?;
         self.cut_one_way(other, one)
     }
 
     /// Restarts the daemon of a new node with an empty disk of its own as the data root. Needs `mkfs.ext4`.
     pub fn add_disk(&self, node: &str) -> Result<(), LabError> {
-        disks::add(&self.place, node)
+        lifecycle::add_disk(&self.place, node)
     }
 
     /// Blocks every write to the disk from [`Lab::add_disk`] until the node is healed or killed. Needs `fsfreeze`.
@@ -326,13 +254,13 @@ impl Lab {
 
     /// Returns a host path to the daemon's socket, valid until the node is killed. The socket may not exist yet.
     pub fn socket(&self, node: &str) -> Result<PathBuf, LabError> {
-        self.file(node, Path::new(mounts::SOCKET))
+        self.file(node, Path::new(layout::SOCKET))
     }
 
     /// Returns a host path to a file inside the node, valid until the node is killed. The file may not exist.
     pub fn file(&self, node: &str, path: &Path) -> Result<PathBuf, LabError> {
         let record = self.place.read()?;
-        let pid = lifecycle::alive(&self.place, record.machine(node)?)?.pid;
+        let pid = running::alive(&self.place, record.machine(node)?)?.pid;
         let inside = path.strip_prefix("/").unwrap_or(path);
         Ok(PathBuf::from(format!("/proc/{pid}/root")).join(inside))
     }

@@ -6,39 +6,15 @@ use std::time::Duration;
 
 use rustix::process::Signal;
 
-use super::control::{self, InitRequest, InitResponse};
+use super::control::InitRequest;
 use super::error::LabError;
-use super::procs::{self, Proc};
 use super::record::{Kind, LabPaths, Machine, Record};
-use super::{Cable, DaemonStatus, NodeStatus, Power, cgroups, disks, links, machine, up};
+use super::running::{alive, ask, is_on, node};
+use super::status::{Cable, DaemonStatus, NodeStatus, Power};
+use super::{cgroups, disks, links, procs, up};
 
-/// A machine boots in about 20 ms; many at once on a slow disk take longer.
-pub(crate) const BOOT_TIMEOUT: Duration = Duration::from_secs(20);
 /// SIGKILL ends a namespace in milliseconds; a daemon that flushes its log on SIGTERM takes seconds.
 const EXIT_TIMEOUT: Duration = Duration::from_secs(30);
-
-/// Returns the machine's PID 1, if it is running.
-pub(crate) fn alive(paths: &LabPaths, m: &Machine) -> Result<Proc, LabError> {
-    let path = paths.run_of(&m.name).join(machine::PID);
-    let found: Option<Proc> = fs::read(path)
-        .ok()
-        .and_then(|text| serde_json::from_slice(&text).ok());
-    found.filter(|p| p.is_alive()).ok_or_else(|| LabError::Off {
-        node: m.name.clone(),
-    })
-}
-
-pub(crate) fn is_on(paths: &LabPaths, m: &Machine) -> bool {
-    alive(paths, m).is_ok()
-}
-
-pub(crate) fn ask(
-    paths: &LabPaths,
-    m: &Machine,
-    request: &InitRequest,
-) -> io::Result<InitResponse> {
-    control::ask(&paths.run_of(&m.name).join(control::SOCKET), request)
-}
 
 pub(crate) fn statuses(paths: &LabPaths, record: &Record) -> Vec<NodeStatus> {
     record.linked().map(|m| status(paths, m)).collect()
@@ -66,15 +42,6 @@ fn status(paths: &LabPaths, m: &Machine) -> NodeStatus {
         cut_to: m.cut_to.iter().filter(|_| on).cloned().collect(),
         hung: on && m.hung,
         daemon,
-    }
-}
-
-/// Returns the machine with that name, if it is a node.
-pub(crate) fn node<'a>(record: &'a Record, name: &str) -> Result<&'a Machine, LabError> {
-    let m = record.machine(name)?;
-    match m.kind {
-        Kind::Node(_) => Ok(m),
-        _ => Err(LabError::NotANode { node: name.into() }),
     }
 }
 
@@ -127,6 +94,16 @@ pub(crate) fn start(paths: &LabPaths, name: &str) -> Result<(), LabError> {
     disks::mount(paths, &m)?;
     clear_faults(paths, &mut record, name)?;
     up::start_daemon(paths, &m)
+}
+
+/// Restarts a node's daemon with an empty disk as its data root.
+pub(crate) fn add_disk(paths: &LabPaths, name: &str) -> Result<(), LabError> {
+    let record = paths.read()?;
+    let m = node(&record, name)?;
+    disks::create(paths, name)?;
+    signal_daemon(paths, name, Signal::KILL)?;
+    disks::mount(paths, m)?;
+    start(paths, name)
 }
 
 pub(crate) fn signal_daemon(paths: &LabPaths, name: &str, signal: Signal) -> Result<(), LabError> {

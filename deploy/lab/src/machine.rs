@@ -16,14 +16,8 @@ use nix::sys::signal::SigSet;
 
 use super::procs::Proc;
 use super::record::{self, LabPaths, Record};
+use super::running::{INIT_LOG, PID, SUBCOMMAND};
 use super::{cgroups, enter, init};
-
-/// The first argument that marks a process as a lab helper rather than a CLI command.
-pub(crate) const SUBCOMMAND: &str = "lab-machine";
-/// The file in a machine's run directory that holds the host pid of its PID 1.
-pub(crate) const PID: &str = "init.json";
-/// The file to which a machine's PID 1 writes startup errors.
-pub(crate) const INIT_LOG: &str = "init.log";
 
 /// Call this first in `main`. If the process was started as a lab helper, runs the helper and returns its exit code;
 /// otherwise returns `None`.
@@ -121,17 +115,6 @@ fn make(paths: &LabPaths, record: &Record, name: &str) -> EntryResult {
     fs::write(&next, text).map_err(io_error("record PID 1"))?;
     fs::rename(&next, run.join(PID)).map_err(io_error("record PID 1"))?;
     Ok(ExitCode::SUCCESS)
-}
-
-/// Returns the command that starts a user's program from a process that blocks signals.
-pub(crate) fn runner(die_with_parent: bool) -> Command {
-    let mut command = Command::new(super::mounts::PROGRAM);
-    command.args([
-        SUBCOMMAND,
-        "run",
-        if die_with_parent { "bound" } else { "free" },
-    ]);
-    command
 }
 
 /// Executes a program with all signals unblocked and, if requested, a parent-death signal. Returns only on failure,

@@ -3,7 +3,7 @@
 use std::path::PathBuf;
 
 use super::error::LabError;
-use super::mounts;
+use super::layout;
 
 /// Addresses .1 to .200 of the switch's range are for nodes.
 pub(crate) const MAX_NODES: usize = 200;
@@ -121,10 +121,10 @@ pub(crate) fn check_name(name: &str) -> Result<(), LabError> {
 pub(crate) fn fill(args: &[String], node: &str, address: std::net::Ipv4Addr) -> Vec<String> {
     let address = address.to_string();
     let words = [
-        ("{data}", mounts::DATA_ROOT),
-        ("{exec}", mounts::EXEC),
-        ("{socket}", mounts::SOCKET),
-        ("{log}", mounts::LOG),
+        ("{data}", layout::DATA_ROOT),
+        ("{exec}", layout::EXEC),
+        ("{socket}", layout::SOCKET),
+        ("{log}", layout::LOG),
         ("{node}", node),
         ("{address}", &address),
     ];

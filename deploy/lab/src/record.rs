@@ -17,8 +17,13 @@ use serde::{Deserialize, Serialize};
 use super::cgroups::Hierarchy;
 use super::error::LabError;
 use super::options::{NodeRole, Roots, check_name};
-use super::{Cable, procs};
+use super::procs;
+use super::status::Cable;
 
+/// The client machine: it is not a node, and is used to call published ports from outside the cluster.
+pub const OUTSIDE: &str = "outside";
+/// The machine that holds the bridge.
+pub(crate) const SWITCH: &str = "switch";
 const RECORD: &str = "lab.json";
 /// The daemon's log file, in the node's store.
 pub(crate) const LOG: &str = "daemon.log";
@@ -104,7 +109,7 @@ impl Record {
     }
 
     pub(crate) fn switch(&self) -> Result<&Machine, LabError> {
-        self.machine(super::up::SWITCH)
+        self.machine(SWITCH)
     }
 }
 

@@ -6,17 +6,18 @@
 use std::fs;
 use std::path::Path;
 use std::process::{Child, Command, Stdio};
+use std::time::Duration;
 
 use super::control::InitRequest;
 use super::error::LabError;
-use super::lifecycle::{self, BOOT_TIMEOUT};
 use super::links::{self, LinkSpec};
 use super::options::LabOptions;
-use super::record::{DATA_ROOT, Kind, LabPaths, Machine, Record};
-use super::{Cable, OUTSIDE, cgroups, down, machine, ranges};
+use super::record::{DATA_ROOT, Kind, LabPaths, Machine, OUTSIDE, Record, SWITCH};
+use super::status::Cable;
+use super::{cgroups, down, ranges, running};
 
-/// The machine that holds the bridge.
-pub(crate) const SWITCH: &str = "switch";
+/// A machine boots in about 20 ms; many at once on a slow disk take longer.
+const BOOT_TIMEOUT: Duration = Duration::from_secs(20);
 /// The last octet of the address of `outside`, which is also the nodes' gateway.
 pub(crate) const OUTSIDE_OCTET: u8 = 254;
 
@@ -55,9 +56,7 @@ fn check_machine() -> Result<(), LabError> {
 fn check_free(paths: &LabPaths) -> Result<(), LabError> {
     let name = paths.name.clone();
     match paths.read() {
-        Ok(record)
-            if record.whole && record.machines.iter().any(|m| lifecycle::is_on(paths, m)) =>
-        {
+        Ok(record) if record.whole && record.machines.iter().any(|m| running::is_on(paths, m)) => {
             Err(LabError::AlreadyUp { name })
         }
         Ok(record) => {
@@ -95,7 +94,7 @@ fn build(paths: &LabPaths, options: &LabOptions) -> Result<(), LabError> {
     for (child, m) in children.into_iter().zip(&record.machines) {
         finish(paths, child, m)?;
     }
-    let switch = lifecycle::alive(paths, record.switch()?)?;
+    let switch = running::alive(paths, record.switch()?)?;
     links::create_switch(switch)?;
     record
         .linked()
@@ -154,7 +153,7 @@ pub(crate) fn begin(paths: &LabPaths, record: &Record, m: &Machine) -> Result<Ch
         fs::create_dir_all(&data).map_err(LabError::io(format!("create {}", data.display())))?;
     }
     Command::new(&record.program)
-        .args([machine::SUBCOMMAND, "make"])
+        .args([running::SUBCOMMAND, "make"])
         .arg(&paths.run)
         .arg(&m.name)
         .stdin(Stdio::null())
@@ -175,14 +174,14 @@ pub(crate) fn finish(paths: &LabPaths, child: Child, m: &Machine) -> Result<(), 
             why,
         });
     }
-    let answers = || lifecycle::ask(paths, m, &InitRequest::Status).is_ok();
-    if super::procs::wait_until(BOOT_TIMEOUT, || answers() || !lifecycle::is_on(paths, m))
+    let answers = || running::ask(paths, m, &InitRequest::Status).is_ok();
+    if super::procs::wait_until(BOOT_TIMEOUT, || answers() || !running::is_on(paths, m))
         && answers()
     {
         return Ok(());
     }
     let text =
-        fs::read_to_string(paths.run_of(&m.name).join(machine::INIT_LOG)).unwrap_or_default();
+        fs::read_to_string(paths.run_of(&m.name).join(running::INIT_LOG)).unwrap_or_default();
     let why = if text.trim().is_empty() {
         "its PID 1 does not answer"
     } else {
@@ -196,14 +195,14 @@ pub(crate) fn finish(paths: &LabPaths, child: Child, m: &Machine) -> Result<(), 
 
 /// Connects a machine to the switch.
 pub(crate) fn connect(paths: &LabPaths, record: &Record, m: &Machine) -> Result<(), LabError> {
-    let switch = lifecycle::alive(paths, record.switch()?)?;
+    let switch = running::alive(paths, record.switch()?)?;
     let gateway = ranges::address(record.third, OUTSIDE_OCTET);
     let link = LinkSpec {
         name: &m.name,
         address: m.address,
         gateway,
     };
-    links::attach(switch, lifecycle::alive(paths, m)?, &link)
+    links::attach(switch, running::alive(paths, m)?, &link)
 }
 
 /// Tells a node's PID 1 to start the daemon; other machines have none.
@@ -212,7 +211,7 @@ pub(crate) fn start_daemon(paths: &LabPaths, m: &Machine) -> Result<(), LabError
         return Ok(());
     }
     let io_error = LabError::io(format!("query PID 1 of {}", m.name));
-    let response = lifecycle::ask(paths, m, &InitRequest::StartDaemon).map_err(io_error)?;
+    let response = running::ask(paths, m, &InitRequest::StartDaemon).map_err(io_error)?;
     match response.refused {
         Some(why) => Err(LabError::Machine {
             node: m.name.clone(),
