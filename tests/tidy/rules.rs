@@ -11,7 +11,7 @@ pub const ALL: [Rule; 10] = [
     uses_our_words,
     wire_types_stay_at_the_boundary,
     crates_depend_one_way,
-    containers_do_not_depend_on_the_agent,
+    worker_imports_go_down,
     crates_take_the_lints,
     nothing_is_silenced,
     unsafe_is_named,
@@ -25,7 +25,7 @@ const PURE: [&str; 9] = [
     "manager/src/state/",
     "manager/src/plan/",
     "manager/src/dispatch/assign",
-    "worker/src/step.rs",
+    "worker/src/agent/step.rs",
     "proto/src/validate",
     "proto/src/constraint.rs",
     "netd/src/plan.rs",
@@ -294,23 +294,33 @@ fn crates_depend_one_way(path: &str, text: &str) -> Vec<String> {
     wrong
 }
 
-/// The modules of `worker/src` below the cluster agent: the node's containers and what they use.
-const CONTAINER_LAYER: [&str; 7] = [
-    "api_socket",
-    "exec",
-    "volumes",
-    "clock",
-    "health",
-    "metrics",
-    "resources",
+/// The modules of `worker/src` with their layers. Each imports only itself and lower layers.
+const WORKER_LAYERS: [(&str, u8); 8] = [
+    ("worker", 6),
+    ("rpc", 5),
+    ("agent", 4),
+    ("standalone", 4),
+    ("cluster", 3),
+    ("containers", CONTAINER_LAYER),
+    ("volumes", 1),
+    ("node", 0),
 ];
+/// From here down, nothing knows of assignments.
+const CONTAINER_LAYER: u8 = 2;
 
-fn containers_do_not_depend_on_the_agent(path: &str, text: &str) -> Vec<String> {
+fn worker_imports_go_down(path: &str, text: &str) -> Vec<String> {
+    let layer_of = |name: &str| WORKER_LAYERS.iter().find(|it| it.0 == name).map(|it| it.1);
     let module = path.strip_prefix("worker/src/");
     let module = module.and_then(|rest| words(rest).next());
-    if is_test(path) || !module.is_some_and(|module| CONTAINER_LAYER.contains(&module)) {
+    let Some(module) = module.filter(|it| !is_test(path) && !["lib", "compat"].contains(it)) else {
         return Vec::new();
-    }
+    };
+    let Some(layer) = layer_of(module) else {
+        return vec![format!("{module} belongs into one of the worker's layers")];
+    };
+    let is_allowed = |name: &str| {
+        name == module || name == "compat" || layer_of(name).is_some_and(|it| it < layer)
+    };
     let mut wrong = Vec::new();
     for (number, line) in numbered(text) {
         let imported = line.split("crate::").skip(1);
@@ -319,11 +329,10 @@ fn containers_do_not_depend_on_the_agent(path: &str, text: &str) -> Vec<String> 
             true => "a group of modules",
             false => words(rest).next().unwrap_or_default(),
         });
-        let above = imported.find(|name| *name != "compat" && !CONTAINER_LAYER.contains(name));
-        // `Exec` belongs to the agent, although its released path is in `exec`.
-        let is_agent_type = |word: &&str| word.starts_with("Assigned") || *word == "Exec";
+        let above = imported.find(|name| !is_allowed(name));
+        let is_agent_type = |word: &&str| layer <= CONTAINER_LAYER && word.starts_with("Assigned");
         let named = above.or_else(|| words(&line).find(is_agent_type));
-        wrong.extend(named.map(|name| format!("line {number}: the container layer names {name}")));
+        wrong.extend(named.map(|name| format!("line {number}: the {module} layer names {name}")));
     }
     wrong
 }

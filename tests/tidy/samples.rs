@@ -24,7 +24,7 @@ fn conforming_samples_pass() {
             "//! Logs.\nuse openraft::LogId;\n",
         ),
         (
-            "worker/src/session.rs",
+            "worker/src/agent/session.rs",
             "//! Talks.\nuse skep_proto::wire::Beat;\n",
         ),
         (
@@ -91,15 +91,21 @@ const WRONG: &[(&str, &str, &str)] = &[
         "openraft",
     ),
     (
-        "worker/src/exec/a.rs",
+        "worker/src/containers/a.rs",
         "//! A.\nuse skep_proto::assignment::AssignedTask;\n",
         "layer names AssignedTask",
     ),
     (
         "worker/src/volumes/a.rs",
-        "//! A.\nuse crate::task::Driver;\n",
-        "layer names task",
+        "//! A.\nuse crate::agent::Agent;\n",
+        "layer names agent",
     ),
+    (
+        "worker/src/standalone/a.rs",
+        "//! A.\nuse crate::agent::Agent;\n",
+        "layer names agent",
+    ),
+    ("worker/src/a.rs", "//! A.\n", "one of the worker's layers"),
     ("netd/Cargo.toml", "[dependencies]\n", "lints"),
     (
         "cli/src/a.rs",

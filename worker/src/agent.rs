@@ -16,18 +16,24 @@ use skep_proto::view::View;
 use tokio::sync::{Mutex, watch};
 use tokio::task::JoinSet;
 
-use crate::clock::{Clock, wall_now};
-use crate::db::{Db, DbError};
-use crate::exec::{ExecError, RecoveredContainer, RecoveredStage};
-use crate::health_log::HealthLog;
-use crate::lease::Leases;
-use crate::report::Outbox;
-use crate::step::{Cause, Ending, Local, Mounts, Stage};
-use crate::task::{Contents, DesiredTask, Driver, DriverDeps, Exec, TaskAssignment};
+use crate::agent::db::{Db, DbError};
+use crate::agent::lease::Leases;
+use crate::agent::step::{Cause, Ending, Local, Mounts, Stage};
+use crate::agent::task::{Contents, DesiredTask, Driver, DriverDeps, Exec, TaskAssignment};
+use crate::cluster::report::Outbox;
+use crate::containers::health::log::HealthLog;
+use crate::containers::{ExecError, RecoveredContainer, RecoveredStage};
+use crate::node::clock::{Clock, wall_now};
 use skep_proto::error::with_causes;
 
+pub mod db;
+pub(crate) mod drill;
+mod lease;
 mod network;
+pub(crate) mod session;
 pub(crate) mod shutdown;
+pub mod step;
+pub(crate) mod task;
 
 /// Why an assignment is rejected.
 #[derive(Debug, thiserror::Error)]
@@ -467,5 +473,4 @@ fn host_ports(view: &View, service: skep_proto::ids::ServiceId) -> Vec<HostPort>
 }
 
 #[cfg(test)]
-#[path = "agent_tests.rs"]
 pub(crate) mod tests;

@@ -1,5 +1,21 @@
 //! Names of earlier releases, forwarded to what replaces them.
 
+/// Transfer of image blobs between nodes.
+pub mod blobs {
+    pub use crate::cluster::peers::Peers;
+    pub use crate::rpc::blobs::BlobServer;
+}
+
+/// Containers on this node: their images, and their life cycle from creation to removal.
+pub mod exec {
+    #[doc(hidden)]
+    pub use super::in_exec::*;
+    pub use crate::containers::{
+        ContainerRequest, ExecError, Exit, InjectedFile, Joined, Joins, RecoveredContainer,
+        RecoveredStage, UserRemap, container, table as containers,
+    };
+}
+
 // Moved and renamed items, by the module that had them.
 
 pub mod in_root {
@@ -12,12 +28,12 @@ pub mod in_root {
 
 pub mod in_dial {
     pub use crate::CurrentRoots as Worn;
-    pub use crate::dial::current_roots as worn;
+    pub use crate::cluster::dial::current_roots as worn;
 }
 
 pub mod in_exec {
     pub use crate::Exec;
-    pub use crate::exec::{
+    pub use crate::containers::{
         InjectedFile as GivenFile, RecoveredContainer as Found, RecoveredStage as FoundStage,
     };
     pub use skep_image as image;
@@ -25,21 +41,21 @@ pub mod in_exec {
 }
 
 pub mod in_health {
-    pub use crate::health::PriorHealth as Known;
+    pub use crate::containers::health::PriorHealth as Known;
 }
 
 pub mod in_identity {
-    pub use crate::identity::{
+    pub use crate::cluster::identity::{
         IdentityStore as Home, JoinOptions as JoinAs, LocalSigner as Itself, rejoin as come_back,
     };
 }
 
 pub mod in_metrics {
-    pub use crate::metrics::{Metrics as Measures, metrics as measures};
+    pub use crate::node::metrics::{Metrics as Measures, metrics as measures};
 }
 
 pub mod in_probe {
-    pub use crate::probe::{
+    pub use crate::node::probe::{
         MAX_RATE as FASTEST, ProbeEndpoint as Place, ProbeKind as How, ProbeTiming as Pace,
     };
 }
@@ -49,7 +65,7 @@ pub mod in_report {
 }
 
 pub mod in_step {
-    pub use crate::step::{
+    pub use crate::agent::step::{
         HealthState as Checked, PullBackoff as Lacking, pending_files as ungiven,
     };
 }

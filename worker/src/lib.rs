@@ -1,56 +1,35 @@
 //! The worker: runs the tasks that managers assign to this node.
 //!
-//! It carries out its assignment and reports status; it creates no work of its own. `step` decides the next action for
-//! one task, and the other modules perform it. `exec` and `volumes` are the node's containers; they know nothing of
-//! the agent above them.
+//! It carries out its assignment and reports status; it creates no work of its own. Imports go down this list: `worker`,
+//! which wires the rest; `rpc`; `agent` and `standalone`, the two owners of containers; `cluster`; `containers`;
+//! `volumes`; `node`.
 
 mod agent;
-pub mod api_socket;
-pub mod blobs;
-mod clock;
-pub mod cluster_images;
+mod cluster;
 mod compat;
-mod connect;
-pub mod db;
-pub mod dial;
-mod disk_probe;
-mod drill;
-pub mod exec;
-pub mod features;
-pub mod health;
-mod health_log;
-mod health_run;
-mod holders;
-pub mod identity;
-mod lease;
-mod members;
-pub mod metrics;
-mod node_network;
-mod overlay_client;
-pub mod probe;
-pub mod report;
-pub mod resources;
-mod session;
+mod containers;
+mod node;
+mod rpc;
 pub mod standalone;
-pub mod step;
-pub mod streams;
-mod task;
 #[cfg(test)]
 mod unpack_tests;
-pub mod volume_transfer;
 pub mod volumes;
 mod worker;
 
 #[doc(hidden)]
 pub use crate::compat::in_root::*;
-pub use agent::{AgentError, AssignmentError};
-pub use dial::{CurrentRoots, Dial};
-pub use drill::RestartFn;
-pub use exec::UserRemap;
-pub use node_network::NodeNetwork;
-pub use session::address::{OwnAddress, interface_of};
-pub use session::{ClusterInfo, REMOVED};
+pub use agent::drill::RestartFn;
+pub use agent::session::address::{OwnAddress, interface_of};
+pub use agent::task::Exec;
+pub use agent::{AgentError, AssignmentError, db, step};
+pub use cluster::dial::{CurrentRoots, Dial};
+pub use cluster::info::{ClusterInfo, REMOVED};
+pub use cluster::network::NodeNetwork;
+pub use cluster::{dial, identity, images as cluster_images, report};
+pub use compat::{blobs, exec};
+pub use containers::{UserRemap, api_socket, health};
+pub use node::{features, metrics, probe, resources};
+pub use rpc::{streams, volume_transfer};
 pub use skep_image::unpack::{UNPACK_SUBCOMMAND, unpack_main};
 pub use skep_runtime::blocking::use_own_threads;
-pub use task::Exec;
 pub use worker::{Config, Worker, WorkerError};

@@ -43,12 +43,12 @@ use skep_runtime::runtime::Container;
 use tokio::sync::OnceCell;
 use tokio_util::sync::CancellationToken;
 
-use crate::NodeNetwork;
-use crate::blobs::Peers;
-use crate::exec::ExecError;
-use crate::exec::container::ContainerExec;
-use crate::exec::containers::{Containers, Counts, NotFound};
-use crate::health_log::{HealthLog, HealthRecord};
+use crate::cluster::network::NodeNetwork;
+use crate::cluster::peers::Peers;
+use crate::containers::ExecError;
+use crate::containers::container::ContainerExec;
+use crate::containers::health::log::{HealthLog, HealthRecord};
+use crate::containers::table::{Containers, Counts, NotFound};
 use crate::volumes::Volumes;
 pub(crate) use control::StopOptions;
 pub(crate) use entry::{Entry, Phase, Status};
@@ -71,7 +71,7 @@ pub struct Config {
     /// The parent cgroup of all containers.
     pub cgroup_parent: PathBuf,
     /// How the users of containers are remapped.
-    pub remap: crate::UserRemap,
+    pub remap: crate::containers::UserRemap,
     /// The node's images.
     pub store: Store,
     /// The node's volumes.

@@ -1,5 +1,7 @@
 //! The worker's public interface: assembles its components and shuts them down.
 
+mod disk_probe;
+mod error;
 mod halt;
 mod problems;
 mod upkeep;
@@ -11,7 +13,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use futures_util::future::BoxFuture;
-use skep_netd::{LinuxKernel, NetError};
+use skep_netd::LinuxKernel;
 use skep_proto::ids::{NodeId, RequestId};
 use skep_proto::image::Image;
 use skep_proto::node::Role;
@@ -19,27 +21,29 @@ use skep_proto::wire::{WireId, v1};
 use tokio::sync::watch;
 use tokio::task::JoinHandle;
 
-use crate::agent::{Agent, AgentError};
-use crate::blobs::{BlobServer, Peers};
-use crate::cluster_images::ClusterImages;
-use crate::db::{Db, DbError};
-use crate::dial::{CurrentRoots, Dial};
-use crate::drill::{self, Drills, FaultInjectors, RestartFn};
-use crate::exec::ExecError;
-use crate::exec::container::ContainerExec;
-use crate::exec::containers;
-use crate::members::Members;
-use crate::node_network::{AgentClaim, NodeNetwork};
-use crate::overlay_client::grants;
-use crate::report::Outbox;
-use crate::session::address::OwnAddress;
-use crate::session::{ClusterInfo, Session};
-use crate::streams::{Sources, StreamServer};
-use crate::volume_transfer::TransferServer;
-use crate::volumes::{VolumeError, Volumes};
+pub use self::error::WorkerError;
+use crate::agent::Agent;
+use crate::agent::db::{Db, DbError};
+use crate::agent::drill::{self, Drills, FaultInjectors, RestartFn};
+use crate::agent::session::Session;
+use crate::agent::session::address::OwnAddress;
+use crate::cluster::dial::{CurrentRoots, Dial};
+use crate::cluster::images::ClusterImages;
+use crate::cluster::info::ClusterInfo;
+use crate::cluster::members::Members;
+use crate::cluster::network::{AgentClaim, NodeNetwork};
+use crate::cluster::overlay_client::grants;
+use crate::cluster::peers::Peers;
+use crate::cluster::report::Outbox;
+use crate::containers::container::ContainerExec;
+use crate::containers::table;
+use crate::rpc::blobs::BlobServer;
+use crate::rpc::streams::{Sources, StreamServer};
+use crate::rpc::volume_transfer::TransferServer;
+use crate::volumes::Volumes;
+use skep_image::Store;
 use skep_image::registry::Registries;
-use skep_image::{ImageError, Store};
-use skep_runtime::runtime::{Runtime, RuntimeError, RuntimePaths};
+use skep_runtime::runtime::{Runtime, RuntimePaths};
 
 /// For the tasks of a node that leaves to be removed, on top of their stop grace period.
 const LEAVE_TIMEOUT: Duration = Duration::from_secs(60);
@@ -61,7 +65,7 @@ pub struct Config {
     /// The parent cgroup of all containers, such as `skep`.
     pub cgroup_parent: PathBuf,
     /// How the users of containers are remapped.
-    pub remap: crate::UserRemap,
+    pub remap: crate::containers::UserRemap,
     /// Labels of this node's daemon.
     pub labels: BTreeMap<String, String>,
     /// This node's generic resources that tasks can reserve, by kind.
@@ -106,38 +110,6 @@ impl std::fmt::Debug for Config {
             .field("managers", &self.managers)
             .finish_non_exhaustive()
     }
-}
-
-/// Why a worker does not start.
-#[derive(Debug, thiserror::Error)]
-pub enum WorkerError {
-    /// The image store failed.
-    #[error("cannot open the image store")]
-    Images(#[from] ImageError),
-    /// The container runtime failed.
-    #[error("cannot open the container runtime")]
-    Runtime(#[from] RuntimeError),
-    /// The node's networks failed.
-    #[error("cannot open the node's networks")]
-    Net(#[from] NetError),
-    /// The kernel's network stack is not accessible.
-    #[error("cannot reach the kernel's network stack")]
-    Kernel(#[from] skep_netd::KernelError),
-    /// The worker's database failed.
-    #[error("cannot open the worker's database")]
-    Db(#[from] DbError),
-    /// The volumes cannot be opened.
-    #[error("cannot open the volumes")]
-    Volumes(#[from] VolumeError),
-    /// The built-in image cannot be set up.
-    #[error("cannot set up container execution: {0}")]
-    Exec(#[from] ExecError),
-    /// Recovering a previous daemon's tasks failed.
-    #[error(transparent)]
-    Agent(#[from] AgentError),
-    /// The daemon was stopped during startup.
-    #[error("the daemon is shutting down")]
-    Ending,
 }
 
 type Containers = ContainerExec<Peers>;
@@ -344,7 +316,7 @@ impl Worker {
     }
 
     /// Returns this node's containers, for inspection.
-    pub fn containers(&self) -> containers::Containers {
+    pub fn containers(&self) -> table::Containers {
         self.streams.containers().clone()
     }
 
@@ -452,7 +424,7 @@ fn sources(config: &Config, agent: &Agent<Containers, LinuxKernel>) -> Sources {
         node: config.node,
         assignment: agent.assignment(),
         healths: agent.healths(),
-        diagnosis: crate::streams::Diagnosis(agent.netd()),
+        diagnosis: crate::rpc::streams::Diagnosis(agent.netd()),
         volumes: config.volumes.clone(),
         files: files(config),
     }
@@ -487,5 +459,4 @@ async fn off_runtime<T: Send + 'static>(
 }
 
 #[cfg(test)]
-#[path = "worker_tests.rs"]
 mod tests;

@@ -16,9 +16,9 @@ use skep_proto::view::View;
 use tokio::sync::watch;
 use tokio::time::Instant;
 
-use crate::clock::wall_now;
-use crate::db::Db;
-use crate::task::{DriverDeps, Exec};
+use crate::agent::db::Db;
+use crate::agent::task::{DriverDeps, Exec};
+use crate::node::clock::wall_now;
 
 /// Retry delays after a view could not be fully programmed.
 const BACKOFF: Backoff = Backoff::new(Duration::from_millis(250), Duration::from_secs(10));

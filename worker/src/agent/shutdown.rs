@@ -16,7 +16,7 @@ use tokio::time::{sleep, timeout};
 use tonic::metadata::{MetadataMap, MetadataValue};
 
 use super::{Agent, POLL_INTERVAL};
-use crate::task::Exec;
+use crate::agent::task::Exec;
 
 /// Metadata of a session whose machine is shutting down. A leader that withdraws the tasks repeats it in its response.
 const SHUTDOWN: &str = "skep-shutdown";

@@ -17,7 +17,7 @@ use skep_proto::wire::v1;
 use super::bridge_table::{BridgeTable, Member, attachment};
 use super::record::{FORMAT, Record, Records};
 use super::{Config, DIRECTORY, Engine, Error, Standalone, lock, off_runtime};
-use crate::clock::wall_now;
+use crate::node::clock::wall_now;
 
 const MAX_NAME: usize = 255;
 

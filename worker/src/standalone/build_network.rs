@@ -14,7 +14,7 @@ use tokio::runtime::Handle;
 
 use super::record::{History, Record};
 use super::{Engine, Entry, Error, Standalone, create, off_runtime, warn};
-use crate::exec::container::{node_address, node_resolv_conf};
+use crate::containers::container::{node_address, node_resolv_conf};
 
 /// The place of a container on a network. The container is in no list, and never runs.
 struct Connection(Arc<Engine>, Arc<Entry>, Handle);

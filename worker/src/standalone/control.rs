@@ -7,7 +7,7 @@ use skep_runtime::runtime::Container;
 
 use super::record::Record;
 use super::{Engine, Entry, Error, Phase, Shared, lock, warn};
-use crate::exec::ExecError;
+use crate::containers::ExecError;
 
 /// How long the kernel may take to end a killed container.
 const KILL_TIMEOUT: Duration = Duration::from_secs(10);

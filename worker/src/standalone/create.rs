@@ -14,15 +14,15 @@ use skep_proto::validate::{self, Invalid};
 
 use super::record::{History, Record};
 use super::{Engine, Entry, Error, Phase, lock, off_runtime, warn};
-use crate::clock::wall_now;
-use crate::exec::container::{default_arguments, default_environment};
-use crate::exec::{ContainerRequest, ExecError};
+use crate::containers::container::{default_arguments, default_environment};
+use crate::containers::{ContainerRequest, ExecError};
+use crate::node::clock::wall_now;
 
 /// Returns the request for a container that has no network yet.
 pub(super) fn request(id: TaskId, name: &str, spec: &StandaloneSpec) -> ContainerRequest {
     let mut container = spec.task.container.clone();
     if spec.options.host_uts {
-        container.hostname = Some(crate::resources::hostname());
+        container.hostname = Some(crate::node::resources::hostname());
     }
     ContainerRequest {
         id,

@@ -14,8 +14,8 @@ use super::create::volume_names;
 use super::record::{History, Record};
 use super::run::LOST;
 use super::{Engine, Entry, Error, Phase, lock, off_runtime};
-use crate::exec::ExecError;
-use crate::exec::containers::NAME;
+use crate::containers::ExecError;
+use crate::containers::table::NAME;
 use crate::volumes::VolumeError;
 
 /// What lists show in place of the image.

@@ -9,7 +9,7 @@ use tokio::sync::{MutexGuard, oneshot, watch};
 
 use super::record::Record;
 use super::{Error, lock};
-use crate::exec::containers::NotFound;
+use crate::containers::table::NotFound;
 
 /// Where a container is in its life cycle.
 #[derive(Clone, Debug)]

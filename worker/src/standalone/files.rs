@@ -12,7 +12,7 @@ use skep_runtime::runtime::Container;
 
 use super::run::create_sources;
 use super::{Engine, Entry, Error, create, warn};
-use crate::exec::container::RunOptions;
+use crate::containers::container::RunOptions;
 
 /// What the runtime creates in every container.
 pub(super) const RUNTIME_FILES: [&str; 9] = [

@@ -4,10 +4,10 @@ use skep_proto::ids::TaskId;
 
 use super::record::Record;
 use super::{Engine, Entry, create};
-use crate::clock::{Clock, wall_now};
-use crate::health::{Health, PriorHealth};
-use crate::health_log::Condition;
-use crate::health_run::{MAX_OUTPUT, outcome, plan, test};
+use crate::containers::health::log::Condition;
+use crate::containers::health::run::{MAX_OUTPUT, outcome, plan, test};
+use crate::containers::health::{Health, PriorHealth};
+use crate::node::clock::{Clock, wall_now};
 
 impl Engine {
     /// Forgets the checks of earlier runs. A client that has started a container with a check must see a status at once.

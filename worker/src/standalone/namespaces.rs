@@ -5,7 +5,7 @@ use skep_proto::standalone::{NetworkMode, StandaloneSpec};
 use skep_runtime::runtime::Container;
 
 use super::{Engine, Error, Found};
-use crate::exec::{ContainerRequest, Joined};
+use crate::containers::{ContainerRequest, Joined};
 
 /// The containers that a run joins, each with the words for an error.
 pub(super) struct Owners(Vec<(String, Container)>);

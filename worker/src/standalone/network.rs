@@ -20,7 +20,7 @@ use skep_proto::standalone::{NetworkMode, StandaloneOptions};
 use socket2::{Domain, Socket, Type};
 
 use super::{Engine, Entry, Error, Found};
-use crate::exec::{ContainerRequest, ExecError};
+use crate::containers::{ContainerRequest, ExecError};
 
 /// Interval between checks whether the agent is gone.
 const AGENT_POLL: Duration = Duration::from_secs(1);

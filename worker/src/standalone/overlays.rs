@@ -21,9 +21,9 @@ use tonic::Code;
 use super::bridge_table::attachment;
 use super::record::Record;
 use super::{Config, Engine, Error, Standalone, lock, warn};
-use crate::exec::ExecError;
-use crate::exec::containers::NotFound;
-use crate::overlay_client::{Grant, grants};
+use crate::cluster::overlay_client::{Grant, grants};
+use crate::containers::ExecError;
+use crate::containers::table::NotFound;
 
 /// How long an operation waits for a leader: longer than an election, and than a session takes after a daemon start.
 pub(super) const LEADER_TIMEOUT: Duration = Duration::from_secs(15);

@@ -12,7 +12,7 @@ use skep_runtime::runtime::State;
 use super::record::{Loaded, Record, Records};
 use super::run::LOST;
 use super::{Config, DIRECTORY, Engine, Entry, Error, Phase, Shared, lock, off_runtime, warn};
-use crate::clock::wall_now;
+use crate::node::clock::wall_now;
 
 /// Whether a container that does not run is started when the daemon starts.
 fn starts_with_daemon(record: &Record) -> bool {

@@ -8,9 +8,9 @@ use skep_runtime::runtime::{Container, Ended, TerminalSize};
 use super::overlays::LEADER_TIMEOUT;
 use super::record::Record;
 use super::{Engine, Entry, Error, NOT_STARTED, Phase, Status, create, lock, off_runtime, warn};
-use crate::clock::wall_now;
-use crate::exec::ExecError;
-use crate::exec::container::RunOptions;
+use crate::containers::ExecError;
+use crate::containers::container::RunOptions;
+use crate::node::clock::wall_now;
 
 /// Docker's delay before a restart. It doubles with each run that ends quickly.
 const FIRST_DELAY: Duration = Duration::from_millis(100);
@@ -232,7 +232,7 @@ impl Engine {
 pub(super) async fn create_sources(mut sources: Vec<String>) -> Result<(), Error> {
     // The node has its API at that path, whatever is there.
     sources.retain(|it| {
-        use crate::api_socket::{ApiSocket, DEFAULT_EXEC_ROOT};
+        use crate::containers::api_socket::{ApiSocket, DEFAULT_EXEC_ROOT};
         ApiSocket::named_by(
             std::path::Path::new(it),
             std::path::Path::new(DEFAULT_EXEC_ROOT),

@@ -8,7 +8,7 @@ use skep_proto::validate::{self, Invalid};
 use super::create::request;
 use super::record::Record;
 use super::{Engine, Entry, Error, Phase, warn};
-use crate::exec::ExecError;
+use crate::containers::ExecError;
 
 fn refused(error: ExecError) -> Error {
     Error::Invalid(Invalid {

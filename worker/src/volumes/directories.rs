@@ -35,7 +35,7 @@ impl Volumes {
         labels: BTreeMap<String, String>,
         task: Option<String>,
     ) -> Result<Record, VolumeError> {
-        let now = crate::clock::wall_now().unix_millis();
+        let now = crate::node::clock::wall_now().unix_millis();
         let record = Record::new(options, labels, now, task);
         self.appear(dir, |fresh| fresh.make(&record))
             .map(|()| record)

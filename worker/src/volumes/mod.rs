@@ -230,7 +230,7 @@ impl Volumes {
                 self.make(&place, options.clone(), labels, None)?;
             }
             Err(VolumeError::Damaged { .. }) => {
-                let now = crate::clock::wall_now().unix_millis();
+                let now = crate::node::clock::wall_now().unix_millis();
                 place.write(&Record::new(options.clone(), labels, now, None))?;
             }
             Err(error) => return Err(error),

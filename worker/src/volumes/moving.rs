@@ -264,7 +264,7 @@ impl Volumes {
                 return Err(dir.moving("on the target already"));
             }
             self.check_capacity(&dir.name)?;
-            let now = crate::clock::wall_now().unix_millis();
+            let now = crate::node::clock::wall_now().unix_millis();
             let record = Record::new(BTreeMap::new(), BTreeMap::new(), now, None);
             self.appear(dir, |fresh| {
                 fresh.make(&record)?;

@@ -58,7 +58,7 @@ impl Record {
 
 fn new_record(plugin: String, scope: Scope, wanted: &VolumeUse, task: Option<TaskId>) -> Record {
     let (now, mut labels) = (
-        crate::clock::wall_now().unix_millis(),
+        crate::node::clock::wall_now().unix_millis(),
         wanted.labels.clone(),
     );
     labels.extend(task.map(|_| (ANONYMOUS.to_owned(), String::new())));

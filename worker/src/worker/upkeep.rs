@@ -15,9 +15,9 @@ use tokio::sync::watch;
 use tokio::task::spawn_blocking;
 use tokio::time::{Instant, sleep, timeout};
 
-use super::Config;
-use crate::cluster_images::ClusterImages;
-use crate::report::Outbox;
+use super::{Config, disk_probe};
+use crate::cluster::images::ClusterImages;
+use crate::cluster::report::Outbox;
 use crate::volumes::Volumes;
 
 /// Interval between checks for new volumes and for the free space; each costs one system call.
@@ -53,7 +53,7 @@ pub(super) fn run(
         },
         unconfirmed: BTreeMap::new(),
     };
-    let probing = crate::disk_probe::run(config.data_root.clone(), Arc::clone(outbox));
+    let probing = disk_probe::run(config.data_root.clone(), Arc::clone(outbox));
     Box::pin(async move {
         tokio::join!(adopting, collector.run(), probing);
     })

@@ -345,7 +345,7 @@ pub(super) fn next_block(
 }
 
 fn stamp(about: &Metadata) -> Option<u128> {
-    let now = i64::try_from(crate::clock::wall_now().unix_millis() / 1000).ok()?;
+    let now = i64::try_from(crate::node::clock::wall_now().unix_millis() / 1000).ok()?;
     let identity = [about.dev(), about.ino(), about.len()].map(u64::to_be_bytes);
     let times = [
         about.mtime(),

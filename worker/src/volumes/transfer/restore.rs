@@ -34,7 +34,7 @@ impl Volumes {
         self.locked(name, |dir| self.check_restorable(dir))?;
         let staged = self.place(&format!("{CREATING_PREFIX}{:032x}", rand::random::<u128>()));
         let mut restore = || {
-            let now = crate::clock::wall_now().unix_millis();
+            let now = crate::node::clock::wall_now().unix_millis();
             staged.make(&Record::new(BTreeMap::new(), BTreeMap::new(), now, None))?;
             let skipped = unpack(archive, &staged.content()).map_err(|it| refused(name, &it))?;
             let synced = File::open(&staged.root).and_then(|it| Ok(rustix::fs::syncfs(it)?));

@@ -1,0 +1,96 @@
+//! Queues a session's messages to the manager.
+
+use std::collections::BTreeMap;
+
+use skep_proto::node::Roots;
+use skep_proto::wire::v1;
+use tokio::sync::mpsc;
+use tokio::time::Interval;
+
+use super::SessionError;
+use crate::agent::drill::DrillStatus;
+use crate::cluster::report::Outbox;
+
+pub(super) type Sender = mpsc::Sender<v1::WorkerMessage>;
+
+pub(super) fn send(
+    sender: &Sender,
+    message: v1::worker_message::Message,
+) -> Result<(), SessionError> {
+    let message = v1::WorkerMessage {
+        message: Some(message),
+    };
+    sender.try_send(message).map_err(|_| SessionError::Full)
+}
+
+pub(super) fn send_beat(sender: &Sender, outbox: &Outbox) -> Result<(), SessionError> {
+    let disk_fault = outbox.disk_fault();
+    send(
+        sender,
+        v1::worker_message::Message::Beat(v1::Beat { disk_fault }),
+    )
+}
+
+/// Sends the status of the last drill. Repeated in each session, since it may not have been received.
+pub(super) fn send_drill_status(
+    sender: &Sender,
+    status: Option<DrillStatus>,
+) -> Result<(), SessionError> {
+    let Some(status) = status else {
+        return Ok(());
+    };
+    let message = v1::DrillSaid {
+        id: status.id.bits().to_be_bytes().to_vec(),
+        undone: status.undone.as_ref().map(Into::into),
+    };
+    send(sender, v1::worker_message::Message::Drill(message))
+}
+
+/// Sends the roots that this node's identity chains to, if they differ from `reported`. Returns the current roots.
+pub(super) fn send_roots(
+    sender: &Sender,
+    roots: Option<Roots>,
+    reported: Option<Roots>,
+) -> Result<Option<Roots>, SessionError> {
+    if let Some(roots) = roots.filter(|roots| reported != Some(*roots)) {
+        send(sender, v1::worker_message::Message::Roots(roots.into()))?;
+    }
+    Ok(roots)
+}
+
+/// Sends the engine labels if they differ from `sent`. They go in a repeated hello, which older managers ignore. A new
+/// session would do too, but interrupts this node's traffic.
+pub(super) fn send_labels(
+    sender: &Sender,
+    labels: BTreeMap<String, String>,
+    sent: &mut BTreeMap<String, String>,
+) -> Result<(), SessionError> {
+    if labels == *sent {
+        return Ok(());
+    }
+    sent.clone_from(&labels);
+    let hello = v1::Hello {
+        description: Some(v1::NodeDescription {
+            labels,
+            ..Default::default()
+        }),
+        ..Default::default()
+    };
+    send(sender, v1::worker_message::Message::Hello(hello))
+}
+
+/// Runs `work` while sending heartbeats: applying a message writes to disk, which can be slow.
+pub(super) async fn with_heartbeats<T>(
+    ticker: &mut Interval,
+    sender: &Sender,
+    outbox: &Outbox,
+    work: impl Future<Output = T>,
+) -> Result<T, SessionError> {
+    let mut work = std::pin::pin!(work);
+    loop {
+        tokio::select! {
+            done = &mut work => return Ok(done),
+            _ = ticker.tick() => send_beat(sender, outbox)?,
+        }
+    }
+}

@@ -1,0 +1,68 @@
+//! The node's one netd, which the cluster agent and the standalone containers share.
+
+use std::net::SocketAddr;
+use std::path::Path;
+use std::sync::{Arc, PoisonError, Weak};
+
+use skep_netd::{KernelError, LinuxKernel, NetError, Netd};
+use tokio::sync::{Mutex, watch};
+
+use crate::cluster::dial::Dial;
+use crate::cluster::overlay_client::OverlayClient;
+
+/// A handle to the node's netd, which is open while something uses it. Clones share it.
+#[derive(Clone, Default)]
+pub struct NodeNetwork {
+    netd: Arc<Mutex<Weak<Netd<LinuxKernel>>>>,
+    managers: Arc<std::sync::Mutex<Weak<OverlayClient>>>,
+}
+
+/// Why netd cannot be opened.
+#[derive(Debug, thiserror::Error)]
+pub(crate) enum OpenError {
+    #[error("cannot open the node's networks")]
+    Net(#[from] NetError),
+    #[error("cannot reach the kernel's network stack")]
+    Kernel(#[from] KernelError),
+}
+
+/// While it exists, an agent programs and repairs the network.
+pub(crate) struct AgentClaim(pub(crate) Arc<OverlayClient>);
+
+impl NodeNetwork {
+    pub(crate) async fn open(&self, exec_root: &Path) -> Result<Arc<Netd<LinuxKernel>>, OpenError> {
+        let mut known = self.netd.lock().await;
+        if let Some(netd) = known.upgrade() {
+            return Ok(netd);
+        }
+        let kernel = Arc::new(LinuxKernel::open(&exec_root.join("netns"))?);
+        let config = skep_netd::Config::new(exec_root.join("net"));
+        let netd = Arc::new(Netd::open(kernel, config).await?);
+        *known = Arc::downgrade(&netd);
+        Ok(netd)
+    }
+
+    pub(crate) fn claim(
+        &self,
+        dial: Dial,
+        manager: watch::Receiver<Option<SocketAddr>>,
+    ) -> AgentClaim {
+        let client = Arc::new(OverlayClient::new(dial, manager));
+        *self.managers.lock().unwrap_or_else(PoisonError::into_inner) = Arc::downgrade(&client);
+        AgentClaim(client)
+    }
+
+    /// Returns the client for the managers, while the node is in a cluster.
+    pub(crate) fn managers(&self) -> Option<OverlayClient> {
+        let client = self
+            .managers
+            .lock()
+            .unwrap_or_else(PoisonError::into_inner)
+            .upgrade();
+        client.map(|it| OverlayClient::clone(&it))
+    }
+
+    pub(crate) fn has_agent(&self) -> bool {
+        self.managers().is_some()
+    }
+}

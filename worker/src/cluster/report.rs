@@ -1,0 +1,287 @@
+//! This node's status reports, kept until managers have committed them.
+//!
+//! Only the latest status of each task is kept, so a slow manager causes no backlog. One report is in flight at a time;
+//! changes in the meantime go into the next.
+
+use std::collections::BTreeMap;
+use std::sync::{Mutex, MutexGuard, PoisonError};
+
+#[doc(hidden)]
+pub use crate::compat::in_report::*;
+use skep_proto::assignment::Report;
+use skep_proto::host_problem::{HostProblem, HostProblems};
+use skep_proto::ids::{NetworkId, TaskId};
+use skep_proto::image::Digest;
+use skep_proto::network::{NetworkHealth, WireguardKey};
+use skep_proto::spec::Protocol;
+use skep_proto::task::TaskStatus;
+use tokio::sync::Notify;
+
+/// Maximum number of task statuses per report.
+const MAX_TASKS: usize = 1000;
+
+/// Holds updates until a session sends them.
+#[derive(Debug, Default)]
+pub struct Outbox {
+    inner: Mutex<Inner>,
+    changed: Notify,
+}
+
+#[derive(Debug, Default)]
+struct Inner {
+    tasks: Tracked<TaskId, TaskStatus>,
+    networks: Tracked<NetworkId, u64>,
+    images: Vec<Digest>,
+    images_sent: Option<Vec<Digest>>,
+    /// `None` until the volumes have been listed.
+    volumes: Option<Vec<String>>,
+    volumes_sent: Option<Vec<String>>,
+    /// The engine labels with those of volume plugins; `None` until the plugins have been probed.
+    labels: Option<BTreeMap<String, String>>,
+    taken_ports: Vec<(Protocol, u16)>,
+    taken_sent: Vec<(Protocol, u16)>,
+    /// `None` until the network has been checked.
+    health: Option<NetworkHealth>,
+    health_sent: Option<NetworkHealth>,
+    /// Sent with every heartbeat: reports wait while an assignment is being saved.
+    disk_fault: String,
+    /// `None` until they have changed since the worker started.
+    problems: Option<HostProblems>,
+    in_flight: Option<Report>,
+}
+
+/// The current values, and those that managers have committed.
+#[derive(Debug)]
+struct Tracked<K, V> {
+    now: BTreeMap<K, V>,
+    sent: BTreeMap<K, V>,
+}
+
+impl<K, V> Default for Tracked<K, V> {
+    fn default() -> Self {
+        Self {
+            now: BTreeMap::new(),
+            sent: BTreeMap::new(),
+        }
+    }
+}
+
+impl<K: Ord + Copy, V: PartialEq + Clone> Tracked<K, V> {
+    fn unsent(&self, bound: usize) -> Vec<(K, V)> {
+        let untold = self
+            .now
+            .iter()
+            .filter(|(key, value)| self.sent.get(key) != Some(value));
+        untold
+            .take(bound)
+            .map(|(key, value)| (*key, value.clone()))
+            .collect()
+    }
+
+    fn committed(&mut self, report: Vec<(K, V)>) {
+        for (key, value) in report {
+            if self.now.contains_key(&key) {
+                self.sent.insert(key, value);
+            }
+        }
+    }
+}
+
+impl Outbox {
+    fn inner(&self) -> MutexGuard<'_, Inner> {
+        self.inner.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    /// Sets the status of a task.
+    pub fn task(&self, task: TaskId, status: TaskStatus) {
+        self.inner().tasks.now.insert(task, status.shortened());
+        self.changed.notify_one();
+    }
+
+    /// Forgets a task that managers no longer track.
+    pub fn forget(&self, task: TaskId) {
+        let mut inner = self.inner();
+        inner.tasks.now.remove(&task);
+        inner.tasks.sent.remove(&task);
+    }
+
+    /// Returns the tasks whose status matches.
+    pub(crate) fn tasks_where(&self, matches: fn(&TaskStatus) -> bool) -> Vec<TaskId> {
+        let inner = self.inner();
+        let tasks = inner.tasks.now.iter().filter(|(_, status)| matches(status));
+        tasks.map(|(task, _)| *task).collect()
+    }
+
+    /// Returns whether managers have yet to commit the status of a task.
+    pub(crate) fn has_uncommitted_tasks(&self) -> bool {
+        !self.inner().tasks.unsent(1).is_empty()
+    }
+
+    /// Sets the revisions of all programmed networks.
+    pub fn networks(&self, revisions: impl IntoIterator<Item = (NetworkId, u64)>) {
+        let now: BTreeMap<_, _> = revisions.into_iter().collect();
+        let mut inner = self.inner();
+        inner
+            .networks
+            .sent
+            .retain(|network, _| now.contains_key(network));
+        inner.networks.now = now;
+        drop(inner);
+        self.changed.notify_one();
+    }
+
+    /// Sets the manifest digests of the complete images.
+    pub fn images(&self, images: Vec<Digest>) {
+        self.inner().images = images;
+        self.changed.notify_one();
+    }
+
+    /// Sets the names of this node's volumes.
+    pub fn volumes(&self, volumes: Vec<String>) {
+        self.inner().volumes = Some(volumes);
+        self.changed.notify_one();
+    }
+
+    /// Sets this node's engine labels, which name its volume plugins.
+    pub(crate) fn set_labels(&self, labels: BTreeMap<String, String>) {
+        self.inner().labels = Some(labels);
+    }
+
+    /// Returns the engine labels to report: the `configured` ones with this node's plugins and problems.
+    pub(crate) fn labels(&self, configured: &BTreeMap<String, String>) -> BTreeMap<String, String> {
+        let inner = self.inner();
+        let labels = inner.labels.as_ref().unwrap_or(configured);
+        let problems = inner.problems.as_ref();
+        problems.map_or_else(|| labels.clone(), |it| HostProblem::written(labels, it))
+    }
+
+    /// Sets the published ports that another program on this node is using.
+    pub fn taken_ports(&self, ports: Vec<(Protocol, u16)>) {
+        self.inner().taken_ports = ports;
+        self.changed.notify_one();
+    }
+
+    /// Sets the state of this node's network stack.
+    pub fn network_health(&self, health: &NetworkHealth) {
+        if self.inner().health.replace(health.clone()).as_ref() != Some(health) {
+            self.changed.notify_one();
+        }
+    }
+
+    /// Sets this node's WireGuard keys ahead of the next check of its network stack.
+    pub fn wireguard_keys(&self, keys: Vec<WireguardKey>) {
+        if let Some(health) = &mut self.inner().health {
+            health.keys = keys;
+        }
+        self.changed.notify_one();
+    }
+
+    /// Resends the state of the network stack, which managers discard until the feature level has risen.
+    pub fn resend_network_health(&self) {
+        self.inner().health_sent = None;
+        self.changed.notify_one();
+    }
+
+    /// Sets why this node cannot write to its disk; empty if it can. Returns whether that is a change.
+    pub(crate) fn set_disk_fault(&self, fault: &str) -> bool {
+        std::mem::replace(&mut self.inner().disk_fault, fault.to_owned()) != fault
+    }
+
+    /// Returns why this node cannot write to its disk; empty if it can.
+    pub(crate) fn disk_fault(&self) -> String {
+        self.inner().disk_fault.clone()
+    }
+
+    /// Sets the problems of this node's machine.
+    pub(crate) fn set_problems(&self, problems: HostProblems) {
+        self.inner().problems = Some(problems);
+    }
+
+    /// Starts a new session whose `Hello` lists these images. The report in flight may not have been committed, and
+    /// state that lived only in the leader's memory must be sent again.
+    pub fn begin(&self, images: Vec<Digest>) {
+        let mut inner = self.inner();
+        inner.in_flight = None;
+        inner.networks.sent.clear();
+        inner.images = images.clone();
+        inner.images_sent = Some(images);
+        inner.taken_sent.clear();
+        // An older leader discards it.
+        inner.health_sent = None;
+        drop(inner);
+        self.changed.notify_one();
+    }
+
+    /// Resends everything after the cluster was restored to an earlier state, such as a backup. Later commits are lost
+    /// there, so a finished task would otherwise count as running forever.
+    pub fn tell_anew(&self) {
+        let mut inner = self.inner();
+        inner.tasks.sent.clear();
+        inner.volumes_sent = None;
+        drop(inner);
+        self.changed.notify_one();
+    }
+
+    /// Returns the next report, unless one is in flight or nothing has changed.
+    pub fn next(&self) -> Option<Report> {
+        let mut inner = self.inner();
+        if inner.in_flight.is_some() {
+            return None;
+        }
+        let images =
+            (inner.images_sent.as_ref() != Some(&inner.images)).then(|| inner.images.clone());
+        let taken_ports =
+            (inner.taken_sent != inner.taken_ports).then(|| inner.taken_ports.clone());
+        // Managers store volumes durably, so committed ones are not resent in each session.
+        let volumes = inner.volumes.clone();
+        let volumes = volumes.filter(|now| inner.volumes_sent.as_ref() != Some(now));
+        let report = Report {
+            volumes,
+            taken_ports,
+            tasks: inner.tasks.unsent(MAX_TASKS),
+            networks: inner.networks.unsent(usize::MAX),
+            images,
+            network: inner
+                .health
+                .clone()
+                .filter(|_| inner.health != inner.health_sent),
+        };
+        if report == Report::default() {
+            return None;
+        }
+        inner.in_flight = Some(report.clone());
+        Some(report)
+    }
+
+    /// Marks the report in flight as committed.
+    pub fn committed(&self) {
+        let mut inner = self.inner();
+        if let Some(report) = inner.in_flight.take() {
+            inner.tasks.committed(report.tasks);
+            inner.networks.committed(report.networks);
+            if report.images.is_some() {
+                inner.images_sent = report.images;
+            }
+            if report.volumes.is_some() {
+                inner.volumes_sent = report.volumes;
+            }
+            if report.network.is_some() {
+                inner.health_sent = report.network;
+            }
+            if let Some(ports) = report.taken_ports {
+                inner.taken_sent = ports;
+            }
+        }
+        drop(inner);
+        // There may be more updates than fit in one report.
+        self.changed.notify_one();
+    }
+
+    /// Waits until there may be updates. Cancel-safe.
+    pub async fn wait(&self) {
+        self.changed.notified().await;
+    }
+}
+
+#[cfg(test)]
+mod tests;

@@ -1,0 +1,7 @@
+//! This machine: its resources, features, clocks, metrics and probes.
+
+pub(crate) mod clock;
+pub mod features;
+pub mod metrics;
+pub mod probe;
+pub mod resources;

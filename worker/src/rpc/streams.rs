@@ -1,0 +1,281 @@
+//! The RPC service for the logs, exec sessions and statistics of this node's containers.
+//!
+//! Users reach it on the daemon's socket, and managers on the node's cluster port. Only the former see standalone
+//! containers, which `standalone` creates and removes. Every stream is bounded: a slow client causes backpressure and
+//! never fills the daemon's memory.
+
+mod attach;
+mod bridges;
+mod describe;
+mod details;
+mod diagnosis;
+mod exec;
+mod files;
+mod labels;
+mod list;
+mod logs;
+mod lookup;
+mod probes;
+mod processes;
+mod response;
+mod standalone;
+mod stats;
+
+use skep_proto::channel::{self, Connection};
+use skep_proto::node::Role;
+use skep_proto::wire::v1;
+use tokio::sync::watch;
+use tonic::{Request, Response, Status, Streaming};
+
+use crate::cluster::info::ClusterInfo;
+use crate::containers::table::Containers;
+use crate::standalone::{Found, Standalone};
+pub(crate) use details::Sources;
+pub(crate) use diagnosis::Diagnosis;
+use logs::LogFile;
+use lookup::Lookup;
+use response::ResponseStream;
+use skep_runtime::runtime::Container;
+pub use standalone::StandaloneService;
+
+/// The RPC service for this node's containers.
+#[derive(Clone, Debug)]
+pub struct StreamServer {
+    containers: Lookup,
+    readers: logs::Readers,
+    probes: probes::Probes,
+    info: watch::Receiver<ClusterInfo>,
+    /// Absent on a node in no cluster.
+    sources: Option<Sources>,
+}
+
+impl StreamServer {
+    /// Creates the service for these containers; `info` identifies the managers.
+    pub(crate) fn new(
+        containers: Containers,
+        info: watch::Receiver<ClusterInfo>,
+        sources: Sources,
+    ) -> Self {
+        Self {
+            info,
+            sources: Some(sources),
+            containers: Lookup {
+                tasks: containers,
+                standalone: None,
+            },
+            readers: logs::Readers::default(),
+            probes: probes::Probes::default(),
+        }
+    }
+
+    /// Creates the service for the daemon's socket: the standalone containers, and those of `worker` in a cluster.
+    pub fn local(standalone: Standalone, worker: Option<Self>) -> Self {
+        let mut server = worker.unwrap_or_else(|| Self {
+            containers: Lookup::default(),
+            readers: logs::Readers::default(),
+            probes: probes::Probes::default(),
+            info: watch::channel(ClusterInfo::default()).1,
+            sources: None,
+        });
+        standalone.set_tasks(server.containers.tasks.clone());
+        server.containers.standalone = Some(standalone);
+        server
+    }
+
+    /// Returns the containers of the tasks that it serves.
+    pub fn containers(&self) -> &Containers {
+        &self.containers.tasks
+    }
+
+    /// Admits local socket users and, from other nodes, only current managers: a certificate alone may be outdated.
+    fn admit<T>(&self, request: &Request<T>) -> Result<(), Status> {
+        if request.extensions().get::<Connection>().is_none() {
+            return Ok(());
+        }
+        let node = channel::required(request, Role::Manager)?.node;
+        if self.info.borrow().manages(node) {
+            return Ok(());
+        }
+        Err(Status::permission_denied(format!(
+            "node {node} is not a manager, or is no longer one"
+        )))
+    }
+
+    fn find(&self, reference: &str) -> Result<Container, Status> {
+        self.containers.run(reference)
+    }
+
+    fn sources(&self) -> Result<&Sources, Status> {
+        let alone = || Status::failed_precondition("this node is not part of a cluster");
+        self.sources.as_ref().ok_or_else(alone)
+    }
+
+    fn standalone(&self) -> Result<&Standalone, Status> {
+        let remote = || Status::not_found("standalone containers are served only on their node");
+        self.containers.standalone.as_ref().ok_or_else(remote)
+    }
+
+    async fn act_on(
+        &self,
+        reference: &str,
+        what: &v1::container_act_request::What,
+    ) -> Result<(), Status> {
+        use v1::container_act_request::What::{Pause, Signal};
+        let entry = match self.containers.find(reference)? {
+            Found::Task(container) => {
+                let done = list::act(&container, what).await;
+                return done.map_err(Status::failed_precondition);
+            }
+            Found::Standalone(entry) => entry,
+        };
+        let standalone = self.standalone()?;
+        if let &Signal(signal) = what {
+            let sent = standalone
+                .perform(move |engine| async move { engine.signal(&entry, signal).await });
+            return Ok(sent.await?);
+        }
+        // A commit has paused it for its turn.
+        let _turn = entry.turn().await;
+        let done = list::act(&self.find(reference)?, what).await;
+        done.map_err(Status::failed_precondition)?;
+        let is_pause = matches!(what, Pause(_));
+        standalone.publish(&entry, if is_pause { "pause" } else { "unpause" });
+        Ok(())
+    }
+}
+
+#[tonic::async_trait]
+impl v1::containers_server::Containers for StreamServer {
+    type LogsStream = ResponseStream<v1::ContainerLogs>;
+    type ExecStream = ResponseStream<v1::ExecOutput>;
+    type StatsStream = ResponseStream<v1::ContainerStatsAnswer>;
+    type ProbeStream = ResponseStream<v1::Probed>;
+
+    async fn list(
+        &self,
+        request: Request<v1::ListContainersRequest>,
+    ) -> Result<Response<v1::ListContainersAnswer>, Status> {
+        self.admit(&request)?;
+        let mut containers = match &self.sources {
+            Some(sources) => list::entries(self.containers.tasks.all(), sources).await,
+            None => Vec::new(),
+        };
+        if let Some(standalone) = &self.containers.standalone {
+            containers.extend(
+                standalone
+                    .all()
+                    .iter()
+                    .map(|it| describe::entry(standalone, it)),
+            );
+        }
+        containers.sort_by_key(|entry| std::cmp::Reverse(entry.created_ms));
+        Ok(Response::new(v1::ListContainersAnswer { containers }))
+    }
+
+    async fn inspect(
+        &self,
+        request: Request<v1::InspectContainerRequest>,
+    ) -> Result<Response<v1::InspectContainerAnswer>, Status> {
+        self.admit(&request)?;
+        let details = match self.containers.find(&request.into_inner().reference)? {
+            Found::Task(container) => list::inspect(&container, self.sources()?).await,
+            Found::Standalone(entry) => describe::inspect(self.standalone()?, &entry),
+        };
+        Ok(Response::new(details))
+    }
+
+    async fn logs(
+        &self,
+        request: Request<v1::ContainerLogsRequest>,
+    ) -> Result<Response<Self::LogsStream>, Status> {
+        self.admit(&request)?;
+        let message = request.into_inner();
+        let log = match self.containers.find(&message.reference)? {
+            Found::Task(container) => LogFile::of_task(container)?,
+            Found::Standalone(entry) => {
+                LogFile::of_standalone(&entry, self.standalone()?.config().log_path(entry.id))?
+            }
+        };
+        let range = message.range.unwrap_or_default();
+        Ok(Response::new(logs::send(&self.readers, log, &range)?))
+    }
+
+    async fn exec(
+        &self,
+        request: Request<Streaming<v1::ExecInput>>,
+    ) -> Result<Response<Self::ExecStream>, Status> {
+        self.admit(&request)?;
+        let mut input = request.into_inner();
+        let start = exec::first(&mut input).await?;
+        let container = self.find(&start.reference)?;
+        Ok(Response::new(exec::begin(container, start, input)?))
+    }
+
+    async fn stats(
+        &self,
+        request: Request<v1::ContainerStatsRequest>,
+    ) -> Result<Response<Self::StatsStream>, Status> {
+        self.admit(&request)?;
+        let message = request.into_inner();
+        for reference in &message.references {
+            self.containers.find(reference)?;
+        }
+        Ok(Response::new(stats::send(self.containers.clone(), message)))
+    }
+
+    async fn probe(
+        &self,
+        request: Request<v1::ProbeRequest>,
+    ) -> Result<Response<Self::ProbeStream>, Status> {
+        self.admit(&request)?;
+        let message = request.into_inner();
+        let inside = message
+            .task
+            .as_deref()
+            .map(|task| self.find(task))
+            .transpose()?;
+        Ok(Response::new(self.probes.begin(message, inside)?))
+    }
+
+    async fn diagnose_network(
+        &self,
+        request: Request<v1::DiagnoseNetworkRequest>,
+    ) -> Result<Response<v1::DiagnoseNetworkAnswer>, Status> {
+        self.admit(&request)?;
+        let sources = self.sources()?;
+        let response = sources.diagnosis.run(sources.node, request.into_inner());
+        Ok(Response::new(response.await?))
+    }
+
+    async fn top(
+        &self,
+        request: Request<v1::ContainerTopRequest>,
+    ) -> Result<Response<v1::ContainerTopAnswer>, Status> {
+        self.admit(&request)?;
+        let container = self.find(&request.into_inner().reference)?;
+        if container.ended().is_some() {
+            return Err(Status::failed_precondition("the container is not running"));
+        }
+        let processes = processes::of(container).await?;
+        Ok(Response::new(v1::ContainerTopAnswer { processes }))
+    }
+
+    async fn act(
+        &self,
+        request: Request<v1::ContainerActRequest>,
+    ) -> Result<Response<v1::ContainerActAnswer>, Status> {
+        self.admit(&request)?;
+        let message = request.into_inner();
+        let what = message.what;
+        let what = what.ok_or_else(|| Status::invalid_argument("what: the field is missing"))?;
+        let mut response = v1::ContainerActAnswer::default();
+        for reference in message.references {
+            let done = self.act_on(&reference, &what).await;
+            match done.map_err(|status| status.message().to_owned()) {
+                Ok(()) => response.done.push(reference),
+                Err(reason) => response.failed.push(format!("{reference}: {reason}")),
+            }
+        }
+        Ok(Response::new(response))
+    }
+}

@@ -1,0 +1,124 @@
+//! Lists and inspects containers, and signals, pauses and unpauses them.
+
+use std::time::{SystemTime, UNIX_EPOCH};
+
+use skep_proto::wire::v1;
+use skep_proto::wire::v1::container_act_request::What;
+
+use super::details::{self, ContainerDetails, Sources};
+use crate::containers::table::NAME;
+use skep_proto::error::with_causes;
+use skep_runtime::runtime::{Container, State};
+
+/// Describes the containers of tasks.
+pub(super) async fn entries(
+    containers: Vec<Container>,
+    sources: &Sources,
+) -> Vec<v1::ContainerEntry> {
+    let mut entries = Vec::with_capacity(containers.len());
+    for container in containers {
+        let about = sources.about(&container);
+        entries.push(entry(&container, about).await);
+    }
+    entries
+}
+
+/// Its name, or its id where it has none.
+pub(super) fn name(container: &Container) -> String {
+    let name = container.labels().get(NAME);
+    name.map_or_else(|| container.id().to_owned(), Clone::clone)
+}
+
+/// Returns all details of a container. A task's spec refers to secrets but never contains them.
+pub(super) async fn inspect(
+    container: &Container,
+    sources: &Sources,
+) -> v1::InspectContainerAnswer {
+    let about = sources.about(container);
+    let spec = about
+        .task
+        .as_ref()
+        .map(|task| v1::TaskSpec::from(&*task.spec));
+    let tests = about.health.iter().flat_map(|health| &health.tests);
+    let runs: Vec<v1::HealthRun> = tests.map(details::run).collect();
+    let mut entry = entry(container, about).await;
+    if let Some(health) = &mut entry.health {
+        health.runs = runs;
+    }
+    let (workdir, user) = container.began_as().map_or_else(
+        || (String::new(), String::new()),
+        |(workdir, uid, gid)| (workdir.display().to_string(), format!("{uid}:{gid}")),
+    );
+    let response = v1::InspectContainerAnswer {
+        container: Some(entry),
+        spec,
+        env: container.env().to_vec(),
+        workdir,
+        user,
+        out_of_memory: container.ended().is_some_and(|ended| ended.out_of_memory),
+    };
+    details::with_drivers(response, &sources.volumes)
+}
+
+fn millis(at: SystemTime) -> u64 {
+    let since = at.duration_since(UNIX_EPOCH).unwrap_or_default();
+    u64::try_from(since.as_millis()).unwrap_or(u64::MAX)
+}
+
+async fn entry(container: &Container, about: ContainerDetails) -> v1::ContainerEntry {
+    let ended = container.ended();
+    let state = match &ended {
+        Some(_) => v1::ContainerState::Exited,
+        None if container.group().is_frozen() => v1::ContainerState::Paused,
+        None => match container.state().await {
+            Ok(State::Created) => v1::ContainerState::Created,
+            Ok(State::Ended(_)) => v1::ContainerState::Exited,
+            Ok(State::Running) | Err(_) => v1::ContainerState::Running,
+        },
+    };
+    v1::ContainerEntry {
+        id: container.id().to_owned(),
+        name: name(container),
+        labels: about.labels,
+        state: state.into(),
+        created_ms: container.created_ms(),
+        pid: container.pid().filter(|_| ended.is_none()),
+        exit_code: ended.as_ref().map(|ended| ended.code),
+        ended_ms: ended.as_ref().map_or(0, |ended| millis(ended.at)),
+        reason: ended.and_then(|ended| ended.reason).unwrap_or_default(),
+        image: container
+            .labels()
+            .get("skep.image")
+            .cloned()
+            .unwrap_or_default(),
+        command: container.command().to_vec(),
+        log_path: container.log_path().display().to_string(),
+        started_ms: container.started().map_or(0, millis),
+        health: about.health.as_ref().map(details::health),
+        mounts: about.mounts,
+        networks: about.networks,
+        ports: about.ports,
+        standalone: None,
+    }
+}
+
+/// Signals, pauses or unpauses a container. Returns the reason on failure.
+pub(super) async fn act(container: &Container, what: &What) -> Result<(), String> {
+    if container.ended().is_some() {
+        return Err("the container is not running".into());
+    }
+    let group = container.group().clone();
+    let frozen = match what {
+        What::Signal(signal) => {
+            let sent = container.kill(*signal).await;
+            return sent.map_err(|error| with_causes(&error));
+        }
+        What::Pause(_) if group.is_frozen() => return Err("the container is paused already".into()),
+        What::Unpause(_) if !group.is_frozen() => return Err("the container is not paused".into()),
+        What::Pause(_) => true,
+        What::Unpause(_) => false,
+    };
+    let set = tokio::task::spawn_blocking(move || group.set_frozen(frozen)).await;
+    let set = set.map_err(|_| "the daemon is shutting down".to_owned())?;
+    set.map_err(|error| with_causes(&error))
+}

@@ -1,0 +1,118 @@
+//! Detects that the disk of the data root hangs or fails, by writing to it.
+
+use std::fs::{File, OpenOptions};
+use std::io;
+use std::os::unix::fs::{FileExt, OpenOptionsExt};
+use std::path::{Path, PathBuf};
+use std::sync::Arc;
+use std::time::Duration;
+
+use crate::cluster::report::Outbox;
+
+/// Interval between writes.
+const INTERVAL: Duration = Duration::from_secs(5);
+/// A busy disk takes seconds for a write, but not this long.
+const TIMEOUT: Duration = Duration::from_secs(15);
+
+/// Keeps the disk fault in `outbox` current. Never returns.
+pub(crate) async fn run(data_root: PathBuf, outbox: Arc<Outbox>) {
+    let mut file = None;
+    loop {
+        let root = data_root.clone();
+        let written = tokio::task::spawn_blocking(move || write(&root, file));
+        let written = async { written.await.map_err(io::Error::other).flatten() };
+        file = judge(written, TIMEOUT, &outbox).await;
+        tokio::time::sleep(INTERVAL).await;
+    }
+}
+
+/// Overwrites one block of a file without a name. That changes no metadata, so it does not wait for the journal and
+/// the other files' data behind it.
+fn write(root: &Path, file: Option<File>) -> io::Result<File> {
+    let mut options = OpenOptions::new();
+    options
+        .write(true)
+        .mode(0o600)
+        .custom_flags(libc::O_TMPFILE);
+    let file = file.map_or_else(|| options.open(root), Ok)?;
+    file.write_all_at(&[0xff; 512], 0)?;
+    file.sync_data()?;
+    Ok(file)
+}
+
+/// Waits for a write however long it takes, so that a hung disk blocks only one thread.
+async fn judge<T>(
+    written: impl Future<Output = io::Result<T>>,
+    timeout: Duration,
+    outbox: &Outbox,
+) -> Option<T> {
+    let mut written = std::pin::pin!(written);
+    let result = match tokio::time::timeout(timeout, &mut written).await {
+        Ok(result) => result,
+        Err(_) => {
+            let fault = format!("a write to the data root has not finished within {timeout:?}");
+            report(outbox, &fault);
+            written.await
+        }
+    };
+    match &result {
+        // A full disk is no fault: tasks fail there with that reason, and removing some frees space.
+        Err(error) if matches!(error.raw_os_error(), Some(libc::EIO | libc::EROFS)) => {
+            report(outbox, &format!("cannot write to the data root: {error}"));
+        }
+        Ok(_) | Err(_) => report(outbox, ""),
+    }
+    result.ok()
+}
+
+fn report(outbox: &Outbox, fault: &str) {
+    if !outbox.set_disk_fault(fault) {
+        return;
+    }
+    // The log may be on the same disk.
+    let fault = fault.to_owned();
+    tokio::task::spawn_blocking(move || match fault.is_empty() {
+        true => tracing::info!("the disk accepts writes again"),
+        false => tracing::error!("disk fault: {fault}"),
+    });
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[tokio::test]
+    async fn a_late_write_is_a_fault_until_it_finishes() {
+        let outbox = Outbox::default();
+        let written = async {
+            while !outbox.disk_fault().contains("has not finished") {
+                tokio::task::yield_now().await;
+            }
+            Ok(7)
+        };
+        assert_eq!(judge(written, Duration::ZERO, &outbox).await, Some(7));
+        assert_eq!(outbox.disk_fault(), "");
+    }
+
+    #[tokio::test]
+    async fn a_failing_disk_is_a_fault_and_a_full_one_is_not() {
+        let outbox = Outbox::default();
+        for (code, is_fault) in [
+            (libc::EIO, true),
+            (libc::ENOSPC, false),
+            (libc::EROFS, true),
+        ] {
+            let written = async { Err::<(), _>(io::Error::from_raw_os_error(code)) };
+            judge(written, TIMEOUT, &outbox).await;
+            assert_eq!(!outbox.disk_fault().is_empty(), is_fault, "{code}");
+        }
+    }
+
+    #[test]
+    fn the_probe_leaves_no_file() {
+        let root = tempfile::tempdir().unwrap();
+        let file = write(root.path(), write(root.path(), None).ok()).unwrap();
+        assert_eq!(file.metadata().unwrap().len(), 512);
+        assert_eq!(root.path().read_dir().unwrap().count(), 0);
+    }
+}
