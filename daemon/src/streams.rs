@@ -13,6 +13,7 @@ use skep_proto::wire::v1::containers_server::ContainersServer;
 use skep_proto::wire::v1::streams_server::StreamsServer;
 use skep_proto::wire::v1::volume_transfer_server::VolumeTransferServer;
 use skep_proto::wire::v2::incoming_volumes_server::IncomingVolumesServer;
+use skep_proto::wire::v2::node_images_server::NodeImagesServer;
 use skep_proto::wire::v2::node_volumes_server::NodeVolumesServer;
 use skep_worker::Worker;
 use skep_worker::standalone::Standalone;
@@ -39,18 +40,21 @@ pub fn node_routes(worker: &Worker, manager: Option<&Manager>) -> Routes {
     let volumes = VolumeTransferServer::new(worker.volume_transfer());
     let incoming = IncomingVolumesServer::new(worker.volume_transfer());
     let copies = NodeVolumesServer::new(worker.volume_transfer());
+    let pulls = NodeImagesServer::new(worker.image_pulls());
     match manager {
         Some(manager) => {
             let routes =
                 Routes::new(manager.for_nodes(blobs)).add_service(manager.for_nodes(volumes));
             let routes = routes.add_service(manager.for_nodes(incoming));
             let routes = routes.add_service(manager.for_managers(copies));
+            let routes = routes.add_service(manager.for_managers(pulls));
             manager.node_routes(routes.add_service(manager.for_managers(containers)))
         }
         None => Routes::new(InterceptedService::new(blobs, nodes_only))
             .add_service(InterceptedService::new(volumes, nodes_only))
             .add_service(InterceptedService::new(incoming, nodes_only))
             .add_service(InterceptedService::new(copies, nodes_only))
+            .add_service(InterceptedService::new(pulls, nodes_only))
             .add_service(InterceptedService::new(containers, nodes_only)),
     }
 }

@@ -5,12 +5,13 @@
 
 use std::time::{Duration, Instant};
 
+use skep_proto::time::ClusterTime;
 use tokio::sync::watch;
 use tokio_util::sync::CancellationToken;
 
 use crate::leader::LiveState;
 use crate::metrics::{metrics, seconds_since};
-use crate::plan::{Ids, Liveness, Plan, Scope, plan_with_shutdowns};
+use crate::plan::{Ids, Liveness, Plan, Scope, plan_as_leader};
 use crate::raft::ProposeError;
 use crate::raft_store::{RaftStore, wall_time};
 use crate::state::{Change, Entry, State};
@@ -48,8 +49,7 @@ pub async fn run(
             leading_since,
             ..live.seen(instant, looked)
         };
-        let nodes = (&seen, &live.shutting_down());
-        let pass = plan_with_shutdowns(scope, &state, nodes, (now, wall_time()), &mut ids);
+        let pass = plan(scope, &state, (&live, &seen), now, &mut ids);
         metrics().plans.observe(seconds_since(instant));
         let littered = pass.looked.is_some() && state.marks().nth(MAX_MARKS).is_some();
         if !pass.changes.is_empty() || littered {
@@ -87,6 +87,24 @@ pub async fn run(
             () = end.cancelled() => return,
         }
     }
+}
+
+/// Runs one pass, and starts the pulls that it waits for.
+fn plan(
+    scope: Scope,
+    state: &State,
+    (live, seen): (&LiveState, &Liveness),
+    now: ClusterTime,
+    ids: &mut Ids,
+) -> Plan {
+    let pulls = live.pulls();
+    let nodes = (seen, &live.shutting_down(), Some(&pulls));
+    let pass = plan_as_leader(scope, state, nodes, (now, wall_time()), ids);
+    // A truncated pass may not have reached the services that need them.
+    if pass.looked.is_some() || pass.changes.is_empty() {
+        live.need_pulls(&pulls.into_needed(), now);
+    }
+    pass
 }
 
 /// Logs the nodes that did not confirm the removal of a backend before its task is stopped.

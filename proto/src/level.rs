@@ -188,6 +188,8 @@ pub enum ClusterFeature {
     HostProblemEvents,
     /// `drill reboot`.
     RebootDrills,
+    /// A node pulls an image before it has a task with it.
+    ImagePulls,
 }
 
 impl ClusterFeature {
@@ -198,6 +200,7 @@ impl ClusterFeature {
             Self::VolumePlugins => 7,
             Self::HostProblemEvents => 7,
             Self::RebootDrills => 7,
+            Self::ImagePulls => 7,
         }
     }
 
@@ -222,6 +225,7 @@ impl fmt::Display for ClusterFeature {
             Self::VolumePlugins => "volume plugins",
             Self::HostProblemEvents => "events for host problems",
             Self::RebootDrills => "reboot drills",
+            Self::ImagePulls => "pulls ahead of an update",
         })
     }
 }

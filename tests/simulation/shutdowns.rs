@@ -3,7 +3,7 @@
 use std::collections::BTreeSet;
 use std::time::Duration;
 
-use skep_manager::plan::{Scope, SessionState, plan_with_shutdowns};
+use skep_manager::plan::{Scope, SessionState, plan_as_leader};
 use skep_proto::ids::NodeId;
 use skep_proto::node::Availability;
 use skep_proto::service::UpdateState;
@@ -21,8 +21,8 @@ impl Bench {
         let (nodes, wall) = (BTreeSet::from([node]), WallTime::default());
         let time = ClusterTime::from_millis(self.now);
         for _ in 0..20 {
-            let seen = (&self.seen, &nodes);
-            let plan = plan_with_shutdowns(
+            let seen = (&self.seen, &nodes, None);
+            let plan = plan_as_leader(
                 Scope::Marked,
                 &self.state,
                 seen,

@@ -3,6 +3,8 @@
 use skep_harness::builders::MIB;
 use skep_harness::check::Invariant;
 use skep_harness::world::stops::{StopCounts, live_with_stops};
+use skep_manager::plan::{Author, rolled_back};
+use skep_manager::state::Change;
 use skep_proto::node::Availability;
 use skep_proto::service::UpdateState;
 use skep_proto::spec::{Mode, RestartCondition, ServiceSpec, UpdateOrder};
@@ -151,4 +153,64 @@ fn a_scale_down_keeps_a_task_with_data_until_the_remaining_slot_works() {
     bench.now = 60_000;
     bench.converge();
     assert_ne!(bench.only().id, surplus.id);
+}
+
+#[test]
+fn a_scale_down_does_not_trust_a_task_between_two_crashes() {
+    let mut bench = running(1, 2, writer);
+    let surplus = bench.wanted()[1].clone();
+    bench.now = 3000;
+    bench.reports(&bench.wanted()[0], TaskState::Failed, Some(1));
+    bench.settle();
+    bench.now = 10_000;
+    bench.converge();
+    bench.scale(1);
+    bench.converge();
+    assert_eq!(bench.task(&surplus).desired, TaskState::Running);
+    bench.now = bench.settle().wake_at.unwrap().millis();
+    bench.converge();
+    assert_ne!(bench.only().id, surplus.id);
+}
+
+#[test]
+fn a_scale_down_misses_a_server_that_has_exited_with_0() {
+    let mut bench = running(1, 2, writer);
+    let surplus = bench.wanted()[1].clone();
+    bench.now = 60_000;
+    bench.reports(&bench.wanted()[0], TaskState::Complete, Some(0));
+    bench.settle();
+    bench.scale(1);
+    bench.converge();
+    assert_eq!(bench.task(&surplus).desired, TaskState::Running);
+}
+
+#[test]
+fn a_rollback_during_a_drain_moves_the_old_version() {
+    for order in [UpdateOrder::StartFirst, UpdateOrder::StopFirst] {
+        let mut bench = running(2, 1, |it| it.update.order = order);
+        bench.change(|it| it.task.container.image.name = "registry.example.com/next".into());
+        bench.set(1, Availability::Surge);
+        bench.settle();
+        let back = rolled_back(&bench.state, &bench.service(), None, Author::default());
+        bench.put(Change::PutService(back.unwrap().into()));
+        bench.converge();
+        assert_eq!(
+            (bench.places(), bench.running(bench.service().template)),
+            (vec![2], 1)
+        );
+    }
+}
+
+#[test]
+fn a_slot_that_a_failed_update_never_reached_keeps_its_version() {
+    let mut bench = running(1, 1, plain);
+    let old = bench.only();
+    bench.change(|it| it.task.container.image.name = "registry.example.com/next".into());
+    let new = bench.wanted().into_iter().find(|it| it.id != old.id);
+    bench.reports(&new.unwrap(), TaskState::Rejected, None);
+    bench.settle();
+    bench.now = 60_000;
+    bench.reports(&bench.task(&old), TaskState::Failed, Some(1));
+    bench.settle();
+    assert_eq!(bench.only().template, old.template);
 }

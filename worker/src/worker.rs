@@ -3,6 +3,7 @@
 mod disk_probe;
 mod error;
 mod halt;
+mod image_pulls;
 mod problems;
 mod upkeep;
 

@@ -28,14 +28,21 @@ pub fn explain<'a>(
     result: &'a RolloutResult,
 ) -> BoxFuture<'a, Vec<String>> {
     Box::pin(async move {
+        if !matches!(
+            result,
+            RolloutResult::Paused(_) | RolloutResult::RolledBack(_) | RolloutResult::Stuck(_)
+        ) {
+            return Vec::new();
+        }
+        // The caller may know the service only by its ID.
+        let service = tokio::time::timeout(TIMEOUT, query::service(client, name)).await;
+        let service = service.ok().and_then(Result::ok);
+        let name = service.as_ref().map_or(name, |it| &it.spec.name);
         let next = match result {
             RolloutResult::Paused(_) => format!(
                 "deploy a fixed version, or return to the last one with: skep rollout undo {name}"
             ),
-            RolloutResult::RolledBack(_) | RolloutResult::Stuck(_) => {
-                format!("see all attempts with: skep service ps {name}")
-            }
-            _ => return Vec::new(),
+            _ => format!("see all attempts with: skep service ps {name}"),
         };
         let output = tokio::time::timeout(TIMEOUT, last_output(client, name)).await;
         let mut lines = output.ok().flatten().unwrap_or_default();

@@ -27,6 +27,7 @@ impl Control {
                 tokio::join!(
                     self.autoscale(),
                     self.copy_images(),
+                    self.pull_images(),
                     self.rebalance_for_arrivals(),
                     self.move_volumes(),
                     self.track_volumes()

@@ -16,6 +16,7 @@ mod files;
 mod files_rpc;
 pub mod forward;
 mod image_copies;
+mod image_pulls;
 mod images;
 pub(crate) mod limits;
 mod networks;

@@ -79,7 +79,10 @@ pub(super) fn watched(state: &State, task: &Task) -> v1::TaskEntry {
         status.error = format!("its node is down: {}", node.status.message);
     }
     let service = state.service(task.service);
-    if let Some((status, note)) = shown.status.as_mut().zip(volume_note(state, task)) {
+    let delay =
+        crate::plan::stop::drain_delay(state, task).map(|it| format!("the drain waits: it {it}"));
+    let note = delay.or_else(|| volume_note(state, task));
+    if let Some((status, note)) = shown.status.as_mut().zip(note) {
         let separator = if status.message.is_empty() { "" } else { "; " };
         status.message = format!("{note}{separator}{}", status.message);
     }

@@ -19,6 +19,7 @@ use crate::plan::{self, Liveness, NodeLiveness};
 use crate::state::State;
 
 mod faults;
+mod pulls;
 mod shutdown;
 
 pub use faults::DISK_FAULT_GRACE;
@@ -41,6 +42,7 @@ const STALL_THRESHOLD: Duration = Duration::from_millis(500);
 pub struct LiveState {
     inner: Arc<Mutex<Inner>>,
     changed: watch::Sender<u64>,
+    pulls: watch::Sender<BTreeMap<plan::Pull, plan::PullProgress>>,
 }
 
 #[derive(Default)]
@@ -119,6 +121,7 @@ impl Default for LiveState {
         Self {
             inner: Arc::default(),
             changed: watch::Sender::new(0),
+            pulls: watch::Sender::default(),
         }
     }
 }
@@ -139,6 +142,7 @@ impl LiveState {
         inner.scope = Some(scope);
         inner.ran = Some(now);
         inner.nodes.clear();
+        self.pulls.send_replace(BTreeMap::new());
         for node in state
             .nodes()
             .filter(|node| node.status.state != NodeState::Down)

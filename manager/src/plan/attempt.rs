@@ -26,18 +26,23 @@ pub(super) fn lifetime(state: &State, task: &Task) -> Option<Duration> {
     Some(times.ended?.since(times.running?))
 }
 
-/// Whether a task exited with 0 as its restart policy allows. With the condition `any`, a restart delay above the default
-/// marks periodic work. Without one the task is a server, and has to outlive the monitor time first.
+/// Whether a task is meant to keep running. With the condition `any`, a restart delay above the default marks periodic work.
+pub(super) fn is_server(service: &Service, task: &Task) -> bool {
+    let policy = service.templates.get(&task.template).map(|it| &it.restart);
+    !service.spec.mode.is_job()
+        && policy.is_some_and(|it| {
+            it.condition == RestartCondition::Any && it.delay <= RestartPolicy::default().delay
+        })
+}
+
+/// Whether a task exited with 0 as its restart policy allows. A server has to outlive the monitor time first.
 pub(super) fn succeeded(state: &State, service: &Service, task: &Task) -> bool {
-    let allows = |policy: &RestartPolicy| {
-        service.spec.mode.is_job()
-            || policy.condition != RestartCondition::Any
-            || policy.delay > RestartPolicy::default().delay
-            || lifetime(state, task).unwrap_or_default()
-                >= monitor(service).saturating_add(LEAST_MARGIN)
+    let has_lasted = || {
+        lifetime(state, task).unwrap_or_default() >= monitor(service).saturating_add(LEAST_MARGIN)
     };
-    let spec = service.templates.get(&task.template);
-    task.status.state == TaskState::Complete && spec.is_some_and(|spec| allows(&spec.restart))
+    task.status.state == TaskState::Complete
+        && service.templates.contains_key(&task.template)
+        && (!is_server(service, task) || has_lasted())
 }
 
 /// The attempt that `task` is a restart of, while the task history has it.
@@ -144,7 +149,9 @@ fn is_spent(state: &State, task: &Task) -> bool {
 /// How a task ended, to follow its name in a sentence.
 pub(super) fn end_of(task: &Task) -> String {
     let status = &task.status;
-    match (&*status.error, status.exit_code) {
+    // The output of a health check may have several lines.
+    let error = Vec::from_iter(status.error.lines().map(str::trim)).join(" ");
+    match (&*error, status.exit_code) {
         _ if !status.state.ended() || status.state == TaskState::Shutdown => {
             "was stopped because its node is down, drained or no longer suitable".to_owned()
         }

@@ -29,6 +29,7 @@ pub(super) struct Draft<'a> {
     pub(super) replaced: BTreeMap<TaskId, u64>,
     /// Nodes that are up and whose machines are shutting down.
     pub(super) shutting_down: BTreeSet<NodeId>,
+    pub(super) pulls: Option<&'a super::Pulls>,
     known: BTreeSet<Key>,
     scope: Scope,
 }
@@ -75,6 +76,7 @@ impl<'a> Draft<'a> {
             incomplete: false,
             replaced: BTreeMap::new(),
             shutting_down: BTreeSet::new(),
+            pulls: None,
             known: BTreeSet::new(),
             scope,
         }

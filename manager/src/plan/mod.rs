@@ -28,6 +28,7 @@ mod orchestrate;
 mod outcome;
 mod pool;
 mod ports;
+mod pulls;
 mod reap;
 pub mod rebalance;
 mod release;
@@ -60,6 +61,7 @@ pub use ids::Ids;
 pub use liveness::{Liveness, NodeLiveness, SessionState};
 pub use outcome::outcome;
 pub use pool::{NetworkError, new_network};
+pub use pulls::{Pull, PullProgress, Pulls};
 pub use summary::{ServiceSummary, service_summary};
 pub use update::{
     Author, BeforeError, CanaryError, RollbackError, aborted, earlier, first_revision, job_before,
@@ -129,14 +131,20 @@ pub fn plan_within(
     (now, wall): (ClusterTime, WallTime),
     ids: &mut Ids,
 ) -> Plan {
-    plan_with_shutdowns(scope, state, (seen, &BTreeSet::new()), (now, wall), ids)
+    plan_as_leader(
+        scope,
+        state,
+        (seen, &BTreeSet::new(), None),
+        (now, wall),
+        ids,
+    )
 }
 
-/// Like [`plan_within`], while the machines of the nodes in `shutting_down` shut down.
-pub fn plan_with_shutdowns(
+/// Like [`plan_within`], while the machines of the nodes in `shutting_down` shut down. Without `pulls`, no stop waits for one.
+pub fn plan_as_leader(
     scope: Scope,
     state: &State,
-    (seen, shutting_down): (&Liveness, &BTreeSet<NodeId>),
+    (seen, shutting_down, pulls): (&Liveness, &BTreeSet<NodeId>, Option<&Pulls>),
     (now, wall): (ClusterTime, WallTime),
     ids: &mut Ids,
 ) -> Plan {
@@ -146,6 +154,7 @@ pub fn plan_with_shutdowns(
     let scope = if settings_changed { Scope::Full } else { scope };
     let mut draft = Draft::new(scope, state, seen, (now, wall), ids);
     draft.shutting_down.clone_from(shutting_down);
+    draft.pulls = pulls;
     level::raise(&mut draft);
     rotation::end(&mut draft);
     nodes::update_and_evict(&mut draft);

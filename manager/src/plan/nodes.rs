@@ -109,6 +109,9 @@ fn drain(draft: &mut Draft<'_>, node: &Node) {
     if node.spec.availability == Availability::Surge {
         let mut guard = Guard::of(draft);
         tasks.retain(|task| guard.grant(task, Purpose::Drain));
+        if let Some(at) = guard.next_change() {
+            draft.wake(at);
+        }
     }
     for task in tasks {
         orchestrate::end(draft, task.id);

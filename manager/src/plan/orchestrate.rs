@@ -16,7 +16,13 @@ use super::{MAX_PASS_OBJECTS, attempt, filter, job, scale_down, update};
 use crate::state::{Change, State};
 
 pub(super) fn fill_slots(draft: &mut Draft<'_>) {
-    for (id, slots) in draft.services() {
+    let mut services = draft.services();
+    for id in scale_down::waiting_services(&draft.state) {
+        services
+            .entry(id)
+            .or_insert_with(|| Slots::These(BTreeSet::new()));
+    }
+    for (id, slots) in services {
         let Some(service) = draft.state.service(id).cloned() else {
             continue;
         };

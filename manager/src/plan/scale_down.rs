@@ -74,7 +74,7 @@ fn running_above(state: &State, service: &Service, replicas: u32) -> Vec<Arc<Tas
 
 /// Returns those of the `surplus` slots that may go now, in ascending order. If some have to stay, the lowest do.
 pub(super) fn slots_to_empty(
-    draft: &Draft<'_>,
+    draft: &mut Draft<'_>,
     service: ServiceId,
     surplus: BTreeSet<Slot>,
 ) -> Vec<Slot> {
@@ -88,7 +88,23 @@ pub(super) fn slots_to_empty(
     };
     let mut slots: Vec<Slot> = surplus.into_iter().rev().filter(goes).collect();
     slots.reverse();
+    if let Some(at) = guard.next_change() {
+        draft.wake(at);
+    }
     slots
+}
+
+/// Returns the services whose surplus tasks may wait for a restarted task to prove itself. No change marks that moment.
+pub(super) fn waiting_services(state: &State) -> impl Iterator<Item = ServiceId> {
+    state.restarted_services().filter(|id| {
+        let replicas = state.service(*id).and_then(|it| it.spec.mode.replicas());
+        replicas.is_some_and(|it| {
+            state
+                .slots_from(*id, Slot::Replica(it.saturating_add(1)))
+                .next()
+                .is_some()
+        })
+    })
 }
 
 /// Whether a template may have put the slot's number into the container.

@@ -10,16 +10,18 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use skep_proto::ids::{NodeId, ServiceId};
 use skep_proto::network::Predefined;
+use skep_proto::node::Availability;
 use skep_proto::service::Service;
 use skep_proto::spec::{
     Mount, MountSource, PublishMode, RestartCondition, ServiceSpec, TaskSpec, UpdateConfig,
     UpdateOrder,
 };
 use skep_proto::task::{Task, TaskState};
+use skep_proto::time::ClusterTime;
 
 use super::draft::Draft;
 use super::orchestrate::{Claim, claim};
-use super::{attempt, filter, restart, update, volumes};
+use super::{Pulls, attempt, filter, restart, update, volumes};
 use crate::state::State;
 use census::Census;
 
@@ -51,6 +53,8 @@ pub(crate) enum Refusal {
     NoAttempts,
     #[error("is a global task, a job or never restarted")]
     CannotMove,
+    #[error("is being replaced by an update; wait for that, or roll it back")]
+    BeingUpdated,
     #[error("keeps its data there, in volume {0}")]
     DataOnNode(String),
     /// Holds a whole sentence, which names the task or its service.
@@ -62,6 +66,10 @@ pub(crate) enum Refusal {
     NodeFault,
     #[error("runs until its replacement has a node and its image")]
     Unprepared,
+    #[error("runs until another node has its image")]
+    NoImage,
+    #[error("stands in for a slot of its service that has no healthy task")]
+    StandsIn,
     #[error("runs until its replacement does")]
     NotReplaced,
     #[error("runs until other tasks of its service have started")]
@@ -78,6 +86,9 @@ pub(crate) enum Refusal {
 pub(crate) struct Guard<'a> {
     state: &'a State,
     shutting_down: &'a BTreeSet<NodeId>,
+    pulls: Option<&'a Pulls>,
+    /// Without it, a restarted task counts as healthy at once.
+    now: Option<ClusterTime>,
     /// Taken when first needed, because it reads all slots of the service.
     censuses: BTreeMap<ServiceId, Census>,
 }
@@ -89,6 +100,8 @@ impl<'a> Guard<'a> {
         Self {
             state,
             shutting_down: &NONE,
+            pulls: None,
+            now: None,
             censuses: BTreeMap::new(),
         }
     }
@@ -97,6 +110,8 @@ impl<'a> Guard<'a> {
     pub(super) fn of(draft: &'a Draft<'_>) -> Self {
         Self {
             shutting_down: &draft.shutting_down,
+            pulls: draft.pulls,
+            now: Some(draft.now),
             ..Self::new(&draft.state)
         }
     }
@@ -143,6 +158,19 @@ impl<'a> Guard<'a> {
     pub(super) fn is_healthy(&self, task: &Task) -> bool {
         (task.status.state, task.desired) == (TaskState::Running, TaskState::Running)
             && task.node.is_some_and(|id| self.stays_up(id))
+    }
+
+    /// When the passing of time alone may change one of its decisions.
+    pub(super) fn next_change(&self) -> Option<ClusterTime> {
+        self.censuses.values().filter_map(|it| it.next_proof).min()
+    }
+
+    /// Returns until when a running task may be just between two crashes.
+    fn unproven_until(&self, service: &Service, task: &Task) -> Option<ClusterTime> {
+        let has_crashed =
+            task.start_at.is_some() && !attempt::has_done_its_work(self.state, service, task);
+        let stable_at = has_crashed.then(|| attempt::stable_at(self.state, service, task))??;
+        (stable_at > self.now?).then_some(stable_at)
     }
 
     fn stays_up(&self, node: NodeId) -> bool {
@@ -223,8 +251,8 @@ impl<'a> Guard<'a> {
         }
         // A slot without a node does not count, because it may need a surplus task's place.
         let census = self.census(service);
-        if census.surplus <= census.starting.saturating_add(census.failing) {
-            return Err(Refusal::Unavailable);
+        if census.surplus <= census.starting.saturating_add(census.unreliable()) {
+            return Err(Refusal::StandsIn);
         }
         Ok(())
     }
@@ -235,7 +263,8 @@ impl<'a> Guard<'a> {
         if is_replicated && claim(state, service, task.slot) == Claim::Empty {
             // The scale-down decides.
             return if self.is_healthy(task) {
-                Err(Refusal::NotReplaced)
+                self.check_scale_down(service, task)
+                    .and(Err(Refusal::NotReplaced))
             } else {
                 Ok(())
             };
@@ -256,7 +285,9 @@ impl<'a> Guard<'a> {
             return Err(Refusal::NotReplaced);
         }
         let census = self.census(service);
-        if census.healthy <= 1 && census.failing >= max_unavailable(service) {
+        let is_last = census.healthy.saturating_sub(census.unproven) <= 1
+            && self.unproven_until(service, task).is_none();
+        if is_last && census.unreliable() > 0 {
             return Err(Refusal::LastHealthy);
         }
         let template = update::template_for(state, service, task.slot);
@@ -274,7 +305,8 @@ impl<'a> Guard<'a> {
         }
         let spec = service.templates.get(&template);
         spec.map_or(Ok(()), |spec| {
-            self.check_other_nodes(service, spec, task, BTreeMap::new())
+            self.check_other_nodes(service, spec, task, BTreeMap::new())?;
+            self.check_image(service, (template, spec), task)
         })
     }
 
@@ -299,6 +331,12 @@ impl<'a> Guard<'a> {
             // It would not start again.
             return self.check_scale_down(service, task);
         }
+        let mut slot = self.state.tasks_in(service.id, task.slot);
+        if slot.any(|it| it.template != task.template && it.desired <= TaskState::Running)
+            && service.updating().is_some()
+        {
+            return Err(Refusal::BeingUpdated);
+        }
         self.check_pace(service, Purpose::VolumeMove)
     }
 
@@ -314,6 +352,22 @@ impl<'a> Guard<'a> {
             return Err(Refusal::NoAttempts);
         }
         Ok(())
+    }
+}
+
+/// Returns what keeps a task running on a node that is drained, unless that passes by itself.
+pub(crate) fn drain_delay(state: &State, task: &Task) -> Option<Refusal> {
+    let is_drained = state.node(task.node?)?.spec.availability == Availability::Surge;
+    if !is_drained || (task.status.state, task.desired) != (TaskState::Running, TaskState::Running)
+    {
+        return None;
+    }
+    match Guard::new(state).check(task, Purpose::Drain) {
+        Err(Refusal::NotReplaced | Refusal::Unavailable) => None,
+        Err(refusal) => Some(refusal),
+        // Only the leader's planner knows of pulls.
+        Ok(()) => place::is_unresolved(state.template(task.service, task.template)?)
+            .then_some(Refusal::NoImage),
     }
 }
 

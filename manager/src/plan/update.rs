@@ -123,8 +123,10 @@ fn advance(draft: &mut Draft<'_>, service: &Service) -> Reversal {
     let capacity = canary::remaining_slots(&draft.state, service, &update);
     let unproven = first_batch::remaining_slots(draft, service, &slots, &update);
     let replacing = update.replacing.clone();
-    let chosen = match batch::choose(draft, service, &slots, &mut update, (capacity, unproven)) {
-        Ok(chosen) => chosen,
+    let batch = batch::choose(draft, service, &slots, &mut update, (capacity, unproven));
+    let batch = batch.and_then(|it| batch::watch_pulls(draft, &it, &mut update).map(|()| it));
+    let (chosen, pulls) = match batch {
+        Ok(batch) => (batch.chosen, !batch.pulling.is_empty()),
         Err(reason) => {
             update.replacing = replacing;
             return failure::stop_now(draft, service, &mut update, &reason);
@@ -133,7 +135,7 @@ fn advance(draft: &mut Draft<'_>, service: &Service) -> Reversal {
     let nowhere = slots.is_empty() && has_tasks(&draft.state, service);
     if !chosen.is_empty() {
         canary::begins(&mut update);
-    } else if !nowhere && finished(draft, service, &slots, &update) {
+    } else if !(nowhere || pulls) && finished(draft, service, &slots, &update) {
         match update.canary_of() {
             Some(_) => canary::hold(&draft.state, service, &mut update),
             None => complete(draft, &mut update),

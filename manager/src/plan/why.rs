@@ -416,6 +416,9 @@ fn other_reason(state: &State, service: &Service, task: &Task, now: ClusterTime)
             "its node {} is {}: {}",
             node.description.hostname, node.status.state, node.status.message
         ),
+        Some(_) if let Some(delay) = super::stop::drain_delay(state, task) => {
+            format!("its node is drained, but it {delay}")
+        }
         Some(_) if status.state == TaskState::Running => "it is running".to_owned(),
         Some(node) if !node.description.disk_fault.is_empty() => format!(
             "its node {} has a disk fault: {}",

@@ -25,6 +25,7 @@ const INSIDE: &[&str] = &[
     "/skep.v1.VolumeTransfer/",
     "/skep.v1.Volumes/",
     "/skep.v2.IncomingVolumes/",
+    "/skep.v2.NodeImages/",
     "/skep.v2.NodeVolumes/",
     "/skep.v2.VolumeUsers/",
 ];

@@ -390,6 +390,17 @@ impl State {
         self.restarts.get(&(service, slot))
     }
 
+    /// The services with a slot that has been restarted, ascending by id.
+    pub(crate) fn restarted_services(&self) -> impl Iterator<Item = ServiceId> {
+        use std::ops::Bound::{Excluded, Unbounded};
+        let first = self.restarts.get_min().map(|((service, _), _)| *service);
+        std::iter::successors(first, |service| {
+            let last = (*service, Slot::Node(NodeId::new(u128::MAX)));
+            let mut later = self.restarts.range((Excluded(last), Unbounded));
+            later.next().map(|((service, _), _)| *service)
+        })
+    }
+
     /// Returns the times of a service's last five failures on a node, ascending.
     pub fn failures(&self, service: ServiceId, node: NodeId) -> &[ClusterTime] {
         self.failures

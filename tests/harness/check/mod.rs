@@ -20,7 +20,7 @@ pub use files::{
     no_secret_reaches_a_node_without_need, old_contents_are_gone, what_runs_has_its_files,
 };
 pub use mounts::stopped_tasks_hold_no_mount;
-pub(crate) use plans::same_plan_with_shutdowns;
+pub(crate) use plans::same_plan_as_leader;
 pub use plans::{apply_never_panics, same_input_gives_the_same_plan};
 pub use states::{
     a_removed_service_leaves_nothing, a_task_never_changes_node, indexes_follow_from_objects,

@@ -3,7 +3,7 @@
 use std::collections::BTreeSet;
 use std::panic::{AssertUnwindSafe, catch_unwind};
 
-use skep_manager::plan::{Ids, Liveness, MAX_ENTRY_BYTES, Plan, Scope, plan_with_shutdowns};
+use skep_manager::plan::{Ids, Liveness, MAX_ENTRY_BYTES, Plan, Pulls, Scope, plan_as_leader};
 use skep_manager::record::encode_entry;
 use skep_manager::state::{Entry, Outcome, State};
 use skep_proto::ids::NodeId;
@@ -22,22 +22,22 @@ pub fn same_input_gives_the_same_plan(
     time: (ClusterTime, WallTime),
     ids: &Ids,
 ) -> Check {
-    same_plan_with_shutdowns(plan, state, (seen, &BTreeSet::new()), time, ids)
+    same_plan_as_leader(plan, state, (seen, &BTreeSet::new(), None), time, ids)
 }
 
-/// Like [`same_input_gives_the_same_plan`], while the machines of some nodes shut down.
-pub(crate) fn same_plan_with_shutdowns(
+/// Like [`same_input_gives_the_same_plan`], with the shutdowns and pulls that only a leader knows of.
+pub(crate) fn same_plan_as_leader(
     plan: &Plan,
     state: &State,
-    seen: (&Liveness, &BTreeSet<NodeId>),
+    seen: (&Liveness, &BTreeSet<NodeId>, Option<&Pulls>),
     time: (ClusterTime, WallTime),
     ids: &Ids,
 ) -> Check {
-    let full = plan_with_shutdowns(Scope::Full, state, seen, time, &mut ids.clone());
+    let full = plan_as_leader(Scope::Full, state, seen, time, &mut ids.clone());
     if (&full.changes, full.wake_at) != (&plan.changes, plan.wake_at) {
         return Err(format!("incremental: {plan:?}\nfull: {full:?}"));
     }
-    let again = plan_with_shutdowns(Scope::Marked, state, seen, time, &mut ids.clone());
+    let again = plan_as_leader(Scope::Marked, state, seen, time, &mut ids.clone());
     if again != *plan {
         return Err(format!("once: {plan:?}\nagain: {again:?}"));
     }

@@ -46,6 +46,8 @@ pub struct Leader {
     pub hand_over: HandOver,
     /// The nodes that were shutting down when it last looked.
     pub shutting_down: BTreeSet<NodeId>,
+    /// The outcomes of the pulls that its last plan needed.
+    pub pulls: BTreeMap<skep_manager::plan::Pull, skep_manager::plan::PullProgress>,
     news: watch::Receiver<u64>,
     moments: Moments,
     waiting: VecDeque<PendingProposal>,
@@ -106,6 +108,7 @@ impl Leader {
             described: BTreeMap::new(),
             hand_over: HandOver::default(),
             shutting_down: BTreeSet::new(),
+            pulls: BTreeMap::new(),
         }
     }
 

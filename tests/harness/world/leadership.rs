@@ -1,6 +1,6 @@
 //! The work of a simulated leader, even a stale one: it serves users, plans, collects reports and sends assignments.
 
-use skep_manager::plan::{Ids, Scope, plan_with_shutdowns};
+use skep_manager::plan::{Ids, Pulls, Scope, plan_as_leader};
 use skep_manager::state::{ApplyError, LogEntry, Outcome};
 use skep_proto::time::{ClusterTime, WallTime};
 
@@ -144,7 +144,7 @@ impl World {
 
     fn plan(&mut self, number: u64, leader: &mut Leader) {
         let (now, shutting_down) = (self.now, self.shutting_down());
-        leader.look |= leader.shutting_down != shutting_down;
+        leader.look |= leader.shutting_down != shutting_down || !leader.pulls.is_empty();
         leader.shutting_down.clone_from(&shutting_down);
         if leader.proposed(Kind::Plan) || !self.has_space(number) || !leader.wakes(now) {
             return;
@@ -152,14 +152,20 @@ impl World {
         let (state, seen) = (self.state(number), leader.seen(now));
         let (time, wall) = self.time(number);
         let ids = leader.ids.clone();
-        let seen = (&seen, &shutting_down);
-        let plan = plan_with_shutdowns(Scope::Marked, &state, seen, (time, wall), &mut leader.ids);
+        let pulls = Pulls::new(leader.pulls.clone());
+        let seen = (
+            &seen,
+            &shutting_down,
+            self.stops.is_some().then_some(&pulls),
+        );
+        let plan = plan_as_leader(Scope::Marked, &state, seen, (time, wall), &mut leader.ids);
         let plan = bug::marked(self.bug, &state, plan);
-        let same = check::same_plan_with_shutdowns(&plan, &state, seen, (time, wall), &ids);
+        let same = check::same_plan_as_leader(&plan, &state, seen, (time, wall), &ids);
         self.summary.checked += 1;
         let mut plan = bug::plan(self.bug, &state, plan);
         self.review_stops(&state, &mut plan);
         leader.sleep(now, plan.wake_at.map(|at| at.since(time)));
+        leader.pulls = self.pull(&state, pulls);
         if plan.changes.is_empty() {
             leader.looked = plan.looked.unwrap_or(leader.looked);
         } else {

@@ -7,13 +7,14 @@ mod requests;
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use skep_manager::plan::{Plan, volume_move};
+use skep_manager::plan::{Plan, Pull, PullProgress, Pulls, volume_move};
 use skep_manager::state::{Change, State};
 use skep_proto::ids::{NodeId, RequestId};
 use skep_proto::node::Availability;
 use skep_proto::task::TaskState;
 
 use super::World;
+use super::program::Program;
 use super::user::PendingCommand;
 use crate::check::InvariantViolation;
 use oracle::Oracle;
@@ -104,6 +105,28 @@ impl World {
         reboots.copied().collect()
     }
 
+    /// Carries out the pulls that a plan needs.
+    pub(super) fn pull(&self, state: &State, pulls: Pulls) -> BTreeMap<Pull, PullProgress> {
+        let outcome = |pull: &Pull| {
+            let program = state
+                .template(pull.service, pull.template)
+                .and_then(|it| Program::of(it));
+            if program == Some(Program::Missing) && self.runs_bad_versions() {
+                return PullProgress::Failed("no such image".to_owned());
+            }
+            PullProgress::Done
+        };
+        pulls
+            .into_needed()
+            .iter()
+            .map(|it| (*it, outcome(it)))
+            .collect()
+    }
+
+    fn runs_bad_versions(&self) -> bool {
+        self.machines.values().any(|it| it.runs_bad_versions)
+    }
+
     /// Whether a reboot or a volume move may stop tasks that an update has not given up.
     pub(super) fn stops_beside_updates(&self, state: &State) -> bool {
         let mut moves = volume_move::all(state).iter();
@@ -112,7 +135,7 @@ impl World {
 
     /// Shows the oracle a plan for `state`, after planting the bug in it.
     pub(super) fn review_stops(&mut self, state: &State, plan: &mut Plan) {
-        let rebooting = self.shutting_down();
+        let (rebooting, images_are_missing) = (self.shutting_down(), self.runs_bad_versions());
         let Some(stops) = &mut self.stops else {
             return;
         };
@@ -126,6 +149,7 @@ impl World {
                 desired: TaskState::Shutdown,
             }));
         }
+        stops.oracle.images_are_missing = images_are_missing;
         stops.oracle.review(state, plan, &rebooting, self.now);
     }
 

@@ -34,7 +34,7 @@ mod check;
 mod exec;
 mod files;
 mod panic;
-mod request;
+pub(crate) mod request;
 mod templates;
 
 pub use exec::Exec;

@@ -167,7 +167,7 @@ impl<S: Source> ImagePuller<S> {
         used.ok().flatten()
     }
 
-    async fn bring(&self, request: &ContainerRequest) -> Result<Digest, ExecError> {
+    pub(super) async fn bring(&self, request: &ContainerRequest) -> Result<Digest, ExecError> {
         let container = &request.spec;
         let (image, auth) = (&container.image, request.auth.as_deref());
         let is_built_in = image.name == BUILT_IN;

@@ -115,7 +115,7 @@ impl TransferServer {
         }))
     }
 
-    fn admit_manager<T>(&self, request: &Request<T>) -> Result<(), Status> {
+    pub(crate) fn admit_manager<T>(&self, request: &Request<T>) -> Result<(), Status> {
         let node = channel::required(request, Role::Manager)?.node;
         match self.0.info.borrow().manages(node) {
             true => Ok(()),

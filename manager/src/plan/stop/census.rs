@@ -4,6 +4,7 @@ use std::sync::Arc;
 
 use skep_proto::service::Service;
 use skep_proto::task::{Slot, Task, TaskState};
+use skep_proto::time::ClusterTime;
 
 use super::Guard;
 use crate::plan::orchestrate::{Claim, all_slots, claim};
@@ -17,6 +18,10 @@ pub(super) struct Census {
     pub(super) healthy: usize,
     /// With a healthy task, although they are scaled away.
     pub(super) surplus: usize,
+    /// Among `healthy`: their task has been restarted, and has yet to get past the point at which it crashed.
+    pub(super) unproven: usize,
+    /// When the first of those will have.
+    pub(super) next_proof: Option<ClusterTime>,
     /// Their task is on its first attempt, or waits for its node to return.
     pub(super) starting: usize,
     /// Their task gets a node once its predecessor has stopped or its volume has moved.
@@ -36,10 +41,18 @@ impl Census {
         let (state, mut census) = (guard.state, Self::default());
         for slot in all_slots(state, service) {
             let mut tasks = state.tasks_in(service.id, slot);
-            match (
+            let (claim, healthy) = (
                 claim(state, service, slot),
-                tasks.any(|it| guard.is_healthy(it)),
-            ) {
+                tasks.find(|it| guard.is_healthy(it)),
+            );
+            let until = healthy
+                .filter(|_| claim == Claim::Fill)
+                .and_then(|it| guard.unproven_until(service, it));
+            if let Some(until) = until {
+                add(&mut census.unproven);
+                census.next_proof = Some(census.next_proof.map_or(until, |it| it.min(until)));
+            }
+            match (claim, healthy.is_some()) {
                 (Claim::Fill, false) => census.add_unhealthy(guard, service, slot),
                 (Claim::Fill | Claim::Keep, true) => add(&mut census.healthy),
                 (Claim::Empty, true) => {
@@ -50,6 +63,11 @@ impl Census {
             }
         }
         census
+    }
+
+    /// The slots whose task keeps failing, whether or not it runs at the moment.
+    pub(super) fn unreliable(self) -> usize {
+        self.failing.saturating_add(self.unproven)
     }
 
     fn add_unhealthy(&mut self, guard: &Guard<'_>, service: &Service, slot: Slot) {
@@ -63,6 +81,12 @@ impl Census {
             return;
         };
         if attempt::has_done_its_work(state, service, task) {
+            // A server that has exited with 0 is missed until it is back. Its restart delay holds up no update.
+            match task.status.state {
+                _ if !attempt::is_server(service, task) => {}
+                TaskState::Starting => add(&mut self.starting),
+                _ => add(&mut self.failing),
+            }
             return;
         }
         let status = &task.status;

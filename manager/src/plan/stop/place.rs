@@ -3,6 +3,7 @@
 use std::collections::BTreeMap;
 
 use skep_proto::ids::TaskId;
+use skep_proto::image::BUILT_IN;
 use skep_proto::node::Node;
 use skep_proto::service::Service;
 use skep_proto::spec::TaskSpec;
@@ -11,7 +12,7 @@ use skep_proto::time::WallTime;
 
 use super::{Guard, Refusal};
 use crate::plan::filter::{self, Unfit};
-use crate::plan::volumes;
+use crate::plan::{PullProgress, volumes};
 use crate::state::{Change, Entry, State};
 
 impl Guard<'_> {
@@ -75,6 +76,34 @@ impl Guard<'_> {
         }
         Err(Refusal::NoPlace(filter::explain(&turned_away)))
     }
+
+    /// Refuses until another node that takes the task has pulled its image, unless nodes can fetch that from each other.
+    pub(super) fn check_image(
+        &self,
+        service: &Service,
+        (template, spec): (u64, &TaskSpec),
+        old: &Task,
+    ) -> Result<(), Refusal> {
+        let Some(pulls) = self.pulls.filter(|_| is_unresolved(spec)) else {
+            return Ok(());
+        };
+        let others = self
+            .state
+            .nodes()
+            .filter(|it| Some(it.id) != old.node && self.stays_up(it.id));
+        let fit = others.filter(|it| filter::unfit(self.state, service, spec, it).is_none());
+        let mut progress = fit.map(|it| pulls.ask(service.id, template, it));
+        match progress.find(|it| !matches!(it, Some(PullProgress::Failed(_)))) {
+            Some(Some(PullProgress::Done)) => Ok(()),
+            _ => Err(Refusal::NoImage),
+        }
+    }
+}
+
+/// Whether each node has to find the image by its name.
+pub(super) fn is_unresolved(spec: &TaskSpec) -> bool {
+    let image = &spec.container.image;
+    image.digest.is_none() && image.name != BUILT_IN
 }
 
 /// Why the node of a slot's current task would refuse a task with the service's newest spec.

@@ -1,11 +1,13 @@
 //! Selects the slots that an update replaces next, and the old tasks that it stops. Pure.
 
 use skep_proto::ids::TaskId;
-use skep_proto::service::{Service, Update};
+use skep_proto::service::{Service, Update, UpdateState};
 use skep_proto::spec::UpdateOrder;
 use skep_proto::task::TaskState;
+use skep_proto::time::ClusterTime;
 
 use super::{SlotTasks, parallelism, prepare};
+use crate::plan::PullProgress;
 use crate::plan::draft::Draft;
 use crate::plan::stop::{Guard, Purpose, Refusal};
 
@@ -14,6 +16,14 @@ pub(super) struct Chosen<'a> {
     pub(super) tasks: &'a SlotTasks,
     /// The old task must run until the new one has a node.
     pub(super) needs_place: bool,
+}
+
+/// What an update does next.
+#[derive(Default)]
+pub(super) struct Batch<'a> {
+    pub(super) chosen: Vec<Chosen<'a>>,
+    /// For each slot that waits for a pull: the node, when the pull began, and its last error.
+    pub(super) pulling: Vec<(String, ClusterTime, Option<String>)>,
 }
 
 /// Selects the slots to replace now, including at most `capacity` that have not been started on. Idle slots count
@@ -27,12 +37,13 @@ pub(super) fn choose<'a>(
     slots: &'a [SlotTasks],
     update: &mut Update,
     (mut capacity, mut unproven): (usize, usize),
-) -> Result<Vec<Chosen<'a>>, String> {
+) -> Result<Batch<'a>, String> {
     let (mut guard, max) = (Guard::of(draft), parallelism(update));
-    let mut chosen = Vec::new();
+    let mut batch = Batch::default();
     for tasks in slots.iter().filter(|it| it.current.is_none()) {
         let (has_begun, idle) = (update.replacing.contains(&tasks.slot), tasks.idle());
-        let has_turn = capacity > 0 && (idle || unproven > 0 && update.replacing.len() < max);
+        let begun = update.replacing.len().saturating_add(batch.pulling.len());
+        let has_turn = capacity > 0 && (idle || unproven > 0 && begun < max);
         if !has_begun && !has_turn {
             continue;
         }
@@ -51,6 +62,21 @@ pub(super) fn choose<'a>(
             Err(Refusal::DataUnreachable(reason)) => return Err(reason),
             Err(refusal) => return Err(format!("{}.{} {refusal}", service.spec.name, tasks.slot)),
         };
+        let working = old.filter(|it| guard.is_healthy(it));
+        match working.and_then(|old| prepare::pending_pull(draft, service, update, old)) {
+            Some((host, PullProgress::Failed(error))) => {
+                return Err(format!(
+                    "{host} cannot get the image for {}.{}: {error}",
+                    service.spec.name, tasks.slot
+                ));
+            }
+            Some((host, PullProgress::Running(since, error))) => {
+                (capacity, unproven) = (capacity.saturating_sub(1), unproven.saturating_sub(1));
+                batch.pulling.push((host, since, error));
+                continue;
+            }
+            Some((_, PullProgress::Done)) | None => {}
+        }
         if let Some(old) = old.filter(|_| update.config.order == UpdateOrder::StopFirst) {
             guard.count(old);
         }
@@ -61,9 +87,42 @@ pub(super) fn choose<'a>(
                 update.replacing.insert(tasks.slot);
             }
         }
-        chosen.push(Chosen { tasks, needs_place });
+        batch.chosen.push(Chosen { tasks, needs_place });
     }
-    Ok(chosen)
+    Ok(batch)
+}
+
+/// Applies the progress deadline to the pulls that a batch waits for, and shows the error of one that is being repeated.
+///
+/// # Errors
+/// Fails with the reason why the update cannot go on.
+pub(super) fn watch_pulls(
+    draft: &mut Draft<'_>,
+    batch: &Batch<'_>,
+    update: &mut Update,
+) -> Result<(), String> {
+    const WAITING: &str = "waiting for the image";
+    let mut message = None;
+    for (host, since, error) in &batch.pulling {
+        let error = error.as_ref().map(|it| format!(": {it}"));
+        if let Some(deadline) = update.config.progress_deadline {
+            if since.after(deadline) <= draft.now {
+                return Err(format!(
+                    "{host} does not have the image after {deadline:?}{}",
+                    error.unwrap_or_default()
+                ));
+            }
+            draft.wake(since.after(deadline));
+        }
+        message = message.or(error.map(|it| format!("{WAITING} on {host}{it}")));
+    }
+    // The message of a rollback holds its cause.
+    if update.state == UpdateState::Updating
+        && (message.is_some() || update.message.starts_with(WAITING))
+    {
+        update.message = message.unwrap_or_else(|| "update in progress".to_owned());
+    }
+    Ok(())
 }
 
 /// Stops each old task whose replacement needs nothing else to start: it is prepared, or lacks the old task's place.

@@ -12,7 +12,7 @@ use skep_proto::task::{Slot, Task, TaskState};
 
 use super::{canary, failure};
 use crate::plan::draft::{Draft, SlotFilter};
-use crate::plan::stop::{Guard, Purpose};
+use crate::plan::stop::{self, Guard, Purpose};
 use crate::plan::{attempt, fence};
 use crate::state::{Change, State};
 
@@ -60,6 +60,23 @@ fn superfluous(state: &State, service: &Service, slot: Slot) -> Vec<Arc<Task>> {
     // A task displaced by a drain stops when its replacement runs; that is decided elsewhere.
     let to_run = |task: &&Arc<Task>| task.desired <= TaskState::Running && !state.gives_way(task);
     let mut all: Vec<&Arc<Task>> = state.tasks_in(service.id, slot).filter(to_run).collect();
+    // A rollback may return to the version of a task that gives way. Its replacement must have that version too.
+    let is_wanted_version = |task: &Arc<Task>| {
+        task.desired <= TaskState::Running
+            && task.template == service.template
+            && state.gives_way(task)
+    };
+    if template_before(service).is_none() && state.tasks_in(service.id, slot).any(is_wanted_version)
+    {
+        let stale = all.iter().filter(|it| it.template != service.template);
+        let stale: Vec<_> = stale
+            .filter(|it| it.status.state != TaskState::Running)
+            .map(|it| Arc::clone(it))
+            .collect();
+        if !stale.is_empty() {
+            return stale;
+        }
+    }
     if all.len() < 2 {
         return Vec::new();
     }
@@ -111,7 +128,16 @@ fn alone(state: &State, task: &Task) -> bool {
         let node = other.node.and_then(|id| state.node(id));
         let beside = starts_first && other.desired == TaskState::Running;
         let leased = other.node.is_some() && fence::is_fenced(state, other);
-        beside || !leased && node.is_none_or(|node| node.status.state == NodeState::Down)
+        // It stops only once this one runs.
+        let waits = other.desired == TaskState::Running
+            && state.gives_way(other)
+            && !stop::stops_first(state, other)
+            && state
+                .service(task.service)
+                .is_some_and(|it| !it.moving.contains(&other.id));
+        beside
+            || !leased && waits
+            || !leased && node.is_none_or(|node| node.status.state == NodeState::Down)
     })
 }
 
@@ -127,7 +153,15 @@ pub(in crate::plan) fn template_for(state: &State, service: &Service, slot: Slot
         .filter(|task| service.templates.contains_key(&task.template))
         // A slot that was scaled away and is created again does not become a canary because of its old task.
         .filter(|task| before.is_none() || task.desired < TaskState::Remove)
-        .max_by_key(|task| (state.gives_way(task), task.created, task.id));
+        .max_by_key(|task| {
+            // In a paused update, an old task that has outlasted its replacement shows that the slot was never updated.
+            let stopping = state.times(task.id).stopping;
+            let outlasts = service
+                .updating()
+                .is_none()
+                .then_some((stopping.is_none(), stopping));
+            (state.gives_way(task), outlasts, task.created, task.id)
+        });
     match (last.map(|task| task.template), before) {
         (Some(last), Some(before)) if last == service.template => {
             match canary::is_still_canary(state, service, slot) {

@@ -6,18 +6,18 @@
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
-use skep_proto::image::BUILT_IN;
+use skep_proto::image::{BUILT_IN, Digest};
 use skep_proto::level::Feature;
 use skep_proto::node::{Availability, Node, NodeState};
 use skep_proto::resources::Resources;
 use skep_proto::service::{Service, Update};
-use skep_proto::spec::{FailureAction, PublishMode, PullPolicy, UpdateOrder};
+use skep_proto::spec::{FailureAction, PublishMode, PullPolicy, TaskSpec, UpdateOrder};
 use skep_proto::task::{Slot, Task, TaskState};
 
 use super::batch::Chosen;
 use super::failure;
 use crate::plan::draft::Draft;
-use crate::plan::{SessionState, filter, level, volumes};
+use crate::plan::{PullProgress, SessionState, filter, level, volumes};
 use crate::state::Change;
 
 /// Returns those of the `chosen` slots whose old task goes on running for now.
@@ -63,12 +63,42 @@ pub(super) fn can_keep(draft: &Draft<'_>, service: &Service, update: &Update, sl
 
 /// Whether the new task must go to the node with its data, where the old one may be in its way.
 fn needs_place_of_old_task(service: &Service) -> bool {
+    let spec = &service.spec.task;
+    (spec.is_stateful() || volumes::uses_plugin(spec)) && takes_a_place(service)
+}
+
+/// Whether a task of the service may keep another one off its node.
+fn takes_a_place(service: &Service) -> bool {
     let (spec, mut ports) = (&service.spec.task, service.spec.ports.iter());
-    (spec.is_stateful() || volumes::uses_plugin(spec))
-        && (spec.reservations != Resources::default()
-            || !spec.generic.is_empty()
-            || spec.max_per_node.is_some()
-            || ports.any(|it| it.mode == PublishMode::Host))
+    spec.reservations != Resources::default()
+        || !spec.generic.is_empty()
+        || spec.max_per_node.is_some()
+        || ports.any(|it| it.mode == PublishMode::Host)
+}
+
+/// Returns the pull that a slot has to wait for, with its node. The new task cannot be prepared if it needs the place of
+/// `old`, so the node of `old` gets the image first.
+pub(super) fn pending_pull(
+    draft: &Draft<'_>,
+    service: &Service,
+    update: &Update,
+    old: &Task,
+) -> Option<(String, PullProgress)> {
+    let (pulls, spec) = (draft.pulls?, &service.spec.task);
+    let stops_early = takes_a_place(service)
+        || update.config.order == UpdateOrder::StopFirst
+            && !can_keep(draft, service, update, old.slot);
+    let node = draft.state.node(old.node?)?;
+    let is_needed = stops_early
+        && a_failure_stops(update)
+        && filter::unsuitable(spec, node).is_none()
+        && may_lack_image_on(draft, spec, node);
+    if !is_needed {
+        return None;
+    }
+    let progress = pulls.ask(service.id, service.template, node).cloned();
+    let progress = progress.unwrap_or(PullProgress::Running(draft.now, None));
+    (progress != PullProgress::Done).then(|| (node.description.hostname.clone(), progress))
 }
 
 /// Whether one more failure ends the update. If it is tolerated instead, the slot is to get the new spec regardless.
@@ -80,25 +110,32 @@ fn a_failure_stops(update: &Update) -> bool {
 /// Whether a node that can get the new task may have to fetch its image.
 fn may_lack_image(draft: &Draft<'_>, service: &Service) -> bool {
     let spec = &service.spec.task;
-    let image = &spec.container.image;
-    if image.name == BUILT_IN {
-        return false;
-    }
-    let Some(digest) = image
-        .digest
-        .filter(|_| spec.container.pull != PullPolicy::Always)
-    else {
-        return true;
-    };
     let takes_tasks = |node: &&Arc<Node>| {
         node.status.state == NodeState::Up
             && node.spec.availability == Availability::Active
             && filter::unsuitable(spec, node).is_none()
     };
-    draft.state.nodes().filter(takes_tasks).any(|node| {
-        let live = draft.seen.nodes.get(&node.id);
-        !live.is_some_and(|it| it.session == SessionState::Open && it.images.contains(&digest))
-    })
+    let mut nodes = draft.state.nodes().filter(takes_tasks);
+    spec.container.image.name != BUILT_IN
+        && (known_digest(spec).is_none() || nodes.any(|node| may_lack_image_on(draft, spec, node)))
+}
+
+/// Returns the digest of the image, if a node that has it needs no registry.
+fn known_digest(spec: &TaskSpec) -> Option<Digest> {
+    let container = &spec.container;
+    container
+        .image
+        .digest
+        .filter(|_| container.pull != PullPolicy::Always)
+}
+
+fn may_lack_image_on(draft: &Draft<'_>, spec: &TaskSpec, node: &Node) -> bool {
+    let live = draft.seen.nodes.get(&node.id);
+    let live = live.filter(|it| it.session == SessionState::Open);
+    let has_it = live
+        .zip(known_digest(spec))
+        .is_some_and(|(it, digest)| it.images.contains(&digest));
+    !(has_it || spec.container.image.name == BUILT_IN)
 }
 
 /// Whether an update is preparing `new` while `old` runs. A rejected task stays until the update has counted it.

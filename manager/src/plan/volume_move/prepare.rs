@@ -351,7 +351,7 @@ fn cannot_follow(state: &State, record: &VolumeMove, from: &Node, to: &Node) -> 
             continue;
         };
         let name = format!("{}.{}", service.spec.name, task.slot);
-        if let Err(refusal @ Refusal::CannotMove) =
+        if let Err(refusal @ (Refusal::CannotMove | Refusal::BeingUpdated)) =
             Guard::new(state).check(task, Purpose::VolumeMove)
         {
             return Some(format!("it is used by {name}, which {refusal}"));

@@ -32,6 +32,8 @@ pub(super) struct Oracle {
     last_seen: BTreeMap<TaskId, u64>,
     wrong: BTreeMap<TaskId, String>,
     pub(super) counts: StopCounts,
+    /// The image of [`Program::Missing`] still cannot be pulled.
+    pub(super) images_are_missing: bool,
 }
 
 impl Oracle {
@@ -72,6 +74,7 @@ impl Oracle {
                 task,
                 last_seen: &self.last_seen,
                 rebooting,
+                images_are_missing: self.images_are_missing,
             };
             let cause = stop.cause();
             *self.counts.entry(cause.name()).or_default() += 1;
@@ -123,6 +126,7 @@ struct Stop<'a> {
     task: &'a Task,
     last_seen: &'a BTreeMap<TaskId, u64>,
     rebooting: &'a BTreeSet<NodeId>,
+    images_are_missing: bool,
 }
 
 impl Stop<'_> {
@@ -200,15 +204,8 @@ impl Stop<'_> {
             it.config.failure_action == FailureAction::Continue
                 || it.config.max_failure_millionths > 0
         };
-        // The image is tried first only if both tasks can have a place at once.
-        let needs_its_place = self.service.spec.mode.is_global()
-            || spec.reservations.memory > 0
-            || spec.max_per_node.is_some();
-        let is_missing = cause == Cause::Update && Program::of(spec) == Some(Program::Missing);
-        let is_ready = self
-            .replacement()
-            .is_some_and(|it| it.status.state == TaskState::Ready);
-        if is_missing && !is_ready && !needs_its_place && !self.updates().any(tolerates) {
+        let is_missing = self.images_are_missing && Program::of(spec) == Some(Program::Missing);
+        if is_missing && cause == Cause::Update && !self.updates().any(tolerates) {
             return Err("the image of its replacement is missing".to_owned());
         }
         Ok(())

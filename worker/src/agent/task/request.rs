@@ -9,7 +9,7 @@ use skep_proto::network::Predefined;
 use crate::containers::ContainerRequest;
 
 /// Returns the request for a task's container. Templates are not expanded here.
-pub(super) fn container_request(task: &AssignedTask) -> ContainerRequest {
+pub(crate) fn container_request(task: &AssignedTask) -> ContainerRequest {
     ContainerRequest {
         id: task.id,
         name: task.container_name(),

@@ -1,0 +1,74 @@
+//! The images that nodes pull before a task is stopped whose replacement cannot be prepared beside it. Pure.
+//!
+//! A pass asks about the pulls that it waits for. The leader carries those out, and plans again with their progress.
+
+use std::cell::RefCell;
+use std::collections::{BTreeMap, BTreeSet};
+
+use skep_proto::ids::{NodeId, ServiceId};
+use skep_proto::level::ClusterFeature;
+use skep_proto::node::Node;
+use skep_proto::time::ClusterTime;
+
+/// The image of a service's task spec, on a node.
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
+#[non_exhaustive]
+pub struct Pull {
+    /// The service.
+    pub service: ServiceId,
+    /// The number of the task spec.
+    pub template: u64,
+    /// The node.
+    pub node: NodeId,
+}
+
+/// How far a pull has got.
+#[derive(Clone, PartialEq, Eq, Debug)]
+#[non_exhaustive]
+pub enum PullProgress {
+    /// It has run since this time. The text is the error of an attempt that is being repeated.
+    Running(ClusterTime, Option<String>),
+    /// The node has the image.
+    Done,
+    /// The node cannot get the image, for this reason.
+    Failed(String),
+}
+
+/// What one pass knows of pulls, and which ones it has asked about.
+#[derive(Clone, Debug, Default)]
+pub struct Pulls {
+    known: BTreeMap<Pull, PullProgress>,
+    asked: RefCell<BTreeSet<Pull>>,
+}
+
+impl Pulls {
+    /// Starts a pass with the progress of the pulls that the last one asked about.
+    pub fn new(known: BTreeMap<Pull, PullProgress>) -> Self {
+        let asked = RefCell::default();
+        Self { known, asked }
+    }
+
+    /// Returns the pulls that the pass needs. Others are to be cancelled and forgotten.
+    pub fn into_needed(self) -> BTreeSet<Pull> {
+        self.asked.into_inner()
+    }
+
+    /// Returns `None` for a pull that has not started. A node of an older release cannot be asked, and pulls later.
+    pub(super) fn ask(
+        &self,
+        service: ServiceId,
+        template: u64,
+        node: &Node,
+    ) -> Option<&PullProgress> {
+        if node.description.level < ClusterFeature::ImagePulls.level() {
+            return Some(&PullProgress::Done);
+        }
+        let pull = Pull {
+            service,
+            template,
+            node: node.id,
+        };
+        self.asked.borrow_mut().insert(pull);
+        self.known.get(&pull)
+    }
+}

@@ -1,0 +1,64 @@
+//! The `NodeImages` gRPC service: pulls the image of a task before the task that it replaces is stopped.
+
+use std::sync::{Arc, Weak};
+
+use prost::Message;
+use skep_netd::LinuxKernel;
+use skep_proto::assignment::AssignedTask;
+use skep_proto::wire::v2::node_images_server::NodeImages;
+use skep_proto::wire::{v1, v2};
+use tokio::sync::watch;
+use tonic::{Request, Response, Status};
+
+use super::{Containers, Worker};
+use crate::agent::Agent;
+use crate::agent::task::request::container_request;
+use crate::rpc::volume_transfer::TransferServer;
+
+#[derive(Clone)]
+struct PullServer {
+    agent: Weak<Agent<Containers, LinuxKernel>>,
+    /// Knows who the managers are.
+    transfer: TransferServer,
+    stopping: watch::Receiver<bool>,
+}
+
+impl Worker {
+    /// Returns the service that pulls images for managers, to be served with the node's other services.
+    pub fn image_pulls(&self) -> impl NodeImages + Clone + use<> {
+        PullServer {
+            agent: Arc::downgrade(&self.agent),
+            transfer: self.transfer.clone(),
+            stopping: self.stopping.subscribe(),
+        }
+    }
+}
+
+#[tonic::async_trait]
+impl NodeImages for PullServer {
+    async fn pull_image(
+        &self,
+        request: Request<v2::PullImageRequest>,
+    ) -> Result<Response<v2::PullImageResponse>, Status> {
+        self.transfer.admit_manager(&request)?;
+        let malformed =
+            |error: &dyn std::fmt::Display| Status::invalid_argument(format!("task: {error}"));
+        let task = v1::AssignedTask::decode(request.get_ref().task.as_slice());
+        let task = AssignedTask::try_from(task.map_err(|it| malformed(&it))?);
+        let request = container_request(&task.map_err(|it| malformed(&it))?);
+        let stopped = || Status::unavailable("the daemon is shutting down");
+        let (agent, mut stopping) = (
+            self.agent.upgrade().ok_or_else(stopped)?,
+            self.stopping.clone(),
+        );
+        let pulled = tokio::select! {
+            pulled = agent.exec().pull_ahead(&request) => pulled,
+            _ = stopping.wait_for(|it| *it) => return Err(stopped()),
+        };
+        match pulled {
+            Ok(()) => Ok(Response::new(v2::PullImageResponse::default())),
+            Err(error) if error.passes() => Err(Status::unavailable(error.to_string())),
+            Err(error) => Err(Status::failed_precondition(error.to_string())),
+        }
+    }
+}
