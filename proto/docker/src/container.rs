@@ -1,13 +1,15 @@
 //! A container spec in the format of Docker's `ContainerSpec`.
 
-use serde_json::{Value, json};
 use skep_proto::image::ImageRef;
+use skep_proto::spec::host::address_text;
 use skep_proto::spec::{
     ContainerSpec, Device, FileUse, HealthCheck, HealthTest, Mount, MountSource, Propagation,
-    Seccomp, Ulimit,
+    Ulimit,
 };
 
-use super::values::{nanos, texts};
+use crate::names::{SECCOMP_MODES, name};
+use crate::values::{nanoseconds, texts};
+use crate::{isolation, model};
 
 /// `name:tag@sha256:…`
 pub fn image(image: &ImageRef) -> String {
@@ -27,71 +29,78 @@ pub fn docker_root_warning(source: &str) -> Option<String> {
     })
 }
 
-pub(super) fn container(spec: &ContainerSpec) -> Value {
+pub(super) fn container(spec: &ContainerSpec) -> model::ContainerSpec {
     let privileges = &spec.privileges;
-    json!({
-        "Image": image(&spec.image),
-        "Labels": spec.labels,
-        "Command": spec.entrypoint,
-        "Args": spec.args,
-        "Hostname": spec.hostname.clone().unwrap_or_default(),
-        "Env": spec.env,
-        "Dir": spec.workdir.clone().unwrap_or_default(),
-        "User": spec.user.clone().unwrap_or_default(),
-        "Groups": spec.groups,
-        "TTY": spec.tty,
-        "ReadOnly": spec.read_only,
-        "Init": spec.init,
-        "StopSignal": spec.stop_signal.map(signal).unwrap_or_default(),
-        "StopGracePeriod": nanos(spec.stop_grace),
-        "Healthcheck": spec.health.as_ref().map(health),
-        "Mounts": spec.mounts.iter().map(mount).collect::<Value>(),
-        "Secrets": spec.secrets.iter().map(|it| file(it, "SecretID", "SecretName")).collect::<Value>(),
-        "Configs": spec.configs.iter().map(|it| file(it, "ConfigID", "ConfigName")).collect::<Value>(),
-        "Hosts": texts(spec.hosts.iter().map(|(name, address)| format!("{} {name}", skep_proto::spec::host::address_text(*address)))),
-        "DNSConfig": {
-            "Nameservers": texts(&spec.dns.servers),
-            "Search": spec.dns.search,
-            "Options": spec.dns.options,
+    let secrets = spec.secrets.iter().map(|it| model::FileReference {
+        secret_id: Some(it.id.to_string()),
+        secret_name: Some(it.name.clone()),
+        ..file(it)
+    });
+    let configs = spec.configs.iter().map(|it| model::FileReference {
+        config_id: Some(it.id.to_string()),
+        config_name: Some(it.name.clone()),
+        ..file(it)
+    });
+    let host = |(name, address): &(String, _)| format!("{} {name}", address_text(*address));
+    model::ContainerSpec {
+        image: image(&spec.image),
+        labels: spec.labels.clone(),
+        command: spec.entrypoint.clone(),
+        args: spec.args.clone(),
+        hostname: spec.hostname.clone().unwrap_or_default(),
+        env: spec.env.clone(),
+        dir: spec.workdir.clone().unwrap_or_default(),
+        user: spec.user.clone().unwrap_or_default(),
+        groups: spec.groups.clone(),
+        tty: spec.tty,
+        read_only: spec.read_only,
+        init: Some(spec.init),
+        stop_signal: spec.stop_signal.map(signal).unwrap_or_default(),
+        stop_grace_period: Some(nanoseconds(spec.stop_grace)),
+        healthcheck: spec.health.as_ref().map(health),
+        mounts: spec.mounts.iter().map(mount).collect(),
+        secrets: secrets.collect(),
+        configs: configs.collect(),
+        hosts: spec.hosts.iter().map(host).collect(),
+        dns: model::DnsConfig {
+            nameservers: texts(&spec.dns.servers),
+            search: spec.dns.search.clone(),
+            options: spec.dns.options.clone(),
         },
-        "Privileges": {
-            "NoNewPrivileges": privileges.no_new_privileges,
-            "Seccomp": { "Mode": match privileges.seccomp {
-                Seccomp::Docker => "default",
-                Seccomp::Unconfined => "unconfined",
-            } },
+        privileges: model::Privileges {
+            no_new_privileges: Some(privileges.no_new_privileges),
+            seccomp: Some(model::Profile {
+                mode: name(SECCOMP_MODES, privileges.seccomp),
+            }),
+            ..Default::default()
         },
-        "Privileged": privileges.privileged,
-        "Devices": devices(&privileges.devices),
-        "CapabilityAdd": privileges.cap_add,
-        "CapabilityDrop": privileges.cap_drop,
-        "Sysctls": spec.sysctls,
-        "Ulimits": ulimits(&spec.ulimits),
-        "OomScoreAdj": spec.oom_score_adj,
-        "ShmSize": spec.shm_size,
-    })
+        cap_add: Some(privileges.cap_add.clone()),
+        cap_drop: Some(privileges.cap_drop.clone()),
+        sysctls: Some(spec.sysctls.clone()),
+        ulimits: Some(spec.ulimits.iter().map(ulimit).collect()),
+        oom_score_adj: Some(spec.oom_score_adj),
+        isolation: None,
+        extensions: model::Extensions {
+            privileged: Some(privileges.privileged),
+            devices: Some(privileges.devices.iter().map(device).collect()),
+            shm_size: spec.shm_size,
+            cgroup: isolation::cgroup(&spec.cgroup, false),
+            namespaces: isolation::namespaces(&spec.namespaces, false),
+        },
+    }
 }
 
-pub(super) fn devices(devices: &[Device]) -> Value {
-    let shown = devices.iter().map(|device| {
-        json!({
-            "PathOnHost": device.source,
-            "PathInContainer": device.target,
-            "CgroupPermissions": device.permissions,
-        })
-    });
-    shown.collect()
+pub(super) fn device(device: &Device) -> model::Device {
+    model::Device {
+        source: device.source.clone(),
+        target: device.target.clone(),
+        permissions: device.permissions.clone(),
+    }
 }
 
-pub(super) fn ulimits(limits: &[Ulimit]) -> Value {
-    let shown = limits.iter().map(|limit| {
-        json!({
-            "Name": limit.name,
-            "Soft": limit.soft,
-            "Hard": limit.hard,
-        })
-    });
-    shown.collect()
+pub(super) fn ulimit(limit: &Ulimit) -> model::Ulimit {
+    let Ulimit { name, soft, hard } = limit.clone();
+    model::Ulimit { name, soft, hard }
 }
 
 /// Returns the name of a signal, such as `SIGQUIT`.
@@ -100,75 +109,71 @@ pub fn signal(number: i32) -> String {
         .map_or_else(|_| number.to_string(), |signal| signal.to_string())
 }
 
-pub(super) fn health(check: &HealthCheck) -> Value {
-    let test: Vec<String> = match &check.test {
+pub(super) fn health(check: &HealthCheck) -> model::Healthcheck {
+    let test = match &check.test {
         None => Vec::new(),
         Some(HealthTest::None) => vec!["NONE".into()],
-        Some(HealthTest::Command(words)) => std::iter::once("CMD".to_owned())
-            .chain(words.iter().cloned())
-            .collect(),
+        Some(HealthTest::Command(words)) => [&["CMD".into()], &words[..]].concat(),
         Some(HealthTest::Shell(line)) => vec!["CMD-SHELL".into(), line.clone()],
     };
-    json!({
-        "Test": test,
-        "Interval": nanos(check.interval.unwrap_or_default()),
-        "Timeout": nanos(check.timeout.unwrap_or_default()),
-        "Retries": check.retries.unwrap_or_default(),
-        "StartPeriod": nanos(check.start_period.unwrap_or_default()),
-        "StartInterval": nanos(check.start_interval.unwrap_or_default()),
-    })
+    model::Healthcheck {
+        test,
+        interval: check.interval.map_or(0, nanoseconds),
+        timeout: check.timeout.map_or(0, nanoseconds),
+        retries: check.retries.unwrap_or_default(),
+        start_period: check.start_period.map_or(0, nanoseconds),
+        start_interval: Some(check.start_interval.map_or(0, nanoseconds)),
+    }
 }
 
-fn mount(mount: &Mount) -> Value {
-    let (kind, source) = match &mount.source {
-        MountSource::Bind { path, .. } => ("bind", path.clone()),
-        MountSource::Volume(volume) => ("volume", volume.name.clone().unwrap_or_default()),
-        MountSource::Tmpfs { .. } => ("tmpfs", String::new()),
-    };
-    let mut shown = json!({
-        "Type": kind,
-        "Source": source,
-        "Target": mount.target,
-        "ReadOnly": mount.read_only,
-        "BindOptions": null,
-        "VolumeOptions": null,
-        "TmpfsOptions": null,
-    });
-    match &mount.source {
+fn mount(mount: &Mount) -> model::Mount {
+    let mut shown = model::MountOptions::default();
+    let (kind, source) = match mount.source.clone() {
         MountSource::Bind {
-            propagation,
+            path,
+            propagation: mode,
             recursive,
-            ..
         } => {
-            shown["BindOptions"] = json!({
-                "Propagation": self::propagation(*propagation),
-                "NonRecursive": !recursive,
+            shown.bind = Some(model::BindOptions {
+                propagation: propagation(mode).to_owned(),
+                non_recursive: Some(!recursive),
             });
+            ("bind", path)
         }
         MountSource::Volume(volume) => {
-            shown["VolumeOptions"] = json!({
-                "NoCopy": volume.no_copy,
-                "Labels": volume.labels,
-                "Sticky": volume.sticky,
-                "Subpath": volume.subpath.clone().unwrap_or_default(),
-                "DriverConfig": { "Name": volume.driver, "Options": volume.options },
+            shown.volume = Some(model::VolumeOptions {
+                no_copy: volume.no_copy,
+                labels: volume.labels,
+                sticky: Some(volume.sticky),
+                subpath: Some(volume.subpath.unwrap_or_default()),
+                driver: model::Driver {
+                    name: volume.driver,
+                    options: volume.options,
+                },
             });
+            ("volume", volume.name.unwrap_or_default())
         }
         MountSource::Tmpfs {
             size,
             mode,
             options,
         } => {
-            shown["TmpfsOptions"] = json!({ "SizeBytes": size.unwrap_or_default(), "Mode": mode });
-            if !options.is_empty() {
-                let pairs = options
-                    .iter()
-                    .map(|it| it.splitn(2, '=').collect::<Vec<_>>());
-                shown["TmpfsOptions"]["Options"] = pairs.collect();
-            }
+            let pairs = options.iter().map(|it| texts(it.splitn(2, '=')));
+            shown.tmpfs = Some(model::TmpfsOptions {
+                size: size.unwrap_or_default(),
+                mode,
+                options: model::given(pairs.collect()),
+            });
+            ("tmpfs", String::new())
         }
+    };
+    model::Mount {
+        kind: kind.to_owned(),
+        source,
+        target: mount.target.clone(),
+        read_only: mount.read_only,
+        options: shown,
     }
-    shown
 }
 
 /// Returns the name that mount(8) uses.
@@ -183,15 +188,14 @@ pub fn propagation(propagation: Propagation) -> &'static str {
     }
 }
 
-fn file<I: ToString>(used: &FileUse<I>, id: &str, name: &str) -> Value {
-    json!({
-        id: used.id.to_string(),
-        name: used.name,
-        "File": {
-            "Name": used.target,
-            "UID": used.uid.to_string(),
-            "GID": used.gid.to_string(),
-            "Mode": used.mode,
-        },
-    })
+fn file<I>(used: &FileUse<I>) -> model::FileReference {
+    model::FileReference {
+        file: Some(model::FileTarget {
+            name: used.target.clone(),
+            uid: used.uid.to_string(),
+            gid: used.gid.to_string(),
+            mode: Some(used.mode),
+        }),
+        ..Default::default()
+    }
 }

@@ -3,7 +3,7 @@
 //! Docker returns a spec unchanged, and tools that manage services take any difference for drift. Where skep holds
 //! another value or none, the client's is stored as an [`Echo`].
 
-use serde_json::{Value, json};
+use serde_json::{Map, Value};
 use skep_proto::spec::{Echo, RestartPolicy, STOP_GRACE, ServiceSpec, UpdateConfig};
 
 use crate::{omit_empty, service_spec};
@@ -146,7 +146,7 @@ fn field<'a>(json: &'a mut Value, pointer: &str) -> Option<&'a mut Value> {
     let keys = Some(keys).filter(|it| it.len() <= MAX_DEPTH)?;
     keys.into_iter().try_fold(json, |parent, key| match parent {
         Value::Array(items) => items.get_mut(key.parse::<usize>().ok()?),
-        Value::Object(fields) => Some(fields.entry(key).or_insert(json!({}))),
+        Value::Object(fields) => Some(fields.entry(key).or_insert(Map::new().into())),
         _ => None,
     })
 }

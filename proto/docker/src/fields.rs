@@ -25,6 +25,20 @@ impl DockerFields {
         }
     }
 
+    /// Wraps the value at `pointer` of a document, if it is an object.
+    pub(crate) fn at(pointer: &str, value: &Value) -> Option<Self> {
+        value.is_object().then(|| Self {
+            pointer: pointer.to_owned(),
+            ..Self::new(value.clone())
+        })
+    }
+
+    /// Removes a field, and returns its value unless that is null.
+    pub(crate) fn remove(&mut self, key: &str) -> Option<Value> {
+        let key = self.spelled(key)?;
+        self.fields.remove(&key).filter(|it| !it.is_null())
+    }
+
     /// Returns the JSON pointer of a field.
     pub(crate) fn pointer_to(&self, key: &str) -> String {
         format!("{}/{key}", self.pointer)
@@ -109,11 +123,8 @@ impl DockerFields {
 
     /// Takes an object, if present.
     pub fn object(&mut self, key: &str) -> Option<Self> {
-        let object = self.take(key, |value| value.is_object().then(|| value.clone()))?;
-        Some(Self {
-            pointer: self.pointer_to(key),
-            ..Self::new(object)
-        })
+        let pointer = self.pointer_to(key);
+        self.take(key, |value| Self::at(&pointer, value))
     }
 
     /// Takes an object; absent is empty.
@@ -132,15 +143,12 @@ impl DockerFields {
 
     /// Takes a list of objects; absent is empty.
     pub fn items(&mut self, key: &str) -> Vec<Self> {
+        let pointer = self.pointer_to(key);
         let items = self.take(key, |value| {
-            let items = value.as_array()?;
-            items.iter().all(Value::is_object).then(|| items.clone())
+            let item = |(at, item)| Self::at(&format!("{pointer}/{at}"), item);
+            value.as_array()?.iter().enumerate().map(item).collect()
         });
-        let item = |(at, item)| Self {
-            pointer: format!("{}/{key}/{at}", self.pointer),
-            ..Self::new(item)
-        };
-        items.into_iter().flatten().enumerate().map(item).collect()
+        items.unwrap_or_default()
     }
 
     /// Discards fields that have no meaning for the reader.
@@ -157,7 +165,7 @@ impl DockerFields {
 }
 
 /// Returns whether a value is set. Docker writes unset values as null, false, zero or empty.
-fn is_set(value: &Value) -> bool {
+pub(crate) fn is_set(value: &Value) -> bool {
     match value {
         Value::Null => false,
         Value::Bool(flag) => *flag,

@@ -1,26 +1,25 @@
 //! A secret or config in the format of Docker's API.
 
 use data_encoding::BASE64;
-use serde_json::{Value, json};
+use serde_json::Value;
 use skep_proto::file::File;
 use skep_proto::wire::v1;
 
-use super::values::time;
+use crate::model::{self, to_json};
+use crate::values::rfc3339;
 
 /// Converts a secret or config, with the content that its entry has.
 pub fn file(file: &File, entry: &v1::FileEntry) -> Value {
-    let mut spec = json!({ "Name": file.spec.name, "Labels": file.spec.labels });
-    if let Some(fields) = spec.as_object_mut() {
-        let content = entry.content.as_ref();
-        fields.extend(content.map(|it| ("Data".to_owned(), BASE64.encode(it).into())));
-        let template = file.spec.template.then(|| json!({ "Name": "golang" }));
-        fields.extend(template.map(|it| ("Templating".to_owned(), it)));
-    }
-    json!({
-        "ID": file.id.to_string(),
-        "Version": { "Index": file.version },
-        "CreatedAt": time(file.created),
-        "UpdatedAt": time(file.updated),
-        "Spec": spec,
+    to_json(&model::File {
+        id: file.id.to_string(),
+        version: file.version.into(),
+        created: rfc3339(file.created),
+        updated: rfc3339(file.updated),
+        spec: model::FileSpec {
+            name: file.spec.name.clone(),
+            labels: file.spec.labels.clone(),
+            data: entry.content.as_ref().map(|it| BASE64.encode(it)),
+            templating: file.spec.template.then(|| "golang".into()),
+        },
     })
 }

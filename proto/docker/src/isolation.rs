@@ -1,59 +1,50 @@
 //! A container's namespaces and cgroup options under the names of Docker's `HostConfig`. Pure.
 
-use serde_json::{Map, Value, json};
-use skep_proto::spec::{ContainerSpec, IoControl};
+use skep_proto::spec::{CgroupOptions, IoControl, Namespaces};
 
-/// Returns the field that lists a control's devices, and the key of each device's value.
-pub(crate) fn disk_keys(control: IoControl) -> (&'static str, &'static str) {
-    match control {
-        IoControl::Weight => ("BlkioWeightDevice", "Weight"),
-        IoControl::ReadBps => ("BlkioDeviceReadBps", "Rate"),
-        IoControl::WriteBps => ("BlkioDeviceWriteBps", "Rate"),
-        IoControl::ReadIops => ("BlkioDeviceReadIOps", "Rate"),
-        IoControl::WriteIops => ("BlkioDeviceWriteIOps", "Rate"),
-    }
-}
+use crate::model::{self, given};
+use crate::values::signed;
 
-/// Returns all fields but those about swap, which a service has in its `Resources`.
-pub(crate) fn fields(spec: &ContainerSpec) -> Map<String, Value> {
-    let (options, namespaces) = (&spec.cgroup, &spec.namespaces);
-    let plain = [
-        ("CpuShares", json!(options.cpu_shares)),
-        ("CpuPeriod", json!(options.cpu_period)),
-        ("CpuQuota", json!(options.cpu_quota)),
-        ("CpusetCpus", json!(options.cpuset_cpus)),
-        ("CpusetMems", json!(options.cpuset_mems)),
-        ("OomKillDisable", json!(options.oom_kill_disable)),
-        ("BlkioWeight", json!(options.blkio_weight)),
-        ("PidMode", json!(namespaces.pid.to_string())),
-        ("IpcMode", json!(namespaces.ipc.to_string())),
-        ("UsernsMode", json!(namespaces.user.to_string())),
-    ];
-    let lists = IoControl::ALL.map(|control| {
-        let (field, key) = disk_keys(control);
+/// Converts the options but those about swap. A container shows `all`, and a service only those that are set.
+pub(crate) fn cgroup(options: &CgroupOptions, all: bool) -> model::Cgroup {
+    let number = |it: u64| (all || it != 0).then(|| signed(it));
+    let text = |it: &String| given(it.clone()).or(all.then(String::new));
+    let disks = |control: IoControl| {
         let disks = options.disks.iter().filter(|((it, _), _)| *it == control);
-        let disks = disks.map(|((_, path), value)| json!({ "Path": path, key: value }));
-        (field, disks.collect::<Value>())
-    });
-    let all = plain.into_iter().chain(lists);
-    all.map(|(key, value)| (key.to_owned(), value)).collect()
+        let disks = disks.map(|((_, path), value)| model::Disk {
+            path: path.clone(),
+            weight: (control == IoControl::Weight).then_some(*value),
+            rate: (control != IoControl::Weight).then_some(*value),
+        });
+        Some(Vec::from_iter(disks)).filter(|it| all || !it.is_empty())
+    };
+    model::Cgroup {
+        cpu_shares: number(options.cpu_shares.into()),
+        cpu_period: number(options.cpu_period.into()),
+        cpu_quota: number(options.cpu_quota),
+        cpuset_cpus: text(&options.cpuset_cpus),
+        cpuset_mems: text(&options.cpuset_mems),
+        swappiness: all.then(|| swappiness(options)),
+        oom_kill_disable: (all || options.oom_kill_disable).then_some(options.oom_kill_disable),
+        blkio_weight: number(options.blkio_weight.into()),
+        weights: disks(IoControl::Weight),
+        read_bps: disks(IoControl::ReadBps),
+        write_bps: disks(IoControl::WriteBps),
+        read_iops: disks(IoControl::ReadIops),
+        write_iops: disks(IoControl::WriteIops),
+    }
 }
 
-/// Adds the fields that are set to a service's `TaskTemplate`. Swarm has only the two about swap.
-pub(crate) fn extend_task(shown: &mut Value, spec: &ContainerSpec) {
-    if !spec.uses_isolation() {
-        return;
-    }
-    let defaults = fields(&ContainerSpec::new(""));
-    for (key, value) in fields(spec) {
-        if defaults.get(&key) != Some(&value) {
-            shown["ContainerSpec"][key] = value;
-        }
-    }
-    if let Some(swap) = spec.cgroup.swap {
-        shown["Resources"]["SwapBytes"] = swap.plus(0).into();
-    }
-    if let Some(swappiness) = spec.cgroup.swappiness {
-        shown["Resources"]["MemorySwappiness"] = swappiness.into();
+pub(crate) fn swappiness(options: &CgroupOptions) -> Option<i32> {
+    options.swappiness.and_then(|it| it.try_into().ok())
+}
+
+/// Converts `all` modes, or those that are set.
+pub(crate) fn namespaces(modes: &Namespaces, all: bool) -> model::Namespaces {
+    let default = Namespaces::default();
+    model::Namespaces {
+        pid: (all || modes.pid != default.pid).then(|| modes.pid.to_string()),
+        ipc: (all || modes.ipc != default.ipc).then(|| modes.ipc.to_string()),
+        user: (all || modes.user != default.user).then(|| modes.user.to_string()),
     }
 }

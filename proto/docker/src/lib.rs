@@ -2,7 +2,7 @@
 //!
 //! Fields keep Docker's names, units and defaults; durations are in nanoseconds. The functions at the root write every
 //! field, so that a template can name any of them; [`omit_empty`] removes those that Docker's API leaves out. [`read`]
-//! is the other direction.
+//! is the other direction. Both go through the types of [`model`].
 
 mod container;
 pub mod detach;
@@ -10,6 +10,8 @@ mod echo;
 mod fields;
 mod file;
 mod isolation;
+pub mod model;
+mod names;
 mod network;
 mod node;
 mod omit;
@@ -32,4 +34,4 @@ pub use omit::omit_empty;
 pub use running::{condition, host_endpoint, is_prunable, published_ports, running, state_name};
 pub use service::{port_binding, service, service_of, service_spec, task_spec};
 pub use task::{task, task_of};
-pub use values::{nanos, pem, rfc3339, time, version};
+pub use values::{nanos, nanoseconds, pem, rfc3339, time, version};

@@ -1,15 +1,15 @@
 //! A network in the format of Docker's API.
 
-use std::collections::BTreeMap;
-
 use anyhow::Context;
-use serde_json::{Value, json};
-use skep_proto::endpoint::Link;
+use serde_json::Value;
 use skep_proto::network::{ENCRYPTED_OPTION, MTU_OPTION, Network, Predefined};
-use skep_proto::standalone::StandaloneOptions;
 use skep_proto::wire::v1;
 
-use super::values::{texts, time};
+use crate::model::{self, Table, to_json};
+use crate::values::rfc3339;
+
+/// The driver option with the VXLAN ID.
+const VNI_OPTION: &str = "com.docker.network.driver.overlay.vxlanid_list";
 
 /// Converts a network entry.
 ///
@@ -23,82 +23,57 @@ pub fn network(entry: &v1::NetworkEntry) -> anyhow::Result<Value> {
 
 /// Converts a network.
 pub fn network_of(it: &Network) -> Value {
-    let mut shown = overlay(it);
-    if it.is_bridge() {
-        (shown["Driver"], shown["Scope"]) = ("bridge".into(), "local".into());
-        let mtu = it
-            .spec
-            .mtu
-            .map(|mtu| json!({ MTU_OPTION: mtu.to_string() }));
-        shown["Options"] = mtu.unwrap_or_else(|| json!({}));
-    }
-    if let Some(predefined) = Predefined::of(it.id) {
-        shown["Driver"] = if predefined == Predefined::Host {
-            "host"
-        } else {
-            "null"
-        }
-        .into();
-        (shown["IPAM"]["Config"], shown["Options"]) = (json!([]), json!({}));
-    }
-    shown
+    let mut shown = model::Network::from(it);
+    shown.template_id = Some(shown.id.clone());
+    to_json(&shown)
 }
 
-/// Adds what the user set for a container's networks to its description.
-pub(crate) fn add_endpoints(shown: &mut Value, options: &StandaloneOptions) {
-    let is_running = shown["State"]["Running"] == true;
-    for port in &options.exposed {
-        shown["Config"]["ExposedPorts"][port] = json!({});
-        if let Some(ports) = shown["NetworkSettings"]["Ports"].as_object_mut() {
-            let is_missing = is_running && !ports.contains_key(port);
-            ports.extend(is_missing.then(|| (port.clone(), Value::Null)));
+impl From<&Network> for model::Network {
+    fn from(it: &Network) -> Self {
+        let mut options =
+            Table::from_iter(it.spec.mtu.map(|it| (MTU_OPTION.into(), it.to_string())));
+        if !it.is_bridge() {
+            options.insert(VNI_OPTION.into(), it.vni.to_string());
+            options.extend(
+                it.spec
+                    .encrypted
+                    .then(|| (ENCRYPTED_OPTION.into(), String::new())),
+            );
+        }
+        let mut config = vec![model::IpamConfig {
+            subnet: it.subnet.to_string(),
+            gateway: it.gateway.to_string(),
+            ip_range: it.spec.ip_range.map(|it| it.to_string()),
+        }];
+        let driver = match Predefined::of(it.id) {
+            Some(Predefined::Host) => "host",
+            Some(Predefined::None) => "null",
+            None if it.is_bridge() => "bridge",
+            None => "overlay",
+        };
+        if Predefined::of(it.id).is_some() {
+            (config, options) = Default::default();
+        }
+        Self {
+            id: it.id.to_string(),
+            template_id: None,
+            created: rfc3339(it.created),
+            spec: model::NetworkSpec {
+                name: it.spec.name.clone(),
+                scope: if it.is_bridge() { "local" } else { "swarm" }.to_owned(),
+                driver: driver.to_owned(),
+                ipam: model::Ipam {
+                    driver: "default".to_owned(),
+                    config,
+                    ..Default::default()
+                },
+                internal: it.spec.internal,
+                attachable: it.spec.attachable,
+                ingress: it.spec.ingress,
+                options,
+                labels: it.spec.labels.clone(),
+                ..Default::default()
+            },
         }
     }
-    if let Some(mac) = options.mac {
-        shown["Config"]["MacAddress"] = mac.to_string().into();
-    }
-    let name = shown["Name"].as_str().unwrap_or_default().to_owned();
-    let legacy = |it: &Link| format!("/{}:{name}/{}", it.container, it.alias);
-    if !options.links.is_empty() {
-        shown["HostConfig"]["Links"] = texts(options.links.iter().map(legacy));
-    }
-    for used in &options.endpoints {
-        let endpoint = &mut shown["NetworkSettings"]["Networks"][&used.network];
-        endpoint["IPAMConfig"] = json!(
-            used.address
-                .map(|it| json!({ "IPv4Address": it.to_string() }))
-        );
-        endpoint["Links"] = json!((!used.links.is_empty()).then(|| texts(&used.links)));
-    }
-}
-
-fn overlay(it: &Network) -> Value {
-    let vni = "com.docker.network.driver.overlay.vxlanid_list";
-    let mtu = it.spec.mtu.map(|mtu| (MTU_OPTION, mtu.to_string()));
-    let options = [(vni, it.vni.to_string())].into_iter().chain(mtu);
-    let encrypted = it.spec.encrypted.then(|| (ENCRYPTED_OPTION, String::new()));
-    let options: BTreeMap<&str, String> = options.chain(encrypted).collect();
-    let mut config = json!({ "Subnet": it.subnet.to_string(), "Gateway": it.gateway.to_string() });
-    if let Some(range) = it.spec.ip_range {
-        config["IPRange"] = range.to_string().into();
-    }
-    json!({
-        "Id": it.id.to_string(),
-        "ID": it.id.to_string(),
-        "Name": it.spec.name,
-        "Created": time(it.created),
-        "Scope": "swarm",
-        "Driver": "overlay",
-        "EnableIPv6": false,
-        "IPAM": {
-            "Driver": "default",
-            "Options": null,
-            "Config": [config],
-        },
-        "Internal": it.spec.internal,
-        "Attachable": it.spec.attachable,
-        "Ingress": it.spec.ingress,
-        "Options": options,
-        "Labels": it.spec.labels,
-    })
 }

@@ -1,12 +1,13 @@
 //! A node in the format of Docker's API.
 
 use anyhow::Context;
-use serde_json::{Value, json};
-use skep_proto::node::{Availability, Node};
+use serde_json::Value;
+use skep_proto::node::Node;
 use skep_proto::wire::v1;
 
-use super::service::generic;
-use super::values::{time, version};
+use crate::model::{self, given, to_json};
+use crate::service::generic;
+use crate::values::rfc3339;
 
 /// Converts a node entry.
 ///
@@ -14,48 +15,47 @@ use super::values::{time, version};
 /// Fails if the entry is malformed.
 pub fn node(entry: &v1::NodeEntry) -> anyhow::Result<Value> {
     let it = Node::try_from(entry.node.clone().context("the response has no node")?)?;
-    let manager = it.manager.as_ref().map(|manager| {
-        json!({
-            "Leader": entry.leader,
-            "Reachability": if entry.reachable { "reachable" } else { "unreachable" },
-            "Addr": manager.address.to_string(),
-        })
+    let manager = it.manager.map(|manager| model::ManagerStatus {
+        leader: entry.leader,
+        reachability: if entry.reachable {
+            "reachable"
+        } else {
+            "unreachable"
+        },
+        address: manager.address.to_string(),
     });
-    let described = &it.description;
-    let mut shown = json!({
-        "ID": it.id.to_string(),
-        "Version": version(it.version),
-        "CreatedAt": time(it.created),
-        "Spec": {
-            "Labels": it.spec.labels,
-            "Role": it.spec.role.to_string(),
-            "Availability": match it.spec.availability {
-                Availability::Active => "active",
-                Availability::Pause => "pause",
-                Availability::Drain | Availability::Surge => "drain",
+    let described = it.description;
+    Ok(to_json(&model::Node {
+        id: it.id.to_string(),
+        version: it.version.into(),
+        created: rfc3339(it.created),
+        spec: model::NodeSpec {
+            name: given(it.spec.name),
+            labels: it.spec.labels,
+            role: it.spec.role.to_string(),
+            availability: it.spec.availability.to_string(),
+        },
+        description: model::NodeDescription {
+            hostname: described.hostname,
+            platform: model::Platform {
+                arch: described.arch,
+                os: described.os,
+            },
+            resources: model::Resources {
+                nano_cpus: described.resources.nano_cpus,
+                memory: described.resources.memory,
+                generic: given(described.generic).as_ref().map(generic),
+            },
+            engine: model::Engine {
+                version: described.engine,
+                labels: described.labels,
             },
         },
-        "Description": {
-            "Hostname": described.hostname,
-            "Platform": { "Architecture": described.arch, "OS": described.os },
-            "Resources": {
-                "NanoCPUs": described.resources.nano_cpus,
-                "MemoryBytes": described.resources.memory,
-            },
-            "Engine": { "EngineVersion": described.engine, "Labels": described.labels },
+        status: model::NodeStatus {
+            state: it.status.state.to_string(),
+            message: it.status.message,
+            address: it.address.to_string(),
         },
-        "Status": {
-            "State": it.status.state.to_string(),
-            "Message": it.status.message,
-            "Addr": it.address.to_string(),
-        },
-        "ManagerStatus": manager,
-    });
-    if !described.generic.is_empty() {
-        shown["Description"]["Resources"]["GenericResources"] = generic(&described.generic);
-    }
-    if !it.spec.name.is_empty() {
-        shown["Spec"]["Name"] = it.spec.name.into();
-    }
-    Ok(shown)
+        manager,
+    }))
 }

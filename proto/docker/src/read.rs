@@ -13,13 +13,17 @@ mod standalone;
 #[cfg(test)]
 mod tests;
 
+use std::fmt::Display;
+use std::str::FromStr;
 use std::time::Duration;
 
 use anyhow::{Context, Result, bail};
 use serde_json::Value;
 
 use crate::DockerFields;
+use crate::model::{Unread, given};
 
+pub use crate::names::named;
 pub use isolation::resources;
 pub use network::network;
 pub use service::{ServiceSource, service};
@@ -29,7 +33,7 @@ pub use standalone::{endpoint, restart_policy, standalone};
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
 pub struct ApiVersion(pub u32, pub u32);
 
-impl std::fmt::Display for ApiVersion {
+impl Display for ApiVersion {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         write!(f, "{}.{}", self.0, self.1)
     }
@@ -60,8 +64,15 @@ impl Reader {
 
     /// Whether the request decides a field that was added in version 1.`minor`. An older client drops the field when it
     /// writes a spec back, so its absence keeps the current value.
-    fn decides(&self, fields: &DockerFields, key: &str, minor: u32) -> bool {
-        fields.has(key) || self.version >= ApiVersion(1, minor)
+    fn decides<T>(&self, field: &Option<T>, minor: u32) -> bool {
+        field.is_some() || self.version >= ApiVersion(1, minor)
+    }
+
+    /// Overwrites a setting if the request [decides](Self::decides) it.
+    fn set<T: Default>(&self, setting: &mut T, field: Option<T>, minor: u32) {
+        if self.decides(&field, minor) {
+            *setting = field.unwrap_or_default();
+        }
     }
 
     /// Ends reading the object at `path`, with a warning and an echo for each field that is set and was not read.
@@ -71,43 +82,42 @@ impl Reader {
     pub fn finish(&mut self, path: &str, fields: DockerFields) -> Result<()> {
         let parent = fields.pointer.clone();
         for (key, value) in unread(path, fields)? {
-            let name = named(path, &key);
-            self.warnings
-                .push(format!("{name} is not supported and has no effect"));
-            // Docker has no other keys, and a pointer would have to escape them.
-            if key.starts_with(char::is_alphabetic) && key.chars().all(char::is_alphanumeric) {
-                self.written.push((format!("{parent}/{key}"), value));
-            }
+            self.ignore(&qualified(path, &key), &parent, &key, value);
         }
         Ok(())
     }
 
-    /// Records that the spec differs from the request's `value` at `pointer`, and why.
-    fn deviate(&mut self, pointer: String, value: Value, warning: String) {
-        self.written.push((pointer, value));
-        self.warnings.push(warning);
+    /// Ends reading a request, of which the models have left `unread`.
+    fn finish_request(&mut self, unread: Unread) -> Result<()> {
+        for it in unread.ignorable()? {
+            self.ignore(&it.name(), &it.parent, &it.key, it.value);
+        }
+        Ok(())
     }
 
-    /// Takes a duration in nanoseconds. Specs hold milliseconds, so a fraction of one is rounded up.
-    fn duration(&mut self, fields: &mut DockerFields, key: &str) -> Result<Option<Duration>> {
-        let Some(nanos) = number::<u64>(fields, key)? else {
-            return Ok(None);
-        };
+    fn ignore(&mut self, name: &str, parent: &str, key: &str, value: Value) {
+        let warning = format!("{name} is not supported and has no effect");
+        self.warnings.push(warning);
+        // Docker has no other keys, and a pointer would have to escape them.
+        if key.starts_with(char::is_alphabetic) && key.chars().all(char::is_alphanumeric) {
+            self.echo(&format!("{parent}/{key}"), value);
+        }
+    }
+
+    /// Records that the spec does not hold the request's `value` at `pointer`.
+    fn echo(&mut self, pointer: &str, value: impl Into<Value>) {
+        self.written.push((pointer.to_owned(), value.into()));
+    }
+
+    /// Converts the duration `key` of the object at `parent`. Specs hold milliseconds, so a fraction of one is rounded up.
+    fn duration(&mut self, parent: &str, key: &str, nanos: u64) -> Duration {
         let millis = nanos.div_ceil(1_000_000);
         if !nanos.is_multiple_of(1_000_000) {
             let warning = format!("{key}: {nanos} ns was rounded up to {millis} ms");
-            self.deviate(fields.pointer_to(key), nanos.into(), warning);
+            self.warnings.push(warning);
+            self.echo(&format!("{parent}/{key}"), nanos);
         }
-        Ok(Some(Duration::from_millis(millis)))
-    }
-
-    /// Takes a duration for which zero means "not set".
-    fn nonzero_duration(
-        &mut self,
-        fields: &mut DockerFields,
-        key: &str,
-    ) -> Result<Option<Duration>> {
-        Ok(self.duration(fields, key)?.filter(|it| !it.is_zero()))
+        Duration::from_millis(millis)
     }
 }
 
@@ -117,12 +127,12 @@ impl Reader {
 /// Names a field that had the wrong type, or that is set and was not read.
 pub fn finish_strictly(path: &str, fields: DockerFields) -> Result<()> {
     match unread(path, fields)?.first() {
-        Some((key, _)) => bail!("{} is not supported; omit it", named(path, key)),
+        Some((key, _)) => bail!("{} is not supported; omit it", qualified(path, key)),
         None => Ok(()),
     }
 }
 
-fn named(path: &str, key: &str) -> String {
+fn qualified(path: &str, key: &str) -> String {
     match path {
         "" => key.to_owned(),
         _ => format!("{path}.{key}"),
@@ -131,7 +141,10 @@ fn named(path: &str, key: &str) -> String {
 
 fn unread(path: &str, fields: DockerFields) -> Result<Vec<(String, Value)>> {
     if let Some(key) = fields.mistyped() {
-        bail!("{}: the value has the wrong JSON type", named(path, key));
+        bail!(
+            "{}: the value has the wrong JSON type",
+            qualified(path, key)
+        );
     }
     Ok(fields.rest().collect())
 }
@@ -141,11 +154,12 @@ fn unread(path: &str, fields: DockerFields) -> Result<Vec<(String, Value)>> {
 /// # Errors
 /// Fails if it does not fit `T`.
 pub fn number<T: TryFrom<i64>>(fields: &mut DockerFields, key: &str) -> Result<Option<T>> {
-    let fit = |number: i64| {
-        let fits = T::try_from(number).ok();
-        fits.with_context(|| format!("{key}: {number} is out of range"))
-    };
-    fields.number(key).map(fit).transpose()
+    fields.number(key).map(|it| fit(key, it)).transpose()
+}
+
+fn fit<T: TryFrom<i64>>(key: &str, number: i64) -> Result<T> {
+    let fits = T::try_from(number).ok();
+    fits.with_context(|| format!("{key}: {number} is out of range"))
 }
 
 /// Takes an integer for which zero means "not set".
@@ -156,7 +170,7 @@ pub fn nonzero<T>(fields: &mut DockerFields, key: &str) -> Result<Option<T>>
 where
     T: TryFrom<i64> + Default + PartialEq,
 {
-    Ok(number(fields, key)?.filter(|it| *it != T::default()))
+    Ok(number(fields, key)?.and_then(given))
 }
 
 /// Takes one of `choices` by its name, in any case. The first is the default.
@@ -164,24 +178,27 @@ where
 /// # Errors
 /// Lists the names if it is none of them.
 pub fn choice<T: Copy>(fields: &mut DockerFields, key: &str, choices: &[(&str, T)]) -> Result<T> {
-    let text = fields.text(key);
-    let named = |name: &str| text.as_ref().is_none_or(|it| it.eq_ignore_ascii_case(name));
-    let found = choices.iter().find(|(name, _)| named(name));
-    found.map(|(_, value)| *value).with_context(|| {
-        let names: Vec<&str> = choices.iter().map(|(name, _)| *name).collect();
-        let text = text.as_deref().unwrap_or_default();
-        format!(
-            "{key}: \"{text}\" is not supported; use {}",
-            names.join(", ")
-        )
-    })
+    named(key, &fields.text(key).unwrap_or_default(), choices)
 }
 
 /// Parses the text of the field `key`.
-fn parse<T>(key: &str, text: &str) -> Result<T>
-where
-    T: std::str::FromStr<Err: std::fmt::Display>,
-{
+fn parse<T: FromStr<Err: Display>>(key: &str, text: &str) -> Result<T> {
     text.parse()
         .map_err(|error| anyhow::anyhow!("{key}: \"{text}\": {error}"))
+}
+
+/// Parses the text of the field `key`, unless it is empty.
+fn parse_given<T: FromStr<Err: Display>>(key: &str, text: &str) -> Result<Option<T>> {
+    given(text).map(|it| parse(key, it)).transpose()
+}
+
+fn parse_all<T: FromStr<Err: Display>>(key: &str, texts: &[String]) -> Result<Vec<T>> {
+    texts.iter().map(|it| parse(key, it)).collect()
+}
+
+/// Replaces a list unless only its order differs. `docker service update` sorts some lists, which must replace no task.
+fn replace_unordered<T: PartialEq>(current: &mut Vec<T>, new: Vec<T>) {
+    if new.len() != current.len() || !current.iter().all(|it| new.contains(it)) {
+        *current = new;
+    }
 }

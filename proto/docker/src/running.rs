@@ -1,19 +1,25 @@
 //! A container of this node in the format of Docker's API.
 
+use std::collections::BTreeMap;
 use std::net::{Ipv4Addr, SocketAddr};
 use std::path::Path;
 
 use anyhow::Context;
-use serde_json::{Map, Value, json};
+use serde_json::{Map, Value};
+use skep_proto::endpoint::Link;
 use skep_proto::ids::NetworkId;
 use skep_proto::network::Predefined;
-use skep_proto::spec::{MountSource, PortSpec, Protocol, Seccomp, Swap, TaskSpec};
+use skep_proto::spec::host::address_text;
+use skep_proto::spec::{MountSource, PortSpec, Seccomp, Swap, TaskSpec};
 use skep_proto::standalone::{BRIDGE, StandaloneOptions};
 use skep_proto::time::WallTime;
 use skep_proto::wire::{self, v1};
 
-use super::container::{devices, health, signal, ulimits};
-use super::values::{texts, time};
+use crate::container::{device, health, signal, ulimit};
+use crate::isolation;
+use crate::model::{self, PortMap, given, to_json};
+use crate::names::{PROTOCOLS, name};
+use crate::values::{rfc3339, signed, texts};
 
 /// Docker's value for an unset time.
 const NEVER: &str = "0001-01-01T00:00:00Z";
@@ -31,72 +37,78 @@ pub fn running(response: &v1::InspectContainerAnswer) -> anyhow::Result<Value> {
     let spec = spec.as_ref();
     let digest = spec.and_then(|spec| spec.container.image.digest);
     let ports = bindings(&published_ports(it)?, &Default::default());
-    let networks = it
-        .networks
-        .iter()
-        .map(|it| Ok((it.name.clone(), network(it)?)));
-    let networks = networks.collect::<anyhow::Result<Map<_, _>>>()?;
-    let mut shown = json!({
-        "Id": it.id,
-        "ID": it.id,
-        "Name": format!("/{}", it.name),
-        "Created": at(it.created_ms),
-        "Path": it.command.first(),
-        "Args": it.command.get(1..).unwrap_or_default(),
-        "State": state(it, response.out_of_memory),
-        "Image": digest.map_or_else(|| it.image.clone(), |digest| digest.to_string()),
-        "LogPath": it.log_path,
-        "RestartCount": 0,
-        "Driver": "overlay",
-        "Platform": "linux",
-        "AppArmorProfile": "",
-        "MountLabel": "",
-        "ProcessLabel": "",
-        "Mounts": it.mounts.iter().map(|it| mount(it, spec)).collect::<Value>(),
-        "Config": config(it, response, spec),
-        "HostConfig": host(it, spec, &ports),
-        "NetworkSettings": {
-            "Ports": ports,
-            "Networks": networks,
-            // Those of Docker's default bridge.
-            "IPAddress": "",
-            "IPPrefixLen": 0,
-            "Gateway": "",
-            "MacAddress": "",
+    let networks = it.networks.iter().map(network);
+    let mut shown = model::Container {
+        id: it.id.clone(),
+        template_id: it.id.clone(),
+        name: format!("/{}", it.name),
+        created: at(it.created_ms),
+        path: it.command.first().cloned(),
+        args: texts(it.command.iter().skip(1)),
+        state: state(it, response.out_of_memory),
+        image: digest.map_or_else(|| it.image.clone(), |digest| digest.to_string()),
+        log_path: it.log_path.clone(),
+        driver: "overlay",
+        platform: "linux",
+        mounts: it.mounts.iter().map(|it| mount(it, spec)).collect(),
+        config: config(it, response, spec),
+        host: host(it, spec, ports.clone()),
+        network: model::NetworkSettings {
+            ports,
+            networks: networks.collect::<anyhow::Result<_>>()?,
+            bridge: address(&Default::default()),
         },
-    });
-    if let Some(state) = &it.standalone {
-        add_standalone(&mut shown, state)?;
-    }
+        ..Default::default()
+    };
+    let Some(state) = &it.standalone else {
+        return Ok(to_json(&shown));
+    };
+    let options: StandaloneOptions = wire::message(state.options.clone(), "options")?;
+    shown.restarts = state.restarts;
+    add_options(&mut shown, &options);
+    add_endpoints(&mut shown, &options);
+    let mut shown = to_json(&shown);
+    crate::written::show(&options.written, &mut shown);
     Ok(shown)
 }
 
-fn add_standalone(shown: &mut Value, state: &v1::StandaloneState) -> anyhow::Result<()> {
-    let options: StandaloneOptions = wire::message(state.options.clone(), "options")?;
-    shown["RestartCount"] = state.restarts.into();
-    super::network::add_endpoints(shown, &options);
-    let config = &mut shown["Config"];
-    config["Domainname"] = options.domainname.clone().into();
-    config["OpenStdin"] = options.open_stdin.into();
-    config["StdinOnce"] = options.stdin_once.into();
-    config["AttachStdin"] = options.stdin_once.into();
-    shown["HostConfig"]["NetworkMode"] = options.first_network().into();
-    crate::written::show(&options.written, shown);
-    let host = &mut shown["HostConfig"];
-    host["PortBindings"] = bindings(&options.ports, &options.range_ends);
-    host["UTSMode"] = if options.host_uts { "host" } else { "" }.into();
-    host["DeviceCgroupRules"] = json!(texts(&options.device_rules));
-    host["PublishAllPorts"] = options.publish_all.into();
-    host["AutoRemove"] = options.auto_remove.into();
-    host["VolumesFrom"] = options.volumes_from.into();
-    host["RestartPolicy"] = json!({ "Name": options.restart.name(), "MaximumRetryCount": options.restart.max_retries() });
-    let settings = &mut shown["NetworkSettings"];
-    if let Some(bridge) = settings["Networks"].get(BRIDGE).cloned() {
-        for key in ["IPAddress", "IPPrefixLen", "Gateway", "MacAddress"] {
-            settings[key] = bridge[key].clone();
-        }
+fn add_options(shown: &mut model::Container, options: &StandaloneOptions) {
+    let (config, host) = (&mut shown.config, &mut shown.host);
+    config.domainname = options.domainname.clone();
+    config.open_stdin = options.open_stdin;
+    config.stdin_once = options.stdin_once;
+    config.attach_stdin = options.stdin_once;
+    config.mac = options.mac.map(|it| it.to_string());
+    let exposed = |port: &String| (port.clone(), Map::new().into());
+    config.exposed = given(options.exposed.iter().map(exposed).collect());
+    let legacy = |it: &Link| format!("/{}:{}/{}", it.container, shown.name, it.alias);
+    host.links = given(options.links.iter().map(legacy).collect());
+    host.network_mode = options.first_network();
+    host.port_bindings = bindings(&options.ports, &options.range_ends);
+    host.uts_mode = if options.host_uts { "host" } else { "" }.to_owned();
+    host.device_rules = Some(texts(&options.device_rules));
+    host.publish_all = options.publish_all;
+    host.auto_remove = options.auto_remove;
+    host.volumes_from = Some(options.volumes_from.clone());
+    host.restart.name = options.restart.name().to_owned();
+    host.restart.max_retries = options.restart.max_retries();
+}
+
+/// Adds what the user set for a container's networks.
+fn add_endpoints(shown: &mut model::Container, options: &StandaloneOptions) {
+    let settings = &mut shown.network;
+    for port in options.exposed.iter().filter(|_| shown.state.running) {
+        settings.ports.entry(port.clone()).or_default();
     }
-    Ok(())
+    for used in &options.endpoints {
+        let endpoint = settings.networks.entry(used.network.clone()).or_default();
+        let address = used.address.map(|it| it.to_string());
+        endpoint.ipam = Some(address.map(|address| model::EndpointIpam { address }));
+        endpoint.links = Some(given(texts(&used.links)));
+    }
+    if let Some(bridge) = settings.networks.get(BRIDGE) {
+        settings.bridge = bridge.address.clone().unwrap_or_default();
+    }
 }
 
 /// Returns the ports that a container publishes on its node.
@@ -130,39 +142,39 @@ pub fn is_prunable(it: &v1::ContainerEntry) -> bool {
     it.standalone.is_some() && matches!(it.state(), Created | Exited)
 }
 
-fn at(millis: u64) -> Value {
+fn at(millis: u64) -> String {
     match millis {
         0 => NEVER.into(),
-        millis => time(WallTime::from_unix_millis(millis)),
+        millis => rfc3339(WallTime::from_unix_millis(millis)),
     }
 }
 
-fn state(it: &v1::ContainerEntry, out_of_memory: bool) -> Value {
-    let state = it.state();
-    let is = |one| state == one;
-    json!({
-        "Status": state_name(state),
-        "Running": is(v1::ContainerState::Running) || is(v1::ContainerState::Paused) || is(v1::ContainerState::Restarting),
-        "Paused": is(v1::ContainerState::Paused),
-        "Restarting": is(v1::ContainerState::Restarting),
-        "OOMKilled": out_of_memory,
-        "Dead": false,
-        "Pid": it.pid.unwrap_or_default(),
-        "ExitCode": it.exit_code.unwrap_or_default(),
-        "Error": it.reason,
-        "StartedAt": at(it.started_ms),
-        "FinishedAt": at(it.ended_ms),
-        "Health": it.health.as_ref().map(|health| json!({
-            "Status": condition(health),
-            "FailingStreak": health.failing,
-            "Log": health.runs.iter().map(|run| json!({
-                "Start": at(run.began_ms),
-                "End": at(run.ended_ms),
-                "ExitCode": run.code.unwrap_or(-1),
-                "Output": run.output,
-            })).collect::<Value>(),
-        })),
-    })
+fn state(it: &v1::ContainerEntry, oom_killed: bool) -> model::State {
+    use v1::ContainerState::{Paused, Restarting, Running};
+    let run = |run: &v1::HealthRun| model::HealthRun {
+        start: at(run.began_ms),
+        end: at(run.ended_ms),
+        exit_code: run.code.unwrap_or(-1),
+        output: run.output.clone(),
+    };
+    model::State {
+        status: state_name(it.state()),
+        running: matches!(it.state(), Running | Paused | Restarting),
+        paused: it.state() == Paused,
+        restarting: it.state() == Restarting,
+        oom_killed,
+        dead: false,
+        pid: it.pid(),
+        exit_code: it.exit_code(),
+        error: it.reason.clone(),
+        started: at(it.started_ms),
+        finished: at(it.ended_ms),
+        health: it.health.as_ref().map(|health| model::Health {
+            status: condition(health),
+            failing: health.failing,
+            log: health.runs.iter().map(run).collect(),
+        }),
+    }
 }
 
 /// Returns Docker's name for a container state.
@@ -197,28 +209,24 @@ fn plugin_at<'a>(spec: &'a TaskSpec, target: &str) -> Option<&'a str> {
     }
 }
 
-fn mount(mount: &v1::ContainerMount, spec: Option<&TaskSpec>) -> Value {
-    let mut shown = json!({
-        "Type": match (mount.volume.as_str(), mount.source.as_str()) {
+fn mount(mount: &v1::ContainerMount, spec: Option<&TaskSpec>) -> model::MountPoint {
+    let plugin = spec.and_then(|it| plugin_at(it, &mount.target));
+    model::MountPoint {
+        kind: match (mount.volume.as_str(), mount.source.as_str()) {
             ("", "") => "tmpfs",
             ("", _) => "bind",
             _ => "volume",
         },
-        "Source": mount.source,
-        "Destination": mount.target,
-        "Mode": if mount.read_only { "ro" } else { "" },
-        "RW": !mount.read_only,
-        "Propagation": mount.propagation,
-    });
-    if !mount.volume.is_empty() {
-        shown["Name"] = mount.volume.clone().into();
-        let plugin = spec.and_then(|it| plugin_at(it, &mount.target));
-        shown["Driver"] = plugin.unwrap_or("local").into();
+        name: given(mount.volume.clone()),
+        driver: (!mount.volume.is_empty()).then(|| plugin.unwrap_or("local").to_owned()),
+        source: mount.source.clone(),
+        target: mount.target.clone(),
+        mode: if mount.read_only { "ro" } else { "" },
+        writable: !mount.read_only,
+        propagation: mount.propagation.clone(),
     }
-    shown
 }
 
-/// As `{"80/tcp": [{"HostIp": "0.0.0.0", "HostPort": "8080"}]}`.
 /// The inverse of [`skep_proto::standalone::stop_timeout`].
 fn stop_timeout(grace: std::time::Duration) -> i64 {
     let is_limited = grace < skep_proto::standalone::stop_timeout(-1);
@@ -228,34 +236,36 @@ fn stop_timeout(grace: std::time::Duration) -> i64 {
         .unwrap_or(-1)
 }
 
-fn bindings(ports: &[PortSpec], range_ends: &std::collections::BTreeMap<usize, u16>) -> Value {
-    let mut shown = Map::new();
-    for (index, port) in ports.iter().enumerate() {
-        let protocol = match port.protocol {
-            Protocol::Tcp => "tcp",
-            Protocol::Udp => "udp",
-        };
-        let name = format!("{}/{protocol}", port.target);
-        let mut published = port.published.map(|it| it.to_string()).unwrap_or_default();
-        published.extend(range_ends.get(&index).map(|end| format!("-{end}")));
-        let open = json!({ "HostIp": host_endpoint(port).ip().to_string(), "HostPort": published });
-        let all = shown.entry(name).or_insert_with(|| json!([]));
-        all.as_array_mut()
-            .into_iter()
-            .for_each(|all| all.push(open.clone()));
+fn bindings(ports: &[PortSpec], range_ends: &BTreeMap<usize, u16>) -> PortMap {
+    let mut shown = PortMap::new();
+    for (index, it) in ports.iter().enumerate() {
+        let key = format!("{}/{}", it.target, name(PROTOCOLS, it.protocol));
+        let mut port = it.published.map(|it| it.to_string()).unwrap_or_default();
+        port.extend(range_ends.get(&index).map(|end| format!("-{end}")));
+        let address = host_endpoint(it).ip().to_string();
+        let all = shown.entry(key).or_default().get_or_insert_default();
+        all.push(model::PortBinding { address, port });
     }
-    Value::Object(shown)
+    shown
 }
 
-fn network(it: &v1::ContainerNetwork) -> anyhow::Result<Value> {
-    Ok(json!({
-        "NetworkID": wire::id::<NetworkId>(&it.id, "network")?.to_string(),
-        "IPAddress": it.address,
-        "IPPrefixLen": it.prefix,
-        "Gateway": it.gateway,
-        "MacAddress": it.mac,
-        "Aliases": it.aliases,
-    }))
+fn network(it: &v1::ContainerNetwork) -> anyhow::Result<(String, model::EndpointSettings)> {
+    let settings = model::EndpointSettings {
+        network: Some(wire::id::<NetworkId>(&it.id, "network")?.to_string()),
+        aliases: Some(it.aliases.clone()),
+        address: Some(address(it)),
+        ..Default::default()
+    };
+    Ok((it.name.clone(), settings))
+}
+
+fn address(it: &v1::ContainerNetwork) -> model::EndpointAddress {
+    model::EndpointAddress {
+        ip: Some(it.address.clone()),
+        prefix: Some(it.prefix),
+        gateway: Some(it.gateway.clone()),
+        mac: Some(it.mac.clone()),
+    }
 }
 
 /// Splits the command into Docker's `Entrypoint` and `Cmd`.
@@ -279,36 +289,30 @@ fn config(
     it: &v1::ContainerEntry,
     response: &v1::InspectContainerAnswer,
     spec: Option<&TaskSpec>,
-) -> Value {
+) -> model::Config {
     let (entrypoint, args) = program(&it.command, spec);
     let container = spec.map(|spec| &spec.container);
-    let hostname = response
-        .env
-        .iter()
-        .find_map(|it| it.strip_prefix("HOSTNAME="));
-    json!({
-        "Hostname": hostname.unwrap_or_default(),
-        "Domainname": "",
-        "User": response.user,
-        "AttachStdin": false,
-        "AttachStdout": false,
-        "AttachStderr": false,
-        "OpenStdin": false,
-        "StdinOnce": false,
-        "Tty": container.is_some_and(|it| it.tty),
-        "Env": response.env,
-        "Entrypoint": entrypoint,
-        "Cmd": args,
-        "Image": it.image,
-        "WorkingDir": response.workdir,
-        "Labels": it.labels,
-        "StopSignal": container.and_then(|it| it.stop_signal).map(signal).unwrap_or_default(),
-        "StopTimeout": container.map(|it| stop_timeout(it.stop_grace)).unwrap_or_default(),
-        "Healthcheck": container.and_then(|it| it.health.as_ref()).map(health),
-    })
+    let mut env = response.env.iter();
+    let hostname = env.find_map(|it| it.strip_prefix("HOSTNAME="));
+    let stop_signal = container.and_then(|it| it.stop_signal);
+    model::Config {
+        hostname: hostname.unwrap_or_default().to_owned(),
+        user: response.user.clone(),
+        tty: container.is_some_and(|it| it.tty),
+        env: response.env.clone(),
+        entrypoint: entrypoint.to_vec(),
+        cmd: args.to_vec(),
+        image: it.image.clone(),
+        working_dir: response.workdir.clone(),
+        labels: it.labels.clone(),
+        stop_signal: stop_signal.map(signal).unwrap_or_default(),
+        stop_timeout: Some(container.map_or(0, |it| stop_timeout(it.stop_grace))),
+        healthcheck: container.and_then(|it| it.health.as_ref()).map(health),
+        ..Default::default()
+    }
 }
 
-fn host(it: &v1::ContainerEntry, spec: Option<&TaskSpec>, ports: &Value) -> Value {
+fn host(it: &v1::ContainerEntry, spec: Option<&TaskSpec>, ports: PortMap) -> model::HostConfig {
     let binds = it.mounts.iter().filter(|mount| !mount.source.is_empty());
     let binds = binds.map(|mount| {
         let from = match mount.volume.as_str() {
@@ -319,62 +323,65 @@ fn host(it: &v1::ContainerEntry, spec: Option<&TaskSpec>, ports: &Value) -> Valu
         format!("{from}:{}{access}", mount.target)
     });
     let predefined = spec.and_then(Predefined::of_task).map(Predefined::name);
-    let mut shown = json!({
-        "Binds": texts(binds),
-        "PortBindings": ports,
-        "NetworkMode": it.networks.first().map_or(predefined.unwrap_or("none"), |it| it.name.as_str()),
-        "AutoRemove": false,
-        "PublishAllPorts": false,
-        "IpcMode": "private",
-        "PidMode": "",
-        "UTSMode": "",
-        "CgroupnsMode": "private",
-        "UsernsMode": "",
-        "RestartPolicy": { "Name": "no", "MaximumRetryCount": 0 },
-    });
-    let Some(spec) = spec else { return shown };
+    let network = it.networks.first().map(|it| it.name.as_str());
+    let namespaces = spec.map(|it| it.container.namespaces.clone());
+    model::HostConfig {
+        binds: binds.collect(),
+        port_bindings: ports,
+        network_mode: network.or(predefined).unwrap_or("none").to_owned(),
+        cgroupns_mode: "private".to_owned(),
+        restart: model::ContainerRestart {
+            name: "no".to_owned(),
+            max_retries: 0,
+        },
+        namespaces: isolation::namespaces(&namespaces.unwrap_or_default(), true),
+        settings: spec.map(settings),
+        ..Default::default()
+    }
+}
+
+fn settings(spec: &TaskSpec) -> model::HostSettings {
     let (limits, container) = (&spec.limits, &spec.container);
     let privileges = &container.privileges;
+    let is_unconfined = privileges.seccomp == Seccomp::Unconfined;
     let security = [
-        (privileges.no_new_privileges, "no-new-privileges"),
-        (
-            privileges.seccomp == Seccomp::Unconfined,
-            "seccomp=unconfined",
-        ),
+        privileges.no_new_privileges.then_some("no-new-privileges"),
+        is_unconfined.then_some("seccomp=unconfined"),
     ];
-    let asked = json!({
-        "SecurityOpt": texts(security.into_iter().filter_map(|(is_set, name)| is_set.then_some(name))),
-        "Devices": devices(&privileges.devices),
-        "GroupAdd": container.groups,
-        "MemorySwap": container.cgroup.swap.unwrap_or(Swap::Bytes(0)).plus(limits.memory.unwrap_or_default()),
-        "MemorySwappiness": container.cgroup.swappiness,
-        "Memory": limits.memory.unwrap_or_default(),
-        "MemoryReservation": spec.reservations.memory,
-        "NanoCpus": limits.nano_cpus.unwrap_or_default(),
-        "PidsLimit": limits.pids.unwrap_or_default(),
-        "Privileged": privileges.privileged,
-        "ReadonlyRootfs": container.read_only,
-        "CapAdd": privileges.cap_add,
-        "CapDrop": privileges.cap_drop,
-        "Dns": texts(&container.dns.servers),
-        "DnsSearch": container.dns.search,
-        "DnsOptions": container.dns.options,
-        "ExtraHosts": texts(container.hosts.iter().map(|(name, address)| format!("{name}:{}", skep_proto::spec::host::address_text(*address)))),
-        "Init": container.init,
-        "OomScoreAdj": container.oom_score_adj,
-        "ShmSize": container.shm_size.unwrap_or(64 << 20),
-        "Sysctls": container.sysctls,
-        "Ulimits": ulimits(&container.ulimits),
-        "LogConfig": {
-            "Type": spec.log.as_ref().map_or("json-file", |log| log.name.as_str()),
-            "Config": spec.log.as_ref().map(|log| &log.options),
+    let host = |(name, address): &(String, _)| format!("{name}:{}", address_text(*address));
+    let memory = limits.memory.unwrap_or_default();
+    let swap = container.cgroup.swap.unwrap_or(Swap::Bytes(0));
+    let log = spec.log.as_ref();
+    model::HostSettings {
+        security: texts(security.into_iter().flatten()),
+        devices: privileges.devices.iter().map(device).collect(),
+        groups: container.groups.clone(),
+        privileged: privileges.privileged,
+        read_only: container.read_only,
+        cap_add: privileges.cap_add.clone(),
+        cap_drop: privileges.cap_drop.clone(),
+        dns: texts(&container.dns.servers),
+        dns_search: container.dns.search.clone(),
+        dns_options: container.dns.options.clone(),
+        extra_hosts: container.hosts.iter().map(host).collect(),
+        init: container.init,
+        oom_score_adj: container.oom_score_adj,
+        shm_size: container.shm_size.unwrap_or(64 << 20),
+        sysctls: container.sysctls.clone(),
+        ulimits: container.ulimits.iter().map(ulimit).collect(),
+        log: model::LogConfig {
+            driver: log.map_or("json-file", |it| &it.name).to_owned(),
+            options: log.map(|it| it.options.clone()),
         },
-    });
-    if let (Value::Object(shown), Value::Object(asked)) = (&mut shown, asked) {
-        shown.extend(asked);
-        shown.extend(super::isolation::fields(container));
+        resources: model::HostResources {
+            memory: signed(memory),
+            memory_reservation: signed(spec.reservations.memory),
+            memory_swap: swap.plus(memory),
+            nano_cpus: limits.nano_cpus.map_or(0, signed),
+            pids: Some(limits.pids.map_or(0, signed)),
+            cgroup: isolation::cgroup(&container.cgroup, true),
+        },
     }
-    shown
 }
 
 #[cfg(test)]

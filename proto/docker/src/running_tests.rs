@@ -1,3 +1,4 @@
+use serde_json::json;
 use skep_proto::spec::ContainerSpec;
 use skep_proto::wire::WireId;
 

@@ -3,16 +3,17 @@
 use std::collections::BTreeMap;
 
 use anyhow::Context;
-use serde_json::{Value, json};
+use serde_json::Value;
 use skep_proto::service::{PortBinding, Service};
 use skep_proto::spec::{
-    EndpointMode, FailureAction, Mode, PortSpec, Protocol, PublishMode, RestartCondition,
-    ServiceSpec, TaskSpec, UpdateConfig, UpdateOrder,
+    Mode, PortSpec, Protocol, PublishMode, ServiceSpec, TaskSpec, UpdateConfig,
 };
 use skep_proto::wire::v1;
 
-use super::container::container;
-use super::values::{nanos, texts, time, version};
+use crate::container::container;
+use crate::model::{self, Empty, to_json};
+use crate::names::{self, name};
+use crate::values::{nanoseconds, rfc3339, texts};
 
 /// Converts a service entry.
 ///
@@ -21,175 +22,184 @@ use super::values::{nanos, texts, time, version};
 pub fn service(entry: &v1::ServiceEntry) -> anyhow::Result<Value> {
     let message = entry.service.clone();
     let it = Service::try_from(message.context("the response has no service")?)?;
-    let mut shown = service_of(&it);
-    shown["ServiceStatus"] =
-        json!({ "RunningTasks": entry.running, "DesiredTasks": entry.desired });
-    Ok(shown)
+    let mut shown = model::Service::from(&it);
+    shown.status = Some(model::ServiceStatus {
+        running: entry.running,
+        desired: entry.desired,
+    });
+    Ok(to_json(&shown))
 }
 
 /// Converts a service, without its task counts.
 pub fn service_of(it: &Service) -> Value {
-    let mut shown = json!({
-        "ID": it.id.to_string(),
-        "Version": version(it.version),
-        "CreatedAt": time(it.created),
-        "UpdatedAt": time(it.updated),
-        "Spec": service_spec(&it.spec),
-        "Endpoint": {
-            "Spec": endpoint(&it.spec),
-            "Ports": it.ports.iter().map(port_binding).collect::<Value>(),
-            "VirtualIPs": it.vips.iter().map(|(network, address)| json!({
-                "NetworkID": network.to_string(),
-                "Addr": address.to_string(),
-            })).collect::<Value>(),
-        },
-        "UpdateStatus": null,
-    });
-    if let (Some(update), Some(shown)) = (&it.update, shown.as_object_mut()) {
-        let mut status = json!({
-            "State": update.state.to_string(),
-            "StartedAt": time(update.started),
-            "Message": update.message,
+    to_json(&model::Service::from(it))
+}
+
+impl From<&Service> for model::Service {
+    fn from(it: &Service) -> Self {
+        let vips = it.vips.iter().map(|(network, address)| model::VirtualIp {
+            network: network.to_string(),
+            address: address.to_string(),
         });
-        if let (Some(ended), Some(status)) = (update.ended, status.as_object_mut()) {
-            status.insert("CompletedAt".into(), time(ended));
+        Self {
+            id: it.id.to_string(),
+            version: it.version.into(),
+            created: rfc3339(it.created),
+            updated: rfc3339(it.updated),
+            spec: spec(&it.spec),
+            endpoint: model::Endpoint {
+                spec: endpoint(&it.spec),
+                ports: it.ports.iter().map(binding).collect(),
+                vips: vips.collect(),
+            },
+            update: it.update.as_ref().map(|update| model::UpdateStatus {
+                state: update.state.to_string(),
+                started: rfc3339(update.started),
+                completed: update.ended.map(rfc3339),
+                message: Some(update.message.clone()),
+            }),
+            status: None,
+            job: None,
         }
-        shown.insert("UpdateStatus".into(), status);
     }
-    shown
 }
 
 /// Converts a service spec.
 pub fn service_spec(spec: &ServiceSpec) -> Value {
-    json!({
-        "Name": spec.name,
-        "Labels": spec.labels,
-        "TaskTemplate": task_spec(&spec.task),
-        "Mode": mode(spec.mode),
-        "UpdateConfig": update(&spec.update),
-        "RollbackConfig": update(&spec.rollback),
-        "EndpointSpec": endpoint(spec),
-    })
+    to_json(&self::spec(spec))
+}
+
+fn spec(spec: &ServiceSpec) -> model::ServiceSpec {
+    model::ServiceSpec {
+        name: spec.name.clone(),
+        labels: spec.labels.clone(),
+        task: template(&spec.task),
+        mode: mode(spec.mode),
+        update: Some(update(&spec.update)),
+        rollback: Some(update(&spec.rollback)),
+        networks: None,
+        endpoint: endpoint(spec),
+    }
 }
 
 /// Converts a task spec.
 pub fn task_spec(spec: &TaskSpec) -> Value {
-    let (limits, reserved, restart) = (&spec.limits, &spec.reservations, &spec.restart);
-    let mut shown = json!({
-        "ContainerSpec": container(&spec.container),
-        "Resources": {
-            "Limits": {
-                "NanoCPUs": limits.nano_cpus.unwrap_or_default(),
-                "MemoryBytes": limits.memory.unwrap_or_default(),
-                "Pids": limits.pids.unwrap_or_default(),
-            },
-            "Reservations": {
-                "NanoCPUs": reserved.nano_cpus,
-                "MemoryBytes": reserved.memory,
-                "GenericResources": generic(&spec.generic),
-            },
+    to_json(&template(spec))
+}
+
+fn template(spec: &TaskSpec) -> model::TaskSpec {
+    let (limits, restart, cgroup) = (&spec.limits, &spec.restart, &spec.container.cgroup);
+    let preferences = spec.spread.iter().map(|key| model::Preference {
+        spread: model::Spread {
+            descriptor: key.to_string(),
         },
-        "RestartPolicy": {
-            "Condition": match restart.condition {
-                RestartCondition::None => "none",
-                RestartCondition::OnFailure => "on-failure",
-                RestartCondition::Any => "any",
-            },
-            "Delay": nanos(restart.delay),
-            "MaxAttempts": restart.max_attempts.unwrap_or_default(),
-            "Window": nanos(restart.window),
-        },
-        "Placement": {
-            "Constraints": texts(&spec.constraints),
-            "Preferences": spec.spread.iter().map(|key| json!({
-                "Spread": { "SpreadDescriptor": key.to_string() },
-            })).collect::<Value>(),
-            "MaxReplicas": spec.max_per_node.unwrap_or_default(),
-            "Platforms": spec.platforms.iter().map(|platform| json!({
-                "Architecture": platform.arch,
-                "OS": platform.os,
-            })).collect::<Value>(),
-        },
-        "Networks": spec.networks.iter().map(|used| json!({
-            "Target": used.network.to_string(),
-            "Aliases": used.aliases,
-        })).collect::<Value>(),
-        "LogDriver": spec.log.as_ref().map(|log| json!({
-            "Name": log.name,
-            "Options": log.options,
-        })),
-        "ForceUpdate": spec.force,
-        "Runtime": "container",
     });
-    super::isolation::extend_task(&mut shown, &spec.container);
-    shown
-}
-
-pub(super) fn generic(amounts: &BTreeMap<String, u64>) -> Value {
-    let shown = |(kind, value)| json!({ "DiscreteResourceSpec": { "Kind": kind, "Value": value } });
-    amounts.iter().map(shown).collect()
-}
-
-fn mode(mode: Mode) -> Value {
-    match mode {
-        Mode::Replicated { replicas } => json!({ "Replicated": { "Replicas": replicas } }),
-        Mode::Global => json!({ "Global": {} }),
-        Mode::ReplicatedJob {
-            total,
-            max_concurrent,
-        } => json!({
-            "ReplicatedJob": { "MaxConcurrent": max_concurrent, "TotalCompletions": total },
+    let platforms = spec.platforms.iter().map(|it| model::Platform {
+        arch: it.arch.clone(),
+        os: it.os.clone(),
+    });
+    let networks = spec.networks.iter().map(|used| model::NetworkUse {
+        target: used.network.to_string(),
+        aliases: used.aliases.clone(),
+    });
+    model::TaskSpec {
+        container: Some(container(&spec.container)),
+        resources: model::TaskResources {
+            limits: model::Limits {
+                nano_cpus: limits.nano_cpus.unwrap_or_default(),
+                memory: limits.memory.unwrap_or_default(),
+                pids: Some(limits.pids.map_or(0, crate::values::signed)),
+            },
+            reservations: model::Resources {
+                nano_cpus: spec.reservations.nano_cpus,
+                memory: spec.reservations.memory,
+                generic: Some(generic(&spec.generic)),
+            },
+            swap: cgroup.swap.map(|it| it.plus(0)),
+            swappiness: crate::isolation::swappiness(cgroup),
+        },
+        restart: Some(model::RestartPolicy {
+            condition: name(names::CONDITIONS, restart.condition),
+            delay: Some(nanoseconds(restart.delay)),
+            max_attempts: restart.max_attempts.unwrap_or_default(),
+            window: Some(nanoseconds(restart.window)),
         }),
-        Mode::GlobalJob => json!({ "GlobalJob": {} }),
+        placement: model::Placement {
+            constraints: texts(&spec.constraints),
+            preferences: Some(preferences.collect()),
+            max_replicas: Some(spec.max_per_node.unwrap_or_default()),
+            platforms: Some(platforms.collect()),
+        },
+        networks: networks.collect(),
+        log: spec.log.clone().map(|log| model::Driver {
+            name: Some(log.name),
+            options: log.options,
+        }),
+        force_update: spec.force,
+        runtime: "container".to_owned(),
     }
 }
 
-fn update(config: &UpdateConfig) -> Value {
-    json!({
-        "Parallelism": config.parallelism,
-        "Delay": nanos(config.delay),
-        "FailureAction": match config.failure_action {
-            FailureAction::Pause => "pause",
-            FailureAction::Continue => "continue",
-            FailureAction::Rollback => "rollback",
-        },
-        "Monitor": nanos(config.monitor),
-        "MaxFailureRatio": f64::from(config.max_failure_millionths) / 1e6,
-        "Order": match config.order {
-            UpdateOrder::StopFirst => "stop-first",
-            UpdateOrder::StartFirst => "start-first",
-        },
-    })
+pub(super) fn generic(amounts: &BTreeMap<String, u64>) -> Vec<model::GenericResource> {
+    let shown = |(kind, value)| model::GenericResource {
+        discrete: Some(model::DiscreteResource { kind, value }),
+        named: None,
+    };
+    amounts.clone().into_iter().map(shown).collect()
 }
 
-fn endpoint(spec: &ServiceSpec) -> Value {
-    json!({
-        "Mode": match spec.endpoint {
-            EndpointMode::Vip => "vip",
-            EndpointMode::Dnsrr => "dnsrr",
-        },
-        "Ports": spec.ports.iter().map(|port: &PortSpec| {
-            shown(port.protocol, port.target, port.published, port.mode)
-        }).collect::<Value>(),
-    })
+fn mode(mode: Mode) -> model::Mode {
+    let mut shown = model::Mode::default();
+    match mode {
+        Mode::Replicated { replicas } => {
+            shown.replicated.get_or_insert_default().replicas = Some(replicas)
+        }
+        Mode::Global => shown.global = Some(Empty::new()),
+        Mode::ReplicatedJob {
+            total,
+            max_concurrent,
+        } => {
+            let job = shown.replicated_job.get_or_insert_default();
+            (job.total, job.max_concurrent) = (Some(total), Some(max_concurrent));
+        }
+        Mode::GlobalJob => shown.global_job = Some(Empty::new()),
+    }
+    shown
+}
+
+fn update(config: &UpdateConfig) -> model::UpdateConfig {
+    model::UpdateConfig {
+        parallelism: Some(config.parallelism),
+        delay: nanoseconds(config.delay),
+        failure_action: name(names::FAILURE_ACTIONS, config.failure_action),
+        monitor: nanoseconds(config.monitor),
+        max_failure_ratio: Some(f64::from(config.max_failure_millionths) / 1e6),
+        order: name(names::ORDERS, config.order),
+    }
+}
+
+fn endpoint(spec: &ServiceSpec) -> model::EndpointSpec {
+    let shown = |it: &PortSpec| port(it.protocol, it.target, it.published.unwrap_or(0), it.mode);
+    model::EndpointSpec {
+        mode: name(names::ENDPOINT_MODES, spec.endpoint),
+        ports: spec.ports.iter().map(shown).collect(),
+    }
 }
 
 /// Converts a published port.
 pub fn port_binding(port: &PortBinding) -> Value {
-    shown(port.protocol, port.target, Some(port.published), port.mode)
+    to_json(&binding(port))
 }
 
-fn shown(protocol: Protocol, target: u16, published: Option<u16>, mode: PublishMode) -> Value {
-    json!({
-        "Protocol": match protocol {
-            Protocol::Tcp => "tcp",
-            Protocol::Udp => "udp",
-        },
-        "TargetPort": target,
-        "PublishedPort": published.unwrap_or_default(),
-        "PublishMode": match mode {
-            PublishMode::Ingress => "ingress",
-            PublishMode::Host => "host",
-        },
-    })
+fn binding(it: &PortBinding) -> model::Port {
+    port(it.protocol, it.target, it.published, it.mode)
+}
+
+fn port(protocol: Protocol, target: u16, published: u16, mode: PublishMode) -> model::Port {
+    model::Port {
+        protocol: name(names::PROTOCOLS, protocol),
+        target,
+        published,
+        mode: name(names::PUBLISH_MODES, mode),
+    }
 }

@@ -1,13 +1,14 @@
 //! A task in the format of Docker's API.
 
 use anyhow::Context;
-use serde_json::{Value, json};
+use serde_json::Value;
 use skep_proto::spec::TaskSpec;
 use skep_proto::task::{Slot, Task};
 use skep_proto::wire::v1;
 
-use super::service::task_spec;
-use super::values::{time, version};
+use crate::model::{self, to_json};
+use crate::service::task_spec;
+use crate::values::rfc3339;
 
 /// Converts a task entry.
 ///
@@ -24,31 +25,34 @@ pub fn task(entry: &v1::TaskEntry) -> anyhow::Result<Value> {
 /// Converts a task, without its spec.
 pub fn task_of(it: &Task) -> Value {
     let status = &it.status;
-    json!({
-        "ID": it.id.to_string(),
-        "Version": version(it.version),
-        "UpdatedAt": time(status.at),
-        "ServiceID": it.service.to_string(),
-        "Slot": match it.slot {
+    let attachments = it.attachments.iter().map(|at| model::TaskAttachment {
+        network: model::Reference {
+            id: at.network.to_string(),
+        },
+        addresses: vec![at.address.to_string()],
+    });
+    to_json(&model::Task {
+        id: it.id.to_string(),
+        version: it.version.into(),
+        updated: rfc3339(status.at),
+        service: it.service.to_string(),
+        slot: match it.slot {
             Slot::Replica(number) => number,
             Slot::Node(_) => 0,
         },
-        "NodeID": it.node.map(|node| node.to_string()).unwrap_or_default(),
-        "DesiredState": it.desired.to_string(),
-        "Status": {
-            "Timestamp": time(status.at),
-            "State": status.state.to_string(),
-            "Message": status.message,
-            "Err": status.error,
-            "ContainerStatus": {
-                "ContainerID": it.id.to_string(),
-                "PID": status.pid.unwrap_or_default(),
-                "ExitCode": status.exit_code.unwrap_or_default(),
+        node: it.node.map(|node| node.to_string()).unwrap_or_default(),
+        desired: it.desired.to_string(),
+        status: model::TaskStatus {
+            timestamp: rfc3339(status.at),
+            state: status.state.to_string(),
+            message: status.message.clone(),
+            error: status.error.clone(),
+            container: model::ContainerStatus {
+                id: it.id.to_string(),
+                pid: status.pid.unwrap_or_default(),
+                exit_code: status.exit_code.unwrap_or_default(),
             },
         },
-        "NetworksAttachments": it.attachments.iter().map(|at| json!({
-            "Network": { "ID": at.network.to_string() },
-            "Addresses": [at.address.to_string()],
-        })).collect::<Value>(),
+        attachments: attachments.collect(),
     })
 }

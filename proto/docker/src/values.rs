@@ -4,22 +4,32 @@ use std::time::Duration;
 
 use data_encoding::BASE64;
 use jiff::Timestamp;
-use serde_json::{Value, json};
+use serde_json::Value;
 use skep_proto::time::WallTime;
+
+use crate::model::{Version, to_json};
 
 /// The line length of PEM (RFC 7468).
 const LINE: usize = 64;
 
 /// A duration in nanoseconds.
 pub fn nanos(duration: Duration) -> Value {
-    u64::try_from(duration.as_nanos())
-        .unwrap_or(u64::MAX)
-        .into()
+    nanoseconds(duration).into()
+}
+
+/// A duration as the models hold it.
+pub fn nanoseconds(duration: Duration) -> u64 {
+    u64::try_from(duration.as_nanos()).unwrap_or(u64::MAX)
+}
+
+/// A limit as Docker holds it.
+pub(crate) fn signed(limit: u64) -> i64 {
+    i64::try_from(limit).unwrap_or(i64::MAX)
 }
 
 /// The version of an object.
 pub fn version(index: u64) -> Value {
-    json!({ "Index": index })
+    to_json(&Version::from(index))
 }
 
 /// Formats a time as RFC 3339 in UTC.
@@ -36,7 +46,7 @@ pub fn time(at: WallTime) -> Value {
 }
 
 /// Formats each item in its command-line syntax.
-pub(super) fn texts<T: ToString>(items: impl IntoIterator<Item = T>) -> Value {
+pub(super) fn texts<T: ToString>(items: impl IntoIterator<Item = T>) -> Vec<String> {
     items.into_iter().map(|item| item.to_string()).collect()
 }
 

@@ -3,117 +3,106 @@
 use std::str::FromStr;
 
 use anyhow::{Context, Result, bail};
-use serde_json::{Value, json};
+use serde_json::Value;
 use skep_proto::file::FileKind;
 use skep_proto::ids::IdError;
 use skep_proto::image::{ImageRef, familiar};
 use skep_proto::spec::{
     ContainerSpec, Device, FileUse, HealthCheck, HealthTest, MountSource, Privileges, STOP_GRACE,
-    Seccomp, Ulimit,
+    Ulimit,
 };
 use skep_proto::{unit, validate};
 
-use super::{Reader, choice, finish_strictly, mount, nonzero, number, parse};
-use crate::DockerFields;
+use super::{Reader, isolation, mount, named, parse, parse_all, replace_unordered};
+use crate::model::{self, given, to_json};
+use crate::names::SECCOMP_MODES;
+
+/// The pointer of the container in a service spec.
+const AT: &str = "/TaskTemplate/ContainerSpec";
 
 /// Overwrites the settings of `spec` that the request decides.
 pub(super) fn read(
     reader: &mut Reader,
-    mut fields: DockerFields,
+    it: model::ContainerSpec,
     spec: &mut ContainerSpec,
 ) -> Result<()> {
-    let name = fields.text("Image");
-    let name = name.context("ContainerSpec.Image: an image name is required")?;
+    let name = given(it.image).context("ContainerSpec.Image: an image name is required")?;
     spec.image = image(&name)?;
-    if spec.image.digest.is_none() || crate::container::image(&spec.image) != name {
-        reader
-            .written
-            .push((fields.pointer_to("Image"), name.into()));
+    if spec.image.digest.is_none() || crate::image(&spec.image) != name {
+        reader.echo(crate::echo::IMAGE, name);
     }
-    spec.labels = fields.table("Labels");
-    spec.entrypoint = fields.texts("Command");
-    spec.args = fields.texts("Args");
-    spec.env = fields.texts("Env");
-    spec.hostname = fields.text("Hostname");
-    spec.workdir = fields.text("Dir");
-    spec.user = fields.text("User");
-    spec.groups = fields.texts("Groups");
-    spec.tty = fields.flag("TTY");
-    spec.read_only = fields.flag("ReadOnly");
-    spec.stop_signal = stop_signal(reader, &mut fields)?;
-    spec.stop_grace = reader
-        .duration(&mut fields, "StopGracePeriod")?
-        .unwrap_or(STOP_GRACE);
-    spec.health = health(reader, fields.below("Healthcheck"), spec.health.as_ref())?;
-    mounts(reader, &mut fields, spec)?;
-    spec.secrets = files(FileKind::Secret, fields.items("Secrets"), &spec.secrets)?;
-    spec.configs = files(FileKind::Config, fields.items("Configs"), &spec.configs)?;
-    resolver(reader, &mut fields, spec)?;
-    privileges(reader, &mut fields, &mut spec.privileges)?;
-    if reader.decides(&fields, "Init", 37) {
-        spec.init = fields.flag("Init");
+    spec.labels = it.labels;
+    spec.entrypoint = it.command;
+    spec.args = it.args;
+    spec.env = it.env;
+    spec.hostname = given(it.hostname);
+    spec.workdir = given(it.dir);
+    spec.user = given(it.user);
+    spec.groups = it.groups;
+    spec.tty = it.tty;
+    spec.read_only = it.read_only;
+    spec.stop_signal = stop_signal(&it.stop_signal)?;
+    if spec.stop_signal.map(crate::signal).unwrap_or_default() != it.stop_signal {
+        reader.echo(&format!("{AT}/StopSignal"), it.stop_signal);
     }
-    if reader.decides(&fields, "Sysctls", 40) {
-        spec.sysctls = fields.table("Sysctls");
+    let grace = |nanos| reader.duration(AT, "StopGracePeriod", nanos);
+    spec.stop_grace = it.stop_grace_period.map_or(STOP_GRACE, grace);
+    spec.health = health(reader, it.healthcheck, spec.health.as_ref())?;
+    mounts(reader, it.mounts, spec)?;
+    spec.secrets = files(FileKind::Secret, &it.secrets, &spec.secrets)?;
+    spec.configs = files(FileKind::Config, &it.configs, &spec.configs)?;
+    spec.hosts = hosts(&it.hosts)?;
+    spec.dns.servers = parse_all("Nameservers", &it.dns.nameservers)?;
+    spec.dns.search = it.dns.search;
+    spec.dns.options = it.dns.options;
+    privileges(reader, it.privileges, &mut spec.privileges)?;
+    reader.set(&mut spec.privileges.cap_add, it.cap_add, 41);
+    reader.set(&mut spec.privileges.cap_drop, it.cap_drop, 41);
+    reader.set(&mut spec.init, it.init, 37);
+    reader.set(&mut spec.sysctls, it.sysctls, 40);
+    reader.set(&mut spec.oom_score_adj, it.oom_score_adj, 46);
+    if reader.decides(&it.ulimits, 41) {
+        replace_unordered(&mut spec.ulimits, ulimits(it.ulimits.unwrap_or_default()));
     }
-    if reader.decides(&fields, "Ulimits", 41) {
-        ulimits(fields.items("Ulimits"), &mut spec.ulimits)?;
-    }
-    if reader.decides(&fields, "OomScoreAdj", 46) {
-        spec.oom_score_adj = number(&mut fields, "OomScoreAdj")?.unwrap_or_default();
-    }
-    if fields.has("ShmSize") {
-        spec.shm_size = nonzero(&mut fields, "ShmSize")?;
-    }
-    super::isolation::cgroup(&mut fields)?.apply(&mut spec.cgroup);
-    super::isolation::namespaces(&mut fields, &mut spec.namespaces)?;
-    choice(&mut fields, "Isolation", &[("default", ())])?;
-    reader.finish("ContainerSpec", fields)
+    named(
+        "Isolation",
+        &it.isolation.unwrap_or_default(),
+        &[("default", ())],
+    )?;
+    extensions(it.extensions, spec)
 }
 
-fn stop_signal(reader: &mut Reader, fields: &mut DockerFields) -> Result<Option<i32>> {
-    let Some(text) = fields.text("StopSignal") else {
-        return Ok(None);
-    };
-    let number = unit::signal(&text)
-        .map_err(anyhow::Error::msg)
-        .context("StopSignal")?;
-    if crate::container::signal(number) != text {
-        reader
-            .written
-            .push((fields.pointer_to("StopSignal"), text.into()));
+/// Docker's clients do not know these fields, so one that is absent keeps its value.
+fn extensions(it: model::Extensions, spec: &mut ContainerSpec) -> Result<()> {
+    spec.privileges.privileged = it.privileged.unwrap_or(spec.privileges.privileged);
+    if let Some(written) = it.devices {
+        spec.privileges.devices = written.into_iter().map(device).collect();
     }
-    Ok(Some(number))
+    spec.shm_size = it.shm_size.map_or(spec.shm_size, given);
+    isolation::cgroup(it.cgroup)?.apply(&mut spec.cgroup);
+    isolation::namespaces(it.namespaces, &mut spec.namespaces)
 }
 
-fn mounts(reader: &mut Reader, fields: &mut DockerFields, spec: &mut ContainerSpec) -> Result<()> {
+pub(super) fn stop_signal(text: &str) -> Result<Option<i32>> {
+    let number = given(text).map(unit::signal).transpose();
+    number.map_err(anyhow::Error::msg).context("StopSignal")
+}
+
+fn mounts(reader: &mut Reader, written: Vec<model::Mount>, spec: &mut ContainerSpec) -> Result<()> {
     let (mut mounts, mut plain) = (Vec::new(), Vec::new());
-    for item in fields.items("Mounts") {
-        let has_options = item.has("BindOptions");
+    for item in written {
+        let has_options = item.options.bind.is_some();
         let mount = mount::read(reader, item, &spec.mounts)?;
-        if !has_options
-            && matches!(
-                mount.source,
-                MountSource::Bind {
-                    recursive: true,
-                    ..
-                }
-            )
+        if !has_options && matches!(mount.source, MountSource::Bind { recursive, .. } if recursive)
         {
             plain.push(mount.target.clone());
         }
         mounts.push(mount);
     }
-    // `docker service update` sorts them, which must replace no task.
-    let reordered =
-        mounts.len() == spec.mounts.len() && spec.mounts.iter().all(|it| mounts.contains(it));
-    if !reordered {
-        spec.mounts = mounts;
-    }
+    replace_unordered(&mut spec.mounts, mounts);
     for (at, mount) in spec.mounts.iter().enumerate() {
         if plain.contains(&mount.target) {
-            let pointer = fields.pointer_to(&format!("Mounts/{at}/BindOptions"));
-            reader.written.push((pointer, Value::Null));
+            reader.echo(&format!("{AT}/Mounts/{at}/BindOptions"), Value::Null);
         }
     }
     Ok(())
@@ -130,14 +119,12 @@ fn image(text: &str) -> Result<ImageRef> {
 
 pub(super) fn health(
     reader: &mut Reader,
-    mut fields: DockerFields,
+    written: Option<model::Healthcheck>,
     current: Option<&HealthCheck>,
 ) -> Result<Option<HealthCheck>> {
-    let words = fields.texts("Test");
-    let test = match words
-        .split_first()
-        .map(|(kind, rest)| (kind.as_str(), rest))
-    {
+    let it = written.unwrap_or_default();
+    let words = it.test.split_first();
+    let test = match words.map(|(kind, rest)| (kind.as_str(), rest)) {
         None => None,
         Some(("NONE", _)) => Some(HealthTest::None),
         Some(("CMD", words)) => Some(HealthTest::Command(words.to_vec())),
@@ -146,169 +133,97 @@ pub(super) fn health(
             "Healthcheck.Test: expected NONE, CMD and its words, or CMD-SHELL and one command line"
         ),
     };
-    let check = HealthCheck {
+    let parent = format!("{AT}/Healthcheck");
+    let mut duration = |key, nanos| given(reader.duration(&parent, key, nanos));
+    let mut check = HealthCheck {
         test,
-        interval: reader.nonzero_duration(&mut fields, "Interval")?,
-        timeout: reader.nonzero_duration(&mut fields, "Timeout")?,
-        retries: nonzero(&mut fields, "Retries")?,
-        start_period: reader.nonzero_duration(&mut fields, "StartPeriod")?,
-        start_interval: match reader.decides(&fields, "StartInterval", 44) {
-            true => reader.nonzero_duration(&mut fields, "StartInterval")?,
-            false => current.and_then(|it| it.start_interval),
-        },
+        interval: duration("Interval", it.interval),
+        timeout: duration("Timeout", it.timeout),
+        retries: given(it.retries),
+        start_period: duration("StartPeriod", it.start_period),
+        start_interval: current.and_then(|it| it.start_interval),
     };
-    reader.finish("Healthcheck", fields)?;
-    Ok(Some(check).filter(|it| *it != HealthCheck::default()))
+    let start_interval = it.start_interval.map(|it| duration("StartInterval", it));
+    reader.set(&mut check.start_interval, start_interval, 44);
+    Ok(given(check))
 }
 
-fn files<I>(
+fn files<I: FromStr<Err = IdError> + PartialEq>(
     kind: FileKind,
-    items: Vec<DockerFields>,
+    written: &[model::FileReference],
     current: &[FileUse<I>],
-) -> Result<Vec<FileUse<I>>>
-where
-    I: FromStr<Err = IdError> + PartialEq,
-{
-    let (path, id_key, name_key) = match kind {
-        FileKind::Secret => ("Secrets", "SecretID", "SecretName"),
-        FileKind::Config => ("Configs", "ConfigID", "ConfigName"),
+) -> Result<Vec<FileUse<I>>> {
+    let (path, id_key) = match kind {
+        FileKind::Secret => ("Secrets", "SecretID"),
+        FileKind::Config => ("Configs", "ConfigID"),
     };
-    let mut uses = Vec::new();
-    for mut item in items {
-        let id: I = parse(id_key, &item.text(id_key).unwrap_or_default())?;
-        let name = item.text(name_key).unwrap_or_default();
-        let file = item.object("File");
-        let mut file =
+    let read = |item: &model::FileReference| {
+        let [id, name] = item.id_and_name(kind);
+        let id: I = parse(id_key, id)?;
+        let file = item.file.as_ref();
+        let file =
             file.with_context(|| format!("{path}: \"{name}\" needs a File to be mounted as"))?;
-        let target = file.text("Name").unwrap_or_else(|| name.clone());
-        let mut owner = |key| parse::<u32>(key, file.text(key).as_deref().unwrap_or("0"));
-        uses.push(FileUse {
-            uid: owner("UID")?,
-            gid: owner("GID")?,
-            mode: number(&mut file, "Mode")?.unwrap_or(0o444),
-            target: match target.starts_with('/') {
-                true => target,
-                false => kind.target(&target),
+        let target = given(file.name.as_str()).unwrap_or(name);
+        let same = current.iter().find(|it| it.id == id);
+        Ok(FileUse {
+            uid: parse("UID", given(&*file.uid).unwrap_or("0"))?,
+            gid: parse("GID", given(&*file.gid).unwrap_or("0"))?,
+            mode: file.mode.unwrap_or(0o444),
+            target: if target.starts_with('/') {
+                target.to_owned()
+            } else {
+                kind.target(target)
             },
-            revision: current
-                .iter()
-                .find(|it| it.id == id)
-                .and_then(|it| it.revision),
+            revision: same.and_then(|it| it.revision),
             id,
-            name,
-        });
-        finish_strictly(path, file)?;
-        finish_strictly(path, item)?;
-    }
-    Ok(uses)
+            name: name.to_owned(),
+        })
+    };
+    written.iter().map(read).collect()
 }
 
-fn resolver(
-    reader: &mut Reader,
-    fields: &mut DockerFields,
-    spec: &mut ContainerSpec,
-) -> Result<()> {
-    spec.hosts.clear();
-    // Lines of /etc/hosts: an address followed by its names.
-    for line in fields.texts("Hosts") {
-        let (address, names) = line
-            .trim()
-            .split_once(char::is_whitespace)
-            .with_context(|| {
-                format!("Hosts: \"{line}\" is not an address followed by host names")
-            })?;
+/// Reads lines of /etc/hosts: an address followed by its names.
+fn hosts(lines: &[String]) -> Result<Vec<(String, std::net::IpAddr)>> {
+    let mut hosts = Vec::new();
+    for line in lines {
+        let parts = line.trim().split_once(char::is_whitespace);
+        let (address, names) = parts.with_context(|| {
+            format!("Hosts: \"{line}\" is not an address followed by host names")
+        })?;
         let known = skep_proto::spec::host::parse_address(address);
         let address = known.map_or_else(|| parse("Hosts", address), Ok)?;
-        let names = names.split_whitespace();
-        spec.hosts
-            .extend(names.map(|name| (name.to_owned(), address)));
+        hosts.extend(names.split_whitespace().map(|it| (it.to_owned(), address)));
     }
-    let mut dns = fields.below("DNSConfig");
-    let servers = dns.texts("Nameservers");
-    let servers = servers.iter().map(|it| parse("Nameservers", it));
-    spec.dns.servers = servers.collect::<Result<_>>()?;
-    spec.dns.search = dns.texts("Search");
-    spec.dns.options = dns.texts("Options");
-    reader.finish("DNSConfig", dns)
+    Ok(hosts)
 }
 
-fn privileges(
-    reader: &mut Reader,
-    container: &mut DockerFields,
-    privileges: &mut Privileges,
-) -> Result<()> {
-    if reader.decides(container, "CapabilityAdd", 41) {
-        privileges.cap_add = container.texts("CapabilityAdd");
-    }
-    if reader.decides(container, "CapabilityDrop", 41) {
-        privileges.cap_drop = container.texts("CapabilityDrop");
-    }
-    if container.has("Privileged") {
-        privileges.privileged = container.flag("Privileged");
-    }
-    if container.has("Devices") {
-        let devices = container.items("Devices").into_iter().map(device);
-        privileges.devices = devices.collect::<Result<_>>()?;
-    }
-    let mut fields = container.below("Privileges");
-    if reader.decides(&fields, "NoNewPrivileges", 44) {
-        privileges.no_new_privileges = fields.flag("NoNewPrivileges");
-    }
-    if reader.decides(&fields, "Seccomp", 44) {
-        let mut seccomp = fields.below("Seccomp");
-        let modes = [
-            ("default", Seccomp::Docker),
-            ("unconfined", Seccomp::Unconfined),
-        ];
-        privileges.seccomp = choice(&mut seccomp, "Mode", &modes).context("Seccomp")?;
-        finish_strictly("Privileges.Seccomp", seccomp)?;
-    }
+fn privileges(reader: &mut Reader, it: model::Privileges, spec: &mut Privileges) -> Result<()> {
+    reader.set(&mut spec.no_new_privileges, it.no_new_privileges, 44);
+    let seccomp = it.seccomp.map(|it| named("Mode", &it.mode, SECCOMP_MODES));
+    let seccomp = seccomp.transpose().context("Seccomp")?;
+    reader.set(&mut spec.seccomp, seccomp, 44);
     // Containers have no AppArmor profile and no SELinux label, so requests to go without them are met.
-    if let Some(mut profile) = fields.object("AppArmor") {
+    if let Some(mut profile) = it.apparmor {
         let modes = ["default", "disabled"].map(|it| (it, it));
-        let mode = choice(&mut profile, "Mode", &modes).context("AppArmor")?;
-        reader
-            .written
-            .push((profile.pointer, json!({ "Mode": mode })));
+        let mode = named("Mode", &profile.mode, &modes).context("AppArmor")?;
+        profile.mode = mode.to_owned();
+        reader.echo(&format!("{AT}/Privileges/AppArmor"), to_json(&profile));
     }
-    let mut selinux = fields.below("SELinuxContext");
-    if selinux.flag("Disable") {
-        reader
-            .written
-            .push((selinux.pointer_to("Disable"), true.into()));
-    }
-    finish_strictly("Privileges.SELinuxContext", selinux)?;
-    finish_strictly("Privileges", fields)
-}
-
-pub(super) fn device(mut fields: DockerFields) -> Result<Device> {
-    let source = fields.text("PathOnHost").unwrap_or_default();
-    let device = Device {
-        target: fields
-            .text("PathInContainer")
-            .unwrap_or_else(|| source.clone()),
-        permissions: fields
-            .text("CgroupPermissions")
-            .unwrap_or_else(|| "rwm".to_owned()),
-        source,
-    };
-    finish_strictly("Devices", fields)?;
-    Ok(device)
-}
-
-pub(super) fn ulimits(items: Vec<DockerFields>, current: &mut Vec<Ulimit>) -> Result<()> {
-    let mut limits = Vec::new();
-    for mut item in items {
-        limits.push(Ulimit {
-            name: item.text("Name").unwrap_or_default(),
-            soft: item.number("Soft").unwrap_or_default(),
-            hard: item.number("Hard").unwrap_or_default(),
-        });
-        finish_strictly("Ulimits", item)?;
-    }
-    // `docker service update` sorts them, and another order would replace the tasks.
-    if limits.len() != current.len() || !current.iter().all(|it| limits.contains(it)) {
-        *current = limits;
+    if it.selinux.is_some_and(|it| it.disable) {
+        reader.echo(&format!("{AT}/Privileges/SELinuxContext/Disable"), true);
     }
     Ok(())
+}
+
+pub(super) fn device(it: model::Device) -> Device {
+    Device {
+        target: given(it.target).unwrap_or_else(|| it.source.clone()),
+        permissions: given(it.permissions).unwrap_or_else(|| "rwm".to_owned()),
+        source: it.source,
+    }
+}
+
+pub(super) fn ulimits(written: Vec<model::Ulimit>) -> Vec<Ulimit> {
+    let limit = |model::Ulimit { name, soft, hard }| Ulimit { name, soft, hard };
+    written.into_iter().map(limit).collect()
 }

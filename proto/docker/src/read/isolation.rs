@@ -1,23 +1,18 @@
 //! Reads the resources and namespaces of Docker's `HostConfig`. Pure.
 
-use anyhow::{Context, Result};
+use std::str::FromStr;
+
+use anyhow::{Context, Result, ensure};
 use skep_proto::spec::{CgroupChange, IoControl, Namespaces, ResourceChange};
 
-use super::{finish_strictly, number};
+use super::fit;
 use crate::DockerFields;
-use crate::isolation::disk_keys;
+use crate::model::{self, Model, Unread, given};
 
-/// Takes a limit. As in Docker, 0 is not set, and -1 removes the limit.
-fn limit<T: TryFrom<i64>>(fields: &mut DockerFields, key: &str) -> Result<Option<T>> {
-    let fit = |given: i64| {
-        let fits = T::try_from(if given == -1 { 0 } else { given }).ok();
-        fits.with_context(|| format!("{key}: {given} is out of range"))
-    };
-    fields
-        .number(key)
-        .filter(|it| *it != 0)
-        .map(fit)
-        .transpose()
+/// Converts a limit. As in Docker, 0 is not set, and -1 removes the limit.
+fn limit<T: TryFrom<i64>>(key: &str, number: impl Into<Option<i64>>) -> Result<Option<T>> {
+    let fit = |it| fit(key, if it == -1 { 0 } else { it });
+    number.into().and_then(given).map(fit).transpose()
 }
 
 /// Reads Docker's `Resources`, as in `HostConfig` and in the update of a container.
@@ -25,68 +20,91 @@ fn limit<T: TryFrom<i64>>(fields: &mut DockerFields, key: &str) -> Result<Option
 /// # Errors
 /// Names the field that is invalid.
 pub fn resources(fields: &mut DockerFields) -> Result<ResourceChange> {
+    let mut unread = Unread::default();
+    let written = Model::take(fields, &mut unread);
+    unread.refuse().and_then(|()| change(written))
+}
+
+pub(super) fn change(written: model::HostResources) -> Result<ResourceChange> {
     Ok(ResourceChange {
-        memory: limit(fields, "Memory")?,
-        memory_reservation: limit(fields, "MemoryReservation")?,
-        memory_swap: fields.number("MemorySwap").filter(|it| *it != 0),
-        nano_cpus: limit(fields, "NanoCpus")?,
-        // Here only null is not set.
-        pids: fields
-            .number("PidsLimit")
-            .map(|it| it.max(0).unsigned_abs()),
-        cgroup: cgroup(fields)?,
+        memory: limit("Memory", written.memory)?,
+        memory_reservation: limit("MemoryReservation", written.memory_reservation)?,
+        memory_swap: given(written.memory_swap),
+        nano_cpus: limit("NanoCpus", written.nano_cpus)?,
+        pids: written.pids.map(|it| it.max(0).unsigned_abs()),
+        cgroup: cgroup(written.cgroup)?,
     })
 }
 
-pub(super) fn cgroup(fields: &mut DockerFields) -> Result<CgroupChange> {
+pub(super) fn cgroup(written: model::Cgroup) -> Result<CgroupChange> {
     let mut change = CgroupChange {
-        cpu_shares: limit(fields, "CpuShares")?,
-        cpu_period: limit(fields, "CpuPeriod")?,
-        cpu_quota: limit(fields, "CpuQuota")?,
-        cpuset_cpus: fields.text("CpusetCpus"),
-        cpuset_mems: fields.text("CpusetMems"),
-        swappiness: number(fields, "MemorySwappiness")?,
-        oom_kill_disable: fields
-            .has("OomKillDisable")
-            .then(|| fields.flag("OomKillDisable")),
-        blkio_weight: limit(fields, "BlkioWeight")?,
+        cpu_shares: limit("CpuShares", written.cpu_shares)?,
+        cpu_period: limit("CpuPeriod", written.cpu_period)?,
+        cpu_quota: limit("CpuQuota", written.cpu_quota)?,
+        cpuset_cpus: written.cpuset_cpus.and_then(given),
+        cpuset_mems: written.cpuset_mems.and_then(given),
+        swappiness: written.swappiness.flatten(),
+        oom_kill_disable: written.oom_kill_disable,
+        blkio_weight: limit("BlkioWeight", written.blkio_weight)?,
         ..CgroupChange::default()
     };
-    for control in IoControl::ALL {
-        let (field, key) = disk_keys(control);
-        for mut disk in fields.items(field) {
-            let path = disk
-                .text("Path")
-                .with_context(|| format!("{field}: a Path is required"))?;
-            let value = number(&mut disk, key).context(field)?;
-            change.disks.insert((control, path), value.unwrap_or(0));
-            finish_strictly(field, disk)?;
+    for (control, key, disks) in [
+        (IoControl::Weight, "BlkioWeightDevice", written.weights),
+        (IoControl::ReadBps, "BlkioDeviceReadBps", written.read_bps),
+        (
+            IoControl::WriteBps,
+            "BlkioDeviceWriteBps",
+            written.write_bps,
+        ),
+        (
+            IoControl::ReadIops,
+            "BlkioDeviceReadIOps",
+            written.read_iops,
+        ),
+        (
+            IoControl::WriteIops,
+            "BlkioDeviceWriteIOps",
+            written.write_iops,
+        ),
+    ] {
+        for disk in disks.into_iter().flatten() {
+            let (value, other, other_key) = match control {
+                IoControl::Weight => (disk.weight, disk.rate, "Rate"),
+                _ => (disk.rate, disk.weight, "Weight"),
+            };
+            ensure!(!disk.path.is_empty(), "{key}: a Path is required");
+            ensure!(
+                other.unwrap_or(0) == 0,
+                "{key}.{other_key} is not supported; omit it"
+            );
+            change
+                .disks
+                .insert((control, disk.path), value.unwrap_or(0));
         }
     }
     Ok(change)
 }
 
 /// Overwrites the modes that the request has.
-pub(super) fn namespaces(fields: &mut DockerFields, namespaces: &mut Namespaces) -> Result<()> {
-    fn mode<T: std::str::FromStr<Err = String>>(
-        fields: &mut DockerFields,
+pub(super) fn namespaces(written: model::Namespaces, namespaces: &mut Namespaces) -> Result<()> {
+    fn set<T: FromStr<Err = String>>(
         key: &'static str,
+        text: Option<String>,
         mode: &mut T,
     ) -> Result<()> {
-        if fields.has(key) {
-            let parsed = fields.text(key).unwrap_or_default().parse::<T>();
-            *mode = parsed.map_err(anyhow::Error::msg).context(key)?;
+        if let Some(text) = text {
+            *mode = text.parse().map_err(anyhow::Error::msg).context(key)?;
         }
         Ok(())
     }
-    mode(fields, "PidMode", &mut namespaces.pid)?;
-    mode(fields, "IpcMode", &mut namespaces.ipc)?;
-    mode(fields, "UsernsMode", &mut namespaces.user)
+    set("PidMode", written.pid, &mut namespaces.pid)?;
+    set("IpcMode", written.ipc, &mut namespaces.ipc)?;
+    set("UsernsMode", written.user, &mut namespaces.user)
 }
 
 #[cfg(test)]
 mod tests {
-    use serde_json::{Value, json};
+    use serde_json::json;
     use skep_proto::spec::{ContainerSpec, Swap, TaskSpec};
 
     use super::*;
@@ -96,19 +114,23 @@ mod tests {
         let disk = |key: &str| json!([{ "Path": "/dev/sda", key: 500 }]);
         let given = json!({
             "CpuShares": 512, "CpuPeriod": 50_000, "CpuQuota": 25_000, "CpusetCpus": "0-1", "CpusetMems": "0",
-            "OomKillDisable": true, "BlkioWeight": 300, "BlkioWeightDevice": disk("Weight"),
+            "MemorySwappiness": 9, "OomKillDisable": true, "BlkioWeight": 300, "BlkioWeightDevice": disk("Weight"),
             "BlkioDeviceReadBps": disk("Rate"), "BlkioDeviceWriteBps": [], "BlkioDeviceReadIOps": [],
             "BlkioDeviceWriteIOps": disk("Rate"), "PidMode": "container:db", "IpcMode": "shareable", "UsernsMode": "host",
         });
         let mut fields = DockerFields::new(given.clone());
         let mut task = TaskSpec::new(ContainerSpec::new("app"));
         resources(&mut fields).unwrap().apply(&mut task).unwrap();
-        namespaces(&mut fields, &mut task.container.namespaces).unwrap();
-        finish_strictly("", fields).unwrap();
-        assert_eq!(
-            Value::Object(crate::isolation::fields(&task.container)),
-            given
-        );
+        let modes = Model::read_strictly(fields).unwrap();
+        namespaces(modes, &mut task.container.namespaces).unwrap();
+        let shown = model::Extensions {
+            cgroup: crate::isolation::cgroup(&task.container.cgroup, true),
+            namespaces: crate::isolation::namespaces(&task.container.namespaces, true),
+            ..Default::default()
+        };
+        let mut shown = model::to_json(&shown);
+        shown.as_object_mut().unwrap().retain(|_, it| !it.is_null());
+        assert_eq!(shown, given);
         task.container.cgroup.swap = Some(Swap::Unlimited);
         let shown = crate::task_spec(&task);
         assert_eq!(shown["Resources"]["SwapBytes"], -1);

@@ -4,7 +4,8 @@ use anyhow::{Context, Result};
 use skep_proto::spec::{Mount, MountSource, Propagation, VolumeUse};
 use skep_proto::validate;
 
-use super::{Reader, choice, finish_strictly, nonzero};
+use super::{Reader, finish_strictly, named};
+use crate::model::{self, given, to_json};
 use crate::{DockerFields, docker_root_warning, propagation};
 
 #[derive(Clone, Copy)]
@@ -16,13 +17,8 @@ enum Kind {
 
 /// Reads a mount. What the request does not decide comes from the mount in `current` of the same volume, or else
 /// with the same target.
-pub(super) fn read(
-    reader: &mut Reader,
-    mut fields: DockerFields,
-    current: &[Mount],
-) -> Result<Mount> {
-    let target = fields.text("Target").unwrap_or_default();
-    let name = fields.text("Source");
+pub(super) fn read(reader: &mut Reader, mount: model::Mount, current: &[Mount]) -> Result<Mount> {
+    let (target, name, mut options) = (mount.target, given(mount.source), mount.options);
     let is_same_volume = |it: &&Mount| matches!(&it.source, MountSource::Volume(volume) if name.is_some() && volume.name == name);
     let volumes = || current.iter().filter(is_same_volume);
     let at_target = |it: &&Mount| it.target == target;
@@ -34,100 +30,80 @@ pub(super) fn read(
         ("volume", Kind::Volume),
         ("tmpfs", Kind::Tmpfs),
     ];
-    let source = choice(&mut fields, "Type", &kinds).and_then(|kind| match kind {
-        Kind::Bind => bind(reader, &mut fields, name.clone(), current),
-        Kind::Volume => volume(reader, &mut fields, name.clone(), current),
-        Kind::Tmpfs => tmpfs(reader, fields.below("TmpfsOptions"), current),
+    let source = named("Type", &mount.kind, &kinds).and_then(|kind| match kind {
+        Kind::Bind => bind(reader, name, options.bind.take(), current),
+        Kind::Volume => Ok(volume(reader, name, options.volume.take(), current)),
+        Kind::Tmpfs => tmpfs(reader, options.tmpfs.take(), current),
     });
     let source = source.with_context(|| format!("the mount at {target}"))?;
-    let read_only = fields.flag("ReadOnly");
-    // Docker ignores it on Linux too.
-    fields.forget(&["Consistency"]);
-    finish_strictly("Mounts", fields)?;
+    // Those of the other types are left.
+    finish_strictly("Mounts", DockerFields::new(to_json(&options)))?;
     Ok(Mount {
         source,
         target,
-        read_only,
+        read_only: mount.read_only,
     })
 }
 
 fn bind(
     reader: &mut Reader,
-    mount: &mut DockerFields,
     path: Option<String>,
+    options: Option<model::BindOptions>,
     current: Option<&MountSource>,
 ) -> Result<MountSource> {
     use Propagation::{Private, Rprivate, Rshared, Rslave, Shared, Slave};
     let modes = [Rprivate, Private, Shared, Rshared, Slave, Rslave].map(|it| (propagation(it), it));
-    let mut options = mount.below("BindOptions");
-    reader
-        .warnings
-        .extend(path.as_deref().and_then(docker_root_warning));
-    let source = MountSource::Bind {
-        path: path.unwrap_or_default(),
-        propagation: choice(&mut options, "Propagation", &modes)?,
-        recursive: match current {
-            Some(MountSource::Bind { recursive, .. })
-                if !reader.decides(&options, "NonRecursive", 40) =>
-            {
-                *recursive
-            }
-            _ => !options.flag("NonRecursive"),
-        },
-    };
-    // A read-only mount always includes its submounts.
-    options.forget(&["ReadOnlyForceRecursive"]);
-    reader.finish("BindOptions", options)?;
-    Ok(source)
+    let (path, options) = (path.unwrap_or_default(), options.unwrap_or_default());
+    reader.warnings.extend(docker_root_warning(&path));
+    let mut non_recursive =
+        matches!(current, Some(MountSource::Bind { recursive, .. }) if !recursive);
+    reader.set(&mut non_recursive, options.non_recursive, 40);
+    Ok(MountSource::Bind {
+        path,
+        propagation: named("Propagation", &options.propagation, &modes)?,
+        recursive: !non_recursive,
+    })
 }
 
 fn volume(
-    reader: &mut Reader,
-    mount: &mut DockerFields,
+    reader: &Reader,
     name: Option<String>,
+    options: Option<model::VolumeOptions>,
     current: Option<&MountSource>,
-) -> Result<MountSource> {
+) -> MountSource {
     let mut volume = match current {
         Some(MountSource::Volume(current)) if current.name == name => current.clone(),
         _ => VolumeUse::default(),
     };
-    let mut options = mount.below("VolumeOptions");
-    let mut driver = options.below("DriverConfig");
+    let options = options.unwrap_or_default();
     volume.name = name;
-    volume.no_copy = options.flag("NoCopy");
-    volume.labels = options.table("Labels");
-    volume.driver = driver.text("Name");
-    volume.options = driver.table("Options");
-    if reader.decides(&options, "Subpath", 45) {
-        volume.subpath = options.text("Subpath");
-    }
-    if options.has("Sticky") {
-        volume.sticky = options.flag("Sticky");
-    }
-    reader.finish("DriverConfig", driver)?;
-    reader.finish("VolumeOptions", options)?;
-    Ok(MountSource::Volume(volume))
+    volume.no_copy = options.no_copy;
+    volume.labels = options.labels;
+    volume.driver = options.driver.name.and_then(given);
+    volume.options = options.driver.options;
+    volume.sticky = options.sticky.unwrap_or(volume.sticky);
+    reader.set(&mut volume.subpath, options.subpath.map(given), 45);
+    MountSource::Volume(volume)
 }
 
 fn tmpfs(
-    reader: &mut Reader,
-    mut fields: DockerFields,
+    reader: &Reader,
+    written: Option<model::TmpfsOptions>,
     current: Option<&MountSource>,
 ) -> Result<MountSource> {
+    let written = written.unwrap_or_default();
     let mut options = match current {
-        Some(MountSource::Tmpfs { options, .. }) if !reader.decides(&fields, "Options", 46) => {
+        Some(MountSource::Tmpfs { options, .. }) if !reader.decides(&written.options, 46) => {
             options.clone()
         }
         _ => Vec::new(),
     };
-    for word in fields.joined("Options", "=") {
-        validate::add_tmpfs_option(&mut options, &word).map_err(anyhow::Error::msg)?;
+    for words in written.options.into_iter().flatten() {
+        validate::add_tmpfs_option(&mut options, &words.join("=")).map_err(anyhow::Error::msg)?;
     }
-    let source = MountSource::Tmpfs {
-        size: nonzero(&mut fields, "SizeBytes")?,
-        mode: nonzero(&mut fields, "Mode")?.unwrap_or(0o1777),
+    Ok(MountSource::Tmpfs {
+        size: given(written.size),
+        mode: given(written.mode).unwrap_or(0o1777),
         options,
-    };
-    reader.finish("TmpfsOptions", fields)?;
-    Ok(source)
+    })
 }

@@ -6,13 +6,14 @@ use anyhow::{Context, Result, ensure};
 use serde_json::Value;
 use skep_proto::ids::NetworkId;
 use skep_proto::spec::{
-    ContainerSpec, EndpointMode, FailureAction, LogDriver, Mode, NetworkUse, PortSpec, Protocol,
-    PublishMode, RestartCondition, RestartPolicy, ServiceSpec, TaskSpec, UpdateConfig, UpdateOrder,
+    ContainerSpec, FailureAction, LogDriver, Mode, NetworkUse, PortSpec, Protocol, PublishMode,
+    RestartPolicy, ServiceSpec, TaskSpec, UpdateConfig,
 };
 
-use super::{Reader, choice, container, finish_strictly, nonzero, number, parse, placement};
+use super::{Reader, container, named, parse, placement};
 use crate::echo::{self, OPTIONAL};
-use crate::{DockerFields, omit_empty, service_spec};
+use crate::model::{self, Model, Unread, given};
+use crate::{DockerFields, names, omit_empty, service_spec};
 
 /// What a service spec is read against.
 pub struct ServiceSource<'a> {
@@ -32,12 +33,14 @@ pub fn service(
     json: Value,
     source: &ServiceSource<'_>,
 ) -> Result<ServiceSpec> {
-    let explicit = explicit(&json);
-    let mut spec = read(reader, json, source)?;
+    let (written, unread) = Model::read(DockerFields::new(json));
+    let explicit = explicit(&written);
+    let mut spec = read(reader, written, unread, source)?;
     if let Some(current) = source.current {
         let mut written = service_spec(current);
         omit_empty(&mut written);
-        let again = read(&mut Reader::new(reader.version), written, source);
+        let (written, unread) = Model::read(DockerFields::new(written));
+        let again = read(&mut Reader::new(reader.version), written, unread, source);
         let is_same = |mut again: ServiceSpec| {
             // The manager's digest stays until the client changes the tasks in some other way.
             if spec.task.container.image.digest.is_none() && echo::follows_tag(current) {
@@ -67,30 +70,47 @@ pub fn service(
 }
 
 /// Returns the optional settings that a request has.
-fn explicit(json: &Value) -> Vec<&'static str> {
-    let has = |pointer: &&str| {
-        let found = pointer.split('/').skip(1).try_fold(json, |parent, key| {
-            let mut fields = parent.as_object()?.iter();
-            Some(fields.find(|(name, _)| name.eq_ignore_ascii_case(key))?.1)
-        });
-        found.is_some_and(|it| !it.is_null())
-    };
-    OPTIONAL.into_iter().filter(has).collect()
+fn explicit(it: &model::ServiceSpec) -> Vec<&'static str> {
+    let container = it.task.container.as_ref();
+    let are_given = [
+        it.update.is_some(),
+        it.rollback.is_some(),
+        it.task.restart.is_some(),
+        container.is_some_and(|it| it.stop_grace_period.is_some()),
+    ];
+    let all = OPTIONAL.into_iter().zip(are_given);
+    all.filter_map(|(it, is_given)| is_given.then_some(it))
+        .collect()
 }
 
-fn read(reader: &mut Reader, json: Value, source: &ServiceSource<'_>) -> Result<ServiceSpec> {
-    let mut fields = DockerFields::new(json);
+fn read(
+    reader: &mut Reader,
+    it: model::ServiceSpec,
+    mut unread: Unread,
+    source: &ServiceSource<'_>,
+) -> Result<ServiceSpec> {
+    unread.refuse_invalid()?;
     let blank = || ServiceSpec::new("", TaskSpec::new(ContainerSpec::new("")));
     let mut spec = source.current.cloned().unwrap_or_else(blank);
-    spec.name = fields.text("Name").unwrap_or(spec.name);
-    spec.labels = fields.table("Labels");
-    spec.mode = mode(fields.below("Mode"))?;
-    let mut template = fields.below("TaskTemplate");
-    // Before version 1.25, networks were a field of the service.
-    let (own, legacy) = (template.items("Networks"), fields.items("Networks"));
+    spec.name = given(it.name).unwrap_or(spec.name);
+    spec.labels = it.labels;
+    spec.mode = mode(it.mode)?;
+    let (own, legacy) = (&it.task.networks, &it.networks.unwrap_or_default());
     let is_legacy = own.is_empty() && !legacy.is_empty();
     let has_both = !own.is_empty() && !legacy.is_empty();
-    spec.task.networks = networks(reader, if is_legacy { legacy } else { own }, source)?;
+    if has_both {
+        unread
+            .fields
+            .retain(|it| !it.parent.starts_with("/Networks/"));
+    }
+    let network = |used: &model::NetworkUse| {
+        Ok(NetworkUse {
+            network: (source.network)(&used.target)?,
+            aliases: used.aliases.clone(),
+        })
+    };
+    let used = if is_legacy { legacy } else { own };
+    spec.task.networks = used.iter().map(network).collect::<Result<_>>()?;
     // A client that writes a spec back sends both fields.
     let echoed = spec.echoes.contains_key("/Networks")
         && source
@@ -99,14 +119,14 @@ fn read(reader: &mut Reader, json: Value, source: &ServiceSource<'_>) -> Result<
     if is_legacy || (has_both && echoed) {
         let mut used = crate::task_spec(&spec.task)["Networks"].take();
         omit_empty(&mut used);
-        reader.written.push(("/Networks".to_owned(), used));
+        reader.echo("/Networks", used);
     }
-    task(reader, template, &mut spec.task)?;
-    update(reader, "UpdateConfig", &mut fields, &mut spec.update)?;
-    update(reader, "RollbackConfig", &mut fields, &mut spec.rollback)?;
-    endpoint(reader, fields.below("EndpointSpec"), &mut spec)?;
+    task(reader, it.task, &mut spec.task)?;
+    update(reader, "UpdateConfig", it.update, &mut spec.update)?;
+    update(reader, "RollbackConfig", it.rollback, &mut spec.rollback)?;
+    endpoint(it.endpoint, &mut unread, &mut spec)?;
     drop_inapplicable(reader, &mut spec);
-    reader.finish("", fields)?;
+    reader.finish_request(unread)?;
     Ok(spec)
 }
 
@@ -146,150 +166,99 @@ fn drop_inapplicable(reader: &mut Reader, spec: &mut ServiceSpec) {
     }
 }
 
-fn mode(mut fields: DockerFields) -> Result<Mode> {
-    let mut modes = Vec::new();
-    if let Some(mut replicated) = fields.object("Replicated") {
-        let replicas = number(&mut replicated, "Replicas")?.unwrap_or(1);
-        modes.push(Mode::Replicated { replicas });
-        finish_strictly("Mode.Replicated", replicated)?;
-    }
-    if let Some(mut job) = fields.object("ReplicatedJob") {
-        let max_concurrent = number(&mut job, "MaxConcurrent")?.unwrap_or(1);
-        let total = number(&mut job, "TotalCompletions")?.unwrap_or(max_concurrent);
-        modes.push(Mode::ReplicatedJob {
-            total,
-            max_concurrent,
-        });
-        finish_strictly("Mode.ReplicatedJob", job)?;
-    }
-    modes.extend(fields.object("Global").map(|_| Mode::Global));
-    modes.extend(fields.object("GlobalJob").map(|_| Mode::GlobalJob));
-    finish_strictly("Mode", fields)?;
-    ensure!(modes.len() <= 1, "Mode: specify only one mode");
-    Ok(modes.pop().unwrap_or(Mode::Replicated { replicas: 1 }))
-}
-
-fn networks(
-    reader: &mut Reader,
-    used: Vec<DockerFields>,
-    source: &ServiceSource<'_>,
-) -> Result<Vec<NetworkUse>> {
-    let mut networks = Vec::new();
-    for mut fields in used {
-        networks.push(NetworkUse {
-            network: (source.network)(&fields.text("Target").unwrap_or_default())?,
-            aliases: fields.texts("Aliases"),
-        });
-        reader.finish("Networks", fields)?;
-    }
-    Ok(networks)
-}
-
-fn task(reader: &mut Reader, mut fields: DockerFields, task: &mut TaskSpec) -> Result<()> {
-    choice(&mut fields, "Runtime", &[("container", ())])?;
-    let container = fields.object("ContainerSpec");
-    let container = container.context("TaskTemplate.ContainerSpec: an object is required")?;
-    container::read(reader, container, &mut task.container)?;
-    placement::resources(reader, fields.below("Resources"), task)?;
-    task.restart = restart(reader, fields.below("RestartPolicy"))?;
-    placement::read(reader, fields.below("Placement"), task)?;
-    let mut log = fields.below("LogDriver");
-    let (name, options) = (log.text("Name"), log.table("Options"));
-    task.log = (name.is_some() || !options.is_empty()).then(|| LogDriver {
-        name: name.unwrap_or_default(),
-        options,
-    });
-    reader.finish("LogDriver", log)?;
-    task.force = number(&mut fields, "ForceUpdate")?.unwrap_or_default();
-    reader.finish("TaskTemplate", fields)
-}
-
-fn restart(reader: &mut Reader, mut fields: DockerFields) -> Result<RestartPolicy> {
-    let default = RestartPolicy::default();
-    let conditions = [
-        ("any", RestartCondition::Any),
-        ("on-failure", RestartCondition::OnFailure),
-        ("none", RestartCondition::None),
-    ];
-    let policy = RestartPolicy {
-        condition: choice(&mut fields, "Condition", &conditions)?,
-        delay: reader
-            .duration(&mut fields, "Delay")?
-            .unwrap_or(default.delay),
-        max_attempts: nonzero(&mut fields, "MaxAttempts")?,
-        window: reader
-            .duration(&mut fields, "Window")?
-            .unwrap_or(default.window),
+fn mode(it: model::Mode) -> Result<Mode> {
+    let replicated = |replicas: Option<u32>| Mode::Replicated {
+        replicas: replicas.unwrap_or(1),
     };
-    reader.finish("RestartPolicy", fields)?;
-    Ok(policy)
+    let job = |job: model::ReplicatedJob| Mode::ReplicatedJob {
+        total: job.total.or(job.max_concurrent).unwrap_or(1),
+        max_concurrent: job.max_concurrent.unwrap_or(1),
+    };
+    let modes = [
+        it.replicated.map(|it| replicated(it.replicas)),
+        it.replicated_job.map(job),
+        it.global.map(|_| Mode::Global),
+        it.global_job.map(|_| Mode::GlobalJob),
+    ];
+    let mut modes = modes.into_iter().flatten();
+    let mode = modes.next().unwrap_or(replicated(None));
+    ensure!(modes.next().is_none(), "Mode: specify only one mode");
+    Ok(mode)
+}
+
+fn task(reader: &mut Reader, it: model::TaskSpec, task: &mut TaskSpec) -> Result<()> {
+    named("Runtime", &it.runtime, &[("container", ())])?;
+    let missing = "TaskTemplate.ContainerSpec: an object is required";
+    container::read(reader, it.container.context(missing)?, &mut task.container)?;
+    placement::resources(reader, it.resources, task)?;
+    task.restart = restart(reader, it.restart.unwrap_or_default())?;
+    placement::read(reader, it.placement, task)?;
+    let model::Driver { name, options } = it.log.unwrap_or_default();
+    let name = name.unwrap_or_default();
+    task.log = (!name.is_empty() || !options.is_empty()).then_some(LogDriver { name, options });
+    task.force = it.force_update;
+    Ok(())
+}
+
+fn restart(reader: &mut Reader, it: model::RestartPolicy) -> Result<RestartPolicy> {
+    let default = RestartPolicy::default();
+    let mut duration = |key, nanos| reader.duration("/TaskTemplate/RestartPolicy", key, nanos);
+    Ok(RestartPolicy {
+        condition: named("Condition", &it.condition, names::CONDITIONS)?,
+        delay: it.delay.map_or(default.delay, |it| duration("Delay", it)),
+        max_attempts: given(it.max_attempts),
+        window: it
+            .window
+            .map_or(default.window, |it| duration("Window", it)),
+    })
 }
 
 fn update(
     reader: &mut Reader,
     key: &str,
-    service: &mut DockerFields,
+    written: Option<model::UpdateConfig>,
     config: &mut UpdateConfig,
 ) -> Result<()> {
     let default = UpdateConfig::default();
-    let Some(mut fields) = service.object(key) else {
+    let Some(it) = written else {
         *config = UpdateConfig {
             progress_deadline: config.progress_deadline,
             ..default
         };
         return Ok(());
     };
-    let actions = [
-        ("pause", FailureAction::Pause),
-        ("continue", FailureAction::Continue),
-        ("rollback", FailureAction::Rollback),
-    ];
-    let orders = [
-        ("stop-first", UpdateOrder::StopFirst),
-        ("start-first", UpdateOrder::StartFirst),
-    ];
-    config.parallelism = number(&mut fields, "Parallelism")?.unwrap_or_default();
-    config.delay = reader.duration(&mut fields, "Delay")?.unwrap_or_default();
-    config.failure_action = choice(&mut fields, "FailureAction", &actions)?;
-    config.order = choice(&mut fields, "Order", &orders)?;
+    let parent = format!("/{key}");
+    config.parallelism = it.parallelism.unwrap_or_default();
+    config.delay = reader.duration(&parent, "Delay", it.delay);
+    config.failure_action = named("FailureAction", &it.failure_action, names::FAILURE_ACTIONS)?;
+    config.order = named("Order", &it.order, names::ORDERS)?;
     // Clients leave out a monitor of zero, both when it is unset and when they write it back.
-    let unset = match config.monitor.is_zero() {
-        true => config.monitor,
-        false => default.monitor,
-    };
-    config.monitor = reader
-        .nonzero_duration(&mut fields, "Monitor")?
-        .unwrap_or(unset);
-    let ratio = fields.fraction("MaxFailureRatio");
-    let ratio: f64 = parse("MaxFailureRatio", ratio.as_deref().unwrap_or("0"))?;
+    if it.monitor > 0 || !config.monitor.is_zero() {
+        let monitor = reader.duration(&parent, "Monitor", it.monitor);
+        config.monitor = given(monitor).unwrap_or(default.monitor);
+    }
+    let ratio = it.max_failure_ratio.unwrap_or_default();
     ensure!(
         (0.0..=1.0).contains(&ratio),
         "{key}.MaxFailureRatio: {ratio} is not between 0 and 1"
     );
     config.max_failure_millionths = parse("MaxFailureRatio", &format!("{:.0}", ratio.abs() * 1e6))?;
-    reader.finish(key, fields)
+    Ok(())
 }
 
-fn endpoint(reader: &mut Reader, mut fields: DockerFields, spec: &mut ServiceSpec) -> Result<()> {
-    let modes = [("vip", EndpointMode::Vip), ("dnsrr", EndpointMode::Dnsrr)];
-    let protocols = [("tcp", Protocol::Tcp), ("udp", Protocol::Udp)];
-    let publish = [
-        ("ingress", PublishMode::Ingress),
-        ("host", PublishMode::Host),
-    ];
-    spec.endpoint = choice(&mut fields, "Mode", &modes)?;
-    let (mut ports, mut rests) = (Vec::new(), Vec::new());
-    for mut port in fields.items("Ports") {
-        let read = PortSpec {
-            protocol: choice(&mut port, "Protocol", &protocols)?,
-            target: number(&mut port, "TargetPort")?.unwrap_or_default(),
-            published: nonzero(&mut port, "PublishedPort")?,
-            mode: choice(&mut port, "PublishMode", &publish)?,
+fn endpoint(it: model::EndpointSpec, unread: &mut Unread, spec: &mut ServiceSpec) -> Result<()> {
+    spec.endpoint = named("Mode", &it.mode, names::ENDPOINT_MODES)?;
+    let port = |port: &model::Port| {
+        Ok(PortSpec {
+            protocol: named("Protocol", &port.protocol, names::PROTOCOLS)?,
+            target: port.target,
+            published: given(port.published),
+            mode: named("PublishMode", &port.mode, names::PUBLISH_MODES)?,
             address: None,
-        };
-        ports.push(read.clone());
-        rests.push((read, port));
-    }
+        })
+    };
+    let mut ports: Vec<PortSpec> = it.ports.iter().map(port).collect::<Result<_>>()?;
+    let written = Vec::from_iter(ports.iter().map(identity));
     // Clients sort the ports, and another order would replace the tasks.
     let sorted = |ports: &[PortSpec]| {
         let mut keys: Vec<_> = ports.iter().map(identity).collect();
@@ -311,12 +280,15 @@ fn endpoint(reader: &mut Reader, mut fields: DockerFields, spec: &mut ServiceSpe
     }
     let positions = spec.ports.iter().enumerate();
     let positions: BTreeMap<_, _> = positions.map(|(at, it)| (identity(it), at)).collect();
-    for (port, mut rest) in rests {
-        let at = positions.get(&identity(&port)).copied().unwrap_or_default();
-        rest.pointer = format!("/EndpointSpec/Ports/{at}");
-        reader.finish("EndpointSpec.Ports", rest)?;
+    // An echo follows its port to the position that the spec has it in.
+    for field in &mut unread.fields {
+        let index = field.parent.strip_prefix("/EndpointSpec/Ports/");
+        let port = index.and_then(|it| written.get(it.parse::<usize>().ok()?));
+        if let Some(at) = port.and_then(|it| positions.get(it)) {
+            field.parent = format!("/EndpointSpec/Ports/{at}");
+        }
     }
-    reader.finish("EndpointSpec", fields)
+    Ok(())
 }
 
 /// What Docker's JSON has of a port.

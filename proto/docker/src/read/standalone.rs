@@ -2,6 +2,8 @@
 //!
 //! A field that skep cannot honour is an error.
 
+use std::collections::BTreeMap;
+
 use anyhow::{Context, Error, Result, bail};
 use serde_json::Value;
 use skep_proto::endpoint::{EndpointConfig, Link, exposed_ports};
@@ -10,115 +12,89 @@ use skep_proto::spec::{
     TaskSpec, host,
 };
 use skep_proto::standalone::{Restart, StandaloneOptions, StandaloneSpec, stop_timeout};
-use skep_proto::{mount as mount_syntax, port, unit};
+use skep_proto::{mount as mount_syntax, port};
 
-use super::container::{device, health, ulimits};
-use super::{Reader, choice, finish_strictly, mount, nonzero, number, parse};
+use super::container::{device, health, stop_signal, ulimits};
+use super::{Reader, isolation, mount, named, parse_all};
 use crate::DockerFields;
-
-/// Removes a member whose keys are data, which [`DockerFields`] cannot list.
-fn take(object: &mut Value, key: &str) -> Value {
-    let members = object.as_object_mut();
-    members.and_then(|it| it.remove(key)).unwrap_or_default()
-}
-
-fn entries(key: &str, value: Value) -> Result<serde_json::Map<String, Value>> {
-    match value {
-        Value::Object(entries) => Ok(entries),
-        Value::Null => Ok(serde_json::Map::new()),
-        _ => bail!("{key}: the value has the wrong JSON type"),
-    }
-}
+use crate::model::{self, Model, given};
 
 /// Reads a standalone container.
 ///
 /// # Errors
 /// Names the field that is invalid or not supported.
-pub fn standalone(reader: &mut Reader, mut json: Value) -> Result<StandaloneSpec> {
+pub fn standalone(reader: &mut Reader, json: Value) -> Result<StandaloneSpec> {
     let written = crate::written::record(&json);
-    let mut host = take(&mut json, "HostConfig");
-    let bindings = entries("PortBindings", take(&mut host, "PortBindings"))?;
-    let size: Option<(u16, u16)> = serde_json::from_value(take(&mut host, "ConsoleSize"))
-        .context("ConsoleSize: expected rows and columns")?;
-    let volumes = entries("Volumes", take(&mut json, "Volumes"))?;
-    let exposed = entries("ExposedPorts", take(&mut json, "ExposedPorts"))?;
-    let endpoints = json
-        .get_mut("NetworkingConfig")
-        .map(|it| take(it, "EndpointsConfig"));
-    let endpoints = entries("EndpointsConfig", endpoints.unwrap_or_default())?;
-    let (mut fields, mut host) = (DockerFields::new(json), DockerFields::new(host));
-    let mut task = TaskSpec::new(config(reader, &mut fields)?);
+    let (request, unread) = model::ContainerCreate::read(DockerFields::new(json));
+    unread.refuse_invalid()?;
+    let (config, host) = (&request.config, &request.host);
+    let mut task = TaskSpec::new(container(reader, config.clone())?);
     let mut options = StandaloneOptions {
-        publish_all: host.flag("PublishAllPorts"),
-        restart: restart_policy(host.below("RestartPolicy"))?,
-        auto_remove: host.flag("AutoRemove"),
-        open_stdin: fields.flag("OpenStdin"),
-        stdin_once: fields.flag("StdinOnce"),
+        publish_all: host.publish_all,
+        restart: restart(&host.restart)?,
+        auto_remove: host.auto_remove,
+        open_stdin: config.open_stdin,
+        stdin_once: config.stdin_once,
         written,
-        host_uts: choice(&mut host, "UTSMode", &[("private", false), ("host", true)])?,
-        domainname: fields.text("Domainname").unwrap_or_default(),
-        device_rules: parsed_list(&mut host, "DeviceCgroupRules")?,
-        terminal: size.filter(|(rows, columns)| *rows > 0 && *columns > 0),
-        volumes_from: host.texts("VolumesFrom"),
+        host_uts: named(
+            "UTSMode",
+            &host.uts_mode,
+            &[("private", false), ("host", true)],
+        )?,
+        domainname: config.domainname.clone(),
+        device_rules: parsed_list("DeviceCgroupRules", host.device_rules.as_ref())?,
+        terminal: match host.console_size.as_deref() {
+            None => None,
+            Some(&[rows, columns]) => given(rows).zip(given(columns)),
+            Some(_) => bail!("ConsoleSize: expected rows and columns"),
+        },
+        volumes_from: host.volumes_from.clone().unwrap_or_default(),
         ..StandaloneOptions::default()
     };
     options
-        .set_networks(networks(&mut fields, &mut host, endpoints)?)
+        .set_networks(networks(&request)?)
         .map_err(Error::msg)?;
     let mode = options.first_network();
     crate::written::record_network_mode(&mut options.written, &mode);
-    for text in exposed.keys() {
+    for text in config.exposed.iter().flat_map(BTreeMap::keys) {
         let ports = exposed_ports(text).map_err(Error::msg);
         options.exposed.extend(ports.context("ExposedPorts")?);
     }
-    for (target, bound) in bindings {
-        ports(&target, bound, &mut options).context("PortBindings")?;
-    }
-    reader.warnings.extend(options.discard_unusable_ports());
-    let driver = host.text("VolumeDriver").filter(|it| it != "local");
-    options.create_sources = mounts(reader, &mut host, &mut task.container, driver.as_ref())?;
-    for text in volumes.keys() {
-        let mut anonymous = mount_syntax::short(text)
-            .map_err(Error::msg)
-            .context("Volumes")?;
-        set_driver(&mut anonymous.source, driver.as_ref());
-        let mounts = &mut task.container.mounts;
-        if mounts.iter().all(|it| it.target != anonymous.target) {
-            mounts.push(anonymous);
+    for (target, bound) in &host.port_bindings {
+        for binding in bound.iter().flatten() {
+            options.publish(ports(target, binding).context("PortBindings")?);
         }
     }
-    resources(&mut host, &mut task)?;
-    settings(&mut host, &mut task.container)?;
-    privileges(&mut host, &mut task.container.privileges)?;
-    // The first three say what the client does next, and the others are for images or for the client itself.
-    fields.forget(&["AttachStdin", "AttachStdout", "AttachStderr", "ArgsEscaped"]);
-    // The name is a query parameter, which some clients repeat here.
-    fields.forget(&["Name"]);
-    host.forget(&["ContainerIDFile"]);
-    finish_strictly("HostConfig", host)?;
-    finish_strictly("", fields)?;
+    reader.warnings.extend(options.discard_unusable_ports());
+    options.create_sources = mounts(reader, &request, &mut task.container)?;
+    settings(request.host.settings.unwrap_or_default(), &mut task)?;
+    isolation::namespaces(request.host.namespaces, &mut task.container.namespaces)?;
+    for (key, text, only) in [
+        ("CgroupnsMode", Some(request.host.cgroupns_mode), "private"),
+        ("Isolation", request.host.isolation, "default"),
+        // The name of Docker's default runtime.
+        ("Runtime", request.host.runtime, "runc"),
+    ] {
+        named(key, &text.unwrap_or_default(), &[(only, ())])?;
+    }
+    reader.finish_request(unread)?;
     Ok(StandaloneSpec { task, options })
 }
 
 /// Lists the networks, that of `NetworkMode` first. That one gets the container's `MacAddress` and `Links`.
-fn networks(
-    config: &mut DockerFields,
-    host: &mut DockerFields,
-    mut endpoints: serde_json::Map<String, Value>,
-) -> Result<Vec<EndpointConfig>> {
+fn networks(request: &model::ContainerCreate) -> Result<Vec<EndpointConfig>> {
+    let mut endpoints = request.networking.endpoints.clone();
     // Clients send this mode along with the endpoints that they mean.
-    let mode = host.text("NetworkMode").filter(|it| it != "default");
+    let mode = given(request.host.network_mode.clone()).filter(|it| it != "default");
     let mode = mode.or_else(|| endpoints.is_empty().then(|| "default".to_owned()));
-    let first = mode.map(|name| (endpoints.remove(&name).unwrap_or_default(), name));
-    let all = first
-        .map(|(settings, name)| (name, settings))
-        .into_iter()
-        .chain(endpoints);
-    let all = all.map(|(name, settings)| endpoint(name, DockerFields::new(settings)));
+    let first = mode.map(|name| endpoints.remove_entry(&name).unwrap_or((name, None)));
+    let all = first.into_iter().chain(endpoints);
+    let all = all.map(|(name, settings)| endpoint_config(name, settings.unwrap_or_default()));
     let mut all: Vec<EndpointConfig> = all.collect::<Result<_>>()?;
     if let Some(first) = all.first_mut() {
-        first.mac = first.mac.or(parsed(config, "MacAddress")?);
-        let mut more: Vec<Link> = parsed_list(host, "Links")?;
+        let mac = parsed("MacAddress", request.config.mac.clone())?;
+        first.mac = first.mac.or(mac);
+        let mut more: Vec<Link> = parsed_list("Links", request.host.links.as_ref())?;
         more.retain(|it| !first.links.contains(it));
         first.links.append(&mut more);
     }
@@ -126,18 +102,18 @@ fn networks(
 }
 
 fn parsed<T: std::str::FromStr<Err: std::fmt::Display>>(
-    fields: &mut DockerFields,
     key: &str,
+    text: Option<String>,
 ) -> Result<Option<T>> {
-    let value = fields.text(key).map(|it| it.parse()).transpose();
+    let value = text.and_then(given).map(|it| it.parse()).transpose();
     value.map_err(|reason| Error::msg(format!("{key}: {reason}")))
 }
 
 fn parsed_list<T: std::str::FromStr<Err = String>>(
-    fields: &mut DockerFields,
     key: &'static str,
+    texts: Option<&Vec<String>>,
 ) -> Result<Vec<T>> {
-    let all: Result<Vec<T>, String> = fields.texts(key).iter().map(|it| it.parse()).collect();
+    let all: Result<Vec<T>, String> = texts.into_iter().flatten().map(|it| it.parse()).collect();
     all.map_err(Error::msg).context(key)
 }
 
@@ -145,187 +121,147 @@ fn parsed_list<T: std::str::FromStr<Err = String>>(
 ///
 /// # Errors
 /// Fails on a setting that is not supported, such as an IPv6 address.
-pub fn endpoint(network: String, mut fields: DockerFields) -> Result<EndpointConfig> {
-    let mut ipam = fields.below("IPAMConfig");
-    let used = EndpointConfig {
-        aliases: fields.texts("Aliases"),
-        address: parsed(&mut ipam, "IPv4Address")?,
-        mac: parsed(&mut fields, "MacAddress")?,
-        links: parsed_list(&mut fields, "Links")?,
+pub fn endpoint(network: String, fields: DockerFields) -> Result<EndpointConfig> {
+    endpoint_config(network, Model::read_strictly(fields)?)
+}
+
+fn endpoint_config(network: String, it: model::EndpointSettings) -> Result<EndpointConfig> {
+    Ok(EndpointConfig {
+        aliases: it.aliases.unwrap_or_default(),
+        address: parsed("IPv4Address", it.ipam.flatten().map(|it| it.address))?,
+        mac: parsed("MacAddress", it.address.and_then(|it| it.mac))?,
+        links: parsed_list("Links", it.links.flatten().as_ref())?,
         ..EndpointConfig::on(network)
-    };
-    // They describe an existing endpoint. Clients send them back, and Docker ignores them.
-    fields.forget(&[
-        "NetworkID",
-        "EndpointID",
-        "IPAddress",
-        "IPPrefixLen",
-        "Gateway",
-        "DNSNames",
-    ]);
-    finish_strictly("IPAMConfig", ipam)?;
-    finish_strictly("EndpointConfig", fields)?;
-    Ok(used)
+    })
 }
 
 /// Reads Docker's `RestartPolicy`.
 ///
 /// # Errors
 /// Fails if it is invalid.
-pub fn restart_policy(mut fields: DockerFields) -> Result<Restart> {
-    let name = fields.text("Name").unwrap_or_default();
-    let text = match nonzero::<u32>(&mut fields, "MaximumRetryCount")? {
-        Some(limit) => format!("{name}:{limit}"),
-        None => name,
+pub fn restart_policy(fields: DockerFields) -> Result<Restart> {
+    restart(&Model::read_strictly(fields)?)
+}
+
+fn restart(policy: &model::ContainerRestart) -> Result<Restart> {
+    let text = match policy.max_retries {
+        0 => policy.name.clone(),
+        limit => format!("{}:{limit}", policy.name),
     };
-    finish_strictly("RestartPolicy", fields)?;
     text.parse().map_err(Error::msg::<String>)
 }
 
-fn config(reader: &mut Reader, fields: &mut DockerFields) -> Result<ContainerSpec> {
-    let mut spec = ContainerSpec::new(
-        fields
-            .text("Image")
-            .context("Image: an image is required")?,
-    );
-    spec.labels = fields.table("Labels");
-    spec.entrypoint = fields.texts("Entrypoint");
-    spec.args = fields.texts("Cmd");
-    spec.env = fields.texts("Env");
-    spec.hostname = fields.text("Hostname");
-    spec.workdir = fields.text("WorkingDir");
-    spec.user = fields.text("User");
-    spec.tty = fields.flag("Tty");
-    let signal = fields.text("StopSignal").map(|it| unit::signal(&it));
-    spec.stop_signal = signal
-        .transpose()
-        .map_err(Error::msg)
-        .context("StopSignal")?;
-    if let Some(seconds) = number(fields, "StopTimeout")? {
-        spec.stop_grace = stop_timeout(seconds);
-    }
-    spec.health = health(reader, fields.below("Healthcheck"), None)?;
+fn container(reader: &mut Reader, it: model::Config) -> Result<ContainerSpec> {
+    let mut spec = ContainerSpec::new(given(it.image).context("Image: an image is required")?);
+    spec.labels = it.labels;
+    spec.entrypoint = it.entrypoint;
+    spec.args = it.cmd;
+    spec.env = it.env;
+    spec.hostname = given(it.hostname);
+    spec.workdir = given(it.working_dir);
+    spec.user = given(it.user);
+    spec.tty = it.tty;
+    spec.stop_signal = stop_signal(&it.stop_signal)?;
+    spec.stop_grace = it.stop_timeout.map_or(spec.stop_grace, stop_timeout);
+    spec.health = health(reader, it.healthcheck, None)?;
     Ok(spec)
 }
 
-/// Reads the bindings of one port, such as `80/tcp`.
-fn ports(target: &str, bound: Value, options: &mut StandaloneOptions) -> Result<()> {
-    let mut outer = DockerFields::new(serde_json::json!({ target: bound }));
-    for mut binding in outer.items(target) {
-        let published = binding.text("HostPort").unwrap_or_default();
-        let address = port::host_address(&binding.text("HostIp").unwrap_or_default());
-        finish_strictly(target, binding)?;
-        let text = format!("{published}:{target}");
-        let parsed =
-            port::ports(&text).map_err(|reason| Error::msg(format!("\"{text}\" {reason}")))?;
-        let address = address.map_err(Error::msg)?;
-        let all = parsed.iter().map(|one| {
-            Ok(PortSpec {
-                protocol: match one.protocol.as_str() {
-                    "tcp" => Protocol::Tcp,
-                    "udp" => Protocol::Udp,
-                    other => bail!("the protocol {other} is not supported; use tcp or udp"),
-                },
-                target: one.target,
-                published: one.published,
-                mode: PublishMode::Host,
-                address,
-            })
-        });
-        options.publish(all.collect::<Result<_>>()?);
-    }
-    finish_strictly("", outer)
-}
-
-/// Applies `VolumeDriver`, which is for the volumes of `Binds` and `Volumes`.
-fn set_driver(source: &mut MountSource, driver: Option<&String>) {
-    if let MountSource::Volume(volume) = source {
-        volume.driver = driver.cloned();
-    }
+/// Reads one binding of a port, such as `80/tcp`.
+fn ports(target: &str, binding: &model::PortBinding) -> Result<Vec<PortSpec>> {
+    let text = format!("{}:{target}", binding.port);
+    let parsed = port::ports(&text).map_err(|reason| Error::msg(format!("\"{text}\" {reason}")))?;
+    let address = port::host_address(&binding.address).map_err(Error::msg)?;
+    let all = parsed.iter().map(|one| {
+        Ok(PortSpec {
+            protocol: match one.protocol.as_str() {
+                "tcp" => Protocol::Tcp,
+                "udp" => Protocol::Udp,
+                other => bail!("the protocol {other} is not supported; use tcp or udp"),
+            },
+            target: one.target,
+            published: one.published,
+            mode: PublishMode::Host,
+            address,
+        })
+    });
+    all.collect()
 }
 
 /// Returns the bind sources that are created if they are missing.
 fn mounts(
     reader: &mut Reader,
-    host: &mut DockerFields,
+    request: &model::ContainerCreate,
     spec: &mut ContainerSpec,
-    driver: Option<&String>,
 ) -> Result<Vec<String>> {
+    let host = &request.host;
+    // `VolumeDriver` is for the volumes of `Binds` and `Volumes`.
+    let driver = host.volume_driver.clone().and_then(given);
+    let short = |key: &'static str, text| {
+        let mut mount = mount_syntax::short(text).map_err(Error::msg).context(key)?;
+        if let MountSource::Volume(volume) = &mut mount.source {
+            volume.driver = driver.clone().filter(|it| it != "local");
+        }
+        anyhow::Ok(mount)
+    };
     let mut sources = Vec::new();
-    for text in host.texts("Binds") {
-        let mut mount = mount_syntax::short(&text)
-            .map_err(Error::msg)
-            .context("Binds")?;
+    for text in &host.binds {
+        let mount = short("Binds", text)?;
         if let MountSource::Bind { path, .. } = &mount.source {
             sources.push(path.clone());
         }
-        set_driver(&mut mount.source, driver);
         spec.mounts.push(mount);
     }
-    for fields in host.items("Mounts") {
-        spec.mounts.push(mount::read(reader, fields, &[])?);
+    for item in host.mounts.iter().flatten() {
+        spec.mounts.push(mount::read(reader, item.clone(), &[])?);
     }
-    for (target, options) in host.table("Tmpfs") {
-        let mount = mount_syntax::tmpfs(&format!("{target}:{options}"));
-        spec.mounts
-            .push(mount.map_err(Error::msg).context("Tmpfs")?);
+    for (target, options) in host.tmpfs.iter().flatten() {
+        let mount = mount_syntax::tmpfs(&format!("{target}:{options}")).map_err(Error::msg);
+        spec.mounts.push(mount.context("Tmpfs")?);
+    }
+    for text in request.config.volumes.iter().flat_map(BTreeMap::keys) {
+        let anonymous = short("Volumes", text)?;
+        if spec.mounts.iter().all(|it| it.target != anonymous.target) {
+            spec.mounts.push(anonymous);
+        }
     }
     Ok(sources)
 }
 
-fn resources(host: &mut DockerFields, task: &mut TaskSpec) -> Result<()> {
-    super::resources(host)?.apply(task)?;
-    let mut log = host.below("LogConfig");
-    let (name, options) = (log.text("Type"), log.table("Config"));
+fn settings(it: model::HostSettings, task: &mut TaskSpec) -> Result<()> {
+    isolation::change(it.resources)?.apply(task)?;
+    let (name, options) = (given(it.log.driver), it.log.options.unwrap_or_default());
     if name.is_some() || !options.is_empty() {
         let name = name.unwrap_or_else(|| "json-file".to_owned());
         task.log = Some(LogDriver { name, options });
     }
-    finish_strictly("LogConfig", log)
+    let spec = &mut task.container;
+    spec.groups = it.groups;
+    spec.read_only = it.read_only;
+    spec.init = it.init;
+    spec.sysctls = it.sysctls;
+    spec.oom_score_adj = it.oom_score_adj;
+    spec.shm_size = given(it.shm_size);
+    spec.ulimits = ulimits(it.ulimits);
+    spec.dns.servers = parse_all("Dns", &it.dns)?;
+    spec.dns.search = it.dns_search;
+    spec.dns.options = it.dns_options;
+    for text in it.extra_hosts {
+        let (name, address) = text.split_once([':', '=']).unwrap_or_default();
+        let address = host::parse_address(address.trim_matches(['[', ']']));
+        let address =
+            address.with_context(|| format!("ExtraHosts: \"{text}\" is not NAME:ADDRESS"))?;
+        spec.hosts.push((name.to_owned(), address));
+    }
+    spec.privileges.cap_add = it.cap_add;
+    spec.privileges.cap_drop = it.cap_drop;
+    spec.privileges.privileged = it.privileged;
+    spec.privileges.devices = it.devices.into_iter().map(device).collect();
+    security(it.security, &mut spec.privileges)
 }
 
-fn settings(fields: &mut DockerFields, spec: &mut ContainerSpec) -> Result<()> {
-    spec.groups = fields.texts("GroupAdd");
-    spec.read_only = fields.flag("ReadonlyRootfs");
-    spec.init = fields.flag("Init");
-    spec.sysctls = fields.table("Sysctls");
-    spec.oom_score_adj = number(fields, "OomScoreAdj")?.unwrap_or_default();
-    spec.shm_size = nonzero(fields, "ShmSize")?;
-    ulimits(fields.items("Ulimits"), &mut spec.ulimits)?;
-    for server in fields.texts("Dns") {
-        spec.dns.servers.push(parse("Dns", &server)?);
-    }
-    spec.dns.search = fields.texts("DnsSearch");
-    spec.dns.options = fields.texts("DnsOptions");
-    for text in fields.texts("ExtraHosts") {
-        let entry = text.split_once([':', '=']).and_then(|(name, address)| {
-            Some((
-                name.to_owned(),
-                host::parse_address(address.trim_matches(['[', ']']))?,
-            ))
-        });
-        spec.hosts
-            .push(entry.with_context(|| format!("ExtraHosts: \"{text}\" is not NAME:ADDRESS"))?);
-    }
-    super::isolation::namespaces(fields, &mut spec.namespaces)?;
-    for (key, only) in [
-        ("CgroupnsMode", "private"),
-        ("Isolation", "default"),
-        // The name of Docker's default runtime.
-        ("Runtime", "runc"),
-    ] {
-        choice(fields, key, &[(only, ())])?;
-    }
-    Ok(())
-}
-
-fn privileges(host: &mut DockerFields, privileges: &mut Privileges) -> Result<()> {
-    privileges.cap_add = host.texts("CapAdd");
-    privileges.cap_drop = host.texts("CapDrop");
-    privileges.privileged = host.flag("Privileged");
-    let devices = host.items("Devices").into_iter().map(device);
-    privileges.devices = devices.collect::<Result<_>>()?;
-    for text in host.texts("SecurityOpt") {
+fn security(options: Vec<String>, privileges: &mut Privileges) -> Result<()> {
+    for text in options {
         match text.split_once(['=', ':']).unwrap_or((&text, "true")) {
             ("no-new-privileges", value @ ("true" | "false")) => {
                 privileges.no_new_privileges = value == "true";

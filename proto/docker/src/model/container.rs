@@ -1,0 +1,198 @@
+//! The container of a service, and the parts that it shares with standalone containers. Pure.
+
+use super::{Table, models};
+
+models! {
+    /// The container of a task.
+    lenient struct ContainerSpec {
+        image: String = "Image",
+        labels: Table = "Labels",
+        command: Vec<String> = "Command",
+        args: Vec<String> = "Args",
+        hostname: String = "Hostname",
+        env: Vec<String> = "Env",
+        dir: String = "Dir",
+        user: String = "User",
+        groups: Vec<String> = "Groups",
+        tty: bool = "TTY",
+        read_only: bool = "ReadOnly",
+        init: Option<bool> = "Init",
+        stop_signal: String = "StopSignal",
+        stop_grace_period: Option<u64> = "StopGracePeriod",
+        healthcheck: Option<Healthcheck> = "Healthcheck",
+        mounts: Vec<Mount> = "Mounts",
+        secrets: Vec<FileReference> = "Secrets",
+        configs: Vec<FileReference> = "Configs",
+        hosts: Vec<String> = "Hosts",
+        dns: DnsConfig = "DNSConfig",
+        privileges: Privileges = "Privileges",
+        cap_add: Option<Vec<String>> = "CapabilityAdd",
+        cap_drop: Option<Vec<String>> = "CapabilityDrop",
+        sysctls: Option<Table> = "Sysctls",
+        ulimits: Option<Vec<Ulimit>> = "Ulimits",
+        oom_score_adj: Option<i32> = "OomScoreAdj",
+        isolation: Option<String> = "Isolation" omit,
+        ..extensions: Extensions,
+    }
+
+    /// What skep's services have and Swarm's lack, under the keys of `HostConfig`.
+    lenient struct Extensions {
+        privileged: Option<bool> = "Privileged",
+        devices: Option<Vec<Device>> = "Devices",
+        shm_size: Option<u64> = "ShmSize",
+        ..cgroup: Cgroup,
+        ..namespaces: Namespaces,
+    }
+
+    /// Cgroup options. Zero is not set, and -1 removes a limit.
+    strict struct Cgroup {
+        cpu_shares: Option<i64> = "CpuShares" omit,
+        cpu_period: Option<i64> = "CpuPeriod" omit,
+        cpu_quota: Option<i64> = "CpuQuota" omit,
+        cpuset_cpus: Option<String> = "CpusetCpus" omit,
+        cpuset_mems: Option<String> = "CpusetMems" omit,
+        swappiness: Option<Option<i32>> = "MemorySwappiness" omit,
+        oom_kill_disable: Option<bool> = "OomKillDisable" omit,
+        blkio_weight: Option<i64> = "BlkioWeight" omit,
+        weights: Option<Vec<Disk>> = "BlkioWeightDevice" omit,
+        read_bps: Option<Vec<Disk>> = "BlkioDeviceReadBps" omit,
+        write_bps: Option<Vec<Disk>> = "BlkioDeviceWriteBps" omit,
+        read_iops: Option<Vec<Disk>> = "BlkioDeviceReadIOps" omit,
+        write_iops: Option<Vec<Disk>> = "BlkioDeviceWriteIOps" omit,
+    }
+
+    /// The weight of a block device, or a limit on it.
+    strict struct Disk {
+        path: String = "Path",
+        weight: Option<u64> = "Weight" omit,
+        rate: Option<u64> = "Rate" omit,
+    }
+
+    /// The namespaces that a container can share.
+    strict struct Namespaces {
+        pid: Option<String> = "PidMode" omit,
+        ipc: Option<String> = "IpcMode" omit,
+        user: Option<String> = "UsernsMode" omit,
+    }
+
+    /// A health check. Zero selects the image's setting.
+    lenient struct Healthcheck {
+        test: Vec<String> = "Test",
+        interval: u64 = "Interval",
+        timeout: u64 = "Timeout",
+        retries: u32 = "Retries",
+        start_period: u64 = "StartPeriod",
+        start_interval: Option<u64> = "StartInterval",
+    }
+
+    /// A mount. Docker ignores `Consistency` on Linux too.
+    strict struct Mount ignores ["Consistency"] {
+        kind: String = "Type",
+        source: String = "Source",
+        target: String = "Target",
+        read_only: bool = "ReadOnly",
+        ..options: MountOptions,
+    }
+
+    /// The options of each type of mount.
+    strict struct MountOptions {
+        bind: Option<BindOptions> = "BindOptions",
+        volume: Option<VolumeOptions> = "VolumeOptions",
+        tmpfs: Option<TmpfsOptions> = "TmpfsOptions",
+    }
+
+    /// The options of a bind mount. A read-only one always includes its submounts.
+    lenient struct BindOptions ignores ["ReadOnlyForceRecursive"] {
+        propagation: String = "Propagation",
+        non_recursive: Option<bool> = "NonRecursive",
+    }
+
+    /// The options of a volume mount.
+    lenient struct VolumeOptions {
+        no_copy: bool = "NoCopy",
+        labels: Table = "Labels",
+        sticky: Option<bool> = "Sticky",
+        subpath: Option<String> = "Subpath",
+        driver: Driver = "DriverConfig",
+    }
+
+    /// The options of a tmpfs mount.
+    lenient struct TmpfsOptions {
+        size: u64 = "SizeBytes",
+        mode: u32 = "Mode",
+        options: Option<Vec<Vec<String>>> = "Options" omit,
+    }
+
+    /// A volume, log or network driver.
+    lenient struct Driver {
+        name: Option<String> = "Name",
+        options: Table = "Options",
+    }
+
+    /// The use of a secret or a config.
+    strict struct FileReference {
+        secret_id: Option<String> = "SecretID" omit,
+        secret_name: Option<String> = "SecretName" omit,
+        config_id: Option<String> = "ConfigID" omit,
+        config_name: Option<String> = "ConfigName" omit,
+        file: Option<FileTarget> = "File",
+    }
+
+    /// The file that a secret or config is mounted as.
+    strict struct FileTarget {
+        name: String = "Name",
+        uid: String = "UID",
+        gid: String = "GID",
+        mode: Option<u32> = "Mode",
+    }
+
+    /// The content of `resolv.conf`.
+    lenient struct DnsConfig {
+        nameservers: Vec<String> = "Nameservers",
+        search: Vec<String> = "Search",
+        options: Vec<String> = "Options",
+    }
+
+    /// Security options.
+    strict struct Privileges {
+        no_new_privileges: Option<bool> = "NoNewPrivileges",
+        seccomp: Option<Profile> = "Seccomp",
+        apparmor: Option<Profile> = "AppArmor" omit,
+        selinux: Option<SelinuxContext> = "SELinuxContext" omit,
+    }
+
+    /// A seccomp or AppArmor profile.
+    strict struct Profile {
+        mode: String = "Mode",
+    }
+
+    /// SELinux labels.
+    strict struct SelinuxContext {
+        disable: bool = "Disable",
+    }
+
+    /// A device of the host.
+    strict struct Device {
+        source: String = "PathOnHost",
+        target: String = "PathInContainer",
+        permissions: String = "CgroupPermissions",
+    }
+
+    /// A resource limit of setrlimit(2).
+    strict struct Ulimit {
+        name: String = "Name",
+        soft: i64 = "Soft",
+        hard: i64 = "Hard",
+    }
+}
+
+impl FileReference {
+    /// Returns the ID and the name of the secret or config.
+    pub fn id_and_name(&self, kind: skep_proto::file::FileKind) -> [&str; 2] {
+        let both = match kind {
+            skep_proto::file::FileKind::Secret => [&self.secret_id, &self.secret_name],
+            skep_proto::file::FileKind::Config => [&self.config_id, &self.config_name],
+        };
+        both.map(|it| it.as_deref().unwrap_or_default())
+    }
+}

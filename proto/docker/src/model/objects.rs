@@ -1,0 +1,172 @@
+//! Networks, nodes, secrets, configs and the swarm. Pure.
+
+use super::{Empty, Platform, Resources, Table, Unsupported, models};
+
+models! {
+    /// The settings of a network. Its name is always unique.
+    strict struct NetworkSpec ignores ["CheckDuplicate"] {
+        name: String = "Name",
+        scope: String = "Scope",
+        driver: String = "Driver",
+        ipv4: Option<bool> = "EnableIPv4" omit,
+        ipv6: Unsupported<bool> = "EnableIPv6",
+        ipam: Ipam = "IPAM",
+        internal: bool = "Internal",
+        attachable: bool = "Attachable",
+        ingress: bool = "Ingress",
+        options: Table = "Options",
+        labels: Table = "Labels",
+    }
+
+    /// The addresses of a network.
+    strict struct Ipam {
+        driver: String = "Driver",
+        options: Unsupported<()> = "Options",
+        config: Vec<IpamConfig> = "Config",
+    }
+
+    /// A subnet.
+    strict struct IpamConfig {
+        subnet: String = "Subnet",
+        gateway: String = "Gateway",
+        ip_range: Option<String> = "IPRange" omit,
+    }
+
+    /// The spec of a node.
+    strict struct NodeSpec {
+        name: Option<String> = "Name" omit,
+        labels: Table = "Labels",
+        role: String = "Role",
+        availability: String = "Availability",
+    }
+
+    /// The spec of a secret or config.
+    strict struct FileSpec {
+        name: String = "Name",
+        labels: Table = "Labels",
+        /// In base64.
+        data: Option<String> = "Data" omit,
+        templating: Option<Named> = "Templating" omit,
+    }
+
+    /// A driver or product that has only a name.
+    strict struct Named {
+        name: String = "Name",
+    }
+
+    /// The settings of a swarm. Zero keeps a setting.
+    strict struct SwarmSpec {
+        name: String = "Name",
+        labels: Option<Table> = "Labels",
+        orchestration: Orchestration = "Orchestration",
+        raft: Raft = "Raft",
+        dispatcher: Dispatcher = "Dispatcher",
+        ca: CaConfig = "CAConfig",
+        task_defaults: Unsupported<Empty> = "TaskDefaults",
+        encryption: EncryptionConfig = "EncryptionConfig",
+    }
+
+    /// The settings of the orchestrator.
+    strict struct Orchestration {
+        task_history: Option<u32> = "TaskHistoryRetentionLimit",
+    }
+
+    /// The settings of the Raft store.
+    strict struct Raft {
+        snapshot_interval: u64 = "SnapshotInterval",
+        old_snapshots: Unsupported<u64> = "KeepOldSnapshots",
+        kept_entries: u64 = "LogEntriesForSlowFollowers",
+    }
+
+    /// The settings of the dispatcher.
+    strict struct Dispatcher {
+        heartbeat: u64 = "HeartbeatPeriod",
+    }
+
+    /// The settings of the certificate authority.
+    strict struct CaConfig {
+        expiry: u64 = "NodeCertExpiry",
+        force_rotate: u64 = "ForceRotate",
+    }
+
+    /// The encryption of the managers' data.
+    strict struct EncryptionConfig {
+        autolock: Option<bool> = "AutoLockManagers",
+    }
+}
+
+crate::responses! {
+    /// The version of an object.
+    struct Version {
+        index: u64 = "Index",
+    }
+
+    /// A network.
+    struct Network {
+        id: String = "Id",
+        /// For the templates of `inspect`.
+        template_id: Option<String> = "ID" omit,
+        created: String = "Created",
+        ..spec: NetworkSpec,
+    }
+
+    /// A secret or config.
+    struct File {
+        id: String = "ID",
+        version: Version = "Version",
+        created: String = "CreatedAt",
+        updated: String = "UpdatedAt",
+        spec: FileSpec = "Spec",
+    }
+
+    /// A node.
+    struct Node {
+        id: String = "ID",
+        version: Version = "Version",
+        created: String = "CreatedAt",
+        spec: NodeSpec = "Spec",
+        description: NodeDescription = "Description",
+        status: NodeStatus = "Status",
+        manager: Option<ManagerStatus> = "ManagerStatus",
+    }
+
+    /// What a node reports of itself.
+    struct NodeDescription {
+        hostname: String = "Hostname",
+        platform: Platform = "Platform",
+        resources: Resources = "Resources",
+        engine: Engine = "Engine",
+    }
+
+    /// The daemon of a node.
+    struct Engine {
+        version: String = "EngineVersion",
+        labels: Table = "Labels",
+    }
+
+    /// The status of a node.
+    struct NodeStatus {
+        state: String = "State",
+        message: String = "Message",
+        address: String = "Addr",
+    }
+
+    /// The status of a manager.
+    struct ManagerStatus {
+        leader: bool = "Leader",
+        reachability: &'static str = "Reachability",
+        address: String = "Addr",
+    }
+}
+
+impl From<u64> for Version {
+    fn from(index: u64) -> Self {
+        Self { index }
+    }
+}
+
+impl From<&str> for Named {
+    fn from(name: &str) -> Self {
+        Self { name: name.into() }
+    }
+}
