@@ -19,10 +19,11 @@ use std::collections::BTreeMap;
 
 use serde_json::Value;
 use skep_docker::DockerFields;
+use skep_docker::model::{Model, ServiceSpec, Unread};
 
-use crate::stack::{Node, Project, SourceLocation};
+use crate::stack::{NAMESPACE, Node, Project, SourceLocation};
 use draft::Draft;
-use keys::{Keys, namespace};
+use keys::Keys;
 use nodes::Nodes;
 use notes::Notes;
 use shared::Shared;
@@ -53,6 +54,10 @@ pub struct Imported {
     pub left_out: Vec<String>,
 }
 
+fn read<T: Model>(json: &Value) -> (T, Unread) {
+    T::read(DockerFields::new(json.clone()))
+}
+
 impl Swarm {
     /// Returns the networks that services use but the list lacks: Docker lists `host` under a different id than
     /// services use.
@@ -60,9 +65,10 @@ impl Swarm {
         let listed = |id: &str| self.networks.iter().any(|network| network["Id"] == *id);
         let mut found: Vec<String> = Vec::new();
         for service in &self.services {
-            for used in service::networks_of(service) {
-                if !listed(&used) && !found.contains(&used) {
-                    found.push(used);
+            let (spec, _) = read::<ServiceSpec>(&service["Spec"]);
+            for used in service::networks_of(&spec) {
+                if !listed(&used.target) && !found.contains(&used.target) {
+                    found.push(used.target);
                 }
             }
         }
@@ -82,10 +88,10 @@ impl Swarm {
         let at = SourceLocation::whole("Swarm");
         let mut written = BTreeMap::new();
         for service in services {
-            let name = service["Spec"]["Name"].as_str().unwrap_or_default();
-            let key = keys.service(name);
+            let (spec, unread) = read::<ServiceSpec>(&service["Spec"]);
+            let key = keys.service(&spec.name);
             let mut draft = Draft::new("services", &key, stack, &mut notes);
-            if service::service(&mut draft, DockerFields::new(service), &mut shared, &nodes) {
+            if service::service(&mut draft, spec, unread, &mut shared, &nodes) {
                 written.insert(key, draft.finish());
             }
         }
@@ -105,7 +111,7 @@ impl Swarm {
 
     /// Returns the services of the stack, or all services.
     fn chosen(&self, stack: Option<&str>) -> Result<Vec<Value>, String> {
-        let stack_of = |service: &Value| namespace(&service["Spec"]["Labels"]);
+        let stack_of = |it: &Value| read::<ServiceSpec>(&it["Spec"]).0.labels.remove(NAMESPACE);
         let Some(stack) = stack else {
             if self.services.is_empty() {
                 return Err("the Swarm has no services; there is nothing to import".into());

@@ -1,73 +1,65 @@
 //! Imports a service's container spec. Pure.
 
-use skep_docker::DockerFields;
+use skep_docker::model::{ContainerSpec, FileReference, Healthcheck, Privileges, given, to_json};
 use skep_proto::file::FileKind;
 
 use super::draft::Draft;
-use super::keys::is_own_label;
 use super::mounts;
-use super::service::{duration, duration_or_zero};
+use super::service::duration;
 use super::shared::Shared;
 
 /// Adds the container settings to the service. Returns `false` if it has no usable image.
-pub fn container(draft: &mut Draft<'_>, mut spec: DockerFields, shared: &mut Shared<'_>) -> bool {
-    let image = spec.text("Image").unwrap_or_default();
-    if !draft.put(&["image"], draft.text(image)) {
+pub fn container(draft: &mut Draft<'_>, spec: ContainerSpec, shared: &mut Shared<'_>) -> bool {
+    if !draft.put(&["image"], draft.text(spec.image)) {
         return false;
     }
-    for (key, name) in [("entrypoint", "Command"), ("command", "Args")] {
-        let words = spec.texts(name);
+    for (key, words) in [("entrypoint", spec.command), ("command", spec.args)] {
         if !words.is_empty() {
             draft.put(&[key], draft.texts(words));
         }
     }
-    for (key, name) in [
-        ("hostname", "Hostname"),
-        ("user", "User"),
-        ("working_dir", "Dir"),
-        ("stop_signal", "StopSignal"),
-    ] {
-        draft.put_text(&[key], spec.text(name));
+    draft.put_text(&["hostname"], spec.hostname);
+    draft.put_text(&["user"], spec.user);
+    draft.put_text(&["working_dir"], spec.dir);
+    draft.put_text(&["stop_signal"], spec.stop_signal);
+    draft.put_plain(&["init"], spec.init.and_then(given));
+    draft.put_plain(&["tty"], given(spec.tty));
+    draft.put_plain(&["read_only"], given(spec.read_only));
+    draft.push_texts(&["group_add"], spec.groups);
+    draft.push_texts(&["cap_add"], spec.cap_add.unwrap_or_default());
+    draft.push_texts(&["cap_drop"], spec.cap_drop.unwrap_or_default());
+    draft.put_labels(&["labels"], spec.labels);
+    draft.put_table(&["sysctls"], spec.sysctls.unwrap_or_default());
+    draft.put_text(&["stop_grace_period"], spec.stop_grace_period.map(duration));
+    draft.put_plain(&["oom_score_adj"], spec.oom_score_adj.and_then(given));
+    environment(draft, spec.env);
+    health(draft, spec.healthcheck.unwrap_or_default());
+    draft.push_texts(&["dns"], spec.dns.nameservers);
+    draft.push_texts(&["dns_search"], spec.dns.search);
+    draft.push_texts(&["dns_opt"], spec.dns.options);
+    // Lines of `/etc/hosts`: an address followed by its names.
+    for line in spec.hosts {
+        let mut words = line.split_whitespace();
+        let address = words.next().unwrap_or_default();
+        for name in words {
+            draft.push(&["extra_hosts", name], draft.text(address));
+        }
     }
-    for (key, name) in [("init", "Init"), ("tty", "TTY"), ("read_only", "ReadOnly")] {
-        draft.put_plain(&[key], Some(true).filter(|_| spec.flag(name)));
+    for limit in spec.ulimits.into_iter().flatten() {
+        let (soft, hard) = (draft.plain(limit.soft), draft.plain(limit.hard));
+        let entry = draft.map([("soft", soft), ("hard", hard)]);
+        draft.put(&["ulimits", &limit.name], entry);
     }
-    for (key, name) in [
-        ("group_add", "Groups"),
-        ("cap_add", "CapabilityAdd"),
-        ("cap_drop", "CapabilityDrop"),
-    ] {
-        draft.push_texts(&[key], spec.texts(name));
-    }
-    let mut labels = spec.table("Labels");
-    labels.retain(|name, _| is_own_label(name));
-    draft.put_table(&["labels"], labels);
-    draft.put_table(&["sysctls"], spec.table("Sysctls"));
-    draft.put_text(
-        &["stop_grace_period"],
-        duration_or_zero(&mut spec, "StopGracePeriod"),
-    );
-    draft.put_plain(
-        &["oom_score_adj"],
-        spec.number("OomScoreAdj").filter(|score| *score != 0),
-    );
-    environment(draft, spec.texts("Env"));
-    health(draft, &mut spec);
-    resolver(draft, &mut spec);
-    limits(draft, &mut spec);
-    privileges(draft, &mut spec);
-    for item in spec.items("Mounts") {
+    privileges(draft, spec.privileges);
+    for item in spec.mounts {
         mounts::mount(draft, item, shared);
     }
-    files(draft, FileKind::Secret, spec.items("Secrets"), shared);
-    files(draft, FileKind::Config, spec.items("Configs"), shared);
-    if spec
-        .text("Isolation")
-        .is_some_and(|isolation| isolation != "default")
-    {
+    files(draft, FileKind::Secret, &spec.secrets, shared);
+    files(draft, FileKind::Config, &spec.configs, shared);
+    if !matches!(spec.isolation.as_deref(), None | Some("" | "default")) {
         draft.lose("", "isolation applies only to Windows containers");
     }
-    draft.lose_rest("ContainerSpec.", spec);
+    draft.lose_rest("ContainerSpec.", to_json(&spec.extensions));
     true
 }
 
@@ -83,102 +75,56 @@ fn environment(draft: &mut Draft<'_>, variables: Vec<String>) {
     }
 }
 
-fn health(draft: &mut Draft<'_>, spec: &mut DockerFields) {
-    let Some(mut check) = spec.object("Healthcheck") else {
-        return;
-    };
-    let test = check.texts("Test");
-    if !test.is_empty() {
-        draft.put(&["healthcheck", "test"], draft.texts(test));
+fn health(draft: &mut Draft<'_>, check: Healthcheck) {
+    if !check.test.is_empty() {
+        draft.put(&["healthcheck", "test"], draft.texts(check.test));
     }
-    for (key, name) in [
-        ("interval", "Interval"),
-        ("timeout", "Timeout"),
-        ("start_period", "StartPeriod"),
-        ("start_interval", "StartInterval"),
+    for (key, nanos) in [
+        ("interval", check.interval),
+        ("timeout", check.timeout),
+        ("start_period", check.start_period),
+        ("start_interval", check.start_interval.unwrap_or_default()),
     ] {
-        draft.put_text(&["healthcheck", key], duration(&mut check, name));
+        draft.put_text(&["healthcheck", key], given(nanos).map(duration));
     }
-    draft.put_plain(&["healthcheck", "retries"], check.positive("Retries"));
-    draft.lose_rest("Healthcheck.", check);
+    draft.put_plain(&["healthcheck", "retries"], given(check.retries));
 }
 
-fn resolver(draft: &mut Draft<'_>, spec: &mut DockerFields) {
-    let mut dns = spec.below("DNSConfig");
-    for (key, name) in [
-        ("dns", "Nameservers"),
-        ("dns_search", "Search"),
-        ("dns_opt", "Options"),
-    ] {
-        draft.push_texts(&[key], dns.texts(name));
-    }
-    draft.lose_rest("DNSConfig.", dns);
-    // Lines of `/etc/hosts`: an address followed by its names.
-    for line in spec.texts("Hosts") {
-        let mut words = line.split_whitespace();
-        let address = words.next().unwrap_or_default();
-        for name in words {
-            draft.push(&["extra_hosts", name], draft.text(address));
-        }
-    }
-}
-
-fn limits(draft: &mut Draft<'_>, spec: &mut DockerFields) {
-    for mut limit in spec.items("Ulimits") {
-        let name = limit.text("Name").unwrap_or_default();
-        let mut bound = |which| draft.plain(limit.number(which).unwrap_or_default());
-        let entries = [("soft", bound("Soft")), ("hard", bound("Hard"))];
-        draft.put(&["ulimits", &name], draft.map(entries));
-    }
-}
-
-fn privileges(draft: &mut Draft<'_>, spec: &mut DockerFields) {
-    let mut privileges = spec.below("Privileges");
+fn privileges(draft: &mut Draft<'_>, it: Privileges) {
     let mut options = Vec::new();
-    if privileges.flag("NoNewPrivileges") {
+    if it.no_new_privileges == Some(true) {
         options.push("no-new-privileges:true".to_owned());
     }
-    for (key, name) in [("Seccomp", "seccomp"), ("AppArmor", "apparmor")] {
-        let mut policy = privileges.below(key);
-        match policy.text("Mode").as_deref() {
-            None | Some("default") => {}
-            Some("unconfined" | "disabled") => options.push(format!("{name}:unconfined")),
-            Some(mode) => {
+    for (name, profile) in [("seccomp", it.seccomp), ("apparmor", it.apparmor)] {
+        match profile.unwrap_or_default().mode.as_str() {
+            "" | "default" => {}
+            "unconfined" | "disabled" => options.push(format!("{name}:unconfined")),
+            mode => {
                 let reason = format!("custom {name} profile ({mode}); the default applies instead");
                 draft.lose("security_opt", &reason);
-                policy.forget(&["Profile"]);
             }
         }
-        draft.lose_rest(&format!("Privileges.{key}."), policy);
     }
     draft.push_texts(&["security_opt"], options);
-    draft.lose_rest("Privileges.", privileges);
+    draft.lose_rest("Privileges.SELinuxContext.", to_json(&it.selinux));
 }
 
-fn files(draft: &mut Draft<'_>, kind: FileKind, uses: Vec<DockerFields>, shared: &mut Shared<'_>) {
-    let (section, id, name) = match kind {
-        FileKind::Secret => ("secrets", "SecretID", "SecretName"),
-        FileKind::Config => ("configs", "ConfigID", "ConfigName"),
-    };
-    for mut used in uses {
+fn files(draft: &mut Draft<'_>, kind: FileKind, uses: &[FileReference], shared: &mut Shared<'_>) {
+    let section = &format!("{kind}s");
+    for used in uses {
         // The name identifies it just as well as the id.
-        used.forget(&[id]);
-        let name = used.text(name).unwrap_or_default();
-        let Some(mut file) = used.object("File") else {
-            draft.lose(
-                section,
-                &format!("{name} is not mounted as a file in the container"),
-            );
+        let [_, name] = used.id_and_name(kind);
+        let Some(file) = used.file.clone() else {
+            let reason = format!("{name} is not mounted as a file in the container");
+            draft.lose(section, &reason);
             continue;
         };
-        let key = shared.file(kind, &name);
-        let mut entries = vec![("source", draft.text(key))];
-        for (key, name) in [("target", "Name"), ("uid", "UID"), ("gid", "GID")] {
-            entries.extend(file.text(name).map(|text| (key, draft.text(text))));
+        let mut entries = vec![("source", draft.text(shared.file(kind, name)))];
+        for (key, text) in [("target", file.name), ("uid", file.uid), ("gid", file.gid)] {
+            entries.extend(given(text).map(|text| (key, draft.text(text))));
         }
-        let mode = file.number("Mode").map(|mode| format!("{mode:04o}"));
+        let mode = file.mode.map(|mode| format!("{mode:04o}"));
         entries.extend(mode.map(|mode| ("mode", draft.plain(mode))));
         draft.push(&[section], draft.map(entries));
-        draft.lose_rest(&format!("file {name}: "), file);
     }
 }

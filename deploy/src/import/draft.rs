@@ -5,8 +5,10 @@ use std::io;
 use std::path::PathBuf;
 
 use skep_docker::DockerFields;
+use skep_docker::model::{Table, Unread, given};
 use skep_proto::validate;
 
+use super::keys::is_own_label;
 use super::notes::Notes;
 use crate::stack::{Entry, Map, Node, Project, ProjectEnv, SourceLocation, Value, convert};
 
@@ -77,9 +79,9 @@ impl<'a> Draft<'a> {
         false
     }
 
-    /// Sets the string at a path, if one is given.
-    pub fn put_text(&mut self, path: &[&str], text: Option<String>) {
-        if let Some(text) = text {
+    /// Sets the string at a path, unless it is absent or empty.
+    pub fn put_text(&mut self, path: &[&str], text: impl Into<Option<String>>) {
+        if let Some(text) = text.into().and_then(given) {
             self.put(path, self.text(text));
         }
     }
@@ -92,11 +94,17 @@ impl<'a> Draft<'a> {
     }
 
     /// Sets each entry of a string map below a path.
-    pub fn put_table(&mut self, path: &[&str], table: BTreeMap<String, String>) {
+    pub fn put_table(&mut self, path: &[&str], table: Table) {
         for (name, text) in table {
             let path = [path, &[name.as_str()]].concat();
             self.put(&path, self.text(text));
         }
+    }
+
+    /// Sets the labels that are the user's.
+    pub fn put_labels(&mut self, path: &[&str], mut labels: Table) {
+        labels.retain(|name, _| is_own_label(name));
+        self.put_table(path, labels);
     }
 
     /// Appends to the list at a path.
@@ -130,12 +138,20 @@ impl<'a> Draft<'a> {
         });
     }
 
-    /// Notes the unconsumed fields of a Docker object as omitted.
-    pub fn lose_rest(&mut self, what: &str, taken: DockerFields) {
-        let place = format!("{}.{}", self.section, self.key);
-        for (name, value) in taken.rest() {
-            self.notes
-                .left_out(format!("{place}: Docker's {what}{name}, which is {value}"));
+    /// Notes the fields that are set in `rest`, a part of a model, as omitted.
+    pub fn lose_rest(&mut self, what: &str, rest: serde_json::Value) {
+        for (name, value) in DockerFields::new(rest).rest() {
+            self.lose("", &format!("Docker's {what}{name}, which is {value}"));
+        }
+    }
+
+    /// Notes the fields that the models lack as omitted.
+    pub fn lose_unread(&mut self, unread: Unread) {
+        for it in unread.fields {
+            self.lose(
+                "",
+                &format!("Docker's {}, which is {}", it.name(), it.value),
+            );
         }
     }
 

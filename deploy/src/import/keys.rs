@@ -3,17 +3,13 @@
 use std::collections::BTreeSet;
 
 use serde_json::Value;
+use skep_docker::model::{ServiceSpec, Table};
 
-use super::Swarm;
+use super::{Swarm, read};
 use crate::stack::NAMESPACE;
 
 /// The label that records the image as written in the original compose file.
 const IMAGE: &str = "com.docker.stack.image";
-
-/// Returns the stack named in the labels.
-pub fn namespace(labels: &Value) -> Option<String> {
-    Some(labels[NAMESPACE].as_str()?.to_owned())
-}
 
 /// Returns whether a label was set by the user rather than by `stack deploy`.
 pub fn is_own_label(name: &str) -> bool {
@@ -21,11 +17,10 @@ pub fn is_own_label(name: &str) -> bool {
 }
 
 /// Returns the names of a service's volumes. The Swarm API has no list of them.
-fn volumes(service: &Value) -> impl Iterator<Item = &Value> {
-    let mounts = &service["Spec"]["TaskTemplate"]["ContainerSpec"]["Mounts"];
-    let mounts = mounts.as_array().into_iter().flatten();
-    let volumes = mounts.filter(|mount| mount["Type"] == "volume");
-    volumes.map(|mount| &mount["Source"])
+fn volumes(service: &Value) -> impl Iterator<Item = String> {
+    let container = read::<ServiceSpec>(&service["Spec"]).0.task.container;
+    let mounts = container.unwrap_or_default().mounts.into_iter();
+    mounts.filter(|it| it.kind == "volume").map(|it| it.source)
 }
 
 /// Derives keys by stripping the stack prefix from names, unless another object has the short name.
@@ -41,8 +36,8 @@ impl<'a> Keys<'a> {
         let networks = swarm.networks.iter().map(|network| &network["Name"]);
         let files = swarm.secrets.iter().chain(&swarm.configs);
         let names = networks.chain(files.map(|file| &file["Spec"]["Name"]));
-        let names = names.chain(swarm.services.iter().flat_map(volumes));
-        let taken = names.filter_map(Value::as_str).map(str::to_owned);
+        let names = names.filter_map(Value::as_str).map(str::to_owned);
+        let taken = names.chain(swarm.services.iter().flat_map(volumes));
         Self {
             stack,
             taken: taken.collect(),
@@ -72,7 +67,7 @@ impl<'a> Keys<'a> {
     }
 
     /// Returns whether an object belongs to what is imported; otherwise it is external and must already exist.
-    pub fn owns(&self, labels: &Value) -> bool {
-        self.stack.is_none() || namespace(labels).as_deref() == self.stack
+    pub fn owns(&self, labels: &Table) -> bool {
+        self.stack.is_none() || labels.get(NAMESPACE).map(String::as_str) == self.stack
     }
 }

@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 
 use serde_json::Value;
-use skep_docker::DockerFields;
+use skep_docker::model::NodeSpec;
 
 use super::notes::Notes;
 use super::steps::{labelled, quoted};
@@ -19,7 +19,7 @@ impl Nodes {
     pub fn read(nodes: &[Value]) -> Self {
         let nodes = nodes.iter().filter_map(|node| {
             let host = node["Description"]["Hostname"].as_str()?.to_owned();
-            let labels = DockerFields::new(node["Spec"].clone()).table("Labels");
+            let labels = super::read::<NodeSpec>(&node["Spec"]).0.labels;
             Some((node["ID"].as_str()?.to_owned(), (host, labels)))
         });
         Self(nodes.collect())

@@ -2,82 +2,65 @@
 
 use std::time::Duration;
 
-use serde_json::Value;
-use skep_docker::DockerFields;
+use skep_docker::model::{self, NetworkUse, ServiceSpec, Unread, given, to_json};
 use skep_proto::spec::Swap;
 use skep_proto::unit;
 
 use super::container::container;
 use super::draft::Draft;
-use super::keys::is_own_label;
 use super::nodes::Nodes;
 use super::shared::Shared;
 
-/// Returns the ids of the networks that a service is attached to.
-pub fn networks_of(service: &Value) -> Vec<String> {
-    let spec = &service["Spec"];
-    let lists = [&spec["TaskTemplate"]["Networks"], &spec["Networks"]];
-    let used = lists.into_iter().filter_map(Value::as_array).flatten();
-    let ids = used.filter_map(|used| used["Target"].as_str());
-    ids.map(str::to_owned).collect()
+/// Fields that need no note: a node always creates a missing directory, and a custom profile has its own note.
+const NOT_NOTED: [&str; 2] = ["CreateMountpoint", "Profile"];
+
+/// Returns the networks that a service is attached to.
+pub fn networks_of(spec: &ServiceSpec) -> Vec<NetworkUse> {
+    let legacy = spec.networks.iter().flatten();
+    spec.task.networks.iter().chain(legacy).cloned().collect()
 }
 
 /// Imports a service. Returns `false` if skep cannot run it at all.
 pub fn service(
     draft: &mut Draft<'_>,
-    mut service: DockerFields,
+    spec: ServiceSpec,
+    mut unread: Unread,
     shared: &mut Shared<'_>,
     nodes: &Nodes,
 ) -> bool {
-    let mut spec = service.below("Spec");
-    let mut task = spec.below("TaskTemplate");
-    if task
-        .text("Runtime")
-        .is_some_and(|runtime| runtime != "container")
-    {
-        draft.lose(
-            "",
-            "its runtime is not a container; the whole service is left out",
-        );
+    let (used, task) = (networks_of(&spec), spec.task);
+    if !matches!(task.runtime.as_str(), "" | "container") {
+        let reason = "its runtime is not a container; the whole service is left out";
+        draft.lose("", reason);
         return false;
     }
-    if !container(draft, task.below("ContainerSpec"), shared) {
+    if !container(draft, task.container.unwrap_or_default(), shared) {
         return false;
     }
-    mode(draft, &mut spec);
-    let mut labels = spec.table("Labels");
-    labels.retain(|name, _| is_own_label(name));
-    draft.put_table(&["deploy", "labels"], labels);
-    resources(draft, &mut task);
-    restart(draft, &mut task);
-    placement(draft, &mut task, nodes);
-    updates(draft, &mut spec);
-    logging(draft, &mut task);
-    let mut used = task.items("Networks");
-    used.extend(spec.items("Networks"));
+    mode(draft, spec.mode);
+    draft.put_labels(&["deploy", "labels"], spec.labels);
+    resources(draft, task.resources);
+    restart(draft, task.restart.unwrap_or_default());
+    placement(draft, task.placement, nodes);
+    update(draft, "update_config", spec.update.unwrap_or_default());
+    update(draft, "rollback_config", spec.rollback.unwrap_or_default());
+    if let Some(log) = task.log {
+        let options = log.options.iter();
+        let options = options.map(|(name, value)| (name.as_str(), draft.text(value)));
+        let driver = log.name.and_then(given);
+        let mut entries = vec![("options", draft.map(options))];
+        entries.extend(driver.map(|name| ("driver", draft.text(name))));
+        draft.put(&["logging"], draft.map(entries));
+    }
     networks(draft, used, shared);
-    endpoint(draft, &mut spec);
-    // `ForceUpdate` counts Docker's own updates.
-    task.forget(&["ForceUpdate"]);
-    spec.forget(&["Name"]);
-    draft.lose_rest("TaskTemplate.", task);
-    draft.lose_rest("", spec);
+    endpoint(draft, spec.endpoint);
+    unread.fields.retain(|it| !NOT_NOTED.contains(&&*it.key));
+    draft.lose_unread(unread);
     true
 }
 
-/// Takes a duration, which Docker gives in nanoseconds.
-pub fn duration(taken: &mut DockerFields, key: &str) -> Option<String> {
-    taken.positive(key).map(duration_text)
-}
-
-/// Like `duration`, for fields that Docker omits when unset, so that zero is an explicit value.
-pub fn duration_or_zero(taken: &mut DockerFields, key: &str) -> Option<String> {
-    let nanos = taken.number(key).filter(|nanos| *nanos >= 0);
-    nanos.map(duration_text)
-}
-
-fn duration_text(nanos: i64) -> String {
-    let nanos = nanos.unsigned_abs();
+/// Formats a duration, which Docker gives in nanoseconds.
+pub fn duration(nanos: u64) -> String {
     let duration = Duration::from_nanos(nanos);
     match duration.subsec_nanos() % 1_000_000 {
         0 => unit::duration_text(duration),
@@ -85,21 +68,15 @@ fn duration_text(nanos: i64) -> String {
     }
 }
 
-fn mode(draft: &mut Draft<'_>, spec: &mut DockerFields) {
-    let mut mode = spec.below("Mode");
-    if let Some(mut replicated) = mode.object("Replicated") {
-        let replicas = replicated.number("Replicas").unwrap_or(1);
-        draft.put(&["deploy", "replicas"], draft.plain(replicas));
-        draft.lose_rest("Mode.Replicated.", replicated);
+fn mode(draft: &mut Draft<'_>, mode: model::Mode) {
+    let replicas = mode.replicated.map(|it| it.replicas.unwrap_or(1));
+    draft.put_plain(&["deploy", "replicas"], replicas);
+    for (global, word) in [(mode.global, "global"), (mode.global_job, "global-job")] {
+        draft.put_text(&["deploy", "mode"], global.map(|_| word.to_owned()));
     }
-    for (name, word) in [("Global", "global"), ("GlobalJob", "global-job")] {
-        if mode.object(name).is_some() {
-            draft.put(&["deploy", "mode"], draft.text(word));
-        }
-    }
-    if let Some(mut job) = mode.object("ReplicatedJob") {
-        let at_once = job.positive("MaxConcurrent").unwrap_or(1);
-        let total = job.positive("TotalCompletions").unwrap_or(at_once);
+    if let Some(job) = mode.replicated_job {
+        let at_once = job.max_concurrent.and_then(given).unwrap_or(1);
+        let total = job.total.and_then(given).unwrap_or(at_once);
         let entries = [
             ("mode", draft.text("replicated-job")),
             ("replicas", draft.plain(total)),
@@ -112,162 +89,98 @@ fn mode(draft: &mut Draft<'_>, spec: &mut DockerFields) {
             );
             draft.lose("deploy", &reason);
         }
-        draft.lose_rest("Mode.ReplicatedJob.", job);
     }
-    draft.lose_rest("Mode.", mode);
 }
 
-fn resources(draft: &mut Draft<'_>, task: &mut DockerFields) {
-    let mut resources = task.below("Resources");
-    for (name, key) in [("Limits", "limits"), ("Reservations", "reservations")] {
-        let mut amounts = resources.below(name);
-        let path = ["deploy", "resources", key];
-        let path = |below| [&path[..], &[below]].concat();
-        let cpus = amounts.positive("NanoCPUs");
-        let cpus = cpus.map(|nanos| unit::cpus_text(nanos.unsigned_abs()));
-        draft.put_text(&path("cpus"), cpus);
-        let memory = amounts.positive("MemoryBytes");
-        draft.put_plain(&path("memory"), memory);
-        if let Some(memory) = memory.filter(|_| name == "Limits") {
-            // Compose counts the memory too.
-            let total = |swap| Swap::from_number(swap).plus(memory.unsigned_abs());
-            draft.put_plain(&["memswap_limit"], resources.number("SwapBytes").map(total));
+fn resources(draft: &mut Draft<'_>, mut it: model::TaskResources) {
+    let path = |kind, key| ["deploy", "resources", kind, key];
+    let (limits, reserved) = (
+        std::mem::take(&mut it.limits),
+        std::mem::take(&mut it.reservations),
+    );
+    let amounts = |draft: &mut Draft<'_>, kind, cpus, memory: u64| {
+        draft.put_text(&path(kind, "cpus"), given(cpus).map(unit::cpus_text));
+        draft.put_plain(&path(kind, "memory"), given(memory));
+    };
+    amounts(draft, "limits", limits.nano_cpus, limits.memory);
+    // Compose counts the memory too.
+    let swap = it.swap.take_if(|_| limits.memory > 0);
+    let total = swap.map(|it| Swap::from_number(it).plus(limits.memory));
+    draft.put_plain(&["memswap_limit"], total);
+    draft.put_plain(&path("limits", "pids"), limits.pids.filter(|it| *it > 0));
+    amounts(draft, "reservations", reserved.nano_cpus, reserved.memory);
+    for mut generic in reserved.generic.into_iter().flatten() {
+        if let Some(amount) = generic.discrete.take() {
+            let (kind, value) = (draft.text(amount.kind), draft.plain(amount.value));
+            let amount = draft.map([("kind", kind), ("value", value)]);
+            let item = draft.map([("discrete_resource_spec", amount)]);
+            draft.push(&path("reservations", "generic_resources"), item);
         }
-        draft.put_plain(&path("pids"), amounts.positive("Pids"));
-        for mut generic in amounts.items("GenericResources") {
-            if let Some(mut amount) = generic.object("DiscreteResourceSpec") {
-                let kind = amount.text("Kind").unwrap_or_default();
-                let entries = [
-                    ("kind", draft.text(kind)),
-                    (
-                        "value",
-                        draft.plain(amount.number("Value").unwrap_or_default()),
-                    ),
-                ];
-                let item = [("discrete_resource_spec", draft.map(entries))];
-                draft.push(&path("generic_resources"), draft.map(item));
-            }
-            draft.lose_rest(&format!("{name}.GenericResources."), generic);
-        }
-        draft.lose_rest(&format!("Resources.{name}."), amounts);
+        draft.lose_rest("Reservations.GenericResources.", to_json(&generic));
     }
-    let swappiness = resources.number("MemorySwappiness");
-    draft.put_plain(&["mem_swappiness"], swappiness.filter(|it| *it >= 0));
-    draft.lose_rest("Resources.", resources);
+    let swappiness = it.swappiness.take().filter(|it| *it >= 0);
+    draft.put_plain(&["mem_swappiness"], swappiness);
+    draft.lose_rest("Resources.", to_json(&it));
 }
 
-fn restart(draft: &mut Draft<'_>, task: &mut DockerFields) {
-    let mut policy = task.below("RestartPolicy");
+fn restart(draft: &mut Draft<'_>, policy: model::RestartPolicy) {
     let path = |key| ["deploy", "restart_policy", key];
-    draft.put_text(&path("condition"), policy.text("Condition"));
-    draft.put_text(&path("delay"), duration_or_zero(&mut policy, "Delay"));
-    draft.put_plain(&path("max_attempts"), policy.positive("MaxAttempts"));
-    draft.put_text(&path("window"), duration_or_zero(&mut policy, "Window"));
-    draft.lose_rest("RestartPolicy.", policy);
+    draft.put_text(&path("condition"), policy.condition);
+    draft.put_text(&path("delay"), policy.delay.map(duration));
+    draft.put_plain(&path("max_attempts"), given(policy.max_attempts));
+    draft.put_text(&path("window"), policy.window.map(duration));
 }
 
-fn placement(draft: &mut Draft<'_>, task: &mut DockerFields, nodes: &Nodes) {
-    let mut placement = task.below("Placement");
+/// Platforms are not imported, since they are derived from the image.
+fn placement(draft: &mut Draft<'_>, placement: model::Placement, nodes: &Nodes) {
     let path = |key| ["deploy", "placement", key];
-    for constraint in placement.texts("Constraints") {
+    for constraint in placement.constraints {
         match nodes.constraint(&constraint) {
-            Ok(constraint) => {
-                draft.push(&path("constraints"), draft.text(constraint));
-            }
+            Ok(constraint) => draft.push_texts(&path("constraints"), vec![constraint]),
             Err(reason) => draft.lose("deploy.placement.constraints", &reason),
         }
     }
-    for mut preference in placement.items("Preferences") {
-        let spread = preference.below("Spread").text("SpreadDescriptor");
-        let spread = draft.text(spread.unwrap_or_default());
+    for preference in placement.preferences.into_iter().flatten() {
+        let spread = draft.text(preference.spread.descriptor);
         draft.push(&path("preferences"), draft.map([("spread", spread)]));
-        draft.lose_rest("Placement.Preferences.", preference);
     }
-    draft.put_plain(
-        &path("max_replicas_per_node"),
-        placement.positive("MaxReplicas"),
-    );
-    // Platforms are derived from the image.
-    placement.forget(&["Platforms"]);
-    draft.lose_rest("Placement.", placement);
+    let limit = placement.max_replicas.and_then(given);
+    draft.put_plain(&path("max_replicas_per_node"), limit);
 }
 
-fn updates(draft: &mut Draft<'_>, spec: &mut DockerFields) {
-    for (name, key) in [
-        ("UpdateConfig", "update_config"),
-        ("RollbackConfig", "rollback_config"),
-    ] {
-        let Some(mut config) = spec.object(name) else {
-            continue;
-        };
-        let path = |below| ["deploy", key, below];
-        draft.put_plain(&path("parallelism"), config.number("Parallelism"));
-        draft.put_text(&path("delay"), duration(&mut config, "Delay"));
-        draft.put_text(&path("failure_action"), config.text("FailureAction"));
-        draft.put_text(&path("monitor"), duration(&mut config, "Monitor"));
-        draft.put_plain(
-            &path("max_failure_ratio"),
-            config.fraction("MaxFailureRatio"),
-        );
-        draft.put_text(&path("order"), config.text("Order"));
-        draft.lose_rest(&format!("{name}."), config);
-    }
+fn update(draft: &mut Draft<'_>, key: &str, config: model::UpdateConfig) {
+    let path = |below| ["deploy", key, below];
+    draft.put_plain(&path("parallelism"), config.parallelism);
+    draft.put_text(&path("delay"), given(config.delay).map(duration));
+    draft.put_text(&path("failure_action"), config.failure_action);
+    draft.put_text(&path("monitor"), given(config.monitor).map(duration));
+    draft.put_plain(&path("max_failure_ratio"), config.max_failure_ratio);
+    draft.put_text(&path("order"), config.order);
 }
 
-fn logging(draft: &mut Draft<'_>, task: &mut DockerFields) {
-    let Some(mut log) = task.object("LogDriver") else {
-        return;
-    };
-    let options = log.table("Options");
-    let options = options
-        .iter()
-        .map(|(name, value)| (name.as_str(), draft.text(value)));
-    let mut entries = vec![("options", draft.map(options))];
-    entries.extend(log.text("Name").map(|name| ("driver", draft.text(name))));
-    draft.put(&["logging"], draft.map(entries));
-    draft.lose_rest("LogDriver.", log);
-}
-
-fn networks(draft: &mut Draft<'_>, used: Vec<DockerFields>, shared: &mut Shared<'_>) {
+fn networks(draft: &mut Draft<'_>, used: Vec<NetworkUse>, shared: &mut Shared<'_>) {
     // Without this key, the service would be attached to the stack's default network.
     draft.put(&["networks"], draft.map([]));
-    for mut network in used {
-        let target = network.text("Target").unwrap_or_default();
-        let key = match shared.network(&target) {
-            Ok(key) => key,
-            Err(reason) => {
-                draft.lose("networks", &reason);
-                continue;
-            }
-        };
-        let aliases = network.texts("Aliases");
-        let entries = match aliases.is_empty() {
-            true => Vec::new(),
-            false => vec![("aliases", draft.texts(aliases))],
-        };
-        draft.put(&["networks", &key], draft.map(entries));
-        draft.lose_rest(&format!("network {key}: "), network);
+    for network in used {
+        let aliases = given(network.aliases).map(|it| ("aliases", draft.texts(it)));
+        match shared.network(&network.target) {
+            Ok(key) => _ = draft.put(&["networks", &key], draft.map(aliases)),
+            Err(reason) => draft.lose("networks", &reason),
+        }
     }
 }
 
-fn endpoint(draft: &mut Draft<'_>, spec: &mut DockerFields) {
-    let mut endpoint = spec.below("EndpointSpec");
-    let mode = endpoint.text("Mode").filter(|mode| mode != "vip");
+fn endpoint(draft: &mut Draft<'_>, endpoint: model::EndpointSpec) {
+    let mode = Some(endpoint.mode).filter(|mode| mode != "vip");
     draft.put_text(&["deploy", "endpoint_mode"], mode);
-    for mut port in endpoint.items("Ports") {
-        let target = port.number("TargetPort").unwrap_or_default();
-        let mut entries = vec![("target", draft.plain(target))];
-        let published = port.positive("PublishedPort");
-        entries.extend(published.map(|port| ("published", draft.text(port.to_string()))));
-        for (key, name, usual) in [
-            ("protocol", "Protocol", "tcp"),
-            ("mode", "PublishMode", "ingress"),
-        ] {
-            let word = port.text(name).unwrap_or_else(|| usual.into());
-            entries.push((key, draft.text(word)));
-        }
+    for port in endpoint.ports {
+        let word = |text: &str, usual| draft.text(given(text).unwrap_or(usual));
+        let mut entries = vec![
+            ("target", draft.plain(port.target)),
+            ("protocol", word(&port.protocol, "tcp")),
+            ("mode", word(&port.mode, "ingress")),
+        ];
+        entries.extend(given(port.published).map(|it| ("published", draft.text(it.to_string()))));
         draft.push(&["ports"], draft.map(entries));
-        draft.lose_rest("Ports.", port);
     }
-    draft.lose_rest("EndpointSpec.", endpoint);
 }

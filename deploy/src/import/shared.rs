@@ -3,13 +3,13 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use serde_json::Value;
-use skep_docker::DockerFields;
+use skep_docker::model::{Driver, Table};
 use skep_proto::file::FileKind;
 use skep_proto::validate;
 
 use super::Swarm;
 use super::draft::Draft;
-use super::keys::{Keys, is_own_label};
+use super::keys::Keys;
 use super::notes::Notes;
 use super::{files, networks};
 use crate::stack::{Node, SourceLocation};
@@ -61,12 +61,15 @@ impl<'a> Shared<'a> {
     }
 
     /// Returns a volume's key. The first service that uses the volume defines it.
-    pub fn volume(&mut self, name: &str, options: &mut DockerFields, notes: &mut Notes) -> String {
+    pub fn volume(
+        &mut self,
+        name: &str,
+        driver: Driver,
+        labels: Table,
+        notes: &mut Notes,
+    ) -> String {
         let key = self.keys.shared(name);
-        let mut labels = options.table("Labels");
-        labels.retain(|name, _| is_own_label(name));
-        let mut driver = options.below("DriverConfig");
-        let (kind, settings) = (driver.text("Name"), driver.table("Options"));
+        let (kind, settings) = (driver.name.filter(|it| !it.is_empty()), driver.options);
         if self.volumes.contains_key(&key) {
             return key;
         }
@@ -94,7 +97,7 @@ impl<'a> Shared<'a> {
                 draft.lose("driver", &reason);
             }
         }
-        draft.put_table(&["labels"], labels);
+        draft.put_labels(&["labels"], labels);
         if !elsewhere {
             let reason =
                 "the data it holds; see /var/lib/docker/volumes on the nodes that ran its tasks";
@@ -111,9 +114,9 @@ impl<'a> Shared<'a> {
             let name = network["Name"].as_str().unwrap_or_default();
             if self.networks.contains(name) {
                 let key = self.keys.shared(name);
-                written.insert(key, networks::written(name, network, self.keys, notes));
+                written.insert(key, networks::written(network, self.keys, notes));
             } else if self.keys.stack.is_none() {
-                networks::tell_unused(name, network, notes);
+                networks::tell_unused(network, notes);
             }
         }
         let mut sections = vec![("networks", written), ("volumes", self.volumes)];
@@ -123,14 +126,12 @@ impl<'a> Shared<'a> {
         ] {
             let mut written = BTreeMap::new();
             for file in files {
-                let spec = &file["Spec"];
-                let name = spec["Name"].as_str().unwrap_or_default();
-                if self.files.contains(&(kind, name.to_owned())) {
-                    let key = self.keys.shared(name);
-                    let file = files::File { kind, name, spec };
-                    written.insert(key, files::written(&file, section, self.keys, notes));
+                let file = files::File::read(kind, &file["Spec"]);
+                if self.files.contains(&(kind, file.spec.name.clone())) {
+                    let key = self.keys.shared(&file.spec.name);
+                    written.insert(key, files::written(file, section, self.keys, notes));
                 } else if self.keys.stack.is_none() {
-                    files::tell_unused(&files::File { kind, name, spec }, notes);
+                    files::tell_unused(&file, notes);
                 }
             }
             sections.push((section, written));

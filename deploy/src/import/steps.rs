@@ -2,10 +2,10 @@
 
 use std::collections::BTreeMap;
 
-use skep_docker::DockerFields;
+use skep_docker::model::NetworkSpec;
 use skep_proto::file::FileKind;
 
-use super::files::{File, template};
+use super::files::File;
 use super::keys::is_own_label;
 
 /// Quotes a word for a shell.
@@ -25,47 +25,43 @@ pub fn labelled(option: &str, labels: &BTreeMap<String, String>) -> String {
         .collect()
 }
 
-/// Returns the command that creates a network with this subnet and these driver options. Fields left in `network` and
-/// `range` are those that it cannot express.
-pub fn create_network(
-    name: &str,
-    network: &mut DockerFields,
-    range: Option<&mut DockerFields>,
-    options: &BTreeMap<String, String>,
-) -> String {
+/// Returns the command that creates a network, and takes the first subnet and its gateway out of `network`.
+pub fn create_network(network: &mut NetworkSpec) -> String {
     let mut command = "skep network create".to_owned();
-    if network.flag("Internal") {
+    if network.internal {
         command.push_str(" --internal");
     }
-    if let Some(range) = range {
-        for (option, key) in [("--subnet", "Subnet"), ("--gateway", "Gateway")] {
-            if let Some(text) = range.text(key) {
-                command.push_str(&format!(" {option} {}", quoted(&text)));
+    if let Some(range) = network.ipam.config.first_mut() {
+        for (option, text) in [
+            ("--subnet", &mut range.subnet),
+            ("--gateway", &mut range.gateway),
+        ] {
+            if !text.is_empty() {
+                command.push_str(&format!(" {option} {}", quoted(&std::mem::take(text))));
             }
         }
     }
-    command.push_str(&labelled("--label", &network.table("Labels")));
-    command.push_str(&labelled("--opt", options));
-    format!("{command} {}", quoted(name))
+    command.push_str(&labelled("--label", &network.labels));
+    command.push_str(&labelled("--opt", &network.options));
+    format!("{command} {}", quoted(&network.name))
 }
 
 /// Returns the instructions for creating a secret or config.
-pub fn create_file(file: &File<'_>) -> String {
-    let labels = DockerFields::new(file.spec.clone()).table("Labels");
-    let mut options = labelled("--label", &labels);
-    if let Some(driver) = template(file.spec) {
-        options.push_str(&format!(" --template-driver {}", quoted(&driver)));
+pub fn create_file(file: &File) -> String {
+    let mut options = labelled("--label", &file.spec.labels);
+    if let Some(driver) = &file.spec.templating {
+        options.push_str(&format!(" --template-driver {}", quoted(&driver.name)));
     }
-    let name = quoted(file.name);
+    let name = quoted(&file.spec.name);
     match file.kind {
         FileKind::Secret => format!(
             "secret {}, whose content Docker reveals only to containers: skep secret create{options} {name} FILE",
-            file.name
+            file.spec.name
         ),
         FileKind::Config => format!(
             "config {}: docker config inspect -f '{{{{json .Spec.Data}}}}' {name} | tr -d '\"' | base64 -d | \
              skep config create{options} {name} -",
-            file.name
+            file.spec.name
         ),
     }
 }
