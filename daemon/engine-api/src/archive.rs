@@ -5,10 +5,11 @@ use std::path::Path;
 use futures_util::{StreamExt, stream};
 use http::{HeaderValue, StatusCode};
 use http_body_util::BodyExt;
-use serde_json::json;
+use skep_docker::model::to_json;
 use skep_proto::wire::v1;
 
 use crate::error::{Error, Result};
+use crate::models::{Change, PathStat};
 use crate::request::Call;
 use crate::response::{Reply, empty, ok, streamed};
 use crate::rpc;
@@ -58,12 +59,12 @@ async fn stat_header(call: &Call, path: &v1::ContainerPath) -> Result<HeaderValu
         .await
         .map_err(conflict)?;
     let modified = jiff::Timestamp::from_second(info.modified_s).unwrap_or_default();
-    let stat = json!({
-        "name": name(&path.path),
-        "size": info.size,
-        "mode": go_mode(info.mode),
-        "mtime": modified.to_string(),
-        "linkTarget": info.link_target,
+    let stat = to_json(&PathStat {
+        name: name(&path.path).to_owned(),
+        size: info.size,
+        mode: go_mode(info.mode),
+        modified: modified.to_string(),
+        link_target: info.link_target,
     });
     let encoded = data_encoding::BASE64.encode(stat.to_string().as_bytes());
     HeaderValue::try_from(encoded).map_err(Error::internal)
@@ -148,7 +149,10 @@ pub async fn changes(call: Call) -> Reply {
     let (mut responses, mut all) = (responses.map_err(conflict)?, Vec::new());
     while let Some(response) = responses.next().await? {
         let changes = response.changes.into_iter();
-        all.extend(changes.map(|it| json!({ "Path": it.path, "Kind": it.kind })));
+        all.extend(changes.map(|it| Change {
+            path: it.path,
+            kind: it.kind,
+        }));
     }
-    ok(&all.into())
+    ok(&all)
 }

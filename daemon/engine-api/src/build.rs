@@ -3,22 +3,23 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
-use data_encoding::BASE64URL_NOPAD;
 use futures_util::{StreamExt, stream};
 use http::header::UPGRADE;
 use http_body_util::BodyExt;
 use hyper::body::Incoming;
 use hyper_util::rt::TokioIo;
-use serde_json::{Value, json};
+use serde_json::Value;
 use skep_docker::DockerFields;
-use skep_proto::image::{familiar, normal_registry};
+use skep_proto::image::familiar;
 use skep_proto::wire::v1::build_progress::Event;
 use skep_proto::wire::{self, v1};
 use tokio::runtime::Handle;
 
 use crate::error::{Error, Result};
+use crate::models::{BuildCache, Pruned};
+use crate::progress::{self, output};
 use crate::request::{self, Call};
-use crate::response::{JSON, Reply, line, ok, streamed};
+use crate::response::{JSON, Reply, ok, streamed};
 use crate::rpc;
 
 /// Parameters that are refused if they have a value. Clients send most of them empty or as zero.
@@ -95,8 +96,8 @@ fn limits(call: &Call) -> Result<v1::BuildLimits> {
         cpu_shares: number("cpushares")?,
         cpu_period: number("cpuperiod")?,
         cpu_quota: number("cpuquota")?,
-        cpuset_cpus: call.param("cpusetcpus").unwrap_or_default().to_owned(),
-        cpuset_mems: call.param("cpusetmems").unwrap_or_default().to_owned(),
+        cpuset_cpus: call.text("cpusetcpus"),
+        cpuset_mems: call.text("cpusetmems"),
         shm_size: number("shmsize")?,
         ulimits: ulimits
             .ok_or_else(|| Error::invalid("ulimits: each needs Name, Soft and Hard"))?,
@@ -106,20 +107,12 @@ fn limits(call: &Call) -> Result<v1::BuildLimits> {
 /// Reads the `X-Registry-Config` header.
 fn logins(call: &Call) -> Result<BTreeMap<String, v1::RegistryAuth>> {
     let mut logins = BTreeMap::new();
-    let header = call.http.headers().get("x-registry-config");
-    let Some(header) = header.filter(|it| !it.is_empty()) else {
-        return Ok(logins);
-    };
-    let text = String::from_utf8_lossy(header.as_bytes()).replace('+', "-");
-    let text = text.trim_end_matches('=').replace('/', "_");
-    let bytes = BASE64URL_NOPAD.decode(text.as_bytes()).unwrap_or_default();
-    let all = serde_json::from_slice::<Option<BTreeMap<String, Value>>>(&bytes);
+    let all = call.json_header("X-Registry-Config")?;
+    let all = serde_json::from_value::<Option<BTreeMap<String, Value>>>(all);
     let all = all.map_err(|_| Error::invalid("X-Registry-Config: expected JSON in base64"))?;
     for (address, login) in all.into_iter().flatten() {
-        let address = address.split_once("://").map_or(&*address, |it| it.1);
-        let registry = normal_registry(address.split('/').next().unwrap_or_default());
         let login = request::login(&mut DockerFields::new(login))?;
-        logins.extend(login.map(|login| (registry.to_owned(), login)));
+        logins.extend(login.map(|login| (request::registry(&address), login)));
     }
     Ok(logins)
 }
@@ -145,21 +138,20 @@ fn options(call: &Call) -> Result<v1::BuildOptions> {
             "{name} is not supported for builds"
         )));
     }
-    let text = |name| call.param(name).unwrap_or_default().to_owned();
     let list = |name| call.params(name).map(str::to_owned).collect();
     let sources = array(call, "cachefrom")?;
     let cache_from = Vec::from_iter(sources.iter().filter_map(Value::as_str).map(str::to_owned));
     Ok(v1::BuildOptions {
         tags: list("t"),
-        dockerfile: text("dockerfile"),
-        target: text("target"),
+        dockerfile: call.text("dockerfile"),
+        target: call.text("target"),
         args: texts(call, "buildargs")?,
         labels: texts(call, "labels")?,
         logins: logins(call)?,
         no_cache: call.flag("nocache"),
         pull: call.flag("pull"),
-        network: text("networkmode"),
-        platform: text("platform"),
+        network: call.text("networkmode"),
+        platform: call.text("platform"),
         hosts: list("extrahosts"),
         limits: Some(limits(call)?),
         squash: call.flag("squash"),
@@ -182,30 +174,25 @@ struct Transcript {
 impl Transcript {
     fn failure(&self, message: String) -> Vec<u8> {
         let Some(v1::BuildStepExited { command, code, .. }) = &self.exited else {
-            return line(&json!({ "error": message, "errorDetail": { "message": message } }));
+            return progress::failure(message, None);
         };
         let command = command.join(" ");
         let message =
             format!("The command '{command}' returned a non-zero code: {code} ({message})");
-        line(&json!({ "error": message, "errorDetail": { "code": code, "message": message } }))
+        progress::failure(message, Some(*code))
     }
 
     fn lines(&mut self, event: Option<Event>) -> Result<Vec<u8>> {
-        let stream = |text: String| line(&json!({ "stream": text }));
         Ok(match event {
             Some(Event::Image(image)) => {
                 let id = wire::digest(&image.digest, "digest")?;
-                let mut result = json!({ "aux": { "ID": id.to_string() } });
-                if self.is_buildkit {
-                    result["id"] = "moby.image.id".into();
-                }
-                let mut out = line(&result);
+                let mut out = progress::built(id.to_string(), self.is_buildkit);
                 if self.quiet {
-                    return Ok([out, stream(format!("{id}\n"))].concat());
+                    return Ok([out, output(format!("{id}\n"))].concat());
                 }
-                out.extend(stream(format!("Successfully built {:.12}\n", id.hex())));
+                out.extend(output(format!("Successfully built {:.12}\n", id.hex())));
                 for tag in &self.tags {
-                    out.extend(stream(format!("Successfully tagged {tag}\n")));
+                    out.extend(output(format!("Successfully tagged {tag}\n")));
                 }
                 out
             }
@@ -214,14 +201,14 @@ impl Transcript {
                 Vec::new()
             }
             _ if self.quiet => Vec::new(),
-            Some(Event::Started(it)) => stream(format!(
+            Some(Event::Started(it)) => output(format!(
                 "Step {}/{} : {}\n",
                 it.number, it.total, it.instruction
             )),
-            Some(Event::Output(it)) if it.stderr => stream(format!("\x1b[91m{}\x1b[0m", it.text)),
-            Some(Event::Output(output)) => stream(output.text),
-            Some(Event::Finished(it)) if it.cached => stream(" ---> Using cache\n".to_owned()),
-            Some(Event::Warning(text)) => stream(format!("[Warning] {text}\n")),
+            Some(Event::Output(it)) if it.stderr => output(format!("\x1b[91m{}\x1b[0m", it.text)),
+            Some(Event::Output(it)) => output(it.text),
+            Some(Event::Finished(it)) if it.cached => output(" ---> Using cache\n".to_owned()),
+            Some(Event::Warning(text)) => output(format!("[Warning] {text}\n")),
             Some(Event::Finished(_)) | None => Vec::new(),
         })
     }
@@ -298,23 +285,27 @@ pub async fn prune(call: Call) -> Reply {
         before_ms: call.filters(&["until"])?.until_ms()?,
     };
     let response = call.backend.call(rpc::PRUNE_BUILDS, &request).await?;
-    ok(&json!({ "CachesDeleted": null, "SpaceReclaimed": response.reclaimed }))
+    ok(&Pruned {
+        caches: Some(()),
+        reclaimed: Some(response.reclaimed),
+        ..Pruned::default()
+    })
 }
 
 /// Returns the build cache as `GET /system/df` shows it.
-pub fn cache(stored: &v1::StoredAnswer) -> Vec<Value> {
-    let shown = stored.build_cache_entries.iter().map(|it| {
-        let used = jiff::Timestamp::from_millisecond(i64::try_from(it.used_ms).unwrap_or(0));
-        let used = used.unwrap_or_default().to_string();
-        json!({
-            "ID": it.id,
-            "Type": if it.is_mount { "exec.cachemount" } else { "regular" },
-            "InUse": false,
-            "Shared": it.shared,
-            "Size": it.bytes,
-            "CreatedAt": used,
-            "LastUsedAt": used,
-        })
+pub fn cache(stored: &v1::StoredAnswer) -> Vec<BuildCache> {
+    let shown = stored.build_cache_entries.iter().map(|it| BuildCache {
+        id: it.id.clone(),
+        kind: if it.is_mount {
+            "exec.cachemount"
+        } else {
+            "regular"
+        },
+        in_use: false,
+        shared: it.shared,
+        size: it.bytes,
+        created: request::rfc3339(it.used_ms),
+        used: request::rfc3339(it.used_ms),
     });
     shown.collect()
 }

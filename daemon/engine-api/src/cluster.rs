@@ -47,11 +47,7 @@ pub struct Networks(pub BTreeMap<NetworkId, Network>);
 impl Networks {
     pub async fn read(backend: &Backend) -> Result<Self> {
         let mut networks = BTreeMap::new();
-        for entry in backend
-            .call(rpc::LIST_NETWORKS, &Default::default())
-            .await?
-            .networks
-        {
+        for entry in backend.query(rpc::LIST_NETWORKS).await?.networks {
             let network: Network = wire::message(entry.network, "network")?;
             networks.insert(network.id, network);
         }

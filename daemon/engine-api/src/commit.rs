@@ -1,9 +1,9 @@
 //! Creates an image from a standalone container.
 
-use serde_json::json;
 use skep_proto::wire::{self, v1};
 
 use crate::error::Error;
+use crate::models::Created;
 use crate::request::Call;
 use crate::response::{Reply, created};
 use crate::standalone::{conflict, id};
@@ -15,11 +15,10 @@ pub async fn commit(mut call: Call) -> Reply {
     let name = call.param("repo").map(|_| images::with_tag(&call, "repo"));
     let name = name.transpose()?;
     let config = Some(call.json().await?).filter(|it| !it.is_null());
-    let text = |name| call.param(name).unwrap_or_default().to_owned();
     let request = v1::CommitContainerRequest {
         reference: id(&call).await?,
-        author: text("author"),
-        message: text("comment"),
+        author: call.text("author"),
+        message: call.text("comment"),
         changes: call.params("changes").map(str::to_owned).collect(),
         config: config.map(|it| it.to_string()).unwrap_or_default(),
         without_pause: call.param("pause").is_some() && !call.flag("pause"),
@@ -27,7 +26,7 @@ pub async fn commit(mut call: Call) -> Reply {
     };
     let image = call.backend.call(rpc::COMMIT_CONTAINER, &request).await;
     let reference = wire::digest(&image.map_err(conflict)?.digest, "digest")?.to_string();
-    let response = json!({ "Id": reference });
+    let response = Created::new(&reference);
     if let Some(name) = name {
         let request = v1::TagImageRequest { reference, name };
         call.backend.call(rpc::TAG_IMAGE, &request).await?;

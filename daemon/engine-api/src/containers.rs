@@ -4,7 +4,7 @@ use std::cmp::Ordering;
 use std::ops::RangeInclusive;
 
 use http::StatusCode;
-use serde_json::{Value, json};
+use serde_json::Value;
 use skep_docker::{condition, state_name};
 use skep_proto::image::familiar;
 use skep_proto::spec::Protocol;
@@ -14,6 +14,7 @@ use skep_proto::wire::v1::container_act_request::What;
 
 use crate::error::{Error, Result};
 use crate::filters::Filters;
+use crate::models::{ContainerSummary, PortSummary, Top};
 use crate::request::{Access, Call, now_ms};
 use crate::response::{Reply, empty, keep_only, ok, without_nulls};
 use crate::rpc::{self, Backend};
@@ -22,10 +23,7 @@ const SIGKILL: i32 = 9;
 
 /// Lists the containers, newest first. A node outside a cluster has none.
 pub async fn all(backend: &Backend) -> Result<Vec<v1::ContainerEntry>> {
-    match backend
-        .call(rpc::LIST_CONTAINERS, &v1::ListContainersRequest {})
-        .await
-    {
+    match backend.query(rpc::LIST_CONTAINERS).await {
         Err(error) if error.is_refusal() => Ok(Vec::new()),
         response => Ok(response?.containers),
     }
@@ -106,38 +104,42 @@ fn image_of(container: &v1::ContainerEntry) -> (&str, &str) {
 }
 
 /// A container as lists show it.
-pub fn summary(container: v1::ContainerEntry, access: Access) -> Result<Value> {
+pub fn summary(container: v1::ContainerEntry, access: Access) -> Result<ContainerSummary> {
     let ports = skep_docker::published_ports(&container).map_err(Error::internal)?;
-    let ports = ports.iter().map(|port| {
-        let protocol = match port.protocol {
+    let ports = ports.iter().map(|port| PortSummary {
+        address: skep_docker::host_endpoint(port).ip().to_string(),
+        target: port.target,
+        published: port.published,
+        protocol: match port.protocol {
             Protocol::Tcp => "tcp",
             Protocol::Udp => "udp",
-        };
-        let address = skep_docker::host_endpoint(port).ip().to_string();
-        json!({ "IP": address, "PrivatePort": port.target, "PublicPort": port.published, "Type": protocol })
-    });
-    let (name, digest) = image_of(&container);
-    let mut shown = json!({
-        "Id": container.id,
-        "Names": [format!("/{}", container.name)],
-        "Image": name,
-        "ImageID": digest,
-        "Command": if access == Access::Full { container.command.join(" ") } else { String::new() },
-        "Created": container.created_ms / 1000,
-        "Ports": ports.collect::<Value>(),
-        "Labels": container.labels,
-        "State": state_name(container.state()),
-        "Status": status_text(&container),
+        },
     });
     let details = v1::InspectContainerAnswer {
-        container: Some(container),
+        container: Some(container.clone()),
         ..Default::default()
     };
     let mut details = shown_details(&details, access)?;
-    shown["HostConfig"] = json!({ "NetworkMode": details["HostConfig"]["NetworkMode"] });
-    shown["NetworkSettings"] = json!({ "Networks": details["NetworkSettings"]["Networks"] });
-    shown["Mounts"] = details["Mounts"].take();
-    Ok(shown)
+    keep_only(&mut details["HostConfig"], &["NetworkMode"]);
+    keep_only(&mut details["NetworkSettings"], &["Networks"]);
+    let (image, digest) = image_of(&container);
+    let command = (access == Access::Full).then(|| container.command.join(" "));
+    Ok(ContainerSummary {
+        names: [format!("/{}", container.name)],
+        image: image.to_owned(),
+        image_id: digest.to_owned(),
+        command: command.unwrap_or_default(),
+        created: container.created_ms / 1000,
+        ports: ports.collect(),
+        state: state_name(container.state()),
+        status: status_text(&container),
+        size: None,
+        host: details["HostConfig"].take(),
+        network: details["NetworkSettings"].take(),
+        mounts: details["Mounts"].take(),
+        labels: container.labels,
+        id: container.id,
+    })
 }
 
 fn shown_details(details: &v1::InspectContainerAnswer, access: Access) -> Result<Value> {
@@ -174,7 +176,7 @@ fn shown_details(details: &v1::InspectContainerAnswer, access: Access) -> Result
             "NetworkSettings",
         ];
         keep_only(&mut shown, &kept);
-        shown["Mounts"] = json!([]);
+        shown["Mounts"] = Value::Array(Vec::new());
     }
     shown["State"] = without_nulls(shown["State"].take());
     Ok(without_nulls(shown))
@@ -274,21 +276,17 @@ pub async fn list(call: Call) -> Reply {
     });
     containers.truncate(limit.unwrap_or(usize::MAX));
     let sizes = match call.flag("size") && call.access == Access::Full {
-        true => {
-            call.backend
-                .call(rpc::STORED, &v1::StoredRequest {})
-                .await?
-        }
+        true => call.backend.query(rpc::STORED).await?,
         false => Default::default(),
     };
     let mut summaries = Vec::new();
     for container in containers {
         let size = sizes.container_bytes.get(&container.id).copied();
         let mut shown = summary(container, call.access)?;
-        shown["SizeRw"] = size.into();
-        summaries.push(without_nulls(shown));
+        shown.size = size;
+        summaries.push(shown);
     }
-    ok(&summaries.into())
+    ok(&summaries)
 }
 
 pub async fn inspect(call: Call) -> Reply {
@@ -306,9 +304,9 @@ pub async fn top(call: Call) -> Reply {
     let processes = response
         .map_err(|it| it.refused_as(StatusCode::CONFLICT))?
         .processes;
-    let rows = processes.iter().map(|it| {
+    let rows = processes.into_iter().map(|it| {
         let (started, cpu) = (it.started_ms / 60_000, it.cpu_ms / 1000);
-        json!([
+        [
             it.user,
             it.pid.to_string(),
             it.parent.to_string(),
@@ -317,12 +315,12 @@ pub async fn top(call: Call) -> Reply {
             it.terminal,
             format!("{:02}:{:02}:{:02}", cpu / 3600, cpu / 60 % 60, cpu % 60),
             it.command,
-        ])
+        ]
     });
-    ok(&json!({
-        "Titles": ["UID", "PID", "PPID", "C", "STIME", "TTY", "TIME", "CMD"],
-        "Processes": rows.collect::<Value>(),
-    }))
+    ok(&Top {
+        titles: ["UID", "PID", "PPID", "C", "STIME", "TTY", "TIME", "CMD"],
+        processes: rows.collect(),
+    })
 }
 
 pub async fn kill(call: Call) -> Reply {

@@ -3,13 +3,13 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-use serde_json::json;
 use skep_proto::event::{Action, Event, EventKind};
 use skep_proto::wire::v1::{self, events_answer::Answer, moment::Moment};
 
 use crate::containers;
 use crate::error::Result;
 use crate::filters::Filters;
+use crate::models::{self, Actor, LegacyEvent};
 use crate::request::{Access, Call, now_ms};
 use crate::response::{JSON, Reply, Sink, line, streamed};
 use crate::rpc::{self, Backend, Responses};
@@ -117,22 +117,24 @@ impl Message {
                 .all(|kind| filters.any(kind, |it| names(kind, it)))
     }
 
-    fn encoded(&self) -> Vec<u8> {
-        let mut shown = json!({
-            "Type": self.kind,
-            "Action": self.action,
-            "Actor": { "ID": self.id, "Attributes": self.attributes },
-            "scope": self.scope(),
-            "time": self.at_ns / 1_000_000_000,
-            "timeNano": self.at_ns,
+    fn encoded(self) -> Vec<u8> {
+        let legacy = (self.kind == "container").then(|| LegacyEvent {
+            action: self.action.clone(),
+            id: self.id.clone(),
+            image: self.attributes.get("image").cloned(),
         });
-        if self.kind == "container" {
-            // Older clients read these.
-            shown["status"] = self.action.clone().into();
-            shown["id"] = self.id.clone().into();
-            shown["from"] = self.attributes.get("image").cloned().into();
-        }
-        line(&shown)
+        line(&models::Event {
+            scope: self.scope(),
+            kind: self.kind,
+            action: self.action,
+            actor: Actor {
+                id: self.id,
+                attributes: self.attributes,
+            },
+            seconds: self.at_ns / 1_000_000_000,
+            nanos: self.at_ns,
+            legacy,
+        })
     }
 }
 

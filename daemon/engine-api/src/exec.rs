@@ -10,7 +10,6 @@ use http::header::{CONNECTION, UPGRADE};
 use http::{HeaderValue, StatusCode};
 use hyper::upgrade::OnUpgrade;
 use hyper_util::rt::TokioIo;
-use serde_json::json;
 use skep_docker::detach::{self, Matcher};
 use skep_docker::read::finish_strictly;
 use skep_proto::wire::v1::{self, exec_input, exec_output};
@@ -21,6 +20,7 @@ use tokio_stream::wrappers::ReceiverStream;
 use crate::connection::Observer;
 use crate::containers;
 use crate::error::{Error, Result};
+use crate::models::{self, Created};
 use crate::request::Call;
 use crate::response::{Channel, Framing, Reply, created, empty, ok, streamed, with_body};
 use crate::rpc::{self, Responses};
@@ -169,7 +169,7 @@ pub async fn create(mut call: Call, execs: Execs) -> Reply {
     if instance.start.args.is_empty() {
         return Err(Error::invalid("Cmd: a command is required"));
     }
-    created(&json!({ "Id": execs.add(instance)? }))
+    created(&Created::new(execs.add(instance)?))
 }
 
 /// Reads the detach keys of a request. They count only on a terminal.
@@ -392,22 +392,26 @@ pub async fn inspect(call: Call, execs: Execs) -> Reply {
         state,
         ..
     } = execs.get(&call.name)?;
-    ok(&json!({
-        "ID": call.name,
-        "ContainerID": start.reference,
-        "Running": matches!(state, State::Running(_)),
-        "ExitCode": if let State::Ended(code) = state { code } else { None },
-        "OpenStdin": start.interactive,
-        "OpenStdout": stdout,
-        "OpenStderr": stderr,
-        "ProcessConfig": {
-            "entrypoint": start.args.first(),
-            "arguments": start.args.get(1..),
-            "tty": start.terminal.is_some(),
-            "privileged": start.privileged,
-            "user": start.user(),
+    ok(&models::Exec {
+        id: call.name,
+        container: start.reference,
+        running: matches!(state, State::Running(_)),
+        exit_code: if let State::Ended(code) = state {
+            code
+        } else {
+            None
         },
-    }))
+        stdin: start.interactive,
+        stdout,
+        stderr,
+        process: models::ProcessConfig {
+            entrypoint: start.args.first().cloned(),
+            arguments: start.args.get(1..).map(<[_]>::to_vec),
+            tty: start.terminal.is_some(),
+            privileged: start.privileged,
+            user: start.user.unwrap_or_default(),
+        },
+    })
 }
 
 /// Reads the size of a resize request.

@@ -5,14 +5,15 @@ use std::collections::BTreeMap;
 use data_encoding::BASE64;
 use futures_util::{FutureExt, TryFutureExt};
 use http::StatusCode;
-use serde_json::json;
 use skep_docker::DockerFields;
-use skep_docker::read::{choice, finish_strictly};
+use skep_docker::model::{self, Model, given};
+use skep_docker::read::named;
 use skep_proto::file::{File, FileId, FileKind, FileSpec, Rotation};
 use skep_proto::wire::{self, v1};
 
 use crate::cluster;
 use crate::error::{Error, Result};
+use crate::models::CreatedInSwarm;
 use crate::request::Call;
 use crate::response::{Reply, created, empty, ok};
 use crate::rpc::{self, Backend, request_id};
@@ -31,19 +32,17 @@ async fn get(backend: &Backend, kind: FileKind, reference: &str) -> Result<(File
 }
 
 /// Reads a spec and its content.
-fn read(mut fields: DockerFields) -> Result<(FileSpec, Option<Vec<u8>>)> {
-    let content = fields.text("Data").map(|it| BASE64.decode(it.as_bytes()));
-    let content = content
-        .transpose()
-        .map_err(|_| Error::invalid("Data: expected base64"))?;
-    let mut templating = fields.below("Templating");
+fn read(fields: DockerFields) -> Result<(FileSpec, Option<Vec<u8>>)> {
+    let it = model::FileSpec::read_strictly(fields)?;
+    let decode = |text: String| BASE64.decode(text.as_bytes());
+    let content = it.data.and_then(given).map(decode).transpose();
+    let content = content.map_err(|_| Error::invalid("Data: expected base64"))?;
+    let templating = it.templating.unwrap_or_default().name;
     let spec = FileSpec {
-        name: fields.text("Name").unwrap_or_default(),
-        labels: fields.table("Labels"),
-        template: choice(&mut templating, "Name", &[("", false), ("golang", true)])?,
+        name: it.name,
+        labels: it.labels,
+        template: named("Name", &templating, &[("", false), ("golang", true)])?,
     };
-    finish_strictly("Templating", templating)?;
-    finish_strictly("", fields)?;
     Ok((spec, content))
 }
 
@@ -73,7 +72,7 @@ pub async fn list(call: Call, kind: FileKind) -> Reply {
         }
         files.push(skep_docker::file(&file, &entry));
     }
-    ok(&files.into())
+    ok(&files)
 }
 
 pub async fn inspect(call: Call, kind: FileKind) -> Reply {
@@ -91,7 +90,10 @@ pub async fn create(mut call: Call, kind: FileKind) -> Reply {
     };
     let response = call.backend.call(rpc::CREATE_FILE, &request).await?;
     let id: FileId = wire::message(response.id, "id")?;
-    created(&json!({ "ID": id.to_string() }))
+    created(&CreatedInSwarm {
+        id: id.to_string(),
+        warnings: None,
+    })
 }
 
 /// A rotation to the content that the file already has changes only its labels.

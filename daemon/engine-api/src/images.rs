@@ -8,13 +8,17 @@ use http::StatusCode;
 use http_body_util::BodyExt;
 use hyper::body::Incoming;
 use jiff::Timestamp;
-use serde_json::{Value, json};
-use skep_proto::image::{DEFAULT_REGISTRY, Image, familiar, normal_registry};
+use serde_json::Value;
+use skep_docker::model::given;
+use skep_proto::image::{DEFAULT_REGISTRY, Image, familiar};
+use skep_proto::spec::Platform;
 use skep_proto::wire::{self, v1};
 
 use crate::error::{Error, Result};
+use crate::models::{self, Deletion, ImageSummary, Pruned};
+use crate::progress::{self, failure, status};
 use crate::request::{self, Call};
-use crate::response::{JSON, Reply, empty, line, ok, streamed};
+use crate::response::{JSON, Reply, empty, ok, streamed, with_body};
 use crate::rpc;
 
 fn seconds(rfc3339: &str) -> i64 {
@@ -27,7 +31,7 @@ fn repository(name: &str) -> &str {
 }
 
 /// An image as lists show it.
-pub fn summary(image: &v1::NodeImage) -> Result<Value> {
+pub fn summary(image: &v1::NodeImage) -> Result<ImageSummary> {
     let digest = wire::digest(&image.digest, "digest")?;
     let pushed = wire::digest(image.pushed.as_ref().unwrap_or(&image.digest), "pushed")?;
     let mut digests: Vec<String> = image
@@ -36,18 +40,18 @@ pub fn summary(image: &v1::NodeImage) -> Result<Value> {
         .map(|it| format!("{}@{pushed}", repository(it)))
         .collect();
     digests.dedup();
-    Ok(json!({
-        "Id": digest.to_string(),
-        "ParentId": "",
-        "RepoTags": image.names,
-        "RepoDigests": digests,
-        "Created": seconds(&image.created),
-        "Size": image.size,
-        "VirtualSize": image.size,
-        "SharedSize": -1,
-        "Containers": -1,
-        "Labels": Some(&image.labels).filter(|it| !it.is_empty()),
-    }))
+    Ok(ImageSummary {
+        id: digest.to_string(),
+        parent: "",
+        tags: image.names.clone(),
+        digests,
+        created: seconds(&image.created),
+        size: image.size,
+        virtual_size: image.size,
+        shared_size: -1,
+        containers: -1,
+        labels: given(image.labels.clone()),
+    })
 }
 
 /// Matches a shell pattern, in which `*` stands for any text without a slash.
@@ -73,12 +77,7 @@ pub async fn list(call: Call) -> Reply {
         .and_then(|it| i64::try_from(it / 1000).ok());
     let dangling = filters.flag("dangling")?;
     let mut summaries = Vec::new();
-    for mut image in call
-        .backend
-        .call(rpc::LIST_IMAGES, &Default::default())
-        .await?
-        .images
-    {
+    for mut image in call.backend.query(rpc::LIST_IMAGES).await?.images {
         let untagged = image.names.is_empty();
         image.names.retain(|name| {
             filters.any("reference", |it| {
@@ -95,7 +94,7 @@ pub async fn list(call: Call) -> Reply {
             summaries.push(summary(&image)?);
         }
     }
-    ok(&summaries.into())
+    ok(&summaries)
 }
 
 fn named(call: &Call) -> v1::ImageRequest {
@@ -143,17 +142,18 @@ pub async fn history(call: Call) -> Reply {
         .call(rpc::IMAGE_HISTORY, &named(&call))
         .await?
         .steps;
-    let steps = steps.iter().enumerate().map(|(index, step)| {
-        json!({
-            "Id": if index == 0 { image["Id"].clone() } else { "<missing>".into() },
-            "Tags": (index == 0).then_some(&image["RepoTags"]),
-            "Created": seconds(&step.created),
-            "CreatedBy": step.created_by,
-            "Comment": step.comment,
-            "Size": step.size,
-        })
+    let shown = steps.into_iter().enumerate().map(|(index, step)| {
+        let id = image["Id"].as_str().filter(|_| index == 0);
+        models::HistoryStep {
+            id: id.unwrap_or("<missing>").to_owned(),
+            tags: (index == 0).then(|| image["RepoTags"].clone()),
+            created: seconds(&step.created),
+            created_by: step.created_by,
+            comment: step.comment,
+            size: step.size,
+        }
     });
-    ok(&steps.collect())
+    ok(&Vec::from_iter(shown))
 }
 
 /// Joins the parameter `key` and `tag`, which may be a digest.
@@ -178,20 +178,18 @@ pub async fn tag(call: Call) -> Reply {
     empty(StatusCode::CREATED)
 }
 
-fn deletions(removals: &[v1::RemoveImageAnswer]) -> Result<Value> {
+fn deletions(removals: &[v1::RemoveImageAnswer]) -> Result<Vec<Deletion>> {
+    let item = |untagged, deleted| Deletion { untagged, deleted };
     let mut items = Vec::new();
     for removal in removals {
-        items.extend(
-            removal
-                .untagged
-                .iter()
-                .map(|name| json!({ "Untagged": name })),
-        );
+        let names = removal.untagged.iter();
+        items.extend(names.map(|name| item(Some(name.clone()), None)));
         if let Some(digest) = &removal.deleted {
-            items.push(json!({ "Deleted": wire::digest(digest, "deleted")?.to_string() }));
+            let digest = wire::digest(digest, "deleted")?;
+            items.push(item(None, Some(digest.to_string())));
         }
     }
-    Ok(items.into())
+    Ok(items)
 }
 
 pub async fn remove(call: Call) -> Reply {
@@ -212,11 +210,7 @@ pub async fn remove(call: Call) -> Reply {
 
 pub async fn prune(call: Call) -> Reply {
     let filters = call.filters(&["dangling", "until", "label", "label!"])?;
-    let images = call
-        .backend
-        .call(rpc::LIST_IMAGES, &Default::default())
-        .await?
-        .images;
+    let images = call.backend.query(rpc::LIST_IMAGES).await?.images;
     let images = images.into_iter().filter(|it| filters.prunes(&it.labels));
     let request = v1::PruneImagesRequest {
         only: Some(v1::ImageSelection {
@@ -226,26 +220,25 @@ pub async fn prune(call: Call) -> Reply {
         before_ms: filters.until_ms()?,
     };
     let response = call.backend.call(rpc::PRUNE_IMAGES, &request).await?;
-    ok(
-        &json!({ "ImagesDeleted": deletions(&response.removed)?, "SpaceReclaimed": response.reclaimed }),
-    )
+    ok(&Pruned {
+        images: Some(deletions(&response.removed)?),
+        reclaimed: Some(response.reclaimed),
+        ..Pruned::default()
+    })
 }
 
-fn progress(message: v1::PullProgress) -> Result<Vec<u8>> {
+fn lines(message: v1::PullProgress) -> Result<Vec<u8>> {
     let mut out = Vec::new();
     for layer in &message.layers {
-        let counted = json!({ "current": layer.fetched, "total": layer.size });
-        let (status, detail) = match layer.phase() {
+        let counted = Some((layer.fetched, layer.size));
+        let (status, bytes) = match layer.phase() {
             v1::LayerPhase::Fetching => ("Downloading", counted),
             v1::LayerPhase::Unpacking => ("Extracting", counted),
-            v1::LayerPhase::Done => ("Pull complete", json!({})),
-            v1::LayerPhase::Present => ("Already exists", json!({})),
-            _ => ("Waiting", json!({})),
+            v1::LayerPhase::Done => ("Pull complete", None),
+            v1::LayerPhase::Present => ("Already exists", None),
+            _ => ("Waiting", None),
         };
-        let id = format!("{:.12}", wire::digest(&layer.digest, "digest")?.hex());
-        out.extend(line(
-            &json!({ "id": id, "status": status, "progressDetail": detail }),
-        ));
+        out.extend(progress::layer(&layer.digest, status, bytes)?);
     }
     if let Some(image) = wire::optional::<_, Image>(message.image, "image")? {
         let outcome = if message.present {
@@ -253,12 +246,8 @@ fn progress(message: v1::PullProgress) -> Result<Vec<u8>> {
         } else {
             "Downloaded newer image"
         };
-        out.extend(line(
-            &json!({ "status": format!("Digest: {}", image.digest) }),
-        ));
-        out.extend(line(
-            &json!({ "status": format!("Status: {outcome} for {}", image.name) }),
-        ));
+        out.extend(status(format!("Digest: {}", image.digest)));
+        out.extend(status(format!("Status: {outcome} for {}", image.name)));
     }
     Ok(out)
 }
@@ -285,19 +274,14 @@ pub async fn pull(call: Call) -> Reply {
         .map_err(|it| it.refused_as(StatusCode::NOT_FOUND))?);
     streamed(JSON, |sink| async move {
         while let Ok(Some(message)) = next {
-            sink.send(progress(message)?).await;
+            sink.send(lines(message)?).await;
             next = responses.next().await;
         }
         if let Err(error) = next {
-            sink.send(failure(&error)).await;
+            sink.send(failure(error.message, None)).await;
         }
         Ok(())
     })
-}
-
-/// The message that ends a stream of progress with an error.
-fn failure(error: &Error) -> Vec<u8> {
-    line(&json!({ "error": error.message, "errorDetail": { "message": error.message } }))
 }
 
 /// Streams an archive into the store, so the limit on request bodies does not apply.
@@ -328,7 +312,7 @@ async fn import(call: Call) -> Reply {
             .unwrap_or_default(),
         settings: Some(v1::ImportSettings {
             platform: platform(&call),
-            message: call.param("message").unwrap_or_default().to_owned(),
+            message: call.text("message"),
             changes: call.params("changes").map(str::to_owned).collect(),
             ..Default::default()
         }),
@@ -341,7 +325,12 @@ async fn import(call: Call) -> Reply {
         .await?;
     let image = responses.next().await?.unwrap_or_default().images.pop();
     let image: Image = wire::message(image, "image")?;
-    ok(&json!({ "status": image.digest.to_string() }))
+    at_once(status(image.digest.to_string()))
+}
+
+/// Responds with progress that is complete already.
+fn at_once(lines: Vec<u8>) -> Reply {
+    Ok(with_body(StatusCode::OK, JSON, lines.into()))
 }
 
 pub async fn load(call: Call) -> Reply {
@@ -360,11 +349,7 @@ pub async fn load(call: Call) -> Reply {
     };
     // Clients expect a bad archive to be reported in the stream.
     let images = match loaded.await {
-        Err(error) if error.is_refusal() => {
-            return ok(
-                &json!({ "error": error.message, "errorDetail": { "message": error.message } }),
-            );
-        }
+        Err(error) if error.is_refusal() => return at_once(failure(error.message, None)),
         other => other?.unwrap_or_default().images,
     };
     let mut lines = Vec::new();
@@ -376,13 +361,9 @@ pub async fn load(call: Call) -> Reply {
             ),
             name => format!("Loaded image: {name}\n"),
         };
-        lines.extend(line(&json!({ "stream": text })));
+        lines.extend(progress::output(text));
     }
-    Ok(crate::response::with_body(
-        StatusCode::OK,
-        JSON,
-        lines.into(),
-    ))
+    at_once(lines)
 }
 
 pub async fn save(call: Call) -> Reply {
@@ -411,12 +392,7 @@ pub async fn distribution(call: Call) -> Reply {
     skep_proto::validate::image("name", &call.name).map_err(|it| Error::invalid(it.to_string()))?;
     let mut loaded: Vec<Image> = Vec::new();
     if rpc::is_manager(&call.backend.status().await?) {
-        for entry in call
-            .backend
-            .call(rpc::LIST_CLUSTER_IMAGES, &Default::default())
-            .await?
-            .images
-        {
+        for entry in call.backend.query(rpc::LIST_CLUSTER_IMAGES).await?.images {
             loaded.push(wire::message(entry.image, "image")?);
         }
     }
@@ -432,31 +408,27 @@ pub async fn distribution(call: Call) -> Reply {
             resolved.map_err(|error| Error::new(StatusCode::FORBIDDEN, format!("{error:#}")))?
         }
     };
-    let platforms = platforms
-        .iter()
-        .map(|it| json!({ "architecture": it.arch, "os": it.os }));
-    ok(
-        &json!({ "Descriptor": { "digest": digest.to_string() }, "Platforms": platforms.collect::<Value>() }),
-    )
+    let shown = |Platform { arch, os }| models::ImagePlatform { arch, os };
+    let digest = digest.to_string();
+    ok(&models::Distribution {
+        descriptor: models::Descriptor { digest },
+        platforms: platforms.into_iter().map(shown).collect(),
+    })
 }
 
 pub async fn login(mut call: Call) -> Reply {
     let mut fields = call.fields().await?;
-    let address = fields
-        .text("ServerAddress")
-        .unwrap_or_else(|| DEFAULT_REGISTRY.to_owned());
-    let address = address
-        .split_once("://")
-        .map_or(address.as_str(), |(_, rest)| rest);
+    let address = fields.text("ServerAddress");
     let request = v1::LoginRequest {
-        registry: normal_registry(address.split('/').next().unwrap_or_default()).to_owned(),
+        registry: request::registry(address.as_deref().unwrap_or(DEFAULT_REGISTRY)),
         auth: request::login(&mut fields)?,
     };
     let response = call.backend.call(rpc::LOGIN, &request).await;
     let token = response
         .map_err(|it| it.refused_as(StatusCode::UNAUTHORIZED))?
         .identity_token;
-    ok(&json!({ "Status": "Login Succeeded", "IdentityToken": token }))
+    let status = "Login Succeeded";
+    ok(&models::Login { status, token })
 }
 
 #[cfg(test)]

@@ -1,8 +1,9 @@
 //! Networks.
 
+use std::collections::BTreeMap;
+
 use futures_util::FutureExt;
 use http::StatusCode;
-use serde_json::{Map, Value, json};
 use skep_proto::endpoint::{BRIDGE_ID, is_default_bridge};
 use skep_proto::ids::NetworkId;
 use skep_proto::level::Feature;
@@ -11,20 +12,24 @@ use skep_proto::standalone::{BRIDGE, find_bridge};
 use skep_proto::wire::{self, WireId, v1};
 
 use crate::error::{Error, Result};
+use crate::models::{self, Created, NetworkMember, Pruned};
 use crate::request::Call;
-use crate::response::{Reply, created, empty, ok, without_nulls};
+use crate::response::{Reply, created, empty, ok};
 use crate::rpc::{self, Backend, request_id};
 use crate::standalone::conflict;
 use crate::{cluster, containers};
 
-fn shown(network: &Network) -> Value {
-    let mut shown = skep_docker::network_of(network);
-    shown["ID"] = Value::Null;
-    shown["Scope"] = kind(network).1.into();
-    shown["EnableIPv4"] = true.into();
-    shown["ConfigFrom"] = json!({ "Network": "" });
-    shown["ConfigOnly"] = false.into();
-    without_nulls(shown)
+fn shown(network: &Network) -> models::Network {
+    let mut shown = models::Network {
+        network: network.into(),
+        ..Default::default()
+    };
+    let spec = &mut shown.network.spec;
+    spec.ipv4 = Some(true);
+    if Predefined::of(network.id).is_some() {
+        "local".clone_into(&mut spec.scope);
+    }
+    shown
 }
 
 /// Lists the networks, each with whether a service or a container uses it. Only a manager knows the overlays.
@@ -33,11 +38,7 @@ async fn all(backend: &Backend) -> Result<Vec<(Network, bool)>> {
     if !rpc::is_manager(&backend.status().await?) {
         return Ok(networks);
     }
-    for entry in backend
-        .call(rpc::LIST_NETWORKS, &Default::default())
-        .await?
-        .networks
-    {
+    for entry in backend.query(rpc::LIST_NETWORKS).await?.networks {
         let network: Network = wire::message(entry.network, "network")?;
         let used =
             network.spec.ingress || !entry.services.is_empty() || !entry.containers.is_empty();
@@ -98,12 +99,12 @@ pub async fn list(call: Call) -> Reply {
         .chain([default]);
     networks.extend(predefined.map(|it| (it, true)));
     networks.retain(|(it, used)| {
-        let (driver, scope) = kind(it);
+        let shown = shown(it).network.spec;
         filters.part("id", &it.id.to_string())
             && filters.part("name", &it.spec.name)
             && filters.labels("label", &it.spec.labels)
-            && filters.exact("driver", driver)
-            && filters.exact("scope", scope)
+            && filters.exact("driver", &shown.driver)
+            && filters.exact("scope", &shown.scope)
             && filters.exact(
                 "type",
                 if is_predefined(it) {
@@ -114,39 +115,46 @@ pub async fn list(call: Call) -> Reply {
             )
             && dangling != Some(*used)
     });
-    ok(&networks.iter().map(|(it, _)| shown(it)).collect())
+    ok(&Vec::from_iter(networks.iter().map(|(it, _)| shown(it))))
 }
 
 pub async fn inspect(call: Call) -> Reply {
     let (network, _) = get(&call).await?;
+    let mut shown = shown(&network);
     // Services can use `host` and `none`, so these are in both scopes.
-    let is_other = |scope| scope != kind(&network).1 && Predefined::of(network.id).is_none();
+    let is_other =
+        |scope| scope != shown.network.spec.scope && Predefined::of(network.id).is_none();
     if call.param("scope").is_some_and(is_other) {
         return Err(Error::not_found(format!(
             "network {} not found in this scope",
             call.name
         )));
     }
-    let mut attached = Map::new();
+    let mut attached = BTreeMap::new();
     for container in containers::all(&call.backend).await? {
         if let Some(it) = container
             .networks
             .iter()
             .find(|it| it.id == network.id.to_bytes() && !it.address.is_empty())
         {
-            let endpoint = json!({
-                "Name": container.name,
-                "EndpointID": "",
-                "MacAddress": it.mac,
-                "IPv4Address": format!("{}/{}", it.address, it.prefix),
-                "IPv6Address": "",
-            });
+            let endpoint = NetworkMember {
+                name: container.name,
+                mac: it.mac.clone(),
+                ipv4: format!("{}/{}", it.address, it.prefix),
+                ..Default::default()
+            };
             attached.insert(container.id, endpoint);
         }
     }
-    let mut shown = shown(&network);
-    shown["Containers"] = attached.into();
+    shown.containers = Some(attached);
     ok(&shown)
+}
+
+fn created_with(id: NetworkId, warnings: &[String]) -> Reply {
+    created(&Created {
+        warning: Some(warnings.join("; ")),
+        ..Created::new(id)
+    })
 }
 
 pub async fn create(mut call: Call) -> Reply {
@@ -157,7 +165,7 @@ pub async fn create(mut call: Call) -> Reply {
         let spec = v1::NetworkSpec::from(&spec);
         let response = call.backend.call(rpc::CREATE_BRIDGE, &spec).await;
         let id = wire::id::<NetworkId>(&response.map_err(conflict)?.id, "id")?;
-        return created(&json!({ "Id": id.to_string(), "Warning": "" }));
+        return created_with(id, &[]);
     }
     // An older leader would ignore the field and create a network without encryption.
     if spec.encrypted {
@@ -173,7 +181,7 @@ pub async fn create(mut call: Call) -> Reply {
     };
     let response = call.backend.call(rpc::CREATE_NETWORK, &request).await?;
     let id = wire::id::<NetworkId>(&response.id, "id")?;
-    created(&json!({ "Id": id.to_string(), "Warning": response.warnings.join("; ") }))
+    created_with(id, &response.warnings)
 }
 
 async fn remove_one(backend: &Backend, network: &Network) -> Result<()> {
@@ -221,25 +229,15 @@ pub async fn prune(call: Call) -> Reply {
             Err(error) => return Err(error),
         }
     }
-    ok(&json!({ "NetworksDeleted": deleted }))
-}
-
-/// Returns the driver and the scope.
-fn kind(network: &Network) -> (&'static str, &'static str) {
-    match Predefined::of(network.id) {
-        Some(Predefined::Host) => ("host", "local"),
-        Some(Predefined::None) => ("null", "local"),
-        None if network.is_bridge() => ("bridge", "local"),
-        None => ("overlay", "swarm"),
-    }
+    ok(&Pruned {
+        networks: Some(deleted),
+        ..Pruned::default()
+    })
 }
 
 /// Returns this node's bridges, each with whether a container runs on it.
 async fn bridges(backend: &Backend) -> Result<Vec<(Network, bool)>> {
-    let entries = backend
-        .call(rpc::LIST_BRIDGES, &v1::ExecNothing {})
-        .await?
-        .networks;
+    let entries = backend.query(rpc::LIST_BRIDGES).await?.networks;
     let read = |it: v1::NetworkEntry| Ok((wire::message(it.network, "network")?, it.addresses > 0));
     entries.into_iter().map(read).collect()
 }

@@ -1,19 +1,21 @@
 //! Nodes.
 
 use http::StatusCode;
-use serde_json::{Value, json};
-use skep_docker::read::{choice, finish_strictly};
+use serde_json::Value;
+use skep_docker::model::{Empty, Model, NodeSpec, to_json};
+use skep_docker::read::named;
 use skep_proto::node::{Availability, Node};
 use skep_proto::wire::{self, v1};
 
 use crate::error::{Error, Result};
+use crate::models::{NodePlugin, TlsInfo};
 use crate::request::Call;
 use crate::response::{Reply, empty, ok, without_nulls};
 use crate::rpc::{self, request_id};
 use crate::swarm;
 
 /// `tls` is the cluster's. Clients compare a node's with it to follow a root rotation.
-fn shown(entry: &v1::NodeEntry, tls: &Value) -> Result<Value> {
+fn shown(entry: &v1::NodeEntry, tls: &TlsInfo) -> Result<Value> {
     let mut shown = skep_docker::node(entry).map_err(Error::internal)?;
     shown["UpdatedAt"] = shown["CreatedAt"].clone();
     let description = entry.node.as_ref().and_then(|it| it.description.as_ref());
@@ -22,11 +24,16 @@ fn shown(entry: &v1::NodeEntry, tls: &Value) -> Result<Value> {
         .flat_map(|it| skep_proto::volume_plugin::drivers(&it.labels));
     let plugins = std::iter::once(("Network", "overlay")).chain(drivers.map(|it| ("Volume", it)));
     shown["Description"]["Engine"]["Plugins"] = plugins
-        .map(|(kind, name)| json!({ "Type": kind, "Name": name }))
+        .map(|(kind, name)| {
+            to_json(&NodePlugin {
+                kind,
+                name: name.into(),
+            })
+        })
         .collect();
     shown["Description"]["TLSInfo"] = match entry.rooted {
-        Some(true) => tls.clone(),
-        _ => json!({}),
+        Some(true) => to_json(tls),
+        _ => to_json(&Empty::new()),
     };
     Ok(without_nulls(shown))
 }
@@ -37,12 +44,7 @@ pub async fn list(call: Call) -> Reply {
     filters.check("membership", &["accepted", "pending"])?;
     let tls = swarm::tls_info(&swarm::cluster(&call.backend).await?.root)?;
     let mut nodes = Vec::new();
-    for entry in call
-        .backend
-        .call(rpc::LIST_NODES, &Default::default())
-        .await?
-        .nodes
-    {
+    for entry in call.backend.query(rpc::LIST_NODES).await?.nodes {
         let node: Node = wire::message(entry.node.clone(), "node")?;
         if filters.prefix("id", &node.id.to_string())
             && (filters.prefix("name", &node.description.hostname)
@@ -55,7 +57,7 @@ pub async fn list(call: Call) -> Reply {
             nodes.push(shown(&entry, &tls)?);
         }
     }
-    ok(&nodes.into())
+    ok(&nodes)
 }
 
 pub async fn inspect(call: Call) -> Reply {
@@ -68,7 +70,7 @@ pub async fn inspect(call: Call) -> Reply {
 }
 
 pub async fn update(mut call: Call) -> Reply {
-    let mut fields = call.fields().await?;
+    let fields = call.fields().await?;
     let version = call.object_version()?;
     let entry = call
         .backend
@@ -78,26 +80,30 @@ pub async fn update(mut call: Call) -> Reply {
     if version != node.version {
         return Err(Error::out_of_sequence());
     }
+    let written = NodeSpec::read_strictly(fields)?;
     // Without this check, a partial spec would demote a manager or activate a drained node.
-    let named = |key| fields.clone().text(key).is_some();
-    if !named("Role") || !named("Availability") {
+    if written.role.is_empty() || written.availability.is_empty() {
         return Err(Error::invalid(
             "Role and Availability are required; send the whole spec of the node",
         ));
     }
     let roles = [("worker", v1::Role::Worker), ("manager", v1::Role::Manager)];
-    let availability = match (swarm::availability(&mut fields)?, node.spec.availability) {
+    let requested = named(
+        "Availability",
+        &written.availability,
+        &swarm::AVAILABILITIES,
+    )?;
+    let availability = match (requested, node.spec.availability) {
         // Both are shown as `drain`.
         (v1::Availability::Drain, surge @ Availability::Surge) => surge.into(),
         (requested, _) => requested,
     };
     let spec = v1::NodeSpec {
-        name: fields.text("Name").unwrap_or_default(),
-        labels: fields.table("Labels"),
-        role: choice(&mut fields, "Role", &roles)?.into(),
+        name: written.name.unwrap_or_default(),
+        labels: written.labels,
+        role: named("Role", &written.role, &roles)?.into(),
         availability: availability.into(),
     };
-    finish_strictly("", fields)?;
     let request = v1::UpdateNodeRequest {
         request: request_id(),
         reference: node.id.to_string(),

@@ -83,6 +83,11 @@ impl Call {
         self.params(name).next()
     }
 
+    /// Returns a parameter; one that is absent is empty.
+    pub fn text(&self, name: &str) -> String {
+        self.param(name).unwrap_or_default().to_owned()
+    }
+
     /// Reads a boolean parameter as Docker does: anything but a word for "no" is true.
     pub fn flag(&self, name: &str) -> bool {
         let is_no =
@@ -163,24 +168,28 @@ impl Call {
         self.json().await.map(DockerFields::new)
     }
 
-    /// Reads the `X-Registry-Auth` header.
-    pub fn registry_auth(&self) -> Result<Option<v1::RegistryAuth>> {
-        let header = self.http.headers().get("x-registry-auth");
-        let Some(header) = header.filter(|it| !it.is_empty()) else {
-            return Ok(None);
+    /// Reads a header that is JSON in base64. One that is absent is null.
+    pub fn json_header(&self, name: &str) -> Result<Value> {
+        let Some(header) = self.http.headers().get(name).filter(|it| !it.is_empty()) else {
+            return Ok(Value::Null);
         };
         // Clients use either alphabet, with or without padding.
-        let text = String::from_utf8_lossy(header.as_bytes());
-        let text = text
-            .trim_end_matches('=')
-            .replace('+', "-")
-            .replace('/', "_");
-        let bytes = BASE64URL_NOPAD.decode(text.as_bytes()).ok();
-        let json = bytes.and_then(|it| serde_json::from_slice(&it).ok());
-        let json =
-            json.ok_or_else(|| Error::invalid("X-Registry-Auth: expected JSON in base64"))?;
-        login(&mut DockerFields::new(json))
+        let text = String::from_utf8_lossy(header.as_bytes()).replace('+', "-");
+        let text = text.trim_end_matches('=').replace('/', "_");
+        let bytes = BASE64URL_NOPAD.decode(text.as_bytes()).unwrap_or_default();
+        let invalid = |_| Error::invalid(format!("{name}: expected JSON in base64"));
+        serde_json::from_slice(&bytes).map_err(invalid)
     }
+
+    pub fn registry_auth(&self) -> Result<Option<v1::RegistryAuth>> {
+        login(&mut DockerFields::new(self.json_header("X-Registry-Auth")?))
+    }
+}
+
+/// Returns the registry of a server address, which may be a URL.
+pub fn registry(address: &str) -> String {
+    let address = address.split_once("://").map_or(address, |it| it.1);
+    skep_proto::image::normal_registry(address.split('/').next().unwrap_or_default()).to_owned()
 }
 
 /// Reads Docker's `AuthConfig`; `None` if it has no credentials.
@@ -217,6 +226,11 @@ pub fn unix_nanos(text: &str) -> Option<u64> {
     seconds
         .checked_mul(1_000_000_000)?
         .checked_add(nanos.into())
+}
+
+/// Formats a time in milliseconds since 1970.
+pub fn rfc3339(millis: u64) -> String {
+    skep_docker::rfc3339(skep_proto::time::WallTime::from_unix_millis(millis))
 }
 
 /// Returns the wall time in milliseconds since 1970.

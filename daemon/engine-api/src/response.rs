@@ -7,7 +7,9 @@ use bytes::Bytes;
 use futures_util::future::BoxFuture;
 use http::header::CONTENT_TYPE;
 use http::{HeaderValue, StatusCode};
+use serde::Serialize;
 use serde_json::Value;
+use skep_docker::model::to_json;
 use skep_docker::read::ApiVersion;
 use tokio::sync::mpsc;
 use tokio_stream::wrappers::ReceiverStream;
@@ -31,21 +33,25 @@ pub fn with_body(status: StatusCode, content_type: &'static str, body: Body) -> 
 }
 
 /// A value and a newline.
-pub fn line(value: &Value) -> Vec<u8> {
+pub fn line(model: &impl Serialize) -> Vec<u8> {
+    encoded(&to_json(model))
+}
+
+fn encoded(value: &Value) -> Vec<u8> {
     let mut bytes = serde_json::to_vec(value).unwrap_or_default();
     bytes.push(b'\n');
     bytes
 }
 
-pub fn json(status: StatusCode, value: &Value) -> Response {
+pub fn json(status: StatusCode, value: &impl Serialize) -> Response {
     with_body(status, JSON, line(value).into())
 }
 
-pub fn ok(value: &Value) -> Reply {
+pub fn ok(value: &impl Serialize) -> Reply {
     Ok(json(StatusCode::OK, value))
 }
 
-pub fn created(value: &Value) -> Reply {
+pub fn created(value: &impl Serialize) -> Reply {
     Ok(json(StatusCode::CREATED, value))
 }
 

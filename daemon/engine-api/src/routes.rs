@@ -7,12 +7,12 @@ use futures_util::future::BoxFuture;
 use http::{HeaderValue, Request, StatusCode};
 use hyper::body::Incoming;
 use percent_encoding::percent_decode_str;
-use serde_json::json;
 use skep_docker::read::ApiVersion;
 use skep_proto::file::FileKind;
 
 use crate::error::{Error, Result};
 use crate::exec::{self, Execs};
+use crate::models::Failure;
 use crate::request::{Access, Call, Session};
 use crate::response::{self, Reply, Response};
 use crate::system::{NEWEST, OLDEST};
@@ -44,8 +44,19 @@ pub fn respond(
             Ok(reply) => reply.await,
             Err(error) => Err(error),
         };
-        let mut response =
-            reply.unwrap_or_else(|it| response::json(it.status, &json!({ "message": it.message })));
+        let mut response = reply.unwrap_or_else(
+            |Error {
+                 status, message, ..
+             }| {
+                response::json(
+                    status,
+                    &Failure {
+                        code: None,
+                        message,
+                    },
+                )
+            },
+        );
         let headers = response.headers_mut();
         headers.extend(
             HeaderValue::try_from(NEWEST.to_string())

@@ -90,6 +90,14 @@ impl Backend {
         response.map(|bytes| decode(bytes?)).boxed()
     }
 
+    /// Calls a method with its default request.
+    pub fn query<Q: Message + Default, R: Message + Default + 'static>(
+        &self,
+        method: Method<Q, R>,
+    ) -> BoxFuture<'_, Result<R>> {
+        self.call(method, &Q::default())
+    }
+
     /// Calls a method that has a stream of responses.
     pub async fn stream<Q: Message, R>(
         &self,

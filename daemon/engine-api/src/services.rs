@@ -7,9 +7,10 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use http::StatusCode;
-use serde_json::{Value, json};
+use serde_json::Value;
+use skep_docker::model::{self, given, to_json};
 use skep_docker::read::{self, Reader, ServiceSource};
-use skep_docker::{Defaults, omit_empty, version};
+use skep_docker::{Defaults, omit_empty};
 use skep_proto::ids::ServiceId;
 use skep_proto::level::Feature;
 use skep_proto::service::{Service, UpdateState};
@@ -18,6 +19,7 @@ use skep_proto::wire::{self, v1};
 
 use crate::cluster::{self, Networks};
 use crate::error::{Error, Result};
+use crate::models::{CreatedInSwarm, Updated};
 use crate::request::{Access, Call};
 use crate::response::{JSON, Reply, created, empty, ok, with_body, without_nulls};
 use crate::rpc::pages::ServiceEntry;
@@ -34,36 +36,31 @@ fn mode_name(mode: Mode) -> &'static str {
 }
 
 fn shown(service: &Service, networks: &Networks, access: Access, defaults: Defaults) -> Value {
-    let mut shown = skep_docker::service_of(service);
-    shown["Version"] = version(service.revision);
+    let mut shown = model::Service::from(service);
+    shown.version = service.revision.into();
+    for (vip, (network, address)) in shown.endpoint.vips.iter_mut().zip(&service.vips) {
+        vip.address = networks.cidr(*network, *address);
+    }
+    if let Some((update, status)) = service.update.as_ref().zip(shown.update.as_mut()) {
+        // It can quote the output of a health check.
+        status.message.take_if(|_| access != Access::Full);
+        if update.state == UpdateState::Canary {
+            "paused".clone_into(&mut status.state);
+        }
+        // Docker clears the status with each change, and its CLI does not wait for a service that has `completed`.
+        if update.state.finished() && update.to != service.revision {
+            shown.update = None;
+        }
+    }
+    if service.spec.mode.is_job() {
+        let job = shown.job.get_or_insert_default();
+        (job.iteration, job.last_execution) = (service.template.into(), shown.updated.clone());
+    }
+    let mut shown = to_json(&shown);
+    omit_empty(&mut shown["Endpoint"]);
     shown["Spec"] = specs::service(&service.spec, access, defaults);
     if let Some(previous) = service.rollback_target() {
         shown["PreviousSpec"] = specs::service(&previous.spec, access, Defaults::Omitted);
-    }
-    let vips = service.vips.iter().map(|(network, address)| {
-        json!({ "NetworkID": network.to_string(), "Addr": networks.cidr(*network, *address) })
-    });
-    shown["Endpoint"]["VirtualIPs"] = vips.collect();
-    omit_empty(&mut shown["Endpoint"]);
-    match &service.update {
-        // Docker clears the status with each change, and its CLI does not wait for a service that has `completed`.
-        Some(update) if update.state.finished() && update.to != service.revision => {
-            shown["UpdateStatus"] = Value::Null;
-        }
-        Some(update) if update.state == UpdateState::Canary => {
-            shown["UpdateStatus"]["State"] = "paused".into()
-        }
-        _ => {}
-    }
-    if let Some(status) = shown["UpdateStatus"].as_object_mut() {
-        // It can quote the output of a health check.
-        status.retain(|key, _| access == Access::Full || key != "Message");
-    }
-    if service.spec.mode.is_job() {
-        shown["JobStatus"] = json!({
-            "JobIteration": version(service.template),
-            "LastExecution": skep_docker::time(service.updated),
-        });
     }
     without_nulls(shown)
 }
@@ -213,10 +210,6 @@ fn resolves(spec: &ServiceSpec) -> bool {
 /// Docker accepts an image that its registry does not confirm, since the nodes may have it.
 const UNRESOLVED: &str = "the image could not be checked at its registry; tasks may be scheduled on nodes that cannot run it";
 
-fn warnings(all: Vec<String>) -> Value {
-    Some(all).filter(|it| !it.is_empty()).into()
-}
-
 pub async fn create(mut call: Call) -> Reply {
     let json = call.json().await?;
     let (mut spec, reader) = read_spec(&call, json, None).await?;
@@ -242,9 +235,10 @@ pub async fn create(mut call: Call) -> Reply {
     }?;
     notes.extend(response.warnings);
     let id = wire::id::<ServiceId>(&response.id, "id")?;
-    created(&without_nulls(
-        json!({ "ID": id.to_string(), "Warnings": warnings(notes) }),
-    ))
+    created(&CreatedInSwarm {
+        id: id.to_string(),
+        warnings: given(notes),
+    })
 }
 
 pub async fn update(mut call: Call) -> Reply {
@@ -261,7 +255,8 @@ pub async fn update(mut call: Call) -> Reply {
             "rollback: \"{other}\" is not supported; use previous"
         ))),
     };
-    ok(&json!({ "Warnings": warnings(notes.map_err(Error::of_update)?) }))
+    let warnings = given(notes.map_err(Error::of_update)?);
+    ok(&Updated { warnings })
 }
 
 async fn roll_back(backend: &Backend, service: &Service) -> Result<Vec<String>> {

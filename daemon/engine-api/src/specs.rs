@@ -1,6 +1,6 @@
 //! Service and task specs as the API shows them.
 
-use serde_json::{Value, json};
+use serde_json::Value;
 use skep_docker::{Defaults, omit_empty};
 use skep_proto::file::FileKind;
 use skep_proto::spec::ServiceSpec;
@@ -49,7 +49,7 @@ pub fn task(mut template: Value, access: Access) -> Value {
             }
         }
     }
-    if container["Privileges"]["Seccomp"] == json!({ "Mode": "default" }) {
+    if container["Privileges"]["Seccomp"]["Mode"] == "default" {
         container["Privileges"]["Seccomp"] = Value::Null;
     }
     container["Isolation"] = "default".into();

@@ -1,7 +1,6 @@
 //! Creates, controls and removes standalone containers.
 
 use http::StatusCode;
-use serde_json::json;
 use skep_docker::read::{self, Reader, finish_strictly};
 use skep_proto::unit;
 use skep_proto::wire::v1;
@@ -9,6 +8,7 @@ use skep_proto::wire::v1;
 use crate::containers;
 use crate::error::{Error, Result};
 use crate::exec;
+use crate::models::{Created, Exit, Pruned, Updated};
 use crate::request::Call;
 use crate::response::{JSON, Reply, created, empty, line, ok, streamed};
 use crate::rpc;
@@ -27,20 +27,13 @@ pub async fn create(mut call: Call) -> Reply {
     let mut reader = Reader::new(call.version);
     let spec = read::standalone(&mut reader, json)?;
     let request = v1::CreateContainerRequest {
-        name: call
-            .param("name")
-            .unwrap_or_default()
-            .trim_start_matches('/')
-            .to_owned(),
+        name: call.text("name").trim_start_matches('/').to_owned(),
         spec: Some((&spec).into()),
-        platform: call.param("platform").unwrap_or_default().to_owned(),
+        platform: call.text("platform"),
     };
     let cgroup = &spec.task.container.cgroup;
     if cgroup.swappiness.is_some() || cgroup.oom_kill_disable {
-        let machine = call
-            .backend
-            .call(rpc::DESCRIBE, &v1::DescribeRequest {})
-            .await;
+        let machine = call.backend.query(rpc::DESCRIBE).await;
         if machine.is_ok_and(|it| it.cgroups == "unified") {
             let warning =
                 "MemorySwappiness and OomKillDisable are ignored: this node has cgroup v2";
@@ -48,7 +41,10 @@ pub async fn create(mut call: Call) -> Reply {
         }
     }
     let response = call.backend.call(rpc::CREATE_CONTAINER, &request).await;
-    created(&json!({ "Id": response.map_err(conflict)?.id, "Warnings": reader.warnings }))
+    created(&Created {
+        warnings: Some(reader.warnings),
+        ..Created::new(response.map_err(conflict)?.id)
+    })
 }
 
 fn started(response: Result<v1::StartContainerAnswer>) -> Reply {
@@ -123,11 +119,7 @@ pub async fn remove(call: Call) -> Reply {
 pub async fn rename(call: Call) -> Reply {
     let request = v1::RenameContainerRequest {
         reference: id(&call).await?,
-        name: call
-            .param("name")
-            .unwrap_or_default()
-            .trim_start_matches('/')
-            .to_owned(),
+        name: call.text("name").trim_start_matches('/').to_owned(),
     };
     let response = call.backend.call(rpc::RENAME_CONTAINER, &request).await;
     response.map_err(conflict).and_then(|_| changed(true))
@@ -147,7 +139,8 @@ pub async fn update(mut call: Call) -> Reply {
     };
     let response = call.backend.call(rpc::UPDATE_CONTAINER, &request).await;
     response.map_err(conflict)?;
-    ok(&json!({ "Warnings": [] }))
+    let warnings = Some(Vec::new());
+    ok(&Updated { warnings })
 }
 
 pub async fn resize(call: Call) -> Reply {
@@ -182,7 +175,7 @@ pub async fn wait(call: Call) -> Reply {
     streamed(JSON, |sink| async move {
         let exit = responses.next().await?;
         let exit = exit.ok_or_else(|| Error::internal("the daemon is shutting down"))?;
-        sink.send(line(&json!({ "StatusCode": exit.code }))).await;
+        sink.send(line(&Exit { code: exit.code })).await;
         Ok(())
     })
 }
@@ -196,11 +189,7 @@ pub async fn prune(call: Call) -> Reply {
     });
     let sizes = match unused.is_empty() {
         true => v1::StoredAnswer::default(),
-        false => {
-            call.backend
-                .call(rpc::STORED, &v1::StoredRequest {})
-                .await?
-        }
+        false => call.backend.query(rpc::STORED).await?,
     };
     let (mut deleted, mut reclaimed) = (Vec::new(), 0_u64);
     let mut failure = None;
@@ -224,5 +213,9 @@ pub async fn prune(call: Call) -> Reply {
         }
     }
     failure.map_or(Ok(()), Err)?;
-    ok(&json!({ "ContainersDeleted": deleted, "SpaceReclaimed": reclaimed }))
+    ok(&Pruned {
+        containers: Some(deleted),
+        reclaimed: Some(reclaimed),
+        ..Pruned::default()
+    })
 }

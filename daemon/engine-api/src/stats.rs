@@ -2,12 +2,12 @@
 
 use std::time::Duration;
 
-use serde_json::{Value, json};
-use skep_proto::time::WallTime;
+use skep_docker::nanoseconds;
 use skep_proto::wire::v1;
 
 use crate::error::{Error, Result};
-use crate::request::{Call, now_ms};
+use crate::models::{self, CpuStats, CpuUsage, Stats};
+use crate::request::{Call, now_ms, rfc3339};
 use crate::response::{JSON, Reply, line, streamed};
 use crate::{containers, rpc};
 
@@ -19,7 +19,7 @@ struct Counters {
     cpus: u32,
     /// The container's CPU time and the machine's uptime at the last sample.
     last: Option<(Duration, Duration)>,
-    read: Value,
+    read: String,
 }
 
 fn uptime() -> Result<Duration> {
@@ -30,15 +30,16 @@ fn uptime() -> Result<Duration> {
 }
 
 impl Counters {
-    fn cpu(&self, (used, uptime): (Duration, Duration)) -> Value {
-        json!({
-            "cpu_usage": { "total_usage": skep_docker::nanos(used) },
-            "system_cpu_usage": skep_docker::nanos(uptime.saturating_mul(self.cpus)),
-            "online_cpus": self.cpus,
-        })
+    fn cpu(&self, (used, uptime): (Duration, Duration)) -> CpuStats {
+        let total = nanoseconds(used);
+        CpuStats {
+            usage: CpuUsage { total },
+            system: nanoseconds(uptime.saturating_mul(self.cpus)),
+            cpus: self.cpus,
+        }
     }
 
-    fn sample(&mut self, stats: &v1::ContainerStats, uptime: Duration) -> Value {
+    fn sample(&mut self, stats: &v1::ContainerStats, uptime: Duration) -> Stats {
         // A container that has exited reports no time.
         let used = stats.cpu_time_ns.map(Duration::from_nanos);
         let used = used.or(self.last.map(|it| it.0)).unwrap_or_default();
@@ -50,24 +51,33 @@ impl Counters {
                 uptime.saturating_sub(FIRST_INTERVAL),
             )
         });
-        let read = skep_docker::time(WallTime::from_unix_millis(now_ms()));
-        let preread = std::mem::replace(&mut self.read, read);
-        json!({
-            "id": stats.id,
-            "name": format!("/{}", stats.name),
-            "os_type": "linux",
-            "read": self.read,
-            "preread": preread,
-            "cpu_stats": self.cpu((used, uptime)),
-            "precpu_stats": self.cpu(previous),
-            "memory_stats": { "usage": stats.memory, "limit": stats.memory_limit, "stats": {} },
-            "pids_stats": { "current": stats.pids },
-            "networks": { "eth0": { "rx_bytes": stats.net_received, "tx_bytes": stats.net_sent } },
-            "blkio_stats": { "io_service_bytes_recursive": [
-                { "major": 0, "minor": 0, "op": "read", "value": stats.block_read },
-                { "major": 0, "minor": 0, "op": "write", "value": stats.block_written },
-            ] },
-        })
+        let preread = std::mem::replace(&mut self.read, rfc3339(now_ms()));
+        let (received, sent) = (stats.net_received, stats.net_sent);
+        let bytes = [("read", stats.block_read), ("write", stats.block_written)];
+        let bytes = bytes.map(|(operation, value)| models::BlkioEntry {
+            operation,
+            value,
+            ..Default::default()
+        });
+        Stats {
+            id: stats.id.clone(),
+            name: format!("/{}", stats.name),
+            os: "linux",
+            read: self.read.clone(),
+            preread,
+            cpu: self.cpu((used, uptime)),
+            precpu: self.cpu(previous),
+            memory: models::MemoryStats {
+                usage: stats.memory,
+                limit: stats.memory_limit,
+                details: Default::default(),
+            },
+            pids: models::PidsStats {
+                current: stats.pids,
+            },
+            networks: [("eth0", models::NetworkStats { received, sent })].into(),
+            blkio: models::BlkioStats { bytes },
+        }
     }
 }
 
@@ -78,12 +88,7 @@ pub async fn stream(call: Call) -> Reply {
         once: call.param("stream").is_some() && !call.flag("stream"),
     };
     let mut counters = Counters {
-        cpus: call
-            .backend
-            .call(rpc::DESCRIBE, &v1::DescribeRequest {})
-            .await?
-            .cpus
-            .max(1),
+        cpus: call.backend.query(rpc::DESCRIBE).await?.cpus.max(1),
         last: None,
         read: "0001-01-01T00:00:00Z".into(),
     };
@@ -117,7 +122,7 @@ mod tests {
         let mut counters = Counters {
             cpus: 2,
             last: None,
-            read: Value::Null,
+            read: String::new(),
         };
         let mut sample = |used_ms: u64, uptime_s| {
             let stats = v1::ContainerStats {
@@ -126,6 +131,7 @@ mod tests {
                 ..Default::default()
             };
             let shown = counters.sample(&stats, Duration::from_secs(uptime_s));
+            let shown = skep_docker::model::to_json(&shown);
             ["precpu_stats", "cpu_stats"].map(|key| {
                 let values = [
                     &shown[key]["cpu_usage"]["total_usage"],

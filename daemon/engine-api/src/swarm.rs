@@ -5,18 +5,18 @@ use std::time::Duration;
 use anyhow::Context;
 use data_encoding::BASE64;
 use http::StatusCode;
-use serde_json::{Value, json};
-use skep_docker::read::{self, choice, finish_strictly};
-use skep_docker::{DockerFields, nanos};
+use skep_docker::model::{Model, SwarmSpec, given};
+use skep_docker::read::{self, choice, finish_strictly, named};
+use skep_docker::{DockerFields, nanoseconds};
 use skep_proto::cluster::{ClusterSpec, KEPT_ENTRIES, SNAPSHOT_INTERVAL};
 use skep_proto::ids::{ClusterId, NodeId};
 use skep_proto::node::{Node, NodeState};
-use skep_proto::time::WallTime;
 use skep_proto::wire::{self, v1};
 
 use crate::error::{Error, Result};
 use crate::host::Addresses;
-use crate::request::Call;
+use crate::models::{JoinTokens, Swarm, TlsInfo, UnlockKey};
+use crate::request::{Call, rfc3339};
 use crate::response::{Reply, empty, ok};
 use crate::rpc::{self, Backend, request_id};
 
@@ -28,56 +28,54 @@ const REPORT_TIMEOUT: Duration = Duration::from_secs(5);
 const REPORT_POLL: Duration = Duration::from_millis(20);
 
 /// Docker's `TLSInfo` of a root certificate.
-pub fn tls_info(root: &[u8]) -> Result<Value> {
+pub fn tls_info(root: &[u8]) -> Result<TlsInfo> {
     let (_, certificate) = x509_parser::parse_x509_certificate(root).map_err(Error::internal)?;
-    Ok(json!({
-        "TrustRoot": skep_docker::pem(root),
-        "CertIssuerSubject": BASE64.encode(certificate.subject().as_raw()),
-        "CertIssuerPublicKey": BASE64.encode(certificate.public_key().raw),
-    }))
+    Ok(TlsInfo {
+        root: skep_docker::pem(root),
+        subject: BASE64.encode(certificate.subject().as_raw()),
+        public_key: BASE64.encode(certificate.public_key().raw),
+    })
 }
 
 pub async fn cluster(backend: &Backend) -> Result<v1::ClusterEntry> {
-    backend.call(rpc::GET_CLUSTER, &Default::default()).await
+    backend.query(rpc::GET_CLUSTER).await
 }
 
 /// The cluster without its join tokens.
-pub async fn cluster_info(backend: &Backend) -> Result<Value> {
+pub async fn cluster_info(backend: &Backend) -> Result<Swarm> {
     let cluster = cluster(backend).await?;
-    let root = backend.call(rpc::SWARM_ROOT, &Default::default()).await?;
+    let root = backend.query(rpc::SWARM_ROOT).await?;
     let spec: ClusterSpec = wire::message(cluster.spec, "spec")?;
-    let created = skep_docker::time(WallTime::from_unix_millis(cluster.created_ms));
-    Ok(json!({
-        "ID": wire::id::<ClusterId>(&cluster.id, "id")?.to_string(),
-        "Version": skep_docker::version(cluster.version),
-        "CreatedAt": created,
-        "UpdatedAt": created,
-        "Spec": {
-            "Name": "default",
-            "Labels": spec.labels,
-            "Orchestration": { "TaskHistoryRetentionLimit": spec.task_history },
-            "Raft": {
-                "SnapshotInterval": spec.snapshot_interval.unwrap_or(SNAPSHOT_INTERVAL),
-                "KeepOldSnapshots": 0,
-                "LogEntriesForSlowFollowers": spec.kept_entries.unwrap_or(KEPT_ENTRIES),
-            },
-            "Dispatcher": { "HeartbeatPeriod": nanos(spec.heartbeat) },
-            "CAConfig": { "NodeCertExpiry": nanos(spec.certificate_expiry), "ForceRotate": spec.force_rotate },
-            "TaskDefaults": {},
-            "EncryptionConfig": { "AutoLockManagers": cluster.autolock },
-        },
-        "TLSInfo": tls_info(&root.root)?,
-        "RootRotationInProgress": root.next.is_some(),
-        "DefaultAddrPool": spec.pools().map(|pool| pool.to_string()).collect::<Vec<_>>(),
-        "SubnetSize": spec.pool_prefix,
-        "DataPathPort": spec.data_path_port,
-    }))
+    let mut shown = SwarmSpec::default();
+    shown.name = "default".to_owned();
+    shown.labels = Some(spec.labels.clone());
+    shown.orchestration.task_history = Some(spec.task_history);
+    shown.raft.snapshot_interval = spec.snapshot_interval.unwrap_or(SNAPSHOT_INTERVAL);
+    shown.raft.kept_entries = spec.kept_entries.unwrap_or(KEPT_ENTRIES);
+    shown.dispatcher.heartbeat = nanoseconds(spec.heartbeat);
+    shown.ca.expiry = nanoseconds(spec.certificate_expiry);
+    shown.ca.force_rotate = spec.force_rotate;
+    shown.encryption.autolock = Some(cluster.autolock);
+    Ok(Swarm {
+        id: wire::id::<ClusterId>(&cluster.id, "id")?.to_string(),
+        version: cluster.version.into(),
+        created: rfc3339(cluster.created_ms),
+        updated: rfc3339(cluster.created_ms),
+        spec: shown,
+        tls: tls_info(&root.root)?,
+        is_rotating: root.next.is_some(),
+        pools: spec.pools().map(|pool| pool.to_string()).collect(),
+        pool_prefix: spec.pool_prefix,
+        data_path_port: spec.data_path_port,
+        tokens: None,
+    })
 }
 
 pub async fn inspect(call: Call) -> Reply {
     let mut shown = cluster_info(&call.backend).await?;
     let tokens = join_tokens(&call.backend, Vec::new()).await?;
-    shown["JoinTokens"] = json!({ "Worker": tokens.worker, "Manager": tokens.manager });
+    let (worker, manager) = (tokens.worker, tokens.manager);
+    shown.tokens = Some(JoinTokens { worker, manager });
     ok(&shown)
 }
 
@@ -97,58 +95,34 @@ struct Actions {
 }
 
 /// Applies Docker's `Spec` of a swarm. These requests have no warnings, so what cannot be honoured is an error.
-fn read_spec(mut fields: DockerFields, spec: &mut ClusterSpec) -> anyhow::Result<Actions> {
-    choice(&mut fields, "Name", &[("default", ())])?;
-    let duration = |fields: &mut DockerFields, key| {
-        anyhow::Ok(read::nonzero(fields, key)?.map(Duration::from_nanos))
-    };
-    let mut orchestration = fields.below("Orchestration");
-    let history = read::number(&mut orchestration, "TaskHistoryRetentionLimit")?;
-    spec.task_history = history.unwrap_or(spec.task_history);
-    let mut dispatcher = fields.below("Dispatcher");
-    spec.heartbeat = duration(&mut dispatcher, "HeartbeatPeriod")?.unwrap_or(spec.heartbeat);
-    spec.down_after = spec
-        .down_after
-        .max(spec.heartbeat.saturating_mul(MISSED_HEARTBEATS));
-    let mut ca = fields.below("CAConfig");
-    spec.certificate_expiry =
-        duration(&mut ca, "NodeCertExpiry")?.unwrap_or(spec.certificate_expiry);
-    let mut encryption = fields.below("EncryptionConfig");
-    let actions = Actions {
-        autolock: encryption
-            .has("AutoLockManagers")
-            .then(|| encryption.flag("AutoLockManagers")),
-        rotate_root: read::nonzero(&mut ca, "ForceRotate")?.filter(|it| *it != spec.force_rotate),
-    };
-    if fields.has("Labels") {
-        spec.labels = fields.table("Labels");
+fn read_spec(fields: DockerFields, spec: &mut ClusterSpec) -> anyhow::Result<Actions> {
+    let it = SwarmSpec::read_strictly(fields)?;
+    named("Name", &it.name, &[("default", ())])?;
+    let duration = |nanos, current| given(nanos).map_or(current, Duration::from_nanos);
+    spec.task_history = it.orchestration.task_history.unwrap_or(spec.task_history);
+    spec.heartbeat = duration(it.dispatcher.heartbeat, spec.heartbeat);
+    let missed = spec.heartbeat.saturating_mul(MISSED_HEARTBEATS);
+    spec.down_after = spec.down_after.max(missed);
+    spec.certificate_expiry = duration(it.ca.expiry, spec.certificate_expiry);
+    if let Some(labels) = it.labels {
+        spec.labels = labels;
     }
     // Clients write back the defaults that they have read, which must not need a newer cluster.
-    let mut raft = fields.below("Raft");
-    for (key, setting, default) in [
-        (
-            "SnapshotInterval",
-            &mut spec.snapshot_interval,
-            SNAPSHOT_INTERVAL,
-        ),
-        (
-            "LogEntriesForSlowFollowers",
-            &mut spec.kept_entries,
-            KEPT_ENTRIES,
-        ),
-    ] {
-        let new = read::nonzero(&mut raft, key)?;
-        *setting = new
-            .filter(|it| *it != setting.unwrap_or(default))
-            .or(*setting);
-    }
-    finish_strictly("Orchestration", orchestration)?;
-    finish_strictly("Dispatcher", dispatcher)?;
-    finish_strictly("CAConfig", ca)?;
-    finish_strictly("EncryptionConfig", encryption)?;
-    finish_strictly("Raft", raft)?;
-    finish_strictly("", fields)?;
-    Ok(actions)
+    let set = |setting: &mut Option<u64>, new, default| {
+        if new > 0 && new != setting.unwrap_or(default) {
+            *setting = Some(new);
+        }
+    };
+    set(
+        &mut spec.snapshot_interval,
+        it.raft.snapshot_interval,
+        SNAPSHOT_INTERVAL,
+    );
+    set(&mut spec.kept_entries, it.raft.kept_entries, KEPT_ENTRIES);
+    Ok(Actions {
+        autolock: it.encryption.autolock,
+        rotate_root: given(it.ca.force_rotate).filter(|it| *it != spec.force_rotate),
+    })
 }
 
 fn addresses(fields: &mut DockerFields) -> Addresses {
@@ -160,14 +134,11 @@ fn addresses(fields: &mut DockerFields) -> Addresses {
     }
 }
 
-pub fn availability(fields: &mut DockerFields) -> Result<v1::Availability> {
-    let choices = [
-        ("active", v1::Availability::Active),
-        ("pause", v1::Availability::Pause),
-        ("drain", v1::Availability::Drain),
-    ];
-    Ok(choice(fields, "Availability", &choices)?)
-}
+pub const AVAILABILITIES: [(&str, v1::Availability); 3] = [
+    ("active", v1::Availability::Active),
+    ("pause", v1::Availability::Pause),
+    ("drain", v1::Availability::Drain),
+];
 
 fn read_pool(fields: &mut DockerFields, spec: &mut ClusterSpec) -> anyhow::Result<()> {
     let pools = fields.texts("DefaultAddrPool");
@@ -240,7 +211,7 @@ pub async fn init(mut call: Call) -> Reply {
         // Clients always send a listen address, and a recovered manager keeps its own.
         listen: (!force_new_cluster).then(|| addresses.listen.into()),
         spec: Some((&spec).into()),
-        availability: availability(&mut fields)?.into(),
+        availability: choice(&mut fields, "Availability", &AVAILABILITIES)?.into(),
         force_new_cluster,
         autolock: fields.flag("AutoLockManagers") || autolock == Some(true),
     };
@@ -254,7 +225,7 @@ pub async fn init(mut call: Call) -> Reply {
     let node = wire::id::<NodeId>(&response.node, "node")?.to_string();
     // The cluster exists either way.
     drop(tokio::time::timeout(REPORT_TIMEOUT, until_reported(&call.backend, &node)).await);
-    ok(&node.into())
+    ok(&node)
 }
 
 pub async fn join(mut call: Call) -> Reply {
@@ -271,7 +242,7 @@ pub async fn join(mut call: Call) -> Reply {
         managers: addresses.managers.into_iter().map(Into::into).collect(),
         advertise: addresses.advertise.map(Into::into),
         listen: Some(addresses.listen.into()),
-        availability: availability(&mut fields)?.into(),
+        availability: choice(&mut fields, "Availability", &AVAILABILITIES)?.into(),
         ..Default::default()
     };
     finish_strictly("", fields)?;
@@ -352,7 +323,8 @@ async fn key(backend: &Backend, rotate: bool) -> Result<String> {
 }
 
 pub async fn unlock_key(call: Call) -> Reply {
-    ok(&json!({ "UnlockKey": key(&call.backend, false).await? }))
+    let key = key(&call.backend, false).await?;
+    ok(&UnlockKey { key })
 }
 
 pub async fn unlock(mut call: Call) -> Reply {

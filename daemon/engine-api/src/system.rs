@@ -4,15 +4,17 @@ use std::net::SocketAddr;
 use std::time::Duration;
 
 use http::{HeaderValue, StatusCode};
-use serde_json::{Value, json};
+use serde_json::Map;
+use skep_docker::model::{given, to_json};
 use skep_docker::read::ApiVersion;
 use skep_proto::ids::NodeId;
 use skep_proto::node::Node;
 use skep_proto::wire::{self, v1};
 
 use crate::error::{Error, Result};
-use crate::request::{Call, now_ms};
-use crate::response::{self, Reply, ok, without_nulls};
+use crate::models::{self, Peer, SwarmInfo};
+use crate::request::{Call, now_ms, rfc3339};
+use crate::response::{self, Reply, ok};
 use crate::rpc::{self, Backend};
 use crate::{containers, images, swarm, volumes};
 
@@ -63,108 +65,110 @@ pub async fn ping(call: Call) -> Reply {
 }
 
 pub async fn version(call: Call) -> Reply {
-    let machine = call
-        .backend
-        .call(rpc::DESCRIBE, &v1::DescribeRequest {})
-        .await?;
+    let machine = call.backend.query(rpc::DESCRIBE).await?;
     let arch = match machine.arch.as_str() {
         "x86_64" => "amd64",
         "aarch64" => "arm64",
         other => other,
     };
-    let details = json!({
-        "ApiVersion": NEWEST.to_string(),
-        "MinAPIVersion": OLDEST.to_string(),
-        "Os": "linux",
-        "Arch": arch,
-        "KernelVersion": machine.kernel,
-        "GitCommit": skep_proto::version::commit().unwrap_or_default(),
-        "GoVersion": "",
-    });
+    let details = |experimental| models::VersionDetails {
+        newest: NEWEST.to_string(),
+        oldest: OLDEST.to_string(),
+        os: "linux",
+        arch: arch.to_owned(),
+        kernel: machine.kernel.clone(),
+        commit: skep_proto::version::commit().unwrap_or_default().to_owned(),
+        go: "",
+        experimental,
+    };
     let version = env!("CARGO_PKG_VERSION");
-    let mut shown = details.clone();
-    shown["Platform"] = json!({ "Name": "skep" });
-    shown["Version"] = version.into();
-    shown["Components"] = json!([{ "Name": "Engine", "Version": version, "Details": details }]);
-    shown["Components"][0]["Details"]["Experimental"] = "false".into();
-    ok(&shown)
+    ok(&models::SystemVersion {
+        platform: "skep".into(),
+        version,
+        components: [models::Component {
+            name: "Engine",
+            version,
+            details: details(Some("false")),
+        }],
+        details: details(None),
+    })
 }
 
 pub async fn info(call: Call) -> Reply {
     let status = call.backend.status().await?;
-    let machine = call
-        .backend
-        .call(rpc::DESCRIBE, &v1::DescribeRequest {})
-        .await?;
+    let machine = call.backend.query(rpc::DESCRIBE).await?;
     let swarm = swarm_info(&call.backend, &status).await?;
     let has = |controller: &str| machine.controllers.iter().any(|it| it == controller);
     let missing = machine.features.iter().filter(|it| !it.present);
     let warnings = missing.map(|it| format!("WARNING: the kernel has no {}", it.name));
-    let warnings = Some(warnings.collect::<Vec<_>>()).filter(|it| !it.is_empty());
-    let drivers = Vec::from_iter(skep_proto::volume_plugin::drivers(&machine.labels));
-    let labels = machine
-        .labels
-        .iter()
-        .map(|(name, value)| format!("{name}={value}"));
-    ok(&json!({
-        "ID": swarm["NodeID"],
-        "Name": status.hostname,
-        "ServerVersion": status.engine,
-        "Containers": machine.running + machine.paused + machine.stopped,
-        "ContainersRunning": machine.running,
-        "ContainersPaused": machine.paused,
-        "ContainersStopped": machine.stopped,
-        "Images": machine.images,
-        "Driver": "overlay",
-        "DriverStatus": [],
-        "DockerRootDir": machine.data_root,
-        "Plugins": { "Volume": drivers, "Network": NETWORK_DRIVERS, "Authorization": null, "Log": LOG_DRIVERS },
-        "MemoryLimit": has("memory"),
-        "CpuCfsQuota": has("cpu"),
-        "CpuCfsPeriod": has("cpu"),
-        "PidsLimit": has("pids"),
-        "CPUShares": has("cpu"),
-        "CPUSet": has("cpuset"),
-        "OomKillDisable": has("memory") && machine.cgroups != "unified",
-        "LoggingDriver": "json-file",
-        "CgroupDriver": "cgroupfs",
-        "CgroupVersion": if machine.cgroups == "unified" { "2" } else { "1" },
-        "KernelVersion": machine.kernel,
-        "OperatingSystem": machine.system,
-        "OSType": "linux",
-        "Architecture": machine.arch,
-        "NCPU": machine.cpus,
-        "MemTotal": machine.memory,
-        "SystemTime": skep_docker::time(skep_proto::time::WallTime::from_unix_millis(now_ms())),
-        "IndexServerAddress": "https://index.docker.io/v1/",
-        "Labels": labels.collect::<Value>(),
-        "SecurityOptions": ["name=seccomp,profile=builtin"],
-        "Debug": false,
-        "ExperimentalBuild": false,
-        "LiveRestoreEnabled": true,
-        "Warnings": warnings,
-        "Swarm": swarm,
-    }))
+    let drivers = skep_proto::volume_plugin::drivers(&machine.labels);
+    let label = |(name, value)| format!("{name}={value}");
+    let is_unified = machine.cgroups == "unified";
+    ok(&models::Info {
+        id: swarm.node.clone(),
+        name: status.hostname,
+        version: status.engine,
+        containers: machine.running + machine.paused + machine.stopped,
+        running: machine.running,
+        paused: machine.paused,
+        stopped: machine.stopped,
+        images: machine.images,
+        driver: "overlay",
+        root: machine.data_root,
+        plugins: models::Plugins {
+            volume: drivers.map(str::to_owned).collect(),
+            network: NETWORK_DRIVERS,
+            authorization: (),
+            log: LOG_DRIVERS,
+        },
+        memory_limit: has("memory"),
+        cpu_quota: has("cpu"),
+        cpu_period: has("cpu"),
+        pids_limit: has("pids"),
+        cpu_shares: has("cpu"),
+        cpuset: has("cpuset"),
+        oom_kill_disable: has("memory") && !is_unified,
+        log_driver: "json-file",
+        cgroup_driver: "cgroupfs",
+        cgroup_version: if is_unified { "2" } else { "1" },
+        kernel: machine.kernel,
+        system: machine.system,
+        os: "linux",
+        arch: machine.arch,
+        cpus: machine.cpus,
+        memory: machine.memory,
+        time: rfc3339(now_ms()),
+        index: "https://index.docker.io/v1/",
+        labels: machine.labels.iter().map(label).collect(),
+        security: ["name=seccomp,profile=builtin"],
+        live_restore: true,
+        warnings: given(warnings.collect()),
+        swarm,
+        ..Default::default()
+    })
 }
 
-async fn swarm_info(backend: &Backend, status: &v1::StatusAnswer) -> Result<Value> {
+async fn swarm_info(backend: &Backend, status: &v1::StatusAnswer) -> Result<SwarmInfo> {
     let node = status
         .node
         .as_ref()
         .map(|id| wire::id::<NodeId>(id, "node"));
     let address: Option<SocketAddr> = wire::optional(status.advertise.clone(), "advertise")?;
     let managers: Vec<SocketAddr> = wire::list(status.managers.clone(), "managers")?;
-    let managers = managers
-        .iter()
-        .map(|it| json!({ "NodeID": "", "Addr": it.to_string() }));
-    let mut shown = json!({
-        "NodeID": node.transpose()?.map(|it| it.to_string()).unwrap_or_default(),
-        "NodeAddr": address.map(|it| it.ip().to_string()).unwrap_or_default(),
-        "LocalNodeState": state_name(status),
-        "ControlAvailable": rpc::is_manager(status),
-        "Error": status.message,
-        "RemoteManagers": managers.collect::<Value>(),
-    });
+    let peer = |it: &SocketAddr| Peer {
+        node: String::new(),
+        address: it.to_string(),
+    };
+    let node = node.transpose()?;
+    let mut shown = SwarmInfo {
+        node: node.map(|it| it.to_string()).unwrap_or_default(),
+        address: address.map(|it| it.ip().to_string()).unwrap_or_default(),
+        state: state_name(status),
+        is_manager: rpc::is_manager(status),
+        error: status.message.clone(),
+        peers: managers.iter().map(peer).collect(),
+        ..SwarmInfo::default()
+    };
     if rpc::is_manager(status) {
         let added = tokio::time::timeout(LEADER_TIMEOUT, add_cluster(backend, &mut shown)).await;
         let no_leader = |_| {
@@ -173,96 +177,89 @@ async fn swarm_info(backend: &Backend, status: &v1::StatusAnswer) -> Result<Valu
             ))
         };
         if let Err(error) = added.unwrap_or_else(no_leader) {
-            shown["Error"] = error.message.into();
+            shown.error = error.message;
         }
     }
-    Ok(without_nulls(shown))
+    Ok(shown)
 }
 
-async fn add_cluster(backend: &Backend, shown: &mut Value) -> Result<()> {
-    let nodes = backend
-        .call(rpc::LIST_NODES, &Default::default())
-        .await?
-        .nodes;
-    shown["Nodes"] = nodes.len().into();
+async fn add_cluster(backend: &Backend, shown: &mut SwarmInfo) -> Result<()> {
+    let nodes = backend.query(rpc::LIST_NODES).await?.nodes;
+    shown.nodes = Some(nodes.len());
     let mut managers = Vec::new();
     for entry in nodes {
         let node: Node = wire::message(entry.node, "node")?;
-        let shown = |it: &skep_proto::node::ManagerStatus| json!({ "NodeID": node.id.to_string(), "Addr": it.address.to_string() });
-        managers.extend(node.manager.as_ref().map(shown));
+        managers.extend(node.manager.map(|it| Peer {
+            node: node.id.to_string(),
+            address: it.address.to_string(),
+        }));
     }
-    shown["Managers"] = managers.len().into();
-    shown["RemoteManagers"] = managers.into();
-    shown["Cluster"] = swarm::cluster_info(backend).await?;
+    (shown.managers, shown.peers) = (Some(managers.len()), managers);
+    shown.cluster = Some(swarm::cluster_info(backend).await?);
     Ok(())
 }
 
 pub async fn disk_usage(call: Call) -> Reply {
     let backend = &call.backend;
-    let stored = backend.call(rpc::STORED, &v1::StoredRequest {}).await?;
+    let stored = backend.query(rpc::STORED).await?;
     let mut images = Vec::new();
-    for image in backend
-        .call(rpc::LIST_IMAGES, &Default::default())
-        .await?
-        .images
-    {
+    for image in backend.query(rpc::LIST_IMAGES).await?.images {
         let mut shown = images::summary(&image)?;
-        shown["Containers"] = u8::from(image.used).into();
-        shown["SharedSize"] = 0.into();
+        (shown.containers, shown.shared_size) = (image.used.into(), 0);
         images.push(shown);
     }
     let mut containers = Vec::new();
     for container in containers::all(backend).await? {
         let size = stored.container_bytes.get(&container.id).copied();
         let mut shown = containers::summary(container, call.access)?;
-        shown["SizeRw"] = size.unwrap_or_default().into();
+        shown.size = size.or(Some(0));
         containers.push(shown);
     }
     let mut volumes = Vec::new();
-    for volume in backend
-        .call(rpc::LIST_VOLUMES, &Default::default())
-        .await?
-        .volumes
-    {
+    for volume in backend.query(rpc::LIST_VOLUMES).await?.volumes {
         let size = stored.volume_bytes.get(&volume.name).copied();
         let mut shown = volumes::shown(&volume);
-        shown["UsageData"] =
-            json!({ "Size": size.unwrap_or_default(), "RefCount": volume.users.len() });
+        shown.usage = Some(models::VolumeUsage {
+            size: size.unwrap_or_default(),
+            users: volume.users.len(),
+        });
         volumes.push(shown);
     }
-    let mut shown = json!({});
-    let legacy = call.version < ApiVersion(1, 52);
-    if legacy {
-        shown = json!({ "LayersSize": stored.images.unwrap_or_default().bytes });
-    }
-    for (kind, usage, items) in [
-        ("Image", stored.images, images),
-        ("Container", stored.containers, containers),
-        ("Volume", stored.volumes, volumes),
+    let (mut shown, cache) = (Map::new(), crate::build::cache(&stored));
+    for (kind, list, usage, items) in [
+        ("Image", "Images", stored.images, to_json(&images)),
+        (
+            "Container",
+            "Containers",
+            stored.containers,
+            to_json(&containers),
+        ),
+        ("Volume", "Volumes", stored.volumes, to_json(&volumes)),
         (
             "BuildCache",
+            "BuildCache",
             stored.build_cache,
-            crate::build::cache(&stored),
+            to_json(&cache),
         ),
     ] {
         let usage = usage.unwrap_or_default();
-        match legacy {
-            true if kind == "BuildCache" => shown[kind] = items.into(),
-            true => shown[format!("{kind}s")] = items.into(),
-            false => {
-                shown[format!("{kind}Usage")] = json!({
-                    "TotalCount": usage.total,
-                    "ActiveCount": usage.active,
-                    "TotalSize": usage.bytes,
-                    "Reclaimable": usage.reclaimable,
-                    "Items": items,
-                });
-            }
+        if call.version < ApiVersion(1, 52) {
+            shown.insert(list.to_owned(), items);
+            shown.extend((kind == "Image").then(|| ("LayersSize".to_owned(), usage.bytes.into())));
+            continue;
         }
+        let usage = models::Usage {
+            total: usage.total,
+            active: usage.active,
+            size: usage.bytes,
+            reclaimable: usage.reclaimable,
+            items,
+        };
+        shown.insert(format!("{kind}Usage"), to_json(&usage));
     }
     ok(&shown)
 }
 
 pub async fn plugins(_: Call) -> Reply {
-    ok(&json!([]))
+    ok(&[(); 0])
 }

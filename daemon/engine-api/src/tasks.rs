@@ -10,8 +10,9 @@ use std::sync::Arc;
 use bytes::Bytes;
 use http::StatusCode;
 use prost::Message;
-use serde_json::{Value, json};
-use skep_docker::{port_binding, version};
+use serde_json::Value;
+use skep_docker::model::{self, to_json};
+use skep_docker::port_binding;
 use skep_proto::ids::{NetworkId, ServiceId};
 use skep_proto::limits::TASK_PAGE;
 use skep_proto::network::Network;
@@ -24,6 +25,7 @@ use crate::cache::Caches;
 use crate::cluster::{self, Networks};
 use crate::error::{Error, Result};
 use crate::filters::Filters;
+use crate::models::{IpamOptions, TaskNetwork, TaskNetworkSpec};
 use crate::request::{Access, Call};
 use crate::response::{JSON, Reply, streamed, with_body};
 use crate::rpc::pages::TaskPage;
@@ -217,24 +219,32 @@ fn timestamp(unix_millis: u64) -> jiff::Timestamp {
 
 /// A network in the format that tasks have it in.
 fn attached_network(network: &Network) -> Value {
-    let shown = skep_docker::network_of(network);
-    json!({
-        "ID": shown["Id"],
-        "Version": version(network.version),
-        "CreatedAt": shown["Created"],
-        "UpdatedAt": shown["Created"],
-        "Spec": {
-            "Name": shown["Name"],
-            "Labels": shown["Labels"],
-            "DriverConfiguration": { "Name": shown["Driver"] },
-            "Internal": shown["Internal"],
-            "Attachable": shown["Attachable"],
-            "Ingress": shown["Ingress"],
-            "IPAMOptions": { "Driver": { "Name": "default" } },
-            "Scope": shown["Scope"],
+    let model::Network {
+        id, created, spec, ..
+    } = network.into();
+    let ipam = |configs| IpamOptions {
+        driver: "default".into(),
+        configs,
+    };
+    let mut driver = model::Driver::default();
+    (driver.name, driver.options) = (Some(spec.driver.clone()), spec.options);
+    to_json(&TaskNetwork {
+        id,
+        version: network.version.into(),
+        updated: created.clone(),
+        created,
+        spec: TaskNetworkSpec {
+            name: spec.name,
+            labels: spec.labels,
+            driver: spec.driver.as_str().into(),
+            internal: spec.internal,
+            attachable: spec.attachable,
+            ingress: spec.ingress,
+            ipam: ipam(None),
+            scope: spec.scope,
         },
-        "DriverState": { "Name": shown["Driver"], "Options": shown["Options"] },
-        "IPAMOptions": { "Driver": { "Name": "default" }, "Configs": shown["IPAM"]["Config"] },
+        driver,
+        ipam: ipam(Some(spec.ipam.config)),
     })
 }
 
@@ -335,6 +345,7 @@ pub async fn inspect(call: Call) -> Reply {
 
 #[cfg(test)]
 mod tests {
+    use serde_json::json;
     use skep_proto::ids::{NodeId, TaskId};
     use skep_proto::wire::WireId;
 

@@ -1,39 +1,35 @@
 //! The volumes of this node.
 
 use http::StatusCode;
-use serde_json::{Value, json};
 use skep_docker::read::{ApiVersion, finish_strictly};
-use skep_proto::time::WallTime;
 use skep_proto::volume_plugin::{self, DRIVER_LABEL, LOCAL};
 use skep_proto::wire::v1;
 
 use crate::error::{Error, Result};
-use crate::request::Call;
+use crate::models::{Pruned, Volume, VolumeList};
+use crate::request::{Call, rfc3339};
 use crate::response::{Reply, created, empty, ok};
 use crate::rpc::{self, Backend};
 
-pub fn shown(volume: &v1::Volume) -> Value {
+pub fn shown(volume: &v1::Volume) -> Volume {
     let mut labels = volume.labels.clone();
     let (driver, scope) = volume_plugin::take_driver(&mut labels);
-    json!({
-        "Name": volume.name,
-        "Driver": driver,
-        "Scope": scope.as_str(),
-        "Mountpoint": volume.path,
-        "CreatedAt": skep_docker::time(WallTime::from_unix_millis(volume.created_ms)),
-        "Labels": labels,
-        "Options": volume.options,
-    })
+    Volume {
+        name: volume.name.clone(),
+        driver,
+        scope: scope.as_str(),
+        mountpoint: volume.path.clone(),
+        created: rfc3339(volume.created_ms),
+        labels,
+        options: volume.options.clone(),
+        usage: None,
+    }
 }
 
 pub async fn list(call: Call) -> Reply {
     let filters = call.filters(&["name", "label", "driver", "dangling"])?;
     let dangling = filters.flag("dangling")?;
-    let mut volumes = call
-        .backend
-        .call(rpc::LIST_VOLUMES, &Default::default())
-        .await?
-        .volumes;
+    let mut volumes = call.backend.query(rpc::LIST_VOLUMES).await?.volumes;
     volumes.retain(|it| {
         filters.part("name", &it.name)
             && filters.labels("label", &it.labels)
@@ -43,7 +39,10 @@ pub async fn list(call: Call) -> Reply {
             )
             && dangling.is_none_or(|dangling| dangling == it.users.is_empty())
     });
-    ok(&json!({ "Volumes": volumes.iter().map(shown).collect::<Value>(), "Warnings": null }))
+    ok(&VolumeList {
+        volumes: volumes.iter().map(shown).collect(),
+        warnings: (),
+    })
 }
 
 /// No volume has an invalid name.
@@ -99,18 +98,9 @@ pub async fn prune(call: Call) -> Reply {
     let named_too = filters
         .flag("all")?
         .unwrap_or(call.version < ApiVersion(1, 42));
-    let sizes = call
-        .backend
-        .call(rpc::STORED, &v1::StoredRequest {})
-        .await?
-        .volume_bytes;
+    let sizes = call.backend.query(rpc::STORED).await?.volume_bytes;
     let (mut deleted, mut reclaimed) = (Vec::new(), 0);
-    for volume in call
-        .backend
-        .call(rpc::LIST_VOLUMES, &Default::default())
-        .await?
-        .volumes
-    {
+    for volume in call.backend.query(rpc::LIST_VOLUMES).await?.volumes {
         // As in Docker, a volume that mounts a file system or belongs to a plugin is never pruned.
         let prunable = volume.users.is_empty()
             && volume.options.is_empty()
@@ -129,5 +119,9 @@ pub async fn prune(call: Call) -> Reply {
             Err(error) => return Err(error),
         }
     }
-    ok(&json!({ "VolumesDeleted": deleted, "SpaceReclaimed": reclaimed }))
+    ok(&Pruned {
+        volumes: Some(deleted),
+        reclaimed: Some(reclaimed),
+        ..Pruned::default()
+    })
 }

@@ -1,0 +1,311 @@
+//! The responses that only this API has. Objects that are also read or inspected are in [`skep_docker::model`].
+
+mod system;
+
+use std::collections::BTreeMap;
+
+use serde_json::Value;
+use skep_docker::model::{self, Driver, Empty, IpamConfig, Named, Table, Version};
+
+pub use system::*;
+
+skep_docker::responses! {
+    struct Failure {
+        code: Option<i32> = "code" omit,
+        message: String = "message",
+    }
+
+    /// A new object of this node.
+    struct Created {
+        id: String = "Id",
+        warning: Option<String> = "Warning" omit,
+        warnings: Option<Vec<String>> = "Warnings" omit,
+    }
+
+    /// A new service, secret or config.
+    struct CreatedInSwarm {
+        id: String = "ID",
+        warnings: Option<Vec<String>> = "Warnings" omit,
+    }
+
+    struct Updated {
+        warnings: Option<Vec<String>> = "Warnings",
+    }
+
+    struct Pruned {
+        containers: Option<Vec<String>> = "ContainersDeleted" omit,
+        images: Option<Vec<Deletion>> = "ImagesDeleted" omit,
+        networks: Option<Vec<String>> = "NetworksDeleted" omit,
+        volumes: Option<Vec<String>> = "VolumesDeleted" omit,
+        caches: Option<()> = "CachesDeleted" omit,
+        reclaimed: Option<u64> = "SpaceReclaimed" omit,
+    }
+
+    /// A container as lists show it.
+    struct ContainerSummary {
+        id: String = "Id",
+        names: [String; 1] = "Names",
+        image: String = "Image",
+        image_id: String = "ImageID",
+        command: String = "Command",
+        created: u64 = "Created",
+        ports: Vec<PortSummary> = "Ports",
+        labels: Table = "Labels",
+        state: &'static str = "State",
+        status: String = "Status",
+        size: Option<u64> = "SizeRw" omit,
+        /// This field and the next two are parts of the inspected container.
+        host: Value = "HostConfig",
+        network: Value = "NetworkSettings",
+        mounts: Value = "Mounts",
+    }
+
+    struct PortSummary {
+        address: String = "IP",
+        target: u16 = "PrivatePort",
+        published: Option<u16> = "PublicPort",
+        protocol: &'static str = "Type",
+    }
+
+    struct Top {
+        titles: [&'static str; 8] = "Titles",
+        processes: Vec<[String; 8]> = "Processes",
+    }
+
+    struct Exit {
+        code: i32 = "StatusCode",
+    }
+
+    struct PathStat {
+        name: String = "name",
+        size: u64 = "size",
+        mode: u32 = "mode",
+        modified: String = "mtime",
+        link_target: String = "linkTarget",
+    }
+
+    struct Change {
+        path: String = "Path",
+        kind: u32 = "Kind",
+    }
+
+    struct Exec {
+        id: String = "ID",
+        container: String = "ContainerID",
+        running: bool = "Running",
+        exit_code: Option<i32> = "ExitCode",
+        stdin: bool = "OpenStdin",
+        stdout: bool = "OpenStdout",
+        stderr: bool = "OpenStderr",
+        process: ProcessConfig = "ProcessConfig",
+    }
+
+    struct ProcessConfig {
+        entrypoint: Option<String> = "entrypoint",
+        arguments: Option<Vec<String>> = "arguments",
+        tty: bool = "tty",
+        privileged: bool = "privileged",
+        user: String = "user",
+    }
+
+    /// An image as lists show it. A count of -1 is not known.
+    struct ImageSummary {
+        id: String = "Id",
+        parent: &'static str = "ParentId",
+        tags: Vec<String> = "RepoTags",
+        digests: Vec<String> = "RepoDigests",
+        created: i64 = "Created",
+        size: u64 = "Size",
+        virtual_size: u64 = "VirtualSize",
+        shared_size: i64 = "SharedSize",
+        containers: i64 = "Containers",
+        labels: Option<Table> = "Labels",
+    }
+
+    struct HistoryStep {
+        id: String = "Id",
+        tags: Option<Value> = "Tags",
+        created: i64 = "Created",
+        created_by: String = "CreatedBy",
+        comment: String = "Comment",
+        size: u64 = "Size",
+    }
+
+    struct Deletion {
+        untagged: Option<String> = "Untagged" omit,
+        deleted: Option<String> = "Deleted" omit,
+    }
+
+    struct Distribution {
+        descriptor: Descriptor = "Descriptor",
+        platforms: Vec<ImagePlatform> = "Platforms",
+    }
+
+    struct Descriptor {
+        digest: String = "digest",
+    }
+
+    struct ImagePlatform {
+        arch: String = "architecture",
+        os: String = "os",
+    }
+
+    struct Login {
+        status: &'static str = "Status",
+        token: String = "IdentityToken",
+    }
+
+    struct Volume {
+        name: String = "Name",
+        driver: String = "Driver",
+        scope: &'static str = "Scope",
+        mountpoint: String = "Mountpoint",
+        created: String = "CreatedAt",
+        labels: Table = "Labels",
+        options: Table = "Options",
+        usage: Option<VolumeUsage> = "UsageData" omit,
+    }
+
+    struct VolumeUsage {
+        size: u64 = "Size",
+        users: usize = "RefCount",
+    }
+
+    struct VolumeList {
+        volumes: Vec<Volume> = "Volumes",
+        warnings: () = "Warnings",
+    }
+
+    struct Network {
+        config_from: ConfigFrom = "ConfigFrom",
+        config_only: bool = "ConfigOnly",
+        containers: Option<BTreeMap<String, NetworkMember>> = "Containers" omit,
+        ..network: model::Network,
+    }
+
+    struct ConfigFrom {
+        network: &'static str = "Network",
+    }
+
+    struct NetworkMember {
+        name: String = "Name",
+        endpoint: &'static str = "EndpointID",
+        mac: String = "MacAddress",
+        ipv4: String = "IPv4Address",
+        ipv6: &'static str = "IPv6Address",
+    }
+
+    /// A network in the format that tasks have it in.
+    struct TaskNetwork {
+        id: String = "ID",
+        version: Version = "Version",
+        created: String = "CreatedAt",
+        updated: String = "UpdatedAt",
+        spec: TaskNetworkSpec = "Spec",
+        driver: Driver = "DriverState",
+        ipam: IpamOptions = "IPAMOptions",
+    }
+
+    struct TaskNetworkSpec {
+        name: String = "Name",
+        labels: Table = "Labels",
+        driver: Named = "DriverConfiguration",
+        internal: bool = "Internal",
+        attachable: bool = "Attachable",
+        ingress: bool = "Ingress",
+        ipam: IpamOptions = "IPAMOptions",
+        scope: String = "Scope",
+    }
+
+    struct IpamOptions {
+        driver: Named = "Driver",
+        configs: Option<Vec<IpamConfig>> = "Configs" omit,
+    }
+
+    struct NodePlugin {
+        kind: &'static str = "Type",
+        name: String = "Name",
+    }
+
+    struct Event {
+        kind: String = "Type",
+        action: String = "Action",
+        actor: Actor = "Actor",
+        scope: &'static str = "scope",
+        seconds: u64 = "time",
+        nanos: u64 = "timeNano",
+        ..legacy: Option<LegacyEvent>,
+    }
+
+    struct Actor {
+        id: String = "ID",
+        attributes: Table = "Attributes",
+    }
+
+    /// What older clients read of a container's event.
+    struct LegacyEvent {
+        action: String = "status",
+        id: String = "id",
+        image: Option<String> = "from",
+    }
+
+    struct Stats {
+        id: String = "id",
+        name: String = "name",
+        os: &'static str = "os_type",
+        read: String = "read",
+        preread: String = "preread",
+        cpu: CpuStats = "cpu_stats",
+        precpu: CpuStats = "precpu_stats",
+        memory: MemoryStats = "memory_stats",
+        pids: PidsStats = "pids_stats",
+        networks: BTreeMap<&'static str, NetworkStats> = "networks",
+        blkio: BlkioStats = "blkio_stats",
+    }
+
+    /// In nanoseconds.
+    struct CpuStats {
+        usage: CpuUsage = "cpu_usage",
+        system: u64 = "system_cpu_usage",
+        cpus: u32 = "online_cpus",
+    }
+
+    struct CpuUsage {
+        total: u64 = "total_usage",
+    }
+
+    struct MemoryStats {
+        usage: u64 = "usage",
+        limit: u64 = "limit",
+        details: Empty = "stats",
+    }
+
+    struct PidsStats {
+        current: u64 = "current",
+    }
+
+    struct NetworkStats {
+        received: u64 = "rx_bytes",
+        sent: u64 = "tx_bytes",
+    }
+
+    struct BlkioStats {
+        bytes: [BlkioEntry; 2] = "io_service_bytes_recursive",
+    }
+
+    struct BlkioEntry {
+        major: u32 = "major",
+        minor: u32 = "minor",
+        operation: &'static str = "op",
+        value: u64 = "value",
+    }
+}
+
+impl Created {
+    pub fn new(id: impl ToString) -> Self {
+        Self {
+            id: id.to_string(),
+            ..Self::default()
+        }
+    }
+}
