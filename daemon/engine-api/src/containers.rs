@@ -1,6 +1,7 @@
 //! The containers of this node.
 
 use std::cmp::Ordering;
+use std::collections::BTreeMap;
 use std::ops::RangeInclusive;
 
 use http::StatusCode;
@@ -233,6 +234,14 @@ fn matches(filters: &Filters, it: &v1::ContainerEntry) -> bool {
         })
 }
 
+/// Returns the bytes that each container has written, if the request asks for them.
+async fn sizes(call: &Call) -> Result<BTreeMap<String, u64>> {
+    if call.flag("size") && call.access == Access::Full {
+        return Ok(call.backend.query(rpc::STORED).await?.container_bytes);
+    }
+    Ok(BTreeMap::new())
+}
+
 pub async fn list(call: Call) -> Reply {
     let keys = [
         "id", "name", "label", "status", "health", "exited", "ancestor", "network", "volume",
@@ -275,13 +284,10 @@ pub async fn list(call: Call) -> Reply {
             && matches(&filters, it)
     });
     containers.truncate(limit.unwrap_or(usize::MAX));
-    let sizes = match call.flag("size") && call.access == Access::Full {
-        true => call.backend.query(rpc::STORED).await?,
-        false => Default::default(),
-    };
+    let sizes = sizes(&call).await?;
     let mut summaries = Vec::new();
     for container in containers {
-        let size = sizes.container_bytes.get(&container.id).copied();
+        let size = sizes.get(&container.id).copied();
         let mut shown = summary(container, call.access)?;
         shown.size = size;
         summaries.push(shown);
@@ -290,7 +296,12 @@ pub async fn list(call: Call) -> Reply {
 }
 
 pub async fn inspect(call: Call) -> Reply {
-    ok(&shown_details(&get(&call).await?.1, call.access)?)
+    let (container, details) = get(&call).await?;
+    let mut shown = shown_details(&details, call.access)?;
+    if let Some(size) = sizes(&call).await?.remove(&container.id) {
+        shown["SizeRw"] = size.into();
+    }
+    ok(&shown)
 }
 
 pub async fn top(call: Call) -> Reply {

@@ -11,7 +11,7 @@ use http::{HeaderValue, StatusCode};
 use hyper::upgrade::OnUpgrade;
 use hyper_util::rt::TokioIo;
 use skep_docker::detach::{self, Matcher};
-use skep_docker::read::finish_strictly;
+use skep_docker::read::finish_body;
 use skep_proto::wire::v1::{self, exec_input, exec_output};
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::sync::mpsc;
@@ -163,9 +163,7 @@ pub async fn create(mut call: Call, execs: Execs) -> Reply {
         state: State::Created,
         since: Instant::now(),
     };
-    // Clients repeat the last two in the path and when they start it.
-    fields.forget(&["ConsoleSize", "Container", "Detach"]);
-    finish_strictly("", fields)?;
+    finish_body(fields, &[])?;
     if instance.start.args.is_empty() {
         return Err(Error::invalid("Cmd: a command is required"));
     }
@@ -237,6 +235,8 @@ pub async fn start(mut call: Call, execs: Execs) -> Reply {
     let json = call.json().await?;
     let size = console_size(&json);
     let mut fields = skep_docker::DockerFields::new(json);
+    let (detach, tty) = (fields.flag("Detach"), fields.flag("Tty"));
+    finish_body(fields, &[])?;
     let (input, queue) = mpsc::channel(QUEUE_LEN);
     let Instance {
         mut start,
@@ -251,9 +251,9 @@ pub async fn start(mut call: Call, execs: Execs) -> Reply {
         has_started: false,
         exit_code: Some(KILLED),
     };
-    start.detach = fields.flag("Detach");
+    start.detach = detach;
     start.terminal = start.terminal.map(|created| size.unwrap_or(created));
-    let (detach, interactive) = (start.detach, start.interactive);
+    let interactive = start.interactive;
     let requests = futures_util::stream::iter([exec_input::What::Start(start)])
         .chain(ReceiverStream::new(queue));
     let requests = requests.map(|what| v1::ExecInput { what: Some(what) });
@@ -269,9 +269,7 @@ pub async fn start(mut call: Call, execs: Execs) -> Reply {
         return empty(StatusCode::OK);
     }
     // As in Docker, this request decides the framing, whether or not the process has a terminal.
-    let framing = Framing {
-        tty: fields.flag("Tty"),
-    };
+    let framing = Framing { tty };
     let content_type = framing.content_type(call.version);
     let mut process = Process {
         claim: Some(claim),

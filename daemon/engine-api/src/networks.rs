@@ -250,7 +250,7 @@ pub async fn connect(mut call: Call, connects: bool) -> Reply {
         endpoint: Some((&used).into()),
         force: fields.flag("Force"),
     };
-    skep_docker::read::finish_strictly("", fields)?;
+    skep_docker::read::finish_body(fields, &[])?;
     let method = if connects {
         // For the status 404. A container can be disconnected from a network that was removed.
         get(&call).await?;

@@ -147,15 +147,7 @@ impl Call {
                 return Ok(Value::Null);
             }
             match serde_json::from_slice(&bytes) {
-                Ok(Value::Object(mut fields)) => {
-                    // Some clients repeat the query in the body, where Docker ignores it. Only `name` can also be a field.
-                    let query = self.query.iter().map(|(key, _)| key);
-                    for key in query.filter(|it| *it != "name") {
-                        fields.remove(key);
-                    }
-                    Ok(fields.into())
-                }
-                Ok(Value::Null) => Ok(Value::Null),
+                Ok(json @ (Value::Object(_) | Value::Null)) => Ok(json),
                 Ok(_) => Err(Error::invalid("the request body is not a JSON object")),
                 Err(error) => Err(Error::invalid(format!(
                     "the request body is not valid JSON: {error}"

@@ -228,6 +228,8 @@ fn missing(path: &[&str]) -> Error {
         ["containers", ..] => Error::unsupported("this operation on containers is not supported"),
         ["build", "cancel"] | ["session" | "grpc", ..] => build::no_buildkit(),
         ["images", .., "search"] => Error::unsupported("searching for images is not supported"),
+        ["images", .., "attestations"] => Error::unsupported("attestations are not supported"),
+        ["volumes", _] => Error::unsupported("cluster volumes are not supported"),
         // `docker inspect` tries every kind of object, and goes on only after this status.
         ["plugins", _, "json"] => Error::not_found("plugins are not supported"),
         ["plugins", ..] => Error::unsupported(

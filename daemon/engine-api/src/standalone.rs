@@ -1,7 +1,7 @@
 //! Creates, controls and removes standalone containers.
 
 use http::StatusCode;
-use skep_docker::read::{self, Reader, finish_strictly};
+use skep_docker::read::{self, Reader, finish_body};
 use skep_proto::unit;
 use skep_proto::wire::v1;
 
@@ -12,6 +12,9 @@ use crate::models::{Created, Exit, Pruned, Updated};
 use crate::request::Call;
 use crate::response::{JSON, Reply, created, empty, line, ok, streamed};
 use crate::rpc;
+
+/// The fields of Docker's `Resources` that cannot be changed after a container is created.
+const FIXED: [&str; 4] = ["Devices", "DeviceCgroupRules", "Init", "Ulimits"];
 
 pub fn conflict(error: Error) -> Error {
     error.refused_as(StatusCode::CONFLICT)
@@ -131,7 +134,7 @@ pub async fn update(mut call: Call) -> Reply {
     let is_given = policy.clone().text("Name").is_some();
     let restart = read::restart_policy(policy)?.to_string();
     let resources = read::resources(&mut fields)?;
-    finish_strictly("", fields)?;
+    finish_body(fields, &FIXED)?;
     let request = v1::UpdateContainerRequest {
         reference: id(&call).await?,
         restart: if is_given { restart } else { String::new() },

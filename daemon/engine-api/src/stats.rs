@@ -82,10 +82,14 @@ impl Counters {
 }
 
 pub async fn stream(call: Call) -> Reply {
+    let once = call.param("stream").is_some() && !call.flag("stream");
+    if call.flag("one-shot") && !once {
+        return Err(Error::invalid("one-shot needs stream=false"));
+    }
     let (container, _) = containers::get(&call).await?;
     let request = v1::ContainerStatsRequest {
         references: vec![container.id.clone()],
-        once: call.param("stream").is_some() && !call.flag("stream"),
+        once,
     };
     let mut counters = Counters {
         cpus: call.backend.query(rpc::DESCRIBE).await?.cpus.max(1),

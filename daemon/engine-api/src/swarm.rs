@@ -6,7 +6,7 @@ use anyhow::Context;
 use data_encoding::BASE64;
 use http::StatusCode;
 use skep_docker::model::{Model, SwarmSpec, given};
-use skep_docker::read::{self, choice, finish_strictly, named};
+use skep_docker::read::{self, choice, finish_body, named};
 use skep_docker::{DockerFields, nanoseconds};
 use skep_proto::cluster::{ClusterSpec, KEPT_ENTRIES, SNAPSHOT_INTERVAL};
 use skep_proto::ids::{ClusterId, NodeId};
@@ -215,7 +215,7 @@ pub async fn init(mut call: Call) -> Reply {
         force_new_cluster,
         autolock: fields.flag("AutoLockManagers") || autolock == Some(true),
     };
-    finish_strictly("", fields)?;
+    finish_body(fields, &[])?;
     let response = call
         .backend
         .call(rpc::INIT, &request)
@@ -245,7 +245,7 @@ pub async fn join(mut call: Call) -> Reply {
         availability: choice(&mut fields, "Availability", &AVAILABILITIES)?.into(),
         ..Default::default()
     };
-    finish_strictly("", fields)?;
+    finish_body(fields, &[])?;
     call.backend
         .call(rpc::JOIN, &request)
         .await

@@ -199,7 +199,21 @@ async fn add_cluster(backend: &Backend, shown: &mut SwarmInfo) -> Result<()> {
     Ok(())
 }
 
+/// Reads the kinds of objects that a request for the disk usage selects. Without any, it selects all.
+fn usage_types<'a>(types: impl Iterator<Item = &'a str>) -> Result<[bool; 4]> {
+    let names = ["image", "container", "volume", "build-cache"];
+    let types = Vec::from_iter(types);
+    if let Some(other) = types.iter().find(|it| !names.contains(it)) {
+        let names = names.join(", ");
+        return Err(Error::invalid(format!(
+            "type: \"{other}\" is not supported; use {names}"
+        )));
+    }
+    Ok(names.map(|it| types.is_empty() || types.contains(&it)))
+}
+
 pub async fn disk_usage(call: Call) -> Reply {
+    let selected = usage_types(call.params("type"))?;
     let backend = &call.backend;
     let stored = backend.query(rpc::STORED).await?;
     let mut images = Vec::new();
@@ -226,7 +240,7 @@ pub async fn disk_usage(call: Call) -> Reply {
         volumes.push(shown);
     }
     let (mut shown, cache) = (Map::new(), crate::build::cache(&stored));
-    for (kind, list, usage, items) in [
+    let kinds = [
         ("Image", "Images", stored.images, to_json(&images)),
         (
             "Container",
@@ -241,7 +255,8 @@ pub async fn disk_usage(call: Call) -> Reply {
             stored.build_cache,
             to_json(&cache),
         ),
-    ] {
+    ];
+    for ((kind, list, usage, items), _) in kinds.into_iter().zip(selected).filter(|it| it.1) {
         let usage = usage.unwrap_or_default();
         if call.version < ApiVersion(1, 52) {
             shown.insert(list.to_owned(), items);
@@ -262,4 +277,20 @@ pub async fn disk_usage(call: Call) -> Reply {
 
 pub async fn plugins(_: Call) -> Reply {
     ok(&[(); 0])
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn disk_usage_has_the_types_that_are_asked_for() {
+        let selected = |types: &[&str]| usage_types(types.iter().copied()).ok();
+        assert_eq!(selected(&[]), Some([true; 4]));
+        assert_eq!(
+            selected(&["build-cache", "image"]),
+            Some([true, false, false, true])
+        );
+        assert_eq!(selected(&["network"]), None);
+    }
 }

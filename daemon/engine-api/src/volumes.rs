@@ -1,7 +1,7 @@
 //! The volumes of this node.
 
 use http::StatusCode;
-use skep_docker::read::{ApiVersion, finish_strictly};
+use skep_docker::read::{ApiVersion, finish_body};
 use skep_proto::volume_plugin::{self, DRIVER_LABEL, LOCAL};
 use skep_proto::wire::v1;
 
@@ -68,7 +68,7 @@ pub async fn create(mut call: Call) -> Reply {
         options: fields.table("DriverOpts"),
         labels,
     };
-    finish_strictly("", fields)?;
+    finish_body(fields, &["ClusterVolumeSpec"])?;
     created(&shown(
         &call.backend.call(rpc::CREATE_VOLUME, &request).await?,
     ))

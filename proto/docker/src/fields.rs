@@ -33,10 +33,17 @@ impl DockerFields {
         })
     }
 
-    /// Removes a field, and returns its value unless that is null.
+    /// Removes a field, and returns its value unless that is null. Of several spellings, the first that is not null counts.
     pub(crate) fn remove(&mut self, key: &str) -> Option<Value> {
-        let key = self.spelled(key)?;
-        self.fields.remove(&key).filter(|it| !it.is_null())
+        let mut found = None;
+        self.fields.retain(|name, value| {
+            let is_other = !name.eq_ignore_ascii_case(key);
+            if !is_other && found.is_none() && !value.is_null() {
+                found = Some(value.take());
+            }
+            is_other
+        });
+        found
     }
 
     /// Returns the JSON pointer of a field.

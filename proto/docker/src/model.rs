@@ -34,6 +34,11 @@ pub type Empty = BTreeMap<String, Value>;
 #[non_exhaustive]
 pub struct Unsupported<T>(T);
 
+/// A command. In a request, a string stands for a list of one word.
+#[derive(Clone, Debug, Default, Serialize)]
+#[non_exhaustive]
+pub struct Words(pub Vec<String>);
+
 /// Converts a model to JSON.
 pub fn to_json(model: &impl Serialize) -> Value {
     // It fails only for maps whose keys are not strings.
@@ -47,9 +52,6 @@ pub fn given<T: Default + PartialEq>(value: T) -> Option<T> {
 
 /// An object that can be read.
 pub trait Model: Default {
-    /// Whether ignoring a field that the model lacks could give a container more access or another meaning.
-    const IS_STRICT: bool;
-
     /// Removes the model's fields from `fields`.
     fn take(fields: &mut DockerFields, unread: &mut Unread) -> Self;
 
@@ -59,7 +61,7 @@ pub trait Model: Default {
         (whole(fields, &mut unread), unread)
     }
 
-    /// Reads an object of which nothing may be ignored.
+    /// Reads the body of a request that has no warnings.
     ///
     /// # Errors
     /// Names a field that is invalid or not supported.
@@ -71,14 +73,12 @@ pub trait Model: Default {
 
 fn whole<T: Model>(mut fields: DockerFields, unread: &mut Unread) -> T {
     let model = T::take(&mut fields, unread);
-    unread.add_rest(fields, T::IS_STRICT);
+    unread.add_rest(fields);
     model
 }
 
 /// A group of fields that a response may lack.
 impl<T: Model> Model for Option<T> {
-    const IS_STRICT: bool = T::IS_STRICT;
-
     fn take(fields: &mut DockerFields, unread: &mut Unread) -> Self {
         Some(T::take(fields, unread))
     }
@@ -141,6 +141,15 @@ impl<T: Field> Field for BTreeMap<String, T> {
     }
 }
 
+impl Field for Words {
+    fn from_json(value: &Value, pointer: &str, unread: &mut Unread) -> Result<Self, Problem> {
+        match value {
+            Value::String(word) => Ok(Self(vec![word.clone()])),
+            list => Vec::from_json(list, pointer, unread).map(Self),
+        }
+    }
+}
+
 impl<T: Default> Field for Unsupported<T> {
     fn from_json(value: &Value, _: &str, _: &mut Unread) -> Result<Self, Problem> {
         let is_unset = !crate::fields::is_set(value);
@@ -176,12 +185,11 @@ macro_rules! responses {
     )*};
 }
 
-/// Declares objects that are also read, as `strict` or `lenient` ([`Model::IS_STRICT`]). The keys after `ignores` are
-/// accepted with any value.
+/// Declares objects that are also read. The keys after `ignores` are accepted with any value. Those after `refuses` and
+/// `warns` are the other fields that Docker has; a field is refused if ignoring it would give a container more access or
+/// another meaning, or if its request has no warnings.
 macro_rules! models {
-    (@strict) => { true };
-    (@lenient) => { false };
-    ($($(#[$doc:meta])* $policy:ident struct $name:ident $(ignores $ignored:tt)? {
+    ($($(#[$doc:meta])* struct $name:ident $(ignores $ignored:tt)? $(refuses $refused:tt)? $(warns $warned:tt)? {
         $($(#[$note:meta])* $field:ident: $type:ty = $key:literal $($omit:ident)?,)*
         $(..$group:ident: $group_type:ty,)*
     })*) => {$(
@@ -193,10 +201,10 @@ macro_rules! models {
         }
 
         impl super::Model for $name {
-            const IS_STRICT: bool = models!(@$policy);
-
             fn take(fields: &mut crate::DockerFields, unread: &mut super::Unread) -> Self {
                 $(fields.forget(&$ignored);)?
+                $(unread.take(fields, &$refused, super::Problem::Unsupported);)?
+                $(unread.take(fields, &$warned, super::Problem::Ignorable);)?
                 Self {
                     $($field: super::Field::take_field(fields, $key, unread),)*
                     $($group: super::Model::take(fields, unread),)*

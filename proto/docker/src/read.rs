@@ -1,7 +1,7 @@
 //! Reads specs from Docker's JSON. Pure.
 //!
 //! A value of the wrong type or outside its range is an error. A field that skep cannot honour is an error if ignoring
-//! it would give a container more access or another meaning, and a warning otherwise.
+//! it would give a container more access or another meaning, and a warning otherwise. One that Docker does not have is dropped.
 
 mod container;
 mod isolation;
@@ -17,7 +17,7 @@ use std::fmt::Display;
 use std::str::FromStr;
 use std::time::Duration;
 
-use anyhow::{Context, Result, bail};
+use anyhow::{Context, Result, bail, ensure};
 use serde_json::Value;
 
 use crate::DockerFields;
@@ -119,6 +119,18 @@ impl Reader {
         }
         Duration::from_millis(millis)
     }
+}
+
+/// Ends reading a request body as dockerd does: of the fields that are left, only those in `unsupported` matter.
+///
+/// # Errors
+/// Names a field that had the wrong type, or that is unsupported and set.
+pub fn finish_body(fields: DockerFields, unsupported: &[&str]) -> Result<()> {
+    for (key, _) in unread("", fields)? {
+        let is_unsupported = unsupported.iter().any(|it| it.eq_ignore_ascii_case(&key));
+        ensure!(!is_unsupported, "{key} is not supported; omit it");
+    }
+    Ok(())
 }
 
 /// Ends reading the object at `path`, where no field may be ignored.

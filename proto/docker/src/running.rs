@@ -278,6 +278,8 @@ fn program<'a>(command: &'a [String], spec: Option<&TaskSpec>) -> (&'a [String],
         (spec.container.entrypoint.len(), spec.container.args.len())
     });
     let at = match (entrypoint, args) {
+        // `[""]` has cleared the entrypoint.
+        _ if spec.is_some_and(|it| it.container.entrypoint == [""]) => 0,
         (0, 0) => 0,
         (0, args) => typed.len().saturating_sub(args),
         (entrypoint, _) => entrypoint.min(typed.len()),
@@ -300,8 +302,8 @@ fn config(
         user: response.user.clone(),
         tty: container.is_some_and(|it| it.tty),
         env: response.env.clone(),
-        entrypoint: entrypoint.to_vec(),
-        cmd: args.to_vec(),
+        entrypoint: Some(model::Words(entrypoint.to_vec())),
+        cmd: model::Words(args.to_vec()),
         image: it.image.clone(),
         working_dir: response.workdir.clone(),
         labels: it.labels.clone(),

@@ -119,3 +119,11 @@ fn a_container_without_an_assigned_task_is_shown() {
     );
     assert_eq!(shown["State"]["Pid"], 17);
 }
+
+#[test]
+fn a_cleared_entrypoint_takes_no_word_of_the_command() {
+    let mut spec = TaskSpec::new(ContainerSpec::new("app"));
+    spec.container.entrypoint = vec![String::new()];
+    let command = ["ls".to_owned(), "-l".to_owned()];
+    assert_eq!(program(&command, Some(&spec)), (&[][..], &command[..]));
+}

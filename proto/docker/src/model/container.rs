@@ -4,7 +4,7 @@ use super::{Table, models};
 
 models! {
     /// The container of a task.
-    lenient struct ContainerSpec {
+    struct ContainerSpec warns ["OpenStdin"] {
         image: String = "Image",
         labels: Table = "Labels",
         command: Vec<String> = "Command",
@@ -36,7 +36,7 @@ models! {
     }
 
     /// What skep's services have and Swarm's lack, under the keys of `HostConfig`.
-    lenient struct Extensions {
+    struct Extensions {
         privileged: Option<bool> = "Privileged",
         devices: Option<Vec<Device>> = "Devices",
         shm_size: Option<u64> = "ShmSize",
@@ -45,7 +45,7 @@ models! {
     }
 
     /// Cgroup options. Zero is not set, and -1 removes a limit.
-    strict struct Cgroup {
+    struct Cgroup {
         cpu_shares: Option<i64> = "CpuShares" omit,
         cpu_period: Option<i64> = "CpuPeriod" omit,
         cpu_quota: Option<i64> = "CpuQuota" omit,
@@ -62,21 +62,21 @@ models! {
     }
 
     /// The weight of a block device, or a limit on it.
-    strict struct Disk {
+    struct Disk {
         path: String = "Path",
         weight: Option<u64> = "Weight" omit,
         rate: Option<u64> = "Rate" omit,
     }
 
     /// The namespaces that a container can share.
-    strict struct Namespaces {
+    struct Namespaces {
         pid: Option<String> = "PidMode" omit,
         ipc: Option<String> = "IpcMode" omit,
         user: Option<String> = "UsernsMode" omit,
     }
 
     /// A health check. Zero selects the image's setting.
-    lenient struct Healthcheck {
+    struct Healthcheck {
         test: Vec<String> = "Test",
         interval: u64 = "Interval",
         timeout: u64 = "Timeout",
@@ -86,7 +86,7 @@ models! {
     }
 
     /// A mount. Docker ignores `Consistency` on Linux too.
-    strict struct Mount ignores ["Consistency"] {
+    struct Mount ignores ["Consistency"] refuses ["ImageOptions", "ClusterOptions"] {
         kind: String = "Type",
         source: String = "Source",
         target: String = "Target",
@@ -95,20 +95,20 @@ models! {
     }
 
     /// The options of each type of mount.
-    strict struct MountOptions {
+    struct MountOptions {
         bind: Option<BindOptions> = "BindOptions",
         volume: Option<VolumeOptions> = "VolumeOptions",
         tmpfs: Option<TmpfsOptions> = "TmpfsOptions",
     }
 
     /// The options of a bind mount. A read-only one always includes its submounts.
-    lenient struct BindOptions ignores ["ReadOnlyForceRecursive"] {
+    struct BindOptions ignores ["ReadOnlyForceRecursive"] warns ["CreateMountpoint", "ReadOnlyNonRecursive"] {
         propagation: String = "Propagation",
         non_recursive: Option<bool> = "NonRecursive",
     }
 
     /// The options of a volume mount.
-    lenient struct VolumeOptions {
+    struct VolumeOptions {
         no_copy: bool = "NoCopy",
         labels: Table = "Labels",
         sticky: Option<bool> = "Sticky",
@@ -117,20 +117,20 @@ models! {
     }
 
     /// The options of a tmpfs mount.
-    lenient struct TmpfsOptions {
+    struct TmpfsOptions {
         size: u64 = "SizeBytes",
         mode: u32 = "Mode",
         options: Option<Vec<Vec<String>>> = "Options" omit,
     }
 
     /// A volume, log or network driver.
-    lenient struct Driver {
+    struct Driver {
         name: Option<String> = "Name",
         options: Table = "Options",
     }
 
     /// The use of a secret or a config.
-    strict struct FileReference {
+    struct FileReference refuses ["Runtime"] {
         secret_id: Option<String> = "SecretID" omit,
         secret_name: Option<String> = "SecretName" omit,
         config_id: Option<String> = "ConfigID" omit,
@@ -139,7 +139,7 @@ models! {
     }
 
     /// The file that a secret or config is mounted as.
-    strict struct FileTarget {
+    struct FileTarget {
         name: String = "Name",
         uid: String = "UID",
         gid: String = "GID",
@@ -147,14 +147,14 @@ models! {
     }
 
     /// The content of `resolv.conf`.
-    lenient struct DnsConfig {
+    struct DnsConfig {
         nameservers: Vec<String> = "Nameservers",
         search: Vec<String> = "Search",
         options: Vec<String> = "Options",
     }
 
     /// Security options.
-    strict struct Privileges {
+    struct Privileges refuses ["CredentialSpec"] {
         no_new_privileges: Option<bool> = "NoNewPrivileges",
         seccomp: Option<Profile> = "Seccomp",
         apparmor: Option<Profile> = "AppArmor" omit,
@@ -162,24 +162,24 @@ models! {
     }
 
     /// A seccomp or AppArmor profile.
-    strict struct Profile {
+    struct Profile refuses ["Profile"] {
         mode: String = "Mode",
     }
 
     /// SELinux labels.
-    strict struct SelinuxContext {
+    struct SelinuxContext refuses ["User", "Role", "Type", "Level"] {
         disable: bool = "Disable",
     }
 
     /// A device of the host.
-    strict struct Device {
+    struct Device {
         source: String = "PathOnHost",
         target: String = "PathInContainer",
         permissions: String = "CgroupPermissions",
     }
 
     /// A resource limit of setrlimit(2).
-    strict struct Ulimit {
+    struct Ulimit {
         name: String = "Name",
         soft: i64 = "Soft",
         hard: i64 = "Hard",

@@ -4,7 +4,7 @@ use super::{Empty, Platform, Resources, Table, Unsupported, models};
 
 models! {
     /// The settings of a network. Its name is always unique.
-    strict struct NetworkSpec ignores ["CheckDuplicate"] {
+    struct NetworkSpec ignores ["CheckDuplicate"] refuses ["ConfigOnly", "ConfigFrom"] {
         name: String = "Name",
         scope: String = "Scope",
         driver: String = "Driver",
@@ -19,21 +19,21 @@ models! {
     }
 
     /// The addresses of a network.
-    strict struct Ipam {
+    struct Ipam {
         driver: String = "Driver",
         options: Unsupported<()> = "Options",
         config: Vec<IpamConfig> = "Config",
     }
 
     /// A subnet.
-    strict struct IpamConfig {
+    struct IpamConfig refuses ["AuxiliaryAddresses"] {
         subnet: String = "Subnet",
         gateway: String = "Gateway",
         ip_range: Option<String> = "IPRange" omit,
     }
 
     /// The spec of a node.
-    strict struct NodeSpec {
+    struct NodeSpec {
         name: Option<String> = "Name" omit,
         labels: Table = "Labels",
         role: String = "Role",
@@ -41,7 +41,7 @@ models! {
     }
 
     /// The spec of a secret or config.
-    strict struct FileSpec {
+    struct FileSpec refuses ["Driver"] {
         name: String = "Name",
         labels: Table = "Labels",
         /// In base64.
@@ -50,12 +50,12 @@ models! {
     }
 
     /// A driver or product that has only a name.
-    strict struct Named {
+    struct Named refuses ["Options"] {
         name: String = "Name",
     }
 
     /// The settings of a swarm. Zero keeps a setting.
-    strict struct SwarmSpec {
+    struct SwarmSpec {
         name: String = "Name",
         labels: Option<Table> = "Labels",
         orchestration: Orchestration = "Orchestration",
@@ -67,30 +67,30 @@ models! {
     }
 
     /// The settings of the orchestrator.
-    strict struct Orchestration {
+    struct Orchestration {
         task_history: Option<u32> = "TaskHistoryRetentionLimit",
     }
 
     /// The settings of the Raft store.
-    strict struct Raft {
+    struct Raft refuses ["ElectionTick", "HeartbeatTick"] {
         snapshot_interval: u64 = "SnapshotInterval",
         old_snapshots: Unsupported<u64> = "KeepOldSnapshots",
         kept_entries: u64 = "LogEntriesForSlowFollowers",
     }
 
     /// The settings of the dispatcher.
-    strict struct Dispatcher {
+    struct Dispatcher {
         heartbeat: u64 = "HeartbeatPeriod",
     }
 
     /// The settings of the certificate authority.
-    strict struct CaConfig {
+    struct CaConfig refuses ["ExternalCAs", "SigningCACert", "SigningCAKey"] {
         expiry: u64 = "NodeCertExpiry",
         force_rotate: u64 = "ForceRotate",
     }
 
     /// The encryption of the managers' data.
-    strict struct EncryptionConfig {
+    struct EncryptionConfig {
         autolock: Option<bool> = "AutoLockManagers",
     }
 }

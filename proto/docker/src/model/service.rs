@@ -4,7 +4,7 @@ use super::{ContainerSpec, Driver, Empty, Table, Version, models};
 
 models! {
     /// The spec of a service.
-    lenient struct ServiceSpec {
+    struct ServiceSpec {
         name: String = "Name",
         labels: Table = "Labels",
         task: TaskSpec = "TaskTemplate",
@@ -17,7 +17,7 @@ models! {
     }
 
     /// The spec of a task.
-    lenient struct TaskSpec {
+    struct TaskSpec warns ["PluginSpec", "NetworkAttachmentSpec"] {
         container: Option<ContainerSpec> = "ContainerSpec",
         resources: TaskResources = "Resources",
         restart: Option<RestartPolicy> = "RestartPolicy",
@@ -29,7 +29,7 @@ models! {
     }
 
     /// The resources of a task.
-    lenient struct TaskResources {
+    struct TaskResources {
         limits: Limits = "Limits",
         reservations: Resources = "Reservations",
         swap: Option<i64> = "SwapBytes" omit,
@@ -37,39 +37,39 @@ models! {
     }
 
     /// The limits of a task.
-    lenient struct Limits {
+    struct Limits {
         nano_cpus: u64 = "NanoCPUs",
         memory: u64 = "MemoryBytes",
         pids: Option<i64> = "Pids",
     }
 
     /// What a task reserves or a node has.
-    lenient struct Resources {
+    struct Resources {
         nano_cpus: u64 = "NanoCPUs",
         memory: u64 = "MemoryBytes",
         generic: Option<Vec<GenericResource>> = "GenericResources" omit,
     }
 
     /// A user-defined resource.
-    strict struct GenericResource {
+    struct GenericResource {
         discrete: Option<DiscreteResource> = "DiscreteResourceSpec" omit,
         named: Option<NamedResource> = "NamedResourceSpec" omit,
     }
 
     /// A number of resources.
-    strict struct DiscreteResource {
+    struct DiscreteResource {
         kind: String = "Kind",
         value: u64 = "Value",
     }
 
     /// One resource with a name.
-    strict struct NamedResource {
+    struct NamedResource {
         kind: String = "Kind",
         value: String = "Value",
     }
 
     /// When a task is replaced.
-    lenient struct RestartPolicy {
+    struct RestartPolicy {
         condition: String = "Condition",
         delay: Option<u64> = "Delay",
         max_attempts: u32 = "MaxAttempts",
@@ -77,7 +77,7 @@ models! {
     }
 
     /// Where tasks may run.
-    lenient struct Placement {
+    struct Placement {
         constraints: Vec<String> = "Constraints",
         preferences: Option<Vec<Preference>> = "Preferences",
         max_replicas: Option<u32> = "MaxReplicas",
@@ -85,29 +85,29 @@ models! {
     }
 
     /// A placement preference.
-    strict struct Preference {
+    struct Preference {
         spread: Spread = "Spread",
     }
 
     /// The label that tasks are spread over.
-    strict struct Spread {
+    struct Spread {
         descriptor: String = "SpreadDescriptor",
     }
 
     /// The platform of a node.
-    strict struct Platform {
+    struct Platform {
         arch: String = "Architecture",
         os: String = "OS",
     }
 
     /// A network of a service.
-    lenient struct NetworkUse {
+    struct NetworkUse warns ["DriverOpts"] {
         target: String = "Target",
         aliases: Vec<String> = "Aliases",
     }
 
     /// The mode of a service.
-    strict struct Mode {
+    struct Mode {
         replicated: Option<Replicated> = "Replicated" omit,
         global: Option<Empty> = "Global" omit,
         replicated_job: Option<ReplicatedJob> = "ReplicatedJob" omit,
@@ -115,18 +115,18 @@ models! {
     }
 
     /// The size of a replicated service.
-    strict struct Replicated {
+    struct Replicated {
         replicas: Option<u32> = "Replicas",
     }
 
     /// The size of a replicated job.
-    strict struct ReplicatedJob {
+    struct ReplicatedJob {
         max_concurrent: Option<u32> = "MaxConcurrent",
         total: Option<u32> = "TotalCompletions",
     }
 
     /// The settings of an update or a rollback.
-    lenient struct UpdateConfig {
+    struct UpdateConfig {
         parallelism: Option<u32> = "Parallelism",
         delay: u64 = "Delay",
         failure_action: String = "FailureAction",
@@ -136,13 +136,13 @@ models! {
     }
 
     /// How a service is reached.
-    lenient struct EndpointSpec {
+    struct EndpointSpec {
         mode: String = "Mode",
         ports: Vec<Port> = "Ports",
     }
 
     /// A published port of a service.
-    lenient struct Port {
+    struct Port warns ["Name"] {
         protocol: String = "Protocol",
         target: u16 = "TargetPort",
         published: u16 = "PublishedPort",

@@ -4,21 +4,21 @@ use std::collections::BTreeMap;
 
 use serde_json::Value;
 
-use super::{Cgroup, Device, Healthcheck, Mount, Namespaces, Table, Ulimit, models};
+use super::{Cgroup, Device, Healthcheck, Mount, Namespaces, Table, Ulimit, Words, models};
 
 /// The bindings of each port, such as `80/tcp`.
 pub type PortMap = BTreeMap<String, Option<Vec<PortBinding>>>;
 
 models! {
-    /// The body of `POST /containers/create`. Some clients repeat the query's name in it.
-    strict struct ContainerCreate ignores ["Name"] {
+    /// The body of `POST /containers/create`.
+    struct ContainerCreate {
         host: HostConfig = "HostConfig",
         networking: NetworkingConfig = "NetworkingConfig",
         ..config: Config,
     }
 
     /// The settings that do not depend on the host. `ArgsEscaped` is for Windows images.
-    strict struct Config ignores ["ArgsEscaped"] {
+    struct Config ignores ["ArgsEscaped"] refuses ["NetworkDisabled", "OnBuild", "Shell"] {
         hostname: String = "Hostname",
         domainname: String = "Domainname",
         user: String = "User",
@@ -29,8 +29,8 @@ models! {
         stdin_once: bool = "StdinOnce",
         tty: bool = "Tty",
         env: Vec<String> = "Env",
-        entrypoint: Vec<String> = "Entrypoint",
-        cmd: Vec<String> = "Cmd",
+        entrypoint: Option<Words> = "Entrypoint",
+        cmd: Words = "Cmd",
         image: String = "Image",
         working_dir: String = "WorkingDir",
         labels: Table = "Labels",
@@ -43,7 +43,9 @@ models! {
     }
 
     /// The settings that depend on the host. The client writes `ContainerIDFile` itself.
-    strict struct HostConfig ignores ["ContainerIDFile"] {
+    struct HostConfig ignores ["ContainerIDFile"] refuses [
+        "Annotations", "Capabilities", "Cgroup", "MaskedPaths", "ReadonlyPaths", "StorageOpt",
+    ] {
         binds: Vec<String> = "Binds",
         port_bindings: PortMap = "PortBindings",
         network_mode: String = "NetworkMode",
@@ -66,7 +68,7 @@ models! {
     }
 
     /// The part of `HostConfig` that is known only with the container's spec.
-    strict struct HostSettings {
+    struct HostSettings {
         security: Vec<String> = "SecurityOpt",
         devices: Vec<Device> = "Devices",
         groups: Vec<String> = "GroupAdd",
@@ -88,7 +90,10 @@ models! {
     }
 
     /// The limits of a container. Zero is not set, and -1 removes a limit.
-    strict struct HostResources {
+    struct HostResources refuses [
+        "CgroupParent", "CpuCount", "CpuPercent", "CpuRealtimePeriod", "CpuRealtimeRuntime", "DeviceRequests",
+        "DiskQuota", "IOMaximumBandwidth", "IOMaximumIOps", "KernelMemory", "KernelMemoryTCP",
+    ] {
         memory: i64 = "Memory",
         memory_reservation: i64 = "MemoryReservation",
         memory_swap: i64 = "MemorySwap",
@@ -99,30 +104,32 @@ models! {
     }
 
     /// When a container is restarted.
-    strict struct ContainerRestart {
+    struct ContainerRestart {
         name: String = "Name",
         max_retries: u32 = "MaximumRetryCount",
     }
 
     /// The log driver of a container.
-    strict struct LogConfig {
+    struct LogConfig {
         driver: String = "Type",
         options: Option<Table> = "Config",
     }
 
     /// Where a port is open on the host.
-    strict struct PortBinding {
+    struct PortBinding {
         address: String = "HostIp",
         port: String = "HostPort",
     }
 
     /// The networks of a new container.
-    strict struct NetworkingConfig {
+    struct NetworkingConfig {
         endpoints: BTreeMap<String, Option<EndpointSettings>> = "EndpointsConfig",
     }
 
     /// A container on one network. Clients send back what describes an existing endpoint, and Docker ignores it.
-    strict struct EndpointSettings ignores ["EndpointID", "DNSNames"] {
+    struct EndpointSettings ignores ["EndpointID", "DNSNames"] refuses [
+        "DriverOpts", "GwPriority", "GlobalIPv6Address", "GlobalIPv6PrefixLen", "IPv6Gateway",
+    ] {
         ipam: Option<Option<EndpointIpam>> = "IPAMConfig" omit,
         links: Option<Option<Vec<String>>> = "Links" omit,
         network: Option<String> = "NetworkID" omit,
@@ -131,12 +138,12 @@ models! {
     }
 
     /// The address that was requested for an endpoint.
-    strict struct EndpointIpam {
+    struct EndpointIpam refuses ["IPv6Address", "LinkLocalIPs"] {
         address: String = "IPv4Address",
     }
 
     /// The addresses that an endpoint has.
-    strict struct EndpointAddress {
+    struct EndpointAddress {
         ip: Option<String> = "IPAddress",
         prefix: Option<u32> = "IPPrefixLen",
         gateway: Option<String> = "Gateway",

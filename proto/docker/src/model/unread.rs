@@ -4,6 +4,7 @@ use anyhow::{Error, Result, anyhow};
 use serde_json::Value;
 
 use crate::DockerFields;
+use crate::fields::is_set;
 
 /// Objects that hold most settings. Messages name one only for its own fields.
 const IMPLIED: [&str; 3] = ["TaskTemplate", "ContainerSpec", "HostConfig"];
@@ -13,10 +14,12 @@ const IMPLIED: [&str; 3] = ["TaskTemplate", "ContainerSpec", "HostConfig"];
 pub(super) enum Problem {
     WrongType,
     OutOfRange,
-    /// A strict model lacks it.
+    /// skep lacks it, and it must not be ignored.
     Unsupported,
-    /// A lenient model lacks it.
+    /// skep lacks it.
     Ignorable,
+    /// Docker lacks it too, and drops it from a request.
+    Unknown,
 }
 
 /// A field that is set and was not read.
@@ -45,10 +48,11 @@ impl UnreadField {
     }
 
     fn error(&self) -> Error {
+        let (name, key, value) = (self.name(), &self.key, &self.value);
         match self.problem {
-            Problem::WrongType => anyhow!("{}: the value has the wrong JSON type", self.name()),
-            Problem::OutOfRange => anyhow!("{}: {} is out of range", self.key, self.value),
-            _ => anyhow!("{} is not supported; omit it", self.name()),
+            Problem::WrongType => anyhow!("{name}: the value has the wrong JSON type"),
+            Problem::OutOfRange => anyhow!("{key}: {value} is out of range for {name}"),
+            _ => anyhow!("{name} is not supported; omit it"),
         }
     }
 }
@@ -71,15 +75,19 @@ impl Unread {
         });
     }
 
-    pub(super) fn add_rest(&mut self, fields: DockerFields, is_strict: bool) {
+    /// Moves those of `keys` here that are set.
+    pub(super) fn take(&mut self, fields: &mut DockerFields, keys: &[&str], problem: Problem) {
+        for key in keys {
+            if let Some(value) = fields.remove(key).filter(is_set) {
+                self.add(&fields.pointer, key, value, problem);
+            }
+        }
+    }
+
+    pub(super) fn add_rest(&mut self, fields: DockerFields) {
         let parent = fields.pointer.clone();
-        let problem = if is_strict {
-            Problem::Unsupported
-        } else {
-            Problem::Ignorable
-        };
         for (key, value) in fields.rest() {
-            self.add(&parent, &key, value, problem);
+            self.add(&parent, &key, value, Problem::Unknown);
         }
     }
 
@@ -95,13 +103,15 @@ impl Unread {
         self.check(Problem::OutOfRange)
     }
 
-    /// Fails if there is any field.
+    /// Fails if there is any field that Docker has.
     pub(crate) fn refuse(&self) -> Result<()> {
         self.check(Problem::Ignorable)
     }
 
-    /// Returns the fields, if all may be ignored with a warning.
-    pub(crate) fn ignorable(self) -> Result<Vec<UnreadField>> {
-        self.check(Problem::Unsupported).map(|()| self.fields)
+    /// Returns the fields that need a warning, unless another must be refused.
+    pub(crate) fn ignorable(mut self) -> Result<Vec<UnreadField>> {
+        self.check(Problem::Unsupported)?;
+        self.fields.retain(|it| it.problem == Problem::Ignorable);
+        Ok(self.fields)
     }
 }

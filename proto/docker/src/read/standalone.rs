@@ -154,8 +154,12 @@ fn restart(policy: &model::ContainerRestart) -> Result<Restart> {
 fn container(reader: &mut Reader, it: model::Config) -> Result<ContainerSpec> {
     let mut spec = ContainerSpec::new(given(it.image).context("Image: an image is required")?);
     spec.labels = it.labels;
-    spec.entrypoint = it.entrypoint;
-    spec.args = it.cmd;
+    spec.args = it.cmd.0;
+    spec.entrypoint = match it.entrypoint {
+        // Unlike null, an empty list clears the image's entrypoint. `[""]` does so in a spec, but clears its `Cmd` too.
+        Some(words) if words.0.is_empty() && !spec.args.is_empty() => vec![String::new()],
+        words => words.unwrap_or_default().0,
+    };
     spec.env = it.env;
     spec.hostname = given(it.hostname);
     spec.workdir = given(it.working_dir);
@@ -315,6 +319,17 @@ mod tests {
             .map(|it| (it.target, it.published, it.address.is_some()));
         assert_eq!(Vec::from_iter(ports), [(80, Some(8080), true)]);
         assert!(options.exposed.contains(&"53/udp".to_owned()));
+    }
+
+    #[test]
+    fn a_command_may_be_a_string_and_an_empty_entrypoint_clears_the_images() {
+        for (entrypoint, expected) in [("null", &[][..]), ("[]", &[""]), (r#""sh""#, &["sh"])] {
+            let body = format!(r#"{{"Image": "a", "Cmd": "a b", "Entrypoint": {entrypoint}}}"#);
+            let spec = standalone(&mut Reader::new(ApiVersion(1, 47)), body.parse().unwrap());
+            let container = spec.unwrap().task.container;
+            assert_eq!(container.entrypoint, expected);
+            assert_eq!(container.args, ["a b"]);
+        }
     }
 
     #[test]

@@ -368,3 +368,45 @@ fn spellings_are_kept_and_an_image_without_a_digest_follows_its_tag() {
     json["TaskTemplate"]["ForceUpdate"] = 1.into();
     assert_eq!(again(&json).task.container.image.digest, None);
 }
+
+#[test]
+fn a_field_that_docker_does_not_have_is_dropped() {
+    let (expected, _) = read(full(), None, NEWEST).unwrap();
+    let container = "/TaskTemplate/ContainerSpec";
+    let mount = format!("{container}/Mounts/0");
+    for object in ["", "/Mode", "/EndpointSpec/Ports/0", container, &mount] {
+        let mut json = full();
+        json.pointer_mut(object).unwrap()["version"] = 7.into();
+        let found = read(json, None, NEWEST).unwrap();
+        assert_eq!(found, (expected.clone(), Vec::new()), "{object}");
+    }
+    let body = |text: &str| DockerFields::new(text.parse().unwrap());
+    assert!(finish_body(body(r#"{"Other": 1, "Spec": {}}"#), &["Spec"]).is_ok());
+    assert!(finish_body(body(r#"{"spec": {"A": 1}}"#), &["Spec"]).is_err());
+}
+
+#[test]
+fn a_restriction_that_skep_lacks_is_refused_in_any_spelling() {
+    for (fields, name) in [
+        (r#""NetworkDisabled": true"#, "NetworkDisabled"),
+        (
+            r#""hostconfig": {"maskedpaths": ["/a"]}"#,
+            "HostConfig.MaskedPaths",
+        ),
+        (
+            r#""HostConfig": {"CgroupParent": null, "cgroupparent": "a"}"#,
+            "HostConfig.CgroupParent",
+        ),
+        (
+            r#""HostConfig": {"Mounts": [{"ImageOptions": {"Subpath": "a"}}]}"#,
+            "Mounts.ImageOptions",
+        ),
+    ] {
+        let body = format!(r#"{{"Image": "a", "name": "b", {fields}}}"#);
+        let error = standalone(&mut Reader::new(NEWEST), body.parse().unwrap()).unwrap_err();
+        assert_eq!(
+            error.to_string(),
+            format!("{name} is not supported; omit it")
+        );
+    }
+}
