@@ -1,3 +1,4 @@
+use serde_json::json;
 use skep_proto::spec::ContainerSpec;
 use skep_proto::wire::WireId;
 
@@ -117,4 +118,12 @@ fn a_container_without_an_assigned_task_is_shown() {
         json!(["nginx", "-g", "daemon off;"])
     );
     assert_eq!(shown["State"]["Pid"], 17);
+}
+
+#[test]
+fn a_cleared_entrypoint_takes_no_word_of_the_command() {
+    let mut spec = TaskSpec::new(ContainerSpec::new("app"));
+    spec.container.entrypoint = vec![String::new()];
+    let command = ["ls".to_owned(), "-l".to_owned()];
+    assert_eq!(program(&command, Some(&spec)), (&[][..], &command[..]));
 }
