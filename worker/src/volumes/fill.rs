@@ -46,9 +46,12 @@ pub(super) fn copy(
     rustix::fs::mkdirat(&volume, &half, Mode::RWXU)?;
     let to = rustix::fs::openat(&volume, &half, DIRECTORY, Mode::empty())?;
     let mut levels = vec![File::from(to)];
-    Node::at(&from, ".")?.walk(Path::new(target), &mut |node, visit| {
+    let vanished = Node::at(&from, ".")?.walk(Path::new(target), &mut |node, visit| {
         copy_node(&mut levels, node, visit)
     })?;
+    if vanished > 0 {
+        return Err(io::Error::other("the image was removed meanwhile"));
+    }
     if !is_empty(content)? {
         return Ok(false);
     }
