@@ -214,3 +214,16 @@ fn a_slot_that_a_failed_update_never_reached_keeps_its_version() {
     bench.settle();
     assert_eq!(bench.only().template, old.template);
 }
+
+#[test]
+fn a_scale_down_keeps_an_old_task_while_the_first_batch_is_monitored() {
+    let mut bench = running(1, 3, plain);
+    bench.change(|it| it.task.force = 1);
+    bench.converge();
+    bench.scale(1);
+    bench.converge();
+    assert_eq!((bench.running(1), bench.wanted().len()), (1, 2));
+    bench.now = 60_000;
+    bench.converge();
+    assert_eq!(bench.only().template, bench.service().template);
+}

@@ -94,9 +94,10 @@ pub(super) fn slots_to_empty(
     slots
 }
 
-/// Returns the services whose surplus tasks may wait for a restarted task to prove itself. No change marks that moment.
+/// Returns the services whose surplus tasks may wait for a new or restarted task to prove itself. No change marks that moment.
 pub(super) fn waiting_services(state: &State) -> impl Iterator<Item = ServiceId> {
-    state.restarted_services().filter(|id| {
+    let updating = state.updating().map(|it| it.id);
+    state.restarted_services().chain(updating).filter(|id| {
         let replicas = state.service(*id).and_then(|it| it.spec.mode.replicas());
         replicas.is_some_and(|it| {
             state

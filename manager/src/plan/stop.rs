@@ -165,11 +165,16 @@ impl<'a> Guard<'a> {
         self.censuses.values().filter_map(|it| it.next_proof).min()
     }
 
-    /// Returns until when a running task may be just between two crashes.
+    /// Returns until when a running task may be about to crash: it has been restarted, or its version is being tried.
     fn unproven_until(&self, service: &Service, task: &Task) -> Option<ClusterTime> {
-        let has_crashed =
-            task.start_at.is_some() && !attempt::has_done_its_work(self.state, service, task);
-        let stable_at = has_crashed.then(|| attempt::stable_at(self.state, service, task))??;
+        let is_doubted = match task.start_at {
+            Some(_) => !attempt::has_done_its_work(self.state, service, task),
+            None => {
+                task.template == service.template
+                    && service.updating().is_some_and(|it| !it.state.rolls_back())
+            }
+        };
+        let stable_at = is_doubted.then(|| attempt::stable_at(self.state, service, task))??;
         (stable_at > self.now?).then_some(stable_at)
     }
 
@@ -355,7 +360,7 @@ impl<'a> Guard<'a> {
     }
 }
 
-/// Returns what keeps a task running on a node that is drained, unless that passes by itself.
+/// Returns what keeps a task running on a node that is drained, other than its own replacement.
 pub(crate) fn drain_delay(state: &State, task: &Task) -> Option<Refusal> {
     let is_drained = state.node(task.node?)?.spec.availability == Availability::Surge;
     if !is_drained || (task.status.state, task.desired) != (TaskState::Running, TaskState::Running)
@@ -363,7 +368,7 @@ pub(crate) fn drain_delay(state: &State, task: &Task) -> Option<Refusal> {
         return None;
     }
     match Guard::new(state).check(task, Purpose::Drain) {
-        Err(Refusal::NotReplaced | Refusal::Unavailable) => None,
+        Err(Refusal::NotReplaced) => None,
         Err(refusal) => Some(refusal),
         // Only the leader's planner knows of pulls.
         Ok(()) => place::is_unresolved(state.template(task.service, task.template)?)

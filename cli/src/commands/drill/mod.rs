@@ -144,7 +144,12 @@ async fn stop(client: &Client, args: StopArgs) -> anyhow::Result<ExitCode> {
     let drill = driver::stop(client, args.drill).await?;
     output::line(&drill.id.to_string())?;
     let undone = drill.undone();
-    if drill.kind.effect(drill.lasts).cuts() && !undone {
+    if drill.kind.is_reboot(drill.lasts) && !undone {
+        output::notice(&format!(
+            "{} starts again by itself, {:?} after its tasks have stopped",
+            drill.target, drill.lasts
+        ));
+    } else if drill.kind.cuts() && !undone {
         output::notice(&format!(
             "{} may still be cut off; it reconnects by itself {:?} after the fault started",
             drill.target, drill.lasts

@@ -341,7 +341,7 @@ impl Watcher<'_> {
             let (mut drills, message) = (self.client.drills.clone(), message.clone());
             async move { drills.end_drill(message).await }
         });
-        if ending == Ending::Interrupted && wanted.kind.effect(wanted.lasts).cuts() {
+        if ending == Ending::Interrupted && wanted.kind.cuts() {
             self.host.notice(&format!(
                 "{} reconnects by itself, at most {:?} after the fault started",
                 drill.target, drill.lasts

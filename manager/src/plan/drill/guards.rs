@@ -116,7 +116,8 @@ impl DrillPlanner<'_> {
                 found.extend(self.against_service(service, touched));
             }
         }
-        if self.options.kind.cuts() {
+        // After a reboot, a task that fits nowhere else starts on its node again.
+        if self.options.kind.cuts() && !self.is_reboot {
             let left = unschedulable_after_drain(self.state, self.seen, self.now, drilled.node);
             // These need no other node: they wait for this one.
             let outlasts =

@@ -18,7 +18,7 @@ pub(super) struct Census {
     pub(super) healthy: usize,
     /// With a healthy task, although they are scaled away.
     pub(super) surplus: usize,
-    /// Among `healthy`: their task has been restarted, and has yet to get past the point at which it crashed.
+    /// Among `healthy`: their task has yet to survive an update's monitor time, or the point at which it crashed before.
     pub(super) unproven: usize,
     /// When the first of those will have.
     pub(super) next_proof: Option<ClusterTime>,
