@@ -191,6 +191,8 @@ fn describe(root: &Path, copier: &Copier) -> Vec<String> {
         let has_holes = about.len() == SPARSE && about.blocks() < 1000;
         let exact = copier.is_exact.then_some((about.mtime_nsec(), has_holes));
         let first = first_names.entry(about.ino()).or_insert(name.to_owned());
+        // In a layer, only regular files have several names.
+        let first = (about.is_file() || copier.name != "layer").then_some(first);
         let numbers = (about.uid(), about.gid(), about.mtime(), about.rdev());
         let (mode, target) = (about.mode(), fs::read_link(&path).ok());
         lines.push(format!(
