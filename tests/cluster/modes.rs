@@ -333,9 +333,9 @@ fn a_global_update_pauses_without_capacity_and_can_be_resumed() {
     cluster.until("it is paused, with the reason", || {
         shown("insufficient gpu")
     });
-    // The deadline restarts, and capacity that frees up before it is used.
-    cluster.typed("node-1", "rollout resume -d all");
+    assert_eq!(places(&cluster, "all").len(), 2, "no task was given up");
     cluster.typed("node-1", "service rm hog");
+    cluster.typed("node-1", "rollout resume -d all");
     cluster.until("it has completed", || shown("update completed"));
     assert_eq!(places(&cluster, "all").len(), 2);
 }

@@ -1,9 +1,9 @@
 //! Stores contexts as `contexts/NAME/context.json` and `contexts/NAME/token` in the user's skep configuration
 //! directory.
 
-use std::fs::{self, DirBuilder, OpenOptions};
-use std::io::{ErrorKind, Write};
-use std::os::unix::fs::{DirBuilderExt, OpenOptionsExt, PermissionsExt};
+use std::fs::{self, DirBuilder};
+use std::io::ErrorKind;
+use std::os::unix::fs::{DirBuilderExt, PermissionsExt};
 use std::path::{Path, PathBuf};
 
 use anyhow::{Context, bail, ensure};
@@ -215,15 +215,5 @@ fn write(directory: &Path, name: &str, bytes: &[u8]) -> anyhow::Result<()> {
     builder.recursive(true).mode(0o700);
     builder.create(directory).with_context(cannot)?;
     let half = directory.join(format!(".{name}.{}", std::process::id()));
-    let mut file = OpenOptions::new()
-        .write(true)
-        .create(true)
-        .truncate(true)
-        .mode(0o600)
-        .open(&half)
-        .with_context(cannot)?;
-    let written = file.write_all(bytes).and_then(|()| file.sync_all());
-    written
-        .and_then(|()| fs::rename(&half, &path))
-        .with_context(cannot)
+    skep_fs::atomic::replace_through(&half, &path, bytes, 0o600).with_context(cannot)
 }

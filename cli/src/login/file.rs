@@ -2,8 +2,6 @@
 
 use std::ffi::OsString;
 use std::fs;
-use std::io::Write;
-use std::os::unix::fs::OpenOptionsExt;
 use std::path::{Path, PathBuf};
 
 use anyhow::{Context, bail};
@@ -189,22 +187,10 @@ impl Logins {
             .context("the configuration file path has no parent directory")?;
         fs::create_dir_all(directory).with_context(failed)?;
         let fresh = directory.join(format!(".config.json.{:08x}", rand::random::<u32>()));
-        let mut file = fs::OpenOptions::new()
-            .write(true)
-            .create_new(true)
-            .mode(0o600)
-            .open(&fresh)
-            .with_context(failed)?;
         let mut text = serde_json::to_string_pretty(&self.file)?;
         text.push('\n');
-        let written = file
-            .write_all(text.as_bytes())
-            .and_then(|()| file.sync_all());
-        let written = written.and_then(|()| fs::rename(&fresh, &self.path));
-        if written.is_err() {
-            drop(fs::remove_file(&fresh));
-        }
-        written.with_context(failed)
+        skep_fs::atomic::replace_through(&fresh, &self.path, text.as_bytes(), 0o600)
+            .with_context(failed)
     }
 }
 

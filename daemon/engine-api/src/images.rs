@@ -10,6 +10,7 @@ use hyper::body::Incoming;
 use jiff::Timestamp;
 use serde_json::Value;
 use skep_docker::model::given;
+use skep_proto::glob;
 use skep_proto::image::{DEFAULT_REGISTRY, Image, familiar};
 use skep_proto::spec::Platform;
 use skep_proto::wire::{self, v1};
@@ -54,22 +55,6 @@ pub fn summary(image: &v1::NodeImage) -> Result<ImageSummary> {
     })
 }
 
-/// Matches a shell pattern, in which `*` stands for any text without a slash.
-fn glob(pattern: &str, text: &str) -> bool {
-    let segment = |(pattern, text): (&str, &str)| {
-        let mut parts = pattern.split('*');
-        let rest = text.strip_prefix(parts.next().unwrap_or_default());
-        let Some(last) = parts.next_back() else {
-            return rest == Some("");
-        };
-        let rest =
-            rest.and_then(|rest| parts.try_fold(rest, |rest, part| Some(rest.split_once(part)?.1)));
-        rest.is_some_and(|rest| rest.ends_with(last))
-    };
-    pattern.matches('/').count() == text.matches('/').count()
-        && pattern.split('/').zip(text.split('/')).all(segment)
-}
-
 pub async fn list(call: Call) -> Reply {
     let filters = call.filters(&["reference", "dangling", "label", "until"])?;
     let until = filters
@@ -81,7 +66,7 @@ pub async fn list(call: Call) -> Reply {
         let untagged = image.names.is_empty();
         image.names.retain(|name| {
             filters.any("reference", |it| {
-                glob(it, name) || glob(it, repository(name))
+                glob::matches_path(it, name) || glob::matches_path(it, repository(name))
             })
         });
         let named = !image.names.is_empty() || filters.values("reference").is_empty();
@@ -444,7 +429,11 @@ mod tests {
             ("*:1", false),
             ("me/app:1*1", false),
         ] {
-            assert_eq!(glob(pattern, "me/app:1"), expected, "{pattern}");
+            assert_eq!(
+                glob::matches_path(pattern, "me/app:1"),
+                expected,
+                "{pattern}"
+            );
         }
     }
 }

@@ -8,6 +8,7 @@ use futures_util::future::{AbortHandle, abortable};
 use futures_util::stream::FuturesUnordered;
 use prost::Message;
 use skep_proto::assignment::AssignedTask;
+use skep_proto::backoff::Backoff;
 use skep_proto::ids::TaskId;
 use skep_proto::message;
 use skep_proto::task::{Slot, TaskState};
@@ -19,10 +20,8 @@ use super::Control;
 use crate::plan::{Pull, PullProgress};
 use crate::state::State;
 
-/// The pause before the first repetition of a pull. Each later one is twice as long.
-const FIRST_RETRY: Duration = Duration::from_secs(1);
-/// Registries limit the rate of requests.
-const LAST_RETRY: Duration = Duration::from_secs(30);
+/// The pauses between attempts. Registries limit the rate of requests.
+const RETRIES: Backoff = Backoff::new(Duration::from_secs(1), Duration::from_secs(30));
 
 impl Control {
     /// Never returns.
@@ -60,7 +59,7 @@ impl Control {
 
     /// Also repeats a pull that has failed for good, as long as it is needed: a user may provide the image.
     async fn pull_until_done(&self, pull: Pull) -> Pull {
-        let mut pause = FIRST_RETRY;
+        let mut retries = RETRIES;
         while let Err(status) = self.pull_once(pull).await {
             let error = status.message().to_owned();
             tracing::warn!(node.id = %pull.node, service.id = %pull.service, error, "a node cannot pull an image");
@@ -69,8 +68,7 @@ impl Control {
                 _ => PullProgress::Running(since, Some(error)),
             };
             self.live.note_pull(pull, progress, self.store.now());
-            tokio::time::sleep(pause).await;
-            pause = pause.saturating_mul(2).min(LAST_RETRY);
+            tokio::time::sleep(retries.next_delay()).await;
         }
         self.live
             .note_pull(pull, |_| PullProgress::Done, self.store.now());

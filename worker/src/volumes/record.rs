@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 use std::fs::{self, File};
-use std::io::{self, Write};
+use std::io;
 use std::os::unix::fs::PermissionsExt;
 use std::path::{Path, PathBuf};
 use std::time::UNIX_EPOCH;
@@ -145,16 +145,7 @@ impl VolumeDir {
         let (path, fresh) = (self.root.join(name), self.root.join("volume.new"));
         let bytes = serde_json::to_vec_pretty(value).map_err(std::io::Error::from);
         let bytes = bytes.doing("write", &path)?;
-        let write = || -> std::io::Result<()> {
-            let mut file = File::create(&fresh)?;
-            file.write_all(&bytes)?;
-            file.sync_all()?;
-            fs::rename(&fresh, &path)
-        };
-        // An empty leftover still takes an inode.
-        let written = write().inspect_err(|_| drop(fs::remove_file(&fresh)));
-        written.doing("write", &path)?;
-        sync_directory(&self.root)
+        skep_fs::atomic::replace_through(&fresh, &path, &bytes, 0o666).doing("write", &path)
     }
 
     /// Reads the record. One that is missing or damaged is rebuilt, in memory, where that is safe.
