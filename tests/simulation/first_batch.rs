@@ -143,6 +143,13 @@ fn surplus_tasks_stay_until_the_remaining_slots_work() {
         assert_eq!(bench.running(1), old);
         bench.reports(task, TaskState::Running, None);
         bench.settle();
+        assert_eq!(
+            bench.running(1),
+            old,
+            "the new task has yet to be monitored"
+        );
+        bench.now += 60_000;
+        bench.settle();
     }
     let slots: Vec<Slot> = bench.wanted().iter().map(|it| it.slot).collect();
     assert_eq!(slots, [Slot::Replica(1), Slot::Replica(2)]);

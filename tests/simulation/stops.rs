@@ -10,7 +10,7 @@ use skep_proto::service::UpdateState;
 use skep_proto::spec::{Mode, RestartCondition, ServiceSpec, UpdateOrder};
 use skep_proto::task::TaskState;
 
-use crate::bench::{only_on, plain, running};
+use crate::bench::{Bench, only_on, plain, running};
 use crate::stateful::with_volume;
 use crate::{CAUGHT_WITHIN, chosen};
 
@@ -64,6 +64,14 @@ fn a_drain_that_stops_all_tasks_at_once_is_caught() {
     assert!((1..=CAUGHT_WITHIN).any(is_caught));
 }
 
+/// Lets the restart delay pass, and then the time in which the restarted task has to prove itself.
+fn outlast_restart(bench: &mut Bench) {
+    for _ in 0..2 {
+        bench.now += 60_000;
+        bench.converge();
+    }
+}
+
 fn writer(spec: &mut ServiceSpec) {
     with_volume(spec, "rows-{{.Task.Slot}}");
 }
@@ -113,8 +121,7 @@ fn a_drain_keeps_the_last_healthy_writer() {
     bench.set(1, Availability::Surge);
     bench.converge();
     assert_eq!(bench.running(1), 1);
-    bench.now = 60_000;
-    bench.converge();
+    outlast_restart(&mut bench);
     assert_eq!(bench.places(), [2, 2]);
 }
 
@@ -150,8 +157,7 @@ fn a_scale_down_keeps_a_task_with_data_until_the_remaining_slot_works() {
     bench.scale(1);
     bench.converge();
     assert_eq!(bench.task(&surplus).desired, TaskState::Running);
-    bench.now = 60_000;
-    bench.converge();
+    outlast_restart(&mut bench);
     assert_ne!(bench.only().id, surplus.id);
 }
 
