@@ -70,12 +70,11 @@ impl Node {
             named_by: None,
         };
         let membership = Membership::new(cluster.id, node, advertise, listen).alone(raft);
+        let mut first = bootstrap::first_node(node, skep_manager::wall_time(), advertise);
+        // Its first session reports the rest. The level decides whether the restore starts the records of volumes.
+        first.description.level = skep_proto::level::KNOWN;
         let survivor = Survivor {
-            node: Arc::new(bootstrap::first_node(
-                node,
-                skep_manager::wall_time(),
-                advertise,
-            )),
+            node: Arc::new(first),
             raft,
             address: advertise,
             images: vec![built_in],
