@@ -5,11 +5,11 @@ use std::process::{Command, Stdio};
 
 use skep_harness::packages;
 
-/// Builds it of the binary that all tests run. Gives an archive that holds it as `skep.deb`.
+/// Builds it optimised: unoptimised managers are too slow to keep a leader on emulated processors. Returns an archive that
+/// holds it as `skep.deb`.
 pub fn build() -> PathBuf {
     let script = Path::new(env!("CARGO_MANIFEST_DIR")).join("../deploy/package/build");
     let built = Command::new(script)
-        .args(["--program", env!("CARGO_BIN_EXE_skep-tested")])
         .stderr(Stdio::inherit())
         .output()
         .expect("the script runs");
