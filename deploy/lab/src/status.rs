@@ -57,7 +57,7 @@ pub enum DaemonStatus {
     Absent,
 }
 
-/// One entry of [`Lab::ls`].
+/// One entry of [`Lab::ls`](crate::Lab::ls).
 #[derive(Debug, Clone, PartialEq, Eq, serde::Serialize)]
 pub struct LabStatus {
     /// The lab's name.
