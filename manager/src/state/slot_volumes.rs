@@ -10,7 +10,7 @@ use skep_proto::node::Node;
 use skep_proto::service::Service;
 use skep_proto::spec::{ContainerSpec, Mode, Mount, MountSource, TaskSpec};
 use skep_proto::task::{Slot, Task, TaskState};
-
+use skep_proto::validate;
 use skep_proto::volume_move::MovePhase;
 
 use super::State;
@@ -96,19 +96,33 @@ impl Subject<'_> {
         name_in(expanded.ok()?.mounts.first()?).cloned()
     }
 
+    /// Expands the usual names without the template engine, which would take most of the time of a placement.
+    fn simple_name(&self, written: &str) -> Option<String> {
+        if !written.contains("{{") {
+            return Some(written.to_owned());
+        }
+        let Slot::Replica(number) = self.slot else {
+            return None;
+        };
+        let name = written.replace("{{.Task.Slot}}", &number.to_string());
+        validate::volume_name("source", &name)
+            .is_ok()
+            .then_some(name)
+    }
+
     fn volumes(&self, node: Option<&Node>, task: TaskId) -> Vec<SlotVolume> {
         let single = self.service.spec.mode.replicas().is_some_and(|it| it <= 1);
         let mounts = self.spec.container.mounts.iter();
         let volumes = mounts.filter_map(|mount| {
             let written = name_in(mount)?;
-            let (name, portable) = match written.contains("{{") {
-                true => {
+            let (name, portable) = match self.simple_name(written) {
+                None => {
                     let name = self.expand(mount, node, task)?;
                     let next = self.expand(mount, None, TaskId::new(!task.bits()));
                     let portable = !written.contains(".Node") && next.as_ref() == Some(&name);
                     (name, portable)
                 }
-                false => (written.clone(), true),
+                Some(name) => (name, true),
             };
             Some(SlotVolume {
                 name,
