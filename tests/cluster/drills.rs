@@ -198,6 +198,34 @@ fn a_reboot_replaces_the_tasks_of_its_node(cluster: &Cluster, on: &str) {
         failed.contains("Shutdown") && !failed.contains("Running"),
         "{failed}"
     );
+
+    // The only task of a pinned service is away for as long as its node.
+    service(
+        cluster,
+        "pinned",
+        &[
+            "--constraint",
+            "node.hostname==node-4",
+            "--publish",
+            "8081:80",
+        ],
+    );
+    let args = [
+        "reboot",
+        "node-4",
+        "--for",
+        "2s",
+        "--max-lost",
+        "0",
+        "--probe-timeout",
+        "500ms",
+    ];
+    let (code, report) = drill(cluster, || on.to_owned(), &args);
+    assert!(
+        code != 0 && millis(&report["requests"]["lost"]) > 0,
+        "{report:#}"
+    );
+    assert_eq!(report["verdict"], "failed", "{report:#}");
 }
 
 #[test]

@@ -151,7 +151,7 @@ pub(crate) struct RebootArgs {
     #[arg(long = "for", value_name = "DURATION", value_parser = absence, default_value = "15s")]
     pub(crate) lasts: Duration,
     /// Show the target, effects, warnings and refusals, without running the drill.
-    #[arg(long, conflicts_with = "report")]
+    #[arg(long, conflicts_with_all = ["report", "max_recovery", "max_lost", "probe", "no_probe", "rate", "probe_timeout"])]
     pub(crate) plan: bool,
     #[command(flatten)]
     pub(crate) measure: MeasureArgs,

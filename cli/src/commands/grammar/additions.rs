@@ -214,6 +214,7 @@ mod tests {
         }
         for line in [
             "skep drill reboot --for 0s",
+            "skep drill reboot --plan --max-lost 0",
             "skep volume use rows",
             "skep volume rm --node= rows",
             "skep service create --on-volume-loss never app",
