@@ -1,19 +1,23 @@
 //! A stop-first update keeps the old task until the new one has its image, and reports only what holds.
 
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
 
 use skep_harness::builders;
-use skep_manager::plan::{SessionState, outcome, resumed};
+use skep_manager::plan::{
+    PullProgress, Pulls, Scope, SessionState, outcome, plan_as_leader, resumed,
+};
 use skep_manager::state::Change;
 use skep_proto::image::Digest;
+use skep_proto::level::KNOWN;
 use skep_proto::rollout::{OutcomeState, Request};
 use skep_proto::service::UpdateState;
-use skep_proto::spec::{FailureAction, PublishMode, ServiceSpec};
+use skep_proto::spec::{FailureAction, PublishMode, ServiceSpec, UpdateOrder};
 use skep_proto::task::{Task, TaskState};
-use skep_proto::time::ClusterTime;
+use skep_proto::time::{ClusterTime, WallTime};
 
-use crate::bench::{Bench, plain, running};
+use crate::bench::{Bench, only_on, plain, running};
 use crate::stateful::with_volume;
 
 const IMAGE: Digest = Digest([2; 32]);
@@ -109,4 +113,63 @@ fn fencing_is_not_reported_while_an_unfenced_task_may_run() {
     bench.session(1, SessionState::Open);
     bench.converge();
     assert_eq!(result(&bench).state, OutcomeState::Succeeded);
+}
+
+/// Plans for 20 s in which no pull ends, so that only tasks of the first version start.
+fn run_without_registry(bench: &mut Bench) {
+    let mut known = BTreeMap::new();
+    for _ in 0..20 {
+        bench.now += 1000;
+        let (time, pulls) = (
+            (ClusterTime::from_millis(bench.now), WallTime::default()),
+            Pulls::new(known),
+        );
+        let leader = (&bench.seen, &BTreeSet::new(), Some(&pulls));
+        let plan = plan_as_leader(Scope::Marked, &bench.state, leader, time, &mut bench.ids);
+        let entry = plan.into_entry(time.0, time.1);
+        assert!(bench.state.apply(bench.state.applied() + 1, &entry).fits());
+        let needed = pulls.into_needed().into_iter();
+        known = needed
+            .map(|it| (it, PullProgress::Running(time.0, None)))
+            .collect();
+        for task in bench.tasks(|it| it.node.is_some() && !it.status.state.ended()) {
+            if task.desired > TaskState::Running {
+                bench.see(&task, TaskState::Shutdown);
+            } else if task.template == 1 && task.status.state < task.desired {
+                bench.see(&task, task.desired);
+            }
+        }
+    }
+}
+
+#[test]
+fn tasks_that_end_while_the_new_version_cannot_start_get_the_old_version_again() {
+    let versions: [fn(&mut ServiceSpec); 2] = [new_image, |it| only_on("node.labels.a==b")(it)];
+    let faults: [fn(&mut Bench); 2] = [
+        |bench| {
+            for task in bench.tasks(|it| it.template == 1) {
+                bench.reports(&task, TaskState::Failed, Some(1));
+            }
+        },
+        |bench| bench.set(1, skep_proto::node::Availability::Drain),
+    ];
+    for order in [UpdateOrder::StopFirst, UpdateOrder::StartFirst] {
+        for case @ (version, fault) in [(0, 0), (0, 1), (1, 0), (1, 1)] {
+            let mut bench = running(2, 2, |it| it.update.order = order);
+            (1..=2).for_each(|node| bench.edit_node(node, |it| it.description.level = KNOWN));
+            bench.now = 60_000;
+            bench.revise(versions[version]);
+            run_without_registry(&mut bench);
+            faults[fault](&mut bench);
+            run_without_registry(&mut bench);
+            assert_eq!(bench.running(1), 2, "{order:?} {case:?}");
+            bench.label(2, "a", "b");
+            bench.converge_past_first_batch();
+            assert_eq!(
+                (bench.running(1), bench.running(2)),
+                (0, 2),
+                "{order:?} {case:?}"
+            );
+        }
+    }
 }

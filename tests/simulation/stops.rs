@@ -56,6 +56,13 @@ fn planned_stops_keep_enough_healthy_tasks() {
 }
 
 #[test]
+fn seeds_that_found_a_fault_pass() {
+    for seed in [46, 122] {
+        assert!(live_with_stops(seed, false).is_ok(), "seed {seed}");
+    }
+}
+
+#[test]
 fn a_drain_that_stops_all_tasks_at_once_is_caught() {
     let is_caught = |seed| {
         let broken = live_with_stops(seed, true).err().unwrap_or_default();
@@ -232,4 +239,36 @@ fn a_scale_down_keeps_an_old_task_while_the_first_batch_is_monitored() {
     bench.now = 60_000;
     bench.converge();
     assert_eq!(bench.only().template, bench.service().template);
+}
+
+#[test]
+fn one_command_that_scales_down_and_updates_keeps_a_task_until_the_version_works() {
+    let cases: [fn(&mut ServiceSpec); 4] = [
+        plain,
+        writer,
+        |it| it.update.order = UpdateOrder::StartFirst,
+        |it| it.task.reservations.memory = 300 * MIB,
+    ];
+    for (case, change) in cases.into_iter().enumerate() {
+        let mut bench = running(1, 3, change);
+        bench.now = 60_000;
+        bench.change(|it| (it.task.force, it.mode) = (1, Mode::Replicated { replicas: 1 }));
+        bench.converge();
+        let mut failing = bench.clone();
+        failing.fail_new();
+        failing.converge();
+        assert_eq!(failing.running(1), 1, "{case}");
+        bench.converge_past_first_batch();
+        assert_eq!(bench.only().template, 2, "{case}");
+    }
+}
+
+#[test]
+fn a_scale_down_frees_the_capacity_that_its_new_version_needs() {
+    let mut bench = running(1, 2, |it| it.task.reservations.memory = 400 * MIB);
+    bench.change(|it| {
+        (it.task.reservations.memory, it.mode) = (800 * MIB, Mode::Replicated { replicas: 1 })
+    });
+    bench.converge();
+    assert_eq!((bench.running(1), bench.running(2)), (0, 1));
 }

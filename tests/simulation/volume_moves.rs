@@ -17,6 +17,7 @@ use crate::bench::{Bench, only_on, running};
 use crate::stateful::with_volume;
 
 mod afterwards;
+mod failing_service;
 
 fn lists(bench: &mut Bench, node: u128, names: &[&str]) {
     bench.edit_node(node, |it| {

@@ -19,6 +19,7 @@ use super::settings::Settings;
 use super::{Control, errors, events, limits, resolve, retry_on_conflict, show, tasks, watch};
 use crate::actor;
 use crate::plan::Author;
+use crate::plan::stop::Guard;
 use crate::raft_store::wall_time;
 
 type RpcResult<T> = Result<Response<T>, Status>;
@@ -215,7 +216,11 @@ impl v1::control_server::Control for Control {
         let message = request.into_inner();
         let state = self.read_as(stale(message.read)).await?;
         let found = resolve::task(&state, &message.reference)?;
-        Ok(Response::new(show::task(&state, &found)))
+        Ok(Response::new(show::task(
+            &state,
+            &mut Guard::new(&state),
+            &found,
+        )))
     }
 
     async fn why_task(&self, request: Request<v1::GetRequest>) -> RpcResult<v1::WhyTaskAnswer> {

@@ -17,6 +17,7 @@ use skep_proto::wire::v1;
 use super::Control;
 use super::rollout::ChangeOutcome;
 use crate::leader::LiveState;
+use crate::plan::stop::Guard;
 use crate::plan::{ServiceSummary, service_summary, why};
 use crate::state::{State, VolumeUser};
 
@@ -58,17 +59,17 @@ pub(super) fn changed(changed: &ChangeOutcome) -> v1::UpdateServiceAnswer {
 }
 
 /// Returns a task with its spec and the names of its service and node.
-pub(super) fn task(state: &State, task: &Task) -> v1::TaskEntry {
+pub(super) fn task(state: &State, guard: &mut Guard<'_>, task: &Task) -> v1::TaskEntry {
     let spec = state.template(task.service, task.template);
     v1::TaskEntry {
         spec: spec.map(|spec| v1::TaskSpec::from(&**spec)),
-        ..watched(state, task)
+        ..watched(state, guard, task)
     }
 }
 
 /// Returns a task without its spec, for progress snapshots: many are sent per second, and each would repeat the spec
-/// for every task.
-pub(super) fn watched(state: &State, task: &Task) -> v1::TaskEntry {
+/// for every task. The tasks of one list share a guard, which counts the slots of a service once.
+pub(super) fn watched(state: &State, guard: &mut Guard<'_>, task: &Task) -> v1::TaskEntry {
     let node = task.node.and_then(|id| state.node(id));
     let mut shown = v1::Task::from(task);
     let silent = node.filter(|node| node.status.state == NodeState::Down);
@@ -79,8 +80,9 @@ pub(super) fn watched(state: &State, task: &Task) -> v1::TaskEntry {
         status.error = format!("its node is down: {}", node.status.message);
     }
     let service = state.service(task.service);
-    let delay =
-        crate::plan::stop::drain_delay(state, task).map(|it| format!("the drain waits: it {it}"));
+    let delay = guard
+        .drain_delay(task)
+        .map(|it| format!("the drain waits: it {it}"));
     let note = delay.or_else(|| volume_note(state, task));
     if let Some((status, note)) = shown.status.as_mut().zip(note) {
         let separator = if status.message.is_empty() { "" } else { "; " };
@@ -141,7 +143,7 @@ pub(super) fn why(state: &State, it: &Task, now: ClusterTime) -> v1::WhyTaskAnsw
             refused_by: refused.by,
         });
     v1::WhyTaskAnswer {
-        task: Some(task(state, it)),
+        task: Some(task(state, &mut Guard::new(state), it)),
         reason: explanation.reason,
         nodes: nodes.collect(),
         changes: explanation.changes,
@@ -176,9 +178,10 @@ pub(super) fn progress(state: &State, live: &LiveState, it: &Service) -> v1::Ser
     let to = it.update.as_ref().map(|update| update.to);
     let of_now = |number: u64| number == it.revision || Some(number) == to;
     service.history.retain(|revision| of_now(revision.number));
+    let mut guard = Guard::new(state);
     v1::ServiceProgress {
         service: Some(service),
-        tasks: tasks.map(|each| watched(state, each)).collect(),
+        tasks: tasks.map(|each| watched(state, &mut guard, each)).collect(),
         running: summary.running,
         desired: summary.desired,
         converged: summary.converged,
@@ -315,7 +318,7 @@ mod tests {
             ..Entry::default()
         };
         assert!(state.apply(1, &entry).fits());
-        assert!(task(&state, &one).spec.is_some());
+        assert!(task(&state, &mut Guard::new(&state), &one).spec.is_some());
         let snapshot = progress(&state, &LiveState::default(), &service);
         let shown: Vec<_> = snapshot.tasks.iter().map(|it| &it.service_name).collect();
         assert_eq!(shown, ["web"]);

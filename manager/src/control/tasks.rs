@@ -11,6 +11,7 @@ use skep_proto::wire::{self, WireId, v1};
 use tonic::Status;
 
 use super::{errors, limits, resolve, show};
+use crate::plan::stop::Guard;
 use crate::state::State;
 
 /// A page ends at this size. With its last task and spec it still fits the default message limit of gRPC clients.
@@ -65,6 +66,7 @@ fn page(state: &State, tasks: &[&Arc<Task>], size: usize) -> v1::ListTasksAnswer
     let mut page = v1::ListTasksAnswer::default();
     let (mut bytes, mut listed) = (0, BTreeSet::new());
     let mut last = None;
+    let mut guard = Guard::new(state);
     for task in tasks {
         if page.tasks.len() >= size || bytes >= PAGE_BYTES {
             page.next_page_token = last.map(TaskId::to_bytes).unwrap_or_default();
@@ -81,7 +83,7 @@ fn page(state: &State, tasks: &[&Arc<Task>], size: usize) -> v1::ListTasksAnswer
             bytes += spec.encoded_len();
             page.specs.push(spec);
         }
-        let entry = show::watched(state, task);
+        let entry = show::watched(state, &mut guard, task);
         bytes += entry.encoded_len();
         page.tasks.push(entry);
         last = Some(task.id);
@@ -100,8 +102,12 @@ fn whole(state: &State, tasks: &[&Arc<Task>]) -> Result<v1::ListTasksAnswer, Sta
     TASK_LIST.check("tasks", each.sum()).map_err(|error| {
         Status::resource_exhausted(format!("{error}; upgrade the client, or set page_size"))
     })?;
+    let mut guard = Guard::new(state);
     Ok(v1::ListTasksAnswer {
-        tasks: tasks.iter().map(|it| show::task(state, it)).collect(),
+        tasks: tasks
+            .iter()
+            .map(|it| show::task(state, &mut guard, it))
+            .collect(),
         ..Default::default()
     })
 }

@@ -40,6 +40,9 @@ impl v1::volume_moves_server::VolumeMoves for Control {
         })?;
         let starting = match record.phase {
             MovePhase::Done => volume_move::starting(&state, record, self.store.now()),
+            MovePhase::Stopping => {
+                volume_move::stop_delay(&state, record, self.store.now()).map_or(Ok(0), Err)
+            }
             _ => Ok(0),
         };
         Ok(Response::new(v1::VolumeMoveStatus {
@@ -127,6 +130,16 @@ impl Control {
             it.id == message.id || it.phase.is_active() && nodes && volume
         };
         if let Some(record) = volume_move::all(&state).iter().find(same) {
+            if record.phase == MovePhase::Aborting
+                && record.id != message.id
+                && !state.is_down(record.from)
+            {
+                // Clients repeat the request after this code.
+                return Err(Status::unavailable(format!(
+                    "an earlier move of {} is still being cancelled",
+                    record.volumes.join(", ")
+                )));
+            }
             return Ok(Some(record.id));
         }
         if from.is_none() || !message.name.is_empty() {

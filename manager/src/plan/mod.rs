@@ -160,6 +160,7 @@ pub fn plan_as_leader(
     nodes::update_and_evict(&mut draft);
     shutdown::stop_tasks(&mut draft, shutting_down);
     fence::end_expired(&mut draft);
+    update::withdraw_unprepared(&mut draft);
     volume_move::stop_users(&mut draft);
     scale_down::prepare(&mut draft);
     rebalance::advance_all(&mut draft);

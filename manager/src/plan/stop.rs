@@ -16,7 +16,7 @@ use skep_proto::spec::{
     Mount, MountSource, PublishMode, RestartCondition, ServiceSpec, TaskSpec, UpdateConfig,
     UpdateOrder,
 };
-use skep_proto::task::{Task, TaskState};
+use skep_proto::task::{Slot, Task, TaskState};
 use skep_proto::time::ClusterTime;
 
 use super::draft::Draft;
@@ -72,8 +72,8 @@ pub(crate) enum Refusal {
     StandsIn,
     #[error("runs until its replacement does")]
     NotReplaced,
-    #[error("runs until other tasks of its service have started")]
-    Unavailable,
+    #[error("runs until slot {0} of its service has a healthy task")]
+    Unavailable(Slot),
     #[error("is the last healthy task of its service, whose other tasks keep failing")]
     LastHealthy,
     #[error("would be replaced by a version that has failed in its slot")]
@@ -103,6 +103,14 @@ impl<'a> Guard<'a> {
             pulls: None,
             now: None,
             censuses: BTreeMap::new(),
+        }
+    }
+
+    /// Like [`Guard::new`], but a restarted task has to prove itself, as in a pass.
+    pub(super) fn at(state: &'a State, now: ClusterTime) -> Self {
+        Self {
+            now: Some(now),
+            ..Self::new(state)
         }
     }
 
@@ -150,7 +158,7 @@ impl<'a> Guard<'a> {
             && let Some(service) = self.state.service(task.service)
             && let Some(census) = self.censuses.get_mut(&task.service)
         {
-            census.remove(claim(self.state, service, task.slot));
+            census.remove(task.slot, claim(self.state, service, task.slot));
         }
     }
 
@@ -190,10 +198,10 @@ impl<'a> Guard<'a> {
     }
 
     /// Refuses if as many slots lack a healthy task as the update settings allow.
-    fn check_pace(&mut self, service: &Service, purpose: Purpose) -> Result<(), Refusal> {
+    fn check_pace(&mut self, service: &Service) -> Result<(), Refusal> {
         let census = self.census(service);
         // An update replaces failing tasks, or counts them as its failures. Nothing else would end a wait for them.
-        let failing = if purpose == Purpose::Update {
+        let failing = if service.updating().is_some() {
             census.restarting
         } else {
             0
@@ -203,8 +211,9 @@ impl<'a> Guard<'a> {
             .saturating_add(census.waiting)
             .saturating_add(failing)
             >= max_unavailable(service)
+            && let Some(slot) = census.awaited
         {
-            return Err(Refusal::Unavailable);
+            return Err(Refusal::Unavailable(slot));
         }
         Ok(())
     }
@@ -212,7 +221,7 @@ impl<'a> Guard<'a> {
     fn check_update(&mut self, service: &Service, task: &Task) -> Result<(), Refusal> {
         let (state, is_healthy) = (self.state, self.is_healthy(task));
         if is_healthy {
-            self.check_pace(service, Purpose::Update)?;
+            self.check_pace(service)?;
         }
         let is_new =
             |it: &Task| it.template == service.template && it.desired <= TaskState::Running;
@@ -256,10 +265,41 @@ impl<'a> Guard<'a> {
         }
         // A slot without a node does not count, because it may need a surplus task's place.
         let census = self.census(service);
-        if census.surplus <= census.starting.saturating_add(census.unreliable()) {
+        if census.surplus <= census.starting.saturating_add(census.unreliable())
+            || census.surplus == 1 && self.stakes_all_slots(service)
+        {
             return Err(Refusal::StandsIn);
         }
         Ok(())
+    }
+
+    /// Whether the first batch of an update is about to take every slot that remains, and needs no surplus task's place.
+    fn stakes_all_slots(&mut self, service: &Service) -> bool {
+        let Some(update) = service.updating().filter(|it| !it.state.rolls_back()) else {
+            return false;
+        };
+        let replicas = service.spec.mode.replicas().unwrap_or_default();
+        let limits = [
+            Some(update.config.parallelism).filter(|it| *it > 0),
+            update.canary_of(),
+        ];
+        // A job that runs first may need the capacity.
+        let may_block = update.holds_back() && !update::reserves_nothing(&service.spec.task);
+        if may_block || limits.into_iter().flatten().any(|it| it < replicas) {
+            return false;
+        }
+        let is_replacing = self.census(service).waiting > 0;
+        let slots = (1..=replicas).map(Slot::Replica);
+        let tasks = slots.flat_map(|slot| self.state.tasks_in(service.id, slot));
+        let mut healthy = tasks.filter(|it| self.is_healthy(it)).peekable();
+        (is_replacing || healthy.peek().is_some())
+            && healthy.all(|it| {
+                if it.template == service.template {
+                    self.unproven_until(service, it).is_some()
+                } else {
+                    self.check_place_for_update(service, it).is_ok()
+                }
+            })
     }
 
     fn check_drain(&mut self, service: &Service, task: &Task) -> Result<(), Refusal> {
@@ -289,18 +329,8 @@ impl<'a> Guard<'a> {
         if !stops_first(state, task) || has_successor && service.updating().is_some() {
             return Err(Refusal::NotReplaced);
         }
-        let census = self.census(service);
-        let is_last = census.healthy.saturating_sub(census.unproven) <= 1
-            && self.unproven_until(service, task).is_none();
-        if is_last && census.unreliable() > 0 {
-            return Err(Refusal::LastHealthy);
-        }
-        let template = update::template_for(state, service, task.slot);
-        let failed = service.update.as_ref().map(|it| &it.failed);
-        if template != task.template && failed.is_some_and(|it| it.contains(&task.slot)) {
-            return Err(Refusal::FailedVersion);
-        }
-        self.check_pace(service, Purpose::Drain)?;
+        self.check_failures(service, task)?;
+        self.check_pace(service)?;
         // An update may take the slot as soon as nothing runs in it.
         if service.updating().is_some()
             && task.template != service.template
@@ -308,11 +338,28 @@ impl<'a> Guard<'a> {
         {
             return Err(refusal);
         }
+        let template = update::template_for(state, service, task.slot);
         let spec = service.templates.get(&template);
         spec.map_or(Ok(()), |spec| {
             self.check_other_nodes(service, spec, task, BTreeMap::new())?;
             self.check_image(service, (template, spec), task)
         })
+    }
+
+    /// Refuses to restart a task elsewhere while the failures of its service suggest that it would not come back.
+    fn check_failures(&mut self, service: &Service, task: &Task) -> Result<(), Refusal> {
+        let census = self.census(service);
+        let is_last = census.healthy.saturating_sub(census.unproven) <= 1
+            && self.unproven_until(service, task).is_none();
+        if is_last && census.unreliable() > 0 {
+            return Err(Refusal::LastHealthy);
+        }
+        let template = update::template_for(self.state, service, task.slot);
+        let failed = service.update.as_ref().map(|it| &it.failed);
+        if template != task.template && failed.is_some_and(|it| it.contains(&task.slot)) {
+            return Err(Refusal::FailedVersion);
+        }
+        Ok(())
     }
 
     fn check_handover(&self, task: &Task) -> Result<(), Refusal> {
@@ -342,7 +389,8 @@ impl<'a> Guard<'a> {
         {
             return Err(Refusal::BeingUpdated);
         }
-        self.check_pace(service, Purpose::VolumeMove)
+        self.check_failures(service, task)?;
+        self.check_pace(service)
     }
 
     fn check_fault(&self, service: &Service, task: &Task, purpose: Purpose) -> Result<(), Refusal> {
@@ -358,21 +406,23 @@ impl<'a> Guard<'a> {
         }
         Ok(())
     }
-}
 
-/// Returns what keeps a task running on a node that is drained, other than its own replacement.
-pub(crate) fn drain_delay(state: &State, task: &Task) -> Option<Refusal> {
-    let is_drained = state.node(task.node?)?.spec.availability == Availability::Surge;
-    if !is_drained || (task.status.state, task.desired) != (TaskState::Running, TaskState::Running)
-    {
-        return None;
-    }
-    match Guard::new(state).check(task, Purpose::Drain) {
-        Err(Refusal::NotReplaced) => None,
-        Err(refusal) => Some(refusal),
-        // Only the leader's planner knows of pulls.
-        Ok(()) => place::is_unresolved(state.template(task.service, task.template)?)
-            .then_some(Refusal::NoImage),
+    /// Returns what keeps a task running on a node that is drained, other than its own replacement.
+    pub(crate) fn drain_delay(&mut self, task: &Task) -> Option<Refusal> {
+        let state = self.state;
+        let is_drained = state.node(task.node?)?.spec.availability == Availability::Surge;
+        if !is_drained
+            || (task.status.state, task.desired) != (TaskState::Running, TaskState::Running)
+        {
+            return None;
+        }
+        match self.check(task, Purpose::Drain) {
+            Err(Refusal::NotReplaced) => None,
+            Err(refusal) => Some(refusal),
+            // Only the leader's planner knows of pulls.
+            Ok(()) => place::is_unresolved(state.template(task.service, task.template)?)
+                .then_some(Refusal::NoImage),
+        }
     }
 }
 

@@ -10,6 +10,7 @@ mod batch;
 mod before;
 mod canary;
 mod failure;
+mod fallback;
 mod first_batch;
 mod held;
 mod prepare;
@@ -35,8 +36,9 @@ pub(super) use adopt::adopt;
 pub use before::{BeforeError, job_before, run_again, stuck, waits_again, waits_for};
 pub use canary::{CanaryError, aborted, promoted, with_canary};
 pub(super) use failure::{has_unnoticed_failure, too_many};
+pub(super) use fallback::withdraw_unprepared;
 pub(super) use held::{given_up, previous_template, target_revision, template_for};
-pub(super) use prepare::is_prepared_beside;
+pub(super) use prepare::{is_prepared_beside, reserves_nothing};
 pub use revise::{
     Author, RollbackError, earlier, first_revision, paused, resumed, revised, rolled_back,
     stop_failed_tasks,
@@ -125,8 +127,11 @@ fn advance(draft: &mut Draft<'_>, service: &Service) -> Reversal {
     let replacing = update.replacing.clone();
     let batch = batch::choose(draft, service, &slots, &mut update, (capacity, unproven));
     let batch = batch.and_then(|it| batch::watch_pulls(draft, &it, &mut update).map(|()| it));
-    let (chosen, pulls) = match batch {
-        Ok(batch) => (batch.chosen, !batch.pulling.is_empty()),
+    let (chosen, waits) = match batch {
+        Ok(batch) => (
+            batch.chosen,
+            batch.awaits_restart || !batch.pulling.is_empty(),
+        ),
         Err(reason) => {
             update.replacing = replacing;
             return failure::stop_now(draft, service, &mut update, &reason);
@@ -135,7 +140,7 @@ fn advance(draft: &mut Draft<'_>, service: &Service) -> Reversal {
     let nowhere = slots.is_empty() && has_tasks(&draft.state, service);
     if !chosen.is_empty() {
         canary::begins(&mut update);
-    } else if !(nowhere || pulls) && finished(draft, service, &slots, &update) {
+    } else if !(nowhere || waits) && finished(draft, service, &slots, &update) {
         match update.canary_of() {
             Some(_) => canary::hold(&draft.state, service, &mut update),
             None => complete(draft, &mut update),

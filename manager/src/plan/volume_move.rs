@@ -82,8 +82,20 @@ pub(super) fn stop_users(draft: &mut Draft<'_>) {
             for task in wanted {
                 orchestrate::end(draft, task.id);
             }
+        } else if let Some(at) = guard.next_change() {
+            draft.wake(at);
         }
     }
+}
+
+/// Returns why a move that has copied its volumes does not stop their tasks yet.
+pub(crate) fn stop_delay(state: &State, record: &VolumeMove, now: ClusterTime) -> Option<String> {
+    let mut guard = Guard::at(state, now);
+    live_users(state, record).find_map(|task| {
+        let refusal = guard.check(task, Purpose::VolumeMove).err()?;
+        let service = &state.service(task.service)?.spec.name;
+        Some(format!("{service}.{} {refusal}", task.slot))
+    })
 }
 
 /// Whether an unplaced task waits for a move that is under way.

@@ -416,7 +416,7 @@ fn other_reason(state: &State, service: &Service, task: &Task, now: ClusterTime)
             "its node {} is {}: {}",
             node.description.hostname, node.status.state, node.status.message
         ),
-        Some(_) if let Some(delay) = super::stop::drain_delay(state, task) => {
+        Some(_) if let Some(delay) = super::stop::Guard::new(state).drain_delay(task) => {
             format!("its node is drained, but it {delay}")
         }
         Some(_) if status.state == TaskState::Running => "it is running".to_owned(),

@@ -126,6 +126,9 @@ async fn watch(client: &Client, id: u64) -> anyhow::Result<(VolumeMove, v1::Volu
         let (names, from, to) = (record.volumes.join(", "), &status.from, &status.to);
         let activity = match (record.phase, &status.progress) {
             (MovePhase::Copying, _) => format!("Copying {names} from {from} to {to}"),
+            (MovePhase::Stopping, None) if !status.task_error.is_empty() => {
+                format!("Waiting: {}", status.task_error)
+            }
             (MovePhase::Stopping, None) => format!("Stopping the tasks on {from}"),
             (MovePhase::Stopping, Some(it)) if it.verifying => format!("Verifying {}", it.name),
             (MovePhase::Stopping, Some(it)) => format!("Copying the rest of {}", it.name),

@@ -30,6 +30,8 @@ pub(super) struct Census {
     pub(super) failing: usize,
     /// An update would replace their task, or has yet to count its restart as a failure.
     pub(super) restarting: usize,
+    /// One of those in `starting` or `waiting`, or else any without a healthy task.
+    pub(super) awaited: Option<Slot>,
 }
 
 fn add(count: &mut usize) {
@@ -53,7 +55,13 @@ impl Census {
                 census.next_proof = Some(census.next_proof.map_or(until, |it| it.min(until)));
             }
             match (claim, healthy.is_some()) {
-                (Claim::Fill, false) => census.add_unhealthy(guard, service, slot),
+                (Claim::Fill, false) => {
+                    let before = (census.starting, census.waiting);
+                    census.add_unhealthy(guard, service, slot);
+                    if census.awaited.is_none() || before != (census.starting, census.waiting) {
+                        census.awaited = Some(slot);
+                    }
+                }
                 (Claim::Fill | Claim::Keep, true) => add(&mut census.healthy),
                 (Claim::Empty, true) => {
                     add(&mut census.healthy);
@@ -123,10 +131,13 @@ impl Census {
     }
 
     /// Notes that a slot with this claim loses its healthy task.
-    pub(super) fn remove(&mut self, claim: Claim) {
+    pub(super) fn remove(&mut self, slot: Slot, claim: Claim) {
         self.healthy = self.healthy.saturating_sub(1);
         match claim {
-            Claim::Fill => add(&mut self.starting),
+            Claim::Fill => {
+                add(&mut self.starting);
+                self.awaited = Some(slot);
+            }
             Claim::Keep => {}
             Claim::Empty => self.surplus = self.surplus.saturating_sub(1),
         }

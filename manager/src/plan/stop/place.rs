@@ -18,7 +18,7 @@ use crate::state::{Change, Entry, State};
 impl Guard<'_> {
     /// An update may stop a task at once only if the new one fits on the same node. Other tasks may take a place elsewhere
     /// first.
-    pub(super) fn check_place_for_update(
+    pub(in crate::plan) fn check_place_for_update(
         &self,
         service: &Service,
         old: &Task,

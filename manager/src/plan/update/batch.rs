@@ -6,7 +6,7 @@ use skep_proto::spec::UpdateOrder;
 use skep_proto::task::TaskState;
 use skep_proto::time::ClusterTime;
 
-use super::{SlotTasks, parallelism, prepare};
+use super::{SlotTasks, fallback, parallelism, prepare};
 use crate::plan::PullProgress;
 use crate::plan::draft::Draft;
 use crate::plan::stop::{Guard, Purpose, Refusal};
@@ -24,6 +24,8 @@ pub(super) struct Batch<'a> {
     pub(super) chosen: Vec<Chosen<'a>>,
     /// For each slot that waits for a pull: the node, when the pull began, and its last error.
     pub(super) pulling: Vec<(String, ClusterTime, Option<String>)>,
+    /// A slot gets its turn once its old task runs again.
+    pub(super) awaits_restart: bool,
 }
 
 /// Selects the slots to replace now, including at most `capacity` that have not been started on. Idle slots count
@@ -48,13 +50,18 @@ pub(super) fn choose<'a>(
             continue;
         }
         let old = tasks.running().or(tasks.old.first());
+        let recovering = old.filter(|it| fallback::recovers(draft, service, update, it));
+        if recovering.is_some_and(|it| fallback::lacks_place(&guard, service, update, it)) {
+            batch.awaits_restart = true;
+            continue;
+        }
         let can_keep = prepare::can_keep(draft, service, update, tasks.slot);
         let needs_place = match old.map_or(Ok(()), |old| guard.check(old, Purpose::Update)) {
             Ok(()) | Err(Refusal::NotReplaced) => false,
             // A task with data is placed where that is, or once its predecessor has stopped.
             Err(Refusal::Unprepared) => can_keep && !service.spec.task.is_stateful(),
             Err(Refusal::NoPlace(_)) if can_keep => true,
-            Err(Refusal::Unavailable | Refusal::NodeFault) => {
+            Err(Refusal::Unavailable(_) | Refusal::NodeFault) => {
                 // The slots that it waits for may need its turn.
                 update.replacing.remove(&tasks.slot);
                 continue;
@@ -62,7 +69,7 @@ pub(super) fn choose<'a>(
             Err(Refusal::DataUnreachable(reason)) => return Err(reason),
             Err(refusal) => return Err(format!("{}.{} {refusal}", service.spec.name, tasks.slot)),
         };
-        let working = old.filter(|it| guard.is_healthy(it));
+        let working = old.filter(|it| guard.is_healthy(it)).or(recovering);
         match working.and_then(|old| prepare::pending_pull(draft, service, update, old)) {
             Some((host, PullProgress::Failed(error))) => {
                 return Err(format!(

@@ -160,7 +160,15 @@ pub(in crate::plan) fn template_for(state: &State, service: &Service, slot: Slot
                 .updating()
                 .is_none()
                 .then_some((stopping.is_none(), stopping));
-            (state.gives_way(task), outlasts, task.created, task.id)
+            // A new task that was withdrawn has never run.
+            let stays = task.desired < TaskState::Remove;
+            (
+                stays,
+                state.gives_way(task),
+                outlasts,
+                task.created,
+                task.id,
+            )
         });
     match (last.map(|task| task.template), before) {
         (Some(last), Some(before)) if last == service.template => {

@@ -67,17 +67,21 @@ fn needs_place_of_old_task(service: &Service) -> bool {
     (spec.is_stateful() || volumes::uses_plugin(spec)) && takes_a_place(service)
 }
 
+/// Whether a task fits on a node however much is reserved there.
+pub(in crate::plan) fn reserves_nothing(spec: &TaskSpec) -> bool {
+    spec.reservations == Resources::default() && spec.generic.is_empty()
+}
+
 /// Whether a task of the service may keep another one off its node.
 fn takes_a_place(service: &Service) -> bool {
     let (spec, mut ports) = (&service.spec.task, service.spec.ports.iter());
-    spec.reservations != Resources::default()
-        || !spec.generic.is_empty()
+    !reserves_nothing(spec)
         || spec.max_per_node.is_some()
         || ports.any(|it| it.mode == PublishMode::Host)
 }
 
 /// Returns the pull that a slot has to wait for, with its node. The new task cannot be prepared if it needs the place of
-/// `old`, so the node of `old` gets the image first.
+/// `old`, or while `old` is restarted, so the node of `old` gets the image first.
 pub(super) fn pending_pull(
     draft: &Draft<'_>,
     service: &Service,
@@ -85,7 +89,8 @@ pub(super) fn pending_pull(
     old: &Task,
 ) -> Option<(String, PullProgress)> {
     let (pulls, spec) = (draft.pulls?, &service.spec.task);
-    let stops_early = takes_a_place(service)
+    let stops_early = old.status.state != TaskState::Running
+        || takes_a_place(service)
         || update.config.order == UpdateOrder::StopFirst
             && !can_keep(draft, service, update, old.slot);
     let node = draft.state.node(old.node?)?;
@@ -102,7 +107,7 @@ pub(super) fn pending_pull(
 }
 
 /// Whether one more failure ends the update. If it is tolerated instead, the slot is to get the new spec regardless.
-fn a_failure_stops(update: &Update) -> bool {
+pub(super) fn a_failure_stops(update: &Update) -> bool {
     update.config.failure_action != FailureAction::Continue
         && failure::exceeds_ratio(update, update.failed.len().saturating_add(1))
 }
@@ -129,7 +134,7 @@ fn known_digest(spec: &TaskSpec) -> Option<Digest> {
         .filter(|_| container.pull != PullPolicy::Always)
 }
 
-fn may_lack_image_on(draft: &Draft<'_>, spec: &TaskSpec, node: &Node) -> bool {
+pub(super) fn may_lack_image_on(draft: &Draft<'_>, spec: &TaskSpec, node: &Node) -> bool {
     let live = draft.seen.nodes.get(&node.id);
     let live = live.filter(|it| it.session == SessionState::Open);
     let has_it = live

@@ -11,9 +11,10 @@ use skep_proto::time::ClusterTime;
 use skep_proto::volume_move::{MovePhase, VolumeMove};
 
 use super::placement::{claims, holds, is_old_copy, lists, slot_node};
-use super::{all, edited, forget_left_on, host, uses};
+use super::{all, edited, find, forget_left_on, host, uses};
 use crate::plan::filter::{self, Unfit};
 use crate::plan::stop::{Guard, Purpose, Refusal};
+use crate::plan::volumes;
 use crate::state::slot_volumes::{self, SlotVolume};
 use crate::state::volumes::reports_volumes;
 use crate::state::{Change, State};
@@ -322,9 +323,21 @@ pub(super) fn obstacle(state: &State, record: &VolumeMove) -> Option<String> {
         .iter()
         .find(|it| lists(to, it) && replaced_by(state, record, it).is_none())
     {
-        if let Some((user, _)) = state.volume(name).and_then(|it| it.users_on(to.id).next()) {
+        let users = state
+            .volume(name)
+            .into_iter()
+            .flat_map(|it| it.users_on(to.id));
+        let users = users.map(|(user, _)| (volumes::on_loss(state, user, name).is_none(), user));
+        if let Some((is_gone, user)) = users.min() {
+            let advice = if is_gone {
+                format!(
+                    ". No task uses it now; if its data is not needed, remove it with: skep volume rm {name} --node {target}"
+                )
+            } else {
+                String::new()
+            };
             return Some(format!(
-                "node {target} has a volume named {name}, which is the current copy of {user}"
+                "node {target} has a volume named {name}, which is the current copy of {user}{advice}"
             ));
         }
         let what = if is_old_copy(state, to, name) {
@@ -343,6 +356,13 @@ pub(super) fn obstacle(state: &State, record: &VolumeMove) -> Option<String> {
 fn cannot_follow(state: &State, record: &VolumeMove, from: &Node, to: &Node) -> Option<String> {
     let target = &to.description.hostname;
     let mut reserved = state.load_of(to.id).reserved;
+    let mut guard = Guard::new(state);
+    let is_final = |refusal: &Refusal| match refusal {
+        Refusal::CannotMove | Refusal::BeingUpdated | Refusal::FailedVersion => true,
+        // A move under way waits instead, so that one crash does not cost a long transfer.
+        Refusal::LastHealthy => find(state, record.id).is_none(),
+        _ => false,
+    };
     for task in residents(state, from).filter(|it| uses(state, it, record)) {
         let found = state
             .service(task.service)
@@ -351,8 +371,10 @@ fn cannot_follow(state: &State, record: &VolumeMove, from: &Node, to: &Node) -> 
             continue;
         };
         let name = format!("{}.{}", service.spec.name, task.slot);
-        if let Err(refusal @ (Refusal::CannotMove | Refusal::BeingUpdated)) =
-            Guard::new(state).check(task, Purpose::VolumeMove)
+        if let Some(refusal) = guard
+            .check(task, Purpose::VolumeMove)
+            .err()
+            .filter(is_final)
         {
             return Some(format!("it is used by {name}, which {refusal}"));
         }

@@ -1,0 +1,46 @@
+//! A move does not stop the last healthy task of a service whose other tasks fail.
+
+use skep_proto::level::KNOWN;
+use skep_proto::task::TaskState;
+use skep_proto::volume_move::MovePhase;
+
+use super::{enter, lists, request};
+use crate::bench::{Bench, running};
+use crate::stateful::with_volume;
+
+fn two_members() -> Bench {
+    let mut bench = running(3, 2, |it| with_volume(it, "rows-{{.Task.Slot}}"));
+    (1..=3).for_each(|node| bench.edit_node(node, |it| it.description.level = KNOWN));
+    lists(&mut bench, 1, &["rows-1"]);
+    lists(&mut bench, 2, &["rows-2"]);
+    bench
+}
+
+#[test]
+fn a_move_of_the_last_healthy_task_is_refused_in_a_failed_update() {
+    let mut bench = two_members();
+    bench.new_version();
+    bench.converge();
+    bench.fail_new();
+    let refusal = request(&mut bench, "rows-2", 2, Some(3)).unwrap_err();
+    assert!(
+        refusal.contains("web.2, which is the last healthy task"),
+        "{refusal}"
+    );
+}
+
+#[test]
+fn a_move_under_way_waits_until_a_restarted_task_has_proved_itself() {
+    let mut bench = two_members();
+    let [first, second] = bench.wanted().try_into().unwrap();
+    request(&mut bench, "rows-1", 1, Some(3)).unwrap();
+    bench.reports(&second, TaskState::Failed, Some(1));
+    enter(&mut bench, MovePhase::Stopping);
+    bench.settle();
+    bench.now = 6000;
+    bench.converge();
+    assert_eq!(bench.task(&first).desired, TaskState::Running);
+    let due = bench.settle().wake_at.unwrap();
+    bench.at(due.millis());
+    assert_eq!(bench.task(&first).desired, TaskState::Shutdown);
+}
