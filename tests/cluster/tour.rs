@@ -125,7 +125,7 @@ fn the_recovery_page_works_as_it_is_typed() {
         let lines =
             lines.map(|line| here(line, "").replace("/var/tmp", scratch.path().to_str().unwrap()));
         lines
-            .map(|line| cluster.shell("node-1", &line))
+            .map(|line| cluster.shell("node-1", &format!("cd {:?}; {line}", scratch.path())))
             .collect::<String>()
     };
     typed("skep swarm backup ");
