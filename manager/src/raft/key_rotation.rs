@@ -7,6 +7,7 @@ use std::time::Duration;
 
 use openraft::Raft;
 use openraft::async_runtime::WatchReceiver;
+use skep_proto::backoff::Backoff;
 
 use super::log::LogStore;
 use super::machine::{Machine, Replicated, blocking};
@@ -15,10 +16,8 @@ use super::snapshot::SnapshotStore;
 use super::types::Types;
 use super::vault::Vault;
 
-/// Delay before the first step; it doubles for each later one.
-const MIN_BACKOFF: Duration = Duration::from_millis(100);
-/// Maximum delay between steps: a step may have to wait for disk space.
-const MAX_BACKOFF: Duration = Duration::from_secs(60);
+/// The delays between steps: a step may have to wait for disk space.
+const BACKOFF: Backoff = Backoff::new(Duration::from_millis(100), Duration::from_secs(60));
 
 /// What is still encrypted with an old key.
 pub(super) enum OldKeyUse {
@@ -41,10 +40,12 @@ pub(crate) async fn renew<S: Replicated>(
             return;
         };
         stores.0.renew();
-        let mut pause = MIN_BACKOFF;
+        let mut backoff = BACKOFF;
         // Starts over if another key is added, and ends when only one is left.
-        while tokio::time::timeout(pause, keys.changed()).await.is_err() {
-            pause = (pause * 2).min(MAX_BACKOFF);
+        while tokio::time::timeout(backoff.next_delay(), keys.changed())
+            .await
+            .is_err()
+        {
             if raft.metrics().borrow_watched().running_state.is_err() {
                 return;
             }

@@ -12,6 +12,7 @@ use std::{fs, io, thread};
 
 use serde::{Deserialize, Serialize};
 use skep_fs::cleanup;
+use skep_proto::backoff::Backoff;
 
 use super::client::CallError;
 use super::failed;
@@ -25,8 +26,8 @@ const FILE: &str = "mount.json";
 const LATE_RESPONSE_TIMEOUT: Duration = Duration::from_secs(300);
 /// A refusal may mean that the volume is busy, or that a plugin has restarted and forgotten the mount.
 const MAX_REFUSALS: u32 = 4;
-/// The delay between attempts to unmount doubles in this range.
-const RETRY_DELAYS: (Duration, Duration) = (Duration::from_millis(500), Duration::from_secs(15));
+/// The delays between attempts to unmount.
+const BACKOFF: Backoff = Backoff::new(Duration::from_millis(500), Duration::from_secs(15));
 
 #[derive(Serialize, Deserialize)]
 struct MountRequest {
@@ -216,18 +217,17 @@ fn release_until_done(
     dir: &VolumeDir,
     requests: &mpsc::Receiver<mpsc::Sender<()>>,
 ) {
-    let (mut waiting, mut refusals, mut delay) = (Vec::new(), 0, RETRY_DELAYS.0);
+    let (mut waiting, mut refusals, mut backoff) = (Vec::new(), 0, BACKOFF);
     while let Some(volumes) = volumes.upgrade().map(Volumes) {
         waiting.extend(requests.try_iter());
         let result = volumes.release_once(dir, &mut refusals);
         waiting.clear();
         if let Err(error) = result {
-            if delay == RETRY_DELAYS.0 {
+            if backoff == BACKOFF {
                 tracing::warn!(%error, "retrying in the background");
             }
             drop(volumes);
-            waiting.extend(requests.recv_timeout(delay));
-            delay = (delay * 2).min(RETRY_DELAYS.1);
+            waiting.extend(requests.recv_timeout(backoff.next_delay()));
             continue;
         }
         // Under the lock, so that no request is lost.
