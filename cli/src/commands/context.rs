@@ -9,12 +9,13 @@ use std::process::ExitCode;
 use anyhow::{Context, bail};
 use data_encoding::HEXLOWER;
 use serde::Serialize;
-use serde_json::{Value, json};
+use serde_json::Value;
 use skep_proto::channel::AccessToken;
 use skep_proto::limits::INPUT_LINE;
 
 use crate::args::DEFAULT_HOST;
 use crate::args::objects::ListArgs;
+use crate::commands::models::{self, to_json};
 use crate::endpoint::{DEFAULT, Store, StoredContext, TargetOptions, addresses};
 use crate::output::{self, Column, ListLayout};
 use args::{ContextCommand, CreateArgs, InspectArgs, RemoveArgs};
@@ -159,7 +160,7 @@ fn inspect(args: &InspectArgs, options: &TargetOptions) -> anyhow::Result<()> {
     };
     for name in names {
         let detail = if name == DEFAULT {
-            json!({ "Name": DEFAULT, "Endpoints": { "skep": { "Host": default_endpoint(options).0 } } })
+            to_json(&model(name, default_endpoint(options).0.to_string()))
         } else {
             details(&Store::open()?.read(&name)?)
         };
@@ -171,13 +172,26 @@ fn inspect(args: &InspectArgs, options: &TargetOptions) -> anyhow::Result<()> {
 
 /// Returns the details of a context for `inspect`, without the token's secret.
 fn details(kept: &StoredContext) -> Value {
-    json!({
-        "Name": kept.name,
-        "Metadata": { "Description": kept.description },
-        "Endpoints": { "skep": { "Host": kept.host } },
-        "Token": kept.token.id.to_string(),
-        "RootDigest": format!("sha256:{}", HEXLOWER.encode(&kept.token.root_digest)),
+    to_json(&models::Context {
+        metadata: Some(models::Metadata {
+            description: kept.description.clone(),
+        }),
+        token: Some(kept.token.id.to_string()),
+        root_digest: Some(format!(
+            "sha256:{}",
+            HEXLOWER.encode(&kept.token.root_digest)
+        )),
+        ..model(kept.name.clone(), kept.host.clone())
     })
+}
+
+fn model(name: String, host: String) -> models::Context {
+    let skep = models::Endpoint { host };
+    models::Context {
+        name,
+        endpoints: models::Endpoints { skep },
+        ..Default::default()
+    }
 }
 
 fn rm(args: &RemoveArgs) -> anyhow::Result<ExitCode> {

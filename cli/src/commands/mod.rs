@@ -17,6 +17,7 @@ pub mod image;
 pub mod import;
 pub mod login;
 pub mod logs;
+mod models;
 pub mod network;
 pub mod node;
 mod node_lookup;

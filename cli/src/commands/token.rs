@@ -11,7 +11,7 @@ use std::process::ExitCode;
 
 use anyhow::{Context, bail};
 use serde::Serialize;
-use serde_json::{Value, json};
+use serde_json::Value;
 use skep_proto::channel::AccessToken;
 use skep_proto::ids::TokenId;
 use skep_proto::level::Feature;
@@ -25,6 +25,7 @@ use super::docker::time as docker_time;
 use super::objects::for_each;
 use super::rows::{ago, time};
 use crate::args::objects::{InspectArgs, ListArgs, RemoveArgs};
+use crate::commands::models::{self, to_json};
 use crate::output::{self, Column};
 use args::{CreateArgs, TokenCommand, TokenLifetime, TokenRoleArg};
 
@@ -227,20 +228,22 @@ async fn inspect(client: &Client, args: InspectArgs) -> anyhow::Result<ExitCode>
 }
 
 fn details(token: &Token, row: &TokenRow) -> Value {
-    json!({
-        "ID": row.id,
-        "Version": { "Index": token.version },
-        "CreatedAt": docker_time(token.created),
-        "CreatedBy": row.by,
-        "ExpiresAt": token.expires.map(docker_time),
-        "Expired": row.expired,
-        "Spec": {
-            "Name": row.name,
-            "Role": row.role,
-            "Services": row.services,
-            "Images": row.images,
-            "Replicas": row.replicas,
-            "BeforeUpdate": row.before_update,
+    to_json(&models::Token {
+        id: row.id.clone(),
+        version: models::Version {
+            index: token.version,
+        },
+        created_at: docker_time(token.created),
+        created_by: row.by.clone(),
+        expires_at: token.expires.map(docker_time),
+        expired: row.expired,
+        spec: models::TokenSpec {
+            name: row.name.clone(),
+            role: row.role,
+            services: row.services.clone(),
+            images: row.images.clone(),
+            replicas: row.replicas.clone(),
+            before_update: row.before_update,
         },
     })
 }

@@ -10,7 +10,7 @@ use std::io::{IsTerminal, Write};
 use std::process::ExitCode;
 
 use serde::Serialize;
-use serde_json::{Value, json};
+use serde_json::Value;
 use skep_proto::time::WallTime;
 use skep_proto::wire::v1;
 use skep_proto::{validate, volume_plugin};
@@ -19,6 +19,7 @@ use super::client::{Client, rpc_error};
 use super::objects::{for_each, labels};
 use super::rows::time;
 use crate::args::objects::{InspectArgs, ListArgs};
+use crate::commands::models::{self, to_json};
 use crate::output::{self, Column};
 use args::{CreateArgs, PruneArgs, RmArgs, VolumeCommand};
 
@@ -81,16 +82,16 @@ impl VolumeRow {
 
     /// Returns it in the format of Docker's API.
     fn details(&self) -> Value {
-        json!({
-            "CreatedAt": self.created,
-            "Driver": self.driver,
-            "Labels": self.labels,
-            "Mountpoint": self.mountpoint,
-            "Name": self.name,
-            "Options": self.options,
-            "Scope": self.scope,
-            "Node": self.node,
-            "Users": self.users,
+        to_json(&models::Volume {
+            created_at: self.created.clone(),
+            driver: self.driver.clone(),
+            labels: self.labels.clone(),
+            mountpoint: self.mountpoint.clone(),
+            name: self.name.clone(),
+            options: self.options.clone(),
+            scope: self.scope.clone(),
+            node: self.node.clone(),
+            users: self.users.clone(),
         })
     }
 }

@@ -10,6 +10,7 @@ use skep_deploy::rollout::{RolloutResult, Snapshot, explain, follow, result_of_e
 use skep_proto::rollout::{OutcomeState, Request};
 
 use super::client::Client;
+use crate::commands::models::{self, to_json};
 #[doc(hidden)]
 pub use crate::compat::in_commands_watch::*;
 use crate::output::progress::Progress;
@@ -154,11 +155,12 @@ pub fn report(service: &str, end: &RolloutResult, wait: WaitArgs) -> anyhow::Res
 }
 
 fn report_json(service: &str, end: &RolloutResult) -> anyhow::Result<()> {
-    let last = serde_json::json!({
-        "service": service,
-        "end": end.word(),
-        "code": end.code(),
-        "message": end.text(),
+    let last = to_json(&models::RolloutEnd {
+        service: Some(service.to_owned()),
+        stack: None,
+        end: end.word(),
+        code: end.code(),
+        message: end.text().to_string(),
     });
     print_json(&last)
 }

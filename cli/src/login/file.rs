@@ -5,7 +5,7 @@ use std::fs;
 use std::path::{Path, PathBuf};
 
 use anyhow::{Context, bail};
-use serde_json::{Map, Value, json};
+use serde_json::{Map, Value};
 use skep_image::registry::normal;
 use skep_proto::image::RegistryAuth;
 use skep_proto::limits::INPUT_FILE;
@@ -133,16 +133,19 @@ impl Logins {
         let secret = match auth.identity_token.as_str() {
             "" => auth.password.as_str(),
             token => {
-                entry.insert("identitytoken".to_owned(), json!(token));
+                entry.insert("identitytoken".to_owned(), token.into());
                 ""
             }
         };
         let pair = format!("{}:{secret}", auth.username);
         entry.insert(
             "auth".to_owned(),
-            json!(data_encoding::BASE64.encode(pair.as_bytes())),
+            data_encoding::BASE64.encode(pair.as_bytes()).into(),
         );
-        let auths = self.file.entry("auths").or_insert_with(|| json!({}));
+        let auths = self
+            .file
+            .entry("auths")
+            .or_insert_with(|| Map::new().into());
         let Some(auths) = auths.as_object_mut() else {
             bail!("{}: auths is not an object", self.path.display());
         };

@@ -4,11 +4,13 @@ use std::collections::VecDeque;
 use std::sync::{Mutex, MutexGuard, PoisonError};
 use std::time::{Duration, SystemTime};
 
-use serde_json::{Value, json};
+use serde_json::{Value, to_value};
 use skep_deploy::client::{Client, text_of};
 use skep_proto::event::Event;
 use skep_proto::wire::v1::{self, events_answer::Answer, moment};
 use tonic::{Code, Status};
+
+use crate::views;
 
 /// The number of events that the page shows.
 const KEPT: usize = 300;
@@ -43,16 +45,14 @@ impl RecentEvents {
         if let Some(error) = &state.error {
             anyhow::bail!("{error}");
         }
-        let events = state.events.iter().map(|it| {
-            json!({
-                "at": it.at.unix_millis(),
-                "type": it.kind.to_string(),
-                "action": it.action.to_string(),
-                "by": it.by,
-                "attributes": it.attributes.to_map(),
-            })
+        let events = state.events.iter().map(|it| views::Event {
+            at: it.at.unix_millis(),
+            r#type: it.kind.to_string(),
+            action: it.action.to_string(),
+            by: it.by.to_string(),
+            attributes: it.attributes.to_map(),
         });
-        Ok(events.collect())
+        Ok(to_value(Vec::from_iter(events))?)
     }
 
     /// Never returns.

@@ -5,6 +5,7 @@
 
 mod events;
 mod queries;
+mod views;
 
 use std::convert::Infallible;
 use std::io;

@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 
 use anyhow::{Context, Result};
-use serde_json::{Value, json};
+use serde_json::{Value, to_value};
 use skep_deploy::client::{Client, Connection, rpc_error};
 use skep_deploy::{drill, query};
 use skep_proto::drill::Drill;
@@ -15,6 +15,8 @@ use skep_proto::spec::{Mode, ServiceSpec};
 use skep_proto::task::{Task, TaskState};
 use skep_proto::wire::{self, v1, v2};
 use tonic::{Response, Status};
+
+use crate::views;
 
 /// The tasks of a service that are listed: first those that do not run, then the newest.
 const MAX_TASKS: usize = 200;
@@ -41,25 +43,29 @@ pub(crate) async fn overview(client: &Client) -> Result<Value> {
         query::service_pages(client, v1::ListServicesRequest::default()),
         query::task_pages(client, live),
     );
-    let nodes: Result<Vec<Value>> = message(nodes)?.nodes.into_iter().map(node).collect();
+    let nodes: Result<Vec<_>> = message(nodes)?.nodes.into_iter().map(node).collect();
     let services = message(services)?.services.into_iter().map(|entry| {
         let counts = (entry.running, entry.desired);
         Ok(summary(&query::service_of(entry)?, counts))
     });
-    let services: Vec<Value> = services.collect::<Result<_>>()?;
+    let services = services.collect::<Result<_>>()?;
     let tasks = message(tasks)?.tasks.into_iter().map(|entry| {
         let task: Task = wire::message(entry.task, "task")?;
-        Ok(json!({
-            "service": task.service.to_string(),
-            "node": task.node.map(|it| it.to_string()),
-            "state": task.status.state.to_string(),
-        }))
+        Ok(views::LiveTask {
+            service: task.service.to_string(),
+            node: task.node.map(|it| it.to_string()),
+            state: task.status.state.to_string(),
+        })
     });
-    let tasks: Vec<Value> = tasks.collect::<Result<_>>()?;
-    Ok(json!({ "nodes": nodes?, "services": services, "tasks": tasks }))
+    let tasks = tasks.collect::<Result<_>>()?;
+    Ok(to_value(views::Overview {
+        nodes: nodes?,
+        services,
+        tasks,
+    })?)
 }
 
-fn node(entry: v1::NodeEntry) -> Result<Value> {
+fn node(entry: v1::NodeEntry) -> Result<views::Node> {
     let node: Node = wire::message(entry.node, "node")?;
     let has = &node.description;
     let problems = HostProblem::read(&has.labels);
@@ -67,38 +73,42 @@ fn node(entry: v1::NodeEntry) -> Result<Value> {
         .into_iter()
         .chain(problems.values());
     let fault = faults.find(|fault| !fault.is_empty());
-    Ok(json!({
-        "id": node.id.to_string(),
-        "name": has.hostname,
-        "address": node.address.to_string(),
-        "role": if entry.leader { "leader".to_owned() } else { node.spec.role.to_string() },
-        "state": node.status.state.to_string(),
-        "availability": node.spec.availability.to_string(),
-        "problem": fault.unwrap_or(&node.status.message),
-        "labels": node.spec.labels,
-        "nanoCpus": has.resources.nano_cpus,
-        "memory": has.resources.memory,
-    }))
+    Ok(views::Node {
+        id: node.id.to_string(),
+        name: has.hostname.clone(),
+        address: node.address.to_string(),
+        role: if entry.leader {
+            "leader".to_owned()
+        } else {
+            node.spec.role.to_string()
+        },
+        state: node.status.state.to_string(),
+        availability: node.spec.availability.to_string(),
+        problem: fault.unwrap_or(&node.status.message).clone(),
+        labels: node.spec.labels.clone(),
+        nano_cpus: has.resources.nano_cpus,
+        memory: has.resources.memory,
+    })
 }
 
-fn summary(service: &Service, (running, desired): (u32, u32)) -> Value {
+fn summary(service: &Service, (running, desired): (u32, u32)) -> views::Service {
     let spec = &service.spec;
     let ports = service
         .ports
         .iter()
         .take(8)
         .map(|it| format!("{}:{}", it.published, it.target));
-    json!({
-        "id": service.id.to_string(),
-        "name": spec.name,
-        "mode": mode(spec),
-        "image": spec.task.container.image.name,
-        "running": running,
-        "desired": desired,
-        "update": service.update.as_ref().map(|it| it.state.to_string()),
-        "ports": ports.collect::<Vec<_>>(),
-        "morePorts": service.ports.len().saturating_sub(8),
-    })
+    views::Service {
+        id: service.id.to_string(),
+        name: spec.name.clone(),
+        mode: mode(spec),
+        image: spec.task.container.image.name.clone(),
+        running,
+        desired,
+        update: service.update.as_ref().map(|it| it.state.to_string()),
+        ports: ports.collect(),
+        more_ports: service.ports.len().saturating_sub(8),
+    }
 }
 
 fn mode(spec: &ServiceSpec) -> String {
@@ -118,10 +128,13 @@ pub(crate) async fn usage(client: &Client) -> Result<Value> {
         let id: NodeId = wire::id(&it.node, "node")?;
         Ok((
             id.to_string(),
-            json!({ "cpuPercent": it.cpu_percent, "memory": it.memory }),
+            views::Usage {
+                cpu_percent: it.cpu_percent,
+                memory: it.memory,
+            },
         ))
     });
-    Ok(Value::Object(nodes.collect::<Result<_>>()?))
+    Ok(to_value(nodes.collect::<Result<BTreeMap<_, _>>>()?)?)
 }
 
 /// One service with its rollout, revisions and tasks.
@@ -161,34 +174,51 @@ pub(crate) async fn service(client: &Client, reference: &str) -> Result<Value> {
     for (task, _) in pending.take(MAX_EXPLAINED).collect::<Vec<_>>() {
         reasons.extend(why(client, task).await);
     }
-    let revisions = service.history.iter().rev().map(|it| {
-        json!({
-            "number": it.number, "at": it.at.unix_millis(), "by": it.by, "reason": it.why,
-            "image": it.spec.task.container.image.name, "mode": mode(&it.spec),
-        })
+    let revisions = service.history.iter().rev().map(|it| views::Revision {
+        number: it.number,
+        at: it.at.unix_millis(),
+        by: it.by.clone(),
+        reason: it.why.clone(),
+        image: it.spec.task.container.image.name.clone(),
+        mode: mode(&it.spec),
     });
-    let rows = tasks.iter().take(MAX_TASKS).map(|(it, node)| {
-        json!({
-            "slot": it.slot.to_string(), "node": node, "revision": it.template, "at": it.status.at.unix_millis(),
-            "desired": it.desired.to_string(), "state": it.status.state.to_string(),
-            "message": if it.status.error.is_empty() { &it.status.message } else { &it.status.error },
-        })
-    });
-    Ok(json!({
-        "service": summary(&service, counts),
-        "labels": service.spec.labels,
-        "rollout": service.update.as_ref().map(|it| json!({
-            "state": it.state.to_string(), "message": it.message, "from": it.from, "to": it.to, "updated": updated,
-        })),
-        "revisions": revisions.collect::<Vec<_>>(),
-        "tasks": rows.collect::<Vec<_>>(),
-        "moreTasks": tasks.len().saturating_sub(MAX_TASKS),
-        "pending": reasons,
-    }))
+    let rows = tasks.iter().take(MAX_TASKS);
+    Ok(to_value(views::ServiceDetails {
+        service: summary(&service, counts),
+        labels: service.spec.labels.clone(),
+        rollout: service.update.as_ref().map(|it| views::Rollout {
+            state: it.state.to_string(),
+            message: it.message.clone(),
+            from: it.from,
+            to: it.to,
+            updated,
+        }),
+        revisions: revisions.collect(),
+        tasks: rows.map(|(it, node)| task_row(it, node)).collect(),
+        more_tasks: tasks.len().saturating_sub(MAX_TASKS),
+        pending: reasons,
+    })?)
+}
+
+fn task_row(task: &Task, node: &str) -> views::Task {
+    views::Task {
+        slot: task.slot.to_string(),
+        node: node.to_owned(),
+        revision: task.template,
+        at: task.status.at.unix_millis(),
+        desired: task.desired.to_string(),
+        state: task.status.state.to_string(),
+        message: error_or(task, &task.status.message),
+    }
+}
+
+fn error_or(task: &Task, other: &str) -> String {
+    let error = task.status.error.as_str();
+    if error.is_empty() { other } else { error }.to_owned()
 }
 
 /// Explains a pending task; `None` if it is gone already.
-async fn why(client: &Client, task: &Task) -> Option<Value> {
+async fn why(client: &Client, task: &Task) -> Option<views::Pending> {
     let request = v1::GetRequest {
         reference: task.id.to_string(),
         read: None,
@@ -200,9 +230,11 @@ async fn why(client: &Client, task: &Task) -> Option<Value> {
         .await
         .ok()?
         .into_inner();
-    Some(
-        json!({ "slot": task.slot.to_string(), "reason": if task.status.error.is_empty() { &why.reason } else { &task.status.error }, "changes": why.changes }),
-    )
+    Some(views::Pending {
+        slot: task.slot.to_string(),
+        reason: error_or(task, &why.reason),
+        changes: why.changes,
+    })
 }
 
 /// The newest log lines of a service, oldest first.
@@ -237,10 +269,15 @@ pub(crate) async fn logs(client: &Client, reference: &str) -> Result<Value> {
             None => {}
         }
     }
-    let lines = records.iter().map(|it| {
-        json!({ "at": it.at_ns / 1_000_000, "source": sources.get(&it.source), "text": plain_text(&it.line) })
+    let lines = records.iter().map(|it| views::LogLine {
+        at: it.at_ns / 1_000_000,
+        source: sources.get(&it.source).cloned(),
+        text: plain_text(&it.line),
     });
-    Ok(json!({ "lines": lines.collect::<Vec<_>>(), "notices": notices }))
+    Ok(to_value(views::Logs {
+        lines: lines.collect(),
+        notices,
+    })?)
 }
 
 /// Returns a log line without its end and without terminal escape sequences, such as colours.
@@ -265,14 +302,20 @@ pub(crate) async fn drills(client: &Client) -> Result<Value> {
     }
     drills.sort_by_key(|(it, _)| std::cmp::Reverse(it.begun_at));
     let rows = drills.iter().map(|(it, state)| {
-        let report = it.end.as_ref().and_then(|end| serde_json::from_str(&end.report).ok());
-        json!({
-            "at": it.begun.unix_millis(), "kind": it.kind.name(it.lasts), "target": it.target, "by": it.by,
-            "verdict": it.end.as_ref().map_or(state, |end| &end.verdict),
-            "report": report.as_ref().map(drill::text),
-        })
+        let report = it
+            .end
+            .as_ref()
+            .and_then(|end| serde_json::from_str(&end.report).ok());
+        views::Drill {
+            at: it.begun.unix_millis(),
+            kind: it.kind.name(it.lasts).to_string(),
+            target: it.target.clone(),
+            by: it.by.clone(),
+            verdict: it.end.as_ref().map_or(state, |end| &end.verdict).clone(),
+            report: report.as_ref().map(drill::text),
+        }
     });
-    Ok(rows.collect())
+    Ok(to_value(Vec::from_iter(rows))?)
 }
 
 /// The copies of the named volumes on all nodes, and the tasks that wait for one.
@@ -280,22 +323,33 @@ pub(crate) async fn volumes(connection: Option<&Connection>) -> Result<Value> {
     let connection = connection.context("this dashboard has no client for volumes")?;
     let mut volumes = connection.cluster_volumes.clone();
     let listed = volumes.list_copies(v2::ListCopiesRequest::default()).await;
-    Ok(volume_rows(&message(listed)?))
+    Ok(to_value(volume_rows(&message(listed)?))?)
 }
 
-fn volume_rows(listed: &v2::ListCopiesResponse) -> Value {
-    let copies = listed.copies.iter().map(|it| {
-        json!({
-            "name": it.name, "node": it.node, "nodeDown": it.node_down,
-            "status": it.status().as_str_name().trim_start_matches("COPY_STATUS_").to_lowercase(),
-            "users": Vec::from_iter(it.users.iter().map(|it| &it.name)),
-            "inUse": it.in_use, "lastUse": it.last_use_ms,
-        })
+fn volume_rows(listed: &v2::ListCopiesResponse) -> views::Volumes {
+    let copies = listed.copies.iter().map(|it| views::VolumeCopy {
+        name: it.name.clone(),
+        node: it.node.clone(),
+        node_down: it.node_down,
+        status: it
+            .status()
+            .as_str_name()
+            .trim_start_matches("COPY_STATUS_")
+            .to_lowercase(),
+        users: it.users.iter().map(|it| it.name.clone()).collect(),
+        in_use: it.in_use,
+        last_use: it.last_use_ms,
     });
     let waiting = listed.waiting.iter();
-    let waiting =
-        waiting.map(|it| json!({ "name": it.name, "volume": it.volume, "reason": it.reason }));
-    json!({ "copies": copies.collect::<Value>(), "waiting": waiting.collect::<Value>() })
+    let waiting = waiting.map(|it| views::VolumeWait {
+        name: it.name.clone(),
+        volume: it.volume.clone(),
+        reason: it.reason.clone(),
+    });
+    views::Volumes {
+        copies: copies.collect(),
+        waiting: waiting.collect(),
+    }
 }
 
 #[cfg(test)]
@@ -310,6 +364,7 @@ mod tests {
             })],
         });
         let rows = super::volume_rows(&message!(v2::ListCopiesResponse { copies: vec![copy] }));
+        let rows = serde_json::to_value(rows).unwrap();
         assert_eq!(rows["copies"][0]["status"], "outdated");
         assert_eq!(rows["copies"][0]["users"][0], "db.1");
     }

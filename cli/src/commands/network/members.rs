@@ -2,7 +2,7 @@
 
 use std::collections::BTreeSet;
 
-use serde_json::{Map, Value, json};
+use serde_json::{Map, Value};
 use skep_deploy::query;
 use skep_proto::endpoint::ContainerEndpoint;
 use skep_proto::ids::NetworkId;
@@ -14,6 +14,7 @@ use skep_proto::task::Task;
 use skep_proto::wire::{self, v1};
 
 use crate::commands::client::Client;
+use crate::commands::models::{self, to_json};
 
 /// The objects of the cluster that may be on a network.
 pub(super) struct Members {
@@ -40,11 +41,13 @@ pub(super) fn containers(entry: &v1::NetworkEntry) -> anyhow::Result<Value> {
     let containers: Vec<ContainerEndpoint> = wire::list(entry.containers.clone(), "containers")?;
     let shown = containers.iter().map(|it| {
         let address = format!("{}/{}", it.address, network.subnet.prefix_len());
-        let mut shown = json!({ "Name": it.name, "IPv4Address": address, "Aliases": it.aliases });
-        if !network.is_bridge() {
-            shown["NodeID"] = it.node.to_string().into();
-        }
-        (it.container.to_string(), shown)
+        let shown = models::NetworkContainer {
+            name: it.name.clone(),
+            address,
+            aliases: it.aliases.clone(),
+            node: (!network.is_bridge()).then(|| it.node.to_string()),
+        };
+        (it.container.to_string(), to_json(&shown))
     });
     Ok(Value::Object(shown.collect()))
 }
@@ -72,12 +75,12 @@ impl Members {
                     continue;
                 };
                 peers.insert((&node.description.hostname, node.address));
-                tasks.push(json!({
-                    "Name": format!("{}.{}.{}", service.spec.name, task.slot, task.id),
-                    "EndpointID": task.id.to_string(),
-                    "EndpointIP": attachment.address.to_string(),
-                    "Info": { "Host IP": node.address.to_string() },
-                }));
+                tasks.push(models::NetworkTask {
+                    name: format!("{}.{}.{}", service.spec.name, task.slot, task.id),
+                    id: task.id.to_string(),
+                    address: attachment.address.to_string(),
+                    info: [("Host IP".to_owned(), node.address.to_string())].into(),
+                });
             }
             let vip = service.vips.get(&network);
             if vip.is_some() || !tasks.is_empty() {
@@ -91,13 +94,16 @@ impl Members {
                 let vip = vip.map(ToString::to_string).unwrap_or_default();
                 services.insert(
                     service.spec.name.clone(),
-                    json!({ "VIP": vip, "Ports": ports, "Tasks": tasks }),
+                    to_json(&models::NetworkService { vip, ports, tasks }),
                 );
             }
         }
-        let peers = peers
-            .into_iter()
-            .map(|(name, address)| json!({ "Name": name, "IP": address.to_string() }));
+        let peers = peers.into_iter().map(|(name, address)| {
+            to_json(&models::NetworkPeer {
+                name: name.clone(),
+                address: address.to_string(),
+            })
+        });
         (Value::Object(services), peers.collect())
     }
 }

@@ -9,6 +9,7 @@ use serde::Serialize;
 use skep_deploy::rollout::{RolloutResult, SlotProgress};
 use skep_deploy::stack::apply::{DeployAction, Observer, ServiceSummary};
 
+use crate::commands::models::{self, to_json};
 use crate::commands::watch::args::OutputArg;
 use crate::output;
 use crate::output::progress::show_slots;
@@ -72,11 +73,12 @@ impl DeployProgress {
             output::notice(&other.to_string());
         }
         if self.json {
-            return print_json(&serde_json::json!({
-                "stack": stack,
-                "end": end.word(),
-                "code": end.code(),
-                "message": text,
+            return print_json(&to_json(&models::RolloutEnd {
+                service: None,
+                stack: Some(stack.to_owned()),
+                end: end.word(),
+                code: end.code(),
+                message: text.to_string(),
             }));
         }
         let wrong = matches!(end, RolloutResult::Refused(_) | RolloutResult::NoAnswer(_));

@@ -1,0 +1,178 @@
+//! The JSON that the page's script reads. Times are Unix milliseconds.
+
+use std::collections::BTreeMap;
+
+use serde::Serialize;
+
+/// The response of `api/overview`.
+#[derive(Serialize)]
+pub struct Overview {
+    pub nodes: Vec<Node>,
+    pub services: Vec<Service>,
+    pub tasks: Vec<LiveTask>,
+}
+
+/// A task that has not stopped, with the IDs of its service and node.
+#[derive(Serialize)]
+pub struct LiveTask {
+    pub service: String,
+    pub node: Option<String>,
+    pub state: String,
+}
+
+/// A node with its capacity.
+#[derive(Serialize)]
+#[serde(rename_all = "camelCase")]
+pub struct Node {
+    pub id: String,
+    pub name: String,
+    pub address: String,
+    pub role: String,
+    pub state: String,
+    pub availability: String,
+    pub problem: String,
+    pub labels: BTreeMap<String, String>,
+    pub nano_cpus: u64,
+    pub memory: u64,
+}
+
+/// A service in a list.
+#[derive(Serialize)]
+#[serde(rename_all = "camelCase")]
+pub struct Service {
+    pub id: String,
+    pub name: String,
+    pub mode: String,
+    pub image: String,
+    pub running: u32,
+    pub desired: u32,
+    pub update: Option<String>,
+    pub ports: Vec<String>,
+    pub more_ports: usize,
+}
+
+/// What a node's containers use.
+#[derive(Serialize)]
+#[serde(rename_all = "camelCase")]
+pub struct Usage {
+    pub cpu_percent: f64,
+    pub memory: u64,
+}
+
+/// The response of `api/services/ID`.
+#[derive(Serialize)]
+#[serde(rename_all = "camelCase")]
+pub struct ServiceDetails {
+    pub service: Service,
+    pub labels: BTreeMap<String, String>,
+    pub rollout: Option<Rollout>,
+    pub revisions: Vec<Revision>,
+    pub tasks: Vec<Task>,
+    pub more_tasks: usize,
+    pub pending: Vec<Pending>,
+}
+
+/// An update from one revision to another.
+#[derive(Serialize)]
+pub struct Rollout {
+    pub state: String,
+    pub message: String,
+    pub from: u64,
+    pub to: u64,
+    pub updated: usize,
+}
+
+/// An entry of a service's history.
+#[derive(Serialize)]
+pub struct Revision {
+    pub number: u64,
+    pub at: u64,
+    pub by: String,
+    pub reason: String,
+    pub image: String,
+    pub mode: String,
+}
+
+/// A task of one service.
+#[derive(Serialize)]
+pub struct Task {
+    pub slot: String,
+    pub node: String,
+    pub revision: u64,
+    pub at: u64,
+    pub desired: String,
+    pub state: String,
+    pub message: String,
+}
+
+/// Why a task has no node, and what would give it one.
+#[derive(Serialize)]
+pub struct Pending {
+    pub slot: String,
+    pub reason: String,
+    pub changes: Vec<String>,
+}
+
+/// The response of `api/services/ID/logs`.
+#[derive(Serialize)]
+pub struct Logs {
+    pub lines: Vec<LogLine>,
+    pub notices: Vec<String>,
+}
+
+/// A line with the task and node that it came from.
+#[derive(Serialize)]
+pub struct LogLine {
+    pub at: u64,
+    pub source: Option<String>,
+    pub text: String,
+}
+
+/// An item of `api/drills`.
+#[derive(Serialize)]
+pub struct Drill {
+    pub at: u64,
+    pub kind: String,
+    pub target: String,
+    pub by: String,
+    pub verdict: String,
+    pub report: Option<String>,
+}
+
+/// The response of `api/volumes`.
+#[derive(Serialize)]
+pub struct Volumes {
+    pub copies: Vec<VolumeCopy>,
+    pub waiting: Vec<VolumeWait>,
+}
+
+/// A named volume on one node.
+#[derive(Serialize)]
+#[serde(rename_all = "camelCase")]
+pub struct VolumeCopy {
+    pub name: String,
+    pub node: String,
+    pub node_down: bool,
+    pub status: String,
+    pub users: Vec<String>,
+    pub in_use: bool,
+    pub last_use: Option<u64>,
+}
+
+/// A task that waits for a volume.
+#[derive(Serialize)]
+pub struct VolumeWait {
+    pub name: String,
+    pub volume: String,
+    pub reason: String,
+}
+
+/// An item of `api/events`.
+#[derive(Serialize)]
+pub struct Event {
+    pub at: u64,
+    pub r#type: String,
+    pub action: String,
+    pub by: String,
+    pub attributes: BTreeMap<String, String>,
+}
