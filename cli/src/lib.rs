@@ -82,13 +82,17 @@ fn dispatch(cli: Invocation) -> anyhow::Result<ExitCode> {
     let options = TargetOptions::of(cli.context, cli.host.clone());
     let command = match cli.action {
         Action::Command(command) => command,
+        Action::Daemon(args, engine_api) => {
+            return skep_daemon::run_with(skep_daemon::config::read_settings(
+                args, engine_api, host,
+            )?);
+        }
         Action::FixFirewall => return check::fix_firewall(),
         Action::Addition(addition) => {
             return runtime()?.block_on(commands::run_addition(addition, &options));
         }
     };
     match command {
-        Command::Daemon(args) => skep_daemon::run(skep_daemon::config::read(args, host)?),
         Command::Lab(args) => lab::run(args),
         Command::Demo(args) => demo::run(args.keep),
         Command::Check(args) => check::run(args),

@@ -60,6 +60,15 @@ impl Caller {
         }
     }
 
+    /// Returns a caller whose name is known, such as the holder of a certificate.
+    pub fn named(name: &str) -> Self {
+        Self {
+            peer: None,
+            host: Arc::default(),
+            name: Arc::new(HeaderValue::from_str(name).ok().into()),
+        }
+    }
+
     /// Looks the name up on a blocking thread: the runtime has few workers, and this node's manager session needs them.
     async fn name(self) -> Option<HeaderValue> {
         if let Some(known) = self.name.get() {

@@ -1,7 +1,7 @@
 //! The daemon's settings: defaults, then the configuration file, then the command line.
 
 use std::collections::BTreeMap;
-use std::net::SocketAddr;
+use std::net::{IpAddr, SocketAddr};
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
@@ -76,6 +76,28 @@ pub struct DaemonArgs {
     pub registry_mirror: Vec<String>,
 }
 
+/// The Docker Engine API's TCP listener.
+#[derive(clap::Args, Debug, Default, Clone, PartialEq, Eq)]
+#[non_exhaustive]
+pub struct EngineApiArgs {
+    /// On a manager, serve the Docker Engine API with mutual TLS, such as at 0.0.0.0:2376 [default: off].
+    #[arg(long, value_name = "ADDRESS")]
+    pub engine_api_addr: Option<SocketAddr>,
+    /// Another host name or address by which clients reach that API, for its certificate.
+    #[arg(long, value_name = "NAME")]
+    pub engine_api_name: Vec<String>,
+}
+
+/// [`Config`], which is released and cannot grow, and the newer settings.
+#[derive(Debug, Clone, PartialEq, Eq)]
+#[non_exhaustive]
+pub struct Settings {
+    /// The released settings.
+    pub config: Config,
+    /// The Docker Engine API's TCP listener.
+    pub engine_api: EngineApiArgs,
+}
+
 /// The daemon's settings.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Config {
@@ -125,6 +147,9 @@ struct File {
     insecure_registries: Vec<String>,
     #[serde(default)]
     registry_mirrors: Mirrors,
+    engine_api_addr: Option<SocketAddr>,
+    #[serde(default)]
+    engine_api_names: Vec<String>,
     metrics_addr: Option<SocketAddr>,
     election_timeout: Option<String>,
     image_gc_threshold: Option<u32>,
@@ -150,7 +175,38 @@ impl Default for Mirrors {
 /// # Errors
 /// Fails with the invalid file or option.
 pub fn read(args: DaemonArgs, host: Option<&str>) -> anyhow::Result<Config> {
+    Ok(read_settings(args, EngineApiArgs::default(), host)?.config)
+}
+
+/// Like [`read`], for all settings.
+///
+/// # Errors
+/// As for [`read`].
+pub fn read_settings(
+    args: DaemonArgs,
+    mut engine_api: EngineApiArgs,
+    host: Option<&str>,
+) -> anyhow::Result<Settings> {
     let mut file = read_file(args.config.as_deref())?;
+    engine_api.engine_api_addr = engine_api.engine_api_addr.or(file.engine_api_addr);
+    engine_api
+        .engine_api_name
+        .append(&mut file.engine_api_names);
+    for name in &engine_api.engine_api_name {
+        if !is_host_name(name) && name.parse::<IpAddr>().is_err() {
+            bail!("engine-api-name {name:?}: expected a host name or an address, without a port");
+        }
+    }
+    let config = merge(file, args, host)?;
+    Ok(Settings { config, engine_api })
+}
+
+/// Returns whether a certificate can hold `name` as a DNS name.
+pub(crate) fn is_host_name(name: &str) -> bool {
+    tokio_rustls::rustls::pki_types::DnsName::try_from(name).is_ok() && !name.ends_with('.')
+}
+
+fn merge(mut file: File, args: DaemonArgs, host: Option<&str>) -> anyhow::Result<Config> {
     let registries = registries(&mut file, &args)?;
     let mut labels = file.labels;
     for text in &args.label {

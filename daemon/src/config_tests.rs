@@ -131,3 +131,17 @@ fn the_election_timeout_is_configurable() {
     let error = patient("election-timeout = \"soon\"\n", None).unwrap_err();
     assert!(format!("{error:#}").contains("soon"));
 }
+
+#[test]
+fn the_tcp_listener_is_off_unless_it_has_an_address() {
+    let read = |text| {
+        let (_dir, args) = with_file(text);
+        read_settings(args, EngineApiArgs::default(), None).map(|it| it.engine_api)
+    };
+    assert_eq!(read("").unwrap().engine_api_addr, None);
+    let set = read("engine-api-addr = '[::]:2376'\nengine-api-names = ['m.lan', '::1']").unwrap();
+    assert_eq!(set.engine_api_addr.unwrap().port(), 2376);
+    assert_eq!(set.engine_api_name, ["m.lan", "::1"]);
+    let error = read("engine-api-names = ['m.lan:2376']").unwrap_err();
+    assert!(error.to_string().contains("without a port"), "{error}");
+}

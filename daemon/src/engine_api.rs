@@ -1,11 +1,12 @@
-//! Serves the Docker Engine API on its Unix sockets.
+//! Serves the Docker Engine API on its Unix sockets, and over TCP if that is configured.
+
+mod tcp;
 
 use std::fs;
 use std::io;
 use std::os::unix::fs::{DirBuilderExt, PermissionsExt, symlink};
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
-use std::time::Duration;
 
 use anyhow::Context;
 use skep_engine_api::{Access, EngineApi};
@@ -17,12 +18,10 @@ use tonic::Extensions;
 use tonic::service::Routes;
 
 use crate::caller::Caller;
-use crate::config::Config;
+use crate::config::{Config, EngineApiArgs};
+use crate::listener::{ACCEPT_RETRY, bind_freely};
 use crate::node::Node;
 use crate::socket::{OWNER_AND_GROUP, listen};
-
-/// The pause after a failed `accept`, such as when the daemon is out of file descriptors.
-const ACCEPT_RETRY: Duration = Duration::from_millis(100);
 
 /// Where packages install Docker's daemon.
 const DOCKERD: [&str; 5] = [
@@ -106,11 +105,29 @@ impl Sockets {
     }
 
     /// Serves the API in front of `routes`, until this value is dropped.
-    pub fn serve(&mut self, routes: Routes, node: Arc<Node>) {
-        let api = EngineApi::new(routes, node);
+    pub fn serve(
+        &mut self,
+        routes: Routes,
+        node: Arc<Node>,
+        remote: EngineApiArgs,
+    ) -> anyhow::Result<()> {
+        let api = EngineApi::new(routes, node.clone());
+        if let Some(address) = remote.engine_api_addr {
+            let listener = bind_freely(address).with_context(|| {
+                format!("cannot listen on {address}; choose another with --engine-api-addr")
+            })?;
+            tracing::info!(%address, "serving the Docker Engine API over TLS while this node is a manager");
+            self.servers.spawn(tcp::accept(
+                listener,
+                remote.engine_api_name,
+                api.clone(),
+                node,
+            ));
+        }
         for (listener, access) in self.listeners.drain(..) {
             self.servers.spawn(accept(listener, api.clone(), access));
         }
+        Ok(())
     }
 }
 

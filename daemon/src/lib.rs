@@ -41,7 +41,7 @@ use std::process::ExitCode;
 use anyhow::Context;
 use rustix::fs::Mode;
 
-use config::Config;
+use config::{Config, Settings};
 
 /// The worker threads of the daemon's runtime; Raft and netd have their own.
 const THREADS: usize = 2;
@@ -51,10 +51,21 @@ const THREADS: usize = 2;
 /// # Errors
 /// Fails if the daemon cannot start or hits a fatal error.
 pub fn run(config: Config) -> anyhow::Result<ExitCode> {
+    run_with(Settings {
+        config,
+        engine_api: Default::default(),
+    })
+}
+
+/// Like [`run`], with the settings that [`Config`] cannot hold.
+///
+/// # Errors
+/// As for [`run`].
+pub fn run_with(settings: Settings) -> anyhow::Result<ExitCode> {
     #[cfg(target_env = "gnu")]
     allocator::configure();
     set_umask();
-    logging::start(&config)?;
+    logging::start(&settings.config)?;
     if let Err(error) = skep_netd::descriptors::raise_limit() {
         tracing::warn!(%error, "cannot raise the limit of open files");
     }
@@ -68,7 +79,7 @@ pub fn run(config: Config) -> anyhow::Result<ExitCode> {
     skep_worker::use_own_threads().context("cannot start threads")?;
     #[cfg(target_env = "gnu")]
     runtime.spawn(allocator::trim_periodically());
-    runtime.block_on(serve::serve(config))?;
+    runtime.block_on(serve::serve(settings))?;
     Ok(ExitCode::SUCCESS)
 }
 

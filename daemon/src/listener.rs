@@ -19,6 +19,8 @@ const REBIND_TIMEOUT: Duration = Duration::from_secs(10);
 const REBIND_INTERVAL: Duration = Duration::from_millis(20);
 /// Listen backlog, the same as for the other listeners.
 const BACKLOG: u32 = 1024;
+/// The pause after a failed `accept`, such as when the daemon is out of file descriptors.
+pub const ACCEPT_RETRY: Duration = Duration::from_millis(100);
 
 /// Listens for other nodes.
 ///
@@ -40,20 +42,22 @@ fn taken(address: SocketAddr) -> String {
 /// # Errors
 /// Fails if the address cannot be bound.
 pub fn listen_again(address: SocketAddr) -> anyhow::Result<TcpListener> {
-    let listener = || -> io::Result<TcpListener> {
-        let socket = match address {
-            SocketAddr::V4(_) => TcpSocket::new_v4()?,
-            SocketAddr::V6(_) => TcpSocket::new_v6()?,
-        };
-        socket.set_reuseaddr(true)?;
-        match address {
-            SocketAddr::V4(_) => sockopt::set_ip_freebind(&socket, true)?,
-            SocketAddr::V6(_) => sockopt::set_ipv6_freebind(&socket, true)?,
-        }
-        socket.bind(address)?;
-        socket.listen(BACKLOG)
+    bind_freely(address).with_context(|| taken(address))
+}
+
+/// Listens on an address that the machine need not have yet.
+pub fn bind_freely(address: SocketAddr) -> io::Result<TcpListener> {
+    let socket = match address {
+        SocketAddr::V4(_) => TcpSocket::new_v4()?,
+        SocketAddr::V6(_) => TcpSocket::new_v6()?,
     };
-    listener().with_context(|| taken(address))
+    socket.set_reuseaddr(true)?;
+    match address {
+        SocketAddr::V4(_) => sockopt::set_ip_freebind(&socket, true)?,
+        SocketAddr::V6(_) => sockopt::set_ipv6_freebind(&socket, true)?,
+    }
+    socket.bind(address)?;
+    socket.listen(BACKLOG)
 }
 
 /// Like `listen_again`, but retries while a listener that has just stopped still holds the address.

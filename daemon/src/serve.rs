@@ -38,7 +38,7 @@ use tonic::transport::Server;
 
 use super::builds::{self, BuildsService};
 use super::caller::{self, ClientConnection};
-use super::config::Config;
+use super::config::Settings;
 use super::engine_api;
 use super::images::ImagesService;
 use super::local::LocalService;
@@ -55,7 +55,8 @@ use super::volumes::VolumesService;
 ///
 /// # Errors
 /// Fails if the daemon cannot start, or with the fatal error.
-pub async fn serve(config: Config) -> anyhow::Result<()> {
+pub async fn serve(settings: Settings) -> anyhow::Result<()> {
+    let config = settings.config;
     let _lock = lock::take(&config.data_root)?;
     let mut engine_api = engine_api::Sockets::open(&config);
     let listener = socket::listen(&config.socket, socket::OWNER_AND_GROUP)?;
@@ -66,7 +67,7 @@ pub async fn serve(config: Config) -> anyhow::Result<()> {
     let builder = Builder::open(node.store().clone(), builder_paths).await;
     let stop = CancellationToken::new();
     let routes = routes(&node, &builder);
-    engine_api.serve(routes.clone(), node.clone());
+    engine_api.serve(routes.clone(), node.clone(), settings.engine_api)?;
     let visitors = UnixListenerStream::new(listener)
         .map(|stream| Ok::<_, std::io::Error>(ClientConnection::new(stream?, &hostname().into())));
     let users = Server::builder()

@@ -120,7 +120,7 @@ pub enum StartError {
 
 /// A running manager. Dropping it without [`Manager::stop`] leaves its tasks running until the process exits.
 pub struct Manager {
-    store: RaftStore,
+    pub(crate) store: RaftStore,
     consensus: Consensus<State>,
     control: Control,
     dispatch: Dispatch,
@@ -128,7 +128,7 @@ pub struct Manager {
     relay: Relay,
     peers: Peers,
     leader_state: watch::Receiver<LeaderState>,
-    stop: CancellationToken,
+    pub(crate) stop: CancellationToken,
     parts: JoinSet<()>,
     node: NodeId,
     live: LiveState,

@@ -135,6 +135,9 @@ pub(crate) async fn run_addition(
     let client = &Client::connect(options).await?;
     match addition {
         Addition::DrillReboot(args) => drill::reboot(client, args).await,
+        Addition::TokenCertificate(args, directory) => {
+            token::create_certificate(client, args, &directory).await
+        }
         Addition::VolumeLs(args) => volume::cluster::ls(client, args).await,
         Addition::VolumeRm(args, node) => volume::cluster::rm(client, args, &node).await,
         Addition::VolumeUse(args) => volume::cluster::use_copy(client, args).await,

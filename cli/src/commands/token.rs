@@ -1,6 +1,7 @@
 //! `skep token`.
 
 pub mod args;
+mod certificates;
 
 use std::collections::BTreeSet;
 use std::fs::OpenOptions;
@@ -8,12 +9,15 @@ use std::io::Write;
 use std::os::unix::fs::OpenOptionsExt;
 use std::path::Path;
 use std::process::ExitCode;
+use std::time::{Duration, SystemTime};
 
 use anyhow::{Context, bail};
 use serde::Serialize;
 use serde_json::Value;
+use skep_manager::remote::ClientCertificate;
 use skep_proto::channel::AccessToken;
 use skep_proto::ids::TokenId;
+use skep_proto::image::Digest;
 use skep_proto::level::Feature;
 use skep_proto::time::WallTime;
 use skep_proto::token::{DeployScope, Token, TokenRole, TokenSpec, secret_digest};
@@ -28,6 +32,7 @@ use crate::args::objects::{InspectArgs, ListArgs, RemoveArgs};
 use crate::commands::models::{self, to_json};
 use crate::output::{self, Column};
 use args::{CreateArgs, TokenCommand, TokenLifetime, TokenRoleArg};
+use certificates::CertificateFiles;
 
 /// Runs a `skep token` command.
 ///
@@ -65,28 +70,83 @@ fn spec(args: &CreateArgs) -> anyhow::Result<TokenSpec> {
     Ok(spec)
 }
 
-/// Creates a token. The secret is generated here and shown only to the user; the cluster gets its digest.
-async fn create(client: &Client, args: CreateArgs) -> anyhow::Result<ExitCode> {
-    let spec = spec(&args)?;
+fn lifetime(args: &CreateArgs) -> Option<Duration> {
+    match args.expires.unwrap_or_default() {
+        TokenLifetime::For(lasts) => Some(lasts),
+        TokenLifetime::Always => None,
+    }
+}
+
+/// Stores a token with the digest of its secret or certificate.
+async fn store(
+    client: &Client,
+    args: &CreateArgs,
+    id: TokenId,
+    digest: Digest,
+) -> anyhow::Result<v1::CreateTokenAnswer> {
+    let spec = spec(args)?;
     if args.before_update {
         require_cluster_feature(client, Feature::JobsBefore).await?;
     }
-    let (id, secret) = (TokenId::new(rand::random()), rand::random::<[u8; 32]>());
     let message = v1::CreateTokenRequest {
         request: request(),
         id: id.to_bytes(),
-        digest: secret_digest(&secret).0.to_vec(),
+        digest: digest.0.to_vec(),
         spec: Some((&spec).into()),
-        lasts_ms: match args.expires.unwrap_or_default() {
-            TokenLifetime::For(lasts) => Some(wire::millis(lasts)),
-            TokenLifetime::Always => None,
-        },
+        lasts_ms: lifetime(args).map(wire::millis),
     };
-    let response = with_retries(|| {
+    with_retries(|| {
         let (mut tokens, message) = (client.tokens.clone(), message.clone());
         async move { tokens.create_token(message).await }
     })
+    .await
+}
+
+fn validity(response: &v1::CreateTokenAnswer) -> String {
+    let end = response.expires_ms.map(WallTime::from_unix_millis);
+    format!("until {}", end.map_or("it is removed".into(), time))
+}
+
+/// Creates a token for Docker's clients. The key is generated here; the cluster gets the certificate's digest.
+pub(super) async fn create_certificate(
+    client: &Client,
+    args: CreateArgs,
+    directory: &Path,
+) -> anyhow::Result<ExitCode> {
+    if args.role == TokenRoleArg::Deploy {
+        bail!("--docker-certs gives full or read-only access; use --role admin or --role read");
+    }
+    let cluster = with_retries(|| {
+        let mut control = client.control.clone();
+        async move { control.get_cluster(v1::GetClusterRequest::default()).await }
+    })
     .await?;
+    let directory = std::path::absolute(directory).context("--docker-certs")?;
+    let certificate = ClientCertificate::generate(&args.name, SystemTime::now(), lifetime(&args))
+        .context("cannot generate a client certificate")?;
+    let files = CertificateFiles::write(&directory, &certificate, &cluster.root)?;
+    let response = store(
+        client,
+        &args,
+        TokenId::new(rand::random()),
+        certificate.digest,
+    )
+    .await?;
+    files.keep();
+    output::notice(&format!(
+        "Token \"{}\" is valid {}. To use it with a manager that has engine-api-addr set:\n\n    export \
+         DOCKER_HOST=tcp://MANAGER:2376 DOCKER_TLS_VERIFY=1 DOCKER_CERT_PATH={}",
+        args.name,
+        validity(&response),
+        directory.display()
+    ));
+    Ok(ExitCode::SUCCESS)
+}
+
+/// Creates a token. The secret is generated here and shown only to the user; the cluster gets its digest.
+async fn create(client: &Client, args: CreateArgs) -> anyhow::Result<ExitCode> {
+    let (id, secret) = (TokenId::new(rand::random()), rand::random::<[u8; 32]>());
+    let response = store(client, &args, id, secret_digest(&secret)).await?;
     let token = AccessToken {
         root_digest: wire::digest(&response.root_digest, "root_digest")?.0,
         id,
@@ -102,14 +162,11 @@ async fn create(client: &Client, args: CreateArgs) -> anyhow::Result<ExitCode> {
             path.display().to_string()
         }
     };
-    let until = response.expires_ms.map(WallTime::from_unix_millis);
-    let until = until.map_or("until it is removed".into(), |at| {
-        format!("until {}", time(at))
-    });
+    let until = validity(&response);
     output::notice(&format!(
         "Token \"{}\" is valid {until}. It is not shown again. To use it, run on the client machine:\n\n    skep \
          context create NAME --host tcp://{} --token {file}",
-        spec.name,
+        args.name,
         response.managers.join(",")
     ));
     Ok(ExitCode::SUCCESS)

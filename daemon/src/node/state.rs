@@ -5,6 +5,7 @@ use std::sync::{Arc, OnceLock, RwLock};
 
 use skep_image::Store;
 use skep_image::registry::Registries;
+use skep_manager::remote::CertificateAuth;
 use skep_manager::{Manager, UserService};
 use skep_proto::channel::Identity;
 use skep_proto::host_problem::HostProblems;
@@ -54,6 +55,11 @@ pub struct Node {
 }
 
 impl Node {
+    /// Returns the check of client certificates, if this node's manager runs.
+    pub async fn certificate_auth(&self) -> Option<CertificateAuth> {
+        self.phase.lock().await.manager().map(CertificateAuth::new)
+    }
+
     /// Returns this node's standalone containers.
     pub fn standalone(&self) -> Standalone {
         self.standalone.clone()

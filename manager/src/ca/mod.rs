@@ -20,5 +20,6 @@ pub use join::{JoinRefused, authorize_rejoin, grant, new_secrets, role_of, token
 pub use join_limit::{JoinLimiter, MAX_JOIN_REQUEST_BYTES};
 pub use rpc::CaService;
 pub use self_renewal::{SelfRenewalError, renew_own_certificate};
+pub(crate) use sign::sign_api_server;
 pub use sign::{CaError, make_next_root, make_root, sign};
 pub use skep_proto::channel::{BACKDATED, renewal};

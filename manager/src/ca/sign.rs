@@ -160,3 +160,27 @@ fn node_params(
     params.not_after = OffsetDateTime::from(now + expiry.min(MAX_LIFETIME));
     Ok(params)
 }
+
+/// Returns a new key and its certificate for the Docker Engine API at these host names and addresses. Nodes reject it,
+/// because its subject is not a node's. It is for one connection, but the client's clock may be off.
+pub(crate) fn sign_api_server(
+    authority: &Authority,
+    names: Vec<String>,
+    now: SystemTime,
+) -> Result<(KeyPair, rcgen::Certificate), rcgen::Error> {
+    let root = CertificateDer::from(authority.certificate.as_slice());
+    let issuer = Issuer::from_ca_cert_der(&root, KeyPair::try_from(authority.key.as_slice())?)?;
+    let mut params = CertificateParams::new(names)?;
+    params
+        .distinguished_name
+        .push(DnType::CommonName, "skep Engine API");
+    params.is_ca = IsCa::ExplicitNoCa;
+    params.key_usages = vec![KeyUsagePurpose::DigitalSignature];
+    params.extended_key_usages = vec![ExtendedKeyUsagePurpose::ServerAuth];
+    params.use_authority_key_identifier_extension = true;
+    params.not_before = OffsetDateTime::from(now - BACKDATED);
+    params.not_after = OffsetDateTime::from(now + BACKDATED);
+    let key = KeyPair::generate_for(&PKCS_ECDSA_P256_SHA256)?;
+    let certificate = params.signed_by(&key, &issuer)?;
+    Ok((key, certificate))
+}

@@ -7,12 +7,14 @@
 
 mod authenticate;
 mod bounds;
+mod certificate;
 mod changed;
 mod denial_log;
 mod lookup_limit;
 mod permissions;
 mod revocation;
 mod scope;
+mod tls;
 
 #[cfg(test)]
 mod tests;
@@ -38,10 +40,12 @@ pub use crate::compat::in_remote::*;
 use crate::control::forward::{FORWARDED, FORWARDED_FOR, FORWARDED_NODE};
 use crate::raft_store::{RaftStore, wall_time};
 use authenticate::{AuthError, verify_token};
+pub use certificate::{CertificateAuth, CertifiedClient};
 use denial_log::DenialLog;
 use lookup_limit::LookupLimit;
 use revocation::{guard_request, guard_response, refused};
 use scope::Bearer;
+pub use tls::ClientCertificate;
 
 /// The header that carries the token, after the word `Bearer`.
 const AUTHORIZATION: &str = "authorization";

@@ -65,7 +65,7 @@ pub fn guard_request(store: RaftStore, token: TokenId, request: Body) -> Body {
 type Frame = http_body::Frame<Bytes>;
 
 /// Waits until the token is revoked or expires.
-async fn until_invalid(store: RaftStore, id: TokenId) -> Status {
+pub async fn until_invalid(store: RaftStore, id: TokenId) -> Status {
     let mut changes = store.watch();
     loop {
         let stored = changes.borrow_and_update().state.token(id).cloned();

@@ -3,9 +3,11 @@
 //! They are added to the grammar at run time. A service option becomes a label, and any other an [`Addition`].
 
 use std::ffi::OsString;
+use std::path::PathBuf;
 
 use clap::builder::PossibleValuesParser;
 use clap::{Arg, ArgMatches, Args, CommandFactory, FromArgMatches};
+use skep_daemon::config::{DaemonArgs, EngineApiArgs};
 use skep_proto::option::{self, ON_VOLUME_LOSS, ServiceOption, VolumeLoss};
 
 use super::{Cli, Command};
@@ -13,6 +15,7 @@ use crate::args::objects::ListArgs;
 use crate::commands::drill::args::RebootArgs;
 use crate::commands::service::args::ServiceCommand;
 use crate::commands::swarm::args::ClusterArgs;
+use crate::commands::token;
 use crate::commands::volume::args::{RmArgs, UseArgs};
 
 /// A parsed command line.
@@ -29,6 +32,7 @@ pub(crate) enum Action {
     Addition(Addition),
     /// `check --fix`, which needs no daemon.
     FixFirewall,
+    Daemon(DaemonArgs, EngineApiArgs),
 }
 
 /// A command that [`Command`] has no variant for.
@@ -36,6 +40,8 @@ pub(crate) enum Action {
 pub(crate) enum Addition {
     /// `drill reboot`
     DrillReboot(RebootArgs),
+    /// `token create --docker-certs`
+    TokenCertificate(token::args::CreateArgs, PathBuf),
     /// `volume ls --cluster`
     VolumeLs(ListArgs),
     /// `volume rm --node`
@@ -84,7 +90,18 @@ pub fn command() -> clap::Command {
     let fix = fix
         .conflicts_with("format")
         .help("Let the traffic of containers pass ufw, firewalld or Docker's rules, also after a reboot; shows each change");
+    let certs = Arg::new("docker-certs")
+        .long("docker-certs")
+        .value_name("DIR")
+        .value_parser(clap::value_parser!(PathBuf))
+        .conflicts_with("output")
+        .help("Write a client certificate for DOCKER_CERT_PATH instead of printing a token");
+    let engine_api = EngineApiArgs::augment_args(clap::Command::new("daemon"));
     Cli::command()
+        .mut_subcommand("daemon", |it| it.args(engine_api.get_arguments()))
+        .mut_subcommand("token", |token| {
+            token.mut_subcommand("create", |it| it.arg(certs))
+        })
         .mut_subcommand("check", |it| it.arg(fix))
         .mut_subcommand("drill", |it| {
             it.subcommand(RebootArgs::augment_args(clap::Command::new("reboot")))
@@ -132,6 +149,16 @@ pub(super) fn parse(words: &[OsString]) -> Result<Invocation, clap::Error> {
             ..cli.into()
         });
     }
+    if let Some(flags) = matches.subcommand_matches("daemon") {
+        let action = Action::Daemon(
+            DaemonArgs::from_arg_matches(flags)?,
+            EngineApiArgs::from_arg_matches(flags)?,
+        );
+        return Ok(Invocation {
+            action,
+            ..cli.into()
+        });
+    }
     if let (Command::Service(command), Some((_, (_, flags)))) = (&mut cli.command, leaf) {
         add_option_labels(command, flags);
     }
@@ -140,6 +167,10 @@ pub(super) fn parse(words: &[OsString]) -> Result<Invocation, clap::Error> {
 
 fn addition(command: (&str, &str), flags: &ArgMatches) -> Result<Option<Addition>, clap::Error> {
     let text = |id: &str| flags.try_get_one::<String>(id).ok().flatten();
+    if let Ok(Some(directory)) = flags.try_get_one::<PathBuf>("docker-certs") {
+        let args = FromArgMatches::from_arg_matches(flags)?;
+        return Ok(Some(Addition::TokenCertificate(args, directory.clone())));
+    }
     Ok(Some(
         match (command, text("node"), text(ON_VOLUME_LOSS.flag)) {
             (("drill", "reboot"), ..) => {
