@@ -12,6 +12,7 @@ use anyhow::Context;
 use skep_engine_api::{Access, EngineApi};
 use skep_worker::api_socket::{ApiSocket, DEFAULT_EXEC_ROOT, DOCKER_SOCKET};
 use skep_worker::resources::hostname;
+use skep_worker::volumes::is_docker_installed;
 use tokio::net::UnixListener;
 use tokio::task::JoinSet;
 use tonic::Extensions;
@@ -22,15 +23,6 @@ use crate::config::{Config, EngineApiArgs};
 use crate::listener::{ACCEPT_RETRY, bind_freely};
 use crate::node::Node;
 use crate::socket::{OWNER_AND_GROUP, listen};
-
-/// Where packages install Docker's daemon.
-const DOCKERD: [&str; 5] = [
-    "/usr/bin/dockerd",
-    "/usr/sbin/dockerd",
-    "/usr/local/bin/dockerd",
-    "/usr/local/sbin/dockerd",
-    "/snap/bin/docker",
-];
 
 /// The sockets, from before the node starts: its first containers may already mount them.
 pub struct Sockets {
@@ -54,7 +46,7 @@ impl Sockets {
         // Only the machine's main daemon offers its API at Docker's path.
         let link = config.docker_socket
             && config.exec_root == Path::new(DEFAULT_EXEC_ROOT)
-            && !DOCKERD.iter().any(|path| Path::new(path).exists());
+            && !is_docker_installed();
         let opened = sockets.listen(&config.exec_root).and_then(|()| {
             link_docker_socket(&sockets.full, link)
                 .with_context(|| format!("cannot link {DOCKER_SOCKET} to it"))

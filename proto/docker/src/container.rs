@@ -19,9 +19,10 @@ pub fn image(image: &ImageRef) -> String {
     }
 }
 
-/// Warns of a bind mount that expects Docker's data.
+/// Warns of a bind mount that expects Docker's data, other than its volumes.
 pub fn docker_root_warning(source: &str) -> Option<String> {
-    std::path::Path::new(source).starts_with("/var/lib/docker").then(|| {
+    let below = std::path::Path::new(source).strip_prefix("/var/lib/docker");
+    below.is_ok_and(|it| !it.starts_with("volumes")).then(|| {
         format!(
             "skep keeps nothing in {source}; its logs are containers/ID/log and its volumes volumes/NAME below the data \
              root, /var/lib/skep by default; logs can also be shipped with logging.driver syslog, journald, gelf or fluentd"

@@ -142,7 +142,7 @@ impl<S: Source + 'static> ContainerExec<S> {
         let given_up = CancellationToken::new();
         let _waits = given_up.clone().drop_guard();
         let acquired = off_runtime(move || {
-            mounts::check_sources(&owned.spec.mounts)?;
+            mounts::check_sources(&owned.spec.mounts, &known)?;
             let acquired = volumes::acquire(&known, &owned, &held, &files);
             let acquired = acquired.map(|mut acquired| {
                 placeholders.create(owned.id, &mut acquired.mounts);

@@ -71,7 +71,11 @@ impl Engine {
         self.exec.delete_run(id).await?;
         self.check_volumes(&record).await?;
         self.create_log(id).await?;
-        create_sources(record.spec.options.create_sources.clone()).await?;
+        create_sources(
+            record.spec.options.create_sources.clone(),
+            self.shared.config.volumes.clone(),
+        )
+        .await?;
         let mut request = create::request(id, &record.name, &record.spec);
         // Its program never runs, so it needs no network of its own.
         request.host_network = true;

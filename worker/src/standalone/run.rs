@@ -11,6 +11,7 @@ use super::{Engine, Entry, Error, NOT_STARTED, Phase, Status, create, lock, off_
 use crate::containers::ExecError;
 use crate::containers::container::RunOptions;
 use crate::node::clock::wall_now;
+use crate::volumes::Volumes;
 
 /// Docker's delay before a restart. It doubles with each run that ends quickly.
 const FIRST_DELAY: Duration = Duration::from_millis(100);
@@ -127,7 +128,7 @@ impl Engine {
         self.exec.delete_run(id).await?;
         self.check_volumes(&record).await?;
         self.create_log(id).await?;
-        create_sources(options.create_sources).await?;
+        create_sources(options.create_sources, self.shared.config.volumes.clone()).await?;
         let mut request = create::request(id, &record.name, &record.spec);
         let namespace = self.connect(entry, &mut request, leader_timeout).await?;
         let owners = self.find_owners(&mut request)?;
@@ -229,7 +230,10 @@ impl Engine {
     }
 }
 
-pub(super) async fn create_sources(mut sources: Vec<String>) -> Result<(), Error> {
+pub(super) async fn create_sources(
+    mut sources: Vec<String>,
+    volumes: Volumes,
+) -> Result<(), Error> {
     // The node has its API at that path, whatever is there.
     sources.retain(|it| {
         use crate::containers::api_socket::{ApiSocket, DEFAULT_EXEC_ROOT};
@@ -243,6 +247,7 @@ pub(super) async fn create_sources(mut sources: Vec<String>) -> Result<(), Error
         return Ok(());
     }
     off_runtime(move || {
+        sources.retain(|it| volumes.for_docker_path(it).is_none());
         for source in sources
             .iter()
             .filter(|it| std::fs::symlink_metadata(it).is_err())

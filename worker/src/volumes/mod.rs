@@ -20,6 +20,7 @@ mod anonymous;
 mod copies;
 mod damage;
 mod directories;
+mod docker_path;
 mod driver;
 mod error;
 mod fill;
@@ -52,6 +53,7 @@ use skep_proto::{validate, volume_plugin};
 
 #[doc(hidden)]
 pub use crate::compat::in_volumes::*;
+pub use docker_path::is_docker_installed;
 use driver::BackingMount;
 use error::IoContext;
 pub use error::VolumeError;

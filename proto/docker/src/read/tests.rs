@@ -184,7 +184,7 @@ fn what_cannot_be_honoured_is_an_error_or_a_warning() {
     let cases = r#"~ OpenStdin true warning: ContainerSpec.OpenStdin is not
         ~ StopGracePeriod 5 warning: StopGracePeriod: 5 ns was rounded up to 1 ms
         /TaskTemplate/Networks/0 DriverOpts {"a":"b"} warning: Networks.DriverOpts
-        ~/Mounts/1 Source "/var/lib/docker/volumes" warning: skep keeps nothing in
+        ~/Mounts/1 Source "/var/lib/docker/containers" warning: skep keeps nothing in
         ~ Env "A=1" error: ContainerSpec.Env: the value has the wrong
         ~ Mounts [1] error: ContainerSpec.Mounts: the value has the wrong
         ~ StopGracePeriod -1 error: StopGracePeriod: -1 is out of range

@@ -9,7 +9,7 @@ use super::super::ExecError;
 use super::targets::{self, Target};
 use crate::containers::api_socket::{ApiSocket, DEFAULT_EXEC_ROOT};
 use crate::node::resources::hostname as node;
-use crate::volumes::AcquiredVolume;
+use crate::volumes::{AcquiredVolume, Volumes};
 use skep_image::StoredImage;
 use skep_runtime::bundle::{Attachment, Bind};
 
@@ -17,7 +17,7 @@ use skep_runtime::bundle::{Attachment, Bind};
 const MAX_DECLARED: usize = 256;
 
 /// Checks that the bind sources exist. Blocks while a file server does not respond.
-pub(super) fn check_sources(mounts: &[Mount]) -> Result<(), ExecError> {
+pub(super) fn check_sources(mounts: &[Mount], volumes: &Volumes) -> Result<(), ExecError> {
     mounts.iter().try_for_each(|mount| match &mount.source {
         // The node has its API at these paths, whatever is there.
         MountSource::Bind { path, .. }
@@ -25,9 +25,26 @@ pub(super) fn check_sources(mounts: &[Mount]) -> Result<(), ExecError> {
         {
             Ok(())
         }
-        MountSource::Bind { path, .. } => exists(path),
+        MountSource::Bind { path, .. } if volumes.for_docker_path(path).is_none() => exists(path),
         _ => Ok(()),
     })
+}
+
+/// Points a bind mount of Docker's volume directory at this node's volumes.
+pub(super) fn redirect_docker_volumes(mount: &mut Mount, volumes: &Volumes) {
+    if let MountSource::Bind {
+        path, propagation, ..
+    } = &mut mount.source
+        && let Some(own) = volumes.for_docker_path(&path)
+    {
+        *path = own.to_string_lossy().into_owned();
+        // As in Docker: a private copy would keep a volume's file system mounted after the node has released it.
+        if *propagation == Propagation::default()
+            && check_propagation(path, Propagation::Rslave).is_ok()
+        {
+            *propagation = Propagation::Rslave;
+        }
+    }
 }
 
 /// One mount of a container.

@@ -49,7 +49,8 @@ pub(super) fn acquire(
 ) -> Result<Acquired, ExecError> {
     let mut acquired = Acquired::default();
     let mut notes = Vec::new();
-    for (mount, target) in mounts::with_targets(&request.spec.mounts, image)? {
+    for (mut mount, target) in mounts::with_targets(&request.spec.mounts, image)? {
+        mounts::redirect_docker_volumes(&mut mount, volumes);
         let mut given = None;
         if let MountSource::Volume(wanted) = &mount.source {
             let req = VolumeRequest {
