@@ -127,7 +127,7 @@ async fn answer(request: &Request<Incoming>, node: &Node) -> Response<Full<Bytes
 type Label = Vec<(&'static str, String)>;
 
 /// Encodes the current metrics. Gauges are read on each scrape; histograms accumulate.
-async fn text(node: &Node) -> Result<String, std::fmt::Error> {
+async fn text(node: &Node) -> anyhow::Result<String> {
     let mut all = Registry::default();
     for (name, help, value) in own_gauges() {
         family(&mut all, name, help, [(Vec::new(), value)]);
@@ -140,7 +140,7 @@ async fn text(node: &Node) -> Result<String, std::fmt::Error> {
     family(registry, "build", "The daemon's version", [(version, 1)]);
     node.read_gauges(&mut |name, help, lines| family(registry, name, help, lines))
         .await;
-    let mut text = String::new();
+    let mut text = node.streams().containers().container_metrics().await?;
     encode(&mut text, &all)?;
     Ok(text)
 }

@@ -74,7 +74,7 @@ pub struct Streams {
 
 #[derive(Clone)]
 struct Parts {
-    containers: ContainersServer<StreamServer>,
+    containers: Arc<StreamServer>,
     /// The relay, or why there is none.
     relay: Result<StreamsServer<Relay>, &'static str>,
 }
@@ -85,7 +85,7 @@ impl Parts {
         tasks: Option<StreamServer>,
         relay: Result<StreamsServer<Relay>, &'static str>,
     ) -> Self {
-        let containers = ContainersServer::new(StreamServer::local(standalone.clone(), tasks));
+        let containers = Arc::new(StreamServer::local(standalone.clone(), tasks));
         Self { containers, relay }
     }
 }
@@ -110,6 +110,11 @@ impl Streams {
     /// Leaves only the standalone containers.
     pub fn close(&self) {
         self.set(None, Err(NO_CLUSTER));
+    }
+
+    /// Returns the service for this node's containers.
+    pub fn containers(&self) -> Arc<StreamServer> {
+        self.parts().containers
     }
 
     fn set(&self, tasks: Option<StreamServer>, relay: Result<StreamsServer<Relay>, &'static str>) {
@@ -151,7 +156,7 @@ impl Service<Request<Body>> for ContainersService {
     }
 
     fn call(&mut self, request: Request<Body>) -> Self::Future {
-        let mut containers = self.0.parts().containers;
+        let mut containers = ContainersServer::from_arc(self.0.parts().containers);
         Box::pin(async move { containers.call(request).await })
     }
 }

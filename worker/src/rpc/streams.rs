@@ -6,6 +6,7 @@
 
 mod attach;
 mod bridges;
+mod cadvisor;
 mod describe;
 mod details;
 mod diagnosis;

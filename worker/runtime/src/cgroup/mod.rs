@@ -22,7 +22,7 @@ pub use detect::{Hierarchies, Layout};
 pub use devices::{DeviceRule, Kind};
 pub use error::CgroupError;
 pub use limits::Limits;
-pub use usage::Usage;
+pub use usage::{Usage, UsageDetails};
 
 use skep_shim::plan;
 use std::collections::BTreeSet;

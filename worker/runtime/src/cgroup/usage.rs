@@ -21,7 +21,73 @@ pub struct Usage {
     pub block_written: u64,
 }
 
+/// What a container's CPU time and memory consist of. Unreadable counters count as zero.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+#[non_exhaustive]
+pub struct UsageDetails {
+    /// CPU time in user mode.
+    pub user: Duration,
+    /// CPU time in the kernel.
+    pub system: Duration,
+    /// The periods of its CPU limit in which it ran.
+    pub periods: u64,
+    /// Those in which it reached the limit.
+    pub throttled_periods: u64,
+    /// How long it waited for that reason.
+    pub throttled: Duration,
+    /// Bytes of anonymous memory.
+    pub rss: u64,
+    /// Bytes of page cache.
+    pub cache: u64,
+    /// Bytes of swap.
+    pub swap: u64,
+}
+
 impl Group {
+    /// Returns the details of the container's current usage.
+    #[must_use]
+    pub fn usage_details(&self) -> UsageDetails {
+        let file = |controller: &str, name: &str| {
+            let name = format!("{controller}.{name}");
+            if self.counts_unified {
+                read(Some(self.unified.as_ref()?.join(name)))
+            } else {
+                read(Some(self.legacy(controller)?.join(name)))
+            }
+        };
+        let number = |controller, name| {
+            file(controller, name)
+                .and_then(|it| it.trim().parse().ok())
+                .unwrap_or(0)
+        };
+        let (cpu, memory) = (file("cpu", "stat"), file("memory", "stat"));
+        let cpu = |name| field(cpu.clone(), name);
+        let memory = |name| field(memory.clone(), name);
+        let (periods, throttled_periods) = (cpu("nr_periods"), cpu("nr_throttled"));
+        if self.counts_unified {
+            return UsageDetails {
+                user: Duration::from_micros(cpu("user_usec")),
+                system: Duration::from_micros(cpu("system_usec")),
+                periods,
+                throttled_periods,
+                throttled: Duration::from_micros(cpu("throttled_usec")),
+                rss: memory("anon"),
+                cache: memory("file"),
+                swap: number("memory", "swap.current"),
+            };
+        }
+        UsageDetails {
+            user: Duration::from_nanos(number("cpuacct", "usage_user")),
+            system: Duration::from_nanos(number("cpuacct", "usage_sys")),
+            periods,
+            throttled_periods,
+            throttled: Duration::from_nanos(cpu("throttled_time")),
+            rss: memory("total_rss"),
+            cache: memory("total_cache"),
+            swap: memory("total_swap"),
+        }
+    }
+
     /// Returns the container's current usage.
     #[must_use]
     pub fn usage(&self) -> Usage {

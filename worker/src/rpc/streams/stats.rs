@@ -105,20 +105,35 @@ fn figures(container: &Container, usage: &Usage, percent: f64, machine: u64) -> 
 
 /// Bytes that the interfaces of a container's network namespace have received and sent, without loopback.
 fn network(pid: i32) -> (u64, u64) {
-    let text = std::fs::read_to_string(format!("/proc/{pid}/net/dev")).unwrap_or_default();
-    let interfaces = text.lines().filter_map(|line| line.split_once(':'));
-    let mut sums = (0_u64, 0_u64);
-    for (_, figures) in interfaces.filter(|(name, _)| name.trim() != "lo") {
-        let mut numbers = figures
-            .split_whitespace()
-            .map(|word| word.parse().unwrap_or(0));
-        sums.0 = sums.0.saturating_add(numbers.next().unwrap_or(0));
-        sums.1 = sums.1.saturating_add(numbers.nth(7).unwrap_or(0));
-    }
-    sums
+    let all = interfaces(pid);
+    let sum = |column: usize| {
+        all.values()
+            .map(|it| it[column])
+            .fold(0, u64::saturating_add)
+    };
+    (sum(0), sum(SENT_COLUMN))
 }
 
-fn machine_memory() -> u64 {
+/// The first column of `/proc/PID/net/dev` that is about sending.
+pub(super) const SENT_COLUMN: usize = 8;
+
+/// Returns the columns of `/proc/PID/net/dev` by interface, without loopback.
+pub(super) fn interfaces(pid: i32) -> BTreeMap<String, [u64; 2 * SENT_COLUMN]> {
+    let text = std::fs::read_to_string(format!("/proc/{pid}/net/dev")).unwrap_or_default();
+    let lines = text.lines().filter_map(|line| line.trim().split_once(':'));
+    let lines = lines
+        .filter(|(name, _)| *name != "lo")
+        .map(|(name, columns)| {
+            let mut numbers = columns.split_whitespace().map_while(|it| it.parse().ok());
+            (
+                name.to_owned(),
+                std::array::from_fn(|_| numbers.next().unwrap_or(0)),
+            )
+        });
+    lines.collect()
+}
+
+pub(super) fn machine_memory() -> u64 {
     let text = std::fs::read_to_string("/proc/meminfo").unwrap_or_default();
     let total = text.lines().find_map(|line| line.strip_prefix("MemTotal:"));
     let kib = total.and_then(|rest| rest.trim().strip_suffix(" kB")?.trim().parse::<u64>().ok());
