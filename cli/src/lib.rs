@@ -87,6 +87,7 @@ fn dispatch(cli: Invocation) -> anyhow::Result<ExitCode> {
                 args, engine_api, host,
             )?);
         }
+        Action::MergeStack(args) => return commands::stack::print_merged(&args),
         Action::FixFirewall => return check::fix_firewall(),
         Action::Addition(addition) => {
             return runtime()?.block_on(commands::run_addition(addition, &options));

@@ -8,11 +8,22 @@ use std::str::FromStr;
 use crate::endpoint::{EndpointConfig, Link, MacAddress};
 use crate::ids::TaskId;
 use crate::network::{Network, Predefined};
-use crate::spec::{PortSpec, TaskSpec};
+use crate::spec::{ContainerSpec, PortSpec, TaskSpec};
 pub use device_rule::DeviceRule;
 
 /// The name of the network that a container is on by default.
 pub const BRIDGE: &str = "bridge";
+
+/// The label that gives a standalone container the node's cgroup namespace, if its value is `host`.
+pub const CGROUPNS_LABEL: &str = "skep.cgroupns";
+
+/// Returns whether a standalone container has the node's cgroup namespace. An image's labels do not count.
+pub fn has_host_cgroupns(container: &ContainerSpec) -> bool {
+    container
+        .labels
+        .get(CGROUPNS_LABEL)
+        .is_some_and(|it| it == "host")
+}
 
 /// The last digits of every standalone container's id.
 const ID_SUFFIX: &str = "standalone";

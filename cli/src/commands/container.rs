@@ -1,7 +1,7 @@
 //! `skep container`: the containers of this node.
 
 pub mod args;
-mod stats;
+pub(super) mod stats;
 
 use std::collections::BTreeMap;
 use std::process::ExitCode;
@@ -30,11 +30,11 @@ pub async fn run(client: &Client, command: ContainerCommand) -> anyhow::Result<E
     match command {
         ContainerCommand::Standalone(command) => standalone::run(client, command).await,
         ContainerCommand::Prune(args) => standalone::prune(client, args).await,
-        ContainerCommand::Ls(args) => ls(client, args).await,
+        ContainerCommand::Ls(args) => ls(client, args, false).await,
         ContainerCommand::Inspect(args) => inspect(client, args).await,
         ContainerCommand::Logs(args) => logs::of_containers(client, args).await,
         ContainerCommand::Exec(args) => exec::run(client, args, exec::ExecScope::Node).await,
-        ContainerCommand::Stats(args) => stats::run(client, args).await,
+        ContainerCommand::Stats(args) => stats::run(client, args, false).await,
         ContainerCommand::Top { container } => top(client, container).await,
         ContainerCommand::Kill { signal, containers } => {
             act(client, containers, What::Signal(signal)).await
@@ -149,6 +149,7 @@ fn time(millis: u64) -> String {
     }
 }
 
+/// The last column is shown only on request.
 const COLUMNS: &[Column<Row>] = &[
     ("CONTAINER ID", |row, width| width.id(&row.id)),
     ("IMAGE", |row, width| width.image(&row.image)),
@@ -163,6 +164,7 @@ const COLUMNS: &[Column<Row>] = &[
     ("STATUS", |row, _| row.status.clone()),
     ("PORTS", |row, _| output::ports::joined(&row.ports)),
     ("NAMES", |row, _| row.name.clone()),
+    SIZE,
 ];
 
 const FIELDS: &[Column<Row>] = &[
@@ -171,10 +173,16 @@ const FIELDS: &[Column<Row>] = &[
     ("RUNNING FOR", |row, _| ago(&row.created)),
     ("MOUNTS", |row, _| row.mounts.join(",")),
     ("NETWORKS", |row, _| row.networks.join(",")),
-    ("SIZE", |row, _| row.size.map(decimal).unwrap_or_default()),
+    SIZE,
 ];
 
-async fn ls(client: &Client, args: ContainerLsArgs) -> anyhow::Result<ExitCode> {
+const SIZE: Column<Row> = ("SIZE", |row, _| row.size.map(decimal).unwrap_or_default());
+
+pub(super) async fn ls(
+    client: &Client,
+    args: ContainerLsArgs,
+    sizes: bool,
+) -> anyhow::Result<ExitCode> {
     let request = v1::ListContainersRequest {};
     let response = client.containers.clone().list(request).await;
     let entries = response.map_err(|status| rpc_error(&status))?.into_inner();
@@ -191,7 +199,7 @@ async fn ls(client: &Client, args: ContainerLsArgs) -> anyhow::Result<ExitCode> 
         let ids: Vec<String> = newest.map(|row| row.id.clone()).collect();
         rows.retain(|row| ids.contains(&row.id));
     }
-    if args.list.format.asks_for(".Size") {
+    if sizes || args.list.format.asks_for(".Size") {
         // This walks all files of all containers.
         let stored = client.local.clone().stored(v1::StoredRequest {}).await;
         let bytes = stored.map_err(|status| rpc_error(&status))?.into_inner();
@@ -200,7 +208,7 @@ async fn ls(client: &Client, args: ContainerLsArgs) -> anyhow::Result<ExitCode> 
         }
     }
     let layout = ListLayout {
-        columns: COLUMNS,
+        columns: &COLUMNS[..COLUMNS.len() - usize::from(!sizes)],
         fields: FIELDS,
     };
     output::list(&rows, layout, |row| &row.id, &args.list)?;

@@ -134,6 +134,14 @@ pub(crate) async fn run_addition(
 ) -> anyhow::Result<ExitCode> {
     let client = &Client::connect(options).await?;
     match addition {
+        Addition::BuilderPrune(args, keep) => build::prune(client, &args, keep)
+            .await
+            .map(|()| ExitCode::SUCCESS),
+        Addition::ContainerSizes(args) => container::ls(client, args, true).await,
+        Addition::AllStats(args) => container::stats::run(client, args, true).await,
+        Addition::ServicePs(args) => service::ps(client, args, task::Naming::Ids).await,
+        Addition::NodePs(args) => node::ps(client, args, task::Naming::Ids).await,
+        Addition::StackPs(args) => stack::ps(client, args, task::Naming::Ids).await,
         Addition::DrillReboot(args) => drill::reboot(client, args).await,
         Addition::TokenCertificate(args, directory) => {
             token::create_certificate(client, args, &directory).await

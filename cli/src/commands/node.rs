@@ -35,7 +35,7 @@ pub async fn run(client: &Client, command: NodeCommand) -> anyhow::Result<ExitCo
     match command {
         NodeCommand::Ls(args) => ls(client, args).await,
         NodeCommand::Inspect(args) => inspect(client, args).await,
-        NodeCommand::Ps(args) => ps(client, args).await,
+        NodeCommand::Ps(args) => ps(client, args, task::Naming::Names).await,
         NodeCommand::Update(args) => update(client, args).await,
         NodeCommand::Promote(args) => assign(client, &args.nodes, Role::Manager).await,
         NodeCommand::Demote(args) => assign(client, &args.nodes, Role::Worker).await,
@@ -124,18 +124,23 @@ async fn inspect(client: &Client, args: InspectArgs) -> anyhow::Result<ExitCode>
     Ok(ExitCode::SUCCESS)
 }
 
-async fn ps(client: &Client, args: NodePsArgs) -> anyhow::Result<ExitCode> {
+pub(super) async fn ps(
+    client: &Client,
+    args: NodePsArgs,
+    naming: task::Naming,
+) -> anyhow::Result<ExitCode> {
     let mut nodes = Vec::new();
     for text in &args.nodes {
         nodes.push(reference(client, text).await?);
     }
-    task::list(
+    task::list_with(
         client,
         v1::ListTasksRequest {
             nodes,
             ..Default::default()
         },
         &args.list,
+        naming,
     )
     .await
 }

@@ -3,11 +3,12 @@
 pub mod args;
 mod why;
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::process::ExitCode;
 
 use skep_deploy::query;
-use skep_proto::wire::v1;
+use skep_proto::ids::ServiceId;
+use skep_proto::wire::{self, v1};
 
 use super::client::{Client, with_retries};
 use super::rows::{TaskRow, ago};
@@ -91,7 +92,37 @@ pub async fn list(
     filter: v1::ListTasksRequest,
     args: &ListArgs,
 ) -> anyhow::Result<ExitCode> {
-    let mut rows = rows(with_retries(|| query::task_pages(client, filter.clone())).await?)?;
+    list_with(client, filter, args, Naming::Names).await
+}
+
+/// How a list refers to the service and the node of a task.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(super) enum Naming {
+    Names,
+    Ids,
+}
+
+/// Like [`list`]. Filters match names with either naming.
+pub(super) async fn list_with(
+    client: &Client,
+    filter: v1::ListTasksRequest,
+    args: &ListArgs,
+    naming: Naming,
+) -> anyhow::Result<ExitCode> {
+    let listed = with_retries(|| query::task_pages(client, filter.clone())).await?;
+    let tasks = listed.tasks.iter().filter_map(|it| it.task.as_ref());
+    let services = tasks.map(|it| wire::id(&it.service, "service"));
+    let services: Vec<ServiceId> = services.collect::<Result<_, _>>()?;
+    let (mut rows, mut args) = (rows(listed)?, args.clone());
+    if naming == Naming::Ids {
+        let passed = output::filter::pass(&rows, &std::mem::take(&mut args.filter))?;
+        let passed = BTreeSet::from_iter(passed.into_iter().map(|row| row.id.clone()));
+        for (row, service) in rows.iter_mut().zip(services) {
+            row.name = format!("{service}.{}", row.slot);
+            row.node.clone_from(&row.node_id);
+        }
+        rows.retain(|row| passed.contains(&row.id));
+    }
     rows.sort_by_cached_key(|row| {
         let number: u32 = row.slot.parse().unwrap_or(u32::MAX);
         let newest_first = std::cmp::Reverse(row.since.clone());
@@ -101,7 +132,7 @@ pub async fn list(
         columns: COLUMNS,
         fields: FIELDS,
     };
-    output::list(&rows, layout, |row| &row.id, args)?;
+    output::list(&rows, layout, |row| &row.id, &args)?;
     Ok(ExitCode::SUCCESS)
 }
 

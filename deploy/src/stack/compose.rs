@@ -15,6 +15,7 @@ mod order;
 mod parse;
 mod project;
 pub mod tree;
+mod uninterpolated;
 mod variables;
 mod write;
 

@@ -4,6 +4,7 @@
 //! field, so that a template can name any of them; [`omit_empty`] removes those that Docker's API leaves out. [`read`]
 //! is the other direction. Both go through the types of [`model`].
 
+mod build_cache;
 mod container;
 pub mod detach;
 mod echo;
@@ -24,6 +25,7 @@ mod tests;
 mod values;
 mod written;
 
+pub use build_cache::build_cache_cutoff_ms;
 pub use container::{docker_root_warning, image, propagation, signal};
 pub use echo::{Defaults, as_written};
 pub use fields::DockerFields;

@@ -65,6 +65,9 @@ pub fn running(response: &v1::InspectContainerAnswer) -> anyhow::Result<Value> {
     };
     let options: StandaloneOptions = wire::message(state.options.clone(), "options")?;
     shown.restarts = state.restarts;
+    if spec.is_some_and(|it| skep_proto::standalone::has_host_cgroupns(&it.container)) {
+        shown.host.cgroupns_mode = "host".to_owned();
+    }
     add_options(&mut shown, &options);
     add_endpoints(&mut shown, &options);
     let mut shown = to_json(&shown);

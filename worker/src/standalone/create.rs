@@ -9,7 +9,7 @@ use skep_image::{ImagePlatform, StoredImage, familiar};
 use skep_proto::ids::TaskId;
 use skep_proto::image::BUILT_IN;
 use skep_proto::spec::{Mount, MountSource, PortSpec, Protocol, PublishMode, PullPolicy};
-use skep_proto::standalone::StandaloneSpec;
+use skep_proto::standalone::{StandaloneSpec, has_host_cgroupns};
 use skep_proto::validate::{self, Invalid};
 
 use super::record::{History, Record};
@@ -166,14 +166,13 @@ impl Engine {
         let (container, options) = (&mut spec.task.container, &mut spec.options);
         container.image.digest = Some(image.digest);
         container.pull = PullPolicy::Never;
-        if options.host_uts && self.shared.config.remap.applies(container.namespaces.user) {
+        let shared = options.host_uts.then_some("--uts");
+        if let Some(field) = shared.or(has_host_cgroupns(container).then_some("--cgroupns"))
+            && self.shared.config.remap.applies(container.namespaces.user)
+        {
             let reason =
                 "it does not work with remapped users; omit it, or use --userns host".to_owned();
-            return Err(Invalid {
-                field: "--uts",
-                reason,
-            }
-            .into());
+            return Err(Invalid { field, reason }.into());
         }
         let exposed = options
             .exposed

@@ -7,6 +7,7 @@ use std::time::Duration;
 use serde_json::json;
 use skep_image::{ImageConfig, ImageHealth, StoredImage};
 use skep_proto::spec::{HealthCheck, HealthTest, MountSource, Protocol};
+use skep_proto::standalone::CGROUPNS_LABEL;
 use skep_proto::standalone::StandaloneSpec;
 
 use super::Config;
@@ -22,6 +23,8 @@ impl Config {
         let inherited = self.image_of(record).map(|it| it.config.labels.clone());
         let mut labels = inherited.unwrap_or_default();
         labels.extend(record.spec.task.container.labels.clone());
+        // It is shown as a setting. Tools copy labels to a new container, also those of the image.
+        labels.remove(CGROUPNS_LABEL);
         labels
     }
 

@@ -33,7 +33,7 @@ use progress::BuildProgress;
 pub async fn run(client: &Client, command: BuilderCommand) -> anyhow::Result<ExitCode> {
     match command {
         BuilderCommand::Build(args) => build(client, &args).await?,
-        BuilderCommand::Prune(args) => prune(client, &args).await?,
+        BuilderCommand::Prune(args) => prune(client, &args, 0).await?,
     }
     Ok(ExitCode::SUCCESS)
 }
@@ -215,11 +215,19 @@ fn logins(options: &v1::BuildOptions) -> anyhow::Result<BTreeMap<String, v1::Reg
     Ok(logins)
 }
 
-async fn prune(client: &Client, args: &PruneArgs) -> anyhow::Result<()> {
+/// Runs `builder prune`, which leaves up to `keep` bytes of the most recently used cache.
+pub(super) async fn prune(client: &Client, args: &PruneArgs, keep: u64) -> anyhow::Result<()> {
     if !args.prune.confirms("build cache")? {
         return Ok(());
     }
-    let reclaimed = decimal(prune_now(client, args.all, args.prune.filter).await?);
+    let mut before_ms = args.prune.filter;
+    if keep > 0 {
+        let stored = client.local.clone().stored(v1::StoredRequest {}).await;
+        let stored = stored.map_err(|status| rpc_error(&status))?.into_inner();
+        let cutoff = skep_docker::build_cache_cutoff_ms(stored.build_cache_entries, keep);
+        before_ms = Some(before_ms.map_or(cutoff, |it| it.min(cutoff)));
+    }
+    let reclaimed = decimal(prune_now(client, args.all, before_ms).await?);
     Ok(output::line(&format!(
         "Total reclaimed space: {reclaimed}"
     ))?)

@@ -1,5 +1,6 @@
 //! `skep container stats`: streams the resource usage of containers.
 
+use std::collections::BTreeSet;
 use std::io::{self, IsTerminal};
 use std::process::ExitCode;
 
@@ -13,7 +14,7 @@ use crate::output::size::{binary, decimal};
 use crate::output::{self, Column, Format, ListLayout};
 
 /// The resource usage of a container.
-#[derive(Serialize, Debug)]
+#[derive(Serialize, Debug, Default)]
 struct StatsRow {
     id: String,
     name: String,
@@ -98,8 +99,30 @@ const FIELDS: &[Column<StatsRow>] = &[
     ("BLOCK IO", |row, _| row.block()),
 ];
 
-/// Prints the resource usage of containers until they exit, or once.
-pub(super) async fn run(client: &Client, args: StatsArgs) -> anyhow::Result<ExitCode> {
+/// Adds a row of zeros for each container that has none.
+async fn add_stopped(client: &Client, rows: &mut Vec<StatsRow>) -> anyhow::Result<()> {
+    let listed = client
+        .containers
+        .clone()
+        .list(v1::ListContainersRequest {})
+        .await;
+    let mut stopped = listed
+        .map_err(|status| rpc_error(&status))?
+        .into_inner()
+        .containers;
+    let running = BTreeSet::from_iter(rows.iter().map(|row| &row.id));
+    stopped.retain(|it| !running.contains(&it.id));
+    rows.extend(stopped.into_iter().map(|it| StatsRow {
+        id: it.id,
+        name: it.name,
+        ..StatsRow::default()
+    }));
+    Ok(())
+}
+
+/// Prints the resource usage of containers until they exit, or once. Unless some are named, `all` adds the stopped ones.
+pub async fn run(client: &Client, args: StatsArgs, all: bool) -> anyhow::Result<ExitCode> {
+    let all = all && args.containers.is_empty();
     let request = v1::ContainerStatsRequest {
         references: args.containers,
         once: args.no_stream,
@@ -120,7 +143,10 @@ pub(super) async fn run(client: &Client, args: StatsArgs) -> anyhow::Result<Exit
         .map_err(|status| rpc_error(&status))?
     {
         let rows = response.containers.into_iter().map(StatsRow::read);
-        let rows: Vec<StatsRow> = rows.collect();
+        let mut rows: Vec<StatsRow> = rows.collect();
+        if all {
+            add_stopped(client, &mut rows).await?;
+        }
         if stays {
             output::clear()?;
         }

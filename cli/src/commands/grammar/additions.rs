@@ -10,11 +10,15 @@ use clap::{Arg, ArgMatches, Args, CommandFactory, FromArgMatches};
 use skep_daemon::config::{DaemonArgs, EngineApiArgs};
 use skep_proto::option::{self, ON_VOLUME_LOSS, ServiceOption, VolumeLoss};
 
-use super::{Cli, Command};
+use super::short::ShortForm;
+use super::{Cli, Command, docker_flags};
 use crate::args::objects::ListArgs;
+use crate::commands::build::args::PruneArgs;
+use crate::commands::container::args::{ContainerCommand, ContainerLsArgs, StatsArgs};
 use crate::commands::drill::args::RebootArgs;
-use crate::commands::service::args::ServiceCommand;
-use crate::commands::swarm::args::ClusterArgs;
+use crate::commands::service::args::{PsArgs, ServiceCommand};
+use crate::commands::stack::args::{ConfigArgs, NamedArgs};
+use crate::commands::swarm::args::{ClusterArgs, NodePsArgs};
 use crate::commands::token;
 use crate::commands::volume::args::{RmArgs, UseArgs};
 
@@ -32,12 +36,26 @@ pub(crate) enum Action {
     Addition(Addition),
     /// `check --fix`, which needs no daemon.
     FixFirewall,
+    /// `stack config --skip-interpolation`, which needs none either.
+    MergeStack(ConfigArgs),
     Daemon(DaemonArgs, EngineApiArgs),
 }
 
 /// A command that [`Command`] has no variant for.
 #[derive(Debug)]
 pub(crate) enum Addition {
+    /// `builder prune --keep-storage`
+    BuilderPrune(PruneArgs, u64),
+    /// `container ls --size`
+    ContainerSizes(ContainerLsArgs),
+    /// `container stats --all`
+    AllStats(StatsArgs),
+    /// `service ps --no-resolve`
+    ServicePs(PsArgs),
+    /// `node ps --no-resolve`
+    NodePs(NodePsArgs),
+    /// `stack ps --no-resolve`
+    StackPs(NamedArgs),
     /// `drill reboot`
     DrillReboot(RebootArgs),
     /// `token create --docker-certs`
@@ -97,7 +115,7 @@ pub fn command() -> clap::Command {
         .conflicts_with("output")
         .help("Write a client certificate for DOCKER_CERT_PATH instead of printing a token");
     let engine_api = EngineApiArgs::augment_args(clap::Command::new("daemon"));
-    Cli::command()
+    docker_flags::add(Cli::command())
         .mut_subcommand("daemon", |it| it.args(engine_api.get_arguments()))
         .mut_subcommand("token", |token| {
             token.mut_subcommand("create", |it| it.arg(certs))
@@ -127,68 +145,72 @@ pub fn command() -> clap::Command {
 /// Parses `words`, starting with the program name.
 pub(super) fn parse(words: &[OsString]) -> Result<Invocation, clap::Error> {
     let matches = command().try_get_matches_from(words)?;
-    let leaf = matches
-        .subcommand()
-        .and_then(|(name, it)| Some((name, it.subcommand()?)));
-    if let Some((name, (verb, flags))) = leaf
-        && let Some(addition) = addition((name, verb), flags)?
-    {
+    let (mut path, mut flags) = (Vec::new(), &matches);
+    while let Some((name, inner)) = flags.subcommand() {
+        path.push(name);
+        flags = inner;
+    }
+    if let Some(action) = added_action(&path, flags)? {
         return Ok(Invocation {
             host: matches.get_one("host").cloned(),
             context: matches.get_one("context").cloned(),
-            action: Action::Addition(addition),
+            action,
         });
     }
     let mut cli = Cli::from_arg_matches(&matches).map_err(|it| it.format(&mut command()))?;
-    if matches
-        .subcommand_matches("check")
-        .is_some_and(|it| it.get_flag("fix"))
-    {
-        return Ok(Invocation {
-            action: Action::FixFirewall,
-            ..cli.into()
-        });
-    }
-    if let Some(flags) = matches.subcommand_matches("daemon") {
-        let action = Action::Daemon(
-            DaemonArgs::from_arg_matches(flags)?,
-            EngineApiArgs::from_arg_matches(flags)?,
-        );
-        return Ok(Invocation {
-            action,
-            ..cli.into()
-        });
-    }
-    if let (Command::Service(command), Some((_, (_, flags)))) = (&mut cli.command, leaf) {
-        add_option_labels(command, flags);
+    match &mut cli.command {
+        Command::Service(command) => add_option_labels(command, flags),
+        Command::Short(ShortForm::Standalone(command))
+        | Command::Container(ContainerCommand::Standalone(command)) => {
+            docker_flags::apply(command, flags)
+        }
+        _ => {}
     }
     Ok(cli.into())
 }
 
-fn addition(command: (&str, &str), flags: &ArgMatches) -> Result<Option<Addition>, clap::Error> {
-    let text = |id: &str| flags.try_get_one::<String>(id).ok().flatten();
-    if let Ok(Some(directory)) = flags.try_get_one::<PathBuf>("docker-certs") {
-        let args = FromArgMatches::from_arg_matches(flags)?;
-        return Ok(Some(Addition::TokenCertificate(args, directory.clone())));
-    }
-    Ok(Some(
-        match (command, text("node"), text(ON_VOLUME_LOSS.flag)) {
-            (("drill", "reboot"), ..) => {
-                Addition::DrillReboot(RebootArgs::from_arg_matches(flags)?)
-            }
-            (("volume", "use"), ..) => Addition::VolumeUse(UseArgs::from_arg_matches(flags)?),
-            (("volume", "ls"), ..) if flags.get_flag("cluster") => {
-                Addition::VolumeLs(ListArgs::from_arg_matches(flags)?)
-            }
-            (("volume", "rm"), Some(node), _) => {
-                Addition::VolumeRm(RmArgs::from_arg_matches(flags)?, node.clone())
-            }
-            (("swarm", "update"), _, Some(value)) => {
-                Addition::SwarmUpdate(ClusterArgs::from_arg_matches(flags)?, value.parse().ok())
-            }
-            _ => return Ok(None),
-        },
-    ))
+fn args<T: FromArgMatches>(flags: &ArgMatches) -> Result<T, clap::Error> {
+    T::from_arg_matches(flags)
+}
+
+/// Returns the action of a command line that [`Command`] cannot hold.
+fn added_action(path: &[&str], flags: &ArgMatches) -> Result<Option<Action>, clap::Error> {
+    Ok(match path {
+        ["check"] if flags.get_flag("fix") => Some(Action::FixFirewall),
+        ["daemon"] => Some(Action::Daemon(args(flags)?, args(flags)?)),
+        ["stack", "config"] if flags.get_flag("skip-interpolation") => {
+            Some(Action::MergeStack(args(flags)?))
+        }
+        _ => addition(path, flags)?.map(Action::Addition),
+    })
+}
+
+fn addition(path: &[&str], flags: &ArgMatches) -> Result<Option<Addition>, clap::Error> {
+    let has = |id| flags.get_flag(id);
+    let text = |id| flags.get_one::<String>(id);
+    Ok(Some(match path {
+        ["builder", "prune"] if let Some(bytes) = flags.get_one("keep-storage") => {
+            Addition::BuilderPrune(args(flags)?, *bytes)
+        }
+        ["ps"] | ["container", "ls"] if has("size") => Addition::ContainerSizes(args(flags)?),
+        ["stats"] | ["container", "stats"] if has("all") => Addition::AllStats(args(flags)?),
+        ["service", "ps"] if has("no-resolve") => Addition::ServicePs(args(flags)?),
+        ["node", "ps"] if has("no-resolve") => Addition::NodePs(args(flags)?),
+        ["stack", "ps"] if has("no-resolve") => Addition::StackPs(args(flags)?),
+        ["drill", "reboot"] => Addition::DrillReboot(args(flags)?),
+        ["token", "create"] if let Some(directory) = flags.get_one::<PathBuf>("docker-certs") => {
+            Addition::TokenCertificate(args(flags)?, directory.clone())
+        }
+        ["volume", "use"] => Addition::VolumeUse(args(flags)?),
+        ["volume", "ls"] if has("cluster") => Addition::VolumeLs(args(flags)?),
+        ["volume", "rm"] if let Some(node) = text("node") => {
+            Addition::VolumeRm(args(flags)?, node.clone())
+        }
+        ["swarm", "update"] if let Some(value) = text(ON_VOLUME_LOSS.flag) => {
+            Addition::SwarmUpdate(args(flags)?, value.parse().ok())
+        }
+        _ => return Ok(None),
+    }))
 }
 
 fn add_option_labels(command: &mut ServiceCommand, flags: &ArgMatches) {
@@ -232,6 +254,12 @@ mod tests {
             ),
             ("skep volume list --cluster -q", "VolumeLs("),
             ("skep drill reboot node-2 --for 5s", "DrillReboot("),
+            ("skep container ps -as", "ContainerSizes("),
+            (
+                "skep container create --volume-driver disk -v a:/a app",
+                r#"driver: Some("disk")"#,
+            ),
+            ("skep run app --cgroupns host", "label: []"),
             ("skep check --fix", "FixFirewall"),
             ("skep check", "Command(Check("),
             ("skep volume ls", "Command(Volume(Ls("),
@@ -245,6 +273,10 @@ mod tests {
         }
         for line in [
             "skep drill reboot --for 0s",
+            "skep run --cgroupns other app",
+            "skep builder prune --keep-storage much",
+            "skep token create --docker-certs a -o b ci",
+            "skep stack config --skip-interpolation --env-file a",
             "skep volume use rows",
             "skep volume rm --node= rows",
             "skep service create --on-volume-loss never app",

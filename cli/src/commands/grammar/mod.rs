@@ -1,6 +1,7 @@
 //! The command-line grammar, with Docker's names. Only parses; makes no decisions.
 
 pub(crate) mod additions;
+mod docker_flags;
 mod quick;
 pub mod shell;
 pub mod short;

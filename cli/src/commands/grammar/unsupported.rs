@@ -40,7 +40,7 @@ const COMMANDS: &[(&[&str], &str)] = &[
 ];
 
 /// Hints for options of any command.
-const OPTIONS: [(&[&str], &str); 7] = [
+const OPTIONS: [(&[&str], &str); 6] = [
     (
         &["--ca-cert", "--ca-key", "--external-ca"],
         "the cluster generates its own root CA, which signs all certificates; remove the option",
@@ -60,10 +60,6 @@ const OPTIONS: [(&[&str], &str); 7] = [
     (
         &["--memory"],
         "use --limit-memory to limit a task, or --reserve-memory to reserve memory on its node",
-    ),
-    (
-        &["--no-resolve"],
-        "tasks are listed by name; for IDs use: --format '{{.ID}} {{.NodeID}}'",
     ),
     (
         &["--restart"],
@@ -118,7 +114,6 @@ mod tests {
                 "skep service create --restart always web",
                 "--restart-condition",
             ),
-            ("skep service ps --no-resolve web", "{{.NodeID}}"),
             (
                 "skep service create --isolation process web",
                 "Windows containers",

@@ -77,8 +77,8 @@ pub struct LsArgs {
     /// Accepted for Docker compatibility; all images are always listed.
     #[arg(long, short, hide = true)]
     pub all: bool,
-    /// Accepted for Docker compatibility; digests are always shown.
-    #[arg(long, hide = true)]
+    /// Show whole digests in the table.
+    #[arg(long)]
     pub digests: bool,
     /// Output options.
     #[command(flatten)]

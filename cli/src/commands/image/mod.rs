@@ -166,6 +166,7 @@ fn named(name: &str) -> (&str, &str) {
 /// Lists the cluster's named images and the other images of this node.
 async fn ls(client: &Client, args: LsArgs) -> anyhow::Result<ExitCode> {
     let mut list = args.list;
+    list.no_trunc |= args.digests && !list.quiet && matches!(list.format, output::Format::Table);
     let of = args.name.map(|name| format!("reference={name}"));
     list.filter.extend(of);
     let here = client

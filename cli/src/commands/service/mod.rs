@@ -53,7 +53,7 @@ pub async fn run(client: &Client, command: ServiceCommand) -> anyhow::Result<Exi
     match command {
         ServiceCommand::Create(args) => create::run(client, *args).await,
         ServiceCommand::Ls(args) => ls(client, args).await,
-        ServiceCommand::Ps(args) => ps(client, args).await,
+        ServiceCommand::Ps(args) => ps(client, args, task::Naming::Names).await,
         ServiceCommand::Logs(args) => logs::run(client, args, logs::LogTarget::Services).await,
         ServiceCommand::Inspect(args) => inspect(client, args).await,
         ServiceCommand::Update(args) => update::run(client, *args).await,
@@ -96,14 +96,19 @@ async fn ls(client: &Client, args: ListArgs) -> anyhow::Result<ExitCode> {
     Ok(ExitCode::SUCCESS)
 }
 
-async fn ps(client: &Client, args: PsArgs) -> anyhow::Result<ExitCode> {
-    task::list(
+pub(super) async fn ps(
+    client: &Client,
+    args: PsArgs,
+    naming: task::Naming,
+) -> anyhow::Result<ExitCode> {
+    task::list_with(
         client,
         v1::ListTasksRequest {
             services: args.services,
             ..Default::default()
         },
         &args.list,
+        naming,
     )
     .await
 }

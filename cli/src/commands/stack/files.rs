@@ -58,6 +58,13 @@ pub fn preview(args: &FileArgs, stack: &str) -> anyhow::Result<Preview> {
     Ok(preview)
 }
 
+/// Merges the Compose files into one that keeps their variables, and prints the warnings.
+pub fn uninterpolated(args: &FileArgs) -> anyhow::Result<String> {
+    let (text, warnings) = Project::merge_uninterpolated(&request(args), &project_env()?)?;
+    warn(&warnings);
+    Ok(text)
+}
+
 fn request(args: &FileArgs) -> Request {
     Request {
         files: args.files.clone(),

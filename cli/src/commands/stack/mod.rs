@@ -32,7 +32,9 @@ pub async fn run(options: &TargetOptions, command: StackCommand) -> anyhow::Resu
         StackCommand::Deploy(args) => deploy::run(options, args).await,
         StackCommand::Diff(args) => deploy::diff(options, args, None).await,
         StackCommand::Ls(args) => ls(&Client::connect(options).await?, args).await,
-        StackCommand::Ps(args) => ps(&Client::connect(options).await?, args).await,
+        StackCommand::Ps(args) => {
+            ps(&Client::connect(options).await?, args, task::Naming::Names).await
+        }
         StackCommand::Services(args) => services(&Client::connect(options).await?, args).await,
         StackCommand::Rm(args) => deploy::remove(&Client::connect(options).await?, args).await,
         StackCommand::Config(args) => config(&args),
@@ -46,6 +48,15 @@ fn config(args: &ConfigArgs) -> anyhow::Result<ExitCode> {
     files::wanted("s", &preview.project)?.validate_as_new()?;
     if !args.quiet {
         output::line(preview.canonical.trim_end())?;
+    }
+    Ok(ExitCode::SUCCESS)
+}
+
+/// Runs `skep stack config --skip-interpolation`.
+pub(crate) fn print_merged(args: &ConfigArgs) -> anyhow::Result<ExitCode> {
+    let text = files::uninterpolated(&args.files)?;
+    if !args.quiet {
+        output::line(text.trim_end())?;
     }
     Ok(ExitCode::SUCCESS)
 }
@@ -102,7 +113,11 @@ async fn services(client: &Client, args: NamedArgs) -> anyhow::Result<ExitCode> 
     Ok(ExitCode::SUCCESS)
 }
 
-async fn ps(client: &Client, args: NamedArgs) -> anyhow::Result<ExitCode> {
+pub(super) async fn ps(
+    client: &Client,
+    args: NamedArgs,
+    naming: task::Naming,
+) -> anyhow::Result<ExitCode> {
     let mut ids = Vec::new();
     for entry in entries_of(client, &args.stack).await? {
         if let Some(service) = entry.service {
@@ -113,5 +128,5 @@ async fn ps(client: &Client, args: NamedArgs) -> anyhow::Result<ExitCode> {
         services: ids,
         ..Default::default()
     };
-    task::list(client, filter, &args.list).await
+    task::list_with(client, filter, &args.list, naming).await
 }

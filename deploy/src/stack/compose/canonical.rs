@@ -24,11 +24,18 @@ pub struct PathBase {
     pub directory: PathBuf,
     /// The home directory that `~` expands to.
     pub home: Option<String>,
+    /// Whether the file was not interpolated.
+    pub keeps_variables: bool,
     /// The warnings so far.
     pub warnings: RefCell<Vec<String>>,
 }
 
 impl PathBase {
+    /// Returns whether a short form must stay, because its long form depends on a variable.
+    fn is_unresolved(&self, node: &Node) -> bool {
+        self.keeps_variables && node.as_text().is_some_and(|it| it.contains('$'))
+    }
+
     fn warn(&self, node: &Node, path: &str, text: &str) {
         self.warnings
             .borrow_mut()
@@ -37,6 +44,9 @@ impl PathBase {
 
     /// Returns `path` as an absolute path without `.` and `..`.
     pub fn absolute(&self, path: &str) -> String {
+        if self.keeps_variables && path.starts_with('$') {
+            return path.to_owned();
+        }
         let home = self.home.as_deref().unwrap_or("~");
         let path = match path.strip_prefix('~') {
             Some("") => PathBuf::from(home),
@@ -98,7 +108,9 @@ fn service(node: &mut Node, path: &str, base: &PathBase) -> Result<(), ComposeEr
         return Err(node.unlike(path, "a map"));
     };
     for key in ["command", "entrypoint"] {
-        change(map, key, path, lists::words)?;
+        if !map.get(key).is_some_and(|it| base.is_unresolved(&it.node)) {
+            change(map, key, path, lists::words)?;
+        }
     }
     change(map, "environment", path, lists::variables)?;
     for key in ["labels", "sysctls"] {
@@ -136,7 +148,10 @@ fn service(node: &mut Node, path: &str, base: &PathBase) -> Result<(), ComposeEr
     change(map, "configs", path, lists::uses)?;
     change(map, "extra_hosts", path, lists::hosts)?;
     change(map, "ulimits", path, lists::ulimits)?;
-    change(map, "devices", path, lists::devices)?;
+    let devices = map.get("devices").and_then(|it| it.node.as_list());
+    if !devices.is_some_and(|all| all.iter().any(|it| base.is_unresolved(it))) {
+        change(map, "devices", path, lists::devices)?;
+    }
     within(map, "healthcheck", path, |map, path| {
         change(map, "test", path, lists::health_test)
     })?;

@@ -12,7 +12,7 @@ use super::canonical::{self, PathBase};
 use super::interpolate::{Findings, interpolate};
 use super::tree::{Map, Node, Value};
 use super::variables::EnvFile;
-use super::{extend, keys, merge, parse, project};
+use super::{extend, keys, merge, parse, project, uninterpolated};
 use crate::stack::location::{ComposeError, SourceLocation};
 
 /// The files to look for if none is given; the first that exists is used.
@@ -89,6 +89,15 @@ impl Project {
         around: &ProjectEnv<'_>,
         builds: bool,
     ) -> Result<(Self, Option<Node>), ComposeError> {
+        Self::read_as(request, around, builds, false)
+    }
+
+    pub(super) fn read_as(
+        request: &Request,
+        around: &ProjectEnv<'_>,
+        builds: bool,
+        keeps_variables: bool,
+    ) -> Result<(Self, Option<Node>), ComposeError> {
         let reads = Cell::new(0);
         let read = |path: &Path| {
             if reads.replace(reads.get() + 1) >= STACK_READS.max {
@@ -114,6 +123,7 @@ impl Project {
             kept: if builds { &["build"] } else { &[] },
             ignored: Vec::new(),
             lost: Vec::new(),
+            keeps_variables,
             depth: 0,
             budget: Budget::default(),
         };
@@ -121,6 +131,13 @@ impl Project {
         let env_files: Vec<PathBuf> = env_files.map(|file| around.directory.join(file)).collect();
         let names = loader.variables(&directory, &env_files, &around.variables)?;
         let root = loader.files(&files, &directory, &names)?;
+        if keeps_variables {
+            let project = Self {
+                warnings: loader.warnings(),
+                ..Self::of(uninterpolated::finish(root)?)
+            };
+            return Ok((project, None));
+        }
         loader.findings.used.extend(project::bare_names(&root));
         let mut warnings = loader.warnings();
         let secrets = root.get("secrets").cloned();
@@ -171,6 +188,7 @@ pub(super) struct Loader<'a> {
     ignored: Vec<String>,
     /// Warnings about environment files.
     lost: Vec<String>,
+    keeps_variables: bool,
     depth: usize,
     pub(super) budget: Budget,
 }
@@ -305,13 +323,18 @@ impl Loader<'_> {
         }
         let base = PathBase {
             directory: directory.to_path_buf(),
+            keeps_variables: self.keeps_variables,
             home: names.get("HOME").cloned(),
             warnings: Default::default(),
         };
         for document in &mut documents {
             self.ignored.extend(keys::check(document, self.kept)?);
             let lookup = |name: &str| names.get(name).map(String::as_str);
-            interpolate(document, &lookup, &mut self.findings, &self.budget)?;
+            if self.keeps_variables {
+                uninterpolated::escape_keys(document);
+            } else {
+                interpolate(document, &lookup, &mut self.findings, &self.budget)?;
+            }
             canonical::charge_ports(document, &self.budget)?;
             canonical::file(document, &base)?;
         }

@@ -95,6 +95,11 @@ fn join_by<T: PartialEq>(
 }
 
 fn texts_of(node: &Node, keys: &[&str]) -> Vec<Option<String>> {
+    // A short form stays if it has a variable. Its last path is its target.
+    if let Some(short) = node.as_text() {
+        let target = short.rsplit(':').find(|it| it.starts_with('/'));
+        return vec![Some(target.unwrap_or(short).to_owned())];
+    }
     let text = |key: &&str| node.get(key).and_then(Node::as_text).map(str::to_owned);
     keys.iter().map(text).collect()
 }

@@ -11,7 +11,9 @@ use skep_proto::spec::{
     ContainerSpec, LogDriver, MountSource, PortSpec, Privileges, Protocol, PublishMode, Seccomp,
     TaskSpec, host,
 };
-use skep_proto::standalone::{Restart, StandaloneOptions, StandaloneSpec, stop_timeout};
+use skep_proto::standalone::{
+    CGROUPNS_LABEL, Restart, StandaloneOptions, StandaloneSpec, stop_timeout,
+};
 use skep_proto::{mount as mount_syntax, port};
 
 use super::container::{device, health, stop_signal, ulimits};
@@ -69,8 +71,17 @@ pub fn standalone(reader: &mut Reader, json: Value) -> Result<StandaloneSpec> {
     options.create_sources = mounts(reader, &request, &mut task.container)?;
     settings(request.host.settings.unwrap_or_default(), &mut task)?;
     isolation::namespaces(request.host.namespaces, &mut task.container.namespaces)?;
+    if named(
+        "CgroupnsMode",
+        &request.host.cgroupns_mode,
+        &[("private", false), ("host", true)],
+    )? == Some(true)
+    {
+        task.container
+            .labels
+            .insert(CGROUPNS_LABEL.to_owned(), "host".to_owned());
+    }
     for (key, text, only) in [
-        ("CgroupnsMode", Some(request.host.cgroupns_mode), "private"),
         ("Isolation", request.host.isolation, "default"),
         // The name of Docker's default runtime.
         ("Runtime", request.host.runtime, "runc"),

@@ -6,6 +6,28 @@ use skep_proto::standalone::{DeviceRule, StandaloneOptions};
 use super::Bundle;
 
 impl Bundle {
+    /// Leaves the container in the node's cgroup namespace, and shows it the node's cgroups.
+    pub fn share_cgroup_namespace(&mut self) {
+        if let Some(linux) = self.spec.linux_mut()
+            && let Some(all) = linux.namespaces_mut()
+        {
+            all.retain(|it| it.typ() != LinuxNamespaceType::Cgroup);
+        }
+        // A new mount from that namespace would reset the options of the node's hierarchy, such as `nsdelegate`.
+        let mounts = self.spec.mounts_mut().iter_mut().flatten();
+        for mount in mounts.filter(|it| it.typ().as_deref() == Some("cgroup")) {
+            let (source, mut options) = (
+                mount.destination().clone(),
+                mount.options().clone().unwrap_or_default(),
+            );
+            options.push("rbind".to_owned());
+            mount
+                .set_typ(Some("bind".to_owned()))
+                .set_source(Some(source))
+                .set_options(Some(options));
+        }
+    }
+
     /// Applies the UTS mode, the domain name and the device rules.
     pub fn apply_standalone(&mut self, options: &StandaloneOptions) {
         let domain = Some(options.domainname.clone()).filter(|it| !it.is_empty());

@@ -8,6 +8,7 @@ use skep_proto::ids::TaskId;
 use skep_proto::image::Digest;
 use skep_proto::spec::{Mount, MountSource};
 use skep_proto::standalone::StandaloneOptions;
+use skep_proto::standalone::has_host_cgroupns;
 use skep_runtime::bundle::Bundle;
 use skep_runtime::runtime::Container;
 
@@ -81,6 +82,9 @@ impl<S: Source + 'static> ContainerExec<S> {
             bundle.log_path = Some(options.log);
             bundle.input = options.container.open_stdin;
             bundle.apply_standalone(&options.container);
+            if has_host_cgroupns(&request.spec) {
+                bundle.share_cgroup_namespace();
+            }
             bundle.volatile = options.volatile;
         };
         let container = self.make(request, image, netns, connect).await?;

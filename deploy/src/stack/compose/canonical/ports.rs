@@ -34,6 +34,7 @@ pub fn all(node: Node, path: &str, base: &PathBase) -> Result<Node, ComposeError
     for item in list {
         let first = out.len();
         match &item.value {
+            _ if base.is_unresolved(&item) => out.push(item.clone()),
             Value::Text { text, .. } => {
                 let ports = port::ports(text).map_err(|reason| {
                     ComposeError::new(&item.at, format!("{path}: \"{text}\" {reason}"))

@@ -13,6 +13,12 @@ pub fn all(node: Node, path: &str, base: &PathBase) -> Result<Node, ComposeError
     let mut out = Vec::new();
     for item in list {
         out.push(match &item.value {
+            Value::Text { text, .. } if base.is_unresolved(&item) => match text.split_once('/') {
+                Some((first @ ("." | ".." | "~"), rest)) => {
+                    Node::text(&item.at, format!("{}/{rest}", base.absolute(first)))
+                }
+                _ => item,
+            },
             Value::Text { text, .. } => short(&item, text, path, base)?,
             Value::Map(_) => long(item, path, base)?,
             _ => return Err(item.unlike(path, "SOURCE:TARGET or a map")),
