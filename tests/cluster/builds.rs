@@ -87,6 +87,8 @@ fn a_folder_is_built_deployed_and_rolled_out() {
     assert!(!sleeps());
     others_use_the_image(&cluster, skep);
     ambiguous_builds_are_refused(&cluster);
+    let kept = cluster.typed("node-1", "builder prune -f --keep-storage 1GB");
+    assert!(kept.contains(" 0B"), "{kept}");
     let pruned = cluster.typed("node-1", "builder prune -f");
     assert!(!pruned.contains(" 0B"), "{pruned}");
 

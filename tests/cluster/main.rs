@@ -18,6 +18,8 @@ mod canaries;
 mod credentials;
 mod daily_operation;
 mod disaster_recovery;
+mod docker_scripts;
+mod docker_tls;
 mod drills;
 mod engine_api;
 mod events;

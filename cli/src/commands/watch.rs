@@ -160,7 +160,7 @@ fn report_json(service: &str, end: &RolloutResult) -> anyhow::Result<()> {
         stack: None,
         end: end.word(),
         code: end.code(),
-        message: end.text().to_string(),
+        message: end.text(),
     });
     print_json(&last)
 }

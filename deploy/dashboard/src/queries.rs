@@ -308,7 +308,7 @@ pub(crate) async fn drills(client: &Client) -> Result<Value> {
             .and_then(|end| serde_json::from_str(&end.report).ok());
         views::Drill {
             at: it.begun.unix_millis(),
-            kind: it.kind.name(it.lasts).to_string(),
+            kind: it.kind.name(it.lasts),
             target: it.target.clone(),
             by: it.by.clone(),
             verdict: it.end.as_ref().map_or(state, |end| &end.verdict).clone(),

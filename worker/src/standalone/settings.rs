@@ -7,8 +7,7 @@ use std::time::Duration;
 use serde_json::json;
 use skep_image::{ImageConfig, ImageHealth, StoredImage};
 use skep_proto::spec::{HealthCheck, HealthTest, MountSource, Protocol};
-use skep_proto::standalone::CGROUPNS_LABEL;
-use skep_proto::standalone::StandaloneSpec;
+use skep_proto::standalone::{CGROUPNS_LABEL, StandaloneSpec};
 
 use super::Config;
 use super::record::Record;

@@ -75,8 +75,7 @@ pub fn standalone(reader: &mut Reader, json: Value) -> Result<StandaloneSpec> {
         "CgroupnsMode",
         &request.host.cgroupns_mode,
         &[("private", false), ("host", true)],
-    )? == Some(true)
-    {
+    )? {
         task.container
             .labels
             .insert(CGROUPNS_LABEL.to_owned(), "host".to_owned());

@@ -7,8 +7,7 @@ use skep_image::Source;
 use skep_proto::ids::TaskId;
 use skep_proto::image::Digest;
 use skep_proto::spec::{Mount, MountSource};
-use skep_proto::standalone::StandaloneOptions;
-use skep_proto::standalone::has_host_cgroupns;
+use skep_proto::standalone::{StandaloneOptions, has_host_cgroupns};
 use skep_runtime::bundle::Bundle;
 use skep_runtime::runtime::Container;
 
