@@ -140,7 +140,13 @@ fn a_deploy_token_runs_jobs_only_if_allowed_and_only_in_its_images() {
         assert_eq!(output.code, 0, "{}", output.err);
     }
     let create = ["service", "create", "--name", "web", "--update-monitor"];
-    let image = ["1s", "r.example/web:1", PROGRAM, "100000"];
+    let image = [
+        "1s",
+        "--stop-signal=KILL",
+        "r.example/web:1",
+        PROGRAM,
+        "100000",
+    ];
     cluster.skep("node-1", &[&create[..], &image].concat());
     let bounds = [
         "--role",

@@ -185,7 +185,10 @@ fn a_rolling_rotation_replaces_tasks_then_revokes_the_old_content() {
     run(
         &cluster,
         "app",
-        &["--config", "source=page,target=/etc/page"],
+        &[
+            "--config=source=page,target=/etc/page",
+            "--stop-signal=KILL",
+        ],
         "echo $(cat /etc/page); sleep 100000",
     );
     let before = only(&cluster, "app");
@@ -207,7 +210,11 @@ fn a_rolling_rotation_replaces_tasks_then_revokes_the_old_content() {
 fn secrets_survive_a_killed_daemon_and_reach_new_tasks() {
     let cluster = cluster(1, 1);
     create(&cluster, "secret", "key", "kept-in-memory");
-    let options = ["--secret", "key", "--constraint", "node.hostname==node-2"];
+    let options = [
+        "--secret=key",
+        "--constraint=node.hostname==node-2",
+        "--stop-signal=KILL",
+    ];
     run(&cluster, "app", &options, LISTENS);
     let before = only(&cluster, "app");
     cluster.lab.kill_daemon("node-2").unwrap();
@@ -271,8 +278,8 @@ fn invalid_requests_are_refused_with_names_and_numbers() {
     let options = [
         "--secret",
         "db-password",
-        "--config",
-        "source=large,target=/l",
+        "--config=source=large,target=/l",
+        "--stop-signal=KILL",
     ];
     run(&cluster, "app", &options, "sleep 100000");
     assert!(inside(&cluster, "app", "ls -ln /l").contains(" 1024000 "));
@@ -324,6 +331,8 @@ fn a_stack_creates_rotates_and_removes_its_secrets_and_configs() {
     command: [sh, -c, 'echo $$(cat /run/secrets/key /page); sleep 100000']
     secrets: [key]
     configs: [page]
+    stop_signal: SIGKILL
+    deploy: {update_config: {monitor: 1s}}
 secrets: {key: {file: key.txt}}
 configs: {page: {content: hello-1}}
 ";

@@ -13,6 +13,7 @@ const SHOP: &str = "services:
   db:
     image: skep/hello
     networks: [back]
+    deploy: &quick {update_config: {monitor: 1s}}
   web:
     image: skep/hello
     networks: [back, default]
@@ -20,9 +21,10 @@ const SHOP: &str = "services:
       db: {condition: service_healthy}
     environment: {GREETING: \"${GREETING:-hello}\"}
     ports: [\"8085:80\"]
-    deploy: {replicas: 2}
+    deploy: {replicas: 2, update_config: {monitor: 1s}}
   old:
     image: skep/hello
+    deploy: *quick
 networks:
   back: {internal: true}
 ";
@@ -133,7 +135,7 @@ fn a_stack_is_created_updated_and_removed() {
     );
 
     // A service that the files no longer name goes with --prune only.
-    let without = SHOP.replace("  old:\n    image: skep/hello\n", "");
+    let without = SHOP.replace("  old:\n    image: skep/hello\n    deploy: *quick\n", "");
     folder.write(&without.replace("replicas: 2", "replicas: 3"));
     assert_eq!(folder.stack(&cluster, &["deploy"]).code, 0);
     assert_eq!(ids(&cluster, "shop_old").len(), 1);
@@ -343,7 +345,7 @@ fn a_service_that_exits_after_its_start_is_not_reported_running() {
 /// The shop with this greeting, updated so that there is time to see it.
 fn slowly(greeting: &str, delay: &str) -> String {
     SHOP.replace("-hello}", &format!("-{greeting}}}")).replace(
-        "replicas: 2",
+        "replicas: 2, update_config: {monitor: 1s}",
         &format!("replicas: 2, update_config: {{{delay}, monitor: 1s}}"),
     )
 }

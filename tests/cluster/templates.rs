@@ -89,6 +89,7 @@ fn a_stack_changes_a_template_and_its_service_at_once() {
     command: [sleep, '100000']
     secrets: [{secret}]
     configs: [site]
+    stop_signal: SIGKILL
     deploy: {{update_config: {{monitor: 1s}}}}
 secrets:
   {secret}: {{external: true}}

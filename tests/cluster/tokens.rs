@@ -13,7 +13,11 @@ use crate::outsider::RemoteClient;
 use crate::stacks::Folder;
 
 /// Settings that make a test wait no longer than it must.
-const QUICK: [&str; 4] = ["--update-monitor", "1s", "--rollback-monitor", "1s"];
+const QUICK: [&str; 3] = [
+    "--update-monitor=1s",
+    "--rollback-monitor=1s",
+    "--stop-grace-period=1s",
+];
 
 fn import(cluster: &Cluster, name: &str, root: &[u8]) {
     let output = given(cluster, "node-1", &["image", "import", "-", name], root);
@@ -152,6 +156,7 @@ fn shop(web: &str, more: &str) -> String {
     command: [{PROGRAM}, \"100000\"]
     networks: [front]
     secrets: [key]
+    stop_signal: SIGKILL
     deploy: {{replicas: 2, update_config: {{monitor: 1s}}}}
   db:
     image: skep/hello

@@ -13,9 +13,11 @@ use crate::archive::shell_root;
 const STACK: &str = "services:
   web:
     image: nginx:1.27
+    stop_signal: SIGKILL
     deploy: {replicas: 2, update_config: {monitor: 1s}, rollback_config: {monitor: 1s}}
   app:
     image: outside:5443/app:1
+    deploy: {update_config: {monitor: 1s}}
 ";
 
 /// The lines of the tour with this beginning, without their comments.

@@ -105,6 +105,7 @@ fn begin_writer(cluster: &Cluster) {
         "box",
         "--mount",
         "source=kept,target=/kept",
+        "--stop-signal=KILL",
     ];
     let script = "i=0; while [ $i -lt 40 ]; do cat /bin/cat; i=$((i+1)); done > /own; \
         cat /own /own > /kept/twice; echo done; read line; sleep 100000";
