@@ -13,9 +13,11 @@ use crate::archive::shell_root;
 const STACK: &str = "services:
   web:
     image: nginx:1.27
+    stop_signal: SIGKILL
     deploy: {replicas: 2, update_config: {monitor: 1s}, rollback_config: {monitor: 1s}}
   app:
     image: outside:5443/app:1
+    deploy: {update_config: {monitor: 1s}}
 ";
 
 /// The lines of the tour with this beginning, without their comments.
@@ -125,7 +127,7 @@ fn the_recovery_page_works_as_it_is_typed() {
         let lines =
             lines.map(|line| here(line, "").replace("/var/tmp", scratch.path().to_str().unwrap()));
         lines
-            .map(|line| cluster.shell("node-1", &line))
+            .map(|line| cluster.shell("node-1", &format!("cd {:?}; {line}", scratch.path())))
             .collect::<String>()
     };
     typed("skep swarm backup ");

@@ -17,6 +17,7 @@ pub mod image;
 pub mod import;
 pub mod login;
 pub mod logs;
+mod models;
 pub mod network;
 pub mod node;
 mod node_lookup;
@@ -133,7 +134,18 @@ pub(crate) async fn run_addition(
 ) -> anyhow::Result<ExitCode> {
     let client = &Client::connect(options).await?;
     match addition {
+        Addition::BuilderPrune(args, keep) => build::prune(client, &args, keep)
+            .await
+            .map(|()| ExitCode::SUCCESS),
+        Addition::ContainerSizes(args) => container::ls(client, args, true).await,
+        Addition::AllStats(args) => container::stats::run(client, args, true).await,
+        Addition::ServicePs(args) => service::ps(client, args, task::Naming::Ids).await,
+        Addition::NodePs(args) => node::ps(client, args, task::Naming::Ids).await,
+        Addition::StackPs(args) => stack::ps(client, args, task::Naming::Ids).await,
         Addition::DrillReboot(args) => drill::reboot(client, args).await,
+        Addition::TokenCertificate(args, directory) => {
+            token::create_certificate(client, args, &directory).await
+        }
         Addition::VolumeLs(args) => volume::cluster::ls(client, args).await,
         Addition::VolumeRm(args, node) => volume::cluster::rm(client, args, &node).await,
         Addition::VolumeUse(args) => volume::cluster::use_copy(client, args).await,
