@@ -14,6 +14,7 @@ pub mod constraint;
 pub mod difference;
 pub mod drill;
 pub mod endpoint;
+pub mod engine_api;
 pub mod error;
 pub mod event;
 pub mod expand;

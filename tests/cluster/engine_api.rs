@@ -1,9 +1,11 @@
 //! The Docker Engine API, with the `docker` client: Debian's, or the one that `SKEP_DOCKER` names.
 
+mod differential;
 mod networks;
 mod node;
 mod objects;
 mod standalone;
+mod tasks;
 
 use serde_json::{Value, json};
 use skep_harness::cluster::{Cluster, CommandOutput};
@@ -141,6 +143,9 @@ fn the_docker_client_forms_and_runs_a_cluster() {
     node::builds(&swarm);
     node::containers(&swarm);
     objects::tools_see_what_docker_shows(&swarm);
+    objects::unchanged_updates(&swarm);
+    objects::parameters(&swarm);
+    tasks::containers(&swarm);
     node::logs(&swarm);
     node::predefined_networks(&swarm);
     networks::overlays(&swarm);

@@ -25,6 +25,7 @@ mod recover;
 mod reserve;
 mod run;
 mod settings;
+mod tasks;
 mod update;
 
 use std::collections::BTreeMap;
@@ -53,6 +54,7 @@ use crate::volumes::Volumes;
 pub(crate) use control::StopOptions;
 pub(crate) use entry::{Entry, Phase, Status};
 pub(crate) use events::now_ns;
+pub(crate) use tasks::TaskContainer;
 
 /// The directory of standalone containers in the data root and in the exec root.
 const DIRECTORY: &str = "standalone";
@@ -139,6 +141,8 @@ struct Shared {
     names: Mutex<BTreeMap<String, TaskId>>,
     /// The containers of the node's tasks.
     tasks: Mutex<Containers>,
+    /// Has the specs of those tasks.
+    assignment: Mutex<Option<tasks::Assigned>>,
     bridges: Mutex<bridge_table::BridgeTable>,
     healths: HealthLog,
     events: tokio::sync::watch::Sender<events::EventLog>,
@@ -183,6 +187,7 @@ impl Standalone {
                 entries: Mutex::default(),
                 names: Mutex::default(),
                 tasks: Mutex::default(),
+                assignment: Mutex::default(),
                 bridges: Mutex::default(),
                 healths: HealthLog::default(),
                 events: tokio::sync::watch::Sender::default(),

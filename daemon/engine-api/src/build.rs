@@ -214,9 +214,9 @@ impl Transcript {
     }
 }
 
-/// The body of a request. If the build is refused, the rest is read and discarded for a while: a client whose write
+/// The body of a request. If the request is refused, the rest is read and discarded for a while: a client whose write
 /// fails reports that, and not the response.
-struct Upload(Option<Incoming>);
+pub struct Upload(pub Option<Incoming>);
 
 impl Drop for Upload {
     fn drop(&mut self) {

@@ -3,9 +3,10 @@
 use std::cmp::Ordering;
 use std::collections::BTreeMap;
 use std::ops::RangeInclusive;
+use std::time::Duration;
 
 use http::StatusCode;
-use serde_json::Value;
+use serde_json::{Map, Value};
 use skep_docker::{condition, state_name};
 use skep_proto::image::familiar;
 use skep_proto::spec::Protocol;
@@ -21,6 +22,8 @@ use crate::response::{Reply, empty, keep_only, ok, without_nulls};
 use crate::rpc::{self, Backend};
 
 const SIGKILL: i32 = 9;
+/// How long the inspection of a container waits for a leader to describe its task.
+const TASK_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// Lists the containers, newest first. A node outside a cluster has none.
 pub async fn all(backend: &Backend) -> Result<Vec<v1::ContainerEntry>> {
@@ -146,37 +149,11 @@ pub fn summary(container: v1::ContainerEntry, access: Access) -> Result<Containe
 fn shown_details(details: &v1::InspectContainerAnswer, access: Access) -> Result<Value> {
     let mut shown = skep_docker::running(details).map_err(Error::internal)?;
     shown["ID"] = Value::Null;
+    skep_docker::container_as_written(details, &mut shown);
+    crate::discovery::restrict(access, "Container", &mut shown);
     if access == Access::Discovery {
-        keep_only(&mut shown["Config"], &["Hostname", "Image", "Labels"]);
-        keep_only(&mut shown["HostConfig"], &["NetworkMode", "PortBindings"]);
-        keep_only(&mut shown["State"]["Health"], &["Status", "FailingStreak"]);
-        let state = [
-            "Status",
-            "Running",
-            "Paused",
-            "Restarting",
-            "OOMKilled",
-            "Dead",
-            "Pid",
-            "ExitCode",
-            "StartedAt",
-            "FinishedAt",
-            "Health",
-        ];
-        keep_only(&mut shown["State"], &state);
-        // An error can quote the command.
+        // Clients expect these keys.
         shown["State"]["Error"] = "".into();
-        let kept = [
-            "Id",
-            "Name",
-            "Created",
-            "Image",
-            "State",
-            "Config",
-            "HostConfig",
-            "NetworkSettings",
-        ];
-        keep_only(&mut shown, &kept);
         shown["Mounts"] = Value::Array(Vec::new());
     }
     shown["State"] = without_nulls(shown["State"].take());
@@ -301,7 +278,31 @@ pub async fn inspect(call: Call) -> Reply {
     if let Some(size) = sizes(&call).await?.remove(&container.id) {
         shown["SizeRw"] = size.into();
     }
+    if container.standalone.is_none()
+        && let Value::Object(fields) = &mut shown
+    {
+        for (key, value) in task_fields(&call, &container).await {
+            fields.entry(key).or_insert(value);
+        }
+    }
     ok(&shown)
+}
+
+/// A task and its container have one ID, and `docker inspect` tries containers first, so the container answers for both.
+/// Without a manager, only what its labels say is known.
+async fn task_fields(call: &Call, container: &v1::ContainerEntry) -> Map<String, Value> {
+    let task = tokio::time::timeout(TASK_TIMEOUT, crate::tasks::encoded(call, &container.id)).await;
+    if let Ok(Ok(json)) = task {
+        return serde_json::from_slice(&json).unwrap_or_default();
+    }
+    let label = |kind| {
+        container
+            .labels
+            .get(&format!("com.docker.swarm.{kind}.id"))
+            .cloned()
+    };
+    let keys = [("ID", "task"), ("NodeID", "node"), ("ServiceID", "service")];
+    Map::from_iter(keys.map(|(key, kind)| (key.to_owned(), label(kind).into())))
 }
 
 pub async fn top(call: Call) -> Reply {

@@ -6,7 +6,6 @@ use std::time::Duration;
 use skep_proto::event::{Action, Event, EventKind};
 use skep_proto::wire::v1::{self, events_answer::Answer, moment::Moment};
 
-use crate::containers;
 use crate::error::Result;
 use crate::filters::Filters;
 use crate::models::{self, Actor, LegacyEvent};
@@ -14,7 +13,7 @@ use crate::request::{Access, Call, now_ms};
 use crate::response::{JSON, Reply, Sink, line, streamed};
 use crate::rpc::{self, Backend, Responses};
 
-/// Interval between looks at the containers, and between attempts to reach this node's manager.
+/// Interval between attempts to reach this node's manager.
 const POLL: Duration = Duration::from_millis(500);
 
 /// The filters that name an object of their kind.
@@ -59,27 +58,7 @@ impl Message {
             })
     }
 
-    fn of_container(container: &v1::ContainerEntry, action: String) -> Self {
-        let mut attributes = container.labels.clone();
-        attributes.insert("name".to_owned(), container.name.clone());
-        attributes.insert("image".to_owned(), container.image.clone());
-        if action == "die" {
-            attributes.extend(
-                container
-                    .exit_code
-                    .map(|it| ("exitCode".to_owned(), it.to_string())),
-            );
-        }
-        Self {
-            kind: "container".to_owned(),
-            action,
-            id: container.id.clone(),
-            attributes,
-            at_ns: now_ms().saturating_mul(1_000_000),
-        }
-    }
-
-    fn of_standalone(event: v1::ContainerEvent) -> Self {
+    fn of_container(event: v1::ContainerEvent) -> Self {
         Self {
             kind: "container".to_owned(),
             action: event.action,
@@ -138,35 +117,6 @@ impl Message {
     }
 }
 
-/// Returns the actions that lead from one look at a task's container to the next.
-fn changes(old: Option<&v1::ContainerEntry>, new: Option<&v1::ContainerEntry>) -> Vec<String> {
-    use v1::ContainerState::{Exited, Paused, Running};
-    let (before, after) = (old.map(|it| it.state()), new.map(|it| it.state()));
-    let started = |it: Option<&v1::ContainerEntry>| {
-        it.is_some_and(|it| it.started_ms > 0 || containers::is_running(it))
-    };
-    let health = |it: Option<&v1::ContainerEntry>| it?.health.as_ref().map(skep_docker::condition);
-    let is_over = |state| matches!(state, None | Some(Exited));
-    let was_over = old.is_some() && is_over(before);
-    let actions = [
-        (old.is_none(), "create"),
-        (!started(old) && started(new), "start"),
-        (before != Some(Paused) && after == Some(Paused), "pause"),
-        (before == Some(Paused) && after == Some(Running), "unpause"),
-        (
-            !was_over && is_over(after) && (started(old) || started(new)),
-            "die",
-        ),
-        (new.is_none(), "destroy"),
-    ];
-    let actions = actions.into_iter().filter(|(happened, _)| *happened);
-    let mut actions: Vec<String> = actions.map(|(_, action)| action.to_owned()).collect();
-    let changed =
-        health(new).filter(|it| Some(*it) != health(old) && *it != "starting" && !is_over(after));
-    actions.extend(changed.map(|it| format!("health_status: {it}")));
-    actions
-}
-
 /// One client's stream.
 struct Subscription {
     backend: Backend,
@@ -176,26 +126,24 @@ struct Subscription {
     sink: Sink,
 }
 
-type Containers = BTreeMap<String, v1::ContainerEntry>;
-
-async fn by_id(backend: &Backend) -> Result<Containers> {
-    let all = containers::all(backend).await?;
-    let of_tasks = all.into_iter().filter(|it| it.standalone.is_none());
-    Ok(of_tasks.map(|it| (it.id.clone(), it)).collect())
-}
-
 impl Subscription {
     async fn send(&self, mut message: Message) {
         if self.access == Access::Discovery {
-            // It can quote the output of a health check.
-            message.attributes.remove("reason");
+            match (message.kind.as_str(), message.action.as_str()) {
+                ("container", "commit") => drop(message.attributes.remove("comment")),
+                // Its labels, name and image, and numbers.
+                ("container", _) => {}
+                _ => message
+                    .attributes
+                    .retain(|name, _| crate::discovery::shows_attribute(name)),
+            }
         }
         if message.matches(&self.filters) {
             self.sink.send(message.encoded()).await;
         }
     }
 
-    /// Waits for the next look. Returns `false` if the stream is over.
+    /// Waits for the next attempt. Returns `false` if the stream is over.
     async fn pause(&self) -> bool {
         let open = self.until_ms.is_none_or(|until| now_ms() < until);
         if open {
@@ -236,31 +184,12 @@ impl Subscription {
         }
     }
 
-    async fn follow_standalone(&self, events: Option<Responses<v1::ContainerEvent>>) -> Result<()> {
+    async fn follow_containers(&self, events: Option<Responses<v1::ContainerEvent>>) -> Result<()> {
         let Some(mut events) = events else {
             return Ok(());
         };
         while let Some(event) = events.next().await? {
-            self.send(Message::of_standalone(event)).await;
-        }
-        Ok(())
-    }
-
-    /// Nodes keep no events of the containers of tasks, so they are derived from the list.
-    async fn follow_containers(&self, known: Option<Containers>) -> Result<()> {
-        let Some(mut known) = known else {
-            return Ok(());
-        };
-        while self.pause().await {
-            let now = by_id(&self.backend).await?;
-            let gone = known.values().filter(|it| !now.contains_key(&it.id));
-            let all: Vec<&v1::ContainerEntry> = gone.chain(now.values()).collect();
-            for container in all {
-                for action in changes(known.get(&container.id), now.get(&container.id)) {
-                    self.send(Message::of_container(container, action)).await;
-                }
-            }
-            known = now;
+            self.send(Message::of_container(event)).await;
         }
         Ok(())
     }
@@ -287,14 +216,13 @@ pub async fn stream(call: Call) -> Reply {
     };
     // All sources start before the response, so that a client misses nothing that it does next.
     let open = call.backend.stream(rpc::EVENTS, &request).await.ok();
-    let (mut known, mut standalone) = (None, None);
+    let mut containers = None;
     if filters.exact("type", "container") && filters.exact("scope", "local") {
         let request = v1::ContainerEventsRequest {
             since_ns: call.time("since")?.or(call.param("since").map(|_| 0)),
             until_ns: call.time("until")?,
         };
-        standalone = Some(call.backend.stream(rpc::CONTAINER_EVENTS, &request).await?);
-        known = Some(by_id(&call.backend).await?);
+        containers = Some(call.backend.stream(rpc::CONTAINER_EVENTS, &request).await?);
     }
     streamed(JSON, |sink| async move {
         let subscription = Subscription {
@@ -305,37 +233,7 @@ pub async fn stream(call: Call) -> Reply {
             sink,
         };
         let cluster = subscription.follow_cluster(request, open);
-        let standalone = subscription.follow_standalone(standalone);
-        tokio::try_join!(cluster, standalone, subscription.follow_containers(known)).map(drop)
+        let containers = subscription.follow_containers(containers);
+        tokio::try_join!(cluster, containers).map(drop)
     })
-}
-
-#[cfg(test)]
-mod tests {
-    use v1::ContainerState::{Created, Exited, Paused, Running};
-
-    use super::*;
-
-    #[test]
-    fn no_step_of_a_container_is_skipped_between_two_looks() {
-        let entry = |state: v1::ContainerState| v1::ContainerEntry {
-            state: state.into(),
-            started_ms: (state != Created).into(),
-            ..Default::default()
-        };
-        for (old, new, expected) in [
-            (None, Some(Running), "create start"),
-            (None, Some(Exited), "create start die"),
-            (Some(Running), Some(Running), ""),
-            (Some(Running), Some(Paused), "pause"),
-            (Some(Paused), Some(Running), "unpause"),
-            (Some(Running), None, "die destroy"),
-            (Some(Exited), Some(Exited), ""),
-            (Some(Exited), None, "destroy"),
-            (Some(Created), None, "destroy"),
-        ] {
-            let found = changes(old.map(entry).as_ref(), new.map(entry).as_ref());
-            assert_eq!(found.join(" "), expected, "{old:?} to {new:?}");
-        }
-    }
 }

@@ -3,6 +3,8 @@
 mod platforms;
 pub mod push;
 
+use std::cmp::Ordering;
+
 use futures_util::stream::{self, BoxStream, StreamExt};
 use http::StatusCode;
 use http_body_util::BodyExt;
@@ -10,11 +12,13 @@ use hyper::body::Incoming;
 use jiff::Timestamp;
 use serde_json::Value;
 use skep_docker::model::given;
+use skep_docker::read::ApiVersion;
 use skep_proto::glob;
 use skep_proto::image::{DEFAULT_REGISTRY, Image, familiar};
 use skep_proto::spec::Platform;
 use skep_proto::wire::{self, v1};
 
+use crate::build::Upload;
 use crate::error::{Error, Result};
 use crate::models::{self, Deletion, ImageSummary, Pruned};
 use crate::progress::{self, failure, status};
@@ -55,21 +59,39 @@ pub fn summary(image: &v1::NodeImage) -> Result<ImageSummary> {
     })
 }
 
-pub async fn list(call: Call) -> Reply {
-    let filters = call.filters(&["reference", "dangling", "label", "until"])?;
+pub async fn list(mut call: Call) -> Reply {
+    let filters = call.filters(&["reference", "dangling", "label", "until", "before", "since"])?;
+    let mut images = call.backend.query(rpc::LIST_IMAGES).await?.images;
+    for (key, order) in [("before", Ordering::Less), ("since", Ordering::Greater)] {
+        for reference in filters.values(key) {
+            call.name.clone_from(reference);
+            let time = |text: &str| text.parse::<Timestamp>().unwrap_or_default();
+            let created = time(
+                details(&call).await?["Created"]
+                    .as_str()
+                    .unwrap_or_default(),
+            );
+            images.retain(|it| time(&it.created).cmp(&created) == order);
+        }
+    }
+    let mut patterns = filters.values("reference").to_vec();
+    if call.version < ApiVersion(1, 41) {
+        patterns.extend(call.param("filter").map(str::to_owned));
+    }
     let until = filters
         .until_ms()?
         .and_then(|it| i64::try_from(it / 1000).ok());
     let dangling = filters.flag("dangling")?;
     let mut summaries = Vec::new();
-    for mut image in call.backend.query(rpc::LIST_IMAGES).await?.images {
+    for mut image in images {
         let untagged = image.names.is_empty();
         image.names.retain(|name| {
-            filters.any("reference", |it| {
-                glob::matches_path(it, name) || glob::matches_path(it, repository(name))
-            })
+            patterns.is_empty()
+                || patterns.iter().any(|it| {
+                    glob::matches_path(it, name) || glob::matches_path(it, repository(name))
+                })
         });
-        let named = !image.names.is_empty() || filters.values("reference").is_empty();
+        let named = !image.names.is_empty() || patterns.is_empty();
         let is_old = until.is_none_or(|it| seconds(&image.created) < it);
         if named
             && is_old
@@ -271,9 +293,9 @@ pub async fn pull(call: Call) -> Reply {
 
 /// Streams an archive into the store, so the limit on request bodies does not apply.
 fn chunks(body: Incoming) -> BoxStream<'static, v1::ImageChunk> {
-    let chunks = stream::unfold(Some(body), |body| async move {
+    let chunks = stream::unfold(Some(Upload(Some(body))), |body| async move {
         let (mut body, mut chunk) = (body?, v1::ImageChunk::default());
-        match body.frame().await? {
+        match body.0.as_mut()?.frame().await? {
             Ok(frame) => chunk.bytes = frame.into_data().unwrap_or_default(),
             Err(error) => chunk.failure = error.to_string(),
         }

@@ -11,6 +11,7 @@ mod cluster;
 mod commit;
 mod connection;
 mod containers;
+mod discovery;
 mod error;
 mod events;
 mod exec;
@@ -35,6 +36,7 @@ mod stats;
 mod swarm;
 mod system;
 mod tasks;
+mod unheeded;
 mod volumes;
 
 use std::convert::Infallible;

@@ -7,8 +7,10 @@ use http::StatusCode;
 use skep_proto::endpoint::{BRIDGE_ID, is_default_bridge};
 use skep_proto::ids::NetworkId;
 use skep_proto::level::Feature;
+use skep_proto::limits::TASK_PAGE;
 use skep_proto::network::{Network, Predefined};
 use skep_proto::standalone::{BRIDGE, find_bridge};
+use skep_proto::task::{Task, TaskState};
 use skep_proto::wire::{self, WireId, v1};
 
 use crate::error::{Error, Result};
@@ -115,11 +117,13 @@ pub async fn list(call: Call) -> Reply {
             )
             && dangling != Some(*used)
     });
-    ok(&Vec::from_iter(networks.iter().map(|(it, _)| shown(it))))
+    ok(&Vec::from_iter(
+        networks.iter().map(|(it, _)| as_written(it, &shown(it))),
+    ))
 }
 
 pub async fn inspect(call: Call) -> Reply {
-    let (network, _) = get(&call).await?;
+    let (network, users) = get(&call).await?;
     let mut shown = shown(&network);
     // Services can use `host` and `none`, so these are in both scopes.
     let is_other =
@@ -147,7 +151,59 @@ pub async fn inspect(call: Call) -> Reply {
         }
     }
     shown.containers = Some(attached);
-    ok(&shown)
+    if call.flag("verbose") && !users.services.is_empty() {
+        shown.services = Some(services(&call.backend, &network).await?);
+    }
+    ok(&as_written(&network, &shown))
+}
+
+fn as_written(network: &Network, shown: &models::Network) -> serde_json::Value {
+    let mut json = skep_docker::model::to_json(shown);
+    skep_docker::network_as_written(network, &mut json);
+    json
+}
+
+/// Describes the services that have running tasks on an overlay.
+async fn services(
+    backend: &Backend,
+    network: &Network,
+) -> Result<BTreeMap<String, models::NetworkService>> {
+    let mut all = BTreeMap::<String, models::NetworkService>::new();
+    let mut request = v1::ListTasksRequest {
+        page_size: u32::try_from(TASK_PAGE.max).unwrap_or(u32::MAX),
+        ..Default::default()
+    };
+    loop {
+        let page = backend.call(rpc::LIST_TASKS, &request).await?;
+        for entry in page.tasks {
+            let task: Task = wire::message(entry.task, "task")?;
+            let attached = task.attachments.iter().find(|it| it.network == network.id);
+            if let Some(it) = attached.filter(|_| {
+                task.status.state == TaskState::Running && task.desired == TaskState::Running
+            }) {
+                let shown = models::NetworkTask {
+                    name: format!("{}.{}.{}", entry.service_name, task.slot, task.id),
+                    address: it.address.to_string(),
+                };
+                all.entry(entry.service_name).or_default().tasks.push(shown);
+            }
+        }
+        request.page_token = page.next_page_token;
+        if request.page_token.is_empty() {
+            break;
+        }
+    }
+    for (name, shown) in &mut all {
+        let service = cluster::service(backend, name).await?;
+        shown
+            .vip
+            .extend(service.vips.get(&network.id).map(ToString::to_string));
+        let ports = service.ports.iter().filter(|_| network.spec.ingress);
+        shown
+            .ports
+            .extend(ports.map(|it| format!("Target: {}, Publish: {}", it.target, it.published)));
+    }
+    Ok(all)
 }
 
 fn created_with(id: NetworkId, warnings: &[String]) -> Reply {

@@ -9,13 +9,13 @@ use skep_proto::wire::{self, v1};
 
 use crate::error::{Error, Result};
 use crate::models::{NodePlugin, TlsInfo};
-use crate::request::Call;
+use crate::request::{Access, Call};
 use crate::response::{Reply, empty, ok, without_nulls};
 use crate::rpc::{self, request_id};
 use crate::swarm;
 
 /// `tls` is the cluster's. Clients compare a node's with it to follow a root rotation.
-fn shown(entry: &v1::NodeEntry, tls: &TlsInfo) -> Result<Value> {
+fn shown(entry: &v1::NodeEntry, tls: &TlsInfo, access: Access) -> Result<Value> {
     let mut shown = skep_docker::node(entry).map_err(Error::internal)?;
     shown["UpdatedAt"] = shown["CreatedAt"].clone();
     let description = entry.node.as_ref().and_then(|it| it.description.as_ref());
@@ -35,6 +35,7 @@ fn shown(entry: &v1::NodeEntry, tls: &TlsInfo) -> Result<Value> {
         Some(true) => to_json(tls),
         _ => to_json(&Empty::new()),
     };
+    crate::discovery::restrict(access, "Node", &mut shown);
     Ok(without_nulls(shown))
 }
 
@@ -54,7 +55,7 @@ pub async fn list(call: Call) -> Reply {
             && filters.labels("label", &node.description.labels)
             && filters.labels("node.label", &node.spec.labels)
         {
-            nodes.push(shown(&entry, &tls)?);
+            nodes.push(shown(&entry, &tls, call.access)?);
         }
     }
     ok(&nodes)
@@ -66,7 +67,7 @@ pub async fn inspect(call: Call) -> Reply {
         .call(rpc::GET_NODE, &rpc::get(&call.name))
         .await?;
     let tls = swarm::tls_info(&swarm::cluster(&call.backend).await?.root)?;
-    ok(&shown(&entry, &tls)?)
+    ok(&shown(&entry, &tls, call.access)?)
 }
 
 pub async fn update(mut call: Call) -> Reply {

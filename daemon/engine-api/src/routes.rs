@@ -91,7 +91,18 @@ fn start(
         }
     };
     let (handler, name) = route.ok_or_else(|| missing(segments))?;
-    Ok(handler(Call::new(session, version, name, request)?))
+    let call = Call::new(session, version, name, request)?;
+    let warnings = crate::unheeded::warnings(&call);
+    let reply = handler(call);
+    Ok(Box::pin(async move {
+        let mut response = reply.await?;
+        for warning in warnings {
+            response
+                .headers_mut()
+                .append(http::header::WARNING, warning);
+        }
+        Ok(response)
+    }))
 }
 
 /// Takes the version off a path. Without one, the client gets the newest.

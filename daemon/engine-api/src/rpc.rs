@@ -175,6 +175,9 @@ impl Backend {
         let mut client = Grpc::new(routes.clone()).max_decoding_message_size(usize::MAX);
         let mut request = Request::new(Requests(requests));
         *request.extensions_mut() = identity.clone();
+        request
+            .metadata_mut()
+            .insert(skep_proto::engine_api::HEADER, 1_u16.into());
         let path = PathAndQuery::from_static(path);
         Box::pin(async move { client.streaming(request, path, RawCodec).await })
     }

@@ -13,7 +13,7 @@ use skep_docker::read::{self, Reader, ServiceSource};
 use skep_docker::{Defaults, omit_empty};
 use skep_proto::ids::ServiceId;
 use skep_proto::level::Feature;
-use skep_proto::service::{Service, UpdateState};
+use skep_proto::service::{AUTO_ROLLBACK_AUTHOR, Revision, Service, UpdateState};
 use skep_proto::spec::{Mode, ServiceSpec};
 use skep_proto::wire::{self, v1};
 
@@ -35,6 +35,14 @@ fn mode_name(mode: Mode) -> &'static str {
     }
 }
 
+/// Returns the revision from before the last request. As in Swarm, an automatic rollback leaves none.
+fn previous(service: &Service) -> Option<&Revision> {
+    service
+        .kept(service.revision)
+        .filter(|it| it.by != AUTO_ROLLBACK_AUTHOR)?;
+    service.kept(service.revision.checked_sub(1)?)
+}
+
 fn shown(service: &Service, networks: &Networks, access: Access, defaults: Defaults) -> Value {
     let mut shown = model::Service::from(service);
     shown.version = service.revision.into();
@@ -42,8 +50,6 @@ fn shown(service: &Service, networks: &Networks, access: Access, defaults: Defau
         vip.address = networks.cidr(*network, *address);
     }
     if let Some((update, status)) = service.update.as_ref().zip(shown.update.as_mut()) {
-        // It can quote the output of a health check.
-        status.message.take_if(|_| access != Access::Full);
         if update.state == UpdateState::Canary {
             "paused".clone_into(&mut status.state);
         }
@@ -57,9 +63,10 @@ fn shown(service: &Service, networks: &Networks, access: Access, defaults: Defau
         (job.iteration, job.last_execution) = (service.template.into(), shown.updated.clone());
     }
     let mut shown = to_json(&shown);
+    crate::discovery::restrict(access, "UpdateStatus", &mut shown["UpdateStatus"]);
     omit_empty(&mut shown["Endpoint"]);
     shown["Spec"] = specs::service(&service.spec, access, defaults);
-    if let Some(previous) = service.rollback_target() {
+    if let Some(previous) = previous(service) {
         shown["PreviousSpec"] = specs::service(&previous.spec, access, Defaults::Omitted);
     }
     without_nulls(shown)
@@ -261,6 +268,7 @@ pub async fn update(mut call: Call) -> Reply {
 
 async fn roll_back(backend: &Backend, service: &Service) -> Result<Vec<String>> {
     let request = v1::RollbackServiceRequest {
+        to: previous(service).map(|it| it.number),
         request: request_id(),
         reference: service.id.to_string(),
         revision: Some(service.revision),
@@ -311,16 +319,22 @@ async fn replace(call: &Call, service: &Service, json: Value) -> Result<Vec<Stri
         response => response,
     }?;
     notes.extend(response.warnings);
-    if spec == *service.spec {
-        retry_rollout(&call.backend, service).await?;
-    }
+    retry_rollout(&call.backend, service).await?;
     Ok(notes)
 }
 
-/// Resumes a rollout that failures have paused: in Swarm, repeating the update is the way to try it again.
+/// Returns the revision whose rollout failures have paused.
+fn failed_rollout(service: &Service) -> Option<u64> {
+    let update = service.unfinished()?;
+    (update.state.paused() && !update.failed.is_empty()).then_some(update.to)
+}
+
+/// Resumes the rollout that was paused before an update, unless that has replaced it. In Swarm, every update tries again.
 async fn retry_rollout(backend: &Backend, service: &Service) -> Result<()> {
-    let update = service.unfinished();
-    if update.is_some_and(|it| it.state == UpdateState::Paused && !it.failed.is_empty()) {
+    let failed = failed_rollout(service);
+    if failed.is_some()
+        && failed == failed_rollout(&cluster::service(backend, &service.id.to_string()).await?)
+    {
         let request = v1::ChangeRolloutRequest {
             request: request_id(),
             reference: service.id.to_string(),

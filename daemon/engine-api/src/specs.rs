@@ -5,21 +5,8 @@ use skep_docker::{Defaults, omit_empty};
 use skep_proto::file::FileKind;
 use skep_proto::spec::ServiceSpec;
 
+use crate::discovery::restrict;
 use crate::request::Access;
-use crate::response::keep_only;
-
-/// What discovery sees of a task template and of its container. Commands, environment values, health checks and the
-/// options of mounts and log drivers can all hold passwords.
-const DISCOVERED_TEMPLATE: [&str; 7] = [
-    "ContainerSpec",
-    "Resources",
-    "RestartPolicy",
-    "Placement",
-    "Networks",
-    "ForceUpdate",
-    "Runtime",
-];
-const DISCOVERED_CONTAINER: [&str; 3] = ["Image", "Labels", "Hostname"];
 
 /// Converts a service spec.
 pub fn service(spec: &ServiceSpec, access: Access, defaults: Defaults) -> Value {
@@ -28,9 +15,20 @@ pub fn service(spec: &ServiceSpec, access: Access, defaults: Defaults) -> Value 
     omit_empty(&mut shown);
     shown["Labels"] = labels;
     shown["TaskTemplate"] = task(template, access);
+    restrict(access, "ServiceSpec", &mut shown);
     // An echo can be any field.
     if access == Access::Full {
         skep_docker::as_written(spec, &mut shown, defaults);
+    }
+    if defaults == Defaults::Inserted && access == Access::Full {
+        for (parent, key) in [
+            ("/TaskTemplate", "Placement"),
+            ("/TaskTemplate/ContainerSpec", "DNSConfig"),
+        ] {
+            if let Some(Value::Object(fields)) = shown.pointer_mut(parent) {
+                fields.entry(key).or_insert(serde_json::Map::new().into());
+            }
+        }
     }
     shown
 }
@@ -53,10 +51,7 @@ pub fn task(mut template: Value, access: Access) -> Value {
         container["Privileges"]["Seccomp"] = Value::Null;
     }
     container["Isolation"] = "default".into();
-    if access == Access::Discovery {
-        keep_only(container, &DISCOVERED_CONTAINER);
-        keep_only(&mut template, &DISCOVERED_TEMPLATE);
-    }
+    restrict(access, "TaskTemplate", &mut template);
     omit_empty(&mut template);
     template
 }

@@ -120,10 +120,14 @@ pub async fn remove(call: Call) -> Reply {
 }
 
 pub async fn rename(call: Call) -> Reply {
+    let (container, _) = containers::get(&call).await?;
     let request = v1::RenameContainerRequest {
-        reference: id(&call).await?,
+        reference: container.id,
         name: call.text("name").trim_start_matches('/').to_owned(),
     };
+    if request.name == container.name {
+        return Err(Error::invalid("name: the container has this name already"));
+    }
     let response = call.backend.call(rpc::RENAME_CONTAINER, &request).await;
     response.map_err(conflict).and_then(|_| changed(true))
 }
@@ -188,7 +192,9 @@ pub async fn prune(call: Call) -> Reply {
     let until = filters.until_ms()?.unwrap_or(u64::MAX);
     let mut unused = containers::all(&call.backend).await?;
     unused.retain(|it| {
-        skep_docker::is_prunable(it) && it.created_ms < until && filters.prunes(&it.labels)
+        (skep_docker::is_prunable(it) || it.state() == v1::ContainerState::Exited)
+            && it.created_ms < until
+            && filters.prunes(&it.labels)
     });
     let sizes = match unused.is_empty() {
         true => v1::StoredAnswer::default(),
@@ -207,6 +213,8 @@ pub async fn prune(call: Call) -> Reply {
                     .container_bytes
                     .get(&container.id)
                     .copied()
+                    // The files of a task stay until the task is removed.
+                    .filter(|_| container.standalone.is_some())
                     .unwrap_or(0);
                 deleted.push(container.id);
             }

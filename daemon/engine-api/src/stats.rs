@@ -11,9 +11,6 @@ use crate::request::{Call, now_ms, rfc3339};
 use crate::response::{JSON, Reply, line, streamed};
 use crate::{containers, rpc};
 
-/// The shortest time over which the node measures the CPU percentage.
-const FIRST_INTERVAL: Duration = Duration::from_millis(500);
-
 /// Docker's CPU counters. Clients compute a percentage from the difference between two samples.
 struct Counters {
     cpus: u32,
@@ -43,14 +40,7 @@ impl Counters {
         // A container that has exited reports no time.
         let used = stats.cpu_time_ns.map(Duration::from_nanos);
         let used = used.or(self.last.map(|it| it.0)).unwrap_or_default();
-        let previous = self.last.replace((used, uptime)).unwrap_or_else(|| {
-            let seconds = FIRST_INTERVAL.as_secs_f64() * stats.cpu_percent / 100.0;
-            let recent = Duration::try_from_secs_f64(seconds).unwrap_or_default();
-            (
-                used.saturating_sub(recent),
-                uptime.saturating_sub(FIRST_INTERVAL),
-            )
-        });
+        let previous = self.last.replace((used, uptime)).unwrap_or_default();
         let preread = std::mem::replace(&mut self.read, rfc3339(now_ms()));
         let (received, sent) = (stats.net_received, stats.net_sent);
         let bytes = [("read", stats.block_read), ("write", stats.block_written)];
@@ -92,7 +82,9 @@ pub async fn stream(call: Call) -> Reply {
         once,
     };
     let mut counters = Counters {
-        cpus: call.backend.query(rpc::DESCRIBE).await?.cpus.max(1),
+        // Describing the node would probe the kernel, which takes longer than the sample.
+        cpus: std::thread::available_parallelism()
+            .map_or(1, |it| u32::try_from(it.get()).unwrap_or(u32::MAX)),
         last: None,
         read: "0001-01-01T00:00:00Z".into(),
     };
@@ -102,14 +94,17 @@ pub async fn stream(call: Call) -> Reply {
         name: container.name,
         ..Default::default()
     };
+    // A single response has a sample before it for the CPU percentage, unless it is `one-shot`.
+    let mut skips = once && !call.flag("one-shot");
     streamed(JSON, |sink| async move {
         while let Some(mut response) = responses.next().await? {
             let stats = response.containers.pop();
-            sink.send(line(
-                &counters.sample(stats.as_ref().unwrap_or(&exited), uptime()?),
-            ))
-            .await;
-            if stats.is_none() {
+            let sample = counters.sample(stats.as_ref().unwrap_or(&exited), uptime()?);
+            if std::mem::take(&mut skips) && stats.is_some() {
+                continue;
+            }
+            sink.send(line(&sample)).await;
+            if once || stats.is_none() {
                 break;
             }
         }
@@ -122,7 +117,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn cpu_counters_are_cumulative_and_the_first_sample_gives_a_percentage() {
+    fn cpu_counters_are_cumulative() {
         let mut counters = Counters {
             cpus: 2,
             last: None,
@@ -130,7 +125,6 @@ mod tests {
         };
         let mut sample = |used_ms: u64, uptime_s| {
             let stats = v1::ContainerStats {
-                cpu_percent: 50.0,
                 cpu_time_ns: Some(used_ms * 1_000_000),
                 ..Default::default()
             };
@@ -144,7 +138,7 @@ mod tests {
                 values.map(|it| it.as_u64().unwrap() / 1_000_000)
             })
         };
-        assert_eq!(sample(9000, 100), [[8750, 199_000], [9000, 200_000]]);
+        assert_eq!(sample(9000, 100), [[0, 0], [9000, 200_000]]);
         assert_eq!(sample(9500, 101), [[9000, 200_000], [9500, 202_000]]);
     }
 }

@@ -97,7 +97,10 @@ pub async fn version(call: Call) -> Reply {
 pub async fn info(call: Call) -> Reply {
     let status = call.backend.status().await?;
     let machine = call.backend.query(rpc::DESCRIBE).await?;
-    let swarm = swarm_info(&call.backend, &status).await?;
+    let mut swarm = swarm_info(&call.backend, &status).await?;
+    if call.access != crate::Access::Full && !swarm.error.is_empty() {
+        "see the full socket for the error".clone_into(&mut swarm.error);
+    }
     let has = |controller: &str| machine.controllers.iter().any(|it| it == controller);
     let missing = machine.features.iter().filter(|it| !it.present);
     let warnings = missing.map(|it| format!("WARNING: the kernel has no {}", it.name));
@@ -268,7 +271,7 @@ pub async fn disk_usage(call: Call) -> Reply {
             active: usage.active,
             size: usage.bytes,
             reclaimable: usage.reclaimable,
-            items,
+            items: (call.param("verbose").is_none() || call.flag("verbose")).then_some(items),
         };
         shown.insert(format!("{kind}Usage"), to_json(&usage));
     }

@@ -187,7 +187,12 @@ impl Encoder {
     ) -> std::io::Result<()> {
         let status = &task.status;
         write!(out, r#""State":"{}","Message":"#, status.state)?;
-        serde_json::to_writer(&mut *out, &status.message)?;
+        if self.access == Access::Full {
+            serde_json::to_writer(&mut *out, &status.message)?;
+        } else {
+            // A message can name mounts and quote errors.
+            write!(out, r#""{}""#, status.state)?;
+        }
         // An error can quote the output of a health check.
         if self.access == Access::Full && !status.error.is_empty() {
             out.write_all(br#","Err":"#)?;
@@ -324,9 +329,18 @@ pub async fn list(call: Call) -> Reply {
 }
 
 pub async fn inspect(call: Call) -> Reply {
+    Ok(with_body(
+        StatusCode::OK,
+        JSON,
+        encoded(&call, &call.name).await?.into(),
+    ))
+}
+
+/// Returns the JSON of one task.
+pub async fn encoded(call: &Call, reference: &str) -> Result<Vec<u8>> {
     let entry = call
         .backend
-        .call(rpc::GET_TASK, &rpc::get(&call.name))
+        .call(rpc::GET_TASK, &rpc::get(reference))
         .await?;
     let task: Task = wire::message(entry.task, "task")?;
     let service = match cluster::service(&call.backend, &task.service.to_string()).await {
@@ -335,12 +349,12 @@ pub async fn inspect(call: Call) -> Reply {
         Err(error) if error.status == StatusCode::NOT_FOUND => Vec::new(),
         Err(error) => return Err(error),
     };
-    let mut encoder = Encoder::new(&call, service).await?;
+    let mut encoder = Encoder::new(call, service).await?;
     encoder.add_own_spec(&task, entry.spec)?;
     let mut out = Vec::new();
     encoder.write(&mut out, &task, entry.ports)?;
     out.push(b'\n');
-    Ok(with_body(StatusCode::OK, JSON, out.into()))
+    Ok(out)
 }
 
 #[cfg(test)]

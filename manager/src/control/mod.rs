@@ -23,6 +23,7 @@ mod networks;
 mod nodes;
 mod pre_update;
 mod rebalance;
+mod repeats;
 pub(crate) mod resolve;
 mod roles;
 mod rollout;

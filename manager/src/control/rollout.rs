@@ -17,7 +17,7 @@ use tonic::{Code, Status};
 use super::images::{ImageOptions, StoredLogin};
 use super::pre_update::{self, PreUpdateJob, ServiceWrite};
 use super::services::{answered, validate_spec};
-use super::{Control, MAX_ATTEMPTS, files, resolve, warnings};
+use super::{Control, MAX_ATTEMPTS, files, repeats, resolve, warnings};
 use crate::plan::level::reached;
 use crate::plan::{
     Author, CanaryError, aborted, no_suitable_node, paused, promoted, resumed, revised,
@@ -35,6 +35,8 @@ pub(super) struct ChangeRequest {
     pub(super) revision: Option<u64>,
     pub(super) author: Author,
     pub(super) run: RunMode,
+    /// Create a revision even if the spec is unchanged, as Swarm does.
+    pub(super) always_revises: bool,
 }
 
 /// Whether a command is applied or is a dry run.
@@ -122,6 +124,7 @@ impl Control {
         let read = self
             .resolve_changed(&request, &mut spec, &image, &mut how)
             .await?;
+        let always_revises = request.always_revises;
         self.change(
             request,
             CommandEffect::Revision,
@@ -144,6 +147,7 @@ impl Control {
                 keeps_a_node(state, old, &spec)?;
                 let logins = logins(old, &spec, &image)?;
                 let mut new = match (spec == *old.spec, how.canary) {
+                    (true, _) if always_revises => repeats::repeated(state, old, author.clone()),
                     (true, _) => old.clone(),
                     (false, None) => revised(state, old, spec, author.clone()),
                     (false, Some(first)) => {
@@ -207,15 +211,17 @@ impl Control {
         request: ChangeRequest,
         to: Option<u64>,
     ) -> Result<ChangeOutcome, Status> {
+        let always_revises = request.always_revises;
         self.change(
             request,
             CommandEffect::Revision,
             None,
             |state, old, author| {
+                let to = to.or_else(|| repeats::rollback_target(old));
                 let new = rolled_back(state, old, to, author)
                     .map_err(|error| Status::failed_precondition(error.to_string()))?;
                 files::check_exist(state, &new.spec)?;
-                Ok((new.spec != old.spec).then(|| new.into()))
+                Ok((always_revises || new.spec != old.spec).then(|| new.into()))
             },
         )
         .await

@@ -89,6 +89,7 @@ impl v1::control_server::Control for Control {
         &self,
         request: Request<v1::UpdateServiceRequest>,
     ) -> RpcResult<v1::UpdateServiceAnswer> {
+        let always_revises = skep_proto::engine_api::is_caller(&request);
         let mut message = request.into_inner();
         if let Ok(old) = resolve::service(&self.store.stale(), &message.reference) {
             super::keep_unknown_settings(&mut message, &old.spec);
@@ -100,6 +101,7 @@ impl v1::control_server::Control for Control {
         limits::images(&spec, message.before.as_ref())?;
         let how = RolloutOptions::of(message.canary, message.before, message.newest_files);
         let req = ChangeRequest {
+            always_revises,
             request: request_id(&message.request)?,
             reference: message.reference,
             revision: message.revision,
@@ -124,8 +126,10 @@ impl v1::control_server::Control for Control {
         &self,
         request: Request<v1::RollbackServiceRequest>,
     ) -> RpcResult<v1::UpdateServiceAnswer> {
+        let always_revises = skep_proto::engine_api::is_caller(&request);
         let message = request.into_inner();
         let req = ChangeRequest {
+            always_revises,
             request: request_id(&message.request)?,
             reference: message.reference,
             revision: message.revision,
@@ -149,6 +153,7 @@ impl v1::control_server::Control for Control {
             _ => return Err(Status::invalid_argument("action: has no value")),
         };
         let req = ChangeRequest {
+            always_revises: false,
             request: request_id(&message.request)?,
             reference: message.reference,
             revision: message.revision,

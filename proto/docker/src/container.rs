@@ -137,6 +137,7 @@ fn mount(mount: &Mount) -> model::Mount {
             shown.bind = Some(model::BindOptions {
                 propagation: propagation(mode).to_owned(),
                 non_recursive: Some(!recursive),
+                force_recursive: None,
             });
             ("bind", path)
         }
@@ -172,6 +173,7 @@ fn mount(mount: &Mount) -> model::Mount {
         source,
         target: mount.target.clone(),
         read_only: mount.read_only,
+        consistency: None,
         options: shown,
     }
 }

@@ -3,6 +3,8 @@
 //! Docker returns a spec unchanged, and tools that manage services take any difference for drift. Where skep holds
 //! another value or none, the client's is stored as an [`Echo`].
 
+pub(crate) mod spelling;
+
 use serde_json::{Map, Value};
 use skep_proto::spec::{Echo, RestartPolicy, STOP_GRACE, ServiceSpec, UpdateConfig};
 
@@ -17,6 +19,15 @@ pub(crate) const OPTIONAL: [&str; 4] = [
 ];
 
 pub(crate) const IMAGE: &str = "/TaskTemplate/ContainerSpec/Image";
+const PLATFORMS: &str = "/TaskTemplate/Placement/Platforms";
+
+/// What `insertDefaults` shows besides [`OPTIONAL`], although a client has left it out.
+const INSERTED: [&str; 4] = [
+    "/UpdateConfig/Monitor",
+    "/RollbackConfig/Monitor",
+    "/TaskTemplate/RestartPolicy/Delay",
+    "/TaskTemplate/Resources",
+];
 
 /// Whether settings that were left at their defaults are shown.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -46,6 +57,8 @@ fn applied(json: &Value, pointer: &str, written: &str) -> String {
         Value::String(image) if pointer == IMAGE && !written.contains('@') => {
             Value::from(image.split('@').next()).to_string()
         }
+        // Those that the manager takes from the image stay hidden for as long as it is that image.
+        _ if pointer == PLATFORMS && written == "null" => anchor(json, IMAGE).to_string(),
         value => value.to_string(),
     }
 }
@@ -76,16 +89,6 @@ fn defaults(spec: &ServiceSpec) -> impl Iterator<Item = &'static str> {
     ];
     let all = OPTIONAL.into_iter().zip(are_default);
     all.filter_map(|(pointer, is_default)| is_default.then_some(pointer))
-}
-
-/// Whether an echo only records that a default was spelled out.
-pub(crate) fn is_default(pointer: &str, echo: &Echo) -> bool {
-    let parsed = |text: &str| {
-        let mut value = serde_json::from_str(text).unwrap_or_default();
-        omit_empty(&mut value);
-        value
-    };
-    OPTIONAL.contains(&pointer) && parsed(&echo.written) == parsed(&echo.applied)
 }
 
 /// Replaces the echoes of `spec` by the values in `written`, and by those defaults that are in `explicit`.
@@ -119,6 +122,8 @@ pub fn as_written(spec: &ServiceSpec, shown: &mut Value, mode: Defaults) {
             continue;
         }
         match serde_json::from_str(&echo.written) {
+            Ok(Value::Null)
+                if mode == Defaults::Inserted && INSERTED.contains(&pointer.as_str()) => {}
             Ok(Value::Null) => remove(shown, pointer),
             Ok(written) => {
                 if let Some(field) = field(shown, pointer) {

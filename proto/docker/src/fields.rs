@@ -182,3 +182,31 @@ pub(crate) fn is_set(value: &Value) -> bool {
         Value::Object(map) => map.values().any(is_set),
     }
 }
+
+/// Returns the part of a request that its model has read, with Docker's spelling of the keys and without nulls.
+pub(crate) fn known_part(request: &Value, model: &Value) -> Value {
+    match (request, model) {
+        (Value::Object(written), Value::Object(known)) => {
+            let fields = known.iter().filter_map(|(key, known)| {
+                let other_case = || {
+                    written
+                        .iter()
+                        .find(|it| it.0.eq_ignore_ascii_case(key))
+                        .map(|it| it.1)
+                };
+                let value = written
+                    .get(key)
+                    .or_else(other_case)
+                    .filter(|it| !it.is_null())?;
+                Some((key.clone(), known_part(value, known)))
+            });
+            Value::Object(fields.collect())
+        }
+        (Value::Array(written), Value::Array(known)) => written
+            .iter()
+            .zip(known)
+            .map(|(it, known)| known_part(it, known))
+            .collect(),
+        _ => model.clone(),
+    }
+}

@@ -2,6 +2,7 @@
 
 use anyhow::Context;
 use serde_json::Value;
+use skep_proto::engine_api::AUX_ADDRESS_LABELS;
 use skep_proto::network::{ENCRYPTED_OPTION, MTU_OPTION, Network, Predefined};
 use skep_proto::wire::v1;
 
@@ -9,7 +10,39 @@ use crate::model::{self, Table, to_json};
 use crate::values::rfc3339;
 
 /// The driver option with the VXLAN ID.
-const VNI_OPTION: &str = "com.docker.network.driver.overlay.vxlanid_list";
+pub(crate) const VNI_OPTION: &str = "com.docker.network.driver.overlay.vxlanid_list";
+
+/// These begin the labels that hold a client's driver options and IPAM options, where the spec does not.
+pub(crate) const OPTION_LABELS: &str = "skep.driver-option.";
+pub(crate) const IPAM_LABELS: &str = "skep.ipam-option.";
+
+/// Moves what labels hold of a client's request to where the client wrote it. `shown` is the JSON of `network`.
+pub fn network_as_written(network: &Network, shown: &mut Value) {
+    let mut labels = network.spec.labels.clone();
+    for (prefix, parent, key) in [
+        (OPTION_LABELS, "", "Options"),
+        (IPAM_LABELS, "/IPAM", "Options"),
+        (AUX_ADDRESS_LABELS, "/IPAM/Config/0", "AuxiliaryAddresses"),
+    ] {
+        labels.retain(|label, value| {
+            let Some((name, parent)) = label.strip_prefix(prefix).zip(shown.pointer_mut(parent))
+            else {
+                return true;
+            };
+            parent[key][name] = value.as_str().into();
+            false
+        });
+    }
+    shown["Labels"] = to_json(&labels);
+    if network.is_bridge()
+        && network.spec.subnet.is_some()
+        && network.spec.gateway.is_none()
+        && network.id != skep_proto::endpoint::BRIDGE_ID
+        && let Some(Value::Object(range)) = shown.pointer_mut("/IPAM/Config/0")
+    {
+        range.remove("Gateway");
+    }
+}
 
 /// Converts a network entry.
 ///

@@ -30,12 +30,24 @@ const KEPT: [&str; 19] = [
 
 /// Removes empty fields from a spec, at every depth.
 pub fn omit_empty(value: &mut Value) {
+    omit(value, false);
+}
+
+/// As [`omit_empty`], but keeps an empty group of settings, as Docker does for one that a client has written.
+pub(crate) fn omit_zero(value: &mut Value) {
+    omit(value, true);
+}
+
+fn omit(value: &mut Value, keeps_groups: bool) {
     match value {
-        Value::Array(items) => items.iter_mut().for_each(omit_empty),
+        Value::Array(items) => items.iter_mut().for_each(|it| omit(it, keeps_groups)),
         Value::Object(fields) => fields.retain(|key, field| {
             // The mode of a file may be 0.
             if !USER_MAPS.contains(&key.as_str()) && key != "File" {
-                omit_empty(field);
+                omit(field, keeps_groups);
+                if keeps_groups && field.is_object() {
+                    return true;
+                }
             }
             KEPT.contains(&key.as_str()) || !is_empty(field)
         }),

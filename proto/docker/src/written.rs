@@ -3,9 +3,13 @@
 //! Tools recreate a container from what inspection returns. skep holds these settings in another form, from which the
 //! client's cannot be derived: a mount, for one, may have come from `Binds`, `Mounts`, `Tmpfs` or the image.
 
+mod api;
+
 use std::collections::BTreeMap;
 
 use serde_json::Value;
+
+pub use api::container_as_written;
 
 /// None of them can change after a container is created.
 const FIELDS: [(&str, &str); 10] = [
@@ -23,18 +27,17 @@ const FIELDS: [(&str, &str); 10] = [
 
 /// Takes the settings from the body of a creation.
 pub(crate) fn record(body: &Value) -> BTreeMap<String, String> {
-    let fields = FIELDS.iter().map(|(object, key)| {
+    let fields = FIELDS.iter().chain(&api::FIELDS).map(|(object, key)| {
         let object_in_body = match *object {
             "Config" => body,
             _ => &body[object],
         };
-        (format!("/{object}/{key}"), &object_in_body[key])
+        let value = &object_in_body[key];
+        // A missing `Binds` must hide the list that is otherwise derived from the mounts.
+        let is_kept = !value.is_null() || *key == "Binds" || api::FIELDS.contains(&(*object, *key));
+        is_kept.then(|| (format!("/{object}/{key}"), value.to_string()))
     });
-    // A missing `Binds` must hide the list that is otherwise derived from the mounts.
-    let given = fields.filter(|(pointer, value)| !value.is_null() || pointer.ends_with("/Binds"));
-    given
-        .map(|(pointer, value)| (pointer, value.to_string()))
-        .collect()
+    fields.flatten().collect()
 }
 
 /// Keeps the mode of the creation, which stays in Docker when networks are connected and disconnected.

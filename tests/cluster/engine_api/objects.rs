@@ -78,6 +78,8 @@ pub fn services(swarm: &Swarm) {
         "docker events --since 0 --until 0s -f type=service -f service=job | grep -c 'service create'",
         "1",
     );
+    swarm.run("docker service update -d job");
+    swarm.until("docker service ps -q job | wc -l", "4");
     swarm.run("docker service rm web job; docker network rm back; docker secret rm password; docker config rm settings");
 }
 
@@ -90,21 +92,21 @@ pub fn skep_settings_survive(swarm: &Swarm) {
     let tasks = swarm.run(&format!("{RUNNING} own"));
     swarm.run("docker service update -d own; docker service update -d --label-add a=b own");
     let (_, service) = swarm.request("node-1", "", "GET /services/own", "");
-    assert_eq!(service["Version"]["Index"], 2);
+    assert_eq!(service["Version"]["Index"], 3);
     let update = |version: u64| {
         let line = format!("POST /services/own/update?version={version}");
         swarm.request("node-1", "", &line, &service["Spec"].to_string())
     };
-    assert_eq!(update(2).0, 200);
+    assert_eq!(update(3).0, 200);
     assert!(
-        update(1).1["message"]
+        update(3).1["message"]
             .as_str()
             .unwrap()
             .starts_with("update out of sequence")
     );
     assert_eq!(
         swarm.run("docker service inspect -f '{{.Version.Index}} {{.UpdateStatus}}' own"),
-        "2 <nil>"
+        "4 <nil>"
     );
     assert_eq!(swarm.run(&format!("{RUNNING} own")), tasks);
 
@@ -180,8 +182,9 @@ pub fn stacks(swarm: &Swarm) {
     swarm.run("docker stack deploy --prune -c stack.yml shop");
     assert_eq!(
         swarm.run("docker service inspect -f '{{.Version.Index}}' shop_web shop_agent | xargs"),
-        "1 1"
+        "2 2"
     );
+    assert_eq!(swarm.run("docker stack ps -q shop | wc -l"), "5");
     swarm.refuses(
         "echo two > token; docker stack deploy -c stack.yml shop",
         "only updates to Labels",
@@ -206,7 +209,12 @@ pub fn tools_see_what_docker_shows(swarm: &Swarm) {
         &body.to_string(),
     );
     assert_eq!(created.0, 201, "{created:?}");
-    swarm.run("docker network create own; docker network disconnect bridge typo; docker network connect own typo");
+    swarm.run("docker network create own; docker network disconnect bridge typo");
+    assert_eq!(
+        swarm.run("docker inspect -f '{{len .NetworkSettings.Networks}}' typo"),
+        "0"
+    );
+    swarm.run("docker network connect own typo");
     assert_eq!(
         swarm.run("docker inspect -f '{{.HostConfig.NetworkMode}}' typo"),
         "bridge"
@@ -235,4 +243,47 @@ pub fn tools_see_what_docker_shows(swarm: &Swarm) {
         swarm.run("docker service ps -q once") != tasks
     });
     swarm.run("docker service rm once");
+}
+
+pub fn unchanged_updates(swarm: &Swarm) {
+    swarm.run(
+        "skep service create -d --name same --replicas 0 -e V=1 skep/hello; skep service update -d --env-add V=2 same
+         for it in $(seq 14); do docker service update -d same; done");
+    let both = "docker service inspect -f '{{.PreviousSpec.TaskTemplate.ContainerSpec.Env}} {{.Spec.TaskTemplate.ContainerSpec.Env}}' same";
+    assert_eq!(swarm.run(both), "[V=2] [V=2]");
+    swarm.run("skep service rollback -d same");
+    assert_eq!(swarm.run(both), "[V=2] [V=1]");
+    swarm.run("docker service rm same");
+}
+
+/// Fields and parameters whose effect the differential test cannot see.
+pub fn parameters(swarm: &Swarm) {
+    swarm
+        .run("docker network create --subnet 10.98.0.0/24 --aux-address router=10.98.0.2 reserved");
+    let run = "docker run --rm --network reserved --cgroup-parent /docker/buildx box:1 busybox ip address 2>&1";
+    let output = swarm.run(run);
+    assert!(
+        output.contains("10.98.0.3/") && output.contains("CgroupParent is not supported"),
+        "{output}"
+    );
+    swarm.refuses(
+        "docker network create -d overlay --subnet 10.97.0.0/24 --aux-address a=10.97.0.2 other",
+        "cannot reserve",
+    );
+    swarm.run("docker network rm reserved; docker commit $(docker create --name base box:1) newest; docker rm base");
+    swarm.prints(
+        "docker images -f before=newest | grep -c newest || true",
+        "0",
+    );
+    swarm.prints("docker images -f since=box:1", "newest");
+    let (_, images) = swarm.request("node-1", "", "GET /v1.40/images/json?filter=newest", "");
+    assert_eq!(images.as_array().map(Vec::len), Some(1), "{images}");
+    swarm.prints(r"docker rmi newest; printf 'GET /images/json?manifests=1 HTTP/1.0\r\n\r\n' | skep system dial-stdio", "Warning: 299 - \"manifests=true");
+    let (_, usage) = swarm.request("node-1", "", "GET /system/df?verbose=0", "");
+    assert!(
+        usage["ImageUsage"]
+            .as_object()
+            .is_some_and(|it| !it.contains_key("Items")),
+        "{usage}"
+    );
 }

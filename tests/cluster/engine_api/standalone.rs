@@ -382,7 +382,7 @@ fn restarts_and_membership(swarm: &Swarm) {
     is_unharmed();
     swarm.refuses("skep run --rm -p 9090:80 box true", "publishes it");
     swarm.refuses(
-        "docker rm -f $(docker ps -q -f is-task=true)",
+        "skep rm -f $(docker ps -q -f is-task=true)",
         "belongs to a task",
     );
     swarm.run(

@@ -260,7 +260,8 @@ impl<S: Source + 'static> ContainerExec<S> {
         match self.make(request, digest, netns, |_| ()).await {
             Ok(container) => {
                 self.forward_log(request.id, &container);
-                self.containers().insert(request.id, container);
+                self.containers().insert(request.id, container.clone());
+                self.containers.publish(&container, "create", &[]);
                 Ok(())
             }
             Err(error) => {
@@ -305,6 +306,7 @@ impl<S: Source + 'static> ContainerExec<S> {
             return Err(chain(error));
         }
         metrics().starts.observe(begin.elapsed().as_secs_f64());
+        self.containers.publish(&container, "start", &[]);
         Ok(container.pid().unwrap_or_default())
     }
 
@@ -315,7 +317,9 @@ impl<S: Source + 'static> ContainerExec<S> {
     pub async fn signal(&self, task: TaskId, signal: Option<i32>) -> Result<(), ExecError> {
         let container = self.container(task)?;
         let signal = signal.unwrap_or_else(|| container.stop_signal());
-        container.kill(signal).await.map_err(chain)
+        let stops = signal == container.stop_signal();
+        let sent = self.containers.signal(&container, signal, stops).await;
+        sent.map_err(chain)
     }
 
     /// Returns the number of connections that the container has not accepted yet.
@@ -331,16 +335,13 @@ impl<S: Source + 'static> ContainerExec<S> {
     /// # Errors
     /// Fails if the container does not exist, or the signal cannot be sent.
     pub async fn kill(&self, task: TaskId) -> Result<(), ExecError> {
-        self.container(task)?
-            .kill(libc::SIGKILL)
-            .await
-            .map_err(chain)
+        self.signal(task, Some(libc::SIGKILL)).await
     }
 
     /// Waits until the container exits. Cancel-safe, and may be called again.
     pub async fn wait(&self, task: TaskId) -> Exit {
         match self.container(task) {
-            Ok(container) => exit(&container.wait().await),
+            Ok(container) => exit(&self.containers.wait(&container).await),
             Err(error) => Exit {
                 code: None,
                 at: wall(SystemTime::now()),
@@ -407,7 +408,7 @@ impl<S: Source + 'static> ContainerExec<S> {
             container.delete().await.map_err(chain)?;
         }
         self.release(task).await?;
-        self.containers().remove(&task);
+        self.containers.forget(task);
         Ok(())
     }
 

@@ -1,5 +1,7 @@
 //! The shared registry of this node's containers; only [`super::container`] creates and removes them.
 
+mod events;
+
 use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
@@ -31,7 +33,10 @@ pub(crate) fn with_docker_labels(own: &BTreeMap<String, String>) -> BTreeMap<Str
 
 /// The containers of this node; clones share the same state.
 #[derive(Clone, Debug, Default)]
-pub struct Containers(Arc<Mutex<BTreeMap<TaskId, Container>>>);
+pub struct Containers {
+    table: Arc<Mutex<BTreeMap<TaskId, Container>>>,
+    events: Arc<events::Events>,
+}
 
 /// Container counts by state.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
@@ -59,12 +64,16 @@ pub enum NotFound {
 
 impl Containers {
     pub(super) fn lock(&self) -> MutexGuard<'_, BTreeMap<TaskId, Container>> {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+        self.table.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
     /// Returns all containers, ordered by task id.
     pub fn all(&self) -> Vec<Container> {
-        self.lock().values().cloned().collect()
+        self.lock()
+            .values()
+            .filter(|it| self.is_visible(it))
+            .cloned()
+            .collect()
     }
 
     /// Counts the containers by state.
@@ -94,11 +103,11 @@ impl Containers {
         let named = |one: &&Container| {
             one.id() == reference || one.labels().get(NAME).is_some_and(|name| name == reference)
         };
-        if let Some(found) = all.values().find(named) {
+        if let Some(found) = all.values().filter(named).find(|it| self.is_visible(it)) {
             return Ok(found.clone());
         }
         let begins = |one: &&Container| !reference.is_empty() && one.id().starts_with(reference);
-        let mut found = all.values().filter(begins);
+        let mut found = all.values().filter(begins).filter(|it| self.is_visible(it));
         match (found.next(), found.next()) {
             (Some(only), None) => Ok(only.clone()),
             (Some(_), Some(_)) => Err(NotFound::Several(reference.to_owned())),

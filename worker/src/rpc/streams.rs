@@ -22,6 +22,7 @@ mod standalone;
 mod stats;
 
 use skep_proto::channel::{self, Connection};
+use skep_proto::engine_api;
 use skep_proto::node::Role;
 use skep_proto::wire::v1;
 use tokio::sync::watch;
@@ -78,6 +79,12 @@ impl StreamServer {
             sources: None,
         });
         standalone.set_tasks(server.containers.tasks.clone());
+        if let Some(sources) = &server.sources {
+            let node = sources.node;
+            standalone.observe_tasks(sources.assignment.clone(), move |it| {
+                list::event_attributes(it, node)
+            });
+        }
         server.containers.standalone = Some(standalone);
         server
     }
@@ -123,7 +130,7 @@ impl StreamServer {
         use v1::container_act_request::What::{Pause, Signal};
         let entry = match self.containers.find(reference)? {
             Found::Task(container) => {
-                let done = list::act(&container, what).await;
+                let done = list::act_on_task(&self.containers.tasks, &container, what).await;
                 return done.map_err(Status::failed_precondition);
             }
             Found::Standalone(entry) => entry,
@@ -177,10 +184,14 @@ impl v1::containers_server::Containers for StreamServer {
         request: Request<v1::InspectContainerRequest>,
     ) -> Result<Response<v1::InspectContainerAnswer>, Status> {
         self.admit(&request)?;
-        let details = match self.containers.find(&request.into_inner().reference)? {
-            Found::Task(container) => list::inspect(&container, self.sources()?).await,
-            Found::Standalone(entry) => describe::inspect(self.standalone()?, &entry),
+        let found = self.containers.find(&request.get_ref().reference)?;
+        let mut details = match &found {
+            Found::Task(container) => list::inspect(container, self.sources()?).await,
+            Found::Standalone(entry) => describe::inspect(self.standalone()?, entry),
         };
+        if engine_api::is_caller(&request) {
+            describe::add_image_settings(self.standalone()?, &found, &mut details);
+        }
         Ok(Response::new(details))
     }
 
@@ -216,11 +227,16 @@ impl v1::containers_server::Containers for StreamServer {
         request: Request<v1::ContainerStatsRequest>,
     ) -> Result<Response<Self::StatsStream>, Status> {
         self.admit(&request)?;
+        let is_immediate = engine_api::is_caller(&request);
         let message = request.into_inner();
         for reference in &message.references {
             self.containers.find(reference)?;
         }
-        Ok(Response::new(stats::send(self.containers.clone(), message)))
+        Ok(Response::new(stats::send(
+            self.containers.clone(),
+            message,
+            is_immediate,
+        )))
     }
 
     async fn probe(

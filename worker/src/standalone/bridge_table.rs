@@ -6,6 +6,7 @@ use std::net::Ipv4Addr;
 use ipnet::Ipv4Net;
 use skep_proto::assignment::AssignedAttachment;
 use skep_proto::endpoint::{EndpointConfig, Link};
+use skep_proto::engine_api::AUX_ADDRESS_LABELS;
 use skep_proto::ids::{NetworkId, NodeId, ServiceId, TaskId};
 use skep_proto::network::{Network, NetworkSpec};
 use skep_proto::standalone::{BRIDGE, find_bridge};
@@ -117,7 +118,13 @@ impl BridgeTable {
     ) -> Result<AssignedAttachment, Error> {
         let mut network = self.find(&used.network)?.clone();
         let others = self.on(network.id).filter(|(other, ..)| *other != id);
-        let taken: BTreeSet<Ipv4Addr> = others.map(|(.., at)| at.address).collect();
+        let mut taken: BTreeSet<Ipv4Addr> = others.map(|(.., at)| at.address).collect();
+        let reserved = network
+            .spec
+            .labels
+            .iter()
+            .filter(|(key, _)| key.starts_with(AUX_ADDRESS_LABELS));
+        taken.extend(reserved.filter_map(|(_, it)| it.parse::<Ipv4Addr>().ok()));
         check_address(&network, used)?;
         let range = network.spec.ip_range.unwrap_or(network.subnet);
         let all = || ipnet::Ipv4AddrRange::new(range.network(), range.broadcast());

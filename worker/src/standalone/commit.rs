@@ -8,9 +8,10 @@ use skep_builder::ApplyChanges;
 use skep_image::registry::Reference;
 use skep_image::{ImageConfig, Store, StoredImage, familiar};
 use skep_proto::ids::TaskId;
-use skep_proto::image::Digest;
+use skep_proto::image::{Digest, ImageRef};
 use skep_proto::validate::Invalid;
 use skep_proto::wire::v1;
+use skep_runtime::runtime::Container;
 
 use super::files::RUNTIME_FILES;
 use super::settings::set_variables;
@@ -26,56 +27,99 @@ impl Engine {
         entry: &Entry,
         request: v1::CommitContainerRequest,
     ) -> Result<Arc<StoredImage>, Error> {
+        let _turn = entry.live_turn().await?;
+        let (id, record) = (entry.id, entry.record());
+        let inherited = self.shared.config.effective_config(&record);
+        let source = Source {
+            id,
+            image: record.spec.task.container.image.clone(),
+            name: &record.name,
+            command: &record.history.command,
+            inherited,
+            run: entry.run(),
+        };
+        let image = source.commit(&self.shared.config.store, &request).await?;
+        self.shared
+            .publish_with(entry, "commit", &details(&image, request));
+        Ok(image)
+    }
+}
+
+/// A container to commit.
+pub(super) struct Source<'a> {
+    pub(super) id: TaskId,
+    pub(super) name: &'a str,
+    pub(super) image: ImageRef,
+    pub(super) command: &'a [String],
+    pub(super) inherited: ImageConfig,
+    /// Present while it runs.
+    pub(super) run: Option<Container>,
+}
+
+impl Source<'_> {
+    pub(super) async fn commit(
+        self,
+        store: &Store,
+        request: &v1::CommitContainerRequest,
+    ) -> Result<Arc<StoredImage>, Error> {
         if !request.name.is_empty() {
             Reference::check_tag(&request.name).map_err(|reason| Invalid {
                 field: "IMAGE",
                 reason,
             })?;
         }
-        let _turn = entry.live_turn().await?;
-        let (id, record) = (entry.id, entry.record());
-        let inherited = self.shared.config.effective_config(&record);
         // Not its variables, which `--change` may be there to hide.
-        let origin =
-            json!({ "Image": record.spec.task.container.image.name, "Cmd": inherited.cmd });
-        let config = configure(inherited, &request)?;
-        let group = entry.run().map(|run| run.group().clone());
+        let origin = json!({ "Image": self.image.name, "Cmd": self.inherited.cmd });
+        let config = configure(self.inherited, request)?;
+        let (id, run) = (self.id, self.run);
+        let group = run.as_ref().map(|run| run.group().clone());
         let group = group.filter(|it| !it.is_frozen());
         if group.is_some() && request.without_pause {
             return Err(Error::Conflict(format!(
                 "container {} must be paused while it is committed; allow that, or stop it",
-                record.name
+                self.name
             )));
         }
-        let image = record.spec.task.container.image.clone();
-        let base = image.digest.ok_or(Error::NoImage(image.name))?;
-        let (store, step) = (
-            self.shared.config.store.with_lease(),
-            step(&record.history.command, &request),
-        );
+        let base = self.image.digest.ok_or(Error::NoImage(self.image.name))?;
+        let (store, step) = (store.with_lease(), step(self.command, request));
         let name = (!request.name.is_empty()).then(|| familiar(&request.name));
         let stored = tokio::task::spawn_blocking(move || {
             let freeze = |frozen| group.iter().try_for_each(|it| it.set_frozen(frozen));
             let stored = freeze(true).map_err(Error::failed);
             let stored =
                 stored.and_then(|()| store_image(&store, (id, origin), &base, &config, step));
+            // A task does not wait for a commit: it resumes its container to stop it, and then removes its files.
+            let is_disturbed = !id.is_standalone()
+                && (run.is_some_and(|it| !it.group().is_frozen())
+                    || store.used_by(&id.to_string()).is_none()
+                    || !store.was_mounted(id));
             let thawed = freeze(false).map_err(Error::failed);
             let image = stored.and_then(|image| thawed.map(|()| image))?;
+            if is_disturbed {
+                return Err(Error::Conflict(format!(
+                    "container {id} was stopped or removed during the commit"
+                )));
+            }
             if let Some(name) = name {
                 let named = store.set_local_name(&name, image.digest);
                 named.map_err(Error::failed)?;
             }
             Ok::<_, Error>(image)
         });
-        let image = stored.await.map_err(Error::failed)??;
-        let details = [
-            ("comment", request.message),
-            ("imageID", image.digest.to_string()),
-            ("imageRef", request.name),
-        ];
-        self.shared.publish_with(entry, "commit", &details);
-        Ok(image)
+        stored.await.map_err(Error::failed)?
     }
+}
+
+/// Returns the details of a commit's event.
+pub(super) fn details(
+    image: &StoredImage,
+    request: v1::CommitContainerRequest,
+) -> [(&'static str, String); 3] {
+    [
+        ("comment", request.message),
+        ("imageID", image.digest.to_string()),
+        ("imageRef", request.name),
+    ]
 }
 
 /// Applies the configuration and then the instructions of a request.

@@ -25,16 +25,16 @@ async fn kill(shared: &Shared, entry: &Entry, run: &Container, signal: i32) -> R
     run.kill(signal).await.map_err(Error::failed)
 }
 
-async fn end(
-    shared: &Shared,
-    entry: &Entry,
+/// Stops a container, with `send` for its signals.
+pub(super) async fn end<F: Future<Output = Result<(), Error>>>(
     run: &Container,
     options: StopOptions,
+    send: impl Fn(i32) -> F,
 ) -> Result<(), Error> {
     let signal = options.signal.unwrap_or_else(|| run.stop_signal());
     let grace = options.timeout.or(run.stop_grace()).unwrap_or_default();
     for (signal, within) in [(signal, grace), (libc::SIGKILL, KILL_TIMEOUT)] {
-        kill(shared, entry, run, signal).await?;
+        send(signal).await?;
         if tokio::time::timeout(within, run.wait()).await.is_ok() {
             return Ok(());
         }
@@ -86,7 +86,10 @@ impl Engine {
         // Without the turn, so that another request can kill it during the grace period.
         drop(turn);
         if let Phase::Running(run) = &status.phase {
-            end(&self.shared, entry, run, options).await?;
+            end(run, options, |signal| {
+                kill(&self.shared, entry, run, signal)
+            })
+            .await?;
             entry.until(|it| it.exits != status.exits).await;
             // Its ports and, with `--rm`, its name are free after that turn.
             drop(entry.turn().await);
@@ -222,7 +225,7 @@ impl Engine {
     }
 }
 
-const KILL: StopOptions = StopOptions {
+pub(super) const KILL: StopOptions = StopOptions {
     signal: Some(libc::SIGKILL),
     timeout: Some(KILL_TIMEOUT),
 };

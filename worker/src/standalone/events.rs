@@ -1,6 +1,6 @@
-//! The latest events of standalone containers, in memory.
+//! The latest events of this node's containers, in memory.
 
-use std::collections::VecDeque;
+use std::collections::{BTreeMap, VecDeque};
 use std::time::{SystemTime, UNIX_EPOCH};
 
 use skep_proto::wire::v1::ContainerEvent;
@@ -82,17 +82,37 @@ impl Shared {
             ("name", record.name.clone()),
             ("image", record.spec.task.container.image.name.clone()),
         ];
-        let all = own.iter().chain(details);
-        attributes.extend(all.map(|(key, text)| ((*key).to_owned(), text.clone())));
-        self.events.send_modify(|log| {
-            log.push(ContainerEvent {
-                id: entry.id.to_string(),
-                action: action.to_owned(),
-                attributes,
-                at_ns: now_ns(),
-            });
-        });
+        attributes.extend(own.map(|(key, text)| (key.to_owned(), text)));
+        record_event(
+            &self.events,
+            entry.id.to_string(),
+            action,
+            attributes,
+            details,
+        );
     }
+}
+
+pub(super) fn record_event(
+    log: &watch::Sender<EventLog>,
+    id: String,
+    action: &str,
+    mut attributes: BTreeMap<String, String>,
+    details: &[(&str, String)],
+) {
+    attributes.extend(
+        details
+            .iter()
+            .map(|(key, text)| ((*key).to_owned(), text.clone())),
+    );
+    log.send_modify(|log| {
+        log.push(ContainerEvent {
+            id,
+            action: action.to_owned(),
+            attributes,
+            at_ns: now_ns(),
+        })
+    });
 }
 
 #[cfg(test)]

@@ -136,7 +136,7 @@ fn names(directory: &Path) -> io::Result<Vec<std::ffi::OsString>> {
     }
 }
 
-fn compare(upper: &PathBuf, lower: &[PathBuf]) -> io::Result<BTreeMap<PathBuf, Change>> {
+pub(super) fn compare(upper: &PathBuf, lower: &[PathBuf]) -> io::Result<BTreeMap<PathBuf, Change>> {
     let mut changes = BTreeMap::new();
     // Each directory, the image's layers that have it, and whether they show through.
     let mut pending = vec![(PathBuf::new(), Vec::from_iter(lower), true)];

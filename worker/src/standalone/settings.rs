@@ -41,7 +41,7 @@ pub(super) fn set_variables(all: &mut Vec<String>, entries: &[String]) {
     }
 }
 
-fn merge(mut config: ImageConfig, spec: &StandaloneSpec) -> ImageConfig {
+pub(super) fn merge(mut config: ImageConfig, spec: &StandaloneSpec) -> ImageConfig {
     let container = &spec.task.container;
     if !container.entrypoint.is_empty() {
         (config.entrypoint, config.cmd) = (container.entrypoint.clone(), Vec::new());

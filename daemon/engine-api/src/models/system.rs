@@ -127,7 +127,7 @@ skep_docker::responses! {
         active: u32 = "ActiveCount",
         size: u64 = "TotalSize",
         reclaimable: u64 = "Reclaimable",
-        items: Value = "Items",
+        items: Option<Value> = "Items" omit,
     }
 
     struct BuildCache {

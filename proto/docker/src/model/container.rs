@@ -86,10 +86,11 @@ models! {
     }
 
     /// A mount. Docker ignores `Consistency` on Linux too.
-    struct Mount ignores ["Consistency"] refuses ["ImageOptions", "ClusterOptions"] {
+    struct Mount refuses ["ImageOptions", "ClusterOptions"] {
         kind: String = "Type",
         source: String = "Source",
         target: String = "Target",
+        consistency: Option<String> = "Consistency" omit,
         read_only: bool = "ReadOnly",
         ..options: MountOptions,
     }
@@ -102,9 +103,10 @@ models! {
     }
 
     /// The options of a bind mount. A read-only one always includes its submounts.
-    struct BindOptions ignores ["ReadOnlyForceRecursive"] warns ["CreateMountpoint", "ReadOnlyNonRecursive"] {
+    struct BindOptions warns ["CreateMountpoint", "ReadOnlyNonRecursive"] {
         propagation: String = "Propagation",
         non_recursive: Option<bool> = "NonRecursive",
+        force_recursive: Option<bool> = "ReadOnlyForceRecursive" omit,
     }
 
     /// The options of a volume mount.

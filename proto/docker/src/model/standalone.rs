@@ -92,8 +92,8 @@ models! {
     /// The limits of a container. Zero is not set, and -1 removes a limit.
     struct HostResources refuses [
         "CgroupParent", "CpuCount", "CpuPercent", "CpuRealtimePeriod", "CpuRealtimeRuntime", "DeviceRequests",
-        "DiskQuota", "IOMaximumBandwidth", "IOMaximumIOps", "KernelMemory", "KernelMemoryTCP",
-    ] {
+        "DiskQuota", "IOMaximumBandwidth", "IOMaximumIOps",
+    ] warns ["KernelMemory", "KernelMemoryTCP"] {
         memory: i64 = "Memory",
         memory_reservation: i64 = "MemoryReservation",
         memory_swap: i64 = "MemorySwap",

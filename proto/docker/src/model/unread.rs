@@ -108,6 +108,28 @@ impl Unread {
         self.check(Problem::Ignorable)
     }
 
+    /// Removes a field that the caller reads itself.
+    pub(crate) fn remove(&mut self, parent: &str, key: &str) -> Option<Value> {
+        let at = self
+            .fields
+            .iter()
+            .position(|it| it.parent == parent && it.key == key)?;
+        Some(self.fields.remove(at).value)
+    }
+
+    /// Puts the fields that only get a warning back into their document.
+    pub(crate) fn restore_ignorable(&self, document: &mut Value) {
+        for it in self
+            .fields
+            .iter()
+            .filter(|it| it.problem == Problem::Ignorable)
+        {
+            if let Some(Value::Object(parent)) = document.pointer_mut(&it.parent) {
+                parent.insert(it.key.clone(), it.value.clone());
+            }
+        }
+    }
+
     /// Returns the fields that need a warning, unless another must be refused.
     pub(crate) fn ignorable(mut self) -> Result<Vec<UnreadField>> {
         self.check(Problem::Unsupported)?;

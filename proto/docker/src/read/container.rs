@@ -3,13 +3,11 @@
 use std::str::FromStr;
 
 use anyhow::{Context, Result, bail};
-use serde_json::Value;
 use skep_proto::file::FileKind;
 use skep_proto::ids::IdError;
 use skep_proto::image::{ImageRef, familiar};
 use skep_proto::spec::{
-    ContainerSpec, Device, FileUse, HealthCheck, HealthTest, MountSource, Privileges, STOP_GRACE,
-    Ulimit,
+    ContainerSpec, Device, FileUse, HealthCheck, HealthTest, Privileges, STOP_GRACE, Ulimit,
 };
 use skep_proto::{unit, validate};
 
@@ -89,22 +87,11 @@ pub(super) fn stop_signal(text: &str) -> Result<Option<i32>> {
 }
 
 fn mounts(reader: &mut Reader, written: Vec<model::Mount>, spec: &mut ContainerSpec) -> Result<()> {
-    let (mut mounts, mut plain) = (Vec::new(), Vec::new());
-    for item in written {
-        let has_options = item.options.bind.is_some();
-        let mount = mount::read(reader, item, &spec.mounts)?;
-        if !has_options && matches!(mount.source, MountSource::Bind { recursive, .. } if recursive)
-        {
-            plain.push(mount.target.clone());
-        }
-        mounts.push(mount);
-    }
+    let mounts = written
+        .into_iter()
+        .map(|it| mount::read(reader, it, &spec.mounts));
+    let mounts = mounts.collect::<Result<_>>()?;
     replace_unordered(&mut spec.mounts, mounts);
-    for (at, mount) in spec.mounts.iter().enumerate() {
-        if plain.contains(&mount.target) {
-            reader.echo(&format!("{AT}/Mounts/{at}/BindOptions"), Value::Null);
-        }
-    }
     Ok(())
 }
 

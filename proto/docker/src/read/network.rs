@@ -1,20 +1,32 @@
 //! Reads Docker's `NetworkCreateRequest`. Pure.
 
+use std::net::Ipv4Addr;
+
 use anyhow::{Context, Result, ensure};
 use serde_json::Value;
-use skep_proto::network::NetworkSpec;
+use skep_proto::engine_api::AUX_ADDRESS_LABELS;
+use skep_proto::network::{MTU_OPTION, NetworkSpec};
 use skep_proto::validate;
 
-use super::{named, parse_given};
+use super::{named, parse, parse_given};
 use crate::DockerFields;
-use crate::model::{self, Model};
+use crate::model::{self, Model, Table, Unread};
+use crate::network::{IPAM_LABELS, OPTION_LABELS, VNI_OPTION};
+
+/// Options of Docker's bridge driver, with the values that describe every bridge of skep.
+const BRIDGE_DEFAULTS: [(&str, &str); 4] = [
+    ("default_bridge", "false"),
+    ("enable_icc", "true"),
+    ("enable_ip_masquerade", "true"),
+    ("host_binding_ipv4", "0.0.0.0"),
+];
 
 /// Reads a network spec. No field is ignored, since a network cannot be changed later.
 ///
 /// # Errors
 /// Names the field that is invalid or unsupported.
 pub fn network(json: Value) -> Result<NetworkSpec> {
-    let (mut it, unread) = model::NetworkSpec::read(DockerFields::new(json));
+    let (mut it, mut unread) = model::NetworkSpec::read(DockerFields::new(json));
     unread.refuse_invalid()?;
     let scopes = [("bridge", "local"), ("overlay", "swarm")];
     named(
@@ -29,8 +41,19 @@ pub fn network(json: Value) -> Result<NetworkSpec> {
         it.ipam.config.is_empty(),
         "IPAM.Config: a network has one subnet"
     );
+    let is_bridge = !it.driver.eq_ignore_ascii_case("overlay");
+    let mut written = it.options.clone();
+    written.retain(|key, value| {
+        ![MTU_OPTION, VNI_OPTION].contains(&key.as_str()) && !value.is_empty()
+    });
+    it.options.retain(|key, value| {
+        let name = key
+            .strip_prefix("com.docker.network.bridge.")
+            .filter(|_| is_bridge);
+        !name.is_some_and(|name| BRIDGE_DEFAULTS.contains(&(name, value.as_str())))
+    });
     let mtu = validate::network_options(&it.options).map_err(anyhow::Error::msg);
-    let spec = NetworkSpec {
+    let mut spec = NetworkSpec {
         name: it.name,
         labels: it.labels,
         internal: it.internal,
@@ -42,5 +65,35 @@ pub fn network(json: Value) -> Result<NetworkSpec> {
         mtu: mtu.context("Options")?,
         encrypted: validate::is_encrypted(&it.options),
     };
+    // Docker's default IPAM driver ignores its options too.
+    let ipam = table(&mut unread, "/IPAM", "Options")?;
+    let reserved = table(&mut unread, "/IPAM/Config/0", "AuxiliaryAddresses")?;
+    for text in reserved.values() {
+        let address: Ipv4Addr = parse("AuxiliaryAddresses", text)?;
+        ensure!(
+            spec.subnet.is_some_and(|it| it.contains(&address)),
+            "AuxiliaryAddresses: {address} is not in the Subnet"
+        );
+        ensure!(
+            is_bridge || spec.ip_range.is_some_and(|it| !it.contains(&address)),
+            "AuxiliaryAddresses: an overlay cannot reserve {address}; set an IPRange without it"
+        );
+    }
+    for (prefix, table) in [
+        (OPTION_LABELS, written),
+        (IPAM_LABELS, ipam),
+        (AUX_ADDRESS_LABELS, reserved),
+    ] {
+        spec.labels.extend(
+            table
+                .into_iter()
+                .map(|(key, it)| (format!("{prefix}{key}"), it)),
+        );
+    }
     unread.refuse().map(|()| spec)
+}
+
+fn table(unread: &mut Unread, parent: &str, key: &'static str) -> Result<Table> {
+    let table = unread.remove(parent, key).map(serde_json::from_value);
+    Ok(table.transpose().context(key)?.unwrap_or_default())
 }

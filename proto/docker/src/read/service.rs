@@ -24,7 +24,7 @@ pub struct ServiceSource<'a> {
 }
 
 /// Reads a service spec. If its task template means the same as the current one, the result has exactly the current
-/// one, so no task is replaced.
+/// one, so no task is replaced. As in Swarm, a job runs again after every update.
 ///
 /// # Errors
 /// Names the field that is invalid or unsupported.
@@ -33,10 +33,17 @@ pub fn service(
     json: Value,
     source: &ServiceSource<'_>,
 ) -> Result<ServiceSpec> {
-    let (written, unread) = Model::read(DockerFields::new(json));
+    let model = || model::ServiceSpec::read(DockerFields::new(json.clone()));
+    let (written, unread) = model();
+    let mut request = crate::fields::known_part(&json, &model::to_json(&written));
+    unread.restore_ignorable(&mut request);
     let explicit = explicit(&written);
     let mut spec = read(reader, written, unread, source)?;
     if let Some(current) = source.current {
+        if spec.mode.is_job() && spec.task.force <= current.task.force {
+            reader.echo("/TaskTemplate/ForceUpdate", spec.task.force);
+            spec.task.force = current.task.force.saturating_add(1);
+        }
         let mut written = service_spec(current);
         omit_empty(&mut written);
         let (written, unread) = Model::read(DockerFields::new(written));
@@ -53,20 +60,14 @@ pub fn service(
         }
     }
     echo::record(&mut spec, std::mem::take(&mut reader.written), &explicit);
-    // Spelling out a default is no change: clients write back what they have read with `insertDefaults`.
-    let essential = |spec: &ServiceSpec| {
-        let mut spec = spec.clone();
-        let is_unpinned = spec.task.container.image.digest.is_none();
-        spec.echoes.retain(|pointer, it| {
-            let is_plain_tag = pointer == echo::IMAGE && is_unpinned && it.written == it.applied;
-            !(is_plain_tag || echo::is_default(pointer, it))
-        });
-        spec
+    let (written, unread) = model();
+    let first = ServiceSource {
+        current: None,
+        ..*source
     };
-    let same = source
-        .current
-        .filter(|it| essential(it) == essential(&spec));
-    Ok(same.cloned().unwrap_or(spec))
+    let alone = read(&mut Reader::new(reader.version), written, unread, &first)?;
+    echo::spelling::record(&mut spec, &alone, &request);
+    Ok(spec)
 }
 
 /// Returns the optional settings that a request has.

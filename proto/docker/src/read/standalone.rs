@@ -4,7 +4,7 @@
 
 use std::collections::BTreeMap;
 
-use anyhow::{Context, Error, Result, bail};
+use anyhow::{Context, Error, Result, bail, ensure};
 use serde_json::Value;
 use skep_proto::endpoint::{EndpointConfig, Link, exposed_ports};
 use skep_proto::spec::{
@@ -19,14 +19,32 @@ use super::{Reader, isolation, mount, named, parse_all};
 use crate::DockerFields;
 use crate::model::{self, Model, given};
 
+/// The parent that buildx gives every builder. Any other is a user's choice, and is likely to have limits.
+const BUILDX_CGROUP: &str = "/docker/buildx";
+
 /// Reads a standalone container.
 ///
 /// # Errors
 /// Names the field that is invalid or not supported.
 pub fn standalone(reader: &mut Reader, json: Value) -> Result<StandaloneSpec> {
-    let written = crate::written::record(&json);
-    let (request, unread) = model::ContainerCreate::read(DockerFields::new(json));
+    let (request, mut unread) = model::ContainerCreate::read(DockerFields::new(json.clone()));
     unread.refuse_invalid()?;
+    let mut known = crate::fields::known_part(&json, &model::to_json(&request));
+    unread.restore_ignorable(&mut known);
+    if let Some(parent) = unread.remove("/HostConfig", "CgroupParent") {
+        ensure!(
+            parent == BUILDX_CGROUP,
+            "HostConfig.CgroupParent is not supported; omit it"
+        );
+        reader.ignore(
+            "HostConfig.CgroupParent",
+            "/HostConfig",
+            "CgroupParent",
+            parent.clone(),
+        );
+        known["HostConfig"]["CgroupParent"] = parent;
+    }
+    let written = crate::written::record(&known);
     let (config, host) = (&request.config, &request.host);
     let mut task = TaskSpec::new(container(reader, config.clone())?);
     let mut options = StandaloneOptions {

@@ -61,11 +61,19 @@ fn full() -> Value {
         },
         "UpdateConfig": {"Parallelism": 0, "Delay": 1000000, "FailureAction": "rollback", "Monitor": 2000000,
             "MaxFailureRatio": 0.25, "Order": "start-first"},
-        "RollbackConfig": {"Parallelism": 2, "Delay": 0, "FailureAction": "continue", "Monitor": 3000000,
+        "RollbackConfig": {"Parallelism": 2, "Delay": 4000000, "FailureAction": "continue", "Monitor": 3000000,
             "MaxFailureRatio": 0.0, "Order": "stop-first"},
         "EndpointSpec": {"Mode": "dnsrr", "Ports": [{"Protocol": "udp", "TargetPort": 53, "PublishedPort": 54, "PublishMode": "host"}]}
     }"#;
     serde_json::from_str(&text.replace("ID9", ID)).unwrap()
+}
+
+/// What a spec means, however it was spelled.
+fn meaning(spec: &ServiceSpec) -> ServiceSpec {
+    ServiceSpec {
+        echoes: Default::default(),
+        ..spec.clone()
+    }
 }
 
 fn written(spec: &ServiceSpec) -> Value {
@@ -137,7 +145,13 @@ fn an_edit_keeps_the_settings_that_the_client_does_not_know() {
     json["TaskTemplate"]["ContainerSpec"]["Env"] = json!(["A=2"]);
     let (spec, _) = read(json.clone(), Some(&expected), ApiVersion(1, 41)).unwrap();
     expected.task.container.env = vec!["A=2".into()];
-    assert_eq!(spec, expected);
+    assert_eq!(meaning(&spec), meaning(&expected));
+    // A newer client must see the subpath, or it would remove it.
+    assert!(
+        shown(&spec, Defaults::Omitted)
+            .to_string()
+            .contains("Subpath")
+    );
     let mut moved = json.clone();
     moved["TaskTemplate"]["ContainerSpec"]["Mounts"][0]["Target"] = json!("/elsewhere");
     let (spec, _) = read(moved, Some(&expected), ApiVersion(1, 41)).unwrap();
@@ -158,7 +172,10 @@ fn writing_a_spec_back_changes_nothing() {
     let mut json = written(&current);
     let ulimits = &mut json["TaskTemplate"]["ContainerSpec"]["Ulimits"];
     ulimits.as_array_mut().unwrap().reverse();
-    assert_eq!(read(json, Some(&current), NEWEST).unwrap().0, current);
+    assert_eq!(
+        meaning(&read(json, Some(&current), NEWEST).unwrap().0),
+        meaning(&current)
+    );
 }
 
 #[test]
@@ -239,7 +256,10 @@ fn a_value_that_the_spec_cannot_hold_is_shown_as_written() {
         let (spec, warnings) = read(json.clone(), None, NEWEST).unwrap();
         assert_eq!(warnings.len().to_string(), words[3], "{case}: {warnings:?}");
         assert_eq!(shown(&spec, Defaults::Omitted), json, "{case}");
-        assert_eq!(read(json, Some(&spec), NEWEST).unwrap().0, spec, "{case}");
+        let (again, _) = read(json.clone(), Some(&spec), NEWEST).unwrap();
+        assert_eq!(shown(&again, Defaults::Omitted), json, "{case}");
+        // Only a job runs again.
+        assert_eq!(again != spec, spec.mode.is_job(), "{case}");
     }
 }
 
@@ -283,7 +303,10 @@ fn defaults_are_shown_if_they_were_written_or_are_asked_for() {
     );
     assert_eq!(brief["Networks"], json!([{"Target": ID}]));
     for json in [brief, whole] {
-        assert_eq!(read(json, Some(&spec), NEWEST).unwrap().0, spec);
+        assert_eq!(
+            meaning(&read(json, Some(&spec), NEWEST).unwrap().0),
+            meaning(&spec)
+        );
     }
 }
 
@@ -300,7 +323,7 @@ fn the_platforms_of_a_pinned_image_change_only_with_their_meaning() {
     };
     let current = with(&["linux/amd64", "linux/arm"], None);
     for same in [&[][..], &["linux/", "unknown/unknown", "linux/amd64"]] {
-        assert_eq!(with(same, Some(&current)), current);
+        assert_eq!(meaning(&with(same, Some(&current))), meaning(&current));
     }
     assert_eq!(
         with(&["linux/amd64"], Some(&current)).task.platforms.len(),

@@ -81,8 +81,10 @@ impl<E: Exec, K: Kernel> Driver<E, K> {
         let is_well = health.is_well();
         self.report_health(Some(test));
         if let Some(reason) = &self.local.unwell {
+            self.tools.exec.health_changed(self.id, false);
             tracing::info!(task.id = %self.id, reason, "stopping an unhealthy task");
         } else if !was_well && is_well {
+            self.tools.exec.health_changed(self.id, true);
             self.local.since = wall_now();
             // Persist this for a later daemon, since a running task must not go back to starting.
             self.keep().await;

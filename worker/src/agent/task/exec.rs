@@ -124,6 +124,9 @@ pub trait Exec: Send + Sync + 'static {
         std::future::ready(None)
     }
 
+    /// Learns that a task has become healthy or unhealthy.
+    fn health_changed(&self, _task: TaskId, _is_healthy: bool) {}
+
     /// Lists this node's named volumes in ascending order. Blocks briefly.
     fn volumes(&self) -> Vec<String> {
         Vec::new()
@@ -223,6 +226,14 @@ impl<S: Source + 'static> Exec for ContainerExec<S> {
 
     fn recover(&self) -> impl Future<Output = Result<Vec<RecoveredContainer>, ExecError>> + Send {
         Self::recover(self)
+    }
+
+    fn health_changed(&self, task: TaskId, is_healthy: bool) {
+        let status = if is_healthy { "healthy" } else { "unhealthy" };
+        if let Ok(container) = self.container(task) {
+            self.shared()
+                .publish(&container, &format!("health_status: {status}"), &[]);
+        }
     }
 
     fn note(&self, task: TaskId) -> String {

@@ -94,7 +94,7 @@ impl<S: Source + 'static> ContainerExec<S> {
         if let Ok(container) = self.container(id) {
             container.delete().await.map_err(chain)?;
             self.forwarders.complete(id);
-            self.containers().remove(&id);
+            self.containers.forget(id);
         }
         Ok(())
     }

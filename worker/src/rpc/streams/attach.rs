@@ -1,4 +1,4 @@
-//! Relays the streams of a standalone container's main process over gRPC. The container outlives its clients.
+//! Relays the streams of a container's main process over gRPC. The container outlives its clients.
 
 use std::sync::Arc;
 
@@ -38,7 +38,7 @@ pub(super) async fn begin(
         match connected {
             Ok(Ok((run, mut streams))) => {
                 streams.input = streams.input.take().filter(|_| start.interactive);
-                relay(&entry, &run, streams, input, &sender).await;
+                relay(Some(&entry), &run, streams, input, &sender).await;
             }
             Ok(Err(error)) => {
                 send_output(&sender, Out::Failure(failure(&error))).await;
@@ -50,8 +50,22 @@ pub(super) async fn begin(
     Ok(ResponseStream::new(receiver))
 }
 
+/// Attaches a client to the output of a task's container, which has no input.
+pub(super) async fn to_task(
+    run: Container,
+    input: Streaming<v1::ExecInput>,
+) -> Result<ResponseStream<v1::ExecOutput>, Status> {
+    let streams = run.attach_streams().await;
+    let mut streams = streams
+        .map_err(|error| Status::failed_precondition(skep_proto::error::with_causes(&error)))?;
+    streams.input = None;
+    let (sender, receiver) = mpsc::channel(QUEUE_LEN);
+    tokio::spawn(async move { relay(None, &run, streams, input, &sender).await });
+    Ok(ResponseStream::new(receiver))
+}
+
 async fn relay(
-    entry: &Entry,
+    entry: Option<&Entry>,
     run: &Container,
     streams: Attached,
     input: Streaming<v1::ExecInput>,
@@ -62,14 +76,16 @@ async fn relay(
         output,
         errors,
     } = streams;
-    let spec = entry.record().spec.clone();
-    let closes = spec.options.stdin_once && !spec.task.container.tty && to.is_some();
+    let record = entry.map(Entry::record);
+    let closes = to.is_some()
+        && record.is_some_and(|it| it.spec.options.stdin_once && !it.spec.task.container.tty);
     let exited = async {
         // Only the supervisor writes to these pipes, so they end with the container.
         let out = copy(Some(output), sender, std::future::pending(), Out::Output);
         let err = copy(Some(errors), sender, std::future::pending(), Out::Errors);
         tokio::join!(out, err);
         let code = run.wait().await.code;
+        let Some(entry) = entry else { return code };
         // The client may use the container's name and ports again as soon as it has the exit code. So wait for the turn
         // that started this run, and then for the one that handles its exit.
         drop(entry.turn().await);

@@ -1,14 +1,15 @@
 //! Describes a standalone container for listing and inspection.
 
+use skep_image::ImageConfig;
 use skep_netd::names::Mac;
 use skep_proto::endpoint::BRIDGE_ID;
 use skep_proto::ids::NetworkId;
-use skep_proto::spec::{Mount, MountSource, Propagation};
+use skep_proto::spec::{ContainerSpec, Mount, MountSource, Propagation};
 use skep_proto::standalone::{BRIDGE, NetworkMode};
 use skep_proto::wire::{WireId, v1};
 
 use super::details;
-use crate::standalone::{Entry, Phase, Standalone, Status};
+use crate::standalone::{Entry, Found, Phase, Standalone, Status};
 
 pub(super) fn entry(standalone: &Standalone, entry: &Entry) -> v1::ContainerEntry {
     let (status, run) = (entry.status(), entry.run());
@@ -75,12 +76,9 @@ pub(super) fn inspect(standalone: &Standalone, found: &Entry) -> v1::InspectCont
     }
     let mut task = record.spec.task.clone();
     let config = standalone.config().effective_config(&record);
-    let container = &mut task.container;
-    (container.entrypoint, container.args) = (config.entrypoint, config.cmd);
-    container.health = config.healthcheck.as_ref().map(Into::into);
-    container.stop_signal = skep_proto::unit::signal(&config.stop_signal).ok();
+    inherit(&mut task.container, &config);
     // A name without a value unsets a variable.
-    let unset = container.env.iter().filter(|it| !it.contains('='));
+    let unset = task.container.env.iter().filter(|it| !it.contains('='));
     let response = v1::InspectContainerAnswer {
         out_of_memory: entry.exit_code.is_some() && record.history.out_of_memory,
         container: Some(entry),
@@ -90,6 +88,40 @@ pub(super) fn inspect(standalone: &Standalone, found: &Entry) -> v1::InspectCont
         user: config.user,
     };
     details::with_drivers(response, &standalone.config().volumes)
+}
+
+fn inherit(container: &mut ContainerSpec, config: &ImageConfig) {
+    (container.entrypoint, container.args) = (config.entrypoint.clone(), config.cmd.clone());
+    container.health = config.healthcheck.as_ref().map(Into::into);
+    container.stop_signal = skep_proto::unit::signal(&config.stop_signal).ok();
+}
+
+/// Gives the spec of a response what Docker's `Config` has: the container's own settings, completed by the image's.
+pub(super) fn add_image_settings(
+    standalone: &Standalone,
+    found: &Found,
+    response: &mut v1::InspectContainerAnswer,
+) {
+    let settings = match found {
+        Found::Task(run) => standalone.task(run.id()).and_then(|it| it.settings().ok()),
+        Found::Standalone(entry) => {
+            let record = entry.record();
+            Some((
+                record.spec.task.clone(),
+                standalone.config().effective_config(&record),
+            ))
+        }
+    };
+    let Some((mut task, mut config)) = settings else {
+        return;
+    };
+    inherit(&mut task.container, &config);
+    let own = &mut task.container.env;
+    config.env.retain(|it| !own.contains(it));
+    own.append(&mut config.env);
+    response.spec = Some((&task).into());
+    (response.workdir, response.user) = (config.working_dir, config.user);
+    *response = details::with_drivers(std::mem::take(response), &standalone.config().volumes);
 }
 
 fn mount(standalone: &Standalone, mount: &Mount) -> v1::ContainerMount {

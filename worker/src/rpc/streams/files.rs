@@ -199,11 +199,15 @@ impl v1::container_files_server::ContainerFiles for StandaloneService {
         &self,
         request: Request<v1::InspectContainerRequest>,
     ) -> Result<Response<Self::ListChangesStream>, Status> {
-        let entry = self.0.entry(&request.into_inner().reference)?;
-        let found = self
-            .0
-            .perform(move |engine| async move { engine.changes(&entry).await });
-        let changes = found.await?.into_iter().map(|(path, kind)| v1::FileChange {
+        let found = if let Some(task) = self.task(&request, |it| &it.reference) {
+            task.changes().await?
+        } else {
+            let entry = self.0.entry(&request.into_inner().reference)?;
+            self.0
+                .perform(move |engine| async move { engine.changes(&entry).await })
+                .await?
+        };
+        let changes = found.into_iter().map(|(path, kind)| v1::FileChange {
             path: path.to_string_lossy().into_owned(),
             kind: kind as u32,
         });

@@ -2,6 +2,8 @@
 
 use std::time::Duration;
 
+use skep_proto::engine_api;
+use skep_proto::ids::TaskId;
 use skep_proto::spec::ResourceChange;
 use skep_proto::standalone::{Restart, StandaloneSpec};
 use skep_proto::wire::{self, v1};
@@ -10,11 +12,22 @@ use tonic::{Request, Response, Status, Streaming};
 
 use super::response::ResponseStream;
 use super::{attach, exec};
-use crate::standalone::{Error, Phase, Standalone, StopOptions, now_ns};
+use crate::standalone::{Error, Phase, Standalone, StopOptions, TaskContainer, now_ns};
 
 /// The RPC service for standalone containers, to be served on the daemon's socket only.
 #[derive(Clone, Debug)]
 pub struct StandaloneService(pub Standalone);
+
+impl StandaloneService {
+    /// Finds the container of a task for one of Docker's clients. skep's own commands change a task through its service.
+    pub(super) fn task<T>(
+        &self,
+        request: &Request<T>,
+        reference: fn(&T) -> &str,
+    ) -> Option<TaskContainer> {
+        engine_api::is_caller(request).then(|| self.0.task(reference(request.get_ref())))?
+    }
+}
 
 impl From<Error> for Status {
     fn from(error: Error) -> Self {
@@ -80,6 +93,9 @@ impl v1::standalone_server::Standalone for StandaloneService {
         &self,
         request: Request<v1::StartContainerRequest>,
     ) -> Result<Response<v1::StartContainerAnswer>, Status> {
+        if let Some(task) = self.task(&request, |it| &it.reference) {
+            return started(task.require_running().await.map(|()| false));
+        }
         let entry = self.0.entry(&request.into_inner().reference)?;
         started(
             self.0
@@ -92,6 +108,10 @@ impl v1::standalone_server::Standalone for StandaloneService {
         &self,
         request: Request<v1::StopContainerRequest>,
     ) -> Result<Response<v1::StopContainerAnswer>, Status> {
+        if let Some(task) = self.task(&request, |it| &it.reference) {
+            let was_running = task.stop(stop_options(request.get_ref())).await?;
+            return Ok(Response::new(v1::StopContainerAnswer { was_running }));
+        }
         let request = request.into_inner();
         let (entry, options) = (self.0.entry(&request.reference)?, stop_options(&request));
         let stopped = self
@@ -105,6 +125,11 @@ impl v1::standalone_server::Standalone for StandaloneService {
         &self,
         request: Request<v1::StopContainerRequest>,
     ) -> Result<Response<v1::StartContainerAnswer>, Status> {
+        if let Some(task) = self.task(&request, |it| &it.reference) {
+            // Swarm replaces the task too, and leaves the restarted container beside it.
+            task.require_running().await?;
+            return started(task.stop(stop_options(request.get_ref())).await);
+        }
         let request = request.into_inner();
         let (entry, options) = (self.0.entry(&request.reference)?, stop_options(&request));
         let restarted = self
@@ -117,6 +142,9 @@ impl v1::standalone_server::Standalone for StandaloneService {
         &self,
         request: Request<v1::RemoveContainerRequest>,
     ) -> Result<Response<v1::ExecNothing>, Status> {
+        if let Some(task) = self.task(&request, |it| &it.reference) {
+            return done(task.remove(request.get_ref().force).await);
+        }
         let v1::RemoveContainerRequest {
             reference,
             force,
@@ -169,6 +197,16 @@ impl v1::standalone_server::Standalone for StandaloneService {
         &self,
         request: Request<v1::WaitContainerRequest>,
     ) -> Result<Response<Self::WaitStream>, Status> {
+        if let Some(task) = self.task(&request, |it| &it.reference) {
+            let (condition, (sender, receiver)) = (request.get_ref().condition(), mpsc::channel(1));
+            tokio::spawn(async move {
+                tokio::select! {
+                    code = task.wait(condition) => drop(sender.send(Ok(v1::ExecExit { code })).await),
+                    () = sender.closed() => {}
+                }
+            });
+            return Ok(Response::new(ResponseStream::new(receiver)));
+        }
         let request = request.into_inner();
         let (entry, condition) = (self.0.entry(&request.reference)?, request.condition());
         let (exits, (sender, receiver)) = (entry.status().exits, mpsc::channel(1));
@@ -195,8 +233,12 @@ impl v1::standalone_server::Standalone for StandaloneService {
         &self,
         request: Request<Streaming<v1::ExecInput>>,
     ) -> Result<Response<Self::AttachStream>, Status> {
+        let with_tasks = engine_api::is_caller(&request);
         let mut input = request.into_inner();
         let start = exec::first(&mut input).await?;
+        if let Some(task) = self.0.task(&start.reference).filter(|_| with_tasks) {
+            return Ok(Response::new(attach::to_task(task.run, input).await?));
+        }
         let entry = self.0.entry(&start.reference)?;
         Ok(Response::new(attach::begin(entry, start, input).await?))
     }
@@ -205,12 +247,16 @@ impl v1::standalone_server::Standalone for StandaloneService {
         &self,
         request: Request<v1::CommitContainerRequest>,
     ) -> Result<Response<v1::Image>, Status> {
+        let task = self.task(&request, |it| &it.reference);
         let request = request.into_inner();
-        let entry = self.0.entry(&request.reference)?;
-        let stored = self
-            .0
-            .perform(move |engine| async move { engine.commit(&entry, request).await });
-        let image = stored.await?;
+        let image = if let Some(task) = task {
+            task.commit(request).await?
+        } else {
+            let entry = self.0.entry(&request.reference)?;
+            self.0
+                .perform(move |engine| async move { engine.commit(&entry, request).await })
+                .await?
+        };
         Ok(Response::new(v1::Image {
             digest: image.digest.0.to_vec(),
             size: image.size,
@@ -222,6 +268,7 @@ impl v1::standalone_server::Standalone for StandaloneService {
         &self,
         request: Request<v1::ContainerEventsRequest>,
     ) -> Result<Response<Self::EventsStream>, Status> {
+        let with_tasks = engine_api::is_caller(&request);
         let request = request.into_inner();
         let (mut events, until) = (self.0.subscribe(request.since_ns), request.until_ns);
         let (sender, receiver) = mpsc::channel(exec::QUEUE_LEN);
@@ -240,6 +287,14 @@ impl v1::standalone_server::Standalone for StandaloneService {
                         Status::data_loss("events were lost, because they were read too slowly");
                     return drop(sender.send(Err(lost)).await);
                 };
+                if !with_tasks
+                    && event
+                        .id
+                        .parse::<TaskId>()
+                        .is_ok_and(|it| !it.is_standalone())
+                {
+                    continue;
+                }
                 if until.is_some_and(|it| event.at_ns > it) || sender.send(Ok(event)).await.is_err()
                 {
                     return;
@@ -253,11 +308,15 @@ impl v1::standalone_server::Standalone for StandaloneService {
         &self,
         request: Request<v1::ResizeContainerRequest>,
     ) -> Result<Response<v1::ExecNothing>, Status> {
+        let task = self.task(&request, |it| &it.reference);
         let request = request.into_inner();
         let size = exec::terminal_size(&request.size.unwrap_or_default())?;
-        let entry = self.0.entry(&request.reference)?;
+        let run = match task {
+            Some(task) => Some(task.run),
+            None => self.0.entry(&request.reference)?.run(),
+        };
         let stopped = || Status::failed_precondition("the container is not running");
-        let run = entry.run().ok_or_else(stopped)?;
+        let run = run.ok_or_else(stopped)?;
         run.resize(size).await.map_err(|_| stopped())?;
         done(Ok(()))
     }

@@ -21,10 +21,12 @@ const ONE_SHOT_INTERVAL: Duration = Duration::from_millis(500);
 /// CPU time and sample time, by container.
 type CpuSamples = BTreeMap<String, (Duration, Instant)>;
 
-/// Sends statistics once, or until the client disconnects.
+/// Sends statistics once, or until the client disconnects. If `is_immediate`, the first sample is sent too, which has
+/// the counters but no CPU percentage.
 pub(super) fn send(
     containers: Lookup,
     request: v1::ContainerStatsRequest,
+    is_immediate: bool,
 ) -> ResponseStream<v1::ContainerStatsAnswer> {
     let (sender, receiver) = mpsc::channel(1);
     tokio::spawn(async move {
@@ -42,10 +44,11 @@ pub(super) fn send(
             let Ok((response, now)) = looked else { return };
             last = now;
             // CPU usage is the difference between two samples.
-            if std::mem::take(&mut first) {
+            let is_first = std::mem::take(&mut first);
+            if is_first && !is_immediate {
                 continue;
             }
-            if sender.send(Ok(response)).await.is_err() || request.once {
+            if sender.send(Ok(response)).await.is_err() || (request.once && !is_first) {
                 return;
             }
         }

@@ -1,0 +1,13 @@
+//! What the Engine API shares with the services behind it.
+
+/// The metadata key that marks a call of the Engine API. Where skep's rules differ from Docker's, such a call gets
+/// Docker's. It grants no access, and a node of an earlier release ignores it.
+pub const HEADER: &str = "skep-engine-api";
+
+/// Begins the labels of a bridge whose values are addresses that no container gets.
+pub const AUX_ADDRESS_LABELS: &str = "skep.aux-address.";
+
+/// Whether a request has [`HEADER`].
+pub fn is_caller<T>(request: &tonic::Request<T>) -> bool {
+    request.metadata().contains_key(HEADER)
+}
