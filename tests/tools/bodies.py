@@ -9,7 +9,7 @@ SECOND = 1_000_000_000
 Table = dict[str, list[Any]]
 
 LABELS = [{}, {"a": "b"}, {"empty": "", "Mixed.Case/key": "x y"}]
-HEALTH = [{}, {"Test": ["NONE"]}, {"Test": ["CMD-SHELL", "true"], "Interval": 900 * SECOND, "Retries": 2}]
+HEALTH = [{}, {"Test": ["NONE"]}, {"Test": ["CMD-SHELL", "true"], "Interval": 900 * SECOND + 4000, "Retries": 2}]
 ULIMITS = [{"Name": "nproc", "Soft": 900, "Hard": 999}, {"Name": "core", "Soft": 0, "Hard": 0}]
 MOUNTS = [
     {"Type": "volume", "Source": "data", "Target": "/v", "VolumeOptions": {}},

@@ -41,6 +41,7 @@ const LISTS: [(&str, &[(&str, &str)]); 4] = [
 /// Adds the echoes that make `spec` look like `request`. `alone` is what the request means without an earlier spec: where
 /// `spec` has kept more, that must stay visible, or the next client would write it back as removed.
 pub(crate) fn record(spec: &mut ServiceSpec, alone: &ServiceSpec, request: &Value) {
+    let is_pinned = alone.task.container.image.digest.is_some();
     let (json, alone) = (service_spec(spec), service_spec(alone));
     let mut shown = json.clone();
     // The API leaves out the default profile.
@@ -55,7 +56,7 @@ pub(crate) fn record(spec: &mut ServiceSpec, alone: &ServiceSpec, request: &Valu
     echoes.retain(|(pointer, _)| unordered(&json, pointer) == unordered(&alone, pointer));
     echoes.extend(file_names(request));
     // The manager adds those of the image.
-    if spec.task.container.image.digest.is_some() && request.pointer(PLATFORMS).is_none() {
+    if is_pinned && request.pointer(PLATFORMS).is_none() {
         echoes.push((PLATFORMS.to_owned(), Value::Null));
     }
     for (pointer, value) in echoes {

@@ -378,7 +378,7 @@ fn spellings_are_kept_and_an_image_without_a_digest_follows_its_tag() {
     }
     assert_eq!(json["TaskTemplate"]["Placement"], placement);
     let again = |json: &Value| read(json.clone(), Some(&spec), NEWEST).unwrap().0;
-    assert_eq!(again(&json), spec);
+    assert_eq!(meaning(&again(&json)), meaning(&spec));
     json["Mode"]["Replicated"]["Replicas"] = 5.into();
     assert_eq!(again(&json).task, spec.task);
     let mut pinned = json.clone();

@@ -10,7 +10,8 @@ use crate::model::given;
 use crate::omit::omit_zero;
 
 /// More settings that are shown as written. These are recorded also if they are absent.
-pub(super) const FIELDS: [(&str, &str); 19] = [
+pub(super) const FIELDS: [(&str, &str); 20] = [
+    ("Config", "Healthcheck"),
     ("Config", "StopSignal"),
     ("Config", "StopTimeout"),
     ("HostConfig", "CapAdd"),
@@ -121,9 +122,16 @@ fn show(written: &BTreeMap<String, String>, shown: &mut Value) {
         let value = written
             .get(&format!("/{object}/{key}"))
             .and_then(|it| it.parse().ok());
-        // The image's signal is shown if the container has none.
-        if let Some(value) = value.filter(|it| key != "StopSignal" || is_set(it)) {
-            shown[object][key] = value;
+        // The image's health check and signal complete those of the container.
+        match (key, value) {
+            ("Healthcheck", Some(Value::Object(own))) => {
+                for (name, value) in own.into_iter().filter(|it| is_set(&it.1)) {
+                    shown[object][key][name] = value;
+                }
+            }
+            ("Healthcheck" | "StopSignal", Some(value)) if !is_set(&value) => {}
+            (_, Some(value)) => shown[object][key] = value,
+            (_, None) => {}
         }
     }
     let ports = shown["HostConfig"]["PortBindings"]
