@@ -48,8 +48,15 @@ fn write(
     sync: fn(&File) -> io::Result<()>,
 ) -> io::Result<()> {
     let mut options = File::options();
-    options.write(true).create(true).truncate(true).mode(mode);
-    let mut file = options.open(temporary)?;
+    options.write(true).create_new(true).mode(mode);
+    // A leftover may be a link, or have a wider mode or a reader, so it is never written to.
+    let mut file = match options.open(temporary) {
+        Err(error) if error.kind() == io::ErrorKind::AlreadyExists => {
+            fs::remove_file(temporary)?;
+            options.open(temporary)?
+        }
+        opened => opened?,
+    };
     let written = file.write_all(bytes).and_then(|()| sync(&file));
     // On a full disk, even an empty leftover takes an inode.
     written
@@ -59,7 +66,20 @@ fn write(
 
 #[cfg(test)]
 mod tests {
+    use std::os::unix::fs::{MetadataExt, symlink};
+
     use super::*;
+
+    #[test]
+    fn a_leftover_is_not_written_to() {
+        let directory = tempfile::tempdir().unwrap();
+        let [file, other] = ["file", "other"].map(|it| directory.path().join(it));
+        fs::write(&other, "other").unwrap();
+        symlink(&other, file.with_extension("new")).unwrap();
+        replace(&file, b"password", 0o600).unwrap();
+        assert_eq!(fs::read(&other).unwrap(), b"other");
+        assert_eq!(fs::metadata(&file).unwrap().mode() & 0o777, 0o600);
+    }
 
     #[test]
     fn no_temporary_file_remains() {
