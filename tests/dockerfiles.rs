@@ -1,5 +1,5 @@
 //! Builds the same Dockerfiles with skep and with the BuildKit of Debian's Docker. Docker pulls what skep has pushed,
-//! runs it, and finds the same files and configuration in both.
+//! runs it, and finds the same files and configuration in both. skopeo pulls it into Podman's storage.
 #![cfg(test)]
 
 use std::collections::BTreeSet;
@@ -34,7 +34,14 @@ RUN ["/usr/bin/busybox", "sh", "-c", "busybox --install -s /usr/bin && ln -s usr
 RUN printf 'root:x:0:0::/root:/bin/sh\nweb:x:33:34::/srv:\n' > /etc/passwd && printf 'web:x:34:\nlog:x:40:web\n' > /etc/group
 "#;
 
-const CASES: [(&str, &str); 8] = [
+const CASES: [(&str, &str); 9] = [
+    (
+        "repeats",
+        "FROM base
+COPY one.txt one* *.txt /app/
+COPY app app root /twice/
+ADD app.tar app.tgz /unpacked/",
+    ),
     (
         "copy",
         r#"FROM base
@@ -164,6 +171,18 @@ fn describe(cluster: &Cluster, docker: &Docker, image: &str) -> BTreeSet<String>
     lines
 }
 
+/// Pulls an image with skopeo, which unpacks its layers as Podman does.
+fn pull_with_skopeo(cluster: &Cluster, image: &str) {
+    let tree = packages::tree(&["skopeo"]);
+    let (tree, machine) = (tree.display(), std::env::consts::ARCH);
+    let script = format!(
+        "LD_LIBRARY_PATH={tree}/lib/{machine}-linux-gnu:{tree}/usr/lib/{machine}-linux-gnu {tree}/usr/bin/skopeo \
+         --insecure-policy copy -q --src-tls-verify=false docker://{image} \
+         'containers-storage:[vfs@/run/lab/store/podman+/run/podman]{image}'"
+    );
+    cluster.shell(NODE, &script);
+}
+
 #[test]
 fn images_equal_those_that_docker_builds() {
     let cluster = Cluster::bare(SKEP, 1);
@@ -190,6 +209,7 @@ fn images_equal_those_that_docker_builds() {
         );
         cluster.typed(NODE, &format!("build {options} -t {ours} {CONTEXT}"));
         cluster.typed(NODE, &format!("push {ours}"));
+        pull_with_skopeo(&cluster, &ours);
         let script = format!(
             "DOCKER_BUILDKIT=1 docker build {options} -t {name} {CONTEXT} && docker pull {ours}"
         );

@@ -8,6 +8,8 @@ use std::sync::atomic::{AtomicUsize, Ordering};
 use serde::Serialize;
 use skep_proto::limits::{Limit, Unit};
 
+use crate::pattern::WILDCARDS;
+
 /// Ordinary Dockerfiles use less than a hundredth of it.
 const TOTAL: Limit = Limit {
     what: "the total size of the build's steps, expanded variables and image settings",
@@ -16,6 +18,9 @@ const TOTAL: Limit = Limit {
 };
 /// About the memory of a variable, label, port or argument, besides its text.
 pub const ENTRY_BYTES: usize = 100;
+/// About the memory of a compiled pattern, and of each of its wildcards.
+const PATTERN_BYTES: usize = 8 << 10;
+const WILDCARD_BYTES: usize = 2 << 10;
 
 /// What the stages of a build have spent together. Nothing is given back, so it also limits the work.
 #[derive(Debug, Default)]
@@ -28,6 +33,12 @@ impl Budget {
             .0
             .fetch_update(Ordering::Relaxed, Ordering::Relaxed, add);
         charged.map(drop).map_err(|_| TOTAL.exceeded())
+    }
+
+    /// Charges for compiling a pattern, which takes far more than its text.
+    pub fn charge_pattern(&self, pattern: &str) -> Result<(), String> {
+        let wildcards = pattern.matches(WILDCARDS).count();
+        self.charge(PATTERN_BYTES + wildcards * WILDCARD_BYTES + pattern.len() * ENTRY_BYTES)
     }
 }
 

@@ -26,7 +26,7 @@ pub const IGNORE_FILE: &str = ".dockerignore";
 /// # Errors
 /// Names a file that cannot be read.
 pub fn pack(directory: &Path, ignore: &Ignore, output: &mut dyn Write) -> io::Result<()> {
-    let mut archive = LayerTar::new(output);
+    let mut archive = LayerTar::with_exact_times(output);
     let mut pending = vec![(PathBuf::new(), false)];
     // Excluded directories, each of which is written before the first file that an exception keeps in it.
     let mut withheld = BTreeMap::new();

@@ -1,6 +1,5 @@
 //! `COPY`, `ADD` and `WORKDIR`: write a layer straight from the sources, without a container.
 
-use std::collections::BTreeSet;
 use std::ffi::OsString;
 use std::io;
 use std::os::unix::ffi::OsStringExt;
@@ -63,12 +62,21 @@ impl Files {
     /// Returns the files at a path, each with the name by which it was found. Wildcards may match nothing.
     fn select(&self, path: &str) -> io::Result<Vec<(PathBuf, Found)>> {
         let clean = self.clean(path)?;
-        if !clean.contains(WILDCARDS) || self.view.find(Path::new(&clean))?.is_some() {
+        if !clean.contains(WILDCARDS) {
             return Ok(vec![(clean.into(), self.find(path)?)]);
         }
+        let is_literal = self.view.find(Path::new(&clean))?.is_some();
+        let matches = match self.view.matches(&clean) {
+            Err(_) if is_literal => Vec::new(),
+            matches => matches?,
+        };
         let mut selected = Vec::new();
-        for path in self.view.matches(&clean)? {
+        for path in matches {
             selected.extend(self.view.find(&path)?.map(|found| (path, found)));
+        }
+        // A name such as `[id].js` does not match itself.
+        if selected.is_empty() && is_literal {
+            selected.push((clean.into(), self.find(path)?));
         }
         Ok(selected)
     }
@@ -87,7 +95,7 @@ impl Files {
         Ok((!only.is_empty()).then(|| Item::Tree {
             root,
             owner: self.from.is_none().then_some((0, 0)),
-            implied: BTreeSet::new(),
+            implied: None,
             selection: Box::new(Selection {
                 only: Some(only),
                 ..Selection::default()
@@ -99,7 +107,7 @@ impl Files {
     pub fn item(&self, name: &Path, found: Found) -> io::Result<Option<Item>> {
         let owner = self.from.is_none().then_some((0, 0));
         if found.is_directory() {
-            return Ok(Some(tree(found, owner, Vec::new())));
+            return Ok(Some(tree(found, owner, None)));
         }
         Ok(found.entry(name)?.map(|entry| {
             let owner = owner.unwrap_or(entry.owner);
@@ -108,9 +116,9 @@ impl Files {
     }
 }
 
-fn tree(root: Found, owner: Option<(u32, u32)>, implied: Vec<Vec<u8>>) -> Item {
+fn tree(root: Found, owner: Option<(u32, u32)>, implied: Option<Vec<Vec<u8>>>) -> Item {
     let absolute = |path| Path::new("/").join(OsString::from_vec(path));
-    let implied = implied.into_iter().map(absolute).collect();
+    let implied = implied.map(|it| it.into_iter().map(absolute).collect());
     Item::Tree {
         root,
         owner,
@@ -155,7 +163,7 @@ pub fn copy(
             Input::Git(repository) => {
                 let checkout = repository.check_out_for(job)?;
                 let root = View(vec![checkout.path().to_owned()]).root();
-                items.push(tree(root, Some((0, 0)), Vec::new()));
+                items.push(tree(root, Some((0, 0)), None));
                 checkouts.push(checkout);
             }
             Input::Path(path) if copy.parents => items.extend(files.with_parents(path)?),
@@ -168,7 +176,7 @@ pub fn copy(
                         continue;
                     };
                     let root = View(vec![scratch.path().to_owned()]).root();
-                    items.push(tree(root, None, implied));
+                    items.push(tree(root, None, Some(implied)));
                     temporary.push(scratch);
                 }
             }
@@ -187,6 +195,7 @@ pub fn copy(
             .transpose()?,
         onto,
         replaces: copy.link,
+        is_one_source: copy.inputs.len() == 1,
         into_directory: copy.into_directory || copy.parents,
         mode: copy.chmod.clone(),
         ..Transfer::plain(items, &copy.destination)
@@ -208,7 +217,7 @@ pub fn workdir(
     {
         return Ok(Outcome::default());
     }
-    let nothing = tree(View::default().root(), None, Vec::new());
+    let nothing = tree(View::default().root(), None, None);
     let transfer = Transfer {
         owner: Some(user)
             .filter(|it| !it.is_empty())

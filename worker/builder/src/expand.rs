@@ -155,6 +155,7 @@ impl Lexer<'_> {
     }
 
     fn charge_match(&self, pattern: &str, value: &str) -> Result<(), String> {
+        self.expander.budget.charge_pattern(pattern)?;
         let steps = pattern.len().saturating_mul(value.len());
         self.expander.budget.charge(steps / STEPS_PER_BYTE)
     }

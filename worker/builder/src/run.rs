@@ -182,7 +182,7 @@ impl Sandbox<'_> {
             fs::create_dir(path).map_err(cannot("create", path))?;
             set_permissions(path, owned_by_root(0o755))?;
         }
-        mount_points::create(&points, &view, &self.mounts)?;
+        mount_points::create(&points, &upper, &view, &self.mounts)?;
         let lower = [vec![points], view.0].concat();
         let mut plan = ContainerPlan {
             id: format!("build-{:016x}", rand::random::<u64>()),

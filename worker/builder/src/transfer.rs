@@ -24,8 +24,8 @@ pub enum Item {
         root: Found,
         /// Replaces the owners.
         owner: Option<(u32, u32)>,
-        /// Directories that an archive has only as parents. Existing ones keep their metadata.
-        implied: BTreeSet<PathBuf>,
+        /// If it is an archive, the directories that it has only as parents. Existing ones keep their metadata.
+        implied: Option<BTreeSet<PathBuf>>,
         selection: Box<Selection>,
     },
 }
@@ -41,6 +41,8 @@ pub struct Transfer {
     pub mode: Option<Chmod>,
     /// Whether a file may replace a directory, and the reverse.
     pub replaces: bool,
+    /// Whether the items are the matches of one pattern. As in BuildKit, they may then overwrite each other.
+    pub is_one_source: bool,
     /// The destination's own entry, in place of the default for a new directory.
     pub top: Option<Entry>,
 }
@@ -59,6 +61,7 @@ impl Transfer {
             owner: None,
             mode: None,
             replaces: false,
+            is_one_source: false,
             top: None,
         }
     }
@@ -115,7 +118,9 @@ impl Transfer {
         // A directory as the first source makes the destination one.
         let into_directory =
             into_directory || matches!(self.items.first(), Some(Item::Tree { .. }));
-        if self.items.len() > 1 && !into_directory {
+        let overwrite =
+            self.is_one_source && self.items.iter().all(|it| matches!(it, Item::File(_)));
+        if self.items.len() > 1 && !into_directory && !overwrite {
             return Err(io::Error::other(
                 "there are several sources, so the destination must end with /",
             ));
@@ -153,7 +158,7 @@ impl Transfer {
                     owner,
                     implied,
                     selection,
-                } => walk.tree(root, &destination, *owner, implied, selection)?,
+                } => walk.tree(root, &destination, *owner, implied.as_ref(), selection)?,
             }
         }
         Ok(())
@@ -221,7 +226,7 @@ impl Walk<'_, '_> {
         root: &Found,
         destination: &Path,
         owner: Option<(u32, u32)>,
-        implied: &BTreeSet<PathBuf>,
+        implied: Option<&BTreeSet<PathBuf>>,
         selection: &Selection,
     ) -> io::Result<()> {
         let existing = self.directory(destination)?;
@@ -238,7 +243,7 @@ impl Walk<'_, '_> {
                     }
                     _ => None,
                 };
-                if linked.is_some() || implied.contains(&source.path) {
+                if linked.is_some() || implied.is_some_and(|it| it.contains(&source.path)) {
                     let path = linked.map_or(path, |it| it.path);
                     let existing = self.directory(&path)?;
                     pending.push((source, path, existing));
@@ -246,7 +251,8 @@ impl Walk<'_, '_> {
                 }
                 if let Some(mut entry) = source.entry(&path)? {
                     entry.owner = owner.unwrap_or(entry.owner);
-                    self.add(entry, existing.as_ref())?;
+                    // A file of an archive may replace a directory.
+                    self.add(entry, existing.as_ref().filter(|_| implied.is_none()))?;
                 }
                 if source.is_directory() {
                     pending.push((source, path, existing));

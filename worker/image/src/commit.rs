@@ -61,7 +61,7 @@ impl Store {
             let mut blob = BlobWriter::new(self)?;
             let mut layer = LayerWriter::new(self, Window::Usual)?;
             let mut output = BufWriter::with_capacity(256 << 10, Tee(&mut blob, &mut layer));
-            let mut archive = LayerTar::new(&mut output);
+            let mut archive = LayerTar::with_exact_times(&mut output);
             let written = fill(&mut archive).and_then(|()| archive.finish());
             written.doing("write", Path::new(what))?;
             drop(output);

@@ -132,7 +132,7 @@ pub fn is_whiteout(about: &Metadata) -> bool {
     about.file_type().is_char_device() && about.rdev() == 0
 }
 
-/// The tar stream of a layer. It depends only on the entries and their order.
+/// The tar stream of a layer. It depends only on the entries, their sources and their order.
 pub struct LayerTar<'a> {
     archive: Writer<'a>,
     /// The first name of each file that has several.
@@ -144,6 +144,15 @@ impl<'a> LayerTar<'a> {
     pub fn new(output: &'a mut dyn Write) -> Self {
         Self {
             archive: Writer::new(output, Format::Docker),
+            links: BTreeMap::new(),
+        }
+    }
+
+    /// Starts a stream in which the time of a regular file also has the fraction of a second that its source has. Without
+    /// that, `make` would take a source for older than a result from earlier in the same second.
+    pub fn with_exact_times(output: &'a mut dyn Write) -> Self {
+        Self {
+            archive: Writer::new(output, Format::DockerExactTimes),
             links: BTreeMap::new(),
         }
     }
@@ -238,7 +247,10 @@ impl<'a> LayerTar<'a> {
             first = self.links.get(inode).cloned();
             self.links.entry(*inode).or_insert_with(|| path.to_owned());
         }
-        let header = entry.header(first.as_ref());
+        let mut header = entry.header(first.as_ref());
+        if let Content::File { source, .. } = &entry.content {
+            header.attributes.mtime.1 = fs::symlink_metadata(source)?.mtime_nsec();
+        }
         match &entry.content {
             Content::Bytes(bytes) => self.archive.append(&header, bytes),
             Content::File { source, size, .. } if first.is_none() => {

@@ -9,6 +9,7 @@ use crate::dockerfile::{Command, Instruction, Kind, Source};
 use crate::expand::{Expander, Variables};
 use crate::git::Repository;
 use crate::options::Network;
+use crate::pattern::WILDCARDS;
 use crate::text::absolute;
 
 #[derive(Clone, PartialEq, Eq, Debug)]
@@ -130,10 +131,7 @@ pub fn of(
                 chmod: flag("chmod")?.as_deref().map(str::parse).transpose()?,
                 link: flag("link")?.map_or(Ok(false), |it| mount::boolean(&it))?,
                 parents: flag("parents")?.map_or(Ok(false), |it| mount::boolean(&it))?,
-                exclude: step
-                    .flag("exclude")
-                    .map(|it| expander.word(it))
-                    .collect::<Result<_, _>>()?,
+                exclude: excluded(step, expander)?,
             })));
         }
         _ => return Ok(None),
@@ -162,6 +160,17 @@ pub fn of(
     })))
 }
 
+fn excluded(step: &Instruction, expander: Expander<'_>) -> Result<Vec<String>, String> {
+    let pattern = |text| {
+        let pattern = expander.word(text)?;
+        pattern
+            .split(['\r', '\n'])
+            .try_for_each(|it| expander.budget.charge_pattern(it))?;
+        Ok(pattern)
+    };
+    step.flag("exclude").map(pattern).collect()
+}
+
 fn inputs(sources: &[Source], is_add: bool, expander: Expander<'_>) -> Result<Vec<Input>, String> {
     let input = |source: &Source| match source {
         Source::Heredoc(it) if it.expands => {
@@ -184,7 +193,11 @@ fn inputs(sources: &[Source], is_add: bool, expander: Expander<'_>) -> Result<Ve
             match (is_url, is_add) {
                 (true, true) => Ok(Input::Url(path, None)),
                 (true, false) => Err("COPY cannot download a URL; use ADD".to_owned()),
-                (false, _) => Ok(Input::Path(path)),
+                (false, _) => {
+                    let mut patterns = path.split('/').filter(|it| it.contains(WILDCARDS));
+                    patterns.try_for_each(|it| expander.budget.charge_pattern(it))?;
+                    Ok(Input::Path(path))
+                }
             }
         }
     };

@@ -129,7 +129,11 @@ fn a_run_key_follows_what_the_command_can_see() {
 fn small_dockerfiles_cannot_exceed_the_budget() {
     let large = format!("ARG a=x\n{}", "ARG a=$a$a\n".repeat(19));
     let shell = format!("SHELL [{}\"a\"]\n", "\"a\",".repeat(10_000));
+    let pattern = format!("ARG p=?\n{}", "ARG p=$p$p\n".repeat(12));
     for body in [
+        pattern.clone() + "COPY" + &" --exclude=$p".repeat(20) + " a b",
+        pattern.clone() + "COPY" + &" $p".repeat(20),
+        pattern + "USER ${unset#" + &"$p".repeat(20) + "}",
         large.clone() + &"LABEL v=$a\n".repeat(500),
         large.clone() + "ENV" + &" v=$a".repeat(500),
         large.clone() + "COPY" + &" $a".repeat(500),

@@ -26,11 +26,19 @@ enum Point {
     Link,
 }
 
-/// Fills the empty directory `layer` for a container on `view`.
-pub fn create(layer: &Path, view: &View, mounts: &[Attachment]) -> io::Result<()> {
-    let mut points = Vec::from(SYSTEM.map(|path| (PathBuf::from(path), Point::Directory)));
-    points.push(("/.dockerenv".into(), Point::File));
-    points.push(("/etc/mtab".into(), Point::Link));
+/// Fills the empty directory `layer` for a container on `view`. The [`SYSTEM`] directories go into its writable layer
+/// `upper` instead, since Docker leaves them in the image.
+pub fn create(layer: &Path, upper: &Path, view: &View, mounts: &[Attachment]) -> io::Result<()> {
+    for path in SYSTEM {
+        let path = view.resolve(Path::new(path))?;
+        if view.find(&path)?.is_none() {
+            add(upper, view, &path, Point::Directory, &mut Vec::new())?;
+        }
+    }
+    let mut points = vec![
+        (PathBuf::from("/.dockerenv"), Point::File),
+        ("/etc/mtab".into(), Point::Link),
+    ];
     points.extend(mounts.iter().map(|mount| match mount {
         Attachment::Bind(bind) if !bind.source.is_dir() => (mount.target(), Point::File),
         _ => (mount.target(), Point::Directory),

@@ -2,7 +2,11 @@
 
 use std::fs;
 use std::os::unix::fs::PermissionsExt;
+use std::process::Command;
 use std::time::{Duration, SystemTime};
+
+use rand::rngs::StdRng;
+use rand::{RngExt, SeedableRng};
 
 use super::rig::Rig;
 use crate::Options;
@@ -93,5 +97,83 @@ fn a_reverted_source_is_rebuilt_by_a_tool_that_compares_times() {
         written.set_modified(edited).unwrap();
         rig.build(file)
             .has(&[("/app", &format!("644 0:0 {source}"))]);
+    }
+}
+
+#[test]
+fn files_keep_the_fractions_of_their_times() {
+    let rig = Rig::new();
+    rig.write("a", "1");
+    let edited = SystemTime::UNIX_EPOCH + Duration::from_millis(1750);
+    fs::File::open(rig.path("a"))
+        .unwrap()
+        .set_modified(edited)
+        .unwrap();
+    let built =
+        rig.build("FROM box\nCOPY a /\nRUN mv /a /b\nRUN --mount=dst=/c stat -c %y /b /c/a");
+    assert_eq!(
+        built.output().matches(":01.75").count(),
+        2,
+        "{}",
+        built.output()
+    );
+}
+
+/// Creates the image `make`, with this machine's GNU make and its libraries.
+fn create_make_image(rig: &Rig) {
+    // `tests/with-programs` sets the variable on a machine without it.
+    let make = std::env::var("SKEP_MAKE").unwrap_or_else(|_| "/usr/bin/make".into());
+    let linked =
+        String::from_utf8(Command::new("ldd").arg(&make).output().unwrap().stdout).unwrap();
+    let libraries = linked.split_whitespace().filter(|it| it.starts_with('/'));
+    for (from, to) in libraries
+        .map(|it| (it, it))
+        .chain([(&*make, "/usr/bin/make")])
+    {
+        let to = format!("tools{to}");
+        rig.write(&to, "");
+        fs::copy(from, rig.path(&to)).expect("install make");
+    }
+    let built = rig.build("FROM box\nCOPY tools /");
+    rig.store.set_name("make", built.image().digest).unwrap();
+    fs::remove_dir_all(rig.path("tools")).unwrap();
+}
+
+#[test]
+fn edits_and_reverts_give_what_make_builds_without_a_cache() {
+    const MAKEFILE: &str = "/app: /obj/a /obj/b\n\tcat $^ > $@\n/obj/%: /src/%\n\tcat $< > $@\n";
+    let file = |cache: &str| {
+        format!(
+            "FROM make\nCOPY release Makefile /\nCOPY a /src/\nCOPY b /src/\nRUN --mount=type=cache,id={cache},dst=/obj make"
+        )
+    };
+    // A build without the cache replaces cached steps, so it has a builder of its own.
+    let rigs = [Rig::new(), Rig::new()];
+    rigs.iter().for_each(create_make_image);
+    let write = |name: &str, text: &str| rigs.iter().for_each(|it| it.write(name, text));
+    write("Makefile", MAKEFILE);
+    for seed in 0..2 {
+        let mut rng = StdRng::seed_from_u64(seed);
+        let mut sources = [("a", false), ("b", false)];
+        sources.iter().for_each(|(name, _)| write(name, "good "));
+        for release in 0..6 {
+            // With the same earlier steps, BuildKit too reuses a copy with the times that it had then.
+            write("release", &format!("{seed}.{release}"));
+            let (name, is_edited) = &mut sources[rng.random_range(0..2)];
+            *is_edited = !*is_edited;
+            write(name, if *is_edited { "edit " } else { "good " });
+            let no_cache = Options {
+                no_cache: true,
+                ..Options::default()
+            };
+            let fresh = rigs[1].build_with(&file(&format!("{seed}.{release}")), no_cache);
+            assert_ne!(fresh.file("/app"), "missing");
+            let cached = rigs[0].build(&file("objects"));
+            assert_eq!(
+                cached.file("/app"),
+                fresh.file("/app"),
+                "seed {seed}, release {release}"
+            );
+        }
     }
 }

@@ -273,3 +273,35 @@ fn an_ignored_directory_with_an_exception_keeps_its_mode() {
         ("/app/keys/ssh", "1777 0:0 [host]"),
     ]);
 }
+
+#[test]
+fn a_source_is_a_pattern_before_it_is_a_name() {
+    let rig = Rig::new();
+    for name in ["a?", "ab", "[id]", "[x"] {
+        rig.write(name, name);
+    }
+    rig.build("FROM scratch\nCOPY a? [id] [x /all/\nCOPY a? /last")
+        .has(&[("/all", "755 0:0 [[id] [x a? ab]"), ("/last", "644 0:0 ab")]);
+}
+
+#[test]
+fn an_archive_may_replace_a_directory_and_have_an_entry_without_a_name() {
+    use skep_image::layer_tar::{Content, Entry, LayerTar};
+
+    let (rig, mut bytes) = (Rig::new(), Vec::new());
+    let mut archive = LayerTar::new(&mut bytes);
+    for name in ["", "etc"] {
+        archive
+            .append(&Entry::new(
+                name.into(),
+                Content::Bytes(name.into()),
+                0o644,
+                0,
+            ))
+            .unwrap();
+    }
+    archive.finish().unwrap();
+    fs::write(rig.path("files.tar"), bytes).unwrap();
+    rig.build("FROM box\nADD files.tar /")
+        .has(&[("/etc", "644 0:0 etc")]);
+}

@@ -21,7 +21,7 @@ fn a_layer_holds_what_the_command_changed_and_nothing_else() {
         ("/gone", "missing"),
         ("/etc", "755 0:0 [group passwd]"),
         ("/.dockerenv", "missing"),
-        ("/proc", "missing"),
+        ("/proc", "755 0:0 []"),
         ("/home/web", "700 33:0 [out]"),
         ("/home/web/out", "644 33:34 arg env /srv 34 40\n"),
     ]);

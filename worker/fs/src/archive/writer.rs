@@ -24,6 +24,8 @@ const MAX_NUMBER: u64 = 0o777_7777_7777;
 pub enum Format {
     /// As Docker writes layers and `cp`: whole seconds since 1970, and no holes. Digests of layers depend on every byte.
     Docker,
+    /// Like [`Self::Docker`], with fractions of seconds.
+    DockerExactTimes,
     /// As GNU tar writes with `--sparse --xattrs`: exact times, holes, and escaped names of extended attributes.
     Gnu,
 }
@@ -181,7 +183,7 @@ impl<'a> Writer<'a> {
         let seconds = u64::try_from(about.mtime.0).ok();
         let seconds = seconds.filter(|it| *it <= limit(MAX_NUMBER));
         header.set_mtime(seconds.unwrap_or_default());
-        if is_gnu && (seconds.is_none() || about.mtime.1 != 0) {
+        if self.format != Format::Docker && (seconds.is_none() || about.mtime.1 != 0) {
             records.add("mtime", time(about.mtime));
         }
         for (name, value) in &about.xattrs {

@@ -102,6 +102,10 @@ impl Extractor {
             self.tree.leave()?;
             return self.set_attributes(directory.as_fd(), entry);
         }
+        // Some tools write the top directory as a file without a name, which Docker skips.
+        if self.kind == Kind::Layer && entry.is_file() && entry.path.is_empty() {
+            return Ok(());
+        }
         if path.is_root() {
             return Err(Errno::ISDIR.into());
         }
