@@ -99,6 +99,18 @@ struct NodeImages {
     logins: BTreeMap<String, RegistryAuth>,
     /// Whether a tag is pulled even if the node has it.
     pull: bool,
+    /// Keeps the base images from being pruned until the build ends.
+    leased: skep_image::Store,
+}
+
+impl NodeImages {
+    /// Adds an image to the build's lease, and returns whether it was still there.
+    async fn lease(&self, digest: Digest) -> bool {
+        let store = self.leased.clone();
+        // It fails only while the daemon stops.
+        drop(tokio::task::spawn_blocking(move || store.add_to_lease(digest)).await);
+        self.leased.image(&digest).is_some()
+    }
 }
 
 impl BaseImages for NodeImages {
@@ -125,18 +137,33 @@ impl BaseImages for NodeImages {
                     .named_for(&familiar(name), platform)
                     .filter(|_| !self.pull),
             };
-            if let Some(image) = local {
+            if let Some(image) = local
+                && self.lease(image.digest).await
+            {
                 return Ok(image.digest);
             }
-            let request = Pull {
-                name,
-                platform: Some(platform.clone()).filter(|it| !it.is_own()),
-                auth: self.logins.get(&reference.registry).cloned(),
-                prefer_cluster: !self.pull,
-            };
-            let pulled = self.node.pull_image(request, &Progress::default()).await;
-            let pulled = pulled.map_err(|error| format!("cannot pull {name}: {error:#}"))?;
-            Ok(pulled.image.digest)
+            if !self.pull && reference.digest.is_none() {
+                let (store, name) = (store.clone(), familiar(name));
+                let damage =
+                    tokio::task::spawn_blocking(move || store.damage_of_local(&name)).await;
+                damage
+                    .map_err(|error| error.to_string())?
+                    .map_or(Ok(()), Err)?;
+            }
+            // A prune may take the image between the end of the pull's lease and the start of the build's.
+            loop {
+                let request = Pull {
+                    name,
+                    platform: Some(platform.clone()).filter(|it| !it.is_own()),
+                    auth: self.logins.get(&reference.registry).cloned(),
+                    prefer_cluster: !self.pull,
+                };
+                let pulled = self.node.pull_image(request, &Progress::default()).await;
+                let pulled = pulled.map_err(|error| format!("cannot pull {name}: {error:#}"))?;
+                if self.lease(pulled.image.digest).await {
+                    return Ok(pulled.image.digest);
+                }
+            }
         })
     }
 }
@@ -159,6 +186,7 @@ impl Builds for BuildsService {
             node: self.node.clone(),
             logins: logins.map(|(host, auth)| (host, auth.into())).collect(),
             pull: message.pull,
+            leased: self.node.store().with_lease(),
         });
         let mut options = options(message, &tags).map_err(Status::invalid_argument)?;
         options.networks = Some(Arc::new(self.node.standalone()));

@@ -17,6 +17,7 @@ mod builds;
 mod canaries;
 mod credentials;
 mod daily_operation;
+mod data_files;
 mod disaster_recovery;
 mod drills;
 mod engine_api;

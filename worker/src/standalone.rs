@@ -246,11 +246,13 @@ impl Standalone {
         }
     }
 
-    /// Describes each container whose record is damaged, with the way to repair or remove it.
+    /// Describes each container and bridge whose record is damaged, with the way to repair or remove it.
     pub fn damage(&self) -> Vec<String> {
+        let bridges = lock(&self.shared.bridges).damage.clone();
         self.all()
             .iter()
             .filter_map(|it| it.damage.clone())
+            .chain(bridges)
             .collect()
     }
 

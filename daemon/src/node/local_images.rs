@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-use anyhow::bail;
+use anyhow::{Context, bail};
 use skep_image::registry::Reference;
 use skep_image::{DiskUse, ImageError, ImagePlatform, Step, Store, StoredImage};
 use skep_proto::image::{Digest, Image, familiar};
@@ -53,23 +53,33 @@ impl Node {
     /// # Errors
     /// Fails if the store cannot be read.
     pub async fn all_images(&self) -> anyhow::Result<Vec<NodeImage>> {
-        self.on_store(|store| {
-            let held = store.images().into_iter();
-            held.map(|held| {
-                Ok::<_, ImageError>(NodeImage {
+        let listed = self.on_store(|store| {
+            let (mut found, mut is_changed) = (Vec::new(), false);
+            for held in store.images() {
+                // First, since a read discards a corrupt document, and fails for an image that is being removed.
+                let origin = store.origin(&held);
+                if !store.check_parts(&held)? {
+                    is_changed = true;
+                    continue;
+                }
+                found.push(NodeImage {
                     names: store.names_of(&held.digest),
-                    created: store.origin(&held)?.0,
+                    created: origin?.0,
                     used: store.in_use(&held.digest),
                     labels: held.config.labels.clone(),
                     platform: Some(held.platform.clone()).filter(|it| !it.is_own()),
                     pushed: store.pushed_digest(&held),
                     digest: held.digest,
                     size: held.size,
-                })
-            })
-            .collect()
-        })
-        .await
+                });
+            }
+            Ok::<_, ImageError>((found, is_changed))
+        });
+        let (found, is_changed) = listed.await?;
+        if is_changed {
+            self.images_changed().await;
+        }
+        Ok(found)
     }
 
     /// Returns an image's details in the format of `docker image inspect`.
@@ -120,8 +130,12 @@ impl Node {
     /// Fails if a task uses the image, or it is not on this node.
     pub async fn remove_image(&self, reference: &str, force: bool) -> anyhow::Result<ImageRemoval> {
         let name = name_in(reference);
-        let held = match (find(&self.store, reference), &name) {
-            (Ok(held), _) => held,
+        let wanted = reference.to_owned();
+        let damaged = self.on_store(move |store| Ok::<_, ImageError>(find_damaged(store, &wanted)));
+        let damaged = damaged.await?;
+        let found = find(&self.store, reference).map(|held| held.digest);
+        let digest = match (found.or_else(|absent| damaged.ok_or(absent)), &name) {
+            (Ok(digest), _) => digest,
             (Err(absent), None) => return Err(absent),
             (Err(absent), Some(name)) => {
                 // Otherwise every new service would resolve the name to an image that no node has.
@@ -134,11 +148,11 @@ impl Node {
                 });
             }
         };
-        let names = self.store.names_of(&held.digest);
+        let names = self.store.names_of(&digest);
         let (mut gone, mut stays_in_cluster) = (ImageRemoval::default(), false);
         match name.filter(|name| names.contains(name)) {
             Some(name) if names.len() > 1 && !force => {
-                let (away, digest) = (name.clone(), held.digest);
+                let away = name.clone();
                 self.on_store(move |store| store.untag(&away, &digest))
                     .await?;
                 gone.untagged.push(name);
@@ -148,7 +162,6 @@ impl Node {
                 names.join(", ")
             ),
             _ => {
-                let digest = held.digest;
                 stays_in_cluster = !force && self.check_spare(reference, digest).await?;
                 let remove = move |store: &Store| remove_or_untag(store, &digest, force);
                 if let Some(collected) = self.on_store(remove).await? {
@@ -158,7 +171,7 @@ impl Node {
             }
         }
         for name in gone.untagged.iter().filter(|_| !stays_in_cluster) {
-            self.untag_in_cluster(name, NameTarget::This(held.digest))
+            self.untag_in_cluster(name, NameTarget::This(digest))
                 .await?;
         }
         self.images_changed().await;
@@ -184,12 +197,19 @@ impl Node {
         }
     }
 
-    /// Returns the images without those that the cluster keeps on this node.
-    async fn without_kept(&self, mut images: Vec<Digest>) -> anyhow::Result<Vec<Digest>> {
-        let Some(cluster) = self.cluster_images().await else {
-            return Ok(images);
+    /// Returns the images without those that the cluster keeps on this node. Unless `all` is set, it also leaves out
+    /// those that a service runs or would roll back to, whose name a later build may have taken.
+    async fn without_kept(
+        &self,
+        mut images: Vec<Digest>,
+        all: bool,
+    ) -> anyhow::Result<Vec<Digest>> {
+        let needed = match self.cluster_images().await {
+            Some(cluster) => cluster.needed(&images).await,
+            None if self.has_cluster_state() => None,
+            None => return Ok(images),
         };
-        let Some(needed) = cluster.needed(&images).await else {
+        let Some(needed) = needed else {
             tracing::warn!("the leader does not respond, so only pulled images are pruned");
             let pulled = move |store: &Store| {
                 images.retain(|it| store.was_pulled(it));
@@ -197,7 +217,11 @@ impl Node {
             };
             return self.on_store(pulled).await;
         };
-        images.retain(|digest| !needed.iter().any(|it| it.digest == *digest && it.is_kept));
+        images.retain(|digest| {
+            !needed
+                .iter()
+                .any(|it| it.digest == *digest && (it.is_kept || !all))
+        });
         Ok(images)
     }
 
@@ -214,7 +238,7 @@ impl Node {
     ) -> anyhow::Result<(Vec<ImageRemoval>, u64)> {
         let images = self.store.images().into_iter().map(|it| it.digest);
         let images = Vec::from_iter(images.filter(is_selected));
-        let images = self.without_kept(images).await?;
+        let images = self.without_kept(images, all).await?;
         let pruned = self.on_store(move |store| {
             let (mut gone, mut failures) = (Vec::new(), Vec::new());
             for held in images.iter().filter_map(|it| store.image(it)) {
@@ -229,11 +253,11 @@ impl Node {
         });
         let (gone, rest, failures) = pruned.await?;
         let deleted = Vec::from_iter(gone.iter().filter_map(|it| it.deleted));
-        if !deleted.is_empty()
-            && let Err(error) = self.untag_pruned(&deleted).await
-        {
-            tracing::warn!(%error, "cannot remove the names of pruned images from the cluster; use skep image rm");
-        }
+        let untagged = if deleted.is_empty() {
+            Ok(())
+        } else {
+            self.untag_pruned(&deleted).await
+        };
         let sum = gone
             .iter()
             .fold(rest, |sum, one| sum.saturating_add(one.reclaimed));
@@ -243,6 +267,9 @@ impl Node {
             let summary = format!("{removed} images were pruned, and {failed} removals failed");
             return Err(anyhow::Error::new(first).context(summary));
         }
+        untagged.with_context(|| {
+            format!("{removed} images were pruned, but the cluster may still have their names; remove those with skep image rm")
+        })?;
         Ok((gone, sum))
     }
 
@@ -382,6 +409,27 @@ fn remove_or_untag(
     }
 }
 
+/// Returns whether a reference is a digest, or at least four of its first digits.
+fn is_id_of(reference: &str, digest: &Digest) -> bool {
+    let bare = reference
+        .rsplit_once('@')
+        .map_or(reference, |(_, digest)| digest);
+    let hex = bare.strip_prefix("sha256:").unwrap_or(bare);
+    hex.len() >= 4 && digest.hex().starts_with(hex)
+}
+
+/// Finds the one damaged image that a reference means. Blocks.
+fn find_damaged(store: &Store, reference: &str) -> Option<Digest> {
+    let (mut found, name) = (store.damaged_images(), name_in(reference));
+    found.retain(|it| {
+        is_id_of(reference, it)
+            || name
+                .as_ref()
+                .is_some_and(|name| store.names_of(it).contains(name))
+    });
+    found.pop().filter(|_| found.is_empty())
+}
+
 /// Finds an image by name, digest or digest prefix. Of several with one name, it is that of this node's platform.
 pub(super) fn find(store: &Store, reference: &str) -> anyhow::Result<Arc<StoredImage>> {
     let absent =
@@ -391,14 +439,10 @@ pub(super) fn find(store: &Store, reference: &str) -> anyhow::Result<Arc<StoredI
     {
         return Ok(image);
     }
-    let bare = reference
-        .rsplit_once('@')
-        .map_or(reference, |(_, digest)| digest);
-    let hex = bare.strip_prefix("sha256:").unwrap_or(bare);
     let mut begins = store
         .images()
         .into_iter()
-        .filter(|held| hex.len() >= 4 && held.digest.hex().starts_with(hex));
+        .filter(|held| is_id_of(reference, &held.digest));
     match (begins.next(), begins.next()) {
         (Some(only), None) => Ok(only),
         (Some(_), Some(_)) => bail!(

@@ -16,6 +16,9 @@ impl Node {
             self.volumes
                 .add_slot_users(cluster.leader_channel(), volumes)
                 .await;
+        } else if self.has_cluster_state() {
+            // It is locked or has lost its membership file, and has not left the cluster.
+            self.volumes.add_slot_users(async { None }, volumes).await;
         }
     }
 

@@ -26,13 +26,14 @@ use super::store::Store;
 static WATCHED: Mutex<BTreeMap<PathBuf, Disk>> = Mutex::new(BTreeMap::new());
 
 /// The store's own directories. Anything else in them is a file, or a tree that only `syncfs` makes durable.
-const STORE_DIRS: [&str; 11] = [
+const STORE_DIRS: [&str; 12] = [
     "",
     "blobs",
     "blobs/sha256",
     "layers",
     "images",
     "kept",
+    "kept-names",
     "names",
     "leases",
     "partial",

@@ -84,6 +84,7 @@ fn works_on(fixture: &TestStore, samples: &[Sample], step: &str) {
         "images",
         "kept",
         "tmp",
+        "kept-names",
         "names",
     ] {
         let entries = std::fs::read_dir(below.join(part)).unwrap();

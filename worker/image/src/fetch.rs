@@ -101,7 +101,10 @@ impl Store {
         progress: &Progress,
     ) -> Result<Arc<StoredImage>, ImageError> {
         if let Some(held) = self.image(&image) {
-            return Ok(held);
+            let (store, checked) = (self.clone(), Arc::clone(&held));
+            if blocking("check an image", move || store.check_parts(&checked)).await? {
+                return Ok(held);
+            }
         }
         let _guard = self.locks().take(image).await;
         if let Some(held) = self.image(&image) {

@@ -13,6 +13,7 @@ use std::sync::{Arc, MutexGuard, PoisonError};
 use std::time::{Duration, SystemTime};
 
 use serde::{Deserialize, Serialize};
+use skep_fs::{cleanup, tree};
 use skep_proto::image::Digest;
 
 use super::error::{ImageError, IoContext, malformed};
@@ -41,10 +42,10 @@ pub(super) struct GcRoots {
     pub(super) image_leases: super::image_lease::ImageLeases,
     /// Layers that belong to no image yet.
     pub(super) layers: super::layer_cache::LayerRoots,
-    /// Images that had lost a part when the store was opened.
-    pub(super) damaged: BTreeSet<Digest>,
-    /// Blobs and layers that may be theirs. They stay as long as there is a damaged image.
-    pub(super) of_damaged: (BTreeSet<String>, BTreeSet<String>),
+    /// Images that have lost a part.
+    pub(super) damaged: BTreeMap<Digest, super::damage::Damage>,
+    /// The files of names that could not be read when the store was opened.
+    pub(super) damaged_names: Vec<PathBuf>,
 }
 
 /// Parts that a fetch needs, as stored in `leases/HEX`.
@@ -196,8 +197,13 @@ impl Store {
         self.keep().uses = uses;
     }
 
-    /// Registers a task's use of an image. Fails if the image was removed in the meantime.
+    /// Registers a task's use of an image. Fails if the image was removed in the meantime, or has lost a layer.
     pub fn claim(&self, task: &str, image: &Digest) -> Result<Arc<StoredImage>, ImageError> {
+        if let Some(held) = self.image(image)
+            && !held.layers.iter().all(|it| it.is_dir())
+        {
+            self.check_parts(&held)?;
+        }
         let mut keep = self.keep();
         let held = self.image(image).ok_or(ImageError::Absent(*image))?;
         keep.uses.insert(task.to_owned(), *image);
@@ -228,13 +234,17 @@ impl Store {
     /// # Errors
     /// Fails if a task uses the image or it does not exist.
     pub fn remove(&self, digest: &Digest) -> Result<Collected, ImageError> {
-        self.remove_locked(&self.keep(), digest)?;
+        self.remove_locked(&mut self.keep(), digest)?;
         self.collect()
     }
 
     /// Removes an image's names and record, and leaves its parts to the next collection.
-    pub(super) fn remove_locked(&self, keep: &GcRoots, digest: &Digest) -> Result<(), ImageError> {
-        if self.image(digest).is_none() {
+    pub(super) fn remove_locked(
+        &self,
+        keep: &mut GcRoots,
+        digest: &Digest,
+    ) -> Result<(), ImageError> {
+        if self.image(digest).is_none() && !keep.damaged.contains_key(digest) {
             return Err(ImageError::Absent(*digest));
         }
         if keep.built_in == Some(*digest) {
@@ -256,11 +266,12 @@ impl Store {
         // The image is removed once this is durable; the rest is cleanup.
         self.remove_record(digest)?;
         self.forget_image(digest);
+        keep.damaged.remove(digest);
         Ok(())
     }
 
     /// Removes blobs and layers that no image references and no fetch leases. Removes no layers while a task uses a
-    /// damaged image.
+    /// damaged image. After a failure it removes the other parts, and then returns the first error.
     pub fn collect(&self) -> Result<Collected, ImageError> {
         let mut collected = Collected::default();
         self.forget_old_leases()?;
@@ -269,9 +280,12 @@ impl Store {
         let Some((blobs, layers)) = self.kept_now() else {
             return Ok(collected);
         };
+        let mut failures = Vec::new();
+        let mut is_removed =
+            |result: Result<bool, _>| result.map_err(|it| failures.push(it)) == Ok(true);
         for path in self.unneeded("blobs/sha256", &blobs)? {
             let size = fs::metadata(&path).map_or(0, |about| about.len());
-            if self.take_away(&path, |kept| &kept.0)? {
+            if is_removed(self.take_away(&path, |kept| &kept.0)) {
                 collected.blobs += 1;
                 collected.bytes = collected.bytes.saturating_add(size);
             }
@@ -284,19 +298,19 @@ impl Store {
             }
         };
         for path in unneeded {
-            if self.take_away(&path, |kept| &kept.1)? {
+            if is_removed(self.take_away(&path, |kept| &kept.1)) {
                 collected.layers += 1;
             }
         }
         for path in self.unneeded("gzip", &blobs)? {
-            remove_file(&path)?;
+            is_removed(remove_file(&path).map(|()| true));
         }
         for path in self.unneeded("partial", &blobs)? {
-            if self.take_away(&path, |kept| &kept.0)? {
+            if is_removed(self.take_away(&path, |kept| &kept.0)) {
                 collected.blobs += 1;
             }
         }
-        Ok(collected)
+        failures.into_iter().next().map_or(Ok(collected), Err)
     }
 
     /// Returns the names of the blobs and layers in use. Returns `None` while an archive is loading, since its parts
@@ -358,16 +372,18 @@ impl Store {
                 other => other.doing("remove", path)?,
             }
         }
-        files::remove_tree(&away)?;
+        files::remove_tree(&away)
+            .inspect_err(|_| cleanup::start(vec![away.clone()], tree::remove))?;
         Ok(true)
     }
 
     /// Returns the names of the blobs and layers in use.
     fn kept(&self, keep: &GcRoots) -> (BTreeSet<String>, BTreeSet<String>) {
-        let (mut blobs, mut layers) = match keep.damaged.is_empty() {
-            true => (BTreeSet::new(), BTreeSet::new()),
-            false => keep.of_damaged.clone(),
-        };
+        let (mut blobs, mut layers) = (BTreeSet::new(), BTreeSet::new());
+        for damage in keep.damaged.values() {
+            blobs.extend(damage.blobs.iter().cloned());
+            layers.extend(damage.layers.iter().cloned());
+        }
         for held in self.images() {
             blobs.extend(held.documents.iter().map(Digest::hex));
             layers.extend(held.implied.iter().map(Digest::hex));
@@ -399,9 +415,8 @@ impl Store {
         Ok(())
     }
 
-    /// Forgets fetches that were given up, however young, and damaged images: their parts go with the next collection.
+    /// Forgets fetches that were given up, however young: their parts go with the next collection.
     pub fn forget_leases(&self) -> Result<(), ImageError> {
-        self.forget_damaged()?;
         let mut keep = self.keep();
         let idle = keep.leases.iter().filter(|(_, lease)| !lease.is_held());
         let idle: Vec<Digest> = idle.map(|(image, _)| *image).collect();

@@ -43,7 +43,7 @@ impl Store {
         }
     }
 
-    /// Removes an image unless it is gone, built in, used or leased, or has a name and `named_too` is false. Returns its
+    /// Removes an image unless it is gone, built in, used or leased, or may have a name and `named_too` is false. Returns its
     /// names and what was freed. Blocks.
     ///
     /// # Errors
@@ -54,15 +54,15 @@ impl Store {
         named_too: bool,
     ) -> Result<Option<(Vec<String>, Collected)>, ImageError> {
         // Leases are taken under this lock, and a name is written under a lease.
-        let keep = self.keep();
+        let mut keep = self.keep();
         if keep.image_leases.contains(digest) {
             return Ok(None);
         }
         let names = self.names_of(digest);
-        if !named_too && !names.is_empty() {
+        if !(named_too || names.is_empty() && keep.unreadable_names().is_empty()) {
             return Ok(None);
         }
-        match self.remove_locked(&keep, digest) {
+        match self.remove_locked(&mut keep, digest) {
             Err(ImageError::Absent(_) | ImageError::BuiltIn(_) | ImageError::Used { .. }) => {
                 return Ok(None);
             }

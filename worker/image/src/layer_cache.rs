@@ -118,6 +118,7 @@ impl Store {
     pub fn cached_layer(&self, key: &Digest) -> Option<CachedLayer> {
         let mut keep = self.keep();
         let (part, created) = *keep.layers.cached.get(key)?;
+        self.discard_truncated(part.as_slice());
         // An earlier release does not know the records, and collects their layers.
         if part.is_some_and(|it| !self.has_blob(&it.blob.digest) || !self.has_layer(&it.diff_id)) {
             return None;

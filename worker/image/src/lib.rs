@@ -12,6 +12,7 @@ mod commit;
 mod compat;
 mod compress;
 mod config;
+mod damage;
 mod decompress;
 mod describe;
 mod docker;

@@ -2,8 +2,11 @@
 //!
 //! An image of another platform is stored under `NAME PLATFORM`. So it never takes a name from an image that this node
 //! can run, and tasks do not find it in place of one.
+//!
+//! Each file has a copy, so that the loss of one does not leave an image without a name, for a prune to remove. The copy is
+//! written last and removed first. A damaged image keeps its names.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::fs;
 use std::path::{Path, PathBuf};
 use std::sync::{Arc, MutexGuard, PoisonError};
@@ -14,11 +17,12 @@ use skep_proto::image::Digest;
 use super::blob::digest_of;
 use super::error::{ImageError, malformed};
 use super::files;
-use super::gc::remove_file;
+use super::gc::{GcRoots, remove_file};
 use super::platform::ImagePlatform;
 use super::store::{Store, StoredImage, entries};
 
 const VERSION: u32 = 1;
+const COPIES: &str = "kept-names";
 
 /// Content of `names/HEX`, where HEX is the SHA-256 of the name.
 #[derive(Serialize, Deserialize)]
@@ -47,6 +51,16 @@ fn name_in(key: &str) -> &str {
     key.split_once(" linux/").map_or(key, |(name, _)| name)
 }
 
+impl GcRoots {
+    /// Returns the files of names that had no usable copy either, and are still unreadable. Any image may have such a name.
+    pub(super) fn unreadable_names(&self) -> Vec<PathBuf> {
+        let all = self.damaged_names.iter();
+        all.filter(|it| it.exists() && read_record(it).is_none())
+            .cloned()
+            .collect()
+    }
+}
+
 impl Store {
     pub(super) fn by_name(&self) -> MutexGuard<'_, BTreeMap<String, Digest>> {
         self.inner
@@ -67,16 +81,48 @@ impl Store {
             .join(digest_of(name.as_bytes()).hex())
     }
 
-    /// The names on disk, whether or not their images are here.
-    pub(super) fn read_names(&self) -> Result<BTreeMap<String, Digest>, ImageError> {
+    fn copy_path(&self, path: &Path) -> PathBuf {
+        self.root()
+            .join(COPIES)
+            .join(path.file_name().unwrap_or_default())
+    }
+
+    /// Makes `to` a copy of `from`. Not synced, and allowed to fail: the next start does it again.
+    fn copy_name(from: &Path, to: &Path) {
+        let copied = fs::read(from).and_then(|bytes| match fs::read(to) {
+            Ok(stored) if stored == bytes => Ok(()),
+            _ => fs::write(to, bytes),
+        });
+        if let Err(error) = copied {
+            tracing::warn!(path = %to.display(), %error, "cannot copy an image's name");
+        }
+    }
+
+    /// Returns the names on disk, whether or not their images are here, and restores each lost file from the other.
+    pub(super) fn recover_names(&self) -> Result<BTreeMap<String, Digest>, ImageError> {
+        let directory = self.root().join("names");
+        let all = [entries(&directory)?, entries(&self.root().join(COPIES))?].concat();
+        let files = BTreeSet::from_iter(all.iter().filter_map(|it| it.file_name()));
+        let read = |path: &Path| {
+            let record = read_record(path)?;
+            Some((record.name, record.digest.parse::<Digest>().ok()?))
+        };
         let mut names = BTreeMap::new();
-        for path in entries(&self.root().join("names"))? {
-            let record = read_record(&path);
-            let named = record.and_then(|it| Some((it.name, it.digest.parse::<Digest>().ok()?)));
-            if named.is_none() {
-                tracing::warn!(path = %path.display(), "cannot read an image's name: restore or remove the file");
+        for path in files.into_iter().map(|it| directory.join(it)) {
+            let copy = self.copy_path(&path);
+            if let Some((name, digest)) = read(&path) {
+                Self::copy_name(&path, &copy);
+                names.insert(name, digest);
+            } else if let Some((name, digest)) = read(&copy).filter(|it| self.has_blob(&it.1)) {
+                tracing::warn!(name, path = %path.display(), "restoring an image's name from its copy");
+                Self::copy_name(&copy, &path);
+                names.insert(name, digest);
+            } else if path.exists() {
+                self.keep().damaged_names.push(path);
+            } else {
+                // Release 0.1.0 removes an image and leaves the copies of its names.
+                remove_file(&copy)?;
             }
-            names.extend(named);
         }
         Ok(names)
     }
@@ -123,13 +169,23 @@ impl Store {
             true => files::sync_directory(&self.root().join("names"))?,
             false => files::write_atomic(&self.scratch(), &path, &bytes)?,
         }
+        Self::copy_name(&path, &self.copy_path(&path));
         self.by_name().insert(name.to_owned(), digest);
         Ok(())
     }
 
     /// Resolves a name for this node's platform. The name is in familiar form and includes its tag.
     pub fn named(&self, name: &str) -> Option<Digest> {
-        self.by_name().get(name).copied()
+        let digest = self.by_name().get(name).copied();
+        digest.filter(|it| self.image(it).is_some())
+    }
+
+    /// Describes the damage of the image to which a user has given a name on this node, if any. A registry may have another
+    /// image under that name, so a pull is no repair. Blocks.
+    pub fn damage_of_local(&self, name: &str) -> Option<String> {
+        let digest = self.by_name().get(name).copied()?;
+        let damage = self.damage_of(&digest)?;
+        read_record(&self.name_path(name))?.local.then_some(damage)
     }
 
     /// Returns the images of all platforms that have a name, the one of this node's first.
@@ -152,8 +208,8 @@ impl Store {
 
     /// All names, ascending. One that several platforms have refers to the image of this node's.
     pub fn names(&self) -> BTreeMap<String, Digest> {
-        let mut names = BTreeMap::new();
-        for (key, digest) in self.by_name().iter() {
+        let (all, mut names) = (self.by_name().clone(), BTreeMap::new());
+        for (key, digest) in all.iter().filter(|it| self.image(it.1).is_some()) {
             names.entry(name_in(key).to_owned()).or_insert(*digest);
         }
         names
@@ -185,7 +241,10 @@ impl Store {
     /// Removes a name and returns whether it existed. Blocks.
     pub fn forget_name(&self, name: &str) -> Result<bool, ImageError> {
         let _guard = self.naming();
-        remove_file(&self.name_path(name))?;
+        let path = self.name_path(name);
+        remove_file(&self.copy_path(&path))?;
+        files::sync_directory(&self.root().join(COPIES))?;
+        remove_file(&path)?;
         Ok(self.by_name().remove(name).is_some())
     }
 }

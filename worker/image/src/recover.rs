@@ -17,7 +17,7 @@ use super::store::{RECORD_VERSION, Record, Store, entries};
 impl Store {
     /// Takes up every image that a record, a marker, a name or a container refers to, and the names.
     pub(super) fn find_images(&self) -> Result<(), ImageError> {
-        let names = self.read_names()?;
+        let names = self.recover_names()?;
         let records = entries(&self.root().join("images"))?;
         let mut known: BTreeSet<Digest> = records.iter().filter_map(|it| digest_at(it)).collect();
         known.extend(names.values());
@@ -29,27 +29,13 @@ impl Store {
             }
         }
         known.extend(self.keep().uses.values().filter(|it| self.has_blob(it)));
-        let mut damaged = BTreeSet::new();
         for digest in known {
             if let Err(error) = self.take_up(digest) {
-                let error = skep_proto::error::with_causes(&error);
-                tracing::warn!(
-                    image.digest = %digest,
-                    error,
-                    "an image is damaged: restore the file and restart the daemon, or pull or load the image again; \
-                     skep image prune removes what is left of it"
-                );
-                damaged.insert(digest);
+                let reason = skep_proto::error::with_causes(&error);
+                self.mark_damaged(&mut self.keep(), digest, reason)?;
             }
         }
-        let whole = |(_, digest): &(String, Digest)| !damaged.contains(digest);
-        *self.by_name() = names.into_iter().filter(whole).collect();
-        if !damaged.is_empty() {
-            // Its manifest may be what is lost, so every part may be one of its own.
-            let parts = (self.names_in("blobs/sha256")?, self.names_in("layers")?);
-            let mut keep = self.keep();
-            (keep.damaged, keep.of_damaged) = (damaged, parts);
-        }
+        *self.by_name() = names;
         Ok(())
     }
 
@@ -71,49 +57,6 @@ impl Store {
         {
             tracing::warn!(image.digest = %digest, %error, "cannot rebuild the record of an image");
         }
-        Ok(())
-    }
-
-    fn names_in(&self, directory: &str) -> Result<BTreeSet<String>, ImageError> {
-        let paths = entries(&self.root().join(directory))?;
-        let names = paths.iter().filter_map(|path| path.file_name()?.to_str());
-        Ok(names.map(str::to_owned).collect())
-    }
-
-    /// Describes each image that has lost a part, with the way to repair or remove it. Blocks if there is one.
-    pub fn damage(&self) -> Vec<String> {
-        let damaged = self.keep().damaged.clone();
-        if damaged.is_empty() {
-            return Vec::new();
-        }
-        let names = self.read_names().unwrap_or_default();
-        let describe = |digest: &Digest| {
-            let own = names.iter().filter(|(_, named)| *named == digest);
-            let own: String = own.map(|(name, _)| format!(" ({name})")).collect();
-            format!(
-                "image {digest}{own} is damaged: a file in {} is missing or corrupt; restore it and restart the daemon, \
-                 pull or load the image again, or remove it with: skep image prune",
-                self.root().display()
-            )
-        };
-        damaged.iter().map(describe).collect()
-    }
-
-    /// Gives up the damaged images with their names, so that the next collection takes their parts.
-    pub(super) fn forget_damaged(&self) -> Result<(), ImageError> {
-        let mut keep = self.keep();
-        if keep.damaged.is_empty() {
-            return Ok(());
-        }
-        for (name, digest) in self.read_names()? {
-            if keep.damaged.contains(&digest) {
-                self.forget_name(&name)?;
-            }
-        }
-        for digest in &keep.damaged {
-            self.remove_record(digest)?;
-        }
-        keep.damaged.clear();
         Ok(())
     }
 

@@ -66,6 +66,11 @@ impl Store {
         })
     }
 
+    /// Returns the directory of a task's writable layer, which need not exist.
+    pub fn writable_layer(&self, task: TaskId) -> PathBuf {
+        self.rootfs_path(&task.to_string()).join("upper")
+    }
+
     /// Lets a root file system be mounted again after a volatile mount, which leaves a mark that forbids it.
     pub fn clear_volatile_mark(&self, task: TaskId) -> Result<(), ImageError> {
         files::remove_tree(

@@ -2,7 +2,7 @@
 //!
 //! Below its root: `blobs/sha256/HEX` (verified), `layers/HEX` (unpacked, by diff id), `images/HEX` (one record per
 //! complete image), `kept/HEX` (an empty file that keeps the image if its record is lost), `names/HEX` (name to
-//! digest), `leases/HEX` (parts of running fetches), `partial/HEX` (unverified partial downloads), `rootfs/TASK`
+//! digest), `kept-names/HEX` (a copy of that), `leases/HEX` (parts of running fetches), `partial/HEX` (unverified partial downloads), `rootfs/TASK`
 //! (writable layers of containers), `cached/HEX` (the layer of a build step), `gzip/HEX` (digest and size of a
 //! blob as it is pushed), `tmp` (cleared at each start) and `lock`.
 
@@ -20,7 +20,7 @@ use super::error::{ImageError, IoContext, malformed};
 use super::fetch::Locks;
 use super::files;
 use super::gc::{GcRoots, remove_file};
-use super::manifest::{self, Manifest};
+use super::manifest::{self, LayerPart, Manifest};
 use super::platform::ImagePlatform;
 use super::slots::DownloadSlots;
 use skep_fs::{cleanup, tree};
@@ -75,6 +75,16 @@ pub struct StoredImage {
     pub(super) documents: Vec<Digest>,
 }
 
+/// What the documents of an image say.
+pub(super) struct Documents {
+    /// As [`StoredImage::documents`].
+    pub(super) digests: Vec<Digest>,
+    pub(super) layers: Vec<LayerPart>,
+    config: Document,
+    /// As [`StoredImage::size`].
+    size: u64,
+}
+
 /// Content of `images/HEX`.
 #[derive(Serialize, Deserialize)]
 pub(super) struct Record {
@@ -102,6 +112,7 @@ impl Store {
             "layers",
             "images",
             "kept",
+            "kept-names",
             "names",
             "leases",
             "partial",
@@ -136,7 +147,9 @@ impl Store {
         store.find_leases()?;
         store.find_cached_layers()?;
         // Clean up after an interrupted removal.
-        store.collect()?;
+        if let Err(error) = store.collect() {
+            tracing::warn!(%error, "cannot remove unreferenced image data; the next prune tries again");
+        }
         Ok(store)
     }
 
@@ -160,8 +173,7 @@ impl Store {
         stored.map_or_else(|| manifest::digest_of(chosen?), Ok)
     }
 
-    /// Assembles an image from its parts, all of which must be stored.
-    pub(super) fn look(&self, digest: Digest) -> Result<StoredImage, ImageError> {
+    pub(super) fn read_documents(&self, digest: Digest) -> Result<Documents, ImageError> {
         let mut bytes = self.document(&digest)?;
         let mut documents = vec![digest];
         if manifest::is_index(&bytes)? {
@@ -171,7 +183,24 @@ impl Store {
         }
         let manifest = Manifest::read(&bytes)?;
         let config = Document::read(&self.document(&manifest.config.digest)?)?;
-        let layers = manifest.with_config(&config)?;
+        let own = u64::try_from(bytes.len()).unwrap_or(u64::MAX);
+        documents.push(manifest.config.digest);
+        Ok(Documents {
+            digests: documents,
+            layers: manifest.with_config(&config)?,
+            config,
+            size: manifest.size().saturating_add(own),
+        })
+    }
+
+    /// Assembles an image from its parts, all of which must be stored.
+    pub(super) fn look(&self, digest: Digest) -> Result<StoredImage, ImageError> {
+        let Documents {
+            digests: documents,
+            layers,
+            config,
+            size,
+        } = self.read_documents(digest)?;
         self.discard_truncated(&layers);
         for layer in &layers {
             let (_, size) = self.open_blob(&layer.blob.digest)?;
@@ -182,8 +211,6 @@ impl Store {
                 });
             }
         }
-        let own = u64::try_from(bytes.len()).unwrap_or(u64::MAX);
-        documents.push(manifest.config.digest);
         let mut paths: Vec<PathBuf> = Vec::new();
         for layer in layers.iter().rev() {
             let path = self.layer_path(&layer.diff_id);
@@ -200,7 +227,7 @@ impl Store {
         }
         Ok(StoredImage {
             digest,
-            size: manifest.size().saturating_add(own),
+            size,
             platform: ImagePlatform::of_image(&config.architecture, &config.variant),
             config: config.config,
             documents,

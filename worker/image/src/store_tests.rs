@@ -89,8 +89,7 @@ fn layers_of_a_running_task_stay_when_its_image_lost_a_part() {
     place.store.collect().unwrap();
     assert!(are_there(), "after a collection");
     place.store.release(task).unwrap();
-    place.store.forget_leases().unwrap();
-    place.store.collect().unwrap();
+    place.store.remove(&stored.digest).unwrap();
     assert!(place.list("layers").is_empty(), "nobody uses them");
 }
 
@@ -206,9 +205,19 @@ fn the_built_in_image_has_the_same_digest_everywhere() {
 fn a_damaged_file_deletes_nothing_and_putting_it_back_restores_the_image() {
     let mut fixture = TestStore::new();
     let image = load(&fixture, &two_layers()).digest;
+    for name in fixture.store.names_of(&image) {
+        fixture.store.forget_name(&name).unwrap();
+    }
     fixture.store.set_name("app:1", image).unwrap();
     let files = |fixture: &TestStore| {
-        let parts = ["blobs/sha256", "images", "kept", "names", "layers"];
+        let parts = [
+            "blobs/sha256",
+            "images",
+            "kept",
+            "kept-names",
+            "names",
+            "layers",
+        ];
         let all = parts.map(|part| {
             fixture
                 .list(part)
@@ -227,6 +236,8 @@ fn a_damaged_file_deletes_nothing_and_putting_it_back_restores_the_image() {
                 Some(length) => fs::write(&path, &bytes[..length]).unwrap(),
             }
             fixture = fixture.reopen();
+            assert_eq!(fixture.store.prune_image(&image, false).unwrap(), None);
+            fixture.store.forget_leases().unwrap();
             fixture.store.collect().unwrap();
             let stored = fixture.store.image(&image).is_some();
             assert_eq!(stored, !file.starts_with("blobs"), "{file} {left:?}");
@@ -258,4 +269,70 @@ fn an_unnamed_image_survives_the_loss_of_its_record_or_its_marker() {
     fixture = fixture.reopen();
     assert_eq!(fixture.store.images(), []);
     assert_eq!(fixture.list("kept"), [""; 0]);
+}
+
+#[test]
+fn a_damaged_image_keeps_its_name_and_only_its_own_parts() {
+    let fixture = TestStore::new();
+    let store = &fixture.store;
+    let image = store.image(&load(&fixture, &two_layers()).digest).unwrap();
+    let other = load(
+        &fixture,
+        &Sample::new(&[Tar::new().file("other", b"").done()]),
+    );
+    store.set_local_name("app:1", image.digest).unwrap();
+    assert!(store.check_parts(&image).unwrap());
+    fs::remove_dir_all(&image.layers[0]).unwrap();
+    store.claim("task", &image.digest).unwrap_err();
+    assert_eq!(store.named("app:1"), None);
+    assert!(
+        store
+            .damage_of_local("app:1")
+            .unwrap()
+            .contains("is missing")
+    );
+    assert_eq!(store.remove(&other.digest).unwrap().layers, 1);
+    load(&fixture, &two_layers());
+    assert_eq!(
+        (store.named("app:1"), store.damage()),
+        (Some(image.digest), Vec::new())
+    );
+}
+
+#[test]
+fn an_unreadable_name_without_a_copy_stops_the_prune_of_unnamed_images() {
+    let fixture = TestStore::new();
+    let image = fixture
+        .store
+        .create_image(Default::default(), &[])
+        .unwrap()
+        .digest;
+    fixture.store.set_name("app:1", image).unwrap();
+    let name = fixture.path("names").join(&fixture.list("names")[0]);
+    fs::write(&name, "").unwrap();
+    fs::remove_dir_all(fixture.path("kept-names")).unwrap();
+    let fixture = fixture.reopen();
+    assert_eq!(fixture.store.prune_image(&image, false).unwrap(), None);
+    assert!(
+        fixture
+            .store
+            .damage()
+            .concat()
+            .contains(name.to_str().unwrap())
+    );
+    fs::remove_file(name).unwrap();
+    assert!(fixture.store.prune_image(&image, false).unwrap().is_some());
+}
+
+#[test]
+fn a_part_that_cannot_be_removed_stops_neither_a_collection_nor_a_start() {
+    let fixture = TestStore::new();
+    let image = load(&fixture, &two_layers()).digest;
+    // Removing a file fails on a directory.
+    fs::create_dir(fixture.path("gzip/stuck")).unwrap();
+    fs::write(fixture.path("partial/left"), "").unwrap();
+    let error = fixture.store.remove(&image).unwrap_err().to_string();
+    assert!(error.contains("gzip/stuck"), "{error}");
+    assert_eq!(fixture.list("partial"), [""; 0]);
+    assert_eq!(fixture.reopen().store.images(), []);
 }

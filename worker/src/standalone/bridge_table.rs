@@ -37,6 +37,8 @@ pub(super) struct Member {
 pub(super) struct BridgeTable {
     pub(super) networks: BTreeMap<NetworkId, Network>,
     pub(super) members: BTreeMap<TaskId, Member>,
+    /// Describes the bridges whose record cannot be read.
+    pub(super) damage: Vec<String>,
 }
 
 impl BridgeTable {

@@ -1,7 +1,6 @@
 //! Creates and removes user-defined bridges, and keeps netd's local view current. A bridge is a record; addresses are
 //! chosen at each start, and recovered from netd.
 
-use std::collections::BTreeMap;
 use std::io;
 use std::net::Ipv4Addr;
 
@@ -27,21 +26,22 @@ impl Config {
     }
 
     /// Blocks.
-    pub(super) fn load_bridges(&self) -> io::Result<BTreeMap<NetworkId, Network>> {
-        let mut networks = BTreeMap::new();
-        for (id, bytes) in self.bridge_records().read_all::<NetworkId>()? {
+    pub(super) fn load_bridges(&self) -> io::Result<BridgeTable> {
+        let (mut table, records) = (BridgeTable::default(), self.bridge_records());
+        for (id, bytes) in records.read_all::<NetworkId>()? {
             let bytes = bytes.unwrap_or_default();
             let message = bytes
                 .strip_prefix(&[FORMAT])
                 .and_then(|it| v1::Network::decode(it).ok());
             match message.and_then(|it| Network::try_from(it).ok()) {
-                Some(network) => drop(networks.insert(id, network)),
-                None => {
-                    tracing::error!(network.id = %id, "cannot read the record of a bridge; restore it or create the bridge again")
-                }
+                Some(network) => drop(table.networks.insert(id, network)),
+                None => table.damage.push(format!(
+                    "the record of bridge {id} is damaged; restore or remove {} and restart the daemon",
+                    records.0.join(id.to_string()).display()
+                )),
             }
         }
-        Ok(networks)
+        Ok(table)
     }
 }
 

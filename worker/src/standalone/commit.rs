@@ -34,6 +34,7 @@ impl Engine {
         }
         let _turn = entry.live_turn().await?;
         let (id, record) = (entry.id, entry.record());
+        self.check_root(id, &record).await?;
         let inherited = self.shared.config.effective_config(&record);
         // Not its variables, which `--change` may be there to hide.
         let origin =

@@ -4,8 +4,10 @@
 use std::collections::BTreeMap;
 use std::os::unix::fs::DirBuilderExt;
 use std::sync::Arc;
+use std::time::Duration;
 
 use skep_image::{ImagePlatform, StoredImage, familiar};
+use skep_proto::backoff::Backoff;
 use skep_proto::ids::TaskId;
 use skep_proto::image::BUILT_IN;
 use skep_proto::spec::{Mount, MountSource, PortSpec, Protocol, PublishMode, PullPolicy};
@@ -17,6 +19,9 @@ use super::{Engine, Entry, Error, Phase, lock, off_runtime, warn};
 use crate::containers::container::{default_arguments, default_environment};
 use crate::containers::{ContainerRequest, ExecError};
 use crate::node::clock::wall_now;
+
+/// Between attempts at a removal that no user waits for.
+const BACKOFF: Backoff = Backoff::new(Duration::from_secs(2), Duration::from_secs(300));
 
 /// Returns the request for a container that has no network yet.
 pub(super) fn request(id: TaskId, name: &str, spec: &StandaloneSpec) -> ContainerRequest {
@@ -152,7 +157,13 @@ impl Engine {
                 Some(platform) => (image.filter(|it| it.platform == platform))
                     .or_else(|| config.store.named_for(&familiar(&reference), &platform)),
             };
-            image.ok_or_else(|| Error::NoImage(familiar(&reference)))
+            let name = familiar(&reference);
+            image.ok_or_else(|| {
+                config
+                    .store
+                    .damage_of_local(&name)
+                    .map_or(Error::NoImage(name), Error::Conflict)
+            })
         })
         .await
     }
@@ -330,7 +341,24 @@ impl Engine {
         off_runtime(move || settle().map_err(Error::failed)).await
     }
 
-    /// Deletes what is left of a container whose record is marked as removed. After a failure, the next daemon tries again.
+    /// Retries the removal of a container with `--rm`, until it is gone or a user has started it.
+    pub(super) fn remove_later(self: &Arc<Self>, entry: &Arc<Entry>) {
+        let (engine, entry) = (Arc::clone(self), Arc::clone(entry));
+        self.spawn(Box::pin(async move {
+            let mut backoff = BACKOFF;
+            loop {
+                tokio::time::sleep(backoff.next_delay()).await;
+                let _turn = entry.turn().await;
+                if !matches!(entry.status().phase, Phase::Stopped | Phase::Removing) {
+                    return;
+                }
+                let removed = engine.remove_stopped(&entry, true).await;
+                warn(entry.id, "cannot remove a container; retrying", removed);
+            }
+        }));
+    }
+
+    /// Deletes what is left of a container whose record is marked as removed, and retries until that succeeds.
     pub(super) fn discard_later(self: &Arc<Self>, id: TaskId) {
         let engine = Arc::clone(self);
         self.spawn(Box::pin(async move {
@@ -339,7 +367,11 @@ impl Engine {
                 "cannot detach a removed container",
                 engine.netd.detach(id).await,
             );
-            warn(id, "cannot finish a removal", engine.discard(id).await);
+            let mut backoff = BACKOFF;
+            while let failed @ Err(_) = engine.discard(id).await {
+                warn(id, "cannot finish a removal; retrying", failed);
+                tokio::time::sleep(backoff.next_delay()).await;
+            }
         }));
     }
 

@@ -1,4 +1,4 @@
-//! Containers whose record or volume is damaged.
+//! Containers whose record, files or volume is damaged.
 //!
 //! A container without a readable record may still run and write, so it is listed with a stand-in record that is never saved. It keeps its name,
 //! files and volumes. It can be stopped, and removed with `--force`, which a prune does not use.
@@ -30,8 +30,31 @@ impl Entry {
 }
 
 impl Engine {
-    /// Fails if a volume of a container is gone. Mounting it would create an empty one in its place.
-    pub(super) async fn check_volumes(&self, record: &Record) -> Result<(), Error> {
+    /// Fails if the writable layer of a container is gone or its image is damaged. Using it would create an empty layer.
+    pub(super) async fn check_root(&self, id: TaskId, record: &Record) -> Result<(), Error> {
+        let (store, name) = (self.shared.config.store.clone(), record.name.clone());
+        let image = record.spec.task.container.image.digest;
+        off_runtime(move || {
+            if let Some(held) = image.and_then(|it| store.image(&it)) {
+                store.check_parts(&held).map_err(Error::failed)?;
+            }
+            let layer = store.writable_layer(id);
+            let damage = if layer.is_dir() {
+                image.and_then(|it| store.damage_of(&it))
+            } else {
+                Some(format!(
+                    "the files of container {name} are missing; restore {0}, or start over from its image with: mkdir -p {0}",
+                    layer.display()
+                ))
+            };
+            damage.map_or(Ok(()), |it| Err(ExecError::new(it).into()))
+        })
+        .await
+    }
+
+    /// Like [`Self::check_root`], and fails if a volume is gone. Mounting it would create an empty one in its place.
+    pub(super) async fn check_storage(&self, id: TaskId, record: &Record) -> Result<(), Error> {
+        self.check_root(id, record).await?;
         let names = Vec::from_iter(volume_names(&record.mounts).cloned());
         if names.is_empty() {
             return Ok(());
@@ -59,7 +82,7 @@ impl Engine {
         let damage = format!(
             "the record of container {id} is damaged ({reason}); restore {} and restart the daemon, or remove the \
              container with: skep rm --force {id}",
-            self.records.0.join(id.to_string()).display()
+            self.records.path(id).display()
         );
         tracing::error!(container.id = %id, "{damage}");
         let mut run = self.exec.container(id).ok();

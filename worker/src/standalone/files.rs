@@ -69,7 +69,7 @@ impl Engine {
     async fn create_idle_run(&self, entry: &Entry) -> Result<Container, Error> {
         let (id, record) = (entry.id, entry.record());
         self.exec.delete_run(id).await?;
-        self.check_volumes(&record).await?;
+        self.check_storage(id, &record).await?;
         self.create_log(id).await?;
         create_sources(record.spec.options.create_sources.clone()).await?;
         let mut request = create::request(id, &record.name, &record.spec);
@@ -93,6 +93,7 @@ impl Engine {
     /// Compares a container's writable layer with its image.
     pub(crate) async fn changes(&self, entry: &Entry) -> Result<BTreeMap<PathBuf, Change>, Error> {
         let _turn = entry.live_turn().await?;
+        self.check_root(entry.id, &entry.record()).await?;
         let (id, store) = (entry.id, self.shared.config.store.clone());
         let image = entry.record().spec.task.container.image.clone();
         let compared = tokio::task::spawn_blocking(move || {

@@ -165,6 +165,8 @@ pub(super) enum Loaded {
     Removed {
         with_volumes: bool,
     },
+    /// The damaged record of a container with `--rm`, which is removed unless it still runs.
+    Torn,
     /// Its container is left as it is.
     Unreadable {
         reason: String,
@@ -181,6 +183,16 @@ impl Records {
     /// Returns the two paths that a container's record can have.
     fn paths(&self, id: TaskId) -> [PathBuf; 2] {
         [false, true].map(|is_temporary| self.0.join(file_name(id, is_temporary)))
+    }
+
+    /// Returns the path of a container's record; if it has none, that of a container without `--rm`.
+    pub(super) fn path(&self, id: TaskId) -> PathBuf {
+        let [lasting, temporary] = self.paths(id);
+        if temporary.exists() {
+            temporary
+        } else {
+            lasting
+        }
     }
 
     /// Reads the files that are named by an id, and removes unfinished ones.
@@ -207,7 +219,7 @@ impl Records {
             Ok(bytes) => match Record::from_bytes(&bytes) {
                 Ok(record) => Loaded::Container(Box::new(record)),
                 Err(_) if name.is_temporary && bytes.first().is_none_or(|it| *it <= FORMAT) => {
-                    Loaded::Removed { with_volumes: true }
+                    Loaded::Torn
                 }
                 Err(error) => Loaded::Unreadable {
                     reason: error.to_string(),
@@ -343,7 +355,7 @@ mod tests {
         records.save(id, &record).unwrap();
         assert_eq!(load(), Some(Loaded::Container(Box::new(record))));
         fs::write(&temporary, []).unwrap();
-        assert_eq!(load(), Some(Loaded::Removed { with_volumes: true }));
+        assert_eq!(load(), Some(Loaded::Torn));
         fs::write(&temporary, [FORMAT + 1]).unwrap();
         assert!(matches!(load(), Some(Loaded::Unreadable { .. })));
         records.delete(id).unwrap();

@@ -51,16 +51,9 @@ fn check_storage(config: &Config, found: &mut BTreeMap<TaskId, Loaded>) -> Resul
         .chain(&with_rootfs)
         .filter(|id| id.is_standalone())
     {
-        found.entry(*id).or_insert_with(|| {
-            // Others may have written to the volumes of a container that never ran.
-            if users.contains(id) || config.store.was_mounted(*id) {
-                let reason = "it is missing".to_owned();
-                Loaded::Unreadable { reason, name: None }
-            } else {
-                Loaded::Removed {
-                    with_volumes: false,
-                }
-            }
+        found.entry(*id).or_insert_with(|| Loaded::Unreadable {
+            reason: "it is missing".to_owned(),
+            name: None,
         });
     }
     Ok(())
@@ -87,7 +80,7 @@ impl Engine {
                 netd,
                 records,
             });
-            lock(&engine.shared.bridges).networks = bridges;
+            *lock(&engine.shared.bridges) = bridges;
             let mut recovering = Vec::new();
             for (id, loaded) in found {
                 recovering.push(engine.recover(id, loaded));
@@ -106,11 +99,11 @@ impl Engine {
             Loaded::Unreadable { reason, name } => {
                 return self.recover_damaged(id, &reason, name).await;
             }
-            Loaded::Removed { with_volumes } => {
-                let settled = self.settle_volumes(id, Vec::new(), with_volumes).await;
-                warn(id, "cannot remove the volumes of a container", settled);
-                return self.discard_later(id);
+            Loaded::Torn if self.exec.container(id).is_ok_and(|it| it.ended().is_none()) => {
+                return self.recover_damaged(id, "it is incomplete", None).await;
             }
+            Loaded::Torn => return self.finish_removal(id, true).await,
+            Loaded::Removed { with_volumes } => return self.finish_removal(id, with_volumes).await,
         };
         self.recover_bridges(id, &record).await;
         let run = self.exec.container(id).ok();
@@ -151,6 +144,12 @@ impl Engine {
         let address = self.netd.egress_address(id).await;
         entry.change(|it| (it.phase, it.address) = (Phase::Running(run.clone()), address));
         self.supervise(&entry, run);
+    }
+
+    async fn finish_removal(self: &Arc<Self>, id: TaskId, with_volumes: bool) {
+        let settled = self.settle_volumes(id, Vec::new(), with_volumes).await;
+        warn(id, "cannot remove the volumes of a container", settled);
+        self.discard_later(id);
     }
 
     /// `is_settled` is true if nothing is left of its last run.

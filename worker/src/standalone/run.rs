@@ -125,7 +125,7 @@ impl Engine {
         let (id, mut record) = (entry.id, Record::clone(&entry.record()));
         let options = record.spec.options.clone();
         self.exec.delete_run(id).await?;
-        self.check_volumes(&record).await?;
+        self.check_storage(id, &record).await?;
         self.create_log(id).await?;
         create_sources(options.create_sources).await?;
         let mut request = create::request(id, &record.name, &record.spec);
@@ -202,7 +202,10 @@ impl Engine {
         let (id, status) = (entry.id, entry.status());
         if status.record.spec.options.auto_remove && !status.keeps {
             let removed = self.remove_stopped(entry, true).await;
-            return warn(id, "cannot remove a container", removed);
+            if removed.is_err() {
+                self.remove_later(entry);
+            }
+            return warn(id, "cannot remove a container; retrying", removed);
         }
         // On a full disk the run stays, since it has the exit code for the next daemon.
         match self.save(id, Record::clone(&status.record)).await {

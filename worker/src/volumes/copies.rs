@@ -82,6 +82,13 @@ impl VolumeDir {
             .unwrap_or_default()
     }
 
+    /// Returns the slots that have started on it, in whichever cluster.
+    pub(super) fn past_slots(&self) -> Vec<String> {
+        let uses = self.stored_uses().uses.into_iter();
+        uses.map(|it| format!("{}.{}", it.service, it.slot))
+            .collect()
+    }
+
     /// Returns what was noted as this node, to add to it.
     fn uses(&self, node: NodeId) -> Uses {
         let node = node.to_string();

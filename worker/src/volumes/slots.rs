@@ -58,10 +58,9 @@ impl Volumes {
 
     fn past_users(&self, names: Vec<String>) -> BTreeMap<String, Vec<String>> {
         let users = names.into_iter().filter_map(|name| {
-            let details = self.copy_details(&name).filter(|it| !it.closed)?;
-            let uses = details.uses.into_iter();
-            let slots = uses.map(|(it, _)| format!("{}.{}", it.service, it.slot));
-            Some((name, slots.collect()))
+            self.copy_details(&name).filter(|it| !it.closed)?;
+            let slots = self.place(&name).past_slots();
+            Some((name, slots))
         });
         users.collect()
     }
