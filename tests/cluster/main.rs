@@ -17,6 +17,7 @@ mod builds;
 mod canaries;
 mod credentials;
 mod daily_operation;
+mod data_files;
 mod disaster_recovery;
 mod docker_scripts;
 mod docker_tls;

@@ -29,6 +29,7 @@ impl Engine {
     ) -> Result<Arc<StoredImage>, Error> {
         let _turn = entry.live_turn().await?;
         let (id, record) = (entry.id, entry.record());
+        self.check_root(id, &record).await?;
         let inherited = self.shared.config.effective_config(&record);
         let source = Source {
             id,
