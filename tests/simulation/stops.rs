@@ -57,7 +57,7 @@ fn planned_stops_keep_enough_healthy_tasks() {
 
 #[test]
 fn seeds_that_found_a_fault_pass() {
-    for seed in [46, 122] {
+    for seed in [46, 76, 86, 122] {
         assert!(live_with_stops(seed, false).is_ok(), "seed {seed}");
     }
 }

@@ -288,7 +288,7 @@ impl<'a> Guard<'a> {
         if may_block || limits.into_iter().flatten().any(|it| it < replicas) {
             return false;
         }
-        let is_replacing = self.census(service).waiting > 0;
+        let is_replacing = self.census(service).waiting > 0 || self.places_new_task(service);
         let slots = (1..=replicas).map(Slot::Replica);
         let tasks = slots.flat_map(|slot| self.state.tasks_in(service.id, slot));
         let mut healthy = tasks.filter(|it| self.is_healthy(it)).peekable();
@@ -384,8 +384,10 @@ impl<'a> Guard<'a> {
             return self.check_scale_down(service, task);
         }
         let mut slot = self.state.tasks_in(service.id, task.slot);
-        if slot.any(|it| it.template != task.template && it.desired <= TaskState::Running)
-            && service.updating().is_some()
+        // An update may take the slot as soon as nothing runs in it.
+        if service.updating().is_some()
+            && (slot.any(|it| it.template != task.template && it.desired <= TaskState::Running)
+                || filter::no_suitable_node(self.state, &service.spec.task).is_some())
         {
             return Err(Refusal::BeingUpdated);
         }

@@ -34,6 +34,8 @@ pub(super) struct Stops {
     oracle: Oracle,
     /// The machines that reboot: when each loses power at the latest, and when it is back.
     reboots: BTreeMap<NodeId, (u64, u64)>,
+    /// Until when the stops of a reboot that was called off may still be committed.
+    called_off_until: u64,
     /// A planted bug: a drain stops all tasks at once.
     unguarded: bool,
 }
@@ -68,7 +70,10 @@ pub fn live_with_stops(seed: u64, unguarded: bool) -> Result<StopCounts, Vec<Inv
     for machine in world.machines.values_mut() {
         (machine.runs_bad_versions, machine.shuts_down) = (false, false);
     }
-    world.stops.iter_mut().for_each(|it| it.reboots.clear());
+    if let Some(stops) = world.stops.as_mut().filter(|it| !it.reboots.is_empty()) {
+        stops.reboots.clear();
+        stops.called_off_until = world.now + SHUTDOWN_TIMEOUT;
+    }
     world.settle()?;
     Ok(world.stops.map(|it| it.oracle.counts).unwrap_or_default())
 }
@@ -130,7 +135,9 @@ impl World {
     /// Whether a reboot or a volume move may stop tasks that an update has not given up.
     pub(super) fn stops_beside_updates(&self, state: &State) -> bool {
         let mut moves = volume_move::all(state).iter();
-        !self.shutting_down().is_empty() || moves.any(|it| it.phase.holds_tasks())
+        !self.shutting_down().is_empty()
+            || self.stops.iter().any(|it| self.now < it.called_off_until)
+            || moves.any(|it| it.phase.holds_tasks())
     }
 
     /// Shows the oracle a plan for `state`, after planting the bug in it.

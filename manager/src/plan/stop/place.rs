@@ -50,12 +50,27 @@ impl Guard<'_> {
         Err(Refusal::Unprepared)
     }
 
-    /// Whether the new task of an update would fit on the node of `old` without it.
+    /// Whether the new task of an update would fit on the node of `old`, but only without it.
     pub(super) fn frees_a_place(&self, service: &Service, old: &Task) -> bool {
         let node = old.node.and_then(|id| self.state.node(id));
         node.is_some_and(|node| {
             let later = without(self.state, [old.id].into_iter());
-            unfit(&later, service, old.slot, node).is_none()
+            unfit(self.state, service, old.slot, node).is_some()
+                && unfit(&later, service, old.slot, node).is_none()
+        })
+    }
+
+    /// Whether a pending task of the newest spec is about to get a node. Its error is that of an earlier pass.
+    pub(super) fn places_new_task(&self, service: &Service) -> bool {
+        let state = self.state;
+        let mut tasks = state.tasks_of(service.id);
+        let new = tasks.find(|it| {
+            it.node.is_none() && it.template == service.template && it.desired <= TaskState::Running
+        });
+        new.is_some_and(|new| {
+            state
+                .nodes()
+                .any(|it| unfit(state, service, new.slot, it).is_none())
         })
     }
 
