@@ -199,32 +199,11 @@ fn a_reboot_replaces_the_tasks_of_its_node(cluster: &Cluster, on: &str) {
         "{failed}"
     );
 
-    // The only task of a pinned service is away for as long as its node.
-    service(
-        cluster,
-        "pinned",
-        &[
-            "--constraint",
-            "node.hostname==node-4",
-            "--publish",
-            "8081:80",
-        ],
-    );
-    let args = [
-        "reboot",
-        "node-4",
-        "--for",
-        "2s",
-        "--max-lost",
-        "0",
-        "--probe-timeout",
-        "500ms",
-    ];
+    // The node gets a task again, and no task is replaced within a millisecond.
+    service(cluster, "spread", &["--replicas", "4"]);
+    let args = ["reboot", "node-4", "--for", "2s", "--max-recovery", "1ms"];
     let (code, report) = drill(cluster, || on.to_owned(), &args);
-    assert!(
-        code != 0 && millis(&report["requests"]["lost"]) > 0,
-        "{report:#}"
-    );
+    assert_ne!(code, 0, "{report:#}");
     assert_eq!(report["verdict"], "failed", "{report:#}");
 }
 

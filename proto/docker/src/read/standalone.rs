@@ -76,15 +76,7 @@ pub fn standalone(reader: &mut Reader, json: Value) -> Result<StandaloneSpec> {
         .map_err(Error::msg)?;
     let mode = options.first_network();
     crate::written::record_network_mode(&mut options.written, &mode);
-    for text in config.exposed.iter().flat_map(BTreeMap::keys) {
-        let ports = exposed_ports(text).map_err(Error::msg);
-        options.exposed.extend(ports.context("ExposedPorts")?);
-    }
-    for (target, bound) in &host.port_bindings {
-        for binding in bound.iter().flatten() {
-            options.publish(ports(target, binding).context("PortBindings")?);
-        }
-    }
+    add_ports(&request, &mut options)?;
     reader.warnings.extend(options.discard_unusable_ports());
     options.create_sources = mounts(reader, &request, &mut task.container)?;
     settings(request.host.settings.unwrap_or_default(), &mut task)?;
@@ -107,6 +99,20 @@ pub fn standalone(reader: &mut Reader, json: Value) -> Result<StandaloneSpec> {
     }
     reader.finish_request(unread)?;
     Ok(StandaloneSpec { task, options })
+}
+
+/// Adds the exposed and the published ports.
+fn add_ports(request: &model::ContainerCreate, options: &mut StandaloneOptions) -> Result<()> {
+    for text in request.config.exposed.iter().flat_map(BTreeMap::keys) {
+        let ports = exposed_ports(text).map_err(Error::msg);
+        options.exposed.extend(ports.context("ExposedPorts")?);
+    }
+    for (target, bound) in &request.host.port_bindings {
+        for binding in bound.iter().flatten() {
+            options.publish(ports(target, binding).context("PortBindings")?);
+        }
+    }
+    Ok(())
 }
 
 /// Lists the networks, that of `NetworkMode` first. That one gets the container's `MacAddress` and `Links`.
