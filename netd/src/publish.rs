@@ -12,6 +12,7 @@ use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr};
 use std::num::NonZeroU32;
 use std::os::fd::AsFd;
 use std::sync::Arc;
+use std::time::Duration;
 
 use nix::sys::socket::{setsockopt, sockopt};
 use skep_proto::ids::{ServiceId, TaskId};
@@ -20,6 +21,7 @@ use skep_proto::view::{EndpointState, PortView, View};
 use socket2::{Domain, SockFilter, SockRef, Socket, Type};
 use tokio::sync::{Mutex, watch};
 use tokio::task::JoinSet;
+use tokio::time::Instant;
 
 use crate::backends::{self, Backends};
 use crate::descriptors::{self, Grant, Group};
@@ -46,6 +48,9 @@ const FROM_LOOPBACK: [SockFilter; 4] = [
 ];
 /// The highest possible interface index. Indexes are assigned upwards, so no packet ever arrives on it.
 const NO_DEVICE: Option<NonZeroU32> = NonZeroU32::new(0x7fff_ffff);
+/// How long a closed port may still be in use. A child process holds a copy of each socket between its fork and its exec.
+const RELEASE_TIMEOUT: Duration = Duration::from_secs(2);
+const RELEASE_POLL_INTERVAL: Duration = Duration::from_millis(5);
 
 /// A port and protocol on the node.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
@@ -170,6 +175,8 @@ pub(crate) struct PublishedPorts<K> {
     kernel: Arc<K>,
     view: watch::Receiver<Option<CurrentView>>,
     open: Mutex<BTreeMap<NodePort, BoundPort>>,
+    /// Recently closed ports, with the time until which they may still be in use.
+    releasing: Mutex<BTreeMap<NodePort, Instant>>,
 }
 
 impl<K: Kernel> PublishedPorts<K> {
@@ -178,6 +185,7 @@ impl<K: Kernel> PublishedPorts<K> {
             kernel,
             view,
             open: Mutex::default(),
+            releasing: Mutex::default(),
         }
     }
 
@@ -193,9 +201,12 @@ impl<K: Kernel> PublishedPorts<K> {
                     && grants.get(node_port) == Some(&held.grant)
             });
         *open = kept;
-        for held in closed.into_values() {
+        let mut releasing = self.releasing.lock().await;
+        releasing.retain(|_, until| *until > Instant::now());
+        for (node_port, held) in closed {
             // Wait for the close: a port whose backend changed is bound again immediately.
             held.close().await;
+            releasing.insert(node_port, Instant::now() + RELEASE_TIMEOUT);
         }
         for (node_port, wanted) in desired {
             let Some(grant) = grants
@@ -204,7 +215,16 @@ impl<K: Kernel> PublishedPorts<K> {
             else {
                 continue;
             };
-            match self.bind(*node_port, *wanted, *grant).await {
+            let mut bound = self.bind(*node_port, *wanted, *grant).await;
+            while bound.as_ref().is_err_and(is_taken)
+                && releasing
+                    .get(node_port)
+                    .is_some_and(|it| *it > Instant::now())
+            {
+                tokio::time::sleep(RELEASE_POLL_INTERVAL).await;
+                bound = self.bind(*node_port, *wanted, *grant).await;
+            }
+            match bound {
                 Ok(held) => {
                     open.insert(*node_port, held);
                 }
@@ -266,8 +286,7 @@ impl<K: Kernel> PublishedPorts<K> {
             } else {
                 self.kernel.tcp(&Ns::Host, at).await.map(drop)
             };
-            let held = bound.is_err_and(|it| it.source.raw_os_error() == Some(libc::EADDRINUSE));
-            if held && node_port.port < EPHEMERAL_START {
+            if bound.as_ref().is_err_and(is_taken) && node_port.port < EPHEMERAL_START {
                 found.insert(*node_port);
             }
         }
@@ -293,7 +312,6 @@ impl<K: Kernel> PublishedPorts<K> {
         if grant != Grant::Both || wanted.address.is_some() {
             return Ok(held);
         }
-        let is_taken = |error: &KernelError| error.source.raw_os_error() == Some(libc::EADDRINUSE);
         let mut result = self
             .listen(&mut held, node_port, Ipv6Addr::UNSPECIFIED.into())
             .await;
@@ -353,6 +371,10 @@ impl<K: Kernel> PublishedPorts<K> {
         }
         Ok(())
     }
+}
+
+fn is_taken(error: &KernelError) -> bool {
+    error.source.raw_os_error() == Some(libc::EADDRINUSE)
 }
 
 /// Binds a socket so that it receives nothing. The address need not exist: a floating one may come to this node later.
@@ -454,3 +476,6 @@ fn address_of(attached: &AttachedTask) -> Option<Ipv4Addr> {
         .map(|endpoint| endpoint.address.addr());
     attached.record.way_out.or(ingress)
 }
+
+#[cfg(test)]
+mod tests;

@@ -311,8 +311,12 @@ fn a_port_in_use_by_another_program_is_reported_and_left_alone() {
         let result = open_from(&world.router, &client_ns(), to).await.unwrap();
         until("its client reaches it", async || other.accept().is_ok()).await;
         drop((result, other));
-        let acks = node.netd.apply(node.id, view.into()).await;
-        assert!(acks.failures.is_empty(), "{:?}", acks.failures);
+        // A child of another test holds the listener until its exec.
+        until("the port is published", async || {
+            let acks = node.netd.apply(node.id, view.clone().into()).await;
+            acks.failures.is_empty()
+        })
+        .await;
         let response = request_from(&world.router, &client_ns(), to).await.unwrap();
         assert!(response.starts_with("1 "), "{response}");
     });
