@@ -22,7 +22,7 @@ use crate::stateful::with_volume;
 
 const IMAGE: Digest = Digest([2; 32]);
 
-fn new_image(spec: &mut ServiceSpec) {
+pub fn new_image(spec: &mut ServiceSpec) {
     spec.task.container.image.name = "localhost/web:2".into();
     spec.task.container.image.digest = Some(IMAGE);
 }
@@ -116,7 +116,7 @@ fn fencing_is_not_reported_while_an_unfenced_task_may_run() {
 }
 
 /// Plans for 20 s in which no pull ends, so that only tasks of the first version start.
-fn run_without_registry(bench: &mut Bench) {
+pub fn run_without_registry(bench: &mut Bench) {
     let mut known = BTreeMap::new();
     for _ in 0..20 {
         bench.now += 1000;

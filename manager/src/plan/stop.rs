@@ -55,6 +55,8 @@ pub(crate) enum Refusal {
     CannotMove,
     #[error("is being replaced by an update; wait for that, or roll it back")]
     BeingUpdated,
+    #[error("waits for its turn in an update; wait for that, or roll it back")]
+    AwaitsUpdate,
     #[error("keeps its data there, in volume {0}")]
     DataOnNode(String),
     /// Holds a whole sentence, which names the task or its service.
@@ -392,6 +394,12 @@ impl<'a> Guard<'a> {
             return Err(Refusal::BeingUpdated);
         }
         self.check_failures(service, task)?;
+        // The slot would get a version that has neither been pulled for it nor proved itself.
+        if task.template != service.template
+            && service.updating().is_some_and(|it| !it.holds_back())
+        {
+            return Err(Refusal::AwaitsUpdate);
+        }
         self.check_pace(service)
     }
 

@@ -1,4 +1,4 @@
-//! A move does not stop the last healthy task of a service whose other tasks fail.
+//! A move does not stop a task that is unlikely to come back: its service fails, or is being updated.
 
 use skep_proto::level::KNOWN;
 use skep_proto::task::TaskState;
@@ -6,6 +6,7 @@ use skep_proto::volume_move::MovePhase;
 
 use super::{enter, lists, request};
 use crate::bench::{Bench, running};
+use crate::preparing::{new_image, run_without_registry};
 use crate::stateful::with_volume;
 
 fn two_members() -> Bench {
@@ -43,4 +44,25 @@ fn a_move_under_way_waits_until_a_restarted_task_has_proved_itself() {
     let due = bench.settle().wake_at.unwrap();
     bench.at(due.millis());
     assert_eq!(bench.task(&first).desired, TaskState::Shutdown);
+}
+
+#[test]
+fn a_move_frees_no_slot_for_a_version_whose_image_is_missing() {
+    for is_under_way in [false, true] {
+        let mut bench = two_members();
+        bench.now = 60_000;
+        if is_under_way {
+            request(&mut bench, "rows-2", 2, Some(3)).unwrap();
+        }
+        bench.revise(new_image);
+        run_without_registry(&mut bench);
+        if is_under_way {
+            enter(&mut bench, MovePhase::Stopping);
+        } else {
+            let refusal = request(&mut bench, "rows-2", 2, Some(3)).unwrap_err();
+            assert!(refusal.contains("its turn in an update"), "{refusal}");
+        }
+        run_without_registry(&mut bench);
+        assert_eq!(bench.running(1), 2);
+    }
 }

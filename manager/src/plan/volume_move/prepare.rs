@@ -360,7 +360,7 @@ fn cannot_follow(state: &State, record: &VolumeMove, from: &Node, to: &Node) -> 
     let is_final = |refusal: &Refusal| match refusal {
         Refusal::CannotMove | Refusal::BeingUpdated | Refusal::FailedVersion => true,
         // A move under way waits instead, so that one crash does not cost a long transfer.
-        Refusal::LastHealthy => find(state, record.id).is_none(),
+        Refusal::LastHealthy | Refusal::AwaitsUpdate => find(state, record.id).is_none(),
         _ => false,
     };
     for task in residents(state, from).filter(|it| uses(state, it, record)) {
