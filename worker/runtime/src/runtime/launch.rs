@@ -292,7 +292,7 @@ pub fn candidates(command: &str, env: &[String]) -> Vec<String> {
 }
 
 fn rlimit(kind: PosixRlimitType) -> u32 {
-    match kind {
+    let resource = match kind {
         PosixRlimitType::RlimitCpu => libc::RLIMIT_CPU,
         PosixRlimitType::RlimitFsize => libc::RLIMIT_FSIZE,
         PosixRlimitType::RlimitData => libc::RLIMIT_DATA,
@@ -309,7 +309,9 @@ fn rlimit(kind: PosixRlimitType) -> u32 {
         PosixRlimitType::RlimitNice => libc::RLIMIT_NICE,
         PosixRlimitType::RlimitRtprio => libc::RLIMIT_RTPRIO,
         PosixRlimitType::RlimitRttime => libc::RLIMIT_RTTIME,
-    }
+    };
+    // It is signed in musl.
+    u32::from_ne_bytes(resource.to_ne_bytes())
 }
 
 /// Returns a mask with bit `n` set for capability number `n`.

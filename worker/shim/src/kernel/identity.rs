@@ -74,9 +74,7 @@ pub fn set_limit(resource: u32, soft: u64, hard: u64) -> Result<()> {
         rlim_max: hard,
     };
     // SAFETY: the kernel reads one rlimit64.
-    done(i64::from(unsafe {
-        libc::prlimit64(0, resource, &raw const limit, std::ptr::null_mut())
-    }))
+    done(unsafe { libc::syscall(libc::SYS_prlimit64, 0, resource, &raw const limit, 0_usize) })
 }
 
 fn prctl(option: i32, argument: u64, second: u64) -> Result<()> {
@@ -185,9 +183,7 @@ pub fn permitted_capabilities() -> Result<u64> {
 /// Sets supplementary groups, group and user, in this order.
 pub fn become_user(uid: u32, gid: u32, groups: &[u32]) -> Result<()> {
     // SAFETY: the array is valid for its length.
-    done(i64::from(unsafe {
-        libc::setgroups(groups.len(), groups.as_ptr())
-    }))?;
+    done(unsafe { libc::syscall(libc::SYS_setgroups, groups.len(), groups.as_ptr()) })?;
     // SAFETY: takes only integers. Raw system calls suffice, since there is one thread.
     done(unsafe { libc::syscall(libc::SYS_setresgid, gid, gid, gid) })?;
     // SAFETY: as above.

@@ -7,6 +7,11 @@ use std::os::fd::{AsRawFd, BorrowedFd, FromRawFd, OwnedFd, RawFd};
 /// A buffer for control messages, aligned as the kernel requires.
 type Control = [u64; 16];
 
+/// Converts a length of a control message, whose type differs between glibc and musl.
+fn length_as<T: Default>(length: impl TryInto<T>) -> T {
+    length.try_into().unwrap_or_default()
+}
+
 /// Reads once from a socket; zero means EOF. Appends received descriptors to `descriptors`.
 pub fn receive(
     socket: BorrowedFd<'_>,
@@ -23,7 +28,7 @@ pub fn receive(
     message.msg_iov = &raw mut part;
     message.msg_iovlen = 1;
     message.msg_control = control.as_mut_ptr().cast();
-    message.msg_controllen = size_of::<Control>();
+    message.msg_controllen = length_as(size_of::<Control>());
     let flags = libc::MSG_CMSG_CLOEXEC;
     // SAFETY: everything that `message` points to is valid and borrowed mutably.
     let count = unsafe { libc::recvmsg(socket.as_raw_fd(), &raw mut message, flags) };
@@ -37,7 +42,7 @@ pub fn receive(
         if level == libc::SOL_SOCKET && kind == libc::SCM_RIGHTS {
             // SAFETY: no memory is involved.
             let empty = usize::try_from(unsafe { libc::CMSG_LEN(0) }).unwrap_or(0);
-            for index in 0..length.saturating_sub(empty) / size_of::<RawFd>() {
+            for index in 0..length_as::<usize>(length).saturating_sub(empty) / size_of::<RawFd>() {
                 // SAFETY: the message holds that many descriptors, and nothing else owns them.
                 descriptors.push(unsafe {
                     let at = libc::CMSG_DATA(head).cast::<RawFd>().add(index);
@@ -66,13 +71,13 @@ pub fn send(socket: BorrowedFd<'_>, descriptor: BorrowedFd<'_>) -> Result<()> {
     message.msg_iovlen = 1;
     message.msg_control = control.as_mut_ptr().cast();
     // SAFETY: no memory is involved.
-    message.msg_controllen = usize::try_from(unsafe { libc::CMSG_SPACE(one) }).unwrap_or(0);
+    message.msg_controllen = length_as(unsafe { libc::CMSG_SPACE(one) });
     // SAFETY: the control buffer is large enough for one header and one descriptor.
     unsafe {
         let head = libc::CMSG_FIRSTHDR(&raw const message);
         (*head).cmsg_level = libc::SOL_SOCKET;
         (*head).cmsg_type = libc::SCM_RIGHTS;
-        (*head).cmsg_len = usize::try_from(libc::CMSG_LEN(one)).unwrap_or(0);
+        (*head).cmsg_len = length_as(libc::CMSG_LEN(one));
         let at = libc::CMSG_DATA(head).cast::<RawFd>();
         at.write_unaligned(descriptor.as_raw_fd());
     }

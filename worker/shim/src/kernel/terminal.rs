@@ -5,7 +5,7 @@ use super::{Errno, Result, check, done, open, owned};
 use std::os::fd::{AsFd, AsRawFd, BorrowedFd, OwnedFd};
 
 /// The `statfs` magic number of devpts.
-const DEVPTS: i64 = 0x1cd1;
+const DEVPTS: u32 = 0x1cd1;
 
 /// Opens a new pseudo-terminal on the devpts at `/dev/pts` and returns the master first.
 ///
@@ -44,7 +44,7 @@ fn is_master(fd: BorrowedFd<'_>) -> Result<()> {
     let (system, file) = unsafe { (system.assume_init(), file.assume_init()) };
     let device = file.st_mode & libc::S_IFMT == libc::S_IFCHR;
     let ptmx = libc::major(file.st_rdev) == 5 && libc::minor(file.st_rdev) == 2;
-    if system.f_type == DEVPTS && device && ptmx {
+    if u32::try_from(system.f_type) == Ok(DEVPTS) && device && ptmx {
         return Ok(());
     }
     Err(Errno(libc::ENOTTY))
