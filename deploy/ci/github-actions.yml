@@ -1,4 +1,4 @@
-# Rolls an image out to one service. Copy it to .github/workflows/rollout.yml and fill in the four values below and
+# Rolls an image out to one service. Copy it to .github/workflows/rollout.yml and fill in the five values below and
 # the secret SKEP_TOKEN: what this printed on a manager, with the repository of IMAGE:
 #   skep token create --role deploy --service web --image registry.example.com/web --expires 90d ci
 name: rollout
@@ -19,8 +19,9 @@ env:
   IMAGE: registry.example.com/web:${{ inputs.tag }}
   # Managers, in the order they are asked.
   SKEP_HOST: tcp://manager-1.example.com,manager-2.example.com,manager-3.example.com
-  # Where you keep the package that deploy/package/build made.
-  SKEP_PACKAGE: https://packages.example.com/skep_amd64.deb
+  # Where you keep the static binary of a release, and its checksum from SHA256SUMS.
+  SKEP_BINARY: https://packages.example.com/skep-linux-x86_64
+  SKEP_SHA256: CHECKSUM
 jobs:
   rollout:
     runs-on: ubuntu-latest
@@ -28,10 +29,10 @@ jobs:
     steps:
       - name: Fetch skep
         run: |
-          curl -fsSL -o "$RUNNER_TEMP/skep.deb" "$SKEP_PACKAGE"
-          # Taken out, not installed: no daemon is to run here.
-          dpkg-deb -x "$RUNNER_TEMP/skep.deb" "$RUNNER_TEMP/skep"
-          echo "$RUNNER_TEMP/skep/usr/bin" >>"$GITHUB_PATH"
+          curl -fsSL --create-dirs -o "$RUNNER_TEMP/skep-bin/skep" "$SKEP_BINARY"
+          echo "$SKEP_SHA256  $RUNNER_TEMP/skep-bin/skep" | sha256sum -c -
+          chmod +x "$RUNNER_TEMP/skep-bin/skep"
+          echo "$RUNNER_TEMP/skep-bin" >>"$GITHUB_PATH"
       - name: Show what would change
         env:
           SKEP_TOKEN: ${{ secrets.SKEP_TOKEN }}

@@ -3,7 +3,7 @@
 #   skep token create --role deploy --service web --image registry.example.com/web --expires 90d ci
 rollout:
   stage: deploy
-  image: debian:stable-slim
+  image: alpine:3
   timeout: 15m
   rules:
     - if: $CI_COMMIT_BRANCH == $CI_DEFAULT_BRANCH
@@ -16,13 +16,14 @@ rollout:
     IMAGE: $CI_REGISTRY_IMAGE:$CI_COMMIT_SHORT_SHA
     # Managers, in the order they are asked.
     SKEP_HOST: tcp://manager-1.example.com,manager-2.example.com,manager-3.example.com
-    # Where you keep the package that deploy/package/build made.
-    SKEP_PACKAGE: https://packages.example.com/skep_amd64.deb
+    # Where you keep the static binary of a release, and its checksum from SHA256SUMS.
+    SKEP_BINARY: https://packages.example.com/skep-linux-x86_64
+    SKEP_SHA256: CHECKSUM
   before_script:
-    - apt-get -q update && apt-get -q install -y --no-install-recommends ca-certificates curl git
-    - curl -fsSL -o skep.deb "$SKEP_PACKAGE"
-    # Taken out, not installed: no daemon is to run here.
-    - dpkg-deb -x skep.deb skep && export PATH="$PWD/skep/usr/bin:$PATH"
+    - apk add --no-cache curl git
+    - curl -fsSL --create-dirs -o skep-bin/skep "$SKEP_BINARY"
+    - echo "$SKEP_SHA256  skep-bin/skep" | sha256sum -c -
+    - chmod +x skep-bin/skep && export PATH="$PWD/skep-bin:$PATH"
   script:
     - |
       if [ -n "$CI_COMMIT_BRANCH" ]; then

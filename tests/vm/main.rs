@@ -42,7 +42,7 @@ fn take_turn() -> MutexGuard<'static, ()> {
 #[test]
 fn three_machines_survive_reboots_and_power_cuts() {
     let _turn = take_turn();
-    let package = package::build();
+    let package = package::archive();
     let base = disk::debian();
     let machines: Vec<Machine> = (1..=MACHINES)
         .map(|number| Machine::new(number, &base, &package))

@@ -5,9 +5,8 @@ use std::process::{Command, Stdio};
 
 use skep_harness::packages;
 
-/// Builds it optimised: unoptimised managers are too slow to keep a leader on emulated processors. Returns an archive that
-/// holds it as `skep.deb`.
-pub fn build() -> PathBuf {
+/// Builds it optimised: unoptimised managers are too slow to keep a leader on emulated processors. Returns its path.
+fn build() -> String {
     let script = Path::new(env!("CARGO_MANIFEST_DIR")).join("../deploy/package/build");
     let built = Command::new(script)
         .stderr(Stdio::inherit())
@@ -15,7 +14,16 @@ pub fn build() -> PathBuf {
         .expect("the script runs");
     assert!(built.status.success(), "the package is not built");
     let output = String::from_utf8_lossy(&built.stdout);
-    let package = output.lines().last().expect("the package's path");
+    output
+        .lines()
+        .last()
+        .expect("the package's path")
+        .to_owned()
+}
+
+/// Returns an archive that holds the package as `skep.deb`: the file that `SKEP_PACKAGE` names, or a new build.
+pub fn archive() -> PathBuf {
+    let package = &std::env::var("SKEP_PACKAGE").unwrap_or_else(|_| build());
     let archive = packages::cache().join("skep.tar");
     let ended = Command::new("tar")
         .args(["--transform=s,.*,skep.deb,", "-P", "-cf"])

@@ -14,6 +14,9 @@ use skep_cli::commands::grammar::Command as CliCommand;
 use skep_cli::commands::service::args::ServiceCommand;
 use skep_deploy::rollout::RolloutResult;
 
+/// The checksum of what the `curl` stub downloads.
+const EMPTY_FILE_SHA256: &str = "e3b0c44298fc1c149afbf4c8996fb92427ae41e4649b934ca495991b7852b855";
+
 /// What a value of a YAML file is.
 #[derive(Debug, Clone)]
 enum Node {
@@ -120,9 +123,11 @@ impl Runner {
             directory: tempfile::tempdir().unwrap(),
         };
         runner.program("skep", "for word; do printf '%s\\n' \"$word\"; done >>\"$CALLS\"; echo -- >>\"$CALLS\"\ncase \" $* \" in *' --plan '*) exit \"${PLAN:-2}\" ;; esac\nexit \"$CODE\"");
-        for program in ["curl", "dpkg-deb", "apt-get"] {
-            runner.program(program, "exit 0");
-        }
+        runner.program("apk", "exit 0");
+        runner.program(
+            "curl",
+            "until [ $1 = -o ]; do shift; done; install -D /dev/null $2",
+        );
         runner
     }
 
@@ -214,6 +219,18 @@ fn ends() -> Vec<(u8, &'static str)> {
 /// Runs the last of `scripts` once for each end, those before it once.
 fn ends_as_skep_does(shell: &[&str], scripts: &[String], variables: &[(String, String)]) {
     let runner = Runner::new();
+    let with_checksum = |sum: &str| [variables, &[("SKEP_SHA256".into(), sum.into())]].concat();
+    let whole = scripts.join("\n");
+    let out = runner.run(
+        &[shell, &[&whole]].concat(),
+        &with_checksum(&"0".repeat(64)),
+        0,
+    );
+    assert!(
+        !out.status.success() && runner.calls().is_empty(),
+        "{out:?}"
+    );
+    let variables = &with_checksum(EMPTY_FILE_SHA256)[..];
     let run = |script: &str, code| {
         let words: Vec<&str> = shell.iter().copied().chain([script]).collect();
         runner.run(&words, variables, code)

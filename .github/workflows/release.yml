@@ -1,0 +1,28 @@
+# Builds the files of a release when a version is tagged, and attaches them to a draft release.
+name: release
+on:
+  push:
+    tags: ["v*"]
+permissions:
+  contents: write
+jobs:
+  release:
+    runs-on: ubuntu-24.04
+    timeout-minutes: 120
+    steps:
+      - uses: actions/checkout@v4
+        with:
+          persist-credentials: false
+      - name: Install the build tools
+        run: |
+          sudo apt-get update -qq && sudo apt-get install -y -qq rpm
+          rustup default "$(sed -n 's/^rust-version = "\(.*\)"$/\1/p' Cargo.toml)"
+          python3 -m venv "$RUNNER_TEMP/zig"
+          "$RUNNER_TEMP/zig/bin/pip" install -r deploy/package/requirements.txt
+          echo "$RUNNER_TEMP/zig/bin" >>"$GITHUB_PATH"
+      - name: Build
+        run: SKEP_TAG="$GITHUB_REF_NAME" deploy/package/release "$RUNNER_TEMP/release"
+      - name: Create the draft
+        env:
+          GH_TOKEN: ${{ github.token }}
+        run: gh release create "$GITHUB_REF_NAME" --draft --verify-tag --title "skep $GITHUB_REF_NAME" --notes "" "$RUNNER_TEMP"/release/*
