@@ -211,6 +211,8 @@ impl Unpacking {
             .arg(limits.bytes.to_string())
             .arg(limits.window.word())
             .env_clear()
+            // The static binary's allocator would reserve 1 GiB at once, which is more than the child's limits allow.
+            .env("MIMALLOC_ARENA_RESERVE", "0")
             .current_dir(target)
             .stdin(input)
             .stdout(Stdio::piped())
