@@ -32,7 +32,8 @@ pub fn rows_follow_their_task(machines: &[Machine]) {
         "its task reports what is missing",
         "skep service ps --no-trunc wrong | grep /srv/other",
     );
-    server.run("skep service rm wrong && systemctl stop nfs-server");
+    // Without its server, nfsdcld logs an error in a busy loop.
+    server.run("skep service rm wrong && systemctl stop nfs-server nfsdcld");
 }
 
 /// Waits until the task of a service runs on a machine. Gives its volume as it sees it.
