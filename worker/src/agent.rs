@@ -212,7 +212,7 @@ impl<E: Exec, K: Kernel> Agent<E, K> {
     /// Applies a full assignment; it is durable when this returns.
     pub(crate) async fn take_whole(&self, assignment: Assignment) -> Result<(), AssignmentError> {
         let mut state = self.state.lock().await;
-        self.take(&mut state, assignment).await
+        self.take(&mut state, assignment, None).await
     }
 
     /// Stores the content of a secret or config for the next assignment.
@@ -233,17 +233,25 @@ impl<E: Exec, K: Kernel> Agent<E, K> {
             .clone()
             .ok_or(AssignmentError::NoBase)?;
         let mut next = Assignment::clone(&held);
-        apply_difference(&mut next, difference)?;
-        self.take(&mut state, next).await
+        apply_difference(&mut next, difference.clone())?;
+        self.take(&mut state, next, Some(&difference)).await
     }
 
-    async fn take(&self, state: &mut State, next: Assignment) -> Result<(), AssignmentError> {
+    async fn take(
+        &self,
+        state: &mut State,
+        next: Assignment,
+        difference: Option<&Difference>,
+    ) -> Result<(), AssignmentError> {
         let held = self.generation();
         let offered = next.generation;
         if let Some(held) = held.filter(|held| offered < *held) {
             return Err(AssignmentError::Older { offered, held });
         }
-        self.tools.db.keep_assignment(&next).await?;
+        match difference {
+            Some(difference) => self.tools.db.keep_difference(difference, &next).await?,
+            None => self.tools.db.keep_assignment(&next).await?,
+        }
         if held.is_some_and(|held| held.incarnation != offered.incarnation) {
             self.tools.outbox.tell_anew();
         }

@@ -5,21 +5,19 @@
 use std::net::SocketAddr;
 use std::path::{Path, PathBuf};
 use std::sync::atomic::{AtomicBool, Ordering};
-use std::sync::{Arc, PoisonError, RwLock};
+use std::sync::{Arc, Mutex, PoisonError, RwLock};
 use std::time::Duration;
 
-use prost::Message;
 use redb::{Database, ReadableDatabase, ReadableTable, TableDefinition};
-use skep_proto::assignment::Assignment;
 use skep_proto::ids::TaskId;
-use skep_proto::wire::v1;
 
 use crate::agent::step::{Local, Moment};
 pub use error::DbError;
 use error::{FILE, failed, unreadable};
 pub(crate) use record::{DrillRecord, UndoneRecord};
-use record::{Format, ManagersRecord, Record, RecordError, TaskRecord};
+use record::{Format, ManagersRecord, Record, TaskRecord};
 
+mod assignment;
 mod error;
 mod positional;
 mod record;
@@ -57,6 +55,7 @@ struct DbInner {
     /// Whether records are written in the tagged format.
     tagged: AtomicBool,
     queue: writer::Queue,
+    journal: Mutex<assignment::Journal>,
 }
 
 #[derive(Debug)]
@@ -81,6 +80,7 @@ impl DbInner {
             open: RwLock::new(OpenDatabase { times: 1, database }),
             tagged: AtomicBool::new(false),
             queue: writer::Queue::default(),
+            journal: Mutex::default(),
         })
     }
 
@@ -190,30 +190,6 @@ impl Db {
         if tokio::time::timeout(CLOSE_TIMEOUT, closed).await.is_err() {
             tracing::warn!("the worker database is still in use");
         }
-    }
-
-    /// Saves the assignment; it is durable when this returns.
-    pub async fn keep_assignment(&self, assignment: &Assignment) -> Result<(), DbError> {
-        let mut message = v1::Assignment::from(assignment);
-        // Registry credentials are not persisted; managers send them again after a restart.
-        for task in &mut message.tasks {
-            task.registry_auth = None;
-        }
-        let mut bytes = Vec::with_capacity(message.encoded_len() + 1);
-        bytes.push(VERSION);
-        bytes.append(&mut message.encode_to_vec());
-        self.put(ASSIGNMENT, bytes).await
-    }
-
-    /// The last assignment.
-    pub fn assignment(&self) -> Result<Option<Assignment>, DbError> {
-        let read = |bytes: Vec<u8>| {
-            let (_, body) = Format::split(&bytes)?;
-            let message = v1::Assignment::decode(body).map_err(RecordError::damaged)?;
-            Assignment::try_from(message).map_err(RecordError::damaged)
-        };
-        let assignment = self.get(ASSIGNMENT)?.map(read).transpose();
-        assignment.map_err(unreadable("an assignment"))
     }
 
     /// Saves the managers' addresses.

@@ -3,7 +3,7 @@
 use std::sync::Arc;
 
 use nix::mount::MsFlags;
-use skep_proto::assignment::Generation;
+use skep_proto::assignment::{Assignment, Generation};
 use skep_proto::file::{FileId, FileKind};
 use skep_proto::time::WallTime;
 use skep_proto::view::View;

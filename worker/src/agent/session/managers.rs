@@ -40,6 +40,7 @@ impl<E: Exec, K: Kernel> Session<E, K> {
 
     /// The database keeps the previous release's format until the level has risen, so that a downgrade works until then.
     async fn learn_level(&self, level: u32) {
+        self.db.set_level(level);
         if level >= Feature::TaggedRecords.level()
             && let Err(error) = self.db.migrate().await
         {
