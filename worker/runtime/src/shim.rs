@@ -35,6 +35,8 @@ const SPAWN_TIMEOUT: Duration = Duration::from_secs(60);
 const SET_SESSION: i32 = 128;
 /// The descriptor number of its first connection; see the supervisor's `main`.
 const FIRST_CONNECTION: i32 = 3;
+/// The descriptor number of the mount namespace that its container starts from; the null device if there is none.
+const BASE_MOUNTS: i32 = 4;
 /// Descriptors passed to the spawn are numbered from here, so that no `dup2` overwrites them.
 const MIN_SPAWN_FD: i32 = 10;
 /// How long to retry sealing while the kernel holds pages of the program.
@@ -67,6 +69,7 @@ pub enum ShimError {
 pub struct Launcher {
     program: OwnedFd,
     path: CString,
+    base_mounts: Option<OwnedFd>,
 }
 
 /// A connection to a supervisor.
@@ -88,7 +91,18 @@ impl Launcher {
         seal(&file)?;
         let program = rustix::io::fcntl_dupfd_cloexec(&file, MIN_SPAWN_FD)?;
         let path = CString::new(format!("/proc/self/fd/{}", program.as_raw_fd()))?;
-        Ok(Self { program, path })
+        let base_mounts = match crate::base_mounts::create() {
+            Ok(namespace) => Some(rustix::io::fcntl_dupfd_cloexec(namespace, MIN_SPAWN_FD)?),
+            Err(error) => {
+                tracing::info!(%error, "cannot create a small mount namespace; each container start copies the node's");
+                None
+            }
+        };
+        Ok(Self {
+            program,
+            path,
+            base_mounts,
+        })
     }
 
     /// Starts a supervisor and returns its PID and the non-blocking daemon end of its first connection. Blocks for
@@ -142,6 +156,8 @@ impl Launcher {
             actions.add_dup2(null.as_raw_fd(), number)?;
         }
         actions.add_dup2(theirs.as_raw_fd(), FIRST_CONNECTION)?;
+        let base_mounts = self.base_mounts.as_ref().unwrap_or(&null);
+        actions.add_dup2(base_mounts.as_raw_fd(), BASE_MOUNTS)?;
         let mut attributes = PosixSpawnAttr::init()?;
         attributes.set_flags(
             PosixSpawnFlags::from_bits_retain(SET_SESSION)

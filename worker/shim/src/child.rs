@@ -4,9 +4,11 @@
 //! pipe and exits.
 
 use crate::attach::Attacher;
+use crate::base_mounts;
 use crate::kernel::{self, Errno, identity, mount};
 use crate::report::{self, During, Fault, Operation};
-use crate::steps;
+use crate::root;
+use crate::steps::{self, Sources};
 use crate::streams::{self, ProcessKind, Streams};
 use crate::users;
 use skep_shim::plan::{LaunchPlan, Program, Step};
@@ -21,6 +23,8 @@ pub const IGNORED: &[i32] = &[libc::SIGPIPE, libc::SIGHUP, libc::SIGINT, libc::S
 pub struct Prepared {
     /// The network namespace to join.
     pub network: Option<OwnedFd>,
+    /// The small mount namespace to start from.
+    pub base_mounts: Option<OwnedFd>,
     /// The IPC namespace to join.
     pub ipc: Option<OwnedFd>,
     /// The user namespace to enter.
@@ -55,13 +59,8 @@ fn become_container(plan: &LaunchPlan, prepared: &Prepared) -> Result<(), Fault>
     // Files created by the steps get exactly the requested mode; the program's umask is set later.
     identity::set_umask(0);
     enter_groups(plan, prepared)?;
-    let mut tied = steps::clone_propagated(&plan.steps)?;
-    mount::isolate_mounts().during(Operation::IsolateMounts)?;
+    let (root, mut sources) = enter_mounts(plan, prepared)?;
     let namespace = prepared.users.as_ref().map(AsFd::as_fd);
-    if let Some((wanted, namespace)) = plan.users.as_ref().zip(namespace) {
-        users::map_layers(wanted, namespace)?;
-    }
-    let root = steps::mount_root(&plan.root, plan.root_volatile)?;
     let shared = |step: &Step| matches!(step, Step::Bind { propagation, .. } if *propagation == libc::MS_SHARED);
     let attacher = Attacher {
         root: root.as_fd(),
@@ -69,11 +68,12 @@ fn become_container(plan: &LaunchPlan, prepared: &Prepared) -> Result<(), Fault>
         users: namespace,
     };
     for (number, step) in (0_u32..).zip(&plan.steps) {
-        steps::follow(attacher, number, step, &mut tied).map_err(|fault| Fault {
+        steps::follow(attacher, number, step, &mut sources).map_err(|fault| Fault {
             step: Some(number),
             ..fault
         })?;
     }
+    drop(sources);
     if mount::open_in(root.as_fd(), &plan.program.cwd, libc::O_PATH, 0).is_err() {
         steps::make_directories(root.as_fd(), &plan.program.cwd)?;
     }
@@ -94,6 +94,23 @@ fn become_container(plan: &LaunchPlan, prepared: &Prepared) -> Result<(), Fault>
     become_user(&plan.program)?;
     identity::die_with_parent().during(Operation::DieWithParent)?;
     await_start(prepared)
+}
+
+/// Leaves the node's mount namespace, and mounts the root.
+fn enter_mounts(plan: &LaunchPlan, prepared: &Prepared) -> Result<(OwnedFd, Sources), Fault> {
+    if let Some(base) = &prepared.base_mounts
+        && let Some((root, node)) = base_mounts::enter(plan, base.as_fd())?
+    {
+        return Ok((root, Sources::Node(node)));
+    }
+    identity::unshare(libc::CLONE_NEWNS).during(Operation::IsolateMounts)?;
+    let tied = steps::clone_propagated(&plan.steps)?;
+    mount::isolate_mounts().during(Operation::IsolateMounts)?;
+    if let Some((wanted, namespace)) = plan.users.as_ref().zip(prepared.users.as_ref()) {
+        users::map_layers(wanted, namespace.as_fd())?;
+    }
+    let root = root::mount_root(&plan.root, plan.root_volatile)?;
+    Ok((root, Sources::Copied(tied)))
 }
 
 fn enter_groups(plan: &LaunchPlan, prepared: &Prepared) -> Result<(), Fault> {

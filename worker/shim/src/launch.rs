@@ -65,8 +65,11 @@ type SetupError = (String, i32);
     clippy::result_large_err,
     reason = "built once in the life of the program"
 )]
-pub fn launch(plan: LaunchPlan) -> Result<Container, (LaunchPlan, Failure)> {
-    match try_launch(&plan) {
+pub fn launch(
+    plan: LaunchPlan,
+    base_mounts: Option<OwnedFd>,
+) -> Result<Container, (LaunchPlan, Failure)> {
+    match try_launch(&plan, base_mounts) {
         Ok(Ok((pid, pidfd, listener, ends, log))) => {
             let (start, report) = (Some(ends.start), Some(ends.report));
             let (input, output, errors) = ends.output.descriptors();
@@ -115,7 +118,7 @@ fn early(act: &str, errno: i32) -> Failure {
 
 type Launched = Result<(i32, OwnedFd, UnixListener, ParentEnds, Log), Failure>;
 
-fn try_launch(plan: &LaunchPlan) -> Result<Launched, SetupError> {
+fn try_launch(plan: &LaunchPlan, base_mounts: Option<OwnedFd>) -> Result<Launched, SetupError> {
     let listener = listen(plan)?;
     let log = Log::open(plan.log.as_ref()).map_err(|error| io("open the log file", &error))?;
     let cgroup = plan
@@ -125,13 +128,15 @@ fn try_launch(plan: &LaunchPlan) -> Result<Launched, SetupError> {
         .map(|path| kernel::open(path, libc::O_PATH | libc::O_DIRECTORY))
         .transpose()
         .map_err(during("open the container's cgroup"))?;
-    let (mut prepared, mut ends) = prepare(plan)?;
+    let (mut prepared, mut ends) = prepare(plan, base_mounts)?;
     if let Some(pid) = namespace(plan.join_pid.as_ref(), "open the PID namespace")? {
         // It applies to the children of this process.
         identity::join(pid.as_fd(), libc::CLONE_NEWPID)
             .map_err(during("join the PID namespace"))?;
     }
-    let side = wait::clone(plan.namespaces, cgroup.as_ref().map(|fd| fd.as_fd()));
+    // The child chooses which mount namespace it copies.
+    let namespaces = plan.namespaces & !u64::from(libc::CLONE_NEWNS.unsigned_abs());
+    let side = wait::clone(namespaces, cgroup.as_ref().map(|fd| fd.as_fd()));
     let (pid, pidfd) = match side.map_err(during("clone into new namespaces"))? {
         Side::Child => child::run(plan, &prepared),
         Side::Parent { pid, pidfd } => (pid, pidfd),
@@ -178,13 +183,17 @@ fn namespace(path: Option<&CString>, act: &'static str) -> Result<Option<OwnedFd
     opened.transpose().map_err(during(act))
 }
 
-fn prepare(plan: &LaunchPlan) -> Result<(Prepared, ParentEnds), SetupError> {
+fn prepare(
+    plan: &LaunchPlan,
+    base_mounts: Option<OwnedFd>,
+) -> Result<(Prepared, ParentEnds), SetupError> {
     let pipe = || kernel::pipe(0).map_err(during("create a pipe"));
     let ((report, reporting), (starting, start)) = (pipe()?, pipe()?);
     let (streams, output) = streams(plan)?;
     let users = plan.users.as_ref().map(users::open).transpose();
     let prepared = Prepared {
         network: namespace(plan.join_network.as_ref(), "open the network namespace")?,
+        base_mounts,
         ipc: namespace(plan.join_ipc.as_ref(), "open the IPC namespace")?,
         users: users.map_err(during("set up the user namespace"))?,
         streams,

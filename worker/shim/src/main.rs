@@ -5,6 +5,7 @@
 //! restarts a container and never removes what it did not create.
 
 mod attach;
+mod base_mounts;
 mod child;
 mod compress;
 mod exec_process;
@@ -15,6 +16,7 @@ mod lease;
 mod log;
 mod relocate;
 mod report;
+mod root;
 mod serve;
 mod state_file;
 mod steps;
@@ -25,19 +27,23 @@ mod users;
 use skep_shim::protocol::{self, Reply, Request, StateRecord};
 use std::ffi::CString;
 use std::io::{Read, Write};
+use std::os::fd::{AsFd, OwnedFd};
 use std::os::unix::net::UnixStream;
 use std::process::ExitCode;
 
 /// The descriptor number of the initial connection to the daemon.
 const FIRST_CONNECTION: i32 = 3;
+/// The descriptor number of the daemon's small mount namespace, or of the null device.
+const BASE_MOUNTS: i32 = 4;
 
 fn main() -> ExitCode {
     let Ok(first) = kernel::inherited(FIRST_CONNECTION) else {
         return ExitCode::from(2);
     };
-    if kernel::close_from(4).is_err() || std::env::set_current_dir("/").is_err() {
+    if kernel::close_from(5).is_err() || std::env::set_current_dir("/").is_err() {
         return ExitCode::from(2);
     }
+    let base_mounts = inherited_mounts();
     kernel::identity::set_name(c"skep-shim");
     kernel::identity::ignore_signals(child::IGNORED);
     kernel::identity::hold_termination();
@@ -54,7 +60,7 @@ fn main() -> ExitCode {
     let Some(plan) = read_plan(&mut first) else {
         return ExitCode::from(3);
     };
-    match launch::launch(plan) {
+    match launch::launch(plan, base_mounts) {
         Ok(container) => serve::serve(container, first),
         Err((plan, failure)) => {
             let exit = state_file::never_ran(failure.clone());
@@ -64,6 +70,12 @@ fn main() -> ExitCode {
             ExitCode::from(1)
         }
     }
+}
+
+fn inherited_mounts() -> Option<OwnedFd> {
+    // Unlike the inherited descriptor, its duplicate is closed on exec.
+    let namespace = kernel::inherited(BASE_MOUNTS).ok()?.try_clone().ok()?;
+    (!kernel::mount::is_null_device(namespace.as_fd()).ok()?).then_some(namespace)
 }
 
 /// Reads the first frame, which must hold the launch plan.

@@ -1,113 +1,30 @@
-//! The child's mounts: the root, and each step of the plan below it.
+//! The child's mounts: each step of the plan below its root.
 //!
 //! Runs between clone and exec, so it never allocates. Every target is resolved below the root's descriptor, whatever
 //! symlinks the image contains.
 
 use crate::attach::Attacher;
+use crate::base_mounts::NodeMounts;
 use crate::kernel::mount::{self, MOUNT_ATTR_NODEV, MOUNT_ATTR_NOEXEC};
 use crate::kernel::mount::{MOUNT_ATTR_NOSUID, MOUNT_ATTR_RDONLY};
 use crate::kernel::{self, Errno, identity};
 use crate::report::{During, Fault, Operation};
-use skep_shim::plan::{Root, Step};
-use std::ffi::{CStr, CString};
-use std::io::Write;
-use std::os::fd::{AsFd, AsRawFd, BorrowedFd, OwnedFd};
+use skep_shim::plan::Step;
+use std::ffi::CStr;
+use std::os::fd::{AsFd, BorrowedFd, OwnedFd};
 
 /// Bytes of a path, with the zero at its end.
 pub const PATH_LIMIT: usize = 4096;
-/// Maximum number of lower layers: 127 of the image, plus one for directories that they do not list.
-const MAX_LAYERS: usize = 128;
-/// Open descriptors of the layers.
-type Layers = [Option<OwnedFd>; MAX_LAYERS];
-/// Maximum size of the options of mount(2), including the terminating zero: one page.
-const OPTIONS_LIMIT: usize = 4096;
 /// Maximum number of bind mounts with shared or slave propagation per container; the daemon rejects more.
 const PROPAGATED_LIMIT: usize = skep_shim::plan::MAX_PROPAGATED_BINDS;
 
-/// Mounts the root in this namespace and returns a descriptor of it.
-pub fn mount_root(root: &Root, volatile: bool) -> Result<OwnedFd, Fault> {
-    match root {
-        Root::Directory(path) => {
-            let copy = mount::copy(path, true).during(Operation::OpenRoot)?;
-            attach_at(copy.as_fd(), path)?;
-            kernel::open(path, libc::O_PATH | libc::O_DIRECTORY).during(Operation::OpenRoot)
-        }
-        Root::Overlay {
-            lower,
-            upper,
-            work,
-            at,
-        } => {
-            match new_overlay(lower, upper, work, volatile) {
-                Ok(mounted) => attach_at(mounted.as_fd(), at)?,
-                // Kernels before 6.7 do not accept layers one by one.
-                Err(Errno(libc::EINVAL)) => {
-                    old_overlay(lower, (upper, work, volatile), at).during(Operation::MountRoot)?;
-                }
-                Err(errno) => return Err(errno).during(Operation::MountRoot),
-            }
-            kernel::open(at, libc::O_PATH | libc::O_DIRECTORY).during(Operation::OpenRoot)
-        }
-    }
-}
-
-fn new_overlay(
-    lower: &[CString],
-    upper: &CStr,
-    work: &CStr,
-    volatile: bool,
-) -> kernel::Result<OwnedFd> {
-    let context = mount::begin(c"overlay")?;
-    for layer in lower {
-        mount::configure(context.as_fd(), c"lowerdir+", Some(layer))?;
-    }
-    mount::configure(context.as_fd(), c"upperdir", Some(upper))?;
-    mount::configure(context.as_fd(), c"workdir", Some(work))?;
-    if volatile {
-        mount::configure(context.as_fd(), c"volatile", None)?;
-    }
-    mount::finish(context.as_fd(), 0)
-}
-
-fn old_overlay(lower: &[CString], own: (&CStr, &CStr, bool), at: &CStr) -> kernel::Result<()> {
-    let mut open: Layers = [const { None }; MAX_LAYERS];
-    let mut text = [0; OPTIONS_LIMIT];
-    mount::mount_overlay(at, old_options(lower, own, &mut open, &mut text)?)
-}
-
-/// Builds the option string for mount(2). The paths of some forty layers would fill it, and the kernel silently
-/// truncates the rest, so each layer is named by a descriptor, which stays in `open`. They are opened in this mount
-/// namespace, as overlayfs requires.
-fn old_options<'t>(
-    lower: &[CString],
-    (upper, work, volatile): (&CStr, &CStr, bool),
-    open: &mut Layers,
-    text: &'t mut [u8; OPTIONS_LIMIT],
-) -> kernel::Result<&'t CStr> {
-    let too_long = Errno(libc::E2BIG);
-    if lower.len() > open.len() {
-        return Err(too_long);
-    }
-    let mut rest = &mut text[..OPTIONS_LIMIT - 1];
-    let mut before = "lowerdir=";
-    for (place, layer) in open.iter_mut().zip(lower) {
-        let layer = kernel::open(layer, libc::O_PATH | libc::O_DIRECTORY)?;
-        let number = layer.as_raw_fd();
-        write!(rest, "{before}/proc/self/fd/{number}").map_err(|_| too_long)?;
-        *place = Some(layer);
-        before = ":";
-    }
-    let (upper, work) = (upper.to_bytes(), work.to_bytes());
-    let flags: &[u8] = if volatile { b",volatile" } else { b"" };
-    for part in [&b",upperdir="[..], upper, &b",workdir="[..], work, flags] {
-        rest.write_all(part).map_err(|_| too_long)?;
-    }
-    CStr::from_bytes_until_nul(text).map_err(|_| too_long)
-}
-
-fn attach_at(mounted: BorrowedFd<'_>, path: &CStr) -> Result<(), Fault> {
-    let at = kernel::open(path, libc::O_PATH | libc::O_DIRECTORY).during(Operation::OpenRoot)?;
-    mount::attach(mounted, at.as_fd()).during(Operation::MountRoot)
+/// Where the sources of binds are.
+#[expect(clippy::large_enum_variant, reason = "the child must not allocate")]
+pub enum Sources {
+    /// In the node's namespace.
+    Node(NodeMounts),
+    /// In this copy of it.
+    Copied(PropagatedBinds),
 }
 
 /// Bind sources that were cloned while they still had propagation with the host, by step number.
@@ -199,7 +116,7 @@ pub fn follow(
     to: Attacher<'_>,
     number: u32,
     step: &Step,
-    tied: &mut PropagatedBinds,
+    sources: &mut Sources,
 ) -> Result<(), Fault> {
     let root = to.root;
     match step {
@@ -223,11 +140,20 @@ pub fn follow(
         Step::Bind {
             directory, target, ..
         } => {
-            let copy = tied.take(number).map_or_else(|| copy_source(step), Ok)?;
-            configure_bind(copy.as_fd(), step, to.users)?;
-            let at = mount_point(root, target, *directory)?;
-            to.attach(copy.as_fd(), at.as_fd(), target)
-                .during(Operation::Attach)
+            let bind = |copy: OwnedFd| {
+                configure_bind(copy.as_fd(), step, to.users)?;
+                let at = mount_point(root, target, *directory)?;
+                to.attach(copy.as_fd(), at.as_fd(), target)
+                    .during(Operation::Attach)
+            };
+            let copy = || copy_source(step);
+            match sources {
+                Sources::Copied(tied) => bind(tied.take(number).map_or_else(copy, Ok)?),
+                Sources::Node(node) => node
+                    .copy(copy)
+                    .and_then(bind)
+                    .or_else(|_| bind(node.copy_isolated(copy)?)),
+            }
         }
         Step::Node {
             target,
@@ -429,25 +355,4 @@ pub fn terminated<'b>(buffer: &'b mut [u8; PATH_LIMIT], bytes: &[u8]) -> kernel:
     }
     buffer[..bytes.len()].copy_from_slice(bytes);
     CStr::from_bytes_until_nul(buffer).map_err(|_| too_long)
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn old_kernels_mount_the_maximum_number_of_layers() {
-        // As long as a layer's below /var/lib/skep.
-        let path = CString::new("/.".repeat(46)).expect("a path");
-        let lower = vec![path.clone(); MAX_LAYERS];
-        let mut open: Layers = [const { None }; MAX_LAYERS];
-        let mut text = [0; OPTIONS_LIMIT];
-        let options =
-            old_options(&lower, (&path, &path, true), &mut open, &mut text).expect("options");
-        let options = options.to_str().expect("text");
-        let (layers, own) = options.split_once(',').expect("two parts");
-        assert_eq!(layers.matches("/proc/self/fd/").count(), MAX_LAYERS);
-        let path = path.to_str().expect("text");
-        assert_eq!(own, format!("upperdir={path},workdir={path},volatile"));
-    }
 }

@@ -1,5 +1,6 @@
 //! Tests with real containers. They need root and leave nothing behind.
 
+mod base_mounts;
 mod exec_process;
 mod exec_timeout;
 mod isolation;

@@ -337,6 +337,13 @@ pub fn enter(fd: BorrowedFd<'_>) -> Result<()> {
     done(i64::from(unsafe { libc::fchdir(fd.as_raw_fd()) }))
 }
 
+/// Makes an open directory the root and the working directory.
+pub fn change_root(fd: BorrowedFd<'_>) -> Result<()> {
+    enter(fd)?;
+    // SAFETY: the path is a C string.
+    done(i64::from(unsafe { libc::chroot(c".".as_ptr()) }))
+}
+
 /// Changes the working directory.
 pub fn enter_path(path: &CStr) -> Result<()> {
     // SAFETY: the path is a C string.
