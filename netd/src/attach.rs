@@ -5,9 +5,10 @@
 #![expect(missing_docs, reason = "the names of the parts say it")]
 
 use std::collections::BTreeSet;
-use std::net::{IpAddr, Ipv4Addr};
+use std::net::IpAddr;
 use std::os::fd::OwnedFd;
 use std::path::PathBuf;
+use std::sync::Arc;
 use std::time::Duration;
 
 use ipnet::Ipv4Net;
@@ -25,6 +26,7 @@ use crate::plan::{self, Wire, host};
 use crate::publish;
 use crate::reconcile::{AttachedTask, CurrentView, Inner, Netd};
 use crate::record::{self, EndpointRecord, Record, record_of};
+use crate::samples::Samples;
 use crate::step::Step;
 
 /// How long a task waits for a view that contains its network. The same manager sends both, but a view with
@@ -219,13 +221,16 @@ impl<K: Kernel> Netd<K> {
         record.servers.clone_from(&dns.servers);
         record.search = Some(dns.search.clone());
         // A previous daemon may have attached it and died before reporting that. Dropping its resolver frees the port.
-        let earlier = inner.tasks.remove(&task).map(|it| it.record);
+        let earlier = inner.remove_task(task).map(|it| it.record);
+        let is_in_node_rules = earlier.is_some() || task.is_standalone() || !ports.is_empty();
         let earlier = earlier.iter().flat_map(|it| it.interfaces(task));
         let mut steps: Vec<Step> = earlier
             .map(|(name, ..)| Step::DeleteLink { name })
             .collect();
         steps.extend(plan::task_settings());
-        inner.choose_ports(&mut record, self.config.dedicated_ports);
+        inner
+            .usage
+            .choose_ports(&mut record, self.config.dedicated_ports);
         let settings = self.kernel.run(&task_ns(&task.to_string()), steps).await;
         settings.map_err(|source| NetError::Prepare { task, source })?;
         inner.unfinished.insert(task);
@@ -258,16 +263,35 @@ impl<K: Kernel> Netd<K> {
             record: record.clone(),
             resolver: None,
             programmed: None,
+            samples: Samples::default(),
             served: false,
         };
         self.serve_task(task, &mut attached, &current.view).await?;
-        inner.tasks.insert(task, attached);
+        inner.insert_task(task, attached);
         inner.unfinished.remove(&task);
         // Bind the ports before rules route them here, since another program may be using them.
         self.open_ports(&inner, &current, ports).await?;
-        self.program_node(&mut inner, &current.view).await?;
-        self.reselect_backends(&mut inner).await;
+        self.announce(&mut inner, &current, is_in_node_rules)
+            .await?;
         Ok(record)
+    }
+
+    /// Updates the node's rules and the backends after an attachment. Both visit every container, and most attachments
+    /// change neither.
+    async fn announce(
+        &self,
+        inner: &mut Inner,
+        current: &CurrentView,
+        is_in_node_rules: bool,
+    ) -> Result<(), NetError> {
+        if is_in_node_rules || !inner.has_node_rules(&current.view) {
+            self.program_node(inner, &current.view).await?;
+        }
+        // The container may be among the backends that were left out.
+        if !Arc::ptr_eq(&current.view, &current.assigned) {
+            self.reselect_backends(inner).await;
+        }
+        Ok(())
     }
 
     /// Binds the ports that the task publishes on this node.
@@ -364,7 +388,11 @@ impl<K: Kernel> Netd<K> {
         current: &CurrentView,
     ) -> Result<(), NetError> {
         let pool = self.egress_bridge(inner, task, current).await?;
-        let free = || free_address(pool, host::gateway_of(pool).addr(), inner);
+        let free = || {
+            inner
+                .usage
+                .free_address(pool, host::gateway_of(pool).addr())
+        };
         record.way_out = record.way_out.or_else(free);
         let wire = Wire::egress(task, record, pool, inner.underlay.egress_mtu());
         let added = self
@@ -392,19 +420,16 @@ impl Inner {
         }
     }
 
-    /// Puts an interface on the shared port if its bridge has `dedicated` ports for single containers already. Frames
-    /// reach a MAC that a user chose only through a dedicated port, and so do the containers of the default bridge each
-    /// other, which get three times as many.
-    pub(crate) fn choose_ports(&self, record: &mut Record, dedicated: usize) {
-        let others = || self.tasks.values().map(|attached| &attached.record);
-        for endpoint in &mut record.plugs {
-            let all = others().flat_map(|other| &other.plugs);
-            let ports = all.filter(|it| it.network == endpoint.network && !it.shared);
-            endpoint.shared = endpoint.mac.is_none() && ports.count() >= dedicated;
-        }
-        let ports = others().filter(|it| it.way_out.is_some() && !it.shared_egress);
-        let limit = dedicated.saturating_mul(if record.default_bridge { 3 } else { 1 });
-        record.shared_egress = record.egress_mac.is_none() && ports.count() >= limit;
+    /// Adds a task that is not attached.
+    pub(crate) fn insert_task(&mut self, task: TaskId, attached: AttachedTask) {
+        self.usage.add(&attached.record);
+        self.tasks.insert(task, attached);
+    }
+
+    pub(crate) fn remove_task(&mut self, task: TaskId) -> Option<AttachedTask> {
+        self.tasks
+            .remove(&task)
+            .inspect(|it| self.usage.remove(&it.record))
     }
 
     /// Returns a task's interface on a network, with the MTU that the network has on this node.
@@ -444,21 +469,4 @@ pub(crate) fn networks_of<'a>(
         Ok((one, network.ok_or(missing)?))
     });
     found.collect()
-}
-
-/// Returns the next free address after the last allocated one, so that a freed address is not reused at once.
-fn free_address(pool: Ipv4Net, gateway: Ipv4Addr, inner: &mut Inner) -> Option<Ipv4Addr> {
-    let used: BTreeSet<Ipv4Addr> = inner
-        .tasks
-        .values()
-        .filter_map(|attached| attached.record.way_out)
-        .collect();
-    let last = inner.last_egress.unwrap_or(gateway);
-    let behind = pool.hosts().filter(|address| *address > last);
-    let before = pool.hosts().filter(|address| *address <= last);
-    let found = behind
-        .chain(before)
-        .find(|address| *address != gateway && !used.contains(address));
-    inner.last_egress = found.or(inner.last_egress);
-    found
 }

@@ -12,6 +12,7 @@ use skep_proto::spec::PublishMode;
 use skep_proto::view::{EndpointState, EndpointView, NetworkView, PortView, View};
 
 use crate::rules::{BalanceTargets, TargetChange};
+use crate::samples::{LargeServices, large_services};
 use crate::step::ConntrackFilter;
 
 /// The load-balancing targets for a set of networks, and the tracked connections that may stay.
@@ -24,6 +25,24 @@ pub struct Backends {
 }
 
 impl Backends {
+    /// Adds the backends of other VIPs.
+    pub(crate) fn with(mut self, other: &Self) -> Self {
+        if *other != Self::default() {
+            self.balanced.add_destinations(&other.balanced);
+            Arc::make_mut(&mut self.kept).extend(other.kept.iter().cloned());
+        }
+        self
+    }
+
+    /// Returns the tasks to which a VIP may have connections.
+    pub(crate) fn tasks_of(&self, vip: Ipv4Addr) -> BTreeSet<Ipv4Addr> {
+        let tasks = self.kept.iter().filter_map(|one| match one {
+            ConntrackFilter::Led { to, from } if *to == Some(vip) => Some(*from),
+            _ => None,
+        });
+        tasks.collect()
+    }
+
     /// Returns the conntrack entries to delete since `before`: those to tasks that are gone, and those that had no
     /// backend but now have one.
     #[must_use]
@@ -85,15 +104,23 @@ impl Backends {
     }
 }
 
-/// Returns the backends of the VIPs that a task on these networks can reach.
-#[must_use]
-pub fn of_networks(view: &View, scope: &[NetworkId]) -> Backends {
-    let mut backing = Backends::default();
-    for network in view
-        .networks
-        .iter()
-        .filter(|network| scope.contains(&network.id))
-    {
+/// Selects the backends that containers have in common.
+#[derive(Clone, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
+pub(crate) struct Scope {
+    pub(crate) networks: Vec<NetworkId>,
+    /// The VIPs that are left out, because each container has a sample of its own.
+    pub(crate) sampled: BTreeSet<Ipv4Addr>,
+    /// Whether there may be connections to any task of those VIPs.
+    pub(crate) tracks_sampled: bool,
+}
+
+/// Returns the VIP and the tasks of each service on these networks.
+pub(crate) fn services_on<'v>(
+    view: &'v View,
+    networks: &[NetworkId],
+) -> Vec<(Option<Ipv4Addr>, Vec<&'v EndpointView>)> {
+    let mut services = Vec::new();
+    for network in view.networks.iter().filter(|it| networks.contains(&it.id)) {
         let mut by_service: BTreeMap<ServiceId, Vec<&EndpointView>> = BTreeMap::new();
         for endpoint in &network.endpoints {
             by_service
@@ -102,16 +129,30 @@ pub fn of_networks(view: &View, scope: &[NetworkId]) -> Backends {
                 .push(endpoint);
         }
         for service in &network.services {
-            let all = by_service.remove(&service.id).unwrap_or_default();
+            services.push((
+                service.vip,
+                by_service.remove(&service.id).unwrap_or_default(),
+            ));
+        }
+    }
+    services
+}
+
+/// Returns the backends of the VIPs in a scope.
+fn of_networks(view: &View, scope: &Scope) -> Backends {
+    let mut backing = Backends::default();
+    for (vip, all) in services_on(view, &scope.networks) {
+        let is_sampled = vip.is_some_and(|vip| scope.sampled.contains(&vip));
+        if !is_sampled || scope.tracks_sampled {
             Arc::make_mut(&mut backing.kept).extend(all.iter().map(|one| ConntrackFilter::Led {
-                to: service.vip,
+                to: vip,
                 from: one.address,
             }));
-            let has_run = all.iter().any(|one| one.state != EndpointState::Starting);
-            if let Some(vip) = service.vip.filter(|_| has_run) {
-                let live = all.iter().filter(|one| one.state == EndpointState::Live);
-                backing.balanced.add_vip(vip, live.map(|one| one.address));
-            }
+        }
+        let has_run = all.iter().any(|one| one.state != EndpointState::Starting);
+        if let Some(vip) = vip.filter(|_| has_run && !is_sampled) {
+            let live = all.iter().filter(|one| one.state == EndpointState::Live);
+            backing.balanced.add_vip(vip, live.map(|one| one.address));
         }
     }
     backing
@@ -136,15 +177,18 @@ impl BackendChange {
     pub(crate) fn between(before: &Backends, next: &Backends) -> Self {
         Self {
             before: before.clone(),
-            targets: TargetChange::between(&before.balanced, next.balanced.clone()),
+            targets: TargetChange::between(&before.balanced, &next.balanced),
             gone: next.gone_since(before),
         }
     }
 }
 
-/// The result of [`of_networks`] for each set of networks, so that their containers share the work and the memory.
+/// The result of [`of_networks`] for each scope, so that its containers share the work and the memory.
 #[derive(Default)]
-pub(crate) struct SharedBackends(BTreeMap<Vec<NetworkId>, Shared>);
+pub(crate) struct SharedBackends {
+    scopes: BTreeMap<Scope, Shared>,
+    large: BTreeMap<Vec<NetworkId>, (Arc<View>, Arc<LargeServices>)>,
+}
 
 struct Shared {
     view: Arc<View>,
@@ -154,15 +198,24 @@ struct Shared {
 }
 
 impl SharedBackends {
-    pub(crate) fn get(&mut self, view: &Arc<View>, scope: &[NetworkId]) -> Backends {
-        let known = self.0.get(scope);
+    pub(crate) fn large(&mut self, view: &Arc<View>, networks: &[NetworkId]) -> Arc<LargeServices> {
+        let (known, large) = self.large.entry(networks.to_vec()).or_default();
+        if !Arc::ptr_eq(known, view) {
+            *large = Arc::new(large_services(view, networks, large));
+            *known = Arc::clone(view);
+        }
+        Arc::clone(large)
+    }
+
+    pub(crate) fn get(&mut self, view: &Arc<View>, scope: &Scope) -> Backends {
+        let known = self.scopes.get(scope);
         if let Some(known) = known.filter(|known| Arc::ptr_eq(&known.view, view)) {
             return known.backends.clone();
         }
         let (mut backends, mut change) = (of_networks(view, scope), None);
         if let Some(before) = known.map(|known| &known.backends) {
             backends.balanced.keep_slots(&before.balanced);
-            let tasks = std::cell::LazyCell::new(|| addresses_on(view, scope));
+            let tasks = std::cell::LazyCell::new(|| addresses_on(view, &scope.networks));
             let exists = |address| tasks.contains(&address);
             backends
                 .balanced
@@ -178,27 +231,32 @@ impl SharedBackends {
             backends: backends.clone(),
             change,
         };
-        self.0.insert(scope.to_vec(), shared);
+        self.scopes.insert(scope.clone(), shared);
         backends
     }
 
-    /// Returns the change from `before` to `next` for a container on these networks.
+    /// Returns the change from `before` to `next` for a container in this scope.
     pub(crate) fn change(
         &self,
-        scope: &[NetworkId],
+        scope: &Scope,
         before: &Backends,
         next: &Backends,
     ) -> Arc<BackendChange> {
-        let known = self.0.get(scope).filter(|known| known.backends == *next);
+        let known = self
+            .scopes
+            .get(scope)
+            .filter(|known| known.backends == *next);
         match known.and_then(|known| known.change.as_ref()) {
             Some(change) if change.before == *before => Arc::clone(change),
             _ => Arc::new(BackendChange::between(before, next)),
         }
     }
 
-    /// Forgets the sets of networks that no container has asked for in this view.
+    /// Forgets the scopes that no container has asked for in this view.
     pub(crate) fn retain(&mut self, view: &Arc<View>) {
-        self.0.retain(|_, known| Arc::ptr_eq(&known.view, view));
+        self.large.retain(|_, (known, _)| Arc::ptr_eq(known, view));
+        self.scopes
+            .retain(|_, known| Arc::ptr_eq(&known.view, view));
     }
 }
 
@@ -346,7 +404,11 @@ mod tests {
             networks: vec![network],
             ..View::default()
         };
-        of_networks(&view, &[FRONT])
+        let scope = Scope {
+            networks: vec![FRONT],
+            ..Scope::default()
+        };
+        of_networks(&view, &scope)
     }
 
     #[test]

@@ -40,7 +40,7 @@ impl<K: Kernel> Netd<K> {
         let ns = task_ns(&task.to_string());
         drop(self.take_dns_sockets(task));
         self.leaving().remove(&task);
-        let attached = inner.tasks.remove(&task);
+        let attached = inner.remove_task(task);
         inner.unfinished.extend(attached.as_ref().map(|_| task));
         let cut = match attached {
             Some(attached) => match self.cut(inner, task, &attached.record).await {

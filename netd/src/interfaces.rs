@@ -196,7 +196,9 @@ impl<K: Kernel> Netd<K> {
         inner.check_encryption(task, &networks)?;
         let mut alone = record_of(&networks, &[]);
         options.apply(&mut alone, &local);
-        inner.choose_ports(&mut alone, self.config.dedicated_ports);
+        inner
+            .usage
+            .choose_ports(&mut alone, self.config.dedicated_ports);
         Ok(alone.plugs.pop())
     }
 
@@ -231,7 +233,9 @@ impl<K: Kernel> Netd<K> {
         let mut created = Ok(());
         if record.outside && (egress_changes || record.way_out.is_none()) {
             let mut chosen = record.clone();
-            inner.choose_ports(&mut chosen, self.config.dedicated_ports);
+            inner
+                .usage
+                .choose_ports(&mut chosen, self.config.dedicated_ports);
             record.shared_egress = chosen.shared_egress;
             created = self.add_egress(inner, task, &mut record, current).await;
         }
@@ -261,6 +265,8 @@ impl<K: Kernel> Netd<K> {
         record: &Record,
     ) -> Result<(), NetError> {
         if let Some(attached) = inner.tasks.get_mut(&task) {
+            inner.usage.remove(&attached.record);
+            inner.usage.add(record);
             (attached.record, attached.programmed) = (record.clone(), None);
             if let Some(resolver) = attached.resolver.take() {
                 self.reuse_dns_sockets(task, resolver.sockets());

@@ -5,8 +5,10 @@
 
 mod accept_queue;
 mod blocking;
+mod bpf;
 mod conntrack;
 mod contacted;
+mod contacts;
 mod describe;
 mod fake;
 mod handle;
@@ -19,16 +21,17 @@ mod nft_dump;
 mod nft_expr;
 mod packet;
 mod partition;
+mod reply_filter;
 mod route;
 mod socket;
 mod sysctl;
 mod watch;
 mod wireguard;
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::future::{Future, ready};
 use std::io;
-use std::net::{SocketAddr, TcpListener, TcpStream, UdpSocket};
+use std::net::{Ipv4Addr, SocketAddr, TcpListener, TcpStream, UdpSocket};
 use std::os::fd::OwnedFd;
 use std::path::PathBuf;
 use std::time::Duration;
@@ -78,6 +81,16 @@ pub struct Changes {
     pub all: bool,
     /// The namespaces for which there were notifications.
     pub namespaces: BTreeSet<Ns>,
+}
+
+/// The neighbours that containers have talked to.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+#[non_exhaustive]
+pub struct Contacts {
+    /// Notifications were lost.
+    pub lost: bool,
+    /// The addresses whose ARP entries have changed, by namespace.
+    pub addresses: BTreeMap<Ns, BTreeSet<Ipv4Addr>>,
 }
 
 /// The kernel operations that netd needs.
@@ -137,6 +150,37 @@ pub trait Kernel: Send + Sync + 'static {
         _timeout: Duration,
     ) -> impl Future<Output = Result<Changes, KernelError>> + Send {
         std::future::pending()
+    }
+
+    /// Returns the addresses in a namespace's ARP table, and makes [`Self::contacts`] report later ones. By default it
+    /// returns `None`, so every container gets all backends of every VIP.
+    fn watch_contacts(
+        &self,
+        _ns: &Ns,
+    ) -> impl Future<Output = Result<Option<BTreeSet<Ipv4Addr>>, KernelError>> + Send {
+        ready(Ok(None))
+    }
+
+    /// Waits until a watched namespace talks to a neighbour. Contacts between calls are kept.
+    fn contacts(&self) -> impl Future<Output = Result<Contacts, KernelError>> + Send {
+        std::future::pending()
+    }
+
+    /// Returns whether nftables has the egress hook of Linux 5.16. The first call may try it in `ns`.
+    fn has_egress_hook(&self, _ns: &Ns) -> impl Future<Output = Result<bool, KernelError>> + Send {
+        ready(Ok(true))
+    }
+
+    /// Adds the tc filter that replaces that hook on a container's ingress interface. Returns whether it was missing.
+    fn add_reply_filter(
+        &self,
+        _ns: &Ns,
+        _device: &str,
+    ) -> impl Future<Output = Result<bool, KernelError>> + Send {
+        ready(Err(KernelError::new(
+            "add a tc filter",
+            io::ErrorKind::Unsupported,
+        )))
     }
 
     /// Creates a non-blocking socket in a namespace. Returns `None` if the kernel has no real sockets.

@@ -31,9 +31,12 @@ mod relay;
 mod repair;
 mod rules;
 pub mod ruleset;
+mod samples;
 mod serve;
 mod standalone;
 pub mod step;
+mod task_rules;
+mod usage;
 pub mod wireguard;
 
 #[doc(hidden)]

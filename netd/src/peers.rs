@@ -40,7 +40,8 @@ pub(crate) struct Selection {
 }
 
 impl<K: Kernel> Netd<K> {
-    /// Probes the peers and excludes the backends on unreachable ones. Never returns.
+    /// Probes the peers and excludes the backends on unreachable ones. Also gives each container all backends of a
+    /// large service once it uses the service. Never returns.
     pub async fn watch_peers(&self) {
         let mut changes = self.unreachable.subscribe();
         let exclude = async {
@@ -49,7 +50,7 @@ impl<K: Kernel> Netd<K> {
             }
         };
         // The probes go on while the lock is busy.
-        tokio::join!(self.probe_peers(), exclude);
+        tokio::join!(self.probe_peers(), exclude, self.follow_contacts());
     }
 
     /// Returns the nodes that do not answer probes.

@@ -4,7 +4,7 @@
 //! adopted, and nothing is removed before the first view.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::net::{IpAddr, Ipv4Addr};
+use std::net::IpAddr;
 use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::Instant;
@@ -30,7 +30,10 @@ use crate::publish::{NodePort, PortFailures};
 use crate::record::{self, Record};
 use crate::repair::{Checks, Limits};
 use crate::rules::{self, NodeRules, ProgrammedTable};
+use crate::samples::Samples;
 use crate::step::{NamespaceSnapshot, Step};
+use crate::task_rules::TaskRules;
+use crate::usage::Usage;
 
 /// The paths and address pools of netd.
 #[derive(Clone, Debug)]
@@ -100,6 +103,8 @@ pub struct Netd<K> {
     pub(crate) local: watch::Sender<Arc<View>>,
     pub(crate) forwarder: Arc<Forwarder<K>>,
     pub(crate) backends: std::sync::Mutex<SharedBackends>,
+    /// Whether any container has had a sample of backends.
+    pub(crate) has_samples: watch::Sender<bool>,
     pub(crate) leaving: std::sync::Mutex<BTreeSet<TaskId>>,
     pub(crate) handover: Handover,
     pub(crate) published: crate::publish::PublishedPorts<K>,
@@ -133,6 +138,8 @@ impl Default for CurrentView {
 #[derive(Default)]
 pub(crate) struct Inner {
     pub(crate) tasks: BTreeMap<TaskId, AttachedTask>,
+    /// Changes with the records in `tasks`.
+    pub(crate) usage: Usage,
     /// The tasks whose attachment or detachment failed partway.
     pub(crate) unfinished: BTreeSet<TaskId>,
     /// The networks that have a namespace.
@@ -147,8 +154,6 @@ pub(crate) struct Inner {
     pub(crate) forwarding: Option<EnabledBy>,
     pub(crate) checks: Checks,
     pub(crate) encryption: Encryption,
-    /// The last allocated egress address.
-    pub(crate) last_egress: Option<Ipv4Addr>,
     /// The last fully programmed revision of each network.
     revisions: BTreeMap<NetworkId, u64>,
     /// The node's ingress gateway, once it is programmed.
@@ -166,7 +171,8 @@ pub(crate) struct AttachedTask {
     pub(crate) record: Record,
     pub(crate) resolver: Option<Resolver>,
     /// The content of its rules; `None` until this daemon first writes them.
-    pub(crate) programmed: Option<(ProgrammedTable, Backends)>,
+    pub(crate) programmed: Option<(ProgrammedTable, TaskRules)>,
+    pub(crate) samples: Samples,
     /// Whether any daemon has written its rules. If so, it may have conntrack entries from rules that are no longer
     /// known.
     pub(crate) served: bool,
@@ -228,9 +234,10 @@ impl<K: Kernel> Netd<K> {
                     record,
                     resolver: None,
                     programmed: None,
+                    samples: Samples::default(),
                     served: true,
                 };
-                inner.tasks.insert(task, attached);
+                inner.insert_task(task, attached);
             } else {
                 record::remove(&config.records, task)?;
             }
@@ -256,6 +263,7 @@ impl<K: Kernel> Netd<K> {
             local: watch::Sender::default(),
             forwarder,
             backends: std::sync::Mutex::default(),
+            has_samples: watch::Sender::default(),
             leaving: std::sync::Mutex::default(),
             handover: Handover::default(),
             limits: watch::Sender::default(),

@@ -19,7 +19,7 @@ pub(crate) use balance::TargetChange;
 pub use balance::{BalanceKey, BalanceTargets, ProgrammedTable};
 use balance::{balance, drop_unbalanced, follow, maps};
 use expressions::{base, chain, equal, field, load, protocol, recreate, rule};
-use ingress::{ingress_switch, return_path};
+use ingress::{frames, ingress_switch, return_path};
 pub use node::{NodeRules, node};
 pub use partition::partition;
 use switch::{overlay_switch, probe_replies, unicast_arp};
@@ -78,6 +78,8 @@ pub struct ContainerRules<'a> {
     pub resolver: Option<(u16, u16)>,
     /// The device on the ingress network.
     pub ingress: Option<&'a str>,
+    /// Whether a tc filter on that device addresses the replies, instead of a rule.
+    pub has_reply_filter: bool,
 }
 
 /// Returns the edits that write a container's tables in full.
@@ -100,6 +102,9 @@ pub fn container(rules: ContainerRules<'_>, balanced: &BalanceTargets) -> Vec<Ed
     balance(&mut edits, balanced, BalanceKey::Vip);
     if let Some(name) = rules.ingress {
         edits.extend(return_path(name));
+        if !rules.has_reply_filter {
+            edits.extend(frames(name));
+        }
     }
     edits
 }

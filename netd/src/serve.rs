@@ -19,7 +19,7 @@ use crate::nft::Edit;
 use crate::plan::{self, host};
 use crate::publish::{NodePort, add_local};
 use crate::reconcile::{AttachedTask, Inner, Netd};
-use crate::rules::{self, BalanceKey, ContainerRules, NodeRules, ProgrammedTable};
+use crate::rules::{self, BalanceKey, NodeRules, ProgrammedTable};
 use crate::step::{NamespaceSnapshot, Step};
 
 /// Number of containers whose rules are changed concurrently; each waits briefly for the kernel.
@@ -44,7 +44,7 @@ impl<K: Kernel> Netd<K> {
         done.into_iter().flatten().collect()
     }
 
-    fn shared_backends(&self) -> MutexGuard<'_, SharedBackends> {
+    pub(crate) fn shared_backends(&self) -> MutexGuard<'_, SharedBackends> {
         self.backends.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
@@ -86,7 +86,6 @@ impl<K: Kernel> Netd<K> {
     ) -> Result<(), KernelError> {
         let ns = task_ns(&task.to_string());
         let scope = attached.record.scope();
-        let next = self.shared_backends().get(view, &scope);
         if attached.resolver.is_none() {
             let (kernel, directory) = (self.kernel.as_ref(), self.directory.subscribe());
             let upstream = Upstream::new(Arc::clone(&self.forwarder), &ns, &attached.record);
@@ -101,54 +100,34 @@ impl<K: Kernel> Netd<K> {
                 self.reuse_dns_sockets(task, resolver.sockets());
             }
         }
-        let had = attached.programmed.take();
-        if had.as_ref().is_some_and(|(_, before)| *before == next) {
-            attached.programmed = had;
-            return Ok(());
-        }
-        // Skip the conntrack scan for a new container, which would cost milliseconds.
-        let served = std::mem::replace(&mut attached.served, true);
-        let endpoints = attached.record.plugs.iter();
-        let endpoints = endpoints.filter(|endpoint| served && !endpoint.ingress);
-        let ranges: Vec<Ipv4Net> = endpoints.map(|endpoint| endpoint.address.trunc()).collect();
-        let whole = || attached.rules(&next);
-        let had = had
-            .map(|(table, before)| (table, self.shared_backends().change(&scope, &before, &next)));
-        let programmed = self
-            .program_table(&ns, had.as_ref(), &next, BalanceKey::Vip, whole, &ranges)
-            .await?;
-        if had.is_none() {
-            // The sysctl may not exist before the first rule loads conntrack.
-            self.kernel
-                .run(&ns, vec![plan::half_closed_timeout()])
-                .await?;
-        }
-        attached.programmed = Some((programmed, next));
-        Ok(())
+        self.program_task(task, attached, view).await
     }
 
     /// Updates a table incrementally, or rewrites it if its content is unknown or unexpected, then deletes stale
     /// conntrack entries. `ranges` are the task subnets that an unknown table may have routed to.
-    async fn program_table<W: Fn() -> Vec<Edit>>(
+    pub(crate) async fn program_table(
         &self,
         ns: &Ns,
-        had: Option<&(ProgrammedTable, Arc<BackendChange>)>,
-        next: &Backends,
+        mut had: Option<(ProgrammedTable, Vec<Arc<BackendChange>>)>,
+        next: impl Fn() -> Backends,
         balance: BalanceKey,
-        whole: W,
+        whole: impl Fn() -> Vec<Edit>,
         ranges: &[Ipv4Net],
     ) -> Result<ProgrammedTable, KernelError> {
-        let changed = match had {
+        let changed = match &mut had {
             None => None,
-            Some((had, change)) => {
-                let (edits, programmed) = had.apply(&change.targets, balance);
+            Some((table, changes)) => {
+                let edits: Vec<Edit> = changes
+                    .iter()
+                    .flat_map(|it| table.apply(&it.targets, balance))
+                    .collect();
                 let steps = if edits.is_empty() {
                     Vec::new()
                 } else {
                     vec![Step::Rules(edits)]
                 };
                 match self.kernel.run(ns, steps).await {
-                    Ok(()) => Some(programmed),
+                    Ok(()) => Some(std::mem::take(table)),
                     Err(error) => {
                         let cause = error.source;
                         tracing::warn!(%ns, %cause, "nftables rules changed unexpectedly; rewriting the table");
@@ -161,13 +140,13 @@ impl<K: Kernel> Netd<K> {
             Some(programmed) => programmed,
             None => {
                 self.kernel.run(ns, vec![Step::Rules(whole())]).await?;
-                ProgrammedTable::whole(next.balanced.clone())
+                ProgrammedTable::whole(&next().balanced)
             }
         };
         let gone = match had {
-            Some((_, change)) => change.gone.clone(),
+            Some((_, changes)) => changes.iter().flat_map(|it| it.gone.clone()).collect(),
             None if ranges.is_empty() => Vec::new(),
-            None => next.gone_unseen(ranges),
+            None => next().gone_unseen(ranges),
         };
         if !gone.is_empty() {
             self.kernel.forget(ns, gone).await?;
@@ -207,20 +186,26 @@ impl<K: Kernel> Netd<K> {
             .node
             .take()
             .filter(|(had, _)| *had == rules)
-            .map(|(_, (table, before))| (table, Arc::new(BackendChange::between(&before, &next))));
+            .map(|(_, (table, before))| {
+                (
+                    table,
+                    vec![Arc::new(BackendChange::between(&before, &next))],
+                )
+            });
+        let is_rewrite = had.is_none();
         let whole = || rules::node(&rules, &next.balanced);
         let ranges: Vec<Ipv4Net> = rules.subnets().map(|(_, range)| range).collect();
         let programmed = self.program_table(
             &Ns::Host,
-            had.as_ref(),
-            &next,
+            had,
+            || next.clone(),
             BalanceKey::Port,
             whole,
             &ranges,
         );
         let programmed = programmed.await?;
         // After the rules, which restrict forwarding and mark the packets for these routes.
-        if had.is_none() {
+        if is_rewrite {
             let mut steps = host::neighbour_limits();
             steps.push(plan::half_closed_timeout());
             steps.extend(host::settings(&rules));
@@ -259,6 +244,13 @@ impl<K: Kernel> Netd<K> {
 }
 
 impl Inner {
+    /// Returns whether the node's table is programmed for its present bridges and tunnels.
+    pub(crate) fn has_node_rules(&self, view: &View) -> bool {
+        self.node
+            .as_ref()
+            .is_some_and(|(rules, _)| *rules == self.node_rules(view))
+    }
+
     fn node_rules(&self, view: &View) -> NodeRules {
         let in_view = |id| view.networks.iter().any(|network| network.id == id);
         let ingress = self.gateway.filter(|(_, id)| in_view(*id));
@@ -276,20 +268,5 @@ impl Inner {
             ipv6_underlay: self.address.is_some_and(|address| address.is_ipv6()),
             restricted_forwarding: restricted.then(|| self.underlay.bridges.clone()),
         }
-    }
-}
-
-impl AttachedTask {
-    /// Returns the edits that write its tables in full.
-    pub(crate) fn rules(&self, backends: &Backends) -> Vec<Edit> {
-        let rules = ContainerRules {
-            resolver: self.resolver.as_ref().map(|resolver| resolver.ports),
-            ingress: self
-                .record
-                .ingress()
-                .map(|endpoint| endpoint.device.as_str()),
-        };
-        let own_macs = rules::own_macs(&self.record.with_own_mac());
-        [rules::container(rules, &backends.balanced), own_macs].concat()
     }
 }

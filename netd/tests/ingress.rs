@@ -437,3 +437,47 @@ fn a_restarted_daemon_routes_no_datagram_to_a_removed_task() {
         assert!(response.starts_with("1 "), "{response}");
     });
 }
+
+#[test]
+fn ports_work_without_the_egress_hook() {
+    without_egress_hook(|| {
+        every_node_accepts_and_the_task_sees_the_client();
+        equal_connections_through_two_nodes_are_distinguished();
+        a_client_whose_address_overlaps_a_task_network_is_served();
+        a_restarted_daemon_continues_accepting();
+    });
+}
+
+#[test]
+fn the_filter_that_replaces_the_egress_hook_is_repaired() {
+    let test = |place| async {
+        let world = published(place, &[(1, 0)]).await;
+        let path = world.task_path(1);
+        assert!(
+            !world
+                .inside(&path, "nft list tables")
+                .await
+                .contains("netdev")
+        );
+        for damage in [
+            "tc filter del dev eth0 egress",
+            "tc qdisc del dev eth0 clsact",
+            "ip link del eth0",
+        ] {
+            assert_eq!(world.check_all(0).await.repaired, [""; 0]);
+            world.inside(&path, damage).await;
+            let repairs = world.check_all(0).await;
+            assert!(
+                repairs.failures.is_empty() && !repairs.repaired.is_empty(),
+                "{repairs:?}"
+            );
+            until(damage, async || {
+                request_from(&world.router, &client_ns(), port_of(&world, 2))
+                    .await
+                    .is_ok()
+            })
+            .await;
+        }
+    };
+    without_egress_hook(|| run(test));
+}

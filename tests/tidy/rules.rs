@@ -84,10 +84,11 @@ const API_BOUNDARY: [&str; 21] = [
 ];
 
 /// Files that may hold `unsafe`: they speak to the kernel.
-const KERNEL: [&str; 12] = [
+const KERNEL: [&str; 13] = [
     "daemon/src/allocator.rs",
     "daemon/engine-api/src/kernel.rs",
     "daemon/src/check/kernel.rs",
+    "netd/src/kernel/bpf.rs",
     "worker/src/unpack_tests.rs",
     "tests/bench/floor.rs",
     "worker/hello/src/",

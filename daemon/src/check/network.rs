@@ -23,10 +23,6 @@ const IP: Table = Table {
     family: Family::Ip,
     name: "skep-check",
 };
-const NETDEV_TABLE: Table = Table {
-    family: Family::Netdev,
-    name: "skep-check",
-};
 const BRIDGE_TABLE: Table = Table {
     family: Family::Bridge,
     name: "skep-check",
@@ -80,6 +76,7 @@ pub(super) fn attempts() -> io::Result<Vec<Finding>> {
             let tried = kernel.run(&Ns::Host, vec![Step::Rules(edits)]).await;
             all.push(finding(subject, tried));
         }
+        all.push(egress(&kernel).await);
         Ok(all)
     })
 }
@@ -269,7 +266,6 @@ fn of_ports() -> Vec<(KernelFeature, Vec<Edit>)> {
         what: Ct::Mark,
         to: Reg(0),
     };
-    let egress = "CONFIG_NETFILTER_EGRESS (Linux 5.16)";
     vec![
         (
             (
@@ -283,10 +279,6 @@ fn of_ports() -> Vec<(KernelFeature, Vec<Edit>)> {
         (
             ("connection tracking", "CONFIG_NFT_CT", "nft_ct", no_port),
             single_rule_table(IP, (Kind::Filter, Hook::Prerouting), vec![mark]),
-        ),
-        (
-            ("nftables egress", egress, "nf_tables", no_port),
-            on_egress(),
         ),
     ]
 }
@@ -340,22 +332,17 @@ fn mapped() -> Vec<Edit> {
     edits
 }
 
-/// The probe for the egress hook, where the return path of published ports is written into outgoing frames.
-fn on_egress() -> Vec<Edit> {
-    let device = BRIDGE.to_owned();
-    let store = Expr::Store {
-        header: Header::Link,
-        offset: 2,
-        len: 4,
-        from: Reg(0),
-    };
-    let bytes = Expr::Immediate {
-        to: Reg(0),
-        bytes: vec![0; 4],
-    };
-    single_rule_table(
-        NETDEV_TABLE,
-        (Kind::Filter, Hook::Egress { device }),
-        vec![bytes, store],
-    )
+/// The return path of published ports is written into outgoing frames, by nftables or else by a tc filter.
+async fn egress(kernel: &LinuxKernel) -> Finding {
+    let name = "nftables egress";
+    let options =
+        "CONFIG_NETFILTER_EGRESS (Linux 5.16), or CONFIG_NET_CLS_BPF and CONFIG_NET_SCH_INGRESS";
+    let subject = (name, options, "cls_bpf", "no port can be published");
+    match kernel.has_egress_hook(&Ns::Host).await {
+        Ok(false) => match kernel.add_reply_filter(&Ns::Host, "lo").await {
+            Ok(_) => Finding::ok(name, "not in this kernel; a tc filter replaces it"),
+            Err(error) => finding(subject, Err(error)),
+        },
+        tried => finding(subject, tried.map(drop)),
+    }
 }

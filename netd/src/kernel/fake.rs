@@ -21,6 +21,17 @@ use crate::step::{
 #[derive(Default)]
 pub struct FakeKernel {
     world: Mutex<World>,
+    #[cfg(test)]
+    pub(crate) trace: Mutex<Trace>,
+}
+
+/// What netd has requested, and the ARP table of each namespace whose contacts can be watched.
+#[cfg(test)]
+#[derive(Default)]
+pub(crate) struct Trace {
+    pub(crate) transactions: Vec<Vec<Edit>>,
+    pub(crate) forgotten: Vec<(Ns, Vec<ConntrackFilter>)>,
+    pub(crate) contacts: BTreeMap<Ns, BTreeSet<std::net::Ipv4Addr>>,
 }
 
 #[derive(Default)]
@@ -413,12 +424,30 @@ impl Kernel for FakeKernel {
     }
 
     async fn run(&self, ns: &Ns, steps: Vec<Step>) -> Result<(), KernelError> {
+        #[cfg(test)]
+        if let [Step::Rules(edits)] = &steps[..] {
+            self.trace.lock().unwrap().transactions.push(edits.clone());
+        }
         let mut world = self.world();
         steps.into_iter().try_for_each(|step| world.step(ns, step))
     }
 
     async fn forget(&self, _ns: &Ns, _which: Vec<ConntrackFilter>) -> Result<usize, KernelError> {
+        #[cfg(test)]
+        self.trace
+            .lock()
+            .unwrap()
+            .forgotten
+            .push((_ns.clone(), _which));
         Ok(0)
+    }
+
+    #[cfg(test)]
+    async fn watch_contacts(
+        &self,
+        ns: &Ns,
+    ) -> Result<Option<BTreeSet<std::net::Ipv4Addr>>, KernelError> {
+        Ok(self.trace.lock().unwrap().contacts.get(ns).cloned())
     }
 
     async fn udp(&self, _ns: &Ns, _at: SocketAddr) -> Result<Option<UdpSocket>, KernelError> {

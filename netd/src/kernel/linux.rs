@@ -3,7 +3,7 @@
 use std::collections::{BTreeSet, HashMap};
 use std::fs;
 use std::io;
-use std::net::{SocketAddr, TcpListener, TcpStream, UdpSocket};
+use std::net::{Ipv4Addr, SocketAddr, TcpListener, TcpStream, UdpSocket};
 use std::os::fd::{AsRawFd, OwnedFd};
 use std::path::{Path, PathBuf};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
@@ -11,12 +11,13 @@ use std::time::Duration;
 
 use tokio::sync::OnceCell;
 
+use super::contacts::{self, ContactWatcher};
 use super::describe::describe;
 use super::handle::{NetlinkHandle, other_step};
 use super::watch::{self, Watcher};
 use super::{
-    Changes, Kernel, KernelError, conntrack, contacted, link, neighbour, netns, nft_dump, packet,
-    route, sysctl, wireguard,
+    Changes, Contacts, Kernel, KernelError, conntrack, contacted, link, neighbour, netns, nft_dump,
+    packet, reply_filter, route, sysctl, wireguard,
 };
 use crate::names::{Ns, wireguard_ns};
 use crate::ruleset::Ruleset;
@@ -28,6 +29,9 @@ pub struct LinuxKernel {
     dir: PathBuf,
     handles: Mutex<HashMap<Ns, Arc<NetlinkHandle>>>,
     watcher: OnceCell<Watcher>,
+    contacts: OnceCell<ContactWatcher>,
+    egress_hook: OnceCell<bool>,
+    reply_program: OnceCell<OwnedFd>,
 }
 
 impl LinuxKernel {
@@ -53,7 +57,24 @@ impl LinuxKernel {
             dir: dir.to_owned(),
             handles: Mutex::default(),
             watcher: OnceCell::new(),
+            contacts: OnceCell::new(),
+            egress_hook: OnceCell::new(),
+            reply_program: OnceCell::new(),
         })
+    }
+
+    /// Acts as on a kernel before 5.16, whose nftables has no egress hook.
+    #[must_use]
+    pub fn without_egress_hook(mut self) -> Self {
+        self.egress_hook = false.into();
+        self
+    }
+
+    async fn contact_watcher(&self) -> io::Result<&ContactWatcher> {
+        let open = || async {
+            ContactWatcher::new(netns::inside(Arc::clone(&self.host), contacts::subscribe).await?)
+        };
+        self.contacts.get_or_try_init(open).await
     }
 
     fn handles(&self) -> MutexGuard<'_, HashMap<Ns, Arc<NetlinkHandle>>> {
@@ -303,6 +324,50 @@ impl Kernel for LinuxKernel {
     async fn changes(&self, timeout: Duration) -> Result<Changes, KernelError> {
         let changes = self.next_changes(timeout).await;
         changes.map_err(|error| KernelError::new("receive netlink notifications", error))
+    }
+
+    async fn watch_contacts(&self, ns: &Ns) -> Result<Option<BTreeSet<Ipv4Addr>>, KernelError> {
+        let (host, handle) = (self.handle(&Ns::Host)?, self.handle(ns)?);
+        let read = async {
+            let id = watch::id_of(host.route().await?, handle.ns.as_raw_fd()).await?;
+            self.contact_watcher().await?.watch(id, ns.clone());
+            neighbour::addresses(handle.route().await?).await
+        };
+        let failed = |error| KernelError::new(format!("watch the ARP table in {ns}"), error);
+        read.await.map(Some).map_err(failed)
+    }
+
+    async fn contacts(&self) -> Result<Contacts, KernelError> {
+        let next = async { self.contact_watcher().await?.next().await };
+        next.await
+            .map_err(|error| KernelError::new("receive ARP notifications", error))
+    }
+
+    async fn has_egress_hook(&self, ns: &Ns) -> Result<bool, KernelError> {
+        let probe = || async {
+            let tried = self
+                .handle(ns)?
+                .netfilter(reply_filter::has_egress_hook)
+                .await;
+            tried.map_err(|error| {
+                KernelError::new(format!("try the nftables egress hook in {ns}"), error)
+            })
+        };
+        self.egress_hook.get_or_try_init(probe).await.copied()
+    }
+
+    async fn add_reply_filter(&self, ns: &Ns, device: &str) -> Result<bool, KernelError> {
+        let handle = self.handle(ns)?;
+        let add = async {
+            let program = self
+                .reply_program
+                .get_or_try_init(|| async { reply_filter::load() })
+                .await?;
+            reply_filter::add(handle.route().await?, device, program).await
+        };
+        add.await.map_err(|error| {
+            KernelError::new(format!("add a tc BPF filter to {device} in {ns}"), error)
+        })
     }
 
     async fn socket(

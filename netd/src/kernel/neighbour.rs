@@ -2,7 +2,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::io;
-use std::net::IpAddr;
+use std::net::{IpAddr, Ipv4Addr};
 
 use netlink_packet_core::{NLM_F_CREATE, NLM_F_REPLACE};
 use netlink_packet_route::neighbour::{
@@ -89,6 +89,19 @@ pub(super) async fn list(
             })
         })
         .collect())
+}
+
+/// Returns the addresses of all ARP entries, in any state.
+pub(super) async fn addresses(handle: &Handle) -> io::Result<BTreeSet<Ipv4Addr>> {
+    let all = dump_family(handle, AddressFamily::Inet).await?;
+    Ok(all.iter().filter_map(address_of).collect())
+}
+
+pub(super) fn address_of(entry: &NeighbourMessage) -> Option<Ipv4Addr> {
+    match parts(entry).1? {
+        IpAddr::V4(address) => Some(address),
+        IpAddr::V6(_) => None,
+    }
 }
 
 /// Adds the FDB entries that point to a VTEP, and the static ones of bridges, to a snapshot.

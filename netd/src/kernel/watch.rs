@@ -17,8 +17,8 @@ use tokio::io::unix::AsyncFd;
 
 use super::socket::{Handle, change, get};
 
-/// RTNLGRP_LINK, _NEIGH, _IPV4_IFADDR, _IPV4_ROUTE, _IPV4_RULE and _IPV4_NETCONF.
-const ROUTE_GROUPS: [u32; 6] = [1, 3, 5, 7, 8, 24];
+/// RTNLGRP_LINK, _NEIGH, _TC, _IPV4_IFADDR, _IPV4_ROUTE, _IPV4_RULE and _IPV4_NETCONF.
+const ROUTE_GROUPS: [u32; 7] = [1, 3, 4, 5, 7, 8, 24];
 /// NFNLGRP_NFTABLES.
 const NFTABLES_GROUP: u32 = 7;
 /// Holds the notifications of some hundred container starts.
@@ -26,7 +26,7 @@ const BUFFER: usize = 8 * 1024 * 1024;
 /// The pause after the first notification, so that a script's next commands are handled with it.
 const DEBOUNCE: Duration = Duration::from_millis(100);
 /// The limit for one read, so that a flood cannot occupy the thread.
-const MAX_MESSAGES: usize = 10_000;
+pub(super) const MAX_MESSAGES: usize = 10_000;
 
 /// The subscribed sockets.
 pub(super) struct Watcher {
@@ -42,19 +42,21 @@ pub(super) struct Notifications {
     pub(super) sources: BTreeSet<(Option<i32>, Option<u32>)>,
 }
 
+/// Opens a socket for these groups of all namespaces that have an id in the calling thread's.
+pub(super) fn open(protocol: isize, groups: &[u32]) -> io::Result<Socket> {
+    let mut socket = Socket::new(protocol)?;
+    socket.bind_auto()?;
+    socket.set_non_blocking(true)?;
+    socket.set_listen_all_namespaces(true)?;
+    setsockopt(&socket, sockopt::RcvBufForce, &BUFFER)?;
+    groups
+        .iter()
+        .try_for_each(|group| socket.add_membership(*group))?;
+    Ok(socket)
+}
+
 /// Opens the sockets for [`Watcher::new`] in the calling thread's namespace.
 pub(super) fn subscribe() -> io::Result<(Socket, Socket)> {
-    let open = |protocol, groups: &[u32]| {
-        let mut socket = Socket::new(protocol)?;
-        socket.bind_auto()?;
-        socket.set_non_blocking(true)?;
-        socket.set_listen_all_namespaces(true)?;
-        setsockopt(&socket, sockopt::RcvBufForce, &BUFFER)?;
-        groups
-            .iter()
-            .try_for_each(|group| socket.add_membership(*group))?;
-        Ok::<_, io::Error>(socket)
-    };
     Ok((
         open(NETLINK_ROUTE, &ROUTE_GROUPS)?,
         open(NETLINK_NETFILTER, &[NFTABLES_GROUP])?,
@@ -124,22 +126,27 @@ impl Watcher {
     }
 }
 
+/// Reads the start of one notification, and returns the id of its namespace.
+pub(super) fn receive(socket: &Socket, head: &mut [u8]) -> nix::Result<Option<i32>> {
+    let (mut control, mut parts) = (nix::cmsg_space!(i32), [IoSliceMut::new(head)]);
+    let flags = MsgFlags::empty();
+    let message = recvmsg::<()>(socket.as_raw_fd(), &mut parts, Some(&mut control), flags)?;
+    Ok(message.cmsgs()?.find_map(|part| match part {
+        ControlMessageOwned::Unknown(part) => part
+            .data_bytes
+            .first_chunk()
+            .copied()
+            .map(i32::from_ne_bytes),
+        _ => None,
+    }))
+}
+
 /// Reads notifications until the socket would block. Only their headers matter, so the rest is discarded.
 fn drain(socket: &Socket, is_nftables: bool, found: &mut Notifications) -> io::Result<()> {
-    let mut control = nix::cmsg_space!(i32);
     for _ in 0..MAX_MESSAGES {
         let mut head = [0; 32];
-        let mut parts = [IoSliceMut::new(&mut head)];
-        let flags = MsgFlags::empty();
-        let id = match recvmsg::<()>(socket.as_raw_fd(), &mut parts, Some(&mut control), flags) {
-            Ok(message) => message.cmsgs()?.find_map(|part| match part {
-                ControlMessageOwned::Unknown(part) => part
-                    .data_bytes
-                    .first_chunk()
-                    .copied()
-                    .map(i32::from_ne_bytes),
-                _ => None,
-            }),
+        let id = match receive(socket, &mut head) {
+            Ok(id) => id,
             Err(Errno::ENOBUFS) => {
                 found.lost = true;
                 continue;

@@ -407,8 +407,8 @@ impl<'a, K: Kernel> Pass<'a, K> {
             return Ok(());
         };
         let is_damaged = match &attached.programmed {
-            Some((_, backends)) => !self
-                .has_rules(ns, &attached.rules(backends))
+            Some((_, content)) => !self
+                .has_rules(ns, &attached.rules(content))
                 .await
                 .map_err(failed)?,
             None => false,
@@ -422,6 +422,21 @@ impl<'a, K: Kernel> Pass<'a, K> {
                 self.netd
                     .serve_task(task, attached, &self.current.view)
                     .await?;
+            }
+            let checked = self.netd.check_contacts(task, attached, &self.current.view);
+            checked.await.map_err(failed)?;
+            if let Some((_, content)) = &attached.programmed
+                && let Some(device) = &content.reply_filter
+                && self
+                    .netd
+                    .kernel
+                    .add_reply_filter(ns, device)
+                    .await
+                    .map_err(failed)?
+            {
+                self.repairs
+                    .repaired
+                    .push(format!("add the tc filter of {device} in {ns}"));
             }
         }
         if is_damaged {

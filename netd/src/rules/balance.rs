@@ -40,6 +40,11 @@ impl BalanceTargets {
         Arc::make_mut(&mut self.targets).insert(vip.octets().to_vec(), tasks.collect());
     }
 
+    /// Adds the destinations of `other`.
+    pub(crate) fn add_destinations(&mut self, other: &Self) {
+        Arc::make_mut(&mut self.targets).extend(BTreeMap::clone(&other.targets));
+    }
+
     /// Adds a published port and the addresses and ports of its backends.
     pub fn add_port(
         &mut self,
@@ -238,48 +243,43 @@ pub(super) fn chain_of(count: u32) -> String {
     format!("of{count}")
 }
 
-/// The current content of a load-balancing table, for computing incremental changes.
+/// The chains that a load-balancing table has, for computing incremental changes.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct ProgrammedTable {
-    pub balanced: BalanceTargets,
     counts: BTreeSet<u32>,
 }
 
 impl ProgrammedTable {
-    /// Returns the content of a table that was written in full.
+    /// Returns a table that was written in full.
     #[must_use]
-    pub fn whole(balanced: BalanceTargets) -> Self {
+    pub fn whole(balanced: &BalanceTargets) -> Self {
         Self {
             counts: balanced.counts(),
-            balanced,
         }
     }
 
-    /// Returns the edits for a change from this table's targets, and its content afterwards.
-    pub(crate) fn apply(&self, change: &TargetChange, key: BalanceKey) -> (Vec<Edit>, Self) {
-        let mut counts = self.counts.clone();
-        let new = change.counts.iter().filter(|count| counts.insert(**count));
+    /// Records a change of this table's targets, and returns its edits.
+    pub(crate) fn apply(&mut self, change: &TargetChange, key: BalanceKey) -> Vec<Edit> {
+        let new = change
+            .counts
+            .iter()
+            .filter(|count| self.counts.insert(**count));
         let mut edits: Vec<Edit> = new.flat_map(|count| choice(*count, key)).collect();
         edits.extend_from_slice(&change.elements);
-        let balanced = change.next.clone();
-        (edits, Self { balanced, counts })
+        edits
     }
 }
 
 /// The part of a change that is the same for all tables with the same targets.
 #[derive(Debug)]
 pub(crate) struct TargetChange {
-    next: BalanceTargets,
     counts: BTreeSet<u32>,
     elements: Vec<Edit>,
 }
 
 impl TargetChange {
-    pub(crate) fn between(before: &BalanceTargets, next: BalanceTargets) -> Self {
-        let (old, new) = (
-            before.changed_elements(&next),
-            next.changed_elements(before),
-        );
+    pub(crate) fn between(before: &BalanceTargets, next: &BalanceTargets) -> Self {
+        let (old, new) = (before.changed_elements(next), next.changed_elements(before));
         let table = IP;
         let dropped = old.iter().filter(|(at, value)| new.get(at) != Some(value));
         let mut elements: Vec<Edit> = dropped
@@ -310,7 +310,6 @@ impl TargetChange {
         elements.extend(next.put_others(before));
         Self {
             counts: next.counts(),
-            next,
             elements,
         }
     }

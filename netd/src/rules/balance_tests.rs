@@ -6,9 +6,24 @@ use proptest::prelude::*;
 use super::{BalanceKey, BalanceTargets, ProgrammedTable, TargetChange, chain_of};
 use crate::nft::{Datum, Edit};
 
-impl ProgrammedTable {
-    fn change(&self, next: BalanceTargets, key: BalanceKey) -> (Vec<Edit>, Self) {
-        self.apply(&TargetChange::between(&self.balanced, next), key)
+#[derive(Default)]
+struct Table {
+    chains: ProgrammedTable,
+    balanced: BalanceTargets,
+}
+
+impl Table {
+    fn whole(balanced: BalanceTargets) -> Self {
+        Self {
+            chains: ProgrammedTable::whole(&balanced),
+            balanced,
+        }
+    }
+
+    fn change(&self, balanced: BalanceTargets, key: BalanceKey) -> (Vec<Edit>, Self) {
+        let mut chains = self.chains.clone();
+        let edits = chains.apply(&TargetChange::between(&self.balanced, &balanced), key);
+        (edits, Self { chains, balanced })
     }
 }
 
@@ -61,7 +76,7 @@ proptest! {
     #[test]
     fn incremental_updates_equal_a_full_table(all in prop::collection::vec(services(), 1..8)) {
         let mut maps = Maps::default();
-        let mut programmed = ProgrammedTable::default();
+        let mut programmed = Table::default();
         for services in &all {
             let (edits, next) = programmed.change(balanced(services), BalanceKey::Vip);
             maps.commit(edits);
@@ -77,7 +92,7 @@ proptest! {
 fn a_new_task_changes_only_the_elements_of_its_service() {
     let before = BTreeMap::from([(1, vec![1, 2, 3]), (2, vec![4])]);
     let after = BTreeMap::from([(1, vec![1, 2, 3]), (2, vec![4, 5, 6])]);
-    let programmed = ProgrammedTable::whole(balanced(&before));
+    let programmed = Table::whole(balanced(&before));
     let (edits, _) = programmed.change(balanced(&after), BalanceKey::Vip);
     // The verdict is replaced, two targets come; the chain for three is there.
     assert_eq!(edits.len(), 4, "{edits:?}");
@@ -102,7 +117,7 @@ proptest! {
             let mut targets = after.targets.values().next().unwrap().clone();
             targets.sort();
             prop_assert_eq!(Some(&targets), sorted.targets.values().next());
-            let (edits, _) = ProgrammedTable::whole(before).change(after, BalanceKey::Vip);
+            let (edits, _) = Table::whole(before).change(after, BalanceKey::Vip);
             let targets = edits.iter().filter(|it| matches!(it, Edit::PutElement { map: "targets", .. }));
             prop_assert!(targets.count() <= 1, "{:?}", edits);
         }
@@ -111,7 +126,7 @@ proptest! {
 
 #[test]
 fn the_slots_of_many_stopping_tasks_are_deleted_after_them() {
-    let (mut maps, mut programmed) = (Maps::default(), ProgrammedTable::default());
+    let (mut maps, mut programmed) = (Maps::default(), Table::default());
     // The backends, the tasks that exist, and the expected edits and slots.
     for (live, existing, most_edits, slots) in [
         (Some(200), 200, 210, 200),

@@ -23,7 +23,7 @@ pub(super) fn return_path(name: &str) -> Vec<Edit> {
     };
     let with = |tail: Vec<Expr>| here().into_iter().chain(tail).collect::<Vec<_>>();
     let filter = |hook, priority| base(Kind::Filter, hook, priority, Policy::Accept);
-    let mut edits = vec![
+    vec![
         chain(IP, "zone", filter(Hook::Prerouting, RAW)),
         rule(
             IP,
@@ -70,13 +70,11 @@ pub(super) fn return_path(name: &str) -> Vec<Edit> {
                 },
             ],
         ),
-    ];
-    edits.extend(frames(name));
-    edits
+    ]
 }
 
 /// Writes a reply's mark into the frame: the accepting gateway's MAC.
-fn frames(name: &str) -> Vec<Edit> {
+pub(super) fn frames(name: &str) -> Vec<Edit> {
     let [mark_0, mark_1] = GATEWAY_MARK;
     let mut edits = recreate(FRAMES);
     let hook = Hook::Egress {

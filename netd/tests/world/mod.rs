@@ -150,7 +150,11 @@ impl World {
         let file = self.router.path_of(&Ns::Named(format!("node-{number}")));
         let dir = self.place.join(format!("run-{number}"));
         let host = std::fs::File::open(file).unwrap().into();
-        let kernel = Arc::new(LinuxKernel::in_namespace(host, &dir.join("netns")).unwrap());
+        let mut kernel = LinuxKernel::in_namespace(host, &dir.join("netns")).unwrap();
+        if !HAS_EGRESS_HOOK.get() {
+            kernel = kernel.without_egress_hook();
+        }
+        let kernel = Arc::new(kernel);
         let mut config = Config::new(dir.join("tasks"));
         config.resolv_conf = dir.join("resolv.conf");
         config.sysctl_files = vec![dir.join("sysctl.conf")];

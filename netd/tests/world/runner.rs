@@ -39,6 +39,7 @@ where
 thread_local! {
     /// Replaces the default of [`Config::dedicated_ports`].
     pub(super) static DEDICATED_PORTS: Cell<Option<usize>> = const { Cell::new(None) };
+    pub(super) static HAS_EGRESS_HOOK: Cell<bool> = const { Cell::new(true) };
 }
 
 /// Runs a test with a bridge port for each container, with one for the first only, and with none.
@@ -62,6 +63,13 @@ where
         run(&test);
     }
     DEDICATED_PORTS.set(None);
+}
+
+/// Runs tests as on a kernel before 5.16.
+pub fn without_egress_hook(tests: impl FnOnce()) {
+    HAS_EGRESS_HOOK.set(false);
+    tests();
+    HAS_EGRESS_HOOK.set(true);
 }
 
 /// Taken away also when a test fails, so that its directory can go.
