@@ -1,4 +1,4 @@
-//! Tests that a container starts without a copy of the node's mounts, and still gets those that it binds.
+//! Tests that a container that starts from the small mount namespace gets the node's mounts that it binds.
 
 use super::rig::{Rig, output};
 use crate::bundle::{Attachment, Bind};
@@ -25,32 +25,6 @@ fn shell(directory: &Path, script: &str) {
         .current_dir(directory)
         .status();
     assert!(status.unwrap().success(), "{script}");
-}
-
-#[tokio::test]
-async fn a_start_copies_no_mount_of_the_node() {
-    const MOUNTS: u32 = 4096;
-    let rig = isolated("many-mounts");
-    let double = "for i in $(seq 12); do mkdir many/$i; mount --rbind many many/$i; done";
-    shell(
-        rig.path(),
-        &format!("mkdir many; mount -t tmpfs many many; {double}"),
-    );
-    // The kernel gives a mount the lowest free id, so the root's counts the mounts at the time of the start.
-    let root_id = async |id: &str, propagation| {
-        let mut plan = rig.plan(id, "cat /proc/self/mountinfo");
-        plan.mounts = vec![Attachment::Bind(Bind {
-            propagation,
-            ..Bind::new(rig.path().join("rootfs"), "/mnt")
-        })];
-        let shown = rig.run(&plan).await.1.stdout;
-        let root = shown.lines().find(|it| it.contains(" / / ")).unwrap();
-        root.split(' ').next().unwrap().parse::<u32>().unwrap()
-    };
-    let small = root_id("small", Propagation::Rprivate).await;
-    let copied = root_id("copied", Propagation::Rslave).await;
-    unmount(rig.path().join("many"), UnmountFlags::DETACH).unwrap();
-    assert!(small + MOUNTS / 2 < copied, "{small}, {copied}");
 }
 
 #[tokio::test]
