@@ -39,6 +39,8 @@ const ADDED: &[(&str, &str)] = &[
     ("Dispatch", "needed_images"),
     ("Dispatch", "renew_leases"),
     ("Local", "set_data_path"),
+    ("Standalone", "get_task"),
+    ("Standalone", "record_event"),
     ("Streams", "anonymous_volumes"),
     ("Streams", "diagnose_network"),
     ("Streams", "usage"),

@@ -4,6 +4,7 @@
 //! describes. A bridge is an overlay's namespace without a tunnel. It is created for its first container, and goes with its
 //! last one like any network that the managers' view lacks.
 
+use std::collections::BTreeSet;
 use std::sync::Arc;
 
 use skep_proto::assignment::AssignedAttachment;
@@ -14,6 +15,7 @@ use crate::dns::Directory;
 use crate::error::NetError;
 use crate::kernel::{Kernel, KernelError};
 use crate::names::{BRIDGE, network_ns};
+use crate::nft::Edit;
 use crate::reconcile::{Inner, Netd};
 use crate::step::Step;
 use crate::{plan, rules};
@@ -23,6 +25,19 @@ impl<K: Kernel> Netd<K> {
     /// [`Self::publish_local_names`]. A network with the id of a container holds names that only this container sees.
     pub fn set_local_view(&self, view: View) {
         self.local.send_replace(Arc::new(view));
+    }
+
+    /// Sets the bridges whose containers must not reach each other. Call it before the local view has them.
+    pub fn set_isolated_bridges(&self, bridges: BTreeSet<NetworkId>) {
+        self.isolated.send_replace(bridges);
+    }
+
+    pub(crate) fn bridge_rules(&self, network: &NetworkView) -> Vec<Edit> {
+        if self.isolated.borrow().contains(&network.id) {
+            rules::closed_switch()
+        } else {
+            rules::switch(network, 0)
+        }
     }
 
     /// Makes the resolvers answer from the latest local view.
@@ -80,7 +95,7 @@ impl<K: Kernel> Netd<K> {
         }
         self.kernel.run(&ns, plan::network_settings()).await?;
         // The bridge comes last, so that it stands for the rest. No node probes it.
-        let rules = Step::Rules(rules::switch(network, 0));
+        let rules = Step::Rules(self.bridge_rules(network));
         self.kernel.run(&ns, vec![rules]).await?;
         self.kernel
             .run(&ns, plan::bridge_steps(network, &seen))

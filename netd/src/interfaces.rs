@@ -128,7 +128,8 @@ impl<K: Kernel> Netd<K> {
         })
     }
 
-    /// Changes the networks of an attached standalone container. Connections on its other networks continue.
+    /// Changes the networks of an attached container. Connections on its other networks continue, and a task keeps the
+    /// egress of its service.
     ///
     /// # Errors
     /// Fails if the network does not arrive in time, or on a kernel error. Remove an interface that could not be added.
@@ -139,7 +140,7 @@ impl<K: Kernel> Netd<K> {
     ) -> Result<(), NetError> {
         if let InterfaceChange::Add(attachment, _) = &change {
             let late = tokio::time::Instant::now() + VIEW_TIMEOUT;
-            self.await_networks(task, std::slice::from_ref(attachment), late)
+            self.await_networks(task.to_standalone(), std::slice::from_ref(attachment), late)
                 .await?;
         }
         let mut inner = self.inner.lock().await;
@@ -166,7 +167,9 @@ impl<K: Kernel> Netd<K> {
             }
             InterfaceChange::Remove(network) => record.plugs.retain(|it| it.network != network),
         }
-        record.outside = has_egress(&record);
+        if task.is_standalone() {
+            record.outside = has_egress(&record);
+        }
         if record == before {
             return Ok(());
         }
@@ -224,12 +227,15 @@ impl<K: Kernel> Netd<K> {
         self.run_while_there(&task_ns(&task.to_string()), steps)
             .await
             .map_err(failed)?;
-        record.way_out = record.way_out.filter(|_| record.outside);
-        if record.outside && record.way_out.is_none() {
+        record.way_out = record
+            .way_out
+            .filter(|_| record.outside || !task.is_standalone());
+        let needs_egress = record.outside && task.is_standalone();
+        if needs_egress && record.way_out.is_none() {
             record.egress_device = Some(free_name(task, &record));
         }
         let mut created = Ok(());
-        if record.outside && (egress_changes || record.way_out.is_none()) {
+        if needs_egress && (egress_changes || record.way_out.is_none()) {
             let mut chosen = record.clone();
             inner.choose_ports(&mut chosen, self.config.dedicated_ports);
             record.shared_egress = chosen.shared_egress;
@@ -290,8 +296,8 @@ impl<K: Kernel> Netd<K> {
 
     /// Deletes the overlay interfaces of standalone containers that a view does not show. Egress and ports stay.
     pub(crate) async fn drop_revoked(&self, inner: &mut Inner, view: &View, acks: &mut Acks) {
-        let is_kept = |task, it: &EndpointRecord| {
-            !it.granted || shows(view, task, it.network, it.address.addr())
+        let is_kept = |task: TaskId, it: &EndpointRecord| {
+            !it.granted || shows(view, task.to_standalone(), it.network, it.address.addr())
         };
         let tasks = inner.tasks.iter();
         let tasks =

@@ -138,7 +138,14 @@ impl<K: Kernel> Netd<K> {
     ) -> Selection {
         let leaving = self.leaving();
         let is_attached = |task| inner.tasks.contains_key(&task) && !leaving.contains(&task);
-        let running = exclusion::without_exited(&assigned, me, is_attached);
+        let is_task = |id: skep_proto::ids::TaskId| {
+            id.is_standalone()
+                && inner
+                    .tasks
+                    .keys()
+                    .any(|it| it.to_standalone() == id && is_attached(*it))
+        };
+        let running = exclusion::without_exited(&assigned, me, |id| is_attached(id) || is_task(id));
         let (view, excluded) = exclusion::without_unreachable(&running, &self.unreachable.borrow());
         Selection {
             running,

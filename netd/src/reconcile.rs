@@ -98,6 +98,8 @@ pub struct Netd<K> {
     pub(crate) view: watch::Sender<Option<CurrentView>>,
     /// The networks that exist only on this node.
     pub(crate) local: watch::Sender<Arc<View>>,
+    /// The bridges that forward nothing between their containers.
+    pub(crate) isolated: watch::Sender<BTreeSet<NetworkId>>,
     pub(crate) forwarder: Arc<Forwarder<K>>,
     pub(crate) backends: std::sync::Mutex<SharedBackends>,
     pub(crate) leaving: std::sync::Mutex<BTreeSet<TaskId>>,
@@ -254,6 +256,7 @@ impl<K: Kernel> Netd<K> {
             directory: watch::channel(Arc::default()).0,
             view,
             local: watch::Sender::default(),
+            isolated: watch::Sender::default(),
             forwarder,
             backends: std::sync::Mutex::default(),
             leaving: std::sync::Mutex::default(),

@@ -22,6 +22,7 @@ use expressions::{base, chain, equal, field, load, protocol, recreate, rule};
 use ingress::{ingress_switch, return_path};
 pub use node::{NodeRules, node};
 pub use partition::partition;
+pub(crate) use switch::closed_switch;
 use switch::{overlay_switch, probe_replies, unicast_arp};
 
 use crate::names::{Mac, TABLE};

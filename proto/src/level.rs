@@ -190,6 +190,8 @@ pub enum ClusterFeature {
     RebootDrills,
     /// A node pulls an image before it has a task with it.
     ImagePulls,
+    /// A node stores what a user has changed of a task's container.
+    TaskOverrides,
 }
 
 impl ClusterFeature {
@@ -201,6 +203,7 @@ impl ClusterFeature {
             Self::HostProblemEvents => 7,
             Self::RebootDrills => 7,
             Self::ImagePulls => 7,
+            Self::TaskOverrides => 7,
         }
     }
 
@@ -226,6 +229,7 @@ impl fmt::Display for ClusterFeature {
             Self::HostProblemEvents => "events for host problems",
             Self::RebootDrills => "reboot drills",
             Self::ImagePulls => "pulls ahead of an update",
+            Self::TaskOverrides => "changes to the containers of tasks",
         })
     }
 }

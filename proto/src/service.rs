@@ -81,6 +81,15 @@ pub struct TaskMove {
 }
 
 impl Service {
+    /// Returns the revision from before the last request. As in Swarm, an automatic rollback leaves none.
+    pub fn before_last_request(&self) -> Option<&Revision> {
+        let is_automatic = self
+            .kept(self.revision)
+            .is_some_and(|it| it.by == AUTO_ROLLBACK_AUTHOR);
+        self.kept(self.revision.checked_sub(1)?)
+            .filter(|_| !is_automatic)
+    }
+
     /// Returns revision `number` if it is still in the history.
     pub fn kept(&self, number: u64) -> Option<&Revision> {
         self.history

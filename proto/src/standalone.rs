@@ -41,6 +41,13 @@ impl TaskId {
         Self::new(prefix * SUFFIX_RANGE + SUFFIX_VALUE)
     }
 
+    /// Returns the standalone id with the same first 15 digits. A task's container has it where the task plays no part: on
+    /// an overlay that a user has connected it to, and when a user starts it again.
+    #[must_use]
+    pub fn to_standalone(self) -> Self {
+        Self::standalone(self.bits() / SUFFIX_RANGE)
+    }
+
     /// Whether it is the id of a standalone container. The owner is part of the id, so that no lost record can make the
     /// agent take a user's container for a leftover task.
     pub fn is_standalone(self) -> bool {
@@ -326,6 +333,7 @@ mod tests {
             let id = TaskId::standalone(random);
             assert!(id.is_standalone() && id.to_string().ends_with(ID_SUFFIX));
             assert!(!TaskId::new(random).is_standalone());
+            assert_eq!(id.to_standalone(), id);
         }
     }
 

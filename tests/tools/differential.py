@@ -49,6 +49,7 @@ def service(engine: Engine, random: Random) -> Observations:
     for _ in range(6):
         before = engine.must("GET /services/web")
         yield "inspect", replace(pick(before, "Spec PreviousSpec"), secret, "$secret")
+        yield "list", replace(pick(engine.must(f"GET /services?{filters(name='web')}")[0], "Spec PreviousSpec"), secret, "$secret")
         yield "defaults", replace(engine.must("GET /services/web?insertDefaults=1")["Spec"], secret, "$secret")
         action = random.choice(["change", "change", "repeat", "write-back", "rollback"])
         if action == "change":
@@ -104,11 +105,20 @@ def task(engine: Engine, random: Random) -> Observations:
     yield "changes", until("the task has written its file", lambda: engine.must(f"GET {at}/changes"))
     for line in [f"POST {at}/start", f"DELETE {at}", f"POST {at}/pause", f"POST {at}/unpause"]:
         yield "running", engine.send(line)[0]
+    yield "spec", in_state("running")[0]["Spec"]
+    yield "rename", engine.send(f"POST {at}/rename?name=pet")[0]
+    yield "update", engine.send("POST /containers/pet/update", {"CpuShares": random.randrange(2, 999)})[0]
+    shown = engine.must(f"GET {at}/json")
+    yield "changed", [shown["Name"], shown["HostConfig"]["CpuShares"]]
+    process = engine.must(f"POST {at}/exec", {"Cmd": ["busybox", random.choice(["true", "false"])]})["Id"]
+    engine.must(f"POST /exec/{process}/start", {"Detach": True})
+    until("the process has exited", lambda: engine.must(f"GET /exec/{process}/json")["ExitCode"] is not None)
+    yield "exec", pick(engine.must(f"GET /exec/{process}/json"), "Running ExitCode")
     ending = random.choice([f"POST {at}/stop?t=0", f"POST {at}/kill", f"DELETE {at}?force=1"])
     yield "end", engine.send(ending)[0]
     until("the task has failed", lambda: in_state("failed"))
     yield "wait", engine.send(f"POST {at}/wait")[1].get("StatusCode")
-    for line in [f"POST {at}/stop", f"POST {at}/kill", f"DELETE {at}", f"GET {at}/json"]:
+    for line in [f"HEAD {at}/archive?path=/new", f"POST {at}/stop", f"POST {at}/kill", f"DELETE {at}", f"GET {at}/json"]:
         yield "ended", engine.send(line)[0]
     events = engine.must(f"GET /events?since=1&until={time.time():.6f}&{filters(container=own)}")
     # In dockerd, the order of kill, die and stop is a race, and a signal may be sent twice.

@@ -55,7 +55,7 @@ resource "docker_service" "web" {
   name = "web"
   task_spec {
     container_spec {
-      image       = "${data.docker_image.box.name}@${data.docker_image.box.id}"
+      image       = data.docker_image.box.name
       command     = ["sleep", "999"]
       env         = { RELEASE = var.release }
       stop_signal = "KILL"

@@ -204,6 +204,11 @@ impl<E: Exec, K: Kernel> Agent<E, K> {
         self.tools.netd.has_wireguard().await
     }
 
+    /// Returns what it reports to the managers.
+    pub(crate) fn outbox(&self) -> Arc<Outbox> {
+        Arc::clone(&self.tools.outbox)
+    }
+
     /// Returns the health of its containers.
     pub(crate) fn healths(&self) -> HealthLog {
         self.tools.healths.clone()

@@ -54,7 +54,7 @@ use crate::volumes::Volumes;
 pub(crate) use control::StopOptions;
 pub(crate) use entry::{Entry, Phase, Status};
 pub(crate) use events::now_ns;
-pub(crate) use tasks::TaskContainer;
+pub(crate) use tasks::{TaskContainer, TaskSources};
 
 /// The directory of standalone containers in the data root and in the exec root.
 const DIRECTORY: &str = "standalone";
@@ -141,8 +141,9 @@ struct Shared {
     names: Mutex<BTreeMap<String, TaskId>>,
     /// The containers of the node's tasks.
     tasks: Mutex<Containers>,
-    /// Has the specs of those tasks.
-    assignment: Mutex<Option<tasks::Assigned>>,
+    task_sources: Mutex<Option<TaskSources>>,
+    /// What users have changed of those containers, by [`TaskId::to_standalone`].
+    overrides: Mutex<BTreeMap<TaskId, Arc<Entry>>>,
     bridges: Mutex<bridge_table::BridgeTable>,
     healths: HealthLog,
     events: tokio::sync::watch::Sender<events::EventLog>,
@@ -187,7 +188,8 @@ impl Standalone {
                 entries: Mutex::default(),
                 names: Mutex::default(),
                 tasks: Mutex::default(),
-                assignment: Mutex::default(),
+                task_sources: Mutex::default(),
+                overrides: Mutex::default(),
                 bridges: Mutex::default(),
                 healths: HealthLog::default(),
                 events: tokio::sync::watch::Sender::default(),
@@ -311,7 +313,9 @@ impl Shared {
     /// A name counts before an id, and an id before a prefix.
     fn find(&self, reference: &str) -> Result<Found, NotFound> {
         let named = lock(&self.names).get(reference).copied();
-        let task = lock(&self.tasks).find(reference);
+        let task = self.find_task(reference, named);
+        // The container of a task keeps answering to the task's id after a user has started it again.
+        let named = named.or_else(|| reference.parse().ok().map(TaskId::to_standalone));
         let entries = lock(&self.entries);
         if let Some(entry) = named.and_then(|id| entries.get(&id)) {
             return Ok(Found::Standalone(Arc::clone(entry)));

@@ -425,6 +425,7 @@ fn sources(config: &Config, agent: &Agent<Containers, LinuxKernel>) -> Sources {
         node: config.node,
         assignment: agent.assignment(),
         healths: agent.healths(),
+        outbox: agent.outbox(),
         diagnosis: crate::rpc::streams::Diagnosis(agent.netd()),
         volumes: config.volumes.clone(),
         files: files(config),

@@ -76,22 +76,7 @@ skep_docker::responses! {
         node: Option<String> = "NodeID" omit,
     }
 
-    /// A service in `network inspect --verbose`.
-    struct NetworkService {
-        vip: String = "VIP",
-        ports: Vec<String> = "Ports",
-        tasks: Vec<NetworkTask> = "Tasks",
-    }
-
-    /// A task of that service.
-    struct NetworkTask {
-        name: String = "Name",
-        id: String = "EndpointID",
-        address: String = "EndpointIP",
-        info: Table = "Info",
-    }
-
-    /// A node with such a task.
+    /// A node with a task on a network.
     struct NetworkPeer {
         name: String = "Name",
         address: String = "IP",

@@ -12,8 +12,8 @@ use crate::error::{Error, Result};
 use crate::models::{Change, PathStat};
 use crate::request::Call;
 use crate::response::{Reply, empty, ok, streamed};
-use crate::rpc;
 use crate::standalone::{conflict, id};
+use crate::{events, rpc};
 
 const STAT_HEADER: &str = "x-docker-container-path-stat";
 
@@ -77,10 +77,13 @@ pub async fn stat(call: Call) -> Reply {
     Ok(response)
 }
 
-async fn send(call: &Call, request: &v1::ReadPathRequest) -> Reply {
+async fn send(call: &Call, request: &v1::ReadPathRequest, action: &str) -> Reply {
     let mut responses = call.backend.stream(rpc::READ_PATH, request).await?;
     // Before the headers, so that an early failure has its status.
     let mut next = responses.next().await.map_err(conflict)?;
+    if let Some(source) = &request.source {
+        events::record(&call.backend, &source.reference, action, &[]).await;
+    }
     streamed("application/x-tar", |sink| async move {
         while let Some(chunk) = next {
             sink.send(chunk.bytes.into()).await;
@@ -98,7 +101,7 @@ pub async fn read(call: Call) -> Reply {
         source: Some(source),
         without_mounts: false,
     };
-    let mut response = send(&call, &request).await?;
+    let mut response = send(&call, &request, "archive-path").await?;
     response.headers_mut().insert(STAT_HEADER, header);
     Ok(response)
 }
@@ -113,7 +116,7 @@ pub async fn export(call: Call) -> Reply {
         name: String::new(),
         without_mounts: true,
     };
-    send(&call, &request).await
+    send(&call, &request, "export").await
 }
 
 pub async fn write(call: Call) -> Reply {
@@ -138,6 +141,7 @@ pub async fn write(call: Call) -> Reply {
     let requests = stream::iter([first]).chain(chunks).boxed();
     let responses = call.backend.exchange(rpc::WRITE_PATH, requests).await;
     responses.map_err(conflict)?.next().await?;
+    events::record(&call.backend, &call.name, "extract-to-dir", &[]).await;
     empty(StatusCode::OK)
 }
 

@@ -1,4 +1,4 @@
-//! Connects a client to the main process of a standalone container.
+//! Connects a client to the main process of a container.
 
 use futures_util::StreamExt;
 use futures_util::stream::{self, BoxStream};
@@ -55,6 +55,7 @@ pub async fn attach(mut call: Call) -> Reply {
         let responses = call.backend.exchange(rpc::ATTACH, requests).await;
         outputs = exec::outputs(responses.map_err(conflict)?);
     }
+    crate::events::record(&call.backend, &container.id, "attach", &[]).await;
     // After attaching, so that no output falls between the two.
     if call.flag("logs") && container.started_ms > 0 {
         outputs = logged(&call, container.id).await?.chain(outputs).boxed();

@@ -270,19 +270,25 @@ pub async fn build(call: Call) -> Reply {
 }
 
 pub async fn prune(call: Call) -> Reply {
-    let limits = [
-        "keep-storage",
-        "reserved-space",
-        "max-used-space",
-        "min-free-space",
-    ];
-    if let Some(name) = limits.into_iter().find(|name| call.flag(name)) {
-        let hint = "filter by age with until instead";
-        return Err(Error::invalid(format!("{name} is not supported; {hint}")));
+    if call.flag("min-free-space") {
+        return Err(Error::invalid(
+            "min-free-space is not supported; use max-used-space",
+        ));
+    }
+    // Without a target for the free space, BuildKit keeps the larger of the reserve and the maximum.
+    let mut keep = 0;
+    for name in ["keep-storage", "reserved-space", "max-used-space"] {
+        keep = call.number::<u64>(name)?.unwrap_or(0).max(keep);
+    }
+    let mut before_ms = call.filters(&["until"])?.until_ms()?;
+    if keep > 0 {
+        let entries = call.backend.query(rpc::STORED).await?.build_cache_entries;
+        let cutoff = skep_docker::build_cache_cutoff_ms(entries, keep);
+        before_ms = Some(before_ms.map_or(cutoff, |it| it.min(cutoff)));
     }
     let request = v1::PruneBuildsRequest {
         all: call.flag("all"),
-        before_ms: call.filters(&["until"])?.until_ms()?,
+        before_ms,
     };
     let response = call.backend.call(rpc::PRUNE_BUILDS, &request).await?;
     ok(&Pruned {

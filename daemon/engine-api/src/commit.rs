@@ -1,5 +1,7 @@
-//! Creates an image from a standalone container.
+//! Creates an image from a container.
 
+use skep_docker::DockerFields;
+use skep_docker::read::finish_body;
 use skep_proto::wire::{self, v1};
 
 use crate::error::Error;
@@ -15,6 +17,10 @@ pub async fn commit(mut call: Call) -> Reply {
     let name = call.param("repo").map(|_| images::with_tag(&call, "repo"));
     let name = name.transpose()?;
     let config = Some(call.json().await?).filter(|it| !it.is_null());
+    finish_body(
+        DockerFields::new(config.clone().unwrap_or_default()),
+        &["OnBuild", "Shell"],
+    )?;
     let request = v1::CommitContainerRequest {
         reference: id(&call).await?,
         author: call.text("author"),

@@ -289,12 +289,16 @@ pub async fn inspect(call: Call) -> Reply {
 }
 
 /// A task and its container have one ID, and `docker inspect` tries containers first, so the container answers for both.
-/// Without a manager, only what its labels say is known.
 async fn task_fields(call: &Call, container: &v1::ContainerEntry) -> Map<String, Value> {
     let task = tokio::time::timeout(TASK_TIMEOUT, crate::tasks::encoded(call, &container.id)).await;
-    if let Ok(Ok(json)) = task {
+    let task = match task {
+        Ok(Ok(json)) => Ok(json),
+        _ => crate::tasks::encoded_locally(call, container).await,
+    };
+    if let Ok(json) = task {
         return serde_json::from_slice(&json).unwrap_or_default();
     }
+    // The task is being removed.
     let label = |kind| {
         container
             .labels
@@ -316,6 +320,7 @@ pub async fn top(call: Call) -> Reply {
     let processes = response
         .map_err(|it| it.refused_as(StatusCode::CONFLICT))?
         .processes;
+    crate::events::record(&call.backend, &request.reference, "top", &[]).await;
     let rows = processes.into_iter().map(|it| {
         let (started, cpu) = (it.started_ms / 60_000, it.cpu_ms / 1000);
         [

@@ -1,4 +1,4 @@
-//! The event stream: the cluster's events on a manager, and those of this node's containers on every node.
+//! The event stream: the cluster's events on a manager, and the node's own on every node.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -16,6 +16,9 @@ use crate::rpc::{self, Backend, Responses};
 /// Interval between attempts to reach this node's manager.
 const POLL: Duration = Duration::from_millis(500);
 
+/// How long the response waits for a leader. The events of this node need none.
+const LEADER_TIMEOUT: Duration = Duration::from_secs(1);
+
 /// The filters that name an object of their kind.
 const OBJECTS: [&str; 9] = [
     "container",
@@ -30,7 +33,9 @@ const OBJECTS: [&str; 9] = [
 ];
 
 /// An event in Docker's terms.
+#[derive(Clone)]
 struct Message {
+    scope: &'static str,
     kind: String,
     action: String,
     id: String,
@@ -50,6 +55,7 @@ impl Message {
         [Node, Service, Network, Secret, Config]
             .contains(&event.kind)
             .then(|| Self {
+                scope: "swarm",
                 kind: event.kind.to_string(),
                 action: action.to_owned(),
                 attributes: event.attributes.to_map(),
@@ -58,22 +64,35 @@ impl Message {
             })
     }
 
-    fn of_container(event: v1::ContainerEvent) -> Self {
+    fn of_node(event: v1::ContainerEvent) -> Self {
+        let (kind, id) = event.id.split_once('/').unwrap_or(("container", &event.id));
         Self {
-            kind: "container".to_owned(),
+            scope: "local",
+            kind: kind.to_owned(),
+            id: id.to_owned(),
             action: event.action,
-            id: event.id,
             attributes: event.attributes,
             at_ns: event.at_ns,
         }
     }
 
-    fn scope(&self) -> &'static str {
-        if self.kind == "container" {
-            "local"
-        } else {
-            "swarm"
+    /// Splits off the start of a rollback that had nothing to replace. Swarm has an event for it too.
+    fn take_rollback_start(&mut self) -> Option<Self> {
+        let (old, new) = ("updatestate.old", "updatestate.new");
+        let was_started = self
+            .attributes
+            .get(old)
+            .is_some_and(|it| it.starts_with("rollback_"));
+        if was_started || self.attributes.get(new)? != "rollback_completed" {
+            return None;
         }
+        let mut start = self.clone();
+        start
+            .attributes
+            .insert(new.to_owned(), "rollback_started".to_owned());
+        self.attributes
+            .insert(old.to_owned(), "rollback_started".to_owned());
+        Some(start)
     }
 
     fn matches(&self, filters: &Filters) -> bool {
@@ -81,12 +100,17 @@ impl Message {
         let names = |kind: &str, it: &str| {
             self.kind == kind && (self.id.starts_with(it) || attribute("name").starts_with(it))
         };
-        let image = attribute("image").split('@').next().unwrap_or_default();
+        let image = attribute(if self.kind == "image" {
+            "name"
+        } else {
+            "image"
+        });
+        let image = image.split('@').next().unwrap_or_default();
         filters.exact("type", &self.kind)
             && filters.any("event", |it| {
                 self.action == it || self.action.split(':').next() == Some(it)
             })
-            && filters.exact("scope", self.scope())
+            && filters.exact("scope", self.scope)
             && filters.labels("label", &self.attributes)
             && filters.any("image", |it| {
                 image == it || image.rsplit_once(':').is_some_and(|(name, _)| name == it)
@@ -103,7 +127,7 @@ impl Message {
             image: self.attributes.get("image").cloned(),
         });
         line(&models::Event {
-            scope: self.scope(),
+            scope: self.scope,
             kind: self.kind,
             action: self.action,
             actor: Actor {
@@ -131,8 +155,13 @@ impl Subscription {
         if self.access == Access::Discovery {
             match (message.kind.as_str(), message.action.as_str()) {
                 ("container", "commit") => drop(message.attributes.remove("comment")),
+                ("container", action) if action.starts_with("exec_") => {
+                    // The command follows the colon.
+                    message.action = action.split(':').next().unwrap_or_default().to_owned();
+                }
                 // Its labels, name and image, and numbers.
                 ("container", _) => {}
+                ("image" | "volume", _) => return,
                 _ => message
                     .attributes
                     .retain(|name, _| crate::discovery::shows_attribute(name)),
@@ -141,6 +170,16 @@ impl Subscription {
         if message.matches(&self.filters) {
             self.sink.send(message.encoded()).await;
         }
+    }
+
+    async fn send_of_cluster(&self, event: Event) {
+        let Some(mut message) = Message::of_cluster(event) else {
+            return;
+        };
+        if let Some(start) = message.take_rollback_start() {
+            self.send(start).await;
+        }
+        self.send(message).await;
     }
 
     /// Waits for the next attempt. Returns `false` if the stream is over.
@@ -158,14 +197,22 @@ impl Subscription {
         mut request: v1::EventsRequest,
         mut open: Option<Responses<v1::EventsAnswer>>,
     ) -> Result<()> {
+        if !self.filters.exact("scope", "swarm")
+            || !self
+                .filters
+                .any("type", |it| !["container", "image", "volume"].contains(&it))
+        {
+            return Ok(());
+        }
+        if open.is_none() {
+            open = self.backend.stream(rpc::EVENTS, &request).await.ok();
+        }
         loop {
             while let Some(responses) = &mut open {
                 match responses.next().await.map(|it| it.map(|it| it.answer)) {
                     Ok(Some(Some(Answer::Batch(batch)))) => {
                         for event in batch.events {
-                            if let Some(message) = Message::of_cluster(event.try_into()?) {
-                                self.send(message).await;
-                            }
+                            self.send_of_cluster(event.try_into()?).await;
                         }
                         request.since = batch
                             .looked
@@ -189,10 +236,35 @@ impl Subscription {
             return Ok(());
         };
         while let Some(event) = events.next().await? {
-            self.send(Message::of_container(event)).await;
+            self.send(Message::of_node(event)).await;
         }
         Ok(())
     }
+}
+
+/// Adds an event of a container, or of another `object` of this node, such as `volume/NAME`. The operation stands even if the
+/// container is gone by now.
+pub async fn record(backend: &Backend, object: &str, action: &str, details: &[(&str, String)]) {
+    let event = v1::ContainerEvent {
+        id: object.to_owned(),
+        action: action.to_owned(),
+        attributes: details
+            .iter()
+            .map(|(key, it)| ((*key).to_owned(), it.clone()))
+            .collect(),
+        at_ns: 0,
+    };
+    drop(backend.call(rpc::RECORD_EVENT, &event).await);
+}
+
+pub async fn record_image(backend: &Backend, id: &str, action: &str, name: &str) {
+    record(
+        backend,
+        &format!("image/{id}"),
+        action,
+        &[("name", name.to_owned())],
+    )
+    .await;
 }
 
 fn moment(moment: Moment) -> v1::Moment {
@@ -206,7 +278,7 @@ pub async fn stream(call: Call) -> Reply {
         call.filters(&[&["type", "event", "scope", "label", "image"], &OBJECTS[..]].concat())?;
     let millis = |name| call.time(name).map(|nanos| nanos.map(|it| it / 1_000_000));
     let until_ms = millis("until")?;
-    let request = v1::EventsRequest {
+    let mut request = v1::EventsRequest {
         // Here 0 is a time, which replays all events.
         since: millis("since")?
             .or(call.param("since").map(|_| 0))
@@ -215,9 +287,18 @@ pub async fn stream(call: Call) -> Reply {
         filters: Vec::new(),
     };
     // All sources start before the response, so that a client misses nothing that it does next.
-    let open = call.backend.stream(rpc::EVENTS, &request).await.ok();
+    let started = moment(Moment::WallMs(now_ms()));
+    let open =
+        tokio::time::timeout(LEADER_TIMEOUT, call.backend.stream(rpc::EVENTS, &request)).await;
+    if open.is_err() && until_ms.is_none() {
+        request.since.get_or_insert(started);
+    }
+    let open = open.ok().and_then(Result::ok);
     let mut containers = None;
-    if filters.exact("type", "container") && filters.exact("scope", "local") {
+    if filters.any("type", |it| {
+        ["container", "image", "network", "volume"].contains(&it)
+    }) && filters.exact("scope", "local")
+    {
         let request = v1::ContainerEventsRequest {
             since_ns: call.time("since")?.or(call.param("since").map(|_| 0)),
             until_ns: call.time("until")?,
@@ -236,4 +317,34 @@ pub async fn stream(call: Call) -> Reply {
         let containers = subscription.follow_containers(containers);
         tokio::try_join!(cluster, containers).map(drop)
     })
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_rollback_that_ends_at_once_has_a_start() {
+        let states = [
+            ("updatestate.old", "updating"),
+            ("updatestate.new", "rollback_completed"),
+        ];
+        let mut end = Message::of_node(v1::ContainerEvent::default());
+        end.attributes = states
+            .map(|(key, it)| (key.to_owned(), it.to_owned()))
+            .into();
+        let start = end.take_rollback_start().unwrap();
+        assert!(
+            start
+                .attributes
+                .values()
+                .eq(["rollback_started", "updating"])
+        );
+        assert!(
+            end.attributes
+                .values()
+                .eq(["rollback_completed", "rollback_started"])
+        );
+        assert!(end.take_rollback_start().is_none());
+    }
 }

@@ -18,12 +18,12 @@ use tokio::sync::mpsc;
 use tokio_stream::wrappers::ReceiverStream;
 
 use crate::connection::Observer;
-use crate::containers;
 use crate::error::{Error, Result};
 use crate::models::{self, Created};
 use crate::request::Call;
 use crate::response::{Channel, Framing, Reply, created, empty, ok, streamed, with_body};
-use crate::rpc::{self, Responses};
+use crate::rpc::{self, Backend, Responses};
+use crate::{containers, events};
 
 /// How long an instance is kept before it is started and after it has ended.
 const RETENTION: Duration = Duration::from_secs(300);
@@ -42,7 +42,7 @@ const KILLED: i32 = 137;
 enum State {
     Created,
     Running(mpsc::Sender<exec_input::What>),
-    /// The exit code of a detached process is not known.
+    /// The exit code is not known after the detach keys.
     Ended(Option<i32>),
 }
 
@@ -112,6 +112,7 @@ impl Execs {
 pub struct Claim {
     execs: Execs,
     id: String,
+    backend: Backend,
     has_started: bool,
     exit_code: Option<i32>,
 }
@@ -120,7 +121,31 @@ impl Drop for Claim {
     fn drop(&mut self) {
         if let Some(instance) = self.execs.lock().get_mut(&self.id) {
             (instance.state, instance.since) = (State::Ended(self.exit_code), Instant::now());
+            if let Some((code, runtime)) = self
+                .exit_code
+                .zip(tokio::runtime::Handle::try_current().ok())
+            {
+                let (backend, container) = (self.backend.clone(), instance.start.reference.clone());
+                let details = [("execID", self.id.clone()), ("exitCode", code.to_string())];
+                runtime.spawn(async move {
+                    events::record(&backend, &container, "exec_die", &details).await
+                });
+            }
         }
+    }
+}
+
+/// Adds the event of an instance that names its command.
+async fn announce(backend: &Backend, action: &str, id: &str, start: &v1::ExecStart) {
+    if let [program, args @ ..] = &start.args[..] {
+        let action = format!("{action}: {program} {}", args.join(" "));
+        events::record(
+            backend,
+            &start.reference,
+            &action,
+            &[("execID", id.to_owned())],
+        )
+        .await;
     }
 }
 
@@ -167,7 +192,9 @@ pub async fn create(mut call: Call, execs: Execs) -> Reply {
     if instance.start.args.is_empty() {
         return Err(Error::invalid("Cmd: a command is required"));
     }
-    created(&Created::new(execs.add(instance)?))
+    let (start, id) = (instance.start.clone(), execs.add(instance)?);
+    announce(&call.backend, "exec_create", &id, &start).await;
+    created(&Created::new(id))
 }
 
 /// Reads the detach keys of a request. They count only on a terminal.
@@ -245,28 +272,23 @@ pub async fn start(mut call: Call, execs: Execs) -> Reply {
         keys,
         ..
     } = execs.claim(&call.name, input.clone())?;
-    let mut claim = Claim {
+    let claim = Claim {
         execs,
         id: call.name.clone(),
+        backend: call.backend.clone(),
         has_started: false,
         exit_code: Some(KILLED),
     };
+    announce(&call.backend, "exec_start", &call.name, &start).await;
     start.detach = detach;
     start.terminal = start.terminal.map(|created| size.unwrap_or(created));
     let interactive = start.interactive;
     let requests = futures_util::stream::iter([exec_input::What::Start(start)])
         .chain(ReceiverStream::new(queue));
     let requests = requests.map(|what| v1::ExecInput { what: Some(what) });
-    let mut responses = call.backend.exchange(rpc::EXEC, requests.boxed()).await?;
+    let responses = call.backend.exchange(rpc::EXEC, requests.boxed()).await?;
     if detach {
-        if let Some(exec_output::What::Failure(failure)) =
-            responses.next().await?.and_then(|it| it.what)
-        {
-            claim.exit_code = Some(failure.code);
-            return Err(Error::invalid(failure.reason));
-        }
-        claim.exit_code = None;
-        return empty(StatusCode::OK);
+        return follow_detached(claim, outputs(responses)).await;
     }
     // As in Docker, this request decides the framing, whether or not the process has a terminal.
     let framing = Framing { tty };
@@ -295,6 +317,22 @@ pub async fn start(mut call: Call, execs: Execs) -> Reply {
     });
     tokio::spawn(hijack(upgrade, observer, process, input));
     switching_protocols(content_type)
+}
+
+/// Responds once a process has started, and notes its exit in the background.
+async fn follow_detached(mut claim: Claim, mut outputs: Outputs) -> Reply {
+    if let Some(exec_output::What::Failure(failure)) = outputs.try_next().await? {
+        claim.exit_code = Some(failure.code);
+        return Err(Error::invalid(failure.reason));
+    }
+    tokio::spawn(async move {
+        claim.exit_code = match outputs.next().await {
+            Some(Ok(exec_output::What::Exit(exit))) => Some(exit.code),
+            _ => None,
+        };
+        drop(claim);
+    });
+    empty(StatusCode::OK)
 }
 
 pub fn switching_protocols(content_type: &'static str) -> Reply {

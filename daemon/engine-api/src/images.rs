@@ -1,7 +1,8 @@
-//! The images of this node, and requests to registries.
+//! The images of this node.
 
 mod platforms;
 pub mod push;
+pub mod registry;
 
 use std::cmp::Ordering;
 
@@ -14,15 +15,15 @@ use serde_json::Value;
 use skep_docker::model::given;
 use skep_docker::read::ApiVersion;
 use skep_proto::glob;
-use skep_proto::image::{DEFAULT_REGISTRY, Image, familiar};
-use skep_proto::spec::Platform;
+use skep_proto::image::{Image, familiar};
 use skep_proto::wire::{self, v1};
 
 use crate::build::Upload;
 use crate::error::{Error, Result};
+use crate::events::record_image;
 use crate::models::{self, Deletion, ImageSummary, Pruned};
 use crate::progress::{self, failure, status};
-use crate::request::{self, Call};
+use crate::request::Call;
 use crate::response::{JSON, Reply, empty, ok, streamed, with_body};
 use crate::rpc;
 
@@ -176,16 +177,19 @@ pub fn with_tag(call: &Call, key: &str) -> Result<String> {
 }
 
 pub async fn tag(call: Call) -> Reply {
-    details(&call).await?;
+    let image = details(&call).await?;
     let request = v1::TagImageRequest {
         name: with_tag(&call, "repo")?,
         reference: call.name.clone(),
     };
     call.backend.call(rpc::TAG_IMAGE, &request).await?;
+    let id = image["Id"].as_str().unwrap_or_default();
+    record_image(&call.backend, id, "tag", &request.name).await;
     empty(StatusCode::CREATED)
 }
 
-fn deletions(removals: &[v1::RemoveImageAnswer]) -> Result<Vec<Deletion>> {
+/// Lists what was removed, and adds its events.
+async fn deletions(call: &Call, removals: &[v1::RemoveImageAnswer]) -> Result<Vec<Deletion>> {
     let item = |untagged, deleted| Deletion { untagged, deleted };
     let mut items = Vec::new();
     for removal in removals {
@@ -196,12 +200,29 @@ fn deletions(removals: &[v1::RemoveImageAnswer]) -> Result<Vec<Deletion>> {
             items.push(item(None, Some(digest.to_string())));
         }
     }
+    for it in &items {
+        for (action, name) in [("untag", &it.untagged), ("delete", &it.deleted)] {
+            if let Some(name) = name {
+                record_image(&call.backend, name, action, name).await;
+            }
+        }
+    }
     Ok(items)
 }
 
 pub async fn remove(call: Call) -> Reply {
-    let image = details(&call).await?;
-    let names = image["RepoTags"].as_array().cloned().unwrap_or_default();
+    // A damaged image cannot be inspected, and can be removed. Its platform is not known.
+    let image = match details(&call).await {
+        Err(error) if call.param("platforms").or(call.param("platform")).is_some() => {
+            return Err(error);
+        }
+        image => image,
+    };
+    let names = image
+        .as_ref()
+        .ok()
+        .and_then(|it| it["RepoTags"].as_array().cloned())
+        .unwrap_or_default();
     // In Docker, `force` with one of several names removes only that name.
     let only_untags =
         names.len() > 1 && !call.name.contains('@') && names.contains(&familiar(&call.name).into());
@@ -210,9 +231,9 @@ pub async fn remove(call: Call) -> Reply {
         force: call.flag("force") && !only_untags,
     };
     let removal = call.backend.call(rpc::REMOVE_IMAGE, &request).await;
-    ok(&deletions(&[
-        removal.map_err(|it| it.refused_as(StatusCode::CONFLICT))?
-    ])?)
+    let removal =
+        removal.map_err(|it| image.err().unwrap_or(it.refused_as(StatusCode::CONFLICT)))?;
+    ok(&deletions(&call, &[removal]).await?)
 }
 
 pub async fn prune(call: Call) -> Reply {
@@ -228,7 +249,7 @@ pub async fn prune(call: Call) -> Reply {
     };
     let response = call.backend.call(rpc::PRUNE_IMAGES, &request).await?;
     ok(&Pruned {
-        images: Some(deletions(&response.removed)?),
+        images: Some(deletions(&call, &response.removed).await?),
         reclaimed: Some(response.reclaimed),
         ..Pruned::default()
     })
@@ -281,6 +302,9 @@ pub async fn pull(call: Call) -> Reply {
         .map_err(|it| it.refused_as(StatusCode::NOT_FOUND))?);
     streamed(JSON, |sink| async move {
         while let Ok(Some(message)) = next {
+            if let Some(image) = &message.image {
+                record_image(&call.backend, &image.name, "pull", repository(&image.name)).await;
+            }
             sink.send(lines(message)?).await;
             next = responses.next().await;
         }
@@ -332,7 +356,9 @@ async fn import(call: Call) -> Reply {
         .await?;
     let image = responses.next().await?.unwrap_or_default().images.pop();
     let image: Image = wire::message(image, "image")?;
-    at_once(status(image.digest.to_string()))
+    let id = image.digest.to_string();
+    record_image(&call.backend, &id, "import", &id).await;
+    at_once(status(id))
 }
 
 /// Responds with progress that is complete already.
@@ -361,11 +387,10 @@ pub async fn load(call: Call) -> Reply {
     };
     let mut lines = Vec::new();
     for image in images {
+        let id = wire::digest(&image.digest, "digest")?.to_string();
+        record_image(&call.backend, &id, "load", &id).await;
         let text = match image.name.as_str() {
-            "" => format!(
-                "Loaded image ID: {}\n",
-                wire::digest(&image.digest, "digest")?
-            ),
+            "" => format!("Loaded image ID: {id}\n"),
             name => format!("Loaded image: {name}\n"),
         };
         lines.extend(progress::output(text));
@@ -392,50 +417,6 @@ pub async fn save(call: Call) -> Reply {
         }
         Ok(())
     })
-}
-
-/// Resolves a name as a manager does: an image that was loaded into the cluster comes before the registry.
-pub async fn distribution(call: Call) -> Reply {
-    skep_proto::validate::image("name", &call.name).map_err(|it| Error::invalid(it.to_string()))?;
-    let mut loaded: Vec<Image> = Vec::new();
-    if rpc::is_manager(&call.backend.status().await?) {
-        for entry in call.backend.query(rpc::LIST_CLUSTER_IMAGES).await?.images {
-            loaded.push(wire::message(entry.image, "image")?);
-        }
-    }
-    let is_it = |image: &&Image| match call.name.split_once('@') {
-        Some((_, digest)) => image.digest.to_string() == digest,
-        None => image.name == familiar(&call.name),
-    };
-    let (digest, platforms) = match loaded.iter().filter(|it| it.named_by.is_none()).find(is_it) {
-        Some(image) => (image.digest, Vec::new()),
-        None => {
-            let auth = call.registry_auth()?.map(Into::into);
-            let resolved = call.host.resolve_image(call.name.clone(), auth).await;
-            resolved.map_err(|error| Error::new(StatusCode::FORBIDDEN, format!("{error:#}")))?
-        }
-    };
-    let shown = |Platform { arch, os }| models::ImagePlatform { arch, os };
-    let digest = digest.to_string();
-    ok(&models::Distribution {
-        descriptor: models::Descriptor { digest },
-        platforms: platforms.into_iter().map(shown).collect(),
-    })
-}
-
-pub async fn login(mut call: Call) -> Reply {
-    let mut fields = call.fields().await?;
-    let address = fields.text("ServerAddress");
-    let request = v1::LoginRequest {
-        registry: request::registry(address.as_deref().unwrap_or(DEFAULT_REGISTRY)),
-        auth: request::login(&mut fields)?,
-    };
-    let response = call.backend.call(rpc::LOGIN, &request).await;
-    let token = response
-        .map_err(|it| it.refused_as(StatusCode::UNAUTHORIZED))?
-        .identity_token;
-    let status = "Login Succeeded";
-    ok(&models::Login { status, token })
 }
 
 #[cfg(test)]

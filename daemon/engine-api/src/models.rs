@@ -180,19 +180,8 @@ skep_docker::responses! {
         config_from: ConfigFrom = "ConfigFrom",
         config_only: bool = "ConfigOnly",
         containers: Option<BTreeMap<String, NetworkMember>> = "Containers" omit,
-        services: Option<BTreeMap<String, NetworkService>> = "Services" omit,
+        services: Option<BTreeMap<String, skep_docker::model::NetworkService>> = "Services" omit,
         ..network: model::Network,
-    }
-
-    struct NetworkService {
-        vip: String = "VIP",
-        ports: Vec<String> = "Ports",
-        tasks: Vec<NetworkTask> = "Tasks",
-    }
-
-    struct NetworkTask {
-        name: String = "Name",
-        address: String = "EndpointIP",
     }
 
     struct ConfigFrom {

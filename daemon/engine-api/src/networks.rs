@@ -4,11 +4,13 @@ use std::collections::BTreeMap;
 
 use futures_util::FutureExt;
 use http::StatusCode;
+use skep_docker::model::{NetworkService, NetworkTask};
 use skep_proto::endpoint::{BRIDGE_ID, is_default_bridge};
 use skep_proto::ids::NetworkId;
 use skep_proto::level::Feature;
 use skep_proto::limits::TASK_PAGE;
 use skep_proto::network::{Network, Predefined};
+use skep_proto::node::Node;
 use skep_proto::standalone::{BRIDGE, find_bridge};
 use skep_proto::task::{Task, TaskState};
 use skep_proto::wire::{self, WireId, v1};
@@ -93,7 +95,13 @@ pub async fn list(call: Call) -> Reply {
     let filters = call.filters(&["id", "name", "label", "driver", "scope", "type", "dangling"])?;
     filters.check("type", &["custom", "builtin"])?;
     let dangling = filters.flag("dangling")?;
-    let mut networks = all(&call.backend).await?;
+    let mut networks = match all(&call.backend).await {
+        // As in Docker, a manager without a leader lists what a worker would.
+        Err(error) if error.status == StatusCode::SERVICE_UNAVAILABLE => {
+            bridges(&call.backend).await?
+        }
+        networks => networks?,
+    };
     let default = wire::message(find(&call.backend, BRIDGE).await?.network, "network")?;
     let predefined = Predefined::ALL
         .map(Predefined::network)
@@ -167,8 +175,13 @@ fn as_written(network: &Network, shown: &models::Network) -> serde_json::Value {
 async fn services(
     backend: &Backend,
     network: &Network,
-) -> Result<BTreeMap<String, models::NetworkService>> {
-    let mut all = BTreeMap::<String, models::NetworkService>::new();
+) -> Result<BTreeMap<String, NetworkService>> {
+    let mut all = BTreeMap::<String, NetworkService>::new();
+    let mut hosts = BTreeMap::new();
+    for entry in backend.query(rpc::LIST_NODES).await?.nodes {
+        let node: Node = wire::message(entry.node, "node")?;
+        hosts.insert(node.id, node.address);
+    }
     let mut request = v1::ListTasksRequest {
         page_size: u32::try_from(TASK_PAGE.max).unwrap_or(u32::MAX),
         ..Default::default()
@@ -181,10 +194,8 @@ async fn services(
             if let Some(it) = attached.filter(|_| {
                 task.status.state == TaskState::Running && task.desired == TaskState::Running
             }) {
-                let shown = models::NetworkTask {
-                    name: format!("{}.{}.{}", entry.service_name, task.slot, task.id),
-                    address: it.address.to_string(),
-                };
+                let host = task.node.and_then(|it| hosts.get(&it)).copied();
+                let shown = NetworkTask::new(&entry.service_name, &task, it.address, host);
                 all.entry(entry.service_name).or_default().tasks.push(shown);
             }
         }
@@ -237,7 +248,11 @@ pub async fn create(mut call: Call) -> Reply {
     };
     let response = call.backend.call(rpc::CREATE_NETWORK, &request).await?;
     let id = wire::id::<NetworkId>(&response.id, "id")?;
-    created_with(id, &response.warnings)
+    let mut warnings = response.warnings;
+    if spec.labels.keys().any(|it| it.ends_with(".vxlanid_list")) {
+        warnings.push("vxlanid_list has no effect: the cluster chooses the VXLAN ID, which skep network inspect shows".to_owned());
+    }
+    created_with(id, &warnings)
 }
 
 async fn remove_one(backend: &Backend, network: &Network) -> Result<()> {
@@ -300,7 +315,14 @@ async fn bridges(backend: &Backend) -> Result<Vec<(Network, bool)>> {
 
 pub async fn connect(mut call: Call, connects: bool) -> Reply {
     let mut fields = call.fields().await?;
-    let used = skep_docker::read::endpoint(call.name.clone(), fields.below("EndpointConfig"))?;
+    let mut used = skep_docker::read::endpoint(call.name.clone(), fields.below("EndpointConfig"))?;
+    // A container can be disconnected from a network that was removed.
+    if connects {
+        let network = get(&call).await?.0;
+        if !is_predefined(&network) {
+            used.network = network.id.to_string();
+        }
+    }
     let request = v1::ConnectNetworkRequest {
         container: fields.text("Container").unwrap_or_default(),
         endpoint: Some((&used).into()),
@@ -308,8 +330,6 @@ pub async fn connect(mut call: Call, connects: bool) -> Reply {
     };
     skep_docker::read::finish_body(fields, &[])?;
     let method = if connects {
-        // For the status 404. A container can be disconnected from a network that was removed.
-        get(&call).await?;
         rpc::CONNECT_NETWORK
     } else {
         rpc::DISCONNECT_NETWORK

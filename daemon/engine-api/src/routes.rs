@@ -174,14 +174,16 @@ fn cluster(method: &str, path: &[&str]) -> Option<Route> {
         ("POST", ["networks", id, "connect"]) => to!(networks::connect, true; id),
         ("POST", ["networks", id, "disconnect"]) => to!(networks::connect, false; id),
         ("DELETE", ["networks", id]) => to!(networks::remove; id),
-        ("GET", ["distribution", name @ .., "json"]) => to!(images::distribution; &name.join("/")),
+        ("GET", ["distribution", name @ .., "json"]) => {
+            to!(images::registry::distribution; &name.join("/"))
+        }
         _ => return None,
     })
 }
 
 fn node(method: &str, path: &[&str], execs: Execs) -> Option<Route> {
     Some(match (method, path) {
-        ("POST", ["auth"]) => to!(images::login),
+        ("POST", ["auth"]) => to!(images::registry::login),
         ("GET", ["system", "df"]) => to!(system::disk_usage),
         ("GET", ["plugins"]) => to!(system::plugins),
         ("POST", ["containers", "create"]) => to!(standalone::create),

@@ -13,7 +13,7 @@ use skep_docker::read::{self, Reader, ServiceSource};
 use skep_docker::{Defaults, omit_empty};
 use skep_proto::ids::ServiceId;
 use skep_proto::level::Feature;
-use skep_proto::service::{AUTO_ROLLBACK_AUTHOR, Revision, Service, UpdateState};
+use skep_proto::service::{Service, UpdateState};
 use skep_proto::spec::{Mode, ServiceSpec};
 use skep_proto::wire::{self, v1};
 
@@ -26,6 +26,9 @@ use crate::rpc::pages::ServiceEntry;
 use crate::rpc::{self, Backend, request_id};
 use crate::{specs, swarm};
 
+/// The reason in the revision of a rollback. It is the only trace of one that replaces no task.
+const ROLLBACK: &str = "rollback by a Docker client";
+
 fn mode_name(mode: Mode) -> &'static str {
     match mode {
         Mode::Replicated { .. } => "replicated",
@@ -35,12 +38,20 @@ fn mode_name(mode: Mode) -> &'static str {
     }
 }
 
-/// Returns the revision from before the last request. As in Swarm, an automatic rollback leaves none.
-fn previous(service: &Service) -> Option<&Revision> {
-    service
-        .kept(service.revision)
-        .filter(|it| it.by != AUTO_ROLLBACK_AUTHOR)?;
-    service.kept(service.revision.checked_sub(1)?)
+/// Swarm reports a rollback as one also if it replaces no task, or only continues an earlier rollout.
+fn show_rollback(shown: &mut model::Service) {
+    let status = shown.update.get_or_insert_default();
+    match status.state.as_str() {
+        "" => {
+            "rollback_completed".clone_into(&mut status.state);
+            status.completed = Some(shown.updated.clone());
+            status.message = Some("rollback completed".to_owned());
+        }
+        "updating" => "rollback_started".clone_into(&mut status.state),
+        "paused" => "rollback_paused".clone_into(&mut status.state),
+        _ => return,
+    }
+    status.started.clone_from(&shown.updated);
 }
 
 fn shown(service: &Service, networks: &Networks, access: Access, defaults: Defaults) -> Value {
@@ -61,12 +72,17 @@ fn shown(service: &Service, networks: &Networks, access: Access, defaults: Defau
     if service.spec.mode.is_job() {
         let job = shown.job.get_or_insert_default();
         (job.iteration, job.last_execution) = (service.template.into(), shown.updated.clone());
+    } else if service
+        .kept(service.revision)
+        .is_some_and(|it| it.why == ROLLBACK)
+    {
+        show_rollback(&mut shown);
     }
     let mut shown = to_json(&shown);
     crate::discovery::restrict(access, "UpdateStatus", &mut shown["UpdateStatus"]);
     omit_empty(&mut shown["Endpoint"]);
     shown["Spec"] = specs::service(&service.spec, access, defaults);
-    if let Some(previous) = previous(service) {
+    if let Some(previous) = service.before_last_request() {
         shown["PreviousSpec"] = specs::service(&previous.spec, access, Defaults::Omitted);
     }
     without_nulls(shown)
@@ -79,6 +95,9 @@ pub struct Summary {
     pub labels: BTreeMap<String, String>,
     pub mode: Mode,
     pub template: u64,
+    pub revision: u64,
+    /// Its spec, if one of Docker's clients has written it.
+    pub written: Option<Arc<ServiceSpec>>,
 }
 
 impl From<&Service> for Summary {
@@ -89,6 +108,8 @@ impl From<&Service> for Summary {
             labels: service.spec.labels.clone(),
             mode: service.spec.mode,
             template: service.template,
+            revision: service.revision,
+            written: Some(service.spec.clone()).filter(|it| !it.echoes.is_empty()),
         }
     }
 }
@@ -263,12 +284,21 @@ pub async fn update(mut call: Call) -> Reply {
         ))),
     };
     let warnings = given(notes.map_err(Error::of_update)?);
+    retry_rollout(&call.backend, &service).await?;
     ok(&Updated { warnings })
 }
 
 async fn roll_back(backend: &Backend, service: &Service) -> Result<Vec<String>> {
+    // Scripts look for Docker's words.
+    let missing = || {
+        Error::invalid(format!(
+            "service {} does not have a previous spec",
+            service.id
+        ))
+    };
     let request = v1::RollbackServiceRequest {
-        to: previous(service).map(|it| it.number),
+        to: Some(service.before_last_request().ok_or_else(missing)?.number),
+        why: ROLLBACK.to_owned(),
         request: request_id(),
         reference: service.id.to_string(),
         revision: Some(service.revision),
@@ -319,7 +349,6 @@ async fn replace(call: &Call, service: &Service, json: Value) -> Result<Vec<Stri
         response => response,
     }?;
     notes.extend(response.warnings);
-    retry_rollout(&call.backend, service).await?;
     Ok(notes)
 }
 

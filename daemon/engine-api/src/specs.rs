@@ -3,7 +3,7 @@
 use serde_json::Value;
 use skep_docker::{Defaults, omit_empty};
 use skep_proto::file::FileKind;
-use skep_proto::spec::ServiceSpec;
+use skep_proto::spec::{ServiceSpec, TaskSpec};
 
 use crate::discovery::restrict;
 use crate::request::Access;
@@ -31,6 +31,15 @@ pub fn service(spec: &ServiceSpec, access: Access, defaults: Defaults) -> Value 
         }
     }
     shown
+}
+
+/// Converts the spec of a task, in the form that a client gave the template of the service spec `written`.
+pub fn task_as_written(spec: TaskSpec, written: &ServiceSpec) -> Value {
+    let whole = ServiceSpec {
+        task: spec,
+        ..written.clone()
+    };
+    service(&whole, Access::Full, Defaults::Omitted)["TaskTemplate"].take()
 }
 
 /// Adapts the result of [`skep_docker::task_spec`].

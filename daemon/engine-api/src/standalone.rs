@@ -16,6 +16,16 @@ use crate::rpc;
 /// The fields of Docker's `Resources` that cannot be changed after a container is created.
 const FIXED: [&str; 4] = ["Devices", "DeviceCgroupRules", "Init", "Ulimits"];
 
+/// Clients recognise these words.
+const WEIGHT_DISCARDED: &str =
+    "Your kernel does not support Block I/O weight or the cgroup is not mounted. Weight discarded.";
+
+/// Whether to repeat a request without its block I/O weight. Docker drops a valid one that the kernel cannot apply.
+fn drops_weight(error: Option<&Error>, weight: u32) -> bool {
+    error.is_some_and(|it| it.code == Some(tonic::Code::InvalidArgument))
+        && (10..=1000).contains(&weight)
+}
+
 pub fn conflict(error: Error) -> Error {
     error.refused_as(StatusCode::CONFLICT)
 }
@@ -28,8 +38,8 @@ pub async fn id(call: &Call) -> Result<String> {
 pub async fn create(mut call: Call) -> Reply {
     let json = call.json().await?;
     let mut reader = Reader::new(call.version);
-    let spec = read::standalone(&mut reader, json)?;
-    let request = v1::CreateContainerRequest {
+    let mut spec = read::standalone(&mut reader, json)?;
+    let mut request = v1::CreateContainerRequest {
         name: call.text("name").trim_start_matches('/').to_owned(),
         spec: Some((&spec).into()),
         platform: call.text("platform"),
@@ -43,7 +53,13 @@ pub async fn create(mut call: Call) -> Reply {
             reader.warnings.push(warning.to_owned());
         }
     }
-    let response = call.backend.call(rpc::CREATE_CONTAINER, &request).await;
+    let mut response = call.backend.call(rpc::CREATE_CONTAINER, &request).await;
+    if drops_weight(response.as_ref().err(), cgroup.blkio_weight) {
+        spec.task.container.cgroup.blkio_weight = 0;
+        request.spec = Some((&spec).into());
+        reader.warnings.push(WEIGHT_DISCARDED.to_owned());
+        response = call.backend.call(rpc::CREATE_CONTAINER, &request).await;
+    }
     created(&Created {
         warnings: Some(reader.warnings),
         ..Created::new(response.map_err(conflict)?.id)
@@ -137,28 +153,42 @@ pub async fn update(mut call: Call) -> Reply {
     let policy = fields.below("RestartPolicy");
     let is_given = policy.clone().text("Name").is_some();
     let restart = read::restart_policy(policy)?.to_string();
-    let resources = read::resources(&mut fields)?;
+    let mut resources = read::resources(&mut fields)?;
     finish_body(fields, &FIXED)?;
-    let request = v1::UpdateContainerRequest {
+    let mut request = v1::UpdateContainerRequest {
         reference: id(&call).await?,
         restart: if is_given { restart } else { String::new() },
         resources: Some((&resources).into()),
     };
-    let response = call.backend.call(rpc::UPDATE_CONTAINER, &request).await;
+    let mut response = call.backend.call(rpc::UPDATE_CONTAINER, &request).await;
+    let mut warnings = Vec::new();
+    if drops_weight(
+        response.as_ref().err(),
+        resources.cgroup.blkio_weight.take().unwrap_or(0),
+    ) {
+        request.resources = Some((&resources).into());
+        warnings.push(WEIGHT_DISCARDED.to_owned());
+        response = call.backend.call(rpc::UPDATE_CONTAINER, &request).await;
+    }
     response.map_err(conflict)?;
-    let warnings = Some(Vec::new());
+    let warnings = Some(warnings);
     ok(&Updated { warnings })
 }
 
 pub async fn resize(call: Call) -> Reply {
+    let size = exec::requested_size(&call)?;
     let request = v1::ResizeContainerRequest {
-        size: Some(exec::requested_size(&call)?),
+        size: Some(size),
         reference: id(&call).await?,
     };
     let response = call.backend.call(rpc::RESIZE_CONTAINER, &request).await;
-    response
-        .map_err(conflict)
-        .and_then(|_| empty(StatusCode::OK))
+    response.map_err(conflict)?;
+    let details = [
+        ("height", size.rows.to_string()),
+        ("width", size.columns.to_string()),
+    ];
+    crate::events::record(&call.backend, &request.reference, "resize", &details).await;
+    empty(StatusCode::OK)
 }
 
 /// Sends the headers at once: a client starts the container only when it knows that it waits.

@@ -17,7 +17,7 @@ use skep_proto::ids::{NetworkId, ServiceId};
 use skep_proto::limits::TASK_PAGE;
 use skep_proto::network::Network;
 use skep_proto::service::PortBinding;
-use skep_proto::spec::{Mode, TaskSpec};
+use skep_proto::spec::{Mode, ServiceSpec, TaskSpec};
 use skep_proto::task::{Slot, Task, TaskState};
 use skep_proto::wire::{self, v1};
 
@@ -28,6 +28,7 @@ use crate::filters::Filters;
 use crate::models::{IpamOptions, TaskNetwork, TaskNetworkSpec};
 use crate::request::{Access, Call};
 use crate::response::{JSON, Reply, streamed, with_body};
+use crate::rpc::Backend;
 use crate::rpc::pages::TaskPage;
 use crate::services::{self, Summary};
 use crate::{rpc, specs, swarm};
@@ -68,26 +69,58 @@ impl Encoder {
         })
     }
 
-    fn add_spec(&mut self, key: (ServiceId, u64), message: &Bytes) -> Result<()> {
-        let cache = &self.caches.task_specs;
-        let json = match cache.get(self.access, message) {
+    async fn add_spec(
+        &mut self,
+        backend: &Backend,
+        (id, template): (ServiceId, u64),
+        message: &Bytes,
+    ) -> Result<()> {
+        let (cache, service) = (&self.caches.task_specs, self.services.get(&id));
+        let service = service.filter(|it| self.access == Access::Full && it.written.is_some());
+        let version = service
+            .map(|it| (id.bits(), it.revision))
+            .unwrap_or_default();
+        let key = [
+            &version.0.to_be_bytes()[..],
+            &version.1.to_be_bytes(),
+            message,
+        ]
+        .concat();
+        let json = match cache.get(self.access, &key) {
             Some(known) => known,
             None => {
                 let spec = TaskSpec::try_from(rpc::decode::<v1::TaskSpec>(message.clone())?)?;
-                let json = specs::task(skep_docker::task_spec(&spec), self.access).to_string();
+                let json = match service.and_then(|it| it.written.as_ref()) {
+                    None => specs::task(skep_docker::task_spec(&spec), self.access),
+                    Some(current) if current.task == spec => specs::task_as_written(spec, current),
+                    Some(current) => {
+                        let earlier = earlier_spec(backend, id, &spec).await;
+                        specs::task_as_written(spec, earlier.as_ref().unwrap_or(current))
+                    }
+                };
+                let json = json.to_string();
                 let bytes = json.len();
-                cache.put(self.access, message, json, bytes)
+                cache.put(self.access, &key, json, bytes)
             }
         };
-        self.specs.insert(key, json);
+        self.specs.insert((id, template), json);
         Ok(())
     }
 
     /// Adds the spec that came with a single task, or with each task from a manager of release 0.1.0.
-    fn add_own_spec(&mut self, task: &Task, spec: Option<v1::TaskSpec>) -> Result<()> {
-        spec.map_or(Ok(()), |spec| {
-            self.add_spec((task.service, task.template), &spec.encode_to_vec().into())
-        })
+    async fn add_own_spec(
+        &mut self,
+        backend: &Backend,
+        task: &Task,
+        spec: Option<v1::TaskSpec>,
+    ) -> Result<()> {
+        let Some(spec) = spec else { return Ok(()) };
+        self.add_spec(
+            backend,
+            (task.service, task.template),
+            &spec.encode_to_vec().into(),
+        )
+        .await
     }
 
     /// As in Swarm, a task that has ended is not desired to run, also if nothing replaces it.
@@ -193,8 +226,10 @@ impl Encoder {
             // A message can name mounts and quote errors.
             write!(out, r#""{}""#, status.state)?;
         }
+        // As in Swarm, the exit of a task that was told to stop is no error.
+        let was_stopped = status.state == TaskState::Shutdown && status.exit_code.is_some();
         // An error can quote the output of a health check.
-        if self.access == Access::Full && !status.error.is_empty() {
+        if self.access == Access::Full && !status.error.is_empty() && !was_stopped {
             out.write_all(br#","Err":"#)?;
             serde_json::to_writer(&mut *out, &status.error)?;
         }
@@ -215,6 +250,22 @@ impl Encoder {
         let ports: Value = ports.iter().map(port_binding).collect();
         write!(out, r#","PortStatus":{{"Ports":{ports}}}"#)
     }
+}
+
+/// Finds the last spec in a service's history that has this task template.
+async fn earlier_spec(
+    backend: &Backend,
+    id: ServiceId,
+    task: &TaskSpec,
+) -> Option<Arc<ServiceSpec>> {
+    let history = cluster::service(backend, &id.to_string())
+        .await
+        .ok()?
+        .history;
+    history
+        .into_iter()
+        .map(|it| it.spec)
+        .rfind(|it| it.task == *task)
 }
 
 fn timestamp(unix_millis: u64) -> jiff::Timestamp {
@@ -296,15 +347,15 @@ pub async fn list(call: Call) -> Reply {
         let (mut out, mut separator) = (vec![b'['], "");
         loop {
             for listed in page.specs {
-                encoder.add_spec(
-                    (wire::id(&listed.service, "service")?, listed.template),
-                    &listed.spec,
-                )?;
+                let key = (wire::id(&listed.service, "service")?, listed.template);
+                encoder.add_spec(&call.backend, key, &listed.spec).await?;
             }
             for entry in page.tasks {
                 let task: Task = wire::message(entry.task, "task")?;
                 if encoder.matches(&filters, &task, &entry.service_name) {
-                    encoder.add_own_spec(&task, entry.spec)?;
+                    encoder
+                        .add_own_spec(&call.backend, &task, entry.spec)
+                        .await?;
                     out.extend(std::mem::replace(&mut separator, ",").bytes());
                     encoder.write(&mut out, &task, entry.ports)?;
                 }
@@ -350,66 +401,45 @@ pub async fn encoded(call: &Call, reference: &str) -> Result<Vec<u8>> {
         Err(error) => return Err(error),
     };
     let mut encoder = Encoder::new(call, service).await?;
-    encoder.add_own_spec(&task, entry.spec)?;
+    encoder
+        .add_own_spec(&call.backend, &task, entry.spec)
+        .await?;
     let mut out = Vec::new();
     encoder.write(&mut out, &task, entry.ports)?;
     out.push(b'\n');
     Ok(out)
 }
 
-#[cfg(test)]
-mod tests {
-    use serde_json::json;
-    use skep_proto::ids::{NodeId, TaskId};
-    use skep_proto::wire::WireId;
-
-    use super::*;
-
-    #[test]
-    fn a_task_is_written_as_inspect_shows_it() {
-        let network = NetworkId::new(4);
-        let attachment = v1::NetworkAddress {
-            network: network.to_bytes(),
-            address: vec![10, 0, 0, 5],
-        };
-        let task = Task::try_from(v1::Task {
-            id: TaskId::new(1).to_bytes(),
-            version: 7,
-            service: ServiceId::new(2).to_bytes(),
-            slot: Some(v1::Slot {
-                place: Some(v1::slot::Place::Replica(6)),
-            }),
-            node: Some(NodeId::new(3).to_bytes()),
-            desired: v1::TaskState::Shutdown.into(),
-            status: Some(v1::TaskStatus {
-                state: v1::TaskState::Failed.into(),
-                at_ms: 1_500,
-                message: "a \"quote\"".into(),
-                error: "two\nlines".into(),
-                exit_code: Some(-1),
-                pid: Some(8),
-            }),
-            attachments: vec![attachment.clone(), attachment],
-            ..Default::default()
-        })
-        .unwrap();
-        let encoder = Encoder {
-            access: Access::Full,
-            epoch_ms: 1_000,
-            services: BTreeMap::new(),
-            networks: [(network, ("{}".to_owned(), 24))].into(),
-            specs: BTreeMap::new(),
-            caches: Arc::default(),
-        };
-        let mut out = Vec::new();
-        encoder.write(&mut out, &task, Vec::new()).unwrap();
-        let mut expected = skep_docker::task_of(&task);
-        let attached = json!({ "Network": {}, "Addresses": ["10.0.0.5/24"] });
-        expected["NetworksAttachments"] = json!([attached, attached]);
-        expected["CreatedAt"] = "1970-01-01T00:00:01Z".into();
-        expected["Labels"] = json!({});
-        expected["Spec"] = json!({ "ContainerSpec": {} });
-        expected["Status"]["PortStatus"] = json!({});
-        assert_eq!(serde_json::from_slice::<Value>(&out).unwrap(), expected);
-    }
+/// Returns the JSON of a container's task as far as its node knows it.
+pub async fn encoded_locally(call: &Call, container: &v1::ContainerEntry) -> Result<Vec<u8>> {
+    let request = v1::InspectContainerRequest {
+        reference: container.id.clone(),
+    };
+    let entry = call.backend.call(rpc::GET_LOCAL_TASK, &request).await?;
+    let task: Task = wire::message(entry.task, "task")?;
+    let networks = container.networks.iter().filter_map(|it| {
+        let (id, name) = (
+            wire::id::<NetworkId>(&it.id, "id").ok()?,
+            Value::from(&*it.name),
+        );
+        let json = format!(r#"{{"ID":"{id}","Spec":{{"Name":{name}}}}}"#);
+        Some((id, (json, it.prefix.try_into().ok()?)))
+    });
+    let mut encoder = Encoder {
+        access: call.access,
+        epoch_ms: container.created_ms,
+        services: BTreeMap::new(),
+        networks: networks.collect(),
+        specs: BTreeMap::new(),
+        caches: call.caches.clone(),
+    };
+    encoder
+        .add_own_spec(&call.backend, &task, entry.spec)
+        .await?;
+    let mut out = Vec::new();
+    encoder.write(&mut out, &task, container.ports.clone())?;
+    Ok(out)
 }
+
+#[cfg(test)]
+mod tests;

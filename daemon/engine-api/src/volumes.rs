@@ -6,6 +6,7 @@ use skep_proto::volume_plugin::{self, DRIVER_LABEL, LOCAL};
 use skep_proto::wire::v1;
 
 use crate::error::{Error, Result};
+use crate::events;
 use crate::models::{Pruned, Volume, VolumeList};
 use crate::request::{Call, rfc3339};
 use crate::response::{Reply, created, empty, ok};
@@ -69,9 +70,16 @@ pub async fn create(mut call: Call) -> Reply {
         labels,
     };
     finish_body(fields, &["ClusterVolumeSpec"])?;
-    created(&shown(
-        &call.backend.call(rpc::CREATE_VOLUME, &request).await?,
-    ))
+    let volume = shown(&call.backend.call(rpc::CREATE_VOLUME, &request).await?);
+    let details = [("driver", volume.driver.clone())];
+    events::record(
+        &call.backend,
+        &format!("volume/{}", volume.name),
+        "create",
+        &details,
+    )
+    .await;
+    created(&volume)
 }
 
 async fn delete(backend: &Backend, name: &str) -> Result<()> {
@@ -79,9 +87,9 @@ async fn delete(backend: &Backend, name: &str) -> Result<()> {
         name: name.to_owned(),
     };
     let removed = backend.call(rpc::REMOVE_VOLUME, &request).await;
-    removed
-        .map(drop)
-        .map_err(|it| not_found_if_invalid(it).refused_as(StatusCode::CONFLICT))
+    removed.map_err(|it| not_found_if_invalid(it).refused_as(StatusCode::CONFLICT))?;
+    events::record(backend, &format!("volume/{name}"), "destroy", &[]).await;
+    Ok(())
 }
 
 pub async fn remove(call: Call) -> Reply {

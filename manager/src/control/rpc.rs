@@ -189,9 +189,10 @@ impl v1::control_server::Control for Control {
         &self,
         request: Request<v1::ListServicesRequest>,
     ) -> RpcResult<v1::ListServicesAnswer> {
+        let with_previous = skep_proto::engine_api::is_caller(&request);
         let message = request.into_inner();
         let state = self.read_as(stale(message.read)).await?;
-        Ok(Response::new(super::service_list::list(&state, &message)?))
+        super::service_list::list(&state, &message, with_previous).map(Response::new)
     }
 
     async fn get_service(&self, request: Request<v1::GetRequest>) -> RpcResult<v1::ServiceEntry> {

@@ -17,6 +17,7 @@ use crate::state::State;
 pub(super) fn list(
     state: &State,
     request: &v1::ListServicesRequest,
+    with_previous: bool,
 ) -> Result<v1::ListServicesAnswer, Status> {
     limits::check(FILTERS, "labels", request.labels.len())?;
     limits::filters("references", &request.references)?;
@@ -33,7 +34,7 @@ pub(super) fn list(
             page.next_page_token = last.map(ServiceId::to_bytes).unwrap_or_default();
             break;
         }
-        let entry = entry(state, service, request);
+        let entry = entry(state, service, request, with_previous);
         bytes += entry.encoded_len();
         page.services.push(entry);
         last = Some(service.id);
@@ -41,10 +42,20 @@ pub(super) fn list(
     Ok(page)
 }
 
-/// Lists omit the history.
-fn entry(state: &State, service: &Service, request: &v1::ListServicesRequest) -> v1::ServiceEntry {
+/// Lists omit the history, except for what Docker's `PreviousSpec` and `UpdateStatus` need.
+fn entry(
+    state: &State,
+    service: &Service,
+    request: &v1::ListServicesRequest,
+    with_previous: bool,
+) -> v1::ServiceEntry {
     let mut listed = service.clone();
-    listed.history.clear();
+    let previous = service.before_last_request().map(|it| it.number);
+    listed.history.retain(|it| {
+        with_previous
+            && (Some(it.number) == previous
+                || (it.number == service.revision && !it.why.is_empty()))
+    });
     if request.without_templates {
         listed.templates.clear();
     }

@@ -14,10 +14,16 @@ const ARP: [u8; 2] = [0x08, 0x06];
 /// that advertised itself as a router would receive its neighbours' external traffic.
 #[must_use]
 pub fn overlay_switch() -> Vec<Edit> {
+    let mut edits = closed_switch();
+    edits.extend(allowed_frames().map(|frame| rule(SWITCH, "forward", frame)));
+    edits
+}
+
+/// Returns the rules of a bridge that forwards nothing.
+pub(crate) fn closed_switch() -> Vec<Edit> {
     let mut edits = recreate(SWITCH);
     let forward = base(Kind::Filter, Hook::Forward, 0, Policy::Drop);
     edits.push(chain(SWITCH, "forward", forward));
-    edits.extend(allowed_frames().map(|frame| rule(SWITCH, "forward", frame)));
     edits
 }
 

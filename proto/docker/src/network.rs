@@ -1,9 +1,12 @@
 //! A network in the format of Docker's API.
 
+use std::net::{IpAddr, Ipv4Addr};
+
 use anyhow::Context;
 use serde_json::Value;
 use skep_proto::engine_api::AUX_ADDRESS_LABELS;
 use skep_proto::network::{ENCRYPTED_OPTION, MTU_OPTION, Network, Predefined};
+use skep_proto::task::Task;
 use skep_proto::wire::v1;
 
 use crate::model::{self, Table, to_json};
@@ -59,6 +62,18 @@ pub fn network_of(it: &Network) -> Value {
     let mut shown = model::Network::from(it);
     shown.template_id = Some(shown.id.clone());
     to_json(&shown)
+}
+
+impl model::NetworkTask {
+    /// Describes a task that has `address` on a network, and runs on the node at `host`.
+    pub fn new(service: &str, task: &Task, address: Ipv4Addr, host: Option<IpAddr>) -> Self {
+        Self {
+            name: format!("{service}.{}.{}", task.slot, task.id),
+            id: task.id.to_string(),
+            address: address.to_string(),
+            info: Table::from_iter(host.map(|it| ("Host IP".to_owned(), it.to_string()))),
+        }
+    }
 }
 
 impl From<&Network> for model::Network {

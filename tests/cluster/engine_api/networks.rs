@@ -80,6 +80,21 @@ pub fn bridges(swarm: &Swarm) {
     swarm.is("skep network prune -f --filter label=a=b", "app");
 }
 
+pub fn isolated_bridge(swarm: &Swarm) {
+    for (icc, expected) in [(true, "w"), (false, "unreachable")] {
+        swarm.run(&format!(
+            "docker network create -o com.docker.network.bridge.enable_icc={icc} app
+             docker run -d --name web -h w --network app -p 8080:80 box {SERVER}"
+        ));
+        swarm.until("root/bin/wget -qO- 127.0.0.1:8080", "w");
+        swarm.is(
+            "docker run --rm --network app box wget -qO- web || echo unreachable",
+            expected,
+        );
+        swarm.run("docker rm -f web; docker network rm app");
+    }
+}
+
 /// Needs the archive of `box:1` on the manager `node-1`. `node-3` is a worker.
 pub fn overlays(swarm: &Swarm) {
     let lab = &swarm.cluster.lab;

@@ -61,7 +61,9 @@ pub fn builds(swarm: &Swarm) {
     assert!(status == 501 && body.to_string().contains("DOCKER_BUILDKIT=0"));
     swarm.refuses("export DOCKER_BUILDKIT=1; docker build app", "BuildKit");
     swarm.run("docker rmi app:1");
-    let (_, pruned) = swarm.request("node-1", "", "POST /build/prune", "");
+    let (_, kept) = swarm.request("node-1", "", "POST /build/prune?keep-storage=999999999", "");
+    assert_eq!(kept["SpaceReclaimed"], 0, "{kept}");
+    let (_, pruned) = swarm.request("node-1", "", "POST /build/prune?max-used-space=1", "");
     assert!(pruned["SpaceReclaimed"].as_u64() > Some(0), "{pruned}");
 }
 

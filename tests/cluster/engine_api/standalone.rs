@@ -87,6 +87,7 @@ tests! {
     ports_are_published_in_each_network_mode: with_both_clients(networks),
     bridges_resolve_names_and_isolate: with_both_clients(bridges),
     running_containers_change_networks: on_new_node(super::networks::bridges),
+    containers_on_an_isolated_bridge_do_not_reach_each_other: on_new_node(super::networks::isolated_bridge),
     references_to_a_container_survive_its_rename: on_new_node(references),
     terminals_and_signals_reach_the_container: on_new_node(terminals),
     unwritable_output_ends_the_client: on_new_node(unwritable_output),

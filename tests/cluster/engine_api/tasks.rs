@@ -1,5 +1,7 @@
 //! Operations on the containers of tasks that the differential test does not have.
 
+use skep_harness::packages;
+
 use super::Swarm;
 
 const RUNNING: &str = "docker ps -q --no-trunc -f name=^tick -f health=healthy";
@@ -56,6 +58,141 @@ pub fn containers(swarm: &Swarm) {
     );
     swarm.run("docker service rm tick; docker network rm clock; docker rmi copy");
     for id in [first, second] {
-        swarm.until(&format!("docker events --since 0 --until 0s -f container={id} --format '{{{{.Action}}}}' | grep -v commit | xargs"), "create start health_status: healthy kill die stop destroy");
+        swarm.until(&format!("docker events --since 0 --until 0s -f container={id} --format '{{{{.Action}}}}' | grep -v -e commit -e attach | xargs"), "create start health_status: healthy kill die stop destroy");
     }
+}
+
+/// The task runs on the worker `node-2`.
+#[test]
+fn the_container_of_a_task_is_changed_copied_and_started_again() {
+    let swarm = Swarm::with_nodes(2);
+    let layer = packages::layer(&packages::tree(&["busybox-static"]));
+    let archive = swarm.cluster.lab.file("node-1", "/tmp/box.tar".as_ref());
+    std::fs::write(archive.unwrap(), layer).unwrap();
+    swarm.on(WORKER, &swarm.run("docker swarm init | grep -e --token"));
+    swarm.run(
+        "docker import box.tar localhost/box; docker network create -d overlay --attachable own
+         docker network create -d overlay --attachable open
+         docker service create -d -t --name web --constraint node.role==worker --network own -p 8080:80 \
+           --restart-condition none --stop-signal KILL --mount dst=/data localhost/box \
+           /bin/busybox sh -c 'echo up | busybox tee -a /index.html /data/runs; exec busybox httpd -f'",
+);
+    let id = swarm.run("until docker service ps -q --no-trunc web | grep .; do sleep 0.1; done");
+    let keys = "{{.Status.State}} {{.DesiredState}} {{.Slot}} {{.Spec.ContainerSpec.TTY}}";
+    shows(
+        &swarm,
+        &format!("docker inspect -f '{keys}' {id}"),
+        "running running 1 true",
+    );
+    swarm.refuses(
+        "docker service rollback web",
+        "does not have a previous spec",
+    );
+    swarm.run("docker service update -d --label-add a=b web; docker service rollback -d web");
+    let (_, listed) = swarm.request("node-1", "", "GET /services", "");
+    assert_eq!(listed[0]["UpdateStatus"]["State"], "rollback_completed");
+    changes(&swarm, &id);
+    execs(&swarm);
+    exits(&swarm, &id);
+}
+
+const WORKER: &str = "node-2";
+
+/// Waits until a script prints `expected` on the worker.
+fn shows(swarm: &Swarm, script: &str, expected: &str) {
+    swarm.cluster.until(script, || {
+        swarm.attempt(WORKER, script).out.trim() == expected
+    });
+}
+
+fn changes(swarm: &Swarm, id: &str) {
+    swarm.on(WORKER, &format!(
+            "docker rename web.1.{id} pet; docker update --pids-limit 77 pet; docker network create near
+             docker network connect near pet; docker network connect --alias www open pet"
+));
+    for (command, reason) in [
+        (format!("top web.1.{id}"), "No such container"),
+        ("network disconnect own pet".to_owned(), "--network-rm"),
+        (
+            "update --restart always pet".to_owned(),
+            "--restart-condition",
+        ),
+    ] {
+        let output = swarm.attempt(WORKER, &format!("docker {command}"));
+        assert!(output.err.contains(reason), "{command}: {output:?}");
+    }
+    swarm.cluster.lab.kill_daemon(WORKER).unwrap();
+    swarm.cluster.start(WORKER);
+    let format = "{{.Name}} {{.HostConfig.PidsLimit}} {{len .NetworkSettings.Networks}}";
+    shows(
+        swarm,
+        &format!("docker inspect -f '{format}' pet"),
+        "/pet 77 4",
+    );
+    shows(
+        swarm,
+        "docker exec pet busybox find /sys/fs/cgroup -name pids.max -exec busybox cat {} +",
+        "77",
+    );
+    let get = "/bin/busybox timeout 5 busybox wget -qO-";
+    for (network, name) in [("open", "www"), ("own", "web"), ("host", "127.0.0.1:8080")] {
+        swarm.until(
+            &format!("docker run --rm --net {network} localhost/box {get} {name}"),
+            "up",
+        );
+    }
+    for network in ["near", "open"] {
+        let image = "$(docker inspect -f '{{.Image}}' pet)";
+        shows(
+            swarm,
+            &format!("docker run --rm --net {network} {image} {get} pet"),
+            "up",
+        );
+    }
+    swarm.on(WORKER, "docker network disconnect open pet");
+    swarm.until("docker network rm open", "open");
+}
+
+fn execs(swarm: &Swarm) {
+    let resized = swarm.request(WORKER, "", "POST /containers/pet/resize?h=31&w=99", "");
+    assert_eq!(resized.0, 200, "{resized:?}");
+    shows(
+        swarm,
+        "docker exec pet busybox stty -F /proc/1/fd/1 size",
+        "31 99",
+    );
+    swarm.on(WORKER, "docker exec -d pet busybox sh -c 'exit 7' hunter2");
+    let events = "events --since 1 --until 0s -f container=pet";
+    shows(
+        swarm,
+        &format!("docker {events} | grep -c -e hunter2 -e 'exec_die.*exitCode=7'"),
+        "3",
+    );
+    let seen = swarm.on(WORKER, &format!("discover {events}"));
+    assert!(
+        seen.contains("exec_start") && !seen.contains("hunter2"),
+        "{seen}"
+    );
+}
+
+fn exits(swarm: &Swarm, id: &str) {
+    let copies = "docker stop pet; echo new > new; docker cp new pet:/; docker export pet | tar -xO index.html new
+                  docker cp pet:/data/runs - | tar -xO";
+    assert_eq!(swarm.on(WORKER, copies), "pet\nup\nnew\nup");
+    shows(swarm, "docker inspect -f '{{.Status.State}}' pet", "failed");
+    swarm.on(
+        WORKER,
+        "(exec > output 2>&1; docker start -a pet || echo $?) &",
+    );
+    shows(swarm, "cat output", "up");
+    shows(
+        swarm,
+        &format!("docker exec {id} busybox cat /index.html /new /data/runs | xargs"),
+        "up up new up up",
+    );
+    shows(swarm, "docker logs pet | grep -c up", "2");
+    swarm.run("docker service rm web");
+    shows(swarm, "docker ps -aq; tail -n 1 output", "137");
+    shows(swarm, "docker network rm near", "near");
+    swarm.until("docker network rm own", "own");
 }

@@ -105,6 +105,10 @@ impl Outbox {
         inner.tasks.sent.remove(&task);
     }
 
+    pub(crate) fn status_of(&self, task: TaskId) -> Option<TaskStatus> {
+        self.inner().tasks.now.get(&task).cloned()
+    }
+
     /// Returns the tasks whose status matches.
     pub(crate) fn tasks_where(&self, matches: fn(&TaskStatus) -> bool) -> Vec<TaskId> {
         let inner = self.inner();

@@ -31,7 +31,7 @@ use tonic::{Request, Response, Status, Streaming};
 
 use crate::cluster::info::ClusterInfo;
 use crate::containers::table::Containers;
-use crate::standalone::{Found, Standalone};
+use crate::standalone::{Found, Standalone, TaskSources};
 pub(crate) use details::Sources;
 pub(crate) use diagnosis::Diagnosis;
 use logs::LogFile;
@@ -82,9 +82,13 @@ impl StreamServer {
         standalone.set_tasks(server.containers.tasks.clone());
         if let Some(sources) = &server.sources {
             let node = sources.node;
-            standalone.observe_tasks(sources.assignment.clone(), move |it| {
-                list::event_attributes(it, node)
-            });
+            let known = TaskSources {
+                node,
+                assignment: sources.assignment.clone(),
+                info: server.info.clone(),
+                outbox: sources.outbox.clone(),
+            };
+            standalone.observe_tasks(known, move |it| list::event_attributes(it, node));
         }
         server.containers.standalone = Some(standalone);
         server
@@ -169,6 +173,9 @@ impl v1::containers_server::Containers for StreamServer {
             None => Vec::new(),
         };
         if let Some(standalone) = &self.containers.standalone {
+            for task in &mut containers {
+                describe::add_overrides(standalone, task);
+            }
             containers.extend(
                 standalone
                     .all()
@@ -190,6 +197,14 @@ impl v1::containers_server::Containers for StreamServer {
             Found::Task(container) => list::inspect(container, self.sources()?).await,
             Found::Standalone(entry) => describe::inspect(self.standalone()?, entry),
         };
+        if let Some((standalone, shown)) = self
+            .containers
+            .standalone
+            .as_ref()
+            .zip(details.container.as_mut())
+        {
+            describe::add_overrides(standalone, shown);
+        }
         if engine_api::is_caller(&request) {
             describe::add_image_settings(self.standalone()?, &found, &mut details);
         }
@@ -217,10 +232,13 @@ impl v1::containers_server::Containers for StreamServer {
         request: Request<Streaming<v1::ExecInput>>,
     ) -> Result<Response<Self::ExecStream>, Status> {
         self.admit(&request)?;
+        let follows = engine_api::is_caller(&request);
         let mut input = request.into_inner();
         let start = exec::first(&mut input).await?;
         let container = self.find(&start.reference)?;
-        Ok(Response::new(exec::begin(container, start, input)?))
+        Ok(Response::new(exec::begin(
+            container, start, input, follows,
+        )?))
     }
 
     async fn stats(

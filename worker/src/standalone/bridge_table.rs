@@ -6,7 +6,7 @@ use std::net::Ipv4Addr;
 use ipnet::Ipv4Net;
 use skep_proto::assignment::AssignedAttachment;
 use skep_proto::endpoint::{EndpointConfig, Link};
-use skep_proto::engine_api::AUX_ADDRESS_LABELS;
+use skep_proto::engine_api::{AUX_ADDRESS_LABELS, ICC_LABEL};
 use skep_proto::ids::{NetworkId, NodeId, ServiceId, TaskId};
 use skep_proto::network::{Network, NetworkSpec};
 use skep_proto::standalone::{BRIDGE, find_bridge};
@@ -60,6 +60,21 @@ impl BridgeTable {
             let at = member.attachments.iter().find(|it| it.network == network)?;
             Some((*id, member, at))
         })
+    }
+
+    /// Returns the bridges whose containers must not reach each other.
+    pub(super) fn isolated(&self) -> BTreeSet<NetworkId> {
+        let is_isolated = |it: &&Network| {
+            it.spec
+                .labels
+                .get(ICC_LABEL)
+                .is_some_and(|it| it == "false")
+        };
+        self.networks
+            .values()
+            .filter(is_isolated)
+            .map(|it| it.id)
+            .collect()
     }
 
     /// Whether its view has any DNS name.

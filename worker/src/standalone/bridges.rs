@@ -128,6 +128,7 @@ impl Engine {
     pub(super) fn change_bridges<T>(&self, change: impl FnOnce(&mut BridgeTable) -> T) -> T {
         let mut table = lock(&self.shared.bridges);
         let result = change(&mut table);
+        self.netd.set_isolated_bridges(table.isolated());
         self.netd.set_local_view(table.view());
         result
     }
@@ -172,6 +173,7 @@ impl Engine {
         saved
             .await
             .inspect_err(|_| self.change_bridges(|table| drop(table.networks.remove(&id))))?;
+        self.publish_network(id, "create", None);
         Ok(id)
     }
 
@@ -192,9 +194,13 @@ impl Engine {
         let removed = off_runtime(move || {
             skep_fs::tree::remove(&records.0.join(id.to_string())).map_err(Error::failed)
         });
-        removed
-            .await
-            .inspect_err(|_| self.change_bridges(|table| drop(table.networks.insert(id, network))))
+        let name = network.spec.name.clone();
+        removed.await.inspect_err(|_| {
+            self.change_bridges(|table| drop(table.networks.insert(id, network)))
+        })?;
+        self.shared
+            .publish_network(id, ("bridge", name), "destroy", None);
+        Ok(())
     }
 
     /// Reserves a container's address on a bridge. It has names there after [`Self::refresh_member`].

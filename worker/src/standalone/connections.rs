@@ -19,7 +19,7 @@ use super::overlays::LEADER_TIMEOUT;
 use super::record::Record;
 use super::{Engine, Entry, Error, lock, warn};
 
-const NO_NETWORK: NetworkMode = NetworkMode::Predefined(Predefined::None);
+pub(super) const NO_NETWORK: NetworkMode = NetworkMode::Predefined(Predefined::None);
 
 fn is_on_already(network: &str) -> Error {
     Error::Conflict(format!("the container is on network {network} already"))
@@ -222,7 +222,7 @@ impl Engine {
     async fn change_interfaces(&self, entry: &Entry, change: InterfaceChange) -> Result<(), Error> {
         let id = entry.id;
         // A run that started without a network has only a namespace.
-        if self.netd.interfaces(id).await.is_none() {
+        if id.is_standalone() && self.netd.interfaces(id).await.is_none() {
             let (record, options) = (entry.record(), InterfaceOptions::default());
             let dns = &record.spec.task.container.dns;
             let attached = self
@@ -231,7 +231,16 @@ impl Engine {
                 .await;
             attached.map_err(Error::failed)?;
         }
+        let (network, action) = match &change {
+            InterfaceChange::Add(attachment, _) => (attachment.network, "connect"),
+            InterfaceChange::AddDefaultBridge(_) => (BRIDGE_ID, "connect"),
+            InterfaceChange::Remove(network) => (*network, "disconnect"),
+        };
+        let before = self.netd.interfaces(id).await;
         let changed = self.netd.change_interfaces(id, change).await;
+        if self.netd.interfaces(id).await != before {
+            self.publish_network(network, action, Some(id));
+        }
         let (sockets, address) = (
             self.netd.take_dns_sockets(id),
             self.netd.egress_address(id).await,
@@ -244,11 +253,13 @@ impl Engine {
             );
         }
         entry.change(|it| it.address = address);
-        warn(
-            id,
-            "cannot update /etc/hosts",
-            self.update_hosts(entry).await,
-        );
+        if id.is_standalone() {
+            warn(
+                id,
+                "cannot update /etc/hosts",
+                self.update_hosts(entry).await,
+            );
+        }
         changed.map_err(Error::failed)
     }
 
@@ -267,10 +278,10 @@ impl Engine {
                 .any(|it| (it.network.as_str(), it.overlay) == (name, overlay))
         };
         let mut unwanted: BTreeSet<NetworkId> = held.bridges.into_keys().collect();
-        unwanted.retain(|id| {
-            !self
-                .find_bridge(&id.to_string())
-                .is_some_and(|it| has(&it.spec.name, false))
+        unwanted.retain(|id| match self.find_bridge(&id.to_string()) {
+            Some(bridge) => !has(&bridge.spec.name, false),
+            // That of a task is one of its service's networks.
+            None => entry.id.is_standalone(),
         });
         let grants = self.grants(entry.id).into_iter();
         unwanted.extend(

@@ -104,24 +104,34 @@ impl Engine {
     pub(crate) async fn create(
         &self,
         name: String,
-        mut spec: StandaloneSpec,
+        spec: StandaloneSpec,
         platform: Option<ImagePlatform>,
     ) -> Result<TaskId, Error> {
         validate::standalone(&spec)?;
         let image = self
             .find_image(&spec.task.container.image.name, platform)
             .await?;
-        let inherited = self.complete(&mut spec, &image)?;
+        self.create_as(TaskId::standalone(rand::random()), name, spec, &image)
+            .await
+    }
+
+    pub(super) async fn create_as(
+        &self,
+        id: TaskId,
+        name: String,
+        mut spec: StandaloneSpec,
+        image: &StoredImage,
+    ) -> Result<TaskId, Error> {
+        let inherited = self.complete(&mut spec, image)?;
         self.pin_owners(&mut spec);
         self.resolve_networks(&mut spec.options).await?;
-        let id = TaskId::standalone(rand::random());
         self.check_resources(id, &spec).await?;
         let name = match name.is_empty() {
             true => format!("container-{:08x}", rand::random::<u32>()),
             false => name,
         };
         self.shared.reserve_name(&name, id)?;
-        match self.store(id, name.clone(), spec, &image, inherited).await {
+        match self.store(id, name.clone(), spec, image, inherited).await {
             Ok(record) => {
                 let entry = Entry::new(id, record);
                 lock(&self.shared.entries).insert(id, Arc::clone(&entry));
@@ -284,7 +294,11 @@ impl Engine {
         // A stand-in must not replace a damaged record.
         let entry = lock(&self.shared.entries).get(&id).cloned();
         entry.map_or(Ok(()), |it| it.check_intact())?;
-        let records = self.records.clone();
+        let records = if id.is_standalone() {
+            self.records.clone()
+        } else {
+            self.shared.config.override_records()
+        };
         off_runtime(move || {
             records.save(id, &record).map_err(|error| {
                 let reason = format!(

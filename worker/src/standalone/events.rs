@@ -1,12 +1,15 @@
-//! The latest events of this node's containers, in memory.
+//! The latest events of this node's containers, in memory. Those of its other objects have an id such as `volume/NAME`.
 
 use std::collections::{BTreeMap, VecDeque};
 use std::time::{SystemTime, UNIX_EPOCH};
 
+use skep_proto::endpoint::BRIDGE_ID;
+use skep_proto::ids::{NetworkId, TaskId};
+use skep_proto::standalone::BRIDGE;
 use skep_proto::wire::v1::ContainerEvent;
 use tokio::sync::watch;
 
-use super::{Entry, Shared, Standalone};
+use super::{Engine, Entry, Error, Found, Shared, Standalone, lock};
 
 /// How many events are kept, for replay and for slow subscribers.
 const KEPT: usize = 1024;
@@ -68,14 +71,69 @@ impl Standalone {
     pub(crate) fn publish(&self, entry: &Entry, action: &str) {
         self.shared.publish(entry, action);
     }
+
+    /// Adds an event of any object.
+    pub(crate) fn record(&self, event: &ContainerEvent) -> Result<(), Error> {
+        if event.id.contains('/') {
+            record_event(
+                &self.shared.events,
+                event.id.clone(),
+                &event.action,
+                event.attributes.clone(),
+                &[],
+            );
+            return Ok(());
+        }
+        let details = Vec::from_iter(
+            event
+                .attributes
+                .iter()
+                .map(|(key, it)| (key.as_str(), it.clone())),
+        );
+        match self.find(&event.id)? {
+            Found::Task(run) => self
+                .shared
+                .publish_for_task(run.id(), &event.action, &details),
+            Found::Standalone(entry) => self.shared.publish_with(&entry, &event.action, &details),
+        }
+        Ok(())
+    }
 }
 
 impl Shared {
+    pub(super) fn publish_network(
+        &self,
+        id: NetworkId,
+        (kind, name): (&str, String),
+        action: &str,
+        container: Option<TaskId>,
+    ) {
+        let user = container.map(|it| ("container".to_owned(), it.to_string()));
+        let details = [("name", name), ("type", kind.to_owned())];
+        record_event(
+            &self.events,
+            format!("network/{id}"),
+            action,
+            BTreeMap::from_iter(user),
+            &details,
+        );
+    }
+
+    fn publish_for_task(&self, id: &str, action: &str, details: &[(&str, String)]) {
+        let table = lock(&self.tasks).clone();
+        if let Ok(run) = table.find(id) {
+            table.publish(&run, action, details);
+        }
+    }
+
     pub(super) fn publish(&self, entry: &Entry, action: &str) {
         self.publish_with(entry, action, &[]);
     }
 
     pub(super) fn publish_with(&self, entry: &Entry, action: &str, details: &[(&str, String)]) {
+        if !entry.id.is_standalone() {
+            return self.publish_for_task(&entry.id.to_string(), action, details);
+        }
         let record = entry.record();
         let mut attributes = self.config.labels(&record);
         let own = [
@@ -90,6 +148,38 @@ impl Shared {
             attributes,
             details,
         );
+    }
+}
+
+impl Engine {
+    /// Adds an event of a network that this node has, or of a container on it.
+    pub(super) fn publish_network(&self, id: NetworkId, action: &str, container: Option<TaskId>) {
+        let bridge = lock(&self.shared.bridges)
+            .networks
+            .get(&id)
+            .map(|it| it.spec.name.clone());
+        let bridge = bridge.or((id == BRIDGE_ID).then(|| BRIDGE.to_owned()));
+        let kind = if bridge.is_some() {
+            "bridge"
+        } else {
+            "overlay"
+        };
+        let overlay = || {
+            let (_, view) = self.netd.assigned_view()?;
+            Some(view.networks.iter().find(|it| it.id == id)?.name.clone())
+        };
+        let name = bridge.or_else(overlay).unwrap_or_default();
+        self.shared
+            .publish_network(id, (kind, name), action, container);
+    }
+
+    /// Adds an event for each network that a container is attached to.
+    pub(super) async fn publish_interfaces(&self, id: TaskId, action: &str) {
+        let held = self.netd.interfaces(id).await.unwrap_or_default();
+        let all = held.bridges.into_keys().chain(held.overlays.into_keys());
+        for network in all.chain(held.default_bridge.then_some(BRIDGE_ID)) {
+            self.publish_network(network, action, Some(id));
+        }
     }
 }
 

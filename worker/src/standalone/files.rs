@@ -12,6 +12,7 @@ use skep_runtime::runtime::Container;
 
 use super::run::create_sources;
 use super::{Engine, Entry, Error, create, warn};
+use crate::containers::ContainerRequest;
 use crate::containers::container::RunOptions;
 
 /// What the runtime creates in every container.
@@ -70,13 +71,24 @@ impl Engine {
         let (id, record) = (entry.id, entry.record());
         self.exec.delete_run(id).await?;
         self.check_storage(id, &record).await?;
-        self.create_log(id).await?;
+
         create_sources(
             record.spec.options.create_sources.clone(),
             self.shared.config.volumes.clone(),
         )
         .await?;
-        let mut request = create::request(id, &record.name, &record.spec);
+        self.mount_files(create::request(id, &record.name, &record.spec), None)
+            .await
+    }
+
+    /// Creates a run that is never started, with `layer` in place of its own writable layer.
+    pub(super) async fn mount_files(
+        &self,
+        mut request: ContainerRequest,
+        layer: Option<PathBuf>,
+    ) -> Result<Container, Error> {
+        let id = request.id;
+        self.create_log(id).await?;
         // Its program never runs, so it needs no network of its own.
         request.host_network = true;
         request.spec.sysctls.clear();
@@ -87,6 +99,7 @@ impl Engine {
             log: self.shared.config.log_path(id),
             container: Default::default(),
             volatile: false,
+            layer,
         };
         Ok(self
             .exec
@@ -110,7 +123,7 @@ impl Engine {
 }
 
 /// Returns where a container with these mounts has a tmpfs of its own.
-fn tmpfs_targets(mounts: &[Mount]) -> Vec<PathBuf> {
+pub(super) fn tmpfs_targets(mounts: &[Mount]) -> Vec<PathBuf> {
     let standard = ["/dev", "/dev/shm"].map(PathBuf::from).into_iter();
     let standard = standard.filter(|path| !mounts.iter().any(|it| path.starts_with(&it.target)));
     let own = mounts

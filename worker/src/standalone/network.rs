@@ -132,6 +132,7 @@ impl Engine {
                 .attach_standalone(id, &attachments, &interfaces, (&ports, &request.spec.dns));
         attached.await.map_err(Error::failed)?;
         self.refresh_member(id, &record).await;
+        self.publish_interfaces(id, "connect").await;
         let address = self.netd.egress_address(id).await;
         let on_default = address
             .filter(|_| interfaces.default_bridge)
@@ -192,6 +193,7 @@ impl Engine {
     /// Frees a container's namespace, address and ports.
     pub(super) async fn disconnect(&self, entry: &Entry) -> Result<(), Error> {
         if entry.status().has_network {
+            self.publish_interfaces(entry.id, "disconnect").await;
             self.netd.detach(entry.id).await.map_err(Error::failed)?;
             self.update_member(entry.id, None).await;
             self.release_overlays(entry.id).await;

@@ -65,7 +65,10 @@ impl Standalone {
     pub(crate) fn on_overlay(&self, id: TaskId, name: &str) -> Option<(Network, Option<Ipv4Addr>)> {
         let (_, view) = self.engine.get()?.netd.assigned_view()?;
         let found = view.networks.iter().find(|it| it.name == name)?;
-        let own = found.endpoints.iter().find(|it| it.task == id);
+        let own = found
+            .endpoints
+            .iter()
+            .find(|it| it.task == id.to_standalone());
         let network = Network {
             id: found.id,
             gateway: found.gateway,
@@ -95,7 +98,7 @@ impl Engine {
         retry_for: Duration,
     ) -> Result<AssignedAttachment, Error> {
         let action = Action::Attach(v1::AttachContainer {
-            container: id.to_bytes(),
+            container: id.to_standalone().to_bytes(),
             name: record.name.clone(),
             hostname: record.spec.task.container.hostname.clone(),
             aliases: used.aliases.clone(),
@@ -126,7 +129,7 @@ impl Engine {
 
     pub(super) fn grants(&self, id: TaskId) -> Vec<Grant> {
         let mut own = self.all_grants();
-        own.retain(|it| it.container == id);
+        own.retain(|it| it.container == id.to_standalone());
         own
     }
 
@@ -150,8 +153,8 @@ impl Engine {
 
     /// Finishes the changes of networks that a previous daemon began, and then follows the managers. Never returns.
     pub(super) async fn maintain_endpoints(self: Arc<Self>) {
-        let entries: Vec<_> = lock(&self.shared.entries).values().cloned().collect();
-        for entry in entries {
+        self.maintain_overrides().await;
+        for entry in self.shared.with_overrides() {
             let _turn = entry.turn().await;
             warn(
                 entry.id,
@@ -162,6 +165,7 @@ impl Engine {
         let mut failed: BTreeMap<TaskId, Instant> = BTreeMap::new();
         loop {
             tokio::time::sleep(CHECK_INTERVAL).await;
+            self.maintain_overrides().await;
             if !self
                 .shared
                 .config
@@ -173,8 +177,10 @@ impl Engine {
             }
             let mut due: BTreeSet<TaskId> =
                 self.all_grants().iter().map(|it| it.container).collect();
-            for entry in lock(&self.shared.entries)
-                .values()
+            for entry in self
+                .shared
+                .with_overrides()
+                .iter()
                 .filter(|it| it.run().is_some())
             {
                 let has_overlay = entry
@@ -184,7 +190,7 @@ impl Engine {
                     .endpoints
                     .iter()
                     .any(|it| it.overlay);
-                due.extend(has_overlay.then_some(entry.id));
+                due.extend(has_overlay.then_some(entry.id.to_standalone()));
             }
             failed.retain(|id, _| due.contains(id));
             due.retain(|id| {
@@ -209,7 +215,8 @@ impl Engine {
 
     async fn check_endpoints(&self, id: TaskId) -> Result<(), Error> {
         let entry = lock(&self.shared.entries).get(&id).cloned();
-        let Some(entry) = entry else {
+        let of_task = || lock(&self.shared.overrides).get(&id).cloned();
+        let Some(entry) = entry.or_else(of_task) else {
             self.release_overlays(id).await;
             return Ok(());
         };
@@ -218,7 +225,7 @@ impl Engine {
             return Ok(());
         };
         let converged = self.converge(&entry).await;
-        self.release_overlays(id).await;
+        self.release_overlays(entry.id).await;
         converged
     }
 }

@@ -211,7 +211,12 @@ impl Records {
         Ok(found)
     }
 
+    /// Reads the records, and reserves the space for one.
     pub(super) fn load(&self) -> io::Result<BTreeMap<TaskId, Loaded>> {
+        self.read().inspect(|_| reserve::create(&self.0))
+    }
+
+    pub(super) fn read(&self) -> io::Result<BTreeMap<TaskId, Loaded>> {
         let loaded = |name: &FileName, read: io::Result<Vec<u8>>| match read {
             Ok(bytes) if bytes.starts_with(REMOVED) => Loaded::Removed {
                 with_volumes: bytes.starts_with(REMOVED_WITH_VOLUMES),
@@ -232,7 +237,6 @@ impl Records {
             },
         };
         let all = self.read_all::<FileName>()?.into_iter();
-        reserve::create(&self.0);
         Ok(all
             .map(|(name, read)| (name.id, loaded(&name, read)))
             .collect())

@@ -86,6 +86,7 @@ impl Engine {
                 recovering.push(engine.recover(id, loaded));
             }
             join_all(recovering).await;
+            engine.recover_overrides().await;
             engine.change_bridges(|_| ());
             engine.netd.publish_local_names().await;
             engine.spawn(Box::pin(Arc::clone(&engine).maintain_network()));

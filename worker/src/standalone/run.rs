@@ -136,6 +136,7 @@ impl Engine {
             log: self.shared.config.log_path(id),
             container: record.spec.options.clone(),
             volatile: record.is_disposable(),
+            layer: None,
         };
         let run = self
             .exec

@@ -1,16 +1,20 @@
 //! The operations that Docker's clients request on the container of a task. The agent only sees the container exit, and
 //! the service's restart policy decides what follows.
 
+mod exited;
+mod overrides;
+
 use std::collections::BTreeMap;
 use std::path::PathBuf;
 use std::sync::Arc;
 
 use skep_image::{ImageConfig, StoredImage};
-use skep_proto::assignment::Assignment;
-use skep_proto::ids::TaskId;
-use skep_proto::spec::TaskSpec;
+use skep_proto::assignment::{AssignedTask, Assignment};
+use skep_proto::expand::TemplateContext;
+use skep_proto::ids::{NodeId, TaskId};
+use skep_proto::spec::{RestartCondition, TaskSpec};
 use skep_proto::standalone::StandaloneSpec;
-use skep_proto::wire::v1;
+use skep_proto::wire::{WireId, v1};
 use skep_runtime::runtime::{Container, State};
 use tokio::sync::watch;
 
@@ -18,15 +22,25 @@ use super::control::{KILL, end};
 use super::events::record_event;
 use super::files::{Change, compare};
 use super::{Error, Found, Standalone, StopOptions, commit, lock, settings};
+use crate::cluster::info::ClusterInfo;
+use crate::cluster::report::Outbox;
 use crate::containers::table::Containers;
 
-pub(super) type Assigned = watch::Receiver<Option<Arc<Assignment>>>;
+/// What the node knows of its tasks besides their containers.
+#[derive(Clone)]
+pub(crate) struct TaskSources {
+    pub(crate) node: NodeId,
+    pub(crate) assignment: watch::Receiver<Option<Arc<Assignment>>>,
+    pub(crate) info: watch::Receiver<ClusterInfo>,
+    pub(crate) outbox: Arc<Outbox>,
+}
 
 /// The container of a task.
 pub(crate) struct TaskContainer {
     pub(crate) run: Container,
     id: TaskId,
     table: Containers,
+    sources: TaskSources,
     node: Standalone,
 }
 
@@ -34,13 +48,45 @@ impl Standalone {
     /// Adds the events of the tasks' containers to those of the standalone ones.
     pub(crate) fn observe_tasks(
         &self,
-        assignment: Assigned,
+        sources: TaskSources,
         attributes: impl Fn(&Container) -> BTreeMap<String, String> + Send + Sync + 'static,
     ) {
-        *lock(&self.shared.assignment) = Some(assignment);
-        let log = self.shared.events.clone();
+        let assignment = sources.assignment.clone();
+        *lock(&self.shared.task_sources) = Some(sources);
+        let shared = Arc::downgrade(&self.shared);
         lock(&self.shared.tasks).observe(Box::new(move |run, action, details| {
-            record_event(&log, run.id().to_owned(), action, attributes(run), details);
+            let Some(shared) = shared.upgrade() else {
+                return;
+            };
+            let mut all = attributes(run);
+            all.extend(
+                shared
+                    .overrides_of(run.id())
+                    .map(|it| ("name".to_owned(), it.record().name.clone())),
+            );
+            record_event(&shared.events, run.id().to_owned(), action, all, details);
+            let action = match action {
+                "start" => "connect",
+                "die" => "disconnect",
+                _ => return,
+            };
+            let Some((assignment, id)) = assignment.borrow().clone().zip(run.id().parse().ok())
+            else {
+                return;
+            };
+            let own = assignment
+                .tasks
+                .get(&id)
+                .map_or(&[][..], |it| &it.attachments);
+            let networks = assignment.view.networks.iter();
+            for network in networks.filter(|it| own.iter().any(|own| own.network == it.id)) {
+                shared.publish_network(
+                    network.id,
+                    ("overlay", network.name.clone()),
+                    action,
+                    Some(id),
+                );
+            }
         }));
     }
 
@@ -49,7 +95,9 @@ impl Standalone {
         let Ok(Found::Task(run)) = self.find(reference) else {
             return None;
         };
+        let sources = lock(&self.shared.task_sources).clone()?;
         Some(TaskContainer {
+            sources,
             id: run.id().parse().ok()?,
             run,
             table: lock(&self.shared.tasks).clone(),
@@ -71,12 +119,71 @@ impl TaskContainer {
             ))
     }
 
-    /// Fails unless it runs: a task is started once, by its node.
-    pub(crate) async fn require_running(&self) -> Result<(), Error> {
-        if self.is_running().await? {
-            return Ok(());
+    fn assigned(&self) -> Result<Arc<AssignedTask>, Error> {
+        let assignment = self.sources.assignment.borrow().clone();
+        let task = assignment.and_then(|it| it.tasks.get(&self.id).cloned());
+        task.ok_or_else(|| self.conflict("belongs to a task that this node no longer has"))
+    }
+
+    /// Describes its task.
+    pub(crate) fn describe(&self) -> Result<v1::TaskEntry, Error> {
+        let assigned = self.assigned()?;
+        let addresses = assigned.attachments.iter().map(|it| v1::NetworkAddress {
+            network: it.network.to_bytes(),
+            address: it.address.octets().to_vec(),
+        });
+        let task = v1::Task {
+            id: self.id.to_bytes(),
+            service: assigned.service.to_bytes(),
+            slot: Some(assigned.slot.into()),
+            node: Some(self.sources.node.to_bytes()),
+            desired: v1::TaskState::from(assigned.desired).into(),
+            status: self
+                .sources
+                .outbox
+                .status_of(self.id)
+                .as_ref()
+                .map(Into::into),
+            attachments: addresses.collect(),
+            ..Default::default()
+        };
+        Ok(v1::TaskEntry {
+            task: Some(task),
+            service_name: assigned.service_name.clone(),
+            spec: Some((&*assigned.spec).into()),
+            ..Default::default()
+        })
+    }
+
+    /// Returns false if it was running, or its node is about to start it.
+    pub(crate) async fn start(self) -> Result<bool, Error> {
+        if self.run.ended().is_none() {
+            return Ok(false);
         }
-        Err(self.conflict("belongs to a task and is not running; to start new tasks, use: docker service update --force"))
+        let node = self.node.clone();
+        node.perform(
+            move |engine| async move { engine.start(&engine.take_over(&self).await?).await },
+        )
+        .await
+    }
+
+    /// Stops it, and starts it again unless its service replaces it. Swarm would run both containers.
+    pub(crate) async fn restart(self, options: StopOptions) -> Result<(), Error> {
+        let condition = self.assigned()?.spec.restart.condition;
+        if condition == RestartCondition::None {
+            // A refusal must not leave it stopped.
+            self.standalone_spec().await?;
+        }
+        let is_replaced = self.stop(options).await?
+            && match condition {
+                RestartCondition::None => false,
+                RestartCondition::OnFailure => self.run.wait().await.code != 0,
+                RestartCondition::Any => true,
+            };
+        if !is_replaced {
+            self.start().await?;
+        }
+        Ok(())
     }
 
     /// Returns false if it was not running.
@@ -121,17 +228,39 @@ impl TaskContainer {
         }
         self.run.delete().await.map_err(Error::failed)?;
         self.table.mark_removed(&self.run);
+        if let Some(entry) = self.node.overrides_of(self.run.id()) {
+            self.node
+                .perform(move |engine| async move { engine.forget_overrides(&entry).await })
+                .await?;
+        }
         Ok(())
     }
 
-    /// Waits for a condition, and returns the exit code.
-    pub(crate) async fn wait(&self, condition: v1::WaitCondition) -> i32 {
-        let code = self.run.wait().await.code;
-        let mut events = self.node.subscribe(None);
-        while condition == v1::WaitCondition::Removed && self.table.find(self.run.id()).is_ok() {
-            events.next().await;
+    /// Waits for a condition, and returns the exit code. Nothing that happens after the call is missed.
+    pub(crate) fn wait(self, condition: v1::WaitCondition) -> impl Future<Output = i32> {
+        let awaits_start = condition == v1::WaitCondition::NextExit && self.run.ended().is_some();
+        async move {
+            let code = self.run.wait().await.code;
+            let mut events = self.node.subscribe(None);
+            let removal = condition == v1::WaitCondition::Removed;
+            while let Some(found) = self
+                .node
+                .find(self.run.id())
+                .ok()
+                .filter(|_| awaits_start || removal)
+            {
+                if let Found::Standalone(entry) = found {
+                    return entry
+                        .until(|it| awaits_start && it.exits > 0)
+                        .await
+                        .record
+                        .history
+                        .exit_code;
+                }
+                events.next().await;
+            }
+            code
         }
-        code
     }
 
     fn image(&self) -> Result<Arc<StoredImage>, Error> {
@@ -140,29 +269,25 @@ impl TaskContainer {
         image.ok_or_else(|| self.conflict("is being removed"))
     }
 
-    /// Returns its spec, with the digest and the variables that it runs with, and the configuration that results.
-    pub(crate) fn settings(&self) -> Result<(TaskSpec, ImageConfig), Error> {
-        let assignment = lock(&self.node.shared.assignment)
-            .as_ref()
-            .and_then(|it| it.borrow().clone());
-        let task = assignment.and_then(|it| Some(TaskSpec::clone(&it.tasks.get(&self.id)?.spec)));
-        let mut task =
-            task.ok_or_else(|| self.conflict("belongs to a task that this node no longer has"))?;
-        let image = self.image()?;
-        task.container.image.digest = Some(image.digest);
-        for template in task.container.env.iter_mut().filter(|it| it.contains("{{")) {
-            let name = template.split('=').next();
-            if let Some(expanded) = self
-                .run
-                .env()
-                .iter()
-                .find(|it| it.split('=').next() == name)
-            {
-                template.clone_from(expanded);
-            }
+    /// Returns the spec that it runs with.
+    fn spec(&self) -> Result<TaskSpec, Error> {
+        let assigned = self.assigned()?;
+        let mut task = TaskSpec::clone(&assigned.spec);
+        if let Some(context) = TemplateContext::of(&assigned) {
+            task.container = context.container(&assigned.spec.container)?;
         }
+        task.container.image.digest = Some(self.image()?.digest);
+        if let Some(entry) = self.node.overrides_of(self.run.id()) {
+            overrides::copy_resources(&entry.record().spec.task, &mut task);
+        }
+        Ok(task)
+    }
+
+    /// Returns its spec, and the configuration that results with its image's.
+    pub(crate) fn settings(&self) -> Result<(TaskSpec, ImageConfig), Error> {
+        let image = self.image()?;
         let spec = StandaloneSpec {
-            task,
+            task: self.spec()?,
             options: Default::default(),
         };
         let config = settings::merge(image.config.clone(), &spec);

@@ -1,4 +1,4 @@
-//! Changes the resources and the restart policy of a standalone container.
+//! Changes the resources and the restart policy of a container.
 
 use skep_proto::ids::TaskId;
 use skep_proto::spec::ResourceChange;
@@ -42,22 +42,32 @@ impl Engine {
         let (id, before) = (entry.id, entry.record());
         let mut record = Record::clone(&before);
         let restart = restart.unwrap_or(record.spec.options.restart);
+        if !id.is_standalone() && restart != Restart::No {
+            let reason =
+                "the service restarts a task; use: docker service update --restart-condition";
+            return Err(Error::Conflict(reason.to_owned()));
+        }
         let changes_resources = resources != ResourceChange::default();
         record.spec.options.restart = restart;
         resources.apply(&mut record.spec.task)?;
         validate::standalone(&record.spec)?;
         let (old, new) = (request(id, "", &before.spec), request(id, "", &record.spec));
-        let is_live = changes_resources && entry.run().is_some();
-        if is_live {
-            let changed = self.exec.change_resources(old.clone(), new.clone()).await;
+        let live = entry.run().filter(|_| changes_resources);
+        if let Some(run) = &live {
+            let changed = self
+                .exec
+                .change_resources(run.clone(), old.clone(), new.clone())
+                .await;
             changed.map_err(refused)?;
         } else if changes_resources {
             self.check_resources(id, &record.spec).await?;
         }
         let applies = restart.applies(record.history.exit_code, record.history.restarts);
         let saved = self.replace(entry, record).await;
-        if saved.is_err() && is_live {
-            let restored = self.exec.change_resources(new, old).await;
+        if saved.is_err()
+            && let Some(run) = live
+        {
+            let restored = self.exec.change_resources(run, new, old).await;
             warn(id, "cannot restore the resources of a container", restored);
         }
         saved?;

@@ -4,6 +4,7 @@ use std::collections::BTreeSet;
 
 use serde_json::{Map, Value};
 use skep_deploy::query;
+use skep_docker::model::{NetworkService, NetworkTask};
 use skep_proto::endpoint::ContainerEndpoint;
 use skep_proto::ids::NetworkId;
 use skep_proto::network::Network;
@@ -75,12 +76,12 @@ impl Members {
                     continue;
                 };
                 peers.insert((&node.description.hostname, node.address));
-                tasks.push(models::NetworkTask {
-                    name: format!("{}.{}.{}", service.spec.name, task.slot, task.id),
-                    id: task.id.to_string(),
-                    address: attachment.address.to_string(),
-                    info: [("Host IP".to_owned(), node.address.to_string())].into(),
-                });
+                tasks.push(NetworkTask::new(
+                    &service.spec.name,
+                    task,
+                    attachment.address,
+                    Some(node.address),
+                ));
             }
             let vip = service.vips.get(&network);
             if vip.is_some() || !tasks.is_empty() {
@@ -92,10 +93,9 @@ impl Members {
                     .map(|port| format!("Target: {}, Publish: {}", port.target, port.published))
                     .collect();
                 let vip = vip.map(ToString::to_string).unwrap_or_default();
-                services.insert(
-                    service.spec.name.clone(),
-                    to_json(&models::NetworkService { vip, ports, tasks }),
-                );
+                let mut shown = NetworkService::default();
+                (shown.vip, shown.ports, shown.tasks) = (vip, ports, tasks);
+                services.insert(service.spec.name.clone(), to_json(&shown));
             }
         }
         let peers = peers.into_iter().map(|(name, address)| {

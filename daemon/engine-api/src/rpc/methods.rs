@@ -113,6 +113,8 @@ methods! {
     WAIT_CONTAINER = Standalone.Wait(WaitContainerRequest) -> ExecExit;
     COMMIT_CONTAINER = Standalone.Commit(CommitContainerRequest) -> Image;
     CONTAINER_EVENTS = Standalone.Events(ContainerEventsRequest) -> ContainerEvent;
+    RECORD_EVENT = Standalone.RecordEvent(ContainerEvent) -> ExecNothing;
+    GET_LOCAL_TASK = Standalone.GetTask(InspectContainerRequest) -> TaskEntry;
     ATTACH = Standalone.Attach(ExecInput) -> ExecOutput;
     CREATE_BRIDGE = Bridges.CreateBridge(NetworkSpec) -> CreateNetworkAnswer;
     LIST_BRIDGES = Bridges.ListBridges(ExecNothing) -> ListNetworksAnswer;

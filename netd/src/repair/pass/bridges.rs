@@ -12,7 +12,6 @@ use crate::kernel::{Kernel, KernelError};
 use crate::names::{Ns, network_ns};
 use crate::plan::{self, Wire};
 use crate::record::Record;
-use crate::rules;
 use crate::step::Step;
 
 impl<K: Kernel> Pass<'_, K> {
@@ -43,7 +42,7 @@ impl<K: Kernel> Pass<'_, K> {
     async fn check_bridge(&mut self, ns: &Ns, network: &NetworkView) -> Result<(), KernelError> {
         let settings = self.changed_settings(ns, plan::network_settings()).await?;
         self.netd.kernel.run(ns, settings).await?;
-        let whole = rules::switch(network, 0);
+        let whole = self.netd.bridge_rules(network);
         if !self.has_rules(ns, &whole).await? {
             self.netd.kernel.run(ns, vec![Step::Rules(whole)]).await?;
             self.note_rules(ns);

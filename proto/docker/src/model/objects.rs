@@ -110,6 +110,21 @@ crate::responses! {
         ..spec: NetworkSpec,
     }
 
+    /// A service in `network inspect --verbose`.
+    struct NetworkService {
+        vip: String = "VIP",
+        ports: Vec<String> = "Ports",
+        tasks: Vec<NetworkTask> = "Tasks",
+    }
+
+    /// A task of that service.
+    struct NetworkTask {
+        name: String = "Name",
+        id: String = "EndpointID",
+        address: String = "EndpointIP",
+        info: Table = "Info",
+    }
+
     /// A secret or config.
     struct File {
         id: String = "ID",

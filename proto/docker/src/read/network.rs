@@ -11,11 +11,12 @@ use skep_proto::validate;
 use super::{named, parse, parse_given};
 use crate::DockerFields;
 use crate::model::{self, Model, Table, Unread};
-use crate::network::{IPAM_LABELS, OPTION_LABELS, VNI_OPTION};
+use crate::network::{IPAM_LABELS, OPTION_LABELS};
 
-/// Options of Docker's bridge driver, with the values that describe every bridge of skep.
-const BRIDGE_DEFAULTS: [(&str, &str); 4] = [
+/// Options of Docker's bridge driver, with the values that skep honours.
+const BRIDGE_OPTIONS: [(&str, &str); 5] = [
     ("default_bridge", "false"),
+    ("enable_icc", "false"),
     ("enable_icc", "true"),
     ("enable_ip_masquerade", "true"),
     ("host_binding_ipv4", "0.0.0.0"),
@@ -43,14 +44,12 @@ pub fn network(json: Value) -> Result<NetworkSpec> {
     );
     let is_bridge = !it.driver.eq_ignore_ascii_case("overlay");
     let mut written = it.options.clone();
-    written.retain(|key, value| {
-        ![MTU_OPTION, VNI_OPTION].contains(&key.as_str()) && !value.is_empty()
-    });
+    written.retain(|key, value| key != MTU_OPTION && !value.is_empty());
     it.options.retain(|key, value| {
         let name = key
             .strip_prefix("com.docker.network.bridge.")
             .filter(|_| is_bridge);
-        !name.is_some_and(|name| BRIDGE_DEFAULTS.contains(&(name, value.as_str())))
+        !name.is_some_and(|name| BRIDGE_OPTIONS.contains(&(name, value.as_str())))
     });
     let mtu = validate::network_options(&it.options).map_err(anyhow::Error::msg);
     let mut spec = NetworkSpec {

@@ -3,11 +3,11 @@
 use std::collections::BTreeMap;
 
 use anyhow::{Result, bail};
-use skep_proto::constraint::Key;
+use skep_proto::constraint::{Constraint, Key};
 use skep_proto::spec::{Platform, Swap, TaskSpec};
 use skep_proto::validate::MINIMUM_NANO_CPUS;
 
-use super::{Reader, parse_all};
+use super::{Reader, parse};
 use crate::model::{self, given, to_json};
 use crate::values::texts;
 
@@ -78,7 +78,8 @@ pub(super) fn read(
     written: model::Placement,
     task: &mut TaskSpec,
 ) -> Result<()> {
-    task.constraints = parse_all("Constraints", &written.constraints)?;
+    let constraints = written.constraints.iter().map(|it| constraint(reader, it));
+    task.constraints = constraints.collect::<Result<_>>()?;
     if texts(&task.constraints) != written.constraints {
         reader.echo("/TaskTemplate/Placement/Constraints", written.constraints);
     }
@@ -91,19 +92,53 @@ pub(super) fn read(
     Ok(())
 }
 
-/// As in Docker, the prefix of a label matches in any case, and a key that no node can have puts all nodes in one group.
+/// As in Swarm, a constraint with an unknown key is accepted, and no node meets it.
+fn constraint(reader: &mut Reader, text: &str) -> Result<Constraint> {
+    let (key, value) = text
+        .split_once("==")
+        .or(text.split_once("!="))
+        .unwrap_or_default();
+    let is_word = |it: &str| {
+        !it.is_empty()
+            && it
+                .chars()
+                .all(|c| c.is_ascii_alphanumeric() || "-_.".contains(c))
+    };
+    match node_key(key.trim()) {
+        Ok(known) => parse("Constraints", &text.replacen(key, &known.to_string(), 1)),
+        Err(reason) if is_word(key.trim()) && !value.trim().is_empty() => {
+            reader
+                .warnings
+                .push(format!("Constraints: no node meets \"{text}\": {reason}"));
+            Ok(Constraint::equal(
+                Key::Id,
+                format!("unknown-key-{}", key.trim()),
+            ))
+        }
+        Err(_) => parse("Constraints", text),
+    }
+}
+
+/// As in Docker, a key matches in any case, except for the name of a label.
+fn node_key(text: &str) -> Result<Key, String> {
+    let labelled = ["node.labels.", "engine.labels."]
+        .into_iter()
+        .find_map(|prefix| {
+            let (start, name) = text.split_at_checked(prefix.len())?;
+            start
+                .eq_ignore_ascii_case(prefix)
+                .then(|| format!("{prefix}{name}"))
+        });
+    labelled
+        .unwrap_or_else(|| text.to_ascii_lowercase())
+        .parse()
+}
+
+/// As in Docker, a key that no node can have puts all nodes in one group.
 fn spread(reader: &mut Reader, written: &[model::Preference]) -> Vec<Key> {
     let (mut keys, mut is_exact) = (Vec::new(), true);
     for text in written.iter().map(|it| &it.spread.descriptor) {
-        let labelled = ["node.labels.", "engine.labels."]
-            .into_iter()
-            .find_map(|prefix| {
-                let (start, name) = text.split_at_checked(prefix.len())?;
-                start
-                    .eq_ignore_ascii_case(prefix)
-                    .then(|| format!("{prefix}{name}"))
-            });
-        let key = labelled.as_ref().unwrap_or(text).parse::<Key>();
+        let key = node_key(text);
         is_exact &= key.as_ref().is_ok_and(|it| it.to_string() == *text);
         match key {
             Ok(key) => keys.push(key),

@@ -235,7 +235,7 @@ fn mounts(
     let host = &request.host;
     // `VolumeDriver` is for the volumes of `Binds` and `Volumes`.
     let driver = host.volume_driver.clone().and_then(given);
-    let short = |key: &'static str, text| {
+    let short = |key: &'static str, text: &str| {
         let mut mount = mount_syntax::short(text).map_err(Error::msg).context(key)?;
         if let MountSource::Volume(volume) = &mut mount.source {
             volume.driver = driver.clone().filter(|it| it != "local");
@@ -258,7 +258,12 @@ fn mounts(
         spec.mounts.push(mount.context("Tmpfs")?);
     }
     for text in request.config.volumes.iter().flat_map(BTreeMap::keys) {
-        let anonymous = short("Volumes", text)?;
+        // In Docker, a colon is a part of such a path.
+        let path = text.split(':').next().filter(|it| it.starts_with('/'));
+        let mut anonymous = short("Volumes", path.unwrap_or(text))?;
+        if path.is_some() {
+            anonymous.target.clone_from(text);
+        }
         if spec.mounts.iter().all(|it| it.target != anonymous.target) {
             spec.mounts.push(anonymous);
         }
@@ -325,7 +330,7 @@ mod tests {
     fn read(host: Value) -> Result<StandaloneSpec> {
         let body = json!({
             "Image": "nginx", "AttachStdout": true, "Domainname": "", "HostConfig": host,
-            "Volumes": { "/cache": {} }, "ExposedPorts": { "80/tcp": {}, "53/udp": {} },
+            "Volumes": { "/cache:rw": {} }, "ExposedPorts": { "80/tcp": {}, "53/udp": {} },
             "NetworkingConfig": { "EndpointsConfig": { "default": { "Aliases": null, "IPAddress": "" } } },
         });
         standalone(&mut Reader::new(ApiVersion(1, 47)), body)
@@ -341,7 +346,7 @@ mod tests {
         }));
         let StandaloneSpec { task, options } = spec.unwrap();
         let targets = Vec::from_iter(task.container.mounts.iter().map(|it| &*it.target));
-        assert_eq!(targets, ["/www", "/data", "/cache"]);
+        assert_eq!(targets, ["/www", "/data", "/cache:rw"]);
         assert_eq!(options.create_sources, ["/srv"]);
         assert_eq!(
             (options.restart, options.terminal),

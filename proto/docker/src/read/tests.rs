@@ -393,6 +393,24 @@ fn spellings_are_kept_and_an_image_without_a_digest_follows_its_tag() {
 }
 
 #[test]
+fn the_key_of_a_constraint_has_any_case_and_an_unknown_one_matches_no_node() {
+    for (text, applied, warns) in [
+        ("Node.Labels.A != b", "node.labels.A!=b", 0),
+        ("node.label != b", "node.id==unknown-key-node.label", 1),
+    ] {
+        let placement = json!({ "Constraints": [text] });
+        let task = json!({ "ContainerSpec": { "Image": "app" }, "Placement": placement });
+        let (spec, warnings) = read(json!({ "TaskTemplate": task }), None, NEWEST).unwrap();
+        assert_eq!(spec.task.constraints, [applied.parse().unwrap()]);
+        assert_eq!(warnings.len(), warns);
+        assert_eq!(
+            shown(&spec, Defaults::Omitted)["TaskTemplate"]["Placement"],
+            placement
+        );
+    }
+}
+
+#[test]
 fn a_field_that_docker_does_not_have_is_dropped() {
     let (expected, _) = read(full(), None, NEWEST).unwrap();
     let container = "/TaskTemplate/ContainerSpec";

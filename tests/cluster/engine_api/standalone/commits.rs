@@ -64,4 +64,11 @@ pub(super) fn events(swarm: &Swarm) {
     let expected =
         "create start die0 destroy create start rename pause unpause kill die137 stop destroy";
     swarm.is(past, expected);
+    swarm.is(
+        "since=$(date +%s.%N)
+         { docker volume create data; docker tag box other; docker network create app; docker run --rm --net app box true
+           docker network rm app; docker rmi other; docker volume rm data; } > log
+         docker events --since $since --until $(date +%s.%N) --format '{{.Type}}-{{.Action}}' | grep -v container | xargs",
+        "volume-create image-tag network-create network-connect network-disconnect network-destroy image-untag volume-destroy",
+    );
 }

@@ -58,4 +58,11 @@ pub(super) fn records(swarm: &Swarm) {
         "mv {root}/away {root}/volumes/{volume}; skep start -a store; skep rm -v store"
     ));
     swarm.is("skep volume ls -q", "");
+
+    swarm.run(&format!(
+        "touch lost; tar -c lost | docker import - broken; rm -r $(dirname {root}/images/layers/*/lost)"
+));
+    swarm.prints("skep image ls 2>&1", "is damaged");
+    swarm.prints("docker rmi broken", "Deleted");
+    swarm.refuses("docker rmi broken", "No such image");
 }

@@ -6,6 +6,7 @@ use skep_image::Source;
 use skep_proto::spec::{IpcMode, PidMode};
 use skep_proto::validate;
 use skep_runtime::bundle::{ContainerPlan, Ipc, Namespaces, Pid, Remap, Resources, Tuning};
+use skep_runtime::runtime::Container;
 
 use super::{ContainerExec, off_runtime};
 use crate::containers::{ContainerRequest, ExecError, Joined, UserRemap};
@@ -123,10 +124,10 @@ impl<S: Source + 'static> ContainerExec<S> {
     /// Changes the resources of a running container from those of `old`. A failure changes nothing.
     pub(crate) async fn change_resources(
         &self,
+        container: Container,
         old: ContainerRequest,
         new: ContainerRequest,
     ) -> Result<(), ExecError> {
-        let container = self.container(new.id)?;
         off_runtime(move || {
             let (old, new) = (present_resources(&old), resources(&new)?);
             let changed = container

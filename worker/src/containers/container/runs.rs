@@ -8,7 +8,7 @@ use skep_proto::ids::TaskId;
 use skep_proto::image::Digest;
 use skep_proto::spec::{Mount, MountSource};
 use skep_proto::standalone::{StandaloneOptions, has_host_cgroupns};
-use skep_runtime::bundle::Bundle;
+use skep_runtime::bundle::{Bundle, RootSource};
 use skep_runtime::runtime::Container;
 
 use super::{ContainerExec, chain, mounts, off_runtime};
@@ -22,6 +22,8 @@ pub(crate) struct RunOptions {
     pub(crate) container: StandaloneOptions,
     /// See [`Bundle::volatile`].
     pub(crate) volatile: bool,
+    /// The writable layer of another container that has exited, to use in place of its own.
+    pub(crate) layer: Option<PathBuf>,
 }
 
 impl<S: Source + 'static> ContainerExec<S> {
@@ -85,6 +87,11 @@ impl<S: Source + 'static> ContainerExec<S> {
                 bundle.share_cgroup_namespace();
             }
             bundle.volatile = options.volatile;
+            if let (RootSource::Overlay { upper, .. }, Some(layer)) =
+                (&mut bundle.root, options.layer)
+            {
+                *upper = layer;
+            }
         };
         let container = self.make(request, image, netns, connect).await?;
         self.forward_log(request.id, &container);

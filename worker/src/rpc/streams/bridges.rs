@@ -79,11 +79,13 @@ impl v1::bridges_server::Bridges for StandaloneService {
     }
 
     async fn connect_network(&self, request: Request<v1::ConnectNetworkRequest>) -> Done {
+        let task = self.task(&request, |it| &it.container);
         let request = request.into_inner();
-        let (entry, used) = (
-            self.0.entry(&request.container)?,
-            endpoint(request.endpoint)?,
-        );
+        let used = endpoint(request.endpoint)?;
+        let entry = match task {
+            Some(task) => task.entry_for_network(&used).await?,
+            None => self.0.entry(&request.container)?,
+        };
         let done = self
             .0
             .perform(move |engine| async move { engine.connect_network(&entry, used).await });
@@ -92,9 +94,15 @@ impl v1::bridges_server::Bridges for StandaloneService {
     }
 
     async fn disconnect_network(&self, request: Request<v1::ConnectNetworkRequest>) -> Done {
+        let task = self.task(&request, |it| &it.container);
         let request = request.into_inner();
-        let network = endpoint(request.endpoint)?.network;
-        match self.0.entry(&request.container) {
+        let used = endpoint(request.endpoint)?;
+        let found = match task {
+            Some(task) => task.entry_for_network(&used).await,
+            None => self.0.entry(&request.container),
+        };
+        let network = used.network;
+        match found {
             Err(Error::NotFound(_)) if request.force => {
                 self.0.evict(&network, request.container).await?
             }

@@ -90,6 +90,17 @@ pub(super) fn inspect(standalone: &Standalone, found: &Entry) -> v1::InspectCont
     details::with_drivers(response, &standalone.config().volumes)
 }
 
+/// Gives the container of a task the name and the networks that a user has given it.
+pub(super) fn add_overrides(standalone: &Standalone, shown: &mut v1::ContainerEntry) {
+    if let Some(entry) = standalone.overrides_of(&shown.id) {
+        let status = entry.status();
+        shown.name.clone_from(&status.record.name);
+        if !status.record.spec.options.endpoints.is_empty() {
+            shown.networks.extend(networks(standalone, &entry, &status));
+        }
+    }
+}
+
 fn inherit(container: &mut ContainerSpec, config: &ImageConfig) {
     (container.entrypoint, container.args) = (config.entrypoint.clone(), config.cmd.clone());
     container.health = config.healthcheck.as_ref().map(Into::into);

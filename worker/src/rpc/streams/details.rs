@@ -26,6 +26,8 @@ pub(crate) struct Sources {
     pub(crate) assignment: watch::Receiver<Option<Arc<Assignment>>>,
     /// The health of its containers.
     pub(crate) healths: HealthLog,
+    /// Has the status of its tasks.
+    pub(crate) outbox: Arc<crate::cluster::report::Outbox>,
     /// Its volumes.
     pub(crate) volumes: Volumes,
     /// The directory of per-container files and secret mount points. Mounts from it are internal and not shown.

@@ -41,11 +41,12 @@ pub(super) async fn first(input: &mut Streaming<v1::ExecInput>) -> Result<v1::Ex
     }
 }
 
-/// Starts the requested process and streams its output.
+/// Starts the requested process and streams its output. If it `follows` a detached process, it sends its exit too.
 pub(super) fn begin(
     container: Container,
     start: v1::ExecStart,
     input: Streaming<v1::ExecInput>,
+    follows: bool,
 ) -> Result<ResponseStream<v1::ExecOutput>, Status> {
     let plan = plan(start)?;
     let (sender, receiver) = mpsc::channel(QUEUE_LEN);
@@ -53,7 +54,7 @@ pub(super) fn begin(
         match container.exec(&plan).await {
             Ok(process) => {
                 let started = v1::exec_output::What::Started(v1::ExecNothing {});
-                if plan.streams == Streams::Detached {
+                if plan.streams == Streams::Detached && !follows {
                     send_output(&sender, started).await;
                 } else if send_output(&sender, started).await {
                     serve(process, input, &sender).await;

@@ -70,7 +70,7 @@ fn in_root<T: Send>(run: &Container, tmpfs: &[PathBuf], work: Work<T>) -> Result
     // Checked after each step: the PID of a container that has exited may be another process's, and its mounts are gone.
     let check = || match run.ended() {
         Some(_) => Err(Status::failed_precondition(
-            "the container has exited; try again if it is a standalone one",
+            "the container has exited; try again",
         )),
         None => Ok(()),
     };
@@ -100,6 +100,14 @@ impl StandaloneService {
         let found = self.0.find(reference);
         let work = move |run: Container, tmpfs: Vec<PathBuf>| in_root(&run, &tmpfs, work);
         match found.map_err(|error| Status::not_found(error.to_string()))? {
+            Found::Task(run)
+                if let Some(task) = run.ended().and_then(|_| self.0.task(run.id())) =>
+            {
+                let done = self.0.perform(move |engine| async move {
+                    engine.with_exited_task(&task, Box::new(work)).await
+                });
+                done.await?
+            }
             Found::Task(run) => {
                 let done = tokio::task::spawn_blocking(move || work(run, Vec::new())).await;
                 done.map_err(|_| Status::unavailable("the daemon is shutting down"))?

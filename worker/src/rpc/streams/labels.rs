@@ -11,6 +11,7 @@ use crate::containers::table::with_docker_labels;
 pub(super) fn shown(own: &BTreeMap<String, String>, node: NodeId) -> BTreeMap<String, String> {
     let mut shown = with_docker_labels(own);
     shown.insert("com.docker.swarm.node.id".to_owned(), node.to_string());
+    shown.insert("com.docker.swarm.task".to_owned(), String::new());
     shown
 }
 

@@ -1,5 +1,6 @@
 //! The RPC service that creates, controls and removes standalone containers. It only converts requests and responses.
 
+use std::sync::Arc;
 use std::time::Duration;
 
 use skep_proto::engine_api;
@@ -12,7 +13,7 @@ use tonic::{Request, Response, Status, Streaming};
 
 use super::response::ResponseStream;
 use super::{attach, exec};
-use crate::standalone::{Error, Phase, Standalone, StopOptions, TaskContainer, now_ns};
+use crate::standalone::{Entry, Error, Phase, Standalone, StopOptions, TaskContainer, now_ns};
 
 /// The RPC service for standalone containers, to be served on the daemon's socket only.
 #[derive(Clone, Debug)]
@@ -26,6 +27,18 @@ impl StandaloneService {
         reference: fn(&T) -> &str,
     ) -> Option<TaskContainer> {
         engine_api::is_caller(request).then(|| self.0.task(reference(request.get_ref())))?
+    }
+
+    /// Returns the entry that a request changes: that of `task`, or else of a standalone container.
+    async fn entry(
+        &self,
+        task: Option<TaskContainer>,
+        reference: &str,
+    ) -> Result<Arc<Entry>, Error> {
+        match task {
+            Some(task) => task.entry_to_change().await,
+            None => self.0.entry(reference),
+        }
     }
 }
 
@@ -94,7 +107,7 @@ impl v1::standalone_server::Standalone for StandaloneService {
         request: Request<v1::StartContainerRequest>,
     ) -> Result<Response<v1::StartContainerAnswer>, Status> {
         if let Some(task) = self.task(&request, |it| &it.reference) {
-            return started(task.require_running().await.map(|()| false));
+            return started(task.start().await);
         }
         let entry = self.0.entry(&request.into_inner().reference)?;
         started(
@@ -126,9 +139,11 @@ impl v1::standalone_server::Standalone for StandaloneService {
         request: Request<v1::StopContainerRequest>,
     ) -> Result<Response<v1::StartContainerAnswer>, Status> {
         if let Some(task) = self.task(&request, |it| &it.reference) {
-            // Swarm replaces the task too, and leaves the restarted container beside it.
-            task.require_running().await?;
-            return started(task.stop(stop_options(request.get_ref())).await);
+            return started(
+                task.restart(stop_options(request.get_ref()))
+                    .await
+                    .map(|()| true),
+            );
         }
         let request = request.into_inner();
         let (entry, options) = (self.0.entry(&request.reference)?, stop_options(&request));
@@ -162,8 +177,9 @@ impl v1::standalone_server::Standalone for StandaloneService {
         &self,
         request: Request<v1::RenameContainerRequest>,
     ) -> Result<Response<v1::ExecNothing>, Status> {
+        let task = self.task(&request, |it| &it.reference);
         let v1::RenameContainerRequest { reference, name } = request.into_inner();
-        let entry = self.0.entry(&reference)?;
+        let entry = self.entry(task, &reference).await?;
         done(
             self.0
                 .perform(move |engine| async move { engine.rename(&entry, name).await })
@@ -175,13 +191,14 @@ impl v1::standalone_server::Standalone for StandaloneService {
         &self,
         request: Request<v1::UpdateContainerRequest>,
     ) -> Result<Response<v1::ExecNothing>, Status> {
+        let task = self.task(&request, |it| &it.reference);
         let request = request.into_inner();
         let restart = (!request.restart.is_empty()).then(|| request.restart.parse::<Restart>());
         let restart = restart.transpose().map_err(Status::invalid_argument)?;
         let resources: Result<Option<ResourceChange>, _> =
             wire::optional(request.resources, "resources");
         let resources = resources.map_err(|error| Status::invalid_argument(error.to_string()))?;
-        let entry = self.0.entry(&request.reference)?;
+        let entry = self.entry(task, &request.reference).await?;
         done(
             self.0
                 .perform(move |engine| async move {
@@ -199,9 +216,10 @@ impl v1::standalone_server::Standalone for StandaloneService {
     ) -> Result<Response<Self::WaitStream>, Status> {
         if let Some(task) = self.task(&request, |it| &it.reference) {
             let (condition, (sender, receiver)) = (request.get_ref().condition(), mpsc::channel(1));
+            let reached = task.wait(condition);
             tokio::spawn(async move {
                 tokio::select! {
-                    code = task.wait(condition) => drop(sender.send(Ok(v1::ExecExit { code })).await),
+                    code = reached => drop(sender.send(Ok(v1::ExecExit { code })).await),
                     () = sender.closed() => {}
                 }
             });
@@ -236,10 +254,11 @@ impl v1::standalone_server::Standalone for StandaloneService {
         let with_tasks = engine_api::is_caller(&request);
         let mut input = request.into_inner();
         let start = exec::first(&mut input).await?;
-        if let Some(task) = self.0.task(&start.reference).filter(|_| with_tasks) {
-            return Ok(Response::new(attach::to_task(task.run, input).await?));
-        }
-        let entry = self.0.entry(&start.reference)?;
+        let entry = match self.0.task(&start.reference).filter(|_| with_tasks) {
+            Some(task) if task.run.ended().is_some() => task.entry().await?,
+            Some(task) => return Ok(Response::new(attach::to_task(task.run, input).await?)),
+            None => self.0.entry(&start.reference)?,
+        };
         Ok(Response::new(attach::begin(entry, start, input).await?))
     }
 
@@ -287,12 +306,7 @@ impl v1::standalone_server::Standalone for StandaloneService {
                         Status::data_loss("events were lost, because they were read too slowly");
                     return drop(sender.send(Err(lost)).await);
                 };
-                if !with_tasks
-                    && event
-                        .id
-                        .parse::<TaskId>()
-                        .is_ok_and(|it| !it.is_standalone())
-                {
+                if !with_tasks && !event.id.parse().is_ok_and(TaskId::is_standalone) {
                     continue;
                 }
                 if until.is_some_and(|it| event.at_ns > it) || sender.send(Ok(event)).await.is_err()
@@ -302,6 +316,28 @@ impl v1::standalone_server::Standalone for StandaloneService {
             }
         });
         Ok(Response::new(ResponseStream::new(receiver)))
+    }
+
+    async fn record_event(
+        &self,
+        request: Request<v1::ContainerEvent>,
+    ) -> Result<Response<v1::ExecNothing>, Status> {
+        done(self.0.record(request.get_ref()))
+    }
+
+    async fn get_task(
+        &self,
+        request: Request<v1::InspectContainerRequest>,
+    ) -> Result<Response<v1::TaskEntry>, Status> {
+        let reference = request.into_inner().reference;
+        let missing = || {
+            Status::not_found(format!(
+                "no task of this node has the container {reference}"
+            ))
+        };
+        Ok(Response::new(
+            self.0.task(&reference).ok_or_else(missing)?.describe()?,
+        ))
     }
 
     async fn resize(

@@ -1,0 +1,214 @@
+//! What a user has changed of a task's container: its name, its resources and further networks.
+//!
+//! They are the record of an [`Entry`] with the task's id, so the operations on standalone containers apply to them. No list
+//! has that entry, and it ends with the task.
+
+use std::sync::Arc;
+
+use futures_util::FutureExt;
+use skep_proto::endpoint::{EndpointConfig, is_default_bridge};
+use skep_proto::ids::TaskId;
+use skep_proto::level::ClusterFeature;
+use skep_proto::network::Predefined;
+use skep_proto::spec::{ContainerSpec, TaskSpec};
+use skep_proto::standalone::{StandaloneOptions, StandaloneSpec};
+use skep_runtime::runtime::Container;
+
+use super::TaskContainer;
+use crate::containers::table::NotFound;
+use crate::standalone::connections::NO_NETWORK;
+use crate::standalone::record::{History, Loaded, Record, Records};
+use crate::standalone::{
+    Config, DIRECTORY, Engine, Entry, Error, Phase, Shared, Standalone, lock, off_runtime, warn,
+};
+
+pub(super) fn copy_resources(from: &TaskSpec, to: &mut TaskSpec) {
+    (to.limits, to.reservations) = (from.limits, from.reservations);
+    to.container.cgroup.clone_from(&from.container.cgroup);
+}
+
+fn set_run(entry: &Entry, run: Option<Container>) {
+    let run = run.filter(|it| it.ended().is_none());
+    entry.change(|it| it.phase = run.map_or(Phase::Stopped, Phase::Running));
+}
+
+impl Config {
+    pub(in crate::standalone) fn override_records(&self) -> Records {
+        Records(self.data_root.join(DIRECTORY).join("tasks"))
+    }
+}
+
+impl Standalone {
+    /// Returns the overrides of the task with this id, if it has any.
+    pub(crate) fn overrides_of(&self, id: &str) -> Option<Arc<Entry>> {
+        self.shared.overrides_of(id)
+    }
+}
+
+impl Shared {
+    pub(super) fn overrides_of(&self, id: &str) -> Option<Arc<Entry>> {
+        let id: TaskId = id.parse().ok()?;
+        lock(&self.overrides)
+            .get(&id.to_standalone())
+            .filter(|it| it.id == id)
+            .cloned()
+    }
+
+    /// Returns the entries of standalone containers and those of tasks.
+    pub(in crate::standalone) fn with_overrides(&self) -> Vec<Arc<Entry>> {
+        let mut all = Vec::from_iter(lock(&self.entries).values().cloned());
+        all.extend(lock(&self.overrides).values().cloned());
+        all
+    }
+
+    /// Finds a task's container by its id or its current name. `named` is the container that a user has given that name.
+    pub(in crate::standalone) fn find_task(
+        &self,
+        reference: &str,
+        named: Option<TaskId>,
+    ) -> Result<Container, NotFound> {
+        let renamed = named
+            .filter(|it| !it.is_standalone())
+            .map(|it| it.to_string());
+        let run = lock(&self.tasks).find(renamed.as_deref().unwrap_or(reference))?;
+        let has_other_name = self
+            .overrides_of(run.id())
+            .is_some_and(|it| it.record().name != reference);
+        if has_other_name && !run.id().starts_with(reference) {
+            return Err(NotFound::None(reference.to_owned()));
+        }
+        Ok(run)
+    }
+}
+
+impl TaskContainer {
+    /// Returns a record that changes nothing.
+    pub(super) fn plain_record(&self) -> Result<Record, Error> {
+        let own = self.spec()?;
+        let mut task = TaskSpec::new(ContainerSpec::new(own.container.image.name.clone()));
+        copy_resources(&own, &mut task);
+        task.container.hostname = own.container.hostname;
+        let options = StandaloneOptions {
+            network: NO_NETWORK,
+            ..StandaloneOptions::default()
+        };
+        Ok(Record {
+            name: self.assigned()?.container_name(),
+            spec: StandaloneSpec { task, options },
+            mounts: Vec::new(),
+            ports: Vec::new(),
+            history: History::default(),
+        })
+    }
+
+    /// Returns its entry, which is stored only once it is changed.
+    pub(crate) async fn entry(&self) -> Result<Arc<Entry>, Error> {
+        // The engine drops the entry when the task is gone.
+        self.node.perform(|_| async { Ok(()) }).await?;
+        let new = Entry::new(self.id, self.plain_record()?);
+        let entry = Arc::clone(
+            lock(&self.node.shared.overrides)
+                .entry(self.id.to_standalone())
+                .or_insert(new),
+        );
+        set_run(&entry, Some(self.run.clone()));
+        Ok(entry)
+    }
+
+    pub(crate) async fn entry_to_change(&self) -> Result<Arc<Entry>, Error> {
+        let level = self.sources.info.borrow().feature_level;
+        if level == 0 {
+            return Err(self.conflict(
+                "belongs to a task, and this node has not reached a manager yet; try again later",
+            ));
+        }
+        ClusterFeature::TaskOverrides
+            .require(level)
+            .map_err(Error::Conflict)?;
+        self.entry().await
+    }
+
+    /// Returns its entry for a change of the network `used`, unless only its service can make that change.
+    pub(crate) async fn entry_for_network(
+        &self,
+        used: &EndpointConfig,
+    ) -> Result<Arc<Entry>, Error> {
+        let (assigned, reference) = (self.assigned()?, &used.network);
+        let assignment = self.sources.assignment.borrow().clone();
+        let known = assignment.iter().flat_map(|it| &it.view.networks);
+        let is_own = known
+            .filter(|it| assigned.attachments.iter().any(|own| own.network == it.id))
+            .any(|it| it.name == *reference || it.id.to_string() == *reference);
+        let reason = if is_own {
+            "is on that network through its service; to leave it, use: docker service update --network-rm"
+        } else if Predefined::of_task(&assigned.spec).is_some() {
+            "is on the network host or none, which cannot be combined with others"
+        } else if is_default_bridge(reference) || !used.links.is_empty() {
+            "belongs to a task, which cannot use the default bridge or links; use another bridge, and aliases"
+        } else {
+            return self.entry_to_change().await;
+        };
+        Err(self.conflict(reason))
+    }
+}
+
+impl Engine {
+    /// Reads the overrides of a previous daemon. Without them, a container is shown as its service describes it.
+    pub(in crate::standalone) async fn recover_overrides(&self) {
+        let records = self.shared.config.override_records();
+        let found = off_runtime(move || records.read().map_err(Error::failed)).await;
+        let found = found.inspect_err(
+            |error| tracing::warn!(%error, "cannot read the changes to the containers of tasks"),
+        );
+        for (id, loaded) in found.unwrap_or_default() {
+            let Loaded::Container(record) = loaded else {
+                tracing::warn!(task.id = %id, "the record of the changes to a task's container is damaged");
+                continue;
+            };
+            self.recover_bridges(id, &record).await;
+            if !record.name.ends_with(&id.to_string()) {
+                lock(&self.shared.names)
+                    .entry(record.name.clone())
+                    .or_insert(id);
+            }
+            lock(&self.shared.overrides).insert(id.to_standalone(), Entry::new(id, *record));
+        }
+    }
+
+    /// Frees the bridge addresses of tasks that have exited, and all that is left of those that the agent has removed.
+    pub(in crate::standalone) async fn maintain_overrides(self: &Arc<Self>) {
+        let entries = Vec::from_iter(lock(&self.shared.overrides).values().cloned());
+        for entry in entries {
+            let Some(_turn) = entry.turn().now_or_never() else {
+                continue;
+            };
+            let (id, text) = (entry.id, entry.id.to_string());
+            set_run(&entry, lock(&self.shared.tasks).find(&text).ok());
+            let is_member = lock(&self.shared.bridges).members.contains_key(&id);
+            if self.shared.config.store.used_by(&text).is_none() {
+                warn(
+                    id,
+                    "cannot clean up after a task; retrying",
+                    self.forget_overrides(&entry).await,
+                );
+            } else if is_member && self.netd.interfaces(id).await.is_none() {
+                self.update_member(id, None).await;
+            }
+        }
+    }
+
+    /// Drops the overrides of a task, and its container if a user has started that again.
+    pub(super) async fn forget_overrides(self: &Arc<Self>, entry: &Entry) -> Result<(), Error> {
+        let (id, records) = (entry.id, self.shared.config.override_records());
+        if let Some(started) = self.taken_over(id) {
+            self.remove(&started, true, false).await?;
+        }
+        off_runtime(move || records.delete(id).map_err(Error::failed)).await?;
+        self.update_member(id, None).await;
+        lock(&self.shared.names).retain(|_, holder| *holder != id);
+        lock(&self.shared.overrides).remove(&id.to_standalone());
+        lock(&entry.clients).clear();
+        entry.change(|it| it.phase = Phase::Removed);
+        Ok(())
+    }
+}
