@@ -79,7 +79,8 @@ pub fn standalone(reader: &mut Reader, json: Value) -> Result<StandaloneSpec> {
     add_ports(&request, &mut options)?;
     reader.warnings.extend(options.discard_unusable_ports());
     options.create_sources = mounts(reader, &request, &mut task.container)?;
-    settings(request.host.settings.unwrap_or_default(), &mut task)?;
+    let own = request.host.settings.unwrap_or_default();
+    settings(without_selinux(reader, own), &mut task)?;
     isolation::namespaces(request.host.namespaces, &mut task.container.namespaces)?;
     if named(
         "CgroupnsMode",
@@ -99,6 +100,20 @@ pub fn standalone(reader: &mut Reader, json: Value) -> Result<StandaloneSpec> {
     }
     reader.finish_request(unread)?;
     Ok(StandaloneSpec { task, options })
+}
+
+/// Drops SELinux labels, as a dockerd does that runs without `--selinux-enabled`.
+fn without_selinux(reader: &mut Reader, mut it: model::HostSettings) -> model::HostSettings {
+    it.security.retain(|text| {
+        let is_label =
+            matches!(text.split_once(['=', ':']), Some(("label", value)) if value.contains(':'));
+        if is_label {
+            let warning = format!("SecurityOpt: {text} has no effect: skep sets no SELinux labels");
+            reader.warnings.push(warning);
+        }
+        !is_label
+    });
+    it
 }
 
 /// Adds the exposed and the published ports.
@@ -340,7 +355,7 @@ mod tests {
     fn a_request_of_the_docker_client_is_read() {
         let spec = read(json!({
             "NetworkMode": "default", "MemorySwappiness": -1, "OomKillDisable": false, "ConsoleSize": [0, 0],
-            "Binds": ["/srv:/www:ro", "data:/data"], "PublishAllPorts": true,
+            "Binds": ["/srv:/www:ro", "data:/data"], "PublishAllPorts": true, "SecurityOpt": ["label:level:s0"],
             "PortBindings": { "80/tcp": [{ "HostIp": "127.0.0.1", "HostPort": "8080" }] },
             "RestartPolicy": { "Name": "on-failure", "MaximumRetryCount": 2 },
         }));

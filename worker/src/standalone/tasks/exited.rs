@@ -105,8 +105,10 @@ impl TaskContainer {
             .labels
             .extend(labels.filter(|(key, _)| key.starts_with("com.docker.")));
         let mut options = StandaloneOptions::default();
-        for attachment in assigned.attachments.iter().filter(|it| !it.ingress) {
-            let network = attachment.network.to_string();
+        // A task that has ended has no addresses any more.
+        let networks = assigned.spec.networks.iter().map(|it| it.network);
+        for network in networks.filter(|it| Predefined::of(*it).is_none()) {
+            let network = network.to_string();
             let found = self
                 .node
                 .config()
