@@ -1,7 +1,7 @@
 //! Requests to registries that transfer no image.
 
 use http::StatusCode;
-use skep_proto::image::{DEFAULT_REGISTRY, Image, familiar};
+use skep_proto::image::{BUILT_IN, DEFAULT_REGISTRY, Image, familiar};
 use skep_proto::spec::Platform;
 use skep_proto::wire::{self, v1};
 
@@ -10,7 +10,7 @@ use crate::request::{self, Call};
 use crate::response::{Reply, ok};
 use crate::{models, rpc};
 
-/// Asks the registry about an image, unless that was loaded into the cluster.
+/// Asks the registry about an image. One that was loaded into the cluster keeps its own digest.
 pub async fn distribution(call: Call) -> Reply {
     skep_proto::validate::image("name", &call.name).map_err(|it| Error::invalid(it.to_string()))?;
     let mut loaded: Vec<Image> = Vec::new();
@@ -24,20 +24,17 @@ pub async fn distribution(call: Call) -> Reply {
         None => image.name == familiar(&call.name),
     };
     let (digest, platforms) = match loaded.iter().filter(|it| it.named_by.is_none()).find(is_it) {
-        Some(image) if call.name.contains('@') => (image.digest, Vec::new()),
-        // As in Docker, the client then writes the tag alone. With a digest, tools would see a change that they did not
-        // make, and a forced update would miss a rebuilt image.
-        Some(_) => {
-            let reason = format!(
-                "{} is a local image of this cluster, so no registry was asked",
-                call.name
-            );
-            return Err(Error::new(StatusCode::FORBIDDEN, reason));
+        Some(image) if call.name.contains('@') || image.name == BUILT_IN => {
+            (image.digest, Vec::new())
         }
-        None => {
+        // As in Docker, a tag that no registry has is an error, and the client then writes it alone. With a digest, tools
+        // would see a change that they did not make, and a forced update would miss a rebuilt image.
+        own => {
             let auth = call.registry_auth()?.map(Into::into);
             let resolved = call.host.resolve_image(call.name.clone(), auth).await;
-            resolved.map_err(|error| Error::new(StatusCode::FORBIDDEN, format!("{error:#}")))?
+            let found = resolved
+                .map_err(|error| Error::new(StatusCode::FORBIDDEN, format!("{error:#}")))?;
+            own.map_or(found, |image| (image.digest, Vec::new()))
         }
     };
     let shown = |Platform { arch, os }| models::ImagePlatform { arch, os };
