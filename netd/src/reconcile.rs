@@ -101,6 +101,8 @@ pub struct Netd<K> {
     pub(crate) view: watch::Sender<Option<CurrentView>>,
     /// The networks that exist only on this node.
     pub(crate) local: watch::Sender<Arc<View>>,
+    /// The bridges that forward nothing between their containers.
+    pub(crate) isolated: watch::Sender<BTreeSet<NetworkId>>,
     pub(crate) forwarder: Arc<Forwarder<K>>,
     pub(crate) backends: std::sync::Mutex<SharedBackends>,
     /// Whether any container has had a sample of backends.
@@ -261,6 +263,7 @@ impl<K: Kernel> Netd<K> {
             directory: watch::channel(Arc::default()).0,
             view,
             local: watch::Sender::default(),
+            isolated: watch::Sender::default(),
             forwarder,
             backends: std::sync::Mutex::default(),
             has_samples: watch::Sender::default(),

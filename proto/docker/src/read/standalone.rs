@@ -79,7 +79,8 @@ pub fn standalone(reader: &mut Reader, json: Value) -> Result<StandaloneSpec> {
     add_ports(&request, &mut options)?;
     reader.warnings.extend(options.discard_unusable_ports());
     options.create_sources = mounts(reader, &request, &mut task.container)?;
-    settings(request.host.settings.unwrap_or_default(), &mut task)?;
+    let own = request.host.settings.unwrap_or_default();
+    settings(without_selinux(reader, own), &mut task)?;
     isolation::namespaces(request.host.namespaces, &mut task.container.namespaces)?;
     if named(
         "CgroupnsMode",
@@ -99,6 +100,20 @@ pub fn standalone(reader: &mut Reader, json: Value) -> Result<StandaloneSpec> {
     }
     reader.finish_request(unread)?;
     Ok(StandaloneSpec { task, options })
+}
+
+/// Drops SELinux labels, as a dockerd does that runs without `--selinux-enabled`.
+fn without_selinux(reader: &mut Reader, mut it: model::HostSettings) -> model::HostSettings {
+    it.security.retain(|text| {
+        let is_label =
+            matches!(text.split_once(['=', ':']), Some(("label", value)) if value.contains(':'));
+        if is_label {
+            let warning = format!("SecurityOpt: {text} has no effect: skep sets no SELinux labels");
+            reader.warnings.push(warning);
+        }
+        !is_label
+    });
+    it
 }
 
 /// Adds the exposed and the published ports.
@@ -235,7 +250,7 @@ fn mounts(
     let host = &request.host;
     // `VolumeDriver` is for the volumes of `Binds` and `Volumes`.
     let driver = host.volume_driver.clone().and_then(given);
-    let short = |key: &'static str, text| {
+    let short = |key: &'static str, text: &str| {
         let mut mount = mount_syntax::short(text).map_err(Error::msg).context(key)?;
         if let MountSource::Volume(volume) = &mut mount.source {
             volume.driver = driver.clone().filter(|it| it != "local");
@@ -258,7 +273,12 @@ fn mounts(
         spec.mounts.push(mount.context("Tmpfs")?);
     }
     for text in request.config.volumes.iter().flat_map(BTreeMap::keys) {
-        let anonymous = short("Volumes", text)?;
+        // In Docker, a colon is a part of such a path.
+        let path = text.split(':').next().filter(|it| it.starts_with('/'));
+        let mut anonymous = short("Volumes", path.unwrap_or(text))?;
+        if path.is_some() {
+            anonymous.target.clone_from(text);
+        }
         if spec.mounts.iter().all(|it| it.target != anonymous.target) {
             spec.mounts.push(anonymous);
         }
@@ -325,7 +345,7 @@ mod tests {
     fn read(host: Value) -> Result<StandaloneSpec> {
         let body = json!({
             "Image": "nginx", "AttachStdout": true, "Domainname": "", "HostConfig": host,
-            "Volumes": { "/cache": {} }, "ExposedPorts": { "80/tcp": {}, "53/udp": {} },
+            "Volumes": { "/cache:rw": {} }, "ExposedPorts": { "80/tcp": {}, "53/udp": {} },
             "NetworkingConfig": { "EndpointsConfig": { "default": { "Aliases": null, "IPAddress": "" } } },
         });
         standalone(&mut Reader::new(ApiVersion(1, 47)), body)
@@ -335,13 +355,13 @@ mod tests {
     fn a_request_of_the_docker_client_is_read() {
         let spec = read(json!({
             "NetworkMode": "default", "MemorySwappiness": -1, "OomKillDisable": false, "ConsoleSize": [0, 0],
-            "Binds": ["/srv:/www:ro", "data:/data"], "PublishAllPorts": true,
+            "Binds": ["/srv:/www:ro", "data:/data"], "PublishAllPorts": true, "SecurityOpt": ["label:level:s0"],
             "PortBindings": { "80/tcp": [{ "HostIp": "127.0.0.1", "HostPort": "8080" }] },
             "RestartPolicy": { "Name": "on-failure", "MaximumRetryCount": 2 },
         }));
         let StandaloneSpec { task, options } = spec.unwrap();
         let targets = Vec::from_iter(task.container.mounts.iter().map(|it| &*it.target));
-        assert_eq!(targets, ["/www", "/data", "/cache"]);
+        assert_eq!(targets, ["/www", "/data", "/cache:rw"]);
         assert_eq!(options.create_sources, ["/srv"]);
         assert_eq!(
             (options.restart, options.terminal),
