@@ -89,6 +89,11 @@ fn dispatch(cli: Invocation) -> anyhow::Result<ExitCode> {
         }
         Action::MergeStack(args) => return commands::stack::print_merged(&args),
         Action::FixFirewall => return check::fix_firewall(),
+        Action::SshContext(args) => return commands::context::create_ssh(&args),
+        Action::Machine(command) => return runtime()?.block_on(commands::install::run(command)),
+        Action::Servers(command) => {
+            return runtime()?.block_on(commands::servers::run(command, &options));
+        }
         Action::Addition(addition) => {
             return runtime()?.block_on(commands::run_addition(addition, &options));
         }

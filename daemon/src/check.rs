@@ -14,6 +14,7 @@ mod namespace;
 mod network;
 mod overlay;
 pub(crate) mod problems;
+mod selinux;
 mod syscalls;
 mod ufw;
 pub mod warning;
@@ -33,6 +34,7 @@ pub fn findings(data_root: &Path, control: u16, data_path: u16) -> Vec<Finding> 
     all.extend(network::findings());
     all.extend(firewall_findings(control, data_path));
     all.extend(machine::ports(data_root, control, data_path));
+    all.extend(selinux::finding(Path::new(selinux::ENFORCE)));
     all.push(machine::clock());
     all.push(machine::mtu());
     all.push(machine::disk_space(data_root));

@@ -21,7 +21,11 @@ use skep_fs::input;
 /// The configuration file that is read by default, if it exists.
 pub const DEFAULT_FILE: &str = "/etc/skep/skep.toml";
 const DEFAULT_IMAGE_GC_THRESHOLD: u32 = 85;
-const DEFAULT_DATA_ROOT: &str = "/var/lib/skep";
+pub(crate) const DEFAULT_DATA_ROOT: &str = "/var/lib/skep";
+/// The group that may use the sockets by default, if it exists.
+pub const DEFAULT_GROUP: &str = "skep";
+/// The parent cgroup of all containers.
+pub(crate) const CGROUP: &str = "skep";
 
 /// Arguments of `skep daemon`. They override the configuration file.
 #[derive(clap::Args, Debug, Default)]
@@ -96,6 +100,8 @@ pub struct Settings {
     pub config: Config,
     /// The Docker Engine API's TCP listener.
     pub engine_api: EngineApiArgs,
+    /// The name or ID of the group that may use the sockets. Empty is none, and `None` is [`DEFAULT_GROUP`].
+    pub group: Option<String>,
 }
 
 /// The daemon's settings.
@@ -135,6 +141,7 @@ pub struct Config {
 struct File {
     data_root: Option<PathBuf>,
     exec_root: Option<PathBuf>,
+    group: Option<String>,
     host: Option<String>,
     docker_socket: Option<bool>,
     #[serde(default)]
@@ -197,8 +204,13 @@ pub fn read_settings(
             bail!("engine-api-name {name:?}: expected a host name or an address, without a port");
         }
     }
+    let group = file.group.take();
     let config = merge(file, args, host)?;
-    Ok(Settings { config, engine_api })
+    Ok(Settings {
+        config,
+        engine_api,
+        group,
+    })
 }
 
 /// Returns whether a certificate can hold `name` as a DNS name.

@@ -60,6 +60,15 @@ impl Sockets {
         sockets
     }
 
+    /// Returns the sockets for the node's users. Those for containers keep group 0, which stack files name.
+    pub fn on_node(&self) -> Vec<PathBuf> {
+        let files = self
+            .files
+            .iter()
+            .filter(|it| it.parent() == self.full.parent());
+        files.cloned().collect()
+    }
+
     fn listen(&mut self, exec_root: &Path) -> anyhow::Result<()> {
         let dockers = Path::new(DOCKER_SOCKET).parent().map(fs::canonicalize);
         if let (Some(Ok(dockers)), Ok(own)) = (dockers, fs::canonicalize(exec_root)) {
@@ -137,7 +146,7 @@ impl Drop for Sockets {
 
 /// Creates or removes the link at Docker's path. It is relative where it can be, so that it also works in a container that
 /// mounts the directory elsewhere.
-fn link_docker_socket(socket: &Path, wanted: bool) -> io::Result<()> {
+pub(crate) fn link_docker_socket(socket: &Path, wanted: bool) -> io::Result<()> {
     let path = Path::new(DOCKER_SOCKET);
     let directory = path.parent().and_then(|it| fs::canonicalize(it).ok());
     let relative = directory.and_then(|it| socket.strip_prefix(it).ok());

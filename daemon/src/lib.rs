@@ -33,6 +33,7 @@ mod serve;
 mod shutdown;
 mod socket;
 mod streams;
+pub mod teardown;
 mod volumes;
 pub mod warnings;
 
@@ -54,6 +55,7 @@ pub fn run(config: Config) -> anyhow::Result<ExitCode> {
     run_with(Settings {
         config,
         engine_api: Default::default(),
+        group: None,
     })
 }
 

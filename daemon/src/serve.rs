@@ -57,10 +57,15 @@ use super::volumes::VolumesService;
 /// Fails if the daemon cannot start, or with the fatal error.
 pub async fn serve(settings: Settings) -> anyhow::Result<()> {
     let config = settings.config;
+    let group = socket::group(settings.group.as_deref())?;
     let _lock = lock::take(&config.data_root)?;
     let mut engine_api = engine_api::Sockets::open(&config);
     let listener = socket::listen(&config.socket, socket::OWNER_AND_GROUP)?;
     let path = config.socket.clone();
+    if let Some(group) = group {
+        let sockets = [engine_api.on_node(), vec![path.clone()]].concat();
+        socket::share(group, &config.exec_root, &sockets)?;
+    }
     let watched = config.metrics;
     let builder_paths = builds::paths(&config);
     let node = Node::open(config).await?;

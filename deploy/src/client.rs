@@ -122,14 +122,16 @@ impl Connection {
     /// # Errors
     /// Fails if the socket is unreachable.
     pub fn local(path: &Path) -> BoxFuture<'_, Result<Self, ConnectError>> {
-        Box::pin(async move {
-            let transport = Either::Left(channel::connect_unix(path).await?);
-            Ok(Self::over(
-                &transport,
-                &CallAuth::Nothing,
-                &CallAuth::Nothing,
-            ))
-        })
+        Box::pin(async move { Ok(Self::to_daemon(channel::connect_unix(path).await?)) })
+    }
+
+    /// Uses a channel that ends at a daemon's Unix socket.
+    pub fn to_daemon(channel: Channel) -> Self {
+        Self::over(
+            &Either::Left(channel),
+            &CallAuth::Nothing,
+            &CallAuth::Nothing,
+        )
     }
 
     /// Connects to any of `managers` that responds, and authenticates with `token`.

@@ -34,6 +34,7 @@ pub mod ruleset;
 mod serve;
 mod standalone;
 pub mod step;
+pub mod teardown;
 pub mod wireguard;
 
 #[doc(hidden)]

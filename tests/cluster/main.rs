@@ -56,6 +56,7 @@ mod rollout_ends;
 mod rollouts;
 mod roots;
 mod secrets;
+mod servers;
 mod shared_disk;
 mod silent;
 mod snapshots;

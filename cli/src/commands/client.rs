@@ -17,12 +17,13 @@ use tonic::{Code, Status, Streaming};
 
 #[doc(hidden)]
 pub use crate::compat::in_commands_client::*;
-use crate::endpoint::{Target, TargetOptions};
+use crate::endpoint::ssh::Ssh;
+use crate::endpoint::{Target, TargetOptions, access};
 use crate::output::hangup::stdout_closed;
 
 /// The API client for the target that the flags and the environment select.
 #[derive(Clone)]
-pub struct Client(Connection);
+pub struct Client(Connection, Option<Ssh>);
 
 impl Client {
     /// Connects to the target that `options` selects.
@@ -30,9 +31,12 @@ impl Client {
     /// # Errors
     /// Fails if the context or address is invalid or unreachable.
     pub async fn connect(options: &TargetOptions) -> anyhow::Result<Self> {
-        Ok(Self(match options.reach()? {
+        if let Some(destination) = options.ssh()? {
+            return Self::over_ssh(&destination.into(), &["skep", "provision", "relay"]).await;
+        }
+        let connection = match options.reach()? {
             Target::Socket(path) => {
-                let client = Connection::local(&path).await;
+                let client = Connection::local(&path).await.map_err(access::with_advice);
                 match (&options.token, &options.host) {
                     (Some(_), None) => client.context(
                         "SKEP_TOKEN is set, but no SKEP_HOST gives the cluster's address",
@@ -41,7 +45,19 @@ impl Client {
                 }
             }
             Target::Outside(managers, token) => Connection::remote(managers, token).await?,
-        }))
+        };
+        Ok(Self(connection, None))
+    }
+
+    /// Connects through the remote command `relay`.
+    pub(crate) async fn over_ssh(ssh: &Ssh, relay: &[&str]) -> anyhow::Result<Self> {
+        let channel = Box::pin(ssh.channel(relay)).await?;
+        Ok(Self(Connection::to_daemon(channel), Some(ssh.clone())))
+    }
+
+    /// Returns the way to the daemon's machine, if that is reached over SSH.
+    pub(crate) fn ssh(&self) -> Option<&Ssh> {
+        self.1.as_ref()
     }
 
     pub(crate) fn connection(&self) -> &Connection {

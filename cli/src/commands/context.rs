@@ -16,9 +16,10 @@ use skep_proto::limits::INPUT_LINE;
 use crate::args::DEFAULT_HOST;
 use crate::args::objects::ListArgs;
 use crate::commands::models::{self, to_json};
+use crate::endpoint::ssh::Destination;
 use crate::endpoint::{DEFAULT, Store, StoredContext, TargetOptions, addresses};
 use crate::output::{self, Column, ListLayout};
-use args::{ContextCommand, CreateArgs, InspectArgs, RemoveArgs};
+use args::{ContextCommand, CreateArgs, InspectArgs, RemoveArgs, SshArgs};
 use skep_fs::input;
 
 /// Runs a `skep context` command.
@@ -45,7 +46,7 @@ pub fn run(command: ContextCommand, options: &TargetOptions) -> anyhow::Result<E
 }
 
 /// Warns if an environment variable overrides the current context.
-fn overridden(options: &TargetOptions) {
+pub(super) fn overridden(options: &TargetOptions) {
     let variable = match (&options.host, &options.usual) {
         (Some(_), _) => "SKEP_HOST",
         (None, Some(_)) => "SKEP_CONTEXT",
@@ -65,10 +66,19 @@ fn create(args: CreateArgs) -> anyhow::Result<()> {
         token: token(&args.token).context("--token")?,
     };
     Store::open()?.create(&kept)?;
-    output::line(&kept.name)?;
+    report_created(&kept.name)
+}
+
+pub(crate) fn create_ssh(args: &SshArgs) -> anyhow::Result<ExitCode> {
+    args.address.parse::<Destination>().context("--host")?;
+    Store::open()?.create_ssh(&args.name, &args.description, &args.address)?;
+    report_created(&args.name).map(|()| ExitCode::SUCCESS)
+}
+
+fn report_created(name: &str) -> anyhow::Result<()> {
+    output::line(name)?;
     output::notice(&format!(
-        "Use it with: skep context use {0}, or for one command: skep --context {0} …",
-        kept.name
+        "Use it with: skep context use {name}, or for one command: skep --context {name} …"
     ));
     Ok(())
 }
@@ -120,16 +130,13 @@ fn ls(args: &ListArgs, options: &TargetOptions) -> anyhow::Result<()> {
         error: String::new(),
     }];
     for name in store.names()? {
-        let read = store.read(&name);
+        let read = store.usable(&name);
         let error = read.as_ref().err();
         let error = error.map_or_else(String::new, |error| format!("{error:#}"));
-        let kept = read.ok();
-        let text = |part: fn(&StoredContext) -> &String| {
-            kept.as_ref().map(part).cloned().unwrap_or_default()
-        };
+        let kept = read.unwrap_or_default();
         rows.push(ContextRow {
-            description: text(|kept| &kept.description),
-            host: text(|kept| &kept.host),
+            description: kept.description,
+            host: kept.host,
             current: current.as_ref() == Some(&name),
             name,
             error,
@@ -162,7 +169,7 @@ fn inspect(args: &InspectArgs, options: &TargetOptions) -> anyhow::Result<()> {
         let detail = if name == DEFAULT {
             to_json(&model(name, default_endpoint(options).0.to_string()))
         } else {
-            details(&Store::open()?.read(&name)?)
+            details(&Store::open()?, name)?
         };
         documents.push(detail.clone());
         rows.push(detail);
@@ -171,18 +178,21 @@ fn inspect(args: &InspectArgs, options: &TargetOptions) -> anyhow::Result<()> {
 }
 
 /// Returns the details of a context for `inspect`, without the token's secret.
-fn details(kept: &StoredContext) -> Value {
-    to_json(&models::Context {
+fn details(store: &Store, name: String) -> anyhow::Result<Value> {
+    let file = store.describe(&name)?;
+    let token = if file.is_ssh() {
+        None
+    } else {
+        Some(store.read(&name)?.token)
+    };
+    Ok(to_json(&models::Context {
         metadata: Some(models::Metadata {
-            description: kept.description.clone(),
+            description: file.description,
         }),
-        token: Some(kept.token.id.to_string()),
-        root_digest: Some(format!(
-            "sha256:{}",
-            HEXLOWER.encode(&kept.token.root_digest)
-        )),
-        ..model(kept.name.clone(), kept.host.clone())
-    })
+        token: token.as_ref().map(|it| it.id.to_string()),
+        root_digest: token.map(|it| format!("sha256:{}", HEXLOWER.encode(&it.root_digest))),
+        ..model(name, file.host)
+    }))
 }
 
 fn model(name: String, host: String) -> models::Context {

@@ -2,7 +2,7 @@
 
 pub mod args;
 mod bridges;
-mod doctor;
+pub(super) mod doctor;
 mod members;
 
 use std::process::ExitCode;

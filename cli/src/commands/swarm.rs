@@ -2,10 +2,10 @@
 
 mod addresses;
 pub mod args;
-mod backup;
+pub(super) mod backup;
 mod ca;
 pub mod listen_args;
-mod unlock;
+pub(super) mod unlock;
 
 use std::net::SocketAddr;
 use std::process::ExitCode;
@@ -80,7 +80,7 @@ fn settings(args: &InitArgs) -> ClusterSpec {
 }
 
 async fn init(client: &Client, args: InitArgs) -> anyhow::Result<ExitCode> {
-    let addresses = Addresses::read(&args.door)?;
+    let addresses = Addresses::read(client, &args.door)?;
     let (advertise, listen) = (addresses.advertise, addresses.listen);
     // With `--force-new-cluster` the manager keeps its listen address; only an explicit port is checked against it.
     let place = args.door.advertise_addr.as_ref();
@@ -116,12 +116,14 @@ async fn init(client: &Client, args: InitArgs) -> anyhow::Result<ExitCode> {
     if args.autolock {
         unlock::print_key(&response.unlock_key)?;
     }
-    warn_of_firewall(Some((manager.port(), args.data_path_port)));
+    warn_of_firewall(client, Some((manager.port(), args.data_path_port)));
     Ok(ExitCode::SUCCESS)
 }
 
-fn warn_of_firewall(ports: Option<(u16, u16)>) {
-    if let Some(text) = warning::of_firewall(ports) {
+fn warn_of_firewall(client: &Client, ports: Option<(u16, u16)>) {
+    if client.ssh().is_none()
+        && let Some(text) = warning::of_firewall(ports)
+    {
         output::notice(&text);
     }
 }
@@ -131,7 +133,7 @@ async fn join(client: &Client, args: JoinArgs) -> anyhow::Result<ExitCode> {
     for remote in &args.remotes {
         managers.extend(resolve(remote).await?.into_iter().map(v1::Address::from));
     }
-    let addresses = Addresses::read(&args.door)?;
+    let addresses = Addresses::read(client, &args.door)?;
     let (advertise, listen) = (addresses.advertise, addresses.listen);
     let message = v1::JoinClusterRequest {
         token: args.token,
@@ -154,7 +156,7 @@ async fn join(client: &Client, args: JoinArgs) -> anyhow::Result<ExitCode> {
     };
     output::line(&format!("This node joined a swarm as a {role}."))?;
     // The data path port is a cluster setting, which is not known here.
-    warn_of_firewall(None);
+    warn_of_firewall(client, None);
     Ok(ExitCode::SUCCESS)
 }
 

@@ -1,8 +1,10 @@
-//! Selects where commands are sent: to the local daemon, or to a remote cluster with a token.
+//! Selects where commands are sent: to the local daemon, to a node over SSH, or to a remote cluster with a token.
 //!
 //! As in Docker, flags take precedence over the environment, and a host over a context. Tokens are stored in files that
 //! only this user can read, and are never printed.
 
+pub(crate) mod access;
+pub(crate) mod ssh;
 mod store;
 
 use std::path::PathBuf;
@@ -71,7 +73,19 @@ impl TargetOptions {
         }
     }
 
-    /// Resolves the target.
+    /// Returns the node that is reached over SSH, if one is selected. [`Target`] is released and cannot hold it.
+    pub(crate) fn ssh(&self) -> anyhow::Result<Option<ssh::Destination>> {
+        let host = match self.context()? {
+            Some(name) if name == DEFAULT => None,
+            Some(name) => Some(Store::open()?.describe(&name)?.host),
+            None => self.host.clone(),
+        };
+        host.filter(|it| it.starts_with(ssh::SCHEME))
+            .map(|it| it.parse())
+            .transpose()
+    }
+
+    /// Resolves a target that is not reached over SSH.
     ///
     /// # Errors
     /// Fails if the context, host or token is unusable.
@@ -93,8 +107,8 @@ impl TargetOptions {
         if !host.starts_with("tcp://") {
             let path = config::socket_of(host).map_err(|_| {
                 anyhow::anyhow!(
-                    "host \"{host}\": expected unix:///PATH for a local daemon, or tcp://MANAGER[:PORT],… for a \
-                     cluster"
+                    "host \"{host}\": expected unix:///PATH for a local daemon, ssh://USER@HOST for a remote one, or \
+                     tcp://MANAGER[:PORT],… for a cluster"
                 )
             })?;
             return Ok(Target::Socket(path));

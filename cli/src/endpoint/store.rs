@@ -1,6 +1,7 @@
 //! Stores contexts as `contexts/NAME/context.json` and `contexts/NAME/token` in the user's skep configuration
 //! directory.
 
+use std::collections::BTreeMap;
 use std::fs::{self, DirBuilder};
 use std::io::ErrorKind;
 use std::os::unix::fs::{DirBuilderExt, PermissionsExt};
@@ -34,11 +35,21 @@ pub struct StoredContext {
 }
 
 /// The content of `context.json`, which holds no secret.
-#[derive(Serialize, Deserialize)]
-struct ContextFile {
+#[derive(Serialize, Deserialize, Default)]
+pub(crate) struct ContextFile {
     #[serde(default)]
-    description: String,
-    host: String,
+    pub(crate) description: String,
+    pub(crate) host: String,
+    /// The SSH destinations of the nodes that were added through this context, by node ID.
+    #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
+    pub(crate) machines: BTreeMap<String, String>,
+}
+
+impl ContextFile {
+    /// Such a context has no token.
+    pub(crate) fn is_ssh(&self) -> bool {
+        self.host.starts_with(super::ssh::SCHEME)
+    }
 }
 
 /// The current user's contexts.
@@ -92,7 +103,7 @@ impl Store {
     /// Fails if the context does not exist.
     pub fn turn_to(&self, name: &str) -> anyhow::Result<()> {
         if name != DEFAULT {
-            self.read(name)?;
+            self.usable(name)?;
         }
         write(&self.0, CURRENT, format!("{name}\n").as_bytes())
     }
@@ -117,14 +128,39 @@ impl Store {
         Ok(names)
     }
 
-    /// Reads a context.
+    /// Reads a context that has a token.
     ///
     /// # Errors
     /// Fails if it does not exist or its files cannot be read.
     pub fn read(&self, name: &str) -> anyhow::Result<StoredContext> {
+        let file = self.describe(name)?;
+        Ok(StoredContext {
+            name: name.to_owned(),
+            description: file.description,
+            host: file.host,
+            token: token(&self.directory(name).join("token"))?,
+        })
+    }
+
+    /// Like [`Self::describe`], but also checks the token, if the context needs one.
+    pub(crate) fn usable(&self, name: &str) -> anyhow::Result<ContextFile> {
+        let file = self.describe(name)?;
+        if !file.is_ssh() {
+            self.read(name)?;
+        }
+        Ok(file)
+    }
+
+    /// Fails for a name that no context can have.
+    pub(crate) fn exists(&self, name: &str) -> anyhow::Result<bool> {
         checked(name)?;
-        let directory = self.directory(name);
-        let path = directory.join("context.json");
+        Ok(self.directory(name).join("context.json").exists())
+    }
+
+    /// Reads a context without its token.
+    pub(crate) fn describe(&self, name: &str) -> anyhow::Result<ContextFile> {
+        checked(name)?;
+        let path = self.directory(name).join("context.json");
         let bytes = match input::file(&path, INPUT_FILE) {
             Err(error) if error.kind() == ErrorKind::NotFound => bail!(
                 "there is no context \"{name}\"; list contexts with: skep context ls, or create it with: skep \
@@ -132,14 +168,8 @@ impl Store {
             ),
             bytes => bytes.with_context(|| format!("cannot read {}", path.display()))?,
         };
-        let written: ContextFile = serde_json::from_slice(&bytes)
-            .with_context(|| format!("{} is corrupt; create the context again", path.display()))?;
-        Ok(StoredContext {
-            name: name.to_owned(),
-            description: written.description,
-            host: written.host,
-            token: token(&directory.join("token"))?,
-        })
+        serde_json::from_slice(&bytes)
+            .with_context(|| format!("{} is corrupt; create the context again", path.display()))
     }
 
     /// Saves a new context.
@@ -147,21 +177,78 @@ impl Store {
     /// # Errors
     /// Fails if the name is taken or the files cannot be written.
     pub fn create(&self, kept: &StoredContext) -> anyhow::Result<()> {
-        let name = &kept.name;
-        checked(name)?;
-        let directory = self.directory(name);
+        self.add(&kept.name, &kept.description, &kept.host, Some(&kept.token))
+    }
+
+    pub(crate) fn create_ssh(
+        &self,
+        name: &str,
+        description: &str,
+        host: &str,
+    ) -> anyhow::Result<()> {
+        self.add(name, description, host, None)
+    }
+
+    fn add(
+        &self,
+        name: &str,
+        description: &str,
+        host: &str,
+        token: Option<&AccessToken>,
+    ) -> anyhow::Result<()> {
         ensure!(
-            !directory.join("context.json").exists(),
+            !self.exists(name)?,
             "context \"{name}\" already exists; choose another name, or remove it with: skep context rm {name}"
         );
         let written = ContextFile {
-            description: kept.description.clone(),
-            host: kept.host.clone(),
+            description: description.to_owned(),
+            host: host.to_owned(),
+            machines: BTreeMap::new(),
         };
-        write(&directory, "token", format!("{}\n", kept.token).as_bytes())?;
+        if let Some(token) = token {
+            write(
+                &self.directory(name),
+                "token",
+                format!("{token}\n").as_bytes(),
+            )?;
+        }
         // Written last: the context exists only once this file does.
-        let written = serde_json::to_vec_pretty(&written)?;
-        write(&directory, "context.json", &written)
+        self.save(name, &written)
+    }
+
+    fn save(&self, name: &str, file: &ContextFile) -> anyhow::Result<()> {
+        write(
+            &self.directory(name),
+            "context.json",
+            &serde_json::to_vec_pretty(file)?,
+        )
+    }
+
+    /// Remembers how a node is reached over SSH.
+    pub(crate) fn record_machine(
+        &self,
+        name: &str,
+        node: String,
+        destination: String,
+    ) -> anyhow::Result<()> {
+        let mut file = self.describe(name)?;
+        file.machines.insert(node, destination);
+        self.save(name, &file)
+    }
+
+    /// Returns a path for a backup. The working directory may be a repository, which is no place for a cluster's keys.
+    pub(crate) fn new_backup(&self) -> anyhow::Result<PathBuf> {
+        let directory = self.0.join("backups");
+        let created = DirBuilder::new()
+            .recursive(true)
+            .mode(0o700)
+            .create(&directory);
+        created.with_context(|| format!("cannot create {}", directory.display()))?;
+        Ok(directory.join(
+            jiff::Timestamp::now()
+                .strftime("%Y%m%d-%H%M%S%.3f.backup")
+                .to_string(),
+        ))
     }
 
     /// Removes a context and its token.

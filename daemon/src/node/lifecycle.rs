@@ -25,14 +25,11 @@ use super::state::{
     Active, IDENTITY_MISSING, InitOutcome, Joined, LOCKED, MANAGER, Node, Phase, known_managers,
 };
 use super::{local_images, machine, reconnect};
-use crate::config::Config;
+use crate::config::{CGROUP, Config};
 use crate::listener::{self, NodeListener};
 use crate::membership::Membership;
 use crate::streams::Streams;
 use crate::{address, bootstrap, joining, reexec};
-
-/// The parent cgroup of containers.
-const CGROUP: &str = "skep";
 
 impl Node {
     /// Opens the stored state, and resumes cluster membership if there is one.

@@ -10,7 +10,7 @@ use crate::args::objects::ListArgs;
 /// Subcommands of `skep context`.
 #[derive(Subcommand, Debug)]
 pub enum ContextCommand {
-    /// Create a context: a remote cluster and its access token.
+    /// Create a context: a node over SSH, or a remote cluster and its access token.
     Create(CreateArgs),
     /// List contexts; the current one is marked.
     #[command(alias = "list")]
@@ -31,10 +31,10 @@ pub struct CreateArgs {
     /// Context name.
     #[arg(value_name = "NAME")]
     pub name: String,
-    /// Manager addresses, tried in this order. The default port is 2377.
+    /// Manager addresses, tried in this order. The default port is 2377. Or one node as `ssh://[USER@]HOST[:PORT]`.
     #[arg(long = "host", value_name = "tcp://HOST[:PORT],…", required = true)]
     pub address: String,
-    /// File with the token from "skep token create"; - is standard input.
+    /// File with the token from "skep token create", for tcp://; - is standard input.
     #[arg(long, value_name = "FILE|-")]
     pub token: PathBuf,
     /// Description of the context.
@@ -45,6 +45,14 @@ pub struct CreateArgs {
         hide_default_value = true
     )]
     pub description: String,
+}
+
+/// [`CreateArgs`] without the token.
+#[derive(Args, Debug)]
+pub(crate) struct SshArgs {
+    pub(crate) name: String,
+    pub(crate) address: String,
+    pub(crate) description: String,
 }
 
 /// Arguments of `skep context use`.

@@ -6,7 +6,8 @@ use std::ffi::OsString;
 use std::path::PathBuf;
 
 use clap::builder::PossibleValuesParser;
-use clap::{Arg, ArgMatches, Args, CommandFactory, FromArgMatches};
+use clap::error::ErrorKind;
+use clap::{Arg, ArgMatches, Args, CommandFactory, FromArgMatches, Subcommand};
 use skep_daemon::config::{DaemonArgs, EngineApiArgs};
 use skep_proto::option::{self, ON_VOLUME_LOSS, ServiceOption, VolumeLoss};
 
@@ -15,12 +16,16 @@ use super::{Cli, Command, docker_flags};
 use crate::args::objects::ListArgs;
 use crate::commands::build::args::PruneArgs;
 use crate::commands::container::args::{ContainerCommand, ContainerLsArgs, StatsArgs};
+use crate::commands::context::args::SshArgs;
 use crate::commands::drill::args::RebootArgs;
+use crate::commands::install::args::MachineCommand;
+use crate::commands::servers::args::{AddArgs, BootstrapArgs, ServersCommand, UpgradeArgs};
 use crate::commands::service::args::{PsArgs, ServiceCommand};
 use crate::commands::stack::args::{ConfigArgs, NamedArgs};
 use crate::commands::swarm::args::{ClusterArgs, NodePsArgs};
 use crate::commands::token;
 use crate::commands::volume::args::{RmArgs, UseArgs};
+use crate::endpoint::ssh;
 
 /// A parsed command line.
 #[derive(Debug)]
@@ -39,6 +44,10 @@ pub(crate) enum Action {
     /// `stack config --skip-interpolation`, which needs none either.
     MergeStack(ConfigArgs),
     Daemon(DaemonArgs, EngineApiArgs),
+    /// `context create --host ssh://…`
+    SshContext(SshArgs),
+    Machine(MachineCommand),
+    Servers(ServersCommand),
 }
 
 /// A command that [`Command`] has no variant for.
@@ -115,7 +124,7 @@ pub fn command() -> clap::Command {
         .conflicts_with("output")
         .help("Write a client certificate for DOCKER_CERT_PATH instead of printing a token");
     let engine_api = EngineApiArgs::augment_args(clap::Command::new("daemon"));
-    docker_flags::add(Cli::command())
+    add_installation(docker_flags::add(Cli::command()))
         .mut_subcommand("daemon", |it| it.args(engine_api.get_arguments()))
         .mut_subcommand("token", |token| {
             token.mut_subcommand("create", |it| it.arg(certs))
@@ -142,6 +151,24 @@ pub fn command() -> clap::Command {
         })
 }
 
+/// Adds the commands that install machines, and contexts without a token.
+fn add_installation(command: clap::Command) -> clap::Command {
+    let new = clap::Command::new;
+    MachineCommand::augment_subcommands(command)
+        .mut_subcommand("context", |context| {
+            context.mut_subcommand("create", |it| {
+                it.mut_arg("token", |token| token.required(false))
+            })
+        })
+        .mut_subcommand("node", |it| {
+            it.subcommand(AddArgs::augment_args(new("add")))
+        })
+        .mut_subcommand("swarm", |it| {
+            it.subcommand(BootstrapArgs::augment_args(new("bootstrap")))
+                .subcommand(UpgradeArgs::augment_args(new("upgrade")))
+        })
+}
+
 /// Parses `words`, starting with the program name.
 pub(super) fn parse(words: &[OsString]) -> Result<Invocation, clap::Error> {
     let matches = command().try_get_matches_from(words)?;
@@ -150,7 +177,7 @@ pub(super) fn parse(words: &[OsString]) -> Result<Invocation, clap::Error> {
         path.push(name);
         flags = inner;
     }
-    if let Some(action) = added_action(&path, flags)? {
+    if let Some(action) = added_action(&path, &matches, flags)? {
         return Ok(Invocation {
             host: matches.get_one("host").cloned(),
             context: matches.get_one("context").cloned(),
@@ -174,15 +201,39 @@ fn args<T: FromArgMatches>(flags: &ArgMatches) -> Result<T, clap::Error> {
 }
 
 /// Returns the action of a command line that [`Command`] cannot hold.
-fn added_action(path: &[&str], flags: &ArgMatches) -> Result<Option<Action>, clap::Error> {
+fn added_action(
+    path: &[&str],
+    all: &ArgMatches,
+    flags: &ArgMatches,
+) -> Result<Option<Action>, clap::Error> {
     Ok(match path {
         ["check"] if flags.get_flag("fix") => Some(Action::FixFirewall),
+        ["install" | "uninstall"] if all.contains_id("host") || all.contains_id("context") => {
+            return Err(command().error(ErrorKind::ArgumentConflict, "this command changes only this machine; run it without --host, SKEP_HOST and --context"));
+        }
+        ["install" | "uninstall" | "provision", ..] => Some(Action::Machine(args(all)?)),
+        ["swarm", "bootstrap"] => Some(Action::Servers(ServersCommand::Bootstrap(args(flags)?))),
+        ["swarm", "upgrade"] => Some(Action::Servers(ServersCommand::Upgrade(args(flags)?))),
+        ["node", "add"] => Some(Action::Servers(ServersCommand::Add(args(flags)?))),
+        ["context", "create"] => ssh_context(flags)?.map(Action::SshContext),
         ["daemon"] => Some(Action::Daemon(args(flags)?, args(flags)?)),
         ["stack", "config"] if flags.get_flag("skip-interpolation") => {
             Some(Action::MergeStack(args(flags)?))
         }
         _ => addition(path, flags)?.map(Action::Addition),
     })
+}
+
+fn ssh_context(flags: &ArgMatches) -> Result<Option<SshArgs>, clap::Error> {
+    let context: SshArgs = args(flags)?;
+    let is_ssh = context.address.starts_with(ssh::SCHEME);
+    if is_ssh == flags.contains_id("token") {
+        return Err(command().error(
+            ErrorKind::ArgumentConflict,
+            "a tcp:// host needs --token, and an ssh:// host takes none",
+        ));
+    }
+    Ok(is_ssh.then_some(context))
 }
 
 fn addition(path: &[&str], flags: &ArgMatches) -> Result<Option<Addition>, clap::Error> {
@@ -260,6 +311,11 @@ mod tests {
                 r#"driver: Some("disk")"#,
             ),
             ("skep run app --cgroupns host", "label: []"),
+            ("skep context create a --host ssh://a", "SshContext("),
+            (
+                "skep context create a --host tcp://a --token -",
+                "Command(Context(",
+            ),
             ("skep check --fix", "FixFirewall"),
             ("skep check", "Command(Check("),
             ("skep volume ls", "Command(Volume(Ls("),
@@ -279,6 +335,12 @@ mod tests {
             "skep token create --docker-certs a -o b ci",
             "skep stack config --skip-interpolation --env-file a",
             "skep volume use rows",
+            "skep context create a --host tcp://a",
+            "skep context create a --host ssh://a --token -",
+            "skep --context a uninstall",
+            "skep uninstall --force",
+            "skep swarm bootstrap",
+            "skep node add a;b",
             "skep volume rm --node= rows",
             "skep service create --on-volume-loss never app",
             "skep service update --rollback --on-volume-loss wait db",

@@ -27,8 +27,8 @@ use short::ShortForm;
     after_help = short::SHORT_FORMS
 )]
 pub struct Cli {
-    /// Daemon socket to connect to [default: unix:///run/skep/skep.sock], or remote managers as tcp://M1,M2:2377 with a
-    /// token in SKEP_TOKEN.
+    /// Daemon socket to connect to [default: unix:///run/skep/skep.sock], a node as ssh://USER@HOST, or remote managers
+    /// as tcp://M1,M2:2377 with a token in SKEP_TOKEN.
     #[arg(long, short = 'H', env = "SKEP_HOST", value_name = "ADDRESS")]
     pub host: Option<String>,
     /// Context to use; overrides SKEP_HOST, SKEP_CONTEXT and the current context.

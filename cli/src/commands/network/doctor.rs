@@ -8,7 +8,7 @@ use futures_util::future::join_all;
 use serde::Serialize;
 use skep_proto::cluster::ClusterSpec;
 use skep_proto::network::KeySlot;
-use skep_proto::node::Node;
+use skep_proto::node::{Node, NodeState};
 use skep_proto::wire::{self, WireId, v1};
 use tonic::{Code, Status};
 
@@ -41,14 +41,15 @@ const COLUMNS: &[Column<Finding>] = &[
 
 type Outcome = (Node, Result<v1::DiagnoseNetworkAnswer, Status>);
 
-pub(super) async fn run(client: &Client, args: DoctorArgs) -> anyhow::Result<ExitCode> {
+/// Returns the findings for `nodes`, and whether any of them was checked.
+async fn diagnose(client: &Client, nodes: Vec<Node>) -> anyhow::Result<(Vec<Finding>, bool)> {
     let cluster = with_retries(|| {
         let mut control = client.control.clone();
         async move { control.get_cluster(v1::GetClusterRequest::default()).await }
     });
     let spec: ClusterSpec =
         wire::message(cluster.await?.spec, "spec").context("invalid response")?;
-    let nodes = members::nodes(client).await?.into_iter();
+    let nodes = nodes.into_iter();
     let mut outcomes: Vec<Outcome> = nodes.map(|node| (node, Ok(Default::default()))).collect();
     let run = rand::random();
     for phase in [
@@ -78,6 +79,24 @@ pub(super) async fn run(client: &Client, args: DoctorArgs) -> anyhow::Result<Exi
         .iter()
         .flat_map(|it| findings(it, &outcomes, spec.data_path_port))
         .collect();
+    Ok((findings, outcomes.iter().any(|(_, result)| result.is_ok())))
+}
+
+/// Fails with the problems between the nodes that are not down.
+pub(crate) async fn verify(client: &Client) -> anyhow::Result<()> {
+    let mut nodes = members::nodes(client).await?;
+    nodes.retain(|it| it.status.state != NodeState::Down);
+    let (findings, _) = diagnose(client, nodes).await?;
+    let failed = findings.into_iter().filter(|it| it.state == FAILED);
+    let lines: String = failed
+        .map(|it| format!("\n  {}: {}", it.node, it.found))
+        .collect();
+    anyhow::ensure!(lines.is_empty(), "{lines}");
+    Ok(())
+}
+
+pub(super) async fn run(client: &Client, args: DoctorArgs) -> anyhow::Result<ExitCode> {
+    let (findings, checked) = diagnose(client, members::nodes(client).await?).await?;
     let is_table = args.format == Format::Table;
     let form = ListArgs {
         format: args.format,
@@ -91,7 +110,6 @@ pub(super) async fn run(client: &Client, args: DoctorArgs) -> anyhow::Result<Exi
             output::line(&format!("{}: {fix}", finding.node))?;
         }
     }
-    let checked = outcomes.iter().any(|(_, result)| result.is_ok());
     Ok(
         match checked && findings.iter().all(|it| it.state != FAILED) {
             true => ExitCode::SUCCESS,

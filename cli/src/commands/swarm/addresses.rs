@@ -3,7 +3,7 @@
 use std::net::{IpAddr, SocketAddr};
 
 use anyhow::Context;
-use skep_daemon::listen_addr::{self, AddressArgs};
+use skep_daemon::listen_addr::{self, AddressArgs, Host};
 use skep_proto::channel::has_address;
 use skep_proto::wire::{self, v1};
 
@@ -19,14 +19,28 @@ pub(super) struct Addresses {
 
 impl Addresses {
     /// Resolves the flags, and warns of an address that this machine lacks, which may be a typo.
-    pub(super) fn read(args: &AddressArgs) -> anyhow::Result<Self> {
+    pub(super) fn read(client: &Client, args: &AddressArgs) -> anyhow::Result<Self> {
+        let is_local = client.ssh().is_none();
+        let given = [
+            &args.advertise_addr,
+            &args.listen_addr,
+            &args.data_path_addr,
+        ];
+        for flag in given.into_iter().flatten() {
+            if let Host::Interface(name) = &flag.host {
+                anyhow::ensure!(
+                    is_local,
+                    "cannot look up the interface {name} over SSH; give its address"
+                );
+            }
+        }
         let (advertise, listen) = listen_addr::read(args)?;
         let data_path = listen_addr::data_path(args)?;
         for (flag, address) in [
             ("--advertise-addr", advertise.map(|it| it.ip())),
             ("--data-path-addr", data_path),
         ] {
-            if let Some(address) = address.filter(|it| !has_address(*it)) {
+            if let Some(address) = address.filter(|it| is_local && !has_address(*it)) {
                 output::notice(&format!(
                     "WARNING: {flag} {address} is not an address of this machine; other nodes reach it only if a \
                      NAT gateway forwards that address here"

@@ -125,7 +125,7 @@ impl Drop for PartialFile {
 
 /// Verifies a backup and sends it to the daemon.
 pub async fn restore(client: &Client, args: &RestoreArgs) -> anyhow::Result<ExitCode> {
-    let addresses = Addresses::read(&args.door)?;
+    let addresses = Addresses::read(client, &args.door)?;
     let (advertise, listen) = (addresses.advertise, addresses.listen);
     let (ports, port) = (read(&args.file)?.control_ports(), listen.port());
     if let Some(former) = ports.first().filter(|_| !ports.contains(&port)) {

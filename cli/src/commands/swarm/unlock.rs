@@ -69,7 +69,7 @@ pub async fn key(client: &Client, args: &UnlockKeyArgs) -> anyhow::Result<ExitCo
     Ok(ExitCode::SUCCESS)
 }
 
-async fn fetch_key(client: &Client, rotate: bool) -> anyhow::Result<v1::UnlockKeyAnswer> {
+pub async fn fetch_key(client: &Client, rotate: bool) -> anyhow::Result<v1::UnlockKeyAnswer> {
     let message = v1::UnlockKeyRequest {
         request: request(),
         rotate,

@@ -15,6 +15,10 @@ use crate::commands::client::{Client, rpc_error};
 
 /// Relays until the daemon closes the connection.
 pub(super) async fn run(client: &Client, args: DialStdioArgs) -> anyhow::Result<ExitCode> {
+    anyhow::ensure!(
+        client.ssh().is_none(),
+        "dial-stdio needs the daemon of this machine; use: skep --context default"
+    );
     let machine = client.local.clone().describe(v1::DescribeRequest {}).await;
     let machine = machine.map_err(|status| rpc_error(&status))?.into_inner();
     let socket = match args.read_only {
@@ -24,6 +28,11 @@ pub(super) async fn run(client: &Client, args: DialStdioArgs) -> anyhow::Result<
     let path = socket.on_node(Path::new(&machine.exec_root));
     let connection = UnixStream::connect(&path)
         .with_context(|| format!("cannot connect to {}", path.display()))?;
+    connect(connection).await.map(|()| ExitCode::SUCCESS)
+}
+
+/// Connects standard input and output to a socket, until its peer closes it.
+pub(crate) async fn connect(connection: UnixStream) -> anyhow::Result<()> {
     let requests = connection.try_clone()?;
     // Not joined: it may still be waiting for input when the connection closes.
     std::thread::spawn(move || {
@@ -34,8 +43,7 @@ pub(super) async fn run(client: &Client, args: DialStdioArgs) -> anyhow::Result<
     let responses = tokio::task::spawn_blocking(move || relay(&mut &connection, &mut io::stdout()));
     responses
         .await?
-        .context("cannot relay the Engine API's responses")?;
-    Ok(ExitCode::SUCCESS)
+        .context("cannot relay the daemon's responses")
 }
 
 /// Like `io::copy`, but flushes every chunk: standard output is buffered by lines.

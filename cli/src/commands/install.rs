@@ -1,0 +1,50 @@
+//! `skep install`, and the other commands that change this machine's installation.
+
+pub(crate) mod args;
+pub(super) mod ports;
+pub(super) mod provision;
+pub(super) mod report;
+pub(super) mod service;
+mod uninstall;
+
+use std::process::ExitCode;
+
+use anyhow::ensure;
+
+use crate::output;
+use args::MachineCommand;
+use report::Verdict;
+use service::Service;
+
+pub(crate) async fn run(command: MachineCommand) -> anyhow::Result<ExitCode> {
+    match command {
+        MachineCommand::Install => install()?,
+        MachineCommand::Uninstall(args) => return uninstall::run(&args).await,
+        MachineCommand::Provision(command) => provision::run(command).await?,
+    }
+    Ok(ExitCode::SUCCESS)
+}
+
+fn install() -> anyhow::Result<()> {
+    let service = Service::find()?;
+    let verdict = Verdict::of_machine(&service.settings.config, None);
+    for warning in &verdict.warnings {
+        output::notice(&format!("Warning: {warning}"));
+    }
+    ensure!(
+        verdict.problems.is_empty(),
+        "this machine cannot run skep; nothing was changed:\n  {}",
+        verdict.problems.join("\n  ")
+    );
+    let changed = service.install()?;
+    let (program, version) = (service.program.display(), skep_proto::version::full());
+    Ok(output::line(&if service.is_packaged {
+        format!(
+            "{program} belongs to a package and was left to the package manager. The daemon is running."
+        )
+    } else if changed {
+        format!("Installed skep {version} as {program}. The daemon is running.")
+    } else {
+        format!("skep {version} is already installed and running.")
+    })?)
+}

@@ -1,0 +1,142 @@
+//! What a machine reports about itself before it is installed or upgraded.
+
+use std::net::{IpAddr, SocketAddr};
+use std::path::PathBuf;
+
+use serde::{Deserialize, Serialize};
+use skep_daemon::address;
+use skep_daemon::check::{Finding, State, findings};
+use skep_daemon::config::Config;
+use skep_daemon::listen_addr::CONTROL_PORT;
+use skep_daemon::membership::Membership;
+use skep_proto::cluster::ClusterSpec;
+
+use super::service::{self, STAGED, Service};
+
+/// Another release may read it, so a new field needs a default.
+#[derive(Serialize, Deserialize, Debug, Default)]
+pub(crate) struct Report {
+    /// The version of the reporting binary.
+    pub(crate) version: String,
+    /// Its feature level.
+    pub(crate) level: u32,
+    /// Whether the daemon runs that binary.
+    pub(crate) is_current: bool,
+    /// The version that a package has installed.
+    pub(crate) package: Option<String>,
+    pub(crate) socket: PathBuf,
+    pub(crate) member: Option<Member>,
+    /// The addresses that other machines may reach, each with its interface.
+    pub(crate) addresses: Vec<(String, IpAddr)>,
+    /// The clock, in seconds since 1970.
+    pub(crate) time: i64,
+    pub(crate) verdict: Verdict,
+}
+
+#[derive(Serialize, Deserialize, Debug)]
+pub(crate) struct Member {
+    pub(crate) cluster: String,
+    pub(crate) node: String,
+    pub(crate) advertise: SocketAddr,
+}
+
+impl Report {
+    pub(super) fn of_machine(ports: Option<(u16, u16)>) -> anyhow::Result<Self> {
+        let service = Service::find()?;
+        let config = &service.settings.config;
+        let member = Membership::load(&config.data_root)?.map(|it| Member {
+            cluster: it.cluster.to_string(),
+            node: it.node.to_string(),
+            advertise: it.advertise,
+        });
+        let package = service
+            .is_packaged
+            .then(|| service::run(&service.program.to_string_lossy(), &["--version"]));
+        let candidates = address::candidates()?;
+        let addresses = address::preferred(&candidates).into_iter();
+        Ok(Self {
+            version: skep_proto::version::full().to_owned(),
+            level: skep_proto::level::KNOWN,
+            is_current: service.is_current(),
+            package: package
+                .transpose()?
+                .map(|it| it.trim().trim_start_matches("skep ").to_owned()),
+            socket: config.socket.clone(),
+            member,
+            addresses: addresses
+                .map(|it| (it.interface.clone(), it.address))
+                .collect(),
+            time: jiff::Timestamp::now().as_second(),
+            verdict: Verdict::of_machine(config, ports),
+        })
+    }
+}
+
+/// The findings of `skep check`, by whether they prevent an installation.
+#[derive(Serialize, Deserialize, Debug, Default)]
+pub(crate) struct Verdict {
+    pub(crate) problems: Vec<String>,
+    pub(crate) warnings: Vec<String>,
+}
+
+impl Verdict {
+    /// `ports` are those of control traffic and of the overlay, once they are chosen.
+    pub(super) fn of_machine(config: &Config, ports: Option<(u16, u16)>) -> Self {
+        let (control, data_path) =
+            ports.unwrap_or((CONTROL_PORT, ClusterSpec::default().data_path_port));
+        Self::of(
+            findings(&config.data_root, control, data_path),
+            ports.is_some(),
+        )
+    }
+
+    fn of(findings: Vec<Finding>, has_ports: bool) -> Self {
+        let mut verdict = Self::default();
+        for Finding {
+            check,
+            state,
+            found,
+            mend,
+        } in findings
+        {
+            // The fix for forwarding is a command of the installed binary.
+            let can_wait = check == "forwarding" || (check.starts_with("port ") && !has_ports);
+            let list = match state {
+                State::Ok => continue,
+                State::Missing if !can_wait => &mut verdict.problems,
+                _ => &mut verdict.warnings,
+            };
+            let fix = mend.unwrap_or_default().replace(STAGED, "skep");
+            list.push(format!("{check}: {found}; {fix}"));
+        }
+        verdict
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn what_can_be_fixed_later_is_a_warning() {
+        for (check, has_ports, problems) in [
+            ("vxlan", false, 1),
+            ("forwarding", true, 0),
+            ("port 2377/tcp", false, 0),
+            ("port 2377/tcp", true, 1),
+        ] {
+            let finding = Finding {
+                check: check.into(),
+                state: State::Missing,
+                found: String::new(),
+                mend: None,
+            };
+            let verdict = Verdict::of(vec![finding], has_ports);
+            assert_eq!(
+                (verdict.problems.len(), verdict.warnings.len()),
+                (problems, 1 - problems),
+                "{check}"
+            );
+        }
+    }
+}

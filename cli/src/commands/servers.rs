@@ -1,0 +1,35 @@
+//! The commands that install, join and upgrade other machines over SSH.
+
+pub(crate) mod args;
+mod binary;
+mod cluster;
+mod host;
+mod join;
+mod preflight;
+mod upgrade;
+
+use std::process::ExitCode;
+
+use crate::endpoint::TargetOptions;
+use args::ServersCommand;
+use host::Logins;
+
+pub(crate) async fn run(
+    command: ServersCommand,
+    options: &TargetOptions,
+) -> anyhow::Result<ExitCode> {
+    let mut logins = Logins::new()?;
+    let work = Box::pin(async {
+        match command {
+            ServersCommand::Bootstrap(args) => join::bootstrap(&mut logins, args, options).await,
+            ServersCommand::Add(args) => join::add(&mut logins, args, options).await,
+            ServersCommand::Upgrade(args) => upgrade::run(&mut logins, args, options).await,
+        }
+    });
+    let result = tokio::select! {
+        result = work => result,
+        Ok(()) = tokio::signal::ctrl_c() => Err(anyhow::anyhow!("interrupted; run the command again to continue")),
+    };
+    logins.close().await;
+    result.map(|()| ExitCode::SUCCESS)
+}

@@ -1,0 +1,83 @@
+//! `skep swarm bootstrap`, `skep node add` and `skep swarm upgrade`.
+
+use std::path::PathBuf;
+use std::time::Duration;
+
+use clap::{Args, value_parser};
+use skep_daemon::listen_addr::CONTROL_PORT;
+
+use crate::args::read;
+use crate::commands::swarm::args::RoleArg;
+use crate::endpoint::ssh::Destination;
+
+#[derive(Debug)]
+pub(crate) enum ServersCommand {
+    Bootstrap(BootstrapArgs),
+    Add(AddArgs),
+    Upgrade(UpgradeArgs),
+}
+
+/// Install skep on machines over SSH, and form a cluster of them.
+///
+/// All machines are checked before any is changed. Run it again to continue after a failure.
+#[derive(Args, Debug)]
+#[command(after_help = "Example:\n  skep swarm bootstrap admin@a admin@b admin@c")]
+pub(crate) struct BootstrapArgs {
+    #[command(flatten)]
+    pub(super) machines: MachineArgs,
+    /// How many of the first hosts become managers [default: 3, or 1 with fewer hosts].
+    #[arg(long, value_name = "NUMBER", value_parser = value_parser!(u16).range(1..))]
+    pub(super) managers: Option<u16>,
+    /// Name of the context to create and use.
+    #[arg(long, value_name = "NAME", default_value = "swarm")]
+    pub(super) name: String,
+    /// Port for control traffic between nodes.
+    #[arg(long, value_name = "PORT", default_value_t = CONTROL_PORT, value_parser = value_parser!(u16).range(1..))]
+    pub(super) control_port: u16,
+    /// UDP port of the overlay networks.
+    #[arg(long, value_name = "PORT", default_value_t = 4789, value_parser = value_parser!(u16).range(1..))]
+    pub(super) data_path_port: u16,
+}
+
+/// Install skep on machines over SSH, and join them to this cluster.
+#[derive(Args, Debug)]
+pub(crate) struct AddArgs {
+    #[command(flatten)]
+    pub(super) machines: MachineArgs,
+    /// Role of the new nodes.
+    #[arg(long, value_enum, default_value = "worker")]
+    pub(super) role: RoleArg,
+}
+
+#[derive(Args, Debug)]
+pub(super) struct MachineArgs {
+    /// SSH destinations. The user is root, or may use sudo without a password.
+    #[arg(value_name = "[USER@]HOST[:PORT]", required = true)]
+    pub(super) hosts: Vec<Destination>,
+    /// Interface or subnet through which the nodes reach each other [default: each machine's only address].
+    #[arg(long, value_name = "INTERFACE|SUBNET")]
+    pub(super) advertise_addr: Option<String>,
+    /// Binary to install; repeat it for each architecture [default: this one].
+    #[arg(long, value_name = "FILE")]
+    pub(super) binary: Vec<PathBuf>,
+}
+
+/// Back up the cluster, and upgrade its nodes one by one over SSH.
+///
+/// Containers keep running. The first node that does not become healthy stops the upgrade, and gets its previous binary
+/// back if the cluster's feature level allows.
+#[derive(Args, Debug)]
+pub(crate) struct UpgradeArgs {
+    /// SSH destinations, with at least one manager [default: all nodes, as they were added to this context].
+    #[arg(value_name = "[USER@]HOST[:PORT]")]
+    pub(super) hosts: Vec<Destination>,
+    /// Binary to install; repeat it for each architecture [default: this one].
+    #[arg(long, value_name = "FILE")]
+    pub(super) binary: Vec<PathBuf>,
+    /// File for the backup, which is a secret [default: a new one in ~/.config/skep/backups].
+    #[arg(long, value_name = "FILE")]
+    pub(super) backup: Option<PathBuf>,
+    /// How long each node may take to become healthy.
+    #[arg(long, value_name = "DURATION", default_value = "2m", value_parser = read::duration)]
+    pub(super) timeout: Duration,
+}

@@ -1,0 +1,82 @@
+//! Reads the state of the cluster and the health of its nodes.
+
+use std::time::Duration;
+
+use anyhow::{Context, ensure};
+use skep_deploy::query;
+use skep_proto::host_problem::HostProblem;
+use skep_proto::node::{Node, NodeState, Role};
+use skep_proto::wire::v1;
+use tokio::time::Instant;
+
+use crate::commands::client::{Client, rpc_error, with_retries};
+
+const POLL_INTERVAL: Duration = Duration::from_millis(250);
+
+pub(super) async fn entry(client: &Client) -> anyhow::Result<v1::ClusterEntry> {
+    with_retries(|| {
+        let mut control = client.control.clone();
+        async move { control.get_cluster(v1::GetClusterRequest::default()).await }
+    })
+    .await
+}
+
+pub(super) async fn status(client: &Client) -> anyhow::Result<v1::StatusAnswer> {
+    let status = client.local.clone().status(v1::StatusRequest {}).await;
+    Ok(status.map_err(|status| rpc_error(&status))?.into_inner())
+}
+
+/// Checks a node, with whether the leader reaches it.
+pub(super) fn check_health((node, reachable): &(Node, bool)) -> anyhow::Result<()> {
+    let (about, state) = (&node.description, node.status.state);
+    let name = &about.hostname;
+    ensure!(state == NodeState::Up, "node {name} is {state}");
+    ensure!(
+        node.spec.role == Role::Worker || *reachable,
+        "manager {name} is unreachable"
+    );
+    let containers = HostProblem::read(&about.labels)
+        .remove(&HostProblem::Containers)
+        .unwrap_or_default();
+    for fault in [&about.disk_fault, &about.network.fault, &containers] {
+        ensure!(fault.is_empty(), "node {name} reports: {fault}");
+    }
+    Ok(())
+}
+
+/// Returns the node with this ID, if it is healthy.
+pub(super) async fn healthy_node(client: &Client, id: &str) -> anyhow::Result<Node> {
+    let found = query::nodes(client)
+        .await?
+        .into_iter()
+        .find(|it| it.0.id.to_string() == id);
+    let found = found.with_context(|| format!("node {id} is not in the cluster"))?;
+    check_health(&found)?;
+    Ok(found.0)
+}
+
+/// Repeats `check` until it has passed for `stable` without a break. Fails with its last error after `timeout`.
+pub(super) async fn wait(
+    timeout: Duration,
+    stable: Duration,
+    check: impl AsyncFn() -> anyhow::Result<()>,
+) -> anyhow::Result<()> {
+    let (mut last, mut since) = (anyhow::anyhow!("no response"), None);
+    let passed = tokio::time::timeout(timeout.saturating_add(stable), async {
+        loop {
+            match check().await {
+                Ok(()) if since.get_or_insert_with(Instant::now).elapsed() >= stable => return,
+                Ok(()) => {}
+                Err(error) => (last, since) = (error, None),
+            }
+            tokio::time::sleep(POLL_INTERVAL).await;
+        }
+    })
+    .await;
+    passed.map_err(|_| {
+        last.context(format!(
+            "not healthy after {}",
+            humantime::format_duration(timeout)
+        ))
+    })
+}

@@ -1,0 +1,296 @@
+//! Logs in to machines, copies the binary to a temporary file on each, and runs its steps as root.
+
+use std::collections::BTreeMap;
+use std::fmt;
+use std::fs::{File, Permissions};
+use std::os::unix::fs::PermissionsExt;
+use std::path::Path;
+use std::process::Stdio;
+use std::time::Duration;
+
+use anyhow::{Context, bail, ensure};
+use futures_util::future::join_all;
+use jiff::Timestamp;
+use tempfile::TempDir;
+
+use super::binary::Binaries;
+use crate::commands::client::Client;
+use crate::commands::install::report::Report;
+use crate::commands::install::service::STAGED;
+use crate::endpoint::ssh::{self, Destination, GREETING, Pipe, Ssh};
+use crate::output;
+
+/// The clock difference, in seconds, beyond which a machine is refused.
+const MAX_CLOCK_SKEW: i64 = 60;
+/// How long the removal of the temporary file may take on a machine that has become unreachable.
+const CLEANUP_TIMEOUT: Duration = Duration::from_secs(30);
+/// Prints the user, the system, the architecture, and an identity that even cloned machines do not share.
+const FACTS: &str = "echo; echo $(id -u) $(uname -sm) $(cat /proc/sys/kernel/random/boot_id)$(readlink /proc/self/ns/net)";
+/// Writes standard input to the file $0, which must then have $1 bytes.
+const RECEIVE: &str = r#"umask 022 && mkdir -p "${0%/*}" && rm -f "$0" && cat > "$0" && test $(wc -c < "$0") = "$1" && chmod 755 "$0""#;
+
+/// Runs a remote command, and returns its output after any greeting.
+pub(super) async fn run(ssh: &Ssh, words: &[&str], input: Stdio) -> anyhow::Result<String> {
+    let output = ssh
+        .command(words)
+        .stdin(input)
+        .output()
+        .await
+        .context(ssh::NO_CLIENT)?;
+    if !output.status.success() {
+        return Err(ssh::failure(&output));
+    }
+    let text = String::from_utf8_lossy(&output.stdout);
+    Ok(text
+        .split_once(GREETING)
+        .map_or(&*text, |it| it.1)
+        .to_owned())
+}
+
+/// A machine on which commands run as root.
+#[derive(Clone)]
+pub(super) struct Login {
+    ssh: Ssh,
+    needs_sudo: bool,
+}
+
+impl Login {
+    fn as_root<'a>(&self, words: &[&'a str]) -> Vec<&'a str> {
+        let sudo: &[&str] = if self.needs_sudo {
+            &["sudo", "-n"]
+        } else {
+            &[]
+        };
+        [sudo, words].concat()
+    }
+
+    fn step_words<'a>(&self, args: &[&'a str]) -> Vec<&'a str> {
+        self.as_root(&[&[STAGED, "provision"], args].concat())
+    }
+
+    pub(super) async fn run(&self, words: &[&str]) -> anyhow::Result<String> {
+        run(&self.ssh, &self.as_root(words), Stdio::null()).await
+    }
+
+    /// Runs `skep provision ARGS` with the copied binary.
+    pub(super) async fn step(&self, args: &[&str]) -> anyhow::Result<String> {
+        run(&self.ssh, &self.step_words(args), Stdio::null()).await
+    }
+
+    /// Like [`Self::step`], for one that runs until its input ends.
+    pub(super) async fn start(&self, args: &[&str]) -> anyhow::Result<Pipe> {
+        self.ssh.open(&self.step_words(args)).await
+    }
+
+    fn say(&self, text: &str) {
+        output::notice(&format!("{}: {text}", self.ssh.destination));
+    }
+
+    async fn inspect(self, binary: &Path, ports: &[u16]) -> anyhow::Result<Host> {
+        self.say("copying the binary");
+        let file =
+            File::open(binary).with_context(|| format!("cannot open {}", binary.display()))?;
+        let size = file.metadata()?.len().to_string();
+        let copied = run(
+            &self.ssh,
+            &self.as_root(&["sh", "-c", RECEIVE, STAGED, &size]),
+            file.into(),
+        )
+        .await;
+        copied.with_context(|| format!("cannot copy the binary to {STAGED}"))?;
+        let version = self.run(&[STAGED, "--version"]).await;
+        version.context("the binary does not run there; name a static one with --binary")?;
+        self.say("checking the machine");
+        let ports: Vec<String> = ports.iter().map(u16::to_string).collect();
+        let args: Vec<&str> = ["report"]
+            .into_iter()
+            .chain(ports.iter().map(String::as_str))
+            .collect();
+        let before = Timestamp::now().as_second();
+        let report: Report =
+            serde_json::from_str(&self.step(&args).await?).context("the binary is not skep")?;
+        check_clock(report.time, before, Timestamp::now().as_second())?;
+        ensure!(
+            report.verdict.problems.is_empty(),
+            "{}",
+            report.verdict.problems.join("\n    ")
+        );
+        Ok(Host {
+            login: self,
+            report,
+        })
+    }
+}
+
+/// Checks a remote time that was read between two local ones.
+fn check_clock(remote: i64, before: i64, after: i64) -> anyhow::Result<()> {
+    let skew = before
+        .saturating_sub(remote)
+        .max(remote.saturating_sub(after));
+    ensure!(
+        skew <= MAX_CLOCK_SKEW,
+        "its clock differs from this machine's by {skew} s; on the wrong one, run: timedatectl set-ntp true"
+    );
+    Ok(())
+}
+
+/// A machine that has the copied binary and meets the requirements.
+pub(super) struct Host {
+    pub(super) login: Login,
+    pub(super) report: Report,
+}
+
+impl Host {
+    /// Prints progress.
+    pub(super) fn say(&self, text: &str) {
+        self.login.say(text);
+    }
+
+    /// Connects to its daemon, which may be of a release without a relay.
+    pub(super) async fn connect(&self) -> anyhow::Result<Client> {
+        let socket = self.report.socket.to_string_lossy();
+        Client::over_ssh(&self.login.ssh, &self.login.step_words(&["relay", &socket])).await
+    }
+}
+
+impl fmt::Display for Host {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        self.login.ssh.destination.fmt(f)
+    }
+}
+
+/// The SSH connections of one command: one for each machine, so that a passphrase is asked for once.
+pub(super) struct Logins {
+    sockets: TempDir,
+    opened: Vec<Ssh>,
+    staged: Vec<Login>,
+}
+
+impl Logins {
+    pub(super) fn new() -> anyhow::Result<Self> {
+        // Not in TMPDIR, whose path may be too long for a socket.
+        let sockets = tempfile::Builder::new()
+            .prefix("skep-ssh-")
+            .permissions(Permissions::from_mode(0o700))
+            .tempdir_in("/tmp");
+        Ok(Self {
+            sockets: sockets.context("cannot create a directory in /tmp")?,
+            opened: Vec::new(),
+            staged: Vec::new(),
+        })
+    }
+
+    /// Checks each machine by itself. `ports` are the control and data path ports, or none.
+    pub(super) async fn inspect(
+        &mut self,
+        destinations: &[Destination],
+        binaries: &Binaries,
+        ports: &[u16],
+    ) -> anyhow::Result<Vec<Host>> {
+        let (mut results, mut machines) = (Vec::new(), BTreeMap::new());
+        // One at a time, because ssh may prompt.
+        for destination in destinations {
+            results.push(self.open(destination).await.and_then(
+                |(login, architecture, identity)| {
+                    if let Some(other) = machines.insert(identity, destination) {
+                        bail!("it is the same machine as {other}");
+                    }
+                    Ok((login, binaries.get(&architecture)?))
+                },
+            ));
+        }
+        let logins = all_pass(destinations, results)?;
+        self.staged.extend(logins.iter().map(|it| it.0.clone()));
+        let results = join_all(
+            logins
+                .into_iter()
+                .map(|(login, binary)| login.inspect(binary, ports)),
+        )
+        .await;
+        let hosts = all_pass(destinations, results)?;
+        for (one, other) in hosts.iter().zip(hosts.iter().skip(1)) {
+            let (one, other) = (&one.report.version, &other.report.version);
+            ensure!(
+                one == other,
+                "--binary names different versions: {one} and {other}"
+            );
+        }
+        Ok(hosts)
+    }
+
+    /// Returns the login, the architecture and the identity of a machine.
+    async fn open(&mut self, destination: &Destination) -> anyhow::Result<(Login, String, String)> {
+        output::notice(&format!("{destination}: connecting"));
+        let control = Some(self.sockets.path().join(self.opened.len().to_string()));
+        let ssh = Ssh {
+            destination: destination.clone(),
+            control,
+        };
+        self.opened.push(ssh.clone());
+        let facts = run(&ssh, &["sh", "-c", FACTS], Stdio::null()).await?;
+        let facts = facts.lines().last().unwrap_or_default();
+        let [user, "Linux", architecture, identity] = facts.split(' ').collect::<Vec<_>>()[..]
+        else {
+            bail!("expected a shell on Linux, but got {facts:?}");
+        };
+        let login = Login {
+            ssh,
+            needs_sudo: user != "0",
+        };
+        let allowed = login.run(&["sh", "-c", "true"]).await;
+        allowed.context(
+            "cannot become root; log in as root, or allow this user sudo without a password",
+        )?;
+        Ok((login, architecture.to_owned(), identity.to_owned()))
+    }
+
+    /// Removes the copied binaries, and logs out.
+    pub(super) async fn close(self) {
+        join_all(self.staged.iter().map(|login| async move {
+            let removed =
+                tokio::time::timeout(CLEANUP_TIMEOUT, login.run(&["rm", "-f", STAGED])).await;
+            if !matches!(removed, Ok(Ok(_))) {
+                login.say(&format!("warning: cannot remove {STAGED}"));
+            }
+        }))
+        .await;
+        join_all(self.opened.iter().map(Ssh::close)).await;
+    }
+}
+
+/// Returns the result of a check for each host, or an error that names every host that failed.
+pub(super) fn all_pass<T>(
+    hosts: &[impl fmt::Display],
+    results: impl IntoIterator<Item = anyhow::Result<T>>,
+) -> anyhow::Result<Vec<T>> {
+    let (mut passed, mut failed) = (Vec::new(), String::new());
+    for (host, result) in hosts.iter().zip(results) {
+        match result {
+            Ok(value) => passed.push(value),
+            Err(error) => failed.push_str(&format!("\n  {host}: {error:#}")),
+        }
+    }
+    ensure!(
+        failed.is_empty(),
+        "the checks failed, and nothing was changed:{failed}"
+    );
+    Ok(passed)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_slow_connection_is_no_clock_skew() {
+        for (remote, passes) in [
+            (939, false),
+            (940, true),
+            (1200, true),
+            (1360, true),
+            (1361, false),
+        ] {
+            assert_eq!(check_clock(remote, 1000, 1300).is_ok(), passes, "{remote}");
+        }
+    }
+}

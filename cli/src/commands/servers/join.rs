@@ -1,0 +1,308 @@
+//! `skep swarm bootstrap` and `skep node add`. Join tokens travel only inside the RPCs.
+
+use std::net::SocketAddr;
+use std::time::Duration;
+
+use anyhow::{Context, bail, ensure};
+use futures_util::future::join_all;
+use skep_deploy::query;
+use skep_proto::cluster::ClusterSpec;
+use skep_proto::ids::{ClusterId, NodeId};
+use skep_proto::node::{Node, NodeState};
+use skep_proto::wire::{self, v1};
+
+use super::args::{AddArgs, BootstrapArgs};
+use super::binary::Binaries;
+use super::cluster;
+use super::host::{Host, Logins};
+use super::preflight::{self, Target};
+use crate::commands::client::{Client, request, rpc_error, text_of, with_retries};
+use crate::commands::context;
+use crate::commands::install::ports::unspecified;
+use crate::commands::network::doctor;
+use crate::commands::swarm::args::RoleArg;
+use crate::endpoint::ssh::SCHEME;
+use crate::endpoint::{DEFAULT, Store, TargetOptions};
+use crate::output;
+
+/// A new manager first receives the whole state.
+const READY_TIMEOUT: Duration = Duration::from_secs(120);
+/// The tunnels to a new node are set up shortly after it is ready.
+const OVERLAY_TIMEOUT: Duration = Duration::from_secs(60);
+
+pub(super) async fn bootstrap(
+    logins: &mut Logins,
+    args: BootstrapArgs,
+    options: &TargetOptions,
+) -> anyhow::Result<()> {
+    let (machines, name) = (&args.machines, &args.name);
+    let count = machines.hosts.len();
+    let managers = args
+        .managers
+        .map_or(if count < 3 { 1 } else { 3 }, usize::from);
+    ensure!(
+        managers <= count,
+        "--managers {managers} is more than the number of hosts"
+    );
+    let spec = ClusterSpec {
+        data_path_port: args.data_path_port,
+        ..ClusterSpec::default()
+    };
+    skep_manager::control::validate_init_spec(&spec).map_err(|it| anyhow::anyhow!(text_of(&it)))?;
+    let (store, endpoint) = (Store::open()?, format!("{SCHEME}{}", machines.hosts[0]));
+    let has_context = store.exists(name)?;
+    ensure!(
+        !has_context || store.describe(name)?.host == endpoint,
+        "context \"{name}\" already exists for another host; choose another with --name"
+    );
+    let ports = [args.control_port, args.data_path_port];
+    let hosts = logins
+        .inspect(&machines.hosts, &Binaries::read(&machines.binary)?, &ports)
+        .await?;
+    let first = &hosts[0];
+    let target = match first.report.member {
+        Some(_) => resume(&hosts, ports)
+            .await
+            .with_context(|| format!("{first} is already in a cluster"))?,
+        None => Target {
+            id: None,
+            control_port: args.control_port,
+            data_path_port: args.data_path_port,
+            nodes: Vec::new(),
+        },
+    };
+    let addresses =
+        preflight::check(&hosts, &target, machines.advertise_addr.as_deref(), None).await?;
+    install(&hosts).await?;
+    let manager = first.connect().await?;
+    if target.id.is_none() {
+        first.say("creating the cluster");
+        init(&manager, addresses[0], &spec)
+            .await
+            .with_context(|| stopped_at(first))?;
+    }
+    if !has_context {
+        store.create_ssh(name, "Created by skep swarm bootstrap", &endpoint)?;
+    }
+    for (index, (host, address)) in hosts.iter().zip(addresses).enumerate() {
+        let role = if index < managers {
+            RoleArg::Manager
+        } else {
+            RoleArg::Worker
+        };
+        let node = join(&manager, host, address, role)
+            .await
+            .with_context(|| stopped_at(host))?;
+        store.record_machine(name, node, host.to_string())?;
+    }
+    test_overlay(&manager).await?;
+    select_context(&store, name, options).await
+}
+
+async fn select_context(store: &Store, name: &str, options: &TargetOptions) -> anyhow::Result<()> {
+    let through_context = Client::connect(&TargetOptions::of(Some(name.to_owned()), None)).await;
+    through_context
+        .with_context(|| format!("the cluster is ready, but context \"{name}\" does not work"))?;
+    store.turn_to(name)?;
+    output::line(&format!(
+        "The cluster is ready, and \"{name}\" is now the current context. Try: skep node ls"
+    ))?;
+    context::overridden(options);
+    Ok(())
+}
+
+/// Returns the cluster of the first host, if an earlier run with these hosts can have created it.
+async fn resume(hosts: &[Host], ports: [u16; 2]) -> anyhow::Result<Target> {
+    let (target, nodes) = describe(&hosts[0].connect().await?).await?;
+    let is_named = |node: &Node| {
+        hosts
+            .iter()
+            .flat_map(|it| &it.report.addresses)
+            .any(|it| it.1 == node.address)
+    };
+    if let Some(other) = nodes.iter().find(|it| !is_named(it)) {
+        bail!(
+            "that has other nodes, such as {}; extend it with: skep node add",
+            other.description.hostname
+        );
+    }
+    let (control, data_path) = (target.control_port, target.data_path_port);
+    ensure!(
+        ports == [control, data_path],
+        "that has --control-port {control} --data-path-port {data_path}"
+    );
+    Ok(target)
+}
+
+pub(super) async fn add(
+    logins: &mut Logins,
+    args: AddArgs,
+    options: &TargetOptions,
+) -> anyhow::Result<()> {
+    let machines = &args.machines;
+    let binaries = Binaries::read(&machines.binary)?;
+    let manager = Client::connect(options).await?;
+    // Fails before any change if this user may not add nodes.
+    tokens(&manager).await?;
+    let (target, nodes) = describe(&manager).await?;
+    let hosts = logins
+        .inspect(
+            &machines.hosts,
+            &binaries,
+            &[target.control_port, target.data_path_port],
+        )
+        .await?;
+    let version = &hosts[0].report.version;
+    if let Some(other) = nodes
+        .iter()
+        .find(|it| it.manages() && it.description.engine != *version)
+    {
+        let (name, theirs) = (&other.description.hostname, &other.description.engine);
+        output::notice(&format!(
+            "Warning: this installs skep {version}, but manager {name} runs {theirs}"
+        ));
+    }
+    let addresses = preflight::check(
+        &hosts,
+        &target,
+        machines.advertise_addr.as_deref(),
+        Some(&manager),
+    )
+    .await?;
+    install(&hosts).await?;
+    let context = options.context()?.filter(|it| it != DEFAULT);
+    for (host, address) in hosts.iter().zip(addresses) {
+        let node = join(&manager, host, address, args.role)
+            .await
+            .with_context(|| stopped_at(host))?;
+        output::line(&node)?;
+        if let Some(name) = &context {
+            Store::open()?.record_machine(name, node, host.to_string())?;
+        }
+    }
+    test_overlay(&manager).await
+}
+
+fn stopped_at(host: &Host) -> String {
+    format!("stopped at {host} (run the command again to continue)")
+}
+
+async fn describe(manager: &Client) -> anyhow::Result<(Target, Vec<Node>)> {
+    let entry = cluster::entry(manager).await?;
+    let spec: ClusterSpec = wire::message(entry.spec, "spec")?;
+    let nodes = Vec::from_iter(query::nodes(manager).await?.into_iter().map(|it| it.0));
+    let control = nodes
+        .iter()
+        .find_map(|it| it.manager.as_ref())
+        .context("the cluster has no manager")?;
+    let up = nodes.iter().filter(|it| it.status.state == NodeState::Up);
+    let target = Target {
+        id: Some(wire::id::<ClusterId>(&entry.id, "id")?.to_string()),
+        control_port: control.address.port(),
+        data_path_port: spec.data_path_port,
+        nodes: up.filter_map(Node::listen_addr).collect(),
+    };
+    Ok((target, nodes))
+}
+
+/// Members keep their binary: replacing it is an upgrade.
+async fn install(hosts: &[Host]) -> anyhow::Result<()> {
+    let new = hosts.iter().filter(|it| it.report.member.is_none());
+    let results = join_all(new.map(|host| async move {
+        host.say(&format!("installing skep {}", host.report.version));
+        host.login
+            .step(&["install"])
+            .await
+            .map(drop)
+            .with_context(|| stopped_at(host))
+    }));
+    results.await.into_iter().collect()
+}
+
+fn listen_address(advertise: SocketAddr) -> v1::Address {
+    SocketAddr::new(unspecified(advertise), advertise.port()).into()
+}
+
+async fn init(client: &Client, address: SocketAddr, spec: &ClusterSpec) -> anyhow::Result<()> {
+    let message = v1::InitRequest {
+        advertise: Some(address.into()),
+        listen: Some(listen_address(address)),
+        spec: Some(spec.into()),
+        availability: v1::Availability::Active.into(),
+        ..Default::default()
+    };
+    let response = client.local.clone().init(message).await;
+    response.map(drop).map_err(|status| rpc_error(&status))
+}
+
+async fn tokens(manager: &Client) -> anyhow::Result<v1::JoinTokensAnswer> {
+    with_retries(|| {
+        let mut control = manager.control.clone();
+        let message = v1::JoinTokensRequest {
+            request: request(),
+            rotate: Vec::new(),
+        };
+        async move { control.join_tokens(message).await }
+    })
+    .await
+}
+
+/// Joins a host unless it is a member, waits until it is healthy, and returns its node ID.
+async fn join(
+    manager: &Client,
+    host: &Host,
+    address: SocketAddr,
+    role: RoleArg,
+) -> anyhow::Result<String> {
+    let client = host.connect().await?;
+    let status = cluster::status(&client).await?;
+    ensure!(
+        status.state() != v1::LocalState::Error,
+        "{}",
+        status.message
+    );
+    let node = if let Some(node) = status.node {
+        node
+    } else {
+        host.say("joining the cluster");
+        let tokens = tokens(manager).await?;
+        let message = v1::JoinClusterRequest {
+            token: if role == RoleArg::Manager {
+                tokens.manager
+            } else {
+                tokens.worker
+            },
+            managers: tokens.managers,
+            advertise: Some(address.into()),
+            listen: Some(listen_address(address)),
+            availability: v1::Availability::Active.into(),
+            ..Default::default()
+        };
+        let response = client.local.clone().join(message).await;
+        response
+            .map_err(|status| rpc_error(&status))?
+            .into_inner()
+            .node
+    };
+    let id = wire::id::<NodeId>(&node, "node")?.to_string();
+    cluster::wait(READY_TIMEOUT, Duration::ZERO, async || {
+        let node = cluster::healthy_node(manager, &id).await?;
+        host.say(&format!(
+            "ready, as a {} at {}",
+            node.spec.role, node.address
+        ));
+        Ok(())
+    })
+    .await?;
+    Ok(id)
+}
+
+async fn test_overlay(manager: &Client) -> anyhow::Result<()> {
+    output::notice("Testing the overlay network");
+    let tested = cluster::wait(OVERLAY_TIMEOUT, Duration::ZERO, async || {
+        doctor::verify(manager).await
+    });
+    tested.await.context(
+        "the nodes have joined, but the overlay network fails its test (skep network doctor)",
+    )
+}

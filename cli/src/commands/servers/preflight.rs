@@ -1,0 +1,192 @@
+//! Checks that machines can be nodes of one cluster: their membership, their addresses, and the ports between them.
+
+use std::net::{IpAddr, SocketAddr};
+use std::process::Stdio;
+
+use anyhow::{bail, ensure};
+use futures_util::future::join_all;
+use ipnet::IpNet;
+use tokio::io::AsyncReadExt;
+
+use super::cluster;
+use super::host::{self, Host, all_pass};
+use crate::commands::client::Client;
+use crate::commands::install::ports::{self, Port};
+use crate::commands::install::report::Report;
+
+/// The cluster that machines are to be nodes of.
+pub(super) struct Target {
+    /// `None` for a cluster that does not exist yet.
+    pub(super) id: Option<String>,
+    pub(super) control_port: u16,
+    pub(super) data_path_port: u16,
+    /// The control addresses of its nodes that are up.
+    pub(super) nodes: Vec<SocketAddr>,
+}
+
+/// Returns the advertise address of each host. `manager` is a node of the cluster that is not among them.
+pub(super) async fn check(
+    hosts: &[Host],
+    target: &Target,
+    selector: Option<&str>,
+    manager: Option<&Client>,
+) -> anyhow::Result<Vec<SocketAddr>> {
+    for host in hosts {
+        for warning in &host.report.verdict.warnings {
+            host.say(&format!("warning: {warning}"));
+        }
+    }
+    let mut taken = target.nodes.clone();
+    let addresses = hosts.iter().map(|host| {
+        let address = admit(&host.report, target, selector)?;
+        ensure!(
+            host.report.member.is_some() || !taken.contains(&address),
+            "another node has its address {}; choose a shared network with --advertise-addr",
+            address.ip()
+        );
+        taken.push(address);
+        Ok(address)
+    });
+    let addresses = all_pass(hosts, addresses)?;
+    let new = hosts
+        .iter()
+        .zip(addresses.iter().copied())
+        .filter(|(host, _)| host.report.member.is_none());
+    let new: Vec<_> = new
+        .map(|(host, tcp)| (host, tcp, SocketAddr::new(tcp.ip(), target.data_path_port)))
+        .collect();
+    let listeners = join_all(new.iter().map(|(host, tcp, udp)| async move {
+        host.say("testing the ports");
+        host.login
+            .start(&["listen", &tcp.to_string(), &udp.to_string()])
+            .await
+    }));
+    let listeners = all_pass(&Vec::from_iter(new.iter().map(|it| it.0)), listeners.await)?;
+    let opened: Vec<Port> = new
+        .iter()
+        .flat_map(|(_, tcp, udp)| [Port::Tcp(*tcp), Port::Udp(*udp)])
+        .collect();
+    // The kernel holds the UDP port of a member, so only the overlay test can reach that.
+    let all = target
+        .nodes
+        .iter()
+        .copied()
+        .map(Port::Tcp)
+        .chain(opened.iter().copied());
+    let all = &serde_json::to_string(&Vec::from_iter(all))?;
+    let results = join_all(hosts.iter().map(|host| async move {
+        all_open(serde_json::from_str(
+            &host.login.step(&["reach", all]).await?,
+        )?)
+    }));
+    all_pass(hosts, results.await)?;
+    if let Some(manager) = manager {
+        all_pass(&["the manager"], [reach_from(manager, &opened).await])?;
+    }
+    for listener in listeners {
+        // The ports are free once the command has exited.
+        let (mut output, input) = listener.into_inner();
+        drop(input);
+        output.read_to_end(&mut Vec::new()).await?;
+    }
+    Ok(addresses)
+}
+
+async fn reach_from(manager: &Client, ports: &[Port]) -> anyhow::Result<()> {
+    if let Some(ssh) = manager.ssh() {
+        let words = ["skep", "provision", "reach", &serde_json::to_string(ports)?];
+        all_open(serde_json::from_str(
+            &host::run(ssh, &words, Stdio::null()).await?,
+        )?)
+    } else if cluster::status(manager).await.is_ok() {
+        all_open(ports::unreachable(ports).await)
+    } else {
+        // A token runs no command on a manager.
+        Ok(())
+    }
+}
+
+fn all_open(closed: Vec<String>) -> anyhow::Result<()> {
+    ensure!(
+        closed.is_empty(),
+        "cannot reach {}; allow that in the firewalls of both machines and of the network",
+        closed.join(", ")
+    );
+    Ok(())
+}
+
+/// Returns the advertise address of a machine that may join.
+fn admit(report: &Report, target: &Target, selector: Option<&str>) -> anyhow::Result<SocketAddr> {
+    if let Some(member) = &report.member {
+        ensure!(
+            target.id.as_ref() == Some(&member.cluster),
+            "it is in another cluster ({}); to take it out, run there: skep swarm leave",
+            member.cluster
+        );
+        return Ok(member.advertise);
+    }
+    if let Some(version) = report.package.as_ref().filter(|it| **it != report.version) {
+        bail!(
+            "a package has installed skep {version}; remove it, or install that of {}",
+            report.version
+        );
+    }
+    Ok(SocketAddr::new(
+        address(&report.addresses, selector)?,
+        target.control_port,
+    ))
+}
+
+/// Does not guess between networks: the overlay's traffic is not encrypted.
+fn address(all: &[(String, IpAddr)], selector: Option<&str>) -> anyhow::Result<IpAddr> {
+    let matches = |(interface, address): &&(String, IpAddr)| {
+        selector.is_none_or(|it| {
+            it == interface
+                || it.parse() == Ok(*address)
+                || it.parse::<IpNet>().is_ok_and(|net| net.contains(address))
+        })
+    };
+    let mut found: Vec<IpAddr> = all.iter().filter(matches).map(|it| it.1).collect();
+    if found.iter().any(IpAddr::is_ipv4) {
+        found.retain(IpAddr::is_ipv4);
+    }
+    if let [only] = found[..] {
+        return Ok(only);
+    }
+    let listed = Vec::from_iter(
+        all.iter()
+            .map(|(interface, address)| format!("{address} ({interface})")),
+    );
+    bail!(
+        "--advertise-addr INTERFACE|SUBNET must select one of its addresses: {}",
+        listed.join(", ")
+    )
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn exactly_one_address_must_match() {
+        let all = [
+            ("eth0", "192.0.2.1"),
+            ("eth0", "2001:db8::1"),
+            ("eth1", "10.0.0.1"),
+        ];
+        let all = all.map(|(interface, address)| (interface.to_owned(), address.parse().unwrap()));
+        assert_eq!(address(&all[..2], None).unwrap(), all[0].1);
+        for (selector, index) in [
+            ("eth0", 0),
+            ("2001:db8::/32", 1),
+            ("10.0.0.0/8", 2),
+            ("10.0.0.1", 2),
+        ] {
+            assert_eq!(address(&all, Some(selector)).unwrap(), all[index].1);
+        }
+        for selector in [None, Some("eth2"), Some("0.0.0.0/0")] {
+            let error = address(&all, selector).unwrap_err().to_string();
+            assert!(error.contains("10.0.0.1 (eth1)"), "{error}");
+        }
+    }
+}

@@ -1,0 +1,357 @@
+//! `skep swarm upgrade`.
+
+use std::path::Path;
+use std::time::Duration;
+
+use anyhow::{Context, bail, ensure};
+use skep_deploy::client::feature_level;
+use skep_deploy::query;
+use skep_proto::node::{Node, Role};
+use skep_proto::wire::{WireId, v1};
+use tokio::time::Instant;
+use zeroize::Zeroizing;
+
+use super::args::UpgradeArgs;
+use super::binary::Binaries;
+use super::cluster;
+use super::host::{Host, Logins, all_pass};
+use crate::commands::client::{Client, rpc_error};
+use crate::commands::swarm::args::BackupArgs;
+use crate::commands::swarm::{backup, unlock};
+use crate::endpoint::ssh::Destination;
+use crate::endpoint::{DEFAULT, Store, TargetOptions};
+use crate::output;
+
+/// How long a node must stay healthy. A daemon that fails just after its start must not let the next one stop.
+const STABLE: Duration = Duration::from_secs(3);
+/// A restored daemon gets at least this long, also if a short `--timeout` was the reason to restore it.
+const MIN_RESTORE_TIMEOUT: Duration = Duration::from_secs(120);
+
+/// A host with its daemon, and its node before the upgrade.
+struct Member<'a> {
+    host: &'a Host,
+    client: Client,
+    node: Node,
+}
+
+struct Upgrade<'a> {
+    members: Vec<Member<'a>>,
+    manager: Client,
+    /// Empty without autolock.
+    unlock_key: Zeroizing<String>,
+    timeout: Duration,
+}
+
+pub(super) async fn run(
+    logins: &mut Logins,
+    args: UpgradeArgs,
+    options: &TargetOptions,
+) -> anyhow::Result<()> {
+    ensure!(!args.timeout.is_zero(), "--timeout must be more than 0");
+    ensure!(
+        args.backup.as_deref() != Some(Path::new("-")),
+        "--backup must be a file"
+    );
+    let binaries = Binaries::read(&args.binary)?;
+    let destinations = if args.hosts.is_empty() {
+        recorded(options).await?
+    } else {
+        args.hosts
+    };
+    let hosts = logins.inspect(&destinations, &binaries, &[]).await?;
+    let upgrade = Upgrade::check(&hosts, args.timeout).await?;
+    let (current, mut pending): (Vec<_>, Vec<_>) = upgrade
+        .members
+        .iter()
+        .partition(|it| it.host.report.is_current);
+    for member in current {
+        member.host.say("already runs this binary");
+    }
+    let count = pending.len();
+    if count > 0 {
+        let output = args
+            .backup
+            .map_or_else(|| Store::open()?.new_backup(), Ok)?;
+        backup::save(&upgrade.manager, &BackupArgs { output }).await?;
+    }
+    while !pending.is_empty() {
+        // Followers, then the leader, then workers. Leadership may move meanwhile.
+        let leader = cluster::entry(&upgrade.manager).await?.leader;
+        pending.sort_by_key(|it| (!it.node.manages(), leader == Some(it.node.id.to_bytes())));
+        let done = count - pending.len();
+        let member = pending.remove(0);
+        upgrade.replace(member).await.with_context(|| {
+            format!(
+                "the upgrade stopped at {}, after {done} of {count} nodes",
+                member.host
+            )
+        })?;
+    }
+    let level = feature_level(&upgrade.manager).await?;
+    Ok(output::line(&format!(
+        "Upgraded {count} of {} nodes. The cluster's feature level is {level}.",
+        hosts.len()
+    ))?)
+}
+
+/// Returns the destinations that the selected context has recorded for the nodes of its cluster.
+async fn recorded(options: &TargetOptions) -> anyhow::Result<Vec<Destination>> {
+    const ADVICE: &str = "name the machines: skep swarm upgrade USER@HOST...";
+    let name = options
+        .context()?
+        .filter(|it| it != DEFAULT)
+        .context(ADVICE)?;
+    let machines = Store::open()?.describe(&name)?.machines;
+    let mut nodes = query::nodes(&*Client::connect(options).await?).await?;
+    nodes.sort_by_key(|it| it.0.number);
+    let destination = |(node, _): &(Node, bool)| match machines.get(&node.id.to_string()) {
+        Some(text) => text.parse(),
+        None => bail!(
+            "context \"{name}\" has no SSH destination for node {}; {ADVICE}",
+            node.description.hostname
+        ),
+    };
+    nodes.iter().map(destination).collect()
+}
+
+impl<'a> Upgrade<'a> {
+    async fn check(hosts: &'a [Host], timeout: Duration) -> anyhow::Result<Self> {
+        let mut daemons = Vec::new();
+        for host in hosts {
+            daemons.push(connect(host).await);
+        }
+        let daemons = all_pass(hosts, daemons)?;
+        let manager = daemons.iter().find(|it| it.1.role() == v1::Role::Manager);
+        let manager = manager
+            .context("name a manager too; it is skipped if it runs this binary")?
+            .0
+            .clone();
+        let (mut others, level) = (
+            query::nodes(&manager).await?,
+            feature_level(&manager).await?,
+        );
+        let members = hosts.iter().zip(daemons).map(|(host, (client, status))| {
+            let index = others
+                .iter()
+                .position(|it| status.node == Some(it.0.id.to_bytes()));
+            let entry =
+                others.remove(index.context("it is not a node of the first manager's cluster")?);
+            cluster::check_health(&entry)?;
+            let known = host.report.level;
+            ensure!(
+                known >= level,
+                "the binary knows feature level {known}, but the cluster is at {level}"
+            );
+            Ok(Member {
+                host,
+                client,
+                node: entry.0,
+            })
+        });
+        let members = all_pass(hosts, members)?;
+        for (node, _) in &others {
+            let about = &node.description;
+            let overtakes =
+                |it: &Member<'_>| !it.node.manages() && it.host.report.level > about.level;
+            ensure!(
+                !(node.manages() && members.iter().any(overtakes)),
+                "managers are upgraded before workers; name {} too",
+                about.hostname
+            );
+            output::notice(&format!(
+                "Warning: node {} is not named, and keeps skep {}",
+                about.hostname, about.engine
+            ));
+        }
+        let unlock_key = Zeroizing::new(unlock::fetch_key(&manager, false).await?.key);
+        Ok(Self {
+            members,
+            manager,
+            unlock_key,
+            timeout,
+        })
+    }
+
+    async fn replace(&self, member: &Member<'_>) -> anyhow::Result<()> {
+        let Member { host, node, .. } = member;
+        // A restart beside a manager that is down could cost the quorum.
+        let ready = cluster::wait(self.timeout, Duration::ZERO, async || {
+            let nodes = query::nodes(&self.manager).await?;
+            nodes
+                .iter()
+                .filter(|it| it.0.spec.role == Role::Manager)
+                .try_for_each(cluster::check_health)
+        });
+        ready
+            .await
+            .context("it was not changed, because of the managers")?;
+        let before = Levels::read(&self.manager, node).await?;
+        host.say(&format!(
+            "upgrading from {} to {}",
+            node.description.engine, host.report.version
+        ));
+        host.login.step(&["save"]).await?;
+        let Err(error) = self
+            .restart(member, "install", &host.report.version, self.timeout)
+            .await
+        else {
+            host.say("healthy");
+            return host.login.step(&["discard"]).await.map(drop);
+        };
+        host.say("the upgrade failed");
+        match self.restore(member, before).await {
+            Ok(()) => bail!("{error:#}\nIts previous binary was restored, and is healthy."),
+            Err(cause) => bail!("{error:#}\nIt could not return to its previous binary: {cause:#}"),
+        }
+    }
+
+    /// Runs a step that restarts the daemon, and waits until the node is healthy with `version`.
+    async fn restart(
+        &self,
+        member: &Member<'_>,
+        step: &str,
+        version: &str,
+        timeout: Duration,
+    ) -> anyhow::Result<()> {
+        let begin = Instant::now();
+        let started = tokio::time::timeout(timeout, member.host.login.step(&[step])).await;
+        started
+            .ok()
+            .context("the daemon did not start within --timeout")??;
+        let left = timeout.saturating_sub(Duration::from_secs(begin.elapsed().as_secs()));
+        cluster::wait(left, STABLE, async || {
+            let status = cluster::status(&member.client).await?;
+            if status.state() == v1::LocalState::Locked {
+                let key = self.unlock_key.to_string();
+                let unlocked = member
+                    .client
+                    .local
+                    .clone()
+                    .unlock(v1::UnlockRequest { key })
+                    .await;
+                unlocked.map_err(|status| rpc_error(&status))?;
+            }
+            ensure!(status.connected, "the daemon has no session with a manager");
+            let node = cluster::healthy_node(&self.manager, &member.node.id.to_string()).await?;
+            let running = node.description.engine;
+            ensure!(running == version, "the node reports version {running}");
+            Ok(())
+        })
+        .await
+    }
+
+    async fn restore(&self, member: &Member<'_>, before: Levels) -> anyhow::Result<()> {
+        let Member { host, node, .. } = member;
+        let (old, new) = (node.description.level, host.report.level);
+        let worst = Levels {
+            own: before.own.map(|_| new),
+            ..before
+        };
+        if !worst.allow_return(old, new) {
+            let refusal = format!(
+                "that knows feature level {old}, and the cluster's is or may be higher; repair the node, and run the command again"
+            );
+            let other = self
+                .members
+                .iter()
+                .find(|it| it.node.manages() && it.node.id != node.id);
+            let Some(other) = other.filter(|_| before.allow_return(old, new)) else {
+                bail!(refusal);
+            };
+            // The last manager raises the level when it reports its own, which it must not do after this is read.
+            host.login
+                .run(&["systemctl", "stop", "skep.service"])
+                .await?;
+            if !Levels::read(&other.client, node)
+                .await
+                .is_ok_and(|now| now.allow_return(old, new))
+            {
+                host.login
+                    .run(&["systemctl", "start", "--no-block", "skep.service"])
+                    .await?;
+                bail!(refusal);
+            }
+        }
+        host.say("restoring the previous binary");
+        self.restart(
+            member,
+            "restore",
+            &node.description.engine,
+            self.timeout.max(MIN_RESTORE_TIMEOUT),
+        )
+        .await
+    }
+}
+
+async fn connect(host: &Host) -> anyhow::Result<(Client, v1::StatusAnswer)> {
+    let report = &host.report;
+    ensure!(
+        report.member.is_some(),
+        "it is not in a cluster; add it with: skep node add"
+    );
+    ensure!(
+        report.package.is_none() || report.is_current,
+        "a package has installed skep there; upgrade it with the package manager"
+    );
+    let client = host.connect().await?;
+    let status = cluster::status(&client).await?;
+    Ok((client, status))
+}
+
+/// The feature levels that decide whether one node can be downgraded.
+#[derive(Clone, Copy, Debug)]
+struct Levels {
+    cluster: u32,
+    /// What the node has reported, if it is a manager.
+    own: Option<u32>,
+    /// The lowest of the other managers.
+    others: Option<u32>,
+}
+
+impl Levels {
+    async fn read(manager: &Client, node: &Node) -> anyhow::Result<Self> {
+        let nodes = query::nodes(manager).await?;
+        let lowest = |is_own| {
+            let managers = nodes
+                .iter()
+                .filter(|it| it.0.manages() && (it.0.id == node.id) == is_own);
+            managers.map(|it| it.0.description.level).min()
+        };
+        Ok(Self {
+            cluster: feature_level(manager).await?,
+            own: lowest(true),
+            others: lowest(false),
+        })
+    }
+
+    /// Whether the node can return from a binary of level `new` to one of level `old`.
+    fn allow_return(self, old: u32, new: u32) -> bool {
+        let imminent = self.own.into_iter().chain(self.others).min().unwrap_or(0);
+        new <= old || self.cluster.max(imminent) <= old
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn no_binary_is_restored_once_the_level_can_rise() {
+        for (cluster, own, others, allowed) in [
+            (6, Some(7), Some(6), true),
+            (6, Some(6), Some(7), true),
+            (6, Some(7), Some(7), false),
+            (6, Some(7), None, false),
+            (6, None, Some(7), false),
+            (7, None, Some(7), false),
+        ] {
+            let levels = Levels {
+                cluster,
+                own,
+                others,
+            };
+            assert_eq!(levels.allow_return(6, 7), allowed, "{levels:?}");
+            assert!(levels.allow_return(7, 7));
+        }
+    }
+}

@@ -1,0 +1,260 @@
+//! Runs commands and reaches a daemon through the user's `ssh`, with its configuration, keys and host key checks.
+
+use std::fmt;
+use std::path::PathBuf;
+use std::process::Stdio;
+use std::str::FromStr;
+
+use anyhow::{Context, bail};
+use hyper_util::rt::TokioIo;
+use skep_proto::channel::{ConnectError, innermost};
+use tokio::io::{AsyncBufReadExt, AsyncReadExt, BufReader, Join};
+use tokio::process::{ChildStdin, ChildStdout, Command};
+use tonic::transport::{Channel, Endpoint};
+
+pub(crate) const SCHEME: &str = "ssh://";
+/// The line after which a remote command's output begins. Login scripts may print before it.
+pub(crate) const GREETING: &str = "skep: ready\n";
+/// The most that is read in search of the greeting, in bytes.
+const MAX_PREAMBLE: u64 = 1 << 20;
+
+/// The standard output and input of a remote command, which exits when they are dropped.
+pub(crate) type Pipe = Join<BufReader<ChildStdout>, ChildStdin>;
+
+/// `[ssh://][USER@]HOST[:PORT]`, where the host may be an alias from the user's configuration.
+#[derive(Clone, PartialEq, Eq, Debug)]
+pub(crate) struct Destination {
+    user: Option<String>,
+    host: String,
+    port: Option<u16>,
+}
+
+impl FromStr for Destination {
+    type Err = anyhow::Error;
+
+    fn from_str(text: &str) -> anyhow::Result<Self> {
+        let invalid = || format!("{text:?} is not an SSH destination; expected [USER@]HOST[:PORT]");
+        let rest = text.strip_prefix(SCHEME).unwrap_or(text);
+        let (user, rest) = rest
+            .rsplit_once('@')
+            .map_or((None, rest), |(user, rest)| (Some(user), rest));
+        let is_ipv6 = |it: &str| it.parse::<std::net::Ipv6Addr>().is_ok();
+        let (host, port) = match rest.rsplit_once(':') {
+            Some((host, port)) if !is_ipv6(rest) && !rest.ends_with(']') => (
+                host,
+                Some(
+                    port.parse()
+                        .ok()
+                        .filter(|it| *it > 0)
+                        .with_context(invalid)?,
+                ),
+            ),
+            _ => (rest, None),
+        };
+        let host = host
+            .strip_prefix('[')
+            .and_then(|it| it.strip_suffix(']'))
+            .unwrap_or(host);
+        // ssh passes both names to a shell if the configuration has a ProxyCommand.
+        let is_name = |it: &str| {
+            !it.is_empty()
+                && !it.starts_with('-')
+                && it
+                    .chars()
+                    .all(|c| c.is_ascii_alphanumeric() || "._-@".contains(c))
+        };
+        if !(user.is_none_or(is_name) && (is_name(host) || is_ipv6(host))) {
+            bail!(invalid());
+        }
+        Ok(Self {
+            user: user.map(str::to_owned),
+            host: host.to_owned(),
+            port,
+        })
+    }
+}
+
+impl fmt::Display for Destination {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        if let Some(user) = &self.user {
+            write!(f, "{user}@")?;
+        }
+        if self.host.contains(':') {
+            write!(f, "[{}]", self.host)?;
+        } else {
+            f.write_str(&self.host)?;
+        }
+        self.port.map_or(Ok(()), |port| write!(f, ":{port}"))
+    }
+}
+
+/// How `ssh` is called for one machine.
+#[derive(Clone, Debug)]
+pub(crate) struct Ssh {
+    pub(crate) destination: Destination,
+    /// The socket through which all commands share one login.
+    pub(crate) control: Option<PathBuf>,
+}
+
+impl From<Destination> for Ssh {
+    fn from(destination: Destination) -> Self {
+        Self {
+            destination,
+            control: None,
+        }
+    }
+}
+
+impl Ssh {
+    fn with_options(&self, options: &[&str]) -> Command {
+        let Destination { user, host, port } = &self.destination;
+        let mut ssh = Command::new("ssh");
+        ssh.args(options);
+        if let Some(control) = &self.control {
+            ssh.args(["-oControlMaster=auto", "-oControlPersist=300", "-S"])
+                .arg(control);
+        }
+        ssh.args(user.iter().flat_map(|it| ["-l", it]));
+        ssh.args(port.map(|it| format!("-p{it}")));
+        ssh.args(["--", host]).kill_on_drop(true);
+        ssh.stdin(Stdio::null())
+            .stdout(Stdio::piped())
+            .stderr(Stdio::piped());
+        ssh
+    }
+
+    /// Returns the command that runs `words` on the machine.
+    pub(crate) fn command(&self, words: &[&str]) -> Command {
+        let mut ssh = self.with_options(&[
+            "-T",
+            "-oConnectTimeout=30",
+            "-oServerAliveInterval=15",
+            "-oClearAllForwardings=yes",
+            "-oRemoteCommand=none",
+        ]);
+        ssh.arg(quote(words));
+        ssh
+    }
+
+    /// Ends the shared login.
+    pub(crate) async fn close(&self) {
+        // Otherwise it ends by its timeout.
+        drop(self.with_options(&["-O", "exit"]).output().await);
+    }
+
+    /// Starts a remote command, and waits for its [`GREETING`].
+    pub(crate) async fn open(&self, words: &[&str]) -> anyhow::Result<Pipe> {
+        let mut child = self
+            .command(words)
+            .stdin(Stdio::piped())
+            .spawn()
+            .context(NO_CLIENT)?;
+        let (stdin, stdout) = child
+            .stdin
+            .take()
+            .zip(child.stdout.take())
+            .context("ssh has no pipes")?;
+        let exit = tokio::spawn(child.wait_with_output());
+        let (mut stdout, mut text) = (BufReader::new(stdout).take(MAX_PREAMBLE), Vec::new());
+        while stdout.read_until(b'\n', &mut text).await? > 0 {
+            if text.ends_with(GREETING.as_bytes()) {
+                return Ok(tokio::io::join(stdout.into_inner(), stdin));
+            }
+        }
+        drop((stdin, stdout));
+        Err(failure(&exit.await??))
+    }
+
+    /// Connects to the daemon through `relay`, a remote `skep provision relay`. The channel reconnects by itself.
+    pub(crate) async fn channel(&self, relay: &[&str]) -> Result<Channel, ConnectError> {
+        let (ssh, relay) = (
+            self.clone(),
+            Vec::from_iter(relay.iter().copied().map(String::from)),
+        );
+        let dial = tower::service_fn(move |_| {
+            let (ssh, relay) = (ssh.clone(), relay.clone());
+            async move {
+                let pipe = ssh
+                    .open(&Vec::from_iter(relay.iter().map(String::as_str)))
+                    .await;
+                pipe.map(TokioIo::new)
+                    .map_err(|error| std::io::Error::other(format!("{error:#}")))
+            }
+        });
+        let channel = Endpoint::from_static("http://node.skep.internal")
+            .connect_with_connector(dial)
+            .await;
+        channel.map_err(|error| ConnectError::Network {
+            address: format!("{SCHEME}{}", self.destination),
+            reason: innermost(&error),
+        })
+    }
+}
+
+pub(crate) const NO_CLIENT: &str = "cannot run ssh; install the OpenSSH client";
+
+/// Returns the error of a remote command that failed.
+pub(crate) fn failure(output: &std::process::Output) -> anyhow::Error {
+    let text = String::from_utf8_lossy(&output.stderr).replace('\r', "");
+    let text = text.trim().trim_start_matches("Error: ");
+    match output.status.code() {
+        Some(255) => anyhow::anyhow!("SSH failed: {text}"),
+        Some(code) if code == i32::from(crate::USAGE_ERROR) => {
+            anyhow::anyhow!("that skep binary is too old to be used over SSH, which needs 0.2.0")
+        }
+        _ if text.is_empty() => anyhow::anyhow!("the remote command ended with {}", output.status),
+        _ => anyhow::anyhow!("{text}"),
+    }
+}
+
+/// Joins words for the remote login shell, which need not be a POSIX shell.
+fn quote(words: &[&str]) -> String {
+    let words = words
+        .iter()
+        .map(|it| format!("'{}'", it.replace('\'', r"'\''")));
+    words.collect::<Vec<_>>().join(" ")
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn destinations_are_names_and_never_options_or_commands() {
+        for (text, shown) in [
+            ("web_1", "web_1"),
+            ("ssh://me@a.example:2222", "me@a.example:2222"),
+            ("me@corp@a", "me@corp@a"),
+            ("2001:db8::1", "[2001:db8::1]"),
+            ("[2001:db8::1]", "[2001:db8::1]"),
+            ("me@[2001:db8::1]:22", "me@[2001:db8::1]:22"),
+        ] {
+            assert_eq!(text.parse::<Destination>().unwrap().to_string(), shown);
+        }
+        for text in [
+            "",
+            "ssh://",
+            "@a",
+            "me@",
+            "-v",
+            "me@-v",
+            "-v@a",
+            "a b",
+            "a;b",
+            "$(a)",
+            "a:0",
+            "a:b",
+            "a/b",
+            "me:secret@a",
+            "tcp://a",
+        ] {
+            assert!(text.parse::<Destination>().is_err(), "{text}");
+        }
+    }
+
+    #[test]
+    fn words_survive_the_remote_shell() {
+        let words = ["a b", "it's", "$HOME", "", "\"*\""];
+        assert_eq!(shlex::split(&quote(&words)).unwrap(), words);
+    }
+}
