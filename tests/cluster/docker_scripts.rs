@@ -30,6 +30,7 @@ fn scripts_and_dashboards_for_docker_work() {
     cluster.shell("node-1", &deploy);
     lists(&cluster);
     cgroup_namespaces(&cluster);
+    seccomp_profiles(&cluster);
     metrics(&cluster);
     if !skep_worker::volumes::is_docker_installed() {
         for (below, file) in [("", "rows/_data/file"), ("/rows/_data", "file")] {
@@ -85,6 +86,51 @@ fn cgroup_namespaces(cluster: &Cluster) {
         let format = "{{.HostConfig.CgroupnsMode}}";
         assert_eq!(skep(format!("inspect -f {format} {mode}")).trim(), mode);
     }
+}
+
+fn seccomp_profiles(cluster: &Cluster) {
+    let profile = r#"{"defaultAction":"SCMP_ACT_ALLOW","syscalls":[{"action":"SCMP_ACT_ERRNO","errnoRet":28,"names":["getdents64"]}]}"#;
+    cluster.shell(
+        "node-1",
+        &format!("echo '{profile}' >/tmp/own.json; echo {{}} >/tmp/empty.json"),
+    );
+    let skep = |line: &str| cluster.typed("node-1", line);
+    let run = "run --security-opt seccomp=/tmp/own.json";
+    skep(&format!("{run} -d --name confined localhost/box sleep 999"));
+    for (line, expected) in [
+        (&*format!("{run} --rm localhost/box ls /"), "No space left"),
+        ("exec confined ls /", "No space left"),
+        (
+            "run --rm --security-opt seccomp=/tmp/empty.json localhost/box true",
+            "defaultAction",
+        ),
+        (
+            "run --rm --security-opt seccomp=/tmp/none.json localhost/box true",
+            "none.json",
+        ),
+        (
+            "service create --security-opt seccomp=/tmp/own.json localhost/box",
+            "unsupported",
+        ),
+    ] {
+        let output = cluster.tried("node-1", line);
+        assert!(
+            output.code != 0 && output.err.contains(expected),
+            "{line}: {output:?}"
+        );
+    }
+    skep(&format!(
+        "{run} --security-opt seccomp=builtin --rm localhost/box ls /"
+    ));
+    assert!(skep("inspect -f {{.HostConfig.SecurityOpt}} confined").contains(profile));
+    // An image does not choose its own confinement.
+    let label = format!("LABEL skep.seccomp='{profile}'");
+    cluster.skep(
+        "node-1",
+        &["commit", "-c", &label, "confined", "localhost/labelled"],
+    );
+    skep("run --rm localhost/labelled ls /");
+    skep("rm -f confined");
 }
 
 fn metrics(cluster: &Cluster) {

@@ -349,9 +349,12 @@ fn settings(spec: &TaskSpec) -> model::HostSettings {
     let (limits, container) = (&spec.limits, &spec.container);
     let privileges = &container.privileges;
     let is_unconfined = privileges.seccomp == Seccomp::Unconfined;
+    let profile = container.labels.get(Seccomp::PROFILE_LABEL);
+    let profile = profile.map(|json| format!("seccomp={json}"));
     let security = [
         privileges.no_new_privileges.then_some("no-new-privileges"),
         is_unconfined.then_some("seccomp=unconfined"),
+        profile.as_deref(),
     ];
     let host = |(name, address): &(String, _)| format!("{name}:{}", address_text(*address));
     let memory = limits.memory.unwrap_or_default();

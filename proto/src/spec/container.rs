@@ -166,6 +166,11 @@ pub enum Seccomp {
     Unconfined,
 }
 
+impl Seccomp {
+    /// The label that holds a standalone container's own profile, in Docker's JSON. It has no effect on a task or in an image.
+    pub const PROFILE_LABEL: &str = "skep.seccomp";
+}
+
 /// A host device exposed to a container.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct Device {

@@ -189,7 +189,7 @@ pub(super) fn parse(words: &[OsString]) -> Result<Invocation, clap::Error> {
         Command::Service(command) => add_option_labels(command, flags),
         Command::Short(ShortForm::Standalone(command))
         | Command::Container(ContainerCommand::Standalone(command)) => {
-            docker_flags::apply(command, flags)
+            docker_flags::apply(command, flags)?;
         }
         _ => {}
     }

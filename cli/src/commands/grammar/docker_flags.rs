@@ -5,6 +5,7 @@ use skep_proto::spec::MountSource;
 use skep_proto::standalone::CGROUPNS_LABEL;
 use skep_proto::unit;
 
+use super::seccomp_file;
 use crate::commands::standalone::args::StandaloneCommand;
 
 fn switch(name: &'static str, help: &'static str) -> Arg {
@@ -70,20 +71,28 @@ fn add_to_containers(parent: clap::Command, list: &str) -> clap::Command {
             "Driver of the volumes that --volume creates",
         ),
     ];
+    let create = |it: clap::Command| {
+        it.args(&creation)
+            .mut_arg(seccomp_file::FLAG, seccomp_file::accept)
+    };
     parent
         .mut_subcommand(list, |it| it.arg(size.short('s')))
         .mut_subcommand("stats", |it| it.arg(all.short('a')))
-        .mut_subcommand("run", |it| it.args(&creation))
-        .mut_subcommand("create", |it| it.args(&creation))
+        .mut_subcommand("run", create)
+        .mut_subcommand("create", create)
 }
 
 /// Applies the flags of `run` and `create` to their released arguments.
-pub(super) fn apply(command: &mut StandaloneCommand, flags: &ArgMatches) {
+pub(super) fn apply(
+    command: &mut StandaloneCommand,
+    flags: &ArgMatches,
+) -> Result<(), clap::Error> {
     let args = match command {
         StandaloneCommand::Run(args) => &mut args.create,
         StandaloneCommand::Create(args) => &mut **args,
-        _ => return,
+        _ => return Ok(()),
     };
+    args.label.extend(seccomp_file::label(flags)?);
     if let Some(mode) = flags.get_one::<String>("cgroupns") {
         args.label.push(format!("{CGROUPNS_LABEL}={mode}"));
     }
@@ -94,4 +103,5 @@ pub(super) fn apply(command: &mut StandaloneCommand, flags: &ArgMatches) {
             volume.driver = driver.cloned();
         }
     }
+    Ok(())
 }

@@ -3,6 +3,7 @@
 pub(crate) mod additions;
 mod docker_flags;
 mod quick;
+mod seccomp_file;
 pub mod shell;
 pub mod short;
 pub mod switch;

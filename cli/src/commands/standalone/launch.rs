@@ -4,6 +4,7 @@ use std::io::{IsTerminal, Write};
 use std::process::ExitCode;
 
 use anyhow::{Context, bail, ensure};
+use skep_proto::spec::Seccomp;
 use skep_proto::wire::v1;
 use tonic::Code;
 
@@ -81,6 +82,22 @@ pub(super) async fn create(
     let platform = args.platform.clone().unwrap_or_default();
     let spec = spec::build(args, attaches)?;
     skep_proto::validate::standalone(&spec)?;
+    if spec
+        .task
+        .container
+        .labels
+        .contains_key(Seccomp::PROFILE_LABEL)
+    {
+        let status = client.local.clone().status(v1::StatusRequest {}).await;
+        let version = status
+            .map_err(|status| rpc_error(&status))?
+            .into_inner()
+            .engine;
+        anyhow::ensure!(
+            !version.starts_with("0.1."),
+            "the daemon runs skep {version}, which would ignore the seccomp profile; upgrade it"
+        );
+    }
     let cgroup = &spec.task.container.cgroup;
     ignored::warn(client, cgroup.swappiness.is_some(), cgroup.oom_kill_disable).await;
     let request = v1::CreateContainerRequest {

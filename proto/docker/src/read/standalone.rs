@@ -8,8 +8,7 @@ use anyhow::{Context, Error, Result, bail, ensure};
 use serde_json::Value;
 use skep_proto::endpoint::{EndpointConfig, Link, exposed_ports};
 use skep_proto::spec::{
-    ContainerSpec, LogDriver, MountSource, PortSpec, Privileges, Protocol, PublishMode, Seccomp,
-    TaskSpec, host,
+    ContainerSpec, LogDriver, MountSource, PortSpec, Protocol, PublishMode, Seccomp, TaskSpec, host,
 };
 use skep_proto::standalone::{
     CGROUPNS_LABEL, Restart, StandaloneOptions, StandaloneSpec, stop_timeout,
@@ -295,20 +294,33 @@ fn settings(it: model::HostSettings, task: &mut TaskSpec) -> Result<()> {
     spec.privileges.cap_drop = it.cap_drop;
     spec.privileges.privileged = it.privileged;
     spec.privileges.devices = it.devices.into_iter().map(device).collect();
-    security(it.security, &mut spec.privileges)
+    security(it.security, spec)
 }
 
-fn security(options: Vec<String>, privileges: &mut Privileges) -> Result<()> {
+fn security(options: Vec<String>, spec: &mut ContainerSpec) -> Result<()> {
+    let privileges = &mut spec.privileges;
     for text in options {
+        // The last profile counts.
+        if text.starts_with("seccomp") {
+            privileges.seccomp = Seccomp::Docker;
+            spec.labels.remove(Seccomp::PROFILE_LABEL);
+        }
         match text.split_once(['=', ':']).unwrap_or((&text, "true")) {
             ("no-new-privileges", value @ ("true" | "false")) => {
                 privileges.no_new_privileges = value == "true";
             }
             ("seccomp", "unconfined") => privileges.seccomp = Seccomp::Unconfined,
+            ("seccomp", json)
+                if serde_json::from_str(json)
+                    .is_ok_and(|it: Value| it.get("defaultAction").is_some()) =>
+            {
+                spec.labels
+                    .insert(Seccomp::PROFILE_LABEL.to_owned(), json.to_owned());
+            }
             // Containers have no AppArmor profile and no SELinux label.
             ("seccomp", "builtin") | ("apparmor", "unconfined") | ("label", "disable") => {}
             (name, _) => bail!(
-                "SecurityOpt: this value of {name} is not supported; use no-new-privileges or seccomp=unconfined"
+                "SecurityOpt: this value of {name} is not supported; use no-new-privileges, seccomp=unconfined or a seccomp profile with a defaultAction"
             ),
         }
     }

@@ -9,6 +9,7 @@
 
 mod bpf;
 pub mod policy;
+pub mod profile;
 mod table;
 #[cfg(test)]
 mod tests;

@@ -6,8 +6,9 @@ use oci_spec::runtime::{Capability, PosixRlimit, PosixRlimitBuilder, PosixRlimit
 use skep_proto::spec::{Privileges, Seccomp as SeccompSpec, Ulimit};
 use skep_proto::validate::{self, CAPABILITIES};
 
-use super::super::ExecError;
+use super::super::{ContainerRequest, ExecError};
 use skep_runtime::bundle::{ContainerPlan, Seccomp};
+use skep_runtime::seccomp::profile;
 
 /// Computes the capabilities as Docker does. If `ALL` is added: all except the dropped ones. If `ALL` is dropped: only
 /// the added ones. Otherwise: Docker's defaults minus the dropped ones, plus the added ones.
@@ -41,13 +42,20 @@ fn capability(name: &str) -> Option<Capability> {
     name.parse().ok()
 }
 
-/// Returns the seccomp policy; a privileged container is unconfined.
-pub(super) fn seccomp(privileges: &Privileges) -> Seccomp {
-    match privileges.seccomp {
+/// Returns the seccomp policy; a privileged container without its own profile is unconfined.
+pub(super) fn seccomp(request: &ContainerRequest) -> Result<Seccomp, ExecError> {
+    let privileges = &request.spec.privileges;
+    let own = request.spec.labels.get(SeccompSpec::PROFILE_LABEL);
+    if let Some(json) = own.filter(|_| request.id.is_standalone()) {
+        let policy = profile::read(json, &capabilities(privileges))
+            .map_err(|cause| ExecError::new(format!("invalid seccomp profile: {cause}")))?;
+        return Ok(Seccomp::Policy(Box::new(policy)));
+    }
+    Ok(match privileges.seccomp {
         _ if privileges.privileged => Seccomp::Unconfined,
         SeccompSpec::Unconfined => Seccomp::Unconfined,
         SeccompSpec::Docker => Seccomp::Default,
-    }
+    })
 }
 
 /// Converts ulimits to rlimits.

@@ -66,7 +66,7 @@ pub(super) fn plan(
         no_new_privileges: privileges.no_new_privileges,
         privileged: privileges.privileged,
         devices: devices::find(privileges)?,
-        seccomp: options::seccomp(privileges),
+        seccomp: options::seccomp(request)?,
         oom_score_adj: spec.oom_score_adj,
         sysctls: spec.sysctls.clone(),
         rlimits: options::rlimits(&spec.ulimits)?,
