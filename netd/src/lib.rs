@@ -36,6 +36,7 @@ mod serve;
 mod standalone;
 pub mod step;
 mod task_rules;
+pub mod teardown;
 mod usage;
 pub mod wireguard;
 
