@@ -190,6 +190,10 @@ pub enum ClusterFeature {
     RebootDrills,
     /// A node pulls an image before it has a task with it.
     ImagePulls,
+    /// Jobs with a cron schedule.
+    ScheduledJobs,
+    /// Affinity, priority and the placement strategy.
+    PlacementOptions,
 }
 
 impl ClusterFeature {
@@ -201,6 +205,7 @@ impl ClusterFeature {
             Self::HostProblemEvents => 7,
             Self::RebootDrills => 7,
             Self::ImagePulls => 7,
+            Self::ScheduledJobs | Self::PlacementOptions => 7,
         }
     }
 
@@ -226,6 +231,8 @@ impl fmt::Display for ClusterFeature {
             Self::HostProblemEvents => "events for host problems",
             Self::RebootDrills => "reboot drills",
             Self::ImagePulls => "pulls ahead of an update",
+            Self::ScheduledJobs => "scheduled jobs",
+            Self::PlacementOptions => "affinity, priority and placement strategies",
         })
     }
 }

@@ -15,6 +15,7 @@ pub mod file;
 pub mod grammar;
 pub mod image;
 pub mod import;
+mod job;
 pub mod login;
 pub mod logs;
 mod models;
@@ -142,6 +143,8 @@ pub(crate) async fn run_addition(
         Addition::ServicePs(args) => service::ps(client, args, task::Naming::Ids).await,
         Addition::NodePs(args) => node::ps(client, args, task::Naming::Ids).await,
         Addition::StackPs(args) => stack::ps(client, args, task::Naming::Ids).await,
+        Addition::Job(command) => job::run(client, command).await,
+        Addition::DrillCapacity(args) => drill::capacity::run(client, args).await,
         Addition::DrillReboot(args) => drill::reboot(client, args).await,
         Addition::TokenCertificate(args, directory) => {
             token::create_certificate(client, args, &directory).await
