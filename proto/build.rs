@@ -57,7 +57,11 @@ fn add_default_body(code: &mut String, service: &str, method: &str) -> Option<()
     Some(())
 }
 /// The files of the package `skep.v2`, whose types can grow.
-const FILES_V2: &[&str] = &["cluster_volumes.proto", "node_images.proto"];
+const FILES_V2: &[&str] = &[
+    "cluster_volumes.proto",
+    "node_images.proto",
+    "scheduling.proto",
+];
 
 fn main() -> Result<(), Box<dyn std::error::Error>> {
     let schema = Path::new("schema");

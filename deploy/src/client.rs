@@ -27,6 +27,7 @@ use skep_proto::wire::v1::tokens_client::TokensClient;
 use skep_proto::wire::v1::volume_moves_client::VolumeMovesClient;
 use skep_proto::wire::v1::volumes_client::VolumesClient;
 use skep_proto::wire::v2::cluster_volumes_client::ClusterVolumesClient;
+use skep_proto::wire::v2::scheduling_client::SchedulingClient;
 use tonic::metadata::{Ascii, MetadataValue};
 use tonic::service::Interceptor;
 use tonic::service::interceptor::InterceptedService;
@@ -114,6 +115,8 @@ pub struct Connection {
     pub client: Client,
     /// The copies of volumes on all nodes.
     pub cluster_volumes: ClusterVolumesClient<AuthTransport>,
+    /// Scheduled jobs, and predictions of the planner.
+    pub scheduling: SchedulingClient<AuthTransport>,
 }
 
 impl Connection {
@@ -159,6 +162,8 @@ impl Connection {
         let authorized = InterceptedService::new(transport.clone(), cluster.clone());
         Self {
             client: Client::over(transport, cluster, node),
+            scheduling: SchedulingClient::new(authorized.clone())
+                .max_decoding_message_size(MAX_RESPONSE_BYTES),
             cluster_volumes: ClusterVolumesClient::new(authorized)
                 .max_decoding_message_size(MAX_RESPONSE_BYTES),
         }

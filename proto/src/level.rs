@@ -192,6 +192,10 @@ pub enum ClusterFeature {
     ImagePulls,
     /// A node stores what a user has changed of a task's container.
     TaskOverrides,
+    /// Jobs with a cron schedule.
+    ScheduledJobs,
+    /// Affinity, priority and the placement strategy.
+    PlacementOptions,
 }
 
 impl ClusterFeature {
@@ -204,6 +208,7 @@ impl ClusterFeature {
             Self::RebootDrills => 7,
             Self::ImagePulls => 7,
             Self::TaskOverrides => 7,
+            Self::ScheduledJobs | Self::PlacementOptions => 7,
         }
     }
 
@@ -230,6 +235,8 @@ impl fmt::Display for ClusterFeature {
             Self::RebootDrills => "reboot drills",
             Self::ImagePulls => "pulls ahead of an update",
             Self::TaskOverrides => "changes to the containers of tasks",
+            Self::ScheduledJobs => "scheduled jobs",
+            Self::PlacementOptions => "affinity, priority and placement strategies",
         })
     }
 }

@@ -2,14 +2,24 @@
 //!
 //! [`ALL`] gives each its flag, its stack file key, its feature level and its help.
 
+mod job;
+mod placement;
+mod schedule;
+
 use std::collections::BTreeMap;
 use std::fmt;
 use std::str::FromStr;
 
 use crate::level::ClusterFeature;
+use crate::spec::ServiceSpec;
+pub use job::{JobOptions, Overlap, SCHEDULE, is_scheduled};
+pub use placement::{AFFINITY, AffinityRule, PlacementOptions};
+pub use schedule::Schedule;
 
 /// The value of a flag or key that removes the label.
 pub const AUTO: &str = "auto";
+/// What stands between the items of a list in a label.
+pub const SEPARATOR: &str = ";";
 
 /// A service option.
 #[derive(Clone, Copy, Debug)]
@@ -21,8 +31,15 @@ pub struct ServiceOption {
     pub flag: &'static str,
     /// Its key below `x-skep` in a stack file.
     pub key: &'static str,
-    /// The values of the label.
+    /// What the help calls its value.
+    pub value_name: &'static str,
+    /// The values of the label; empty unless they are a few words.
     pub values: &'static [&'static str],
+    validate: fn(&str) -> Result<(), String>,
+    /// Whether the flag can be repeated, and the key takes a list.
+    pub is_list: bool,
+    /// The flag's heading in the help.
+    pub heading: &'static str,
     /// What the cluster must support.
     pub feature: ClusterFeature,
     /// The help text of the flag.
@@ -34,14 +51,29 @@ pub const ON_VOLUME_LOSS: ServiceOption = ServiceOption {
     label: "skep.on-volume-loss",
     flag: "on-volume-loss",
     key: "on_volume_loss",
+    value_name: "VALUE",
     values: &["wait", "empty"],
+    validate: |_| Ok(()),
+    is_list: false,
+    heading: "Placement",
     feature: ClusterFeature::VolumeOwnership,
     help: "When the node with a task's local volume is lost or drained, wait for it or start elsewhere with an empty \
            volume",
 };
 
 /// All options.
-pub const ALL: &[ServiceOption] = &[ON_VOLUME_LOSS];
+pub const ALL: &[ServiceOption] = &[
+    ON_VOLUME_LOSS,
+    AFFINITY,
+    placement::PRIORITY,
+    placement::PREEMPT,
+    placement::STRATEGY,
+    SCHEDULE,
+    job::TIME_ZONE,
+    job::OVERLAP,
+    job::DEADLINE,
+    job::MAX_RUN_TIME,
+];
 
 /// Returns the options that `labels` sets to another value than `old`, with their values. A label that a stored service
 /// has already never makes it invalid.
@@ -57,19 +89,46 @@ pub fn changed<'a>(
 }
 
 impl ServiceOption {
-    /// Checks a value of the label.
+    /// Checks a value.
     ///
     /// # Errors
-    /// Names the valid values.
+    /// Says what is wrong, without naming the option.
     pub fn check(&self, value: &str) -> Result<(), String> {
-        if self.values.contains(&value) {
-            return Ok(());
+        if self.values.is_empty() || self.values.contains(&value) {
+            return (self.validate)(value);
         }
         Err(format!(
-            "label {}: expected {}, not {value:?}",
-            self.label,
+            "expected {}, not {value:?}",
             self.values.join(" or ")
         ))
+    }
+
+    /// Checks its value in a spec, and that it has an effect there.
+    ///
+    /// # Errors
+    /// As for [`Self::check`].
+    pub fn check_in(&self, spec: &ServiceSpec) -> Result<(), String> {
+        let Some(value) = self.value(&spec.labels) else {
+            return Ok(());
+        };
+        self.check(value)?;
+        let is = |other: Self| self.label == other.label;
+        let reason = if is(SCHEDULE) && !spec.mode.is_job() {
+            "only a job can have a schedule; set the mode replicated-job or global-job"
+        } else if self.feature == SCHEDULE.feature && !is_scheduled(spec) {
+            "it applies only to a job with a schedule"
+        } else if spec.mode.is_global() && is(job::OVERLAP) && value == "allow" {
+            "the runs of a global job cannot overlap, because it has one task on each node"
+        } else if spec.mode.is_global() && (is(AFFINITY) || is(placement::STRATEGY)) {
+            "a global service has one task on each node; select those with constraints"
+        } else {
+            return Ok(());
+        };
+        Err(reason.to_owned())
+    }
+
+    fn value<'a>(&self, labels: &'a BTreeMap<String, String>) -> Option<&'a str> {
+        labels.get(self.label).map(String::as_str)
     }
 }
 

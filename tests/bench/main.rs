@@ -43,7 +43,7 @@ use anyhow::Context;
 use report::Line;
 
 /// What can be asked for; without a word, all of it but [`LONG`].
-const FIGURES: [&str; 27] = [
+const FIGURES: [&str; 28] = [
     "start",
     "rate",
     "memory",
@@ -52,6 +52,7 @@ const FIGURES: [&str; 27] = [
     "proposals",
     "plan",
     "plan-volumes",
+    "plan-options",
     "stack",
     "logs",
     "images",
@@ -112,6 +113,9 @@ fn run(words: &[String]) -> anyhow::Result<()> {
         }
         if selected("plan-volumes") {
             lines.extend(plan::measure_volumes().context("plan-volumes")?);
+        }
+        if selected("plan-options") {
+            lines.extend(plan::measure_options().context("plan-options")?);
         }
         if selected("proposals") {
             lines.extend(proposals::measure().await.context("proposals")?);

@@ -5,14 +5,14 @@ use std::time::{Duration, Instant};
 
 use anyhow::ensure;
 use skep_harness::builders;
-use skep_manager::plan::{Ids, Liveness, SessionState, plan};
+use skep_manager::plan::{Ids, Liveness, SessionState, plan, runs};
 use skep_manager::raft::Replicated;
 use skep_manager::record::encode_log_entry;
 use skep_manager::state::{Change, Entry, LogEntry, State, VolumeOperation};
 use skep_proto::constraint::{Constraint, Key};
 use skep_proto::ids::NodeId;
 use skep_proto::node::Node;
-use skep_proto::spec::{Mount, MountSource, ServiceSpec, TaskSpec, VolumeUse};
+use skep_proto::spec::{Mode, Mount, MountSource, ServiceSpec, TaskSpec, VolumeUse};
 use skep_proto::task::{TaskState, TaskStatus};
 use skep_proto::time::{ClusterTime, WallTime};
 
@@ -113,6 +113,70 @@ pub fn measure_volumes() -> anyhow::Result<Vec<Line>> {
     Ok(lines.collect())
 }
 
+/// Compares the plans of services with and without affinity rules, and measures the leader's poll of idle schedules.
+pub fn measure_options() -> anyhow::Result<Vec<Line>> {
+    let rules = [
+        "",
+        "with=db",
+        "away=db,preferred",
+        "with=db,by=node.labels.zone",
+        "away=web,by=node.labels.zone,preferred",
+    ];
+    let mut times = rules.map(|_| Vec::new());
+    for _ in 0..REPEATS {
+        for (rule, times) in rules.iter().zip(&mut times) {
+            let mut cluster = Cluster::new(1_000);
+            cluster.create("db", 500, builders::task_spec())?;
+            let mut spec = builders::service_spec("web", 10_000, builders::task_spec());
+            spec.labels
+                .extend((!rule.is_empty()).then(|| ("skep.affinity".to_owned(), rule.to_string())));
+            cluster.create_as(spec)?;
+            times.push(cluster.planned);
+        }
+    }
+    let [without, with @ ..] = times.map(Times::new);
+    let lines = rules[1..].iter().zip(with).map(|(rule, with)| Line {
+        what: format!("plan: 10,000 tasks, {rule}"),
+        measured: with.shown(),
+        floor: format!("without a rule: {}", without.shown()),
+        ratio: with.median().as_secs_f64() / without.median().as_secs_f64(),
+        goal: "≤ 2 ×",
+    });
+    Ok(lines.chain([idle_schedules()?]).collect())
+}
+
+fn idle_schedules() -> anyhow::Result<Line> {
+    let mut cluster = Cluster::new(3);
+    for number in 0..10_000 {
+        let mut spec = builders::service_spec(&format!("job-{number}"), 0, builders::task_spec());
+        spec.mode = Mode::GlobalJob;
+        spec.labels.insert("skep.schedule".into(), "@daily".into());
+        cluster.put(spec);
+    }
+    let (state, mut times) = (&mut cluster.state, Vec::new());
+    while times.len() < 1000 {
+        let begin = Instant::now();
+        let operations = runs::advance(&state.clone(), Default::default());
+        times.extend(operations.is_empty().then(|| begin.elapsed()));
+        state.apply_log_entry(
+            state.applied() + 1,
+            &LogEntry::new(Entry::default(), operations),
+        );
+    }
+    ensure!(
+        state.jobs().filter(|(_, it)| it.next.is_some()).count() == 10_000,
+        "jobs lack a next run"
+    );
+    let times = Times::new(times);
+    Ok(Line {
+        what: "plan: one poll of 10,000 idle schedules".to_owned(),
+        measured: times.shown(),
+        floor: "2.0 ms, 1 % of the interval".to_owned(),
+        ratio: times.median().as_secs_f64() / 0.002,
+        goal: "≤ 1 ×",
+    })
+}
+
 fn constrained() -> TaskSpec {
     let mut task = builders::task_spec();
     task.constraints = vec![Constraint::equal(Key::Label("disk".into()), "ssd")];
@@ -204,9 +268,13 @@ impl Cluster {
     }
 
     fn create(&mut self, name: &str, replicas: u32, task: TaskSpec) -> anyhow::Result<()> {
+        self.create_as(builders::service_spec(name, replicas, task))
+    }
+
+    fn create_as(&mut self, spec: ServiceSpec) -> anyhow::Result<()> {
         self.settle()?;
         self.planned = Duration::ZERO;
-        let spec = builders::service_spec(name, replicas, task);
+        let replicas = spec.mode.replicas().unwrap_or_default();
         let before = self.state.tasks().count();
         self.put(spec);
         self.settle()?;

@@ -55,6 +55,7 @@ mod roles;
 mod rollout_ends;
 mod rollouts;
 mod roots;
+mod scheduling;
 mod secrets;
 mod servers;
 mod shared_disk;

@@ -20,6 +20,7 @@ const DATABASE: &str = "#!/bin/sh
 set -e
 data=/var/lib/postgresql/data
 test -s $data/PG_VERSION || initdb -N -D $data --pwfile=$POSTGRES_PASSWORD_FILE --auth=scram-sha-256 --no-locale -E UTF8
+echo 'host all all all scram-sha-256' >>$data/pg_hba.conf
 exec postgres -D $data -c listen_addresses='*' -c unix_socket_directories=/var/run/postgresql
 ";
 
@@ -104,7 +105,28 @@ pub fn voting() -> Vec<PathBuf> {
     let server = ["redis-server", "--protected-mode", "no", "--save", ""];
     run_as(&redis, "7", &server, &[]);
     made.push(redis.archive("7", "redis:7-alpine"));
+    made.push(postgres());
+    made
+}
 
+/// Of `backup`: Debian's PostgreSQL and restic.
+///
+/// # Panics
+/// As all here.
+pub fn backup() -> Vec<PathBuf> {
+    let tools = Layout::new(&["postgresql-client-15", "restic", "dash", "coreutils"]);
+    tools.add("1", |tree| {
+        write(tree, "etc/passwd", ROOT);
+        open(&tree.join("tmp"));
+    });
+    run_as(&tools, "1", &["sh"], &[]);
+    vec![
+        postgres(),
+        tools.archive("1", "localhost/backup-tools:latest"),
+    ]
+}
+
+fn postgres() -> PathBuf {
     let packages = ["postgresql-15", "postgresql-client-15", "dash", "coreutils"];
     let postgres = Layout::new(&packages);
     postgres.add("16", |tree| {
@@ -117,8 +139,7 @@ pub fn voting() -> Vec<PathBuf> {
     });
     let user = ["--config.user", "postgres", "--config.stopsignal", "SIGINT"];
     run_as(&postgres, "16", &["/usr/local/bin/database"], &user);
-    made.push(postgres.archive("16", "postgres:16-alpine"));
-    made
+    postgres.archive("16", "postgres:16-alpine")
 }
 
 /// Of `blog`: both are a shell's, which look whether the settings and the secret came and the database is reached.

@@ -16,6 +16,7 @@ pub mod grammar;
 pub mod image;
 pub mod import;
 pub(crate) mod install;
+mod job;
 pub mod login;
 pub mod logs;
 mod models;
@@ -144,6 +145,8 @@ pub(crate) async fn run_addition(
         Addition::ServicePs(args) => service::ps(client, args, task::Naming::Ids).await,
         Addition::NodePs(args) => node::ps(client, args, task::Naming::Ids).await,
         Addition::StackPs(args) => stack::ps(client, args, task::Naming::Ids).await,
+        Addition::Job(command) => job::run(client, command).await,
+        Addition::DrillCapacity(args) => drill::capacity::run(client, args).await,
         Addition::DrillReboot(args) => drill::reboot(client, args).await,
         Addition::TokenCertificate(args, directory) => {
             token::create_certificate(client, args, &directory).await

@@ -2,8 +2,12 @@
 
 use std::collections::BTreeMap;
 
+use skep_manager::plan::{service_summary, volumes};
+use skep_manager::state::{Job, State};
 use skep_proto::host_problem::HostProblem;
 use skep_proto::node::NodeState;
+use skep_proto::service::Service;
+use skep_proto::time::WallTime;
 
 use super::state::{Node, Phase};
 
@@ -94,6 +98,7 @@ impl Node {
             && let Some(manager) = &active.manager
         {
             manager_gauges(manager, take);
+            service_gauges(&manager.state(), take);
         }
     }
 }
@@ -121,11 +126,14 @@ fn manager_gauges(manager: &skep_manager::Manager, take: &mut GaugeSink<'_>) {
         "Open worker sessions on this manager while it is the leader",
         unlabelled(reading.sessions),
     );
-    let nodes = state.nodes().map(|node| match node.status.state {
+    let word = |state| match state {
         NodeState::Up => "ready",
         NodeState::Down => "down",
         NodeState::Unknown => "unknown",
-    });
+    };
+    let managers = state.managers().map(|it| word(it.status.state));
+    take("managers", "Managers by state", counted("state", managers));
+    let nodes = state.nodes().map(|it| word(it.status.state));
     take("nodes", "Nodes by state", counted("state", nodes));
     take("services", "Services", unlabelled(state.services().count()));
     take("networks", "Networks", unlabelled(state.networks().count()));
@@ -135,5 +143,51 @@ fn manager_gauges(manager: &skep_manager::Manager, take: &mut GaugeSink<'_>) {
         "events_kept",
         "Events retained in the event history",
         unlabelled(state.events_after((0, 0)).count()),
+    );
+}
+
+fn service_gauges(state: &State, take: &mut GaugeSink<'_>) {
+    let label = |service: &Service| vec![("service", service.spec.name.clone())];
+    let services = state
+        .services()
+        .filter(|it| it.removed.is_none() && !it.spec.mode.is_job());
+    let counts = services.map(|it| {
+        let summary = service_summary(state, it);
+        (
+            (label(it), number(summary.running)),
+            (label(it), number(summary.desired)),
+        )
+    });
+    let (running, desired) = counts.unzip();
+    take(
+        "service_running_tasks",
+        "Tasks of the service that run",
+        running,
+    );
+    take(
+        "service_desired_tasks",
+        "Tasks of the service that should run",
+        desired,
+    );
+    let waiting = unlabelled(volumes::waiting_tasks(state));
+    take(
+        "tasks_waiting_for_volume",
+        "Pending tasks that wait for a volume",
+        waiting,
+    );
+    let times = |of: fn(&Job) -> Option<WallTime>| {
+        let jobs = state.jobs();
+        jobs.filter_map(|(it, job)| Some((label(it), number(of(job)?.unix_millis() / 1000))))
+            .collect()
+    };
+    take(
+        "job_last_success_timestamp_seconds",
+        "When the last successful run of the scheduled job ended; 0 if there is none",
+        times(|it| Some(it.last_success.unwrap_or_default())),
+    );
+    take(
+        "job_next_run_timestamp_seconds",
+        "When the scheduled job runs next; absent while it is suspended",
+        times(|it| it.next),
     );
 }

@@ -22,8 +22,8 @@ const MAX_CHIPS = 10;
 
 /** @type {Record<string, string>} */
 const TONES = {
-  ready: "good", running: "good", completed: "good", complete: "good", passed: "good", up: "good",
-  down: "bad", failed: "bad", rejected: "bad", orphaned: "bad", paused: "bad", rollback_paused: "bad",
+  ready: "good", running: "good", completed: "good", complete: "good", passed: "good", succeeded: "good", up: "good",
+  down: "bad", failed: "bad", timed_out: "bad", rejected: "bad", orphaned: "bad", paused: "bad", rollback_paused: "bad",
   shutdown: "muted", remove: "muted",
   current: "good", shared: "good", lost: "bad", unused: "muted",
 };
@@ -163,6 +163,13 @@ function serviceView({ service, labels, rollout, revisions, tasks, moreTasks, pe
   ];
 }
 
+/** @type {(jobs: Record<string, any>[]) => Child} */
+function jobsView(jobs) {
+  const rows = jobs.map((job) => [element("a", { href: `#services/${job.id}` }, job.name), job.schedule, status(job.status),
+    time(job.lastSuccess ?? 0), job.suspended ? "suspended" : time(job.nextRun ?? 0)]);
+  return [heading("Scheduled jobs"), table(["Name", "Schedule", "Status", "Last success", "Next run"], rows, "No scheduled jobs.")];
+}
+
 /** @type {(volumes: {copies: Record<string, any>[], waiting: {name: string, volume: string, reason: string}[]}) => Child} */
 function volumesView({ copies, waiting }) {
   const rows = copies.map((copy) => [copy.name, [copy.node, copy.nodeDown && [" ", status("down")]], status(copy.status),
@@ -197,6 +204,7 @@ function route() {
     return { tab, paths: [`services/${id}`, `services/${id}/logs`], draw: serviceView };
   }
   if (tab === "services") return { tab, paths: ["overview"], draw: servicesView };
+  if (tab === "jobs") return { tab, paths: ["jobs"], draw: jobsView };
   if (tab === "volumes") return { tab, paths: ["volumes"], draw: volumesView };
   if (tab === "events") return { tab, paths: ["events"], draw: eventsView };
   if (tab === "drills") return { tab, paths: ["drills"], draw: drillsView };

@@ -318,6 +318,23 @@ pub(crate) async fn drills(client: &Client) -> Result<Value> {
     Ok(to_value(Vec::from_iter(rows))?)
 }
 
+/// The scheduled jobs.
+pub(crate) async fn jobs(connection: Option<&Connection>) -> Result<Value> {
+    let connection = connection.context("this dashboard has no client for jobs")?;
+    let mut scheduling = connection.scheduling.clone();
+    let listed = message(scheduling.list_jobs(v2::ListJobsRequest::default()).await)?;
+    let rows = listed.jobs.into_iter().map(|it| views::Job {
+        id: it.id,
+        name: it.name,
+        schedule: it.schedule,
+        suspended: it.suspended,
+        status: it.runs.first().map(|it| it.status().word()),
+        last_success: it.last_success_ms,
+        next_run: it.next_run_ms,
+    });
+    Ok(to_value(Vec::from_iter(rows))?)
+}
+
 /// The copies of the named volumes on all nodes, and the tasks that wait for one.
 pub(crate) async fn volumes(connection: Option<&Connection>) -> Result<Value> {
     let connection = connection.context("this dashboard has no client for volumes")?;

@@ -139,6 +139,19 @@ pub struct Drill {
     pub report: Option<String>,
 }
 
+/// An item of `api/jobs`.
+#[derive(Serialize)]
+#[serde(rename_all = "camelCase")]
+pub struct Job {
+    pub id: String,
+    pub name: String,
+    pub schedule: String,
+    pub suspended: bool,
+    pub status: Option<String>,
+    pub last_success: Option<u64>,
+    pub next_run: Option<u64>,
+}
+
 /// The response of `api/volumes`.
 #[derive(Serialize)]
 pub struct Volumes {

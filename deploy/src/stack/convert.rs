@@ -7,6 +7,7 @@ mod deploy;
 mod fields;
 mod isolation;
 mod mounts;
+mod options;
 mod service;
 mod shared;
 

@@ -15,6 +15,7 @@ use super::location::{ComposeError, SourceLocation};
 const KEYS: &[(&str, &[&str])] = &[
     ("IMAGE", &["image"]),
     ("ARGS", &["command", "entrypoint"]),
+    ("--affinity", &["x-skep.affinity"]),
     ("--autoscale", &["x-skep.autoscale"]),
     ("--lost-after", &["x-skep.lost_after"]),
     ("--on-partition", &["x-skep.on_partition"]),

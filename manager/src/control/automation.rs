@@ -1,4 +1,4 @@
-//! The leader's periodic work that needs data from the nodes: autoscaling, automatic rebalancing, and volumes.
+//! The leader's periodic work: autoscaling, automatic rebalancing, images, volumes and scheduled jobs.
 
 use std::time::Duration;
 
@@ -30,7 +30,8 @@ impl Control {
                     self.pull_images(),
                     self.rebalance_for_arrivals(),
                     self.move_volumes(),
-                    self.track_volumes()
+                    self.track_volumes(),
+                    self.run_jobs()
                 )
             };
             tokio::select! {

@@ -145,6 +145,8 @@ fn service(draft: &State, mut spec: ServiceSpec) -> Result<Service, Refusal> {
     files::take_newest(draft, &mut spec, None);
     services::check_reserved_ports(draft, &spec, before)
         .map_err(|status| Refusal("--publish", status))?;
+    crate::plan::check_affinity(draft, &spec, before)
+        .map_err(|reason| Refusal("--affinity", Status::invalid_argument(reason)))?;
     services::validate_spec(draft, &spec, before)?;
     let Some(old) = old else {
         let id = ServiceId::new(rand::random());

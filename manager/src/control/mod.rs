@@ -29,6 +29,7 @@ mod roles;
 mod rollout;
 mod root;
 mod rpc;
+mod scheduling;
 mod service_list;
 mod services;
 mod settings;

@@ -211,15 +211,20 @@ pub(super) fn validate_spec(
             .require(level)
             .map_err(Status::failed_precondition)?;
     }
-    for (option, value) in option::changed(&spec.labels, old.map(|it| &it.labels)) {
-        option
-            .check(value)
-            .map_err(|why| Status::invalid_argument(format!("service {:?}: {why}", spec.name)))?;
+    let refused = |option: &option::ServiceOption, why: String| {
+        Status::invalid_argument(format!(
+            "service {:?}: label {}: {why}",
+            spec.name, option.label
+        ))
+    };
+    for (option, _) in option::changed(&spec.labels, old.map(|it| &it.labels)) {
+        option.check_in(spec).map_err(|why| refused(option, why))?;
         option
             .feature
             .require(level)
             .map_err(Status::failed_precondition)?;
     }
+    crate::plan::check_affinity(state, spec, old).map_err(|why| refused(&option::AFFINITY, why))?;
     check_lost_after(state, spec)?;
     check_reserved_ports(state, spec, old)?;
     super::networks::check_service(state, spec)

@@ -106,6 +106,12 @@ pub(super) fn interrupted<'a>(
     }
     let last = tasks().max_by_key(|it| (state.times(it.id).stopping, it.created, it.id))?;
     let times = state.times(last.id);
+    if state
+        .run_in(service.id, slot)
+        .is_some_and(|run| !super::runs::tasks::belongs_to(state, last, run))
+    {
+        return None;
+    }
     // Resuming an update retries what had failed by itself: the user asks for that.
     let retried = matches!(last.status.state, TaskState::Failed | TaskState::Rejected)
         && times.ended <= times.stopping;

@@ -30,6 +30,8 @@ pub(super) struct Draft<'a> {
     /// Nodes that are up and whose machines are shutting down.
     pub(super) shutting_down: BTreeSet<NodeId>,
     pub(super) pulls: Option<&'a super::Pulls>,
+    /// The pending tasks that get their places on a node once others have stopped there.
+    pub(super) claims: BTreeMap<NodeId, Vec<TaskId>>,
     known: BTreeSet<Key>,
     scope: Scope,
 }
@@ -77,6 +79,7 @@ impl<'a> Draft<'a> {
             replaced: BTreeMap::new(),
             shutting_down: BTreeSet::new(),
             pulls: None,
+            claims: BTreeMap::new(),
             known: BTreeSet::new(),
             scope,
         }

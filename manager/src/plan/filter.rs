@@ -16,6 +16,7 @@ use skep_proto::service::{PortBinding, Service};
 use skep_proto::spec::{Mount, MountSource, Platform, PublishMode, TaskSpec};
 use skep_proto::task::{Task, TaskState};
 
+use super::affinity::{self, Rules};
 use super::{volume_move, volumes};
 use crate::state::{State, slot_volumes, uses};
 
@@ -64,6 +65,10 @@ pub enum Unfit {
     Driver(String),
     /// The task wants this volume from a plugin, and the node has a local one of that name.
     OtherDriver(String),
+    /// This affinity rule would not hold. It is the service's own unless another is named.
+    Affinity(String, Option<String>),
+    /// The node's free resources are kept for a task that displaces others.
+    Claimed,
 }
 
 impl Unfit {
@@ -90,6 +95,11 @@ impl Unfit {
             Self::Share(volume) => format!("shared volume {volume} missing"),
             Self::Driver(plugin) => format!("volume plugin {plugin} missing"),
             Self::OtherDriver(volume) => format!("volume {volume} has the local driver"),
+            Self::Affinity(rule, None) => format!("affinity {rule} not met"),
+            Self::Affinity(rule, Some(owner)) => {
+                format!("affinity {rule} of service {owner} not met")
+            }
+            Self::Claimed => "resources kept for a task with priority".to_owned(),
             Self::Former => "previous task not stopped yet".to_owned(),
         }
     }
@@ -97,6 +107,16 @@ impl Unfit {
 
 /// Returns the first filter that excludes `node` for this spec.
 pub(super) fn unfit(
+    state: &State,
+    service: &Service,
+    spec: &TaskSpec,
+    node: &Node,
+) -> Option<Unfit> {
+    unfit_alone(state, service, spec, node).or_else(|| Rules::of(state, service).unfit(state, node))
+}
+
+/// Like [`unfit`], without the affinity rules.
+pub(super) fn unfit_alone(
     state: &State,
     service: &Service,
     spec: &TaskSpec,
@@ -152,6 +172,7 @@ pub(super) fn all_unfit(
         node,
     ));
     found.extend(lacks_volume(state, service, spec, node));
+    found.extend(Rules::of(state, service).unfit(state, node));
     found
 }
 
@@ -299,6 +320,7 @@ fn lacks_volume(state: &State, service: &Service, spec: &TaskSpec, node: &Node) 
 /// Returns the first filter that excludes `node` for this task, but maybe not for others with its spec.
 pub(super) fn unfit_for_task(state: &State, task: &Task, node: &Node) -> Option<Unfit> {
     let unfit = former(state, task, node.id).or_else(|| volumes::unfit(state, task, node));
+    let unfit = unfit.or_else(|| affinity::unfit_for_task(state, task, node));
     unfit.or_else(|| {
         let spec = state.template(task.service, task.template)?;
         let templated = slot_volumes::written_names(spec).any(|it| it.contains("{{"));

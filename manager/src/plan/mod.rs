@@ -7,6 +7,7 @@
 #![warn(clippy::indexing_slicing, clippy::arithmetic_side_effects)]
 
 mod address;
+mod affinity;
 mod allocate;
 mod attempt;
 pub mod autoscale;
@@ -28,12 +29,15 @@ mod orchestrate;
 mod outcome;
 mod pool;
 mod ports;
+mod prediction;
+mod preempt;
 mod pulls;
 mod reap;
 pub mod rebalance;
 mod release;
 mod restart;
 pub mod rotation;
+pub mod runs;
 mod scale_down;
 mod schedule;
 mod shutdown;
@@ -56,11 +60,13 @@ use draft::Draft;
 
 #[doc(hidden)]
 pub use crate::compat::in_plan::*;
+pub use affinity::check as check_affinity;
 pub use filter::{lacks_encryption, no_suitable_node, templated};
 pub use ids::Ids;
 pub use liveness::{Liveness, NodeLiveness, SessionState};
 pub use outcome::outcome;
 pub use pool::{NetworkError, new_network};
+pub use prediction::{Prediction, predict_loss};
 pub use pulls::{Pull, PullProgress, Pulls};
 pub use summary::{ServiceSummary, service_summary};
 pub use update::{
@@ -170,6 +176,7 @@ pub fn plan_as_leader(
     allocate::allocate_all(&mut draft);
     schedule::place(&mut draft);
     scale_down::end_moves(&mut draft);
+    affinity::enforce(&mut draft);
     release::release_unused(&mut draft);
     containers::release(&mut draft);
     reap::collect_garbage(&mut draft);

@@ -5,6 +5,7 @@ use std::sync::Arc;
 
 use skep_proto::ids::{NodeId, ServiceId, TaskId};
 use skep_proto::node::{Availability, NodeState};
+use skep_proto::option::is_scheduled;
 use skep_proto::service::{Service, Update};
 use skep_proto::spec::{Mode, UpdateOrder};
 use skep_proto::task::{Slot, Task, TaskState, TaskStatus};
@@ -12,7 +13,7 @@ use skep_proto::time::ClusterTime;
 
 use super::draft::{Draft, Slots};
 use super::stop::{self, Guard, Purpose};
-use super::{MAX_PASS_OBJECTS, attempt, filter, job, scale_down, update};
+use super::{MAX_PASS_OBJECTS, attempt, filter, job, runs, scale_down, update};
 use crate::state::{Change, State};
 
 pub(super) fn fill_slots(draft: &mut Draft<'_>) {
@@ -26,6 +27,10 @@ pub(super) fn fill_slots(draft: &mut Draft<'_>) {
         let Some(service) = draft.state.service(id).cloned() else {
             continue;
         };
+        if is_scheduled(&service.spec) && service.removed.is_none() {
+            runs::tasks::advance(draft, &service);
+            continue;
+        }
         let job = matches!(service.spec.mode, Mode::ReplicatedJob { .. });
         if job && service.removed.is_none() {
             job::advance(draft, &service);
@@ -71,7 +76,8 @@ pub(super) fn fill_slots(draft: &mut Draft<'_>) {
 pub(super) enum Claim {
     /// One task that is desired to run, or has run to completion.
     Fill,
-    /// Existing tasks stay and no new ones are created: the slot's node is paused, drained or not up.
+    /// Existing tasks stay and no new ones are created: the slot's node is paused, drained or not up, or its
+    /// scheduled job has no run in it.
     Keep,
     /// No tasks.
     Empty,
@@ -79,6 +85,14 @@ pub(super) enum Claim {
 
 /// Returns the desired state of a slot of the service.
 pub(super) fn claim(state: &State, service: &Service, slot: Slot) -> Claim {
+    if is_scheduled(&service.spec) && service.removed.is_none() {
+        return match (state.run_in(service.id, slot), slot) {
+            (_, Slot::Node(node)) if state.node(node).is_none() => Claim::Empty,
+            (None, _) => Claim::Keep,
+            (Some(_), Slot::Replica(_)) => Claim::Fill,
+            (Some(_), Slot::Node(node)) => claim_on(state, service, node),
+        };
+    }
     let (Mode::Replicated { replicas: wanted } | Mode::ReplicatedJob { total: wanted, .. }) =
         service.spec.mode
     else {

@@ -88,6 +88,14 @@ fn lacks_node(slot: &SlotState) -> bool {
 
 impl Survey<'_> {
     fn tasks(&mut self, service: &Service) -> Tasks {
+        if skep_proto::option::is_scheduled(&service.spec) {
+            // A deploy neither starts a run nor waits for one.
+            return Tasks {
+                slots: Vec::new(),
+                stopping: false,
+                update_advances: false,
+            };
+        }
         let state = self.state;
         let update = service.updating().filter(|_| !self.any_version);
         if let Some(job) = update.and_then(Update::waits_for) {

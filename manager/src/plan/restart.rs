@@ -6,6 +6,7 @@
 use std::time::Duration;
 
 use skep_proto::ids::{ServiceId, TaskId};
+use skep_proto::option::is_scheduled;
 use skep_proto::service::Service;
 use skep_proto::spec::{RestartCondition, RestartPolicy};
 use skep_proto::task::{Slot, Task, TaskState};
@@ -13,7 +14,7 @@ use skep_proto::time::ClusterTime;
 
 use super::draft::{Draft, SlotFilter};
 use super::orchestrate::{self, Claim};
-use super::{attempt, update};
+use super::{attempt, runs, update};
 use crate::state::{Change, Restarts, State};
 
 /// Number of consecutive failures that use the policy's delay; after that, each delay is twice the previous one.
@@ -100,10 +101,14 @@ fn policy(state: &State, service: &Service, task: &Task) -> Option<RestartPolicy
     let ended = state.times(task.id).ended.unwrap_or(state.time());
     let before = state.restarts(service.id, task.slot);
     let before = before.filter(|before| before.template == template);
-    let has_attempts = attempt::ended_with_machine(task)
-        || !used_up(&spec.restart, before.map(AsRef::as_ref), ended);
-    let again = should_restart(spec.restart.condition, task.status.state) && has_attempts;
-    again.then(|| spec.restart.clone())
+    let mut policy = spec.restart.clone();
+    if is_scheduled(&service.spec) && policy.max_attempts.is_none() {
+        (policy.max_attempts, policy.window) =
+            (Some(runs::tasks::DEFAULT_MAX_RESTARTS), Duration::ZERO);
+    }
+    let has_attempts =
+        attempt::ended_with_machine(task) || !used_up(&policy, before.map(AsRef::as_ref), ended);
+    (should_restart(policy.condition, task.status.state) && has_attempts).then_some(policy)
 }
 
 /// Returns the policy for restarting a replacement that a draining task waits for. The restart condition and attempt

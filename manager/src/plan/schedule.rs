@@ -1,8 +1,10 @@
 //! The scheduler: finds a node for each pending task. Pure.
 //!
 //! Spread preferences select a group of nodes. Within it, nodes with five failures of the service in five minutes rank
-//! last; then nodes rank by fewest tasks of the service, least reserved resources, fewest tasks, and id.
+//! last; then nodes rank by affinity preferences, fewest tasks of the service, least reserved resources, fewest tasks, and
+//! id. `binpack` ranks by the most reserved resources and tasks instead.
 
+use std::cmp::Reverse;
 use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
@@ -14,12 +16,13 @@ use skep_proto::spec::TaskSpec;
 use skep_proto::task::{Slot, Task, TaskState, TaskStatus};
 use skep_proto::time::ClusterTime;
 
+use super::affinity::Rules;
 use super::draft::Draft;
 use super::filter::{self, Unfit, count};
 use super::spread::{Candidates, Leaf, Rank};
 use super::stateful::{self, Home};
-use super::volume_move;
 use super::volumes::{self, Placement};
+use super::{preempt, update, volume_move};
 use crate::state::{Change, FAILURES_KEPT, State, slot_volumes};
 
 /// How long a service's failures on a node count against it.
@@ -34,6 +37,14 @@ pub(super) fn place(draft: &mut Draft<'_>) {
         let alike = groups.entry((task.service, task.template)).or_default();
         alike.push((task.slot, task.id));
     }
+    let mut groups = Vec::from_iter(groups);
+    // A service with affinity rules comes after those that it may name.
+    groups.sort_by_cached_key(|((id, _), _)| {
+        let options = draft.state.placement(*id);
+        options.map_or((Reverse(0), false), |it| {
+            (Reverse(it.priority), !it.affinity.is_empty())
+        })
+    });
     for ((service, template), tasks) in groups {
         let Some(service) = draft.state.service(service).cloned() else {
             continue;
@@ -48,13 +59,22 @@ pub(super) fn place(draft: &mut Draft<'_>) {
         if service.spec.mode.is_global() {
             place_global(draft, &service, &spec, &tasks);
         } else {
-            let mut tasks = tasks;
+            let mut tasks = tasks.clone();
             tasks.retain(|id| !place_directed(draft, &service, &spec, *id));
             if !draft.shutting_down.is_empty() {
                 tasks.retain(|id| !place_awaiting(draft, &service, &spec, *id));
             }
             if !tasks.is_empty() {
                 place_group(draft, &service, &spec, &tasks);
+            }
+        }
+        if draft
+            .state
+            .placement(service.id)
+            .is_some_and(|it| it.preempts)
+        {
+            for (task, reason) in preempt::free_places(draft, &service, &spec, &tasks) {
+                set_pending_reason(draft, &task, &reason);
             }
         }
     }
@@ -173,7 +193,8 @@ fn place_awaiting(draft: &mut Draft<'_>, service: &Service, spec: &TaskSpec, id:
 /// Places tasks with the same spec: if one finds no node, none does, unless the reason applies to that task alone.
 fn place_group(draft: &mut Draft<'_>, service: &Service, spec: &TaskSpec, tasks: &[TaskId]) {
     let leaving = replaced_soon(&draft.state, service.id);
-    let (mut found, mut turned_away) = candidates(draft, (service, spec), &leaving);
+    let rules = Rules::of(&draft.state, service);
+    let (mut found, mut turned_away) = candidates(draft, (service, spec), &rules, &leaving);
     let mut reason = None;
     for id in tasks {
         if draft.full_for(*id) {
@@ -183,11 +204,22 @@ fn place_group(draft: &mut Draft<'_>, service: &Service, spec: &TaskSpec, tasks:
             continue;
         };
         let fits = |node: &Node| filter::occupied(&draft.state, service, spec, node);
-        match next_node(&draft.state, &task, fits, &mut found, &mut turned_away) {
+        match next_node(
+            &draft.state,
+            &task,
+            (fits, &rules),
+            &mut found,
+            &mut turned_away,
+        ) {
             Ok((leaf, node)) => {
                 assign(draft, &task, node);
                 if let Some(node) = draft.state.node(node) {
-                    let rank = rank((&draft.state, draft.now), service.id, node, &leaving);
+                    let rank = rank(
+                        (&draft.state, draft.now),
+                        (service.id, &rules),
+                        node,
+                        &leaving,
+                    );
                     found.offer(leaf, rank);
                     found.count(leaf, 1);
                 }
@@ -239,6 +271,7 @@ fn kept_there(
 fn candidates(
     draft: &Draft<'_>,
     (service, spec): (&Service, &TaskSpec),
+    rules: &Rules<'_>,
     leaving: &BTreeMap<NodeId, u32>,
 ) -> (Candidates, BTreeMap<Unfit, usize>) {
     let mut found = Candidates::new();
@@ -255,9 +288,16 @@ fn candidates(
             .shutting_down
             .contains(&node.id)
             .then_some(Unfit::NotUp);
-        match leaves.or_else(|| filter::unfit(&draft.state, service, spec, node)) {
+        let unfit = leaves.or_else(|| filter::unfit_alone(&draft.state, service, spec, node));
+        let unfit = unfit.or_else(|| rules.unfit(&draft.state, node));
+        match unfit.or_else(|| is_claimed(draft, spec, node.id).then_some(Unfit::Claimed)) {
             None => {
-                let rank = rank((&draft.state, draft.now), service.id, node, leaving);
+                let rank = rank(
+                    (&draft.state, draft.now),
+                    (service.id, rules),
+                    node,
+                    leaving,
+                );
                 found.offer(leaf, rank);
             }
             Some(unfit) => count(&mut turned_away, unfit),
@@ -271,7 +311,7 @@ fn candidates(
 fn next_node(
     state: &State,
     task: &Task,
-    unfit: impl Fn(&Node) -> Option<Unfit>,
+    (unfit, rules): (impl Fn(&Node) -> Option<Unfit>, &Rules<'_>),
     found: &mut Candidates,
     turned_away: &mut BTreeMap<Unfit, usize>,
 ) -> Result<(Leaf, NodeId), Vec<Unfit>> {
@@ -281,8 +321,12 @@ fn next_node(
         let Some(node) = state.node(best.node) else {
             continue;
         };
-        if let Some(unfit) = unfit(node) {
+        let unmet = rules.unmet(state, node);
+        if let Some(unfit) = unfit(node).or_else(|| rules.unfit(state, node)) {
             count(turned_away, unfit);
+        } else if unmet != best.unmet {
+            // A task was placed in its zone since it was ranked.
+            found.put_back(leaf, Rank { unmet, ..best });
         } else if let Some(unfit) = filter::unfit_for_task(state, task, node) {
             aside.push((leaf, best));
             own.push(unfit);
@@ -299,7 +343,7 @@ fn next_node(
 
 fn rank(
     (state, now): (&State, ClusterTime),
-    service: ServiceId,
+    (service, rules): (ServiceId, &Rules<'_>),
     node: &Node,
     leaving: &BTreeMap<NodeId, u32>,
 ) -> Rank {
@@ -315,16 +359,37 @@ fn rank(
     };
     let cpus = share(load.reserved.nano_cpus, has.nano_cpus);
     let reserved = cpus.max(share(load.reserved.memory, has.memory));
-    Rank {
+    let rank = Rank {
         fails: recent >= FAILURES_KEPT,
+        unmet: rules.unmet(state, node),
         of_service: kept_there(state, service, node.id, leaving),
         reserved: u64::try_from(reserved).unwrap_or(u64::MAX),
         tasks: load.tasks,
         node: node.id,
+    };
+    if state.placement(service).is_some_and(|it| it.binpack) {
+        // The complement reverses the order.
+        return Rank {
+            of_service: 0,
+            reserved: !rank.reserved,
+            tasks: !rank.tasks,
+            ..rank
+        };
     }
+    rank
+}
+
+/// Whether a task with this spec would take resources that are being freed for another.
+fn is_claimed(draft: &Draft<'_>, spec: &TaskSpec, node: NodeId) -> bool {
+    draft.claims.contains_key(&node) && !update::reserves_nothing(spec)
 }
 
 fn assign(draft: &mut Draft<'_>, task: &Task, node: NodeId) {
+    let spec = || draft.state.template(task.service, task.template);
+    if !draft.claims.is_empty() && spec().is_some_and(|it| is_claimed(draft, it, node)) {
+        let reason = filter::explain(&BTreeMap::from([(Unfit::Claimed, 1)]));
+        return set_pending_reason(draft, task, &reason);
+    }
     let status = TaskStatus::of(TaskState::Assigned, draft.wall);
     let task = Task {
         node: Some(node),
@@ -345,6 +410,12 @@ fn set_pending_reason(draft: &mut Draft<'_>, task: &Task, reason: &str) {
     if task.status.error == status.error {
         return;
     }
+    // A reason that this pass has replaced and now restores keeps its time, so that nothing is proposed.
+    let before = draft
+        .base
+        .task(task.id)
+        .filter(|it| it.status.error == status.error);
+    let status = before.map_or(status, |it| it.status.clone());
     draft.change(Change::Observed {
         task: task.id,
         status,

@@ -15,6 +15,8 @@ use skep_proto::node::Node;
 pub(super) struct Rank {
     /// The service has failed often on this node recently.
     pub(super) fails: bool,
+    /// Number of affinity preferences that the node does not meet.
+    pub(super) unmet: usize,
     /// Number of tasks of the service on the node.
     pub(super) of_service: u32,
     /// The larger of the reserved CPU and memory fractions, in thousandths.

@@ -4,13 +4,16 @@
 //! forced drain, a shutdown, the loss of a node and the removal of a service do not ask.
 
 mod census;
+mod displace;
 mod place;
+mod reasons;
 
 use std::collections::{BTreeMap, BTreeSet};
 
 use skep_proto::ids::{NodeId, ServiceId};
 use skep_proto::network::Predefined;
 use skep_proto::node::Availability;
+use skep_proto::option::PlacementOptions;
 use skep_proto::service::Service;
 use skep_proto::spec::{
     Mount, MountSource, PublishMode, RestartCondition, ServiceSpec, TaskSpec, UpdateConfig,
@@ -24,65 +27,7 @@ use super::orchestrate::{Claim, claim};
 use super::{Pulls, attempt, filter, restart, update, volumes};
 use crate::state::State;
 use census::Census;
-
-/// Why a task is to be stopped.
-#[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub(crate) enum Purpose {
-    /// An update replaces it.
-    Update,
-    /// Its slot is scaled away, by a user or the autoscaler.
-    ScaleDown,
-    /// Its node is drained, and it would stop before a replacement runs.
-    Drain,
-    /// A second task was started in its slot: by a drain, a rebalance, a scale-down or a start-first update.
-    Handover,
-    /// Its volume moves to another node.
-    VolumeMove,
-    /// A drill kills it, and its restart policy has to bring it back.
-    Kill,
-    /// A drill has it given up with its node.
-    NodeLoss,
-}
-
-/// Why a task must keep running. The text follows the task's name.
-#[derive(Clone, PartialEq, Eq, Debug, thiserror::Error)]
-pub(crate) enum Refusal {
-    #[error("is never restarted (--restart-condition none) and would not come back")]
-    RunsOnce,
-    #[error("has no restart attempts left (--restart-max-attempts) and would not come back")]
-    NoAttempts,
-    #[error("is a global task, a job or never restarted")]
-    CannotMove,
-    #[error("is being replaced by an update; wait for that, or roll it back")]
-    BeingUpdated,
-    #[error("waits for its turn in an update; wait for that, or roll it back")]
-    AwaitsUpdate,
-    #[error("keeps its data there, in volume {0}")]
-    DataOnNode(String),
-    /// Holds a whole sentence, which names the task or its service.
-    #[error("cannot be replaced: {0}")]
-    DataUnreachable(String),
-    #[error("cannot be replaced: {0}")]
-    NoPlace(String),
-    #[error("waits for its node to take tasks again")]
-    NodeFault,
-    #[error("runs until its replacement has a node and its image")]
-    Unprepared,
-    #[error("runs until another node has its image")]
-    NoImage,
-    #[error("stands in for a slot of its service that has no healthy task")]
-    StandsIn,
-    #[error("runs until its replacement does")]
-    NotReplaced,
-    #[error("runs until slot {0} of its service has a healthy task")]
-    Unavailable(Slot),
-    #[error("is the last healthy task of its service, whose other tasks keep failing")]
-    LastHealthy,
-    #[error("would be replaced by a version that has failed in its slot")]
-    FailedVersion,
-    #[error("is stopping and would lose its grace period: wait until it has stopped")]
-    Stopping,
-}
+pub(crate) use reasons::{Purpose, Refusal};
 
 /// Judges stops in one state. Each stop that it grants counts against the later ones.
 pub(crate) struct Guard<'a> {
@@ -142,6 +87,8 @@ impl<'a> Guard<'a> {
             Purpose::Drain => self.check_drain(service, task),
             Purpose::Handover => self.check_handover(task),
             Purpose::VolumeMove => self.check_volume_move(service, task),
+            Purpose::Affinity => self.check_affinity(service, task),
+            Purpose::Preemption => self.check_movable(service, task).map(drop),
         }
     }
 
@@ -467,6 +414,7 @@ pub(super) fn why_immovable(spec: &ServiceSpec) -> Option<&'static str> {
         () if spec.task.restart.condition == RestartCondition::None => {
             "its tasks are never started again"
         }
+        () if PlacementOptions::of(&spec.labels).binpack => "its placement strategy is binpack",
         () if on_host => "clients reach its tasks at the addresses of their nodes",
         () => return None,
     })

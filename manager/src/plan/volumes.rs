@@ -159,3 +159,8 @@ pub(crate) fn on_loss(state: &State, user: &VolumeUser, name: &str) -> Option<Vo
         Policy::ImpliedEmpty | Policy::Empty => VolumeLoss::Empty,
     })
 }
+
+/// Counts the pending tasks that wait for a volume.
+pub fn waiting_tasks(state: &State) -> usize {
+    waiting(state).count()
+}

@@ -50,6 +50,14 @@ pub fn why(state: &State, task: &Task, now: ClusterTime) -> Explanation {
         && task.status.state == TaskState::Pending;
     let spec = service.templates.get(&task.template);
     match spec.filter(|_| waits) {
+        Some(spec)
+            if let Some(reason) = super::preempt::explain(state, service, spec, task, now) =>
+        {
+            Explanation {
+                reason,
+                ..Explanation::default()
+            }
+        }
         Some(spec) => {
             let wait = match volumes::place(state, task, None, now) {
                 Some(Placement::Wait(wait))
@@ -175,7 +183,8 @@ fn no_node(state: &State, service: &Service, spec: &TaskSpec, task: &Task) -> Ex
 /// Returns the effort needed to satisfy a filter; lower is easier.
 fn cost(unfit: &Unfit) -> u32 {
     match unfit {
-        Unfit::Former => 0,
+        Unfit::Former | Unfit::Claimed => 0,
+        Unfit::Affinity(..) => 5,
         Unfit::NotActive | Unfit::NetworkFault => 1,
         Unfit::Constraint(text) => match text.parse::<Constraint>().map(|it| it.key) {
             Ok(Key::Label(_)) => 1,
@@ -254,6 +263,8 @@ impl Explainer<'_> {
             | Unfit::Share(_)
             | Unfit::Driver(_)
             | Unfit::OtherDriver(_)
+            | Unfit::Affinity(..)
+            | Unfit::Claimed
             | Unfit::NoWireguard
             | Unfit::Former => unfit.text(),
         }
@@ -317,6 +328,8 @@ impl Explainer<'_> {
             Unfit::OtherDriver(it) => {
                 format!("remove the local volume: skep volume rm {it} --node {name}")
             }
+            Unfit::Affinity(rule, owner) => relax(rule, owner.as_ref().unwrap_or(service)),
+            Unfit::Claimed => format!("wait until the displaced tasks have stopped on {name}"),
             Unfit::Former => format!("wait until the previous task has stopped on {name}"),
             Unfit::Volume(volume) => format!(
                 "make the node that has volume {volume} available for the task, or move the volume: \
@@ -419,6 +432,7 @@ fn other_reason(state: &State, service: &Service, task: &Task, now: ClusterTime)
         Some(_) if let Some(delay) = super::stop::Guard::new(state).drain_delay(task) => {
             format!("its node is drained, but it {delay}")
         }
+        Some(node) if let Some(delay) = super::affinity::delay(state, service, task, node) => delay,
         Some(_) if status.state == TaskState::Running => "it is running".to_owned(),
         Some(node) if !node.description.disk_fault.is_empty() => format!(
             "its node {} has a disk fault: {}",
@@ -434,6 +448,10 @@ fn other_reason(state: &State, service: &Service, task: &Task, now: ClusterTime)
         ),
         None => format!("it is {}{because}", status.state),
     }
+}
+
+fn relax(rule: &str, service: &str) -> String {
+    format!("make the affinity a preference: give service {service} the rule {rule},preferred")
 }
 
 fn plural(count: usize, word: &str) -> String {

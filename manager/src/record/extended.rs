@@ -5,7 +5,7 @@
 use prost::{Message, Oneof};
 use skep_proto::wire::v1;
 
-use super::{RecordError, VERSION, entry, object, unknown_kind, volumes};
+use super::{RecordError, VERSION, entry, jobs, object, unknown_kind, volumes};
 use crate::state::{LogEntry, Operation, SnapshotObject};
 
 /// Needs feature level 7.
@@ -16,7 +16,7 @@ pub(super) const EXTENDED_VERSION: u32 = 2;
 struct Record {
     #[prost(uint32, tag = "1")]
     version: u32,
-    #[prost(oneof = "Content", tags = "2, 3, 5, 6")]
+    #[prost(oneof = "Content", tags = "2, 3, 5, 6, 7")]
     content: Option<Content>,
     #[prost(message, repeated, tag = "4")]
     operations: Vec<StoredOperation>,
@@ -32,6 +32,8 @@ enum Content {
     VolumeSettings(volumes::StoredSettings),
     #[prost(message, tag = "6")]
     Volume(volumes::StoredVolume),
+    #[prost(message, tag = "7")]
+    Job(jobs::StoredJob),
 }
 
 /// Exactly one field is set.
@@ -39,6 +41,8 @@ enum Content {
 struct StoredOperation {
     #[prost(message, optional, tag = "1")]
     volume: Option<volumes::StoredOperation>,
+    #[prost(message, optional, tag = "2")]
+    job: Option<jobs::StoredJob>,
 }
 
 /// Encodes an entry of any feature level.
@@ -46,12 +50,16 @@ pub fn encode_log_entry(entry: &LogEntry) -> Vec<u8> {
     if entry.operations.is_empty() {
         return super::encode_entry(&entry.entry);
     }
-    let operations = entry
-        .operations
-        .iter()
-        .map(|Operation::Volume(it)| StoredOperation {
+    let operations = entry.operations.iter().map(|operation| match operation {
+        Operation::Volume(it) => StoredOperation {
             volume: Some(volumes::write_operation(it)),
-        });
+            job: None,
+        },
+        Operation::PutJob(id, it) => StoredOperation {
+            volume: None,
+            job: Some(jobs::write(*id, it)),
+        },
+    });
     encode(
         Content::Entry(entry::write(&entry.entry)),
         operations.collect(),
@@ -71,6 +79,11 @@ pub fn decode_log_entry(bytes: &[u8]) -> Result<LogEntry, RecordError> {
     };
     let mut operations = Vec::new();
     for stored in record.operations {
+        if let Some(job) = stored.job {
+            let (id, job) = jobs::read(job)?;
+            operations.push(Operation::PutJob(id, job));
+            continue;
+        }
         let volume = stored.volume.ok_or_else(|| unknown_kind("operation"))?;
         operations.push(volumes::read_operation(volume)?.into());
     }
@@ -82,6 +95,7 @@ pub(crate) fn encode_snapshot_object(object: &SnapshotObject) -> Vec<u8> {
         SnapshotObject::Object(object) => return super::encode_object(object),
         SnapshotObject::VolumeSettings(it) => Content::VolumeSettings(volumes::write_settings(it)),
         SnapshotObject::Volume(name, it) => Content::Volume(volumes::write_volume(name, it)),
+        SnapshotObject::Job(id, it) => Content::Job(jobs::write(*id, it)),
     };
     encode(content, Vec::new())
 }
@@ -95,6 +109,10 @@ pub(crate) fn decode_snapshot_object(bytes: &[u8]) -> Result<SnapshotObject, Rec
         Some(Content::Volume(it)) => {
             let (name, volume) = volumes::read_volume(it)?;
             SnapshotObject::Volume(name, volume)
+        }
+        Some(Content::Job(it)) => {
+            let (id, job) = jobs::read(it)?;
+            SnapshotObject::Job(id, job)
         }
         Some(Content::Entry(_)) | None => {
             return Err(RecordError::Kind {

@@ -5,6 +5,7 @@
 
 mod entry;
 mod extended;
+mod jobs;
 mod object;
 mod patch;
 #[cfg(test)]

@@ -25,6 +25,7 @@ use super::{Change, Entry, State};
 
 mod drill;
 mod file;
+mod job;
 mod node;
 mod service;
 mod task;

@@ -76,6 +76,9 @@ impl State {
     }
 
     pub(super) fn index_service(&mut self, id: ServiceId, new: Option<Arc<Service>>) {
+        let kept = new.as_deref().filter(|it| it.removed.is_none());
+        self.index_placement(id, kept);
+        self.index_job(id, kept, self.job(id).cloned());
         let old = self.services.get(&id).zip(new.as_ref());
         let found_alike = old.is_some_and(|(old, new)| same_index_keys(old, new));
         if found_alike && let Some(service) = &new {

@@ -17,9 +17,11 @@ mod files;
 #[cfg(test)]
 mod files_tests;
 mod index;
+mod jobs;
 mod object;
 mod operation;
 mod patch;
+mod placement;
 mod read;
 mod removals;
 pub(crate) mod slot_volumes;
@@ -55,6 +57,7 @@ pub use drills::DRILLS_KEPT;
 pub use endpoint::local_endpoint;
 pub use events::{EVENTS_AGE, EVENTS_BYTES, EVENTS_KEPT, EventPosition};
 pub use files::uses;
+pub use jobs::{Job, Run, RunStatus};
 pub(crate) use object::SnapshotObject;
 pub use object::{Meta, Object};
 pub use operation::{LogEntry, Operation};
@@ -102,6 +105,7 @@ pub struct State {
     /// Dirty marks: objects changed since the planner last saw them, with the log index of the last change.
     marks: OrdMap<Mark, u64>,
     volumes: volumes::VolumeTables,
+    jobs: jobs::JobTables,
     journal: events::Journal,
     index: Index,
 }
@@ -172,6 +176,7 @@ struct Index {
     releasing: OrdSet<TaskId>,
     /// Generic resources reserved by unfinished tasks, by node and kind.
     generic: OrdMap<(NodeId, String), u64>,
+    placement: placement::PlacementIndex,
     /// Global services.
     global: OrdSet<ServiceId>,
     /// Services that are removed but not yet deleted.

@@ -92,6 +92,7 @@ pub(crate) enum SnapshotObject {
     Object(Object),
     VolumeSettings(VolumeSettings),
     Volume(String, Arc<Volume>),
+    Job(ServiceId, Arc<super::Job>),
 }
 
 impl State {
@@ -103,6 +104,10 @@ impl State {
             .map(SnapshotObject::Object)
             .chain(settings.map(SnapshotObject::VolumeSettings))
             .chain(volumes.map(|(name, it)| SnapshotObject::Volume(name.clone(), it.clone())))
+            .chain(
+                self.jobs()
+                    .map(|(service, it)| SnapshotObject::Job(service.id, it.clone())),
+            )
     }
 
     pub(crate) fn from_snapshot(objects: impl IntoIterator<Item = SnapshotObject>) -> Self {
@@ -112,6 +117,7 @@ impl State {
                 SnapshotObject::Object(object) => state.load(object),
                 SnapshotObject::VolumeSettings(settings) => state.load_volume_settings(settings),
                 SnapshotObject::Volume(name, volume) => state.load_volume(&name, volume),
+                SnapshotObject::Job(id, job) => state.load_job(id, job),
             }
         }
         state

@@ -2,7 +2,11 @@
 //!
 //! [`Entry`] and [`super::Change`] are released types that cannot grow, so a [`LogEntry`] wraps them.
 
-use super::{ApplyError, Entry, State, VolumeOperation};
+use std::sync::Arc;
+
+use skep_proto::ids::ServiceId;
+
+use super::{ApplyError, Entry, Job, State, VolumeOperation};
 
 /// A change that [`super::Change`] has no variant for.
 #[derive(Clone, PartialEq, Eq, Debug)]
@@ -10,6 +14,8 @@ use super::{ApplyError, Entry, State, VolumeOperation};
 pub enum Operation {
     /// A change to the records of volumes.
     Volume(VolumeOperation),
+    /// The new record of a scheduled job.
+    PutJob(ServiceId, Arc<Job>),
 }
 
 /// A log entry of any feature level.
@@ -43,9 +49,14 @@ impl From<VolumeOperation> for Operation {
 
 impl State {
     /// A rejected operation writes nothing.
-    pub(super) fn apply_operation(&mut self, operation: &Operation) -> Result<(), ApplyError> {
+    pub(super) fn apply_operation(
+        &mut self,
+        operation: &Operation,
+        entry: &Entry,
+    ) -> Result<(), ApplyError> {
         match operation {
             Operation::Volume(operation) => self.apply_volume_operation(operation),
+            Operation::PutJob(id, job) => self.put_job(*id, job, entry),
         }
     }
 }

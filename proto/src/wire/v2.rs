@@ -48,3 +48,12 @@ impl From<VolumeLoss> for Option<option::VolumeLoss> {
         }
     }
 }
+
+impl RunStatus {
+    /// The status as users see it, such as `timed_out`.
+    pub fn word(self) -> String {
+        self.as_str_name()
+            .trim_start_matches("RUN_STATUS_")
+            .to_lowercase()
+    }
+}

@@ -44,6 +44,13 @@ pub fn a_settled_plan_is_empty(plan: &Plan) -> Check {
 /// Names service and slot.
 pub fn every_service_reaches_its_replicas(state: &State) -> Check {
     for service in state.services().filter(|service| service.removed.is_none()) {
+        // The world suspends them at its end.
+        if let Some(job) = state.job(service.id) {
+            if !job.suspended || state.filled(service.id).next().is_some() {
+                return Err(format!("{} is not idle: {job:?}", service.spec.name));
+            }
+            continue;
+        }
         for slot in slots(state, service) {
             let mut tasks = state.tasks_in(service.id, slot);
             let job = service.spec.mode.is_job();
@@ -218,6 +225,7 @@ fn reached_its_place(state: &State, task: &Task) -> bool {
             node.status.state != NodeState::Up
                 || node.spec.availability != Availability::Active
                 || !free.holds(spec.reservations)
+                || crate::world::scheduling::broken_rule(state, task, node, |_| true).is_some()
                 || host_port_in_use(state, task, node.id)
                 || matches!(task.slot, Slot::Node(home) if home != node.id)
                 || spec

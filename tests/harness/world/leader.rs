@@ -84,6 +84,8 @@ pub enum Kind {
     Report,
     /// What nodes say about their volumes.
     Volumes,
+    /// The records of scheduled jobs.
+    Jobs,
     /// A command.
     Command(RequestId),
 }

@@ -76,6 +76,7 @@ impl World {
         }
         if self.has_space(number) {
             self.track_volumes(number, leader);
+            self.run_jobs(number, leader);
             self.move_volumes(number, leader);
         }
         self.plan(number, leader);
@@ -164,6 +165,7 @@ impl World {
         self.summary.checked += 1;
         let mut plan = bug::plan(self.bug, &state, plan);
         self.review_stops(&state, &mut plan);
+        self.review_placements(&state, &mut plan);
         leader.sleep(now, plan.wake_at.map(|at| at.since(time)));
         leader.pulls = self.pull(&state, pulls);
         if plan.changes.is_empty() {

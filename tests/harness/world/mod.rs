@@ -21,6 +21,7 @@ pub mod many;
 pub mod partial;
 mod program;
 pub mod rng;
+pub mod scheduling;
 mod settled;
 pub mod stops;
 mod user;
@@ -143,6 +144,7 @@ struct World {
     disks: Option<volumes::Disks>,
     /// `None` unless all stops are planned.
     stops: Option<stops::Stops>,
+    scheduling: scheduling::Oracle,
     summary: Summary,
     broken: Vec<InvariantViolation>,
     /// States up to this place of the log were checked; this is the last of them.
@@ -254,6 +256,7 @@ impl World {
             user: User::default(),
             disks: None,
             stops: None,
+            scheduling: scheduling::Oracle::default(),
             summary: Summary::default(),
             broken: Vec::new(),
             checked: 0,
@@ -361,6 +364,7 @@ impl World {
         if !chosen && !self.stops_beside_updates(before) {
             self.note(14, check::updates_keep_what_they_promise(before, after));
         }
+        self.check_scheduling(before, after);
         self.count_updates(before, after);
     }
 

@@ -92,6 +92,8 @@ pub struct User {
     pub files: bool,
     /// It uses named volumes.
     pub volumes: bool,
+    /// It uses schedules, affinity and priorities.
+    pub scheduling: bool,
     /// Asked and not answered.
     pub asked: Option<PendingCommand>,
     /// Confirmed changes: the mode of each service by name, `None` for one that was removed.
@@ -122,6 +124,9 @@ impl User {
             false => think(state, rng),
         };
         let command = match command {
+            Command::Create(service) if self.scheduling => {
+                Command::Create(super::scheduling::give(service, state, rng))
+            }
             Command::Create(service) if self.files => {
                 Command::Create(with_files(service, state, rng))
             }

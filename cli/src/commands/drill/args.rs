@@ -12,6 +12,19 @@ use crate::args::read;
 #[doc(hidden)]
 pub use crate::compat::in_commands_drill_args::*;
 
+/// Predict whether the cluster survives the loss of each node or zone; changes nothing.
+///
+/// Exits with 1 if a loss costs the quorum, leaves a task without a place, or takes the only copy of a volume or an image.
+#[derive(Args, Debug)]
+pub(crate) struct CapacityArgs {
+    /// Lose the nodes with the same value of this key together, such as node.labels.zone.
+    #[arg(long, value_name = "KEY")]
+    pub(crate) by: Option<skep_proto::constraint::Key>,
+    /// `table`, `json` or a template.
+    #[arg(long, value_name = "FORMAT", default_value = "table")]
+    pub(crate) format: crate::output::Format,
+}
+
 /// Subcommands of `skep drill`.
 #[derive(Subcommand, Debug)]
 pub enum DrillCommand {

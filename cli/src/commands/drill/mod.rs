@@ -1,6 +1,7 @@
 //! `skep drill`.
 
 pub mod args;
+pub(super) mod capacity;
 mod game_day;
 mod host;
 pub mod probe;

@@ -17,8 +17,9 @@ use crate::args::objects::ListArgs;
 use crate::commands::build::args::PruneArgs;
 use crate::commands::container::args::{ContainerCommand, ContainerLsArgs, StatsArgs};
 use crate::commands::context::args::SshArgs;
-use crate::commands::drill::args::RebootArgs;
+use crate::commands::drill::args::{CapacityArgs, RebootArgs};
 use crate::commands::install::args::MachineCommand;
+use crate::commands::job::args::JobCommand;
 use crate::commands::servers::args::{AddArgs, BootstrapArgs, ServersCommand, UpgradeArgs};
 use crate::commands::service::args::{PsArgs, ServiceCommand};
 use crate::commands::stack::args::{ConfigArgs, NamedArgs};
@@ -67,6 +68,10 @@ pub(crate) enum Addition {
     StackPs(NamedArgs),
     /// `drill reboot`
     DrillReboot(RebootArgs),
+    /// `drill capacity`
+    DrillCapacity(CapacityArgs),
+    /// `job`
+    Job(JobCommand),
     /// `token create --docker-certs`
     TokenCertificate(token::args::CreateArgs, PathBuf),
     /// `volume ls --cluster`
@@ -89,11 +94,22 @@ impl From<Cli> for Invocation {
     }
 }
 
-fn option_flag(option: &ServiceOption) -> Arg {
+fn option_flag(option: &'static ServiceOption) -> Arg {
+    let mut flag = Arg::new(option.flag).long(option.flag).help(option.help);
+    flag = flag
+        .value_name(option.value_name)
+        .allow_negative_numbers(true);
+    if option.is_list {
+        flag = flag.action(clap::ArgAction::Append);
+    }
+    if option.values.is_empty() {
+        return flag.value_parser(|text: &str| match text {
+            option::AUTO => Ok(text.to_owned()),
+            _ => option.check(text).map(|()| text.to_owned()),
+        });
+    }
     let values = option.values.iter().copied().chain([option::AUTO]);
-    let flag = Arg::new(option.flag).long(option.flag).value_name("VALUE");
     flag.value_parser(PossibleValuesParser::new(values))
-        .help(option.help)
 }
 
 /// Returns the grammar of all commands.
@@ -101,7 +117,7 @@ pub fn command() -> clap::Command {
     let options = || {
         option::ALL
             .iter()
-            .map(|it| option_flag(it).help_heading("Placement"))
+            .map(|it| option_flag(it).help_heading(it.heading))
     };
     let cluster = Arg::new("cluster")
         .long("cluster")
@@ -132,7 +148,9 @@ pub fn command() -> clap::Command {
         .mut_subcommand("check", |it| it.arg(fix))
         .mut_subcommand("drill", |it| {
             it.subcommand(RebootArgs::augment_args(clap::Command::new("reboot")))
+                .subcommand(CapacityArgs::augment_args(clap::Command::new("capacity")))
         })
+        .subcommand(JobCommand::command())
         .mut_subcommand("service", |service| {
             service
                 .mut_subcommand("create", |it| it.args(options()))
@@ -177,6 +195,8 @@ pub(super) fn parse(words: &[OsString]) -> Result<Invocation, clap::Error> {
         path.push(name);
         flags = inner;
     }
+    // This group parses its subcommands itself.
+    let flags = matches.subcommand_matches("job").unwrap_or(flags);
     if let Some(action) = added_action(&path, &matches, flags)? {
         return Ok(Invocation {
             host: matches.get_one("host").cloned(),
@@ -248,6 +268,8 @@ fn addition(path: &[&str], flags: &ArgMatches) -> Result<Option<Addition>, clap:
         ["service", "ps"] if has("no-resolve") => Addition::ServicePs(args(flags)?),
         ["node", "ps"] if has("no-resolve") => Addition::NodePs(args(flags)?),
         ["stack", "ps"] if has("no-resolve") => Addition::StackPs(args(flags)?),
+        ["job", _] => Addition::Job(args(flags)?),
+        ["drill", "capacity"] => Addition::DrillCapacity(args(flags)?),
         ["drill", "reboot"] => Addition::DrillReboot(args(flags)?),
         ["token", "create"] if let Some(directory) = flags.get_one::<PathBuf>("docker-certs") => {
             Addition::TokenCertificate(args(flags)?, directory.clone())
@@ -271,7 +293,9 @@ fn add_option_labels(command: &mut ServiceCommand, flags: &ArgMatches) {
         _ => return,
     };
     for option in option::ALL {
-        match flags.get_one::<String>(option.flag).map(String::as_str) {
+        let values = flags.get_many::<String>(option.flag);
+        let value = values.map(|it| Vec::from_iter(it.cloned()).join(option::SEPARATOR));
+        match value.as_deref() {
             None => {}
             Some(option::AUTO) => removed
                 .iter_mut()
@@ -303,6 +327,11 @@ mod tests {
                 "skep service update --on-volume-loss auto db",
                 r#"label_rm: ["skep.on-volume-loss"]"#,
             ),
+            (
+                "skep service create --priority -1 --affinity with=a --affinity away=b app",
+                r#"["skep.affinity=with=a;away=b", "skep.priority=-1"]"#,
+            ),
+            ("skep job run -d dump", "Job(Run {"),
             ("skep volume list --cluster -q", "VolumeLs("),
             ("skep drill reboot node-2 --for 5s", "DrillReboot("),
             ("skep container ps -as", "ContainerSizes("),
@@ -334,6 +363,8 @@ mod tests {
             "skep builder prune --keep-storage much",
             "skep token create --docker-certs a -o b ci",
             "skep stack config --skip-interpolation --env-file a",
+            "skep job",
+            "skep service create --schedule daily app",
             "skep volume use rows",
             "skep context create a --host tcp://a",
             "skep context create a --host ssh://a --token -",

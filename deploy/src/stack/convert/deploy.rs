@@ -3,7 +3,6 @@
 use std::collections::BTreeMap;
 
 use skep_proto::constraint::{Constraint, Key};
-use skep_proto::option;
 use skep_proto::spec::{
     Autoscale, EndpointMode, FailureAction, Mode, RestartCondition, ServiceSpec, TaskSpec,
     UpdateConfig, UpdateOrder,
@@ -60,14 +59,7 @@ pub fn apply_extension(fields: &Fields<'_>, spec: &mut ServiceSpec) -> Result<()
     let actions = [("keep", false), ("stop", true)];
     spec.task.fenced = fields.word("on_partition", &actions)?.unwrap_or_default();
     spec.lost_after = fields.duration("lost_after")?;
-    for option in option::ALL {
-        let values = option.values.iter().map(|it| (*it, Some(*it)));
-        let values: Vec<_> = values.chain([(option::AUTO, None)]).collect();
-        if let Some(value) = fields.word(option.key, &values)?.flatten() {
-            spec.labels
-                .insert(option.label.to_owned(), value.to_owned());
-        }
-    }
+
     if let Some(fields) = fields.below("autoscale")? {
         let missing = |key: &str| fields.wrong(format!("{key} is missing"));
         spec.autoscale = Some(Autoscale {

@@ -29,8 +29,22 @@ pub fn all(root: &Fields<'_>, names: &Names<'_>) -> Result<Vec<DesiredService>, 
     let mut waits = BTreeMap::new();
     let services = root.named("services")?;
     let jobs = jobs(&services)?;
+    let keys = Vec::from_iter(services.iter().map(|(key, _)| *key));
+    let full_name = |name: &str| {
+        if keys.contains(&name) {
+            return Ok(names.prefixed(name));
+        }
+        // The manager checks the names of services outside the stack.
+        match name.strip_prefix(&names.prefixed("")) {
+            Some(key) if !keys.contains(&key) => Err(format!("this stack has no service {key:?}")),
+            _ => Ok(name.to_owned()),
+        }
+    };
     for (key, fields) in services {
         let mut service = one(key, &fields, names)?;
+        if let Some(extension) = fields.below("x-skep")? {
+            super::options::apply(&extension, &mut service.spec, full_name)?;
+        }
         if jobs.contains(key) {
             convert_to_job(&mut service.spec);
         }

@@ -57,6 +57,7 @@ pub(super) fn frees_up(state: &State, service: &Service, task: &Task) -> bool {
                 | Unfit::Memory
                 | Unfit::Generic(_)
                 | Unfit::MaxPerNode(_)
+                | Unfit::Affinity(..)
                 | Unfit::Port(_),
             ) => full.push(node),
             Some(_) => {}

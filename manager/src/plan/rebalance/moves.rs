@@ -11,6 +11,7 @@ use skep_proto::service::{Service, TaskMove};
 use skep_proto::task::TaskState;
 
 use super::{available, separated};
+use crate::plan::affinity::Rules;
 use crate::plan::{filter, stop};
 use crate::state::State;
 
@@ -84,6 +85,7 @@ fn moves_between(
 /// Where the tasks of one service are once its moves are done.
 struct Spread<'a> {
     service: &'a Service,
+    rules: Rules<'a>,
     counts: BTreeMap<NodeId, usize>,
     /// Running tasks that no move takes yet.
     movable: BTreeMap<NodeId, Vec<TaskId>>,
@@ -102,8 +104,18 @@ impl<'a> Spread<'a> {
                 movable.entry(node).or_default().push(task.id);
             }
         }
+        let rules = Rules::of(state, service);
+        for (node, tasks) in &mut movable {
+            if state
+                .node(*node)
+                .is_some_and(|it| rules.has_followers(state, it))
+            {
+                tasks.pop();
+            }
+        }
         Self {
             service,
+            rules,
             counts,
             movable,
             moves: Vec::new(),
@@ -193,7 +205,8 @@ impl<'a> Load<'a> {
         has.resources.less(reserved).holds(spec.reservations)
             && spec.generic.iter().all(generic_fits)
             && spec.max_per_node.is_none_or(|max| count < max)
-            && filter::unfit(state, spread.service, spec, node).is_none()
+            && filter::unfit_alone(state, spread.service, spec, node).is_none()
+            && spread.rules.welcome(state, node)
     }
 
     fn shift(&mut self, spread: &mut Spread<'_>, from: NodeId, to: NodeId) {

@@ -76,6 +76,10 @@ pub(in crate::plan) fn reserves_nothing(spec: &TaskSpec) -> bool {
 fn takes_a_place(service: &Service) -> bool {
     let (spec, mut ports) = (&service.spec.task, service.spec.ports.iter());
     !reserves_nothing(spec)
+        || service
+            .spec
+            .labels
+            .contains_key(skep_proto::option::AFFINITY.label)
         || spec.max_per_node.is_some()
         || ports.any(|it| it.mode == PublishMode::Host)
 }

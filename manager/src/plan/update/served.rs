@@ -14,6 +14,10 @@ use crate::state::{STEADY_AFTER, State};
 
 /// Whether the task spec in force has run successfully, at the time of `state`.
 pub(super) fn served(state: &State, service: &Service) -> bool {
+    if skep_proto::option::is_scheduled(&service.spec) {
+        // A run that is active says nothing about the spec yet.
+        return true;
+    }
     if service.spec.mode.is_job() {
         let summary = service_summary(state, service);
         return summary.converged && summary.given_up.is_empty();

@@ -91,7 +91,7 @@ impl State {
             self.record_volume_events(entry);
         }
         for (position, operation) in operations.iter().enumerate() {
-            if let Err(reason) = self.apply_operation(operation) {
+            if let Err(reason) = self.apply_operation(operation, entry) {
                 let position = position.saturating_add(entry.changes.len());
                 dropped.push(Dropped { position, reason });
             }

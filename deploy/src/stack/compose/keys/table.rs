@@ -257,12 +257,18 @@ const MOUNT_TMPFS: MapSchema = MapSchema {
 
 /// The options that Docker does not have. Its tools ignore this key.
 const EXTENSION: MapSchema = MapSchema {
-    applies: &[
-        ("autoscale", Map(&AUTOSCALE)),
-        ("lost_after", Value),
-        ("on_partition", Value),
-        (skep_proto::option::ON_VOLUME_LOSS.key, Value),
-    ],
+    applies: &{
+        use skep_proto::option::ALL;
+        let mut keys = [const { ("", Value) }; ALL.len() + 3];
+        keys[0] = ("autoscale", Map(&AUTOSCALE));
+        (keys[1].0, keys[2].0) = ("lost_after", "on_partition");
+        let mut at = 0;
+        while at < ALL.len() {
+            keys[at + 3].0 = ALL[at].key;
+            at += 1;
+        }
+        keys
+    },
     ignored: &[],
 };
 

@@ -1,0 +1,2 @@
+FROM postgres:16-alpine
+RUN apk add --no-cache restic

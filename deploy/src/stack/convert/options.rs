@@ -1,0 +1,58 @@
+//! Converts the keys of `x-skep` that are stored as labels. Pure.
+
+use skep_proto::option::{self, AFFINITY, AffinityRule, SEPARATOR, ServiceOption};
+use skep_proto::spec::ServiceSpec;
+
+use super::fields::Fields;
+use crate::stack::location::ComposeError;
+
+/// Sets the labels. `full_name` gives the name in the cluster of a service that an affinity rule names.
+pub(super) fn apply(
+    fields: &Fields<'_>,
+    spec: &mut ServiceSpec,
+    full_name: impl Fn(&str) -> Result<String, String>,
+) -> Result<(), ComposeError> {
+    let rules = |text: &str| {
+        let mut texts = Vec::new();
+        for mut rule in AffinityRule::list(text)? {
+            rule.service = full_name(&rule.service)?;
+            texts.push(rule.to_string());
+        }
+        Ok(texts.join(SEPARATOR))
+    };
+    for option in option::ALL {
+        let items = items(fields, option, |text| match text {
+            _ if text.eq_ignore_ascii_case(option::AUTO) => Ok(None),
+            _ if option.label == AFFINITY.label => rules(text).map(Some),
+            _ if option.values.is_empty() => Ok(Some(text.trim().to_owned())),
+            _ => Ok(Some(text.to_lowercase())),
+        })?;
+        if !items.is_empty() {
+            spec.labels
+                .insert(option.label.to_owned(), items.join(SEPARATOR));
+            option
+                .check_in(spec)
+                .map_err(|reason| fields.wrong_at(option.key, reason))?;
+        }
+    }
+    Ok(())
+}
+
+fn items(
+    fields: &Fields<'_>,
+    option: &ServiceOption,
+    read: impl Fn(&str) -> Result<Option<String>, String>,
+) -> Result<Vec<String>, ComposeError> {
+    if option.is_list
+        && fields
+            .get(option.key)
+            .is_some_and(|it| it.as_list().is_some())
+    {
+        return Ok(fields
+            .each(option.key, read)?
+            .into_iter()
+            .flatten()
+            .collect());
+    }
+    Ok(Vec::from_iter(fields.read(option.key, read)?.flatten()))
+}

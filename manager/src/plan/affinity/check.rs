@@ -1,0 +1,96 @@
+//! Refuses affinity rules that name no service or can never hold together. Pure.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use skep_proto::option::{AffinityRule, PlacementOptions};
+use skep_proto::spec::{STACK_LABEL, ServiceSpec};
+
+use crate::state::State;
+
+/// The rules of each service, by its name.
+type AllRules<'a> = BTreeMap<&'a str, &'a [AffinityRule]>;
+
+/// Checks the rules of a spec that is new or replaces `old`.
+///
+/// # Errors
+/// Names the rule.
+pub fn check(state: &State, spec: &ServiceSpec, old: Option<&ServiceSpec>) -> Result<(), String> {
+    let own = PlacementOptions::of(&spec.labels).affinity;
+    let before = old
+        .map(|it| PlacementOptions::of(&it.labels).affinity)
+        .unwrap_or_default();
+    if own.iter().all(|it| before.contains(it)) {
+        return Ok(());
+    }
+    // The services of a stack are created in any order.
+    let stack = spec.labels.get(STACK_LABEL).map(|it| format!("{it}_"));
+    for (number, rule) in (1u32..).zip(&own).filter(|(_, it)| !before.contains(it)) {
+        let name = &rule.service;
+        if *name == spec.name && !rule.away {
+            return Err(format!(
+                "rule {number} ({rule}): a service cannot follow itself; use the placement strategy binpack"
+            ));
+        }
+        let is_expected =
+            *name == spec.name || stack.as_ref().is_some_and(|it| name.starts_with(it));
+        if !is_expected && state.service_named(name).is_none() {
+            return Err(format!(
+                "rule {number} ({rule}): no service is named {name:?}; list them with: skep service ls"
+            ));
+        }
+    }
+    let others = state
+        .with_affinity()
+        .map(|it| (&*it.spec.name, super::rules_of(state, it.id)));
+    let mut all: AllRules<'_> = others.collect();
+    all.insert(&spec.name, &own);
+    if followed(&all, &spec.name, |_| true).contains(&*spec.name) {
+        return Err(format!(
+            "{} would follow a service that follows it, so neither could start",
+            spec.name
+        ));
+    }
+    all.keys()
+        .find_map(|name| contradiction(&all, name, &spec.name))
+        .map_or(Ok(()), Err)
+}
+
+fn required<'a>(
+    all: &AllRules<'a>,
+    name: &str,
+    away: bool,
+) -> impl Iterator<Item = &'a AffinityRule> + use<'a> {
+    let rules = all.get(name).copied().unwrap_or_default();
+    rules
+        .iter()
+        .filter(move |it| !it.preferred && it.away == away)
+}
+
+/// The services that `name` has to run with, directly or through others, by the rules that `counts` accepts.
+fn followed<'a>(
+    all: &AllRules<'a>,
+    name: &'a str,
+    counts: impl Fn(&AffinityRule) -> bool,
+) -> BTreeSet<&'a str> {
+    let (mut found, mut next) = (BTreeSet::new(), vec![name]);
+    while let Some(name) = next.pop() {
+        let names = required(all, name, false)
+            .filter(|it| counts(it))
+            .map(|it| &*it.service);
+        next.extend(names.filter(|it| found.insert(*it)));
+    }
+    found
+}
+
+/// Finds two services that stay away from each other although `name` needs both in one place, if `changed` has a part in it.
+fn contradiction<'a>(all: &AllRules<'a>, name: &'a str, changed: &str) -> Option<String> {
+    let mut owners = followed(all, name, |_| true).into_iter().chain([name]);
+    owners.find_map(|owner| {
+        let rule = required(all, owner, true).find(|away| {
+            let mut together = followed(all, name, |with| with.by.is_none() || with.by == away.by);
+            together.insert(name);
+            away.service != owner && [owner, &away.service, changed].iter().all(|it| together.contains(it))
+        })?;
+        Some(format!("the rules contradict each other: {owner} has {rule}, but {name} can run only where {owner} and {} both do", rule.service))
+    })
+}

@@ -1,0 +1,299 @@
+//! Stops tasks of a lower priority so that a pending task gets their reservations. Pure.
+//!
+//! Nothing is stored. Each pass finds the pending task a node on which it fits once the stopping tasks have ended, and keeps
+//! the tasks that it places later off that node. Otherwise they would take what has been freed, and be displaced in turn.
+
+use std::cmp::Reverse;
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
+
+use skep_proto::ids::{NodeId, TaskId};
+use skep_proto::node::Node;
+use skep_proto::service::Service;
+use skep_proto::spec::TaskSpec;
+use skep_proto::task::{Slot, Task, TaskState, TaskStatus};
+use skep_proto::time::{ClusterTime, WallTime};
+
+use super::draft::Draft;
+use super::filter::{self, Unfit};
+use super::stop::{Guard, Purpose};
+use super::volumes::{self, Placement};
+use super::{Ids, Liveness, Scope, orchestrate, shutdown, volume_move};
+use crate::state::{Change, State, slot_volumes};
+
+/// Partial selections that the search for the fewest tasks keeps. Beyond that, its result may not be the smallest.
+const MAX_SELECTIONS: usize = 256;
+
+/// Frees places for those of `tasks` that are still pending. Returns each that has one now, with what it waits for.
+pub(super) fn free_places(
+    draft: &mut Draft<'_>,
+    service: &Service,
+    spec: &TaskSpec,
+    tasks: &[TaskId],
+) -> Vec<(Arc<Task>, String)> {
+    let tasks = tasks.iter().filter_map(|id| draft.state.task(*id));
+    let pending = tasks.filter(|it| it.node.is_none() && !is_surplus(&draft.state, it));
+    let (mut later, mut waiting, mut is_full) = (None, Vec::new(), false);
+    for task in Vec::from_iter(pending.cloned()) {
+        let Some(only) = allowed_node(draft, service, spec, &task) else {
+            continue;
+        };
+        if only.is_none() && is_full || draft.full() {
+            continue;
+        }
+        let later = later.get_or_insert_with(|| once_stopped(draft));
+        let nodes = later.nodes().filter(|it| {
+            only.is_none_or(|id| id == it.id) && !draft.shutting_down.contains(&it.id)
+        });
+        let options = nodes.filter_map(|node| {
+            Some((
+                node.id,
+                victims(draft, later, (service, spec), &task, node)?,
+            ))
+        });
+        let highest = |tasks: &[Arc<Task>]| {
+            tasks
+                .iter()
+                .map(|it| draft.state.priority(it.service))
+                .max()
+        };
+        let Some((node, victims)) = options.min_by_key(|(_, it)| (it.len(), highest(it))) else {
+            is_full |= only.is_none();
+            continue;
+        };
+        for victim in victims {
+            orchestrate::end(draft, victim.id);
+            assume_stopped(later, victim.id);
+        }
+        assume_placed(later, task.id, node);
+        draft.claims.entry(node).or_default().push(task.id);
+        waiting.push((task, reason(&draft.state, node)));
+    }
+    waiting
+}
+
+/// Explains a pending task that has found a place by displacing others.
+pub(super) fn explain(
+    state: &State,
+    service: &Service,
+    spec: &TaskSpec,
+    task: &Task,
+    now: ClusterTime,
+) -> Option<String> {
+    state.placement(service.id).filter(|it| it.preempts)?;
+    let (seen, mut ids) = (Liveness::default(), Ids::new(0));
+    let mut draft = Draft::new(
+        Scope::Marked,
+        state,
+        &seen,
+        (now, WallTime::default()),
+        &mut ids,
+    );
+    let (_, reason) = free_places(&mut draft, service, spec, &[task.id]).pop()?;
+    (reason == task.status.error).then(|| format!("it is {reason}"))
+}
+
+/// Whether a task is started beside one that can stay, as in an update or a rebalance.
+fn is_surplus(state: &State, task: &Task) -> bool {
+    state.tasks_in(task.service, task.slot).any(|it| {
+        let node = it.node.and_then(|id| state.node(id));
+        it.desired <= TaskState::Running && node.is_some_and(|it| !it.spec.availability.drains())
+    })
+}
+
+/// Returns the only node that can get a task, `Some(None)` if any can, or `None` if it waits for more than a place.
+fn allowed_node(
+    draft: &Draft<'_>,
+    service: &Service,
+    spec: &TaskSpec,
+    task: &Task,
+) -> Option<Option<NodeId>> {
+    let state = &draft.state;
+    if let Slot::Node(node) = task.slot {
+        return Some(Some(node));
+    }
+    if volume_move::place(state, service, spec, task).is_some()
+        || shutdown::awaited_node(draft, service, spec, task).is_some()
+    {
+        return None;
+    }
+    match volumes::place(state, task, Some(draft.seen), draft.now) {
+        Some(Placement::Node(node)) => Some(Some(node)),
+        Some(Placement::Wait(wait)) => wait.node.map(Some),
+        None if !state.records_volumes() && slot_volumes::written_names(spec).next().is_some() => {
+            None
+        }
+        Some(Placement::Anywhere) | None => Some(None),
+    }
+}
+
+fn is_stopping(task: &Task) -> bool {
+    task.desired > TaskState::Running && !task.status.state.ended()
+}
+
+/// The state once the stopping tasks have ended and those that wait for them are placed.
+fn once_stopped(draft: &Draft<'_>) -> State {
+    let mut later = draft.state.draft();
+    for task in draft.state.tasks().filter(|it| is_stopping(it)) {
+        assume_stopped(&mut later, task.id);
+    }
+    for (node, tasks) in &draft.claims {
+        tasks
+            .iter()
+            .for_each(|it| assume_placed(&mut later, *it, *node));
+    }
+    later
+}
+
+fn assume_stopped(state: &mut State, task: TaskId) {
+    let status = TaskStatus::of(TaskState::Shutdown, WallTime::default());
+    drop(state.try_change(
+        state.applied(),
+        state.time(),
+        &Change::Observed { task, status },
+    ));
+}
+
+fn assume_placed(state: &mut State, task: TaskId, node: NodeId) {
+    if let Some(task) = state.task(task) {
+        let status = TaskStatus::of(TaskState::Assigned, WallTime::default());
+        let placed = Arc::new(Task {
+            node: Some(node),
+            status,
+            ..Task::clone(task)
+        });
+        drop(state.try_change(state.applied(), state.time(), &Change::PutTask(placed)));
+    }
+}
+
+/// Returns the fewest tasks without which `task` fits on `node`, if there are any.
+fn victims(
+    draft: &Draft<'_>,
+    later: &State,
+    (service, spec): (&Service, &TaskSpec),
+    task: &Task,
+    node: &Node,
+) -> Option<Vec<Arc<Task>>> {
+    let mut unfit = filter::all_unfit(later, service, spec, node)
+        .into_iter()
+        .chain(filter::unfit_for_task(later, task, node));
+    if !unfit.all(|it| matches!(it, Unfit::Cpu | Unfit::Memory | Unfit::Generic(_))) {
+        return None;
+    }
+    let (has, options) = (&node.description, later.placement(service.id)?);
+    let short = later
+        .load_of(node.id)
+        .reserved
+        .plus(spec.reservations)
+        .less(has.resources);
+    let amount = |of: &BTreeMap<String, u64>, kind| of.get(kind).copied().unwrap_or_default();
+    let generic = spec.generic.iter().map(|(kind, wanted)| {
+        wanted
+            .saturating_add(later.generic_taken(node.id, kind))
+            .saturating_sub(amount(&has.generic, kind))
+    });
+    let missing = [short.nano_cpus, short.memory]
+        .into_iter()
+        .chain(generic)
+        .collect();
+    let is_followed = |task: &Task| {
+        let mut rules = options.affinity.iter().filter(|it| !it.away);
+        rules.any(|rule| {
+            later
+                .service_named(&rule.service)
+                .is_some_and(|it| it.id == task.service)
+        })
+    };
+    let mut guard = Guard::of(draft);
+    let mut tasks = Vec::from_iter(later.tasks_on(node.id).filter(|it| {
+        !it.status.state.ended()
+            && later.priority(it.service) < options.priority
+            && !is_followed(it)
+            && guard.check(it, Purpose::Preemption).is_ok()
+    }));
+    tasks.sort_by_key(|it| {
+        (
+            later.priority(it.service),
+            guard.is_healthy(it),
+            Reverse(it.slot),
+        )
+    });
+    let offers = tasks.into_iter().filter_map(|task| {
+        let its = later.template(task.service, task.template)?;
+        let generic = spec.generic.keys().map(|kind| amount(&its.generic, kind));
+        let frees = [its.reservations.nano_cpus, its.reservations.memory]
+            .into_iter()
+            .chain(generic);
+        Some((task.clone(), frees.collect()))
+    });
+    fewest(missing, offers)
+}
+
+/// Selects the fewest offers that cover all the missing amounts, and among those the earliest.
+fn fewest<T: Clone>(
+    missing: Vec<u64>,
+    offers: impl Iterator<Item = (T, Vec<u64>)>,
+) -> Option<Vec<T>> {
+    let covered = vec![0; missing.len()];
+    // The best selection for each remainder.
+    let mut selections = BTreeMap::from([(missing, Vec::new())]);
+    for (offer, amounts) in offers {
+        for (rest, mut chosen) in selections.clone() {
+            let rest: Vec<u64> = rest
+                .iter()
+                .zip(&amounts)
+                .map(|(rest, it)| rest.saturating_sub(*it))
+                .collect();
+            chosen.push(offer.clone());
+            if [&rest, &covered].iter().all(|it| {
+                selections
+                    .get(*it)
+                    .is_none_or(|best| chosen.len() < best.len())
+            }) {
+                selections.insert(rest, chosen);
+            }
+        }
+        while selections.len() > MAX_SELECTIONS {
+            selections.pop_last();
+        }
+    }
+    selections.remove(&covered)
+}
+
+fn reason(state: &State, node: NodeId) -> String {
+    let stopping = state.tasks_on(node).filter(|it| is_stopping(it));
+    let slots: BTreeSet<_> = stopping
+        .filter_map(|it| Some((&state.service(it.service)?.spec.name, it.slot)))
+        .collect();
+    let names = slots
+        .into_iter()
+        .map(|(name, slot)| format!("{name}.{slot}"));
+    format!(
+        "taking the place of {} on {}",
+        Vec::from_iter(names).join(", "),
+        state.host(node)
+    )
+}
+
+#[cfg(test)]
+mod tests {
+    #[test]
+    fn the_fewest_and_earliest_offers_are_selected() {
+        let offers = [[1, 1], [1, 1], [3, 3], [4, 0], [0, 4], [3, 3]];
+        for (missing, expected) in [
+            ([0, 0], Some(vec![])),
+            ([1, 0], Some(vec![0])),
+            ([2, 2], Some(vec![2])),
+            ([4, 4], Some(vec![0, 2])),
+            ([7, 3], Some(vec![2, 3])),
+            ([13, 0], None),
+        ] {
+            let offers = offers.into_iter().map(Vec::from).enumerate();
+            assert_eq!(
+                super::fewest(missing.into(), offers),
+                expected,
+                "{missing:?}"
+            );
+        }
+    }
+}

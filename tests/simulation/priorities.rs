@@ -1,0 +1,126 @@
+//! Priorities, preemption, `binpack`, and the prediction of a node's loss.
+
+use std::collections::BTreeSet;
+
+use skep_harness::builders::MIB;
+use skep_manager::plan::why::why;
+use skep_manager::plan::{SessionState, predict_loss};
+use skep_proto::ids::NodeId;
+use skep_proto::spec::{RestartCondition, ServiceSpec};
+use skep_proto::task::TaskState;
+
+use crate::affinity::option;
+use crate::bench::{only_on, plain, running};
+use crate::stateful::with_volume;
+
+/// Each node has 1024 MiB.
+fn reserves(mebibytes: u64) -> impl Fn(&mut ServiceSpec) {
+    move |spec| spec.task.reservations.memory = mebibytes * MIB
+}
+
+fn important(spec: &mut ServiceSpec) {
+    reserves(500)(spec);
+    option("priority", "10")(spec);
+    option("preempt", "lower")(spec);
+}
+
+#[test]
+fn the_fewest_tasks_are_displaced_and_none_takes_the_freed_place() {
+    let mut bench = running(2, 8, reserves(250));
+    bench.other(1, important);
+    let stopping = bench.tasks(|it| it.desired > TaskState::Running);
+    assert_eq!(stopping.len(), 2);
+    let reason = why(&bench.state, &bench.others()[0], bench.state.time()).reason;
+    assert_eq!(reason, "it is taking the place of web.5, web.7 on node-1");
+    for (task, place) in stopping.iter().zip([0, 1]) {
+        bench.see(task, TaskState::Shutdown);
+        bench.settle();
+        assert_eq!(bench.places(), [0, 0, 1, 1, 2, 2, 2, 2]);
+        assert_eq!(bench.other_places(), [place]);
+    }
+    bench.remove(crate::bench::OTHER);
+    bench.converge_all();
+    assert_eq!(bench.running(1), 8);
+}
+
+#[test]
+fn nothing_is_displaced_in_vain_or_at_a_loss() {
+    let cases: [[fn(&mut ServiceSpec); 2]; 6] = [
+        [|it| with_volume(it, "rows"), plain],
+        [
+            |it| it.task.restart.condition = RestartCondition::None,
+            plain,
+        ],
+        [|it| option("priority", "10")(it), plain],
+        [plain, |it| option("preempt", "never")(it)],
+        [plain, |it| reserves(2000)(it)],
+        [plain, |it| only_on("node.hostname==none")(it)],
+    ];
+    for (case, [low, high]) in cases.into_iter().enumerate() {
+        let mut bench = running(1, 1, |spec| {
+            reserves(900)(spec);
+            low(spec);
+        });
+        bench.other(1, |spec| {
+            important(spec);
+            high(spec);
+        });
+        assert_eq!(
+            (bench.running(1), bench.other_places()),
+            (1, vec![0]),
+            "{case}"
+        );
+    }
+}
+
+#[test]
+fn the_prediction_of_a_loss_comes_true() {
+    // Without preemption, the higher priority still gets the one free place.
+    for (replicas, preempt, unplaced, displaced) in [
+        (1, "never", 0, 0),
+        (2, "never", 1, 0),
+        (3, "never", 2, 0),
+        (3, "lower", 1, 1),
+    ] {
+        let mut bench = running(2, replicas, reserves(500));
+        bench.other(1, |spec| {
+            important(spec);
+            option("preempt", preempt)(spec);
+        });
+        bench.converge_all();
+        let (lost, before) = (bench.other_places()[0], bench.wanted());
+        let nodes = BTreeSet::from([NodeId::new(lost)]);
+        let found = predict_loss(&bench.state, &bench.seen, bench.state.time(), &nodes);
+        assert_eq!(
+            (found.unplaced.len(), found.displaced.len()),
+            (unplaced, displaced),
+            "{found:?}"
+        );
+        bench.session(lost, SessionState::Silent);
+        bench.converge_all();
+        let pending = bench.state.pending().map(|it| {
+            format!(
+                "{}.{}",
+                bench.state.service(it.service).unwrap().spec.name,
+                it.slot
+            )
+        });
+        assert_eq!(
+            BTreeSet::from_iter(pending),
+            found.unplaced.into_keys().chain(found.displaced).collect()
+        );
+        assert_eq!(
+            bench.other_places() == [0],
+            (before.len(), preempt) == (3, "never")
+        );
+    }
+}
+
+#[test]
+fn binpack_fills_one_node_after_another() {
+    let bench = running(3, 4, |spec| {
+        reserves(300)(spec);
+        option("placement-strategy", "binpack")(spec);
+    });
+    assert_eq!(bench.places(), [1, 1, 1, 2]);
+}
