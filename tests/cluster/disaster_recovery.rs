@@ -209,9 +209,7 @@ fn a_backup_restores_a_cluster_that_lost_all_managers() {
 
 #[test]
 fn a_node_can_be_pointed_at_its_restored_cluster() {
-    let cluster = Cluster::bare(SKEP, 3);
-    cluster.skep("node-1", &["swarm", "init"]);
-    cluster.join("node-2", "worker");
+    let cluster = Cluster::bare(SKEP, 3).founded(1, 1);
     // A task of a global service stays with its node, however long that is away.
     let create = ["service", "create", "--name", "web", "--mode", "global"];
     let on_workers = ["--constraint", "node.role==worker", "skep/hello"];

@@ -118,6 +118,7 @@ fn jobs_run_to_completion_including_on_new_nodes() {
     let cluster = Cluster::bare(SKEP, 3);
     cluster.skep("node-1", &["swarm", "init"]);
     cluster.join("node-2", "worker");
+    cluster.until("both are ready", || cluster.ready() == 2);
     let some = [
         "--mode",
         "replicated-job",

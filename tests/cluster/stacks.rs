@@ -422,7 +422,8 @@ fn a_deploy_survives_leader_loss_and_ends_when_no_manager_responds() {
         let result = watching.join().unwrap();
         assert_eq!(result.code, 0, "{result:?}\n{}", cluster.logs());
     });
-    folder.write(&slow("a third time"));
+    // It must not end before the daemon is killed.
+    folder.write(&slowly("a third time", "delay: 1h"));
     std::thread::scope(|scope| {
         let watching = scope.spawn(|| folder.stack(&cluster, &["deploy"]));
         started(3);

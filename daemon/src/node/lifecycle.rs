@@ -387,6 +387,9 @@ impl Node {
         if let Some(manager) = phase.manager() {
             joining::until_member(manager).await?;
         }
+        if let Phase::Active(active) = &*phase {
+            reconnect::await_first_session(active).await;
+        }
         joining::check_availability(&granted, availability)?;
         Ok(Joined {
             node: membership.node,

@@ -54,6 +54,14 @@ pub(super) async fn reconnect_to_cluster(
     Ok(None)
 }
 
+/// Gives a node that has joined time to connect, so that a global service that is created next waits for its task there.
+/// The node is a member either way.
+pub(super) async fn await_first_session(active: &Active) {
+    if !is_connected(active, NEW_MANAGER_TIMEOUT).await {
+        tracing::warn!("this node has joined, but has no session with the leader yet");
+    }
+}
+
 /// Returns whether the node has a session, waiting up to `within` for one.
 async fn is_connected(active: &Active, within: Duration) -> bool {
     let mut connected = active.worker.connected();
