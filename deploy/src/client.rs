@@ -1,6 +1,5 @@
 //! The API client: the connection to a daemon or a remote cluster, and retries while the cluster has no leader.
 
-use std::collections::BTreeMap;
 use std::error::Error as _;
 use std::future::Future;
 use std::path::Path;
@@ -306,17 +305,16 @@ pub async fn require_cluster_feature(client: &Client, feature: Feature) -> anyho
     require_feature(feature, feature_level(client).await?)
 }
 
-/// Checks that all managers support the service options that these labels set. An older manager would store them as
+/// Checks that all managers support the options of this service. An older manager would store them as
 /// labels without a meaning.
 ///
 /// # Errors
 /// Fails if the level is too low or cannot be fetched.
 pub async fn require_options(
     client: &Client,
-    labels: &BTreeMap<String, String>,
-    old: Option<&BTreeMap<String, String>>,
+    spec: &skep_proto::spec::ServiceSpec,
 ) -> anyhow::Result<()> {
-    let Some(feature) = option::changed(labels, old).map(|(it, _)| it.feature).max() else {
+    let Some(feature) = option::required_feature(spec, None) else {
         return Ok(());
     };
     feature

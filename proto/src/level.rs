@@ -196,6 +196,8 @@ pub enum ClusterFeature {
     ScheduledJobs,
     /// Affinity, priority and the placement strategy.
     PlacementOptions,
+    /// Secrets as environment variables.
+    SecretVariables,
 }
 
 impl ClusterFeature {
@@ -208,7 +210,7 @@ impl ClusterFeature {
             Self::RebootDrills => 7,
             Self::ImagePulls => 7,
             Self::TaskOverrides => 7,
-            Self::ScheduledJobs | Self::PlacementOptions => 7,
+            Self::ScheduledJobs | Self::PlacementOptions | Self::SecretVariables => 7,
         }
     }
 
@@ -235,6 +237,7 @@ impl fmt::Display for ClusterFeature {
             Self::RebootDrills => "reboot drills",
             Self::ImagePulls => "pulls ahead of an update",
             Self::TaskOverrides => "changes to the containers of tasks",
+            Self::SecretVariables => "secrets as variables",
             Self::ScheduledJobs => "scheduled jobs",
             Self::PlacementOptions => "affinity, priority and placement strategies",
         })

@@ -5,6 +5,7 @@
 mod job;
 mod placement;
 mod schedule;
+pub mod secret_env;
 
 use std::collections::BTreeMap;
 use std::fmt;
@@ -86,6 +87,17 @@ pub fn changed<'a>(
         let kept = old.is_some_and(|old| old.get(option.label) == Some(value));
         (!kept).then_some((option, value.as_str()))
     })
+}
+
+/// Returns a feature that the options of `spec` need and those of `old` do not.
+pub fn required_feature(spec: &ServiceSpec, old: Option<&ServiceSpec>) -> Option<ClusterFeature> {
+    let has_variables =
+        |it: &ServiceSpec| secret_env::declared(&it.task.container).next().is_some();
+    let variables = has_variables(spec) && !old.is_some_and(has_variables);
+    changed(&spec.labels, old.map(|it| &it.labels))
+        .map(|(option, _)| option.feature)
+        .chain(variables.then_some(ClusterFeature::SecretVariables))
+        .max()
 }
 
 impl ServiceOption {

@@ -408,3 +408,49 @@ fn a_rotation_resumes_no_update_and_reports_what_it_does_not_reach() {
         "{output}"
     );
 }
+
+#[test]
+fn a_variable_is_stored_nowhere_and_a_rotation_replaces_its_tasks() {
+    let cluster = cluster(1, 1);
+    create(&cluster, "secret", "key", "sesame-1\n");
+    let options = "--secret source=key,env=KEY --constraint node.role==worker --stop-signal KILL --update-monitor 200ms";
+    let options = Vec::from_iter(options.split(' '));
+    run(
+        &cluster,
+        "app",
+        &options,
+        "echo length ${#KEY}; sleep 100000",
+    );
+    run(&cluster, "file", &["--secret", "key"], "sleep 100000");
+    let (app, file) = (only(&cluster, "app"), only(&cluster, "file"));
+    cluster.until("the program has it", || {
+        logs(&cluster, "app").contains("length 8")
+    });
+
+    cluster.lab.stop_daemon("node-2").unwrap();
+    cluster.start("node-2");
+    let id = app["id"].as_str().unwrap();
+    cluster.until("an exec process has it", || {
+        cluster
+            .attempt("node-1", &["task", "exec", id, "sh", "-c", "echo $KEY"])
+            .out
+            == "sesame-1\n"
+    });
+    for (node, object) in [("node-1", "task"), ("node-2", "container")] {
+        assert_eq!(holders(&cluster, node, "sesame"), "");
+        let shown = cluster.skep(node, &[object, "inspect", id]);
+        assert!(!shown.contains("sesame"), "{shown}");
+    }
+
+    let rotate = |content| filed(&cluster, &["secret", "rotate", "key"], content);
+    let refused = rotate("a\0b");
+    assert!(
+        refused.code != 0 && refused.err.contains("NUL"),
+        "{refused:?}"
+    );
+    assert_eq!(rotate("sesame-2").code, 0);
+    cluster.typed("node-1", "rollout status app");
+    assert_eq!(inside(&cluster, "app", "echo $KEY"), "sesame-2\n");
+    assert_eq!(only(&cluster, "file")["id"], file["id"]);
+    assert!(rotate("sesame-2").err.contains("nothing changed"));
+}

@@ -6,7 +6,7 @@
 #   skep service scale shop_restore=1    # overwrites the tables from the newest dump; scale it back to 0 afterwards
 x-tools: &tools
   image: localhost/backup-tools
-  entrypoint: [sh, -ec, 'export PGPASSWORD="$$(cat /run/secrets/db_password)"; eval "$$0"']
+  entrypoint: [sh, -ec]
   environment:
     PGHOST: db
     PGUSER: postgres
@@ -43,6 +43,7 @@ services:
       schedule_timezone: Europe/Berlin
       max_run_time: 2h
       affinity: away=db
+      secret_env: {PGPASSWORD: db_password}
 
   restore:
     <<: *tools
@@ -54,6 +55,8 @@ services:
       mode: replicated-job
       replicas: 0
       restart_policy: {condition: none}
+    x-skep:
+      secret_env: {PGPASSWORD: db_password}
 
 volumes:
   data: {}

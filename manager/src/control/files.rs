@@ -1,9 +1,11 @@
 //! Commands for secrets and configs.
 //!
 //! A service's reference to one is pinned to a revision when it is first added. A `rolling` rotation re-pins it one
-//! service at a time, so repeating an interrupted rotation resumes it.
+//! service at a time, so repeating an interrupted rotation resumes it. Any rotation does so for the services that have
+//! the secret as a variable.
 
 mod changes;
+mod variables;
 
 use std::sync::Arc;
 
@@ -20,6 +22,8 @@ use skep_proto::validate;
 use tonic::{Code, Status};
 
 pub(super) use self::changes::rolling_renewal;
+pub(super) use self::variables::check_variables;
+use self::variables::needs_new_tasks;
 use super::rollout::RunMode;
 use super::{Control, errors, pre_update, resolve};
 use crate::actor;
@@ -126,16 +130,15 @@ impl Control {
                 .as_ref()
                 .is_none_or(|it| *it == file.spec.labels);
             let as_asked = same && labelled;
-            let rolls = request.rotation == Rotation::Rolling;
             if request.run == RunMode::Try {
-                let rolled = rolls && !behind(&state, file.id, &request.changing).is_empty();
+                let rolled = !behind(&state, file.id, &request).is_empty();
                 return Ok(RotateOutcome {
                     unchanged: as_asked && !rolled,
                     services: users(&state, file.id),
                     file,
                 });
             }
-            if rolls && !known {
+            if !known {
                 check_no_held_update(&state, file.id, &request)?;
             }
             if !known && !as_asked {
@@ -146,10 +149,7 @@ impl Control {
                     other => other?,
                 };
             }
-            let rolled = match rolls {
-                true => self.roll_out(file.id, &request.changing).await?,
-                false => 0,
-            };
+            let rolled = self.roll_out(file.id, &request).await?;
             let now = self.store.stale();
             let file = now.file(file.id).cloned().unwrap_or(file);
             return Ok(RotateOutcome {
@@ -164,11 +164,10 @@ impl Control {
         )))
     }
 
-    /// Updates every service that uses the file to its newest revision, except those in `changing`. Returns the number
-    /// of services updated.
-    async fn roll_out(&self, id: FileId, changing: &[ServiceId]) -> Result<usize, Status> {
+    /// Updates the services that need new tasks for the newest revision. Returns their number.
+    async fn roll_out(&self, id: FileId, request: &RotateOptions) -> Result<usize, Status> {
         let mut rolled = 0;
-        for service in behind(&self.store.stale(), id, changing) {
+        for service in behind(&self.store.stale(), id, request) {
             for tried in 1..=MAX_ATTEMPTS {
                 let state = self.read().await?.at(self.store.now());
                 let old = state.service(service).filter(|it| it.removed.is_none());
@@ -263,7 +262,9 @@ fn check_user_templates(state: &State, id: FileId, request: &RotateOptions) -> R
     let users = state.users_of_file(id);
     let mut users = users.filter(|it| !changes_next(state, it, &request.changing));
     users.try_for_each(|service| {
-        check_templates_with(state, &service.spec, Some((id, &request.content))).map_err(|status| {
+        let checked = check_templates_with(state, &service.spec, Some((id, &request.content)))
+            .and_then(|()| variables::check_content(&service.spec, id, &request.content));
+        checked.map_err(|status| {
             let (name, reason) = (&service.spec.name, status.message());
             Status::invalid_argument(format!(
                 "service \"{name}\" cannot use the new content: {reason}"
@@ -320,7 +321,7 @@ fn changes_next(state: &State, service: &Service, changing: &[ServiceId]) -> boo
 fn check_no_held_update(state: &State, id: FileId, request: &RotateOptions) -> Result<(), Status> {
     let newest = state.file(id).map_or(0, |file| file.newest());
     let same = state.content(id, newest) == Some(&request.content);
-    for service in rolled(state, id, &request.changing).filter(|it| !same || lags(state, it, id)) {
+    for service in rolled(state, id, request).filter(|it| !same || lags(state, it, id)) {
         let by_hand = |it: &Update| it.failed.is_empty() && it.waits_for().is_none();
         let (has, on, back) = match service.unfinished() {
             Some(it) if it.canary_of().is_some() => ("a canary", "promote", "abort"),
@@ -329,24 +330,33 @@ fn check_no_held_update(state: &State, id: FileId, request: &RotateOptions) -> R
             }
             _ => continue,
         };
+        let otherwise = if needs_new_tasks(state, &service.spec, id) {
+            "it needs new tasks for its secret variables"
+        } else {
+            "or rotate in place, without --rolling"
+        };
         return Err(Status::failed_precondition(format!(
             "service \"{0}\" has {has}, and a rolling rotation would deploy that version to all tasks; first run: \
-             skep rollout {on} {0}, or skep rollout {back} {0}; or rotate in place, without --rolling",
+             skep rollout {on} {0}, or skep rollout {back} {0}; {otherwise}",
             service.spec.name
         )));
     }
     Ok(())
 }
 
-/// Returns the services that a rolling rotation of a file affects, except those in `changing`.
+/// Returns the services whose tasks a rotation replaces, except those that the caller updates next.
 fn rolled<'a>(
     state: &'a State,
     id: FileId,
-    changing: &'a [ServiceId],
+    request: &'a RotateOptions,
 ) -> impl Iterator<Item = &'a Arc<Service>> {
     let users = state.users_of_file(id);
     users
-        .filter(move |it| !pre_update::is_idle_job(state, it) && !changes_next(state, it, changing))
+        .filter(move |it| {
+            request.rotation == Rotation::Rolling || needs_new_tasks(state, &it.spec, id)
+        })
+        .filter(move |it| !pre_update::is_idle_job(state, it))
+        .filter(move |it| !changes_next(state, it, &request.changing))
 }
 
 /// Whether a service uses an older revision of a file, other than through a rollback.
@@ -355,9 +365,9 @@ fn lags(state: &State, service: &Service, id: FileId) -> bool {
         && take_newest(state, &mut ServiceSpec::clone(&service.spec), Some(id))
 }
 
-/// Returns the services that use an older revision of a file, in update order, except those in `changing`.
-fn behind(state: &State, id: FileId, changing: &[ServiceId]) -> Vec<ServiceId> {
-    let users = rolled(state, id, changing).filter(|it| lags(state, it, id));
+/// Returns the services that use an older revision of a file, in update order.
+fn behind(state: &State, id: FileId, request: &RotateOptions) -> Vec<ServiceId> {
+    let users = rolled(state, id, request).filter(|it| lags(state, it, id));
     let mut users: Vec<_> = users.collect();
     // Jobs come first: a service that waits for a failed job keeps waiting once the job runs again.
     users.sort_by_key(|it| !it.spec.mode.is_job());
@@ -371,7 +381,11 @@ fn went_back(state: &State, service: &Service, id: FileId) -> bool {
         return false;
     };
     // Ignore which contents are still stored: a pin whose content was deleted would resolve to the newest.
-    let had_newest = |pinned| file.resolve(pinned, |_| true) == file.newest();
+    let in_place = !needs_new_tasks(state, &service.spec, id);
+    let had_newest = |pinned| {
+        pinned == Some(file.newest())
+            || (in_place && file.resolve(pinned, |_| true) == file.newest())
+    };
     let had = |spec: &ServiceSpec| {
         let mut uses = uses(&spec.task);
         uses.any(|(used, pinned)| used == id && had_newest(pinned))
@@ -383,9 +397,15 @@ fn went_back(state: &State, service: &Service, id: FileId) -> bool {
 /// Pins the references to one file, or to all, to the newest revision. Returns whether any changed.
 pub(super) fn take_newest(state: &State, spec: &mut ServiceSpec, only: Option<FileId>) -> bool {
     let mut behind = false;
+    let used = uses(&spec.task).map(|(id, _)| id);
+    let exact: Vec<FileId> = used
+        .filter(|id| needs_new_tasks(state, spec, *id))
+        .collect();
     let mut renew = |id: FileId, pinned: &mut Option<u64>| {
         let newest = state.file(id).map(|file| file.newest());
-        if only.is_none_or(|only| only == id) && state.resolved(id, *pinned) != newest {
+        let lags =
+            state.resolved(id, *pinned) != newest || (exact.contains(&id) && *pinned != newest);
+        if only.is_none_or(|only| only == id) && lags {
             *pinned = newest;
             behind = true;
         }

@@ -175,6 +175,7 @@ pub(super) fn validate_spec(
     validate::changed_service(spec, old)
         .map_err(|error| Status::invalid_argument(format!("service {:?}: {error}", spec.name)))?;
     limits::specs_in_use(state, spec)?;
+    files::check_variables(state, spec, old)?;
     if templated(state, &spec.task) {
         reached(state, Feature::Templates).map_err(|below| errors::below(&below))?;
         files::check_templates(state, spec)?;

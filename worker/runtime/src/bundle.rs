@@ -6,6 +6,7 @@ mod attachment;
 mod defaults;
 mod namespaces;
 mod resources;
+mod secret_env;
 mod standalone;
 #[cfg(test)]
 mod tests;

@@ -245,6 +245,10 @@ impl Inner {
                 id: id.clone(),
                 source,
             })?;
+        let mut program = bundle.spec.process().as_ref().map(ProcessDefaults::of);
+        if let Some(program) = &mut program {
+            bundle.redact(&mut program.env);
+        }
         let record = Record {
             version: RECORD_VERSION,
             id: id.clone(),
@@ -253,7 +257,7 @@ impl Inner {
             memory_limit: limits.memory_bytes,
             group: group.clone(),
             created_ms: now_ms(),
-            program: bundle.spec.process().as_ref().map(ProcessDefaults::of),
+            program,
             logless: bundle.log.is_none(),
             log_path: bundle.log_path.clone(),
             mounts: Mounted::of(bundle.spec.mounts().as_deref().unwrap_or_default()),

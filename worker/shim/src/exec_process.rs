@@ -203,7 +203,15 @@ fn program(container: &Container, exec: &Exec) -> Program {
     let mut program = container.plan.program.clone();
     program.candidates.clone_from(&exec.candidates);
     program.args.clone_from(&exec.args);
-    program.env.clone_from(&exec.env);
+    let env = exec.env.iter().filter_map(|entry| {
+        let name = entry.as_bytes();
+        if name.contains(&b'=') {
+            return Some(entry);
+        }
+        let mut own = container.plan.program.env.iter();
+        own.find(|it| matches!(it.as_bytes().strip_prefix(name), Some([b'=', ..])))
+    });
+    program.env = env.cloned().collect();
     program.cwd.clone_from(&exec.cwd);
     program.groups.clone_from(&exec.groups);
     (program.uid, program.gid) = (exec.uid, exec.gid);

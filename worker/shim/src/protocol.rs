@@ -55,7 +55,7 @@ pub struct Exec {
     pub candidates: Vec<CString>,
     /// Arguments, including `argv[0]`.
     pub args: Vec<CString>,
-    /// `NAME=value`.
+    /// `NAME=value`, or `NAME` for the value that the container's program has.
     pub env: Vec<CString>,
     /// Working directory, which must exist.
     pub cwd: CString,

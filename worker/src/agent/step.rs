@@ -11,6 +11,7 @@ mod status;
 use std::collections::BTreeSet;
 
 use skep_proto::assignment::{AssignedFile, AssignedTask};
+use skep_proto::option::secret_env;
 use skep_proto::spec::STOP_GRACE;
 use skep_proto::task::{TaskState, TaskStatus};
 
@@ -55,6 +56,7 @@ fn go(task: &AssignedTask, local: &Local, now: Moment) -> Action {
         },
         Stage::Fetched => Action::Attach,
         Stage::Attached if task.desired < TaskState::Running && uses_node(task) => Action::Rest,
+        Stage::Attached if awaits_variables(task, local) => Action::Rest,
         Stage::Attached => Action::Create,
         Stage::Running { .. } if local.unwell.is_some() => end(task, local, now),
         Stage::Running { .. } if can_mount_files(task, local) && now < local.give_again => {
@@ -66,6 +68,13 @@ fn go(task: &AssignedTask, local: &Local, now: Moment) -> Action {
         Stage::Created if task.desired >= TaskState::Running => Action::Start,
         Stage::Created | Stage::Ended(_) | Stage::Removed(_) => Action::Rest,
     }
+}
+
+/// Whether it is too early to fix the environment: a content is missing, or may still be rotated before the start.
+fn awaits_variables(task: &AssignedTask, local: &Local) -> bool {
+    let here = |it: &AssignedFile| local.contents.contains(&(it.file, it.revision));
+    secret_env::variables(&task.spec.container).next().is_some()
+        && (task.desired < TaskState::Running || !task.files.iter().all(here))
 }
 
 /// Whether its container mounts something of the node. Such a container is created only when it is to start: the task

@@ -266,9 +266,18 @@ impl<E: Exec, K: Kernel> Driver<E, K> {
             Ok(task) => task,
             Err(error) => return self.could_not_begin(&error).await,
         };
+        let secrets = match files::secret_variables(&order.task, &order.contents) {
+            Ok(secrets) => secrets,
+            Err(error) => return self.could_not_begin(&error).await,
+        };
         // Also if the creation fails: it may have mounted some of its volumes.
         self.local.mounts = Mounts::of(&task);
-        match self.tools.exec.create(&task, &netns).await {
+        match self
+            .tools
+            .exec
+            .create_with_secrets(&task, &netns, secrets)
+            .await
+        {
             Ok(()) => {
                 self.local.files.clear();
                 self.local.note = self.tools.exec.note(self.id);

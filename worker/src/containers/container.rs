@@ -256,8 +256,19 @@ impl<S: Source + 'static> ContainerExec<S> {
         request: &ContainerRequest,
         netns: &Path,
     ) -> Result<(), ExecError> {
+        self.create_with(request, netns, Vec::new()).await
+    }
+
+    /// Like [`Self::create_container`], with `NAME=value` entries that are never stored.
+    pub(crate) async fn create_with(
+        &self,
+        request: &ContainerRequest,
+        netns: &Path,
+        secrets: Vec<String>,
+    ) -> Result<(), ExecError> {
         let digest = self.origins.obtained(request).await?;
-        match self.make(request, digest, netns, |_| ()).await {
+        let adjust = |bundle: &mut Bundle| bundle.set_secret_variables(secrets);
+        match self.make(request, digest, netns, adjust).await {
             Ok(container) => {
                 self.forward_log(request.id, &container);
                 self.containers().insert(request.id, container.clone());

@@ -1,9 +1,11 @@
 //! Parses `--secret` and `--config` values in Docker's syntax.
 
+use skep_proto::option::secret_env;
+
 #[doc(hidden)]
 pub use crate::compat::in_args_read_file::*;
 /// The keys of `--secret` and `--config`, for error messages.
-const KEYS: &str = "source, target, uid, gid, mode";
+const KEYS: &str = "source, target, uid, gid, mode, env";
 /// The default permission bits.
 pub const MODE: u32 = 0o444;
 
@@ -22,7 +24,8 @@ pub struct FileOptions {
     pub mode: u32,
 }
 
-/// Parses `NAME`, or `source=…,target=…,uid=…,gid=…,mode=…`; the mode is octal.
+/// Parses `NAME`, or `source=…,target=…,uid=…,gid=…,mode=…`; the mode is octal. `env=NAME` is short for the target that
+/// sets that variable.
 ///
 /// # Errors
 /// Fails with the invalid key and what it accepts.
@@ -37,12 +40,19 @@ pub fn file_options(text: &str) -> Result<FileOptions, String> {
     if !text.contains('=') && !text.contains(',') {
         text.clone_into(&mut options.source);
     } else {
+        let (mut has_env, mut targets) = (false, 0_usize);
         for field in super::mount::fields(text)? {
             let (key, value) = field.split_once('=').unwrap_or((&field, ""));
             if value.is_empty() {
                 return Err(format!("{key} needs a value: {key}=…"));
             }
-            options.take(&key.to_ascii_lowercase(), value)?;
+            let key = key.to_ascii_lowercase();
+            has_env |= key == "env";
+            targets += usize::from(["env", "target", "dst", "destination"].contains(&&*key));
+            options.take(&key, value)?;
+        }
+        if has_env && targets > 1 {
+            return Err("env excludes target and another env; repeat the flag for each".into());
         }
     }
     if options.source.is_empty() {
@@ -60,6 +70,10 @@ impl FileOptions {
         match key {
             "source" | "src" => value.clone_into(&mut self.source),
             "target" | "dst" | "destination" => self.target = Some(value.to_owned()),
+            "env" => {
+                secret_env::check_name(value)?;
+                self.target = Some(format!("{}{value}", secret_env::DIRECTORY));
+            }
             "uid" => self.uid = number()?,
             "gid" => self.gid = number()?,
             "mode" => {
@@ -106,6 +120,8 @@ mod tests {
         check("source=a,mode=17777", "octal");
         check("source=a,uid=me", "uid \"me\"");
         check("source=a,owner=me", "expected one of source, target");
+        check("source=a,env=A,target=b", "repeat the flag");
+        check("source=a,env=../A", "not a variable name");
         check("source=a,target=", "target needs a value");
     }
 }

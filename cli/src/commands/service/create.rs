@@ -27,7 +27,7 @@ pub(super) async fn run(client: &Client, args: CreateArgs) -> anyhow::Result<Exi
     for feature in spec.required_features() {
         crate::commands::client::require_cluster_feature(client, feature).await?;
     }
-    skep_deploy::client::require_options(client, &spec.labels, None).await?;
+    skep_deploy::client::require_options(client, &spec).await?;
     let spec = v1::ServiceSpec::from(&spec);
     let message = v1::CreateServiceRequest {
         keep_platforms: false,

@@ -3,6 +3,7 @@
 use anyhow::Context;
 use skep_proto::file::{FileId, FileKind};
 use skep_proto::ids::{ConfigId, SecretId};
+use skep_proto::option::secret_env;
 use skep_proto::spec::{ContainerSpec, FileUse};
 
 use super::args::UpdateContainerArgs;
@@ -35,6 +36,12 @@ pub async fn find(
         }
     }
     for options in configs {
+        let target = options.target.as_deref().unwrap_or_default();
+        anyhow::ensure!(
+            !target.starts_with(secret_env::DIRECTORY),
+            "--config {}: only a secret can be a variable; use --env or --secret",
+            options.source
+        );
         if let FileId::Config(id) = one(client, FileKind::Config, options).await? {
             files.configs.push(used(FileKind::Config, id, options));
         }

@@ -75,8 +75,8 @@ async fn update(client: &Client, args: UpdateArgs) -> anyhow::Result<ExitCode> {
     for feature in new.required_features() {
         require_feature(feature, level)?;
     }
-    for (option, _) in skep_proto::option::changed(&new.labels, Some(&old.spec.labels)) {
-        option.feature.require(level).map_err(anyhow::Error::msg)?;
+    if let Some(feature) = skep_proto::option::required_feature(&new, Some(&old.spec)) {
+        feature.require(level).map_err(anyhow::Error::msg)?;
     }
     if args.replicas.is_some() && new.autoscale.is_some() {
         refuse_autoscaled(&old.spec)?;

@@ -118,9 +118,9 @@ async fn build_plan(
     if let Some(feature) = features.next() {
         crate::client::require_cluster_feature(session.client, feature).await?;
     }
-    let mut labels = desired.services.iter().map(|it| &it.spec.labels);
-    if let Some(labels) = labels.find(|it| skep_proto::option::changed(it, None).next().is_some()) {
-        crate::client::require_options(session.client, labels, None).await?;
+    let mut specs = desired.services.iter().map(|it| &it.spec);
+    if let Some(spec) = specs.find(|it| skep_proto::option::required_feature(it, None).is_some()) {
+        crate::client::require_options(session.client, spec).await?;
     }
     let mut plan = plan(desired, &present)?;
     let changing = plan.changing();

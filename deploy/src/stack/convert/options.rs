@@ -1,9 +1,11 @@
 //! Converts the keys of `x-skep` that are stored as labels. Pure.
 
-use skep_proto::option::{self, AFFINITY, AffinityRule, SEPARATOR, ServiceOption};
+use skep_proto::file::FileKind;
+use skep_proto::option::{self, AFFINITY, AffinityRule, SEPARATOR, ServiceOption, secret_env};
 use skep_proto::spec::ServiceSpec;
 
 use super::fields::Fields;
+use crate::stack::desired::DesiredService;
 use crate::stack::location::ComposeError;
 
 /// Sets the labels. `full_name` gives the name in the cluster of a service that an affinity rule names.
@@ -34,6 +36,29 @@ pub(super) fn apply(
                 .check_in(spec)
                 .map_err(|reason| fields.wrong_at(option.key, reason))?;
         }
+    }
+    Ok(())
+}
+
+/// Sets the container labels for `secret_env`.
+pub(super) fn secret_variables(
+    extension: &Fields<'_>,
+    service: &mut DesiredService,
+) -> Result<(), ComposeError> {
+    let Some(fields) = extension.below("secret_env")? else {
+        return Ok(());
+    };
+    for (name, target) in extension.table("secret_env")? {
+        secret_env::check_name(&name).map_err(|reason| fields.wrong_at(&name, reason))?;
+        let paths = [&target, &FileKind::Secret.target(&target)];
+        if !service.secrets.iter().any(|it| paths.contains(&&it.target)) {
+            let reason = format!(
+                "the service has no secret with the target {target:?}; add it under its secrets"
+            );
+            return Err(fields.wrong_at(&name, reason));
+        }
+        let labels = &mut service.spec.task.container.labels;
+        labels.insert(format!("{}{name}", secret_env::LABEL), target);
     }
     Ok(())
 }

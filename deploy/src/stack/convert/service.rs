@@ -44,6 +44,7 @@ pub fn all(root: &Fields<'_>, names: &Names<'_>) -> Result<Vec<DesiredService>, 
         let mut service = one(key, &fields, names)?;
         if let Some(extension) = fields.below("x-skep")? {
             super::options::apply(&extension, &mut service.spec, full_name)?;
+            super::options::secret_variables(&extension, &mut service)?;
         }
         if jobs.contains(key) {
             convert_to_job(&mut service.spec);

@@ -161,11 +161,12 @@ impl Container {
         program.map_or(&[], |program| &program.args)
     }
 
-    /// Returns its program's environment as `NAME=value`; empty if an earlier release created it.
+    /// Returns its program's environment as `NAME=value`, without secrets; empty if an earlier release created it.
     #[must_use]
     pub fn env(&self) -> &[String] {
         let program = self.record.program.as_ref();
-        program.map_or(&[], |program| &program.env)
+        let env = program.map_or(&[][..], |program| &program.env);
+        env.split(|it| !it.contains('=')).next().unwrap_or_default()
     }
 
     /// Returns its program's working directory, user id and group id, if known.

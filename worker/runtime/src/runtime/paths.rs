@@ -135,7 +135,7 @@ pub struct ProcessDefaults {
     /// The container's own program and arguments; absent in records of earlier releases.
     #[serde(default)]
     pub args: Vec<String>,
-    /// `NAME=value`.
+    /// `NAME=value`, then the names of the secret variables.
     pub env: Vec<String>,
     /// Working directory.
     pub cwd: PathBuf,

@@ -18,6 +18,9 @@ pub(super) fn status(task: &AssignedTask, local: &Local, next: Action) -> TaskSt
             ..of(TaskState::Preparing, "fetching the image")
         },
         Stage::Fetched => of(TaskState::Preparing, "attaching networks"),
+        Stage::Attached if next == Action::Rest && task.desired == TaskState::Running => {
+            of(TaskState::Preparing, "waiting for its secrets and configs")
+        }
         Stage::Attached if next == Action::Rest => of(TaskState::Ready, "waiting to be started"),
         Stage::Attached => of(TaskState::Preparing, "creating the container"),
         Stage::Created if next == Action::Give => {

@@ -29,6 +29,21 @@ pub trait Exec: Send + Sync + 'static {
         netns: &Path,
     ) -> impl Future<Output = Result<(), ExecError>> + Send;
 
+    /// Like [`Self::create`], with `NAME=value` entries for the environment that are never stored.
+    fn create_with_secrets(
+        &self,
+        task: &AssignedTask,
+        netns: &Path,
+        secrets: Vec<String>,
+    ) -> impl Future<Output = Result<(), ExecError>> + Send {
+        async move {
+            if !secrets.is_empty() {
+                return Err(ExecError::new("this executor cannot set secret variables"));
+            }
+            self.create(task, netns).await
+        }
+    }
+
     /// Mounts files into the task's created or running container, each atomically replacing the previous one at its
     /// path. Their content is never written to disk.
     fn give(
@@ -149,6 +164,16 @@ impl<S: Source + 'static> Exec for ContainerExec<S> {
 
     async fn create(&self, task: &AssignedTask, netns: &Path) -> Result<(), ExecError> {
         self.create_container(&container_request(task), netns).await
+    }
+
+    async fn create_with_secrets(
+        &self,
+        task: &AssignedTask,
+        netns: &Path,
+        secrets: Vec<String>,
+    ) -> Result<(), ExecError> {
+        self.create_with(&container_request(task), netns, secrets)
+            .await
     }
 
     async fn hold(&self, task: TaskId, descriptors: Vec<OwnedFd>) -> Result<(), ExecError> {

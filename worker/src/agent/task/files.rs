@@ -4,6 +4,7 @@ use skep_netd::Kernel;
 use skep_proto::assignment::{AssignedFile, AssignedTask};
 use skep_proto::expand::TemplateContext;
 use skep_proto::file::{Content, FileId};
+use skep_proto::option::secret_env;
 use skep_proto::spec::FileUse;
 
 use super::exec::Exec;
@@ -94,6 +95,27 @@ fn given(
         }));
     }
     Ok(files)
+}
+
+/// Returns `NAME=value` for each secret that the task has as a variable.
+pub(super) fn secret_variables(
+    task: &AssignedTask,
+    contents: &Contents,
+) -> Result<Vec<String>, ExecError> {
+    let mut entries = Vec::new();
+    for (name, used) in secret_env::variables(&task.spec.container) {
+        let failed = |why: &str| ExecError::new(format!("secret {:?}: {why}", used.name));
+        let assigned = task.files.iter().find(|it| it.file == used.id.into());
+        let found = assigned.and_then(|it| Some((it, contents.get(&(it.file, it.revision))?)));
+        let (assigned, content) = found.ok_or_else(|| failed("its content is not on this node"))?;
+        let content = if assigned.template {
+            render_template(task, assigned.file, content, contents)?
+        } else {
+            content.clone()
+        };
+        entries.push(secret_env::entry(name, &content).map_err(|why| failed(&why))?);
+    }
+    Ok(entries)
 }
 
 /// Renders a template for this task.

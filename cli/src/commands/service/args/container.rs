@@ -68,6 +68,7 @@ pub struct ContainerArgs {
     #[arg(long, short, value_name = "VOLUME", value_parser = read::mount::short)]
     pub volume: Vec<Mount>,
     /// Add a secret: NAME, or `source=…[,target=…][,uid=…][,gid=…][,mode=…]` [default target: /run/secrets/NAME].
+    /// With `env=NAME` in place of the target, it is an environment variable.
     #[arg(long, value_name = "SECRET", value_parser = read::file::file_options)]
     pub secret: Vec<read::file::FileOptions>,
     /// Add a config: NAME, or `source=…[,target=…][,uid=…][,gid=…][,mode=…]` [default target: /NAME].

@@ -259,12 +259,12 @@ const MOUNT_TMPFS: MapSchema = MapSchema {
 const EXTENSION: MapSchema = MapSchema {
     applies: &{
         use skep_proto::option::ALL;
-        let mut keys = [const { ("", Value) }; ALL.len() + 3];
+        let mut keys = [const { ("", Value) }; ALL.len() + 4];
         keys[0] = ("autoscale", Map(&AUTOSCALE));
-        (keys[1].0, keys[2].0) = ("lost_after", "on_partition");
+        (keys[1].0, keys[2].0, keys[3].0) = ("lost_after", "on_partition", "secret_env");
         let mut at = 0;
         while at < ALL.len() {
-            keys[at + 3].0 = ALL[at].key;
+            keys[at + 4].0 = ALL[at].key;
             at += 1;
         }
         keys
