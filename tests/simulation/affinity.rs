@@ -44,7 +44,7 @@ impl Bench {
     }
 
     /// Like `places`, for the second service.
-    pub(crate) fn other_places(&self) -> Vec<u128> {
+    pub(crate) fn follower_nodes(&self) -> Vec<u128> {
         let mut places = Vec::from_iter(
             self.others()
                 .iter()
@@ -82,7 +82,7 @@ fn rules_select_nodes() {
     ] {
         let mut bench = zones(1, plain);
         bench.other(3, option("affinity", rule));
-        assert_eq!(bench.other_places(), expected, "{rule}");
+        assert_eq!(bench.follower_nodes(), expected, "{rule}");
     }
 }
 
@@ -114,7 +114,7 @@ fn followers_move_with_their_service() {
         event(&mut bench);
         bench.converge_all();
         assert!(bench.places()[0] > 1, "{case}");
-        assert_eq!(bench.other_places(), bench.places().repeat(2), "{case}");
+        assert_eq!(bench.follower_nodes(), bench.places().repeat(2), "{case}");
     }
 }
 

@@ -36,7 +36,7 @@ fn the_fewest_tasks_are_displaced_and_none_takes_the_freed_place() {
         bench.see(task, TaskState::Shutdown);
         bench.settle();
         assert_eq!(bench.places(), [0, 0, 1, 1, 2, 2, 2, 2]);
-        assert_eq!(bench.other_places(), [place]);
+        assert_eq!(bench.follower_nodes(), [place]);
     }
     bench.remove(crate::bench::OTHER);
     bench.converge_all();
@@ -66,7 +66,7 @@ fn nothing_is_displaced_in_vain_or_at_a_loss() {
             high(spec);
         });
         assert_eq!(
-            (bench.running(1), bench.other_places()),
+            (bench.running(1), bench.follower_nodes()),
             (1, vec![0]),
             "{case}"
         );
@@ -88,7 +88,7 @@ fn the_prediction_of_a_loss_comes_true() {
             option("preempt", preempt)(spec);
         });
         bench.converge_all();
-        let (lost, before) = (bench.other_places()[0], bench.wanted());
+        let (lost, before) = (bench.follower_nodes()[0], bench.wanted());
         let nodes = BTreeSet::from([NodeId::new(lost)]);
         let found = predict_loss(&bench.state, &bench.seen, bench.state.time(), &nodes);
         assert_eq!(
@@ -110,7 +110,7 @@ fn the_prediction_of_a_loss_comes_true() {
             found.unplaced.into_keys().chain(found.displaced).collect()
         );
         assert_eq!(
-            bench.other_places() == [0],
+            bench.follower_nodes() == [0],
             (before.len(), preempt) == (3, "never")
         );
     }
