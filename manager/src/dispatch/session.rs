@@ -147,8 +147,8 @@ async fn session_loop(
             _ = &mut committer => break "cannot commit the worker's report",
             () = tokio::time::sleep(teller.until_late()) => break "no heartbeat or acknowledgement within the timeout",
             () = tokio::time::sleep(drills::RECHECK), if teller.guard.is_armed() => {}
-            // Send consecutive changes as one.
-            Ok(()) = wakeups.changed() => tokio::time::sleep(MIN_INTERVAL).await,
+            // Send the first change at once, and those that follow it as one.
+            Ok(()) = wakeups.changed() => if teller.has_just_sent() { tokio::time::sleep(MIN_INTERVAL).await },
             incoming = inbox.recv() => {
                 let Some(incoming) = incoming else { break "the connection closed" };
                 dispatch.live.heard(&session, Instant::now(), full);
@@ -461,6 +461,12 @@ impl<'a> SessionSender<'a> {
             }
             _ => {}
         }
+    }
+
+    fn has_just_sent(&self) -> bool {
+        self.sent
+            .as_ref()
+            .is_some_and(|it| it.at.elapsed() < MIN_INTERVAL)
     }
 
     fn until_late(&self) -> Duration {

@@ -70,6 +70,14 @@ fn go(task: &AssignedTask, local: &Local, now: Moment) -> Action {
     }
 }
 
+/// Whether [`Action::Attach`] also creates the container. A sysctl may name an interface or override a setting of the
+/// attachment, so it has to come afterwards.
+pub(super) fn creates_while_attaching(task: &AssignedTask, local: &Local) -> bool {
+    task.desired == TaskState::Running
+        && task.spec.container.sysctls.is_empty()
+        && !awaits_variables(task, local)
+}
+
 /// Whether it is too early to fix the environment: a content is missing, or may still be rotated before the start.
 fn awaits_variables(task: &AssignedTask, local: &Local) -> bool {
     let here = |it: &AssignedFile| local.contents.contains(&(it.file, it.revision));

@@ -13,8 +13,6 @@ use skep_proto::assignment::AssignedTask;
 use skep_proto::backoff::Backoff;
 use skep_proto::file::{Content, FileId};
 use skep_proto::ids::TaskId;
-use skep_proto::network::Predefined;
-use skep_proto::spec::MountSource;
 use skep_proto::task::TaskState;
 use skep_proto::time::WallTime;
 use tokio::sync::watch;
@@ -34,11 +32,11 @@ mod check;
 mod exec;
 mod files;
 mod panic;
+mod prepare;
 pub(crate) mod request;
 mod templates;
 
 pub use exec::Exec;
-use templates::expand_templates;
 
 /// Delay before retrying a required operation.
 const RETRY_DELAY: Duration = Duration::from_secs(1);
@@ -235,63 +233,6 @@ impl<E: Exec, K: Kernel> Driver<E, K> {
         }
         tracing::debug!(task.id = %self.id, error = %error, "waiting for the image");
         self.local.lacking = again;
-    }
-
-    async fn attach(&mut self, order: &TaskAssignment) {
-        let attachments = &order.task.attachments;
-        let netd = Arc::clone(&self.tools.netd);
-        if Predefined::of_task(&order.task.spec).is_some() {
-            return self.reached(Stage::Attached);
-        }
-        let dns = &order.task.spec.container.dns;
-        match netd
-            .attach_with_dns(self.id, None, attachments, &order.ports, dns)
-            .await
-        {
-            Ok(()) => self.reached(Stage::Attached),
-            Err(error) => self.could_not_begin(&error).await,
-        }
-    }
-
-    async fn create(&mut self, order: &TaskAssignment) {
-        let netns = match Predefined::of_task(&order.task.spec) {
-            Some(Predefined::Host) => Ok(self.tools.netd.host_netns()),
-            _ => self.tools.netd.prepare_netns(self.id).await,
-        };
-        let netns = match netns {
-            Ok(netns) => netns,
-            Err(error) => return self.could_not_begin(&error).await,
-        };
-        let task = match expand_templates(&order.task) {
-            Ok(task) => task,
-            Err(error) => return self.could_not_begin(&error).await,
-        };
-        let secrets = match files::secret_variables(&order.task, &order.contents) {
-            Ok(secrets) => secrets,
-            Err(error) => return self.could_not_begin(&error).await,
-        };
-        // Also if the creation fails: it may have mounted some of its volumes.
-        self.local.mounts = Mounts::of(&task);
-        match self
-            .tools
-            .exec
-            .create_with_secrets(&task, &netns, secrets)
-            .await
-        {
-            Ok(()) => {
-                self.local.files.clear();
-                self.local.note = self.tools.exec.note(self.id);
-                let mounts = &order.task.spec.container.mounts;
-                if mounts
-                    .iter()
-                    .any(|mount| matches!(mount.source, MountSource::Volume(_)))
-                {
-                    self.tools.outbox.volumes(self.tools.exec.volumes());
-                }
-                self.reached(Stage::Created);
-            }
-            Err(error) => self.could_not_begin(&error).await,
-        }
     }
 
     async fn start(&mut self, order: &TaskAssignment) {

@@ -66,14 +66,10 @@ impl<S: Source + 'static> ContainerExec<S> {
             }
         };
         self.placeholders.recover(task);
-        // Earlier releases mounted before a task was to start. It has not run, so it is simply created again.
-        if stage == RecoveredStage::Created && (has_mounts || moved.is_some()) {
-            match self.remove(task).await {
-                Ok(()) => return Ok(None),
-                Err(error) => {
-                    tracing::warn!(task.id = %task, %error, "cannot remove a container that was not started")
-                }
-            }
+        // Its network attachment may be incomplete. It has not run, so it is simply created again.
+        if stage == RecoveredStage::Created {
+            let failure = self.remove(task).await.err();
+            return Ok(failure.map(|error| lost(task, error.to_string())));
         }
         if let Some(note) = files::note(&self.files, task) {
             self.notes().insert(task, note);

@@ -127,3 +127,15 @@ async fn an_unstarted_container_releases_its_mounts() {
     assert!(found.is_empty() && exec.volumes.users().unwrap().is_empty());
     rig.is_empty();
 }
+
+#[tokio::test]
+async fn an_unstarted_container_is_created_again() {
+    let rig = Rig::new("unattached");
+    let (exec, task) = (rig.exec(), hello(&[]));
+    exec.create_container(&task, &rig.netns()).await.unwrap();
+    let (exec, found) = restart(&rig, exec).await;
+    assert!(found.is_empty());
+    run(&rig, &exec, &task).await;
+    exec.remove(TASK).await.unwrap();
+    rig.is_empty();
+}
