@@ -168,6 +168,22 @@ fn a_task_with_a_secret_avoids_nodes_without_secret_support() {
 }
 
 #[test]
+fn a_task_with_a_secret_variable_avoids_nodes_that_would_not_set_it() {
+    let mut bench = Bench::new(vec![builders::up_node(1)]);
+    bench.edit_node(1, |node| node.description.level = 6);
+    put_secret(&mut bench);
+    let mut task = with_secret();
+    task.container.secrets[0].target = "/run/skep-env/KEY".into();
+    bench.create(1, task);
+    bench.settle();
+    let reason = "no suitable node (release lacks secrets as variables on 1 node)";
+    assert_eq!(bench.wanted()[0].status.error, reason);
+    bench.edit_node(1, |node| node.description.level = KNOWN);
+    bench.settle();
+    assert_eq!(bench.places(), [1]);
+}
+
+#[test]
 fn a_task_with_a_newer_option_avoids_nodes_that_would_ignore_it() {
     let [mut templated, mut weighted] = [(); 2].map(|()| builders::task_spec());
     templated.container.env = vec!["SLOT={{.Task.Slot}}".into()];

@@ -9,9 +9,11 @@ use std::sync::Arc;
 use skep_proto::expand::has_templates;
 use skep_proto::host_problem::HostProblem;
 use skep_proto::ids::NodeId;
-use skep_proto::level::Feature;
+use skep_proto::level::{ClusterFeature, Feature, KNOWN};
 use skep_proto::network::Predefined;
 use skep_proto::node::{Availability, Node, NodeState};
+use skep_proto::option::secret_env;
+use skep_proto::resources::Resources;
 use skep_proto::service::{PortBinding, Service};
 use skep_proto::spec::{Mount, MountSource, Platform, PublishMode, TaskSpec};
 use skep_proto::task::{Task, TaskState};
@@ -35,6 +37,8 @@ pub enum Unfit {
     NoContainers,
     /// Its release lacks a feature that the task needs.
     Release(Feature),
+    /// Its release would start the task without its secret variables.
+    NoSecretVariables,
     /// The task is on an encrypted network, and the node's kernel has no WireGuard.
     NoWireguard,
     /// This constraint is not met.
@@ -81,6 +85,7 @@ impl Unfit {
             Self::DiskFault => "disk fault".to_owned(),
             Self::NoContainers => HostProblem::Containers.to_string(),
             Self::Release(feature) => format!("release lacks {feature}"),
+            Self::NoSecretVariables => "release lacks secrets as variables".to_owned(),
             Self::NoWireguard => "kernel lacks WireGuard for encrypted networks".to_owned(),
             Self::Constraint(text) => format!("{text} not met"),
             Self::Platform(wanted) => format!("cannot run {wanted}"),
@@ -192,6 +197,9 @@ fn unready(node: &Node) -> impl Iterator<Item = Unfit> {
 /// A release that would run the task without a part of its spec, or with templates as they are written. What runs
 /// already is left alone.
 fn too_old(state: &State, spec: &TaskSpec, node: &Node) -> Option<Unfit> {
+    if node.description.level >= KNOWN {
+        return None;
+    }
     let needs = |feature| match feature {
         Feature::Files => uses(spec).next().is_some(),
         Feature::TmpfsOptions => spec.container.mounts.iter().any(Mount::has_tmpfs_options),
@@ -213,9 +221,12 @@ fn too_old(state: &State, spec: &TaskSpec, node: &Node) -> Option<Unfit> {
         Feature::Isolation,
     ]
     .into_iter();
-    // Nearly every node knows all: then the spec is not looked at.
     let missing = all.find(|feature| !node.description.knows(*feature) && needs(*feature));
-    missing.map(Unfit::Release)
+    missing.map(Unfit::Release).or_else(|| {
+        let is_old = node.description.level < ClusterFeature::SecretVariables.level();
+        (is_old && secret_env::variables(&spec.container).next().is_some())
+            .then_some(Unfit::NoSecretVariables)
+    })
 }
 
 fn cannot_encrypt(state: &State, spec: &TaskSpec, node: &Node) -> Option<Unfit> {
@@ -283,7 +294,11 @@ fn wrong_platform(spec: &TaskSpec, node: &Node) -> Option<Unfit> {
 
 fn short_of(state: &State, spec: &TaskSpec, node: &Node) -> impl Iterator<Item = Unfit> {
     let has = node.description.resources;
-    let free = has.less(state.load_of(node.id).reserved);
+    let free = if spec.reservations == Resources::default() {
+        has
+    } else {
+        has.less(state.load_of(node.id).reserved)
+    };
     let cpu = (free.nano_cpus < spec.reservations.nano_cpus).then_some(Unfit::Cpu);
     let memory = (free.memory < spec.reservations.memory).then_some(Unfit::Memory);
     let generic = spec.generic.iter().filter(|(kind, amount)| {

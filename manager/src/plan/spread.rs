@@ -4,7 +4,8 @@
 //! by their value for its key, the next divides each group again, and a node is taken from the group with the fewest
 //! tasks of the service. Nodes without a value form a group of their own.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::cmp::Reverse;
+use std::collections::{BTreeMap, BTreeSet, BinaryHeap};
 
 use skep_proto::constraint::Key;
 use skep_proto::ids::NodeId;
@@ -45,7 +46,7 @@ struct Branch {
     /// Children that may have a candidate, fewest tasks first.
     order: BTreeSet<(u32, usize)>,
     /// The candidates; only in a leaf.
-    ranks: BTreeSet<Rank>,
+    ranks: BinaryHeap<Reverse<Rank>>,
 }
 
 impl Candidates {
@@ -108,7 +109,7 @@ impl Candidates {
     /// Adds a node that can take a task.
     pub(super) fn offer(&mut self, leaf: Leaf, rank: Rank) {
         if let Some(branch) = self.branches.get_mut(leaf.0) {
-            branch.ranks.insert(rank);
+            branch.ranks.push(Reverse(rank));
         }
     }
 
@@ -135,7 +136,7 @@ impl Candidates {
 
     fn take_below(&mut self, at: usize) -> Option<(Leaf, Rank)> {
         let branch = self.branches.get_mut(at)?;
-        if let Some(rank) = branch.ranks.pop_first() {
+        if let Some(Reverse(rank)) = branch.ranks.pop() {
             return Some((Leaf(at), rank));
         }
         while let Some((tasks, child)) = self.branches.get(at)?.order.first().copied() {
