@@ -46,6 +46,26 @@ pub fn up(managers: usize, workers: usize) -> anyhow::Result<Cluster> {
     Ok(Cluster::up(&program, managers, workers))
 }
 
+/// Waits until the machine is idle, so that the clean-up after one run does not count against the next.
+pub fn until_idle() -> anyhow::Result<()> {
+    let ticks = || {
+        let text = std::fs::read_to_string("/proc/stat")?;
+        let all = text.split_whitespace().skip(1).take(8).map(str::parse);
+        let all: Vec<u64> = all.collect::<Result<_, _>>()?;
+        anyhow::Ok((all[3], all.iter().sum::<u64>()))
+    };
+    for _ in 0..60 {
+        let (idle, total) = ticks()?;
+        std::thread::park_timeout(Duration::from_secs(1));
+        let after = ticks()?;
+        if 100 * (after.0 - idle) > 92 * (after.1 - total) {
+            return Ok(());
+        }
+    }
+    eprintln!("Warning: the machine is not idle");
+    Ok(())
+}
+
 /// A connection to the daemon of a node.
 pub async fn user(cluster: &Cluster, node: &str) -> anyhow::Result<User> {
     let socket = cluster.lab.socket(node)?;

@@ -48,7 +48,7 @@ impl Rig {
             .file_name()
             .context("the program has no name")?;
         let rig = Self {
-            docker: Docker::with_firewall(&cluster, NODES[1])?,
+            docker: Docker::newest(&cluster, NODES[1], &[])?,
             skep: name.to_string_lossy().into_owned(),
             cluster,
         };

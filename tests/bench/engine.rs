@@ -97,7 +97,7 @@ impl Api {
 pub fn measure() -> anyhow::Result<Vec<Line>> {
     eprintln!("{SERVICES} services in skep and in Docker …");
     let cluster = Cluster::bare(&crate::cluster::program()?, 2);
-    let _docker = Docker::start(&cluster, "node-2", &[])?;
+    let _docker = Docker::newest(&cluster, "node-2", &[])?;
     let api = |node, path| cluster.lab.file(node, Path::new(path)).map(Api);
     let (ours, theirs) = (
         api("node-1", "/run/skep/docker.sock")?,

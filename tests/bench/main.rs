@@ -43,7 +43,7 @@ use anyhow::Context;
 use report::Line;
 
 /// What can be asked for; without a word, all of it but [`LONG`].
-const FIGURES: [&str; 28] = [
+const FIGURES: &[&str] = &[
     "start",
     "rate",
     "memory",
@@ -62,10 +62,12 @@ const FIGURES: [&str; 28] = [
     "changes",
     "handover",
     "scale",
+    "scale-max",
     "watchers",
     "engine",
     "busy",
     "swarm",
+    "large",
     "traffic",
     "run-rm",
     "builds",
@@ -136,6 +138,9 @@ fn run(words: &[String]) -> anyhow::Result<()> {
         if selected("swarm") {
             lines.extend(swarm::measure().await.context("swarm")?);
         }
+        if selected("large") {
+            lines.extend(swarm::measure_large().context("large")?);
+        }
         if selected("traffic") {
             lines.extend(traffic::measure().context("traffic")?);
         }
@@ -200,6 +205,9 @@ async fn several_nodes(
     }
     if selected("scale") {
         lines.extend(scale::measure().await.context("scale")?);
+    }
+    if selected("scale-max") {
+        lines.extend(scale::measure_max().await.context("scale-max")?);
     }
     if selected("watchers") {
         lines.extend(watchers::measure().await.context("watchers")?);

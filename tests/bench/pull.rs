@@ -144,7 +144,7 @@ fn pulls(cluster: &Cluster, layers: &Layers) -> anyhow::Result<(Vec<Line>, Durat
     let store = cluster.lab.log_path("node-1")?;
     let store = store.parent().context("a node's directory")?;
     let plain = format!("--insecure-registry=outside:{PORT}");
-    let docker = Docker::start(cluster, "node-2", &[&plain]);
+    let docker = Docker::newest(cluster, "node-2", &[&plain]);
     let docker = docker
         .inspect_err(|error| eprintln!("no Docker: {error:#}"))
         .ok();

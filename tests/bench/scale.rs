@@ -1,18 +1,18 @@
-//! Benchmarks three managers with a thousand fake workers, which use real streams but run no containers.
+//! Benchmarks three managers with thousands of fake workers, which use real streams but run no containers.
 
 use std::net::SocketAddr;
 use std::time::{Duration, Instant};
 
 use anyhow::{Context, ensure};
+use futures_util::{StreamExt, stream};
 use skep_harness::builders;
 use skep_harness::cluster::Cluster;
 use skep_harness::in_process::{FakeWorker, request};
 use skep_proto::channel::JoinToken;
 use skep_proto::constraint::{Constraint, Key};
 use skep_proto::wire::v1;
-use tokio::task::JoinSet;
 
-use crate::cluster::{until_running, user};
+use crate::cluster::{persist, until_running, user};
 use crate::loss::nodes;
 use crate::report::{Line, Times, shown};
 use crate::start::{NODE, daemon_holds};
@@ -26,12 +26,27 @@ const SERVICES: u32 = 10;
 const HEARTBEAT: Duration = Duration::from_millis(500);
 /// Workers that join side by side.
 const JOINING: usize = 16;
+/// The workers and services of the largest run, which has 500,000 tasks.
+const MAX: (usize, u32) = (5_000, 50);
+/// At the default, the heartbeats of that run alone would keep two cores busy.
+const SLOW_HEARTBEAT: Duration = Duration::from_secs(5);
 const PORT: u16 = 2377;
 /// What Nomad placed a second through Raft on five servers, taken elsewhere (its C1M run).
 const PEER: f64 = 3_750.0;
 
 /// From the call until all tasks run, through Raft of three with fsync and TLS; and what a manager holds for each.
 pub async fn measure() -> anyhow::Result<Vec<Line>> {
+    on_three_managers(with_workers).await
+}
+
+/// The leader's memory in the largest run, and how long it takes to replace it.
+pub async fn measure_max() -> anyhow::Result<Vec<Line>> {
+    on_three_managers(largest).await
+}
+
+async fn on_three_managers(
+    run: impl AsyncFnOnce(&Cluster, SocketAddr, JoinToken) -> anyhow::Result<Vec<Line>> + Send,
+) -> anyhow::Result<Vec<Line>> {
     let cluster = crate::cluster::up(3, 0)?;
     let token = cluster.skep(NODE, &["swarm", "join-token", "-q", "worker"]);
     let token: JoinToken = token.trim().parse().context("a token")?;
@@ -44,7 +59,7 @@ pub async fn measure() -> anyhow::Result<Vec<Line>> {
         let runtime = tokio::runtime::Builder::new_current_thread()
             .enable_all()
             .build()?;
-        runtime.block_on(with_workers(&cluster, at, token))
+        runtime.block_on(run(&cluster, at, token))
     })?
 }
 
@@ -54,7 +69,7 @@ async fn with_workers(
     token: JoinToken,
 ) -> anyhow::Result<Vec<Line>> {
     let begin = Instant::now();
-    let workers = joined(at, token).await?;
+    let workers = joined(at, token, WORKERS, HEARTBEAT).await;
     eprintln!(
         "{} workers joined in {}",
         workers.len(),
@@ -75,6 +90,64 @@ async fn with_workers(
         }
     }
     Ok(lines)
+}
+
+async fn largest(cluster: &Cluster, at: SocketAddr, token: JoinToken) -> anyhow::Result<Vec<Line>> {
+    let (count, services) = MAX;
+    cluster.typed(
+        NODE,
+        "swarm update --dispatcher-heartbeat 5s --down-after 60s",
+    );
+    let workers = joined(at, token, count, SLOW_HEARTBEAT).await;
+    let mut user = user(cluster, "node-2").await?;
+    let (empty, begin) = (daemon_holds(cluster)?, Instant::now());
+    for number in 1..=services {
+        let name = format!("placed-{number}");
+        user.create_service(creation(&name)).await?;
+        until_running(&mut user, &name, REPLICAS, Duration::from_millis(100)).await?;
+        eprintln!(
+            "{} tasks run after {}",
+            number * REPLICAS,
+            shown(begin.elapsed())
+        );
+    }
+    let (full, tasks) = (daemon_holds(cluster)?, services * REPLICAS);
+    let mut lines = vec![Line {
+        what: format!("the leader's memory with {tasks} tasks on {count} workers"),
+        measured: format!("{full:.0} MiB"),
+        floor: format!("{empty:.0} MiB without tasks"),
+        ratio: full / empty,
+        goal: "",
+    }];
+    let begin = Instant::now();
+    let mut reached = |what: &str| {
+        eprintln!("{what}: {}", shown(begin.elapsed()));
+        lines.push(Line {
+            what: format!("that leader killed, to {what}"),
+            measured: shown(begin.elapsed()),
+            floor: "60 s, after which a node counts as down".into(),
+            ratio: begin.elapsed().as_secs_f64() / 60.0,
+            goal: "",
+        });
+    };
+    cluster.lab.kill(NODE)?;
+    let message = creation("after");
+    persist(async || user.create_service(message.clone()).await).await?;
+    reached("the next write");
+    let leader = cluster.leader("node-2").context("no leader")?;
+    let at = SocketAddr::from((cluster.lab.address(&leader)?, PORT));
+    let again = workers.into_iter().enumerate().map(|(number, old)| {
+        let (identity, node) = (old.identity.clone(), old.node);
+        async move { FakeWorker::start(at, identity, (node, &name(number)), SLOW_HEARTBEAT).await }
+    });
+    let _workers: Vec<_> = stream::iter(again).buffered(JOINING).collect().await;
+    until_running(&mut user, "after", REPLICAS, Duration::from_millis(100)).await?;
+    reached("all workers reconnected and 10,000 new tasks running");
+    Ok(lines)
+}
+
+fn name(number: usize) -> String {
+    format!("worker-{number}")
 }
 
 fn rate(taken: &Times) -> Line {
@@ -104,20 +177,18 @@ fn memory(mebibytes: f64, tasks: u32) -> Line {
 }
 
 /// Workers with their sessions open, as many joining at once as the machine has some use for.
-async fn joined(at: SocketAddr, token: JoinToken) -> anyhow::Result<Vec<FakeWorker>> {
-    let (mut joining, mut workers) = (JoinSet::new(), Vec::new());
-    for number in 0..WORKERS {
-        if joining.len() == JOINING {
-            workers.extend(joining.join_next().await.transpose()?);
-        }
-        joining.spawn(async move {
-            FakeWorker::join(at, &token, &format!("worker-{number}"), HEARTBEAT).await
-        });
-    }
-    while let Some(worker) = joining.join_next().await {
-        workers.push(worker?);
-    }
-    Ok(workers)
+async fn joined(
+    at: SocketAddr,
+    token: JoinToken,
+    count: usize,
+    heartbeat: Duration,
+) -> Vec<FakeWorker> {
+    let join = |number| async move { FakeWorker::join(at, &token, &name(number), heartbeat).await };
+    stream::iter(0..count)
+        .map(join)
+        .buffered(JOINING)
+        .collect()
+        .await
 }
 
 /// Managers are nodes as well, and would run real containers.

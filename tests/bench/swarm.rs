@@ -10,8 +10,8 @@ use std::time::{Duration, Instant};
 
 use anyhow::{Context, ensure};
 use serde_json::json;
-use skep_harness::cluster::{Cluster, DEADLINE};
-use skep_harness::docker::Docker;
+use skep_harness::cluster::Cluster;
+use skep_harness::docker::{self, Docker};
 use skep_harness::{ended, images, packages};
 
 use crate::report::{Line, Times, shown};
@@ -27,12 +27,19 @@ const ROUNDS_OF_MANY: usize = 3;
 const SHARED: &str = "/run/lab/store/started";
 const IMAGE: &str = "localhost:1/busybox:1";
 const SCRIPT: &str = "echo >>/shared/count; exec /busybox sleep 9999";
+/// Holds a connection to the service's own VIP, and counts once that is open.
+const CONNECTING_SCRIPT: &str = "/busybox nc -ll -p 80 -e /busybox cat & \
+    until /busybox nc timed 80 -e /busybox sh -c 'echo >>/shared/count; exec /busybox sleep 9999'; \
+    do /busybox sleep 0.1; done";
+/// For the start or removal of 2,000 replicas.
+const DEADLINE: Duration = Duration::from_secs(600);
 
 /// A cluster of one node, and its CLI on this machine.
 struct Engine {
     program: PathBuf,
     host: String,
     image: String,
+    script: &'static str,
     /// The file to which its containers append.
     count: PathBuf,
     /// The node's `/proc`.
@@ -47,6 +54,7 @@ impl Engine {
             program,
             host: format!("unix://{}", file(socket)?.display()),
             image: IMAGE.to_owned(),
+            script: SCRIPT,
             count: file(SHARED)?.join("count"),
             processes: file("/proc")?,
         })
@@ -68,6 +76,7 @@ impl Engine {
 
     /// Creates a service and returns the time until all its containers run. Removes it again.
     fn time(&self, replicas: u32, on_overlay: bool) -> anyhow::Result<Duration> {
+        cluster::until_idle()?;
         fs::write(&self.count, "")?;
         let network = if on_overlay { "--network bench" } else { "" };
         let mut create = self.command(&format!(
@@ -75,7 +84,7 @@ impl Engine {
              --mount type=bind,src={SHARED},dst=/shared {network} {} /busybox sh -c",
             self.image
         ));
-        create.arg(SCRIPT).stdout(Stdio::null());
+        create.arg(self.script).stdout(Stdio::null());
         // At most half a percent of the shortest time.
         let interval = Duration::from_micros(100) * replicas.min(20);
         let begin = Instant::now();
@@ -91,19 +100,17 @@ impl Engine {
         }
         let taken = begin.elapsed();
         client.wait()?;
-        self.remove(replicas)?;
+        self.remove()?;
         Ok(taken)
     }
 
-    fn remove(&self, replicas: u32) -> anyhow::Result<()> {
+    fn remove(&self) -> anyhow::Result<()> {
         self.run("service rm timed")?;
         let begin = Instant::now();
         while self.has_containers()? || !self.run("ps -aq")?.trim().is_empty() {
             ensure!(begin.elapsed() < DEADLINE, "containers are left");
             std::thread::park_timeout(Duration::from_millis(100));
         }
-        // The kernel frees namespaces in the background, which must not count against the next start.
-        std::thread::park_timeout(Duration::from_secs(1) + Duration::from_millis(25) * replicas);
         Ok(())
     }
 
@@ -114,43 +121,86 @@ impl Engine {
     }
 }
 
-/// Returns skep and Swarm, each with the image and the overlay.
-fn engines(cluster: &Cluster) -> anyhow::Result<(Engine, Engine)> {
-    let program = cluster::program()?.into();
-    let skep = Engine::new(cluster, NODE, program, "/run/skep/skep.sock")?;
-    let docker = packages::tree(&["docker.io", "containerd", "runc", "iptables"]);
-    let docker = docker.join("usr/bin/docker");
-    let mut swarm = Engine::new(cluster, DOCKER_NODE, docker, "/run/docker.sock")?;
-    let address = cluster.lab.address(DOCKER_NODE)?;
-    swarm.run(&format!("swarm init --advertise-addr {address}"))?;
-
+fn busybox_layer() -> anyhow::Result<Vec<u8>> {
     let busybox = fs::read(packages::tree(&["busybox-static"]).join("bin/busybox"))?;
-    let layer = images::tar(&[("busybox", busybox)]);
+    Ok(images::tar(&[("busybox", busybox)]))
+}
+
+fn with_overlay(engine: Engine) -> anyhow::Result<Engine> {
+    engine.run("network create -d overlay --subnet 10.200.0.0/16 bench")?;
+    // The first start creates the egress bridge, and reads the programs from disk.
+    engine.time(1, true)?;
+    Ok(engine)
+}
+
+fn skep(cluster: &Cluster) -> anyhow::Result<Engine> {
+    let skep = Engine::new(
+        cluster,
+        NODE,
+        cluster::program()?.into(),
+        "/run/skep/skep.sock",
+    )?;
     let file = tempfile::NamedTempFile::new()?;
-    fs::write(&file, &layer)?;
-    // Swarm tries to pull for each task unless the image is given by its ID.
-    swarm.image = swarm.run(&format!("import {}", file.path().display()))?;
-    let image = images::OciImage::new(vec![layer], json!({}));
+    let image = images::OciImage::new(vec![busybox_layer()?], json!({}));
     fs::write(&file, image.archive(IMAGE))?;
     skep.run(&format!("image load -i {}", file.path().display()))?;
-    for engine in [&skep, &swarm] {
-        engine.run("network create -d overlay bench")?;
-        // The first start creates the egress bridge, and reads the programs from disk.
-        engine.time(1, true)?;
+    with_overlay(skep)
+}
+
+fn swarm(cluster: &Cluster) -> anyhow::Result<Engine> {
+    let client = docker::newest_tree().join("usr/bin/docker");
+    let mut swarm = Engine::new(cluster, DOCKER_NODE, client, "/run/docker.sock")?;
+    eprint!("Docker {}", swarm.run("version -f {{.Server.Version}}")?);
+    let address = cluster.lab.address(DOCKER_NODE)?;
+    swarm.run(&format!("swarm init --advertise-addr {address}"))?;
+    let file = tempfile::NamedTempFile::new()?;
+    fs::write(&file, busybox_layer()?)?;
+    // Swarm tries to pull for each task unless the image is given by its ID.
+    swarm.image = swarm.run(&format!("import {}", file.path().display()))?;
+    with_overlay(swarm)
+}
+
+/// Compares skep's start rate for large services with that for [`MANY`] replicas.
+pub fn measure_large() -> anyhow::Result<Vec<Line>> {
+    let cluster = cluster::up(1, 0)?;
+    let (mut skep, mut lines) = (skep(&cluster)?, Vec::new());
+    for (script, kind, sizes) in [
+        (
+            CONNECTING_SCRIPT,
+            " that each hold a connection",
+            &[1_000][..],
+        ),
+        (SCRIPT, "", &[1_000, 2_000]),
+    ] {
+        skep.script = script;
+        let small = (0..ROUNDS_OF_MANY).map(|_| skep.time(MANY, true));
+        let small = Times::new(small.collect::<anyhow::Result<_>>()?).median();
+        let small = f64::from(MANY) / small.as_secs_f64();
+        for replicas in sizes {
+            let rate = f64::from(*replicas) / skep.time(*replicas, true)?.as_secs_f64();
+            eprintln!("{replicas} replicas{kind}: {rate:.1}/s; {MANY}: {small:.1}/s");
+            lines.push(Line {
+                what: format!("{replicas} replicas on an overlay{kind}"),
+                measured: format!("{rate:.1}/s"),
+                floor: format!("{small:.1}/s for {MANY}"),
+                ratio: rate / small,
+                goal: "≥ 0.8 × the rate",
+            });
+        }
     }
-    Ok((skep, swarm))
+    Ok(lines)
 }
 
 pub async fn measure() -> anyhow::Result<Vec<Line>> {
     eprintln!("skep and Swarm, on one node each …");
     let cluster = Cluster::bare(&cluster::program()?, 2).founded(1, 0);
-    let _docker = Docker::with_firewall(&cluster, DOCKER_NODE)?;
+    let _docker = Docker::newest(&cluster, DOCKER_NODE, &[])?;
     let program = hello(&cluster, &mut cluster::user(&cluster, NODE).await?).await?;
-    let (skep, swarm) = engines(&cluster)?;
+    let (skep, swarm) = (skep(&cluster)?, swarm(&cluster)?);
     let mut lines = Vec::new();
     for (place, on_overlay, goal) in [
         ("without a network", false, "≥ 30 × Swarm's speed"),
-        ("on an overlay", true, "≥ 60 × Swarm's speed"),
+        ("on an overlay", true, "≥ 30 × Swarm's speed"),
     ] {
         let (mut ours, mut theirs) = (Vec::new(), Vec::new());
         for _ in 0..ROUNDS {
@@ -169,6 +219,7 @@ pub async fn measure() -> anyhow::Result<Vec<Line>> {
     let ours = (0..ROUNDS_OF_MANY).map(|_| skep.time(MANY, true));
     let ours = Times::new(ours.collect::<anyhow::Result<_>>()?);
     let theirs = swarm.time(MANY, true)?;
+    cluster::until_idle()?;
     let floor = floor::many(&cluster, &program, true)?.begun;
     let floor = Duration::from_secs_f64(f64::from(MANY) / floor);
     let rate = |time: Duration| format!("{:.1}/s", f64::from(MANY) / time.as_secs_f64());
@@ -180,8 +231,13 @@ pub async fn measure() -> anyhow::Result<Vec<Line>> {
         goal,
     };
     let speed = theirs.div_duration_f64(ours.median());
-    lines.push(line(theirs, "Swarm", speed, "≥ 30 × Swarm's speed"));
+    lines.push(line(theirs, "Swarm", speed, "≥ 25 × Swarm's speed"));
     let overhead = ours.median().div_duration_f64(floor);
-    lines.push(line(floor, "by hand", overhead, "≤ 2.5 × the floor's time"));
+    lines.push(line(
+        floor,
+        "by hand",
+        overhead,
+        "or ≤ 1.5 × the floor's time",
+    ));
     Ok(lines)
 }

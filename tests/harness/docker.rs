@@ -46,13 +46,23 @@ impl Docker {
     /// # Errors
     /// As there.
     pub fn with_firewall(cluster: &Cluster, node: &'static str) -> anyhow::Result<Self> {
-        let tree = packages::tree(&["docker.io", "containerd", "runc", "iptables"]);
-        // Installing would have made this name.
-        let iptables = tree.join("usr/sbin/iptables");
-        if !iptables.exists() {
-            std::os::unix::fs::symlink("xtables-nft-multi", iptables)?;
-        }
-        Self::start_in(paths_in(&tree), cluster, node, &[])
+        Self::start_in(paths_in(&with_iptables()?), cluster, node, &[])
+    }
+
+    /// The same with the newest Docker in Debian, and further arguments.
+    ///
+    /// # Errors
+    /// As there.
+    pub fn newest(cluster: &Cluster, node: &'static str, extra: &[&str]) -> anyhow::Result<Self> {
+        let mut environment = paths_in(&with_iptables()?);
+        let first = format!("PATH={0}/usr/sbin:{0}/usr/bin:", newest_tree().display());
+        environment[0] = environment[0].replacen("PATH=", &first, 1);
+        // The client looks for its plugins there.
+        environment.push(format!(
+            "DOCKER_CONFIG={}/usr/libexec/docker",
+            newest_tree().display()
+        ));
+        Self::start_in(environment, cluster, node, extra)
     }
 
     fn start_in(
@@ -132,6 +142,20 @@ impl Docker {
         let output = cluster.run(self.node, &[&["env"], &environment[..], words].concat());
         ensure!(output.code == 0, "{words:?}: {}", output.err);
         Ok(output.out)
+    }
+}
+
+/// The daemon and the client of Debian 13. They run with the libraries, containerd and runc of Debian 12.
+pub fn newest_tree() -> PathBuf {
+    packages::tree_from("trixie", &["docker.io", "docker-cli", "docker-buildx"])
+}
+
+fn with_iptables() -> std::io::Result<PathBuf> {
+    let tree = packages::tree(&["docker.io", "containerd", "runc", "iptables"]);
+    // Installing would have made this name.
+    match std::os::unix::fs::symlink("xtables-nft-multi", tree.join("usr/sbin/iptables")) {
+        Err(error) if error.kind() != std::io::ErrorKind::AlreadyExists => Err(error),
+        _ => Ok(tree),
     }
 }
 

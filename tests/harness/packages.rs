@@ -16,6 +16,9 @@ const HELP: &str = "this test needs packages of Debian: run it where `apt-get do
                     with access to its mirrors)";
 /// Mirrors drop what was replaced, so older lists may name what is gone.
 const LISTS_LAST: Duration = Duration::from_secs(6 * 3600);
+/// In a cache, it replaces the machine's sources.
+const SOURCES: &str = "sources.list";
+const KEYRING: &str = "/usr/share/keyrings/debian-archive-keyring.gpg";
 
 /// Where packages are kept and unpacked: below the build directory, which labs see as we do.
 pub fn cache() -> PathBuf {
@@ -44,15 +47,45 @@ pub fn tree(packages: &[&str]) -> PathBuf {
         return tree;
     }
     list(&cache);
-    let fresh = tempfile::tempdir_in(&cache).expect("a directory to unpack in");
-    for archive in download(&cache, &with_libraries(&cache, packages)) {
+    unpack(&cache, &with_libraries(&cache, packages), &tree);
+    tree
+}
+
+/// The named packages of another Debian release, without their libraries, unpacked into one directory.
+///
+/// # Panics
+/// As [`tree`].
+pub fn tree_from(suite: &str, packages: &[&str]) -> PathBuf {
+    let own = cache().join(suite);
+    let tree = own.join(format!("tree-{}", packages.join("+")));
+    if tree.exists() {
+        return tree;
+    }
+    list(&cache());
+    let mirrors = ["indextargets", "--format", "$(REPO_URI)", "Label: Debian"];
+    let mirrors = run(apt(&cache(), "apt-get").args(mirrors));
+    let mirror = mirrors.lines().next().expect("a Debian mirror");
+    let source = format!("deb [signed-by={KEYRING}] {mirror} {suite} main\n");
+    fs::create_dir_all(&own).expect("a directory for packages");
+    fs::write(own.join(SOURCES), source).expect("a list of sources");
+    list(&own);
+    unpack(
+        &own,
+        &packages.iter().map(ToString::to_string).collect(),
+        &tree,
+    );
+    tree
+}
+
+fn unpack(cache: &Path, packages: &BTreeSet<String>, tree: &Path) {
+    let fresh = tempfile::tempdir_in(cache).expect("a directory to unpack in");
+    for archive in download(cache, packages) {
         run(Command::new("dpkg-deb")
             .arg("-x")
             .arg(&archive)
             .arg(fresh.path()));
     }
-    fs::rename(fresh.keep(), &tree).expect("a name for what was unpacked");
-    tree
+    fs::rename(fresh.keep(), tree).expect("a name for what was unpacked");
 }
 
 /// A directory with one program of a package of conda-forge.
@@ -126,6 +159,11 @@ fn apt(cache: &Path, program: &str) -> Command {
         "Dir::Cache::srcpkgcache=srcpkgcache.bin".to_owned(),
     ] {
         command.args(["-o", &option]);
+    }
+    let sources = cache.join(SOURCES);
+    if sources.exists() {
+        command.args(["-o", &format!("Dir::Etc::sourcelist={}", sources.display())]);
+        command.args(["-o", "Dir::Etc::sourceparts=/dev/null"]);
     }
     command
 }
