@@ -158,8 +158,17 @@ impl Cgroups {
     /// Returns the v1 hierarchies that a container may see, as directory name and controllers; empty with v2.
     #[must_use]
     pub fn visible(&self) -> Vec<(String, Vec<String>)> {
+        self.visible_with(&[])
+    }
+
+    /// Those of a container that may write to them. A runtime inside it, such as BuildKit's runc, needs more controllers.
+    pub(crate) fn visible_to_writer(&self) -> Vec<(String, Vec<String>)> {
+        self.visible_with(&["blkio", "devices", "freezer"])
+    }
+
+    fn visible_with(&self, more: &[&str]) -> Vec<(String, Vec<String>)> {
         let mut by_path = std::collections::BTreeMap::<&Path, Vec<String>>::new();
-        for name in ["cpu", "cpuacct", "memory", "pids"] {
+        for &name in ["cpu", "cpuacct", "memory", "pids"].iter().chain(more) {
             if let Some(path) = self.hierarchies.legacy.get(name) {
                 by_path.entry(path).or_default().push(name.to_owned());
             }
