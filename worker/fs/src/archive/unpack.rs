@@ -1,11 +1,11 @@
 //! Extracts a tar archive into an existing tree. A file appears by one rename, so an interruption leaves the old one.
 
 use std::ffi::OsStr;
+use std::hash::{BuildHasher, RandomState};
 use std::io::{self, Read};
 use std::os::fd::OwnedFd;
 use std::os::unix::ffi::OsStrExt;
 use std::path::{Component, Path, PathBuf};
-use std::sync::atomic::{AtomicU64, Ordering};
 
 use rustix::fs::{self, AtFlags, FileType, Mode, StatxAttributes, StatxFlags};
 use rustix::io::Errno;
@@ -15,8 +15,10 @@ use super::{CAPABILITY, Entry, Reader, Root, at, invalid};
 use crate::attributes::Unsupported;
 use crate::create::{self, DIRECTORY};
 
-/// Makes the names of unfinished files unique in this process.
-static UNFINISHED: AtomicU64 = AtomicU64::new(0);
+/// Names an unfinished file. An earlier process with the same ID may have left one, also on another node.
+fn unfinished_name() -> String {
+    format!(".skep-cp-{:x}", RandomState::new().hash_one(()))
+}
 
 /// Who owns the extracted files. Only with the archive's owners do they keep setuid bits and capabilities.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -172,8 +174,7 @@ impl Unpacker<'_> {
             (false, Some(true)) => return Err(invalid("a file cannot replace a directory")),
             (false, _) => {}
         }
-        let number = UNFINISHED.fetch_add(1, Ordering::Relaxed);
-        let fresh = format!(".skep-cp-{}-{number}", std::process::id());
+        let fresh = unfinished_name();
         let created = self.create(&directory, fresh.as_ref(), entry);
         let renamed =
             created.and_then(|()| Ok(fs::renameat(&directory, &fresh, &directory, name)?));
