@@ -222,7 +222,13 @@ impl Local for LocalService {
         &self,
         request: Request<Streaming<v1::ImageChunk>>,
     ) -> Result<Response<v1::LoadImageAnswer>, Status> {
+        let mut note = skep_image::ImportNote::default();
+        // Without a time, `skep image import` gives the same archive the same digest.
+        if skep_proto::engine_api::is_caller(&request) {
+            note.created = jiff::Timestamp::now().to_string();
+        }
         let (reader, name, settings) = reader(request.into_inner()).await?;
+        note.comment = settings.message;
         let mut config = skep_image::ImageConfig {
             cmd: settings.command,
             env: settings.env,
@@ -238,7 +244,7 @@ impl Local for LocalService {
             .unwrap_or_default();
         let images = self
             .node
-            .import_image(reader, name, config, (platform, settings.message))
+            .import_image(reader, name, config, (platform, note))
             .await
             .map_err(|error| refused(&error))?;
         Ok(Response::new(answer(&images)))

@@ -5,7 +5,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use anyhow::Context;
-use skep_image::{ImageConfig, ImagePlatform, Loaded, Store};
+use skep_image::{ImageConfig, ImagePlatform, ImportNote, Loaded, Store};
 use skep_proto::ids::RequestId;
 use skep_proto::image::{Digest, Image};
 use skep_proto::service::Service;
@@ -65,7 +65,7 @@ impl Node {
         mut reader: impl std::io::Read + Send + 'static,
         name: String,
         config: ImageConfig,
-        (platform, comment): (ImagePlatform, String),
+        (platform, note): (ImagePlatform, ImportNote),
     ) -> anyhow::Result<Vec<Image>> {
         let is_published = platform.is_own() && !name.is_empty();
         let name = if name.is_empty() {
@@ -75,7 +75,7 @@ impl Node {
         };
         let import = move |store: &Store| {
             let leased = store.with_lease();
-            let loaded = leased.import_for(&mut reader, &config, &platform, &comment);
+            let loaded = leased.import_with_note(&mut reader, &config, &platform, &note);
             loaded.map(|loaded| (loaded, leased))
         };
         let (loaded, _leased) = self.on_store(import).await?;

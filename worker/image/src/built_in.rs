@@ -50,7 +50,12 @@ impl Store {
             ..ImageConfig::default()
         };
         let diff_id = blob::digest_of(&layer);
-        let document = Document::write(&config, &[diff_id], &Default::default(), "")?;
+        let document = Document::write(
+            &config,
+            &[diff_id],
+            &Default::default(),
+            &Default::default(),
+        )?;
         let part = |bytes: &[u8]| Part {
             digest: blob::digest_of(bytes),
             size: u64::try_from(bytes.len()).unwrap_or(u64::MAX),

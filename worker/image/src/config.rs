@@ -134,6 +134,18 @@ pub(super) struct Document {
     pub(super) rootfs: RootfsIds,
     #[serde(skip_deserializing, skip_serializing_if = "String::is_empty")]
     comment: String,
+    #[serde(skip_deserializing, skip_serializing_if = "String::is_empty")]
+    created: String,
+}
+
+/// What an imported image says of its origin. An empty field is left out.
+#[derive(Clone, Debug, Default)]
+#[non_exhaustive]
+pub struct ImportNote {
+    /// The user's message.
+    pub comment: String,
+    /// The time of the import, in RFC 3339.
+    pub created: String,
 }
 
 /// The image's layers, lowest first.
@@ -189,14 +201,15 @@ impl Document {
         config: &ImageConfig,
         diff_ids: &[Digest],
         platform: &ImagePlatform,
-        comment: &str,
+        note: &ImportNote,
     ) -> Result<Vec<u8>, ImageError> {
         let document = Self {
             architecture: platform.architecture().to_owned(),
             variant: platform.variant().to_owned(),
             os: "linux".to_owned(),
             config: config.clone(),
-            comment: comment.to_owned(),
+            comment: note.comment.clone(),
+            created: note.created.clone(),
             rootfs: RootfsIds {
                 kind: "layers".to_owned(),
                 diff_ids: diff_ids.iter().map(ToString::to_string).collect(),

@@ -96,9 +96,9 @@ impl Store {
         }
         // Layers without a history entry.
         steps.extend(sizes.map(|size| Step {
-            created: String::new(),
+            created: text(&config, "created"),
             created_by: String::new(),
-            comment: String::new(),
+            comment: text(&config, "comment"),
             size,
         }));
         steps.reverse();

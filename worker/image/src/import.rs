@@ -6,7 +6,7 @@ use skep_proto::image::Digest;
 
 use super::archive::Loaded;
 use super::blob::BlobWriter;
-use super::config::{Document, ImageConfig};
+use super::config::{Document, ImageConfig, ImportNote};
 use super::decompress::Decompressor;
 use super::error::{ImageError, IoContext};
 use super::layer::LayerWriter;
@@ -77,10 +77,25 @@ impl Store {
         platform: &ImagePlatform,
         comment: &str,
     ) -> Result<Loaded, ImageError> {
+        let note = ImportNote {
+            comment: comment.to_owned(),
+            ..ImportNote::default()
+        };
+        self.import_with_note(reader, config, platform, &note)
+    }
+
+    /// Like [`Store::import_for`]. The digest depends on `note` too.
+    pub fn import_with_note(
+        &self,
+        reader: &mut dyn Read,
+        config: &ImageConfig,
+        platform: &ImagePlatform,
+        note: &ImportNote,
+    ) -> Result<Loaded, ImageError> {
         let what = "the root file system";
         self.bring(what, reader, |reader| {
             with_decompressor(what, reader, &|reader| {
-                self.import_layer(what, reader, config, platform, comment)
+                self.import_layer(what, reader, config, platform, note)
             })
         })
     }
@@ -91,7 +106,7 @@ impl Store {
         reader: &mut dyn Read,
         config: &ImageConfig,
         platform: &ImagePlatform,
-        comment: &str,
+        note: &ImportNote,
     ) -> Result<Loaded, ImageError> {
         let read_error = |source| ImageError::Read {
             what: what.to_owned(),
@@ -114,7 +129,7 @@ impl Store {
         // Committing the layer syncs the whole file system, which makes the blob durable too.
         let (diff_id, _) = layer.commit(self, what, None)?;
         let (digest, size) = blob.commit(self)?;
-        self.of_one_layer(Part { digest, size }, diff_id, config, platform, comment)
+        self.of_one_layer(Part { digest, size }, diff_id, config, platform, note)
     }
 
     /// Creates an image from one layer whose blob and directory are already stored.
@@ -124,9 +139,9 @@ impl Store {
         diff_id: Digest,
         config: &ImageConfig,
         platform: &ImagePlatform,
-        comment: &str,
+        note: &ImportNote,
     ) -> Result<Loaded, ImageError> {
-        let config = Document::write(config, &[diff_id], platform, comment)?;
+        let config = Document::write(config, &[diff_id], platform, note)?;
         let manifest = Manifest {
             config: Part {
                 digest: self.put(&config)?,

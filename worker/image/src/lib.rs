@@ -47,7 +47,7 @@ mod variant;
 
 pub use archive::Loaded;
 pub use commit::Layer;
-pub use config::{ImageConfig, ImageHealth};
+pub use config::{ImageConfig, ImageHealth, ImportNote};
 pub use decompress::Decompressor;
 pub use describe::{DiskUse, Step};
 pub use error::ImageError;
