@@ -3,6 +3,7 @@
 use std::collections::BTreeMap;
 
 use futures_util::FutureExt;
+use futures_util::future::join_all;
 use http::StatusCode;
 use skep_docker::model::{NetworkService, NetworkTask};
 use skep_proto::endpoint::{BRIDGE_ID, is_default_bridge};
@@ -91,17 +92,29 @@ async fn get(call: &Call) -> Result<(Network, v1::NetworkEntry)> {
     Ok((wire::message(entry.network.take(), "network")?, entry))
 }
 
+/// As in Docker, a worker or a manager without a leader lists the overlays that it has itself.
+async fn listed(backend: &Backend) -> Result<Vec<(Network, bool)>> {
+    if rpc::is_manager(&backend.status().await?) {
+        match all(backend).await {
+            Err(error) if error.status == StatusCode::SERVICE_UNAVAILABLE => {}
+            networks => return networks,
+        }
+    }
+    let mut networks = bridges(backend).await?;
+    networks.extend(
+        local_overlays(backend)
+            .await?
+            .into_iter()
+            .map(|it| (it, true)),
+    );
+    Ok(networks)
+}
+
 pub async fn list(call: Call) -> Reply {
     let filters = call.filters(&["id", "name", "label", "driver", "scope", "type", "dangling"])?;
     filters.check("type", &["custom", "builtin"])?;
     let dangling = filters.flag("dangling")?;
-    let mut networks = match all(&call.backend).await {
-        // As in Docker, a manager without a leader lists what a worker would.
-        Err(error) if error.status == StatusCode::SERVICE_UNAVAILABLE => {
-            bridges(&call.backend).await?
-        }
-        networks => networks?,
-    };
+    let mut networks = listed(&call.backend).await?;
     let default = wire::message(find(&call.backend, BRIDGE).await?.network, "network")?;
     let predefined = Predefined::ALL
         .map(Predefined::network)
@@ -131,7 +144,15 @@ pub async fn list(call: Call) -> Reply {
 }
 
 pub async fn inspect(call: Call) -> Reply {
-    let (network, users) = get(&call).await?;
+    let (network, users) = match get(&call).await {
+        // Unless a leader has said that there is no such network, this node may have it.
+        Err(error) if error.code != Some(tonic::Code::NotFound) => {
+            let own = local(&call.backend).await?;
+            let found = find_bridge(own.iter().map(|(it, _)| it), &call.name).ok_or(error)?;
+            (found.clone(), v1::NetworkEntry::default())
+        }
+        found => found?,
+    };
     let mut shown = shown(&network);
     // Services can use `host` and `none`, so these are in both scopes.
     let is_other =
@@ -308,6 +329,25 @@ pub async fn prune(call: Call) -> Reply {
 
 /// Returns this node's bridges, each with whether a container runs on it.
 async fn bridges(backend: &Backend) -> Result<Vec<(Network, bool)>> {
+    let mut networks = local(backend).await?;
+    networks.retain(|(it, _)| it.is_bridge());
+    Ok(networks)
+}
+
+/// Returns the overlays that are on this node. The managers, if they respond, have more details of the attachable ones.
+async fn local_overlays(backend: &Backend) -> Result<Vec<Network>> {
+    let overlays = local(backend)
+        .await?
+        .into_iter()
+        .filter(|(it, _)| !it.is_bridge());
+    let detailed = overlays.map(|(own, _)| async move {
+        let entry = find(backend, &own.id.to_string()).await.unwrap_or_default();
+        wire::message(entry.network, "network").unwrap_or(own)
+    });
+    Ok(join_all(detailed).await)
+}
+
+async fn local(backend: &Backend) -> Result<Vec<(Network, bool)>> {
     let entries = backend.query(rpc::LIST_BRIDGES).await?.networks;
     let read = |it: v1::NetworkEntry| Ok((wire::message(it.network, "network")?, it.addresses > 0));
     entries.into_iter().map(read).collect()

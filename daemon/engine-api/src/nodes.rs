@@ -4,14 +4,14 @@ use http::StatusCode;
 use serde_json::Value;
 use skep_docker::model::{Empty, Model, NodeSpec, to_json};
 use skep_docker::read::named;
-use skep_proto::node::{Availability, Node};
+use skep_proto::node::{Availability, Node, Role};
 use skep_proto::wire::{self, v1};
 
 use crate::error::{Error, Result};
 use crate::models::{NodePlugin, TlsInfo};
 use crate::request::{Access, Call};
 use crate::response::{Reply, empty, ok, without_nulls};
-use crate::rpc::{self, request_id};
+use crate::rpc::{self, Backend, request_id};
 use crate::swarm;
 
 /// `tls` is the cluster's. Clients compare a node's with it to follow a root rotation.
@@ -70,6 +70,18 @@ pub async fn inspect(call: Call) -> Reply {
     ok(&shown(&entry, &tls, call.access)?)
 }
 
+/// Fails if there is only one manager, with the words that scripts look for.
+async fn check_other_manager(backend: &Backend) -> Result<()> {
+    let nodes = backend.query(rpc::LIST_NODES).await?.nodes;
+    let specs = nodes.into_iter().filter_map(|it| it.node?.spec);
+    if specs.filter(|it| it.role() == v1::Role::Manager).count() < 2 {
+        return Err(Error::invalid(
+            "attempting to demote the last manager of the swarm; first use: docker node promote NODE",
+        ));
+    }
+    Ok(())
+}
+
 pub async fn update(mut call: Call) -> Reply {
     let fields = call.fields().await?;
     let version = call.object_version()?;
@@ -105,6 +117,9 @@ pub async fn update(mut call: Call) -> Reply {
         role: named("Role", &written.role, &roles)?.into(),
         availability: availability.into(),
     };
+    if node.spec.role == Role::Manager && spec.role() == v1::Role::Worker {
+        check_other_manager(&call.backend).await?;
+    }
     let request = v1::UpdateNodeRequest {
         request: request_id(),
         reference: node.id.to_string(),

@@ -153,7 +153,8 @@ pub async fn update(mut call: Call) -> Reply {
     let policy = fields.below("RestartPolicy");
     let is_given = policy.clone().text("Name").is_some();
     let restart = read::restart_policy(policy)?.to_string();
-    let mut resources = read::resources(&mut fields)?;
+    let mut reader = Reader::new(call.version);
+    let mut resources = read::resource_update(&mut reader, &mut fields)?;
     finish_body(fields, &FIXED)?;
     let mut request = v1::UpdateContainerRequest {
         reference: id(&call).await?,
@@ -161,7 +162,7 @@ pub async fn update(mut call: Call) -> Reply {
         resources: Some((&resources).into()),
     };
     let mut response = call.backend.call(rpc::UPDATE_CONTAINER, &request).await;
-    let mut warnings = Vec::new();
+    let mut warnings = reader.warnings;
     if drops_weight(
         response.as_ref().err(),
         resources.cgroup.blkio_weight.take().unwrap_or(0),

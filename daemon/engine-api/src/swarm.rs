@@ -194,15 +194,18 @@ async fn set_data_path(backend: &Backend, address: Option<std::net::IpAddr>) -> 
 pub async fn init(mut call: Call) -> Reply {
     let mut fields = call.fields().await?;
     let mut spec = ClusterSpec::default();
+    let written = fields.below("Spec");
     let Actions {
         autolock,
         rotate_root,
-    } = read_spec(fields.below("Spec"), &mut spec)?;
+    } = read_spec(written.clone(), &mut spec)?;
     // A new cluster has a new root anyway.
     spec.force_rotate = rotate_root.unwrap_or_default();
     read_pool(&mut fields, &mut spec)?;
     let addresses = call.host.addresses(addresses(&mut fields)).await?;
-    let force_new_cluster = fields.flag("ForceNewCluster");
+    // Outside a cluster there is nothing to recover, and Docker creates one.
+    let force_new_cluster = fields.flag("ForceNewCluster")
+        && call.backend.status().await?.state() != v1::LocalState::Inactive;
     if !force_new_cluster {
         check_inactive(&call.backend).await?;
     }
@@ -225,6 +228,16 @@ pub async fn init(mut call: Call) -> Reply {
     let node = wire::id::<NodeId>(&response.node, "node")?.to_string();
     // The cluster exists either way.
     drop(tokio::time::timeout(REPORT_TIMEOUT, until_reported(&call.backend, &node)).await);
+    if force_new_cluster {
+        // Clients send `false` by default, which must not take the lock off a recovered cluster.
+        let autolock = |_| request.autolock.then_some(true);
+        let current = cluster(&call.backend).await?;
+        let merged = merge_spec(&call.backend, current, written, autolock).await;
+        merged.map_err(|error| Error {
+            message: format!("the cluster was recovered, but Spec was not applied: {error}"),
+            ..error
+        })?;
+    }
     ok(&node)
 }
 
@@ -265,13 +278,13 @@ pub async fn leave(call: Call) -> Reply {
     empty(StatusCode::OK)
 }
 
-pub async fn update(mut call: Call) -> Reply {
-    let fields = call.fields().await?;
-    let backend = &call.backend;
-    let current = cluster(backend).await?;
-    if call.object_version()? != current.version {
-        return Err(Error::out_of_sequence());
-    }
+/// Changes the settings that Docker's `Spec` sets. `autolock` turns the written value into the one to apply.
+async fn merge_spec(
+    backend: &Backend,
+    current: v1::ClusterEntry,
+    fields: DockerFields,
+    autolock: impl FnOnce(Option<bool>) -> Option<bool>,
+) -> Result<()> {
     let old: ClusterSpec = wire::message(current.spec, "spec")?;
     let mut new = old.clone();
     let actions = read_spec(fields, &mut new)?;
@@ -288,10 +301,30 @@ pub async fn update(mut call: Call) -> Reply {
             .filter(|it| Some(*it) != old.snapshot_interval),
         kept_entries: new.kept_entries.filter(|it| Some(*it) != old.kept_entries),
         labels: (new.labels != old.labels).then_some(v1::ClusterLabels { labels: new.labels }),
-        autolock: actions.autolock.filter(|it| *it != current.autolock),
+        autolock: autolock(actions.autolock).filter(|it| *it != current.autolock),
         ..Default::default()
     };
     backend.call(rpc::UPDATE_CLUSTER, &request).await?;
+    if actions.rotate_root.is_some() {
+        let request = v1::SwarmRootRequest {
+            request: request_id(),
+            rotate: true,
+            force_rotate: actions.rotate_root,
+            ..Default::default()
+        };
+        backend.call(rpc::SWARM_ROOT, &request).await?;
+    }
+    Ok(())
+}
+
+pub async fn update(mut call: Call) -> Reply {
+    let fields = call.fields().await?;
+    let backend = &call.backend;
+    let current = cluster(backend).await?;
+    if call.object_version()? != current.version {
+        return Err(Error::out_of_sequence());
+    }
+    merge_spec(backend, current, fields, |it| it).await?;
     let tokens = [
         ("rotateWorkerToken", v1::Role::Worker),
         ("rotateManagerToken", v1::Role::Manager),
@@ -301,15 +334,6 @@ pub async fn update(mut call: Call) -> Reply {
     join_tokens(backend, rotate).await?;
     if call.flag("rotateManagerUnlockKey") {
         key(backend, true).await?;
-    }
-    if actions.rotate_root.is_some() {
-        let request = v1::SwarmRootRequest {
-            request: request_id(),
-            rotate: true,
-            force_rotate: actions.rotate_root,
-            ..Default::default()
-        };
-        backend.call(rpc::SWARM_ROOT, &request).await?;
     }
     empty(StatusCode::OK)
 }

@@ -24,7 +24,7 @@ use crate::DockerFields;
 use crate::model::{Unread, given};
 
 pub use crate::names::named;
-pub use isolation::resources;
+pub use isolation::{resource_update, resources};
 pub use network::network;
 pub use service::{ServiceSource, service};
 pub use standalone::{endpoint, restart_policy, standalone};

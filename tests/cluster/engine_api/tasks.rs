@@ -69,7 +69,10 @@ fn the_container_of_a_task_is_changed_copied_and_started_again() {
     let layer = packages::layer(&packages::tree(&["busybox-static"]));
     let archive = swarm.cluster.lab.file("node-1", "/tmp/box.tar".as_ref());
     std::fs::write(archive.unwrap(), layer).unwrap();
-    swarm.on(WORKER, &swarm.run("docker swarm init | grep -e --token"));
+    swarm.on(
+        WORKER,
+        &swarm.run("docker swarm init --force-new-cluster | grep -e --token"),
+    );
     swarm.run(
         "docker import box.tar localhost/box; docker network create -d overlay --attachable own
          docker network create -d overlay --attachable open
@@ -91,9 +94,72 @@ fn the_container_of_a_task_is_changed_copied_and_started_again() {
     swarm.run("docker service update -d --label-add a=b web; docker service rollback -d web");
     let (_, listed) = swarm.request("node-1", "", "GET /services", "");
     assert_eq!(listed[0]["UpdateStatus"]["State"], "rollback_completed");
+    let dated = swarm.run("docker inspect -f '{{.Created}}' localhost/box; docker history --format '{{.CreatedAt}}' localhost/box");
+    assert_eq!(
+        dated.lines().filter(|it| it.starts_with('2')).count(),
+        2,
+        "{dated}"
+    );
     changes(&swarm, &id);
     execs(&swarm);
+    overlays_without_a_manager(&swarm);
     exits(&swarm, &id);
+    clean_restart(&swarm);
+    nested_cgroups(&swarm);
+    last_manager(&swarm);
+}
+
+const OVERLAYS: &str = "docker network ls -f driver=overlay --format '{{.Name}}' | xargs";
+
+fn overlays_without_a_manager(swarm: &Swarm) {
+    let inspect =
+        "docker network inspect -f '{{.Id}} {{.Scope}} {{.Ingress}} {{.IPAM.Config}}' own ingress";
+    let expected = swarm.run(inspect);
+    swarm.cluster.lab.kill_daemon("node-1").unwrap();
+    assert_eq!(swarm.on(WORKER, inspect), expected);
+    shows(swarm, OVERLAYS, "ingress own");
+    swarm.cluster.start("node-1");
+    shows(
+        swarm,
+        "docker network inspect -f '{{.Attachable}}' own",
+        "true",
+    );
+}
+
+/// A database exits with 0 on its stop signal, and cannot run outside its service.
+fn clean_restart(swarm: &Swarm) {
+    swarm.run(
+        "docker service create -d --name db --constraint node.role==worker --restart-condition on-failure \
+           --restart-delay 10ms --mount src=rows,dst=/data localhost/box \
+           /bin/busybox sh -c 'trap \"exit 0\" TERM; echo up >> /data/runs; while busybox sleep 0.1; do :; done'",
+);
+    let runs = "docker exec $(docker ps -q -f name=^db) busybox cat /data/runs | xargs";
+    shows(swarm, runs, "up");
+    swarm.on(WORKER, "docker restart $(docker ps -q -f name=^db)");
+    shows(swarm, runs, "up up");
+}
+
+/// BuildKit runs runc in a privileged container.
+fn nested_cgroups(swarm: &Swarm) {
+    let nest =
+        "cd /sys/fs/cgroup; [ -e cgroup.controllers ] || busybox mkdir devices/step freezer/step";
+    swarm.run(&format!(
+        "docker run --rm --privileged localhost/box /bin/busybox sh -c '{nest}'"
+    ));
+}
+
+fn last_manager(swarm: &Swarm) {
+    swarm.on(WORKER, "docker swarm leave");
+    shows(swarm, OVERLAYS, "");
+    swarm.until(
+        "docker node demote node-1 2>&1 | grep -c 'attempting to demote the last manager'",
+        "1",
+    );
+    let settings = "docker info -f '{{with .Swarm.Cluster.Spec}}{{.Orchestration.TaskHistoryRetentionLimit}} {{.EncryptionConfig.AutoLockManagers}}{{end}}'";
+    for flags in ["--autolock --task-history-limit 7", ""] {
+        swarm.run(&format!("docker swarm init --force-new-cluster {flags}"));
+        assert_eq!(swarm.run(settings), "7 true");
+    }
 }
 
 const WORKER: &str = "node-2";
@@ -154,6 +220,16 @@ fn changes(swarm: &Swarm, id: &str) {
 }
 
 fn execs(swarm: &Swarm) {
+    let (_, updated) = swarm.request(
+        WORKER,
+        "",
+        "POST /containers/pet/update",
+        r#"{"KernelMemory": 8388608}"#,
+    );
+    assert_eq!(
+        updated["Warnings"][0],
+        "KernelMemory is not supported and has no effect"
+    );
     let resized = swarm.request(WORKER, "", "POST /containers/pet/resize?h=31&w=99", "");
     assert_eq!(resized.0, 200, "{resized:?}");
     shows(

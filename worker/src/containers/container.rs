@@ -352,7 +352,7 @@ impl<S: Source + 'static> ContainerExec<S> {
     /// Waits until the container exits. Cancel-safe, and may be called again.
     pub async fn wait(&self, task: TaskId) -> Exit {
         match self.container(task) {
-            Ok(container) => exit(&self.containers.wait(&container).await),
+            Ok(container) => self.containers.task_exit(task, &container, exit).await,
             Err(error) => Exit {
                 code: None,
                 at: wall(SystemTime::now()),

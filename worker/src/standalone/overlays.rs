@@ -13,6 +13,7 @@ use skep_proto::assignment::AssignedAttachment;
 use skep_proto::endpoint::{ContainerEndpoint, EndpointConfig};
 use skep_proto::ids::TaskId;
 use skep_proto::network::Network;
+use skep_proto::view::NetworkView;
 use skep_proto::wire::v1::endpoint_request::Action;
 use skep_proto::wire::{self, WireId, v1};
 use tokio::time::Instant;
@@ -33,6 +34,16 @@ const RETRY_INTERVAL: Duration = Duration::from_secs(5);
 
 /// An overlay and the containers on it.
 type Response = (Network, Vec<ContainerEndpoint>);
+
+/// Describes an overlay as far as a view does: without its labels, its times and whether it is attachable.
+fn network_of(view: &NetworkView) -> Network {
+    let mut network = skep_proto::endpoint::default_bridge(view.subnet);
+    (network.id, network.vni, network.gateway) = (view.id, view.vni, view.gateway);
+    let spec = &mut network.spec;
+    spec.name.clone_from(&view.name);
+    (spec.internal, spec.ingress, spec.encrypted) = (view.internal, view.ingress, view.encrypted);
+    network
+}
 
 impl Config {
     /// Sends a request about an overlay. Returns `None` if there is no such network, or no cluster.
@@ -69,12 +80,16 @@ impl Standalone {
             .endpoints
             .iter()
             .find(|it| it.task == id.to_standalone());
-        let network = Network {
-            id: found.id,
-            gateway: found.gateway,
-            ..skep_proto::endpoint::default_bridge(found.subnet)
-        };
-        Some((network, own.map(|it| it.address)))
+        Some((network_of(found), own.map(|it| it.address)))
+    }
+
+    /// Returns the overlays that this node has, without a request to the managers.
+    pub(crate) fn overlays(&self) -> Vec<Network> {
+        self.assignment()
+            .iter()
+            .flat_map(|it| &it.view.networks)
+            .map(network_of)
+            .collect()
     }
 
     /// Frees the address of a container on another node that is down.

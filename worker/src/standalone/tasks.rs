@@ -90,6 +90,13 @@ impl Standalone {
         }));
     }
 
+    /// Returns what the managers last assigned to this node, unless it has left their cluster.
+    pub(super) fn assignment(&self) -> Option<Arc<Assignment>> {
+        let assignment = lock(&self.shared.task_sources).as_ref()?.assignment.clone();
+        assignment.has_changed().ok()?;
+        assignment.borrow().clone()
+    }
+
     /// Finds a container if it is a task's.
     pub(crate) fn task(&self, reference: &str) -> Option<TaskContainer> {
         let Ok(Found::Task(run)) = self.find(reference) else {
@@ -174,12 +181,10 @@ impl TaskContainer {
             // A refusal must not leave it stopped.
             self.standalone_spec().await?;
         }
-        let is_replaced = self.stop(options).await?
-            && match condition {
-                RestartCondition::None => false,
-                RestartCondition::OnFailure => self.run.wait().await.code != 0,
-                RestartCondition::Any => true,
-            };
+        if condition == RestartCondition::OnFailure && self.is_running().await? {
+            self.table.restarted().insert(self.id);
+        }
+        let is_replaced = self.stop(options).await? && condition != RestartCondition::None;
         if !is_replaced {
             self.start().await?;
         }

@@ -5,7 +5,7 @@ use std::str::FromStr;
 use anyhow::{Context, Result, ensure};
 use skep_proto::spec::{CgroupChange, IoControl, Namespaces, ResourceChange};
 
-use super::fit;
+use super::{Reader, fit};
 use crate::DockerFields;
 use crate::model::{self, Model, Unread, given};
 
@@ -23,6 +23,16 @@ pub fn resources(fields: &mut DockerFields) -> Result<ResourceChange> {
     let mut unread = Unread::default();
     let written = Model::take(fields, &mut unread);
     unread.refuse().and_then(|()| change(written))
+}
+
+/// Like [`resources`], with a warning for each limit that has no effect.
+///
+/// # Errors
+/// Names the field that is invalid or not supported.
+pub fn resource_update(reader: &mut Reader, fields: &mut DockerFields) -> Result<ResourceChange> {
+    let mut unread = Unread::default();
+    let written = Model::take(fields, &mut unread);
+    reader.finish_request(unread).and_then(|()| change(written))
 }
 
 pub(super) fn change(written: model::HostResources) -> Result<ResourceChange> {

@@ -23,15 +23,15 @@ use crate::model::{self, Model, given};
 /// The parent that buildx gives every builder. Any other is a user's choice, and is likely to have limits.
 const BUILDX_CGROUP: &str = "/docker/buildx";
 
-/// Reads a standalone container.
-///
-/// # Errors
-/// Names the field that is invalid or not supported.
-pub fn standalone(reader: &mut Reader, json: Value) -> Result<StandaloneSpec> {
-    let (request, mut unread) = model::ContainerCreate::read(DockerFields::new(json.clone()));
-    unread.refuse_invalid()?;
-    let mut known = crate::fields::known_part(&json, &model::to_json(&request));
-    unread.restore_ignorable(&mut known);
+/// Adds the fields that have no effect to `known`, so that they are shown as written.
+fn keep_ignored(reader: &mut Reader, unread: &mut model::Unread, known: &mut Value) -> Result<()> {
+    unread.restore_ignorable(known);
+    // Docker has dropped the field, and clients that find it would try to update it.
+    if reader.version >= super::ApiVersion(1, 42)
+        && let Some(Value::Object(host)) = known.get_mut("HostConfig")
+    {
+        host.remove("KernelMemory");
+    }
     if let Some(parent) = unread.remove("/HostConfig", "CgroupParent") {
         ensure!(
             parent == BUILDX_CGROUP,
@@ -45,6 +45,18 @@ pub fn standalone(reader: &mut Reader, json: Value) -> Result<StandaloneSpec> {
         );
         known["HostConfig"]["CgroupParent"] = parent;
     }
+    Ok(())
+}
+
+/// Reads a standalone container.
+///
+/// # Errors
+/// Names the field that is invalid or not supported.
+pub fn standalone(reader: &mut Reader, json: Value) -> Result<StandaloneSpec> {
+    let (request, mut unread) = model::ContainerCreate::read(DockerFields::new(json.clone()));
+    unread.refuse_invalid()?;
+    let mut known = crate::fields::known_part(&json, &model::to_json(&request));
+    keep_ignored(reader, &mut unread, &mut known)?;
     let written = crate::written::record(&known);
     let (config, host) = (&request.config, &request.host);
     let mut task = TaskSpec::new(container(reader, config.clone())?);

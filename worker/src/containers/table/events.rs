@@ -1,12 +1,14 @@
 //! Reports what happens to the containers of tasks, in the words of Docker's events.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::panic::AssertUnwindSafe;
 use std::sync::{Mutex, MutexGuard, OnceLock, PoisonError};
 
+use skep_proto::ids::TaskId;
 use skep_runtime::runtime::{Container, Ended, RuntimeError};
 
 use super::Containers;
+use crate::containers::Exit;
 
 /// Receives a container, an action and its details.
 pub(crate) type Observer = Box<dyn Fn(&Container, &str, &[(&str, String)]) + Send + Sync>;
@@ -23,6 +25,7 @@ enum Stage {
 pub(super) struct Events {
     observer: OnceLock<AssertUnwindSafe<Observer>>,
     stages: Mutex<BTreeMap<String, Stage>>,
+    restarted: Mutex<BTreeSet<TaskId>>,
 }
 
 impl std::fmt::Debug for Events {
@@ -35,6 +38,14 @@ impl Containers {
     fn stages(&self) -> MutexGuard<'_, BTreeMap<String, Stage>> {
         self.events
             .stages
+            .lock()
+            .unwrap_or_else(PoisonError::into_inner)
+    }
+
+    /// Returns the tasks whose containers a user has stopped in order to restart them.
+    pub(crate) fn restarted(&self) -> MutexGuard<'_, BTreeSet<TaskId>> {
+        self.events
+            .restarted
             .lock()
             .unwrap_or_else(PoisonError::into_inner)
     }
@@ -94,6 +105,20 @@ impl Containers {
         ended
     }
 
+    /// Waits for the exit of a task. One that a user restarts has not completed its work, and `on-failure` must replace it.
+    pub(in crate::containers) async fn task_exit(
+        &self,
+        task: TaskId,
+        container: &Container,
+        convert: fn(&Ended) -> Exit,
+    ) -> Exit {
+        let mut exit = convert(&self.wait(container).await);
+        if exit.code == Some(0) && self.restarted().contains(&task) {
+            (exit.code, exit.error) = (None, "stopped by docker restart".to_owned());
+        }
+        exit
+    }
+
     /// Hides a deleted container from users. It stays in the table until its task has read the exit and is removed.
     pub(crate) fn mark_removed(&self, container: &Container) {
         self.advance(container, Stage::Removed, |_| {
@@ -106,7 +131,8 @@ impl Containers {
     }
 
     /// Takes a deleted container out of the table.
-    pub(in crate::containers) fn forget(&self, id: skep_proto::ids::TaskId) {
+    pub(in crate::containers) fn forget(&self, id: TaskId) {
+        self.restarted().remove(&id);
         let mut all = self.lock();
         if let Some(container) = all.remove(&id)
             && self.stages().remove(container.id()) != Some(Stage::Removed)

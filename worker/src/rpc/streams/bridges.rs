@@ -44,9 +44,14 @@ impl v1::bridges_server::Bridges for StandaloneService {
 
     async fn list_bridges(
         &self,
-        _: Request<v1::ExecNothing>,
+        request: Request<v1::ExecNothing>,
     ) -> Result<Response<v1::ListNetworksAnswer>, Status> {
-        let networks = self.0.bridges().into_iter().map(entry).collect();
+        let mut networks = self.0.bridges();
+        // For Docker, the overlays that a node has are among its own networks.
+        if skep_proto::engine_api::is_caller(&request) {
+            networks.extend(self.0.overlays().into_iter().map(|it| (it, Vec::new())));
+        }
+        let networks = networks.into_iter().map(entry).collect();
         Ok(Response::new(v1::ListNetworksAnswer { networks }))
     }
 
