@@ -16,7 +16,7 @@ use crate::report::{Line, Times, shown};
 use crate::start::{NODE, in_node};
 
 /// Names another number of replicas for the large service. Below 1,000, the number of small services shrinks with it.
-const REPLICAS: &str = "SKEP_BENCH_REPLICAS";
+pub const REPLICAS: &str = "SKEP_BENCH_REPLICAS";
 const MAX_SERVICES: u32 = 100;
 const UPDATES: usize = 7;
 const POLL_INTERVAL: Duration = Duration::from_millis(20);
@@ -26,9 +26,7 @@ const STALL: Duration = Duration::from_secs(30);
 const REST: Duration = Duration::from_secs(20);
 
 pub async fn measure() -> anyhow::Result<Vec<Line>> {
-    let replicas: u32 = std::env::var(REPLICAS)
-        .map_or(Ok(1000), |it| it.parse())
-        .context(REPLICAS)?;
+    let replicas = cluster::size(REPLICAS)?.unwrap_or(1000);
     ensure!(replicas >= 20, "{REPLICAS} must be at least 20");
     let cluster = cluster::up(1, 0)?;
     let mut user = user(&cluster, NODE).await?;

@@ -46,6 +46,12 @@ pub fn up(managers: usize, workers: usize) -> anyhow::Result<Cluster> {
     Ok(Cluster::up(&program, managers, workers))
 }
 
+/// Reads a variable that overrides the size of a benchmark.
+pub fn size(variable: &'static str) -> anyhow::Result<Option<u32>> {
+    let text = std::env::var(variable).ok();
+    text.map(|it| it.parse()).transpose().context(variable)
+}
+
 /// Waits until the machine is idle, so that the clean-up after one run does not count against the next.
 pub fn until_idle() -> anyhow::Result<()> {
     let ticks = || {

@@ -12,7 +12,7 @@ use skep_proto::channel::JoinToken;
 use skep_proto::constraint::{Constraint, Key};
 use skep_proto::wire::v1;
 
-use crate::cluster::{persist, until_running, user};
+use crate::cluster::{persist, size, until_running, user};
 use crate::loss::nodes;
 use crate::report::{Line, Times, shown};
 use crate::start::{NODE, daemon_holds};
@@ -26,9 +26,9 @@ const SERVICES: u32 = 10;
 const HEARTBEAT: Duration = Duration::from_millis(500);
 /// Workers that join side by side.
 const JOINING: usize = 16;
-/// The workers and services of the largest run, which has 500,000 tasks.
-const MAX: (usize, u32) = (5_000, 50);
-/// At the default, the heartbeats of that run alone would keep two cores busy.
+/// The largest run has 100 tasks for each.
+const MAX_WORKERS: u32 = 5_000;
+/// Swarm's default. At skep's, that run would send 10,000 heartbeats a second on one machine.
 const SLOW_HEARTBEAT: Duration = Duration::from_secs(5);
 const PORT: u16 = 2377;
 /// What Nomad placed a second through Raft on five servers, taken elsewhere (its C1M run).
@@ -93,12 +93,13 @@ async fn with_workers(
 }
 
 async fn largest(cluster: &Cluster, at: SocketAddr, token: JoinToken) -> anyhow::Result<Vec<Line>> {
-    let (count, services) = MAX;
+    let count = size("SKEP_BENCH_WORKERS")?.unwrap_or(MAX_WORKERS);
+    let services = (100 * count).div_ceil(REPLICAS);
     cluster.typed(
         NODE,
         "swarm update --dispatcher-heartbeat 5s --down-after 60s",
     );
-    let workers = joined(at, token, count, SLOW_HEARTBEAT).await;
+    let workers = joined(at, token, count as usize, SLOW_HEARTBEAT).await;
     let mut user = user(cluster, "node-2").await?;
     let (empty, begin) = (daemon_holds(cluster)?, Instant::now());
     for number in 1..=services {

@@ -162,15 +162,16 @@ fn swarm(cluster: &Cluster) -> anyhow::Result<Engine> {
 
 /// Compares skep's start rate for large services with that for [`MANY`] replicas.
 pub fn measure_large() -> anyhow::Result<Vec<Line>> {
+    let size = cluster::size(crate::busy::REPLICAS)?.unwrap_or(1_000);
     let cluster = cluster::up(1, 0)?;
     let (mut skep, mut lines) = (skep(&cluster)?, Vec::new());
     for (script, kind, sizes) in [
         (
             CONNECTING_SCRIPT,
             " that each hold a connection",
-            &[1_000][..],
+            &[size][..],
         ),
-        (SCRIPT, "", &[1_000, 2_000]),
+        (SCRIPT, "", &[size, 2 * size]),
     ] {
         skep.script = script;
         let small = (0..ROUNDS_OF_MANY).map(|_| skep.time(MANY, true));
