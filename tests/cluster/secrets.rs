@@ -413,8 +413,19 @@ fn a_rotation_resumes_no_update_and_reports_what_it_does_not_reach() {
 fn a_variable_is_stored_nowhere_and_a_rotation_replaces_its_tasks() {
     let cluster = cluster(1, 1);
     create(&cluster, "secret", "key", "sesame-1\n");
-    let options = "--secret source=key,env=KEY --constraint node.role==worker --stop-signal KILL --update-monitor 200ms";
-    let options = Vec::from_iter(options.split(' '));
+    let options = "--secret source=key,env=KEY --constraint node.role==worker --stop-signal KILL --update-monitor 200ms \
+                   --rollback-monitor 200ms --update-failure-action rollback --health-interval 500ms --health-retries 1";
+    let options = Vec::from_iter(
+        options
+            .split(' ')
+            .chain(["--health-cmd", "test $KEY != bad"]),
+    );
+    run(
+        &cluster,
+        "once",
+        &["--mode", "replicated-job", "--secret", "source=key,env=KEY"],
+        "true",
+    );
     run(
         &cluster,
         "app",
@@ -453,4 +464,13 @@ fn a_variable_is_stored_nowhere_and_a_rotation_replaces_its_tasks() {
     assert_eq!(inside(&cluster, "app", "echo $KEY"), "sesame-2\n");
     assert_eq!(only(&cluster, "file")["id"], file["id"]);
     assert!(rotate("sesame-2").err.contains("nothing changed"));
+    assert_eq!(
+        cluster.list("node-1", &["service", "inspect", "once"])[0]["revision"],
+        1
+    );
+
+    assert_eq!(rotate("bad").code, 0);
+    let failed = cluster.tried("node-1", "rollout status app --revision 3");
+    assert_eq!(failed.code, 10, "{failed:?}");
+    assert_eq!(inside(&cluster, "app", "echo $KEY"), "sesame-2\n");
 }

@@ -148,7 +148,7 @@ fn a_new_rule_moves_one_task_at_a_time_but_none_with_data_or_without_a_place() {
     assert_eq!(bench.places(), [1, 2, 3]);
 
     let mut bench = running(2, 1, |it| with_volume(it, "rows"));
-    bench.other(1, plain);
+    bench.other(1, only_on("node.hostname==node-2"));
     bench.revise(option("affinity", "with=other"));
     bench.converge_all();
     let reason = why(&bench.state, &bench.only(), bench.state.time()).reason;

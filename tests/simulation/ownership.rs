@@ -4,6 +4,7 @@ mod directories;
 mod losses;
 mod plugins;
 mod restores;
+mod scheduling;
 
 use std::sync::Arc;
 use std::time::Duration;

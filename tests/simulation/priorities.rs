@@ -3,9 +3,11 @@
 use std::collections::BTreeSet;
 
 use skep_harness::builders::MIB;
+use skep_manager::plan::drain::unschedulable_after_drain;
 use skep_manager::plan::why::why;
 use skep_manager::plan::{SessionState, predict_loss};
 use skep_proto::ids::NodeId;
+use skep_proto::node::Availability;
 use skep_proto::spec::{RestartCondition, ServiceSpec};
 use skep_proto::task::TaskState;
 
@@ -123,4 +125,21 @@ fn binpack_fills_one_node_after_another() {
         option("placement-strategy", "binpack")(spec);
     });
     assert_eq!(bench.places(), [1, 1, 1, 2]);
+}
+
+#[test]
+fn a_drain_may_displace_and_task_why_names_the_cause() {
+    let mut bench = running(2, 1, reserves(900));
+    bench.other(1, important);
+    bench.converge_all();
+    let now = bench.state.time();
+    assert_eq!(
+        unschedulable_after_drain(&bench.state, &bench.seen, now, NodeId::new(2)),
+        []
+    );
+    bench.set(2, Availability::Surge);
+    bench.converge_all();
+    assert_eq!(bench.follower_nodes(), [1]);
+    let by = why(&bench.state, &bench.only(), now).nodes.remove(0).by;
+    assert!(by[1].starts_with("other.1 has a higher priority"), "{by:?}");
 }

@@ -262,3 +262,23 @@ fn planted_scheduling_bugs_are_caught() {
         );
     }
 }
+
+#[test]
+fn an_update_repairs_a_pending_run_and_scaling_to_zero_stops_it() {
+    let mut bench = job(only_on("node.hostname==none"));
+    bench.clock(10);
+    bench.revise(|it| it.task.constraints.clear());
+    bench.clock(11);
+    assert_eq!(bench.only().status.state, TaskState::Running);
+    bench.revise(|it| {
+        it.mode = Mode::ReplicatedJob {
+            total: 0,
+            max_concurrent: 1,
+        }
+    });
+    bench.clock(12);
+    assert_eq!(
+        (bench.history(), bench.wanted()),
+        (vec![(10, Failed)], vec![])
+    );
+}

@@ -322,6 +322,9 @@ async fn rotate(client: &Client, kind: FileKind, args: RotateArgs) -> anyhow::Re
     .await?;
     output::line(&args.name)?;
     output::notice(&rotation_summary(&response, rotation));
+    if rotation != Rotation::Rolling && !response.unchanged {
+        announce_updates(client, &response.services).await;
+    }
     if rotation != Rotation::Rolling && !response.behind.is_empty() {
         output::notice(&format!(
             "Warning: these services rolled back a rolling rotation and keep older content: {}; repeat with --rolling",
@@ -329,6 +332,22 @@ async fn rotate(client: &Client, kind: FileKind, args: RotateArgs) -> anyhow::Re
         ));
     }
     Ok(ExitCode::SUCCESS)
+}
+
+/// Names the services that get new tasks for their secret variables. The rotation has succeeded even if this fails.
+async fn announce_updates(client: &Client, services: &[String]) {
+    for name in services {
+        if let Ok(service) = skep_deploy::query::service(client, name).await
+            && service.updating().is_some()
+            && skep_proto::option::secret_env::variables(&service.spec.task.container)
+                .next()
+                .is_some()
+        {
+            output::notice(&format!(
+                "{name} gets new tasks for its variables; wait for them with: skep rollout status {name}"
+            ));
+        }
+    }
 }
 
 fn rotation_summary(response: &v1::RotateFileAnswer, rotation: Rotation) -> String {

@@ -16,6 +16,7 @@ use tonic::{Code, Status, Streaming};
 
 use super::images::ImageOptions;
 use super::{Control, errors, files, limits, networks, rollout, rpc, services};
+use crate::plan::affinity::check_consistent;
 use crate::plan::{Author, revised};
 use crate::raft_store::wall_time;
 use crate::state::{ApplyError, Change, Entry, State};
@@ -58,8 +59,11 @@ impl Control {
             .map(|it| self.with_image(&state, it))
             .collect();
         let mut resolved = stream::iter(resolving).buffered(CONCURRENCY);
-        let mut index = 0;
+        let (mut index, mut names) = (0, Vec::new());
         while let Some(change) = resolved.next().await {
+            if let Ok(Planned::Service(spec, _)) = &change {
+                names.push((index, spec.name.clone()));
+            }
             match change.and_then(|change| self.try_change(&mut draft, change)) {
                 Ok(()) => index += 1,
                 Err(Refusal(_, status)) if status.code() == Code::Unavailable => {
@@ -77,7 +81,18 @@ impl Control {
             // A large stack must not hold a thread of the runtime.
             tokio::task::yield_now().await;
         }
-        Ok(v1::CheckChangesAnswer::default())
+        // The affinity rules have to agree only once all services are changed.
+        let refusal = names.into_iter().find_map(|(index, name)| {
+            let old = state.service_named(&name).map(|it| &*it.spec);
+            let reason = check_consistent(&draft, &draft.service_named(&name)?.spec, old).err()?;
+            let field = "--affinity".to_owned();
+            Some(v1::ChangeRefusal {
+                index,
+                field,
+                reason,
+            })
+        });
+        Ok(v1::CheckChangesAnswer { refusal })
     }
 
     /// Resolves the image of a service that is new or names another image.
@@ -145,7 +160,7 @@ fn service(draft: &State, mut spec: ServiceSpec) -> Result<Service, Refusal> {
     files::take_newest(draft, &mut spec, None);
     services::check_reserved_ports(draft, &spec, before)
         .map_err(|status| Refusal("--publish", status))?;
-    crate::plan::check_affinity(draft, &spec, before)
+    services::check_affinity(draft, &spec, before)
         .map_err(|reason| Refusal("--affinity", Status::invalid_argument(reason)))?;
     services::validate_spec(draft, &spec, before)?;
     let Some(old) = old else {

@@ -23,7 +23,6 @@ use tonic::{Code, Status};
 
 pub(super) use self::changes::rolling_renewal;
 pub(super) use self::variables::check_variables;
-use self::variables::needs_new_tasks;
 use super::rollout::RunMode;
 use super::{Control, errors, pre_update, resolve};
 use crate::actor;
@@ -330,7 +329,7 @@ fn check_no_held_update(state: &State, id: FileId, request: &RotateOptions) -> R
             }
             _ => continue,
         };
-        let otherwise = if needs_new_tasks(state, &service.spec, id) {
+        let otherwise = if state.sets_variable(&service.spec.task, id) {
             "it needs new tasks for its secret variables"
         } else {
             "or rotate in place, without --rolling"
@@ -353,7 +352,7 @@ fn rolled<'a>(
     let users = state.users_of_file(id);
     users
         .filter(move |it| {
-            request.rotation == Rotation::Rolling || needs_new_tasks(state, &it.spec, id)
+            request.rotation == Rotation::Rolling || state.sets_variable(&it.spec.task, id)
         })
         .filter(move |it| !pre_update::is_idle_job(state, it))
         .filter(move |it| !changes_next(state, it, &request.changing))
@@ -381,7 +380,7 @@ fn went_back(state: &State, service: &Service, id: FileId) -> bool {
         return false;
     };
     // Ignore which contents are still stored: a pin whose content was deleted would resolve to the newest.
-    let in_place = !needs_new_tasks(state, &service.spec, id);
+    let in_place = !state.sets_variable(&service.spec.task, id);
     let had_newest = |pinned| {
         pinned == Some(file.newest())
             || (in_place && file.resolve(pinned, |_| true) == file.newest())
@@ -397,27 +396,24 @@ fn went_back(state: &State, service: &Service, id: FileId) -> bool {
 /// Pins the references to one file, or to all, to the newest revision. Returns whether any changed.
 pub(super) fn take_newest(state: &State, spec: &mut ServiceSpec, only: Option<FileId>) -> bool {
     let mut behind = false;
-    let used = uses(&spec.task).map(|(id, _)| id);
-    let exact: Vec<FileId> = used
-        .filter(|id| needs_new_tasks(state, spec, *id))
-        .collect();
-    let mut renew = |id: FileId, pinned: &mut Option<u64>| {
+    let exact = variables::files(state, spec);
+    for (id, pinned) in pins(spec).filter(|(id, _)| only.is_none_or(|only| only == *id)) {
         let newest = state.file(id).map(|file| file.newest());
-        let lags =
-            state.resolved(id, *pinned) != newest || (exact.contains(&id) && *pinned != newest);
-        if only.is_none_or(|only| only == id) && lags {
+        let current = pinned.filter(|_| exact.contains(&id));
+        if current.or_else(|| state.resolved(id, *pinned)) != newest {
             *pinned = newest;
             behind = true;
         }
-    };
-    let container = &mut spec.task.container;
-    for used in &mut container.secrets {
-        renew(used.id.into(), &mut used.revision);
-    }
-    for used in &mut container.configs {
-        renew(used.id.into(), &mut used.revision);
     }
     behind
+}
+
+/// The pinned revision of each reference.
+fn pins(spec: &mut ServiceSpec) -> impl Iterator<Item = (FileId, &mut Option<u64>)> {
+    let container = &mut spec.task.container;
+    let (secrets, configs) = (container.secrets.iter_mut(), container.configs.iter_mut());
+    let secrets = secrets.map(|it| (it.id.into(), &mut it.revision));
+    secrets.chain(configs.map(|it| (it.id.into(), &mut it.revision)))
 }
 
 /// Returns the service with its references to the file pinned to the newest revision, or `None` if they already are.
@@ -448,6 +444,7 @@ pub(super) fn pin(
     let container = &mut spec.task.container;
     pin_each(&mut container.secrets, state, pinned);
     pin_each(&mut container.configs, state, pinned);
+    variables::pin(state, spec, old);
     Ok(())
 }
 

@@ -18,6 +18,7 @@ use super::images::{ImageOptions, StoredLogin};
 use super::pre_update::{self, PreUpdateJob, ServiceWrite};
 use super::services::{answered, validate_spec};
 use super::{Control, MAX_ATTEMPTS, files, repeats, resolve, warnings};
+use crate::plan::affinity::check_consistent;
 use crate::plan::level::reached;
 use crate::plan::{
     Author, CanaryError, aborted, no_suitable_node, paused, promoted, resumed, revised,
@@ -142,6 +143,10 @@ impl Control {
                 files::pin(state, &mut spec, Some(&old.spec))?;
                 if how.newest_files {
                     files::take_newest(state, &mut spec, None);
+                } else {
+                    // Only a deploy sets that option, and its dry run has checked the rules of the whole stack.
+                    check_consistent(state, &spec, Some(&old.spec))
+                        .map_err(Status::invalid_argument)?;
                 }
                 validate_spec(state, &spec, Some(&old.spec))?;
                 keeps_a_node(state, old, &spec)?;
@@ -221,6 +226,8 @@ impl Control {
                 let new = rolled_back(state, old, to, author)
                     .map_err(|error| Status::failed_precondition(error.to_string()))?;
                 files::check_exist(state, &new.spec)?;
+                check_consistent(state, &new.spec, Some(&old.spec))
+                    .map_err(Status::failed_precondition)?;
                 Ok((always_revises || new.spec != old.spec).then(|| new.into()))
             },
         )

@@ -225,10 +225,22 @@ pub(super) fn validate_spec(
             .require(level)
             .map_err(Status::failed_precondition)?;
     }
-    crate::plan::check_affinity(state, spec, old).map_err(|why| refused(&option::AFFINITY, why))?;
+    check_affinity(state, spec, old).map_err(|why| refused(&option::AFFINITY, why))?;
     check_lost_after(state, spec)?;
     check_reserved_ports(state, spec, old)?;
     super::networks::check_service(state, spec)
+}
+
+/// Leaves the contradictions of an update to its caller: a deploy may go on to remove the other rule.
+pub(super) fn check_affinity(
+    state: &State,
+    spec: &ServiceSpec,
+    old: Option<&ServiceSpec>,
+) -> Result<(), String> {
+    match old {
+        Some(_) => crate::plan::affinity::check_names(state, spec, old),
+        None => crate::plan::check_affinity(state, spec, old),
+    }
 }
 
 /// Whether a constraint uses a CIDR range. An older leader would compare it as text and stop the tasks.

@@ -6,6 +6,7 @@ mod check;
 
 use std::cell::RefCell;
 use std::collections::BTreeMap;
+use std::sync::Arc;
 
 use skep_proto::ids::{NodeId, ServiceId};
 use skep_proto::node::{Availability, Node};
@@ -14,11 +15,12 @@ use skep_proto::service::Service;
 use skep_proto::task::{Task, TaskState};
 
 use super::draft::Draft;
-use super::filter::Unfit;
+use super::filter::{self, Unfit};
 use super::orchestrate;
-use super::stop::{Guard, Purpose};
-use crate::state::State;
+use super::stop::{Guard, Purpose, has_local_data};
+use crate::state::{FAILURES_KEPT, State};
 pub use check::check;
+pub(crate) use check::{check_consistent, check_names};
 
 /// The rules that bind one service. It remembers where other services run, so it lasts only while those stay unchanged.
 pub(super) struct Rules<'a> {
@@ -94,6 +96,18 @@ impl<'a> Rules<'a> {
         self.rules
             .iter()
             .any(|it| it.is_follower() && it.other_is_at(state, node))
+    }
+
+    /// Whether a task may take its data to `to` before the services that it follows are there: no node but `from` has them.
+    pub(super) fn may_go_ahead(&self, state: &State, from: &Node, to: &Node) -> bool {
+        let mut away = self
+            .rules
+            .iter()
+            .filter(|it| it.is_required() && it.rule.away);
+        away.all(|it| self.holds(state, it, to, 0))
+            && state
+                .nodes()
+                .all(|it| it.id == from.id || self.unfit(state, it).is_some())
     }
 
     /// Returns a required rule that a task breaks by staying on `node`.
@@ -229,8 +243,8 @@ pub(super) fn unfit_for_task(state: &State, task: &Task, node: &Node) -> Option<
     broken.map(|it| Unfit::Affinity(it.to_string(), None))
 }
 
-/// Stops tasks that break a required rule and can run elsewhere. It stops one of each service in a pass, because two might
-/// count on the same free place.
+/// Stops tasks that break a required rule and can run elsewhere, or else the task that one with local data follows. It stops
+/// one for each service in a pass, because two might count on the same free place.
 pub(super) fn enforce(draft: &mut Draft<'_>) {
     for service in Vec::from_iter(draft.state.with_affinity().cloned()) {
         if draft.full() {
@@ -239,16 +253,18 @@ pub(super) fn enforce(draft: &mut Draft<'_>) {
         let (state, mut guard) = (&draft.state, Guard::of(draft));
         let rules = Rules::of(state, &service);
         let hosts = state.hosts_of(service.id).filter(|it| !state.is_down(*it));
-        let mut wrong = hosts
-            .filter_map(|it| state.node(it))
-            .filter(|it| rules.broken(state, it).is_some())
-            .peekable();
-        if wrong.peek().is_none() || state.nodes().all(|it| rules.unfit(state, it).is_some()) {
+        let hosts = hosts.filter_map(|it| state.node(it));
+        let wrong = Vec::from_iter(hosts.filter(|it| rules.broken(state, it).is_some()));
+        if wrong.is_empty() || state.nodes().all(|it| rules.unfit(state, it).is_some()) {
             continue;
         }
-        let tasks = wrong.flat_map(|it| state.tasks_on(it.id));
+        let tasks = wrong.iter().flat_map(|it| state.tasks_on(it.id));
+        let tied = wrong.iter().filter(|it| {
+            has_local_data(&service.spec.task) && !draft.shutting_down.contains(&it.id)
+        });
         let stopped = tasks
             .filter(|it| it.service == service.id && is_live(it))
+            .chain(tied.flat_map(|it| would_join(state, &rules, it)))
             .find(|it| guard.check(it, Purpose::Affinity).is_ok())
             .map(|it| it.id);
         match (stopped, guard.next_change()) {
@@ -257,6 +273,43 @@ pub(super) fn enforce(draft: &mut Draft<'_>) {
             (None, None) => {}
         }
     }
+}
+
+/// Returns the tasks of a followed service that no follower needs where they are, and that would start again beside the
+/// follower on `node`. Nothing may rank another node higher, or they would be stopped again and again.
+fn would_join<'a>(state: &'a State, follower: &Rules<'_>, node: &Node) -> Vec<&'a Arc<Task>> {
+    let mut with = follower
+        .rules
+        .iter()
+        .filter(|it| it.is_required() && !it.rule.away);
+    let missing = with.find(|it| !it.other_is_at(state, node));
+    let Some(other) = missing.and_then(|it| state.service(it.other?)) else {
+        return Vec::new();
+    };
+    let (rules, spec) = (Rules::of(state, other), &other.spec.task);
+    let live = || state.tasks_of(other.id).filter(|it| is_live(it));
+    let is_chosen = spec.spread.is_empty()
+        && state.failures(other.id, node.id).len() < FAILURES_KEPT
+        && rules.unmet(state, node) == 0
+        && filter::unfit(state, other, spec, node).is_none()
+        && live().all(|it| it.status.state == TaskState::Running);
+    let is_spare = |task: &&Arc<Task>| {
+        let own = task.node.and_then(|id| state.node(id));
+        is_chosen && own.is_some_and(|it| !rules.has_followers(state, it))
+    };
+    live().filter(is_spare).collect()
+}
+
+/// Names the label or the service that a required rule lacks.
+pub(super) fn notes(state: &State, service: &Service, node: &Node) -> impl Iterator<Item = String> {
+    let required = rules_of(state, service.id)
+        .iter()
+        .filter(|it| !it.preferred);
+    required.filter_map(|rule| match &rule.by {
+        Some(key) if key.of(node).is_none() => Some(format!("it has no {key}")),
+        _ if rule.away || state.service_named(&rule.service).is_some() => None,
+        _ => Some(format!("there is no service {}", rule.service)),
+    })
 }
 
 /// Explains why a running task stays where it breaks a rule.

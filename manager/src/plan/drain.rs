@@ -7,7 +7,7 @@ use skep_proto::node::{Availability, Node};
 use skep_proto::task::{Slot, Task, TaskState};
 use skep_proto::time::{ClusterTime, WallTime};
 
-use super::{Ids, Liveness, plan};
+use super::{Ids, Liveness, plan, preempt};
 #[doc(hidden)]
 pub use crate::compat::in_plan_drain::*;
 use crate::state::{Change, Entry, State};
@@ -38,7 +38,10 @@ pub fn unschedulable_after_drain(
     apply(&mut copy, now, vec![Change::PutNode(Arc::new(drained))]);
     let mut ids = Ids::new(0);
     for _ in 0..MAX_PASSES {
-        let pass = plan(&copy, seen, now, WallTime::default(), &mut ids);
+        let mut pass = plan(&copy, seen, now, WallTime::default(), &mut ids);
+        if pass.changes.is_empty() {
+            pass.changes = preempt::awaited_stops(&copy);
+        }
         if pass.changes.is_empty() {
             break;
         }

@@ -138,7 +138,7 @@ pub(super) fn unfit_alone(
         .or_else(|| lacks_volume(state, service, spec, node))
 }
 
-/// Like [`unfit`], for the node that has the task's data: a pause does not exclude it.
+/// Like [`unfit`], for the node that has the task's data: neither a pause nor an affinity rule excludes it.
 pub(super) fn unfit_with_data(
     state: &State,
     service: &Service,
@@ -147,7 +147,11 @@ pub(super) fn unfit_with_data(
 ) -> Option<Unfit> {
     let is_paused = node.spec.availability == Availability::Pause;
     let mut all = all_unfit(state, service, spec, node).into_iter();
-    all.find(|it| !(is_paused && *it == Unfit::NotActive))
+    all.find(|it| match it {
+        Unfit::NotActive => !is_paused,
+        Unfit::Affinity(..) => false,
+        _ => true,
+    })
 }
 
 /// Whether a node takes new tasks right now.

@@ -7,7 +7,7 @@
 #![warn(clippy::indexing_slicing, clippy::arithmetic_side_effects)]
 
 mod address;
-mod affinity;
+pub(crate) mod affinity;
 mod allocate;
 mod attempt;
 pub mod autoscale;

@@ -7,7 +7,7 @@ use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
-use skep_proto::ids::{NodeId, TaskId};
+use skep_proto::ids::{NodeId, ServiceId, TaskId};
 use skep_proto::node::Node;
 use skep_proto::service::Service;
 use skep_proto::spec::TaskSpec;
@@ -18,11 +18,13 @@ use super::draft::Draft;
 use super::filter::{self, Unfit};
 use super::stop::{Guard, Purpose};
 use super::volumes::{self, Placement};
-use super::{Ids, Liveness, Scope, orchestrate, shutdown, volume_move};
+use super::{Ids, Liveness, Scope, orchestrate, shutdown, update, volume_move};
 use crate::state::{Change, State, slot_volumes};
 
 /// Partial selections that the search for the fewest tasks keeps. Beyond that, its result may not be the smallest.
 const MAX_SELECTIONS: usize = 256;
+/// The tasks that `task why` names for one node.
+const MAX_NOTES: usize = 3;
 
 /// Frees places for those of `tasks` that are still pending. Returns each that has one now, with what it waits for.
 pub(super) fn free_places(
@@ -93,6 +95,54 @@ pub(super) fn explain(
     (reason == task.status.error).then(|| format!("it is {reason}"))
 }
 
+/// Names the tasks on `node` that a pending task of `service` may not displace, and those that may displace it.
+pub(super) fn notes(state: &State, service: &Service, node: &Node, unfit: &[Unfit]) -> Vec<String> {
+    if unfit.is_empty() || !unfit.iter().all(is_shortage) {
+        return Vec::new();
+    }
+    let displaces =
+        |one, other| preempts(state, one) && state.priority(one) > state.priority(other);
+    let mut guard = Guard::new(state);
+    let live = state
+        .tasks_on(node.id)
+        .filter(|it| !it.status.state.ended());
+    let notes = live.filter_map(|task| {
+        state
+            .template(task.service, task.template)
+            .filter(|it| !update::reserves_nothing(it))?;
+        let name = format!("{}.{}", state.service(task.service)?.spec.name, task.slot);
+        if displaces(task.service, service.id) {
+            return Some(format!(
+                "{name} has a higher priority, and displaces tasks of this service"
+            ));
+        }
+        let refusal = guard.check(task, Purpose::Preemption).err()?;
+        displaces(service.id, task.service)
+            .then(|| format!("{name} is not displaced, because it {refusal}"))
+    });
+    notes.take(MAX_NOTES).collect()
+}
+
+/// For a trial of the planner: the reports of the stopping tasks, if a pending task may be waiting for them.
+pub(super) fn awaited_stops(state: &State) -> Vec<Change> {
+    if !state.pending().any(|it| preempts(state, it.service)) {
+        return Vec::new();
+    }
+    state
+        .tasks()
+        .filter(|it| is_stopping(it))
+        .map(|it| stopped(it.id))
+        .collect()
+}
+
+fn preempts(state: &State, service: ServiceId) -> bool {
+    state.placement(service).is_some_and(|it| it.preempts)
+}
+
+fn is_shortage(unfit: &Unfit) -> bool {
+    matches!(unfit, Unfit::Cpu | Unfit::Memory | Unfit::Generic(_))
+}
+
 /// Whether a task is started beside one that can stay, as in an update or a rebalance.
 fn is_surplus(state: &State, task: &Task) -> bool {
     state.tasks_in(task.service, task.slot).any(|it| {
@@ -145,13 +195,13 @@ fn once_stopped(draft: &Draft<'_>) -> State {
     later
 }
 
-fn assume_stopped(state: &mut State, task: TaskId) {
+fn stopped(task: TaskId) -> Change {
     let status = TaskStatus::of(TaskState::Shutdown, WallTime::default());
-    drop(state.try_change(
-        state.applied(),
-        state.time(),
-        &Change::Observed { task, status },
-    ));
+    Change::Observed { task, status }
+}
+
+fn assume_stopped(state: &mut State, task: TaskId) {
+    drop(state.try_change(state.applied(), state.time(), &stopped(task)));
 }
 
 fn assume_placed(state: &mut State, task: TaskId, node: NodeId) {
@@ -177,7 +227,7 @@ fn victims(
     let mut unfit = filter::all_unfit(later, service, spec, node)
         .into_iter()
         .chain(filter::unfit_for_task(later, task, node));
-    if !unfit.all(|it| matches!(it, Unfit::Cpu | Unfit::Memory | Unfit::Generic(_))) {
+    if !unfit.all(|it| is_shortage(&it)) {
         return None;
     }
     let (has, options) = (&node.description, later.placement(service.id)?);

@@ -29,23 +29,24 @@ use crate::state::{Change, FAILURES_KEPT, State, slot_volumes};
 const FAILURE_WINDOW: Duration = Duration::from_secs(300);
 
 pub(super) fn place(draft: &mut Draft<'_>) {
-    let mut groups: BTreeMap<(ServiceId, u64), Vec<(Slot, TaskId)>> = BTreeMap::new();
+    let mut groups: BTreeMap<(ServiceId, u64, bool), Vec<(Slot, TaskId)>> = BTreeMap::new();
     for task in draft.state.pending() {
         if task.status.state != TaskState::Pending {
             continue;
         }
-        let alike = groups.entry((task.service, task.template)).or_default();
+        let alike = groups
+            .entry((task.service, task.template, is_tied(&draft.state, task)))
+            .or_default();
         alike.push((task.slot, task.id));
     }
     let mut groups = Vec::from_iter(groups);
     // A service with affinity rules comes after those that it may name.
-    groups.sort_by_cached_key(|((id, _), _)| {
+    groups.sort_by_cached_key(|((id, _, is_tied), _)| {
         let options = draft.state.placement(*id);
-        options.map_or((Reverse(0), false), |it| {
-            (Reverse(it.priority), !it.affinity.is_empty())
-        })
+        let has_rules = options.is_some_and(|it| !it.affinity.is_empty());
+        (!is_tied, Reverse(draft.state.priority(*id)), has_rules)
     });
-    for ((service, template), tasks) in groups {
+    for ((service, template, _), tasks) in groups {
         let Some(service) = draft.state.service(service).cloned() else {
             continue;
         };
@@ -78,6 +79,13 @@ pub(super) fn place(draft: &mut Draft<'_>) {
             }
         }
     }
+}
+
+/// Whether a task needs its reservations on the node with its data. It is placed before all others, which would otherwise
+/// take them after a reboot.
+fn is_tied(state: &State, task: &Task) -> bool {
+    let spec = state.template(task.service, task.template);
+    spec.is_some_and(|it| !update::reserves_nothing(it)) && volumes::waits_for(state, task)
 }
 
 /// Orders tasks by lowest slot, because scaling down removes the highest: it then removes the unplaced tasks, and the

@@ -150,7 +150,10 @@ fn no_node(state: &State, service: &Service, spec: &TaskSpec, task: &Task) -> Ex
     };
     let nodes = found.iter().map(|(node, unfit)| NodeRejection {
         node: node.id,
-        by: unfit.iter().map(|it| place.describe(node, it)).collect(),
+        by: (unfit.iter().map(|it| place.describe(node, it)))
+            .chain(super::affinity::notes(state, service, node))
+            .chain(super::preempt::notes(state, service, node, unfit))
+            .collect(),
     });
     let nodes: Vec<NodeRejection> = nodes.collect();
     let best = found.iter().min_by_key(|(node, unfit)| {

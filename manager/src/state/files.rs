@@ -9,6 +9,8 @@ use std::sync::Arc;
 use skep_proto::assignment::AssignedFile;
 use skep_proto::file::{Content, File, FileId, FileKind};
 use skep_proto::ids::ServiceId;
+use skep_proto::level::ClusterFeature;
+use skep_proto::option::secret_env;
 use skep_proto::service::{Service, Update};
 use skep_proto::spec::TaskSpec;
 use skep_proto::task::{Task, TaskState};
@@ -98,12 +100,36 @@ impl State {
         Some(file.resolve(pinned, |revision| self.content(id, revision).is_some()))
     }
 
+    /// Whether a variable of `spec` may depend on this file, so that only new tasks can get a new content. A template can
+    /// include any of the task's files.
+    pub(crate) fn sets_variable(&self, spec: &TaskSpec, id: FileId) -> bool {
+        let mut secrets =
+            secret_env::variables(&spec.container).map(|(_, used)| FileId::from(used.id));
+        secrets.any(|used| used == id || self.file(used).is_some_and(|it| it.spec.template))
+            && self
+                .cluster()
+                .is_some_and(|it| it.feature_level >= ClusterFeature::SecretVariables.level())
+    }
+
+    /// Like [`Self::resolved`], for a reference in `spec`. One that sets a variable follows no rotation in place, so a
+    /// rollback gets the old value.
+    pub(crate) fn resolved_in(
+        &self,
+        spec: &TaskSpec,
+        id: FileId,
+        pinned: Option<u64>,
+    ) -> Option<u64> {
+        let kept =
+            pinned.filter(|it| self.sets_variable(spec, id) && self.content(id, *it).is_some());
+        kept.or_else(|| self.resolved(id, pinned))
+    }
+
     /// Returns the files that a task of this spec receives, ascending by id. Deleted files are omitted.
     pub fn given(&self, spec: &TaskSpec) -> Vec<AssignedFile> {
         let mut given: Vec<AssignedFile> = uses(spec)
             .filter_map(|(id, pinned)| {
                 let file = self.files.get(&id)?;
-                let revision = self.resolved(id, pinned)?;
+                let revision = self.resolved_in(spec, id, pinned)?;
                 Some(AssignedFile {
                     file: id,
                     revision,
@@ -120,8 +146,9 @@ impl State {
     /// Returns whether this content is used by an active task, a current spec, or an update's rollback target.
     pub fn content_used(&self, id: FileId, revision: u64) -> bool {
         let has = |spec: &TaskSpec| {
-            uses(spec)
-                .any(|(used, pinned)| used == id && self.resolved(id, pinned) == Some(revision))
+            uses(spec).any(|(used, pinned)| {
+                used == id && self.resolved_in(spec, id, pinned) == Some(revision)
+            })
         };
         self.all_users(id).any(|service| self.may_run(service, has))
     }

@@ -38,12 +38,19 @@ impl Schedule {
         if expression.len() > MAX_LENGTH {
             return Err(format!("the expression is longer than {MAX_LENGTH} bytes"));
         }
+        if expression.contains("TZ=") {
+            return Err(
+                "set the time zone with --schedule-timezone (schedule_timezone in a stack)"
+                    .to_owned(),
+            );
+        }
         let cron = parse(expression);
         let schedule = Self {
             cron: cron
                 .map_err(|error| format!("{expression:?}: {}", locate(expression, &error)))?,
             zone: zone.map_or(Ok(TimeZone::UTC), time_zone)?,
         };
+        check_steps(expression)?;
         if schedule.next_after(WallTime::default()).is_none() {
             return Err(format!("{expression:?} matches no date"));
         }
@@ -88,6 +95,23 @@ fn parse(expression: &str) -> Result<Cron, CronError> {
         .fixed_time_rule(FixedTimeRule::NoWildcard)
         .build()
         .parse(expression)
+}
+
+/// Refuses a step such as `*/90` for minutes, which would mean every hour.
+fn check_steps(expression: &str) -> Result<(), String> {
+    let fields = Vec::from_iter((1..).zip(expression.split_whitespace()));
+    let sizes = FIELDS.into_iter().zip([60, 60, 24, 31, 12, 7]);
+    for ((at, field), (name, size)) in fields.into_iter().rev().zip(sizes.rev()) {
+        let mut steps = field
+            .split(',')
+            .filter_map(|it| it.split_once('/')?.1.parse::<u32>().ok());
+        if steps.any(|step| step > size) {
+            return Err(format!(
+                "{expression:?}: field {at} ({name}) is {field:?}: a step can be at most {size}"
+            ));
+        }
+    }
+    Ok(())
 }
 
 /// Finds the field that has an error, by parsing each alone.
@@ -224,6 +248,8 @@ mod tests {
             ("0 24 * * *", None, "field 2 (hour) is \"24\""),
             ("0 0 0 * foo *", None, "field 5 (month)"),
             ("*/0 * * * *", None, "field 1 (minute)"),
+            ("*/90 * * * *", None, "field 1 (minute)"),
+            ("CRON_TZ=UTC 0 3 * * *", None, "--schedule-timezone"),
             ("0 3 * *", None, "expected five fields"),
             ("@reboot", None, "expected five fields"),
             ("0 0 30 2 *", None, "matches no date"),

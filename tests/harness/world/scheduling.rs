@@ -1,7 +1,7 @@
 //! Worlds with all faults and local volumes, in which services also have schedules, affinity rules and priorities.
 //!
 //! 22. A scheduled time starts at most one run.
-//! 23. No task is placed against a required affinity rule.
+//! 23. No task without a volume is placed against a required affinity rule.
 //! 24. A pending task does not displace the same slot again and again.
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -224,6 +224,10 @@ impl World {
         );
         for task in placed {
             let node = task.node.and_then(|it| after.node(it)).unwrap();
+            let spec = after.template(task.service, task.template).unwrap();
+            if !spec.container.mounts.is_empty() {
+                continue;
+            }
             let broken = |state| {
                 broken_rule(state, &task, node, |it| {
                     (it.service, it.slot) != (task.service, task.slot)

@@ -6,7 +6,8 @@ use skep_proto::option::secret_env::{self, variables};
 use skep_proto::spec::ServiceSpec;
 use tonic::Status;
 
-use crate::state::State;
+use super::pins;
+use crate::state::{State, uses};
 
 /// Checks the variables of a spec that is new or replaces `old`.
 pub(in crate::control) fn check_variables(
@@ -42,10 +43,22 @@ pub(super) fn check_content(spec: &ServiceSpec, id: FileId, new: &Content) -> Re
         .map_err(Status::invalid_argument)
 }
 
-/// Whether a variable may depend on this file, so that only new tasks get a new content. A template can include any of
-/// the service's files.
-pub(super) fn needs_new_tasks(state: &State, spec: &ServiceSpec, id: FileId) -> bool {
-    variables(&spec.task.container)
-        .map(|(_, used)| FileId::from(used.id))
-        .any(|used| used == id || state.file(used).is_some_and(|it| it.spec.template))
+/// Pins the references that set a variable. A job's are not pinned: each task gets the newest content, and a rotation does
+/// not run it again. One that has only been a file so far keeps the content that it has reached.
+pub(super) fn pin(state: &State, spec: &mut ServiceSpec, old: Option<&ServiceSpec>) {
+    let (ids, is_job) = (files(state, spec), spec.mode.is_job());
+    for (id, pinned) in pins(spec).filter(|(id, _)| ids.contains(id)) {
+        if is_job {
+            *pinned = None;
+        } else if old.is_some_and(|old| !state.sets_variable(&old.task, id)) {
+            *pinned = state.resolved(id, *pinned);
+        }
+    }
+}
+
+/// The files that the variables of a spec may depend on.
+pub(super) fn files(state: &State, spec: &ServiceSpec) -> Vec<FileId> {
+    let used = uses(&spec.task).map(|(id, _)| id);
+    used.filter(|id| state.sets_variable(&spec.task, *id))
+        .collect()
 }

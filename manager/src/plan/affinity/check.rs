@@ -15,13 +15,22 @@ type AllRules<'a> = BTreeMap<&'a str, &'a [AffinityRule]>;
 /// # Errors
 /// Names the rule.
 pub fn check(state: &State, spec: &ServiceSpec, old: Option<&ServiceSpec>) -> Result<(), String> {
-    let own = PlacementOptions::of(&spec.labels).affinity;
-    let before = old
-        .map(|it| PlacementOptions::of(&it.labels).affinity)
-        .unwrap_or_default();
-    if own.iter().all(|it| before.contains(it)) {
-        return Ok(());
-    }
+    check_names(state, spec, old)?;
+    check_consistent(state, spec, old)
+}
+
+fn rules_in(spec: Option<&ServiceSpec>) -> Vec<AffinityRule> {
+    spec.map(|it| PlacementOptions::of(&it.labels).affinity)
+        .unwrap_or_default()
+}
+
+/// Checks the services that new rules name.
+pub(crate) fn check_names(
+    state: &State,
+    spec: &ServiceSpec,
+    old: Option<&ServiceSpec>,
+) -> Result<(), String> {
+    let (own, before) = (rules_in(Some(spec)), rules_in(old));
     // The services of a stack are created in any order.
     let stack = spec.labels.get(STACK_LABEL).map(|it| format!("{it}_"));
     for (number, rule) in (1u32..).zip(&own).filter(|(_, it)| !before.contains(it)) {
@@ -38,6 +47,19 @@ pub fn check(state: &State, spec: &ServiceSpec, old: Option<&ServiceSpec>) -> Re
                 "rule {number} ({rule}): no service is named {name:?}; list them with: skep service ls"
             ));
         }
+    }
+    Ok(())
+}
+
+/// Checks that new rules can hold together with those of all services.
+pub(crate) fn check_consistent(
+    state: &State,
+    spec: &ServiceSpec,
+    old: Option<&ServiceSpec>,
+) -> Result<(), String> {
+    let (own, before) = (rules_in(Some(spec)), rules_in(old));
+    if own.iter().all(|it| before.contains(it)) {
+        return Ok(());
     }
     let others = state
         .with_affinity()

@@ -1,6 +1,7 @@
 //! Starts and stops the tasks of a scheduled job's runs, and gives the result of a run. Pure.
 //!
-//! A run starts in slots without a wanted task, so each task that is wanted in its slots is its own. A new spec stops no task.
+//! A run starts in slots without a wanted task, so each task that is wanted in its slots is its own. A new spec replaces
+//! only the tasks that have no node yet.
 
 use std::sync::Arc;
 
@@ -24,9 +25,12 @@ pub(in crate::plan) fn advance(draft: &mut Draft<'_>, service: &Service) {
         if draft.full() {
             return;
         }
+        let is_outdated = task.node.is_none() && task.template != service.template;
         if claim(&draft.state, service, task.slot) == Claim::Empty {
             orchestrate::empty(draft, service.id, task.slot);
-        } else if task.desired <= TaskState::Running && !job.running().any(|it| it.has(task.slot)) {
+        } else if task.desired <= TaskState::Running
+            && (is_outdated || !job.running().any(|it| it.has(task.slot)))
+        {
             orchestrate::end(draft, task.id);
         }
     }
@@ -86,6 +90,9 @@ pub(crate) fn belongs_to(state: &State, task: &Task, run: &Run) -> bool {
 
 /// Returns `None` while a task of the run may still succeed.
 pub(super) fn result(state: &State, service: &Service, run: &Run) -> Option<Result<(), String>> {
+    if matches!(service.spec.mode, Mode::ReplicatedJob { total: 0, .. }) {
+        return Some(Err("the job is scaled to 0".to_owned()));
+    }
     let (mut failure, mut has_tasks) = (None, false);
     for slot in slots(state, service, run) {
         // A node of a global job may stop taking tasks during the run.
@@ -116,9 +123,7 @@ pub(super) fn result(state: &State, service: &Service, run: &Run) -> Option<Resu
             attempt::end_of(task)
         )),
         None if has_tasks => Ok(()),
-        None => Err(
-            "it has no tasks: the job has no replicas, or no available node suits it".to_owned(),
-        ),
+        None => Err("it has no tasks: no available node suits it".to_owned()),
     })
 }
 

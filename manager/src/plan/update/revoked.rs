@@ -16,10 +16,10 @@ pub fn revoked(state: &State, old: &Service, spec: &ServiceSpec) -> Vec<String> 
         return Vec::new();
     };
     let lost = uses(&spec.task).filter_map(|(id, pinned)| {
-        let (file, given) = (state.file(id)?, state.resolved(id, pinned)?);
-        let dropped = file.resolve(pinned, |_| true) != given;
+        let (file, given) = (state.file(id)?, state.resolved_in(&spec.task, id, pinned)?);
+        let dropped = Some(given) != pinned && file.resolve(pinned, |_| true) != given;
         let made = file.revisions.iter().find(|it| it.number == given)?.at;
-        let overwritten = Some(given) != pinned && made > until.at;
+        let overwritten = pinned.is_some_and(|it| it != given) && made > until.at;
         (dropped || overwritten).then(|| {
             format!(
                 "{} \"{}\" keeps its new content (revision {given}): the content that this version ran with was \

@@ -7,8 +7,9 @@ use std::sync::Arc;
 
 use skep_proto::ids::NodeId;
 use skep_proto::node::{Node, NodeState};
+use skep_proto::option::is_scheduled;
 use skep_proto::service::Service;
-use skep_proto::spec::TaskSpec;
+use skep_proto::spec::{Mode, TaskSpec};
 use skep_proto::task::{Slot, Task};
 use skep_proto::volume_move::{MovePhase, VolumeMove};
 
@@ -225,7 +226,7 @@ pub(in crate::plan) fn place(
             if state.records_volumes() && volumes::waits_for(state, task) {
                 return None;
             }
-            let unfit = filter::unfit(state, service, spec, node)
+            let unfit = filter::unfit_alone(state, service, spec, node)
                 .or_else(|| filter::unfit_for_task(state, task, node));
             let Some(unfit) = unfit else {
                 return Some(Ok(node.id));
@@ -243,7 +244,7 @@ pub(in crate::plan) fn place(
     Some(Err(Hold { reason, remedy }))
 }
 
-/// A slot of a replicated service whose data is on a node, whether or not it has a task.
+/// A slot of a replicated service or scheduled job whose data is on a node, whether or not it has a task.
 pub(super) struct Claim<'a> {
     pub(super) service: &'a Service,
     pub(super) slot: Slot,
@@ -256,7 +257,11 @@ pub(super) fn claims<'a>(state: &'a State, node: &Node) -> Vec<Claim<'a>> {
     for service in state.services().filter(|it| it.removed.is_none()) {
         let mut names = slot_volumes::written_names(&service.spec.task);
         let mounts = names.any(|it| it.contains("{{") || lists(node, it));
-        let Some(replicas) = service.spec.mode.replicas().filter(|_| mounts) else {
+        let replicas = match service.spec.mode {
+            Mode::ReplicatedJob { total, .. } if is_scheduled(&service.spec) => Some(total),
+            mode => mode.replicas(),
+        };
+        let Some(replicas) = replicas.filter(|_| mounts) else {
             continue;
         };
         let mut slots = slot_volumes::scaled_down(service, node);

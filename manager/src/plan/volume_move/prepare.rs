@@ -12,6 +12,7 @@ use skep_proto::volume_move::{MovePhase, VolumeMove};
 
 use super::placement::{claims, holds, is_old_copy, lists, slot_node};
 use super::{all, edited, find, forget_left_on, host, uses};
+use crate::plan::affinity::Rules;
 use crate::plan::filter::{self, Unfit};
 use crate::plan::stop::{Guard, Purpose, Refusal};
 use crate::plan::volumes;
@@ -225,7 +226,7 @@ fn choose_target(
     state: &State,
     record: &mut VolumeMove,
     from: &Node,
-    (candidates, automatic): (Vec<NodeId>, bool),
+    (mut candidates, automatic): (Vec<NodeId>, bool),
 ) -> Result<(), String> {
     let mut claims = claims(state, from);
     claims.retain(|claim| claim.volumes.iter().any(|it| record.has(&it.name)));
@@ -233,6 +234,10 @@ fn choose_target(
         let name = &claim.service.spec.name;
         unportable(record, name, &claim.volumes).map_or(Ok(()), Err)?;
     }
+    candidates.sort_by_cached_key(|id| {
+        let unmet = |it| Some(Rules::of(state, it).unmet(state, state.node(*id)?));
+        claims.iter().filter_map(|it| unmet(it.service)).max()
+    });
     let unsuitable = |to: NodeId| {
         let to = state.node(to).filter(|_| automatic)?;
         claims.iter().find_map(|claim| {
@@ -391,6 +396,7 @@ fn cannot_follow(state: &State, record: &VolumeMove, from: &Node, to: &Node) -> 
         let mut unfit = filter::all_unfit(state, service, spec, to).into_iter();
         let unfit = unfit.find(|it| match it {
             Unfit::Volume(_) | Unfit::VolumeMoving(_) => false,
+            Unfit::Affinity(..) => !Rules::of(state, service).may_go_ahead(state, from, to),
             Unfit::VolumeMoved(name) => replaced_by(state, record, name).is_none(),
             _ => true,
         });

@@ -29,7 +29,13 @@ impl State {
         if was != Some(is) {
             actions.extend(action_for(is));
         }
-        if is_blocked(new) && old.is_none_or(|old| old.status.error != new.status.error) {
+        // The reason of such a task names the tasks that it displaces.
+        let may_displace = is == TaskState::Pending
+            && !new.status.error.is_empty()
+            && self.placement(new.service).is_some_and(|it| it.preempts);
+        if (is_blocked(new) || may_displace)
+            && old.is_none_or(|old| old.status.error != new.status.error)
+        {
             actions.push(Action::Update);
         }
         if actions.is_empty() {
