@@ -60,6 +60,7 @@ fn add_default_body(code: &mut String, service: &str, method: &str) -> Option<()
 const FILES_V2: &[&str] = &[
     "cluster_volumes.proto",
     "node_images.proto",
+    "routes.proto",
     "scheduling.proto",
 ];
 

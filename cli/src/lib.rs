@@ -41,6 +41,11 @@ pub fn run() -> ExitCode {
     {
         return skep_worker::unpack_main(rest);
     }
+    if let Some((word, rest)) = arguments.split_first()
+        && word == skep_proxy::SUBCOMMAND
+    {
+        return skep_proxy::run(rest);
+    }
     if arguments
         .first()
         .is_some_and(|word| word == check::USERNS_PROBE_ARG)

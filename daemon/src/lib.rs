@@ -28,6 +28,7 @@ pub mod membership;
 mod metrics;
 mod node;
 mod notify;
+mod proxy;
 mod reexec;
 mod serve;
 mod shutdown;

@@ -141,6 +141,7 @@ async fn text(node: &Node) -> anyhow::Result<String> {
     node.read_gauges(&mut |name, help, lines| family(registry, name, help, lines))
         .await;
     let mut text = node.streams().containers().container_metrics().await?;
+    text.extend(node.route_metrics().await);
     encode(&mut text, &all)?;
     Ok(text)
 }

@@ -23,6 +23,7 @@ use skep_proto::wire::v1::tokens_server::TokensServer;
 use skep_proto::wire::v1::volume_moves_server::VolumeMovesServer;
 use skep_proto::wire::v1::volumes_server::VolumesServer;
 use skep_proto::wire::v2::cluster_volumes_server::ClusterVolumesServer;
+use skep_proto::wire::v2::routing_server::RoutingServer;
 use skep_proto::wire::v2::scheduling_server::SchedulingServer;
 use skep_worker::resources::hostname;
 use skep_worker::streams::StandaloneService;
@@ -133,6 +134,7 @@ fn routes(node: &Arc<Node>, builder: &Builder) -> Routes {
         .add_service(ManagerProxy::<TokensServer<Control>>::new(node))
         .add_service(ManagerProxy::<DrillsServer<Control>>::new(node))
         .add_service(ManagerProxy::<VolumeMovesServer<Control>>::new(node))
+        .add_service(ManagerProxy::<RoutingServer<Control>>::new(node))
         .add_service(ManagerProxy::<SchedulingServer<Control>>::new(node))
         .add_service(ManagerProxy::<ClusterVolumesServer<Control>>::new(node))
         .add_service(StandaloneServer::new(StandaloneService(node.standalone())))

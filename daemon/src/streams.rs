@@ -14,6 +14,7 @@ use skep_proto::wire::v1::streams_server::StreamsServer;
 use skep_proto::wire::v1::volume_transfer_server::VolumeTransferServer;
 use skep_proto::wire::v2::incoming_volumes_server::IncomingVolumesServer;
 use skep_proto::wire::v2::node_images_server::NodeImagesServer;
+use skep_proto::wire::v2::node_proxy_server::NodeProxyServer;
 use skep_proto::wire::v2::node_volumes_server::NodeVolumesServer;
 use skep_worker::Worker;
 use skep_worker::standalone::Standalone;
@@ -26,6 +27,8 @@ use tonic::server::NamedService;
 use tonic::service::Routes;
 use tonic::service::interceptor::InterceptedService;
 
+use crate::proxy::ProxyService;
+
 /// The error for a cluster-wide request on a worker.
 const NOT_A_MANAGER: &str = "this node is a worker; ask a manager instead, or use skep container logs and skep container exec for containers \
  on this node";
@@ -34,7 +37,9 @@ const NOT_A_MANAGER: &str = "this node is a worker; ask a manager instead, or us
 const NO_CLUSTER: &str = "this node is not part of a cluster; create one with: skep swarm init, or join one with: skep swarm join";
 
 /// Returns the gRPC routes served to other nodes.
-pub fn node_routes(worker: &Worker, manager: Option<&Manager>) -> Routes {
+pub fn node_routes(worker: &Worker, proxy: ProxyService, manager: Option<&Manager>) -> Routes {
+    let proxy =
+        NodeProxyServer::new(proxy).max_decoding_message_size(skep_proxy::MAX_MESSAGE_BYTES);
     let blobs = BlobsServer::new(worker.blobs());
     let containers = ContainersServer::new(worker.streams());
     let volumes = VolumeTransferServer::new(worker.volume_transfer());
@@ -48,6 +53,7 @@ pub fn node_routes(worker: &Worker, manager: Option<&Manager>) -> Routes {
             let routes = routes.add_service(manager.for_nodes(incoming));
             let routes = routes.add_service(manager.for_managers(copies));
             let routes = routes.add_service(manager.for_managers(pulls));
+            let routes = routes.add_service(manager.for_managers(proxy));
             manager.node_routes(routes.add_service(manager.for_managers(containers)))
         }
         None => Routes::new(InterceptedService::new(blobs, nodes_only))
@@ -55,6 +61,7 @@ pub fn node_routes(worker: &Worker, manager: Option<&Manager>) -> Routes {
             .add_service(InterceptedService::new(incoming, nodes_only))
             .add_service(InterceptedService::new(copies, nodes_only))
             .add_service(InterceptedService::new(pulls, nodes_only))
+            .add_service(InterceptedService::new(proxy, managers_only))
             .add_service(InterceptedService::new(containers, nodes_only)),
     }
 }
@@ -62,6 +69,11 @@ pub fn node_routes(worker: &Worker, manager: Option<&Manager>) -> Routes {
 /// Rejects a caller without a certificate before the request body is read into memory.
 fn nodes_only(request: tonic::Request<()>) -> Result<tonic::Request<()>, Status> {
     channel::caller(&request)?;
+    Ok(request)
+}
+
+fn managers_only(request: tonic::Request<()>) -> Result<tonic::Request<()>, Status> {
+    channel::required(&request, skep_proto::node::Role::Manager)?;
     Ok(request)
 }
 

@@ -15,7 +15,15 @@ use crate::config::{CGROUP, Config, DEFAULT_DATA_ROOT};
 use crate::engine_api::link_docker_socket;
 
 /// The daemon's directories in the exec root, which it may share with other programs.
-const RUNTIME_DIRECTORIES: [&str; 6] = ["api", "build", "exec", "net", "netns", "standalone"];
+const RUNTIME_DIRECTORIES: [&str; 7] = [
+    "api",
+    "build",
+    "exec",
+    "net",
+    "netns",
+    crate::proxy::DIRECTORY,
+    "standalone",
+];
 
 /// Removes the cgroups, network devices, rules, mounts and runtime files. The data root stays.
 ///

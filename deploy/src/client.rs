@@ -27,6 +27,7 @@ use skep_proto::wire::v1::tokens_client::TokensClient;
 use skep_proto::wire::v1::volume_moves_client::VolumeMovesClient;
 use skep_proto::wire::v1::volumes_client::VolumesClient;
 use skep_proto::wire::v2::cluster_volumes_client::ClusterVolumesClient;
+use skep_proto::wire::v2::routing_client::RoutingClient;
 use skep_proto::wire::v2::scheduling_client::SchedulingClient;
 use tonic::metadata::{Ascii, MetadataValue};
 use tonic::service::Interceptor;
@@ -117,6 +118,8 @@ pub struct Connection {
     pub cluster_volumes: ClusterVolumesClient<AuthTransport>,
     /// Scheduled jobs, and predictions of the planner.
     pub scheduling: SchedulingClient<AuthTransport>,
+    /// HTTP routes.
+    pub routing: RoutingClient<AuthTransport>,
 }
 
 impl Connection {
@@ -162,6 +165,8 @@ impl Connection {
         let authorized = InterceptedService::new(transport.clone(), cluster.clone());
         Self {
             client: Client::over(transport, cluster, node),
+            routing: RoutingClient::new(authorized.clone())
+                .max_decoding_message_size(MAX_RESPONSE_BYTES),
             scheduling: SchedulingClient::new(authorized.clone())
                 .max_decoding_message_size(MAX_RESPONSE_BYTES),
             cluster_volumes: ClusterVolumesClient::new(authorized)

@@ -25,6 +25,7 @@ mod reconcile;
 pub mod record;
 pub mod recovery;
 pub mod remote;
+pub mod routes;
 pub mod state;
 pub mod streams;
 

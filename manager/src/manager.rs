@@ -22,6 +22,7 @@ use skep_proto::wire::v1::streams_server::StreamsServer;
 use skep_proto::wire::v1::tokens_server::TokensServer;
 use skep_proto::wire::v1::volume_moves_server::VolumeMovesServer;
 use skep_proto::wire::v2::cluster_volumes_server::ClusterVolumesServer;
+use skep_proto::wire::v2::routing_server::RoutingServer;
 use skep_proto::wire::v2::scheduling_server::SchedulingServer;
 use skep_proto::wire::v2::volume_users_server::VolumeUsersServer;
 use tokio::sync::watch;
@@ -300,6 +301,7 @@ impl Manager {
             routes.add_service(self.with_auth::<DrillsServer<Control>, _>(self.user_service()));
         let routes = routes
             .add_service(self.with_auth::<VolumeMovesServer<Control>, _>(self.user_service()))
+            .add_service(self.with_auth::<RoutingServer<Control>, _>(self.user_service()))
             .add_service(self.with_auth::<SchedulingServer<Control>, _>(self.user_service()))
             .add_service(self.with_auth::<ClusterVolumesServer<Control>, _>(self.user_service()));
         let routes =
@@ -352,6 +354,7 @@ impl Manager {
         let services = Routes::new(ControlServer::new(self.control.clone()))
             .add_service(TokensServer::new(self.control.clone()))
             .add_service(VolumeMovesServer::new(self.control.clone()))
+            .add_service(RoutingServer::new(self.control.clone()))
             .add_service(SchedulingServer::new(self.control.clone()))
             .add_service(ClusterVolumesServer::new(self.control.clone()))
             .add_service(DrillsServer::new(self.control.clone()));

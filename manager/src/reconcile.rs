@@ -11,7 +11,7 @@ use tokio_util::sync::CancellationToken;
 
 use crate::leader::LiveState;
 use crate::metrics::{metrics, seconds_since};
-use crate::plan::{Ids, Liveness, Plan, Scope, plan_as_leader};
+use crate::plan::{Ids, Liveness, Plan, Scope, plan_with_proxies};
 use crate::raft::ProposeError;
 use crate::raft_store::{RaftStore, wall_time};
 use crate::state::{Change, Entry, State};
@@ -99,7 +99,14 @@ fn plan(
 ) -> Plan {
     let pulls = live.pulls();
     let nodes = (seen, &live.shutting_down(), Some(&pulls));
-    let pass = plan_as_leader(scope, state, nodes, (now, wall_time()), ids);
+    let pass = plan_with_proxies(
+        scope,
+        state,
+        nodes,
+        Some(&live.proxies()),
+        (now, wall_time()),
+        ids,
+    );
     // A truncated pass may not have reached the services that need them.
     if pass.looked.is_some() || pass.changes.is_empty() {
         live.need_pulls(&pulls.into_needed(), now);

@@ -188,6 +188,8 @@ pub enum ClusterFeature {
     HostProblemEvents,
     /// `drill reboot`.
     RebootDrills,
+    /// HTTP routes and their certificates.
+    Routes,
     /// A node pulls an image before it has a task with it.
     ImagePulls,
     /// A node stores what a user has changed of a task's container.
@@ -206,6 +208,7 @@ impl ClusterFeature {
             Self::VolumePlugins => 7,
             Self::HostProblemEvents => 7,
             Self::RebootDrills => 7,
+            Self::Routes => 7,
             Self::ImagePulls => 7,
             Self::TaskOverrides => 7,
             Self::ScheduledJobs | Self::PlacementOptions => 7,
@@ -233,6 +236,7 @@ impl fmt::Display for ClusterFeature {
             Self::VolumePlugins => "volume plugins",
             Self::HostProblemEvents => "events for host problems",
             Self::RebootDrills => "reboot drills",
+            Self::Routes => "routes",
             Self::ImagePulls => "pulls ahead of an update",
             Self::TaskOverrides => "changes to the containers of tasks",
             Self::ScheduledJobs => "scheduled jobs",

@@ -35,6 +35,7 @@ pub mod pair;
 pub mod port;
 pub mod resources;
 pub mod rollout;
+pub mod route;
 pub mod service;
 pub mod spec;
 pub mod standalone;

@@ -4,6 +4,7 @@
 
 mod job;
 mod placement;
+mod routing;
 mod schedule;
 
 use std::collections::BTreeMap;
@@ -14,6 +15,7 @@ use crate::level::ClusterFeature;
 use crate::spec::ServiceSpec;
 pub use job::{JobOptions, Overlap, SCHEDULE, is_scheduled};
 pub use placement::{AFFINITY, AffinityRule, PlacementOptions};
+pub use routing::{ROUTE, RoutingOptions};
 pub use schedule::Schedule;
 
 /// The value of a flag or key that removes the label.
@@ -68,6 +70,10 @@ pub const ALL: &[ServiceOption] = &[
     placement::PRIORITY,
     placement::PREEMPT,
     placement::STRATEGY,
+    ROUTE,
+    routing::DRAIN,
+    routing::MAX_ERROR_RATE,
+    routing::MIN_REQUESTS,
     SCHEDULE,
     job::TIME_ZONE,
     job::OVERLAP,
@@ -113,10 +119,20 @@ impl ServiceOption {
         };
         self.check(value)?;
         let is = |other: Self| self.label == other.label;
+        let has = |label: &str| spec.labels.contains_key(label);
         let reason = if is(SCHEDULE) && !spec.mode.is_job() {
             "only a job can have a schedule; set the mode replicated-job or global-job"
         } else if self.feature == SCHEDULE.feature && !is_scheduled(spec) {
             "it applies only to a job with a schedule"
+        } else if is(ROUTE) && !spec.can_have_routes() {
+            "a job, or a service on the network host or none, cannot have routes"
+        } else if self.feature == ROUTE.feature
+            && !has(ROUTE.label)
+            && !has(crate::route::TRAEFIK_ENABLE)
+        {
+            "it applies only to a service with a route"
+        } else if is(routing::MIN_REQUESTS) && !has(routing::MAX_ERROR_RATE.label) {
+            "it applies only with a maximum error rate"
         } else if spec.mode.is_global() && is(job::OVERLAP) && value == "allow" {
             "the runs of a global job cannot overlap, because it has one task on each node"
         } else if spec.mode.is_global() && (is(AFFINITY) || is(placement::STRATEGY)) {

@@ -106,7 +106,19 @@ impl ServiceSpec {
 
     /// Whether going from this spec to `other` replaces no task.
     pub fn same_tasks(&self, other: &Self) -> bool {
-        self.task == other.task && self.ports == other.ports
+        self.task == other.task && self.same_ports(other)
+    }
+
+    /// Whether the tasks of both are reached from outside in the same way. A route puts them on the ingress network.
+    pub fn same_ports(&self, other: &Self) -> bool {
+        let is_routed =
+            |it: &Self| it.labels.contains_key(crate::option::ROUTE.label) && it.can_have_routes();
+        self.ports == other.ports && is_routed(self) == is_routed(other)
+    }
+
+    /// Whether a proxy could send requests to its tasks.
+    pub fn can_have_routes(&self) -> bool {
+        !self.mode.is_job() && crate::network::Predefined::of_task(&self.task).is_none()
     }
 }
 

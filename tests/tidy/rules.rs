@@ -59,7 +59,9 @@ const OCI_TYPES: &str = "worker/runtime/src/bundle.rs";
 const FORBIDDEN: [&str; 5] = ["util", "utils", "helper", "helpers", "common"];
 
 /// The API boundary, where generated types are converted.
-const API_BOUNDARY: [&str; 21] = [
+const API_BOUNDARY: [&str; 23] = [
+    "netd/proxy/src/control.rs",
+    "netd/proxy/tests/",
     "deploy/dashboard/src/",
     "daemon/src/",
     "daemon/engine-api/src/",

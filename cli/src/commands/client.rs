@@ -13,6 +13,7 @@ use skep_deploy::rollout::RolloutResult;
 use skep_proto::channel::NoManager;
 pub use skep_proto::channel::repeats;
 use skep_proto::wire::v2::cluster_volumes_client::ClusterVolumesClient;
+use skep_proto::wire::v2::routing_client::RoutingClient;
 use skep_proto::wire::v2::scheduling_client::SchedulingClient;
 use tonic::{Code, Status, Streaming};
 
@@ -67,6 +68,10 @@ impl Client {
 
     pub(crate) fn cluster_volumes(&self) -> ClusterVolumesClient<AuthTransport> {
         self.0.cluster_volumes.clone()
+    }
+
+    pub(crate) fn routing(&self) -> RoutingClient<AuthTransport> {
+        self.0.routing.clone()
     }
 
     pub(crate) fn scheduling(&self) -> SchedulingClient<AuthTransport> {

@@ -25,6 +25,7 @@ pub mod node;
 mod node_lookup;
 mod objects;
 pub mod rollout;
+mod route;
 pub mod rows;
 pub(crate) mod servers;
 pub mod service;
@@ -145,6 +146,7 @@ pub(crate) async fn run_addition(
         Addition::ServicePs(args) => service::ps(client, args, task::Naming::Ids).await,
         Addition::NodePs(args) => node::ps(client, args, task::Naming::Ids).await,
         Addition::StackPs(args) => stack::ps(client, args, task::Naming::Ids).await,
+        Addition::Route(command) => route::run(client, command).await,
         Addition::Job(command) => job::run(client, command).await,
         Addition::DrillCapacity(args) => drill::capacity::run(client, args).await,
         Addition::DrillReboot(args) => drill::reboot(client, args).await,

@@ -3,6 +3,7 @@
 use std::collections::BTreeMap;
 
 use skep_manager::plan::{service_summary, volumes};
+use skep_manager::routes::{certificates, served};
 use skep_manager::state::{Job, State};
 use skep_proto::host_problem::HostProblem;
 use skep_proto::node::NodeState;
@@ -99,8 +100,23 @@ impl Node {
         {
             manager_gauges(manager, take);
             service_gauges(&manager.state(), take);
+            certificate_gauges(&manager.state(), take);
         }
     }
+}
+
+fn certificate_gauges(state: &State, take: &mut GaugeSink<'_>) {
+    let hosts = certificates::wanted(state, &served(state)).into_keys();
+    let samples = hosts.map(|host| {
+        let issued = state.certificate(&host).and_then(|it| it.issued.as_ref());
+        let seconds = issued.map_or(0, |it| it.not_after.unix_millis() / 1000);
+        (vec![("host", host)], number(seconds))
+    });
+    take(
+        "route_certificate_expiry_timestamp_seconds",
+        "When the certificate of the host expires; 0 if there is none",
+        samples.collect(),
+    );
 }
 
 fn manager_gauges(manager: &skep_manager::Manager, take: &mut GaugeSink<'_>) {

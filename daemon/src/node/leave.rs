@@ -80,6 +80,7 @@ impl Node {
         self.streams.close();
         if let Phase::Active(active) = std::mem::replace(&mut *phase, Phase::Inactive) {
             active.stop.cancel();
+            active.proxy.close().await;
             active.worker.leave().await?;
             if let Some(manager) = active.manager {
                 // After a forced leave it may still be the leader.
@@ -175,6 +176,9 @@ impl Node {
             Phase::Locked(locked) => end(locked.worker, stops).await,
             Phase::Active(active) => {
                 end(active.worker, stops).await;
+                if stops == ShutdownScope::Machine {
+                    active.proxy.close().await;
+                }
                 active.stop.cancel();
                 if let Some(manager) = active.manager {
                     manager.stop().await;

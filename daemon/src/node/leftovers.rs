@@ -77,6 +77,7 @@ impl Node {
             bail!("{problem}");
         }
         let root = &self.config.data_root;
+        crate::proxy::dismiss(&self.config.exec_root)?;
         self.home.forget()?;
         Db::forget(root)?;
         self.clear_clone_marker()?;

@@ -28,6 +28,7 @@ use super::{local_images, machine, reconnect};
 use crate::config::{CGROUP, Config};
 use crate::listener::{self, NodeListener};
 use crate::membership::Membership;
+use crate::proxy::ProxyService;
 use crate::streams::Streams;
 use crate::{address, bootstrap, joining, reexec};
 
@@ -178,6 +179,7 @@ impl Node {
         let dial = dial::by_identity(identity.clone());
         let mut active = Active {
             listener: NodeListener::new(listener)?,
+            proxy: ProxyService::new(membership.node, self.config.exec_root.clone()),
             membership,
             identity,
             manager,
@@ -194,6 +196,12 @@ impl Node {
         let placed = self.keep_place(active.worker.cluster_info());
         tokio::spawn(active.stop.clone().run_until_cancelled_owned(renewed));
         tokio::spawn(active.stop.clone().run_until_cancelled_owned(placed));
+        let info = active.worker.cluster_info();
+        let supervised = active
+            .proxy
+            .clone()
+            .supervise(move || info.borrow().removed);
+        tokio::spawn(active.stop.clone().run_until_cancelled_owned(supervised));
         Ok(active)
     }
 

@@ -60,6 +60,11 @@ impl Node {
         self.phase.lock().await.manager().map(CertificateAuth::new)
     }
 
+    /// Returns the metrics of the routes, if this node runs a proxy.
+    pub(crate) async fn route_metrics(&self) -> Option<String> {
+        crate::proxy::metrics(&self.config.exec_root).await
+    }
+
     /// Returns this node's standalone containers.
     pub fn standalone(&self) -> Standalone {
         self.standalone.clone()
@@ -105,6 +110,7 @@ pub(super) struct Active {
     pub(super) identity: Identity,
     pub(super) manager: Option<Manager>,
     pub(super) worker: Worker,
+    pub(super) proxy: crate::proxy::ProxyService,
     pub(super) listener: NodeListener,
     pub(super) stop: CancellationToken,
 }

@@ -163,6 +163,16 @@ function serviceView({ service, labels, rollout, revisions, tasks, moreTasks, pe
   ];
 }
 
+/** @type {(listed: {routes: Record<string, any>[], warnings: string[]}) => Child} */
+function routesView({ routes, warnings }) {
+  const rows = routes.map((it) => [it.url, element("a", { href: `#services/${it.serviceId}` }, it.service),
+    it.backends.join(", ") || element("span", { class: "bad" }, "none"), it.issuer, time(it.expires ?? 0), it.message]);
+  return [
+    heading("Routes"), warnings.map((text) => element("p", { class: "warn" }, text)),
+    table(["URL", "Service", "Backends", "Certificate", "Expires", "Message"], rows, "No routes."),
+  ];
+}
+
 /** @type {(jobs: Record<string, any>[]) => Child} */
 function jobsView(jobs) {
   const rows = jobs.map((job) => [element("a", { href: `#services/${job.id}` }, job.name), job.schedule, status(job.status),
@@ -204,6 +214,7 @@ function route() {
     return { tab, paths: [`services/${id}`, `services/${id}/logs`], draw: serviceView };
   }
   if (tab === "services") return { tab, paths: ["overview"], draw: servicesView };
+  if (tab === "routes") return { tab, paths: ["routes"], draw: routesView };
   if (tab === "jobs") return { tab, paths: ["jobs"], draw: jobsView };
   if (tab === "volumes") return { tab, paths: ["volumes"], draw: volumesView };
   if (tab === "events") return { tab, paths: ["events"], draw: eventsView };

@@ -55,7 +55,7 @@ pub struct Dashboard {
 
 struct Site {
     client: Client,
-    /// For the Jobs and Volumes views.
+    /// For the Routes, Jobs and Volumes views.
     connection: Option<Connection>,
     /// The first segment of every path.
     token: String,
@@ -71,7 +71,7 @@ impl Dashboard {
         Self::listen(client, None, port).await
     }
 
-    /// Like [`Self::bind`], and also serves the Jobs and Volumes views.
+    /// Like [`Self::bind`], and also serves the Routes, Jobs and Volumes views.
     ///
     /// # Errors
     /// Fails if the port cannot be bound.
@@ -154,6 +154,7 @@ impl Site {
         let query: BoxFuture<'_, _> = match path.split('/').collect::<Vec<_>>().as_slice() {
             ["api", "overview"] => Box::pin(queries::overview(client)),
             ["api", "usage"] => Box::pin(queries::usage(client)),
+            ["api", "routes"] => Box::pin(queries::routes(self.connection.as_ref())),
             ["api", "jobs"] => Box::pin(queries::jobs(self.connection.as_ref())),
             ["api", "volumes"] => Box::pin(queries::volumes(self.connection.as_ref())),
             ["api", "drills"] => Box::pin(queries::drills(client)),

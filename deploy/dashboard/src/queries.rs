@@ -318,6 +318,26 @@ pub(crate) async fn drills(client: &Client) -> Result<Value> {
     Ok(to_value(Vec::from_iter(rows))?)
 }
 
+/// The routes, with their backends and certificates.
+pub(crate) async fn routes(connection: Option<&Connection>) -> Result<Value> {
+    let connection = connection.context("this dashboard has no client for routes")?;
+    let mut routing = connection.routing.clone();
+    let listed = message(routing.list_routes(v2::ListRoutesRequest::default()).await)?;
+    let routes = listed.routes.into_iter().map(|it| views::Route {
+        url: it.url,
+        service: it.service,
+        service_id: it.service_id,
+        backends: it.backends,
+        issuer: it.issuer,
+        expires: it.expires_ms,
+        message: it.message,
+    });
+    Ok(to_value(views::Routes {
+        routes: routes.collect(),
+        warnings: listed.warnings,
+    })?)
+}
+
 /// The scheduled jobs.
 pub(crate) async fn jobs(connection: Option<&Connection>) -> Result<Value> {
     let connection = connection.context("this dashboard has no client for jobs")?;

@@ -139,6 +139,25 @@ pub struct Drill {
     pub report: Option<String>,
 }
 
+/// The response of `api/routes`.
+#[derive(Serialize)]
+pub struct Routes {
+    pub routes: Vec<Route>,
+    pub warnings: Vec<String>,
+}
+
+#[derive(Serialize)]
+#[serde(rename_all = "camelCase")]
+pub struct Route {
+    pub url: String,
+    pub service: String,
+    pub service_id: String,
+    pub backends: Vec<String>,
+    pub issuer: String,
+    pub expires: Option<u64>,
+    pub message: String,
+}
+
 /// An item of `api/jobs`.
 #[derive(Serialize)]
 #[serde(rename_all = "camelCase")]

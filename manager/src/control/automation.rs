@@ -1,4 +1,4 @@
-//! The leader's periodic work: autoscaling, automatic rebalancing, images, volumes and scheduled jobs.
+//! The leader's periodic work: autoscaling, automatic rebalancing, images, routes, volumes and scheduled jobs.
 
 use std::time::Duration;
 
@@ -28,6 +28,7 @@ impl Control {
                     self.autoscale(),
                     self.copy_images(),
                     self.pull_images(),
+                    Box::pin(self.serve_routes()),
                     self.rebalance_for_arrivals(),
                     self.move_volumes(),
                     self.track_volumes(),

@@ -28,6 +28,7 @@ pub(crate) mod resolve;
 mod roles;
 mod rollout;
 mod root;
+mod routes;
 mod rpc;
 mod scheduling;
 mod service_list;

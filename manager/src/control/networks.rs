@@ -76,6 +76,12 @@ impl Control {
                     service.spec.name
                 )));
             }
+            if let Some((service, _)) = crate::routes::served(&state).routes.first() {
+                return Err(Status::failed_precondition(format!(
+                    "the ingress network is in use by service \"{}\"; remove its routes first",
+                    service.spec.name
+                )));
+            }
             let mut cluster = Cluster::clone(&*self.cluster(&state)?);
             cluster.spec.ingress_removed = true;
             changes.push(Change::PutCluster(Arc::new(cluster)));

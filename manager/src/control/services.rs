@@ -227,6 +227,7 @@ pub(super) fn validate_spec(
     crate::plan::check_affinity(state, spec, old).map_err(|why| refused(&option::AFFINITY, why))?;
     check_lost_after(state, spec)?;
     check_reserved_ports(state, spec, old)?;
+    crate::routes::check_service(state, spec, old).map_err(Status::failed_precondition)?;
     super::networks::check_service(state, spec)
 }
 

@@ -30,6 +30,7 @@ pub(super) fn of_new(state: &State, spec: &ServiceSpec) -> Vec<String> {
     );
     let mut warnings = of_spec(state, &service);
     warnings.extend(volumes::left_behind(state, &service));
+    warnings.extend(crate::routes::warnings(state, &service));
     warnings.extend(of_hosts(state));
     warnings
 }
@@ -88,6 +89,7 @@ pub(super) fn of_change(state: &State, old: &Service, new: &Service) -> Vec<Stri
         warnings.extend(of_spec(state, new));
     }
     warnings.extend(volumes::left_behind(state, new));
+    warnings.extend(crate::routes::warnings(state, new));
     if replaces {
         warnings.extend(revoked(state, old, &new.spec));
     }

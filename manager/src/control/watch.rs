@@ -12,7 +12,6 @@ use tokio_stream::wrappers::ReceiverStream;
 use tonic::Status;
 
 use super::{Control, errors, resolve, show};
-use crate::plan::outcome;
 
 /// Number of snapshots buffered for a slow watcher. Intermediate states are skipped, never queued.
 const SEND_BUFFER: usize = 1;
@@ -62,7 +61,7 @@ impl Control {
             let Some(it) = state.service(service).filter(|it| it.removed.is_none()) else {
                 return Some(Status::not_found("the service was removed meanwhile"));
             };
-            let judged = request.map(|request| outcome(&state, it, request, self.store.now()));
+            let judged = request.map(|request| self.outcome(&state, it, request));
             let (judged, wake_at) = judged.unzip();
             let snapshot = v1::ServiceProgress {
                 outcome: judged.map(Into::into),

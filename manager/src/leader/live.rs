@@ -19,6 +19,7 @@ use crate::plan::{self, Liveness, NodeLiveness};
 use crate::state::State;
 
 mod faults;
+mod proxies;
 mod pulls;
 mod shutdown;
 
@@ -53,6 +54,7 @@ struct Inner {
     /// When this manager was last known to be running.
     ran: Option<Instant>,
     nodes: BTreeMap<NodeId, NodeLive>,
+    proxies: crate::routes::ProxyReports,
 }
 
 struct NodeLive {

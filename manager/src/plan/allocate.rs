@@ -205,7 +205,7 @@ fn hold(draft: &mut Draft<'_>, task: &Task, reason: &str) {
     }
 }
 
-/// Returns the networks of the task's spec, plus ingress if its service publishes a port there. Returns `None` while
+/// Returns the networks of the task's spec, plus ingress if its service has a port there or a route. Returns `None` while
 /// the service, its template or the ingress network is missing.
 fn networks_of(draft: &Draft<'_>, task: &Task) -> Option<Vec<NetworkId>> {
     let service = draft.state.service(task.service)?;
@@ -217,6 +217,8 @@ fn networks_of(draft: &Draft<'_>, task: &Task) -> Option<Vec<NetworkId>> {
         .ports
         .iter()
         .any(|port| port.mode == PublishMode::Ingress)
+        || Predefined::of_task(spec).is_none()
+            && !crate::routes::requested(&draft.state, &service.spec).is_empty()
     {
         networks.push(draft.state.ingress()?.id);
     }

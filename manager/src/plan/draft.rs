@@ -29,6 +29,7 @@ pub(super) struct Draft<'a> {
     pub(super) replaced: BTreeMap<TaskId, u64>,
     /// Nodes that are up and whose machines are shutting down.
     pub(super) shutting_down: BTreeSet<NodeId>,
+    pub(super) proxies: Option<&'a crate::routes::ProxyReports>,
     pub(super) pulls: Option<&'a super::Pulls>,
     /// The pending tasks that get their places on a node once others have stopped there.
     pub(super) claims: BTreeMap<NodeId, Vec<TaskId>>,
@@ -78,11 +79,17 @@ impl<'a> Draft<'a> {
             incomplete: false,
             replaced: BTreeMap::new(),
             shutting_down: BTreeSet::new(),
+            proxies: None,
             pulls: None,
             claims: BTreeMap::new(),
             known: BTreeSet::new(),
             scope,
         }
+    }
+
+    /// Why the responses of its new tasks fail the update of a service.
+    pub(super) fn too_many_errors(&self, service: &skep_proto::service::Service) -> Option<String> {
+        self.proxies?.too_many_errors(&self.state, service)
     }
 
     /// Applies a change to the draft. A rejected change is skipped, and the next pass sees the cause.

@@ -55,6 +55,7 @@ use std::collections::BTreeSet;
 use skep_proto::ids::{NodeId, TaskId};
 use skep_proto::time::{ClusterTime, WallTime};
 
+use crate::routes::ProxyReports;
 use crate::state::{Change, Entry, Mark, State};
 use draft::Draft;
 
@@ -150,7 +151,19 @@ pub fn plan_within(
 pub fn plan_as_leader(
     scope: Scope,
     state: &State,
+    nodes: (&Liveness, &BTreeSet<NodeId>, Option<&Pulls>),
+    time: (ClusterTime, WallTime),
+    ids: &mut Ids,
+) -> Plan {
+    plan_with_proxies(scope, state, nodes, None, time, ids)
+}
+
+/// Like [`plan_as_leader`]. With `proxies`, stops wait for routed requests, and updates can fail on their errors.
+pub fn plan_with_proxies(
+    scope: Scope,
+    state: &State,
     (seen, shutting_down, pulls): (&Liveness, &BTreeSet<NodeId>, Option<&Pulls>),
+    proxies: Option<&ProxyReports>,
     (now, wall): (ClusterTime, WallTime),
     ids: &mut Ids,
 ) -> Plan {
@@ -161,6 +174,7 @@ pub fn plan_as_leader(
     let mut draft = Draft::new(scope, state, seen, (now, wall), ids);
     draft.shutting_down.clone_from(shutting_down);
     draft.pulls = pulls;
+    draft.proxies = proxies;
     level::raise(&mut draft);
     rotation::end(&mut draft);
     nodes::update_and_evict(&mut draft);

@@ -48,10 +48,19 @@ pub(super) fn release_unused(draft: &mut Draft<'_>) {
     }
     let releasing: Vec<Arc<Task>> = draft.state.releasing().cloned().collect();
     for task in releasing {
-        if known_to_be_gone(draft, &mut acknowledged, &task) {
+        let held = draft
+            .proxies
+            .and_then(|it| it.holds_until(&draft.state, &task));
+        if known_to_be_gone(draft, &mut acknowledged, &task) && !waits(draft, held) {
             draft.change(Change::Released { task: task.id });
         }
     }
+}
+
+/// Whether `until` is still to come; the planner then wakes for it.
+fn waits(draft: &mut Draft<'_>, until: Option<ClusterTime>) -> bool {
+    let until = until.filter(|it| draft.now < *it);
+    until.inspect(|it| draft.wake(*it)).is_some()
 }
 
 fn may_stop(draft: &mut Draft<'_>, acknowledged: &mut Acknowledged, task: &Task) -> bool {
@@ -78,6 +87,15 @@ fn may_stop(draft: &mut Draft<'_>, acknowledged: &mut Acknowledged, task: &Task)
         true => Some(u64::MAX),
         false => published_at(draft, task),
     };
+    let removed = revision
+        .zip(draft.base.ingress())
+        .map(|(at, it)| at.min(draft.base.revision(it.id)));
+    let drains = draft
+        .proxies
+        .and_then(|it| it.drains_until(&draft.state, task, removed, since));
+    if waits(draft, drains) {
+        return false;
+    }
     if task
         .attachments
         .iter()

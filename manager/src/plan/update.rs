@@ -116,8 +116,10 @@ fn advance(draft: &mut Draft<'_>, service: &Service) -> Reversal {
     }
     drop_removed_slots(&mut update, &slots);
     let found = failure::note(draft, service, &slots, &mut update);
-    if failure::too_many(&update)
-        && let Some(turned) = failure::stop(draft, service, &mut update, found.as_deref())
+    let errors = draft.too_many_errors(service);
+    if (failure::too_many(&update) || errors.is_some())
+        && let Some(turned) =
+            failure::stop(draft, service, &mut update, errors.or(found).as_deref())
     {
         return turned;
     }

@@ -5,7 +5,7 @@
 use prost::{Message, Oneof};
 use skep_proto::wire::v1;
 
-use super::{RecordError, VERSION, entry, jobs, object, unknown_kind, volumes};
+use super::{RecordError, VERSION, entry, jobs, object, routes, unknown_kind, volumes};
 use crate::state::{LogEntry, Operation, SnapshotObject};
 
 /// Needs feature level 7.
@@ -16,7 +16,7 @@ pub(super) const EXTENDED_VERSION: u32 = 2;
 struct Record {
     #[prost(uint32, tag = "1")]
     version: u32,
-    #[prost(oneof = "Content", tags = "2, 3, 5, 6, 7")]
+    #[prost(oneof = "Content", tags = "2, 3, 5, 6, 7, 8")]
     content: Option<Content>,
     #[prost(message, repeated, tag = "4")]
     operations: Vec<StoredOperation>,
@@ -34,6 +34,8 @@ enum Content {
     Volume(volumes::StoredVolume),
     #[prost(message, tag = "7")]
     Job(jobs::StoredJob),
+    #[prost(message, tag = "8")]
+    Route(routes::StoredRecord),
 }
 
 /// Exactly one field is set.
@@ -43,6 +45,8 @@ struct StoredOperation {
     volume: Option<volumes::StoredOperation>,
     #[prost(message, optional, tag = "2")]
     job: Option<jobs::StoredJob>,
+    #[prost(message, optional, tag = "3")]
+    route: Option<routes::StoredRecord>,
 }
 
 /// Encodes an entry of any feature level.
@@ -53,11 +57,15 @@ pub fn encode_log_entry(entry: &LogEntry) -> Vec<u8> {
     let operations = entry.operations.iter().map(|operation| match operation {
         Operation::Volume(it) => StoredOperation {
             volume: Some(volumes::write_operation(it)),
-            job: None,
+            ..StoredOperation::default()
         },
         Operation::PutJob(id, it) => StoredOperation {
-            volume: None,
             job: Some(jobs::write(*id, it)),
+            ..StoredOperation::default()
+        },
+        Operation::Route(it) => StoredOperation {
+            route: Some(routes::write(it)),
+            ..StoredOperation::default()
         },
     });
     encode(
@@ -84,6 +92,10 @@ pub fn decode_log_entry(bytes: &[u8]) -> Result<LogEntry, RecordError> {
             operations.push(Operation::PutJob(id, job));
             continue;
         }
+        if let Some(record) = stored.route {
+            operations.push(routes::read(record)?.into());
+            continue;
+        }
         let volume = stored.volume.ok_or_else(|| unknown_kind("operation"))?;
         operations.push(volumes::read_operation(volume)?.into());
     }
@@ -96,6 +108,7 @@ pub(crate) fn encode_snapshot_object(object: &SnapshotObject) -> Vec<u8> {
         SnapshotObject::VolumeSettings(it) => Content::VolumeSettings(volumes::write_settings(it)),
         SnapshotObject::Volume(name, it) => Content::Volume(volumes::write_volume(name, it)),
         SnapshotObject::Job(id, it) => Content::Job(jobs::write(*id, it)),
+        SnapshotObject::Route(it) => Content::Route(routes::write(it)),
     };
     encode(content, Vec::new())
 }
@@ -114,6 +127,7 @@ pub(crate) fn decode_snapshot_object(bytes: &[u8]) -> Result<SnapshotObject, Rec
             let (id, job) = jobs::read(it)?;
             SnapshotObject::Job(id, job)
         }
+        Some(Content::Route(it)) => SnapshotObject::Route(routes::read(it)?),
         Some(Content::Entry(_)) | None => {
             return Err(RecordError::Kind {
                 expected: "an object",

@@ -8,6 +8,7 @@ mod extended;
 mod jobs;
 mod object;
 mod patch;
+mod routes;
 #[cfg(test)]
 mod tests;
 mod volumes;

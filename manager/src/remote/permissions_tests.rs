@@ -26,6 +26,7 @@ const INSIDE: &[&str] = &[
     "/skep.v1.Volumes/",
     "/skep.v2.IncomingVolumes/",
     "/skep.v2.NodeImages/",
+    "/skep.v2.NodeProxy/",
     "/skep.v2.NodeVolumes/",
     "/skep.v2.VolumeUsers/",
 ];

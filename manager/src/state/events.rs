@@ -27,6 +27,7 @@ mod drill;
 mod file;
 mod job;
 mod node;
+mod route;
 mod service;
 mod task;
 mod token;

@@ -75,10 +75,14 @@ impl State {
         }
     }
 
-    pub(super) fn index_service(&mut self, id: ServiceId, new: Option<Arc<Service>>) {
-        let kept = new.as_deref().filter(|it| it.removed.is_none());
+    fn index_options(&mut self, id: ServiceId, kept: Option<&Service>) {
         self.index_placement(id, kept);
+        self.index_routes(id, kept);
         self.index_job(id, kept, self.job(id).cloned());
+    }
+
+    pub(super) fn index_service(&mut self, id: ServiceId, new: Option<Arc<Service>>) {
+        self.index_options(id, new.as_deref().filter(|it| it.removed.is_none()));
         let old = self.services.get(&id).zip(new.as_ref());
         let found_alike = old.is_some_and(|(old, new)| same_index_keys(old, new));
         if found_alike && let Some(service) = &new {

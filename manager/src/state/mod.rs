@@ -24,6 +24,7 @@ mod patch;
 mod placement;
 mod read;
 mod removals;
+mod routes;
 pub(crate) mod slot_volumes;
 #[cfg(test)]
 mod tests;
@@ -63,6 +64,8 @@ pub use object::{Meta, Object};
 pub use operation::{LogEntry, Operation};
 pub use patch::ServicePatch;
 pub use removals::REMOVALS_KEPT;
+pub(crate) use routes::Expiry;
+pub use routes::{Certificate, Issued, RouteOperation};
 pub use volumes::{CopyReport, VolumeOperation, VolumeUser};
 
 /// Maximum number of image names per worker, since every manager keeps them in memory.
@@ -106,6 +109,7 @@ pub struct State {
     marks: OrdMap<Mark, u64>,
     volumes: volumes::VolumeTables,
     jobs: jobs::JobTables,
+    routes: routes::RouteTables,
     journal: events::Journal,
     index: Index,
 }

@@ -93,6 +93,7 @@ pub(crate) enum SnapshotObject {
     VolumeSettings(VolumeSettings),
     Volume(String, Arc<Volume>),
     Job(ServiceId, Arc<super::Job>),
+    Route(super::RouteOperation),
 }
 
 impl State {
@@ -102,6 +103,7 @@ impl State {
         let volumes = self.all_volumes();
         self.objects()
             .map(SnapshotObject::Object)
+            .chain(self.route_records().map(SnapshotObject::Route))
             .chain(settings.map(SnapshotObject::VolumeSettings))
             .chain(volumes.map(|(name, it)| SnapshotObject::Volume(name.clone(), it.clone())))
             .chain(
@@ -118,6 +120,7 @@ impl State {
                 SnapshotObject::VolumeSettings(settings) => state.load_volume_settings(settings),
                 SnapshotObject::Volume(name, volume) => state.load_volume(&name, volume),
                 SnapshotObject::Job(id, job) => state.load_job(id, job),
+                SnapshotObject::Route(record) => state.load_route_record(record),
             }
         }
         state

@@ -6,7 +6,7 @@ use std::sync::Arc;
 
 use skep_proto::ids::ServiceId;
 
-use super::{ApplyError, Entry, Job, State, VolumeOperation};
+use super::{ApplyError, Entry, Job, RouteOperation, State, VolumeOperation};
 
 /// A change that [`super::Change`] has no variant for.
 #[derive(Clone, PartialEq, Eq, Debug)]
@@ -16,6 +16,8 @@ pub enum Operation {
     Volume(VolumeOperation),
     /// The new record of a scheduled job.
     PutJob(ServiceId, Arc<Job>),
+    /// A change to the settings or certificates of routes.
+    Route(RouteOperation),
 }
 
 /// A log entry of any feature level.
@@ -57,6 +59,7 @@ impl State {
         match operation {
             Operation::Volume(operation) => self.apply_volume_operation(operation),
             Operation::PutJob(id, job) => self.put_job(*id, job, entry),
+            Operation::Route(operation) => self.apply_route_operation(operation, entry),
         }
     }
 }

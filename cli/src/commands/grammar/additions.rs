@@ -20,6 +20,7 @@ use crate::commands::context::args::SshArgs;
 use crate::commands::drill::args::{CapacityArgs, RebootArgs};
 use crate::commands::install::args::MachineCommand;
 use crate::commands::job::args::JobCommand;
+use crate::commands::route::args::RouteCommand;
 use crate::commands::servers::args::{AddArgs, BootstrapArgs, ServersCommand, UpgradeArgs};
 use crate::commands::service::args::{PsArgs, ServiceCommand};
 use crate::commands::stack::args::{ConfigArgs, NamedArgs};
@@ -72,6 +73,8 @@ pub(crate) enum Addition {
     DrillCapacity(CapacityArgs),
     /// `job`
     Job(JobCommand),
+    /// `route`
+    Route(RouteCommand),
     /// `token create --docker-certs`
     TokenCertificate(token::args::CreateArgs, PathBuf),
     /// `volume ls --cluster`
@@ -151,6 +154,7 @@ pub fn command() -> clap::Command {
                 .subcommand(CapacityArgs::augment_args(clap::Command::new("capacity")))
         })
         .subcommand(JobCommand::command())
+        .subcommand(RouteCommand::command())
         .mut_subcommand("service", |service| {
             service
                 .mut_subcommand("create", |it| it.args(options()))
@@ -195,8 +199,9 @@ pub(super) fn parse(words: &[OsString]) -> Result<Invocation, clap::Error> {
         path.push(name);
         flags = inner;
     }
-    // This group parses its subcommands itself.
+    // These groups parse their subcommands themselves.
     let flags = matches.subcommand_matches("job").unwrap_or(flags);
+    let flags = matches.subcommand_matches("route").unwrap_or(flags);
     if let Some(action) = added_action(&path, &matches, flags)? {
         return Ok(Invocation {
             host: matches.get_one("host").cloned(),
@@ -268,6 +273,7 @@ fn addition(path: &[&str], flags: &ArgMatches) -> Result<Option<Addition>, clap:
         ["service", "ps"] if has("no-resolve") => Addition::ServicePs(args(flags)?),
         ["node", "ps"] if has("no-resolve") => Addition::NodePs(args(flags)?),
         ["stack", "ps"] if has("no-resolve") => Addition::StackPs(args(flags)?),
+        ["route", _] => Addition::Route(args(flags)?),
         ["job", _] => Addition::Job(args(flags)?),
         ["drill", "capacity"] => Addition::DrillCapacity(args(flags)?),
         ["drill", "reboot"] => Addition::DrillReboot(args(flags)?),

@@ -1,15 +1,20 @@
 //! Converts the keys of `x-skep` that are stored as labels. Pure.
 
+use std::collections::BTreeMap;
+
 use skep_proto::option::{self, AFFINITY, AffinityRule, SEPARATOR, ServiceOption};
+use skep_proto::route::Route;
 use skep_proto::spec::ServiceSpec;
 
 use super::fields::Fields;
 use crate::stack::location::ComposeError;
 
 /// Sets the labels. `full_name` gives the name in the cluster of a service that an affinity rule names.
+/// `secrets` has the names in the cluster of the stack's secrets.
 pub(super) fn apply(
     fields: &Fields<'_>,
     spec: &mut ServiceSpec,
+    secrets: &BTreeMap<String, String>,
     full_name: impl Fn(&str) -> Result<String, String>,
 ) -> Result<(), ComposeError> {
     let rules = |text: &str| {
@@ -24,6 +29,7 @@ pub(super) fn apply(
         let items = items(fields, option, |text| match text {
             _ if text.eq_ignore_ascii_case(option::AUTO) => Ok(None),
             _ if option.label == AFFINITY.label => rules(text).map(Some),
+            _ if option.label == option::ROUTE.label => routes(text, secrets).map(Some),
             _ if option.values.is_empty() => Ok(Some(text.trim().to_owned())),
             _ => Ok(Some(text.to_lowercase())),
         })?;
@@ -36,6 +42,17 @@ pub(super) fn apply(
         }
     }
     Ok(())
+}
+
+fn routes(text: &str, secrets: &BTreeMap<String, String>) -> Result<String, String> {
+    let mut routes = Route::list(text)?;
+    for name in routes.iter_mut().flat_map(Route::secrets_mut) {
+        let full = secrets
+            .get(name)
+            .ok_or_else(|| format!("the secret {name:?} is not among the top-level secrets"))?;
+        name.clone_from(full);
+    }
+    Ok(Vec::from_iter(routes.iter().map(Route::to_string)).join(SEPARATOR))
 }
 
 fn items(

@@ -43,7 +43,7 @@ pub fn all(root: &Fields<'_>, names: &Names<'_>) -> Result<Vec<DesiredService>, 
     for (key, fields) in services {
         let mut service = one(key, &fields, names)?;
         if let Some(extension) = fields.below("x-skep")? {
-            super::options::apply(&extension, &mut service.spec, full_name)?;
+            super::options::apply(&extension, &mut service.spec, &names.secrets, full_name)?;
         }
         if jobs.contains(key) {
             convert_to_job(&mut service.spec);

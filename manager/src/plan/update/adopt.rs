@@ -43,5 +43,5 @@ fn fits(state: &State, service: &Service, task: &Task) -> bool {
         && filter::unsuitable(&service.spec.task, node).is_none()
         && since
             .find(|it| it.spec.task == **old)
-            .is_some_and(|it| it.spec.ports == service.spec.ports)
+            .is_some_and(|it| it.spec.same_ports(&service.spec))
 }

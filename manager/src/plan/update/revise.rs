@@ -245,9 +245,11 @@ fn fallback(service: &Service) -> u64 {
 /// Reuses an identical task spec that still has tasks, so that those can keep running.
 fn take_template(new: &mut Service, old: &Service) {
     let same = |number: u64| {
-        let ports = old.kept(number).map(|it| &it.spec.ports);
+        let same_ports = old
+            .kept(number)
+            .is_some_and(|it| it.spec.same_ports(&new.spec));
         let spec = old.templates.get(&number);
-        ports == Some(&new.spec.ports) && spec.is_some_and(|spec| **spec == new.spec.task)
+        same_ports && spec.is_some_and(|spec| **spec == new.spec.task)
     };
     let again = old.templates.keys().copied().find(|number| same(*number));
     new.template = again.unwrap_or(new.revision);

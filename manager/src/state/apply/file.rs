@@ -111,6 +111,9 @@ impl State {
                 user: format!("{plural} {}", users.join(", ")),
             });
         }
+        if matches!(id, FileId::Secret(_)) {
+            self.check_unrouted(&file.spec.name)?;
+        }
         let contents: Vec<u64> = self.contents_of(id).map(|(revision, _)| revision).collect();
         for revision in contents {
             self.index_content(id, revision, None);

@@ -105,6 +105,7 @@ impl State {
                 name: new.spec.name.clone(),
             });
         }
+        self.check_routes(new, old)?;
         if old.is_some_and(|old| old.ports == new.ports && old.spec.ports == new.spec.ports) {
             return Ok(());
         }

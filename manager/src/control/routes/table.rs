@@ -1,0 +1,106 @@
+//! Builds the table of the proxies from the state, and the changes between two tables.
+
+use std::collections::BTreeMap;
+
+use skep_proto::file::Content;
+use skep_proto::message;
+use skep_proto::task::TaskState;
+use skep_proto::wire::v2;
+use tokio::sync::watch;
+
+use crate::routes;
+use crate::state::State;
+
+/// The responses to the open HTTP-01 challenges, by token.
+pub(super) type Challenges = watch::Sender<BTreeMap<String, String>>;
+
+#[derive(PartialEq, Default)]
+pub(super) struct Table {
+    /// What each change repeats.
+    pub head: v2::ProxyTable,
+    routes: BTreeMap<String, v2::ProxyRoute>,
+    certificates: BTreeMap<String, Content>,
+}
+
+impl Table {
+    /// Returns `None` if there is no route.
+    pub fn new(state: &State, challenges: BTreeMap<String, String>) -> Option<Self> {
+        let settings = state.route_settings();
+        let head = message!(v2::ProxyTable {
+            http_port: settings.ports[0].into(),
+            https_port: settings.ports[1].into(),
+            trusted_proxies: settings.trusted.iter().map(ToString::to_string).collect(),
+            challenges,
+        });
+        let mut table = Self {
+            head,
+            ..Self::default()
+        };
+        for (service, route) in routes::served(state).routes {
+            let backends = routes::backends(state, &service, &route).into_iter();
+            let backends = backends.map(|it| {
+                message!(v2::ProxyBackend {
+                    task: it.task.to_string(),
+                    address: it.address.to_string(),
+                    h2c: it.h2c
+                })
+            });
+            let users = route.auth.as_ref().and_then(|it| state.secret_named(it));
+            let expects_backends = service.spec.mode.replicas().map_or_else(
+                || {
+                    state
+                        .tasks_of(service.id)
+                        .any(|it| it.desired <= TaskState::Running)
+                },
+                |it| it > 0,
+            );
+            let entry = message!(v2::ProxyRoute {
+                route: route.to_string(),
+                service: service.spec.name.clone(),
+                backends: backends.collect(),
+                users: users.map(|(_, it)| it.bytes().to_vec()).unwrap_or_default(),
+                expects_backends,
+            });
+            table.routes.insert(route.url(), entry);
+            if let Some(issued) = route
+                .tls
+                .and_then(|_| state.certificate(&route.host)?.issued.as_ref())
+            {
+                table.certificates.insert(route.host, issued.pem.clone());
+            }
+        }
+        (!table.routes.is_empty()).then_some(table)
+    }
+
+    /// The message for a proxy that has `old`.
+    pub fn since(&self, old: &Self) -> v2::ProxyTable {
+        let mut change = self.head.clone();
+        change.base = old.head.version;
+        if change.base != change.version {
+            (change.routes, change.removed_routes) =
+                difference(&old.routes, &self.routes, Clone::clone);
+            (change.certificates, change.removed_certificates) =
+                difference(&old.certificates, &self.certificates, |it| {
+                    it.bytes().to_vec()
+                });
+        }
+        change
+    }
+}
+
+fn difference<T: PartialEq, W>(
+    old: &BTreeMap<String, T>,
+    new: &BTreeMap<String, T>,
+    write: fn(&T) -> W,
+) -> (BTreeMap<String, W>, Vec<String>) {
+    let changed = new
+        .iter()
+        .filter(|(key, value)| old.get(*key) != Some(value));
+    let removed = old.keys().filter(|it| !new.contains_key(*it));
+    (
+        changed
+            .map(|(key, value)| (key.clone(), write(value)))
+            .collect(),
+        removed.cloned().collect(),
+    )
+}

@@ -1,0 +1,285 @@
+//! Decides when certificates are ordered, renewed and dropped. Pure.
+//!
+//! An attempt is committed before the CA hears of it, so its back-off holds for the next leader too.
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+use std::time::Duration;
+
+use skep_proto::route::Issuer;
+use skep_proto::time::{ClusterTime, WallTime};
+use skep_proto::unit::duration_text;
+
+use super::Served;
+use crate::state::{Certificate, Expiry, Issued, Operation, RouteOperation, State};
+
+/// The seconds after the first, second and later attempts. The first covers a leader that was lost during an order.
+const BACKOFF_SECONDS: [u64; 7] = [10, 120, 600, 1800, 3600, 3 * 3600, 6 * 3600];
+/// Let's Encrypt allows 5 failed validations of a name in an hour, and 300 orders of an account in 3 hours.
+const HOST_LIMIT: (usize, Duration) = (5, Duration::from_secs(3600));
+const ACCOUNT_LIMIT: (usize, Duration) = (300, Duration::from_secs(3 * 3600));
+/// A CA's response is stored, and repeated in events.
+const MAX_ERROR_CHARS: usize = 600;
+/// Keeps an entry far below its size limit.
+const MAX_UPKEEP: usize = 8;
+
+/// A certificate that a route needs.
+#[derive(Clone, PartialEq, Eq, Debug)]
+#[non_exhaustive]
+pub struct Order {
+    /// Its name.
+    pub host: String,
+    /// Where it comes from.
+    pub issuer: Issuer,
+    /// Identifies the directory, or the versions of the secrets. A certificate from another source is replaced.
+    source: String,
+}
+
+/// Returns the certificates that routes need, by host.
+pub fn wanted(state: &State, served: &Served) -> BTreeMap<String, Order> {
+    let mut wanted = BTreeMap::new();
+    for (host, issuer) in served
+        .routes
+        .iter()
+        .filter_map(|(_, it)| Some((&it.host, it.tls.as_ref()?)))
+    {
+        let version = |name: &String| state.secret_named(name).map_or(0, |(version, _)| version);
+        let source = match issuer {
+            Issuer::Acme => state.route_settings().directory.clone(),
+            Issuer::Secret(chain, key) => format!(
+                "secret {chain} {} {}",
+                version(chain),
+                key.as_ref().map_or(0, version)
+            ),
+            other => other.word().to_owned(),
+        };
+        wanted.entry(host.clone()).or_insert_with(|| Order {
+            host: host.clone(),
+            issuer: issuer.clone(),
+            source,
+        });
+    }
+    wanted
+}
+
+impl Issued {
+    /// Whether no more than one `parts`th of its lifetime is left.
+    fn is_in_last(&self, parts: u64, wall: WallTime) -> bool {
+        let left = |from: WallTime| {
+            self.not_after
+                .unix_millis()
+                .saturating_sub(from.unix_millis())
+        };
+        left(wall) <= left(self.not_before) / parts
+    }
+
+    fn is_due(&self, wall: WallTime) -> bool {
+        self.is_in_last(3, wall)
+    }
+
+    fn expiry(&self, wall: WallTime) -> Expiry {
+        if self.not_after <= wall {
+            Expiry::Expired
+        } else if self.is_in_last(6, wall) {
+            Expiry::Expiring
+        } else {
+            Expiry::Valid
+        }
+    }
+}
+
+fn put(host: &str, record: Certificate) -> Operation {
+    RouteOperation::PutCertificate(host.to_owned(), Arc::new(record)).into()
+}
+
+/// When a limit allows the next order.
+fn allowed_at<'a>(
+    orders: impl Iterator<Item = &'a ClusterTime>,
+    (max, window): (usize, Duration),
+) -> ClusterTime {
+    let mut orders = Vec::from_iter(orders);
+    orders.sort_unstable();
+    orders
+        .iter()
+        .nth_back(max - 1)
+        .map_or(ClusterTime::ZERO, |it| it.after(window))
+}
+
+fn time_until(at: ClusterTime, now: ClusterTime) -> String {
+    duration_text(Duration::from_secs(at.since(now).as_secs() + 1))
+}
+
+impl Order {
+    /// Its record, without the failures of another source.
+    fn record(&self, state: &State) -> Certificate {
+        let mut record = state
+            .certificate(&self.host)
+            .map(|it| Certificate::clone(it))
+            .unwrap_or_default();
+        if record.attempted != self.source {
+            record.reset_backoff();
+            record.attempted.clone_from(&self.source);
+        }
+        record
+    }
+
+    fn issued<'a>(&self, state: &'a State) -> Option<&'a Issued> {
+        state
+            .certificate(&self.host)
+            .filter(|it| it.source == self.source)?
+            .issued
+            .as_ref()
+    }
+
+    /// Whether the cluster has this certificate, unexpired.
+    pub fn is_met(&self, state: &State, wall: WallTime) -> bool {
+        self.issued(state).is_some_and(|it| it.not_after > wall)
+    }
+
+    /// Why the CA may not be contacted now.
+    fn refusal(&self, state: &State, now: ClusterTime) -> Option<String> {
+        if self.issuer != Issuer::Acme {
+            return None;
+        }
+        if !state.route_settings().acme {
+            return Some("ACME is off; accept the CA's terms with: skep route config --acme on, or give the route tls=internal or cert=SECRET".to_owned());
+        }
+        let own = state
+            .certificate(&self.host)
+            .into_iter()
+            .flat_map(|it| &it.orders);
+        let all = state.certificates().flat_map(|(_, it)| &it.orders);
+        let at = allowed_at(own, HOST_LIMIT).max(allowed_at(all, ACCOUNT_LIMIT));
+        (at > now).then(|| {
+            format!(
+                "the CA's rate limits allow the next order in {}",
+                time_until(at, now)
+            )
+        })
+    }
+
+    /// Why it was not issued or renewed. `None` during an attempt.
+    pub(crate) fn obstacle(&self, state: &State, now: ClusterTime) -> Option<String> {
+        let record = self.record(state);
+        let refusal = self.refusal(state, now);
+        if record.error.is_empty() {
+            return refusal.filter(|_| record.retry_at <= now);
+        }
+        if self.issuer != Issuer::Acme {
+            return Some(record.error);
+        }
+        let next = || {
+            format!(
+                "the next attempt is in {}, or after: skep route renew {}",
+                time_until(record.retry_at, now),
+                self.host
+            )
+        };
+        Some(format!(
+            "{}; {}",
+            record.error,
+            refusal.unwrap_or_else(next)
+        ))
+    }
+
+    /// Whether the certificate is missing or should be renewed.
+    pub(crate) fn is_due(&self, state: &State, wall: WallTime) -> bool {
+        let renews = !matches!(self.issuer, Issuer::Secret(..));
+        state.certificate(&self.host).is_some_and(|it| it.is_forced)
+            || self
+                .issued(state)
+                .is_none_or(|it| renews && it.is_due(wall))
+    }
+
+    /// Records an attempt, if one is due and allowed. It may start once this is committed.
+    pub fn start(&self, state: &State, (now, wall): (ClusterTime, WallTime)) -> Option<Operation> {
+        let mut record = self.is_due(state, wall).then(|| self.record(state))?;
+        if record.retry_at > now || self.refusal(state, now).is_some() {
+            return None;
+        }
+        let delay = BACKOFF_SECONDS[(record.attempts as usize).min(BACKOFF_SECONDS.len() - 1)];
+        record.retry_at = now.after(Duration::from_secs(delay));
+        record.attempts = record.attempts.saturating_add(1);
+        record.error.clear();
+        record.orders.retain(|at| now.since(*at) < ACCOUNT_LIMIT.1);
+        record
+            .orders
+            .extend((self.issuer == Issuer::Acme).then_some(now));
+        Some(put(&self.host, record))
+    }
+
+    /// Records the certificate of an attempt.
+    pub fn succeed(&self, state: &State, issued: Issued, wall: WallTime) -> Operation {
+        let mut record = self.record(state);
+        // With a wrong clock every certificate is due at once, and only the back-off spares the CA.
+        if !issued.is_due(wall) {
+            record.reset_backoff();
+        }
+        put(
+            &self.host,
+            Certificate {
+                issued: Some(issued),
+                source: self.source.clone(),
+                expiry: Expiry::Valid,
+                is_forced: false,
+                ..record
+            },
+        )
+    }
+
+    /// Records why an attempt failed, and the earliest time for the next.
+    pub fn fail(&self, state: &State, error: &str, earliest: ClusterTime) -> Operation {
+        let mut record = self.record(state);
+        record.error = error.chars().take(MAX_ERROR_CHARS).collect();
+        record.retry_at = record.retry_at.max(earliest);
+        put(&self.host, record)
+    }
+
+    /// Makes it due now, at a user's request.
+    ///
+    /// # Errors
+    /// Says why it cannot be ordered.
+    pub fn force(&self, state: &State, now: ClusterTime) -> Result<Operation, String> {
+        if let Issuer::Secret(name, _) = &self.issuer {
+            return Err(format!(
+                "it is from a secret; replace it with: skep secret rotate {name} FILE"
+            ));
+        }
+        let mut record = Certificate {
+            is_forced: true,
+            ..self.record(state)
+        };
+        record.reset_backoff();
+        self.refusal(state, now)
+            .map_or_else(|| Ok(put(&self.host, record)), Err)
+    }
+}
+
+/// Records which certificates are about to expire, and drops unused ones. One from ACME stays until it expires, so that
+/// a stack which is removed and deployed again orders nothing.
+pub fn upkeep(
+    state: &State,
+    wanted: &BTreeMap<String, Order>,
+    (now, wall): (ClusterTime, WallTime),
+) -> Vec<Operation> {
+    let operations = state.certificates().filter_map(|(host, record)| {
+        let expiry = record.issued.as_ref().map(|it| it.expiry(wall));
+        if wanted.contains_key(host) {
+            let expiry = expiry.filter(|it| *it > record.expiry)?;
+            return Some(put(
+                host,
+                Certificate {
+                    expiry,
+                    ..Certificate::clone(record)
+                },
+            ));
+        }
+        let is_valid = expiry.is_some_and(|it| it != Expiry::Expired);
+        let is_kept = record
+            .orders
+            .iter()
+            .any(|at| is_valid || now.since(*at) < ACCOUNT_LIMIT.1);
+        (!is_kept).then(|| RouteOperation::DeleteCertificate(host.clone(), record.version).into())
+    });
+    operations.take(MAX_UPKEEP).collect()
+}

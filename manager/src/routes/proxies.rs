@@ -1,0 +1,228 @@
+//! What the leader concludes from the reports of the proxies. They are never logged. Pure.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
+use std::time::Duration;
+
+use skep_proto::ids::{NodeId, TaskId};
+use skep_proto::level::ClusterFeature;
+use skep_proto::node::{Node, NodeState};
+use skep_proto::option::{ROUTE, RoutingOptions};
+use skep_proto::rollout::{Outcome, OutcomeState};
+use skep_proto::route::TRAEFIK_ENABLE;
+use skep_proto::service::Service;
+use skep_proto::spec::ServiceSpec;
+use skep_proto::task::{Task, TaskState};
+use skep_proto::time::{ClusterTime, WallTime};
+use skep_proto::unit;
+
+use super::{certificates, ingress_address, served, validate};
+use crate::state::State;
+
+/// How long the address of a task is kept from reuse for a proxy that does not confirm its removal.
+const RELEASE_TIMEOUT: Duration = Duration::from_secs(300);
+
+/// The last report of a node's proxy.
+#[derive(Clone, PartialEq, Eq, Debug, Default)]
+#[non_exhaustive]
+pub struct ProxyReport {
+    /// It has no backend that the state at this log index lacks.
+    pub index: u64,
+    /// Tasks that are no longer backends and still have requests.
+    pub busy: BTreeSet<TaskId>,
+    /// The recent responses of the sampled tasks, and the errors among them.
+    pub samples: BTreeMap<TaskId, (u64, u64)>,
+    pub(crate) listens: bool,
+    /// The HTTP-01 challenges that it answers.
+    pub(crate) tokens: Vec<String>,
+    /// Why it does not run.
+    pub(crate) error: Option<String>,
+    /// Why the last call to its node failed.
+    pub(crate) unreachable: Option<String>,
+}
+
+/// The reports that this leader has had.
+#[derive(Clone, Debug, Default)]
+#[non_exhaustive]
+pub struct ProxyReports {
+    /// By node.
+    pub nodes: BTreeMap<NodeId, Arc<ProxyReport>>,
+}
+
+pub(crate) fn runs_proxy(state: &State, node: &Node) -> bool {
+    node.description.level >= ClusterFeature::Routes.level()
+        && state
+            .route_settings()
+            .constraints
+            .iter()
+            .all(|it| it.met_by(node))
+}
+
+/// The nodes that are up and run a proxy if there is a route.
+pub(crate) fn proxy_nodes(state: &State) -> impl Iterator<Item = &Arc<Node>> {
+    state
+        .nodes()
+        .filter(|it| it.status.state == NodeState::Up && runs_proxy(state, it))
+}
+
+/// Whether a proxy may know a task. Its route may have been removed just now.
+pub(crate) fn is_routed(state: &State, task: &Task) -> bool {
+    let has_routes = |spec: &ServiceSpec| {
+        spec.labels.contains_key(ROUTE.label)
+            || state.route_settings().reads_traefik() && spec.labels.contains_key(TRAEFIK_ENABLE)
+    };
+    state.uses_routes()
+        && ingress_address(state, task).is_some()
+        && state.service(task.service).is_some_and(|it| {
+            has_routes(&it.spec) || it.history.iter().any(|it| has_routes(&it.spec))
+        })
+}
+
+/// The new tasks of an update that has a maximum error rate.
+pub fn sampled_tasks<'a>(
+    state: &'a State,
+    service: &'a Service,
+) -> impl Iterator<Item = TaskId> + 'a {
+    let is_sampled = service.updating().is_some_and(|it| !it.state.rolls_back())
+        && RoutingOptions::of(&service.spec.labels)
+            .max_error_rate
+            .is_some();
+    let tasks = state.tasks_of(service.id).take_while(move |_| is_sampled);
+    tasks
+        .filter(|it| it.template == service.template && it.status.state == TaskState::Running)
+        .map(|it| it.id)
+}
+
+impl ProxyReports {
+    /// Whether a proxy may still use a task that stopped being a backend at the log index `removed`.
+    fn uses(&self, state: &State, task: &Task, removed: Option<u64>) -> bool {
+        let is_done = |it: &Arc<ProxyReport>| {
+            removed.is_some_and(|at| it.index >= at) && !it.busy.contains(&task.id)
+        };
+        is_routed(state, task)
+            && !proxy_nodes(state).all(|node| self.nodes.get(&node.id).is_some_and(is_done))
+    }
+
+    /// Until when the stop signal waits for the proxies, if it does.
+    pub(crate) fn drains_until(
+        &self,
+        state: &State,
+        task: &Task,
+        removed: Option<u64>,
+        since: ClusterTime,
+    ) -> Option<ClusterTime> {
+        let service = state
+            .service(task.service)
+            .filter(|_| self.uses(state, task, removed))?;
+        Some(since.after(RoutingOptions::of(&service.spec.labels).drain))
+    }
+
+    /// Until when the address of a task that has ended waits for the proxies, if it does.
+    pub(crate) fn holds_until(&self, state: &State, task: &Task) -> Option<ClusterTime> {
+        let is_behind = |node: &Arc<Node>| {
+            self.nodes
+                .get(&node.id)
+                .is_none_or(|it| it.index < task.version)
+        };
+        let ended = state.times(task.id).ended?;
+        (is_routed(state, task) && proxy_nodes(state).any(is_behind))
+            .then(|| ended.after(RELEASE_TIMEOUT))
+    }
+
+    /// Why the responses of its new tasks fail the update of a service.
+    pub(crate) fn too_many_errors(&self, state: &State, service: &Service) -> Option<String> {
+        let options = RoutingOptions::of(&service.spec.labels);
+        let max = options.max_error_rate?;
+        let samples = sampled_tasks(state, service).flat_map(|task| {
+            self.nodes
+                .values()
+                .filter_map(move |it| it.samples.get(&task))
+        });
+        let (requests, errors) = samples.fold((0, 0), |sum, it| {
+            (sum.0 + u128::from(it.0), sum.1 + u128::from(it.1))
+        });
+        (requests >= options.min_requests.into() && errors * 1_000_000 > requests * u128::from(max)).then(|| {
+            format!("the new tasks answered {errors} of {requests} requests with 5xx, above the maximum error rate of {}", unit::share_text(max))
+        })
+    }
+
+    /// Whether some proxy serves, and all that can be reached satisfy `is_done`.
+    pub(crate) fn confirm(&self, state: &State, is_done: impl Fn(&ProxyReport) -> bool) -> bool {
+        let reports = proxy_nodes(state).map(|it| self.nodes.get(&it.id));
+        let mut reached = reports
+            .filter(|it| it.is_none_or(|it| it.unreachable.is_none() && it.error.is_none()))
+            .peekable();
+        reached.peek().is_some() && reached.all(|it| it.is_some_and(|it| it.listens && is_done(it)))
+    }
+
+    /// What keeps proxies from running, in reports from the log index `since` on.
+    pub(crate) fn errors(&self, state: &State, since: u64) -> Vec<String> {
+        if !state.nodes().any(|it| runs_proxy(state, it)) {
+            return vec![
+                "no node meets the constraints for proxies; see: skep route config".to_owned(),
+            ];
+        }
+        let error = |node: &Arc<Node>| {
+            let error = self
+                .nodes
+                .get(&node.id)
+                .filter(|it| it.index >= since)?
+                .error
+                .as_ref()?;
+            Some(format!(
+                "the proxy on node {} does not run: {error}; ports and nodes are set with: skep route config",
+                node.description.hostname
+            ))
+        };
+        proxy_nodes(state).filter_map(error).collect()
+    }
+}
+
+/// The outcome of a deploy whose tasks run, unless its routes are served.
+pub(crate) fn readiness(
+    state: &State,
+    service: &Service,
+    reports: &ProxyReports,
+    now: (ClusterTime, WallTime),
+) -> Option<Outcome> {
+    state.routed().find(|(it, _)| it.id == service.id)?;
+    let served = served(state);
+    let mut routes = served
+        .routes
+        .iter()
+        .filter(|(it, _)| it.id == service.id)
+        .peekable();
+    routes.peek()?;
+    let outcome = |state, reason| Some(Outcome { state, reason });
+    if let Some(error) = reports.errors(state, service.version).into_iter().next() {
+        return outcome(OutcomeState::Failed, error);
+    }
+    let wanted = certificates::wanted(state, &served);
+    let (mut index, mut pending) = (service.version, None);
+    for (_, route) in routes {
+        if let Some(why) = validate::invalid_users(state, route) {
+            return outcome(OutcomeState::Failed, why);
+        }
+        let Some(order) = wanted.get(&route.host).filter(|_| route.tls.is_some()) else {
+            continue;
+        };
+        if order.is_met(state, now.1) {
+            index = index.max(state.certificate(&route.host).map_or(0, |it| it.version));
+        } else if let Some(why) = order.obstacle(state, now.0) {
+            return outcome(
+                OutcomeState::Failed,
+                format!(
+                    "the tasks run, but there is no certificate for {}: {why}",
+                    route.host
+                ),
+            );
+        } else {
+            pending = Some(format!("waiting for the certificate of {}", route.host));
+        }
+    }
+    let unconfirmed = || {
+        (!reports.confirm(state, |it| it.index >= index))
+            .then(|| "waiting for the proxies".to_owned())
+    };
+    outcome(OutcomeState::InProgress, pending.or_else(unconfirmed)?)
+}

@@ -1,0 +1,275 @@
+//! The settings, certificates and keys for routes, and the index of the services that have routes. Pure.
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+
+use imbl::OrdMap;
+use skep_proto::file::{Content, FileKind};
+use skep_proto::ids::ServiceId;
+use skep_proto::level::ClusterFeature;
+use skep_proto::option::ROUTE;
+use skep_proto::route::{Route, TRAEFIK_ENABLE};
+use skep_proto::service::Service;
+use skep_proto::time::{ClusterTime, WallTime};
+
+use super::{ApplyError, Entry, Operation, State};
+use crate::routes::{Settings, collide, labelled};
+
+/// A change to the records for routes. Each is based on a version, which is 0 for a new record.
+#[derive(Clone, PartialEq, Eq, Debug)]
+#[non_exhaustive]
+pub enum RouteOperation {
+    /// The new settings.
+    PutSettings(u64, Arc<Settings>),
+    /// The new record of a host.
+    PutCertificate(String, Arc<Certificate>),
+    /// Drops the record of a host.
+    DeleteCertificate(String, u64),
+    /// The key of the internal CA or of an ACME account, by name.
+    PutKey(String, u64, Content),
+}
+
+impl From<RouteOperation> for Operation {
+    fn from(operation: RouteOperation) -> Self {
+        Self::Route(operation)
+    }
+}
+
+/// The certificate of a host, and the attempts to get the next.
+#[derive(Clone, PartialEq, Eq, Debug, Default)]
+#[non_exhaustive]
+pub struct Certificate {
+    /// The log index of its last change.
+    pub(crate) version: u64,
+    /// What the proxies present.
+    pub issued: Option<Issued>,
+    pub(crate) source: String,
+    /// What the last event said of it.
+    pub(crate) expiry: Expiry,
+    /// A user has asked for a new one.
+    pub(crate) is_forced: bool,
+    /// The source that the next three fields are about.
+    pub(crate) attempted: String,
+    pub(crate) attempts: u32,
+    /// The earliest time for the next attempt.
+    pub retry_at: ClusterTime,
+    pub(crate) error: String,
+    /// When the recent ACME orders started.
+    pub(crate) orders: Vec<ClusterTime>,
+}
+
+impl Certificate {
+    pub(crate) fn reset_backoff(&mut self) {
+        (self.attempts, self.retry_at) = (0, ClusterTime::ZERO);
+        self.error.clear();
+    }
+}
+
+/// A certificate with its key.
+#[derive(Clone, PartialEq, Eq, Debug)]
+#[non_exhaustive]
+pub struct Issued {
+    pub(crate) pem: Content,
+    pub(crate) not_before: WallTime,
+    /// When it expires.
+    pub not_after: WallTime,
+}
+
+impl Issued {
+    /// Takes the chain and the key in PEM, and the time in which they are valid.
+    pub fn new(pem: Content, not_before: WallTime, not_after: WallTime) -> Self {
+        Self {
+            pem,
+            not_before,
+            not_after,
+        }
+    }
+}
+
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug, Default)]
+pub(crate) enum Expiry {
+    #[default]
+    Valid = 0,
+    Expiring = 1,
+    Expired = 2,
+}
+
+#[derive(Clone, PartialEq, Eq, Debug, Default)]
+pub(super) struct RouteTables {
+    settings: Arc<Settings>,
+    /// 0 until they are first stored.
+    settings_version: u64,
+    certificates: OrdMap<String, Arc<Certificate>>,
+    keys: OrdMap<String, (u64, Content)>,
+    /// The routes in the label of each service. A service with only Traefik's labels has an empty list.
+    services: OrdMap<ServiceId, Arc<[Route]>>,
+}
+
+impl State {
+    /// The defaults if none are stored.
+    pub(crate) fn route_settings(&self) -> &Arc<Settings> {
+        &self.routes.settings
+    }
+
+    /// Whether a node may have a proxy. The settings are stored before the first one starts.
+    pub(crate) fn uses_routes(&self) -> bool {
+        self.routes.settings_version > 0
+    }
+
+    /// The operation that replaces the settings.
+    pub(crate) fn put_route_settings(&self, settings: Settings) -> Operation {
+        RouteOperation::PutSettings(self.routes.settings_version, Arc::new(settings)).into()
+    }
+
+    /// The record of a host.
+    pub fn certificate(&self, host: &str) -> Option<&Arc<Certificate>> {
+        self.routes.certificates.get(host)
+    }
+
+    pub(crate) fn certificates(&self) -> impl Iterator<Item = (&String, &Arc<Certificate>)> {
+        self.routes.certificates.iter()
+    }
+
+    /// A key with its version.
+    pub(crate) fn route_key(&self, name: &str) -> Option<&(u64, Content)> {
+        self.routes.keys.get(name)
+    }
+
+    /// The version and the newest content of a secret.
+    pub(crate) fn secret_named(&self, name: &str) -> Option<(u64, &Content)> {
+        let file = self.file_named(FileKind::Secret, name)?;
+        Some((file.version, self.content(file.id, file.newest())?))
+    }
+
+    /// The services that may have routes, with those in their own label.
+    pub(crate) fn routed(&self) -> impl Iterator<Item = (&Arc<Service>, &[Route])> {
+        let is_known = self
+            .cluster()
+            .is_some_and(|it| it.feature_level >= ClusterFeature::Routes.level());
+        let services = self.routes.services.iter().take_while(move |_| is_known);
+        services.filter_map(|(id, routes)| Some((self.service(*id)?, &**routes)))
+    }
+
+    pub(super) fn index_routes(&mut self, id: ServiceId, service: Option<&Service>) {
+        let has_label = |labels: &BTreeMap<String, String>| {
+            [ROUTE.label, TRAEFIK_ENABLE]
+                .iter()
+                .any(|it| labels.contains_key(*it))
+        };
+        match service.filter(|it| has_label(&it.spec.labels)) {
+            Some(service) => self
+                .routes
+                .services
+                .insert(id, labelled(&service.spec).into()),
+            None => self.routes.services.remove(&id),
+        };
+    }
+
+    /// Refuses a new route that another service has.
+    pub(super) fn check_routes(
+        &self,
+        new: &Service,
+        old: Option<&Service>,
+    ) -> Result<(), ApplyError> {
+        if new.spec.labels.get(ROUTE.label) == old.and_then(|it| it.spec.labels.get(ROUTE.label)) {
+            return Ok(());
+        }
+        for route in labelled(&new.spec) {
+            let mut others = self.routed().filter(|(it, _)| it.id != new.id);
+            if let Some((owner, _)) =
+                others.find(|(_, routes)| routes.iter().any(|it| collide(it, &route)))
+            {
+                return Err(ApplyError::InUse {
+                    object: format!("route {}", route.url()),
+                    user: format!("service {:?}", owner.spec.name),
+                });
+            }
+        }
+        Ok(())
+    }
+
+    /// Refuses to remove a secret that a route names.
+    pub(super) fn check_unrouted(&self, secret: &str) -> Result<(), ApplyError> {
+        let user = self.routed().find(|(_, routes)| {
+            routes
+                .iter()
+                .flat_map(Route::secrets)
+                .any(|it| it == secret)
+        });
+        user.map_or(Ok(()), |(service, _)| {
+            Err(ApplyError::InUse {
+                object: format!("secret {secret:?}"),
+                user: format!("a route of service {:?}", service.spec.name),
+            })
+        })
+    }
+
+    pub(super) fn apply_route_operation(
+        &mut self,
+        operation: &RouteOperation,
+        entry: &Entry,
+    ) -> Result<(), ApplyError> {
+        let mut operation = operation.clone();
+        let of_host = |host: &str| self.certificate(host).map_or(0, |it| it.version);
+        let (object, version, current) = match &mut operation {
+            RouteOperation::PutSettings(version, _) => (
+                "the route configuration",
+                version,
+                self.routes.settings_version,
+            ),
+            RouteOperation::PutCertificate(host, it) => (
+                "the certificate",
+                &mut Arc::make_mut(it).version,
+                of_host(host),
+            ),
+            RouteOperation::DeleteCertificate(host, version) => {
+                ("the certificate", version, of_host(host))
+            }
+            RouteOperation::PutKey(name, version, _) => (
+                "the key",
+                version,
+                self.route_key(name).map_or(0, |it| it.0),
+            ),
+        };
+        let made_from = std::mem::replace(version, self.meta.index);
+        if made_from != current {
+            return Err(ApplyError::Stale {
+                object: object.to_owned(),
+                made_from,
+                current,
+            });
+        }
+        self.record_route_event(&operation, entry);
+        self.load_route_record(operation);
+        Ok(())
+    }
+
+    pub(super) fn load_route_record(&mut self, record: RouteOperation) {
+        let tables = &mut self.routes;
+        match record {
+            RouteOperation::PutSettings(version, it) => {
+                (tables.settings_version, tables.settings) = (version, it)
+            }
+            RouteOperation::PutCertificate(host, it) => drop(tables.certificates.insert(host, it)),
+            RouteOperation::DeleteCertificate(host, _) => drop(tables.certificates.remove(&host)),
+            RouteOperation::PutKey(name, version, it) => {
+                drop(tables.keys.insert(name, (version, it)))
+            }
+        }
+    }
+
+    /// The records for a snapshot, with their own versions.
+    pub(super) fn route_records(&self) -> impl Iterator<Item = RouteOperation> + '_ {
+        let tables = &self.routes;
+        let settings = self
+            .uses_routes()
+            .then(|| RouteOperation::PutSettings(tables.settings_version, tables.settings.clone()));
+        let keys = tables.keys.iter().map(|(name, (version, it))| {
+            RouteOperation::PutKey(name.clone(), *version, it.clone())
+        });
+        self.certificates()
+            .map(|(host, it)| RouteOperation::PutCertificate(host.clone(), it.clone()))
+            .chain(keys)
+            .chain(settings)
+    }
+}

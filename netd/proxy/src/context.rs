@@ -1,0 +1,53 @@
+//! What all connections share.
+
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::time::Duration;
+
+use arc_swap::ArcSwap;
+use tokio::sync::Semaphore;
+use tokio_util::sync::CancellationToken;
+use tokio_util::task::TaskTracker;
+
+use crate::table::Table;
+
+/// The limit of the head of a request or response, and of each buffer for a body.
+pub(crate) const BUFFER_BYTES: u32 = 64 << 10;
+
+/// The limits of a proxy, and how it reaches tasks.
+#[derive(Clone, Debug)]
+#[non_exhaustive]
+pub struct Config {
+    /// The interface that leads to the tasks. Other hosts may have the same addresses.
+    pub device: Option<String>,
+    /// Further connections get 503.
+    pub max_connections: usize,
+    /// Further requests get 503. Those that wait and WebSockets count.
+    pub max_requests: usize,
+    /// How long a client may take for a head, or be silent in a body or between requests.
+    pub client_timeout: Duration,
+}
+
+impl Default for Config {
+    fn default() -> Self {
+        Self {
+            device: None,
+            max_connections: 10_000,
+            max_requests: 10_000,
+            // Load balancers commonly reuse a connection for 60 s.
+            client_timeout: Duration::from_secs(75),
+        }
+    }
+}
+
+pub(crate) struct Context {
+    pub config: Config,
+    pub table: Arc<ArcSwap<Table>>,
+    pub requests: Arc<Semaphore>,
+    pub stop: CancellationToken,
+    /// The connections of clients, upgraded ones too.
+    pub clients: TaskTracker,
+}
+
+pub(crate) fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
+    mutex.lock().unwrap_or_else(PoisonError::into_inner)
+}

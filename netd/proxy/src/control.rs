@@ -1,0 +1,298 @@
+//! The commands of the daemon, and their transport: one length-prefixed message each way on a Unix socket.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::io;
+use std::path::Path;
+use std::sync::Arc;
+use std::sync::atomic::Ordering::Relaxed;
+use std::time::Duration;
+
+use prost::Message;
+use skep_proto::message;
+use skep_proto::route::{self, Route};
+use skep_proto::wire::v2;
+use tokio::io::{AsyncReadExt, AsyncWriteExt};
+use tokio::net::{TcpListener, UnixStream};
+use tokio::sync::Semaphore;
+use tokio::task::JoinSet;
+use tokio::time::timeout;
+use tokio_rustls::TlsAcceptor;
+use tokio_util::sync::CancellationToken;
+use tokio_util::task::TaskTracker;
+
+use crate::auth::Users;
+use crate::backend::{Backend, Endpoint};
+use crate::context::{Config, Context};
+use crate::table::{Certificate, Entry, Table};
+use crate::{metrics, server};
+
+/// The size limit of a table: enough for tens of thousands of certificates.
+pub const MAX_MESSAGE_BYTES: usize = 256 << 20;
+const CALL_TIMEOUT: Duration = Duration::from_secs(5);
+
+/// A proxy. It accepts connections from its first table on.
+pub struct Proxy {
+    context: Arc<Context>,
+    unstarted: Option<([TcpListener; 2], TlsAcceptor)>,
+    accepting: JoinSet<()>,
+    ports: Vec<u32>,
+    version: u64,
+    entries: BTreeMap<String, Arc<Entry>>,
+    backends: BTreeMap<Endpoint, Arc<Backend>>,
+    retired: Vec<Arc<Backend>>,
+}
+
+impl Proxy {
+    /// Creates a proxy on the listeners for HTTP and HTTPS.
+    ///
+    /// # Errors
+    /// Fails if TLS cannot be set up.
+    pub fn new(listeners: [TcpListener; 2], config: Config) -> io::Result<Self> {
+        let context = Arc::new(Context {
+            table: Arc::default(),
+            requests: Arc::new(Semaphore::new(config.max_requests)),
+            stop: CancellationToken::new(),
+            clients: TaskTracker::new(),
+            config,
+        });
+        let ports = listeners
+            .iter()
+            .map(|it| Ok(u32::from(it.local_addr()?.port())));
+        Ok(Self {
+            ports: ports.collect::<io::Result<_>>()?,
+            unstarted: Some((
+                listeners,
+                server::acceptor(&context).map_err(io::Error::other)?,
+            )),
+            context,
+            accepting: JoinSet::new(),
+            version: 0,
+            entries: BTreeMap::new(),
+            backends: BTreeMap::new(),
+            retired: Vec::new(),
+        })
+    }
+
+    /// Carries out a command. A task that is neither in the table nor reported as busy gets no more requests.
+    pub async fn execute(&mut self, command: v2::ProxyCommand) -> v2::ProxyStatus {
+        if command.stop {
+            self.stop().await;
+        }
+        if let Some(table) = command.table
+            && !self.is_stopped()
+            && table.version != self.version
+            && [0, self.version].contains(&table.base)
+        {
+            self.apply(table);
+            if let Some((listeners, tls)) = self.unstarted.take() {
+                self.accepting
+                    .spawn(server::accept(self.context.clone(), listeners, tls));
+            }
+        }
+        self.retired.retain(|it| it.is_busy());
+        let mut status = message!(v2::ProxyStatus {
+            version: self.version,
+            busy: self
+                .retired
+                .iter()
+                .map(|it| it.endpoint.task.clone())
+                .collect(),
+            ports: self.ports.clone(),
+            release: skep_proto::version::full().to_owned(),
+        });
+        let sampled = BTreeSet::from_iter(command.sampled);
+        for (endpoint, backend) in self
+            .backends
+            .iter()
+            .filter(|(it, _)| sampled.contains(&it.task))
+        {
+            let sum = status.samples.entry(endpoint.task.clone()).or_default();
+            let (requests, errors) = backend.sample();
+            sum.requests += requests;
+            sum.errors += errors;
+        }
+        if command.metrics {
+            status.metrics = metrics::encode(
+                self.entries
+                    .iter()
+                    .map(|(url, it)| (&**url, &*it.service, &*it.metrics)),
+            );
+        }
+        status
+    }
+
+    fn apply(&mut self, change: v2::ProxyTable) {
+        let mut table = Table {
+            challenges: change.challenges,
+            trusted: change
+                .trusted_proxies
+                .iter()
+                .filter_map(|it| route::range(it).ok())
+                .collect(),
+            https_port: change.https_port,
+            ..Table::default()
+        };
+        let old = self.entries.clone();
+        if change.base == 0 {
+            self.entries.clear();
+        } else {
+            table
+                .certificates
+                .clone_from(&self.context.table.load().certificates);
+        }
+        for host in &change.removed_certificates {
+            table.certificates.remove(host);
+        }
+        table.certificates.extend(
+            change
+                .certificates
+                .into_iter()
+                .map(|(host, pem)| (host, Arc::new(Certificate::new(pem)))),
+        );
+        for url in change.removed_routes.iter().chain(change.routes.keys()) {
+            self.entries.remove(url);
+        }
+        for (url, route) in change.routes {
+            if let Some(entry) = self.entry(&url, route, old.get(&url)) {
+                self.entries.insert(url, Arc::new(entry));
+            }
+        }
+        let mut used = BTreeSet::new();
+        for entry in self.entries.values() {
+            table
+                .hosts
+                .entry(entry.route.host.clone())
+                .or_default()
+                .push(entry.clone());
+            used.extend(entry.balancer.backends.load().iter().map(Arc::as_ptr));
+        }
+        self.context.table.store(Arc::new(table));
+        self.version = change.version;
+        for (url, entry) in old {
+            if self
+                .entries
+                .get(&url)
+                .is_none_or(|it| it.service != entry.service)
+            {
+                entry.balancer.expects_backends.store(false, Relaxed);
+            }
+        }
+        for (_, backend) in self
+            .backends
+            .extract_if(.., |_, it| !used.contains(&Arc::as_ptr(it)))
+        {
+            backend.retire();
+            self.retired.push(backend);
+        }
+    }
+
+    fn entry(
+        &mut self,
+        url: &str,
+        mut new: v2::ProxyRoute,
+        old: Option<&Arc<Entry>>,
+    ) -> Option<Entry> {
+        // A route with an option of a later release answers 503, so that a wider route does not get its requests.
+        let route = new.route.parse::<Route>().or_else(|_| {
+            new.backends.clear();
+            format!("{},port=1,wait=0s", url.replacen("https:", "http:", 1)).parse()
+        });
+        let (route, old) = (route.ok()?, old.filter(|it| it.service == new.service));
+        let backends = new.backends.into_iter().filter_map(|it| {
+            let endpoint = Endpoint {
+                task: it.task,
+                address: it.address.parse().ok()?,
+                h2c: it.h2c,
+            };
+            Some(
+                self.backends
+                    .entry(endpoint)
+                    .or_insert_with_key(|it| Arc::new(Backend::new(it.clone())))
+                    .clone(),
+            )
+        });
+        let (balancer, metrics) = old
+            .map(|it| (it.balancer.clone(), it.metrics.clone()))
+            .unwrap_or_default();
+        balancer.backends.store(Arc::new(backends.collect()));
+        balancer
+            .expects_backends
+            .store(new.expects_backends, Relaxed);
+        Some(Entry {
+            users: route.auth.as_ref().map(|_| Users::new(&new.users)),
+            route,
+            service: new.service,
+            balancer,
+            metrics,
+        })
+    }
+
+    /// Closes the ports and drops the table. Requests in flight continue.
+    pub(crate) async fn stop(&mut self) {
+        self.context.stop.cancel();
+        self.accepting.shutdown().await;
+        self.unstarted = None;
+        self.ports.clear();
+        self.apply(v2::ProxyTable::default());
+    }
+
+    pub(crate) fn is_stopped(&self) -> bool {
+        self.context.stop.is_cancelled()
+    }
+
+    pub(crate) fn has_clients(&self) -> bool {
+        !self.context.clients.is_empty()
+    }
+
+    /// Call it once a second.
+    pub(crate) fn tick(&self) {
+        self.backends.values().for_each(|it| it.tick());
+    }
+
+    pub(crate) async fn respond(&mut self, mut stream: UnixStream) -> io::Result<()> {
+        let command = timeout(CALL_TIMEOUT, read(&mut stream)).await??;
+        let status = self.execute(command).await;
+        timeout(CALL_TIMEOUT, write(&mut stream, &status)).await?
+    }
+}
+
+/// Sends a command to the proxy that listens on `socket`. Returns `None` if none does.
+///
+/// # Errors
+/// Fails if the proxy does not respond.
+pub async fn call(
+    socket: &Path,
+    command: &v2::ProxyCommand,
+) -> io::Result<Option<v2::ProxyStatus>> {
+    let mut stream = match UnixStream::connect(socket).await {
+        Err(error)
+            if matches!(
+                error.kind(),
+                io::ErrorKind::NotFound | io::ErrorKind::ConnectionRefused
+            ) =>
+        {
+            return Ok(None);
+        }
+        stream => stream?,
+    };
+    timeout(CALL_TIMEOUT, write(&mut stream, command)).await??;
+    timeout(CALL_TIMEOUT, read(&mut stream)).await?.map(Some)
+}
+
+async fn write(stream: &mut UnixStream, message: &impl Message) -> io::Result<()> {
+    let bytes = message.encode_to_vec();
+    stream
+        .write_u32(bytes.len().try_into().map_err(io::Error::other)?)
+        .await?;
+    stream.write_all(&bytes).await
+}
+
+async fn read<M: Message + Default>(stream: &mut UnixStream) -> io::Result<M> {
+    let length = stream.read_u32().await? as usize;
+    if length > MAX_MESSAGE_BYTES {
+        return Err(io::Error::other("the message is too large"));
+    }
+    let mut bytes = vec![0; length];
+    stream.read_exact(&mut bytes).await?;
+    M::decode(&*bytes).map_err(io::Error::other)
+}

@@ -1,0 +1,100 @@
+//! Finds the route of a request, and the certificate of a host.
+
+use std::collections::{BTreeMap, HashMap};
+use std::fmt;
+use std::sync::{Arc, OnceLock};
+
+use arc_swap::ArcSwap;
+use ipnet::IpNet;
+use rustls::crypto::aws_lc_rs::sign::any_supported_type;
+use rustls::pki_types::pem::PemObject;
+use rustls::pki_types::{CertificateDer, PrivateKeyDer};
+use rustls::server::{ClientHello, ResolvesServerCert};
+use rustls::sign::CertifiedKey;
+use skep_proto::route::Route;
+
+use crate::auth::Users;
+use crate::backend::Balancer;
+use crate::metrics::RouteMetrics;
+
+#[derive(Default)]
+pub(crate) struct Table {
+    pub hosts: HashMap<String, Vec<Arc<Entry>>>,
+    pub certificates: HashMap<String, Arc<Certificate>>,
+    pub challenges: BTreeMap<String, String>,
+    pub trusted: Vec<IpNet>,
+    pub https_port: u32,
+}
+
+pub(crate) struct Entry {
+    pub route: Route,
+    pub service: String,
+    pub users: Option<Users>,
+    /// Shared with earlier versions of the entry, whose requests may be waiting.
+    pub balancer: Arc<Balancer>,
+    pub metrics: Arc<RouteMetrics>,
+}
+
+fn wildcard(host: &str) -> Option<String> {
+    Some(format!("*.{}", host.split_once('.')?.1))
+}
+
+impl Table {
+    /// Prefers the exact host, then the longest prefix, then the scheme of the request.
+    pub fn find(&self, host: &str, path: &str, is_secure: bool) -> Option<&Arc<Entry>> {
+        let of = |host: &str| {
+            let entries = self
+                .hosts
+                .get(host)?
+                .iter()
+                .filter(|it| it.route.matches(path));
+            entries.max_by_key(|it| {
+                let route = &it.route;
+                (
+                    route.prefix().len(),
+                    !route.path.ends_with('*'),
+                    route.tls.is_some() == is_secure,
+                )
+            })
+        };
+        of(host).or_else(|| of(&wildcard(host)?))
+    }
+}
+
+/// A chain and its key, which are parsed at the first handshake.
+pub(crate) struct Certificate {
+    pem: Vec<u8>,
+    parsed: OnceLock<Option<Arc<CertifiedKey>>>,
+}
+
+impl Certificate {
+    pub fn new(pem: Vec<u8>) -> Self {
+        Self {
+            pem,
+            parsed: OnceLock::new(),
+        }
+    }
+
+    fn parse(&self) -> Option<Arc<CertifiedKey>> {
+        let chain: Result<_, _> = CertificateDer::pem_slice_iter(&self.pem).collect();
+        let key = any_supported_type(&PrivateKeyDer::from_pem_slice(&self.pem).ok()?).ok()?;
+        Some(Arc::new(CertifiedKey::new(chain.ok()?, key)))
+    }
+}
+
+pub(crate) struct Resolver(pub Arc<ArcSwap<Table>>);
+
+impl fmt::Debug for Resolver {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str("Resolver")
+    }
+}
+
+impl ResolvesServerCert for Resolver {
+    fn resolve(&self, hello: ClientHello<'_>) -> Option<Arc<CertifiedKey>> {
+        let (table, host) = (self.0.load(), hello.server_name()?);
+        let all = &table.certificates;
+        let found = all.get(host).or_else(|| all.get(&wildcard(host)?))?;
+        found.parsed.get_or_init(|| found.parse()).clone()
+    }
+}

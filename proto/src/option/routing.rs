@@ -1,0 +1,90 @@
+//! The options of a service with HTTP routes. Pure.
+
+use std::collections::BTreeMap;
+use std::time::Duration;
+
+use super::ServiceOption;
+use crate::level::ClusterFeature;
+use crate::route::{self, Route};
+use crate::unit;
+
+/// The option whose value is a list of [`Route`].
+pub const ROUTE: ServiceOption = ServiceOption {
+    label: "skep.route",
+    flag: "route",
+    key: "routes",
+    value_name: "URL,port=PORT",
+    values: &[],
+    validate: |it| Route::list(it).map(drop),
+    is_list: true,
+    feature: ClusterFeature::Routes,
+    heading: "Networking",
+    help: "Serve the service at a URL, such as https://shop.example.com,port=8000. Further options: strip, auth=SECRET, \
+           allow=RANGE, tls=acme|internal, cert=SECRET, key=SECRET, protocol=h2c, wait=DURATION",
+};
+
+pub(super) const DRAIN: ServiceOption = ServiceOption {
+    label: "skep.route-drain",
+    flag: "route-drain",
+    key: "route_drain",
+    value_name: "DURATION",
+    validate: |it| route::duration(it).map(drop),
+    is_list: false,
+    help: "Time for the requests of a task to end before it gets its stop signal [default: 30s]",
+    ..ROUTE
+};
+
+pub(super) const MAX_ERROR_RATE: ServiceOption = ServiceOption {
+    label: "skep.update-max-error-rate",
+    flag: "update-max-error-rate",
+    key: "update_max_error_rate",
+    value_name: "RATIO",
+    validate: |it| unit::share(it).map(drop),
+    heading: "Updates and rollbacks",
+    help: "Fail an update whose new tasks answer more than this share of routed requests with 5xx, such as 0.05",
+    ..DRAIN
+};
+
+pub(super) const MIN_REQUESTS: ServiceOption = ServiceOption {
+    label: "skep.update-min-requests",
+    flag: "update-min-requests",
+    key: "update_min_requests",
+    value_name: "NUMBER",
+    validate: |it| count(it).map(drop),
+    help: "Requests that the new tasks must have had before their error rate counts [default: 20]",
+    ..MAX_ERROR_RATE
+};
+
+fn count(text: &str) -> Result<u64, String> {
+    let number = text.parse().ok().filter(|it| *it > 0);
+    number.ok_or_else(|| format!("expected a number above 0, not {text:?}"))
+}
+
+/// How the tasks behind routes are replaced.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+#[non_exhaustive]
+pub struct RoutingOptions {
+    /// How long a stop waits for requests.
+    pub drain: Duration,
+    /// The share of 5xx responses above which an update fails, in millionths.
+    pub max_error_rate: Option<u32>,
+    /// With fewer requests, the error rate is ignored.
+    pub min_requests: u64,
+}
+
+impl RoutingOptions {
+    /// Reads a service's labels. An invalid value counts as none.
+    pub fn of(labels: &BTreeMap<String, String>) -> Self {
+        let drain = DRAIN.value(labels).and_then(|it| route::duration(it).ok());
+        Self {
+            drain: drain.unwrap_or(Duration::from_secs(30)),
+            max_error_rate: MAX_ERROR_RATE
+                .value(labels)
+                .and_then(|it| unit::share(it).ok()),
+            min_requests: MIN_REQUESTS
+                .value(labels)
+                .and_then(|it| count(it).ok())
+                .unwrap_or(20),
+        }
+    }
+}

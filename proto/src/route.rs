@@ -1,0 +1,320 @@
+//! HTTP routes: the syntax of `--route`, and of the password files that it names. Pure.
+
+use std::collections::BTreeMap;
+use std::fmt;
+use std::net::IpAddr;
+use std::str::FromStr;
+use std::time::Duration;
+
+use ipnet::IpNet;
+
+use crate::option::SEPARATOR;
+use crate::unit;
+
+/// The label with which a service asks Traefik for routes.
+pub const TRAEFIK_ENABLE: &str = "traefik.enable";
+/// Covers the default drain time, the default stop grace period and a start.
+const DEFAULT_WAIT: Duration = Duration::from_secs(60);
+const MAX_DURATION: Duration = Duration::from_secs(3600);
+/// No public CA issues certificates below these.
+const PRIVATE_DOMAINS: [&str; 6] = [
+    ".internal",
+    ".localhost",
+    ".local",
+    ".lan",
+    ".home.arpa",
+    ".test",
+];
+
+/// The requests that go to a service.
+#[derive(Clone, PartialEq, Eq, Debug, Default)]
+#[non_exhaustive]
+pub struct Route {
+    /// In lower case. A leading `*.` stands for one label.
+    pub host: String,
+    /// A prefix of whole segments without a final slash, or any prefix and `*`. Empty for all paths.
+    pub path: String,
+    /// `None` for plain HTTP.
+    pub tls: Option<Issuer>,
+    /// The port of the tasks.
+    pub port: u16,
+    /// The prefix is removed from the path.
+    pub strip: bool,
+    /// The tasks speak HTTP/2 without TLS.
+    pub h2c: bool,
+    /// The secret with the users for basic authentication.
+    pub auth: Option<String>,
+    /// The allowed clients; empty for all.
+    pub allow: Vec<IpNet>,
+    /// How long a request waits for a task.
+    pub wait: Duration,
+}
+
+/// Where a certificate comes from.
+#[derive(Clone, PartialEq, Eq, Debug)]
+#[non_exhaustive]
+pub enum Issuer {
+    /// The cluster's ACME directory.
+    Acme,
+    /// The cluster's CA for routes.
+    Internal,
+    /// The secret with the chain, and the one with the key if that is separate.
+    Secret(String, Option<String>),
+}
+
+impl Issuer {
+    /// Its kind, as users see it.
+    pub fn word(&self) -> &'static str {
+        match self {
+            Self::Acme => "acme",
+            Self::Internal => "internal",
+            Self::Secret(..) => "secret",
+        }
+    }
+}
+
+impl Route {
+    /// Parses the value of the label.
+    ///
+    /// # Errors
+    /// Names the route that is invalid or contradicts another.
+    pub fn list(text: &str) -> Result<Vec<Self>, String> {
+        let mut routes: Vec<Self> = Vec::new();
+        for item in text.split(SEPARATOR) {
+            let route: Self = item.parse()?;
+            for other in routes.iter().filter(|it| it.host == route.host) {
+                if other.path == route.path && other.tls.is_some() == route.tls.is_some() {
+                    return Err(format!("{} is given twice", route.url()));
+                }
+                if route.has_other_issuer(other) {
+                    return Err(format!(
+                        "the routes of {} name different certificates",
+                        route.host
+                    ));
+                }
+            }
+            routes.push(route);
+        }
+        Ok(routes)
+    }
+
+    /// Its scheme, host and path.
+    pub fn url(&self) -> String {
+        let scheme = if self.tls.is_some() { "https" } else { "http" };
+        format!("{scheme}://{}{}", self.host, self.path)
+    }
+
+    /// Its path without a final `*`.
+    pub fn prefix(&self) -> &str {
+        self.path.strip_suffix('*').unwrap_or(&self.path)
+    }
+
+    /// Whether the path of a request is below its prefix.
+    pub fn matches(&self, path: &str) -> bool {
+        let rest = path.strip_prefix(self.prefix());
+        rest.is_some_and(|it| it.is_empty() || it.starts_with('/') || self.path.ends_with('*'))
+    }
+
+    /// Whether the two need different certificates for one host.
+    pub fn has_other_issuer(&self, other: &Self) -> bool {
+        self.host == other.host
+            && self.tls.is_some()
+            && other.tls.is_some()
+            && self.tls != other.tls
+    }
+
+    /// The names of the secrets that it uses.
+    pub fn secrets(&self) -> impl Iterator<Item = &String> {
+        let (chain, key) = match &self.tls {
+            Some(Issuer::Secret(chain, key)) => (Some(chain), key.as_ref()),
+            _ => (None, None),
+        };
+        self.auth.iter().chain(chain).chain(key)
+    }
+
+    /// Like [`Self::secrets`], for renaming them.
+    pub fn secrets_mut(&mut self) -> impl Iterator<Item = &mut String> {
+        let (chain, key) = match &mut self.tls {
+            Some(Issuer::Secret(chain, key)) => (Some(chain), key.as_mut()),
+            _ => (None, None),
+        };
+        self.auth.iter_mut().chain(chain).chain(key)
+    }
+}
+
+impl FromStr for Route {
+    type Err = String;
+
+    fn from_str(text: &str) -> Result<Self, String> {
+        let mut fields = text.split(',').map(str::trim);
+        let url = fields.next().unwrap_or_default();
+        let Some((scheme @ ("http" | "https"), rest)) = url.split_once("://") else {
+            return Err(format!("{url:?} does not start with https:// or http://"));
+        };
+        let (name, prefix) = rest.split_at(rest.find('/').unwrap_or(rest.len()));
+        let mut route = Self {
+            host: host(name)?,
+            path: path(prefix)?,
+            wait: DEFAULT_WAIT,
+            ..Self::default()
+        };
+        let mut given = BTreeMap::new();
+        for field in fields {
+            let (key, value) = field.split_once('=').unwrap_or((field, ""));
+            if given.insert(key, value).is_some() && key != "allow" {
+                return Err(format!("{url} has {key} twice"));
+            }
+            match (key, value) {
+                ("port", _) => route.port = value.parse().unwrap_or(0),
+                ("strip", "" | "true" | "false") => route.strip = value != "false",
+                ("protocol", "http" | "h2c") => route.h2c = value == "h2c",
+                ("allow", _) => route.allow.push(range(value)?),
+                ("wait", _) => {
+                    route.wait = duration(value).map_err(|why| format!("wait: {why}"))?
+                }
+                ("auth", _) if !value.is_empty() => route.auth = Some(value.to_owned()),
+                ("cert" | "key", _) if !value.is_empty() => {}
+                ("tls", "acme" | "internal") => {}
+                _ => {
+                    return Err(format!(
+                        "{field:?} is not one of port=PORT, strip, auth=SECRET, allow=RANGE, tls=acme|internal, \
+                         cert=SECRET, key=SECRET, protocol=http|h2c, wait=DURATION"
+                    ));
+                }
+            }
+        }
+        if route.port == 0 {
+            return Err(format!(
+                "{url} needs the port of the tasks, from 1 to 65535, as in {url},port=8000"
+            ));
+        }
+        if route.strip && route.path.is_empty() {
+            return Err(format!("{url} has no path to strip"));
+        }
+        let options = ["tls", "cert", "key"].map(|it| given.get(it).copied());
+        if scheme == "https" {
+            route.tls = Some(issuer(&route.host, options).map_err(|why| format!("{url}: {why}"))?);
+        } else if options != [None; 3] {
+            return Err(format!("{url}: tls, cert and key need https://"));
+        }
+        Ok(route)
+    }
+}
+
+impl fmt::Display for Route {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let mut fields = vec![self.url(), format!("port={}", self.port)];
+        fields.extend(self.tls.as_ref().map(|issuer| match issuer {
+            Issuer::Secret(chain, None) => format!("cert={chain}"),
+            Issuer::Secret(chain, Some(key)) => format!("cert={chain},key={key}"),
+            other => format!("tls={}", other.word()),
+        }));
+        fields.extend(self.strip.then(|| "strip".to_owned()));
+        fields.extend(self.h2c.then(|| "protocol=h2c".to_owned()));
+        fields.extend(self.auth.iter().map(|it| format!("auth={it}")));
+        fields.extend(self.allow.iter().map(|it| format!("allow={it}")));
+        if self.wait != DEFAULT_WAIT {
+            fields.push(format!("wait={}ms", self.wait.as_millis()));
+        }
+        f.write_str(&fields.join(","))
+    }
+}
+
+fn issuer(host: &str, options: [Option<&str>; 3]) -> Result<Issuer, &'static str> {
+    let is_private = !host.contains('.') || PRIVATE_DOMAINS.iter().any(|it| host.ends_with(it));
+    match options {
+        [None, Some(chain), key] => Ok(Issuer::Secret(chain.to_owned(), key.map(str::to_owned))),
+        [Some(_), Some(_), _] => Err("give either tls or cert"),
+        [_, None, Some(_)] => Err("key needs cert"),
+        [Some("internal"), ..] => Ok(Issuer::Internal),
+        [None, ..] if is_private => Ok(Issuer::Internal),
+        _ if host.starts_with('*') => {
+            Err("ACME over HTTP issues no wildcard certificate; add cert=SECRET or tls=internal")
+        }
+        _ => Ok(Issuer::Acme),
+    }
+}
+
+fn host(text: &str) -> Result<String, String> {
+    let host = text.strip_suffix('.').unwrap_or(text).to_ascii_lowercase();
+    let is_label = |it: &str| {
+        (1..=63).contains(&it.len())
+            && it.trim_matches('-') == it
+            && it
+                .bytes()
+                .all(|it| it.is_ascii_alphanumeric() || it == b'-')
+    };
+    let name = host.strip_prefix("*.").unwrap_or(&host);
+    if host.len() <= 253 && name.split('.').all(is_label) && name.parse::<IpAddr>().is_err() {
+        return Ok(host);
+    }
+    Err(format!(
+        "{text:?} is not a host name in ASCII and without a port, such as shop.example.com or *.example.com"
+    ))
+}
+
+fn path(text: &str) -> Result<String, String> {
+    let prefix = text.strip_suffix('*').unwrap_or(text);
+    let prefix = prefix.strip_suffix('/').unwrap_or(prefix);
+    let is_segment = |it: &str| {
+        !["", ".", ".."].contains(&it)
+            && it
+                .bytes()
+                .all(|it| it.is_ascii_alphanumeric() || b"-._~@:+".contains(&it))
+    };
+    if !prefix.split('/').skip(1).all(is_segment) {
+        return Err(format!(
+            "{text:?} is not a path prefix of letters, digits and -._~@:+, such as /api/v1"
+        ));
+    }
+    let is_partial = text.ends_with('*') && !prefix.is_empty();
+    Ok(if is_partial { text } else { prefix }.to_owned())
+}
+
+/// Parses an address or a range in CIDR notation.
+///
+/// # Errors
+/// Fails if it is neither.
+pub fn range(text: &str) -> Result<IpNet, String> {
+    let range = text
+        .parse()
+        .or_else(|_| text.parse::<IpAddr>().map(IpNet::from));
+    range.map_err(|_| format!("{text:?} is not an address or a range, such as 10.0.0.0/8"))
+}
+
+pub(crate) fn duration(text: &str) -> Result<Duration, String> {
+    let duration = Some(unit::duration(text)?).filter(|it| *it <= MAX_DURATION);
+    duration.ok_or_else(|| "the maximum is 1h".to_owned())
+}
+
+/// Parses a password file into the bcrypt hash of each user.
+///
+/// # Errors
+/// Names the invalid line, without its content.
+pub fn users(file: &[u8]) -> Result<BTreeMap<String, String>, String> {
+    let mut users = BTreeMap::new();
+    for (index, line) in String::from_utf8_lossy(file)
+        .lines()
+        .map(str::trim)
+        .enumerate()
+    {
+        if line.is_empty() || line.starts_with('#') {
+            continue;
+        }
+        let (user, hash) = line.split_once(':').unwrap_or_default();
+        // Each step of the cost doubles the time of a check; 14 takes about a second.
+        let is_bcrypt = matches!(hash.split('$').collect::<Vec<_>>()[..],
+            ["", "2a" | "2b" | "2y", cost, rest] if rest.len() == 53 && matches!(cost.parse::<u8>(), Ok(4..=14)));
+        if user.is_empty() || !is_bcrypt {
+            return Err(format!(
+                "line {} is not USER:HASH with a bcrypt hash of cost 14 or less; create it with: htpasswd -nB USER",
+                index + 1
+            ));
+        }
+        users.insert(user.to_owned(), hash.to_owned());
+    }
+    if users.is_empty() {
+        return Err("it has no user".to_owned());
+    }
+    Ok(users)
+}
