@@ -291,21 +291,17 @@ impl Manager {
 
     /// Adds the services that other nodes call over mutual TLS.
     pub fn node_routes(&self, routes: Routes) -> Routes {
-        let admit = |admitted| (self.store.clone(), admitted);
-        let (store, members) = admit(AllowedCallers::Members);
+        let (store, members) = (self.store.clone(), AllowedCallers::Members);
         let raft = RaftService::new(self.consensus.inbound()).into_server();
         let routes = routes.add_service(Admit::new(raft, store, members));
-        let routes =
-            routes.add_service(self.with_auth::<ControlServer<Control>, _>(self.user_service()));
-        let routes =
-            routes.add_service(self.with_auth::<DrillsServer<Control>, _>(self.user_service()));
         let routes = routes
+            .add_service(self.with_auth::<ControlServer<Control>, _>(self.user_service()))
+            .add_service(self.with_auth::<DrillsServer<Control>, _>(self.user_service()))
             .add_service(self.with_auth::<VolumeMovesServer<Control>, _>(self.user_service()))
             .add_service(self.with_auth::<RoutingServer<Control>, _>(self.user_service()))
             .add_service(self.with_auth::<SchedulingServer<Control>, _>(self.user_service()))
-            .add_service(self.with_auth::<ClusterVolumesServer<Control>, _>(self.user_service()));
-        let routes =
-            routes.add_service(self.with_auth::<TokensServer<Control>, _>(self.user_service()));
+            .add_service(self.with_auth::<ClusterVolumesServer<Control>, _>(self.user_service()))
+            .add_service(self.with_auth::<TokensServer<Control>, _>(self.user_service()));
         let routes = routes.add_service(self.with_auth::<StreamsServer<Relay>, _>(self.streams()));
         let users = VolumeUsersServer::new(self.control.clone());
         let routes = routes.add_service(self.for_nodes(users));

@@ -25,6 +25,7 @@ mod plan;
 mod proposals;
 mod pull;
 mod report;
+mod routes;
 mod scale;
 mod service;
 mod skopeo;
@@ -43,7 +44,7 @@ use anyhow::Context;
 use report::Line;
 
 /// What can be asked for; without a word, all of it but [`LONG`].
-const FIGURES: [&str; 28] = [
+const FIGURES: [&str; 29] = [
     "start",
     "rate",
     "memory",
@@ -67,6 +68,7 @@ const FIGURES: [&str; 28] = [
     "busy",
     "swarm",
     "traffic",
+    "routes",
     "run-rm",
     "builds",
     "pushes",
@@ -138,6 +140,9 @@ fn run(words: &[String]) -> anyhow::Result<()> {
         }
         if selected("traffic") {
             lines.extend(traffic::measure().context("traffic")?);
+        }
+        if selected("routes") {
+            lines.extend(routes::measure().context("routes")?);
         }
         several_nodes(&selected, &mut lines).await?;
         if selected("pull") {

@@ -40,7 +40,12 @@ struct Endpoint<'a> {
 
 /// Runs a script on a node with the packages in its paths, and returns its output.
 fn shell(cluster: &Cluster, node: &str, script: &str) -> String {
-    let tree = packages::tree(&PACKAGES);
+    shell_with(&PACKAGES, cluster, node, script)
+}
+
+/// Like [`shell`], with other packages.
+pub fn shell_with(packages: &[&str], cluster: &Cluster, node: &str, script: &str) -> String {
+    let tree = packages::tree(packages);
     let (tree, machine) = (tree.display(), std::env::consts::ARCH);
     let paths = format!(
         "export PATH='{tree}/usr/bin:{tree}/usr/sbin:{tree}/bin':$PATH \

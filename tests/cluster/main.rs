@@ -55,6 +55,7 @@ mod roles;
 mod rollout_ends;
 mod rollouts;
 mod roots;
+mod routes;
 mod scheduling;
 mod secrets;
 mod servers;

@@ -49,6 +49,7 @@ mod reasons;
 mod rebalancing;
 mod rollouts;
 mod roots;
+mod routes;
 mod schedules;
 mod shutdowns;
 mod silent;

@@ -55,7 +55,7 @@ pub struct Certificate {
     pub retry_at: ClusterTime,
     pub(crate) error: String,
     /// When the recent ACME orders started.
-    pub(crate) orders: Vec<ClusterTime>,
+    pub orders: Vec<ClusterTime>,
 }
 
 impl Certificate {

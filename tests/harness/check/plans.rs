@@ -3,8 +3,9 @@
 use std::collections::BTreeSet;
 use std::panic::{AssertUnwindSafe, catch_unwind};
 
-use skep_manager::plan::{Ids, Liveness, MAX_ENTRY_BYTES, Plan, Pulls, Scope, plan_as_leader};
+use skep_manager::plan::{Ids, Liveness, MAX_ENTRY_BYTES, Plan, Pulls, Scope, plan_with_proxies};
 use skep_manager::record::encode_entry;
+use skep_manager::routes::ProxyReports;
 use skep_manager::state::{Entry, Outcome, State};
 use skep_proto::ids::NodeId;
 use skep_proto::time::{ClusterTime, WallTime};
@@ -22,7 +23,7 @@ pub fn same_input_gives_the_same_plan(
     time: (ClusterTime, WallTime),
     ids: &Ids,
 ) -> Check {
-    same_plan_as_leader(plan, state, (seen, &BTreeSet::new(), None), time, ids)
+    same_plan_as_leader(plan, state, (seen, &BTreeSet::new(), None), None, time, ids)
 }
 
 /// Like [`same_input_gives_the_same_plan`], with the shutdowns and pulls that only a leader knows of.
@@ -30,14 +31,15 @@ pub(crate) fn same_plan_as_leader(
     plan: &Plan,
     state: &State,
     seen: (&Liveness, &BTreeSet<NodeId>, Option<&Pulls>),
+    proxies: Option<&ProxyReports>,
     time: (ClusterTime, WallTime),
     ids: &Ids,
 ) -> Check {
-    let full = plan_as_leader(Scope::Full, state, seen, time, &mut ids.clone());
+    let full = plan_with_proxies(Scope::Full, state, seen, proxies, time, &mut ids.clone());
     if (&full.changes, full.wake_at) != (&plan.changes, plan.wake_at) {
         return Err(format!("incremental: {plan:?}\nfull: {full:?}"));
     }
-    let again = plan_as_leader(Scope::Marked, state, seen, time, &mut ids.clone());
+    let again = plan_with_proxies(Scope::Marked, state, seen, proxies, time, &mut ids.clone());
     if again != *plan {
         return Err(format!("once: {plan:?}\nagain: {again:?}"));
     }

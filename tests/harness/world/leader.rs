@@ -48,6 +48,8 @@ pub struct Leader {
     pub shutting_down: BTreeSet<NodeId>,
     /// The outcomes of the pulls that its last plan needed.
     pub pulls: BTreeMap<skep_manager::plan::Pull, skep_manager::plan::PullProgress>,
+    /// The reports of proxies, and the open orders.
+    pub routes: super::routes::LeaderMemory,
     news: watch::Receiver<u64>,
     moments: Moments,
     waiting: VecDeque<PendingProposal>,
@@ -86,6 +88,8 @@ pub enum Kind {
     Volumes,
     /// The records of scheduled jobs.
     Jobs,
+    /// The records of certificates.
+    Certificates,
     /// A command.
     Command(RequestId),
 }
@@ -111,6 +115,7 @@ impl Leader {
             hand_over: HandOver::default(),
             shutting_down: BTreeSet::new(),
             pulls: BTreeMap::new(),
+            routes: Default::default(),
         }
     }
 

@@ -1,6 +1,6 @@
 //! The work of a simulated leader, even a stale one: it serves users, plans, collects reports and sends assignments.
 
-use skep_manager::plan::{Ids, Pulls, Scope, plan_as_leader};
+use skep_manager::plan::{Ids, Pulls, Scope, plan_with_proxies};
 use skep_manager::state::{ApplyError, LogEntry, Outcome};
 use skep_proto::time::{ClusterTime, WallTime};
 
@@ -78,6 +78,7 @@ impl World {
             self.track_volumes(number, leader);
             self.run_jobs(number, leader);
             self.move_volumes(number, leader);
+            self.serve_routes(number, leader);
         }
         self.plan(number, leader);
         for (node, assignment) in leader.dispatch(&state, now) {
@@ -159,13 +160,22 @@ impl World {
             &shutting_down,
             self.stops.is_some().then_some(&pulls),
         );
-        let plan = plan_as_leader(Scope::Marked, &state, seen, (time, wall), &mut leader.ids);
+        let proxies = Some(&leader.routes.reports);
+        let plan = plan_with_proxies(
+            Scope::Marked,
+            &state,
+            seen,
+            proxies,
+            (time, wall),
+            &mut leader.ids,
+        );
         let plan = bug::marked(self.bug, &state, plan);
-        let same = check::same_plan_as_leader(&plan, &state, seen, (time, wall), &ids);
+        let same = check::same_plan_as_leader(&plan, &state, seen, proxies, (time, wall), &ids);
         self.summary.checked += 1;
         let mut plan = bug::plan(self.bug, &state, plan);
         self.review_stops(&state, &mut plan);
         self.review_placements(&state, &mut plan);
+        self.review_drains(&state, &plan, time);
         leader.sleep(now, plan.wake_at.map(|at| at.since(time)));
         leader.pulls = self.pull(&state, pulls);
         if plan.changes.is_empty() {

@@ -21,6 +21,7 @@ pub mod many;
 pub mod partial;
 mod program;
 pub mod rng;
+pub mod routes;
 pub mod scheduling;
 mod settled;
 pub mod stops;
@@ -145,6 +146,7 @@ struct World {
     /// `None` unless all stops are planned.
     stops: Option<stops::Stops>,
     scheduling: scheduling::Oracle,
+    routing: routes::Routing,
     summary: Summary,
     broken: Vec<InvariantViolation>,
     /// States up to this place of the log were checked; this is the last of them.
@@ -257,6 +259,7 @@ impl World {
             disks: None,
             stops: None,
             scheduling: scheduling::Oracle::default(),
+            routing: routes::Routing::default(),
             summary: Summary::default(),
             broken: Vec::new(),
             checked: 0,
@@ -365,6 +368,7 @@ impl World {
             self.note(14, check::updates_keep_what_they_promise(before, after));
         }
         self.check_scheduling(before, after);
+        self.check_routes(before, after);
         self.count_updates(before, after);
     }
 

@@ -94,6 +94,8 @@ pub struct User {
     pub volumes: bool,
     /// It uses schedules, affinity and priorities.
     pub scheduling: bool,
+    /// It uses routes.
+    pub routes: bool,
     /// Asked and not answered.
     pub asked: Option<PendingCommand>,
     /// Confirmed changes: the mode of each service by name, `None` for one that was removed.
@@ -126,6 +128,9 @@ impl User {
         let command = match command {
             Command::Create(service) if self.scheduling => {
                 Command::Create(super::scheduling::give(service, state, rng))
+            }
+            Command::Create(service) if self.routes => {
+                Command::Create(super::routes::give(service, rng))
             }
             Command::Create(service) if self.files => {
                 Command::Create(with_files(service, state, rng))

@@ -1,0 +1,9 @@
+//! The proxy between clients and scripted tasks, on loopback.
+
+#![expect(clippy::unwrap_used, reason = "a test ends where its setup fails")]
+
+mod failover;
+mod fixture;
+mod limits;
+mod protocols;
+mod routing;

@@ -1,0 +1,311 @@
+//! Routes on real daemons. The CA is Debian's pebble, in the lab's machine `outside`.
+
+mod client;
+
+use std::io::{Read, Write};
+use std::path::Path;
+
+use serde_json::json;
+use skep_harness::cluster::{Cluster, node};
+use skep_harness::packages;
+
+use crate::SKEP;
+use client::{Client, connect, failures};
+
+const ON: &str = "node-1";
+const CREATE: &str =
+    "service create --update-monitor 100ms --rollback-monitor 100ms --stop-signal KILL --name";
+
+#[track_caller]
+fn ends(cluster: &Cluster, line: &str, code: i32, words: &str) {
+    let output = cluster.tried(ON, line);
+    let has_words = output.out.contains(words) || output.err.contains(words);
+    assert!(
+        output.code == code && has_words,
+        "{line}: {output:?}\n{}",
+        cluster.logs()
+    );
+}
+
+fn put(cluster: &Cluster, on: &str, path: &str, content: impl AsRef<[u8]>) {
+    std::fs::write(cluster.lab.file(on, Path::new(path)).unwrap(), content).unwrap();
+}
+
+/// Returns a certificate and its key.
+fn self_signed(names: &[&str]) -> (String, String) {
+    let new =
+        rcgen::generate_simple_self_signed(Vec::from_iter(names.iter().map(|it| it.to_string())))
+            .unwrap();
+    (new.cert.pem(), new.signing_key.serialize_pem())
+}
+
+fn plain(cluster: &Cluster, (node, port): (&str, u16), line: &str, body: &str) -> String {
+    let (mut stream, mut response) = (connect(cluster, node, port).unwrap(), String::new());
+    let request = format!(
+        "{line} HTTP/1.0\r\nhost: shop.test\r\ncontent-length: {}\r\n\r\n{body}",
+        body.len()
+    );
+    stream.write_all(request.as_bytes()).unwrap();
+    stream.read_to_string(&mut response).unwrap();
+    response
+}
+
+/// Starts the CA and its resolver, which end with the lab, and makes it the cluster's directory. Returns its root.
+fn start_pebble(cluster: &Cluster) -> String {
+    let address = cluster.lab.address("outside").unwrap().to_string();
+    let (certificate, key) = self_signed(&[&address, "ca.test"]);
+    let config = json!({"pebble": {
+        "listenAddress": ":14000", "managementListenAddress": ":15000", "httpPort": 80, "tlsPort": 443,
+        "certificate": "/run/ca.pem", "privateKey": "/run/ca.pem",
+    }});
+    put(
+        cluster,
+        "outside",
+        "/run/ca.pem",
+        certificate.clone() + &key,
+    );
+    put(cluster, "outside", "/run/pebble.json", config.to_string());
+    put(cluster, ON, "/run/ca.pem", &certificate);
+    let script = "command -v pebble; exec </dev/null >/run/pebble.log 2>&1
+        export PEBBLE_VA_NOSLEEP=1 PEBBLE_WFE_NONCEREJECT=0 PEBBLE_AUTHZREUSE=0
+        setsid -f pebble-challtestsrv -http01= -https01= -tlsalpn01= -defaultIPv6=
+        setsid -f pebble -config /run/pebble.json -dnsserver 127.0.0.1:8053";
+    cluster.shell("outside", script);
+    cluster.until("the CA listens", || {
+        [8055, 14000]
+            .iter()
+            .all(|it| connect(cluster, "outside", *it).is_ok())
+    });
+    cluster.typed(
+        ON,
+        &format!(
+            "route config --acme-directory https://{address}:14000/dir --acme-root /run/ca.pem"
+        ),
+    );
+    Client::new(cluster, ("outside", 15000), "ca.test", &certificate)
+        .request("GET /roots/0")
+        .1
+}
+
+/// Makes the CA send its challenges to this machine.
+fn resolve_to(cluster: &Cluster, machine: &str) {
+    let body = json!({"ip": cluster.lab.address(machine).unwrap()}).to_string();
+    assert!(plain(cluster, ("outside", 8055), "POST /set-default-ipv4", &body).contains(" 200 "));
+}
+
+#[test]
+fn acme_certificates_and_requests_survive_updates_and_the_loss_of_the_leader() {
+    let cluster = Cluster::up(SKEP, 3, 0);
+    // A loaded machine must not make a node count as lost.
+    cluster.typed(ON, "swarm update --down-after 30s");
+    let root = start_pebble(&cluster);
+    let client = |node: &str, host| Client::new(&cluster, (node, 443), host, &root);
+    let create = |name: &str, replicas: u32| {
+        format!(
+            "{CREATE} {name} --replicas {replicas} --route https://{name}.test,port=80,tls=acme skep/hello"
+        )
+    };
+    ends(&cluster, &create("shop", 3), 1, "ACME is off");
+    assert!(
+        !cluster
+            .shell("outside", "cat /run/pebble.log")
+            .contains("GET /dir")
+    );
+    resolve_to(&cluster, "node-3");
+    cluster.typed(ON, "route config --acme on");
+    cluster.typed(ON, "rollout status shop");
+    assert!(plain(&cluster, ("node-2", 80), "GET /a", "").contains("https://shop.test/a"));
+
+    let clients = Vec::from_iter((1..=3).map(|it| client(&node(it), "shop.test")));
+    let first = clients[0].certificate();
+    let lost = failures(clients, "POST /", || {
+        for order in ["start-first", "stop-first"].repeat(5) {
+            cluster.typed(
+                ON,
+                &format!(
+                    "service update --force --update-parallelism 2 --update-order {order} shop"
+                ),
+            );
+        }
+        cluster.lab.stop_daemon("node-2").unwrap();
+        cluster.start("node-2");
+        cluster.typed(ON, "route renew shop.test");
+        cluster.until("the certificate is renewed", || {
+            client("node-2", "shop.test").certificate() != first
+        });
+    });
+    assert_eq!(lost, []);
+
+    resolve_to(&cluster, "outside");
+    ends(&cluster, &create("astray", 0), 1, "connection refused");
+    cluster.typed(ON, "service rm astray");
+
+    // The next challenge gets no response, so its order is open when the leader dies.
+    let silent = cluster
+        .lab
+        .in_network("outside", || std::net::TcpListener::bind("0.0.0.0:80"))
+        .unwrap()
+        .unwrap();
+    silent.set_nonblocking(true).unwrap();
+    let leader = cluster.leader(ON).unwrap();
+    let others = Vec::from_iter((1..=3).map(node).filter(|it| *it != leader));
+    let lost = failures(
+        others.iter().map(|it| client(it, "shop.test")).collect(),
+        "GET /",
+        || {
+            cluster.typed(ON, &create("late", 0));
+            let mut challenge = None;
+            cluster.until("the CA validates", || {
+                challenge = silent.accept().ok();
+                challenge.is_some()
+            });
+            resolve_to(&cluster, &others[1]);
+            cluster.lab.kill(&leader).unwrap();
+            drop((silent, challenge));
+            assert_eq!(client(&others[0], "late.test").request("GET /").0, 503);
+            // The proxies need neither a quorum nor their daemon.
+            cluster.lab.kill_daemon(&others[0]).unwrap();
+        },
+    );
+    assert_eq!(lost, []);
+}
+
+#[test]
+fn routes_follow_their_services_and_settings() {
+    let busybox = packages::image(
+        "localhost/busybox:1",
+        &packages::tree(&["busybox-static"]),
+        json!({"Cmd": ["/bin/busybox", "httpd", "-f"]}),
+    );
+    let cluster = Cluster::up_with(SKEP, 1, 1, &["--metrics-addr", "{address}:9323"]);
+    cluster.typed(ON, "swarm update --down-after 30s");
+    assert!(connect(&cluster, ON, 80).is_err());
+    let rival = cluster
+        .lab
+        .in_network("node-2", || std::net::TcpListener::bind("0.0.0.0:443"))
+        .unwrap()
+        .unwrap();
+    // The first route of a service replaces its tasks.
+    cluster.typed(ON, &format!("{CREATE} shop skep/hello"));
+    ends(
+        &cluster,
+        "service update --route https://shop.test,port=80 shop",
+        1,
+        "node-2 does not run: cannot listen on port 443",
+    );
+    drop(rival);
+    let root = cluster.typed(ON, "route ca");
+    let client = |node| Client::new(&cluster, (node, 443), "shop.test", &root);
+    assert_eq!(client("node-2").request("GET /").0, 200);
+    let status = cluster.shell(ON, "cat $(grep -l '^Name:.skep-proxy' /proc/[0-9]*/status)");
+    assert!(
+        status.contains("Uid:\t65533") && status.contains("CapPrm:\t0000000000000000"),
+        "{status}"
+    );
+    for (flags, words) in [
+        (
+            "--route http://shop.test,port=1",
+            "in use by service \"shop\"",
+        ),
+        ("--route http://b.test,port=1,auth=none", "does not exist"),
+        ("--publish 443:80", "port 443 is used for routes"),
+    ] {
+        ends(
+            &cluster,
+            &format!("{CREATE} other {flags} skep/hello"),
+            1,
+            words,
+        );
+    }
+    let lost = failures(vec![client(ON), client("node-2")], "POST /", || {
+        cluster.typed(
+            ON,
+            "service update --env-add PORT=81 --route https://shop.test,port=81 shop",
+        );
+    });
+    assert_eq!(lost, []);
+
+    // This server runs, but answers POST with 501.
+    put(&cluster, ON, "/run/busybox.tar", busybox);
+    cluster.typed(ON, "image load -q -i /run/busybox.tar");
+    failures(vec![client("node-2")], "POST /", || {
+        let update = "service update --image localhost/busybox:1 --route https://shop.test,port=80 --update-monitor 2m \
+                      --update-max-error-rate 0.1 --update-failure-action rollback shop";
+        ends(&cluster, update, 10, "requests with 5xx");
+    });
+    assert_eq!(client(ON).request("POST /").0, 200);
+    let metrics = plain(&cluster, (ON, 9323), "GET /metrics", "");
+    for name in [
+        "requests_total{route=\"https://shop.test\"",
+        "certificate_expiry_timestamp_seconds{host=\"shop.test\"}",
+    ] {
+        assert!(metrics.contains(&format!("skep_route_{name}")), "{metrics}");
+    }
+    stacks_have_own_certificates_and_traefik_labels(&cluster, &root);
+    cluster.typed(
+        ON,
+        "route config --constraint node.role==worker --https-port 8443",
+    );
+    assert_eq!(
+        Client::new(&cluster, ("node-2", 8443), "shop.test", &root)
+            .request("GET /")
+            .0,
+        200
+    );
+    cluster.until("the manager has no proxy", || {
+        connect(&cluster, ON, 80).is_err()
+    });
+    cluster.typed(ON, "service rm shop");
+    cluster.until("nothing listens", || {
+        connect(&cluster, "node-2", 80).is_err()
+    });
+}
+
+const STACK: &str = r#"
+services:
+  own:
+    image: skep/hello
+    deploy: {update_config: {monitor: 100ms}}
+    x-skep: {routes: ["https://own.test/api,port=80,strip,cert=tls"]}
+  old:
+    image: skep/hello
+    deploy:
+      update_config: {monitor: 100ms}
+      labels:
+        - traefik.enable=true
+        - traefik.http.routers.old.rule=Host(`old.test`)
+        - traefik.http.routers.old.entrypoints=websecure
+        - traefik.http.services.old.loadbalancer.server.port=80
+secrets:
+  tls: {file: /run/tls.pem}
+"#;
+
+fn stacks_have_own_certificates_and_traefik_labels(cluster: &Cluster, root: &str) {
+    cluster.typed(ON, "route config --traefik-https websecure");
+    put(cluster, ON, "/run/stack.yaml", STACK);
+    for _ in 0..2 {
+        let (certificate, key) = self_signed(&["own.test"]);
+        put(cluster, ON, "/run/tls.pem", certificate.clone() + &key);
+        cluster.typed(ON, "stack deploy -c /run/stack.yaml app");
+        let (_, body) =
+            Client::new(cluster, (ON, 443), "own.test", &certificate).request("GET /api/a");
+        assert!(body.contains("request: GET /a\n"), "{body}");
+    }
+    ends(cluster, "secret rm app_tls", 1, "a route of service");
+    let mut client = Client::new(cluster, (ON, 443), "old.test", root);
+    assert_eq!(client.request("GET /").0, 200);
+    ends(
+        cluster,
+        "service update --label-add traefik.http.routers.old.middlewares=auth app_old",
+        0,
+        "are not served",
+    );
+    cluster.until("the router is withdrawn", || {
+        client.request("GET /").0 == 404
+    });
+    assert_eq!(
+        cluster.typed(ON, "route ls -q"),
+        "https://own.test/api\nhttps://shop.test\n"
+    );
+    cluster.typed(ON, "stack rm app");
+}

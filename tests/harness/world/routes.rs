@@ -1,0 +1,306 @@
+//! Worlds with all faults and local volumes, in which services have routes. Each machine has a proxy with requests in
+//! flight, and the leader orders certificates from a CA that often fails.
+//!
+//! 25. No route is held twice.
+//! 26. Within its drain time, a task is not signalled while the proxy of a node that is up uses it.
+//! 27. Orders for a host keep their back-off and the CA's limit, whichever leader places them.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
+use std::time::Duration;
+
+use skep_manager::plan::Plan;
+use skep_manager::record::{decode_log_entry, encode_log_entry};
+use skep_manager::routes::certificates::{self, Order};
+use skep_manager::routes::{ProxyReport, ProxyReports, backends, sampled_tasks, served};
+use skep_manager::state::{
+    Change, Entry, Issued, LogEntry, Operation, RouteOperation, State, VolumeOperation,
+};
+use skep_proto::file::Content;
+use skep_proto::ids::{NodeId, TaskId};
+use skep_proto::message;
+use skep_proto::node::NodeState;
+use skep_proto::service::Service;
+use skep_proto::spec::ServiceSpec;
+use skep_proto::time::{ClusterTime, WallTime};
+
+use super::leader::{Kind, Leader};
+use super::links::Host;
+use super::rng::Rng;
+use super::{World, volumes};
+use crate::builders;
+use crate::check::InvariantViolation;
+
+const DRAIN: Duration = Duration::from_secs(3);
+/// So short that certificates are renewed within a world.
+const LIFETIME_MS: u64 = 9000;
+
+/// A planted bug.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub enum RoutingBug {
+    /// A proxy does not report its requests in flight.
+    HidesRequests,
+    /// The time for the next attempt is not stored.
+    ForgetsBackoff,
+}
+
+/// How often things happened in a world.
+#[derive(Clone, Copy, Default, Debug)]
+pub struct RoutingSummary {
+    /// Reports of a task that drains.
+    pub drains: usize,
+    /// Certificates that replaced another.
+    pub renewals: usize,
+    /// Entries after which an update had failed on its error rate.
+    pub failed_updates: usize,
+}
+
+#[derive(Default)]
+pub(super) struct Routing {
+    bug: Option<RoutingBug>,
+    proxies: BTreeMap<NodeId, Proxy>,
+    /// The number of orders for each host, and when the last began unless it has succeeded.
+    orders: BTreeMap<String, (usize, Option<ClusterTime>)>,
+    summary: RoutingSummary,
+}
+
+#[derive(Default)]
+struct Proxy {
+    index: u64,
+    backends: BTreeSet<TaskId>,
+    /// When the last request to each task ends.
+    requests: BTreeMap<TaskId, u64>,
+}
+
+/// What is lost with a leader.
+#[derive(Default)]
+pub struct LeaderMemory {
+    pub(super) reports: ProxyReports,
+    /// With the time at which the CA responds.
+    running: BTreeMap<String, (Order, u64)>,
+}
+
+/// Runs one such world.
+///
+/// # Errors
+/// The invariants that broke first.
+pub fn live_with_routes(
+    seed: u64,
+    bug: Option<RoutingBug>,
+) -> Result<RoutingSummary, Vec<InvariantViolation>> {
+    let mut world = World::new(seed, None);
+    (world.user.routes, world.routing.bug) = (true, bug);
+    (world.user.volumes, world.disks) = (true, Some(volumes::Disks::default()));
+    world.begin_with_entry(LogEntry::new(
+        Entry::default(),
+        vec![VolumeOperation::Enable(None).into(), enable_acme()],
+    ));
+    world.live()?;
+    Ok(world.routing.summary)
+}
+
+/// The first settings of a cluster, with ACME on.
+///
+/// # Panics
+/// If they are refused.
+pub fn enable_acme() -> Operation {
+    let changes = [("acme", "on"), ("acme-directory", "https://ca.test")]
+        .map(|(name, text)| (name.into(), text.into()));
+    let settings = skep_manager::routes::Settings::default().with(&changes.into());
+    RouteOperation::PutSettings(0, Arc::new(settings.unwrap())).into()
+}
+
+/// Gives a new service a route, which another may have already.
+pub(super) fn give(mut service: Arc<Service>, rng: &mut Rng) -> Arc<Service> {
+    if rng.in_thousand(250) {
+        service = volumes::give(&service, rng);
+    }
+    let mut spec = ServiceSpec::clone(&service.spec);
+    spec.labels.extend([
+        (
+            "skep.route".into(),
+            format!(
+                "https://h{}.test/p{},port=80,tls=acme",
+                rng.below(3),
+                rng.below(2)
+            ),
+        ),
+        ("skep.route-drain".into(), format!("{DRAIN:?}")),
+        ("skep.update-max-error-rate".into(), "0.1".into()),
+    ]);
+    Arc::new(builders::service(service.id.bits(), spec))
+}
+
+impl World {
+    pub(super) fn serve_routes(&mut self, number: u64, leader: &mut Leader) {
+        if self.user.routes {
+            self.sync_proxies(number, leader);
+            self.order_certificates(number, leader);
+        }
+    }
+
+    fn sync_proxies(&mut self, number: u64, leader: &mut Leader) {
+        let (state, now) = (self.state(number), self.now);
+        let routes = served(&state).routes;
+        let live = BTreeSet::from_iter(
+            routes
+                .iter()
+                .flat_map(|(service, it)| backends(&state, service, it))
+                .map(|it| it.task),
+        );
+        // Every third version answers half of its requests with errors.
+        let failing = state.updating().filter(|it| it.template % 3 == 2);
+        let samples = BTreeMap::from_iter(
+            failing
+                .flat_map(|it| sampled_tasks(&state, it))
+                .map(|it| (it, (10, 5))),
+        );
+        for (node, machine) in &self.machines {
+            let proxy = self.routing.proxies.entry(*node).or_default();
+            proxy.requests.retain(|_, end| *end > now);
+            for task in &proxy.backends {
+                proxy
+                    .requests
+                    .entry(*task)
+                    .or_insert_with(|| now + self.rng.below(2000));
+            }
+            let is_reached = machine.runs(now)
+                && self
+                    .links
+                    .converse(Host::Manager(number), Host::Machine(*node));
+            if !is_reached || proxy.index > state.applied() || self.rng.in_thousand(300) {
+                continue;
+            }
+            (proxy.index, proxy.backends) = (state.applied(), live.clone());
+            let busy = proxy.requests.keys().filter(|it| {
+                !live.contains(it) && self.routing.bug != Some(RoutingBug::HidesRequests)
+            });
+            let report = Arc::new(message!(ProxyReport {
+                index: proxy.index,
+                busy: busy.copied().collect(),
+                samples: samples.clone()
+            }));
+            self.routing.summary.drains += report.busy.len();
+            leader.look |=
+                leader.routes.reports.nodes.insert(*node, report.clone()) != Some(report);
+        }
+    }
+
+    fn order_certificates(&mut self, number: u64, leader: &mut Leader) {
+        if leader.proposed(Kind::Certificates) {
+            return;
+        }
+        let (state, now @ (time, wall)) = (self.state(number), self.time(number));
+        let wanted = certificates::wanted(&state, &served(&state));
+        let (mut operations, running) = (
+            certificates::upkeep(&state, &wanted, now),
+            &mut leader.routes.running,
+        );
+        for (host, order) in wanted {
+            if !running.contains_key(&host)
+                && let Some(start) = order.start(&state, now)
+            {
+                operations.push(start);
+                running.insert(host, (order, self.now + 1 + self.rng.below(2000)));
+            }
+        }
+        for (_, (order, _)) in running.extract_if(.., |_, (_, at)| *at <= self.now) {
+            let until = WallTime::from_unix_millis(wall.unix_millis() + LIFETIME_MS);
+            operations.push(if self.rng.in_thousand(300) {
+                order.fail(&state, "refused", time)
+            } else {
+                order.succeed(
+                    &state,
+                    Issued::new(Content::new(vec![1]), wall, until),
+                    wall,
+                )
+            });
+        }
+        for operation in operations
+            .iter_mut()
+            .filter(|_| self.routing.bug == Some(RoutingBug::ForgetsBackoff))
+        {
+            if let Operation::Route(RouteOperation::PutCertificate(_, record)) = operation {
+                Arc::make_mut(record).retry_at = time;
+            }
+        }
+        if !operations.is_empty() {
+            let entry = LogEntry::new(
+                Entry {
+                    time,
+                    wall,
+                    ..Entry::default()
+                },
+                operations,
+            );
+            assert_eq!(decode_log_entry(&encode_log_entry(&entry)).unwrap(), entry);
+            self.propose(number, leader, entry, Kind::Certificates);
+        }
+    }
+
+    /// Checks the stop signals that a plan allows. A task that was replaced while its node was down is no planned stop.
+    pub(super) fn review_drains(&mut self, state: &State, plan: &Plan, time: ClusterTime) {
+        // A deposed leader's plan is never committed.
+        if !self.user.routes || state.applied() < self.newest.applied() {
+            return;
+        }
+        let mut after = state.draft();
+        after.apply(
+            state.applied() + 1,
+            &plan.clone().into_entry(time, WallTime::default()),
+        );
+        for change in &plan.changes {
+            let Change::Drained { task } = change else {
+                continue;
+            };
+            let times = after.times(*task);
+            let up = after.nodes().filter(|it| it.status.state == NodeState::Up);
+            let mut proxies = up.filter_map(|it| self.routing.proxies.get(&it.id));
+            if proxies.any(|it| it.backends.contains(task) || it.requests.contains_key(task))
+                && !times.lost
+                && times.stopping.is_some_and(|at| time < at.after(DRAIN))
+            {
+                self.note(
+                    26,
+                    Err(format!("task {task} is signalled while a proxy uses it")),
+                );
+            }
+        }
+    }
+
+    pub(super) fn check_routes(&mut self, before: &State, after: &State) {
+        let mut urls = BTreeSet::new();
+        let all = served(after);
+        for (service, route) in &all.routes {
+            if !urls.insert(route.url()) {
+                self.note(25, Err(format!("{} is held twice", route.url())));
+            }
+            self.routing.summary.failed_updates += service
+                .update
+                .iter()
+                .filter(|it| it.message.contains("5xx"))
+                .count();
+        }
+        for host in (0..3)
+            .filter(|_| self.user.routes)
+            .map(|it| format!("h{it}.test"))
+        {
+            let [old, new] =
+                [before, after].map(|it| it.certificate(&host).cloned().unwrap_or_default());
+            let (count, unmet) = self.routing.orders.entry(host.clone()).or_default();
+            if new.issued != old.issued {
+                self.routing.summary.renewals += usize::from(old.issued.is_some());
+                *unmet = None;
+            } else if let Some(at) = new.orders.last().filter(|_| new.orders != old.orders) {
+                *count += 1;
+                if unmet
+                    .replace(*at)
+                    .is_some_and(|last| at.since(last) < Duration::from_secs(10))
+                    || *count > 5
+                {
+                    self.note(27, Err(format!("{host} is ordered too often")));
+                }
+            }
+        }
+    }
+}
