@@ -105,7 +105,7 @@ fn acme_certificates_and_requests_survive_updates_and_the_loss_of_the_leader() {
             "{CREATE} {name} --replicas {replicas} --route https://{name}.test,port=80,tls=acme skep/hello"
         )
     };
-    ends(&cluster, &create("shop", 3), 1, "ACME is off");
+    ends(&cluster, &create("shop", 3), 11, "ACME is off");
     assert!(
         !cluster
             .shell("outside", "cat /run/pebble.log")
@@ -137,7 +137,7 @@ fn acme_certificates_and_requests_survive_updates_and_the_loss_of_the_leader() {
     assert_eq!(lost, []);
 
     resolve_to(&cluster, "outside");
-    ends(&cluster, &create("astray", 0), 1, "connection refused");
+    ends(&cluster, &create("astray", 0), 11, "connection refused");
     cluster.typed(ON, "service rm astray");
 
     // The next challenge gets no response, so its order is open when the leader dies.
@@ -190,7 +190,7 @@ fn routes_follow_their_services_and_settings() {
     ends(
         &cluster,
         "service update --route https://shop.test,port=80 shop",
-        1,
+        11,
         "node-2 does not run: cannot listen on port 443",
     );
     drop(rival);
@@ -213,7 +213,7 @@ fn routes_follow_their_services_and_settings() {
         ends(
             &cluster,
             &format!("{CREATE} other {flags} skep/hello"),
-            1,
+            15,
             words,
         );
     }
