@@ -291,6 +291,17 @@ fn stacks_have_own_certificates_and_traefik_labels(cluster: &Cluster, root: &str
             Client::new(cluster, (ON, 443), "own.test", &certificate).request("GET /api/a");
         assert!(body.contains("request: GET /a\n"), "{body}");
     }
+    cluster.typed(ON, "token create --role deploy --service app_own --service app_old --image skep/hello -o /run/ci.token ci");
+    let remote = format!(
+        "SKEP_TOKEN=$(cat /run/ci.token) {SKEP} -H tcp://{}",
+        cluster.lab.address(ON).unwrap()
+    );
+    cluster.shell(ON, &format!("{remote} stack deploy -c /run/stack.yaml app"));
+    let refusal = cluster.shell(
+        ON,
+        &format!("! {remote} service update --route http://b.test,port=80 app_own 2>&1"),
+    );
+    assert!(refusal.contains("this changes --label"), "{refusal}");
     ends(cluster, "secret rm app_tls", 1, "a route of service");
     let mut client = Client::new(cluster, (ON, 443), "old.test", root);
     assert_eq!(client.request("GET /").0, 200);

@@ -8,6 +8,8 @@ use std::sync::Arc;
 use skep_proto::file::{File, FileId, FileKind, FileSpec};
 use skep_proto::ids::{NetworkId, ServiceId};
 use skep_proto::network::{Network, NetworkSpec, Predefined};
+use skep_proto::option::ROUTE;
+use skep_proto::route::Route;
 use skep_proto::spec::{FileUse, NetworkUse, PLATFORM_LABEL, ServiceSpec};
 use skep_proto::time::WallTime;
 
@@ -47,6 +49,19 @@ impl ExistingObjects {
                 .iter()
                 .map(|it| (FileId::Config(it.id), &it.name));
             files.extend(secrets.chain(configs));
+        }
+        let labels = services
+            .iter()
+            .filter_map(|it| it.spec.labels.get(ROUTE.label));
+        let routes = Vec::from_iter(labels.flat_map(|it| Route::list(it).unwrap_or_default()));
+        // A route names its secrets without their ids.
+        for (number, name) in (0..).zip(routes.iter().flat_map(Route::secrets)) {
+            if !files
+                .iter()
+                .any(|(id, it)| id.kind() == FileKind::Secret && *it == name)
+            {
+                files.insert(FileId::new(FileKind::Secret, number), name);
+            }
         }
         let label = (NAMESPACE.to_owned(), stack.to_owned());
         let files = files.into_iter().map(|(id, name)| File {
