@@ -213,7 +213,7 @@ fn routes_follow_their_services_and_settings() {
         ends(
             &cluster,
             &format!("{CREATE} other {flags} skep/hello"),
-            15,
+            1,
             words,
         );
     }

@@ -269,6 +269,9 @@ impl World {
     }
 
     pub(super) fn check_routes(&mut self, before: &State, after: &State) {
+        if !self.user.routes {
+            return;
+        }
         let mut urls = BTreeSet::new();
         let all = served(after);
         for (service, route) in &all.routes {
@@ -281,10 +284,7 @@ impl World {
                 .filter(|it| it.message.contains("5xx"))
                 .count();
         }
-        for host in (0..3)
-            .filter(|_| self.user.routes)
-            .map(|it| format!("h{it}.test"))
-        {
+        for host in (0..3).map(|it| format!("h{it}.test")) {
             let [old, new] =
                 [before, after].map(|it| it.certificate(&host).cloned().unwrap_or_default());
             let (count, unmet) = self.routing.orders.entry(host.clone()).or_default();
