@@ -197,7 +197,10 @@ fn routes_follow_their_services_and_settings() {
     let root = cluster.typed(ON, "route ca");
     let client = |node| Client::new(&cluster, (node, 443), "shop.test", &root);
     assert_eq!(client("node-2").request("GET /").0, 200);
-    let status = cluster.shell(ON, "cat $(grep -l '^Name:.skep-proxy' /proc/[0-9]*/status)");
+    let status = cluster.shell(
+        ON,
+        "cat $(grep -ls '^Name:.skep-proxy' /proc/[0-9]*/status)",
+    );
     assert!(
         status.contains("Uid:\t65533") && status.contains("CapPrm:\t0000000000000000"),
         "{status}"
@@ -217,30 +220,7 @@ fn routes_follow_their_services_and_settings() {
             words,
         );
     }
-    let lost = failures(vec![client(ON), client("node-2")], "POST /", || {
-        cluster.typed(
-            ON,
-            "service update --env-add PORT=81 --route https://shop.test,port=81 shop",
-        );
-    });
-    assert_eq!(lost, []);
-
-    // This server runs, but answers POST with 501.
-    put(&cluster, ON, "/run/busybox.tar", busybox);
-    cluster.typed(ON, "image load -q -i /run/busybox.tar");
-    failures(vec![client("node-2")], "POST /", || {
-        let update = "service update --image localhost/busybox:1 --route https://shop.test,port=80 --update-monitor 2m \
-                      --update-max-error-rate 0.1 --update-failure-action rollback shop";
-        ends(&cluster, update, 10, "requests with 5xx");
-    });
-    assert_eq!(client(ON).request("POST /").0, 200);
-    let metrics = plain(&cluster, (ON, 9323), "GET /metrics", "");
-    for name in [
-        "requests_total{route=\"https://shop.test\"",
-        "certificate_expiry_timestamp_seconds{host=\"shop.test\"}",
-    ] {
-        assert!(metrics.contains(&format!("skep_route_{name}")), "{metrics}");
-    }
+    updates_change_ports_and_fail_on_errors(&cluster, &root, &busybox);
     stacks_have_own_certificates_and_traefik_labels(&cluster, &root);
     cluster.typed(
         ON,
@@ -259,6 +239,34 @@ fn routes_follow_their_services_and_settings() {
     cluster.until("nothing listens", || {
         connect(&cluster, "node-2", 80).is_err()
     });
+}
+
+fn updates_change_ports_and_fail_on_errors(cluster: &Cluster, root: &str, busybox: &[u8]) {
+    let client = |node| Client::new(cluster, (node, 443), "shop.test", root);
+    let lost = failures(vec![client(ON), client("node-2")], "POST /", || {
+        cluster.typed(
+            ON,
+            "service update --env-add PORT=81 --route https://shop.test,port=81 shop",
+        );
+    });
+    assert_eq!(lost, []);
+
+    // This server runs, but answers POST with 501.
+    put(cluster, ON, "/run/busybox.tar", busybox);
+    cluster.typed(ON, "image load -q -i /run/busybox.tar");
+    failures(vec![client("node-2")], "POST /", || {
+        let update = "service update --image localhost/busybox:1 --route https://shop.test,port=80 --update-monitor 2m \
+                      --update-max-error-rate 0.1 --update-failure-action rollback shop";
+        ends(cluster, update, 10, "requests with 5xx");
+    });
+    assert_eq!(client(ON).request("POST /").0, 200);
+    let metrics = plain(cluster, (ON, 9323), "GET /metrics", "");
+    for name in [
+        "requests_total{route=\"https://shop.test\"",
+        "certificate_expiry_timestamp_seconds{host=\"shop.test\"}",
+    ] {
+        assert!(metrics.contains(&format!("skep_route_{name}")), "{metrics}");
+    }
 }
 
 const STACK: &str = r#"
@@ -293,7 +301,7 @@ fn stacks_have_own_certificates_and_traefik_labels(cluster: &Cluster, root: &str
     }
     cluster.typed(ON, "token create --role deploy --service app_own --service app_old --image skep/hello -o /run/ci.token ci");
     let remote = format!(
-        "SKEP_TOKEN=$(cat /run/ci.token) {SKEP} -H tcp://{}",
+        "SKEP_TOKEN=$(cat /run/ci.token) skep-tested -H tcp://{}",
         cluster.lab.address(ON).unwrap()
     );
     cluster.shell(ON, &format!("{remote} stack deploy -c /run/stack.yaml app"));

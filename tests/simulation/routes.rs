@@ -92,7 +92,7 @@ fn orders_stay_within_the_limits_of_the_ca() {
     let times = (0..3 * HOUR)
         .step_by(10)
         .filter(|it| fail_orders(&mut state, *it) > 0);
-    assert_eq!(Vec::from_iter(times), [0, 10, 130, 730, 2530, 6130]);
+    assert_eq!(Vec::from_iter(times), [0, 10, 70, 670, 2470, 6070]);
     let order = &certificates::wanted(&state, &served(&state))["h0.test"];
     for _ in 0..5 {
         let forced = order.force(&state, at(DAY).0).unwrap();

@@ -3,7 +3,9 @@
 use std::collections::BTreeMap;
 
 use skep_proto::network::NetworkSpec;
-pub use skep_proto::spec::STACK_LABEL as NAMESPACE;
+pub use skep_proto::option::ROUTE;
+use skep_proto::route::Route;
+use skep_proto::spec::STACK_LABEL as NAMESPACE;
 use skep_proto::spec::{FileUse, ServiceSpec};
 
 use super::location::SourceLocation;
@@ -102,4 +104,16 @@ pub enum Condition {
     Healthy,
     /// It is a job that has succeeded.
     Completed,
+}
+
+/// The names of the secrets that the routes of a service use.
+pub(super) fn route_secrets(spec: &ServiceSpec) -> Vec<String> {
+    let label = spec.labels.get(ROUTE.label);
+    let routes = label.and_then(|it| Route::list(it).ok());
+    routes
+        .iter()
+        .flatten()
+        .flat_map(Route::secrets)
+        .cloned()
+        .collect()
 }

@@ -8,13 +8,11 @@ use std::sync::Arc;
 use skep_proto::file::{File, FileId, FileKind, FileSpec};
 use skep_proto::ids::{NetworkId, ServiceId};
 use skep_proto::network::{Network, NetworkSpec, Predefined};
-use skep_proto::option::ROUTE;
-use skep_proto::route::Route;
 use skep_proto::spec::{FileUse, NetworkUse, PLATFORM_LABEL, ServiceSpec};
 use skep_proto::time::WallTime;
 
 use super::desired::{
-    Dependency, DesiredFile, DesiredNetwork, DesiredService, DesiredStack, NAMESPACE,
+    Dependency, DesiredFile, DesiredNetwork, DesiredService, DesiredStack, NAMESPACE, route_secrets,
 };
 use super::location::ComposeError;
 
@@ -50,19 +48,14 @@ impl ExistingObjects {
                 .map(|it| (FileId::Config(it.id), &it.name));
             files.extend(secrets.chain(configs));
         }
-        let labels = services
-            .iter()
-            .filter_map(|it| it.spec.labels.get(ROUTE.label));
-        let routes = Vec::from_iter(labels.flat_map(|it| Route::list(it).unwrap_or_default()));
-        // A route names its secrets without their ids.
-        for (number, name) in (0..).zip(routes.iter().flat_map(Route::secrets)) {
-            if !files
-                .iter()
-                .any(|(id, it)| id.kind() == FileKind::Secret && *it == name)
-            {
-                files.insert(FileId::new(FileKind::Secret, number), name);
-            }
+        let routes = services.iter().flat_map(|it| route_secrets(&it.spec));
+        let mut unlisted = BTreeSet::from_iter(routes);
+        for (_, name) in files.iter().filter(|it| it.0.kind() == FileKind::Secret) {
+            unlisted.remove(*name);
         }
+        // A route names its secrets without their ids.
+        let ids = (0..).map(|it| FileId::new(FileKind::Secret, it));
+        files.extend(ids.zip(&unlisted));
         let label = (NAMESPACE.to_owned(), stack.to_owned());
         let files = files.into_iter().map(|(id, name)| File {
             id,

@@ -14,7 +14,7 @@ use super::Served;
 use crate::state::{Certificate, Expiry, Issued, Operation, RouteOperation, State};
 
 /// The seconds after the first, second and later attempts. The first covers a leader that was lost during an order.
-const BACKOFF_SECONDS: [u64; 7] = [10, 120, 600, 1800, 3600, 3 * 3600, 6 * 3600];
+const BACKOFF_SECONDS: [u64; 7] = [10, 60, 600, 1800, 3600, 3 * 3600, 6 * 3600];
 /// Let's Encrypt allows 5 failed validations of a name in an hour, and 300 orders of an account in 3 hours.
 const HOST_LIMIT: (usize, Duration) = (5, Duration::from_secs(3600));
 const ACCOUNT_LIMIT: (usize, Duration) = (300, Duration::from_secs(3 * 3600));

@@ -220,9 +220,9 @@ pub(crate) fn readiness(
             pending = Some(format!("waiting for the certificate of {}", route.host));
         }
     }
-    let unconfirmed = || {
-        (!reports.confirm(state, |it| it.index >= index))
-            .then(|| "waiting for the proxies".to_owned())
-    };
-    outcome(OutcomeState::InProgress, pending.or_else(unconfirmed)?)
+    // An error from before the deploy may have ended; the next report decides.
+    let is_confirmed =
+        reports.errors(state, 0).is_empty() && reports.confirm(state, |it| it.index >= index);
+    let unconfirmed = (!is_confirmed).then(|| "waiting for the proxies".to_owned());
+    outcome(OutcomeState::InProgress, pending.or(unconfirmed)?)
 }

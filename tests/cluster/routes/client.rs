@@ -102,7 +102,7 @@ pub fn failures(clients: Vec<Client>, line: &str, action: impl FnOnce()) -> Vec<
             let (running, stopped) = mpsc::channel::<()>();
             let thread = scope.spawn(move || {
                 let mut responses = vec![client.request(line)];
-                while stopped.recv_timeout(Duration::from_millis(20))
+                while stopped.recv_timeout(Duration::from_millis(50))
                     == Err(RecvTimeoutError::Timeout)
                 {
                     responses.push(client.request(line));
@@ -115,8 +115,7 @@ pub fn failures(clients: Vec<Client>, line: &str, action: impl FnOnce()) -> Vec<
         let (running, threads): (Vec<_>, Vec<_>) = clients.into_iter().map(start).unzip();
         action();
         drop(running);
-        let responses = Vec::from_iter(threads.into_iter().flat_map(|it| it.join().unwrap()));
-        println!("{} requests", responses.len());
-        responses.into_iter().filter(|it| it.0 != 200).collect()
+        let responses = threads.into_iter().flat_map(|it| it.join().unwrap());
+        responses.filter(|it| it.0 != 200).collect()
     })
 }

@@ -5,6 +5,8 @@ use std::io::ErrorKind;
 use std::path::Path;
 
 use skep_proto::network::Predefined;
+use skep_proto::option::ROUTE;
+use skep_proto::route::Route;
 
 use super::budget::Budget;
 use super::load::{ProjectEnv, Request, decode, unreadable};
@@ -349,13 +351,26 @@ fn references(root: &mut Map, services: &Map) -> Result<(), ComposeError> {
             }
         }
         if let Some(Value::Map(map)) = root.get_mut(section).map(|entry| &mut entry.node.value) {
-            map.retain(|name, _| used.contains_key(name));
+            let routes = services.values().filter(|_| section == "secrets");
+            let routes = Vec::from_iter(routes.flat_map(|it| routes_of(&it.node)));
+            let routed = BTreeSet::from_iter(routes.iter().flat_map(Route::secrets));
+            map.retain(|name, _| used.contains_key(name) || routed.contains(name));
             if map.is_empty() {
                 root.remove(section);
             }
         }
     }
     Ok(())
+}
+
+/// Returns the routes under a service's `x-skep`. The conversion reports those that are invalid.
+fn routes_of(service: &Node) -> Vec<Route> {
+    let Some(node) = service.get("x-skep").and_then(|it| it.get(ROUTE.key)) else {
+        return Vec::new();
+    };
+    let items = node.as_list().unwrap_or(std::slice::from_ref(node)).iter();
+    let lists = items.filter_map(|it| Route::list(it.as_text()?).ok());
+    lists.flatten().collect()
 }
 
 /// Returns the entries of a section that a service uses, with the location of each reference.
