@@ -1,7 +1,7 @@
 //! Benchmarks of the figures that skep promises, each next to a baseline for the same work. It only prints: a missed
 //! target is a table row, never a failed test.
 //!
-//! The lab nodes run this binary too: if the first argument is not a benchmark name, it acts as `skep`.
+//! The lab nodes run this binary too: if any argument is not a benchmark name, it acts as `skep`.
 
 #![expect(
     clippy::print_stdout,
@@ -84,7 +84,7 @@ fn main() -> ExitCode {
     let words: Vec<String> = std::env::args().skip(1).collect();
     match words.split_first() {
         Some((word, rest)) if word == floor::SUBCOMMAND => return ended(floor::main(rest)),
-        Some((word, _)) if !FIGURES.contains(&word.as_str()) => return skep_cli::run(),
+        _ if !words.iter().all(|it| FIGURES.contains(&it.as_str())) => return skep_cli::run(),
         _ => {}
     }
     ended(run(&words))
