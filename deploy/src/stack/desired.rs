@@ -3,9 +3,9 @@
 use std::collections::BTreeMap;
 
 use skep_proto::network::NetworkSpec;
-pub use skep_proto::option::ROUTE;
+use skep_proto::option::ROUTE;
 use skep_proto::route::Route;
-use skep_proto::spec::STACK_LABEL as NAMESPACE;
+pub use skep_proto::spec::STACK_LABEL as NAMESPACE;
 use skep_proto::spec::{FileUse, ServiceSpec};
 
 use super::location::SourceLocation;
