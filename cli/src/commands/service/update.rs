@@ -139,11 +139,15 @@ fn only_scales(old: &ServiceSpec, new: &ServiceSpec, args: &UpdateArgs) -> bool 
     };
     let same_otherwise = |old: &ServiceSpec, new: &ServiceSpec| {
         let (mode, labels) = (old.mode, old.labels.clone());
-        *old == ServiceSpec {
-            mode,
-            labels,
-            ..new.clone()
-        }
+        // A route may need new tasks and a certificate.
+        let route = skep_proto::option::ROUTE.label;
+        old.labels.get(route) == new.labels.get(route)
+            && *old
+                == ServiceSpec {
+                    mode,
+                    labels,
+                    ..new.clone()
+                }
     };
     let typed = changed(&blank, args, Networks::default());
     (args.replicas.is_some() || old != new)
