@@ -22,6 +22,7 @@ use skep_proto::wire::v1::streams_server::StreamsServer;
 use skep_proto::wire::v1::tokens_server::TokensServer;
 use skep_proto::wire::v1::volume_moves_server::VolumeMovesServer;
 use skep_proto::wire::v2::cluster_volumes_server::ClusterVolumesServer;
+use skep_proto::wire::v2::routing_server::RoutingServer;
 use skep_proto::wire::v2::scheduling_server::SchedulingServer;
 use skep_proto::wire::v2::volume_users_server::VolumeUsersServer;
 use tokio::sync::watch;
@@ -290,20 +291,17 @@ impl Manager {
 
     /// Adds the services that other nodes call over mutual TLS.
     pub fn node_routes(&self, routes: Routes) -> Routes {
-        let admit = |admitted| (self.store.clone(), admitted);
-        let (store, members) = admit(AllowedCallers::Members);
+        let (store, members) = (self.store.clone(), AllowedCallers::Members);
         let raft = RaftService::new(self.consensus.inbound()).into_server();
         let routes = routes.add_service(Admit::new(raft, store, members));
-        let routes =
-            routes.add_service(self.with_auth::<ControlServer<Control>, _>(self.user_service()));
-        let routes =
-            routes.add_service(self.with_auth::<DrillsServer<Control>, _>(self.user_service()));
         let routes = routes
+            .add_service(self.with_auth::<ControlServer<Control>, _>(self.user_service()))
+            .add_service(self.with_auth::<DrillsServer<Control>, _>(self.user_service()))
             .add_service(self.with_auth::<VolumeMovesServer<Control>, _>(self.user_service()))
+            .add_service(self.with_auth::<RoutingServer<Control>, _>(self.user_service()))
             .add_service(self.with_auth::<SchedulingServer<Control>, _>(self.user_service()))
-            .add_service(self.with_auth::<ClusterVolumesServer<Control>, _>(self.user_service()));
-        let routes =
-            routes.add_service(self.with_auth::<TokensServer<Control>, _>(self.user_service()));
+            .add_service(self.with_auth::<ClusterVolumesServer<Control>, _>(self.user_service()))
+            .add_service(self.with_auth::<TokensServer<Control>, _>(self.user_service()));
         let routes = routes.add_service(self.with_auth::<StreamsServer<Relay>, _>(self.streams()));
         let users = VolumeUsersServer::new(self.control.clone());
         let routes = routes.add_service(self.for_nodes(users));
@@ -352,6 +350,7 @@ impl Manager {
         let services = Routes::new(ControlServer::new(self.control.clone()))
             .add_service(TokensServer::new(self.control.clone()))
             .add_service(VolumeMovesServer::new(self.control.clone()))
+            .add_service(RoutingServer::new(self.control.clone()))
             .add_service(SchedulingServer::new(self.control.clone()))
             .add_service(ClusterVolumesServer::new(self.control.clone()))
             .add_service(DrillsServer::new(self.control.clone()));

@@ -1,7 +1,7 @@
 //! Benchmarks of the figures that skep promises, each next to a baseline for the same work. It only prints: a missed
 //! target is a table row, never a failed test.
 //!
-//! The lab nodes run this binary too: if the first argument is not a benchmark name, it acts as `skep`.
+//! The lab nodes run this binary too: if any argument is not a benchmark name, it acts as `skep`.
 
 #![expect(
     clippy::print_stdout,
@@ -25,6 +25,7 @@ mod plan;
 mod proposals;
 mod pull;
 mod report;
+mod routes;
 mod scale;
 mod service;
 mod skopeo;
@@ -69,6 +70,7 @@ const FIGURES: &[&str] = &[
     "swarm",
     "large",
     "traffic",
+    "routes",
     "run-rm",
     "builds",
     "pushes",
@@ -84,7 +86,7 @@ fn main() -> ExitCode {
     let words: Vec<String> = std::env::args().skip(1).collect();
     match words.split_first() {
         Some((word, rest)) if word == floor::SUBCOMMAND => return ended(floor::main(rest)),
-        Some((word, _)) if !FIGURES.contains(&word.as_str()) => return skep_cli::run(),
+        _ if !words.iter().all(|it| FIGURES.contains(&it.as_str())) => return skep_cli::run(),
         _ => {}
     }
     ended(run(&words))
@@ -143,6 +145,9 @@ fn run(words: &[String]) -> anyhow::Result<()> {
         }
         if selected("traffic") {
             lines.extend(traffic::measure().context("traffic")?);
+        }
+        if selected("routes") {
+            lines.extend(routes::measure().context("routes")?);
         }
         several_nodes(&selected, &mut lines).await?;
         if selected("pull") {

@@ -12,7 +12,7 @@ use skep_proto::spec::{FileUse, NetworkUse, PLATFORM_LABEL, ServiceSpec};
 use skep_proto::time::WallTime;
 
 use super::desired::{
-    Dependency, DesiredFile, DesiredNetwork, DesiredService, DesiredStack, NAMESPACE,
+    Dependency, DesiredFile, DesiredNetwork, DesiredService, DesiredStack, NAMESPACE, route_secrets,
 };
 use super::location::ComposeError;
 
@@ -48,6 +48,14 @@ impl ExistingObjects {
                 .map(|it| (FileId::Config(it.id), &it.name));
             files.extend(secrets.chain(configs));
         }
+        let routes = services.iter().flat_map(|it| route_secrets(&it.spec));
+        let mut unlisted = BTreeSet::from_iter(routes);
+        for (_, name) in files.iter().filter(|it| it.0.kind() == FileKind::Secret) {
+            unlisted.remove(*name);
+        }
+        // A route names its secrets without their ids.
+        let ids = (0..).map(|it| FileId::new(FileKind::Secret, it));
+        files.extend(ids.zip(&unlisted));
         let label = (NAMESPACE.to_owned(), stack.to_owned());
         let files = files.into_iter().map(|(id, name)| File {
             id,

@@ -226,7 +226,7 @@ pub(in crate::plan) fn place(
             if state.records_volumes() && volumes::waits_for(state, task) {
                 return None;
             }
-            let unfit = filter::unfit_alone(state, service, spec, node)
+            let unfit = filter::unfit(state, service, spec, node)
                 .or_else(|| filter::unfit_for_task(state, task, node));
             let Some(unfit) = unfit else {
                 return Some(Ok(node.id));
