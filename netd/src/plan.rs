@@ -281,6 +281,13 @@ pub(crate) fn set(key: &str, value: &'static str) -> Step {
     }
 }
 
+/// Makes the kernel look up a packet's socket only after source NAT. Equal connections through two nodes differ only by
+/// the port that NAT gives one of them. Kernels such as 6.1 keep the socket that they found before, which is the other's.
+/// `tcp_early_demux` would do, but in some kernels it acts on all namespaces.
+pub(crate) fn no_early_demux() -> Step {
+    set("ipv4/ip_early_demux", "0")
+}
+
 /// Keeps half-closed connections tracked for an hour. With the default of 60 s, the late response to a client that has
 /// closed its sending side would no longer be translated.
 #[must_use]

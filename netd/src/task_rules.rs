@@ -88,9 +88,9 @@ impl<K: Kernel> Netd<K> {
             .await?;
         if is_rewrite {
             // The sysctl may not exist before the first rule loads conntrack.
-            self.kernel
-                .run(&ns, vec![plan::half_closed_timeout()])
-                .await?;
+            let mut settings = vec![plan::half_closed_timeout()];
+            settings.extend(attached.record.ingress().map(|_| plan::no_early_demux()));
+            self.kernel.run(&ns, settings).await?;
             if let Some(device) = &next.reply_filter {
                 self.kernel.add_reply_filter(&ns, device).await?;
             }

@@ -13,7 +13,7 @@ use std::net::SocketAddr;
 use std::time::Duration;
 
 use nix::sys::resource::{Resource, getrlimit, setrlimit};
-use skep_netd::names::{EGRESS_BRIDGE, GATEWAY, Mac, Ns, TABLE};
+use skep_netd::names::{EGRESS_BRIDGE, GATEWAY, Mac, Ns, TABLE, task_ns};
 use skep_netd::nft::{Datum, Edit, Family, Table};
 use skep_netd::step::Step;
 use skep_netd::{HostPort, Kernel, NetError};
@@ -54,6 +54,10 @@ fn every_node_accepts_and_the_task_sees_the_client() {
 fn equal_connections_through_two_nodes_are_distinguished() {
     run(|place| async {
         let world = published(place, &[(1, 0)]).await;
+        // The rest passes without this on recent kernels.
+        let (kernel, key) = (&world.nodes[0].kernel, "ipv4/ip_early_demux".to_owned());
+        let demux = kernel.settings(&task_ns(&task_id(1).to_string()), vec![key]).await.unwrap();
+        assert_eq!(demux, [Some("0".to_owned())]);
         // From one port of the client to two nodes: the task sees the same addresses and ports twice.
         let at = SocketAddr::from((client_address(), 40_000));
         let socket = world.router.udp(&client_ns(), at).await.unwrap().unwrap();

@@ -15,8 +15,8 @@ use super::{firewall, kernel};
 use crate::address;
 use crate::address::Candidate;
 
-/// The oldest kernel that skep is tested on.
-const MIN_KERNEL: (u32, u32) = (6, 1);
+/// The first kernel with `MOVE_MOUNT_SET_GROUP`, which shared bind mounts need.
+const MIN_KERNEL: (u32, u32) = (5, 15);
 /// The bytes that VXLAN encapsulation over IPv4 adds to a packet.
 const VXLAN_OVERHEAD: u16 = 50;
 /// With less free space, images cannot be pulled and managers soon stop writing.
@@ -89,7 +89,7 @@ pub(super) fn release_of(release: &str) -> Finding {
     Finding::degraded(
         "kernel",
         format!(
-            "{release}: skep is tested on {major}.{minor} and newer; its features are checked below"
+            "{release}: skep supports {major}.{minor} and newer; its features are checked below"
         ),
         format!("boot Linux {major}.{minor} or newer"),
     )

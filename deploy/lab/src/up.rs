@@ -45,7 +45,7 @@ fn check_machine() -> Result<(), LabError> {
         if !Path::new("/proc/self/ns").join(space).exists() {
             return Err(LabError::Missing {
                 feature: format!("{space} namespaces"),
-                advice: "use a kernel that has them (6.1 or newer with its usual configuration)"
+                advice: "use a kernel that has them (5.15 or newer with its usual configuration)"
                     .into(),
             });
         }
