@@ -10,6 +10,7 @@ Release: 1
 Summary: A clustered container scheduler in one binary
 License: Apache-2.0
 Recommends: ca-certificates
+Requires(pre): /usr/sbin/groupadd
 AutoReqProv: no
 
 %description
@@ -18,6 +19,10 @@ skep runs containers as services on a cluster of Linux machines, with Docker Swa
 %install
 cp -a "%{skep_files}/." "%{buildroot}"
 mv "%{buildroot}/usr/share/zsh/vendor-completions" "%{buildroot}/usr/share/zsh/site-functions"
+
+%pre
+# An upgrade does not undo the removal of the group.
+[ "$1" != 1 ] || /usr/sbin/groupadd --system --force skep
 
 %post
 if [ "$1" = 1 ] && command -v systemctl >/dev/null; then
