@@ -3,6 +3,7 @@
 //! Each probe tries the real operation, on a thread with its own namespaces or on descriptors that are then closed, so
 //! nothing remains however it ends. Only [`fix`] changes the machine.
 
+mod apparmor;
 mod cgroups;
 mod finding;
 mod firewall;
@@ -34,6 +35,7 @@ pub fn findings(data_root: &Path, control: u16, data_path: u16) -> Vec<Finding> 
     all.extend(network::findings());
     all.extend(firewall_findings(control, data_path));
     all.extend(machine::ports(data_root, control, data_path));
+    all.extend(apparmor::finding());
     all.extend(selinux::finding(Path::new(selinux::ENFORCE)));
     all.push(machine::clock());
     all.push(machine::mtu());

@@ -186,6 +186,8 @@ pub enum ClusterFeature {
     VolumePlugins,
     /// Events for the problems of a node's machine.
     HostProblemEvents,
+    /// A service's own AppArmor or seccomp profile.
+    SecurityProfiles,
     /// `drill reboot`.
     RebootDrills,
     /// A node pulls an image before it has a task with it.
@@ -204,6 +206,7 @@ impl ClusterFeature {
         match self {
             Self::VolumeOwnership => 7,
             Self::VolumePlugins => 7,
+            Self::SecurityProfiles => 7,
             Self::HostProblemEvents => 7,
             Self::RebootDrills => 7,
             Self::ImagePulls => 7,
@@ -231,6 +234,7 @@ impl fmt::Display for ClusterFeature {
         f.write_str(match self {
             Self::VolumeOwnership => "volume ownership",
             Self::VolumePlugins => "volume plugins",
+            Self::SecurityProfiles => "AppArmor and seccomp profiles",
             Self::HostProblemEvents => "events for host problems",
             Self::RebootDrills => "reboot drills",
             Self::ImagePulls => "pulls ahead of an update",

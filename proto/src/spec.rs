@@ -7,6 +7,7 @@ pub mod health;
 pub mod host;
 mod mount;
 mod namespaces;
+pub mod profiles;
 mod update;
 
 use std::collections::BTreeMap;

@@ -116,6 +116,8 @@ pub fn changed_service(spec: &ServiceSpec, old: Option<&ServiceSpec>) -> Result<
     service_sizes(spec, old)?;
     references(&spec.task, old.map(|old| &old.task))?;
     expand::check_spec_templates(&spec.task.container, old.map(|old| &old.task.container))?;
+    crate::spec::profiles::check(&spec.task.container, old.map(|old| &old.task.container))
+        .map_err(|reason| invalid("--security-opt", reason))?;
     mode(spec)?;
     LogRetention::of(spec.task.log.as_ref()).map_err(|reason| invalid("--log-driver", reason))?;
     if expand::has_templates(&spec.task.container) {

@@ -109,8 +109,16 @@ fn seccomp_profiles(cluster: &Cluster) {
             "none.json",
         ),
         (
-            "service create --security-opt seccomp=/tmp/own.json localhost/box",
-            "unsupported",
+            "service create --security-opt seccomp=/tmp/empty.json localhost/box",
+            "defaultAction",
+        ),
+        (
+            "service create --container-label skep.seccomp=own.json localhost/box",
+            "JSON",
+        ),
+        (
+            "run --rm --security-opt apparmor=absent localhost/box true",
+            "AppArmor profile absent",
         ),
     ] {
         let output = cluster.tried("node-1", line);
@@ -131,6 +139,26 @@ fn seccomp_profiles(cluster: &Cluster) {
     );
     skep("run --rm localhost/labelled ls /");
     skep("rm -f confined");
+    seccomp_profile_of_a_service(cluster);
+}
+
+/// The task is healthy only under the profile, whose path is relative to the stack file.
+fn seccomp_profile_of_a_service(cluster: &Cluster) {
+    let stack = "services: {app: {image: localhost/box, command: sleep 999, stop_signal: KILL, security_opt: [seccomp=own.json], \
+                 healthcheck: {test: '! ls /', interval: 200ms}, deploy: {update_config: {monitor: 100ms}}}}";
+    cluster.shell("node-1", &format!("echo \"{stack}\" >/tmp/own.yaml"));
+    let skep = |line: &str| cluster.typed("node-1", line);
+    let list = || {
+        cluster.until("the task runs", || {
+            cluster.running("node-1", "own_app").len() == 1
+        });
+        cluster.tried("node-1", "task exec own_app.1 ls /")
+    };
+    skep("stack deploy --detach -c /tmp/own.yaml own");
+    assert!(list().err.contains("No space left"));
+    skep("service update --no-healthcheck --security-opt seccomp=builtin own_app");
+    assert_eq!(list().code, 0);
+    skep("stack rm own");
 }
 
 fn metrics(cluster: &Cluster) {

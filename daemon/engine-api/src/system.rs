@@ -94,6 +94,14 @@ pub async fn version(call: Call) -> Reply {
     })
 }
 
+fn security_options(features: &[v1::Feature]) -> Vec<&'static str> {
+    let apparmor = features.iter().filter(|it| it.name == "apparmor");
+    apparmor
+        .map(|_| "name=apparmor")
+        .chain(["name=seccomp,profile=builtin"])
+        .collect()
+}
+
 pub async fn info(call: Call) -> Reply {
     let status = call.backend.status().await?;
     let machine = call.backend.query(rpc::DESCRIBE).await?;
@@ -143,7 +151,7 @@ pub async fn info(call: Call) -> Reply {
         time: rfc3339(now_ms()),
         index: "https://index.docker.io/v1/",
         labels: machine.labels.iter().map(label).collect(),
-        security: ["name=seccomp,profile=builtin"],
+        security: security_options(&machine.features),
         live_restore: true,
         warnings: given(warnings.collect()),
         swarm,

@@ -228,7 +228,7 @@ fn host_features_are_evaluated() {
     let found = [
         (machine::release_of("6.1.0-56-cloud-amd64"), Good),
         (machine::release_of("5.15.0-91-generic"), Good),
-(machine::release_of("5.14.0-427.el9.x86_64"), Degraded),
+        (machine::release_of("5.14.0-427.el9.x86_64"), Degraded),
         (machine::release_of("4.19"), Degraded),
         (machine::capabilities(CapabilitySet::all()), Good),
         (

@@ -6,6 +6,7 @@ use std::path::{Path, PathBuf};
 use rustix::fs::{AtFlags, CWD, FileType, Statx, StatxFlags, statx};
 use skep_manager::Manager;
 use skep_proto::wire::{WireId, v1};
+use skep_runtime::apparmor;
 use skep_worker::exec::containers::Counts;
 use skep_worker::features::{self, Presence};
 use skep_worker::resources;
@@ -73,7 +74,15 @@ impl Node {
                 name: feature.name.to_owned(),
                 present: feature.presence == Presence::Found,
             });
-            (features::control_groups(), features.collect())
+            // Its absence is no reason for a warning.
+            let apparmor = (apparmor::support() == apparmor::Support::On).then(|| v1::Feature {
+                name: "apparmor".to_owned(),
+                present: true,
+            });
+            (
+                features::control_groups(),
+                features.chain(apparmor).collect(),
+            )
         });
         let ((cgroups, controllers), features) = looked.await?;
         let (volumes, labels) = (self.volumes.clone(), self.config.labels.clone());

@@ -2,6 +2,7 @@
 
 use skep_docker::model::{ContainerSpec, FileReference, Healthcheck, Privileges, given, to_json};
 use skep_proto::file::FileKind;
+use skep_proto::spec::Seccomp;
 
 use super::draft::Draft;
 use super::mounts;
@@ -96,7 +97,14 @@ fn privileges(draft: &mut Draft<'_>, it: Privileges) {
         options.push("no-new-privileges:true".to_owned());
     }
     for (name, profile) in [("seccomp", it.seccomp), ("apparmor", it.apparmor)] {
-        match profile.unwrap_or_default().mode.as_str() {
+        let profile = profile.unwrap_or_default();
+        match profile.mode.as_str() {
+            // The label needs no file beside the stack file.
+            _ if name == "seccomp"
+                && let Ok(Some(json)) = profile.custom() =>
+            {
+                draft.put_text(&["labels", Seccomp::PROFILE_LABEL], json);
+            }
             "" | "default" => {}
             "unconfined" | "disabled" => options.push(format!("{name}:unconfined")),
             mode => {

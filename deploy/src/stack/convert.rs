@@ -8,6 +8,7 @@ mod fields;
 mod isolation;
 mod mounts;
 mod options;
+mod security;
 mod service;
 mod shared;
 
@@ -23,9 +24,10 @@ use fields::Fields;
 use skep_proto::file::FileKind;
 use skep_proto::validate;
 
-/// The cluster names of a stack's objects.
+/// The cluster names of a stack's objects, and the reader of the files that they name.
 pub(in crate::stack) struct Names<'a> {
     stack: &'a str,
+    read: &'a dyn Fn(&Path) -> std::io::Result<Vec<u8>>,
     networks: BTreeMap<String, String>,
     volumes: BTreeMap<String, shared::VolumeDefinition>,
     secrets: BTreeMap<String, String>,
@@ -55,6 +57,7 @@ pub fn convert(
     let root = Fields::new(&project.root, "", &warnings)?;
     let mut names = Names {
         stack,
+        read: around.read,
         networks: BTreeMap::new(),
         volumes: BTreeMap::new(),
         secrets: BTreeMap::new(),

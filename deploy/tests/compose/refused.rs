@@ -139,6 +139,10 @@ const VALUES: &[(&str, &str)] = &[
         "ulimits: {nofile: {soft: 3, hard: 2}}",
         "soft 3 is more than hard 2",
     ),
+    (
+        "security_opt: ['seccomp:none.json']",
+        "cannot read the file",
+    ),
     ("security_opt: ['odd:1']", "is not understood"),
     ("devices: ['/dev/a:/dev/a:x']", "r, w and m"),
     ("cap_add: ['NET ADMIN']", "is not a capability"),

@@ -151,6 +151,7 @@ fn container_settings_are_converted() {
     }
     let spec = spec("security_opt: ['seccomp:unconfined', 'apparmor:unconfined']");
     assert_eq!(spec.task.container.privileges.seccomp, Seccomp::Unconfined);
+    assert_eq!(spec.task.container.labels["skep.apparmor"], "unconfined");
     assert_eq!(spec.task.container.pull, PullPolicy::Missing);
 }
 

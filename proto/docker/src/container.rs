@@ -7,7 +7,6 @@ use skep_proto::spec::{
     Ulimit,
 };
 
-use crate::names::{SECCOMP_MODES, name};
 use crate::values::{nanoseconds, texts};
 use crate::{isolation, model};
 
@@ -43,9 +42,10 @@ pub(super) fn container(spec: &ContainerSpec) -> model::ContainerSpec {
         ..file(it)
     });
     let host = |(name, address): &(String, _)| format!("{} {name}", address_text(*address));
+    let (security, labels) = crate::privileges::split(spec);
     model::ContainerSpec {
         image: image(&spec.image),
-        labels: spec.labels.clone(),
+        labels,
         command: spec.entrypoint.clone(),
         args: spec.args.clone(),
         hostname: spec.hostname.clone().unwrap_or_default(),
@@ -68,13 +68,7 @@ pub(super) fn container(spec: &ContainerSpec) -> model::ContainerSpec {
             search: spec.dns.search.clone(),
             options: spec.dns.options.clone(),
         },
-        privileges: model::Privileges {
-            no_new_privileges: Some(privileges.no_new_privileges),
-            seccomp: Some(model::Profile {
-                mode: name(SECCOMP_MODES, privileges.seccomp),
-            }),
-            ..Default::default()
-        },
+        privileges: security,
         cap_add: Some(privileges.cap_add.clone()),
         cap_drop: Some(privileges.cap_drop.clone()),
         sysctls: Some(spec.sysctls.clone()),

@@ -16,6 +16,7 @@ mod names;
 mod network;
 mod node;
 mod omit;
+mod privileges;
 pub mod read;
 mod running;
 mod service;

@@ -8,6 +8,7 @@ mod isolation;
 mod mount;
 mod network;
 mod placement;
+mod privileges;
 mod service;
 mod standalone;
 #[cfg(test)]

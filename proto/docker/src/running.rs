@@ -10,7 +10,7 @@ use skep_proto::endpoint::Link;
 use skep_proto::ids::NetworkId;
 use skep_proto::network::Predefined;
 use skep_proto::spec::host::address_text;
-use skep_proto::spec::{MountSource, PortSpec, Seccomp, Swap, TaskSpec};
+use skep_proto::spec::{MountSource, PortSpec, Seccomp, Swap, TaskSpec, profiles};
 use skep_proto::standalone::{BRIDGE, StandaloneOptions};
 use skep_proto::time::WallTime;
 use skep_proto::wire::{self, v1};
@@ -60,6 +60,11 @@ pub fn running(response: &v1::InspectContainerAnswer) -> anyhow::Result<Value> {
         },
         ..Default::default()
     };
+    shown.apparmor_profile = shown
+        .config
+        .labels
+        .remove(profiles::APPLIED_LABEL)
+        .unwrap_or_default();
     let Some(state) = &it.standalone else {
         return Ok(to_json(&shown));
     };
@@ -351,10 +356,13 @@ fn settings(spec: &TaskSpec) -> model::HostSettings {
     let is_unconfined = privileges.seccomp == Seccomp::Unconfined;
     let profile = container.labels.get(Seccomp::PROFILE_LABEL);
     let profile = profile.map(|json| format!("seccomp={json}"));
+    let apparmor = container.labels.get(profiles::APPARMOR_LABEL);
+    let apparmor = apparmor.map(|name| format!("apparmor={name}"));
     let security = [
         privileges.no_new_privileges.then_some("no-new-privileges"),
         is_unconfined.then_some("seccomp=unconfined"),
         profile.as_deref(),
+        apparmor.as_deref(),
     ];
     let host = |(name, address): &(String, _)| format!("{name}:{}", address_text(*address));
     let memory = limits.memory.unwrap_or_default();

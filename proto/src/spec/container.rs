@@ -167,7 +167,7 @@ pub enum Seccomp {
 }
 
 impl Seccomp {
-    /// The label that holds a standalone container's own profile, in Docker's JSON. It has no effect on a task or in an image.
+    /// The label that holds a container's own profile, in Docker's JSON. It has no effect in an image.
     pub const PROFILE_LABEL: &str = "skep.seccomp";
 }
 

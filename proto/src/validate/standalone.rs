@@ -65,6 +65,8 @@ pub fn standalone(spec: &StandaloneSpec) -> Result<(), Invalid> {
         },
         ..error
     })?;
+    crate::spec::profiles::check(container, None)
+        .map_err(|reason| invalid("--security-opt", reason))?;
     LogConfig::of(spec.task.log.as_ref()).map_err(|reason| invalid("--log-driver", reason))?;
     let fixed = options
         .ports

@@ -1,5 +1,6 @@
 //! The container runtime: OCI bundles, cgroups, seccomp, mounts, supervisors and logs. It knows nothing of tasks.
 
+pub mod apparmor;
 mod base_mounts;
 pub mod blocking;
 pub mod bundle;

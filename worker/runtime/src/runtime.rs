@@ -275,7 +275,7 @@ impl Inner {
             .and_then(|mut plan| {
                 let spawned = self
                     .launcher
-                    .spawn_for(&mut plan.supervisor_groups)
+                    .spawn_for(&mut plan.supervisor_groups, bundle.apparmor_profile())
                     .map_err(|source| shim_error(id, source));
                 spawned.map(|(supervisor, stream)| (plan, supervisor, stream))
             });

@@ -12,6 +12,7 @@ use rustix::net::{
     SendAncillaryMessage, SendFlags,
 };
 use rustix::process::{Pid, PidfdFlags, WaitId, WaitIdOptions};
+use skep_shim::plan::APPARMOR_VARIABLE;
 use skep_shim::protocol::{self, FrameError, Reply, Request};
 use std::ffi::{CStr, CString};
 use std::fs::File;
@@ -112,21 +113,22 @@ impl Launcher {
     /// [`ShimError::Spawn`].
     pub fn spawn(&self) -> Result<(Pid, std::os::unix::net::UnixStream), ShimError> {
         debug_assert!(self.program.as_raw_fd() >= MIN_SPAWN_FD);
-        self.try_spawn(&[NAME]).map_err(ShimError::Spawn)
+        self.try_spawn(&[NAME], None).map_err(ShimError::Spawn)
     }
 
     /// Like [`Self::spawn`] for a supervisor that joins the cgroups of these `files`. If it starts in the v2 cgroup
-    /// among them, that file is removed.
+    /// among them, that file is removed. The programs of its container run under the profile `apparmor`.
     pub(crate) fn spawn_for(
         &self,
         files: &mut Vec<CString>,
+        apparmor: Option<&str>,
     ) -> Result<(Pid, std::os::unix::net::UnixStream), ShimError> {
         let last = files.last();
         let cgroup = last.and_then(|file| file.as_bytes().strip_suffix(b"/cgroup.procs"));
         let Some(cgroup) = cgroup.and_then(|path| CString::new(path).ok()) else {
-            return self.spawn();
+            return self.try_spawn(&[NAME], apparmor).map_err(ShimError::Spawn);
         };
-        let spawned = self.try_spawn(&[NAME, &cgroup]);
+        let spawned = self.try_spawn(&[NAME, &cgroup], apparmor);
         let (first, stream) = spawned.map_err(ShimError::Spawn)?;
         let (supervisor, other) = read_process_ids(&stream).map_err(|error| {
             discard(first);
@@ -141,7 +143,11 @@ impl Launcher {
         Ok((supervisor, stream))
     }
 
-    fn try_spawn(&self, args: &[&CStr]) -> io::Result<(Pid, std::os::unix::net::UnixStream)> {
+    fn try_spawn(
+        &self,
+        args: &[&CStr],
+        apparmor: Option<&str>,
+    ) -> io::Result<(Pid, std::os::unix::net::UnixStream)> {
         let (ours, theirs) = std::os::unix::net::UnixStream::pair()?;
         let theirs = rustix::io::fcntl_dupfd_cloexec(&theirs, MIN_SPAWN_FD)?;
         ours.set_nonblocking(true)?;
@@ -166,7 +172,8 @@ impl Launcher {
         )?;
         attributes.set_sigmask(&SigSet::empty())?;
         attributes.set_sigdefault(&SigSet::all())?;
-        let env: [&CStr; 0] = [];
+        let profile = apparmor.map(|name| CString::new(format!("{APPARMOR_VARIABLE}={name}")));
+        let env = Vec::from_iter(profile.transpose()?);
         let pid = posix_spawn(self.path.as_c_str(), &actions, &attributes, args, &env)?;
         let pid = Pid::from_raw(pid.as_raw()).ok_or(io::ErrorKind::InvalidData)?;
         Ok((pid, ours))

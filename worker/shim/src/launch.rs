@@ -8,7 +8,7 @@ use crate::report::{self, Report};
 use crate::state_file;
 use crate::streams::Streams;
 use crate::users;
-use skep_shim::plan::LaunchPlan;
+use skep_shim::plan::{APPARMOR_VARIABLE, LaunchPlan};
 use skep_shim::protocol::{Failure, StateRecord};
 use std::ffi::CString;
 use std::os::fd::{AsFd, OwnedFd};
@@ -120,6 +120,7 @@ type Launched = Result<(i32, OwnedFd, UnixListener, ParentEnds, Log), Failure>;
 
 fn try_launch(plan: &LaunchPlan, base_mounts: Option<OwnedFd>) -> Result<Launched, SetupError> {
     let listener = listen(plan)?;
+    confine_children()?;
     let log = Log::open(plan.log.as_ref()).map_err(|error| io("open the log file", &error))?;
     let cgroup = plan
         .groups
@@ -155,6 +156,24 @@ fn try_launch(plan: &LaunchPlan, base_mounts: Option<OwnedFd>) -> Result<Launche
     let _ = wait::signal(pidfd.as_fd(), libc::SIGKILL);
     let _ = wait::reap(pidfd.as_fd());
     Ok(Err(failure))
+}
+
+/// Sets the AppArmor profile for the next exec. The supervisor never execs, and every child inherits the setting. So it
+/// covers exec processes too, and is never written through a /proc that the container could have replaced.
+fn confine_children() -> Result<(), SetupError> {
+    let Ok(profile) = std::env::var(APPARMOR_VARIABLE) else {
+        return Ok(());
+    };
+    kernel::write_file(
+        c"/proc/self/attr/apparmor/exec",
+        format!("exec {profile}").as_bytes(),
+    )
+    .map_err(|errno| {
+        (
+            format!("apply the AppArmor profile {profile}, which must be loaded on this node"),
+            errno.0,
+        )
+    })
 }
 
 fn listen(plan: &LaunchPlan) -> Result<UnixListener, SetupError> {

@@ -12,6 +12,9 @@ use std::ffi::{CStr, CString};
 /// The format version of the plan. A supervisor rejects any other.
 pub const VERSION: u16 = 4;
 
+/// The supervisor's environment variable with the container's AppArmor profile, for which the released plan has no field.
+pub const APPARMOR_VARIABLE: &str = "SKEP_APPARMOR";
+
 /// Maximum number of bind mounts with shared or slave propagation per container.
 pub const MAX_PROPAGATED_BINDS: usize = 32;
 

@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use serde_json::json;
 use skep_image::{ImageConfig, ImageHealth, StoredImage};
-use skep_proto::spec::Seccomp;
+use skep_proto::spec::profiles;
 use skep_proto::spec::{HealthCheck, HealthTest, MountSource, Protocol};
 use skep_proto::standalone::{CGROUPNS_LABEL, StandaloneSpec};
 
@@ -25,7 +25,7 @@ impl Config {
         labels.extend(record.spec.task.container.labels.clone());
         // It is shown as a setting. Tools copy labels to a new container, also those of the image.
         labels.remove(CGROUPNS_LABEL);
-        labels.remove(Seccomp::PROFILE_LABEL);
+        labels.retain(|key, _| !profiles::LABELS.contains(&key.as_str()));
         labels
     }
 
@@ -58,7 +58,9 @@ pub(super) fn merge(mut config: ImageConfig, spec: &StandaloneSpec) -> ImageConf
     }
     set_variables(&mut config.env, &container.env);
     config.labels.extend(container.labels.clone());
-    config.labels.remove(Seccomp::PROFILE_LABEL);
+    config
+        .labels
+        .retain(|key, _| !profiles::LABELS.contains(&key.as_str()));
     config.user = container.user.clone().unwrap_or(config.user);
     config.working_dir = container.workdir.clone().unwrap_or(config.working_dir);
     if let Some(signal) = container.stop_signal {

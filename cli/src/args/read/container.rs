@@ -33,7 +33,7 @@ pub enum Security {
     NoNewPrivileges(bool),
     /// The seccomp profile.
     Seccomp(Seccomp),
-    /// No AppArmor profile or no SELinux label, which no container has.
+    /// No SELinux label, which no container has, or an AppArmor option, which is stored as a container label.
     Unlabelled,
 }
 

@@ -12,7 +12,7 @@ use skep_daemon::config::{DaemonArgs, EngineApiArgs};
 use skep_proto::option::{self, ON_VOLUME_LOSS, ServiceOption, VolumeLoss};
 
 use super::short::ShortForm;
-use super::{Cli, Command, docker_flags};
+use super::{Cli, Command, docker_flags, profiles};
 use crate::args::objects::ListArgs;
 use crate::commands::build::args::PruneArgs;
 use crate::commands::container::args::{ContainerCommand, ContainerLsArgs, StatsArgs};
@@ -206,7 +206,10 @@ pub(super) fn parse(words: &[OsString]) -> Result<Invocation, clap::Error> {
     }
     let mut cli = Cli::from_arg_matches(&matches).map_err(|it| it.format(&mut command()))?;
     match &mut cli.command {
-        Command::Service(command) => add_option_labels(command, flags),
+        Command::Service(command) => {
+            add_option_labels(command, flags);
+            profiles::apply_to_service(command, flags)?;
+        }
         Command::Short(ShortForm::Standalone(command))
         | Command::Container(ContainerCommand::Standalone(command)) => {
             docker_flags::apply(command, flags)?;
@@ -338,6 +341,14 @@ mod tests {
             (
                 "skep container create --volume-driver disk -v a:/a app",
                 r#"driver: Some("disk")"#,
+            ),
+            (
+                "skep service update --security-opt apparmor=own --security-opt seccomp=builtin db",
+                r#"container_label_add: ["skep.apparmor=own"], container_label_rm: ["skep.seccomp"]"#,
+            ),
+            (
+                "skep run --security-opt apparmor:unconfined app",
+                "skep.apparmor=unconfined",
             ),
             ("skep run app --cgroupns host", "label: []"),
             ("skep context create a --host ssh://a", "SshContext("),

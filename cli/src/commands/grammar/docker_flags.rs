@@ -5,7 +5,7 @@ use skep_proto::spec::MountSource;
 use skep_proto::standalone::CGROUPNS_LABEL;
 use skep_proto::unit;
 
-use super::seccomp_file;
+use super::profiles;
 use crate::commands::standalone::args::StandaloneCommand;
 
 fn switch(name: &'static str, help: &'static str) -> Arg {
@@ -53,6 +53,9 @@ pub(super) fn add(mut root: clap::Command) -> clap::Command {
     ] {
         root = root.mut_subcommand(parent, |it| it.mut_subcommand(verb, |it| it.arg(flag)));
     }
+    for verb in ["create", "update"] {
+        root = root.mut_subcommand("service", |it| it.mut_subcommand(verb, profiles::accept));
+    }
     add_to_containers(root, "ps").mut_subcommand("container", |it| add_to_containers(it, "ls"))
 }
 
@@ -71,10 +74,7 @@ fn add_to_containers(parent: clap::Command, list: &str) -> clap::Command {
             "Driver of the volumes that --volume creates",
         ),
     ];
-    let create = |it: clap::Command| {
-        it.args(&creation)
-            .mut_arg(seccomp_file::FLAG, seccomp_file::accept)
-    };
+    let create = |it: clap::Command| profiles::accept(it.args(&creation));
     parent
         .mut_subcommand(list, |it| it.arg(size.short('s')))
         .mut_subcommand("stats", |it| it.arg(all.short('a')))
@@ -92,7 +92,7 @@ pub(super) fn apply(
         StandaloneCommand::Create(args) => &mut **args,
         _ => return Ok(()),
     };
-    args.label.extend(seccomp_file::label(flags)?);
+    profiles::apply(flags, &mut args.label)?;
     if let Some(mode) = flags.get_one::<String>("cgroupns") {
         args.label.push(format!("{CGROUPNS_LABEL}={mode}"));
     }

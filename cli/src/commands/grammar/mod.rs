@@ -2,8 +2,8 @@
 
 pub(crate) mod additions;
 mod docker_flags;
+mod profiles;
 mod quick;
-mod seccomp_file;
 pub mod shell;
 pub mod short;
 pub mod switch;

@@ -12,6 +12,13 @@ use crate::commands::standalone::args::StandaloneCommand;
 /// Returns `None` for anything else, including help and errors, which need the whole grammar.
 pub(super) fn read(words: &[OsString]) -> Option<Cli> {
     let words = words.get(1..)?;
+    // The released arguments accept `apparmor=unconfined`, but cannot hold it.
+    if words
+        .iter()
+        .any(|it| it.as_encoded_bytes().starts_with(b"--security-opt"))
+    {
+        return None;
+    }
     let command = match words.first()?.to_str()? {
         "run" => Command::Short(ShortForm::Standalone(StandaloneCommand::Run(parse(words)?))),
         "build" => Command::Build(parse(words)?),
@@ -44,6 +51,7 @@ mod tests {
         for (line, is_read) in [
             ("skep run --rm -h box -e A=1 alpine sh -c true --help", true),
             ("skep build -t app --no-cache .", true),
+            ("skep run --security-opt apparmor=unconfined alpine", false),
             ("skep run --help", false),
             ("skep build", false),
             ("skep --context other run alpine", false),

@@ -4,7 +4,7 @@ use std::io::{IsTerminal, Write};
 use std::process::ExitCode;
 
 use anyhow::{Context, bail, ensure};
-use skep_proto::spec::Seccomp;
+use skep_proto::spec::profiles;
 use skep_proto::wire::v1;
 use tonic::Code;
 
@@ -82,12 +82,7 @@ pub(super) async fn create(
     let platform = args.platform.clone().unwrap_or_default();
     let spec = spec::build(args, attaches)?;
     skep_proto::validate::standalone(&spec)?;
-    if spec
-        .task
-        .container
-        .labels
-        .contains_key(Seccomp::PROFILE_LABEL)
-    {
+    if profiles::has_custom(&spec.task.container) {
         let status = client.local.clone().status(v1::StatusRequest {}).await;
         let version = status
             .map_err(|status| rpc_error(&status))?
@@ -95,7 +90,7 @@ pub(super) async fn create(
             .engine;
         anyhow::ensure!(
             !version.starts_with("0.1."),
-            "the daemon runs skep {version}, which would ignore the seccomp profile; upgrade it"
+            "the daemon runs skep {version}, which would ignore the profile of --security-opt; upgrade it"
         );
     }
     let cgroup = &spec.task.container.cgroup;

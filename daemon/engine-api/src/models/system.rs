@@ -60,7 +60,7 @@ skep_docker::responses! {
         time: String = "SystemTime",
         index: &'static str = "IndexServerAddress",
         labels: Vec<String> = "Labels",
-        security: [&'static str; 1] = "SecurityOptions",
+        security: Vec<&'static str> = "SecurityOptions",
         debug: bool = "Debug",
         experimental: bool = "ExperimentalBuild",
         live_restore: bool = "LiveRestoreEnabled",

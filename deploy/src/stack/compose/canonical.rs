@@ -124,11 +124,13 @@ fn service(node: &mut Node, path: &str, base: &PathBase) -> Result<(), ComposeEr
         "group_add",
         "cap_add",
         "cap_drop",
-        "security_opt",
         "profiles",
     ] {
         change(map, key, path, lists::texts)?;
     }
+    change(map, "security_opt", path, |node, path| {
+        lists::security_options(node, path, base)
+    })?;
     change(map, "env_file", path, |node, path| {
         lists::env_files(node, path, base)
     })?;

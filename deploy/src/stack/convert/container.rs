@@ -6,17 +6,15 @@ use skep_proto::image::ImageRef;
 use skep_proto::log::LogConfig;
 use skep_proto::spec::{
     ContainerSpec, Device, DnsConfig, HealthCheck, HealthTest, LogDriver, Platform, Privileges,
-    PullPolicy, STOP_GRACE, Seccomp, Ulimit, host,
+    PullPolicy, STOP_GRACE, Ulimit, host,
 };
 use skep_proto::unit;
 
 use super::fields::Fields;
+use super::security::{self, GRANTED};
 use super::{Names, isolation, mounts};
 use crate::stack::desired::NAMESPACE;
 use crate::stack::location::{ComposeError, nearest};
-
-pub(super) const GRANTED: &str =
-    "is applied; docker stack ignores it, so the service has more rights than in Swarm";
 
 /// The architectures that `platform` may name without a system.
 const ARCHITECTURES: [&str; 9] = [
@@ -49,7 +47,7 @@ pub fn container(fields: &Fields<'_>, names: &Names<'_>) -> Result<ContainerSpec
     labels.insert(NAMESPACE.into(), names.stack.to_owned());
     let environment = fields.table("environment")?.into_iter();
     let (entrypoint, args) = command(fields)?;
-    Ok(ContainerSpec {
+    let mut spec = ContainerSpec {
         image: image(fields)?,
         pull: pull_policy(fields)?,
         entrypoint,
@@ -84,7 +82,9 @@ pub fn container(fields: &Fields<'_>, names: &Names<'_>) -> Result<ContainerSpec
         shm_size: fields.bytes("shm_size")?.filter(|bytes| *bytes > 0),
         cgroup: isolation::cgroup(fields)?,
         namespaces: isolation::namespaces(fields)?,
-    })
+    };
+    security::apply(fields, names, &mut spec)?;
+    Ok(spec)
 }
 
 /// Returns the entrypoint and its arguments. A spec cannot clear the image's entrypoint, but the same program runs if
@@ -253,36 +253,6 @@ fn privileges(fields: &Fields<'_>) -> Result<Privileges, ComposeError> {
         privileged: fields.flag("privileged")?,
         ..Privileges::default()
     };
-    for text in fields.words("security_opt")? {
-        let (name, value) = text.split_once([':', '=']).unwrap_or((text.as_str(), ""));
-        match (name, value) {
-            ("no-new-privileges", "" | "true") => found.no_new_privileges = true,
-            ("no-new-privileges", "false") => found.no_new_privileges = false,
-            ("seccomp", "unconfined") => {
-                found.seccomp = Seccomp::Unconfined;
-                fields.warn("security_opt", format!("\"{text}\" {GRANTED}"));
-            }
-            // Nodes use neither AppArmor nor SELinux, so disabling them changes nothing.
-            ("apparmor", "unconfined") | ("label", "disable") => {}
-            (
-                "apparmor" | "label" | "seccomp" | "systempaths" | "writable-cgroups"
-                | "credentialspec",
-                _,
-            ) => {
-                fields.warn(
-                    "security_opt",
-                    format!("\"{text}\" is ignored, as in docker stack"),
-                );
-            }
-            _ => {
-                let reason = format!(
-                    "\"{text}\" is not understood; the supported options are no-new-privileges:true and \
-                     seccomp:unconfined"
-                );
-                return Err(fields.wrong_at("security_opt", reason));
-            }
-        }
-    }
     for item in fields.items("devices")? {
         let source = item.needed("source")?;
         let permissions = item.text("permissions")?.unwrap_or("rwm");

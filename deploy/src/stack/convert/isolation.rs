@@ -4,8 +4,8 @@ use std::str::FromStr;
 
 use skep_proto::spec::{CgroupOptions, IoControl, Namespaces, ResourceChange, TaskSpec};
 
-use super::container::GRANTED;
 use super::fields::Fields;
+use super::security::GRANTED;
 use crate::stack::location::ComposeError;
 
 /// Returns all options but the swap, which depends on the memory limit.

@@ -164,8 +164,9 @@ models! {
     }
 
     /// A seccomp or AppArmor profile.
-    struct Profile refuses ["Profile"] {
+    struct Profile {
         mode: String = "Mode",
+        profile: Option<String> = "Profile" omit,
     }
 
     /// SELinux labels.

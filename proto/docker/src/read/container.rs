@@ -7,13 +7,12 @@ use skep_proto::file::FileKind;
 use skep_proto::ids::IdError;
 use skep_proto::image::{ImageRef, familiar};
 use skep_proto::spec::{
-    ContainerSpec, Device, FileUse, HealthCheck, HealthTest, Privileges, STOP_GRACE, Ulimit,
+    ContainerSpec, Device, FileUse, HealthCheck, HealthTest, STOP_GRACE, Ulimit,
 };
 use skep_proto::{unit, validate};
 
 use super::{Reader, isolation, mount, named, parse, parse_all, replace_unordered};
-use crate::model::{self, given, to_json};
-use crate::names::SECCOMP_MODES;
+use crate::model::{self, given};
 
 /// The pointer of the container in a service spec.
 const AT: &str = "/TaskTemplate/ContainerSpec";
@@ -29,7 +28,6 @@ pub(super) fn read(
     if spec.image.digest.is_none() || crate::image(&spec.image) != name {
         reader.echo(crate::echo::IMAGE, name);
     }
-    spec.labels = it.labels;
     spec.entrypoint = it.command;
     spec.args = it.args;
     spec.env = it.env;
@@ -53,7 +51,7 @@ pub(super) fn read(
     spec.dns.servers = parse_all("Nameservers", &it.dns.nameservers)?;
     spec.dns.search = it.dns.search;
     spec.dns.options = it.dns.options;
-    privileges(reader, it.privileges, &mut spec.privileges)?;
+    super::privileges::read(reader, it.privileges, it.labels, spec)?;
     reader.set(&mut spec.privileges.cap_add, it.cap_add, 41);
     reader.set(&mut spec.privileges.cap_drop, it.cap_drop, 41);
     reader.set(&mut spec.init, it.init, 37);
@@ -182,24 +180,6 @@ fn hosts(lines: &[String]) -> Result<Vec<(String, std::net::IpAddr)>> {
         hosts.extend(names.split_whitespace().map(|it| (it.to_owned(), address)));
     }
     Ok(hosts)
-}
-
-fn privileges(reader: &mut Reader, it: model::Privileges, spec: &mut Privileges) -> Result<()> {
-    reader.set(&mut spec.no_new_privileges, it.no_new_privileges, 44);
-    let seccomp = it.seccomp.map(|it| named("Mode", &it.mode, SECCOMP_MODES));
-    let seccomp = seccomp.transpose().context("Seccomp")?;
-    reader.set(&mut spec.seccomp, seccomp, 44);
-    // Containers have no AppArmor profile and no SELinux label, so requests to go without them are met.
-    if let Some(mut profile) = it.apparmor {
-        let modes = ["default", "disabled"].map(|it| (it, it));
-        let mode = named("Mode", &profile.mode, &modes).context("AppArmor")?;
-        profile.mode = mode.to_owned();
-        reader.echo(&format!("{AT}/Privileges/AppArmor"), to_json(&profile));
-    }
-    if it.selinux.is_some_and(|it| it.disable) {
-        reader.echo(&format!("{AT}/Privileges/SELinuxContext/Disable"), true);
-    }
-    Ok(())
 }
 
 pub(super) fn device(it: model::Device) -> Device {

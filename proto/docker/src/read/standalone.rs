@@ -8,7 +8,8 @@ use anyhow::{Context, Error, Result, bail, ensure};
 use serde_json::Value;
 use skep_proto::endpoint::{EndpointConfig, Link, exposed_ports};
 use skep_proto::spec::{
-    ContainerSpec, LogDriver, MountSource, PortSpec, Protocol, PublishMode, Seccomp, TaskSpec, host,
+    ContainerSpec, LogDriver, MountSource, PortSpec, Protocol, PublishMode, Seccomp, TaskSpec,
+    host, profiles,
 };
 use skep_proto::standalone::{
     CGROUPNS_LABEL, Restart, StandaloneOptions, StandaloneSpec, stop_timeout,
@@ -330,17 +331,21 @@ fn security(options: Vec<String>, spec: &mut ContainerSpec) -> Result<()> {
                 privileges.no_new_privileges = value == "true";
             }
             ("seccomp", "unconfined") => privileges.seccomp = Seccomp::Unconfined,
-            ("seccomp", json)
-                if serde_json::from_str(json)
-                    .is_ok_and(|it: Value| it.get("defaultAction").is_some()) =>
-            {
+            // Containers have no SELinux label.
+            ("seccomp", "builtin") | ("label", "disable") => {}
+            ("seccomp", json) => {
+                profiles::compact_seccomp(json.as_bytes())
+                    .map_err(|it| anyhow::anyhow!("SecurityOpt: {it}"))?;
                 spec.labels
                     .insert(Seccomp::PROFILE_LABEL.to_owned(), json.to_owned());
             }
-            // Containers have no AppArmor profile and no SELinux label.
-            ("seccomp", "builtin") | ("apparmor", "unconfined") | ("label", "disable") => {}
+            ("apparmor", "") => drop(spec.labels.remove(profiles::APPARMOR_LABEL)),
+            ("apparmor", name) if text != "apparmor" => {
+                spec.labels
+                    .insert(profiles::APPARMOR_LABEL.to_owned(), name.to_owned());
+            }
             (name, _) => bail!(
-                "SecurityOpt: this value of {name} is not supported; use no-new-privileges, seccomp=unconfined or a seccomp profile with a defaultAction"
+                "SecurityOpt: this value of {name} is not supported; use no-new-privileges, apparmor=PROFILE or seccomp=PROFILE"
             ),
         }
     }

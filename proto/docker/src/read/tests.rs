@@ -164,6 +164,26 @@ fn an_edit_keeps_the_settings_that_the_client_does_not_know() {
 }
 
 #[test]
+fn profiles_become_labels_and_survive_an_older_client() {
+    let profile = r#"{ "defaultAction": "SCMP_ACT_LOG" }"#;
+    let mut json = full();
+    let privileges = &mut json["TaskTemplate"]["ContainerSpec"]["Privileges"];
+    privileges["AppArmor"] = json!({"Mode": "disabled"});
+    privileges["Seccomp"] =
+        json!({"Mode": "custom", "Profile": data_encoding::BASE64.encode(profile.as_bytes())});
+    let (spec, _) = read(json.clone(), None, NEWEST).unwrap();
+    assert_eq!(shown(&spec, Defaults::Omitted), json);
+    json["TaskTemplate"]["ContainerSpec"]["Privileges"] = Value::Null;
+    for (minor, expected) in [(43, &["b", "unconfined", profile][..]), (44, &["b"])] {
+        let (next, _) = read(json.clone(), Some(&spec), ApiVersion(1, minor)).unwrap();
+        assert_eq!(
+            Vec::from_iter(next.task.container.labels.into_values()),
+            expected
+        );
+    }
+}
+
+#[test]
 fn writing_a_spec_back_changes_nothing() {
     let mut current = extended();
     // Docker's JSON cannot tell these from unset values.
@@ -206,6 +226,7 @@ fn what_cannot_be_honoured_is_an_error_or_a_warning() {
         ~ Mounts [1] error: ContainerSpec.Mounts: the value has the wrong
         ~ StopGracePeriod -1 error: StopGracePeriod: -1 is out of range
         ~/Privileges SELinuxContext {"Type":"t"} error: Privileges.SELinuxContext.Type
+        ~/Privileges Seccomp {"Mode":"custom","Profile":"e30="} error: Seccomp.Profile
         ~/Mounts/0 Type "npipe" error: the mount at /v: Type
         /EndpointSpec/Ports/0 TargetPort 65536 error: TargetPort: 65536
         /Mode Global {} error: Mode: specify only one
@@ -233,6 +254,7 @@ fn a_value_that_the_spec_cannot_hold_is_shown_as_written() {
         ~/Mounts/1/BindOptions CreateMountpoint true 1
         ~/Privileges SELinuxContext {"Disable":true} 0
         ~/Privileges AppArmor {"Mode":"disabled"} 0
+        ~/Privileges AppArmor {"Mode":"default"} 0
         ^/Networks/0 DriverOpts {"a":"b"} 1
         ^/RestartPolicy Delay 5 1
         ^/Resources/Limits NanoCPUs 4000000 1

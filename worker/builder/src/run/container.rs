@@ -34,6 +34,7 @@ pub fn run(
     let (runtime, handle) = (job.shared.runtime()?, &job.waiter.handle);
     let (command, is_offline) = (plan.args.clone(), plan.network == Network::New);
     let mut bundle = job.options.limits.bundle(plan).map_err(io::Error::other)?;
+    bundle.confine(skep_proto::spec::profiles::DEFAULT)?;
     // Its changes become durable as a layer.
     bundle.volatile = true;
     let container = handle.block_on(runtime.create(&bundle)).map_err(failure)?;

@@ -342,7 +342,7 @@ async fn a_supervisor_starts_in_its_cgroup_or_is_left_to_move_there() {
     let procs = cgroup.join("cgroup.procs");
     for was_killed in [false, true] {
         let mut files = vec![CString::new(procs.as_os_str().as_bytes()).unwrap()];
-        let (pid, connection) = launcher.spawn_for(&mut files).unwrap();
+        let (pid, connection) = launcher.spawn_for(&mut files, None).unwrap();
         let members = std::fs::read_to_string(&procs).unwrap();
         match files.is_empty() {
             true => assert_eq!(members.trim(), pid.as_raw_nonzero().to_string()),

@@ -45,8 +45,7 @@ fn capability(name: &str) -> Option<Capability> {
 /// Returns the seccomp policy; a privileged container without its own profile is unconfined.
 pub(super) fn seccomp(request: &ContainerRequest) -> Result<Seccomp, ExecError> {
     let privileges = &request.spec.privileges;
-    let own = request.spec.labels.get(SeccompSpec::PROFILE_LABEL);
-    if let Some(json) = own.filter(|_| request.id.is_standalone()) {
+    if let Some(json) = request.spec.labels.get(SeccompSpec::PROFILE_LABEL) {
         let policy = profile::read(json, &capabilities(privileges))
             .map_err(|cause| ExecError::new(format!("invalid seccomp profile: {cause}")))?;
         return Ok(Seccomp::Policy(Box::new(policy)));

@@ -135,6 +135,7 @@ fn log_bounds(request: &ContainerRequest) -> Result<Option<LogLimits>, ExecError
 
 fn labels(request: &ContainerRequest) -> BTreeMap<String, String> {
     let mut labels = request.spec.labels.clone();
+    labels.retain(|key, _| !skep_proto::spec::profiles::LABELS.contains(&key.as_str()));
     labels.extend(request.owner_labels.clone());
     labels.extend([
         (NAME.to_owned(), request.name.clone()),

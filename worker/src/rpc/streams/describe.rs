@@ -4,6 +4,7 @@ use skep_image::ImageConfig;
 use skep_netd::names::Mac;
 use skep_proto::endpoint::BRIDGE_ID;
 use skep_proto::ids::NetworkId;
+use skep_proto::spec::profiles::APPLIED_LABEL;
 use skep_proto::spec::{ContainerSpec, Mount, MountSource, Propagation};
 use skep_proto::standalone::{BRIDGE, NetworkMode};
 use skep_proto::wire::{WireId, v1};
@@ -73,6 +74,12 @@ pub(super) fn inspect(standalone: &Standalone, found: &Entry) -> v1::InspectCont
     let (mut entry, record) = (entry(standalone, found), found.record());
     if let Some((shown, health)) = entry.health.as_mut().zip(standalone.health(found.id)) {
         shown.runs = health.tests.iter().map(details::run).collect();
+    }
+    if let Some(profile) = found
+        .run()
+        .and_then(|it| it.labels().get(APPLIED_LABEL).cloned())
+    {
+        entry.labels.insert(APPLIED_LABEL.to_owned(), profile);
     }
     let mut task = record.spec.task.clone();
     let config = standalone.config().effective_config(&record);

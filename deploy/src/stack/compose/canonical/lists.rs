@@ -92,6 +92,22 @@ fn items(node: Node, path: &str) -> Result<Vec<Node>, ComposeError> {
     }
 }
 
+/// Normalizes `security_opt`, making the path of a seccomp profile absolute.
+pub fn security_options(node: Node, path: &str, base: &PathBase) -> Result<Node, ComposeError> {
+    let mut node = texts(node, path)?;
+    if let Value::List(options) = &mut node.value {
+        for option in options {
+            if let Some(("seccomp", file)) =
+                option.as_text().and_then(|it| it.split_once([':', '=']))
+                && !matches!(file, "" | "builtin" | "unconfined")
+            {
+                *option = Node::text(&option.at, format!("seccomp={}", base.absolute(file)));
+            }
+        }
+    }
+    Ok(node)
+}
+
 /// Normalizes `env_file`, making paths absolute.
 pub fn env_files(node: Node, path: &str, base: &PathBase) -> Result<Node, ComposeError> {
     let at = node.at.clone();
