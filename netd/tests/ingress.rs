@@ -56,7 +56,10 @@ fn equal_connections_through_two_nodes_are_distinguished() {
         let world = published(place, &[(1, 0)]).await;
         // The rest passes without this on recent kernels.
         let (kernel, key) = (&world.nodes[0].kernel, "ipv4/ip_early_demux".to_owned());
-        let demux = kernel.settings(&task_ns(&task_id(1).to_string()), vec![key]).await.unwrap();
+        let demux = kernel
+            .settings(&task_ns(&task_id(1).to_string()), vec![key])
+            .await
+            .unwrap();
         assert_eq!(demux, [Some("0".to_owned())]);
         // From one port of the client to two nodes: the task sees the same addresses and ports twice.
         let at = SocketAddr::from((client_address(), 40_000));

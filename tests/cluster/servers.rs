@@ -108,6 +108,7 @@ fn bare_servers_become_a_cluster_and_are_upgraded_over_ssh() {
     let before = servers.run("node-4", KERNEL_STATE);
     bootstrap(&servers);
     refusals(&servers);
+    forwarding(&servers);
     add(&servers);
     group(&servers);
     upgrade(&servers);
@@ -160,6 +161,15 @@ fn refusals(servers: &Servers) {
         &servers.0.lab.address("node-4").unwrap().to_string(),
         "Host key verification failed",
     );
+    servers.run(
+        "node-4",
+        "ln -s /dev/null /run/units/skep.service; systemctl daemon-reload",
+    );
+    refused("node-4", "systemctl unmask skep");
+    servers.run(
+        "node-4",
+        "rm /run/units/skep.service; systemctl daemon-reload",
+    );
     refused("guest@node-4", "sudo without a password");
     let (other, machine) = if cfg!(target_arch = "x86_64") {
         ("is for aarch64", 183)
@@ -197,6 +207,40 @@ fn refusals(servers: &Servers) {
     }
 }
 
+fn forwarding(servers: &Servers) {
+    servers.run("node-4", "nft 'table ip filter { chain FORWARD { type filter hook forward priority 0; policy drop; }; }'");
+    servers.fails(
+        CLIENT,
+        "skep node add --fix-firewall node-4",
+        "run there: iptables -I FORWARD",
+    );
+    servers.run("node-4", "nft add chain ip filter DOCKER-USER");
+    servers.fails(
+        CLIENT,
+        "skep swarm bootstrap --name other node-4",
+        "add --fix-firewall",
+    );
+    servers.assert_bare("node-4");
+    servers.run("node-4", "nft delete table ip filter");
+}
+
+/// No check before the join covers the path to the tunnel of a member.
+fn blocked_overlay(servers: &Servers) {
+    let from = servers.0.lab.address("node-4").unwrap();
+    let chain = format!("type filter hook input priority 0; ip saddr {from} udp dport 4789 drop;");
+    servers.run(
+        "node-2",
+        &format!("nft 'table ip wall {{ chain c {{ {chain} }}; }}'"),
+    );
+    servers.fails(
+        CLIENT,
+        "skep node add --role manager --timeout 8s node-4",
+        "node-4: removed from the cluster again",
+    );
+    assert_eq!(servers.0.list("node-1", &["node", "ls"]).len(), 3);
+    servers.run("node-2", "nft delete table ip wall");
+}
+
 fn add(servers: &Servers) {
     servers.says("node-4", "umask 077; skep-tested install", "Installed skep");
     let daemon = servers.daemon("node-4");
@@ -209,6 +253,7 @@ fn add(servers: &Servers) {
     servers.run(CLIENT, "skep -H ssh://node-4 swarm init");
     servers.fails(CLIENT, "skep node add node-4", "in another cluster");
     servers.run("node-4", "skep swarm leave --force");
+    blocked_overlay(servers);
     servers.says(CLIENT, "skep node add node-4", "ready, as a worker");
     servers.run("node-4", "grep '# mine' /etc/skep/skep.toml; test -L /etc/systemd/system/multi-user.target.wants/skep.service");
 }
@@ -230,6 +275,13 @@ fn group(servers: &Servers) {
         servers.says(CLIENT, command, "node-4");
     }
     servers.run(CLIENT, "ssh guest@node-1 test -w /run/skep/docker.sock");
+    let hold = "ssh root@node-2 'flock /run/skep-ssh.lock sh -c \"echo held; while echo; do sleep 1; done\"'";
+    servers.fails(
+        CLIENT,
+        &format!("{hold} | (grep -q held; skep swarm upgrade)"),
+        "wait for the other command",
+    );
+    servers.run("node-2", "rm /run/skep-ssh.lock");
 }
 
 fn upgrade(servers: &Servers) {

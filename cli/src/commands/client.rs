@@ -33,7 +33,8 @@ impl Client {
     /// Fails if the context or address is invalid or unreachable.
     pub async fn connect(options: &TargetOptions) -> anyhow::Result<Self> {
         if let Some(destination) = options.ssh()? {
-            return Self::over_ssh(&destination.into(), &["skep", "provision", "relay"]).await;
+            let relay = [&crate::endpoint::ssh::PROVISION[..], &["relay"]].concat();
+            return Self::over_ssh(&destination.into(), &relay).await;
         }
         let connection = match options.reach()? {
             Target::Socket(path) => {

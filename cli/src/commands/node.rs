@@ -178,7 +178,7 @@ fn edit(spec: &mut NodeSpec, args: &NodeUpdateArgs) -> anyhow::Result<()> {
 
 /// Updates a node's spec, retrying on a version conflict, such as from a status report. Returns the node before the
 /// update.
-async fn change(
+pub(super) async fn change(
     client: &Client,
     text: &str,
     edit: impl Fn(&mut NodeSpec) -> anyhow::Result<()>,
@@ -241,20 +241,24 @@ async fn rm(client: &Client, args: NodeRmArgs) -> anyhow::Result<ExitCode> {
             Some(warnings) => warnings,
             None => sticky_volumes(client, &reference).await?,
         };
-        let message = v1::RemoveNodeRequest {
-            request: request(),
-            reference: reference.clone(),
-            force,
-        };
-        with_retries(|| {
-            let (mut control, message) = (client.control.clone(), message.clone());
-            async move { control.remove_node(message).await }
-        })
-        .await?;
+        remove(client, &reference, force).await?;
         warnings.iter().for_each(|it| output::notice(it));
         Ok(output::line(&reference)?)
     })
     .await
+}
+
+pub(super) async fn remove(client: &Client, reference: &str, force: bool) -> anyhow::Result<()> {
+    let message = v1::RemoveNodeRequest {
+        request: request(),
+        reference: reference.to_owned(),
+        force,
+    };
+    let removed = with_retries(|| {
+        let (mut control, message) = (client.control.clone(), message.clone());
+        async move { control.remove_node(message).await }
+    });
+    removed.await.map(drop)
 }
 
 /// Warns of the sticky volumes that only this node has, in a cluster below feature level 7.

@@ -1,5 +1,6 @@
 //! The commands that install, join and upgrade other machines over SSH.
 
+mod admit;
 pub(crate) mod args;
 mod binary;
 mod cluster;

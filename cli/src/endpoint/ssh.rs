@@ -88,6 +88,14 @@ impl fmt::Display for Destination {
     }
 }
 
+/// Runs the installed `skep provision`. The `PATH` of a command without a login may lack its directory.
+pub(crate) const PROVISION: [&str; 4] = [
+    "sh",
+    "-c",
+    r#"PATH=$PATH:/usr/local/bin; exec skep provision "$@""#,
+    "sh",
+];
+
 /// How `ssh` is called for one machine.
 #[derive(Clone, Debug)]
 pub(crate) struct Ssh {

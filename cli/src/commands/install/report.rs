@@ -5,7 +5,7 @@ use std::path::PathBuf;
 
 use serde::{Deserialize, Serialize};
 use skep_daemon::address;
-use skep_daemon::check::{Finding, State, findings};
+use skep_daemon::check::{Finding, State, findings, fix};
 use skep_daemon::config::Config;
 use skep_daemon::listen_addr::CONTROL_PORT;
 use skep_daemon::membership::Membership;
@@ -31,6 +31,9 @@ pub(crate) struct Report {
     /// The clock, in seconds since 1970.
     pub(crate) time: i64,
     pub(crate) verdict: Verdict,
+    /// Whether `skep check --fix` knows its firewall.
+    #[serde(default)]
+    pub(crate) can_fix_firewall: bool,
 }
 
 #[derive(Serialize, Deserialize, Debug)]
@@ -49,6 +52,10 @@ impl Report {
             node: it.node.to_string(),
             advertise: it.advertise,
         });
+        anyhow::ensure!(
+            member.is_none() || service.is_running(),
+            "it is in a cluster, but its daemon is not running; run there: systemctl start skep"
+        );
         let package = service
             .is_packaged
             .then(|| service::run(&service.program.to_string_lossy(), &["--version"]));
@@ -68,6 +75,7 @@ impl Report {
                 .collect(),
             time: jiff::Timestamp::now().as_second(),
             verdict: Verdict::of_machine(config, ports),
+            can_fix_firewall: fix::steps().is_ok_and(|it| !it.is_empty()),
         })
     }
 }
@@ -77,6 +85,15 @@ impl Report {
 pub(crate) struct Verdict {
     pub(crate) problems: Vec<String>,
     pub(crate) warnings: Vec<String>,
+    /// It prevents a join, but no installation or upgrade.
+    pub(crate) forwarding: Option<BlockedForwarding>,
+}
+
+/// A firewall that drops the traffic of containers.
+#[derive(Serialize, Deserialize, Debug)]
+pub(crate) struct BlockedForwarding {
+    pub(crate) found: String,
+    pub(crate) fix: String,
 }
 
 impl Verdict {
@@ -99,14 +116,17 @@ impl Verdict {
             mend,
         } in findings
         {
-            // The fix for forwarding is a command of the installed binary.
-            let can_wait = check == "forwarding" || (check.starts_with("port ") && !has_ports);
+            let fix = mend.unwrap_or_default().replace(STAGED, "skep");
+            let can_wait = !has_ports && (check == "forwarding" || check.starts_with("port "));
             let list = match state {
                 State::Ok => continue,
+                State::Missing if has_ports && check == "forwarding" => {
+                    verdict.forwarding = Some(BlockedForwarding { found, fix });
+                    continue;
+                }
                 State::Missing if !can_wait => &mut verdict.problems,
                 _ => &mut verdict.warnings,
             };
-            let fix = mend.unwrap_or_default().replace(STAGED, "skep");
             list.push(format!("{check}: {found}; {fix}"));
         }
         verdict
@@ -121,7 +141,7 @@ mod tests {
     fn what_can_be_fixed_later_is_a_warning() {
         for (check, has_ports, problems) in [
             ("vxlan", false, 1),
-            ("forwarding", true, 0),
+            ("forwarding", false, 0),
             ("port 2377/tcp", false, 0),
             ("port 2377/tcp", true, 1),
         ] {

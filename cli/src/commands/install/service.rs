@@ -48,7 +48,7 @@ impl Service {
         rustix::process::umask(Mode::WGRP | Mode::WOTH);
         let shown = run(
             "systemctl",
-            &["show", "-p", "ExecStart,MainPID", "skep.service"],
+            &["show", "-p", "ExecStart,LoadState,MainPID", "skep.service"],
         )?;
         let property = |key| {
             shown
@@ -56,6 +56,10 @@ impl Service {
                 .find_map(|it| it.strip_prefix(key))
                 .filter(|it| !it.is_empty())
         };
+        ensure!(
+            property("LoadState=") != Some("masked"),
+            "skep.service is masked; run: systemctl unmask skep"
+        );
         let command = property("ExecStart=").map(daemon_command).transpose()?;
         let has_unit = command.is_some();
         let (program, args) = command.unwrap_or_else(|| (PROGRAM.into(), DaemonArgs::default()));
@@ -80,6 +84,10 @@ impl Service {
             has_unit,
             running,
         })
+    }
+
+    pub(super) fn is_running(&self) -> bool {
+        self.running.is_some()
     }
 
     /// Whether this very binary is installed and running.

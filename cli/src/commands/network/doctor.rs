@@ -7,6 +7,7 @@ use anyhow::Context;
 use futures_util::future::join_all;
 use serde::Serialize;
 use skep_proto::cluster::ClusterSpec;
+use skep_proto::ids::NodeId;
 use skep_proto::network::KeySlot;
 use skep_proto::node::{Node, NodeState};
 use skep_proto::wire::{self, WireId, v1};
@@ -41,8 +42,8 @@ const COLUMNS: &[Column<Finding>] = &[
 
 type Outcome = (Node, Result<v1::DiagnoseNetworkAnswer, Status>);
 
-/// Returns the findings for `nodes`, and whether any of them was checked.
-async fn diagnose(client: &Client, nodes: Vec<Node>) -> anyhow::Result<(Vec<Finding>, bool)> {
+/// Returns the response of each node, and the data path port.
+async fn diagnose(client: &Client, nodes: Vec<Node>) -> anyhow::Result<(Vec<Outcome>, u16)> {
     let cluster = with_retries(|| {
         let mut control = client.control.clone();
         async move { control.get_cluster(v1::GetClusterRequest::default()).await }
@@ -75,19 +76,21 @@ async fn diagnose(client: &Client, nodes: Vec<Node>) -> anyhow::Result<(Vec<Find
         }))
         .await;
     }
-    let findings: Vec<Finding> = outcomes
-        .iter()
-        .flat_map(|it| findings(it, &outcomes, spec.data_path_port))
-        .collect();
-    Ok((findings, outcomes.iter().any(|(_, result)| result.is_ok())))
+    Ok((outcomes, spec.data_path_port))
 }
 
-/// Fails with the problems between the nodes that are not down.
-pub(crate) async fn verify(client: &Client) -> anyhow::Result<()> {
+/// Fails with the problems of the nodes in `tested`, and of their paths to and from every node that responds.
+pub(crate) async fn verify(client: &Client, tested: &[NodeId]) -> anyhow::Result<()> {
     let mut nodes = members::nodes(client).await?;
-    nodes.retain(|it| it.status.state != NodeState::Down);
-    let (findings, _) = diagnose(client, nodes).await?;
-    let failed = findings.into_iter().filter(|it| it.state == FAILED);
+    nodes.retain(|it| it.status.state != NodeState::Down || tested.contains(&it.id));
+    let (all, port) = diagnose(client, nodes).await?;
+    let (own, mut others): (Vec<_>, Vec<_>) =
+        all.into_iter().partition(|it| tested.contains(&it.0.id));
+    others.retain_mut(|(_, result)| result.as_mut().map(|it| it.problems.clear()).is_ok());
+    let all = [&own[..], &others].concat();
+    let inbound = own.iter().flat_map(|it| findings(it, &all, port));
+    let outbound = others.iter().flat_map(|it| findings(it, &own, port));
+    let failed = inbound.chain(outbound).filter(|it| it.state == FAILED);
     let lines: String = failed
         .map(|it| format!("\n  {}: {}", it.node, it.found))
         .collect();
@@ -96,7 +99,9 @@ pub(crate) async fn verify(client: &Client) -> anyhow::Result<()> {
 }
 
 pub(super) async fn run(client: &Client, args: DoctorArgs) -> anyhow::Result<ExitCode> {
-    let (findings, checked) = diagnose(client, members::nodes(client).await?).await?;
+    let (all, port) = diagnose(client, members::nodes(client).await?).await?;
+    let findings = Vec::from_iter(all.iter().flat_map(|it| findings(it, &all, port)));
+    let checked = all.iter().any(|(_, result)| result.is_ok());
     let is_table = args.format == Format::Table;
     let form = ListArgs {
         format: args.format,

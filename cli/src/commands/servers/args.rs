@@ -60,6 +60,17 @@ pub(super) struct MachineArgs {
     /// Binary to install; repeat it for each architecture [default: this one].
     #[arg(long, value_name = "FILE")]
     pub(super) binary: Vec<PathBuf>,
+    /// Run `skep check --fix` where ufw, firewalld or Docker drops the traffic of containers.
+    #[arg(long)]
+    pub(super) fix_firewall: bool,
+    /// How long the overlay network may take to pass its test.
+    #[arg(long, value_name = "DURATION", default_value = "1m", value_parser = timeout)]
+    pub(super) timeout: Duration,
+}
+
+fn timeout(text: &str) -> Result<Duration, String> {
+    let timeout = Some(read::duration(text)?).filter(|it| !it.is_zero());
+    timeout.ok_or_else(|| "it must be more than 0".to_owned())
 }
 
 /// Back up the cluster, and upgrade its nodes one by one over SSH.
@@ -68,7 +79,7 @@ pub(super) struct MachineArgs {
 /// back if the cluster's feature level allows.
 #[derive(Args, Debug)]
 pub(crate) struct UpgradeArgs {
-    /// SSH destinations, with at least one manager [default: all nodes, as they were added to this context].
+    /// SSH destinations, with at least one manager [default: all nodes that are not down, as they were added to this context].
     #[arg(value_name = "[USER@]HOST[:PORT]")]
     pub(super) hosts: Vec<Destination>,
     /// Binary to install; repeat it for each architecture [default: this one].
@@ -78,6 +89,6 @@ pub(crate) struct UpgradeArgs {
     #[arg(long, value_name = "FILE")]
     pub(super) backup: Option<PathBuf>,
     /// How long each node may take to become healthy.
-    #[arg(long, value_name = "DURATION", default_value = "2m", value_parser = read::duration)]
+    #[arg(long, value_name = "DURATION", default_value = "2m", value_parser = timeout)]
     pub(super) timeout: Duration,
 }

@@ -5,6 +5,7 @@ use std::time::Duration;
 use anyhow::{Context, ensure};
 use skep_deploy::query;
 use skep_proto::host_problem::HostProblem;
+use skep_proto::ids::NodeId;
 use skep_proto::node::{Node, NodeState, Role};
 use skep_proto::wire::v1;
 use tokio::time::Instant;
@@ -44,29 +45,40 @@ pub(super) fn check_health((node, reachable): &(Node, bool)) -> anyhow::Result<(
     Ok(())
 }
 
-/// Returns the node with this ID, if it is healthy.
-pub(super) async fn healthy_node(client: &Client, id: &str) -> anyhow::Result<Node> {
+/// Returns a node, with whether the leader reaches it.
+pub(super) async fn node(client: &Client, id: NodeId) -> anyhow::Result<(Node, bool)> {
     let found = query::nodes(client)
         .await?
         .into_iter()
-        .find(|it| it.0.id.to_string() == id);
-    let found = found.with_context(|| format!("node {id} is not in the cluster"))?;
+        .find(|it| it.0.id == id);
+    found.with_context(|| format!("node {id} is not in the cluster"))
+}
+
+pub(super) async fn healthy_node(client: &Client, id: NodeId) -> anyhow::Result<Node> {
+    let found = node(client, id).await?;
     check_health(&found)?;
     Ok(found.0)
 }
 
+/// Returns a version without its commit, as nodes report it to the managers.
+pub(super) fn release(version: &str) -> &str {
+    version.split_once('+').map_or(version, |it| it.0)
+}
+
 /// Repeats `check` until it has passed for `stable` without a break. Fails with its last error after `timeout`.
-pub(super) async fn wait(
+pub(super) async fn wait<T>(
     timeout: Duration,
     stable: Duration,
-    check: impl AsyncFn() -> anyhow::Result<()>,
-) -> anyhow::Result<()> {
+    check: impl AsyncFn() -> anyhow::Result<T>,
+) -> anyhow::Result<T> {
     let (mut last, mut since) = (anyhow::anyhow!("no response"), None);
     let passed = tokio::time::timeout(timeout.saturating_add(stable), async {
         loop {
             match check().await {
-                Ok(()) if since.get_or_insert_with(Instant::now).elapsed() >= stable => return,
-                Ok(()) => {}
+                Ok(value) if since.get_or_insert_with(Instant::now).elapsed() >= stable => {
+                    return value;
+                }
+                Ok(_) => {}
                 Err(error) => (last, since) = (error, None),
             }
             tokio::time::sleep(POLL_INTERVAL).await;

@@ -11,9 +11,11 @@ use std::time::Duration;
 use anyhow::{Context, bail, ensure};
 use futures_util::future::join_all;
 use jiff::Timestamp;
+use skep_proto::wire::v1;
 use tempfile::TempDir;
 
 use super::binary::Binaries;
+use super::cluster;
 use crate::commands::client::Client;
 use crate::commands::install::report::Report;
 use crate::commands::install::service::STAGED;
@@ -28,6 +30,12 @@ const CLEANUP_TIMEOUT: Duration = Duration::from_secs(30);
 const FACTS: &str = "echo; echo $(id -u) $(uname -sm) $(cat /proc/sys/kernel/random/boot_id)$(readlink /proc/self/ns/net)";
 /// Writes standard input to the file $0, which must then have $1 bytes.
 const RECEIVE: &str = r#"umask 022 && mkdir -p "${0%/*}" && rm -f "$0" && cat > "$0" && test $(wc -c < "$0") = "$1" && chmod 755 "$0""#;
+/// Held during a command. A second one would replace and then remove the copied binary, which the first needs for a restore.
+const LOCK: &str = "/run/skep-ssh.lock";
+/// Locks the file $0 and prints $1. The lock ends with standard input.
+const HOLD: &str = r#"umask 077 && exec 9>"$0" && flock -n 9 && echo "$1" && exec cat"#;
+/// How long a daemon that has just started may take to reach a manager.
+const SESSION_TIMEOUT: Duration = Duration::from_secs(30);
 
 /// Runs a remote command, and returns its output after any greeting.
 pub(super) async fn run(ssh: &Ssh, words: &[&str], input: Stdio) -> anyhow::Result<String> {
@@ -80,6 +88,13 @@ impl Login {
     /// Like [`Self::step`], for one that runs until its input ends.
     pub(super) async fn start(&self, args: &[&str]) -> anyhow::Result<Pipe> {
         self.ssh.open(&self.step_words(args)).await
+    }
+
+    async fn lock(&self) -> anyhow::Result<Pipe> {
+        let words = self.as_root(&["sh", "-c", HOLD, LOCK, GREETING.trim_end()]);
+        self.ssh.open(&words).await.with_context(|| {
+            format!("cannot lock {LOCK}; wait for the other command that is changing this machine, or remove that file if there is none")
+        })
     }
 
     fn say(&self, text: &str) {
@@ -146,6 +161,33 @@ impl Host {
         self.login.say(text);
     }
 
+    /// Returns the context of an error after the first change.
+    pub(super) fn stopped(&self) -> String {
+        format!("stopped at {self} (run the command again to continue)")
+    }
+
+    /// Connects to the daemon of a member, which must take part in its cluster. The managers' view of its node is not
+    /// enough: a cloned machine has the ID of a healthy one.
+    pub(super) async fn connect_member(&self) -> anyhow::Result<(Client, v1::StatusAnswer)> {
+        let client = self.connect().await?;
+        let status = cluster::wait(SESSION_TIMEOUT, Duration::ZERO, async || {
+            let status = cluster::status(&client).await?;
+            ensure!(
+                status.connected || status.state() != v1::LocalState::Active,
+                "its daemon has no session with a manager (its log: journalctl -u skep); on a clone of another node, \
+                 run: skep swarm leave --force"
+            );
+            Ok(status)
+        })
+        .await?;
+        ensure!(
+            status.state() == v1::LocalState::Active,
+            "{}",
+            status.message
+        );
+        Ok((client, status))
+    }
+
     /// Connects to its daemon, which may be of a release without a relay.
     pub(super) async fn connect(&self) -> anyhow::Result<Client> {
         let socket = self.report.socket.to_string_lossy();
@@ -163,7 +205,8 @@ impl fmt::Display for Host {
 pub(super) struct Logins {
     sockets: TempDir,
     opened: Vec<Ssh>,
-    staged: Vec<Login>,
+    /// The machines whose lock is held.
+    locked: Vec<(Login, Pipe)>,
 }
 
 impl Logins {
@@ -176,7 +219,7 @@ impl Logins {
         Ok(Self {
             sockets: sockets.context("cannot create a directory in /tmp")?,
             opened: Vec::new(),
-            staged: Vec::new(),
+            locked: Vec::new(),
         })
     }
 
@@ -189,18 +232,24 @@ impl Logins {
     ) -> anyhow::Result<Vec<Host>> {
         let (mut results, mut machines) = (Vec::new(), BTreeMap::new());
         // One at a time, because ssh may prompt.
-        for destination in destinations {
+        for (index, destination) in destinations.iter().enumerate() {
             results.push(self.open(destination).await.and_then(
                 |(login, architecture, identity)| {
-                    if let Some(other) = machines.insert(identity, destination) {
-                        bail!("it is the same machine as {other}");
+                    if let Some(other) = machines.insert(identity, index) {
+                        bail!("it is the same machine as {}", destinations[other]);
                     }
                     Ok((login, binaries.get(&architecture)?))
                 },
             ));
         }
         let logins = all_pass(destinations, results)?;
-        self.staged.extend(logins.iter().map(|it| it.0.clone()));
+        // In the same order for every command, so that one of two gets all locks.
+        for index in machines.into_values() {
+            let login = &logins[index].0;
+            let lock = all_pass(&[&destinations[index]], [login.lock().await])?;
+            self.locked
+                .extend(lock.into_iter().map(|it| (login.clone(), it)));
+        }
         let results = join_all(
             logins
                 .into_iter()
@@ -244,11 +293,11 @@ impl Logins {
         Ok((login, architecture.to_owned(), identity.to_owned()))
     }
 
-    /// Removes the copied binaries, and logs out.
+    /// Removes the copied binaries and the locks, and logs out.
     pub(super) async fn close(self) {
-        join_all(self.staged.iter().map(|login| async move {
+        join_all(self.locked.iter().map(|(login, _)| async move {
             let removed =
-                tokio::time::timeout(CLEANUP_TIMEOUT, login.run(&["rm", "-f", STAGED])).await;
+                tokio::time::timeout(CLEANUP_TIMEOUT, login.run(&["rm", "-f", STAGED, LOCK])).await;
             if !matches!(removed, Ok(Ok(_))) {
                 login.say(&format!("warning: cannot remove {STAGED}"));
             }

@@ -1,7 +1,6 @@
-//! `skep swarm bootstrap` and `skep node add`. Join tokens travel only inside the RPCs.
+//! `skep swarm bootstrap` and `skep node add`.
 
 use std::net::SocketAddr;
-use std::time::Duration;
 
 use anyhow::{Context, bail, ensure};
 use futures_util::future::join_all;
@@ -13,22 +12,16 @@ use skep_proto::wire::{self, v1};
 
 use super::args::{AddArgs, BootstrapArgs};
 use super::binary::Binaries;
-use super::cluster;
 use super::host::{Host, Logins};
 use super::preflight::{self, Target};
-use crate::commands::client::{Client, request, rpc_error, text_of, with_retries};
+use super::{admit, cluster};
+use crate::commands::client::{Client, rpc_error, text_of};
 use crate::commands::context;
-use crate::commands::install::ports::unspecified;
-use crate::commands::network::doctor;
+use crate::commands::install::service::STAGED;
 use crate::commands::swarm::args::RoleArg;
 use crate::endpoint::ssh::SCHEME;
 use crate::endpoint::{DEFAULT, Store, TargetOptions};
 use crate::output;
-
-/// A new manager first receives the whole state.
-const READY_TIMEOUT: Duration = Duration::from_secs(120);
-/// The tunnels to a new node are set up shortly after it is ready.
-const OVERLAY_TIMEOUT: Duration = Duration::from_secs(60);
 
 pub(super) async fn bootstrap(
     logins: &mut Logins,
@@ -71,31 +64,22 @@ pub(super) async fn bootstrap(
             nodes: Vec::new(),
         },
     };
-    let addresses =
-        preflight::check(&hosts, &target, machines.advertise_addr.as_deref(), None).await?;
+    let addresses = preflight::check(&hosts, &target, machines, None).await?;
     install(&hosts).await?;
     let manager = first.connect().await?;
     if target.id.is_none() {
         first.say("creating the cluster");
         init(&manager, addresses[0], &spec)
             .await
-            .with_context(|| stopped_at(first))?;
+            .with_context(|| first.stopped())?;
     }
     if !has_context {
         store.create_ssh(name, "Created by skep swarm bootstrap", &endpoint)?;
     }
-    for (index, (host, address)) in hosts.iter().zip(addresses).enumerate() {
-        let role = if index < managers {
-            RoleArg::Manager
-        } else {
-            RoleArg::Worker
-        };
-        let node = join(&manager, host, address, role)
-            .await
-            .with_context(|| stopped_at(host))?;
-        store.record_machine(name, node, host.to_string())?;
+    let nodes = admit::all(&manager, &hosts, &addresses, managers, machines.timeout).await?;
+    for (host, node) in hosts.iter().zip(nodes) {
+        store.record_machine(name, node.to_string(), host.to_string())?;
     }
-    test_overlay(&manager).await?;
     select_context(&store, name, options).await
 }
 
@@ -143,7 +127,7 @@ pub(super) async fn add(
     let binaries = Binaries::read(&machines.binary)?;
     let manager = Client::connect(options).await?;
     // Fails before any change if this user may not add nodes.
-    tokens(&manager).await?;
+    admit::tokens(&manager).await?;
     let (target, nodes) = describe(&manager).await?;
     let hosts = logins
         .inspect(
@@ -152,157 +136,86 @@ pub(super) async fn add(
             &[target.control_port, target.data_path_port],
         )
         .await?;
-    let version = &hosts[0].report.version;
+    let version = cluster::release(&hosts[0].report.version);
     if let Some(other) = nodes
         .iter()
-        .find(|it| it.manages() && it.description.engine != *version)
+        .find(|it| it.manages() && it.description.engine != version)
     {
         let (name, theirs) = (&other.description.hostname, &other.description.engine);
         output::notice(&format!(
             "Warning: this installs skep {version}, but manager {name} runs {theirs}"
         ));
     }
-    let addresses = preflight::check(
-        &hosts,
-        &target,
-        machines.advertise_addr.as_deref(),
-        Some(&manager),
-    )
-    .await?;
+    let addresses = preflight::check(&hosts, &target, machines, Some(&manager)).await?;
     install(&hosts).await?;
     let context = options.context()?.filter(|it| it != DEFAULT);
-    for (host, address) in hosts.iter().zip(addresses) {
-        let node = join(&manager, host, address, args.role)
-            .await
-            .with_context(|| stopped_at(host))?;
+    let managers = if args.role == RoleArg::Manager {
+        hosts.len()
+    } else {
+        0
+    };
+    let nodes = admit::all(&manager, &hosts, &addresses, managers, machines.timeout).await?;
+    for (host, node) in hosts.iter().zip(nodes.iter().map(NodeId::to_string)) {
         output::line(&node)?;
         if let Some(name) = &context {
             Store::open()?.record_machine(name, node, host.to_string())?;
         }
     }
-    test_overlay(&manager).await
-}
-
-fn stopped_at(host: &Host) -> String {
-    format!("stopped at {host} (run the command again to continue)")
+    Ok(())
 }
 
 async fn describe(manager: &Client) -> anyhow::Result<(Target, Vec<Node>)> {
     let entry = cluster::entry(manager).await?;
     let spec: ClusterSpec = wire::message(entry.spec, "spec")?;
-    let nodes = Vec::from_iter(query::nodes(manager).await?.into_iter().map(|it| it.0));
+    let (nodes, reachable): (Vec<_>, Vec<_>) = query::nodes(manager).await?.into_iter().unzip();
     let control = nodes
         .iter()
         .find_map(|it| it.manager.as_ref())
         .context("the cluster has no manager")?;
-    let up = nodes.iter().filter(|it| it.status.state == NodeState::Up);
+    // A failed manager is unreachable before it is down, and must not delay its replacement.
+    let up = nodes.iter().zip(reachable).filter(|(it, reachable)| {
+        it.status.state == NodeState::Up && (*reachable || !it.manages())
+    });
     let target = Target {
         id: Some(wire::id::<ClusterId>(&entry.id, "id")?.to_string()),
         control_port: control.address.port(),
         data_path_port: spec.data_path_port,
-        nodes: up.filter_map(Node::listen_addr).collect(),
+        nodes: up.filter_map(|it| it.0.listen_addr()).collect(),
     };
     Ok((target, nodes))
 }
 
 /// Members keep their binary: replacing it is an upgrade.
 async fn install(hosts: &[Host]) -> anyhow::Result<()> {
-    let new = hosts.iter().filter(|it| it.report.member.is_none());
-    let results = join_all(new.map(|host| async move {
-        host.say(&format!("installing skep {}", host.report.version));
-        host.login
-            .step(&["install"])
-            .await
-            .map(drop)
-            .with_context(|| stopped_at(host))
+    let results = join_all(hosts.iter().map(|host| async move {
+        // The checks let such a host pass only with --fix-firewall.
+        if host.report.verdict.forwarding.is_some() {
+            let changes = host.login.run(&[STAGED, "check", "--fix"]).await;
+            changes
+                .with_context(|| host.stopped())?
+                .lines()
+                .for_each(|it| host.say(it));
+        }
+        if host.report.member.is_none() {
+            host.say(&format!("installing skep {}", host.report.version));
+            host.login
+                .step(&["install"])
+                .await
+                .with_context(|| host.stopped())?;
+        }
+        Ok(())
     }));
     results.await.into_iter().collect()
-}
-
-fn listen_address(advertise: SocketAddr) -> v1::Address {
-    SocketAddr::new(unspecified(advertise), advertise.port()).into()
 }
 
 async fn init(client: &Client, address: SocketAddr, spec: &ClusterSpec) -> anyhow::Result<()> {
     let message = v1::InitRequest {
         advertise: Some(address.into()),
-        listen: Some(listen_address(address)),
+        listen: Some(admit::listen_address(address)),
         spec: Some(spec.into()),
         availability: v1::Availability::Active.into(),
         ..Default::default()
     };
     let response = client.local.clone().init(message).await;
     response.map(drop).map_err(|status| rpc_error(&status))
-}
-
-async fn tokens(manager: &Client) -> anyhow::Result<v1::JoinTokensAnswer> {
-    with_retries(|| {
-        let mut control = manager.control.clone();
-        let message = v1::JoinTokensRequest {
-            request: request(),
-            rotate: Vec::new(),
-        };
-        async move { control.join_tokens(message).await }
-    })
-    .await
-}
-
-/// Joins a host unless it is a member, waits until it is healthy, and returns its node ID.
-async fn join(
-    manager: &Client,
-    host: &Host,
-    address: SocketAddr,
-    role: RoleArg,
-) -> anyhow::Result<String> {
-    let client = host.connect().await?;
-    let status = cluster::status(&client).await?;
-    ensure!(
-        status.state() != v1::LocalState::Error,
-        "{}",
-        status.message
-    );
-    let node = if let Some(node) = status.node {
-        node
-    } else {
-        host.say("joining the cluster");
-        let tokens = tokens(manager).await?;
-        let message = v1::JoinClusterRequest {
-            token: if role == RoleArg::Manager {
-                tokens.manager
-            } else {
-                tokens.worker
-            },
-            managers: tokens.managers,
-            advertise: Some(address.into()),
-            listen: Some(listen_address(address)),
-            availability: v1::Availability::Active.into(),
-            ..Default::default()
-        };
-        let response = client.local.clone().join(message).await;
-        response
-            .map_err(|status| rpc_error(&status))?
-            .into_inner()
-            .node
-    };
-    let id = wire::id::<NodeId>(&node, "node")?.to_string();
-    cluster::wait(READY_TIMEOUT, Duration::ZERO, async || {
-        let node = cluster::healthy_node(manager, &id).await?;
-        host.say(&format!(
-            "ready, as a {} at {}",
-            node.spec.role, node.address
-        ));
-        Ok(())
-    })
-    .await?;
-    Ok(id)
-}
-
-async fn test_overlay(manager: &Client) -> anyhow::Result<()> {
-    output::notice("Testing the overlay network");
-    let tested = cluster::wait(OVERLAY_TIMEOUT, Duration::ZERO, async || {
-        doctor::verify(manager).await
-    });
-    tested.await.context(
-        "the nodes have joined, but the overlay network fails its test (skep network doctor)",
-    )
 }

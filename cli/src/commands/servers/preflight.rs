@@ -8,11 +8,13 @@ use futures_util::future::join_all;
 use ipnet::IpNet;
 use tokio::io::AsyncReadExt;
 
+use super::args::MachineArgs;
 use super::cluster;
 use super::host::{self, Host, all_pass};
 use crate::commands::client::Client;
 use crate::commands::install::ports::{self, Port};
 use crate::commands::install::report::Report;
+use crate::endpoint::ssh::PROVISION;
 
 /// The cluster that machines are to be nodes of.
 pub(super) struct Target {
@@ -28,26 +30,10 @@ pub(super) struct Target {
 pub(super) async fn check(
     hosts: &[Host],
     target: &Target,
-    selector: Option<&str>,
+    args: &MachineArgs,
     manager: Option<&Client>,
 ) -> anyhow::Result<Vec<SocketAddr>> {
-    for host in hosts {
-        for warning in &host.report.verdict.warnings {
-            host.say(&format!("warning: {warning}"));
-        }
-    }
-    let mut taken = target.nodes.clone();
-    let addresses = hosts.iter().map(|host| {
-        let address = admit(&host.report, target, selector)?;
-        ensure!(
-            host.report.member.is_some() || !taken.contains(&address),
-            "another node has its address {}; choose a shared network with --advertise-addr",
-            address.ip()
-        );
-        taken.push(address);
-        Ok(address)
-    });
-    let addresses = all_pass(hosts, addresses)?;
+    let addresses = check_each(hosts, target, args).await?;
     let new = hosts
         .iter()
         .zip(addresses.iter().copied())
@@ -92,9 +78,48 @@ pub(super) async fn check(
     Ok(addresses)
 }
 
+/// Returns the advertise address of each host, if each may join by itself.
+async fn check_each(
+    hosts: &[Host],
+    target: &Target,
+    args: &MachineArgs,
+) -> anyhow::Result<Vec<SocketAddr>> {
+    let (mut taken, mut results) = (target.nodes.clone(), Vec::new());
+    let mut check = async |host: &Host| {
+        let report = &host.report;
+        for warning in &report.verdict.warnings {
+            host.say(&format!("warning: {warning}"));
+        }
+        let address = admit(report, target, args.advertise_addr.as_deref())?;
+        if report.member.is_some() {
+            host.connect_member().await?;
+        } else {
+            ensure!(
+                !taken.contains(&address),
+                "another node has its address {}; if this machine was that node, remove it with skep node rm --force, \
+                 and otherwise choose a shared network with --advertise-addr",
+                address.ip()
+            );
+        }
+        taken.push(address);
+        match &report.verdict.forwarding {
+            Some(it) if !report.can_fix_firewall => bail!("{}; run there: {}", it.found, it.fix),
+            Some(it) if !args.fix_firewall => {
+                bail!("{}; to allow that traffic, add --fix-firewall", it.found)
+            }
+            _ => Ok(address),
+        }
+    };
+    for host in hosts {
+        results.push(check(host).await);
+    }
+    all_pass(hosts, results)
+}
+
 async fn reach_from(manager: &Client, ports: &[Port]) -> anyhow::Result<()> {
     if let Some(ssh) = manager.ssh() {
-        let words = ["skep", "provision", "reach", &serde_json::to_string(ports)?];
+        let ports = serde_json::to_string(ports)?;
+        let words = [&PROVISION[..], &["reach", &ports]].concat();
         all_open(serde_json::from_str(
             &host::run(ssh, &words, Stdio::null()).await?,
         )?)
@@ -109,7 +134,7 @@ async fn reach_from(manager: &Client, ports: &[Port]) -> anyhow::Result<()> {
 fn all_open(closed: Vec<String>) -> anyhow::Result<()> {
     ensure!(
         closed.is_empty(),
-        "cannot reach {}; allow that in the firewalls of both machines and of the network",
+        "cannot reach {}; if that machine is up, allow that in the firewalls of both machines and of the network",
         closed.join(", ")
     );
     Ok(())

@@ -6,7 +6,7 @@ use std::time::Duration;
 use anyhow::{Context, bail, ensure};
 use skep_deploy::client::feature_level;
 use skep_deploy::query;
-use skep_proto::node::{Node, Role};
+use skep_proto::node::{Node, NodeState, Role};
 use skep_proto::wire::{WireId, v1};
 use tokio::time::Instant;
 use zeroize::Zeroizing;
@@ -32,6 +32,8 @@ struct Member<'a> {
     host: &'a Host,
     client: Client,
     node: Node,
+    /// The version of that daemon, with its commit.
+    version: String,
 }
 
 struct Upgrade<'a> {
@@ -47,7 +49,6 @@ pub(super) async fn run(
     args: UpgradeArgs,
     options: &TargetOptions,
 ) -> anyhow::Result<()> {
-    ensure!(!args.timeout.is_zero(), "--timeout must be more than 0");
     ensure!(
         args.backup.as_deref() != Some(Path::new("-")),
         "--backup must be a file"
@@ -104,14 +105,28 @@ async fn recorded(options: &TargetOptions) -> anyhow::Result<Vec<Destination>> {
     let machines = Store::open()?.describe(&name)?.machines;
     let mut nodes = query::nodes(&*Client::connect(options).await?).await?;
     nodes.sort_by_key(|it| it.0.number);
-    let destination = |(node, _): &(Node, bool)| match machines.get(&node.id.to_string()) {
+    let (down, up): (Vec<_>, Vec<_>) = nodes
+        .iter()
+        .map(|it| &it.0)
+        .partition(|it| it.status.state == NodeState::Down);
+    // After a restore or a second join, a machine is a new node at the address of its former one.
+    let find = |node: &Node| {
+        let former = down
+            .iter()
+            .filter(|it| it.address == node.address)
+            .map(|it| it.id);
+        std::iter::once(node.id)
+            .chain(former)
+            .find_map(|id| machines.get(&id.to_string()))
+    };
+    let destination = |node: &Node| match find(node) {
         Some(text) => text.parse(),
         None => bail!(
             "context \"{name}\" has no SSH destination for node {}; {ADVICE}",
             node.description.hostname
         ),
     };
-    nodes.iter().map(destination).collect()
+    up.into_iter().map(destination).collect()
 }
 
 impl<'a> Upgrade<'a> {
@@ -146,10 +161,15 @@ impl<'a> Upgrade<'a> {
                 host,
                 client,
                 node: entry.0,
+                version: status.engine,
             })
         });
         let members = all_pass(hosts, members)?;
-        for (node, _) in &others {
+        for entry @ (node, _) in &others {
+            if node.spec.role == Role::Manager {
+                cluster::check_health(entry)
+                    .context("all managers must be healthy; repair or demote it")?;
+            }
             let about = &node.description;
             let overtakes =
                 |it: &Member<'_>| !it.node.manages() && it.host.report.level > about.level;
@@ -159,8 +179,8 @@ impl<'a> Upgrade<'a> {
                 about.hostname
             );
             output::notice(&format!(
-                "Warning: node {} is not named, and keeps skep {}",
-                about.hostname, about.engine
+                "Warning: node {} ({}, {}) is left out, and keeps skep {}",
+                about.hostname, node.id, node.status.state, about.engine
             ));
         }
         let unlock_key = Zeroizing::new(unlock::fetch_key(&manager, false).await?.key);
@@ -188,7 +208,7 @@ impl<'a> Upgrade<'a> {
         let before = Levels::read(&self.manager, node).await?;
         host.say(&format!(
             "upgrading from {} to {}",
-            node.description.engine, host.report.version
+            member.version, host.report.version
         ));
         host.login.step(&["save"]).await?;
         let Err(error) = self
@@ -232,9 +252,17 @@ impl<'a> Upgrade<'a> {
                 unlocked.map_err(|status| rpc_error(&status))?;
             }
             ensure!(status.connected, "the daemon has no session with a manager");
-            let node = cluster::healthy_node(&self.manager, &member.node.id.to_string()).await?;
+            let node = cluster::healthy_node(&self.manager, member.node.id).await?;
             let running = node.description.engine;
-            ensure!(running == version, "the node reports version {running}");
+            ensure!(
+                running == cluster::release(version),
+                "the node reports version {running}"
+            );
+            ensure!(
+                status.engine == version,
+                "the daemon runs version {}",
+                status.engine
+            );
             Ok(())
         })
         .await
@@ -276,7 +304,7 @@ impl<'a> Upgrade<'a> {
         self.restart(
             member,
             "restore",
-            &node.description.engine,
+            &member.version,
             self.timeout.max(MIN_RESTORE_TIMEOUT),
         )
         .await
@@ -293,9 +321,7 @@ async fn connect(host: &Host) -> anyhow::Result<(Client, v1::StatusAnswer)> {
         report.package.is_none() || report.is_current,
         "a package has installed skep there; upgrade it with the package manager"
     );
-    let client = host.connect().await?;
-    let status = cluster::status(&client).await?;
-    Ok((client, status))
+    host.connect_member().await
 }
 
 /// The feature levels that decide whether one node can be downgraded.
