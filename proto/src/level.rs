@@ -198,6 +198,8 @@ pub enum ClusterFeature {
     ScheduledJobs,
     /// Affinity, priority and the placement strategy.
     PlacementOptions,
+    /// Secrets as environment variables.
+    SecretVariables,
 }
 
 impl ClusterFeature {
@@ -211,7 +213,7 @@ impl ClusterFeature {
             Self::RebootDrills => 7,
             Self::ImagePulls => 7,
             Self::TaskOverrides => 7,
-            Self::ScheduledJobs | Self::PlacementOptions => 7,
+            Self::ScheduledJobs | Self::PlacementOptions | Self::SecretVariables => 7,
         }
     }
 
@@ -239,6 +241,7 @@ impl fmt::Display for ClusterFeature {
             Self::RebootDrills => "reboot drills",
             Self::ImagePulls => "pulls ahead of an update",
             Self::TaskOverrides => "changes to the containers of tasks",
+            Self::SecretVariables => "secrets as variables",
             Self::ScheduledJobs => "scheduled jobs",
             Self::PlacementOptions => "affinity, priority and placement strategies",
         })
