@@ -94,9 +94,12 @@ pub fn required_feature(spec: &ServiceSpec, old: Option<&ServiceSpec>) -> Option
     let has_variables =
         |it: &ServiceSpec| secret_env::declared(&it.task.container).next().is_some();
     let variables = has_variables(spec) && !old.is_some_and(has_variables);
+    let has_profile = |it: &ServiceSpec| crate::spec::profiles::has_custom(&it.task.container);
+    let profile = has_profile(spec) && !old.is_some_and(has_profile);
     changed(&spec.labels, old.map(|it| &it.labels))
         .map(|(option, _)| option.feature)
         .chain(variables.then_some(ClusterFeature::SecretVariables))
+        .chain(profile.then_some(ClusterFeature::SecurityProfiles))
         .max()
 }
 

@@ -220,8 +220,9 @@ pub(super) fn validate_spec(
     };
     for (option, _) in option::changed(&spec.labels, old.map(|it| &it.labels)) {
         option.check_in(spec).map_err(|why| refused(option, why))?;
-        option
-            .feature
+    }
+    if let Some(feature) = option::required_feature(spec, old) {
+        feature
             .require(level)
             .map_err(Status::failed_precondition)?;
     }

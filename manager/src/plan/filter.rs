@@ -9,7 +9,7 @@ use std::sync::Arc;
 use skep_proto::expand::has_templates;
 use skep_proto::host_problem::HostProblem;
 use skep_proto::ids::NodeId;
-use skep_proto::level::Feature;
+use skep_proto::level::{ClusterFeature, Feature};
 use skep_proto::network::Predefined;
 use skep_proto::node::{Availability, Node, NodeState};
 use skep_proto::service::{PortBinding, Service};
@@ -35,6 +35,8 @@ pub enum Unfit {
     NoContainers,
     /// Its release lacks a feature that the task needs.
     Release(Feature),
+    /// The same, for a feature of level 7 or later.
+    Lacks(ClusterFeature),
     /// The task is on an encrypted network, and the node's kernel has no WireGuard.
     NoWireguard,
     /// This constraint is not met.
@@ -81,6 +83,7 @@ impl Unfit {
             Self::DiskFault => "disk fault".to_owned(),
             Self::NoContainers => HostProblem::Containers.to_string(),
             Self::Release(feature) => format!("release lacks {feature}"),
+            Self::Lacks(feature) => format!("release lacks {feature}"),
             Self::NoWireguard => "kernel lacks WireGuard for encrypted networks".to_owned(),
             Self::Constraint(text) => format!("{text} not met"),
             Self::Platform(wanted) => format!("cannot run {wanted}"),
@@ -215,7 +218,12 @@ fn too_old(state: &State, spec: &TaskSpec, node: &Node) -> Option<Unfit> {
     .into_iter();
     // Nearly every node knows all: then the spec is not looked at.
     let missing = all.find(|feature| !node.description.knows(*feature) && needs(*feature));
-    missing.map(Unfit::Release)
+    let feature = ClusterFeature::SecurityProfiles;
+    let ignores = node.description.level < feature.level()
+        && skep_proto::spec::profiles::has_custom(&spec.container);
+    missing
+        .map(Unfit::Release)
+        .or(ignores.then_some(Unfit::Lacks(feature)))
 }
 
 fn cannot_encrypt(state: &State, spec: &TaskSpec, node: &Node) -> Option<Unfit> {

@@ -194,7 +194,11 @@ fn cost(unfit: &Unfit) -> u32 {
         Unfit::Port(_) => 3,
         Unfit::Cpu | Unfit::Memory | Unfit::Generic(_) => 4,
         Unfit::NotUp | Unfit::DiskFault => 6,
-        Unfit::Release(_) | Unfit::NoWireguard | Unfit::Driver(_) | Unfit::NoContainers => 7,
+        Unfit::Lacks(_)
+        | Unfit::Release(_)
+        | Unfit::NoWireguard
+        | Unfit::Driver(_)
+        | Unfit::NoContainers => 7,
         Unfit::VolumeMoving(_) => 0,
         Unfit::Volume(_) | Unfit::VolumeMoved(_) | Unfit::Share(_) | Unfit::OtherDriver(_) => 8,
         Unfit::Platform(_) => 20,
@@ -266,6 +270,7 @@ impl Explainer<'_> {
             | Unfit::Affinity(..)
             | Unfit::Claimed
             | Unfit::NoWireguard
+            | Unfit::Lacks(_)
             | Unfit::Former => unfit.text(),
         }
     }
@@ -289,7 +294,9 @@ impl Explainer<'_> {
             Unfit::DiskFault => format!("fix the disk of {name}: see its kernel log"),
             Unfit::NoContainers => format!("find the fix on {name} with: skep check"),
             Unfit::NoWireguard => format!("install the kernel module wireguard on {name}"),
-            Unfit::Release(_) => format!("install this release of skep on {name}"),
+            Unfit::Release(_) | Unfit::Lacks(_) => {
+                format!("install this release of skep on {name}")
+            }
             Unfit::Constraint(text) => self.meet(name, text),
             Unfit::Platform(wanted) => format!("add a node that runs {wanted}"),
             Unfit::Cpu => format!(

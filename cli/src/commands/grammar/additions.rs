@@ -367,6 +367,10 @@ mod tests {
             let action = format!("{:?}", parsed(line).unwrap());
             assert!(action.contains(expected), "{line}: {action}");
         }
+    }
+
+    #[test]
+    fn invalid_additions_are_refused() {
         for line in [
             "skep drill reboot --for 0s",
             "skep drill reboot --plan --max-lost 0",
@@ -383,6 +387,7 @@ mod tests {
             "skep uninstall --force",
             "skep swarm bootstrap",
             "skep node add a;b",
+            "skep node add --timeout 0s a",
             "skep volume rm --node= rows",
             "skep service create --on-volume-loss never app",
             "skep service update --rollback --on-volume-loss wait db",
