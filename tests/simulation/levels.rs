@@ -231,9 +231,7 @@ fn a_node_that_would_ignore_a_profile_gets_no_task_with_one() {
         .container
         .labels
         .insert("skep.apparmor".into(), "own".into());
-    bench.put(Change::PutService(
-        builders::service(WEB.bits(), spec).into(),
-    ));
+    bench.put(Change::PutService(builders::service(1, spec).into()));
     bench.converge();
     let reason = "no suitable node (release lacks AppArmor and seccomp profiles on 1 node)";
     assert_eq!(bench.tasks(|task| task.status.error == reason).len(), 1);

@@ -194,14 +194,7 @@ impl<S: Source + 'static> ContainerExec<S> {
                 .map_err(|error| ExecError::from_chain(&error))?;
             let mut plan = plan::plan(&owned, &rootfs, &files, netns, acquired)?;
             plan.namespaces = namespaces;
-            let mut bundle = Bundle {
-                log_attributes: logging::configure(&plan, &owned, image, &files)?,
-                log_compress: logging::compresses(&owned),
-                ..plan.bundle()
-            };
-            let confined = bundle.confine(skep_proto::spec::profiles::apparmor(&owned.spec));
-            confined.map_err(|error| ExecError::from_chain(&error))?;
-            Ok(bundle)
+            plan::bundle(&plan, &owned, image, &files)
         });
         let mut bundle = bundle.await?;
         adjust(&mut bundle);

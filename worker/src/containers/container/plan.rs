@@ -3,16 +3,17 @@
 use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
 
+use skep_proto::image::Digest;
 use skep_proto::log::LogRetention;
-use skep_proto::spec::ContainerSpec;
+use skep_proto::spec::{ContainerSpec, profiles};
 
 use super::super::table::NAME;
 use super::super::{ContainerRequest, ExecError};
 use super::mounts::Planned;
 use super::volumes::Acquired;
-use super::{devices, files, isolation, options, targets};
+use super::{devices, files, isolation, logging, options, targets};
 use skep_image::{ImageConfig, Rootfs};
-use skep_runtime::bundle::{ContainerPlan, LogLimits, Network, RootSource, User};
+use skep_runtime::bundle::{Bundle, ContainerPlan, LogLimits, Network, RootSource, User};
 
 /// Default size of /dev/shm in bytes.
 const SHM: u64 = 64 << 20;
@@ -83,6 +84,23 @@ pub(super) fn plan(
     })
 }
 
+/// Returns the bundle of a plan, with the log settings and the AppArmor profile of the request.
+pub(super) fn bundle(
+    plan: &ContainerPlan,
+    request: &ContainerRequest,
+    image: Digest,
+    files: &Path,
+) -> Result<Bundle, ExecError> {
+    let mut bundle = Bundle {
+        log_attributes: logging::configure(plan, request, image, files)?,
+        log_compress: logging::compresses(request),
+        ..plan.bundle()
+    };
+    let confined = bundle.confine(profiles::apparmor(&request.spec));
+    confined.map_err(|error| ExecError::from_chain(&error))?;
+    Ok(bundle)
+}
+
 fn user(
     root: &RootSource,
     spec: &ContainerSpec,
@@ -135,7 +153,7 @@ fn log_bounds(request: &ContainerRequest) -> Result<Option<LogLimits>, ExecError
 
 fn labels(request: &ContainerRequest) -> BTreeMap<String, String> {
     let mut labels = request.spec.labels.clone();
-    labels.retain(|key, _| !skep_proto::spec::profiles::LABELS.contains(&key.as_str()));
+    labels.retain(|key, _| !profiles::LABELS.contains(&key.as_str()));
     labels.extend(request.owner_labels.clone());
     labels.extend([
         (NAME.to_owned(), request.name.clone()),
