@@ -226,12 +226,9 @@ fn a_drill_is_refused_on_a_release_that_does_not_support_it() {
 fn a_node_that_would_ignore_a_profile_gets_no_task_with_one() {
     let mut bench = Bench::new(vec![builders::up_node(1)]);
     bench.edit_node(1, |node| node.description.level = 6);
-    let mut spec = builders::service_spec("web", 1, builders::task_spec());
-    spec.task
-        .container
-        .labels
-        .insert("skep.apparmor".into(), "own".into());
-    bench.put(Change::PutService(builders::service(1, spec).into()));
+    let mut task = builders::task_spec();
+    task.container.labels = [("skep.apparmor".into(), "own".into())].into();
+    bench.create(1, task);
     bench.converge();
     let reason = "no suitable node (release lacks AppArmor and seccomp profiles on 1 node)";
     assert_eq!(bench.tasks(|task| task.status.error == reason).len(), 1);

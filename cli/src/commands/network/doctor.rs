@@ -86,7 +86,14 @@ pub(crate) async fn verify(client: &Client, tested: &[NodeId]) -> anyhow::Result
     let (all, port) = diagnose(client, nodes).await?;
     let (own, mut others): (Vec<_>, Vec<_>) =
         all.into_iter().partition(|it| tested.contains(&it.0.id));
-    others.retain_mut(|(_, result)| result.as_mut().map(|it| it.problems.clear()).is_ok());
+    others.retain_mut(|(_, result)| match result {
+        Ok(response) => {
+            response.problems.clear();
+            true
+        }
+        // It is up but did not take part, as during another diagnosis.
+        Err(status) => status.code() == Code::FailedPrecondition,
+    });
     let all = [&own[..], &others].concat();
     let inbound = own.iter().flat_map(|it| findings(it, &all, port));
     let outbound = others.iter().flat_map(|it| findings(it, &own, port));

@@ -2,7 +2,7 @@
 //! be removed without loss. Join tokens travel only inside the RPCs.
 
 use std::net::SocketAddr;
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use anyhow::{Context, bail};
 use skep_proto::ids::NodeId;
@@ -19,6 +19,7 @@ use crate::output;
 
 /// A new manager first receives the whole state.
 const READY_TIMEOUT: Duration = Duration::from_secs(120);
+const RETRY_DELAY: Duration = Duration::from_millis(500);
 /// The node label by which a later run tells a node that awaits its test from one that a user has paused.
 const JOINING: &str = "skep.joining";
 
@@ -38,11 +39,7 @@ pub(super) async fn all(
                 .with_context(|| host.stopped())?,
         );
     }
-    output::notice("Testing the overlay network");
-    let tested = cluster::wait(timeout, Duration::ZERO, async || {
-        doctor::verify(manager, &nodes).await
-    });
-    if let Err(error) = tested.await {
+    if let Err(error) = test_overlay(manager, &nodes, timeout).await {
         for (host, id) in hosts.iter().zip(&nodes) {
             if let Err(cause) = withdraw(manager, host, *id).await {
                 host.say(&format!("warning: cannot remove node {id}: {cause:#}"));
@@ -62,6 +59,19 @@ pub(super) async fn all(
         ));
     }
     Ok(nodes)
+}
+
+/// Lets the last attempt finish: an abandoned one holds the data path port, and blocks the next for a minute.
+async fn test_overlay(manager: &Client, nodes: &[NodeId], timeout: Duration) -> anyhow::Result<()> {
+    output::notice("Testing the overlay network");
+    let begin = Instant::now();
+    loop {
+        let result = doctor::verify(manager, nodes).await;
+        if result.is_ok() || begin.elapsed() >= timeout {
+            return result;
+        }
+        tokio::time::sleep(RETRY_DELAY).await;
+    }
 }
 
 pub(super) fn listen_address(advertise: SocketAddr) -> v1::Address {

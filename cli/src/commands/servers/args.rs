@@ -64,7 +64,7 @@ pub(super) struct MachineArgs {
     #[arg(long)]
     pub(super) fix_firewall: bool,
     /// How long the overlay network may take to pass its test.
-    #[arg(long, value_name = "DURATION", default_value = "1m", value_parser = timeout)]
+    #[arg(long, value_name = "DURATION", default_value = "90s", value_parser = timeout)]
     pub(super) timeout: Duration,
 }
 
