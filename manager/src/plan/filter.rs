@@ -37,8 +37,8 @@ pub enum Unfit {
     NoContainers,
     /// Its release lacks a feature that the task needs.
     Release(Feature),
-    /// Its release would start the task without its secret variables.
-    NoSecretVariables,
+    /// The same, for a feature of level 7 or later.
+    Lacks(ClusterFeature),
     /// The task is on an encrypted network, and the node's kernel has no WireGuard.
     NoWireguard,
     /// This constraint is not met.
@@ -85,7 +85,7 @@ impl Unfit {
             Self::DiskFault => "disk fault".to_owned(),
             Self::NoContainers => HostProblem::Containers.to_string(),
             Self::Release(feature) => format!("release lacks {feature}"),
-            Self::NoSecretVariables => "release lacks secrets as variables".to_owned(),
+            Self::Lacks(feature) => format!("release lacks {feature}"),
             Self::NoWireguard => "kernel lacks WireGuard for encrypted networks".to_owned(),
             Self::Constraint(text) => format!("{text} not met"),
             Self::Platform(wanted) => format!("cannot run {wanted}"),
@@ -226,11 +226,23 @@ fn too_old(state: &State, spec: &TaskSpec, node: &Node) -> Option<Unfit> {
     ]
     .into_iter();
     let missing = all.find(|feature| !node.description.knows(*feature) && needs(*feature));
-    missing.map(Unfit::Release).or_else(|| {
-        let is_old = node.description.level < ClusterFeature::SecretVariables.level();
-        (is_old && secret_env::variables(&spec.container).next().is_some())
-            .then_some(Unfit::NoSecretVariables)
-    })
+    let container = &spec.container;
+    let later = [
+        (
+            ClusterFeature::SecretVariables,
+            secret_env::variables(container).next().is_some(),
+        ),
+        (
+            ClusterFeature::SecurityProfiles,
+            skep_proto::spec::profiles::has_custom(container),
+        ),
+    ];
+    let lacked = later
+        .into_iter()
+        .find(|(it, is_used)| *is_used && node.description.level < it.level());
+    missing
+        .map(Unfit::Release)
+        .or(lacked.map(|it| Unfit::Lacks(it.0)))
 }
 
 fn cannot_encrypt(state: &State, spec: &TaskSpec, node: &Node) -> Option<Unfit> {

@@ -197,8 +197,8 @@ fn cost(unfit: &Unfit) -> u32 {
         Unfit::Port(_) => 3,
         Unfit::Cpu | Unfit::Memory | Unfit::Generic(_) => 4,
         Unfit::NotUp | Unfit::DiskFault => 6,
-        Unfit::Release(_)
-        | Unfit::NoSecretVariables
+        Unfit::Lacks(_)
+        | Unfit::Release(_)
         | Unfit::NoWireguard
         | Unfit::Driver(_)
         | Unfit::NoContainers => 7,
@@ -273,7 +273,7 @@ impl Explainer<'_> {
             | Unfit::Affinity(..)
             | Unfit::Claimed
             | Unfit::NoWireguard
-            | Unfit::NoSecretVariables
+            | Unfit::Lacks(_)
             | Unfit::Former => unfit.text(),
         }
     }
@@ -297,7 +297,7 @@ impl Explainer<'_> {
             Unfit::DiskFault => format!("fix the disk of {name}: see its kernel log"),
             Unfit::NoContainers => format!("find the fix on {name} with: skep check"),
             Unfit::NoWireguard => format!("install the kernel module wireguard on {name}"),
-            Unfit::Release(_) | Unfit::NoSecretVariables => {
+            Unfit::Release(_) | Unfit::Lacks(_) => {
                 format!("install this release of skep on {name}")
             }
             Unfit::Constraint(text) => self.meet(name, text),

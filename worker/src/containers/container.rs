@@ -194,11 +194,7 @@ impl<S: Source + 'static> ContainerExec<S> {
                 .map_err(|error| ExecError::from_chain(&error))?;
             let mut plan = plan::plan(&owned, &rootfs, &files, netns, acquired)?;
             plan.namespaces = namespaces;
-            Ok(Bundle {
-                log_attributes: logging::configure(&plan, &owned, image, &files)?,
-                log_compress: logging::compresses(&owned),
-                ..plan.bundle()
-            })
+            plan::bundle(&plan, &owned, image, &files)
         });
         let mut bundle = bundle.await?;
         adjust(&mut bundle);

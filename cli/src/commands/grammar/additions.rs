@@ -12,7 +12,7 @@ use skep_daemon::config::{DaemonArgs, EngineApiArgs};
 use skep_proto::option::{self, ON_VOLUME_LOSS, ServiceOption, VolumeLoss};
 
 use super::short::ShortForm;
-use super::{Cli, Command, docker_flags};
+use super::{Cli, Command, docker_flags, profiles};
 use crate::args::objects::ListArgs;
 use crate::commands::build::args::PruneArgs;
 use crate::commands::container::args::{ContainerCommand, ContainerLsArgs, StatsArgs};
@@ -211,7 +211,10 @@ pub(super) fn parse(words: &[OsString]) -> Result<Invocation, clap::Error> {
     }
     let mut cli = Cli::from_arg_matches(&matches).map_err(|it| it.format(&mut command()))?;
     match &mut cli.command {
-        Command::Service(command) => add_option_labels(command, flags),
+        Command::Service(command) => {
+            add_option_labels(command, flags);
+            profiles::apply_to_service(command, flags)?;
+        }
         Command::Short(ShortForm::Standalone(command))
         | Command::Container(ContainerCommand::Standalone(command)) => {
             docker_flags::apply(command, flags)?;
@@ -345,6 +348,14 @@ mod tests {
                 "skep container create --volume-driver disk -v a:/a app",
                 r#"driver: Some("disk")"#,
             ),
+            (
+                "skep service update --security-opt apparmor=own --security-opt seccomp=builtin db",
+                r#"container_label_add: ["skep.apparmor=own"], container_label_rm: ["skep.seccomp"]"#,
+            ),
+            (
+                "skep run --security-opt apparmor:unconfined app",
+                "skep.apparmor=unconfined",
+            ),
             ("skep run app --cgroupns host", "label: []"),
             ("skep context create a --host ssh://a", "SshContext("),
             (
@@ -362,6 +373,10 @@ mod tests {
             let action = format!("{:?}", parsed(line).unwrap());
             assert!(action.contains(expected), "{line}: {action}");
         }
+    }
+
+    #[test]
+    fn invalid_additions_are_refused() {
         for line in [
             "skep drill reboot --for 0s",
             "skep drill reboot --plan --max-lost 0",
@@ -378,6 +393,7 @@ mod tests {
             "skep uninstall --force",
             "skep swarm bootstrap",
             "skep node add a;b",
+            "skep node add --timeout 0s a",
             "skep volume rm --node= rows",
             "skep service create --on-volume-loss never app",
             "skep service update --rollback --on-volume-loss wait db",
