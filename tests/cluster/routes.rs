@@ -251,10 +251,10 @@ fn updates_change_ports_and_fail_on_errors(cluster: &Cluster, root: &str, busybo
     });
     assert_eq!(lost, []);
 
-    // This server runs, but answers POST with 501.
+    // This server runs, but answers a POST to a file with 501.
     put(cluster, ON, "/run/busybox.tar", busybox);
     cluster.typed(ON, "image load -q -i /run/busybox.tar");
-    failures(vec![client("node-2")], "POST /", || {
+    failures(vec![client("node-2")], "POST /a", || {
         let update = "service update --image localhost/busybox:1 --route https://shop.test,port=80 --update-monitor 2m \
                       --update-max-error-rate 0.1 --update-failure-action rollback shop";
         ends(cluster, update, 10, "requests with 5xx");
