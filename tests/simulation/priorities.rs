@@ -143,3 +143,15 @@ fn a_drain_may_displace_and_task_why_names_the_cause() {
     let by = why(&bench.state, &bench.only(), now).nodes.remove(0).by;
     assert!(by[1].starts_with("other.1 has a higher priority"), "{by:?}");
 }
+
+#[test]
+fn an_update_loses_no_place_to_a_higher_priority() {
+    let mut bench = running(1, 1, reserves(900));
+    bench.other(1, |spec| {
+        important(spec);
+        option("preempt", "never")(spec);
+    });
+    bench.new_version();
+    bench.converge_all();
+    assert_eq!((bench.running(2), bench.follower_nodes()), (1, vec![0]));
+}

@@ -12,12 +12,12 @@ use skep_proto::ids::{NodeId, ServiceId};
 use skep_proto::node::{Availability, Node};
 use skep_proto::option::AffinityRule;
 use skep_proto::service::Service;
-use skep_proto::task::{Task, TaskState};
+use skep_proto::task::{Slot, Task, TaskState};
 
 use super::draft::Draft;
 use super::filter::{self, Unfit};
-use super::orchestrate;
 use super::stop::{Guard, Purpose, has_local_data};
+use super::{orchestrate, volumes};
 use crate::state::{FAILURES_KEPT, State};
 pub use check::check;
 pub(crate) use check::{check_consistent, check_names};
@@ -34,6 +34,8 @@ struct Bound {
     owner: Option<String>,
     /// The service at the other end, if it exists.
     other: Option<ServiceId>,
+    /// The node with the volume of a job that stays away. It has no task there between its runs.
+    job_data: Option<NodeId>,
     /// Whether that runs in a zone.
     known: RefCell<BTreeMap<String, bool>>,
 }
@@ -42,12 +44,20 @@ fn rules_of(state: &State, id: ServiceId) -> &[AffinityRule] {
     state.placement(id).map_or(&[], |it| &it.affinity)
 }
 
+fn job_data(state: &State, id: ServiceId) -> Option<NodeId> {
+    let job = state.service(id).filter(|it| it.spec.mode.is_job())?;
+    Some(volumes::node_of(state, job, Slot::Replica(1))?.id)
+}
+
 impl<'a> Rules<'a> {
     pub(super) fn of(state: &State, service: &'a Service) -> Self {
-        let bound = |rule: &AffinityRule, owner, other| Bound {
+        let bound = |rule: &AffinityRule, owner, other: Option<ServiceId>| Bound {
             rule: rule.clone(),
             owner,
             other,
+            job_data: other
+                .filter(|it| rule.away && *it != service.id)
+                .and_then(|it| job_data(state, it)),
             known: RefCell::default(),
         };
         let own = rules_of(state, service.id).iter();
@@ -78,17 +88,17 @@ impl<'a> Rules<'a> {
 
     /// Counts the preferences that a new task on `node` would not meet.
     pub(super) fn unmet(&self, state: &State, node: &Node) -> usize {
-        let preferred = self.rules.iter().filter(|it| !it.is_required());
-        preferred
-            .filter(|it| !self.holds(state, it, node, 0))
-            .count()
+        let is_unmet = |it: &&Bound| {
+            it.job_data == Some(node.id) || !it.is_required() && !self.holds(state, it, node, 0)
+        };
+        self.rules.iter().filter(is_unmet).count()
     }
 
     /// Whether a rebalance may move a task to `node`: it goes against no preference.
     pub(super) fn welcome(&self, state: &State, node: &Node) -> bool {
-        self.rules
-            .iter()
-            .all(|it| it.is_follower() || self.holds(state, it, node, 0))
+        self.rules.iter().all(|it| {
+            it.is_follower() || it.job_data != Some(node.id) && self.holds(state, it, node, 0)
+        })
     }
 
     /// Whether a task of another service runs at the place of `node` in order to be with this one.

@@ -12,7 +12,7 @@ use std::time::Duration;
 use skep_proto::ids::{NodeId, ServiceId, TaskId};
 use skep_proto::node::{Node, NodeState};
 use skep_proto::service::Service;
-use skep_proto::spec::TaskSpec;
+use skep_proto::spec::{TaskSpec, UpdateOrder};
 use skep_proto::task::{Slot, Task, TaskState, TaskStatus};
 use skep_proto::time::ClusterTime;
 
@@ -81,11 +81,18 @@ pub(super) fn place(draft: &mut Draft<'_>) {
     }
 }
 
-/// Whether a task needs its reservations on the node with its data. It is placed before all others, which would otherwise
-/// take them after a reboot.
+/// Whether a task needs its reservations back: on the node with its data, or from the task that an update has stopped
+/// for it. It is placed before all others, which would otherwise take them.
 fn is_tied(state: &State, task: &Task) -> bool {
+    let is_updated = || {
+        let update = state.service(task.service).and_then(|it| it.updating());
+        update.is_some_and(|it| {
+            it.config.order == UpdateOrder::StopFirst && it.replacing.contains(&task.slot)
+        })
+    };
     let spec = state.template(task.service, task.template);
-    spec.is_some_and(|it| !update::reserves_nothing(it)) && volumes::waits_for(state, task)
+    spec.is_some_and(|it| !update::reserves_nothing(it))
+        && (is_updated() || volumes::waits_for(state, task))
 }
 
 /// Orders tasks by lowest slot, because scaling down removes the highest: it then removes the unplaced tasks, and the

@@ -41,3 +41,19 @@ fn a_service_moves_to_its_follower_with_data() {
     reboot(&mut bench, 1);
     assert_eq!((bench.places(), bench.other_places()), (vec![1], vec![1]));
 }
+
+#[test]
+fn a_service_avoids_the_volume_of_an_idle_job() {
+    let mut bench = database(2, 1, option("affinity", "away=other"));
+    bench.scale(0);
+    bench.converge_all();
+    bench.revise(|spec| {
+        spec.mode = skep_proto::spec::Mode::ReplicatedJob {
+            total: 1,
+            max_concurrent: 1,
+        };
+        option("schedule", "@daily")(spec);
+    });
+    bench.other(1, plain);
+    assert_eq!(bench.other_places(), [2]);
+}
