@@ -17,6 +17,8 @@ const CLUSTER_PORT: u16 = 2377;
 const TOLERANCE: i64 = 200;
 /// What is seen passes so many threads that each may have to wait for a processor.
 const THREAD_HOPS: i64 = 8;
+/// About how long a thread runs before the next gets its processor.
+const TIME_SLICE: Duration = Duration::from_millis(6);
 /// A port that says nothing within this time is silent.
 const CONNECT_TIMEOUT: Duration = Duration::from_millis(200);
 /// So many silent looks in a row are a failure and not a busy machine.
@@ -227,7 +229,11 @@ fn late(over: &AtomicBool) -> i64 {
         std::thread::park_timeout(POLL_INTERVAL);
         latest = latest.max(started.elapsed().saturating_sub(POLL_INTERVAL));
     }
-    i64::try_from(latest.as_millis()).unwrap()
+    // The scheduler favours this thread, which mostly sleeps. A busy daemon waits for a time slice of each runnable thread.
+    let load = std::fs::read_to_string("/proc/loadavg").unwrap();
+    let load: u32 = load.split('.').next().unwrap().parse().unwrap();
+    let cores = u32::try_from(std::thread::available_parallelism().unwrap().get()).unwrap();
+    i64::try_from(latest.max(TIME_SLICE * load / cores).as_millis()).unwrap()
 }
 
 /// Looks until it was gone and there again, or, where it never was, until the work is over.
