@@ -76,18 +76,20 @@ impl ProxyService {
         }
     }
 
-    /// Restarts the proxy if it exits, until the node `is_removed` from its cluster.
+    /// Restarts the proxy if it exits, and stops it while the node `is_removed` from its cluster. A restore may bring the
+    /// node back.
     pub async fn supervise(self, is_removed: impl Fn() -> bool) {
-        while !is_removed() {
+        loop {
             tokio::time::sleep(CHECK_INTERVAL).await;
             let mut supervisor = self.supervisor.lock().await;
-            if supervisor.table.is_some()
+            let is_removed = is_removed();
+            supervisor.table.take_if(|_| is_removed);
+            if (is_removed || supervisor.table.is_some())
                 && let Err(error) = supervisor.converge(v2::ProxyCommand::default()).await
             {
                 tracing::warn!(%error, "the proxy does not respond");
             }
         }
-        self.close().await;
     }
 
     /// Stops the proxy for good.

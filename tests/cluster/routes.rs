@@ -328,3 +328,32 @@ fn stacks_have_own_certificates_and_traefik_labels(cluster: &Cluster, root: &str
     );
     cluster.typed(ON, "stack rm app");
 }
+
+#[test]
+fn a_rollback_leaves_the_proxy_its_port_and_a_restore_stops_it() {
+    let cluster = Cluster::up(SKEP, 1, 1);
+    cluster.typed(ON, "swarm backup -o /run/before");
+    cluster.typed(
+        ON,
+        &format!("{CREATE} old --replicas 0 --publish 80:80 skep/hello"),
+    );
+    cluster.typed(ON, "service update -d --publish-rm 80 old");
+    cluster.typed(
+        ON,
+        &format!("{CREATE} shop --route http://shop.test,port=80 skep/hello"),
+    );
+    cluster.until("the proxy listens", || {
+        connect(&cluster, "node-2", 443).is_ok()
+    });
+    ends(
+        &cluster,
+        "rollout undo --to 1 old",
+        15,
+        "port 80 is used for routes",
+    );
+    cluster.typed(ON, "swarm leave --force");
+    cluster.typed(ON, "swarm restore /run/before");
+    cluster.until("the proxy has stopped", || {
+        connect(&cluster, "node-2", 443).is_err()
+    });
+}

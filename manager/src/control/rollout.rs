@@ -225,9 +225,7 @@ impl Control {
                 let to = to.or_else(|| repeats::rollback_target(old));
                 let new = rolled_back(state, old, to, author)
                     .map_err(|error| Status::failed_precondition(error.to_string()))?;
-                files::check_exist(state, &new.spec)?;
-                check_consistent(state, &new.spec, Some(&old.spec))
-                    .map_err(Status::failed_precondition)?;
+                super::services::check_rollback(state, &new.spec, &old.spec)?;
                 Ok((always_revises || new.spec != old.spec).then(|| new.into()))
             },
         )
@@ -257,7 +255,7 @@ impl Control {
                 UpdateAction::Abort => {
                     let new = aborted(state, old, author).map_err(no_canary)?;
                     if let Some(new) = &new {
-                        files::check_exist(state, &new.spec)?;
+                        super::services::check_rollback(state, &new.spec, &old.spec)?;
                     }
                     return Ok(new.map(ServiceWrite::from));
                 }

@@ -183,6 +183,31 @@ impl Control {
 
     /// Keeps the proxies and the certificates up to date, from the first route on. Never returns.
     pub(super) async fn serve_routes(&self) {
+        let challenges = table::Challenges::default();
+        // After a recovery, the nodes may have proxies for routes that this state never had.
+        let stop_proxies = async {
+            let mut changes = self.store.watch();
+            drop(
+                changes
+                    .wait_for(|it| it.state.cluster().is_some_and(|it| it.incarnation > 1))
+                    .await,
+            );
+            self.catch_up().await;
+            self.sync_proxies(&challenges).await;
+        };
+        tokio::select! {
+            biased;
+            () = self.await_first_route() => {}
+            () = stop_proxies => {}
+        }
+        self.catch_up().await;
+        tokio::join!(
+            self.sync_proxies(&challenges),
+            self.issue_certificates(&challenges)
+        );
+    }
+
+    async fn await_first_route(&self) {
         let mut changes = self.store.watch();
         loop {
             let state = changes.borrow_and_update().state.clone();
@@ -200,15 +225,13 @@ impl Control {
             }
             tokio::time::sleep(POLL_INTERVAL).await;
         }
-        // A new leader may not have applied all that the proxies have seen.
+    }
+
+    /// A new leader may not have applied all that the proxies have seen.
+    async fn catch_up(&self) {
         while self.read().await.is_err() {
             tokio::time::sleep(POLL_INTERVAL).await;
         }
-        let challenges = table::Challenges::default();
-        tokio::join!(
-            self.sync_proxies(&challenges),
-            self.issue_certificates(&challenges)
-        );
     }
 
     async fn propose_routes(&self, operations: Vec<Operation>) -> Result<(), Status> {

@@ -233,6 +233,18 @@ pub(super) fn validate_spec(
     super::networks::check_service(state, spec)
 }
 
+/// Checks an earlier spec against the objects that may have changed since it was accepted.
+pub(super) fn check_rollback(
+    state: &State,
+    spec: &ServiceSpec,
+    old: &ServiceSpec,
+) -> Result<(), Status> {
+    files::check_exist(state, spec)?;
+    crate::plan::affinity::check_consistent(state, spec, Some(old))
+        .and_then(|()| crate::routes::check_service(state, spec, Some(old)))
+        .map_err(Status::failed_precondition)
+}
+
 /// Leaves the contradictions of an update to its caller: a deploy may go on to remove the other rule.
 pub(super) fn check_affinity(
     state: &State,

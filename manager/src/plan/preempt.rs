@@ -135,7 +135,7 @@ pub(super) fn awaited_stops(state: &State) -> Vec<Change> {
         .collect()
 }
 
-fn preempts(state: &State, service: ServiceId) -> bool {
+pub(super) fn preempts(state: &State, service: ServiceId) -> bool {
     state.placement(service).is_some_and(|it| it.preempts)
 }
 

@@ -108,3 +108,28 @@ fn a_task_without_attempts_left_is_not_killed() {
     bench.run();
     refused(&bench, DrillKind::Task, None, "no restart attempts left");
 }
+
+#[test]
+fn a_drill_respects_the_labels_of_a_service_that_it_would_displace() {
+    let full = |it: &mut ServiceSpec| it.task.reservations.memory = 900 * MIB;
+    let mut bench = crate::bench::running(2, 1, full);
+    bench.other(1, |spec| {
+        full(spec);
+        let labels = [
+            ("skep.priority", "9"),
+            ("skep.preempt", "lower"),
+            ("drill.minimum", "0"),
+        ];
+        spec.labels
+            .extend(labels.map(|(key, value)| (key.into(), value.into())));
+    });
+    bench.converge_all();
+    refused(
+        &bench,
+        DrillKind::Node,
+        of_node(2),
+        "web.1 would be displaced",
+    );
+    label(&mut bench, "drill.minimum", "0");
+    assert_eq!(look(&bench, DrillKind::Node, of_node(2)).refusals, [""; 0]);
+}

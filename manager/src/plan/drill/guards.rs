@@ -11,7 +11,9 @@ use skep_proto::task::{Slot, Task, TaskState};
 use super::{AffectedService, DrillImpact, DrillPlanner, Voters, has_container, is_up, name, runs};
 use crate::plan::drain::unschedulable_after_drain;
 use crate::plan::stop::{Guard, Purpose};
-use crate::plan::{fence, node_loss, nodes, service_summary, stateful, volumes};
+use crate::plan::{
+    fence, node_loss, nodes, predict_loss, preempt, service_summary, stateful, volumes,
+};
 use crate::state::State;
 
 /// Why the fault of a drill that has started must not happen after all.
@@ -129,8 +131,34 @@ impl DrillPlanner<'_> {
             found.extend(left.take(3).map(|(task, why)| {
                 format!("{task} could not be rescheduled: {why}; add capacity for it first")
             }));
+            found.extend(self.against_displacement(drilled.node));
         }
         found
+    }
+
+    /// Protects the services on other nodes that the tasks of `node` would displace.
+    fn against_displacement(&self, node: NodeId) -> Vec<String> {
+        let state = self.state;
+        if !state
+            .tasks_on(node)
+            .any(|it| preempt::preempts(state, it.service))
+        {
+            return Vec::new();
+        }
+        let displaced = predict_loss(state, self.seen, self.now, &BTreeSet::from([node])).displaced;
+        let reasons = state.services().filter_map(|service| {
+            let running = || state.tasks_of(service.id).filter(|it| runs(it));
+            let name = running()
+                .map(|it| self.task_name(it))
+                .find(|it| displaced.contains(it))?;
+            let left = running()
+                .filter(|it| it.node != Some(node) && !displaced.contains(&self.task_name(it)));
+            let [left, of] =
+                [left.count(), running().count()].map(|it| u32::try_from(it).unwrap_or(u32::MAX));
+            let reason = excluded(service).or_else(|| below_minimum(service, left, of))?;
+            Some(format!("{name} would be displaced, and {reason}"))
+        });
+        reasons.take(3).collect()
     }
 
     /// Explains why another drill blocks this one.
