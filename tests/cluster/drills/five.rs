@@ -125,7 +125,9 @@ fn the_leader(cluster: &Cluster) {
     let down = event(cluster, "node-1", "node", "down", target);
     let failed = millis(&report["failed_at_ms"]);
     outside.agrees("leader: the failure", failed, seen.closed);
-    outside.agrees("leader: the next", at(&report, "leader_ms"), next.opened);
+    // The report has the time at which the drill learns of the new leader, which follows its line in the log.
+    let known = (next.opened.0, next.opened.1 + 500);
+    outside.agrees("leader: the next", at(&report, "leader_ms"), known);
     outside.agrees("leader: seen down", at(&report, "detected_ms"), down);
     outside.agrees("leader: its end", at(&report, "lasted_ms"), seen.opened);
 }

@@ -157,6 +157,8 @@ impl<E: Exec, K: Kernel> Driver<E, K> {
                 // Persist first that it was told to stop, in case the daemon restarts.
                 self.keep().await;
                 let sent = self.tools.exec.signal(self.id, signal).await;
+                // A slow disk must not use up the grace period.
+                self.local.stopped = Some(self.tools.clock.now());
                 self.warn("cannot send the stop signal", sent);
             }
             (Action::Kill, _) => self.kill().await,
