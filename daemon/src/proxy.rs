@@ -122,7 +122,8 @@ impl NodeProxy for ProxyService {
         supervisor.generation = generation;
         let command = message!(v2::ProxyCommand {
             table: request.table,
-            sampled: request.sampled
+            sampled: request.sampled,
+            probe: true,
         });
         let status = supervisor.converge(command).await;
         status

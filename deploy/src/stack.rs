@@ -7,6 +7,7 @@ pub mod apply;
 mod compose;
 mod convert;
 mod desired;
+mod handover;
 mod location;
 mod plan;
 mod validate;

@@ -20,7 +20,7 @@ use skep_proto::view::EndpointState;
 
 use crate::state::State;
 pub use proxies::{ProxyReport, ProxyReports, sampled_tasks};
-pub(crate) use proxies::{is_routed, proxy_nodes, readiness, runs_proxy};
+pub(crate) use proxies::{is_routed, readiness, runs_proxy};
 pub use settings::Settings;
 pub(crate) use validate::{check_ports, check_service, warnings};
 

@@ -81,8 +81,9 @@ fn start(cluster: &Cluster) -> anyhow::Result<()> {
     let routes = "--route https://bench.test,port=81,cert=tls --route https://bench.test/upload,port=80,cert=tls";
     cluster.typed(
         NODE,
-        &format!("service create --name web {routes} skep/hello"),
+        &format!("service create -d --name web {routes} skep/hello"),
     );
+    cluster.until("the task runs", || cluster.running(NODE, "web").len() == 1);
     let task = cluster.running(NODE, "web").pop().context("no task runs")?;
     let listed = cluster.list(NODE, &["route", "ls"]);
     let (address, _) = listed[0]["backends"][0]

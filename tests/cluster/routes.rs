@@ -310,6 +310,20 @@ fn stacks_have_own_certificates_and_traefik_labels(cluster: &Cluster, root: &str
         &format!("! {remote} service update --route http://b.test,port=80 app_own 2>&1"),
     );
     assert!(refusal.contains("this changes --label"), "{refusal}");
+    ends(
+        cluster,
+        "secret rotate app_tls /run/stack.yaml",
+        1,
+        "cannot use the new content: there is no certificate",
+    );
+    let (certificate, key) = self_signed(&["own.test"]);
+    put(cluster, ON, "/run/tls.pem", certificate + &key);
+    ends(
+        cluster,
+        "secret rotate app_tls /run/tls.pem",
+        0,
+        "used by: app_own",
+    );
     ends(cluster, "secret rm app_tls", 1, "a route of service");
     let mut client = Client::new(cluster, (ON, 443), "old.test", root);
     assert_eq!(client.request("GET /").0, 200);
@@ -351,9 +365,35 @@ fn a_rollback_leaves_the_proxy_its_port_and_a_restore_stops_it() {
         15,
         "port 80 is used for routes",
     );
+    a_deploy_moves_a_route_and_needs_its_port_open(&cluster);
+    cluster.lab.kill_daemon("node-2").unwrap();
+    cluster.until("the outdated proxy is named", || {
+        cluster.tried(ON, "route ls").err.contains("node-2 is down")
+    });
+    cluster.start("node-2");
     cluster.typed(ON, "swarm leave --force");
     cluster.typed(ON, "swarm restore /run/before");
     cluster.until("the proxy has stopped", || {
         connect(&cluster, "node-2", 443).is_err()
     });
+}
+
+fn a_deploy_moves_a_route_and_needs_its_port_open(cluster: &Cluster) {
+    for (owner, port, code, words) in [
+        ("b", 80, 0, "Creating"),
+        ("a", 80, 0, "Updating"),
+        ("a", 81, 11, "accepts connections on port 81"),
+    ] {
+        let service =
+            json!({"image": "skep/hello", "deploy": {"update_config": {"monitor": "100ms"}}});
+        let mut stack = json!({"services": {"a": service, "b": service}});
+        stack["services"][owner]["x-skep"] =
+            json!({"routes": [format!("http://moved.test,port={port},wait=1s")]});
+        put(cluster, ON, "/run/stack.yaml", stack.to_string());
+        ends(cluster, "stack deploy -c /run/stack.yaml app", code, words);
+        assert_eq!(
+            cluster.list(ON, &["route", "ls"])[0]["service"],
+            format!("app_{owner}")
+        );
+    }
 }

@@ -56,9 +56,21 @@ fn a_ratio_of_failures_is_tolerated() {
 
 #[test]
 fn a_failed_update_that_cannot_roll_back_pauses_and_reports_why() {
-    let published = |port| vec![builders::publish(Some(port), PublishMode::Ingress)];
+    pauses_after_losing_port_80("port 80/tcp", |other| other.ports = published(80));
+    pauses_after_losing_port_80("port 80 is used for routes", |other| {
+        other
+            .labels
+            .insert("skep.route".into(), "http://a.test,port=1".into());
+    });
+}
+
+fn published(port: u16) -> Vec<skep_proto::spec::PortSpec> {
+    vec![builders::publish(Some(port), PublishMode::Ingress)]
+}
+
+fn pauses_after_losing_port_80(reason: &str, take_port: fn(&mut ServiceSpec)) {
     let spec = ServiceSpec {
-        ports: published(8080),
+        ports: published(80),
         update: UpdateConfig {
             failure_action: FailureAction::Rollback,
             ..config()
@@ -71,10 +83,8 @@ fn a_failed_update_that_cannot_roll_back_pauses_and_reports_why() {
         spec.ports = published(8081);
         spec.task.force += 1;
     });
-    let other = ServiceSpec {
-        ports: published(8080),
-        ..builders::service_spec("other", 1, builders::task_spec())
-    };
+    let mut other = builders::service_spec("other", 1, builders::task_spec());
+    take_port(&mut other);
     let other = builders::service(300, other);
     bench.put(Change::PutService(Arc::new(other)));
     bench.step_workers();
@@ -85,7 +95,7 @@ fn a_failed_update_that_cannot_roll_back_pauses_and_reports_why() {
     assert!(
         update
             .message
-            .contains("it cannot be rolled back: port 8080/tcp"),
+            .contains(&format!("it cannot be rolled back: {reason}")),
         "{}",
         update.message
     );

@@ -364,8 +364,6 @@ fn rotation_summary(response: &v1::RotateFileAnswer, rotation: Rotation) -> Stri
         _ if response.services.is_empty() => format!("revision {revision}; no service uses it"),
         _ if services.is_empty() => format!("revision {revision}"),
         Rotation::Rolling => format!("revision {revision}; being updated: {services}"),
-        Rotation::InPlace { .. } => {
-            format!("revision {revision}; replaced in the containers of: {services}")
-        }
+        Rotation::InPlace { .. } => format!("revision {revision}; used by: {services}"),
     }
 }

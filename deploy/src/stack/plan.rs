@@ -197,6 +197,7 @@ pub fn plan(desired: &DesiredStack, present: &ExistingObjects) -> Result<Plan, C
             same,
         });
     }
+    plan.services = super::handover::ordered(plan.services);
     let ours = present.services.iter().filter(|there| {
         there.spec.labels.get(NAMESPACE) == Some(&desired.stack)
             && !named.contains(there.spec.name.as_str())

@@ -21,10 +21,10 @@ use skep_proto::template::TemplateError;
 use skep_proto::validate;
 use tonic::{Code, Status};
 
-pub(super) use self::changes::rolling_renewal;
+pub(super) use self::changes::{rolling_renewal, users};
 pub(super) use self::variables::check_variables;
 use super::rollout::RunMode;
-use super::{Control, errors, pre_update, resolve};
+use super::{Control, errors, pre_update, resolve, routes};
 use crate::actor;
 use crate::plan::{Author, level, revised};
 use crate::raft_store::wall_time;
@@ -124,6 +124,9 @@ impl Control {
                 check_user_templates(&state, file.id, &request)?;
             }
             let same = state.content(file.id, file.newest()) == Some(&request.content);
+            if !known && !same {
+                routes::secrets::check(&state, &file, &request.content, &request.changing)?;
+            }
             let labelled = request
                 .labels
                 .as_ref()
@@ -133,7 +136,7 @@ impl Control {
                 let rolled = !behind(&state, file.id, &request).is_empty();
                 return Ok(RotateOutcome {
                     unchanged: as_asked && !rolled,
-                    services: users(&state, file.id),
+                    services: users(&state, &file),
                     file,
                 });
             }
@@ -153,7 +156,7 @@ impl Control {
             let file = now.file(file.id).cloned().unwrap_or(file);
             return Ok(RotateOutcome {
                 unchanged: !known && as_asked && rolled == 0,
-                services: users(&now, file.id),
+                services: users(&now, &file),
                 file,
             });
         }
@@ -299,14 +302,6 @@ fn check_templates_with(
         made.map_err(|error| wrong_template(used.file.kind(), &file.spec.name, &error))?;
     }
     Ok(())
-}
-
-/// Returns the sorted names of the services that use a file.
-pub(super) fn users(state: &State, id: FileId) -> Vec<String> {
-    let users = state.users_of_file(id);
-    let mut names: Vec<String> = users.map(|service| service.spec.name.clone()).collect();
-    names.sort_unstable();
-    names
 }
 
 /// Whether a service, or the service that this job belongs to, is in `changing`.

@@ -136,7 +136,7 @@ fn entry(state: &State, file: &File) -> v1::FileEntry {
     v1::FileEntry {
         file: Some(file.into()),
         content: None,
-        services: users(state, file.id),
+        services: users(state, file),
         kept: Vec::new(),
     }
 }

@@ -3,6 +3,7 @@
 mod acme;
 mod issue;
 mod pem;
+pub(super) mod secrets;
 mod sync;
 mod table;
 
@@ -148,12 +149,21 @@ impl Control {
         if !served.routes.is_empty() {
             let reports = self.live.proxies();
             warnings.extend(reports.errors(state, 0));
-            warnings.extend(routes::proxy_nodes(state).filter_map(|node| {
-                let why = reports.nodes.get(&node.id)?.unreachable.as_ref()?;
-                Some(format!(
-                    "the proxy on node {} gets no updates: {why}",
-                    node.description.hostname
-                ))
+            let unconnected = served
+                .routes
+                .iter()
+                .filter_map(|(_, it)| reports.unconnected(state, it, 0))
+                .filter(|it| it.state == OutcomeState::Failed);
+            let unreachable = reports.unreachable(state, self.store.now());
+            warnings.extend(unreachable.chain(unconnected).map(|it| it.reason));
+            let down = state
+                .nodes()
+                .filter(|it| state.is_down(it.id) && routes::runs_proxy(state, it));
+            warnings.extend(down.map(|it| {
+                format!(
+                    "node {} is down; if its proxy still runs, it has outdated routes and tasks",
+                    it.description.hostname
+                )
             }));
         }
         Vec::from_iter(warnings)

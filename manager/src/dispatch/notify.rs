@@ -25,7 +25,10 @@ impl Notifier {
     /// Subscribes to changes that may affect `node`. Changes committed before this call are not signalled.
     pub fn of(&self, node: NodeId) -> watch::Receiver<u64> {
         let mut listening = self.listening();
-        listening.retain(|_, sender| sender.receiver_count() > 0);
+        // A scan for every session would make the reconnection of all workers quadratic.
+        if listening.len().is_power_of_two() && !listening.contains_key(&node) {
+            listening.retain(|_, sender| sender.receiver_count() > 0);
+        }
         let sender = listening
             .entry(node)
             .or_insert_with(|| watch::Sender::new(0));

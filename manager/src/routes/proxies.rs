@@ -9,7 +9,7 @@ use skep_proto::level::ClusterFeature;
 use skep_proto::node::{Node, NodeState};
 use skep_proto::option::{ROUTE, RoutingOptions};
 use skep_proto::rollout::{Outcome, OutcomeState};
-use skep_proto::route::TRAEFIK_ENABLE;
+use skep_proto::route::{Route, TRAEFIK_ENABLE};
 use skep_proto::service::Service;
 use skep_proto::spec::ServiceSpec;
 use skep_proto::task::{Task, TaskState};
@@ -21,6 +21,8 @@ use crate::state::State;
 
 /// How long the address of a task is kept from reuse for a proxy that does not confirm its removal.
 const RELEASE_TIMEOUT: Duration = Duration::from_secs(300);
+/// The least time that a deploy gives tasks to listen, and a node that is up to answer.
+const MIN_WAIT: Duration = Duration::from_secs(10);
 
 /// The last report of a node's proxy.
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
@@ -37,8 +39,10 @@ pub struct ProxyReport {
     pub(crate) tokens: Vec<String>,
     /// Why it does not run.
     pub(crate) error: Option<String>,
-    /// Why the last call to its node failed.
-    pub(crate) unreachable: Option<String>,
+    /// Since when the calls to its node fail, and why the last did.
+    pub(crate) unreachable: Option<(ClusterTime, String)>,
+    /// For how many seconds no task of these routes has accepted a connection, by URL.
+    pub(crate) unconnected: BTreeMap<String, u64>,
 }
 
 /// The reports that this leader has had.
@@ -176,6 +180,53 @@ impl ProxyReports {
         };
         proxy_nodes(state).filter_map(error).collect()
     }
+
+    /// The proxies on nodes that are up, which the leader cannot reach.
+    pub(crate) fn unreachable<'a>(
+        &'a self,
+        state: &'a State,
+        now: ClusterTime,
+    ) -> impl Iterator<Item = Outcome> + 'a {
+        // A node that has died counts as down by then.
+        let timeout = state
+            .cluster()
+            .map_or(Duration::ZERO, |it| it.spec.down_after)
+            + MIN_WAIT;
+        proxy_nodes(state).filter_map(move |node| {
+            let (since, why) = self.nodes.get(&node.id)?.unreachable.as_ref()?;
+            let reason = format!(
+                "the proxy on node {} gets no updates: {why}; open the node's control port to the managers, or exclude it with: skep route config --constraint",
+                node.description.hostname
+            );
+            Some(waiting_or_failed(now.since(*since) >= timeout, reason))
+        })
+    }
+
+    /// A proxy that has not connected to any task of a route, in reports from the log index `since` on.
+    pub(crate) fn unconnected(&self, state: &State, route: &Route, since: u64) -> Option<Outcome> {
+        let url = route.url();
+        proxy_nodes(state).find_map(|node| {
+            let report = self.nodes.get(&node.id).filter(|it| it.index >= since)?;
+            let waited = Duration::from_secs(*report.unconnected.get(&url)?);
+            let reason = format!(
+                "no task of {url} accepts connections on port {} from node {}",
+                route.port, node.description.hostname
+            );
+            Some(waiting_or_failed(
+                waited >= route.wait.max(MIN_WAIT),
+                reason,
+            ))
+        })
+    }
+}
+
+fn waiting_or_failed(is_overdue: bool, reason: String) -> Outcome {
+    let state = if is_overdue {
+        OutcomeState::Failed
+    } else {
+        OutcomeState::InProgress
+    };
+    Outcome { state, reason }
 }
 
 /// The outcome of a deploy whose tasks run, unless its routes are served.
@@ -199,7 +250,7 @@ pub(crate) fn readiness(
     }
     let wanted = certificates::wanted(state, &served);
     let (mut index, mut pending) = (service.version, None);
-    for (_, route) in routes {
+    for (_, route) in routes.clone() {
         if let Some(why) = validate::invalid_users(state, route) {
             return outcome(OutcomeState::Failed, why);
         }
@@ -220,6 +271,15 @@ pub(crate) fn readiness(
             pending = Some(format!("waiting for the certificate of {}", route.host));
         }
     }
+    let unconnected = routes.filter_map(|(_, it)| reports.unconnected(state, it, service.version));
+    if let Some(outcome) = reports.unreachable(state, now.0).chain(unconnected).next() {
+        return Some(outcome);
+    }
+    // An earlier report knows nothing of the newest tasks.
+    let running = state
+        .tasks_of(service.id)
+        .filter(|it| it.status.state == TaskState::Running);
+    let index = running.map(|it| it.version).fold(index, u64::max);
     // An error from before the deploy may have ended; the next report decides.
     let is_confirmed =
         reports.errors(state, 0).is_empty() && reports.confirm(state, |it| it.index >= index);

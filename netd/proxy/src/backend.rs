@@ -5,7 +5,7 @@ use std::io;
 use std::net::SocketAddr;
 use std::sync::atomic::Ordering::{Relaxed, SeqCst};
 use std::sync::atomic::{AtomicBool, AtomicU8, AtomicUsize};
-use std::sync::{Arc, Mutex};
+use std::sync::{Arc, Mutex, OnceLock};
 use std::time::{Duration, Instant};
 
 use arc_swap::ArcSwap;
@@ -14,7 +14,7 @@ use hyper::body::Incoming;
 use hyper::client::conn::{TrySendError, http1, http2};
 use hyper_util::rt::{TokioExecutor, TokioIo};
 use socket2::{SockRef, TcpKeepalive};
-use tokio::net::TcpSocket;
+use tokio::net::{TcpSocket, TcpStream};
 
 use crate::body::RequestBody;
 use crate::context::{BUFFER_BYTES, lock};
@@ -61,6 +61,31 @@ impl Balancer {
         let lease = Lease(backend.clone());
         (!backend.retired.load(SeqCst)).then_some(lease)
     }
+
+    /// Starts a connection to the next backend, unless one has ever accepted any. Returns for how long all were probed.
+    pub fn probe(&self, device: Option<&str>) -> Option<Duration> {
+        let backends = self.backends.load();
+        if backends.iter().any(|it| it.has_accepted.load(Relaxed)) {
+            return None;
+        }
+        let next = self
+            .next
+            .fetch_add(1, Relaxed)
+            .checked_rem(backends.len())?;
+        let (backend, device) = (backends[next].clone(), device.map(str::to_owned));
+        // Many routes may share a backend.
+        if !backend.is_probing.swap(true, Relaxed) {
+            tokio::spawn(async move {
+                // Success is noted in `has_accepted`.
+                let _ = backend.open(device.as_deref()).await;
+                backend.is_probing.store(false, Relaxed);
+            });
+        }
+        let starts = backends
+            .iter()
+            .map(|it| it.first_probe.get_or_init(Instant::now));
+        starts.max().map(Instant::elapsed)
+    }
 }
 
 /// A request in flight to a backend.
@@ -84,6 +109,9 @@ pub(crate) struct Backend {
     requests: AtomicUsize,
     retired: AtomicBool,
     penalty: AtomicU8,
+    has_accepted: AtomicBool,
+    is_probing: AtomicBool,
+    first_probe: OnceLock<Instant>,
     idle: Mutex<Vec<(Connection, Instant)>>,
     /// Responses and errors in each recent second, newest first. Empty while there are none.
     responses: Mutex<VecDeque<(u32, u32)>>,
@@ -128,6 +156,9 @@ impl Backend {
             requests: AtomicUsize::new(0),
             retired: AtomicBool::new(false),
             penalty: AtomicU8::new(0),
+            has_accepted: AtomicBool::new(false),
+            is_probing: AtomicBool::new(false),
+            first_probe: OnceLock::new(),
             idle: Mutex::default(),
             responses: Mutex::default(),
         }
@@ -194,13 +225,19 @@ impl Backend {
         }
     }
 
-    pub async fn connect(&self, device: Option<&str>, streams: bool) -> io::Result<Connection> {
+    async fn open(&self, device: Option<&str>) -> io::Result<TcpStream> {
         let socket = TcpSocket::new_v4()?;
         if let Some(device) = device {
             socket.bind_device(Some(device.as_bytes()))?;
         }
         let stream =
             tokio::time::timeout(CONNECT_TIMEOUT, socket.connect(self.endpoint.address)).await??;
+        self.has_accepted.store(true, Relaxed);
+        Ok(stream)
+    }
+
+    pub async fn connect(&self, device: Option<&str>, streams: bool) -> io::Result<Connection> {
+        let stream = self.open(device).await?;
         configure(
             &SockRef::from(&stream),
             Duration::from_secs(if streams { 60 } else { 5 }),

@@ -111,6 +111,16 @@ impl Proxy {
             sum.requests += requests;
             sum.errors += errors;
         }
+        if command.probe {
+            let (device, entries) = (self.context.config.device.as_deref(), self.entries.iter());
+            status.unconnected = entries
+                .filter_map(|(url, it)| {
+                    it.balancer
+                        .probe(device)
+                        .map(|time| (url.clone(), time.as_secs()))
+                })
+                .collect();
+        }
         if command.metrics {
             status.metrics = metrics::encode(
                 self.entries

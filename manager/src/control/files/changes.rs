@@ -1,5 +1,6 @@
 //! Builds the changes of secrets and configs that a dry run applies too.
 
+use std::collections::BTreeSet;
 use std::sync::Arc;
 
 use skep_proto::file::{Content, File, FileId, FileSpec, Rotation};
@@ -10,7 +11,7 @@ use tonic::Status;
 
 use super::{RotateOptions, check_no_held_update, fits, readable, renewed, revision};
 use crate::control::rollout::RunMode;
-use crate::control::{Control, errors};
+use crate::control::{Control, errors, routes};
 use crate::raft_store::wall_time;
 use crate::state::{Change, State};
 
@@ -77,4 +78,11 @@ pub(in crate::control) fn rolling_renewal(
     };
     check_no_held_update(state, file.id, &request)?;
     Ok(renewed(state, file, &request, same))
+}
+
+/// Returns the sorted names of the services that a change of `file` affects.
+pub(in crate::control) fn users(state: &State, file: &File) -> Vec<String> {
+    let routed = routes::secrets::users(state, file).map(|(service, _)| service);
+    let users = state.users_of_file(file.id).chain(routed);
+    Vec::from_iter(BTreeSet::from_iter(users.map(|it| it.spec.name.clone())))
 }

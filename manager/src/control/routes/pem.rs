@@ -20,6 +20,8 @@ const DAY: Duration = Duration::from_secs(24 * 3600);
 const ROOT_DAYS: u32 = 20 * 365;
 const LEAF_DAYS: u32 = 90;
 const MAX_PEM_BYTES: usize = 64 << 10;
+pub(super) const NO_CERTIFICATE: &str = "there is no certificate in PEM";
+pub(super) const NO_KEY: &str = "there is no unencrypted private key in PEM";
 
 /// Checks that `pem` has a current certificate for `host`, and its key.
 pub(super) fn check(host: &str, pem: Content, wall: WallTime) -> Result<Issued, String> {
@@ -31,9 +33,8 @@ pub(super) fn check(host: &str, pem: Content, wall: WallTime) -> Result<Issued, 
     let leaf = chain
         .first()
         .and_then(|it| x509_parser::parse_x509_certificate(it).ok());
-    let (_, leaf) = leaf.ok_or("there is no certificate in PEM")?;
-    let key = PrivateKeyDer::from_pem_slice(pem.bytes())
-        .or(Err("there is no unencrypted private key in PEM"))?;
+    let (_, leaf) = leaf.ok_or(NO_CERTIFICATE)?;
+    let key = PrivateKeyDer::from_pem_slice(pem.bytes()).or(Err(NO_KEY))?;
     let provider = rustls::crypto::aws_lc_rs::default_provider();
     CertifiedKey::from_der(chain.clone(), key, &provider)
         .map_err(|error| format!("the key does not fit the first certificate: {error}"))?;

@@ -139,7 +139,7 @@ impl Control {
         let mut link = None;
         loop {
             let desired = updates.borrow_and_update().clone();
-            let (version, interval) = (desired.version_of(node), desired.interval());
+            let (version, mut interval) = (desired.version_of(node), desired.interval());
             let called = timeout(CALL_TIMEOUT, self.call_node(node, &mut link, &desired)).await;
             match called.unwrap_or_else(|_| Err("it does not respond".to_owned())) {
                 Ok(report) if version == 0 && report.busy.is_empty() => {
@@ -160,14 +160,21 @@ impl Control {
                     }
                     self.live.note_proxy(node, false, |it| it.index = 0);
                 }
-                Ok(report) => self
-                    .live
-                    .note_proxy(node, interval < IDLE_INTERVAL, |it| *it = report),
+                Ok(report) => {
+                    // A deploy may wait for the result of a first probe.
+                    if report.unconnected.values().any(|seconds| *seconds == 0) {
+                        interval = POLL_INTERVAL;
+                    }
+                    let wakes = desired.interval() < IDLE_INTERVAL;
+                    self.live.note_proxy(node, wakes, |it| *it = report);
+                }
                 Err(error) => {
                     link = None;
+                    let now = self.store.now();
                     self.live.note_proxy(node, false, |it| {
                         it.samples.clear();
-                        it.unreachable = Some(error);
+                        let since = it.unreachable.take().map_or(now, |(since, _)| since);
+                        it.unreachable = Some((since, error));
                     });
                     sleep(SAMPLE_INTERVAL).await;
                 }
@@ -229,6 +236,7 @@ impl Control {
             tokens: link.sent.head.challenges.keys().cloned().collect(),
             error: Some(status.error).filter(|it| !it.is_empty()),
             unreachable: None,
+            unconnected: status.unconnected,
         })
     }
 }
