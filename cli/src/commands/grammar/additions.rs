@@ -115,13 +115,34 @@ fn option_flag(option: &'static ServiceOption) -> Arg {
     flag.value_parser(PossibleValuesParser::new(values))
 }
 
-/// Returns the grammar of all commands.
-pub fn command() -> clap::Command {
+fn add_to_service(service: clap::Command) -> clap::Command {
     let options = || {
         option::ALL
             .iter()
             .map(|it| option_flag(it).help_heading(it.heading))
     };
+    service
+        .mut_subcommand("ps", |it| it.arg(docker_flags::no_resolve()))
+        .mut_subcommand("create", |it| profiles::accept(it).args(options()))
+        .mut_subcommand("update", |it| {
+            profiles::accept(it).args(options().map(|it| it.conflicts_with("rollback")))
+        })
+}
+
+/// Matches a `service` command without building the grammar of the others. Help and errors give `None`.
+fn match_service(words: &[OsString]) -> Option<ArgMatches> {
+    words.iter().find(|it| *it == "service")?;
+    let service = ServiceCommand::augment_subcommands(clap::Command::new("service"));
+    let grammar = clap::Command::new("skep")
+        .arg(Arg::new("host").long("host").short('H').env("SKEP_HOST"))
+        .arg(Arg::new("context").long("context"))
+        .subcommand_required(true)
+        .subcommand(add_to_service(service).subcommand_required(true));
+    grammar.try_get_matches_from(words).ok()
+}
+
+/// Returns the grammar of all commands.
+pub fn command() -> clap::Command {
     let cluster = Arg::new("cluster")
         .long("cluster")
         .action(clap::ArgAction::SetTrue);
@@ -155,13 +176,7 @@ pub fn command() -> clap::Command {
         })
         .subcommand(JobCommand::command())
         .subcommand(RouteCommand::command())
-        .mut_subcommand("service", |service| {
-            service
-                .mut_subcommand("create", |it| it.args(options()))
-                .mut_subcommand("update", |it| {
-                    it.args(options().map(|it| it.conflicts_with("rollback")))
-                })
-        })
+        .mut_subcommand("service", add_to_service)
         .mut_subcommand("swarm", |swarm| {
             swarm.mut_subcommand("update", |it| it.arg(on_loss))
         })
@@ -193,7 +208,7 @@ fn add_installation(command: clap::Command) -> clap::Command {
 
 /// Parses `words`, starting with the program name.
 pub(super) fn parse(words: &[OsString]) -> Result<Invocation, clap::Error> {
-    let matches = command().try_get_matches_from(words)?;
+    let matches = match_service(words).map_or_else(|| command().try_get_matches_from(words), Ok)?;
     let (mut path, mut flags) = (Vec::new(), &matches);
     while let Some((name, inner)) = flags.subcommand() {
         path.push(name);
@@ -321,6 +336,25 @@ mod tests {
     fn parsed(line: &str) -> Result<Action, clap::Error> {
         let words: Vec<OsString> = line.split(' ').map(Into::into).collect();
         parse(&words).map(|it| it.action)
+    }
+
+    #[test]
+    fn service_commands_match_as_in_the_whole_grammar() {
+        for (line, is_matched) in [
+            (
+                "skep -H unix:///s service create -d -e A=1 app sh -c --version",
+                true,
+            ),
+            ("skep --context service service ps --no-resolve web", true),
+            ("skep service ls --help", false),
+            ("skep run service", false),
+        ] {
+            let words = Vec::from_iter(line.split(' ').map(OsString::from));
+            let whole = is_matched.then(|| command().get_matches_from(&words));
+            let [quick, whole] = [match_service(&words), whole]
+                .map(|it| format!("{:?}", it.map(|it| args::<Cli>(&it))));
+            assert_eq!(quick, whole);
+        }
     }
 
     #[test]

@@ -19,14 +19,15 @@ fn option(name: &'static str, value: &'static str, help: &'static str) -> Arg {
     Arg::new(name).long(name).value_name(value).help(help)
 }
 
-/// Adds the flags to the grammar of all commands.
+pub(super) fn no_resolve() -> Arg {
+    switch(
+        "no-resolve",
+        "Show the IDs of services and nodes instead of their names",
+    )
+}
+
+/// Adds the flags to the grammar of all commands but `service`.
 pub(super) fn add(mut root: clap::Command) -> clap::Command {
-    let no_resolve = || {
-        switch(
-            "no-resolve",
-            "Show the IDs of services and nodes instead of their names",
-        )
-    };
     let skip = switch(
         "skip-interpolation",
         "Only merge the files; keep variables, env_file and profiles as written",
@@ -37,7 +38,6 @@ pub(super) fn add(mut root: clap::Command) -> clap::Command {
         "Keep the most recently used cache up to this size, such as 10GB",
     );
     for (parent, verb, flag) in [
-        ("service", "ps", no_resolve()),
         ("node", "ps", no_resolve()),
         ("stack", "ps", no_resolve()),
         (
@@ -52,9 +52,6 @@ pub(super) fn add(mut root: clap::Command) -> clap::Command {
         ),
     ] {
         root = root.mut_subcommand(parent, |it| it.mut_subcommand(verb, |it| it.arg(flag)));
-    }
-    for verb in ["create", "update"] {
-        root = root.mut_subcommand("service", |it| it.mut_subcommand(verb, profiles::accept));
     }
     add_to_containers(root, "ps").mut_subcommand("container", |it| add_to_containers(it, "ls"))
 }
