@@ -6,6 +6,7 @@ use std::net::SocketAddr;
 use std::sync::atomic::Ordering::{Relaxed, SeqCst};
 use std::sync::atomic::{AtomicBool, AtomicU8, AtomicUsize};
 use std::sync::{Arc, Mutex, OnceLock};
+use std::thread::{self, ThreadId};
 use std::time::{Duration, Instant};
 
 use arc_swap::ArcSwap;
@@ -122,6 +123,8 @@ pub(crate) struct Connection {
     sender: Sender,
     /// Whether the task may leave data unread. Otherwise a few seconds without an acknowledgement mean a lost node.
     streams: bool,
+    /// The thread that drives it, and the only one that reuses it.
+    thread: ThreadId,
 }
 
 enum Sender {
@@ -210,17 +213,20 @@ impl Backend {
     }
 
     pub fn reuse(&self, streams: bool, is_repeatable: bool) -> Option<Connection> {
-        let mut idle = lock(&self.idle);
+        let (thread, mut idle) = (thread::current().id(), lock(&self.idle));
         let at = idle
             .iter()
-            .rposition(|(it, _)| it.streams == streams && it.is_ready())?;
+            .rposition(|(it, _)| it.thread == thread && it.streams == streams && it.is_ready())?;
         let (connection, since) = idle.remove(at);
         (is_repeatable || since.elapsed() < FRESH).then_some(connection)
     }
 
     pub fn keep(&self, connection: Connection) {
         let mut idle = lock(&self.idle);
-        if idle.len() < MAX_IDLE_CONNECTIONS && !self.retired.load(SeqCst) {
+        if idle.len() == MAX_IDLE_CONNECTIONS {
+            idle.remove(0);
+        }
+        if !self.retired.load(SeqCst) {
             idle.push((connection, Instant::now()));
         }
     }
@@ -262,7 +268,11 @@ impl Backend {
             tokio::spawn(connection.with_upgrades());
             Sender::Http1(sender)
         };
-        Ok(Connection { sender, streams })
+        Ok(Connection {
+            sender,
+            streams,
+            thread: thread::current().id(),
+        })
     }
 }
 

@@ -4,6 +4,7 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
 use arc_swap::ArcSwap;
+use tokio::runtime::Handle;
 use tokio::sync::Semaphore;
 use tokio_util::sync::CancellationToken;
 use tokio_util::task::TaskTracker;
@@ -25,6 +26,8 @@ pub struct Config {
     pub max_requests: usize,
     /// How long a client may take for a head, or be silent in a body or between requests.
     pub client_timeout: Duration,
+    /// The runtimes that serve connections. Without any, the current one does.
+    pub(crate) workers: Vec<Handle>,
 }
 
 impl Default for Config {
@@ -35,6 +38,7 @@ impl Default for Config {
             max_requests: 10_000,
             // Load balancers commonly reuse a connection for 60 s.
             client_timeout: Duration::from_secs(75),
+            workers: Vec::new(),
         }
     }
 }

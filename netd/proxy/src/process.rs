@@ -14,6 +14,7 @@ use nix::sys::prctl;
 use nix::sys::stat::{Mode, umask};
 use nix::unistd::{self, Gid, Uid};
 use socket2::{Domain, Socket, Type};
+use tokio::runtime::{Builder, Handle};
 use tokio::signal::unix::{SignalKind, signal};
 
 use crate::context::Config;
@@ -58,17 +59,24 @@ fn start(arguments: &[OsString]) -> io::Result<()> {
         .map_err(|error| io::Error::other(format!("cannot confine the proxy: {error}")))?;
     let config = Config {
         device: Some(device.to_string_lossy().into_owned()),
+        workers: (0..threads)
+            .map(|_| start_worker())
+            .collect::<io::Result<_>>()?,
         ..Config::default()
     };
-    let runtime = tokio::runtime::Builder::new_multi_thread()
-        .worker_threads(threads)
-        .thread_name("skep-proxy")
-        .enable_all()
-        .build()?;
+    let runtime = Builder::new_current_thread().enable_all().build()?;
     runtime.block_on(async {
         let proxy = Proxy::new([http.try_into()?, https.try_into()?], config)?;
         serve(proxy, control.try_into()?).await
     })
+}
+
+/// Each thread has its own runtime, so that the tasks of one connection neither wake another thread nor contend for a lock.
+fn start_worker() -> io::Result<Handle> {
+    let runtime = Builder::new_current_thread().enable_all().build()?;
+    let handle = runtime.handle().clone();
+    std::thread::Builder::new().spawn(move || runtime.block_on(std::future::pending::<()>()))?;
+    Ok(handle)
 }
 
 fn listen(port: u16) -> io::Result<TcpListener> {

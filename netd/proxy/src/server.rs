@@ -63,6 +63,7 @@ pub(crate) async fn accept(
             accepted = https.accept() => (accepted, Some(tls.clone())),
             () = context.stop.cancelled() => return,
         };
+        let accepted = accepted.and_then(|(stream, address)| Ok((stream.into_std()?, address)));
         let Ok((stream, address)) = accepted else {
             sleep(ACCEPT_RETRY).await;
             continue;
@@ -78,14 +79,19 @@ pub(crate) async fn accept(
             activity: Arc::default(),
             is_excess,
         };
-        context.clients.spawn(async move {
+        let connection = async move {
             tokio::select! {
                 // A failed connection concerns only its client.
                 _ = serve(Arc::new(client), stream, tls) => {}
                 () = sleep(HANDSHAKE_TIMEOUT), if is_excess => {}
             }
             drop(permit);
-        });
+        };
+        let workers = context.config.workers.iter();
+        match workers.min_by_key(|it| it.metrics().num_alive_tasks()) {
+            Some(worker) => context.clients.spawn_on(connection, worker),
+            None => context.clients.spawn(connection),
+        };
     }
 }
 
@@ -104,14 +110,20 @@ async fn negotiate(
     Ok((Box::new(stream), is_h2))
 }
 
-async fn serve(client: Arc<Client>, stream: TcpStream, tls: Option<TlsAcceptor>) -> io::Result<()> {
+async fn serve(
+    client: Arc<Client>,
+    stream: std::net::TcpStream,
+    tls: Option<TlsAcceptor>,
+) -> io::Result<()> {
+    let stream = TcpStream::from_std(stream)?;
     let limit = client.context.config.client_timeout;
     configure(&SockRef::from(&stream), limit)?;
     let (stream, is_h2) = timeout(limit, Box::pin(negotiate(stream, tls))).await??;
     let (io, shared) = (TokioIo::new(stream), client.clone());
     let service = service_fn(move |request| {
         let client = shared.clone();
-        async move { Ok::<_, Infallible>(client.handle(request).await) }
+        // Boxed, because hyper would copy this large future several times.
+        Box::pin(async move { Ok::<_, Infallible>(client.handle(request).await) })
     });
     if is_h2 {
         let mut connection = http2::Builder::new(TokioExecutor::new())
