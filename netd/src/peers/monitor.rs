@@ -56,7 +56,10 @@ struct Target {
 /// The live tasks of a service on one network.
 #[derive(Default)]
 struct Service {
-    tasks: Vec<Ipv4Addr>,
+    /// One task on each node.
+    witnesses: BTreeMap<NodeId, Ipv4Addr>,
+    /// The position of the witness that was probed last.
+    turn: usize,
     answers_pings: bool,
 }
 
@@ -169,6 +172,17 @@ impl Targets {
             .is_some_and(|service| service.answers_pings)
     }
 
+    /// Returns a task on another node, which shows whether the service of `target` ignores pings.
+    fn next_witness(&mut self, target: Endpoint) -> Option<Endpoint> {
+        let task = self.tasks.get(&target)?;
+        let service = self.services.get_mut(&(target.0, task.service))?;
+        service.turn = (service.turn + 1).checked_rem(service.witnesses.len())?;
+        let all = service.witnesses.iter();
+        let mut in_turn = all.clone().skip(service.turn).chain(all);
+        let (_, address) = in_turn.find(|(node, _)| **node != task.path.node)?;
+        Some((target.0, *address))
+    }
+
     /// Returns a probe from the source `preferred` if it still exists, and else from the one whose turn it is.
     fn request(
         &self,
@@ -195,7 +209,7 @@ impl Targets {
     }
 
     /// Adds the probes of one path in this tick.
-    fn probe(&self, path: &mut Path, now: u64, is_due: bool, requests: &mut Vec<Request>) {
+    fn probe(&mut self, path: &mut Path, now: u64, is_due: bool, requests: &mut Vec<Request>) {
         let preferred = path.preferred.filter(|_| is_due);
         let mut probes =
             Vec::from_iter(preferred.map(|(target, source)| (target, Some(source), 0)));
@@ -205,19 +219,11 @@ impl Targets {
         }
         for (target, source, turn) in probes {
             requests.extend(self.request(target, source, turn, now));
-            match self.service_of(target) {
-                Some(service) if !service.answers_pings => {
-                    // Another task shows whether the service ignores pings.
-                    let cycle = turn / path.targets.len().max(1);
-                    let other = in_turn(&service.tasks, cycle).filter(|it| **it != target.1);
-                    requests.extend(
-                        other.and_then(|it| self.request((target.0, *it), None, turn, now)),
-                    );
-                }
-                _ => {
-                    path.expects_reply = true;
-                    path.is_silent &= path.status != Status::Unknown;
-                }
+            if self.answers_pings(target) {
+                path.expects_reply = true;
+                path.is_silent &= path.status != Status::Unknown;
+            } else if let Some(witness) = self.next_witness(target) {
+                requests.extend(self.request(witness, None, turn, now));
             }
             if !path.is_silent {
                 path.waiting_since.get_or_insert(now);
@@ -305,7 +311,7 @@ impl Monitor {
                     .services
                     .entry((network.id, service))
                     .or_default();
-                service.tasks.push(endpoint.address);
+                service.witnesses.insert(endpoint.node, endpoint.address);
                 service.answers_pings |= has_answered;
                 if endpoint.node != own.id {
                     let ranked = by_path.entry(path).or_default();

@@ -148,6 +148,14 @@ fn a_peer_that_never_answered_counts_if_its_service_answers_elsewhere() {
 }
 
 #[test]
+fn peers_with_many_tasks_that_died_before_the_first_probe_are_excluded() {
+    let tasks = Vec::from_iter((20..80).map(|it| (it, WEB, [3, 2, 1][it as usize / 20 - 1])));
+    let mut bench = Bench::of(&tasks);
+    bench.run(1000, &Vec::from_iter(20..60));
+    assert_eq!(bench.monitor.unreachable().len(), 2);
+}
+
+#[test]
 fn a_service_that_ignores_pings_makes_no_peer_unreachable() {
     let mut bench = Bench::of(&[(2, WEB, 2), (3, VPN, 2), (4, VPN, 3), (5, WEB, 3)]);
     assert_eq!(bench.run(3000, &[3, 4]), []);
