@@ -8,6 +8,7 @@ use std::collections::BTreeSet;
 use std::io::ErrorKind;
 use std::sync::{MutexGuard, PoisonError};
 
+use futures_util::future::join_all;
 use skep_proto::ids::TaskId;
 
 use crate::error::NetError;
@@ -16,6 +17,7 @@ use crate::names::{self, EGRESS_BRIDGE, Ns, network_ns, task_ns};
 use crate::publish;
 use crate::reconcile::{Acks, AttachedTask, Inner, Netd};
 use crate::record::{self, Record};
+use crate::serve::CONCURRENCY;
 use crate::step::{Forwarding, Neighbour, Step};
 
 impl<K: Kernel> Netd<K> {
@@ -44,8 +46,11 @@ impl<K: Kernel> Netd<K> {
         inner.unfinished.extend(attached.as_ref().map(|_| task));
         let cut = match attached {
             Some(attached) => match self.cut(inner, task, &attached.record).await {
-                Ok(()) => self.delete_lasting_devices(task, &attached).await,
-                failed => failed,
+                Ok(()) if self.has_connections(task, &attached).await => {
+                    self.delete_lasting_devices(inner, task, attached.record)
+                        .await
+                }
+                done => done,
             },
             None if inner.unfinished.contains(&task) => self.clear(inner, task).await,
             None => Ok(()),
@@ -92,23 +97,54 @@ impl<K: Kernel> Netd<K> {
         Ok(())
     }
 
-    /// Deletes the task's devices if its namespace will outlive it. They would keep their bridge ports, and a macvlan
+    /// Whether the task's namespace may outlive it.
+    async fn has_connections(&self, task: TaskId, attached: &AttachedTask) -> bool {
+        let listeners = usize::from(attached.resolver.is_some());
+        let sockets = self.kernel.tcp_sockets(&task_ns(&task.to_string())).await;
+        !sockets.is_ok_and(|it| it <= listeners)
+    }
+
+    /// Deletes the devices of a namespace that outlives its task. They would keep their bridge ports, and a macvlan
     /// device would keep the next task with the same address from starting.
+    ///
+    /// Concurrent deletions share their waits in the kernel, so this also covers a few tasks that wait for their turn.
     async fn delete_lasting_devices(
         &self,
+        inner: &mut Inner,
         task: TaskId,
-        attached: &AttachedTask,
+        record: Record,
     ) -> Result<(), KernelError> {
-        let ns = task_ns(&task.to_string());
-        let listeners = usize::from(attached.resolver.is_some());
-        match self.kernel.tcp_sockets(&ns).await {
-            Ok(sockets) if sockets <= listeners => Ok(()),
-            _ => {
-                let devices = attached.record.interfaces(task);
-                let steps = devices.map(|(name, ..)| Step::DeleteLink { name });
-                self.run_while_there(&ns, steps.collect()).await
+        let waiting = Vec::from_iter(
+            self.leaving()
+                .iter()
+                .copied()
+                .filter(|it| inner.tasks.contains_key(it))
+                .take(CONCURRENCY),
+        );
+        let mut batch = Vec::new();
+        for other in waiting {
+            if let Some(attached) = inner.tasks.get(&other)
+                && self.has_connections(other, attached).await
+                && self.cut(inner, other, &attached.record).await.is_ok()
+            {
+                batch.push((other, attached.record.clone()));
             }
         }
+        let others = join_all(batch.iter().map(|it| self.delete_devices(it.0, &it.1)));
+        let (own, others) = tokio::join!(self.delete_devices(task, &record), others);
+        // One that failed tries again in its own turn.
+        for ((other, _), _) in batch.iter().zip(others).filter(|it| it.1.is_ok()) {
+            inner.remove_task(*other);
+        }
+        own
+    }
+
+    async fn delete_devices(&self, task: TaskId, record: &Record) -> Result<(), KernelError> {
+        let steps = record
+            .interfaces(task)
+            .map(|(name, ..)| Step::DeleteLink { name });
+        self.run_while_there(&task_ns(&task.to_string()), steps.collect())
+            .await
     }
 
     /// Runs steps, and stops without error at the first whose device is gone, either with its namespace or because a

@@ -9,6 +9,7 @@
 mod world;
 
 use std::net::{Ipv4Addr, UdpSocket};
+use std::os::fd::AsRawFd;
 use std::path::PathBuf;
 
 use skep_netd::names::{Ns, SHARED_PARENT, SHARED_PORT, task_ns};
@@ -181,6 +182,36 @@ fn a_connection_that_outlives_its_task_keeps_no_device() {
             orphans.push(open_from(kernel, &ns, (VIP, 80).into()).await.unwrap());
             world.lose(task).await;
             assert_eq!(ports(&world).await, before);
+        }
+    });
+}
+
+#[test]
+fn tasks_with_connections_are_detached_together() {
+    run_on_shared_ports_too(|place| async {
+        let mut world = node(place).await;
+        let mut orphans = Vec::new();
+        for task in 10..17 {
+            world.add_endpoint(NET, task, ASKER, 0);
+            world.apply().await;
+            world.attach(task, &[]).await;
+            let connection = open_from(world.kernel_of(task), &ns_of(task), (VIP, 80).into()).await;
+            let namespace = std::fs::File::open(world.task_path(task)).unwrap();
+            orphans.push((namespace, connection.unwrap()));
+        }
+        let show = async |namespace: &std::fs::File| {
+            let path = format!("/proc/{}/fd/{}", std::process::id(), namespace.as_raw_fd());
+            world.inside(path.as_ref(), "ip address").await
+        };
+        let before = show(&orphans[0].0).await;
+        assert!(
+            before.contains("eth0") && !before.contains("fe80"),
+            "{before}"
+        );
+        let detached = (10..17).map(|it| world.nodes[0].netd.detach(task_id(it)));
+        futures_util::future::try_join_all(detached).await.unwrap();
+        for (namespace, _) in &orphans {
+            assert!(!show(namespace).await.contains("eth0"));
         }
     });
 }

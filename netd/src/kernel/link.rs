@@ -9,8 +9,8 @@ use std::time::Duration;
 use netlink_packet_core::{NLM_F_CREATE, NLM_F_EXCL};
 use netlink_packet_route::RouteNetlinkMessage;
 use netlink_packet_route::link::{
-    InfoBridgePort, InfoData, InfoKind, InfoPortData, InfoVeth, InfoVxlan, LinkAttribute,
-    LinkFlags, LinkInfo, LinkMessage, MacVlanMode, State,
+    AfSpecInet6, AfSpecUnspec, In6AddrGenMode, InfoBridgePort, InfoData, InfoKind, InfoPortData,
+    InfoVeth, InfoVxlan, LinkAttribute, LinkFlags, LinkInfo, LinkMessage, MacVlanMode, State,
 };
 use rtnetlink::{
     LinkBridge, LinkBridgePort, LinkMacVlan, LinkMessageBuilder, LinkUnspec, LinkVeth, LinkVxlan,
@@ -145,6 +145,19 @@ pub(super) async fn join_bridge(handle: &Handle, name: &str, port: &Port) -> io:
         .isolated(options.isolated)
         .hairpin(options.hairpin);
     change(handle, RouteNetlinkMessage::NewLink(link.build()), 0).await
+}
+
+/// Keeps a device that is down from getting an IPv6 link-local address, which it would announce to every other container.
+pub(super) async fn omit_link_local(handle: &Handle, name: &str) -> io::Result<()> {
+    let mut link = LinkUnspec::new_with_name(name).build();
+    let mode = AfSpecUnspec::Inet6(vec![AfSpecInet6::AddrGenMode(In6AddrGenMode::None)]);
+    link.attributes
+        .push(LinkAttribute::AfSpecUnspec(vec![mode]));
+    match change(handle, RouteNetlinkMessage::NewLink(link), 0).await {
+        // The kernel has no IPv6, or the MTU is too small for it.
+        Err(error) if error.raw_os_error() == Some(libc::EAFNOSUPPORT) => Ok(()),
+        done => done,
+    }
 }
 
 pub(super) async fn set_mac(handle: &Handle, name: &str, mac: Mac) -> io::Result<()> {

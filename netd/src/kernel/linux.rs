@@ -144,6 +144,7 @@ impl LinuxKernel {
                 let made = async {
                     let peer = (far.ns.as_raw_fd(), peer.name.as_str(), peer.mac);
                     link::add_veth(route, name, *mac, *mtu, peer).await?;
+                    link::omit_link_local(far.route().await?, peer.1).await?;
                     link::join_bridge(route, name, port).await?;
                     link::set_up(route, name).await
                 };
@@ -152,7 +153,9 @@ impl LinuxKernel {
             Step::AddMacvlan { mtu, peer } => {
                 let far = self.handle(&peer.ns)?;
                 let peer = (far.ns.as_raw_fd(), peer.name.as_str(), peer.mac);
-                link::add_macvlan(route, *mtu, peer).await.map_err(failed)
+                link::add_macvlan(route, *mtu, peer).await.map_err(failed)?;
+                let far = far.route().await.map_err(failed)?;
+                link::omit_link_local(far, peer.1).await.map_err(failed)
             }
             Step::AddWireguard { name, mtu, .. } => {
                 let host = self.handle(&Ns::Host)?;

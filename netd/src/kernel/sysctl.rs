@@ -1,18 +1,24 @@
 //! Per-namespace sysctls under `/proc/sys/net`. The calling thread must be inside the namespace.
 
-use std::fs;
+use std::fs::{self, File};
 use std::io;
+use std::os::unix::fs::FileExt;
 use std::path::Path;
 
 /// Writes a sysctl unless it already has that value. An unknown sysctl is skipped: bridge-nf-call exists only while its
 /// module is loaded, and is effectively off otherwise.
 pub(super) fn write(key: &str, value: &str) -> io::Result<()> {
     let path = Path::new("/proc/sys/net").join(key);
-    match fs::read_to_string(&path) {
+    // Each lookup of the path compares it with that of every other namespace, so the file is opened only once.
+    let file = File::options().read(true).write(true).open(&path);
+    match file
+        .as_ref()
+        .map_or_else(|_| fs::read_to_string(&path), io::read_to_string)
+    {
         // The kernel separates several numbers by tabs.
         Ok(now) if now.split_whitespace().eq(value.split_whitespace()) => Ok(()),
         Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(()),
-        Ok(_) | Err(_) => fs::write(&path, value),
+        Ok(_) | Err(_) => file?.write_all_at(value.as_bytes(), 0),
     }
 }
 
