@@ -5,6 +5,7 @@
 
 mod admission;
 pub mod assign;
+mod commit;
 pub(crate) mod connect_back;
 mod containers;
 mod describe;
@@ -14,6 +15,7 @@ pub(crate) mod image_copies;
 mod images;
 mod needed_images;
 mod notify;
+mod pacer;
 pub(crate) mod relay;
 pub mod reports;
 mod rpc;

@@ -15,6 +15,8 @@ use crate::state::AffectedNodes;
 /// How long notifications wait for the rest of a truncated plan: about three or four passes. Each pass has a few tasks
 /// for every node, and each node would otherwise receive, persist and report on every pass.
 const BATCH_WINDOW: Duration = Duration::from_millis(500);
+/// The sessions that are woken at once. Thousands would delay heartbeats and pings until connections time out.
+const WAKEUPS: usize = 32;
 
 /// The sessions to wake, each with the log index of the last change that may affect it. Cheap to clone; clones share
 /// state.
@@ -41,27 +43,29 @@ impl Notifier {
         let mut changes = store.watch();
         let mut before = changes.borrow_and_update().state.clone();
         // Existing subscribers may have read an older state.
-        self.notify(&AffectedNodes::All, before.applied());
+        self.notify(&AffectedNodes::All, before.applied()).await;
         while changes.changed().await.is_ok() {
             let _ = tokio::time::timeout(BATCH_WINDOW, cut.wait_for(|cut| !cut)).await;
             let state = changes.borrow_and_update().state.clone();
-            self.notify(&state.concerned_since(&before), state.applied());
+            self.notify(&state.concerned_since(&before), state.applied())
+                .await;
             before = state;
         }
     }
 
-    fn notify(&self, concerned: &AffectedNodes, index: u64) {
-        let listening = self.listening();
-        match concerned {
-            AffectedNodes::All => {
-                for sender in listening.values() {
-                    sender.send_replace(index);
-                }
+    async fn notify(&self, concerned: &AffectedNodes, index: u64) {
+        let nodes: Vec<NodeId> = match concerned {
+            AffectedNodes::All => self.listening().keys().copied().collect(),
+            AffectedNodes::Only(nodes) => nodes.iter().copied().collect(),
+        };
+        for (number, batch) in nodes.chunks(WAKEUPS).enumerate() {
+            if number > 0 {
+                // This task then queues behind the sessions that it has woken.
+                tokio::time::sleep(Duration::from_millis(1)).await;
             }
-            AffectedNodes::Only(nodes) => {
-                for sender in nodes.iter().filter_map(|node| listening.get(node)) {
-                    sender.send_replace(index);
-                }
+            let listening = self.listening();
+            for sender in batch.iter().filter_map(|node| listening.get(node)) {
+                sender.send_replace(index);
             }
         }
     }
@@ -77,20 +81,30 @@ mod tests {
 
     use super::*;
 
-    #[test]
-    fn unaffected_sessions_are_not_woken() {
+    #[tokio::test]
+    async fn unaffected_sessions_are_not_woken() {
         let (notifier, nodes) = (Notifier::default(), [1, 2].map(NodeId::new));
         let mut listening = nodes.map(|node| notifier.of(node));
-        let mut woken = |concerned, index| {
-            notifier.notify(&concerned, index);
+        let mut woken = async |concerned, index| {
+            notifier.notify(&concerned, index).await;
             listening.each_mut().map(|it| {
                 let woken = it.has_changed().unwrap();
                 woken.then(|| *it.borrow_and_update())
             })
         };
         let first = AffectedNodes::Only(BTreeSet::from([nodes[0], NodeId::new(3)]));
-        assert_eq!(woken(first, 5), [Some(5), None]);
-        assert_eq!(woken(AffectedNodes::All, 6), [Some(6), Some(6)]);
+        assert_eq!(woken(first, 5).await, [Some(5), None]);
+        assert_eq!(woken(AffectedNodes::All, 6).await, [Some(6), Some(6)]);
+    }
+
+    #[tokio::test]
+    async fn other_work_runs_while_many_sessions_are_woken() {
+        let notifier = Notifier::default();
+        let sessions = Vec::from_iter((1..=100).map(|it| notifier.of(NodeId::new(it))));
+        let woken = || sessions.iter().filter(|it| *it.borrow() == 1).count();
+        let ((), meanwhile) =
+            tokio::join!(notifier.notify(&AffectedNodes::All, 1), async { woken() });
+        assert!(meanwhile < 100 && woken() == 100);
     }
 
     #[test]

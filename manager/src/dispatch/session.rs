@@ -12,14 +12,15 @@ use skep_proto::assignment::{Assignment, Report};
 use skep_proto::difference::{Difference, difference};
 use skep_proto::drill::{Fault, UndoReport};
 use skep_proto::file::{Content, FileId};
-use skep_proto::ids::{DrillId, NodeId, TaskId};
-use skep_proto::network::NetworkHealth;
+use skep_proto::ids::{DrillId, NodeId};
 use skep_proto::node::{NodeMembership, Roots};
-use skep_proto::task::TaskStatus;
 use skep_proto::time::ClusterTime;
 use tokio::sync::mpsc;
+use tokio::task::JoinHandle;
 
-use super::describe::{Described, keep_network_health, keep_part, keep_volumes};
+use super::commit::{Durable, commit_reports};
+use super::describe::Described;
+use super::pacer::Pacer;
 use super::views::Views;
 use super::{Dispatch, assign, drills};
 use crate::leader::{RESTART_GRACE, Session};
@@ -31,9 +32,6 @@ const MIN_INTERVAL: Duration = Duration::from_millis(2);
 const ACK_TIMEOUT: Duration = Duration::from_secs(30);
 /// Delay before resending a full assignment that the worker rejected.
 const RESEND_DELAY: Duration = Duration::from_secs(1);
-/// Delay before a session ends after a failed commit: the worker reconnects and reports again immediately, and a full
-/// disk stays full for a while.
-const COMMIT_FAILURE_DELAY: Duration = Duration::from_secs(1);
 
 /// A message from a worker.
 pub enum FromWorker {
@@ -122,20 +120,15 @@ async fn session_loop(
 ) -> &'static str {
     let full = full_deadline(&dispatch.store.stale());
     let mut stopping = false;
-    let (report_sender, reports) = mpsc::channel(8);
-    let mut committer = tokio::spawn(commit_reports(
-        dispatch.clone(),
-        session.clone(),
-        reports,
-        sender.clone(),
-    ));
     let known = managers(&dispatch.store.stale());
     let mut teller = SessionSender::new(&session, term, &sender, known, &dispatch);
+    let (report_sender, mut committer) = teller.start_committer(&dispatch);
     let mut wakeups = dispatch.notifier.of(session.node);
     let reason = loop {
         // Read before the state, so that any later change triggers another notification.
         let latest = *wakeups.borrow_and_update();
-        if teller.is_due(latest) {
+        let (is_due, delay) = (teller.is_due(latest), teller.pacer.delay(Instant::now()));
+        if is_due && delay.is_none() {
             let state = dispatch.store.stale();
             if let Err(reason) = teller.sync(&state, latest, dispatch.store.now()).await {
                 break reason;
@@ -147,6 +140,7 @@ async fn session_loop(
             _ = &mut committer => break "cannot commit the worker's report",
             () = tokio::time::sleep(teller.until_late()) => break "no heartbeat or acknowledgement within the timeout",
             () = tokio::time::sleep(drills::RECHECK), if teller.guard.is_armed() => {}
+            () = tokio::time::sleep(delay.unwrap_or_default()), if is_due && delay.is_some() => {}
             // Send the first change at once, and those that follow it as one.
             Ok(()) = wakeups.changed() => if teller.has_just_sent() { tokio::time::sleep(MIN_INTERVAL).await },
             incoming = inbox.recv() => {
@@ -212,63 +206,12 @@ pub fn full_deadline(state: &State) -> Duration {
         .map_or(Duration::from_secs(3), |cluster| cluster.spec.down_after)
 }
 
-/// The parts of a worker's messages that are stored in `State`.
-enum Durable {
-    /// From a report.
-    Report {
-        number: u64,
-        tasks: Vec<(TaskId, TaskStatus)>,
-        volumes: Option<Vec<String>>,
-        network: Option<NetworkHealth>,
-    },
-    Described(Described),
-}
-
-/// Commits the worker's reports in order and acknowledges each. Returns on the first failed commit: the session then
-/// ends, and the worker reports again.
-async fn commit_reports(
-    dispatch: Dispatch,
-    session: Session,
-    mut reports: mpsc::Receiver<Durable>,
-    sender: mpsc::Sender<ToWorker>,
-) {
-    while let Some(durable) = reports.recv().await {
-        let (number, tasks, volumes, network) = match durable {
-            Durable::Report {
-                number,
-                tasks,
-                volumes,
-                network,
-            } => (number, tasks, volumes, network),
-            Durable::Described(part) => {
-                if !keep_part(&dispatch, session.node, part).await {
-                    break;
-                }
-                continue;
-            }
-        };
-        let kept = match &volumes {
-            Some(volumes) => keep_volumes(&dispatch, session.node, volumes).await,
-            None => true,
-        };
-        let kept = match &network {
-            Some(health) if kept => keep_network_health(&dispatch, session.node, health).await,
-            _ => kept,
-        };
-        let committed =
-            kept && (tasks.is_empty() || dispatch.reports.commit(session.node, tasks).await);
-        if !committed || sender.send(ToWorker::Committed(number)).await.is_err() {
-            break;
-        }
-    }
-    tokio::time::sleep(COMMIT_FAILURE_DELAY).await;
-}
-
 struct SessionSender<'a> {
     session: &'a Session,
     term: u64,
     sender: &'a mpsc::Sender<ToWorker>,
     views: &'a Views,
+    pacer: Pacer,
     sent: Option<SentAssignment>,
     /// The latest notification covered by the sent assignment.
     sent_index: u64,
@@ -306,6 +249,7 @@ impl<'a> SessionSender<'a> {
             sender,
             views: &dispatch.views,
             guard: drills::Guard::new(dispatch.clone()),
+            pacer: Pacer::default(),
             sent: None,
             sent_index: 0,
             contents: BTreeSet::new(),
@@ -317,6 +261,19 @@ impl<'a> SessionSender<'a> {
             refused: (0, Instant::now()),
             is_disk_sound: false,
         }
+    }
+
+    /// Returns the queue of reports, and the task that commits them.
+    fn start_committer(&self, dispatch: &Dispatch) -> (mpsc::Sender<Durable>, JoinHandle<()>) {
+        let (queue, reports) = mpsc::channel(8);
+        let commit = commit_reports(
+            dispatch.clone(),
+            self.session.clone(),
+            reports,
+            self.sender.clone(),
+            self.pacer.clone(),
+        );
+        (queue, tokio::spawn(commit))
     }
 
     /// Handles a heartbeat. The next one makes up for a message that finds its queue full.
@@ -381,6 +338,8 @@ impl<'a> SessionSender<'a> {
             return Ok(());
         }
         let assignment = self.views.assign(state, self.session.node, self.term);
+        self.pacer.set_tasks(assignment.tasks.len());
+        self.pacer.record(Instant::now());
         let assignment = Arc::new(assignment);
         let sequence = self.sent.as_ref().map_or(1, |sent| sent.sequence + 1);
         let message = match &self.sent {

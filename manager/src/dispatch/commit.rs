@@ -1,0 +1,78 @@
+//! Commits what the worker of one session reports.
+
+use std::time::{Duration, Instant};
+
+use skep_proto::ids::TaskId;
+use skep_proto::network::NetworkHealth;
+use skep_proto::task::TaskStatus;
+use tokio::sync::mpsc;
+
+use super::Dispatch;
+use super::describe::{Described, keep_network_health, keep_part, keep_volumes};
+use super::pacer::Pacer;
+use super::session::ToWorker;
+use crate::leader::Session;
+
+/// Delay before a session ends after a failed commit: the worker reconnects and reports again immediately, and a full
+/// disk stays full for a while.
+const COMMIT_FAILURE_DELAY: Duration = Duration::from_secs(1);
+
+/// The parts of a worker's messages that are stored in `State`.
+pub(super) enum Durable {
+    /// From a report.
+    Report {
+        number: u64,
+        tasks: Vec<(TaskId, TaskStatus)>,
+        volumes: Option<Vec<String>>,
+        network: Option<NetworkHealth>,
+    },
+    Described(Described),
+}
+
+/// Commits the worker's reports in order and acknowledges each. Returns on the first failed commit: the session then
+/// ends, and the worker reports again.
+pub(super) async fn commit_reports(
+    dispatch: Dispatch,
+    session: Session,
+    mut reports: mpsc::Receiver<Durable>,
+    sender: mpsc::Sender<ToWorker>,
+    mut pacer: Pacer,
+) {
+    while let Some(durable) = reports.recv().await {
+        let (number, tasks, volumes, network) = match durable {
+            Durable::Report {
+                number,
+                tasks,
+                volumes,
+                network,
+            } => (number, tasks, volumes, network),
+            Durable::Described(part) => {
+                if !keep_part(&dispatch, session.node, part).await {
+                    break;
+                }
+                continue;
+            }
+        };
+        let kept = match &volumes {
+            Some(volumes) => keep_volumes(&dispatch, session.node, volumes).await,
+            None => true,
+        };
+        let kept = match &network {
+            Some(health) if kept => keep_network_health(&dispatch, session.node, health).await,
+            _ => kept,
+        };
+        if !tasks.is_empty() {
+            pacer.record(Instant::now());
+        }
+        let committed =
+            kept && (tasks.is_empty() || dispatch.reports.commit(session.node, tasks).await);
+        // The worker collects further changes until it has the acknowledgement.
+        if let Some(delay) = pacer.delay(Instant::now()) {
+            tokio::time::sleep(delay).await;
+        }
+        if !committed || sender.send(ToWorker::Committed(number)).await.is_err() {
+            break;
+        }
+    }
+    tokio::time::sleep(COMMIT_FAILURE_DELAY).await;
+}
