@@ -213,7 +213,7 @@ fn configure_bind(
 
 fn sysctl(root: BorrowedFd<'_>, target: &CStr, value: &CStr) -> Result<(), Fault> {
     // A symlink in a volume mounted there could redirect the write to a host parameter.
-    let file = mount::open_plain(root, target, libc::O_WRONLY).during(Operation::OpenTarget)?;
+    let file = mount::open_plain(root, target, libc::O_WRONLY).during(Operation::Write)?;
     kernel::write(file.as_fd(), value.to_bytes()).during(Operation::Write)
 }
 

@@ -136,6 +136,7 @@ fn match_service(words: &[OsString]) -> Option<ArgMatches> {
     let grammar = clap::Command::new("skep")
         .arg(Arg::new("host").long("host").short('H').env("SKEP_HOST"))
         .arg(Arg::new("context").long("context"))
+        .args_override_self(true)
         .subcommand_required(true)
         .subcommand(add_to_service(service).subcommand_required(true));
     grammar.try_get_matches_from(words).ok()
@@ -215,8 +216,9 @@ pub(super) fn parse(words: &[OsString]) -> Result<Invocation, clap::Error> {
         flags = inner;
     }
     // These groups parse their subcommands themselves.
-    let flags = matches.subcommand_matches("job").unwrap_or(flags);
-    let flags = matches.subcommand_matches("route").unwrap_or(flags);
+    if let Some(("job" | "route", group)) = matches.subcommand() {
+        flags = group;
+    }
     if let Some(action) = added_action(&path, &matches, flags)? {
         return Ok(Invocation {
             host: matches.get_one("host").cloned(),
