@@ -6,41 +6,16 @@
 )]
 
 use std::collections::BTreeSet;
-use std::path::{Path, PathBuf};
-use std::process::Command;
+use std::path::Path;
 
 use skep_harness::cluster::{Cluster, node};
+use skep_harness::releases::{self, LAST};
 use skep_proto::level::KNOWN;
 
 const SKEP: &str = env!("CARGO_BIN_EXE_skep-tested");
-/// The last release.
-const LAST: &str = "8efa3663";
 /// Daemon and command line of a node.
 const INSTALLED: &str = "/run/lab/bin/skep-tested";
 const NODES: usize = 4;
-
-/// The binary of a release, built once from the git history. `SKEP_RELEASED` may name that of the last release.
-fn former(release: &str) -> PathBuf {
-    let place = Path::new(env!("CARGO_TARGET_TMPDIR")).join(release);
-    if let Some(binary) = std::env::var_os("SKEP_RELEASED").filter(|_| release == LAST) {
-        // The nodes have their own /tmp, but see the target directory.
-        std::fs::create_dir_all(&place).unwrap();
-        std::fs::copy(binary, place.join("skep")).unwrap();
-        return place.join("skep");
-    }
-    let build = "mkdir -p \"$1\"; git archive \"$0\" | tar -xC \"$1\"; cd \"$1\"; \
-                 CARGO_INCREMENTAL=0 cargo build --locked --workspace --bin skep --target-dir target";
-    let mut shell = Command::new("sh");
-    shell.args(["-ec", build, release]).arg(&place);
-    let built = shell
-        .current_dir(concat!(env!("CARGO_MANIFEST_DIR"), "/.."))
-        .status();
-    assert!(
-        built.unwrap().success(),
-        "cannot build {release}; a shallow clone lacks it: git fetch --unshallow"
-    );
-    place.join("target/debug/skep")
-}
 
 /// As a package does it. Only the lists that the harness reads are always made by the command line of this release.
 fn install(cluster: &Cluster, on: &str, program: &Path) {
@@ -106,7 +81,7 @@ fn a_cluster_of_the_first_release_is_upgraded_directly() {
 
 /// `level` is the feature level of the release.
 fn upgrade_from(release: &str, level: u32) {
-    let (former, this) = (former(release), Path::new(SKEP));
+    let (former, this) = (releases::binary(release), Path::new(SKEP));
     let cluster = Cluster::bare(SKEP, NODES);
     (1..=NODES).for_each(|it| install(&cluster, &node(it), &former));
     let cluster = cluster.founded(3, 1);

@@ -12,7 +12,7 @@ use skep_proto::channel::JoinToken;
 use skep_proto::constraint::{Constraint, Key};
 use skep_proto::wire::v1;
 
-use crate::cluster::{persist, size, until_running, user};
+use crate::cluster::{User, persist, size, until_running, user};
 use crate::loss::nodes;
 use crate::report::{Line, Times, shown};
 use crate::start::{NODE, daemon_holds};
@@ -99,13 +99,13 @@ async fn largest(cluster: &Cluster, at: SocketAddr, token: JoinToken) -> anyhow:
         NODE,
         "swarm update --dispatcher-heartbeat 5s --down-after 60s",
     );
-    let workers = joined(at, token, count as usize, SLOW_HEARTBEAT).await;
+    let mut workers = joined(at, token, count as usize, SLOW_HEARTBEAT).await;
     let mut user = user(cluster, "node-2").await?;
     let (empty, begin) = (daemon_holds(cluster)?, Instant::now());
     for number in 1..=services {
         let name = format!("placed-{number}");
         user.create_service(creation(&name)).await?;
-        until_running(&mut user, &name, REPLICAS, Duration::from_millis(100)).await?;
+        run_with(&mut workers, at, &mut user, &name).await?;
         eprintln!(
             "{} tasks run after {}",
             number * REPLICAS,
@@ -137,14 +137,49 @@ async fn largest(cluster: &Cluster, at: SocketAddr, token: JoinToken) -> anyhow:
     reached("the next write");
     let leader = cluster.leader("node-2").context("no leader")?;
     let at = SocketAddr::from((cluster.lab.address(&leader)?, PORT));
-    let again = workers.into_iter().enumerate().map(|(number, old)| {
-        let (identity, node) = (old.identity.clone(), old.node);
-        async move { FakeWorker::start(at, identity, (node, &name(number)), SLOW_HEARTBEAT).await }
-    });
-    let _workers: Vec<_> = stream::iter(again).buffered(JOINING).collect().await;
-    until_running(&mut user, "after", REPLICAS, Duration::from_millis(100)).await?;
+    reconnect(&mut workers, at, |_| true).await;
+    run_with(&mut workers, at, &mut user, "after").await?;
     reached("all workers reconnected and 10,000 new tasks running");
     Ok(lines)
+}
+
+/// Waits until a service runs. Meanwhile, workers that lose their session open another, as real ones do.
+async fn run_with(
+    workers: &mut [FakeWorker],
+    at: SocketAddr,
+    user: &mut User,
+    service: &str,
+) -> anyhow::Result<()> {
+    let interval = Duration::from_millis(100);
+    let keep_connected = async {
+        loop {
+            reconnect(workers, at, |it| !it.is_connected()).await;
+            tokio::time::sleep(interval).await;
+        }
+    };
+    tokio::select! {
+        running = until_running(user, service, REPLICAS, interval) => running,
+        never = keep_connected => never,
+    }
+}
+
+async fn reconnect(workers: &mut [FakeWorker], at: SocketAddr, is_due: fn(&FakeWorker) -> bool) {
+    let due = Vec::from_iter(workers.iter_mut().enumerate().filter(|(_, it)| is_due(it)));
+    if !due.is_empty() {
+        eprintln!("{} workers reconnect", due.len());
+    }
+    let restart = async |(number, old): (usize, &mut FakeWorker)| {
+        *old = FakeWorker::start(
+            at,
+            old.identity.clone(),
+            (old.node, &name(number)),
+            SLOW_HEARTBEAT,
+        )
+        .await;
+    };
+    stream::iter(due)
+        .for_each_concurrent(JOINING, restart)
+        .await;
 }
 
 fn name(number: usize) -> String {

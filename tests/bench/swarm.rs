@@ -101,6 +101,12 @@ impl Engine {
         let taken = begin.elapsed();
         client.wait()?;
         self.remove()?;
+        if replicas > MANY {
+            eprintln!(
+                "{replicas} replicas removed in {}",
+                shown(begin.elapsed().saturating_sub(taken))
+            );
+        }
         Ok(taken)
     }
 
@@ -166,12 +172,9 @@ pub fn measure_large() -> anyhow::Result<Vec<Line>> {
     let cluster = cluster::up(1, 0)?;
     let (mut skep, mut lines) = (skep(&cluster)?, Vec::new());
     for (script, kind, sizes) in [
-        (
-            CONNECTING_SCRIPT,
-            " that each hold a connection",
-            &[size][..],
-        ),
-        (SCRIPT, "", &[size, 2 * size]),
+        (SCRIPT, "", &[size, 2 * size][..]),
+        // Last, because the kernel frees their namespaces only minutes later.
+        (CONNECTING_SCRIPT, " that each hold a connection", &[size]),
     ] {
         skep.script = script;
         let small = (0..ROUNDS_OF_MANY).map(|_| skep.time(MANY, true));

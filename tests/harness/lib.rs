@@ -25,5 +25,6 @@ pub mod load;
 pub mod packages;
 pub mod programs;
 pub mod registry;
+pub mod releases;
 pub mod turn;
 pub mod world;

@@ -79,6 +79,11 @@ impl FakeWorker {
         Self::start(manager, identity, (node, hostname), heartbeat).await
     }
 
+    /// Whether its session is still open. It does not reconnect by itself.
+    pub fn is_connected(&self) -> bool {
+        !self.running.is_finished()
+    }
+
     /// Starts a worker for a node that has already joined.
     ///
     /// # Panics
