@@ -7,9 +7,9 @@ use std::process::Command;
 use skep_harness::packages;
 
 /// Machines that have an address.
-const MACHINES: usize = 3;
+const MACHINES: usize = 4;
 const PACKAGES: &str = "linux-image-cloud-amd64,systemd-sysv,udev,iproute2,procps,ca-certificates,nfs-kernel-server,\
-    nftables,tcpdump,wireguard-tools,iputils-ping,ufw,busybox-static";
+    nftables,tcpdump,wireguard-tools,iputils-ping,ufw,busybox-static,openssh-server,sudo";
 
 /// The unit for a root shell on the serial port `commands`. The shell exits whenever no client is connected.
 const COMMANDS: &str = "[Unit]
@@ -19,7 +19,7 @@ After=local-fs.target systemd-udevd.service
 StartLimitIntervalSec=0
 [Service]
 ExecStart=/bin/sh -c 'exec /bin/sh <>/dev/virtio-ports/commands >&0 2>&0'
-Environment=HOME=/root PATH=/usr/sbin:/usr/bin:/sbin:/bin
+Environment=HOME=/root PATH=/usr/local/bin:/usr/sbin:/usr/bin:/sbin:/bin
 Restart=always
 RestartSec=200ms
 KillMode=process
@@ -49,7 +49,7 @@ pub fn mac(number: usize) -> String {
 
 /// The disk, made where it is not there yet.
 pub fn debian() -> Base {
-    let place = packages::cache().join("machine-4");
+    let place = packages::cache().join("machine-5");
     let base = |place: &Path| Base {
         disk: place.join("disk"),
         kernel: place.join("kernel"),

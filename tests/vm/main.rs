@@ -9,6 +9,7 @@
     clippy::panic,
     reason = "a broken expectation is to end the test"
 )]
+#![expect(clippy::print_stdout, reason = "these long tests show their progress")]
 
 mod cgroups;
 mod disk;
@@ -17,6 +18,7 @@ mod machine;
 mod nfs;
 mod package;
 mod reboots;
+mod servers;
 
 use std::sync::{Mutex, MutexGuard, PoisonError};
 use std::thread;

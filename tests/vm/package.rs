@@ -3,7 +3,7 @@
 use std::path::{Path, PathBuf};
 use std::process::{Command, Stdio};
 
-use skep_harness::packages;
+use skep_harness::{packages, releases};
 
 /// Builds it optimised: unoptimised managers are too slow to keep a leader on emulated processors. Returns its path.
 fn build() -> String {
@@ -21,9 +21,14 @@ fn build() -> String {
         .to_owned()
 }
 
-/// Returns an archive that holds the package as `skep.deb`: the file that `SKEP_PACKAGE` names, or a new build.
+/// The file that `SKEP_PACKAGE` names, or a new build.
+fn path() -> String {
+    std::env::var("SKEP_PACKAGE").unwrap_or_else(|_| build())
+}
+
+/// Returns an archive that holds the package as `skep.deb`.
 pub fn archive() -> PathBuf {
-    let package = &std::env::var("SKEP_PACKAGE").unwrap_or_else(|_| build());
+    let package = &path();
     let archive = packages::cache().join("skep.tar");
     let ended = Command::new("tar")
         .args(["--transform=s,.*,skep.deb,", "-P", "-cf"])
@@ -49,4 +54,22 @@ pub fn binary() -> PathBuf {
         "no archive of the binary"
     );
     packages::cache().join("binary.tar")
+}
+
+/// Returns an archive with the package's binary as `skep`, and the last release as `old` and `old.service`.
+pub fn with_last_release() -> PathBuf {
+    let script = "dpkg-deb --fsys-tarfile \"$0\" | tar -x --strip-components=3 ./usr/bin/skep; strip -o old \"$1\"; \
+                  git -C \"$2\" show \"$3:deploy/package/skep.service\" >old.service; \
+                  tar -cf releases.tar --remove-files skep old old.service";
+    let ended = Command::new("sh")
+        .args(["-ec", script, &path()])
+        .arg(releases::binary(releases::LAST))
+        .args([env!("CARGO_MANIFEST_DIR"), releases::LAST])
+        .current_dir(packages::cache())
+        .status();
+    assert!(
+        ended.expect("sh runs").success(),
+        "no archive of the releases"
+    );
+    packages::cache().join("releases.tar")
 }

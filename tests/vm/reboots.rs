@@ -2,7 +2,8 @@
 
 use crate::machine::Machine;
 
-const PORT: u16 = 8081;
+/// The published port that gets the load.
+pub const PORT: u16 = 8081;
 /// A web server that works for 5 s after its stop signal, and then needs DNS and the overlay once more.
 const SERVER: &str = "mkdir /www; echo ok >/www/index.html; echo started >>/log/work; \
     trap \"sleep 5; wget -qO /dev/null http://work/ && echo finished >>/log/work; exit\" TERM; \
@@ -24,8 +25,8 @@ pub fn lose_no_request_behind_ufw(machines: &[Machine]) {
     machines.iter().for_each(enable_ufw);
     for (at, machine) in machines.iter().enumerate() {
         let [one, other] = [1, 2].map(|step| &machines[(at + step) % machines.len()]);
-        start_load(one, other);
-        start_load(other, one);
+        start_load(one, &[other]);
+        start_load(other, &[one]);
         machine.reboot();
         all_run(machines);
         [one, other].into_iter().for_each(stop_load);
@@ -67,23 +68,26 @@ fn all_run(machines: &[Machine]) {
     }
 }
 
-fn request(to: &Machine) -> String {
+/// A command that sends one request.
+pub fn request(to: &Machine) -> String {
     format!(
         "timeout 20 busybox wget -qO /dev/null http://{}:{PORT}/",
         to.address()
     )
 }
 
-fn start_load(from: &Machine, to: &Machine) {
+/// Starts sending requests to each of these machines in turn.
+pub fn start_load(from: &Machine, to: &[&Machine]) {
     from.run(&format!(
         "rm -f /root/load /root/stop; systemd-run --collect --unit load sh -c 'until [ -e /root/stop ]; do \
          if {}; then echo ok; else echo lost; date; fi; sleep 0.1; done >/root/load 2>&1'",
-        request(to)
+        Vec::from_iter(to.iter().copied().map(request)).join(" && ")
     ));
     from.until("requests are sent", "grep -q ok /root/load");
 }
 
-fn stop_load(from: &Machine) {
+/// Stops the requests, and checks that none was lost.
+pub fn stop_load(from: &Machine) {
     from.run("touch /root/stop");
     from.until("the last request has ended", "! systemctl is-active load");
     from.run("! grep -vx ok /root/load");
