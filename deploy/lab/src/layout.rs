@@ -12,5 +12,5 @@ pub(crate) const DATA_ROOT: &str = "/run/lab/store/data";
 pub(crate) const LOG: &str = "/run/lab/store/daemon.log";
 /// The lab's own program, used to start the children of PID 1.
 pub(crate) const PROGRAM: &str = "/run/lab/lab";
-/// The directory that holds the daemon's binary, under its original name.
+/// The directory that holds the daemon's binary, under its original name and as `skep`.
 pub(crate) const BIN: &str = "/run/lab/bin";

@@ -58,6 +58,10 @@ fn make_run(paths: &LabPaths, record: &Record, machine: &Machine) -> io::Result<
     bind_file(&record.program, &run.join("lab/lab"))?;
     if let Some(name) = record.daemon.file_name() {
         bind_file(&record.daemon, &run.join("lab/bin").join(name))?;
+        // The binary of a release has its version in its name.
+        if name != "skep" {
+            std::os::unix::fs::symlink(name, run.join("lab/bin/skep"))?;
+        }
     }
     let store = paths.store_of(&machine.name);
     if store.exists() {
