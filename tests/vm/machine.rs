@@ -80,7 +80,8 @@ impl Machine {
     pub fn power_on(&self) {
         let console = fs::File::create(self.path("console")).expect("a console");
         let mut qemu = Command::new("qemu-system-x86_64");
-        qemu.args(["-accel", "tcg", "-cpu", "max", "-nodefaults"])
+        // Vector instructions are slow to emulate, and the binary has to run without them.
+        qemu.args(["-accel", "tcg", "-cpu", "qemu64,+rdrand", "-nodefaults"])
             .args(["-m", &self.memory.to_string()])
             .args([
                 "-display",
@@ -96,7 +97,7 @@ impl Machine {
             .arg(&self.initrd)
             .arg("-append")
             .arg(format!(
-                "root=/dev/vda rw quiet console=ttyS0 systemd.hostname=node-{}",
+                "root=/dev/vda rw quiet mitigations=off console=ttyS0 systemd.hostname=node-{}",
                 self.number
             ))
             .arg("-drive")

@@ -10,7 +10,7 @@ use crate::{MACHINES, disk, package, take_turn};
 
 /// Emulated processors stand still for long.
 const SETTINGS: &str =
-    "mkdir -p /etc/skep && echo 'election-timeout = \"5s\"' >/etc/skep/skep.toml";
+    "mkdir -p /etc/skep && echo 'election-timeout = \"2s\"' >/etc/skep/skep.toml";
 const TIMEOUTS: &str = "skep swarm update --heartbeat-period 3s --down-after 120s";
 
 struct Site {
@@ -81,9 +81,13 @@ impl Site {
         let listed = self.servers[0]
             .run("skep service ps --format json --filter desired-state=running app_web");
         let tasks = serde_json::Deserializer::from_str(&listed).into_iter::<serde_json::Value>();
-        let tasks = tasks
-            .map(Result::unwrap)
-            .map(|it| format!("{} {}", it["id"], it["pid"].as_u64().unwrap()));
+        let tasks = tasks.map(Result::unwrap).map(|it| {
+            format!(
+                "{} {}",
+                it["ID"].as_str().unwrap(),
+                it["PID"].as_u64().unwrap()
+            )
+        });
         let mut tasks = Vec::from_iter(tasks);
         assert_eq!(tasks.len(), MACHINES, "{listed}");
         tasks.sort();
@@ -101,27 +105,32 @@ fn bare_servers_become_a_cluster_by_one_command() {
     assert_eq!(output.matches("ready, as a manager").count(), MACHINES);
     site.client.run(TIMEOUTS);
     site.deploy(&site.client);
+}
 
-    let (before, last) = (site.containers(), &site.servers[MACHINES - 1]);
+fn refuse_bad_hosts(site: &Site) {
+    let last = &site.servers[MACHINES - 1];
     let address = last.address();
     site.refuses(
-        &format!("skep node add admin@{}", disk::address(9)),
+        &format!("skep swarm upgrade admin@{}", disk::address(9)),
         "SSH failed",
     );
     site.refuses(
         &format!("skep swarm upgrade guest@{address}"),
         "sudo without a password",
     );
-    site.client.run("(head -c 18 /usr/bin/skep; printf '\\267\\0') >/root/arm64; (cat /usr/bin/skep; echo) >/root/new");
-    site.refuses("skep swarm upgrade --binary /root/arm64", "is for aarch64");
+    site.client
+        .run("head -c 18 /usr/bin/skep >/root/arm64; printf '\\267\\0' >>/root/arm64");
+    site.refuses(
+        &format!("skep swarm upgrade --binary /root/arm64 admin@{address}"),
+        "is for aarch64",
+    );
     last.run("mount -t tmpfs -o size=1m tmpfs /usr/local/bin");
     site.refuses(
-        &format!("skep swarm upgrade --binary /root/new admin@{address}"),
+        &format!("skep swarm upgrade admin@{address}"),
         "No space left on device",
     );
     last.run("umount -l /usr/local/bin");
-    assert_eq!(site.containers(), before);
-    site.client.until(
+    last.until(
         "all nodes are ready",
         &format!("[ $(skep node ls | grep -c Ready) = {MACHINES} ]"),
     );
@@ -161,6 +170,8 @@ fn the_last_release_is_upgraded_by_one_command_under_load() {
         "Upgraded 3 of 3 nodes. The cluster's feature level is {KNOWN}"
     )));
     stop_load(&site.client);
+    assert_eq!(site.containers(), before);
+    refuse_bad_hosts(&site);
     assert_eq!(site.containers(), before);
     first.run("skep service update --force app_web");
 }
