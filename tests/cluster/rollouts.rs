@@ -1,7 +1,6 @@
 //! A realistic CI job: a machine with only a deploy token rolls out a service under load.
 
 use std::net::SocketAddr;
-use std::os::unix::fs::symlink;
 use std::path::Path;
 
 use skep_harness::cluster::{Cluster, CommandOutput, node};
@@ -120,18 +119,15 @@ fn good_bad_and_competing_rollouts_exit_with_their_codes_and_lose_no_request() {
 
 /// Runs `deploy/ci/rollout.sh` for the service from outside the cluster.
 fn script(cluster: &Cluster, job: &RemoteClient<'_>, image: &str) -> CommandOutput {
-    // Beside the script there is the command, by the name that it has elsewhere.
     let home = job.home.path();
     let script = home.join("rollout.sh");
     if !script.exists() {
         let delivered = Path::new(env!("CARGO_MANIFEST_DIR")).join("../deploy/ci/rollout.sh");
         std::fs::copy(delivered, &script).unwrap();
-        let command = Path::new("/run/lab/bin").join(Path::new(SKEP).file_name().unwrap());
-        symlink(command, home.join("skep")).unwrap();
     }
-    let path = format!("PATH={}:/usr/bin:/bin", home.display());
+    let path = "PATH=/run/lab/bin:/usr/bin:/bin";
     let host = format!("SKEP_HOST={}", job.host);
     let token = format!("SKEP_TOKEN={}", job.token);
-    let environment = ["env", "-i", &path, &host, &token, script.to_str().unwrap()];
+    let environment = ["env", "-i", path, &host, &token, script.to_str().unwrap()];
     cluster.run("outside", &[&environment[..], &["web", image]].concat())
 }
