@@ -18,7 +18,7 @@ use super::Control;
 use super::rollout::ChangeOutcome;
 use crate::leader::LiveState;
 use crate::plan::stop::Guard;
-use crate::plan::{ServiceSummary, service_summary, why};
+use crate::plan::{ServiceSummary, service_summary, task_counts, why};
 use crate::state::{State, VolumeUser};
 
 /// A range of taken ports is reported by its first ones.
@@ -35,7 +35,7 @@ pub(super) fn service_entry(
     shown: &Service,
     counted: Option<&Service>,
 ) -> v1::ServiceEntry {
-    let summary = counted.map(|it| service_summary(state, it));
+    let summary = counted.map(|it| task_counts(state, it));
     v1::ServiceEntry {
         service: Some(v1::Service::from(shown)),
         running: summary.as_ref().map_or(0, |it| it.running),

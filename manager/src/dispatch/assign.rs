@@ -5,6 +5,7 @@
 
 #![warn(clippy::indexing_slicing, clippy::arithmetic_side_effects)]
 
+use std::cell::LazyCell;
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
@@ -44,12 +45,13 @@ pub fn assign_by(
     term: u64,
     alike: &dyn Fn(&Network) -> NetworkView,
 ) -> Assignment {
-    let tasks = state
-        .tasks_on(node)
+    let here = Vec::from_iter(state.tasks_on(node));
+    let tasks = here
+        .iter()
         .filter_map(|task| Some((task.id, assigned(state, task)?)));
     Assignment {
         tasks: tasks.collect(),
-        view: Arc::new(view_by(state, node, alike)),
+        view: Arc::new(view_by(state, node, here, alike)),
         ..empty_assignment(state, term)
     }
 }
@@ -104,7 +106,7 @@ fn assigned(state: &State, task: &Task) -> Option<Arc<AssignedTask>> {
         spec: spec.clone(),
         desired,
         attachments: attachments.collect(),
-        drained: state.times(task.id).drained,
+        drained: task.desired > TaskState::Running && state.times(task.id).drained,
         auth: service.logins.of(&spec.container.image.name).cloned(),
         files,
     }))
@@ -143,14 +145,17 @@ fn aliases(spec: &TaskSpec, network: NetworkId) -> Vec<String> {
 
 /// Returns the desired network state of `node`.
 pub fn view(state: &State, node: NodeId) -> View {
-    view_by(state, node, &|network| shared_view(state, network))
+    let here = state.tasks_on(node).collect();
+    view_by(state, node, here, &|network| shared_view(state, network))
 }
 
-fn view_by(state: &State, node: NodeId, alike: &dyn Fn(&Network) -> NetworkView) -> View {
-    let here = state
-        .tasks_on(node)
-        .filter(|task| !task.status.state.ended());
-    let here: Vec<&Arc<Task>> = here.collect();
+fn view_by(
+    state: &State,
+    node: NodeId,
+    mut here: Vec<&Arc<Task>>,
+    alike: &dyn Fn(&Network) -> NetworkView,
+) -> View {
+    here.retain(|task| !task.status.state.ended());
     let attached = here
         .iter()
         .flat_map(|task| task.attachments.iter().map(|at| at.network));
@@ -390,7 +395,7 @@ pub(crate) fn node_view(state: &State, node: &Node) -> NodeView {
 
 /// Returns the ingress ports, and the host-mode ports of this node's tasks.
 fn ports(state: &State, node: NodeId, here: &[&Arc<Task>]) -> Vec<PortView> {
-    let local: BTreeSet<_> = here.iter().map(|task| task.service).collect();
+    let local = LazyCell::new(|| BTreeSet::from_iter(here.iter().map(|task| task.service)));
     let mut found = BTreeSet::new();
     for (protocol, published, service, mode) in state.ports() {
         if mode == PublishMode::Ingress || local.contains(&service) {

@@ -26,7 +26,7 @@ pub(super) fn allocate_all(draft: &mut Draft<'_>) {
     // Networks without a free address, so that later allocations need not search them.
     let mut used_up: BTreeSet<NetworkId> = BTreeSet::new();
     // Releasing a resource does not mark the services that wait for it.
-    let mut services: BTreeSet<ServiceId> = draft.services().into_keys().collect();
+    let mut services = draft.service_ids();
     services.extend(draft.state.lacking());
     let mut blocked = BTreeMap::new();
     for id in services {

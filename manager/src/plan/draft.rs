@@ -160,11 +160,12 @@ impl<'a> Draft<'a> {
         self.scope == Scope::Full
     }
 
-    /// Returns the marks that no plan of this leader has processed, including the draft's own.
+    /// Returns the marks of the cluster and its nodes that no plan of this leader has processed, including the draft's own.
     fn marks(&self) -> impl Iterator<Item = Mark> + '_ {
         let looked = self.seen.looked;
         self.state
             .marks()
+            .take_while(|(mark, _)| matches!(mark, Mark::Cluster | Mark::Node(_)))
             .filter(move |(_, at)| *at > looked)
             .map(|(mark, _)| mark)
     }
@@ -186,6 +187,16 @@ impl<'a> Draft<'a> {
 
     /// Returns the services and slots to examine, in ascending order.
     pub(super) fn services(&self) -> BTreeMap<ServiceId, Slots> {
+        self.marked(&Slots::These(BTreeSet::new()))
+    }
+
+    /// Like [`Draft::services`], without the cost of collecting their slots.
+    pub(super) fn service_ids(&self) -> BTreeSet<ServiceId> {
+        self.marked(&Slots::All).into_keys().collect()
+    }
+
+    /// A service with a marked slot starts with the slots `initial`.
+    fn marked(&self, initial: &Slots) -> BTreeMap<ServiceId, Slots> {
         if self.everywhere() {
             return self
                 .state
@@ -196,7 +207,7 @@ impl<'a> Draft<'a> {
         let mut found = BTreeMap::new();
         let mut last = None;
         // Slot marks sort after service marks: skip those of a service whose slots are all examined anyway.
-        while let Some(all) = self.gather(last, &mut found) {
+        while let Some(all) = self.gather(last, initial, &mut found) {
             last = Some(State::last_slot_mark(all));
         }
         found
@@ -207,6 +218,7 @@ impl<'a> Draft<'a> {
     fn gather(
         &self,
         last: Option<Mark>,
+        initial: &Slots,
         found: &mut BTreeMap<ServiceId, Slots>,
     ) -> Option<ServiceId> {
         for (mark, at) in self.state.marks_after(last) {
@@ -223,9 +235,7 @@ impl<'a> Draft<'a> {
                     found.insert(id, Slots::All);
                 }
                 Mark::Slot(id, slot) => {
-                    let slots = found
-                        .entry(id)
-                        .or_insert_with(|| Slots::These(BTreeSet::new()));
+                    let slots = found.entry(id).or_insert_with(|| initial.clone());
                     if let Slots::These(slots) = slots {
                         slots.insert(slot);
                     }
@@ -256,25 +266,30 @@ impl<'a> Draft<'a> {
     }
 
     /// Returns the slots with the given kind of task among the services to examine, in ascending order. For a partly
-    /// examined service, returns all of its marked slots.
+    /// examined service that has any, returns all of its marked slots.
     pub(super) fn slots(&self, with: SlotFilter) -> BTreeSet<(ServiceId, Slot)> {
-        let mut found = BTreeSet::new();
+        let state = &self.state;
+        if self.everywhere() {
+            // The full pass is the test oracle, so it uses no index.
+            return state.tasks().map(|it| (it.service, it.slot)).collect();
+        }
+        let indexed = |id: ServiceId| -> Box<dyn Iterator<Item = Slot> + '_> {
+            match with {
+                SlotFilter::Several => Box::new(state.doubled(id)),
+                SlotFilter::Over => Box::new(state.over(id)),
+                SlotFilter::Leaving => Box::new(state.leaving(id)),
+            }
+        };
+        let (mut found, mut services) = (BTreeSet::new(), self.service_ids());
+        services.retain(|id| indexed(*id).next().is_some());
+        if services.is_empty() {
+            return found;
+        }
         for (id, slots) in self.services() {
-            let state = &self.state;
-            let mut add = |slot| {
-                found.insert((id, slot));
-            };
             match slots {
-                Slots::These(slots) => slots.into_iter().for_each(add),
-                // The full pass is the test oracle, so it uses no index.
-                Slots::All if self.everywhere() => {
-                    state.tasks_of(id).for_each(|task| add(task.slot));
-                }
-                Slots::All => match with {
-                    SlotFilter::Several => state.doubled(id).for_each(add),
-                    SlotFilter::Over => state.over(id).for_each(add),
-                    SlotFilter::Leaving => state.leaving(id).for_each(add),
-                },
+                _ if !services.contains(&id) => {}
+                Slots::These(slots) => found.extend(slots.into_iter().map(|it| (id, it))),
+                Slots::All => found.extend(indexed(id).map(|it| (id, it))),
             }
         }
         found

@@ -69,6 +69,7 @@ pub use outcome::outcome;
 pub use pool::{NetworkError, new_network};
 pub use prediction::{Prediction, predict_loss};
 pub use pulls::{Pull, PullProgress, Pulls};
+pub(crate) use summary::task_counts;
 pub use summary::{ServiceSummary, service_summary};
 pub use update::{
     Author, BeforeError, CanaryError, RollbackError, aborted, earlier, first_revision, job_before,

@@ -25,7 +25,7 @@ pub(super) fn collect_garbage(draft: &mut Draft<'_>) {
         clear_slot(draft, service, slot);
         services.insert(service);
     }
-    services.extend(draft.services().into_keys());
+    services.extend(draft.service_ids());
     for service in services {
         trim_history(draft, service);
         drop_templates(draft, service);

@@ -23,7 +23,7 @@ use crate::state::{Change, State};
 
 /// Runs before the surplus slots are emptied.
 pub(super) fn prepare(draft: &mut Draft<'_>) {
-    for id in draft.services().into_keys() {
+    for id in draft.service_ids() {
         let Some(service) = draft.state.service(id).cloned() else {
             continue;
         };
@@ -247,7 +247,7 @@ fn share_out(hosts: &[&Host<'_>], count: usize, keys: &[Key], moving: &mut BTree
 
 /// Runs after scheduling: forgets moves that are done, and calls off those whose replacement failed or has no node.
 pub(super) fn end_moves(draft: &mut Draft<'_>) {
-    for id in draft.services().into_keys() {
+    for id in draft.service_ids() {
         end_moves_of(draft, id);
     }
 }

@@ -23,7 +23,7 @@ use super::spread::{Candidates, Leaf, Rank};
 use super::stateful::{self, Home};
 use super::volumes::{self, Placement};
 use super::{preempt, update, volume_move};
-use crate::state::{Change, FAILURES_KEPT, State, slot_volumes};
+use crate::state::{Change, FAILURES_KEPT, Load, State, slot_volumes};
 
 /// How long a service's failures on a node count against it.
 const FAILURE_WINDOW: Duration = Duration::from_secs(300);
@@ -229,11 +229,13 @@ fn place_group(draft: &mut Draft<'_>, service: &Service, spec: &TaskSpec, tasks:
             Ok((leaf, node)) => {
                 assign(draft, &task, node);
                 if let Some(node) = draft.state.node(node) {
+                    let tasks = draft.state.spread_of(service.id, node.id);
+                    let kept = kept_there(tasks, node.id, &leaving);
                     let rank = rank(
                         (&draft.state, draft.now),
                         (service.id, &rules),
                         node,
-                        &leaving,
+                        (draft.state.load_of(node.id), kept),
                     );
                     found.offer(leaf, rank);
                     found.count(leaf, 1);
@@ -272,15 +274,9 @@ fn replaced_soon(state: &State, service: ServiceId) -> BTreeMap<NodeId, u32> {
     found
 }
 
-/// Returns the number of the service's tasks that stay on a node.
-fn kept_there(
-    state: &State,
-    service: ServiceId,
-    node: NodeId,
-    leaving: &BTreeMap<NodeId, u32>,
-) -> u32 {
-    let leaving = leaving.get(&node).copied().unwrap_or_default();
-    state.spread_of(service, node).saturating_sub(leaving)
+/// Returns how many of the service's `tasks` on a node stay there.
+fn kept_there(tasks: u32, node: NodeId, leaving: &BTreeMap<NodeId, u32>) -> u32 {
+    tasks.saturating_sub(leaving.get(&node).copied().unwrap_or_default())
 }
 
 fn candidates(
@@ -291,10 +287,11 @@ fn candidates(
 ) -> (Candidates, BTreeMap<Unfit, usize>) {
     let mut found = Candidates::new();
     let mut turned_away: BTreeMap<Unfit, usize> = BTreeMap::new();
-    for node in draft.state.nodes() {
+    for (node, load, tasks) in draft.state.nodes_with_usage(service.id) {
+        let kept = kept_there(tasks, node.id, leaving);
         let up = node.status.state == NodeState::Up;
         let has = if up && !spec.spread.is_empty() {
-            kept_there(&draft.state, service.id, node.id, leaving)
+            kept
         } else {
             0
         };
@@ -311,7 +308,7 @@ fn candidates(
                     (&draft.state, draft.now),
                     (service.id, rules),
                     node,
-                    leaving,
+                    (load, kept),
                 );
                 found.offer(leaf, rank);
             }
@@ -360,11 +357,10 @@ fn rank(
     (state, now): (&State, ClusterTime),
     (service, rules): (ServiceId, &Rules<'_>),
     node: &Node,
-    leaving: &BTreeMap<NodeId, u32>,
+    (load, of_service): (Load, u32),
 ) -> Rank {
     let recent = state.failures(service, node.id).iter();
     let recent = recent.filter(|at| now.since(**at) < FAILURE_WINDOW).count();
-    let load = state.load_of(node.id);
     let has = node.description.resources;
     let share = |taken: u64, of: u64| {
         u128::from(taken)
@@ -377,7 +373,7 @@ fn rank(
     let rank = Rank {
         fails: recent >= FAILURES_KEPT,
         unmet: rules.unmet(state, node),
-        of_service: kept_there(state, service, node.id, leaving),
+        of_service,
         reserved: u64::try_from(reserved).unwrap_or(u64::MAX),
         tasks: load.tasks,
         node: node.id,

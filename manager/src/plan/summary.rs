@@ -34,19 +34,10 @@ pub fn service_summary(state: &State, service: &Service) -> ServiceSummary {
         let (is, wants) = (task.status.state, task.desired);
         is == TaskState::Running && wants == TaskState::Running && there(task)
     };
-    let running = number(state.tasks_of(service.id).filter(|task| runs(task)).count());
-    let mut summary = ServiceSummary {
-        running,
-        ..ServiceSummary::default()
-    };
+    let mut summary = task_counts(state, service);
     if service.spec.mode.is_job() {
-        job(state, service, &mut summary);
         return summary;
     }
-    summary.desired = match service.spec.mode {
-        Mode::Replicated { replicas } => replicas,
-        _ => number(global_slots(state, service)),
-    };
     // An update skips a paused node, so its task counts as up to date until the node is active again.
     let passed_over = |task: &Task| claim(state, service, task.slot) == Claim::Keep;
     let settled = |task: &Arc<Task>| {
@@ -55,6 +46,20 @@ pub fn service_summary(state: &State, service: &Service) -> ServiceSummary {
     };
     summary.converged =
         summary.running == summary.desired && state.tasks_of(service.id).all(settled);
+    summary
+}
+
+/// Like [`service_summary`], but sets `converged` only for a job. That saves a visit to every task.
+pub(crate) fn task_counts(state: &State, service: &Service) -> ServiceSummary {
+    let mut summary = ServiceSummary {
+        running: number(state.running_tasks(service.id)),
+        ..ServiceSummary::default()
+    };
+    match service.spec.mode {
+        Mode::Replicated { replicas } => summary.desired = replicas,
+        Mode::Global => summary.desired = number(global_slots(state, service)),
+        Mode::ReplicatedJob { .. } | Mode::GlobalJob => job(state, service, &mut summary),
+    }
     summary
 }
 

@@ -16,6 +16,7 @@ use skep_proto::spec::{EndpointMode, Protocol, PublishMode, TaskSpec};
 use skep_proto::task::{Slot, Task, TaskState};
 use skep_proto::time::ClusterTime;
 
+use super::counts::runs;
 use super::files::files_of;
 use super::{Holder, State, TaskEntry, TaskTimes};
 
@@ -165,6 +166,7 @@ impl State {
         self.index_addresses(one, other);
         self.index_usage(one, other);
         self.index_spread(one, other);
+        self.index_running(one, other);
     }
 
     fn index_waits(&mut self, id: TaskId, was: Waits, is: Waits) {
@@ -310,6 +312,15 @@ impl State {
         if let Some((service, node)) = is {
             Direction::Up.count(&mut self.index.spread, (service, node));
         }
+    }
+
+    fn index_running(&mut self, old: Option<&Task>, new: Option<&Task>) {
+        let (task, direction) = match (old.filter(|it| runs(it)), new.filter(|it| runs(it))) {
+            (Some(task), None) => (task, Direction::Down),
+            (None, Some(task)) => (task, Direction::Up),
+            _ => return,
+        };
+        direction.count(&mut self.index.running, task.service);
     }
 
     /// Adds or subtracts a task's reservations. The amounts match because its spec is immutable while the task exists.

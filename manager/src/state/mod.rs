@@ -10,6 +10,7 @@ mod affected;
 mod apply;
 mod change;
 mod containers;
+mod counts;
 mod drills;
 mod endpoint;
 mod events;
@@ -166,6 +167,8 @@ struct Index {
     ports: OrdMap<(Protocol, u16, ServiceId), PublishMode>,
     loads: OrdMap<NodeId, Load>,
     spread: OrdMap<(ServiceId, NodeId), u32>,
+    /// Number of tasks that run and should run, for each service that has any.
+    running: OrdMap<ServiceId, u32>,
     /// Tasks waiting for a node, grouped by service and spec.
     pending: OrdSet<(ServiceId, u64, TaskId)>,
     /// Ready tasks with a delayed start, ascending by start time.
