@@ -168,7 +168,7 @@ fn task_and_daemon_drills_match_an_external_observer() {
     whole(&cluster, &on, 4);
     let before = pids(&cluster, &on, &["web"], 4);
     let args = ["restart-daemon", "node-4", "--max-lost", "0"];
-    let report = passes(&cluster, || on.clone(), &args);
+    let report = cluster.keeping_up("node-4", || passes(&cluster, || on.clone(), &args));
     assert_eq!(report["services"][0]["lowest"], 4, "{report:#}");
     assert_eq!(pids(&cluster, &on, &["web"], 4), before, "containers stay");
     let log = cluster.lab.logs("node-4").unwrap();

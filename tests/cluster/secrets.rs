@@ -217,11 +217,13 @@ fn secrets_survive_a_killed_daemon_and_reach_new_tasks() {
     ];
     run(&cluster, "app", &options, LISTENS);
     let before = only(&cluster, "app");
-    cluster.lab.kill_daemon("node-2").unwrap();
-    let pid = before["pid"].as_u64().unwrap();
-    let path = format!("/proc/{pid}/root/run/secrets/key");
-    assert_eq!(cluster.run("node-2", &["cat", &path]).out, "kept-in-memory");
-    cluster.start("node-2");
+    cluster.keeping_up("node-2", || {
+        cluster.lab.kill_daemon("node-2").unwrap();
+        let pid = before["pid"].as_u64().unwrap();
+        let path = format!("/proc/{pid}/root/run/secrets/key");
+        assert_eq!(cluster.run("node-2", &["cat", &path]).out, "kept-in-memory");
+        cluster.start("node-2");
+    });
     cluster.until("the node is ready", || cluster.ready() == 2);
     assert_eq!(only(&cluster, "app")["id"], before["id"]);
     let rotate = ["secret", "rotate", "--signal", "HUP", "key"];

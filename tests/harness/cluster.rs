@@ -140,6 +140,21 @@ impl Cluster {
         self.until("the daemon listens", || self.listens(node));
     }
 
+    /// Runs `work`, which restarts the daemon of `node` without a clean stop, while no node can count as down. A start syncs
+    /// several times, so on a busy disk it outlasts the default timeout and the node loses its tasks. Node-1 is a manager.
+    pub fn keeping_up<T>(&self, node: &str, work: impl FnOnce() -> T) -> T {
+        let set_timeout = |timeout: &str| {
+            let sessions = || self.logged(node, "session opened");
+            let before = sessions();
+            self.skep("node-1", &["swarm", "update", "--down-after", timeout]);
+            self.until("the node has the new timeout", || sessions() > before);
+        };
+        set_timeout("2m");
+        let result = work();
+        set_timeout("3s");
+        result
+    }
+
     /// Sends a signal to the daemon of a node.
     ///
     /// # Panics

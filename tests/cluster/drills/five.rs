@@ -149,15 +149,17 @@ fn a_disk(cluster: &Cluster) {
 fn a_daemon(cluster: &Cluster) {
     let target = settled(cluster);
     let before = containers(cluster);
-    let says = |words| written(cluster, &[&target], words);
-    let looks = vec![
-        ("door", port_probe(cluster, &target)),
-        ("ready", says("the daemon is ready")),
-        ("session", says("session opened")),
-    ];
-    let args = ["restart-daemon", &target, "--max-lost", "0"];
-    let hold = || passes(cluster, || "node-1".into(), &args);
-    let (report, outside) = looked_at(cluster, looks, hold);
+    let (report, outside) = cluster.keeping_up(&target, || {
+        let says = |words| written(cluster, &[&target], words);
+        let looks = vec![
+            ("door", port_probe(cluster, &target)),
+            ("ready", says("the daemon is ready")),
+            ("session", says("session opened")),
+        ];
+        let args = ["restart-daemon", &target, "--max-lost", "0"];
+        let hold = || passes(cluster, || "node-1".into(), &args);
+        looked_at(cluster, looks, hold)
+    });
     let (seen, ready) = (outside.of("door"), outside.of("ready"));
     let failed = millis(&report["failed_at_ms"]);
     outside.agrees("a daemon's end", failed, seen.closed);
@@ -237,8 +239,10 @@ fn each_kind_is_undone_when_its_client_is_killed() {
     let mut accepted = written(&cluster, &[&target], "a drill begins");
     let mut ready = written(&cluster, &[&target], "the daemon is ready");
     let drill = format!("restart-daemon {target}");
-    abandoned(&cluster, first, &drill, || accepted() == ProbeResult::There);
-    cluster.until("the daemon is back", || ready() == ProbeResult::There);
-    put_back(&cluster, first);
+    cluster.keeping_up(&target, || {
+        abandoned(&cluster, first, &drill, || accepted() == ProbeResult::There);
+        cluster.until("the daemon is back", || ready() == ProbeResult::There);
+        put_back(&cluster, first);
+    });
     assert_eq!(containers(&cluster), before, "containers stay");
 }

@@ -72,7 +72,7 @@ fn probes_from_several_nodes_match_an_external_client() {
     }
 
     let args = words("restart-daemon node-3 --max-lost 0 --probe tcp://users:80");
-    let report = passes(&cluster, || "node-1".into(), &args);
+    let report = cluster.keeping_up("node-3", || passes(&cluster, || "node-1".into(), &args));
     assert_eq!(
         endpoints_of(&report, "tcp://users:80 from").len(),
         2,

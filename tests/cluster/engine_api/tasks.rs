@@ -187,8 +187,10 @@ fn changes(swarm: &Swarm, id: &str) {
         let output = swarm.attempt(WORKER, &format!("docker {command}"));
         assert!(output.err.contains(reason), "{command}: {output:?}");
     }
-    swarm.cluster.lab.kill_daemon(WORKER).unwrap();
-    swarm.cluster.start(WORKER);
+    swarm.cluster.keeping_up(WORKER, || {
+        swarm.cluster.lab.kill_daemon(WORKER).unwrap();
+        swarm.cluster.start(WORKER);
+    });
     let format = "{{.Name}} {{.HostConfig.PidsLimit}} {{len .NetworkSettings.Networks}}";
     shows(
         swarm,

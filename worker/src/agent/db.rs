@@ -66,14 +66,24 @@ struct OpenDatabase {
     database: Option<Database>,
 }
 
-fn create(path: &Path) -> Result<Database, redb::DatabaseError> {
-    Database::builder().set_cache_size(CACHE_SIZE).create(path)
+fn builder() -> redb::Builder {
+    let mut builder = Database::builder();
+    builder.set_cache_size(CACHE_SIZE);
+    builder
 }
 
 impl DbInner {
     fn open(path: PathBuf) -> Result<Self, redb::Error> {
-        let mut database = create(&path)?;
-        database.check_integrity()?;
+        // Each check syncs several times, and a node that needs too long after a crash counts as down.
+        let is_repaired = Arc::new(AtomicBool::new(false));
+        let flag = Arc::clone(&is_repaired);
+        let mut database = builder()
+            .set_repair_callback(move |_| flag.store(true, Ordering::Relaxed))
+            .create(&path)?;
+        // A repair has verified all checksums.
+        if !is_repaired.load(Ordering::Relaxed) {
+            database.check_integrity()?;
+        }
         let database = Some(database);
         Ok(Self {
             path,
@@ -99,7 +109,7 @@ impl DbInner {
         if open.times == times {
             // Drop the old handle first, because it holds the file lock.
             open.database = None;
-            open.database = Some(create(&self.path)?);
+            open.database = Some(builder().create(&self.path)?);
             open.times += 1;
             tracing::info!("reopened the worker database after a failed write");
         }
@@ -138,6 +148,10 @@ impl Db {
     fn open_checked(root: &Path) -> Result<Self, DbError> {
         let held = DbInner::open(root.join(FILE)).map_err(failed("open"))?;
         let made = held.with(|database| {
+            let reading = database.begin_read()?;
+            if reading.open_table(SINGLE).is_ok() && reading.open_table(TASKS).is_ok() {
+                return Ok(());
+            }
             let writing = database.begin_write()?;
             writing.open_table(SINGLE)?;
             writing.open_table(TASKS)?;

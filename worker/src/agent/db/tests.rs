@@ -247,6 +247,30 @@ async fn a_damaged_file_is_set_aside_and_replaced() {
 }
 
 #[tokio::test]
+async fn a_changed_byte_is_noticed_after_a_crash_and_after_a_clean_stop() {
+    let directory = tempfile::tempdir().unwrap();
+    let path = directory.path().join(FILE);
+    let id = TaskId::new(0x1122_3344_5566_7788_99aa_bbcc_ddee_ff01);
+    let db = Db::open(directory.path()).unwrap();
+    db.keep_task(id, &Local::default()).await.unwrap();
+    let crashed = std::fs::read(&path).unwrap();
+    drop(db);
+    let stopped = std::fs::read(&path).unwrap();
+    let tasks_in = |bytes: &[u8]| {
+        std::fs::write(&path, bytes).unwrap();
+        let tasks = Db::open(directory.path()).unwrap().tasks(Moment::default());
+        Vec::from_iter(tasks.unwrap().into_iter().map(|(id, _)| id))
+    };
+    for mut bytes in [crashed, stopped] {
+        assert_eq!(tasks_in(&bytes), [id]);
+        let key = id.bits().to_le_bytes();
+        let at = bytes.windows(16).position(|it| it == key).unwrap();
+        bytes[at] ^= 1;
+        assert_eq!(tasks_in(&bytes), []);
+    }
+}
+
+#[tokio::test]
 async fn concurrent_writes_are_all_durable_and_keep_their_order() {
     let directory = tempfile::tempdir().unwrap();
     let db = Db::open(directory.path()).unwrap();
