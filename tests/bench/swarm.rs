@@ -76,6 +76,16 @@ impl Engine {
 
     /// Creates a service and returns the time until all its containers run. Removes it again.
     fn time(&self, replicas: u32, on_overlay: bool) -> anyhow::Result<Duration> {
+        let taken = self.start(replicas, on_overlay)?;
+        let begin = Instant::now();
+        self.remove()?;
+        if replicas > MANY {
+            eprintln!("{replicas} replicas removed in {}", shown(begin.elapsed()));
+        }
+        Ok(taken)
+    }
+
+    fn start(&self, replicas: u32, on_overlay: bool) -> anyhow::Result<Duration> {
         cluster::until_idle()?;
         fs::write(&self.count, "")?;
         let network = if on_overlay { "--network bench" } else { "" };
@@ -100,14 +110,25 @@ impl Engine {
         }
         let taken = begin.elapsed();
         client.wait()?;
-        self.remove()?;
-        if replicas > MANY {
-            eprintln!(
-                "{replicas} replicas removed in {}",
-                shown(begin.elapsed().saturating_sub(taken))
-            );
-        }
         Ok(taken)
+    }
+
+    /// Times forced updates of a service of two replicas on the overlay, each of which is four backend changes.
+    fn time_updates(&self) -> anyhow::Result<Times> {
+        self.run(&format!(
+            "service create --name small --replicas 2 --network bench --stop-signal KILL --update-monitor 1ms \
+             {} /busybox sleep 9999",
+            self.image
+        ))?;
+        let update = |_| {
+            cluster::until_idle()?;
+            let begin = Instant::now();
+            self.run("service update --force small")?;
+            Ok(begin.elapsed())
+        };
+        let times = (0..ROUNDS).map(update).collect::<anyhow::Result<_>>()?;
+        self.run("service rm small")?;
+        Ok(Times::new(times))
     }
 
     fn remove(&self) -> anyhow::Result<()> {
@@ -170,7 +191,8 @@ fn swarm(cluster: &Cluster) -> anyhow::Result<Engine> {
 pub fn measure_large() -> anyhow::Result<Vec<Line>> {
     let size = cluster::size(crate::busy::REPLICAS)?.unwrap_or(1_000);
     let cluster = cluster::up(1, 0)?;
-    let (mut skep, mut lines) = (skep(&cluster)?, Vec::new());
+    let mut skep = skep(&cluster)?;
+    let mut lines = vec![update_beside(&skep, size)?];
     for (script, kind, sizes) in [
         (SCRIPT, "", &[size, 2 * size][..]),
         // Last, because the kernel frees their namespaces only minutes later.
@@ -193,6 +215,21 @@ pub fn measure_large() -> anyhow::Result<Vec<Line>> {
         }
     }
     Ok(lines)
+}
+
+/// Compares an update of a small service beside many containers on its network with one on an empty node.
+fn update_beside(skep: &Engine, containers: u32) -> anyhow::Result<Line> {
+    let alone = skep.time_updates()?;
+    skep.start(containers, true)?;
+    let beside = skep.time_updates()?;
+    skep.remove()?;
+    Ok(Line {
+        what: format!("an update of 2 replicas beside {containers} on their overlay"),
+        measured: beside.shown(),
+        floor: format!("{} alone", alone.shown()),
+        ratio: beside.median().div_duration_f64(alone.median()),
+        goal: "the same time",
+    })
 }
 
 pub async fn measure() -> anyhow::Result<Vec<Line>> {
