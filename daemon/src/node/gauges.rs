@@ -153,7 +153,7 @@ fn manager_gauges(manager: &skep_manager::Manager, take: &mut GaugeSink<'_>) {
     take("nodes", "Nodes by state", counted("state", nodes));
     take("services", "Services", unlabelled(state.services().count()));
     take("networks", "Networks", unlabelled(state.networks().count()));
-    let tasks = state.tasks().map(|task| task.status.state);
+    let tasks = state.tasks_unordered().map(|task| task.status.state);
     take("tasks", "Tasks by observed state", counted("state", tasks));
     take(
         "events_kept",

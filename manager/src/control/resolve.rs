@@ -113,10 +113,13 @@ pub fn task(state: &State, reference: &str) -> Result<Arc<Task>, Status> {
     if let Some(present) = present(state, reference) {
         return Ok(present);
     }
+    if let Some(task) = reference.parse().ok().and_then(|id| state.task(id)) {
+        return Ok(task.clone());
+    }
     one(
         "task",
         reference,
-        state.tasks(),
+        state.tasks_unordered(),
         |task| task.id,
         "skep task ls",
     )

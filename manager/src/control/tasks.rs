@@ -51,7 +51,7 @@ fn selected<'a>(
     } else if !nodes.is_empty() {
         nodes.iter().flat_map(|id| state.tasks_on(*id)).collect()
     } else {
-        state.tasks().collect()
+        state.tasks_unordered().collect()
     };
     tasks.retain(|it| {
         Some(it.id) > after

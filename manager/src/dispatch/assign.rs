@@ -45,10 +45,26 @@ pub fn assign_by(
     term: u64,
     alike: &dyn Fn(&Network) -> NetworkView,
 ) -> Assignment {
+    assign_after(state, node, term, None, alike)
+}
+
+/// Like [`assign_by`]. The tasks that are the same as in `previous` share their memory with it.
+pub(super) fn assign_after(
+    state: &State,
+    node: NodeId,
+    term: u64,
+    previous: Option<&Assignment>,
+    alike: &dyn Fn(&Network) -> NetworkView,
+) -> Assignment {
     let here = Vec::from_iter(state.tasks_on(node));
-    let tasks = here
-        .iter()
-        .filter_map(|task| Some((task.id, assigned(state, task)?)));
+    let tasks = here.iter().filter_map(|task| {
+        let (new, old) = (
+            assigned(state, task)?,
+            previous.and_then(|it| it.tasks.get(&task.id)),
+        );
+        let same = old.filter(|old| ***old == new).cloned();
+        Some((task.id, same.unwrap_or_else(|| Arc::new(new))))
+    });
     Assignment {
         tasks: tasks.collect(),
         view: Arc::new(view_by(state, node, here, alike)),
@@ -69,7 +85,7 @@ pub fn empty_assignment(state: &State, term: u64) -> Assignment {
 }
 
 /// Returns `None` for a task that the node should delete: it has terminated and is marked for removal.
-fn assigned(state: &State, task: &Task) -> Option<Arc<AssignedTask>> {
+fn assigned(state: &State, task: &Task) -> Option<AssignedTask> {
     let ended = task.status.state.ended();
     if ended && task.desired == TaskState::Remove {
         return None;
@@ -97,7 +113,7 @@ fn assigned(state: &State, task: &Task) -> Option<Arc<AssignedTask>> {
         })
     });
     let files = state.given(spec);
-    Some(Arc::new(AssignedTask {
+    Some(AssignedTask {
         surroundings: template_inputs(state, task, service, spec, &files),
         id: task.id,
         service: task.service,
@@ -109,7 +125,7 @@ fn assigned(state: &State, task: &Task) -> Option<Arc<AssignedTask>> {
         drained: task.desired > TaskState::Running && state.times(task.id).drained,
         auth: service.logins.of(&spec.container.image.name).cloned(),
         files,
-    }))
+    })
 }
 
 /// Returns the template context, only for tasks that use templates: otherwise a label change does not affect the

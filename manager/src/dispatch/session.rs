@@ -337,7 +337,10 @@ impl<'a> SessionSender<'a> {
         if self.sent.is_some() && self.sent_index == notified {
             return Ok(());
         }
-        let assignment = self.views.assign(state, self.session.node, self.term);
+        let previous = self.sent.as_ref().map(|it| &*it.assignment);
+        let assignment = self
+            .views
+            .assign(state, self.session.node, self.term, previous);
         self.pacer.set_tasks(assignment.tasks.len());
         self.pacer.record(Instant::now());
         let assignment = Arc::new(assignment);

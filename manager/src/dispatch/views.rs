@@ -11,7 +11,7 @@ use skep_proto::ids::{NetworkId, NodeId};
 use skep_proto::network::Network;
 use skep_proto::view::NetworkView;
 
-use super::assign::{assign_by, shared_view};
+use super::assign::{assign_after, shared_view};
 use crate::state::State;
 
 /// The network views of the latest state that a session read. Cheap to clone; clones share state.
@@ -27,8 +27,16 @@ struct CachedViews {
 
 impl Views {
     /// Returns the complete assignment of `node`, as issued by the leader of this term.
-    pub fn assign(&self, state: &State, node: NodeId, term: u64) -> Assignment {
-        assign_by(state, node, term, &|network| self.of(state, network))
+    pub fn assign(
+        &self,
+        state: &State,
+        node: NodeId,
+        term: u64,
+        previous: Option<&Assignment>,
+    ) -> Assignment {
+        assign_after(state, node, term, previous, &|network| {
+            self.of(state, network)
+        })
     }
 
     fn of(&self, state: &State, network: &Network) -> NetworkView {

@@ -175,7 +175,7 @@ impl<'a> Draft<'a> {
         if self.everywhere() {
             let there = self.state.nodes().map(|node| node.id);
             return there
-                .chain(self.state.tasks().filter_map(|task| task.node))
+                .chain(self.state.tasks_unordered().filter_map(|task| task.node))
                 .collect();
         }
         let nodes = self.marks().filter_map(|mark| match mark {
@@ -271,7 +271,8 @@ impl<'a> Draft<'a> {
         let state = &self.state;
         if self.everywhere() {
             // The full pass is the test oracle, so it uses no index.
-            return state.tasks().map(|it| (it.service, it.slot)).collect();
+            let tasks = state.tasks_unordered();
+            return tasks.map(|it| (it.service, it.slot)).collect();
         }
         let indexed = |id: ServiceId| -> Box<dyn Iterator<Item = Slot> + '_> {
             match with {

@@ -7,15 +7,20 @@ use skep_proto::ids::{NetworkId, TaskId};
 pub struct Ids {
     high: u64,
     low: u64,
+    /// The low half of the last task id.
+    sequence: u64,
 }
 
 impl Ids {
     /// Creates a generator. Different seeds give different ids, for all practical purposes.
     pub const fn new(seed: u128) -> Self {
         let [a, b, c, d, e, f, g, h, i, j, k, l, m, n, o, p] = seed.to_be_bytes();
+        let high = u64::from_be_bytes([a, b, c, d, e, f, g, h]);
+        let low = u64::from_be_bytes([i, j, k, l, m, n, o, p]);
         Self {
-            high: u64::from_be_bytes([a, b, c, d, e, f, g, h]),
-            low: u64::from_be_bytes([i, j, k, l, m, n, o, p]),
+            high,
+            low,
+            sequence: mix(high ^ mix(low)),
         }
     }
 
@@ -27,9 +32,11 @@ impl Ids {
         (u128::from(one) << 64) | u128::from(two)
     }
 
-    /// Returns a new task id.
+    /// Returns a new task id. Its high half, which makes up the short form, is random. Its low half counts up from a random
+    /// start, which keeps new tasks together in the state's table.
     pub fn task(&mut self) -> TaskId {
-        TaskId::new(self.next_bits())
+        self.sequence = self.sequence.wrapping_add(1);
+        TaskId::new(self.next_bits() & !u128::from(u64::MAX) | u128::from(self.sequence))
     }
 
     /// Returns a new network id.

@@ -129,8 +129,7 @@ pub(super) fn awaited_stops(state: &State) -> Vec<Change> {
         return Vec::new();
     }
     state
-        .tasks()
-        .filter(|it| is_stopping(it))
+        .tasks_where(is_stopping)
         .map(|it| stopped(it.id))
         .collect()
 }
@@ -184,7 +183,7 @@ fn is_stopping(task: &Task) -> bool {
 /// The state once the stopping tasks have ended and those that wait for them are placed.
 fn once_stopped(draft: &Draft<'_>) -> State {
     let mut later = draft.state.draft();
-    for task in draft.state.tasks().filter(|it| is_stopping(it)) {
+    for task in draft.state.tasks_where(is_stopping) {
         assume_stopped(&mut later, task.id);
     }
     for (node, tasks) in &draft.claims {

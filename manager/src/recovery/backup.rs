@@ -104,7 +104,7 @@ impl Backup {
             revision: self.published.applied,
             nodes: state.nodes().count(),
             services: state.services().count(),
-            tasks: state.tasks().count(),
+            tasks: state.tasks_unordered().count(),
             networks: state.networks().count(),
         }
     }

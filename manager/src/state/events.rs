@@ -50,7 +50,8 @@ pub type EventPosition = (u64, u32);
 /// The ring buffer of events.
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
 pub(super) struct Journal {
-    kept: OrdMap<EventPosition, Arc<Event>>,
+    /// Each event with its size, so that evicting it need not read its texts.
+    kept: OrdMap<EventPosition, (Arc<Event>, usize)>,
     /// Total size of the events.
     bytes: usize,
     recording: Recording,
@@ -150,19 +151,19 @@ impl State {
     /// Returns the events after `place`, in order.
     pub fn events_after(&self, place: EventPosition) -> impl Iterator<Item = &Arc<Event>> {
         let after = (std::ops::Bound::Excluded(place), std::ops::Bound::Unbounded);
-        self.journal.kept.range(after).map(|(_, event)| event)
+        self.journal.kept.range(after).map(|(_, (event, _))| event)
     }
 
     /// Returns the most recent event.
     pub fn newest_event(&self) -> Option<&Arc<Event>> {
-        self.journal.kept.get_max().map(|(_, event)| event)
+        self.journal.kept.get_max().map(|(_, (event, _))| event)
     }
 
     /// Whether `revision` lies between the last event that a restored state had and the restore. A reader that got
     /// there may have seen events that this cluster does not have.
     pub fn lost_in_restore(&self, revision: u64) -> bool {
         let kept = &self.journal.kept;
-        let next = kept.get_next(&(revision, 0)).map(|(_, event)| event);
+        let next = kept.get_next(&(revision, 0)).map(|(_, (event, _))| event);
         let restores = |event: &Arc<Event>| {
             event.kind == EventKind::Cluster && event.attributes.get(NEW_INCARNATION).is_some()
         };
@@ -288,13 +289,13 @@ impl State {
             labels: note.labels,
         };
         self.load_event(Arc::new(event));
-        while let Some((place, oldest)) = self.journal.kept.get_min() {
+        while let Some((place, (oldest, bytes))) = self.journal.kept.get_min() {
             let young = self.meta.time.since(oldest.time) <= EVENTS_AGE;
             let journal = &self.journal;
             if young && journal.kept.len() <= EVENTS_KEPT && journal.bytes <= EVENTS_BYTES {
                 return;
             }
-            let (place, bytes) = (*place, bytes_of(oldest));
+            let (place, bytes) = (*place, *bytes);
             self.meta.events_gone = place.0;
             self.journal.bytes = self.journal.bytes.saturating_sub(bytes);
             self.journal.kept.remove(&place);
@@ -302,13 +303,15 @@ impl State {
     }
 
     pub(super) fn load_event(&mut self, event: Arc<Event>) {
-        let journal = &mut self.journal;
-        journal.bytes = journal.bytes.saturating_add(bytes_of(&event));
-        journal.kept.insert((event.revision, event.position), event);
+        let (journal, bytes) = (&mut self.journal, bytes_of(&event));
+        journal.bytes = journal.bytes.saturating_add(bytes);
+        journal
+            .kept
+            .insert((event.revision, event.position), (event, bytes));
     }
 
     pub(super) fn events(&self) -> impl Iterator<Item = &Arc<Event>> {
-        self.journal.kept.values()
+        self.journal.kept.values().map(|(event, _)| event)
     }
 }
 

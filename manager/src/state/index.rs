@@ -18,7 +18,7 @@ use skep_proto::time::ClusterTime;
 
 use super::counts::runs;
 use super::files::files_of;
-use super::{Holder, State, TaskEntry, TaskTimes};
+use super::{Holder, State, TaskEntry, TaskKey, TaskTimes};
 
 impl State {
     pub(super) fn index_node(&mut self, id: NodeId, new: Option<Arc<Node>>) {
@@ -153,8 +153,10 @@ impl State {
     /// Writes only the indexes that change: a task state transition affects few of them.
     pub(super) fn index_task(&mut self, id: TaskId, new: Option<(Arc<Task>, TaskTimes)>) {
         let old = match &new {
-            Some((task, times)) => self.tasks.insert(id, TaskEntry::new(task.clone(), *times)),
-            None => self.tasks.remove(&id),
+            Some((task, times)) => self
+                .tasks
+                .insert(TaskKey(id), TaskEntry::new(task.clone(), *times)),
+            None => self.tasks.remove(&TaskKey(id)),
         };
         let was = old.as_ref().map(|it| Waits::of(&it.task, it.times()));
         let is = new.as_ref().map(|(task, times)| Waits::of(task, *times));

@@ -27,6 +27,7 @@ mod read;
 mod removals;
 mod routes;
 pub(crate) mod slot_volumes;
+mod tasks;
 #[cfg(test)]
 mod tests;
 mod tokens;
@@ -47,7 +48,7 @@ use skep_proto::node::Node;
 use skep_proto::resources::Resources;
 use skep_proto::service::Service;
 use skep_proto::spec::{Protocol, PublishMode};
-use skep_proto::task::{Slot, Task};
+use skep_proto::task::Slot;
 use skep_proto::time::ClusterTime;
 use skep_proto::token::StoredToken;
 
@@ -67,6 +68,7 @@ pub use patch::ServicePatch;
 pub use removals::REMOVALS_KEPT;
 pub(crate) use routes::Expiry;
 pub use routes::{Certificate, Issued, RouteOperation};
+use tasks::{TaskEntry, TaskKey};
 pub use volumes::{CopyReport, VolumeOperation, VolumeUser};
 
 /// Maximum number of image names per worker, since every manager keeps them in memory.
@@ -87,7 +89,7 @@ pub struct State {
     cluster: Option<Arc<Cluster>>,
     nodes: OrdMap<NodeId, Arc<Node>>,
     services: OrdMap<ServiceId, Arc<Service>>,
-    tasks: OrdMap<TaskId, TaskEntry>,
+    tasks: OrdMap<TaskKey, TaskEntry>,
     networks: OrdMap<NetworkId, Arc<Network>>,
     images: OrdMap<String, Arc<Image>>,
     files: OrdMap<FileId, Arc<File>>,
@@ -113,26 +115,6 @@ pub struct State {
     routes: routes::RouteTables,
     journal: events::Journal,
     index: Index,
-}
-
-/// A task and its timestamps. Holds only pointers: ids are random, so an entry with thousands of tasks copies most of
-/// the table, and several copies are alive at once.
-#[derive(Clone, PartialEq, Eq, Debug)]
-struct TaskEntry {
-    task: Arc<Task>,
-    /// `None` while all fields have their defaults.
-    times: Option<Arc<TaskTimes>>,
-}
-
-impl TaskEntry {
-    fn new(task: Arc<Task>, times: TaskTimes) -> Self {
-        let times = (times != TaskTimes::default()).then(|| Arc::new(times));
-        Self { task, times }
-    }
-
-    fn times(&self) -> TaskTimes {
-        self.times.as_deref().copied().unwrap_or_default()
-    }
 }
 
 /// Secondary indexes, derived entirely from the tables.

@@ -16,7 +16,7 @@ use skep_proto::spec::{Mode, Protocol, PublishMode, TaskSpec};
 use skep_proto::task::{Slot, Task, TaskState};
 use skep_proto::time::ClusterTime;
 
-use super::{AppliedRequest, Holder, Load, Mark, Meta, Restarts, State, TaskEntry, TaskTimes};
+use super::{AppliedRequest, Holder, Load, Mark, Meta, Restarts, State};
 
 const MIN_ID: TaskId = TaskId::new(0);
 const MAX_ID: TaskId = TaskId::new(u128::MAX);
@@ -239,24 +239,6 @@ impl State {
             .ports
             .iter()
             .map(|((protocol, port, id), mode)| (*protocol, *port, *id, *mode))
-    }
-
-    /// A task.
-    pub fn task(&self, id: TaskId) -> Option<&Arc<Task>> {
-        self.tasks.get(&id).map(|it| &it.task)
-    }
-
-    /// All tasks, ascending by id.
-    pub fn tasks(&self) -> impl Iterator<Item = &Arc<Task>> {
-        self.tasks.values().map(|it| &it.task)
-    }
-
-    /// Returns a task's lifecycle timestamps.
-    pub fn times(&self, task: TaskId) -> TaskTimes {
-        self.tasks
-            .get(&task)
-            .map(TaskEntry::times)
-            .unwrap_or_default()
     }
 
     /// Tasks of a service, ascending by slot, then id.

@@ -61,8 +61,13 @@ impl Attributes {
     }
 
     fn find(&self, name: &str) -> Result<usize, usize> {
+        let name_at = |&[begin, middle, _]: &[u32; 3]| {
+            let bytes = self.text.as_bytes().get(begin as usize..middle as usize);
+            bytes.unwrap_or_default()
+        };
+        // Most names differ in their first byte, so a loop is faster than a call of `memcmp`.
         let spans = &self.spans;
-        spans.binary_search_by(|span| self.pair(*span).0.cmp(name))
+        spans.binary_search_by(|span| name_at(span).iter().cmp(name.as_bytes()))
     }
 
     fn pair(&self, [begin, middle, end]: [u32; 3]) -> (&str, &str) {

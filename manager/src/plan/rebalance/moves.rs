@@ -163,7 +163,7 @@ impl<'a> Load<'a> {
     fn of(state: &'a State) -> Self {
         let mut totals = BTreeMap::new();
         let tasks = state
-            .tasks()
+            .tasks_unordered()
             .filter(|it| it.desired <= TaskState::Running && !it.status.state.ended());
         for node in tasks
             .filter(|it| !state.gives_way(it))

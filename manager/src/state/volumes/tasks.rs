@@ -106,7 +106,7 @@ impl State {
             let spec = self.template(task.service, task.template);
             spec.is_some_and(|it| slot_volumes::written_names(it).next().is_some())
         };
-        let tasks: Vec<_> = self.tasks().filter(|it| has_volumes(it)).cloned().collect();
+        let tasks: Vec<_> = self.tasks_where(has_volumes).cloned().collect();
         for task in tasks {
             let Some((service, node)) = self.service(task.service).cloned().zip(task.node) else {
                 continue;
