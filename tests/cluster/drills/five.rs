@@ -91,12 +91,12 @@ fn a_worker_cut_off(cluster: &Cluster, kind: &str) {
     let target = settled(cluster);
     let looks = vec![
         ("only", only(cluster, &target)),
-        ("door", port_probe(cluster, &target)),
+        ("port", port_probe(cluster, &target)),
     ];
     let args = [kind, &target, "--for", CUT];
     let hold = || passes(cluster, || "node-1".into(), &args);
     let (report, outside) = looked_at(cluster, looks, hold);
-    let (seen, only) = (outside.of("door"), outside.of("only"));
+    let (seen, only) = (outside.of("port"), outside.of("only"));
     let elsewhere = (only.opened.0, only.opened.1 + REPORT_DELAY);
     let down = event(cluster, "node-1", "node", "down", &target);
     let failed = millis(&report["failed_at_ms"]);
@@ -152,7 +152,7 @@ fn a_daemon(cluster: &Cluster) {
     let (report, outside) = cluster.keeping_up(&target, || {
         let says = |words| written(cluster, &[&target], words);
         let looks = vec![
-            ("door", port_probe(cluster, &target)),
+            ("port", port_probe(cluster, &target)),
             ("ready", says("the daemon is ready")),
             ("session", says("session opened")),
         ];
@@ -160,7 +160,7 @@ fn a_daemon(cluster: &Cluster) {
         let hold = || passes(cluster, || "node-1".into(), &args);
         looked_at(cluster, looks, hold)
     });
-    let (seen, ready) = (outside.of("door"), outside.of("ready"));
+    let (seen, ready) = (outside.of("port"), outside.of("ready"));
     let failed = millis(&report["failed_at_ms"]);
     outside.agrees("a daemon's end", failed, seen.closed);
     // It listens before it takes up what the last one left, and is ready after that.
