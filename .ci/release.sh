@@ -15,3 +15,8 @@ unpack_release() {
   local directory=$target/tmp/release-$release
   rm -rf "$directory" && mkdir -p "$directory" && git archive "$release" | tar -xC "$directory" && echo "$directory"
 }
+
+# Marks the items of moved.rs as hidden in the unpacked release $1, so that cargo-semver-checks does not report them missing.
+hide_moved_items() {
+  sed -i -E 's/^pub (mod warning;|use (finding|syscalls)::)/#[doc(hidden)] &/' "$1/cli/src/check/mod.rs"
+}
