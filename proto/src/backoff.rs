@@ -21,6 +21,12 @@ impl Backoff {
         self.next = delay.saturating_mul(2);
         delay
     }
+
+    /// Returns the next delay doubled `times` times, for callers that count the failures themselves.
+    pub fn doubled(self, times: u32) -> Duration {
+        let factor = 2u32.saturating_pow(times);
+        self.next.saturating_mul(factor).min(self.max)
+    }
 }
 
 #[cfg(test)]
@@ -30,6 +36,8 @@ mod tests {
     #[test]
     fn delays_double_up_to_the_maximum() {
         let mut backoff = Backoff::new(Duration::from_secs(2), Duration::from_secs(9));
+        let counted = [0, 1, 2, 3, u32::MAX].map(|times| backoff.doubled(times).as_secs());
+        assert_eq!(counted, [2, 4, 8, 9, 9]);
         let delays = [(); 5].map(|()| backoff.next_delay().as_secs());
         assert_eq!(delays, [2, 4, 8, 9, 9]);
     }

@@ -5,6 +5,7 @@
 
 use std::time::Duration;
 
+use skep_proto::backoff::Backoff;
 use skep_proto::ids::{ServiceId, TaskId};
 use skep_proto::option::is_scheduled;
 use skep_proto::service::Service;
@@ -163,9 +164,7 @@ fn delay(policy: &RestartPolicy, failed: u32) -> Duration {
         return policy.delay;
     };
     let first = if bare { BACKOFF_BASE } else { policy.delay };
-    let factor = 1u32.checked_shl(more).unwrap_or(u32::MAX);
-    let max = policy.delay.max(MAX_BACKOFF);
-    first.saturating_mul(factor).min(max)
+    Backoff::new(first, policy.delay.max(MAX_BACKOFF)).doubled(more)
 }
 
 /// Whether the task is waiting for its start time.

@@ -13,6 +13,7 @@ use openraft::async_runtime::WatchReceiver;
 use openraft::errors::Fatal;
 use openraft::raft::{VoteRequest, VoteResponse};
 use openraft::{Instant as _, Raft, ServerState};
+use skep_proto::backoff::Backoff;
 use tokio::sync::Mutex;
 use tokio::time::Instant;
 
@@ -134,8 +135,8 @@ impl Timers {
             return (maximum + timeout).saturating_sub(silence);
         }
         // A manager with a fast disk cannot measure those of the others before an election succeeds.
-        let doublings = elections.saturating_sub(PROMPT_ELECTIONS).min(8);
-        let backoff = (least * (1 << doublings)).min(MAX_BACKOFF);
+        let doublings = elections.saturating_sub(PROMPT_ELECTIONS);
+        let backoff = Backoff::new(least, MAX_BACKOFF).doubled(doublings);
         let wait = backoff + self.latency.allowance();
         (wait.mul_f64(timeout.div_duration_f64(least))).saturating_sub(silence)
     }
