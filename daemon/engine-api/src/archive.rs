@@ -13,6 +13,7 @@ use crate::models::{Change, PathStat};
 use crate::request::Call;
 use crate::response::{Reply, empty, ok, streamed};
 use crate::standalone::{conflict, id};
+use crate::upload::Upload;
 use crate::{events, rpc};
 
 const STAT_HEADER: &str = "x-docker-container-path-stat";
@@ -124,14 +125,17 @@ pub async fn write(call: Call) -> Reply {
         true => v1::FileOwners::ContainerUser,
         false => v1::FileOwners::Unspecified,
     };
+    let directory = path(&call).await;
+    let upload = Upload(Some(call.http.into_body()));
     let first = v1::WritePathRequest {
-        directory: Some(path(&call).await?),
+        directory: Some(directory?),
         owners: owners.into(),
         bytes: Vec::new(),
     };
     // If the upload breaks inside a file, that file is not written.
-    let chunks = stream::unfold(call.http.into_body(), |mut body| async move {
-        let bytes = body.frame().await?.ok()?.into_data().unwrap_or_default();
+    let chunks = stream::unfold(upload, |mut body| async move {
+        let frame = body.0.as_mut()?.frame().await?.ok()?;
+        let bytes = frame.into_data().unwrap_or_default();
         let chunk = v1::WritePathRequest {
             bytes: bytes.into(),
             ..Default::default()

@@ -1,19 +1,16 @@
 //! Image builds in Docker's classic protocol: the request is the context, and the response is JSON lines.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::time::Duration;
 
 use futures_util::{StreamExt, stream};
 use http::header::UPGRADE;
 use http_body_util::BodyExt;
-use hyper::body::Incoming;
 use hyper_util::rt::TokioIo;
 use serde_json::Value;
 use skep_docker::DockerFields;
 use skep_proto::image::familiar;
 use skep_proto::wire::v1::build_progress::Event;
 use skep_proto::wire::{self, v1};
-use tokio::runtime::Handle;
 
 use crate::error::{Error, Result};
 use crate::models::{BuildCache, Pruned};
@@ -21,6 +18,7 @@ use crate::progress::{self, output};
 use crate::request::{self, Call};
 use crate::response::{JSON, Reply, ok, streamed};
 use crate::rpc;
+use crate::upload::{DISCARD_TIMEOUT, Upload};
 
 /// Parameters that are refused if they have a value. Clients send most of them empty or as zero.
 const UNSUPPORTED: [&str; 5] = [
@@ -30,8 +28,6 @@ const UNSUPPORTED: [&str; 5] = [
     "cgroupparent",
     "securityopt",
 ];
-
-const DISCARD_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// The error for the requests of a BuildKit client.
 pub fn no_buildkit() -> Error {
@@ -211,19 +207,6 @@ impl Transcript {
             Some(Event::Warning(text)) => output(format!("[Warning] {text}\n")),
             Some(Event::Finished(_)) | None => Vec::new(),
         })
-    }
-}
-
-/// The body of a request. If the request is refused, the rest is read and discarded for a while: a client whose write
-/// fails reports that, and not the response.
-pub struct Upload(pub Option<Incoming>);
-
-impl Drop for Upload {
-    fn drop(&mut self) {
-        if let Some((mut body, runtime)) = self.0.take().zip(Handle::try_current().ok()) {
-            let discard = async move { while let Some(Ok(_)) = body.frame().await {} };
-            runtime.spawn(async { tokio::time::timeout(DISCARD_TIMEOUT, discard).await });
-        }
     }
 }
 

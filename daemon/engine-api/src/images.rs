@@ -18,7 +18,6 @@ use skep_proto::glob;
 use skep_proto::image::{Image, familiar};
 use skep_proto::wire::{self, v1};
 
-use crate::build::Upload;
 use crate::error::{Error, Result};
 use crate::events::record_image;
 use crate::models::{self, Deletion, ImageSummary, Pruned};
@@ -26,6 +25,7 @@ use crate::progress::{self, failure, status};
 use crate::request::Call;
 use crate::response::{JSON, Reply, empty, ok, streamed, with_body};
 use crate::rpc;
+use crate::upload::Upload;
 
 fn seconds(rfc3339: &str) -> i64 {
     rfc3339.parse().map_or(0, Timestamp::as_second)

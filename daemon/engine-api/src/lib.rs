@@ -37,6 +37,7 @@ mod swarm;
 mod system;
 mod tasks;
 mod unheeded;
+mod upload;
 mod volumes;
 
 use std::convert::Infallible;

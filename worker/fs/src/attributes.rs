@@ -11,6 +11,8 @@ use rustix::io::Errno;
 
 /// The kernel's limit for the value of an extended attribute, and for the list of their names.
 const MAX_XATTR: usize = 64 << 10;
+/// The extended attribute of a directory with the ACL that its new entries inherit.
+pub const DEFAULT_ACL: &str = "system.posix_acl_default";
 
 /// Names and values of extended attributes.
 pub type Xattrs = Vec<(Vec<u8>, Vec<u8>)>;
@@ -117,6 +119,20 @@ impl Attributes {
 pub fn is_portable(name: &[u8]) -> bool {
     let known: [&[u8]; 3] = [b"user.", b"security.capability", b"system.posix_acl_"];
     known.iter().any(|prefix| name.starts_with(prefix))
+}
+
+/// Removes the ACLs that a new entry has inherited from the default ACL of its directory. `remove` removes an attribute.
+///
+/// # Errors
+/// Those of `remove`.
+pub fn remove_acls(remove: impl Fn(&str) -> Result<(), Errno>) -> Result<(), Errno> {
+    for name in ["system.posix_acl_access", DEFAULT_ACL] {
+        match remove(name) {
+            Ok(()) | Err(Errno::NODATA | Errno::OPNOTSUPP) => {}
+            Err(error) => return Err(error),
+        }
+    }
+    Ok(())
 }
 
 /// Returns the sorted names of an open file's extended attributes.

@@ -12,7 +12,7 @@ use std::os::fd::{AsFd, AsRawFd};
 use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
 
-use rustix::fs::{Mode, OFlags, ResolveFlags};
+use rustix::fs::{AtFlags, Mode, OFlags, ResolveFlags, StatxFlags};
 use rustix::io::Errno;
 
 use crate::error_at;
@@ -170,11 +170,26 @@ impl Node {
     }
 }
 
+/// The device, inode number and creation time of a file. The time tells it from a later file that reuses the number.
+type Identity = (u64, u64, (i64, i64));
+
+/// Where the file system has no creation times, the time of the last change stands in. A file that changes during the walk
+/// may then be copied twice, but never gets the content of another.
+fn identity(node: &Node) -> Identity {
+    let about = &node.about;
+    let created = rustix::fs::statx(&node.handle, "", AtFlags::EMPTY_PATH, StatxFlags::BTIME)
+        .ok()
+        .filter(|it| it.stx_mask & StatxFlags::BTIME.bits() != 0)
+        .map(|it| (it.stx_btime.tv_sec, it.stx_btime.tv_nsec.into()));
+    let time = created.unwrap_or((about.ctime(), about.ctime_nsec()));
+    (about.dev(), about.ino(), time)
+}
+
 struct Walk<'a, 'v> {
     shown: &'a Path,
     visitor: &'a mut Visitor<'v>,
     /// The first path of each file with several.
-    links: HashMap<(u64, u64), PathBuf>,
+    links: HashMap<Identity, PathBuf>,
     /// The directories that have been entered, each with its remaining names, the last one first.
     levels: Vec<(Node, Vec<OsString>)>,
 }
@@ -200,7 +215,7 @@ impl Walk<'_, '_> {
         };
         // The content of a mount may be left out, and then no other name must link to it.
         if about.nlink() > 1 && !node.is_mount {
-            let first = self.links.entry((about.dev(), about.ino()));
+            let first = self.links.entry(identity(node));
             let first = first.or_insert_with(|| node.path.clone());
             if *first != node.path {
                 visit = Visit::Link(first);

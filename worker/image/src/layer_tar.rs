@@ -90,7 +90,9 @@ impl Entry {
             kind if kind.is_block_device() => Content::Block(about.rdev()),
             _ => return Ok(None),
         };
-        let xattrs = xattrs_at(source, is_portable)?.into_iter();
+        // An `=` ends the key of a PAX record, and Docker has no escape for it.
+        let xattrs =
+            xattrs_at(source, |name| is_portable(name) && !name.contains(&b'='))?.into_iter();
         let xattrs =
             xattrs.filter_map(|(name, value)| Some((String::from_utf8(name).ok()?, value)));
         Ok(Some(Self {
@@ -259,10 +261,7 @@ impl<'a> LayerTar<'a> {
                     .read(true)
                     .custom_flags(libc::O_NOFOLLOW)
                     .open(source)?;
-                if !self.archive.append_from(&header, *size, &mut file)? {
-                    return Err(io::Error::other("it was truncated while it was read"));
-                }
-                Ok(())
+                self.archive.append_from(&header, *size, &mut file)
             }
             _ => self.archive.append(&header, &[]),
         }

@@ -73,13 +73,9 @@ impl Store {
     fn save_blob(&self, archive: &mut Writer<'_>, digest: &Digest) -> Result<(), ImageError> {
         let (mut file, size) = self.open_blob(digest)?;
         let entry = entry(&format!("blobs/sha256/{}", digest.hex()));
-        if !archive
+        archive
             .append_from(&entry, size, &mut file)
-            .map_err(save_error)?
-        {
-            return Err(save_error(io::ErrorKind::UnexpectedEof.into()));
-        }
-        Ok(())
+            .map_err(save_error)
     }
 
     fn media_type(&self, digest: &Digest) -> Result<&'static str, ImageError> {

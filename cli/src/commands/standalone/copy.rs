@@ -95,6 +95,15 @@ async fn read(
     Ok(response.map_err(|status| rpc_error(&status))?.into_inner())
 }
 
+/// Returns the path that a local link finally points to, so that a copy replaces the file and not the link.
+fn follow_links(path: &str) -> anyhow::Result<String> {
+    let Some(target) = Root::open(Path::new("/"))?.link_target(&std::path::absolute(path)?) else {
+        return Ok(path.to_owned());
+    };
+    let target = target.to_str().map(str::to_owned);
+    target.with_context(|| format!("{path} is a link to a name that is not UTF-8"))
+}
+
 async fn download(
     client: &Client,
     mut source: v1::ContainerPath,
@@ -106,7 +115,11 @@ async fn download(
     let to_output = args.target == STANDARD_STREAM;
     let existing = std::fs::metadata(&args.target).ok().map(|it| it.is_dir());
     let existing = to_output.then_some(true).or(existing);
-    let (directory, name) = place(&written, is_directory(&info), &args.target, existing)?;
+    let target = match existing {
+        Some(true) => args.target.clone(),
+        _ => follow_links(&args.target)?,
+    };
+    let (directory, name) = place(&written, is_directory(&info), &target, existing)?;
     let request = v1::ReadPathRequest {
         source: Some(source),
         name: name.to_string_lossy().into_owned(),

@@ -24,6 +24,17 @@ pub(super) fn files(swarm: &Swarm, client: &str) {
         &on("CLIENT cp files:/ down/all; cat down/all/vol/b; ls down/all/dev"),
         "sent",
     );
+    swarm.is(
+        &on("ln -s real down/alias; CLIENT cp files:/vol/b down/alias; cat down/real"),
+        "sent",
+    );
+    swarm.is(
+        &on(
+            "chown 7:8 up/sub/a; chmod 4755 up/sub/a; CLIENT cp -a up/sub/a files:/vol/owned
+             CLIENT cp files:/vol/owned - | tar -tv --numeric-owner | cut -d' ' -f1,2",
+        ),
+        "-rwsr-xr-x 7/8",
+    );
     swarm.refuses(&on("CLIENT cp files:/missing down"), "missing");
     swarm.is(
         &on("CLIENT export files | tar t | grep -E '^(vol|seed|proc)'; CLIENT rm -v files"),
@@ -47,6 +58,8 @@ pub(super) fn refused_copies(swarm: &Swarm, client: &str) {
         "{client} start target; {client} cp given target:/t"
     ));
     refuses("/mounted", "mount point");
+    // The client is still sending when the refusal comes.
+    swarm.run("truncate -s 8M given");
     refuses("/ro", "/ro/given: Read-only");
     swarm.is(
         "skep exec target cat /mounted /t/given /t/kept/given; skep rm -fv target",

@@ -142,3 +142,74 @@ fn the_docker_format_has_the_bytes_of_the_tar_crate() {
     writer.finish().unwrap();
     assert_eq!(bytes, builder.into_inner().unwrap());
 }
+
+/// An output that calls a function once it has received more than `BUFFER` bytes, in the middle of a large file.
+struct Interrupted<F> {
+    bytes: Vec<u8>,
+    interruption: Option<F>,
+}
+
+impl<F: FnOnce()> io::Write for Interrupted<F> {
+    fn write(&mut self, bytes: &[u8]) -> io::Result<usize> {
+        self.bytes.extend(bytes);
+        if let Some(interruption) = self.interruption.take_if(|_| self.bytes.len() > BUFFER) {
+            interruption();
+        }
+        Ok(bytes.len())
+    }
+
+    fn flush(&mut self) -> io::Result<()> {
+        Ok(())
+    }
+}
+
+/// Packs `directory` with a large file named `log`, and calls `change` while that is read.
+fn pack_during(directory: &Path, change: impl FnOnce()) -> (io::Result<()>, Vec<u8>) {
+    fs::write(directory.join("log"), vec![1; 3 * BUFFER]).unwrap();
+    let mut output = Interrupted {
+        bytes: Vec::new(),
+        interruption: Some(change),
+    };
+    let (root, top) = (Root::open(directory).unwrap(), Path::new("."));
+    (root.pack(top, top, Mounts::With, &mut output), output.bytes)
+}
+
+#[test]
+fn a_file_that_shrinks_fails_the_copy_and_replaces_nothing() {
+    let (from, to) = (tempfile::tempdir().unwrap(), tempfile::tempdir().unwrap());
+    let truncate = || fs::write(from.path().join("log"), "").unwrap();
+    let (packed, bytes) = pack_during(from.path(), truncate);
+    let error = packed.unwrap_err().to_string();
+    assert!(error.contains("log: it was truncated"), "{error}");
+    fs::write(to.path().join("log"), "old").unwrap();
+    unpack(to.path(), "/", &bytes).unwrap_err();
+    assert_eq!(fs::read(to.path().join("log")).unwrap(), b"old");
+}
+
+#[test]
+fn a_new_file_with_a_reused_inode_number_is_no_link_to_the_old_one() {
+    let (from, to) = (tempfile::tempdir().unwrap(), tempfile::tempdir().unwrap());
+    let at = |name: &str| from.path().join(name);
+    fs::create_dir(at("z")).unwrap();
+    fs::write(at("a"), "old").unwrap();
+    fs::hard_link(at("a"), at("b")).unwrap();
+    let inode = |name: &str| fs::metadata(at(name)).unwrap().ino();
+    let old = inode("a");
+    let (packed, bytes) = pack_during(from.path(), || {
+        // File times advance with the kernel's tick.
+        std::thread::sleep(std::time::Duration::from_millis(20));
+        fs::remove_file(at("a")).unwrap();
+        fs::remove_file(at("b")).unwrap();
+        // ext4 and XFS soon use the number again.
+        for number in 0..200 {
+            let name = number.to_string();
+            fs::write(at(&name), "new").unwrap();
+            if inode(&name) == old || number == 199 {
+                return fs::hard_link(at(&name), at("z/new")).unwrap();
+            }
+        }
+    });
+    packed.unwrap();
+    unpack(to.path(), "/", &bytes).unwrap();
+    assert_eq!(fs::read_to_string(to.path().join("z/new")).unwrap(), "new");
+}

@@ -59,23 +59,22 @@ impl<'a> Writer<'a> {
         self.pad(content.len() as u64)
     }
 
-    /// Adds a regular file with `size` bytes of `content`. Returns whether there were that many. The header has promised
-    /// them, so zeros replace the missing ones.
+    /// Adds a regular file with `size` bytes of `content`.
     ///
     /// # Errors
-    /// As for [`Self::append`], or the content cannot be read.
+    /// As for [`Self::append`], or the content cannot be read or is shorter. Only [`Format::Gnu`] pads it with zeros.
     pub fn append_from(
         &mut self,
         entry: &Entry,
         size: u64,
         content: &mut dyn Read,
-    ) -> io::Result<bool> {
+    ) -> io::Result<()> {
         self.header(entry, size, None)?;
-        let is_complete = self.copy(content, size)?;
-        self.pad(size).map(|()| is_complete)
+        self.copy(content, size)?;
+        self.pad(size)
     }
 
-    /// Adds a file that has just been opened, with its holes if the format has them. If it shrinks, zeros replace the rest.
+    /// Adds a file that has just been opened, with its holes if the format has them.
     ///
     /// # Errors
     /// As for [`Self::append_from`].
@@ -93,7 +92,7 @@ impl<'a> Writer<'a> {
             }
             file.rewind()?;
         }
-        self.append_from(entry, size, &mut file).map(drop)
+        self.append_from(entry, size, &mut file)
     }
 
     /// Writes the end marker.
@@ -131,7 +130,7 @@ impl<'a> Writer<'a> {
         self.pad(length)
     }
 
-    fn copy(&mut self, content: &mut dyn Read, mut left: u64) -> io::Result<bool> {
+    fn copy(&mut self, content: &mut dyn Read, mut left: u64) -> io::Result<()> {
         let mut is_complete = true;
         while left > 0 {
             let wanted = usize::try_from(left).map_or(BUFFER, |it| it.min(BUFFER));
@@ -139,10 +138,14 @@ impl<'a> Writer<'a> {
             let read = if is_complete { fill(content, part)? } else { 0 };
             part[read..].fill(0);
             is_complete = read == wanted;
+            // A backup of a volume in use goes on, and warns about the files that changed. Other copies have no warnings.
+            if !is_complete && self.format != Format::Gnu {
+                return Err(io::Error::other("it was truncated while it was read"));
+            }
             self.output.write_all(part)?;
             left -= wanted as u64;
         }
-        Ok(is_complete)
+        Ok(())
     }
 
     fn pad(&mut self, length: u64) -> io::Result<()> {

@@ -10,7 +10,7 @@ use std::os::unix::ffi::OsStrExt;
 use rustix::fs::{AtFlags, Mode, chmodat, linkat};
 use rustix::io::Errno;
 use skep_fs::archive::{Entry, EntryType, Reader};
-use skep_fs::attributes::{Unsupported, is_portable};
+use skep_fs::attributes::{DEFAULT_ACL, Unsupported, is_portable, remove_acls};
 use skep_fs::create;
 
 use super::Kind;
@@ -35,6 +35,8 @@ pub(super) enum ExtractError {
 pub(super) struct Extractor {
     tree: Tree,
     kind: Kind,
+    /// Whether a directory has a default ACL. Until then no entry inherits one, which saves two calls for each.
+    has_default_acl: bool,
     /// Extended attributes that were not set.
     pub(super) skipped_attributes: u64,
 }
@@ -42,6 +44,7 @@ pub(super) struct Extractor {
 impl Extractor {
     pub(super) fn new(root: OwnedFd, kind: Kind) -> Self {
         Self {
+            has_default_acl: rustix::fs::fgetxattr_query(&root, DEFAULT_ACL).is_ok(),
             tree: Tree::new(root),
             kind,
             skipped_attributes: 0,
@@ -154,10 +157,14 @@ impl Extractor {
         file: BorrowedFd<'_>,
         entry: &mut Entry,
     ) -> Result<(), ExtractError> {
-        if self.kind == Kind::Volume {
+        if self.has_default_acl {
             remove_acls(|name| rustix::fs::fremovexattr(file, name))?;
         }
         let attributes = &mut entry.attributes;
+        self.has_default_acl |= attributes
+            .xattrs
+            .iter()
+            .any(|it| it.0 == DEFAULT_ACL.as_bytes());
         let foreign = attributes.xattrs.extract_if(.., |it| !is_portable(&it.0));
         self.skipped_attributes += foreign.count() as u64;
         self.skipped_attributes += attributes.set(file, Unsupported::Skip)?;
@@ -176,7 +183,7 @@ impl Extractor {
         if entry.kind == EntryType::Symlink {
             return Ok(());
         }
-        if self.kind == Kind::Volume {
+        if self.has_default_acl {
             // A device cannot be opened here, and there is no call that takes a directory and a name.
             rustix::process::fchdir(parent)?;
             remove_acls(|acl| rustix::fs::lremovexattr(name, acl))?;
@@ -192,15 +199,4 @@ impl Extractor {
         self.tree.leave()?;
         Ok(self.tree.into_marks())
     }
-}
-
-/// Removes the ACLs that a new entry has inherited from the default ACL of its directory. `remove` removes an attribute.
-fn remove_acls(remove: impl Fn(&str) -> Result<(), Errno>) -> Result<(), Errno> {
-    for name in ["system.posix_acl_access", "system.posix_acl_default"] {
-        match remove(name) {
-            Ok(()) | Err(Errno::NODATA | Errno::OPNOTSUPP) => {}
-            Err(error) => return Err(error),
-        }
-    }
-    Ok(())
 }

@@ -13,6 +13,7 @@ mod stream;
 use std::ffi::OsStr;
 use std::fs::File;
 use std::io::{self, Read, Write};
+use std::os::unix::process::ExitStatusExt;
 use std::path::Path;
 use std::process::{Child, Command, ExitCode, Stdio};
 
@@ -185,6 +186,7 @@ pub enum UnpackError {
 pub struct Unpacking {
     child: Child,
     refused: bool,
+    max_bytes: u64,
 }
 
 impl Unpacking {
@@ -225,6 +227,7 @@ impl Unpacking {
         Ok(Self {
             child,
             refused: false,
+            max_bytes: limits.bytes,
         })
     }
 
@@ -255,6 +258,11 @@ impl Unpacking {
             Ok(Err(ChildError::Stream(reason))) => Err(UnpackError::Refused(reason)),
             Ok(Err(ChildError::Full(reason))) => Err(UnpackError::Full(reason)),
             Ok(Err(ChildError::Wide(reason))) => Err(UnpackError::Wide(reason)),
+            // The holes of a sparse file are not in the stream, so only the child's file size limit catches them.
+            _ if status.signal() == Some(libc::SIGXFSZ) => Err(UnpackError::Refused(format!(
+                "it has a file of more than {} bytes",
+                self.max_bytes
+            ))),
             _ => Err(UnpackError::Died(status.to_string())),
         }
     }

@@ -189,7 +189,9 @@ impl v1::container_files_server::ContainerFiles for StandaloneService {
                 false => Box::new(whole),
             };
             let owners = match (owners, run.began_as()) {
-                (v1::FileOwners::Unspecified, _) => Owners::Archive,
+                // As in Docker, a container without a user keeps the owners of the archive.
+                (v1::FileOwners::Unspecified, _)
+                | (v1::FileOwners::ContainerUser, Some((_, 0, 0))) => Owners::Archive,
                 (v1::FileOwners::ContainerUser, Some((_, user, group))) => {
                     Owners::Fixed(user, group)
                 }

@@ -14,7 +14,7 @@ use std::sync::atomic::AtomicU64;
 
 use rustix::fs::{FallocateFlags, FileType, Mode};
 use rustix::io::Errno;
-use skep_fs::attributes::{Attributes, Unsupported, xattr_names};
+use skep_fs::attributes::{Attributes, Unsupported, remove_acls, xattr_names};
 use skep_fs::create::{self, DIRECTORY, Special};
 use skep_fs::disk_space::{self, HumanBytes};
 use skep_fs::walk::by_descriptor;
@@ -207,7 +207,9 @@ impl Writer {
                     directory,
                     name,
                     &from_wire(attributes),
-                )
+                )?;
+                let path = by_descriptor(directory).join(name);
+                Ok(remove_acls(|acl| rustix::fs::lremovexattr(&path, acl))?)
             }
             Entry::Link(link) => self.link(&link),
             Entry::Verify(_) | Entry::Digest(_) => Err(invalid()),

@@ -20,6 +20,7 @@ use crate::volumes::fill;
 const CAPABILITY: &str = "security.capability";
 const USER: &str = "user.note";
 const ACL: &str = "system.posix_acl_access";
+const DEFAULT_ACL: &str = "system.posix_acl_default";
 /// Only sparse files are this long.
 const SPARSE: u64 = 3 << 20;
 
@@ -32,7 +33,7 @@ struct Copier {
     xattrs: &'static [&'static str],
 }
 
-const ALL: &[&str] = &[CAPABILITY, USER, ACL];
+const ALL: &[&str] = &[CAPABILITY, USER, ACL, DEFAULT_ACL];
 #[rustfmt::skip]
 const COPIERS: [Copier; 5] = [
     Copier { name: "layer", copy: layer, is_exact: false, xattrs: ALL },
@@ -76,6 +77,8 @@ fn backup(rig: &mut Rig, _: PathBuf) -> PathBuf {
 }
 
 fn transfer(rig: &mut Rig, _: PathBuf) -> PathBuf {
+    // The second pass creates entries in directories that have their default ACL.
+    rig.pass(false);
     rig.source.seal("rows", &rig.party).unwrap();
     assert!(rig.pass(true).0);
     rig.content("target")
@@ -105,6 +108,7 @@ fn set_attributes(path: &Path, rng: &mut StdRng) {
     let about = path.symlink_metadata().unwrap();
     // The owner, user 7, the group, the mask and others.
     let acl = [1, 2, 4, 16, 32].map(|tag| [tag, 0, 5, 0, 7, 0, 0, 0]);
+    let acl = [&[2, 0, 0, 0], acl.as_flattened()].concat();
     let (file, either) = (about.is_file(), about.is_file() || about.is_dir());
     for (name, is_possible, value) in [
         (
@@ -113,7 +117,8 @@ fn set_attributes(path: &Path, rng: &mut StdRng) {
             [&[1, 0, 0, 2][..], &[b'\n', 0, 0, 0], &[0; 12]].concat(),
         ),
         (USER, either, b"\0\n=".repeat(rng.random_range(0..200))),
-        (ACL, either, [&[2, 0, 0, 0], acl.as_flattened()].concat()),
+        (ACL, either, acl.clone()),
+        (DEFAULT_ACL, about.is_dir(), acl),
     ] {
         if is_possible && rng.random_bool(0.3) {
             rustix::fs::setxattr(path, name, &value, XattrFlags::empty()).unwrap();
@@ -200,6 +205,40 @@ fn describe(root: &Path, copier: &Copier) -> Vec<String> {
         ));
     }
     lines.split_off(1)
+}
+
+#[test]
+fn a_layer_does_not_cut_the_name_of_an_attribute() {
+    let mut rig = Rig::new();
+    let (file, empty) = (
+        rig.content("source").join("file"),
+        rig.directory.path().join("layer"),
+    );
+    fs::write(&file, "").unwrap();
+    rustix::fs::setxattr(&file, "user.a=b", b"value", XattrFlags::empty()).unwrap();
+    fs::create_dir(&empty).unwrap();
+    let copy = layer(&mut rig, empty).join("file");
+    assert_eq!(
+        skep_fs::attributes::xattrs_at(&copy, |name| name.starts_with(b"user.")).unwrap(),
+        []
+    );
+}
+
+#[test]
+fn a_sparse_file_above_the_limit_is_refused_with_the_limit() {
+    let rig = Rig::new();
+    shell(&rig.content("source"), "truncate -s 2M large");
+    let mut bytes = Vec::new();
+    rig.source.back_up("rows", &mut bytes).unwrap();
+    let limits = Limits {
+        bytes: 1 << 20,
+        ..Limits::default()
+    };
+    let empty = tempfile::tempdir().unwrap();
+    let mut child = Unpacking::start(empty.path(), Kind::Layer, limits).unwrap();
+    child.write_all(&bytes).unwrap();
+    let error = child.finish().unwrap_err().to_string();
+    assert!(error.contains("more than 1048576 bytes"), "{error}");
 }
 
 #[test]
