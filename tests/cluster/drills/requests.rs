@@ -65,7 +65,7 @@ fn probes_from_several_nodes_match_an_external_client() {
     for addr in endpoints_of(&report, "") {
         assert!(millis(&addr["sent"]) > millis(&addr["lost"]), "{addr}");
         outside.agrees(
-            &format!("lost of {}", addr["name"]),
+            &format!("time lost by {addr}"),
             millis(&addr["lost"]) * REQUEST_INTERVAL,
             missed,
         );
