@@ -196,7 +196,10 @@ fn a_new_file_with_a_reused_inode_number_is_no_link_to_the_old_one() {
     let inode = |name: &str| fs::metadata(at(name)).unwrap().ino();
     let old = inode("a");
     let (packed, bytes) = pack_during(from.path(), || {
-        // File times advance with the kernel's tick.
+        #[expect(
+            clippy::disallowed_methods,
+            reason = "file times advance with the kernel's tick"
+        )]
         std::thread::sleep(std::time::Duration::from_millis(20));
         fs::remove_file(at("a")).unwrap();
         fs::remove_file(at("b")).unwrap();
