@@ -34,6 +34,12 @@ fn probes_from_several_nodes_match_an_external_client() {
         "{alone:?}"
     );
     service(&cluster, "users", &words("--network back --mode global"));
+    // The first request of a task that has just started may take a second. The drill would count it as lost, and the
+    // observer would not see that.
+    for task in cluster.running("node-1", "users") {
+        let id = task["id"].as_str().unwrap();
+        cluster.typed("node-1", &format!("task exec {id} /hello get http://only/"));
+    }
 
     let args = words(
         "task only --max-lost 0 --probe http://:8081/ --probe http://only/ --probe-timeout 500ms",
