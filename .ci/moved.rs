@@ -19,13 +19,13 @@ fn has_traits<
 >() {
 }
 
-fn finding(check: String, state: State, found: String, mend: Option<String>) -> Finding {
+fn finding(check: String, state: State, found: String, fix: Option<String>) -> Finding {
     has_traits::<Finding>();
     Finding {
         check,
         state,
         found,
-        mend,
+        mend: fix,
     }
 }
 

@@ -97,6 +97,9 @@ async fn read(
 
 /// Returns the path that a local link finally points to, so that a copy replaces the file and not the link.
 fn follow_links(path: &str) -> anyhow::Result<String> {
+    // The kernel refuses a loop of links, and may refuse another user's link in a shared directory such as /tmp.
+    let exists = Path::new(path).try_exists();
+    exists.with_context(|| format!("cannot write to {path}"))?;
     let Some(target) = Root::open(Path::new("/"))?.link_target(&std::path::absolute(path)?) else {
         return Ok(path.to_owned());
     };
