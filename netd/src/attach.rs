@@ -239,7 +239,7 @@ impl<K: Kernel> Netd<K> {
         record::store(&self.config.records, task, &record)?;
         for (endpoint, (_, network)) in record.plugs.iter().zip(&networks) {
             let wire = inner.overlay_wire(task, endpoint, network, &current);
-            let added = self.add_endpoint(&wire, endpoint.ingress).await;
+            let added = self.add_endpoint(&wire, endpoint).await;
             let network = || network.name.clone();
             added.map_err(|source| NetError::Attach {
                 task,
@@ -315,18 +315,28 @@ impl<K: Kernel> Netd<K> {
         own.map_or(Ok(()), |(_, error)| Err(error))
     }
 
-    /// Creates one interface.
+    /// Creates the interface on one network.
     pub(crate) async fn add_endpoint(
         &self,
         wire: &Wire,
-        is_ingress: bool,
+        endpoint: &EndpointRecord,
     ) -> Result<(), KernelError> {
-        if is_ingress {
+        if endpoint.ingress {
             let off = |device| plan::set(&format!("ipv4/conf/{device}/rp_filter"), "0");
             self.kernel
                 .run(&wire.peer.ns, vec![off("all"), off("default")])
                 .await?;
         }
+        self.add_interface(wire).await?;
+        // On the ingress network a task talks only to gateways, and on a bridge only to containers of this node.
+        if endpoint.ingress || self.is_local(endpoint.network) {
+            return Ok(());
+        }
+        let settings = plan::frequent_arp(&wire.peer.name);
+        self.kernel.run(&wire.peer.ns, settings).await
+    }
+
+    async fn add_interface(&self, wire: &Wire) -> Result<(), KernelError> {
         self.kernel.run(&wire.outer, wire.create()).await?;
         self.kernel.run(&wire.peer.ns, wire.configure()).await
     }
@@ -395,9 +405,7 @@ impl<K: Kernel> Netd<K> {
         };
         record.way_out = record.way_out.or_else(free);
         let wire = Wire::egress(task, record, pool, inner.underlay.egress_mtu());
-        let added = self
-            .add_endpoint(&wire.ok_or(NetError::NoRange)?, false)
-            .await;
+        let added = self.add_interface(&wire.ok_or(NetError::NoRange)?).await;
         added.map_err(|source| NetError::WayOut { task, source })
     }
 }

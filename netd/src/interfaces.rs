@@ -253,7 +253,7 @@ impl<K: Kernel> Netd<K> {
                 continue;
             };
             let wire = inner.overlay_wire(task, endpoint, network, current);
-            let added = self.add_endpoint(&wire, false).await;
+            let added = self.add_endpoint(&wire, endpoint).await;
             added.map_err(|source| NetError::Attach {
                 task,
                 network: network.name.clone(),

@@ -288,6 +288,15 @@ pub(crate) fn no_early_demux() -> Step {
     set("ipv4/ip_early_demux", "0")
 }
 
+/// Repeats ARP requests ten times as often as the default, for the same three seconds. A task can start before its peers'
+/// nodes know its address, and their replies to it then wait for the next request.
+pub(crate) fn frequent_arp(device: &str) -> Vec<Step> {
+    vec![
+        set(&format!("ipv4/neigh/{device}/retrans_time_ms"), "100"),
+        set(&format!("ipv4/neigh/{device}/mcast_solicit"), "30"),
+    ]
+}
+
 /// Keeps half-closed connections tracked for an hour. With the default of 60 s, the late response to a client that has
 /// closed its sending side would no longer be translated.
 #[must_use]

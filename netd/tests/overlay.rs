@@ -60,6 +60,36 @@ fn tasks_reach_each_other_across_nodes() {
 }
 
 #[test]
+fn a_server_keeps_asking_for_a_client_that_its_node_does_not_know_yet() {
+    run_on_shared_ports_too(|place| async {
+        let mut world = web_on_two_nodes(place).await;
+        world.add_endpoint(NET, 8, ASKER, 0);
+        let first = &world.nodes[0];
+        first.netd.apply(first.id, world.view.clone().into()).await;
+        world.attach(8, &[]).await;
+        let sent = async || {
+            let script = "awk '/eth0:/ { print $11 }' /proc/net/dev";
+            let packets = world.inside(&world.task_path(2), script).await;
+            packets.trim().parse::<u32>().unwrap()
+        };
+        let before = sent().await;
+
+        let ns = task_ns(&task_id(8).to_string());
+        let any = SocketAddr::from((Ipv4Addr::UNSPECIFIED, 0));
+        let socket = world.kernel_of(8).udp(&ns, any).await.unwrap().unwrap();
+        socket.send_to(b"?", (address(2), 80)).unwrap();
+        // By default, one reply causes three requests, a second apart.
+        until("ARP requests are repeated", async || {
+            sent().await >= before + 15
+        })
+        .await;
+
+        world.apply().await;
+        assert_eq!(world.ask(8, address(2), 80).await.unwrap(), "2 10.77.1.108");
+    });
+}
+
+#[test]
 fn a_vip_is_balanced_and_supports_hairpin() {
     run_on_shared_ports_too(|place| async {
         let world = web_on_two_nodes(place).await;

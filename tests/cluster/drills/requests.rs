@@ -34,8 +34,8 @@ fn probes_from_several_nodes_match_an_external_client() {
         "{alone:?}"
     );
     service(&cluster, "users", &words("--network back --mode global"));
-    // The first request of a task that has just started may take a second. The drill would count it as lost, and the
-    // observer would not see that.
+    // The first request of a new task waits until the server's node knows its address. The drill could count that time
+    // as lost, and the observer would not see it.
     for task in cluster.running("node-1", "users") {
         let id = task["id"].as_str().unwrap();
         cluster.typed("node-1", &format!("task exec {id} /hello get http://only/"));
