@@ -8,6 +8,15 @@ pub const LAST: &str = "8efa3663";
 
 /// The binary of a release, built once from the git history. `SKEP_RELEASED` may name that of the last release.
 pub fn binary(release: &str) -> PathBuf {
+    build(release, "dev", "debug")
+}
+
+/// Like [`binary`], but optimised.
+pub fn optimised_binary(release: &str) -> PathBuf {
+    build(release, "release", "release")
+}
+
+fn build(release: &str, profile: &str, output: &str) -> PathBuf {
     let place = crate::packages::cache().join(release);
     if let Some(binary) = std::env::var_os("SKEP_RELEASED").filter(|_| release == LAST) {
         // The nodes have their own /tmp, but see the target directory.
@@ -16,9 +25,9 @@ pub fn binary(release: &str) -> PathBuf {
         return place.join("skep");
     }
     let build = "mkdir -p \"$1\"; git archive \"$0\" | tar -xC \"$1\"; cd \"$1\"; \
-                 CARGO_INCREMENTAL=0 cargo build --locked --workspace --bin skep --target-dir target";
+                 CARGO_INCREMENTAL=0 cargo build --locked --workspace --bin skep --profile \"$2\" --target-dir target";
     let mut shell = Command::new("sh");
-    shell.args(["-ec", build, release]).arg(&place);
+    shell.args(["-ec", build, release]).arg(&place).arg(profile);
     let built = shell
         .current_dir(concat!(env!("CARGO_MANIFEST_DIR"), "/.."))
         .status();
@@ -26,5 +35,5 @@ pub fn binary(release: &str) -> PathBuf {
         built.unwrap().success(),
         "cannot build {release}; a shallow clone lacks it: git fetch --unshallow"
     );
-    place.join("target/debug/skep")
+    place.join("target").join(output).join("skep")
 }

@@ -56,14 +56,15 @@ pub fn binary() -> PathBuf {
     packages::cache().join("binary.tar")
 }
 
-/// Returns an archive with the package's binary as `skep`, and the last release as `old` and `old.service`.
+/// Returns an archive with the package's binary as `skep`, and the last release as `old` and `old.service`. An
+/// unoptimised release would take a whole emulated processor while idle, and lose its sessions.
 pub fn with_last_release() -> PathBuf {
     let script = "dpkg-deb --fsys-tarfile \"$0\" | tar -x --strip-components=3 ./usr/bin/skep; strip -o old \"$1\"; \
                   git -C \"$2\" show \"$3:deploy/package/skep.service\" >old.service; \
                   tar -cf releases.tar --remove-files skep old old.service";
     let ended = Command::new("sh")
         .args(["-ec", script, &path()])
-        .arg(releases::binary(releases::LAST))
+        .arg(releases::optimised_binary(releases::LAST))
         .args([env!("CARGO_MANIFEST_DIR"), releases::LAST])
         .current_dir(packages::cache())
         .status();
