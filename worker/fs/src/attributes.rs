@@ -11,11 +11,15 @@ use rustix::io::Errno;
 
 /// The kernel's limit for the value of an extended attribute, and for the list of their names.
 const MAX_XATTR: usize = 64 << 10;
+/// The extended attribute with a file's ACL.
+pub const ACCESS_ACL: &str = "system.posix_acl_access";
 /// The extended attribute of a directory with the ACL that its new entries inherit.
 pub const DEFAULT_ACL: &str = "system.posix_acl_default";
 
 /// Names and values of extended attributes.
 pub type Xattrs = Vec<(Vec<u8>, Vec<u8>)>;
+/// Sets an extended attribute, by name and value.
+pub type SetXattr<'a> = dyn Fn(&[u8], &[u8]) -> Result<(), Errno> + 'a;
 
 /// What a copy keeps of a file besides its type and content.
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
@@ -73,13 +77,28 @@ impl Attributes {
     /// # Errors
     /// Fails if one cannot be set.
     pub fn set(&self, file: impl AsFd, unsupported: Unsupported) -> io::Result<u64> {
-        let (file, mut skipped) = (file.as_fd(), 0);
+        let file = file.as_fd();
         // The owner comes first, since changing it clears set-id bits and capabilities.
         if let Some((user, group)) = self.ids() {
             fs::fchown(file, user, group)?;
         }
+        let skipped = self.set_xattrs(unsupported, &|name, value| {
+            fs::fsetxattr(file, name, value, XattrFlags::empty())
+        })?;
+        // After the ACLs, which change the mode.
+        fs::fchmod(file, Mode::from_raw_mode(self.mode))?;
+        fs::futimens(file, &self.times())?;
+        Ok(skipped)
+    }
+
+    /// Sets the extended ones with `set`, which takes a name and a value. Returns the number that were skipped.
+    ///
+    /// # Errors
+    /// Fails if one cannot be set.
+    pub fn set_xattrs(&self, unsupported: Unsupported, set: &SetXattr<'_>) -> io::Result<u64> {
+        let mut skipped = 0;
         for (name, value) in &self.xattrs {
-            match fs::fsetxattr(file, name.as_slice(), value, XattrFlags::empty()) {
+            match set(name, value) {
                 Ok(()) => {}
                 Err(Errno::OPNOTSUPP) if unsupported == Unsupported::Skip => skipped += 1,
                 Err(errno) => {
@@ -89,9 +108,6 @@ impl Attributes {
                 }
             }
         }
-        // After the ACLs, which change the mode.
-        fs::fchmod(file, Mode::from_raw_mode(self.mode))?;
-        fs::futimens(file, &self.times())?;
         Ok(skipped)
     }
 
@@ -126,7 +142,7 @@ pub fn is_portable(name: &[u8]) -> bool {
 /// # Errors
 /// Those of `remove`.
 pub fn remove_acls(remove: impl Fn(&str) -> Result<(), Errno>) -> Result<(), Errno> {
-    for name in ["system.posix_acl_access", DEFAULT_ACL] {
+    for name in [ACCESS_ACL, DEFAULT_ACL] {
         match remove(name) {
             Ok(()) | Err(Errno::NODATA | Errno::OPNOTSUPP) => {}
             Err(error) => return Err(error),
@@ -160,6 +176,14 @@ pub fn xattrs_at(path: &Path, keep: fn(&[u8]) -> bool) -> io::Result<Xattrs> {
             other => other,
         }
     })
+}
+
+/// Like [`xattrs_at`], but follows a link.
+pub(crate) fn xattrs_behind(link: &Path, keep: fn(&[u8]) -> bool) -> io::Result<Xattrs> {
+    let names = list(fs::listxattr_query(link), &|names| {
+        fs::listxattr(link, names)
+    })?;
+    read_xattrs(names, keep, &|name, value| fs::getxattr(link, name, value))
 }
 
 /// Fills a buffer and returns the length.

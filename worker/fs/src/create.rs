@@ -7,9 +7,9 @@ use std::os::fd::AsFd;
 use std::os::unix::fs::MetadataExt;
 use std::path::Path;
 
-use rustix::fs::{self, AtFlags, FileType, Mode, OFlags, ResolveFlags};
+use rustix::fs::{self, AtFlags, FileType, Mode, OFlags, ResolveFlags, XattrFlags};
 
-use crate::attributes::Attributes;
+use crate::attributes::{Attributes, Unsupported};
 use crate::resolve::openat2;
 use crate::walk::{Node, by_descriptor};
 
@@ -48,7 +48,7 @@ pub fn hard_link(root: &File, first: &Path, directory: &File, name: &OsStr) -> i
     )?)
 }
 
-/// A symbolic link, device, FIFO or socket. It cannot be opened, and so gets no extended attributes.
+/// A symbolic link, device, FIFO or socket.
 #[derive(Debug)]
 pub struct Special<'a> {
     kind: FileType,
@@ -70,9 +70,15 @@ impl<'a> Special<'a> {
     ///
     /// # Errors
     /// Fails if the name exists, or if an attribute cannot be set.
-    pub fn create(&self, directory: impl AsFd, name: &OsStr, with: &Attributes) -> io::Result<()> {
+    pub fn create(
+        &self,
+        directory: impl AsFd,
+        name: &OsStr,
+        with: &Attributes,
+        unsupported: Unsupported,
+    ) -> io::Result<()> {
         self.create_private(&directory, name, with)?;
-        if self.kind == FileType::Symlink {
+        if self.kind == FileType::Symlink && with.xattrs.is_empty() {
             return Ok(());
         }
         // chmod follows links, and a container may have put one there by now.
@@ -80,11 +86,17 @@ impl<'a> Special<'a> {
         if FileType::from_raw_mode(node.about.mode()) != self.kind {
             return Err(io::Error::other("it was replaced while it was created"));
         }
-        let mode = Mode::from_raw_mode(with.mode);
-        Ok(fs::chmod(by_descriptor(&node.handle), mode)?)
+        let path = by_descriptor(&node.handle);
+        with.set_xattrs(unsupported, &|name, value| {
+            fs::setxattr(&path, name, value, XattrFlags::empty())
+        })?;
+        if self.kind != FileType::Symlink {
+            fs::chmod(&path, Mode::from_raw_mode(with.mode))?;
+        }
+        Ok(())
     }
 
-    /// Like [`Self::create`], but leaves the mode to the caller, and so needs no `/proc`.
+    /// Like [`Self::create`], but leaves the mode and the extended attributes to the caller, and so needs no `/proc`.
     ///
     /// # Errors
     /// As for [`Self::create`].

@@ -15,6 +15,7 @@ use std::path::{Path, PathBuf};
 use rustix::fs::{AtFlags, Mode, OFlags, ResolveFlags, StatxFlags};
 use rustix::io::Errno;
 
+use crate::attributes::{Xattrs, xattrs_behind};
 use crate::error_at;
 use crate::resolve::openat2;
 
@@ -105,6 +106,14 @@ impl Node {
             return Ok(Vec::new());
         }
         Ok(rustix::fs::readlinkat(&self.handle, "", Vec::new())?.into_bytes())
+    }
+
+    /// Returns the extended attributes that `keep` selects by name. Those of a symbolic link are its own.
+    ///
+    /// # Errors
+    /// Fails if one cannot be read.
+    pub fn xattrs(&self, keep: fn(&[u8]) -> bool) -> io::Result<Xattrs> {
+        xattrs_behind(&by_descriptor(&self.handle), keep)
     }
 
     /// Returns the last name of its path.

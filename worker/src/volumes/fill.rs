@@ -172,19 +172,20 @@ fn copy_node(levels: &mut Vec<File>, node: &Node, visit: Visit<'_>) -> io::Resul
             copy_attributes(&source, about, &copy)?;
         }
         Visit::Special => {
-            let link_target = node.link_target()?;
-            Special::new(kind, &link_target, about.rdev()).create(
-                to,
-                name,
-                &Attributes::of(about),
-            )?;
+            let (link_target, mut attributes) = (node.link_target()?, Attributes::of(about));
+            attributes.xattrs = node.xattrs(is_copied)?;
+            let special = Special::new(kind, &link_target, about.rdev());
+            special.create(to, name, &attributes, Unsupported::Skip)?;
         }
     }
     Ok(())
 }
 
+fn is_copied(xattr: &[u8]) -> bool {
+    !xattr.starts_with(OVERLAY_XATTR_PREFIX)
+}
+
 fn copy_attributes(from: &File, about: &Metadata, to: &File) -> io::Result<()> {
-    let is_copied = |name: &[u8]| !name.starts_with(OVERLAY_XATTR_PREFIX);
     let attributes = Attributes::of(about).with_xattrs(from, is_copied)?;
     attributes.set(to, Unsupported::Skip).map(drop)
 }

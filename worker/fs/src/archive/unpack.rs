@@ -199,7 +199,9 @@ impl Unpacker<'_> {
             (EntryType::Char | EntryType::Block, _) if self.owners != Owners::Archive => Err(
                 invalid("a device is copied only with its owner; use --archive"),
             ),
-            (_, Some(special)) => special.create(directory, name, &entry.attributes),
+            (_, Some(special)) => {
+                special.create(directory, name, &entry.attributes, Unsupported::Fail)
+            }
             (_, None) => Err(invalid("its type is not supported")),
         }
     }

@@ -7,10 +7,10 @@ use std::io::{self, Read};
 use std::os::fd::{AsFd, BorrowedFd, OwnedFd};
 use std::os::unix::ffi::OsStrExt;
 
-use rustix::fs::{AtFlags, Mode, chmodat, linkat};
+use rustix::fs::{AtFlags, Mode, XattrFlags, chmodat, linkat};
 use rustix::io::Errno;
 use skep_fs::archive::{Entry, EntryType, Reader};
-use skep_fs::attributes::{DEFAULT_ACL, Unsupported, is_portable, remove_acls};
+use skep_fs::attributes::{ACCESS_ACL, DEFAULT_ACL, Unsupported, is_portable, remove_acls};
 use skep_fs::create;
 
 use super::Kind;
@@ -175,20 +175,30 @@ impl Extractor {
         &mut self,
         parent: &OwnedFd,
         name: &OsStr,
-        entry: &Entry,
+        entry: &mut Entry,
     ) -> Result<(), ExtractError> {
         let unknown = ExtractError::Kind(entry.kind.as_byte());
         let special = entry.special().ok_or(unknown)?;
         special.create_private(parent, name, &entry.attributes)?;
         if entry.kind == EntryType::Symlink {
+            self.skipped_attributes += entry.attributes.xattrs.len() as u64;
             return Ok(());
         }
-        if self.has_default_acl {
+        let attributes = &mut entry.attributes;
+        // The other portable attributes are only for files and directories.
+        let others = attributes
+            .xattrs
+            .extract_if(.., |it| it.0 != ACCESS_ACL.as_bytes());
+        self.skipped_attributes += others.count() as u64;
+        if self.has_default_acl || !attributes.xattrs.is_empty() {
             // A device cannot be opened here, and there is no call that takes a directory and a name.
             rustix::process::fchdir(parent)?;
             remove_acls(|acl| rustix::fs::lremovexattr(name, acl))?;
+            self.skipped_attributes += attributes
+                .set_xattrs(Unsupported::Skip, &|acl, value| {
+                    rustix::fs::lsetxattr(name, acl, value, XattrFlags::empty())
+                })?;
         }
-        self.skipped_attributes += entry.attributes.xattrs.len() as u64;
         // Nobody else writes here, so the name has not become a link.
         let mode = Mode::from_raw_mode(entry.attributes.mode);
         Ok(chmodat(parent, name, mode, AtFlags::empty())?)

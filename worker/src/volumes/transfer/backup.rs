@@ -77,7 +77,9 @@ fn append(archive: &mut Writer<'_>, node: &Node, visit: Visit<'_>) -> io::Result
     let Some(mut entry) = Entry::of(node, visit, Path::new("."))? else {
         return Ok(false);
     };
-    if matches!(visit, Visit::Enter | Visit::File) {
+    if visit == Visit::Special {
+        entry.attributes.xattrs = node.xattrs(is_copied)?;
+    } else if matches!(visit, Visit::Enter | Visit::File) {
         let file = node.open()?;
         entry.attributes = entry.attributes.with_xattrs(&file, is_copied)?;
         if visit == Visit::File {

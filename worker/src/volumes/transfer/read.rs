@@ -12,7 +12,7 @@ use aws_lc_rs::digest::{Context, SHA256};
 use prost::Message;
 use rustix::fs::SeekFrom;
 use rustix::io::Errno;
-use skep_fs::attributes::Attributes;
+use skep_fs::attributes::{Attributes, Xattrs};
 use skep_fs::walk::{Node, Visit};
 use skep_proto::wire::v1::volume_entry::Entry;
 use skep_proto::wire::{v1, v2};
@@ -239,19 +239,26 @@ impl Walker<'_> {
             Visit::Enter => Entry::Enter(name),
             Visit::Leave => {
                 let directory = node.open()?;
-                let attributes = attributes(&directory.metadata()?, Some(&directory))?;
+                let attributes = attributes_of_open(&directory.metadata()?, &directory)?;
                 return (self.emit)(Entry::Leave(attributes));
             }
             Visit::Link(first) => {
                 let first = first.as_os_str().as_bytes().to_vec();
                 Entry::Link(v1::HardLink { name, first })
             }
-            Visit::Special => Entry::Special(v1::SpecialFile {
-                name,
-                attributes: Some(attributes(&node.about, None)?),
-                link_target: node.link_target()?,
-                device: node.about.rdev(),
-            }),
+            Visit::Special => {
+                // Both nodes must compute the same digest, and earlier versions leave these out of it.
+                let xattrs = match self.purpose {
+                    Purpose::Send(_) => node.xattrs(is_copied)?,
+                    Purpose::Measure | Purpose::Digest => Xattrs::new(),
+                };
+                Entry::Special(v1::SpecialFile {
+                    name,
+                    attributes: Some(attributes(&node.about, xattrs)),
+                    link_target: node.link_target()?,
+                    device: node.about.rdev(),
+                })
+            }
             Visit::File => return self.file(node, name),
         };
         self.advance(ENTRY_COST)?;
@@ -312,7 +319,7 @@ impl Walker<'_> {
         if remembers {
             self.sent.0.insert(key, now);
         }
-        (self.emit)(Entry::Close(attributes(about, Some(&file))?))?;
+        (self.emit)(Entry::Close(attributes_of_open(about, &file)?))?;
         self.advance(left)
     }
 }
@@ -358,15 +365,15 @@ fn stamp(about: &Metadata) -> Option<u128> {
         .then(|| hash(&[identity.concat(), times.concat()].concat()))
 }
 
-/// Returns a file's attributes; the extended ones only if it is `open`.
-fn attributes(about: &Metadata, open: Option<&File>) -> io::Result<v1::FileAttributes> {
-    let xattrs = match open {
-        Some(file) => Attributes::default().with_xattrs(file, is_copied)?.xattrs,
-        None => Vec::new(),
-    };
+fn attributes_of_open(about: &Metadata, file: &File) -> io::Result<v1::FileAttributes> {
+    let xattrs = Attributes::default().with_xattrs(file, is_copied)?.xattrs;
+    Ok(attributes(about, xattrs))
+}
+
+fn attributes(about: &Metadata, xattrs: Xattrs) -> v1::FileAttributes {
     let extended = xattrs.into_iter();
     let extended = extended.map(|(name, value)| v1::ExtendedAttribute { name, value });
-    Ok(v1::FileAttributes {
+    v1::FileAttributes {
         mode: about.mode(),
         uid: about.uid(),
         gid: about.gid(),
@@ -374,5 +381,5 @@ fn attributes(about: &Metadata, open: Option<&File>) -> io::Result<v1::FileAttri
         modified_nanos: about.mtime_nsec(),
         size: if about.is_file() { about.len() } else { 0 },
         extended: extended.collect(),
-    })
+    }
 }

@@ -14,7 +14,7 @@ use std::sync::atomic::AtomicU64;
 
 use rustix::fs::{FallocateFlags, FileType, Mode};
 use rustix::io::Errno;
-use skep_fs::attributes::{Attributes, Unsupported, remove_acls, xattr_names};
+use skep_fs::attributes::{ACCESS_ACL, Attributes, Unsupported, remove_acls, xattr_names};
 use skep_fs::create::{self, DIRECTORY, Special};
 use skep_fs::disk_space::{self, HumanBytes};
 use skep_fs::walk::by_descriptor;
@@ -199,18 +199,7 @@ impl Writer {
                 file.set_len(attributes.size)?;
                 set_attributes(&file, &attributes)
             }
-            Entry::Special(special) => {
-                let attributes = special.attributes.as_ref().ok_or_else(invalid)?;
-                let kind = FileType::from_raw_mode(attributes.mode);
-                let (directory, name) = self.replace(&special.name)?;
-                Special::new(kind, &special.link_target, special.device).create(
-                    directory,
-                    name,
-                    &from_wire(attributes),
-                )?;
-                let path = by_descriptor(directory).join(name);
-                Ok(remove_acls(|acl| rustix::fs::lremovexattr(&path, acl))?)
-            }
+            Entry::Special(special) => self.special(&special),
             Entry::Link(link) => self.link(&link),
             Entry::Verify(_) | Entry::Digest(_) => Err(invalid()),
         }
@@ -246,6 +235,24 @@ impl Writer {
         }
         set_attributes(&level.open, attributes)?;
         self.place.0.pop();
+        Ok(())
+    }
+
+    fn special(&mut self, special: &v1::SpecialFile) -> io::Result<()> {
+        let wire = special.attributes.as_ref().ok_or_else(invalid)?;
+        let (kind, attributes) = (FileType::from_raw_mode(wire.mode), from_wire(wire));
+        let (directory, name) = self.replace(&special.name)?;
+        let special = Special::new(kind, &special.link_target, special.device);
+        special.create(directory, name, &attributes, Unsupported::Fail)?;
+        // Its own ACL has replaced an inherited one.
+        if !wire
+            .extended
+            .iter()
+            .any(|it| it.name == ACCESS_ACL.as_bytes())
+        {
+            let path = by_descriptor(directory).join(name);
+            remove_acls(|acl| rustix::fs::lremovexattr(&path, acl))?;
+        }
         Ok(())
     }
 

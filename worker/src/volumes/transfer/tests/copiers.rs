@@ -11,6 +11,7 @@ use rand::seq::IndexedRandom;
 use rand::{RngExt, SeedableRng};
 use rustix::fs::{AtFlags, CWD, FileType, Mode, Timespec, Timestamps, XattrFlags};
 use skep_fs::archive::{Mounts, Owners, Root};
+use skep_fs::attributes::xattrs_at;
 use skep_image::layer_tar::LayerTar;
 use skep_image::unpack::{Kind, Limits, Unpacking};
 
@@ -117,7 +118,7 @@ fn set_attributes(path: &Path, rng: &mut StdRng) {
             [&[1, 0, 0, 2][..], &[b'\n', 0, 0, 0], &[0; 12]].concat(),
         ),
         (USER, either, b"\0\n=".repeat(rng.random_range(0..200))),
-        (ACL, either, acl.clone()),
+        (ACL, !about.is_symlink(), acl.clone()),
         (DEFAULT_ACL, about.is_dir(), acl),
     ] {
         if is_possible && rng.random_bool(0.3) {
@@ -219,9 +220,40 @@ fn a_layer_does_not_cut_the_name_of_an_attribute() {
     fs::create_dir(&empty).unwrap();
     let copy = layer(&mut rig, empty).join("file");
     assert_eq!(
-        skep_fs::attributes::xattrs_at(&copy, |name| name.starts_with(b"user.")).unwrap(),
+        xattrs_at(&copy, |name| name.starts_with(b"user.")).unwrap(),
         []
     );
+}
+
+#[test]
+fn a_link_is_copied_with_its_own_attributes_and_not_those_of_its_target() {
+    for copy in [populate, transfer] {
+        let mut rig = Rig::new();
+        let (source, empty) = (rig.content("source"), rig.directory.path().join("copy"));
+        fs::create_dir(&empty).unwrap();
+        fs::write(source.join("file"), "").unwrap();
+        symlink("file", source.join("link")).unwrap();
+        let names = [("file", "trusted.file"), ("link", "trusted.link")];
+        for (file, name) in names {
+            rustix::fs::lsetxattr(source.join(file), name, b"1", XattrFlags::empty()).unwrap();
+        }
+        let copy = copy(&mut rig, empty);
+        for (file, name) in names {
+            let found = xattrs_at(&copy.join(file), |it| it.starts_with(b"trusted."));
+            assert_eq!(found.unwrap(), [(name.into(), b"1".into())]);
+        }
+    }
+}
+
+#[test]
+fn the_digest_of_a_fifo_ignores_its_attributes_as_in_earlier_versions() {
+    let rig = Rig::new();
+    let root = rig.content("source");
+    shell(&root, "mkfifo fifo");
+    let digest = || read::digest(&root, (&Default::default(), &Default::default())).unwrap();
+    let before = digest();
+    rustix::fs::lsetxattr(root.join("fifo"), "trusted.a", b"1", XattrFlags::empty()).unwrap();
+    assert_eq!(digest(), before);
 }
 
 #[test]
