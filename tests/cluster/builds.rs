@@ -78,7 +78,7 @@ fn a_folder_is_built_deployed_and_rolled_out() {
         processes.out.lines().any(|it| it.ends_with("sleep 4321"))
     };
     cluster.until("the step runs", sleeps);
-    cluster.signal("node-1", "KILL");
+    cluster.lab.kill_daemon("node-1").unwrap();
     cluster.until("the daemon is gone", || !cluster.listens("node-1"));
     cluster.start("node-1");
     let again = cluster.shell("node-1", &format!("{} 2>&1", build("")));
