@@ -175,7 +175,7 @@ impl Builds for BuildsService {
     async fn build(
         &self,
         request: Request<Streaming<v1::BuildInput>>,
-    ) -> Result<Response<Self::BuildStream>, Status> {
+    ) -> Result<Response<BoxStream<'static, Result<v1::BuildProgress, Status>>>, Status> {
         let mut inputs = request.into_inner();
         let mut first = inputs.message().await?.unwrap_or_default();
         let missing = || Status::invalid_argument("the first message has no options");

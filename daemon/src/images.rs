@@ -54,7 +54,10 @@ impl Images for ImagesService {
     type PushStream = ResponseStream<v1::PushProgress>;
     type SaveStream = ResponseStream<v1::ArchiveChunk>;
 
-    async fn pull(&self, request: Request<v1::PullRequest>) -> RpcResult<Self::PullStream> {
+    async fn pull(
+        &self,
+        request: Request<v1::PullRequest>,
+    ) -> RpcResult<ResponseStream<v1::PullProgress>> {
         let message = request.into_inner();
         let (sender, receiver) = mpsc::channel(QUEUE_CAPACITY);
         let node = self.node.clone();
@@ -72,7 +75,10 @@ impl Images for ImagesService {
         Ok(Response::new(Box::pin(ReceiverStream::new(receiver))))
     }
 
-    async fn push(&self, request: Request<v1::PushRequest>) -> RpcResult<Self::PushStream> {
+    async fn push(
+        &self,
+        request: Request<v1::PushRequest>,
+    ) -> RpcResult<ResponseStream<v1::PushProgress>> {
         let (sender, receiver) = mpsc::channel(QUEUE_CAPACITY);
         super::image_push::start(self.node.clone(), request.into_inner(), sender)?;
         Ok(Response::new(Box::pin(ReceiverStream::new(receiver))))
@@ -187,7 +193,10 @@ impl Images for ImagesService {
         }))
     }
 
-    async fn save(&self, request: Request<v1::SaveImagesRequest>) -> RpcResult<Self::SaveStream> {
+    async fn save(
+        &self,
+        request: Request<v1::SaveImagesRequest>,
+    ) -> RpcResult<ResponseStream<v1::ArchiveChunk>> {
         let v1::SaveImagesRequest {
             references,
             platform,

@@ -127,7 +127,7 @@ impl Local for LocalService {
     async fn backup(
         &self,
         _: Request<v1::BackupRequest>,
-    ) -> Result<Response<Self::BackupStream>, Status> {
+    ) -> Result<Response<ReceiverStream<Result<v1::BackupChunk, Status>>>, Status> {
         let backup = self.node.backup().await.map_err(|error| refused(&error))?;
         Ok(Response::new(backup_stream::chunks(backup)))
     }

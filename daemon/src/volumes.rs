@@ -118,7 +118,7 @@ impl VolumesRpc for VolumesService {
     async fn back_up_volume(
         &self,
         request: Request<v1::BackUpVolumeRequest>,
-    ) -> Result<Response<Self::BackUpVolumeStream>, Status> {
+    ) -> Result<Response<ReceiverStream<Result<v1::VolumeBackupChunk, Status>>>, Status> {
         let (name, volumes) = (request.into_inner().name, self.node.volumes().clone());
         let (sender, receiver) = mpsc::channel(QUEUE_CAPACITY);
         tokio::task::spawn_blocking(move || {

@@ -99,7 +99,7 @@ impl v1::streams_server::Streams for Relay {
     async fn probe(
         &self,
         request: Request<v1::ProbeRequest>,
-    ) -> Result<Response<Self::ProbeStream>, Status> {
+    ) -> Result<Response<Streaming<v1::Probed>>, Status> {
         let (message, state) = (request.into_inner(), self.state().await);
         let id = wire::id(&message.node, "node");
         let id = id.map_err(|error| Status::invalid_argument(error.to_string()))?;
@@ -140,7 +140,7 @@ impl v1::streams_server::Streams for Relay {
     async fn logs(
         &self,
         request: Request<v1::LogsRequest>,
-    ) -> Result<Response<Self::LogsStream>, Status> {
+    ) -> Result<Response<ResponseStream<v1::LogsAnswer>>, Status> {
         let answers = self.read_logs(request.into_inner()).await?;
         Ok(Response::new(answers))
     }
@@ -148,7 +148,7 @@ impl v1::streams_server::Streams for Relay {
     async fn exec(
         &self,
         request: Request<Streaming<v1::ExecInput>>,
-    ) -> Result<Response<Self::ExecStream>, Status> {
+    ) -> Result<Response<ResponseStream<v1::ExecOutput>>, Status> {
         let answers = self.pass_exec(request.into_inner()).await?;
         Ok(Response::new(answers))
     }

@@ -57,7 +57,7 @@ impl v1::blobs_server::Blobs for BlobServer {
     async fn fetch(
         &self,
         request: Request<v1::FetchRequest>,
-    ) -> Result<Response<Self::FetchStream>, Status> {
+    ) -> Result<Response<BoxStream<'static, Result<v1::BlobChunk, Status>>>, Status> {
         self.members.admit(&request).await?;
         let request = request.into_inner();
         let digest = parse_digest(&request.digest)?;

@@ -214,7 +214,7 @@ impl v1::containers_server::Containers for StreamServer {
     async fn logs(
         &self,
         request: Request<v1::ContainerLogsRequest>,
-    ) -> Result<Response<Self::LogsStream>, Status> {
+    ) -> Result<Response<ResponseStream<v1::ContainerLogs>>, Status> {
         self.admit(&request)?;
         let message = request.into_inner();
         let log = match self.containers.find(&message.reference)? {
@@ -230,7 +230,7 @@ impl v1::containers_server::Containers for StreamServer {
     async fn exec(
         &self,
         request: Request<Streaming<v1::ExecInput>>,
-    ) -> Result<Response<Self::ExecStream>, Status> {
+    ) -> Result<Response<ResponseStream<v1::ExecOutput>>, Status> {
         self.admit(&request)?;
         let follows = engine_api::is_caller(&request);
         let mut input = request.into_inner();
@@ -244,7 +244,7 @@ impl v1::containers_server::Containers for StreamServer {
     async fn stats(
         &self,
         request: Request<v1::ContainerStatsRequest>,
-    ) -> Result<Response<Self::StatsStream>, Status> {
+    ) -> Result<Response<ResponseStream<v1::ContainerStatsAnswer>>, Status> {
         self.admit(&request)?;
         let is_immediate = engine_api::is_caller(&request);
         let message = request.into_inner();
@@ -261,7 +261,7 @@ impl v1::containers_server::Containers for StreamServer {
     async fn probe(
         &self,
         request: Request<v1::ProbeRequest>,
-    ) -> Result<Response<Self::ProbeStream>, Status> {
+    ) -> Result<Response<ResponseStream<v1::Probed>>, Status> {
         self.admit(&request)?;
         let message = request.into_inner();
         let inside = message

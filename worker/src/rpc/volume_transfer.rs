@@ -315,7 +315,7 @@ impl v1::volume_transfer_server::VolumeTransfer for TransferServer {
     async fn send_volume(
         &self,
         request: Request<v1::SendVolumeRequest>,
-    ) -> Result<Response<Self::SendVolumeStream>, Status> {
+    ) -> Result<Response<ReceiverStream<Result<v1::VolumeProgress, Status>>>, Status> {
         self.admit_manager(&request)?;
         let (server, message) = (self.clone(), request.into_inner());
         let target = wire::message(message.target.clone(), "target").map_err(malformed)?;

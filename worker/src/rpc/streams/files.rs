@@ -148,7 +148,7 @@ impl v1::container_files_server::ContainerFiles for StandaloneService {
     async fn read_path(
         &self,
         request: Request<v1::ReadPathRequest>,
-    ) -> Result<Response<Self::ReadPathStream>, Status> {
+    ) -> Result<Response<ResponseStream<v1::ArchiveChunk>>, Status> {
         let request = request.into_inner();
         let v1::ContainerPath { reference, path } = request.source.unwrap_or_default();
         let mounts = if request.without_mounts {
@@ -208,7 +208,7 @@ impl v1::container_files_server::ContainerFiles for StandaloneService {
     async fn list_changes(
         &self,
         request: Request<v1::InspectContainerRequest>,
-    ) -> Result<Response<Self::ListChangesStream>, Status> {
+    ) -> Result<Response<stream::BoxStream<'static, Result<v1::FileChanges, Status>>>, Status> {
         let found = if let Some(task) = self.task(&request, |it| &it.reference) {
             task.changes().await?
         } else {

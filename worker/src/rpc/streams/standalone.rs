@@ -213,7 +213,7 @@ impl v1::standalone_server::Standalone for StandaloneService {
     async fn wait(
         &self,
         request: Request<v1::WaitContainerRequest>,
-    ) -> Result<Response<Self::WaitStream>, Status> {
+    ) -> Result<Response<ResponseStream<v1::ExecExit>>, Status> {
         if let Some(task) = self.task(&request, |it| &it.reference) {
             let (condition, (sender, receiver)) = (request.get_ref().condition(), mpsc::channel(1));
             let reached = task.wait(condition);
@@ -250,7 +250,7 @@ impl v1::standalone_server::Standalone for StandaloneService {
     async fn attach(
         &self,
         request: Request<Streaming<v1::ExecInput>>,
-    ) -> Result<Response<Self::AttachStream>, Status> {
+    ) -> Result<Response<ResponseStream<v1::ExecOutput>>, Status> {
         let with_tasks = engine_api::is_caller(&request);
         let mut input = request.into_inner();
         let start = exec::first(&mut input).await?;
@@ -286,7 +286,7 @@ impl v1::standalone_server::Standalone for StandaloneService {
     async fn events(
         &self,
         request: Request<v1::ContainerEventsRequest>,
-    ) -> Result<Response<Self::EventsStream>, Status> {
+    ) -> Result<Response<ResponseStream<v1::ContainerEvent>>, Status> {
         let with_tasks = engine_api::is_caller(&request);
         let request = request.into_inner();
         let (mut events, until) = (self.0.subscribe(request.since_ns), request.until_ns);
