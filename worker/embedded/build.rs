@@ -57,11 +57,23 @@ const PROFILE: &[(&str, &str)] = &[
 
 fn main() -> Result<(), Box<dyn Error>> {
     let dir = PathBuf::from(env::var("CARGO_MANIFEST_DIR")?);
-    let target_dir = PathBuf::from(env::var("OUT_DIR")?).join("static");
+    let out_dir = PathBuf::from(env::var("OUT_DIR")?);
+    let target_dir = out_dir.join("static");
     let target = env::var("TARGET")?;
     for watched in WATCHED {
         println!("cargo::rerun-if-changed={}", dir.join(watched).display());
     }
+
+    // Clippy runs this script again in a directory of its own, but links nothing.
+    if cfg!(clippy) {
+        let empty = out_dir.join("empty");
+        std::fs::write(&empty, "")?;
+        for (_, variable) in PROGRAMS {
+            println!("cargo::rustc-env={variable}={}", empty.display());
+        }
+        return Ok(());
+    }
+
     let status = cargo(&dir, &target_dir, &target)?.status()?;
     if !status.success() {
         return Err(format!("cannot build the static programs for {target}: {status}").into());
