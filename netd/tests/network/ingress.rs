@@ -1,13 +1,5 @@
 //! Published ports: every node accepts, any task responds, and the task sees the real client address.
 
-#![expect(
-    clippy::unwrap_used,
-    clippy::expect_used,
-    reason = "a test stops where it fails"
-)]
-
-mod world;
-
 use std::collections::BTreeSet;
 use std::net::SocketAddr;
 use std::time::Duration;
@@ -19,7 +11,8 @@ use skep_netd::step::Step;
 use skep_netd::{HostPort, Kernel, NetError};
 use skep_proto::spec::Protocol;
 use skep_proto::view::EndpointState;
-use world::*;
+
+use crate::world::*;
 
 #[test]
 fn every_node_accepts_and_the_task_sees_the_client() {

@@ -1,20 +1,13 @@
 //! netd on ordinary servers: other hosts in its subnets, a second interface, a small MTU, NAT and IPv6.
 
-#![expect(
-    clippy::unwrap_used,
-    clippy::expect_used,
-    reason = "a test stops where it fails"
-)]
-
-mod world;
-
 use std::net::{Ipv4Addr, SocketAddr};
 use std::time::Duration;
 
 use skep_netd::names::{Ns, task_ns};
 use skep_netd::{HostPort, Kernel, Limits, ProbePlan};
 use skep_proto::spec::Protocol;
-use world::*;
+
+use crate::world::*;
 
 const HOST_PORT: HostPort = HostPort {
     protocol: Protocol::Tcp,

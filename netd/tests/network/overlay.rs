@@ -1,13 +1,5 @@
 //! Tasks on two nodes reach each other by address, VIP and name, and reach external hosts through the node.
 
-#![expect(
-    clippy::unwrap_used,
-    clippy::expect_used,
-    reason = "a test stops where it fails"
-)]
-
-mod world;
-
 use std::io::Read;
 use std::net::{Ipv4Addr, SocketAddr};
 use std::time::Duration;
@@ -19,7 +11,8 @@ use skep_netd::names::{Ns, TABLE, task_ns};
 use skep_netd::nft::{Datum, Edit, Family, Table};
 use skep_netd::step::{ConntrackFilter, Step};
 use skep_proto::view::EndpointState;
-use world::*;
+
+use crate::world::*;
 
 /// Two nodes; web tasks 1 and 2 on the first and second; task 9 asks, on the first.
 async fn web_on_two_nodes(place: std::path::PathBuf) -> World {

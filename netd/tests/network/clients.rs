@@ -1,13 +1,5 @@
 //! Long-lived clients during updates, and DNS with external resolvers.
 
-#![expect(
-    clippy::unwrap_used,
-    clippy::expect_used,
-    reason = "a test stops where it fails"
-)]
-
-mod world;
-
 use std::io::Read;
 use std::net::{Ipv4Addr, SocketAddr};
 use std::path::PathBuf;
@@ -21,7 +13,8 @@ use skep_netd::{Kernel, LinuxKernel};
 use skep_proto::assignment::AssignedAttachment;
 use skep_proto::spec::{DnsConfig, Protocol};
 use skep_proto::view::{EndpointState, PortTarget};
-use world::*;
+
+use crate::world::*;
 
 const LOOPBACK: SocketAddr = SocketAddr::new(std::net::IpAddr::V4(Ipv4Addr::LOCALHOST), 8080);
 const DATABASE: Ipv4Addr = Ipv4Addr::new(192, 0, 2, 7);

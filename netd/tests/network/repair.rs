@@ -1,13 +1,5 @@
 //! netd restores what other programs change, and reports what it cannot restore.
 
-#![expect(
-    clippy::unwrap_used,
-    clippy::expect_used,
-    reason = "a test stops where it fails"
-)]
-
-mod world;
-
 use std::cell::RefCell;
 use std::collections::BTreeSet;
 use std::net::{Ipv4Addr, SocketAddr};
@@ -17,7 +9,8 @@ use skep_netd::names::{Mac, Ns, TABLE, egress_port_of_task, port_of_task, task_n
 use skep_netd::nft::{Edit, Family, Table};
 use skep_netd::step::Step;
 use skep_netd::{Kernel, Limits, LinuxKernel};
-use world::*;
+
+use crate::world::*;
 
 /// Task 1 is behind the published port. Task 8 has egress, and shares an overlay with task 2 of the second node.
 async fn busy_node(place: PathBuf) -> World {

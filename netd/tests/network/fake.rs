@@ -1,7 +1,5 @@
 //! The fake kernel holds the same state as the real one, which the simulation relies on.
 
-#![expect(clippy::unwrap_used, reason = "a test stops where it fails")]
-
 use std::net::{IpAddr, Ipv4Addr};
 use std::os::unix::fs::PermissionsExt;
 use std::sync::Arc;

@@ -1,14 +1,6 @@
 //! A drill's network partition on a real kernel, between two namespaces: what it blocks, what it allows, and its
 //! removal.
 
-#![expect(
-    clippy::unwrap_used,
-    clippy::expect_used,
-    reason = "a test that cannot begin has failed"
-)]
-
-mod world;
-
 use std::fs::File;
 use std::net::{Ipv4Addr, SocketAddr, TcpListener, TcpStream, UdpSocket};
 use std::path::PathBuf;
@@ -17,7 +9,8 @@ use std::time::Duration;
 use nix::sched::{CloneFlags, setns};
 use skep_netd::names::Ns;
 use skep_netd::{Kernel, Partition};
-use world::{TIMEOUT, World};
+
+use crate::world::{self, TIMEOUT, World};
 
 /// What does not pass is waited for so long.
 const IN_VAIN: Duration = Duration::from_millis(300);

@@ -2,14 +2,6 @@
 //!
 //! The tests spoof with interfaces; containers can do so with raw sockets, which are allowed by default.
 
-#![expect(
-    clippy::unwrap_used,
-    clippy::expect_used,
-    reason = "a test stops where it fails"
-)]
-
-mod world;
-
 use std::net::{Ipv4Addr, SocketAddr};
 
 use ipnet::Ipv4Net;
@@ -18,7 +10,8 @@ use skep_netd::names::{Ns, task_ns};
 use skep_netd::step::Step;
 use skep_proto::spec::{Protocol, PublishMode};
 use skep_proto::view::PortView;
-use world::*;
+
+use crate::world::*;
 
 const PRETENDER: u8 = 3;
 

@@ -1,19 +1,12 @@
 //! A large service on the real kernel: a container has a sample of its backends until it uses it.
 
-#![expect(
-    clippy::unwrap_used,
-    clippy::expect_used,
-    reason = "a test stops where it fails"
-)]
-
-mod world;
-
 use std::net::Ipv4Addr;
 
 use skep_netd::Kernel;
 use skep_netd::names::{Ns, task_ns};
 use skep_proto::view::EndpointState;
-use world::*;
+
+use crate::world::*;
 
 const BACKENDS: u8 = 70;
 const SAMPLE: usize = 32;

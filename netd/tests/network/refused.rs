@@ -1,13 +1,5 @@
 //! Published ports without backends refuse connections like closed ports, but stay reserved.
 
-#![expect(
-    clippy::unwrap_used,
-    clippy::expect_used,
-    reason = "a test stops where it fails"
-)]
-
-mod world;
-
 use std::io::ErrorKind;
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr};
 use std::sync::Arc;
@@ -15,7 +7,8 @@ use std::sync::Arc;
 use skep_netd::Kernel;
 use skep_netd::names::Ns;
 use skep_proto::view::EndpointState;
-use world::*;
+
+use crate::world::*;
 
 /// How the second node's port is refused by TCP and UDP, from outside and by each of its addresses; `None`: it answers.
 async fn refusals(world: &World) -> Vec<(IpAddr, [Option<ErrorKind>; 2])> {

@@ -1,13 +1,5 @@
 //! What keeps the cost of a change low on a node with many containers.
 
-#![expect(
-    clippy::unwrap_used,
-    clippy::expect_used,
-    reason = "a test stops where it fails"
-)]
-
-mod world;
-
 use std::net::{Ipv4Addr, UdpSocket};
 use std::os::fd::AsRawFd;
 use std::path::PathBuf;
@@ -15,7 +7,8 @@ use std::path::PathBuf;
 use skep_netd::names::{Ns, SHARED_PARENT, SHARED_PORT, task_ns};
 use skep_netd::step::ConntrackFilter;
 use skep_netd::{Kernel, LinuxKernel};
-use world::*;
+
+use crate::world::*;
 
 const CALLER: u8 = 9;
 

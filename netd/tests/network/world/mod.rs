@@ -3,8 +3,6 @@
 //!
 //! Everything lives in network namespaces and a mount namespace of the test's thread, and is removed with it.
 
-#![expect(dead_code, reason = "each test uses a part")]
-
 use std::collections::BTreeMap;
 use std::net::{IpAddr, Ipv4Addr, SocketAddr};
 use std::path::PathBuf;

@@ -1,13 +1,5 @@
 //! A node avoids the backends on a peer that does not answer its probes, and its own that have exited.
 
-#![expect(
-    clippy::unwrap_used,
-    clippy::expect_used,
-    reason = "a test stops where it fails"
-)]
-
-mod world;
-
 use std::collections::BTreeSet;
 use std::net::{Ipv4Addr, SocketAddr};
 use std::path::PathBuf;
@@ -20,7 +12,8 @@ use nix::sys::time::TimeValLike;
 use skep_netd::names::Ns;
 use skep_proto::ids::NodeId;
 use skep_proto::view::NodeView;
-use world::*;
+
+use crate::world::*;
 
 const ASKING: u8 = 8;
 
