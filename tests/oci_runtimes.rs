@@ -290,7 +290,9 @@ fn programs() -> &'static [&'static str] {
         return &["runc", "crun"];
     }
     let note = "crun is NOT tested: it refuses a machine with controllers in both cgroup versions";
-    writeln!(std::io::stderr(), "{note}").unwrap();
+    std::io::stderr()
+        .write_all(format!("{note}\n").as_bytes())
+        .unwrap();
     &["runc"]
 }
 
