@@ -343,7 +343,7 @@ fn users_lose_nothing_while_links_and_power_fail() {
         let seen = run_seed(seed, Disks::Keep).unwrap_or_else(|why| {
             panic!(
                 "seed {seed}: {why}; try it again with:\n  SKEP_SEED={seed} SKEP_SEEDS=1 cargo test -p skep-manager \
-                 raft::tests::storm::users -- --nocapture"
+                 raft::tests::chaos::users -- --nocapture"
             )
         });
         println!("seed {seed}: {seen:?} in {:?}", started.elapsed());
