@@ -2,6 +2,8 @@
 //!
 //! Each rule is a function from a file to its violations, and is tested on samples that break it, since a rule that
 //! cannot fail guards nothing. The rules work on words and lines; they do not parse Rust.
+//!
+//! It uses only the standard library, so that `.ci/run` can compile and run it before it builds the workspace.
 
 #![expect(
     clippy::unwrap_used,
@@ -16,6 +18,8 @@ use std::path::{Path, PathBuf};
 mod rules;
 #[path = "tidy/samples.rs"]
 mod samples;
+#[path = "tidy/tiers.rs"]
+mod tiers;
 
 /// A file of the workspace.
 struct File {

@@ -97,6 +97,7 @@ fn formed() -> Cluster {
 }
 
 #[test]
+#[ignore = "slow tier"]
 fn nodes_are_reached_behind_nat_on_their_data_path_and_after_an_address_change() {
     let cluster = formed();
     let create = "service create -q --name web --mode global -p 8080:80 skep/hello";

@@ -79,6 +79,7 @@ fn sees(cluster: &Cluster, on: &str, service: &str) -> bool {
 }
 
 #[test]
+#[ignore = "slow tier"]
 fn a_locked_manager_waits_for_its_key_and_catches_up() {
     let cluster = Cluster::up(SKEP, 3, 0);
     let none = cluster.attempt("node-1", &["swarm", "unlock-key"]);
@@ -191,6 +192,7 @@ fn a_leader_that_starts_again_is_locked(cluster: &Cluster, key: &str) {
 }
 
 #[test]
+#[ignore = "slow tier"]
 fn a_locked_manager_whose_log_is_gone_starts_and_can_leave() {
     let cluster = Cluster::up(SKEP, 3, 0);
     cluster.skep("node-1", &["swarm", "update", "--autolock"]);
@@ -229,6 +231,7 @@ fn a_locked_manager_whose_log_is_gone_starts_and_can_leave() {
 }
 
 #[test]
+#[ignore = "slow tier"]
 fn unlock_key_rotation_reaches_all_managers_and_an_offline_one_needs_the_old_key() {
     let cluster = Cluster::bare(SKEP, 3);
     let output = cluster.skep("node-1", &["swarm", "init", "--autolock"]);

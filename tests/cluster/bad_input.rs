@@ -5,6 +5,7 @@ use skep_harness::cluster::Cluster;
 use crate::SKEP;
 
 #[test]
+#[ignore = "slow tier"]
 fn invalid_input_is_refused_with_a_message() {
     let cluster = Cluster::up(SKEP, 1, 0);
     cluster.skep(
@@ -73,6 +74,7 @@ fn invalid_input_is_refused_with_a_message() {
 }
 
 #[test]
+#[ignore = "slow tier"]
 fn wrong_tokens_are_refused() {
     let cluster = Cluster::bare(SKEP, 2);
     cluster.skep("node-1", &["swarm", "init"]);
@@ -102,6 +104,7 @@ fn wrong_tokens_are_refused() {
 }
 
 #[test]
+#[ignore = "slow tier"]
 fn outside_a_cluster_errors_explain_how_to_join() {
     let cluster = Cluster::bare(SKEP, 1);
     let output = cluster.attempt("node-1", &["service", "ls"]);
@@ -110,6 +113,7 @@ fn outside_a_cluster_errors_explain_how_to_join() {
 }
 
 #[test]
+#[ignore = "slow tier"]
 fn force_new_cluster_keeps_the_port() {
     let cluster = Cluster::up(SKEP, 1, 0);
     let address = cluster.lab.address("node-1").unwrap();

@@ -43,6 +43,7 @@ fn says(cluster: &Cluster, state: &str, words: &str) {
 }
 
 #[test]
+#[ignore = "slow tier"]
 fn a_broken_version_replaces_no_task_and_reports_why() {
     let plain = "--insecure-registry=outside:5000";
     let cluster = Cluster::up_with(SKEP, 1, 1, &[plain]);

@@ -38,6 +38,7 @@ fn tasks(cluster: &Cluster, on: &str) -> Vec<String> {
 }
 
 #[test]
+#[ignore = "slow tier"]
 fn an_update_continues_only_after_its_job_succeeds() {
     let cluster = Cluster::up(SKEP, 1, 1);
     web(&cluster);
@@ -93,6 +94,7 @@ fn an_update_continues_only_after_its_job_succeeds() {
 }
 
 #[test]
+#[ignore = "slow tier"]
 fn a_pre_update_job_survives_leader_loss() {
     let cluster = Cluster::up(SKEP, 3, 0);
     // A job that is lost with its node is not started again, so it must not run on the leader.
@@ -128,6 +130,7 @@ fn a_pre_update_job_survives_leader_loss() {
 }
 
 #[test]
+#[ignore = "slow tier"]
 fn a_deploy_token_runs_jobs_only_if_allowed_and_only_in_its_images() {
     let cluster = Cluster::up(SKEP, 1, 1);
     for name in ["r.example/web:1", "r.example/web:2", "r.example/other:1"] {
@@ -175,6 +178,7 @@ fn a_deploy_token_runs_jobs_only_if_allowed_and_only_in_its_images() {
 
 /// Migrations read a password as their service does.
 #[test]
+#[ignore = "slow tier"]
 fn a_secret_rotation_does_not_rerun_a_job_that_no_update_waits_for() {
     let cluster = Cluster::up(SKEP, 1, 1);
     create(&cluster, "secret", "key", "one");

@@ -61,6 +61,7 @@ fn the_firewall_is_reported_until_it_is_fixed(cluster: &Cluster, shell: &dyn Fn(
 }
 
 #[test]
+#[ignore = "slow tier"]
 fn a_node_beside_docker_takes_other_ports_and_touches_none_of_its_rules() {
     let cluster = Cluster::bare(SKEP, 2);
     // Docker drops what is forwarded where it is the one who turns forwarding on.

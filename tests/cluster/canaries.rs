@@ -91,6 +91,7 @@ fn a_canary_holds_and_is_promoted_or_rolled_back() {
 }
 
 #[test]
+#[ignore = "slow tier"]
 fn a_failed_canary_rolls_back_and_a_held_one_survives_leader_loss() {
     let cluster = Cluster::up(SKEP, 3, 0);
     web(&cluster);

@@ -23,6 +23,7 @@ const FAILING: &str = r#"
     echo 'MARK {{ MARK' | skep secret create --template-driver golang broken -"#;
 
 #[test]
+#[ignore = "slow tier"]
 fn no_output_contains_a_credential() {
     let cluster = Cluster::bare(SKEP, 1);
     cluster.lab.stop_daemon("node-1").unwrap();

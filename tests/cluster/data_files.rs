@@ -76,6 +76,7 @@ fn restart_after(cluster: &Cluster, change: impl FnOnce()) {
 }
 
 #[test]
+#[ignore = "slow tier"]
 fn all_data_is_back_once_a_damaged_file_is_restored() {
     let cluster = Cluster::up(SKEP, 1, 0);
     let mut registry = Registry::new(5000, Kind::Plain);

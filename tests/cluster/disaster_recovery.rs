@@ -38,6 +38,7 @@ fn processes(cluster: &Cluster, on: &str) -> Vec<(String, String)> {
 }
 
 #[test]
+#[ignore = "slow tier"]
 fn force_new_cluster_on_the_last_manager_keeps_containers() {
     let cluster = Cluster::up(SKEP, 3, 1);
     cluster.skep("node-1", &WEB);
@@ -141,6 +142,7 @@ fn backed_up_under_writes(cluster: &Cluster, file: &str) -> RangeInclusive<u32> 
 }
 
 #[test]
+#[ignore = "slow tier"]
 fn a_backup_restores_a_cluster_that_lost_all_managers() {
     let cluster = Cluster::up(SKEP, 1, 1);
     cluster.skep("node-1", &WEB);
@@ -208,6 +210,7 @@ fn a_backup_restores_a_cluster_that_lost_all_managers() {
 }
 
 #[test]
+#[ignore = "slow tier"]
 fn a_node_can_be_pointed_at_its_restored_cluster() {
     let cluster = Cluster::bare(SKEP, 3).founded(1, 1);
     // A task of a global service stays with its node, however long that is away.
@@ -241,6 +244,7 @@ fn a_node_can_be_pointed_at_its_restored_cluster() {
 }
 
 #[test]
+#[ignore = "slow tier"]
 fn a_node_that_joined_after_the_backup_is_refused_and_keeps_its_containers() {
     let cluster = Cluster::bare(SKEP, 2);
     cluster.skep("node-1", &["swarm", "init"]);
@@ -273,6 +277,7 @@ fn a_node_that_joined_after_the_backup_is_refused_and_keeps_its_containers() {
 }
 
 #[test]
+#[ignore = "slow tier"]
 fn a_backup_of_another_cluster_is_refused_and_changes_nothing() {
     let cluster = Cluster::bare(SKEP, 2).founded(1, 0);
     cluster.typed("node-2", "swarm init");

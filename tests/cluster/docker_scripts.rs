@@ -15,6 +15,7 @@ const STACK: &str = r#"services:
 "#;
 
 #[test]
+#[ignore = "slow tier"]
 fn scripts_and_dashboards_for_docker_work() {
     let cluster = Cluster::up_with(SKEP, 1, 0, &["--metrics-addr", "{address}:9323"]);
     let import = ["image", "import", "-", "localhost/box"];

@@ -152,6 +152,7 @@ fn pids(cluster: &Cluster, on: &str, services: &[&str], tasks: usize) -> Vec<i64
 }
 
 #[test]
+#[ignore = "slow tier"]
 fn task_and_daemon_drills_match_an_external_observer() {
     let cluster = Cluster::up(SKEP, 3, 1);
     web(&cluster, "4");
@@ -208,6 +209,7 @@ fn a_reboot_replaces_the_tasks_of_its_node(cluster: &Cluster, on: &str) {
 }
 
 #[test]
+#[ignore = "slow tier"]
 fn partition_drills_match_an_external_observer() {
     let cluster = Cluster::up(SKEP, 3, 1);
     web(&cluster, "4");
@@ -312,6 +314,7 @@ fn killed(cluster: &Cluster, on: &str, mut driver: std::process::Child) {
 }
 
 #[test]
+#[ignore = "slow tier"]
 fn a_drill_ends_when_its_driver_or_the_daemon_dies() {
     let cluster = Cluster::up(SKEP, 1, 2);
     web(&cluster, "3");
@@ -371,6 +374,7 @@ fn services_on_one_node(cluster: &Cluster) {
 }
 
 #[test]
+#[ignore = "slow tier"]
 fn unsafe_drills_are_refused_up_front() {
     let cluster = Cluster::up(SKEP, 1, 2);
     services_on_one_node(&cluster);

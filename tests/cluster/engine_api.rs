@@ -131,6 +131,24 @@ impl Swarm {
 }
 
 #[test]
+fn the_docker_client_creates_updates_and_removes_a_service() {
+    let swarm = Swarm::with_nodes(1);
+    let replicas = "docker service ls --format '{{.Name}} {{.Replicas}}'";
+    swarm.prints("docker swarm init", "is now a manager");
+
+    swarm.run("docker service create --detach --name web skep/hello");
+    swarm.until(replicas, "web 1/1");
+
+    swarm.run("docker service update --detach --replicas 2 web");
+    swarm.until(replicas, "web 2/2");
+
+    swarm.run("docker service rm web");
+    swarm.is(replicas, "");
+    swarm.until("docker ps -q | wc -l", "0");
+}
+
+#[test]
+#[ignore = "slow tier"]
 fn the_docker_client_forms_and_runs_a_cluster() {
     let swarm = Swarm::new();
     form(&swarm);

@@ -86,6 +86,7 @@ fn every_manager_reports_the_same_events_with_the_actor() {
 }
 
 #[test]
+#[ignore = "slow tier"]
 fn event_stream_survives_leader_loss() {
     let cluster = Cluster::up(SKEP, 3, 0);
     let begin = newest(&cluster, "node-1");
@@ -132,6 +133,7 @@ fn event_stream_survives_leader_loss() {
 }
 
 #[test]
+#[ignore = "slow tier"]
 fn event_stream_resumes_after_a_daemon_restart() {
     let cluster = Cluster::up(SKEP, 3, 0);
     let follow =

@@ -73,6 +73,7 @@ fn inside(cluster: &Cluster, service: &str, argv: &[&str]) -> String {
 }
 
 #[test]
+#[ignore = "slow tier"]
 fn voting_reaches_its_queue_and_its_database_and_no_more() {
     let cluster = with_images(&examples::voting());
     deploy(&cluster, "voting", &[]);
@@ -82,6 +83,7 @@ fn voting_reaches_its_queue_and_its_database_and_no_more() {
 }
 
 #[test]
+#[ignore = "slow tier"]
 fn blog_has_its_settings_its_secret_and_its_tables() {
     let cluster = with_images(&examples::blog("6"));
     deploy(&cluster, "blog", &["BLOG_VERSION=6", "BLOG_PORT=8099"]);
@@ -89,6 +91,7 @@ fn blog_has_its_settings_its_secret_and_its_tables() {
 }
 
 #[test]
+#[ignore = "slow tier"]
 fn monitoring_finds_the_exporter_of_every_node_by_its_name() {
     let cluster = with_images(&examples::monitoring());
     // What the refusal of a mount that is to follow its source's says where the source is private.
@@ -106,6 +109,7 @@ fn monitoring_finds_the_exporter_of_every_node_by_its_name() {
 }
 
 #[test]
+#[ignore = "slow tier"]
 fn proxy_routes_to_both_versions_from_every_node() {
     let cluster = with_images(&examples::proxy());
     deploy(&cluster, "proxy", &[]);

@@ -131,6 +131,7 @@ fn writes_before_it_reads(cluster: &Cluster, task: &str) {
 }
 
 #[test]
+#[ignore = "slow tier"]
 fn exec_ends_with_an_error_when_the_node_dies() {
     let cluster = boxes(1, 1);
     let all = tasks(&cluster);
@@ -173,6 +174,7 @@ fn exec_ends_with_an_error_when_the_node_dies() {
 }
 
 #[test]
+#[ignore = "slow tier"]
 fn a_node_lists_and_controls_its_own_containers() {
     let cluster = boxes(1, 0);
     let (task, _) = tasks(&cluster).pop().unwrap();

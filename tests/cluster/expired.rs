@@ -75,6 +75,7 @@ fn come_back(cluster: &Cluster, node: &str) {
 }
 
 #[test]
+#[ignore = "slow tier"]
 fn nodes_with_expired_certificates_rejoin_without_a_wipe() {
     let cluster = Cluster::up(SKEP, 3, 1);
     let before = global(&cluster, 4);
@@ -117,6 +118,7 @@ fn nodes_with_expired_certificates_rejoin_without_a_wipe() {
 }
 
 #[test]
+#[ignore = "slow tier"]
 fn managers_reconnect_after_all_their_certificates_expired() {
     let cluster = Cluster::up(SKEP, 3, 0);
     let before = global(&cluster, 3);
@@ -169,6 +171,7 @@ fn an_old_certificate_is_renewed_during_the_session() {
 }
 
 #[test]
+#[ignore = "slow tier"]
 fn certificates_from_a_fast_clock_are_reported_and_replaced() {
     let cluster = signed_at(SystemTime::now() + 365 * DAY);
     cluster.until("its log names the clocks", || {

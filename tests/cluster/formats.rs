@@ -94,6 +94,7 @@ fn filled() -> Cluster {
 }
 
 #[test]
+#[ignore = "slow tier"]
 fn every_documented_docker_placeholder_exists() {
     let cluster = filled();
     for (command, fields) in LISTS {

@@ -122,6 +122,7 @@ fn refused(output: &CommandOutput, words: &[&str]) {
 }
 
 #[test]
+#[ignore = "slow tier"]
 fn uploads_to_a_full_disk_are_refused_and_leave_nothing() {
     let cluster = Cluster::up(SKEP, 1, 1);
     // An image whose files take 24 MB, for a store that has 20.

@@ -65,6 +65,7 @@ fn shell_image(cluster: &Cluster) {
 }
 
 #[test]
+#[ignore = "slow tier"]
 fn a_task_runs_and_resolves_only_after_its_health_check_succeeds() {
     let cluster = Cluster::up(SKEP, 1, 0);
     shell_image(&cluster);
@@ -179,6 +180,7 @@ fn an_unhealthy_task_is_replaced_with_the_reason() {
 }
 
 #[test]
+#[ignore = "slow tier"]
 fn a_hanging_health_check_fails() {
     let cluster = Cluster::up(SKEP, 1, 0);
     shell_image(&cluster);

@@ -121,6 +121,7 @@ const FAULTS: [Fault; 4] = [
 ];
 
 #[test]
+#[ignore = "slow tier"]
 fn histories_are_linearizable_while_leaders_fail() {
     let cluster = Cluster::up(SKEP, 3, 0);
     let history = History {

@@ -88,6 +88,7 @@ fn says(cluster: &Cluster, service: &str, state: &str, words: &str) -> bool {
 }
 
 #[test]
+#[ignore = "slow tier"]
 fn the_pull_policy_decides_when_the_registry_is_contacted() {
     let plain = "--insecure-registry=outside:5000";
     let cluster = Cluster::up_with(SKEP, 1, 0, &[plain]);
@@ -152,6 +153,7 @@ fn a_pull_shows_each_layer(cluster: &Cluster, app: &OciImage, other: &OciImage) 
 }
 
 #[test]
+#[ignore = "slow tier"]
 fn a_task_starts_intact_during_repeated_image_prunes() {
     let plain = "--insecure-registry=outside:5000";
     let cluster = Cluster::up_with(SKEP, 1, 0, &[plain]);

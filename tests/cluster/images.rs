@@ -57,6 +57,7 @@ fn holding(cluster: &Cluster, name: &str) -> Option<u64> {
 }
 
 #[test]
+#[ignore = "slow tier"]
 fn an_image_loaded_on_one_worker_runs_everywhere_and_outlives_that_worker() {
     let cluster = Cluster::up(SKEP, 1, 2);
     import(&cluster, "node-3", "app:1");
@@ -124,6 +125,7 @@ fn runs_only_where_it_was_built(cluster: &Cluster) {
 }
 
 #[test]
+#[ignore = "slow tier"]
 fn an_image_whose_only_holder_is_down_is_waited_for() {
     let cluster = Cluster::up(SKEP, 1, 1);
     import(&cluster, "node-2", "app:1");
@@ -156,6 +158,7 @@ fn an_image_whose_only_holder_is_down_is_waited_for() {
 }
 
 #[test]
+#[ignore = "slow tier"]
 fn both_archive_formats_load_and_an_invalid_one_leaves_nothing() {
     let cluster = Cluster::up(SKEP, 1, 1);
     let layer = root("layout");
@@ -186,6 +189,7 @@ fn both_archive_formats_load_and_an_invalid_one_leaves_nothing() {
 }
 
 #[test]
+#[ignore = "slow tier"]
 fn image_names_are_stable_and_unknown_images_are_refused() {
     let cluster = Cluster::up(SKEP, 1, 1);
     import(&cluster, "node-1", "app:1");

@@ -46,6 +46,7 @@ fn takes_changes(cluster: &Cluster, name: &str) {
 }
 
 #[test]
+#[ignore = "slow tier"]
 fn a_manager_with_a_wiped_log_stays_out_until_promoted_again() {
     let cluster = Cluster::up(SKEP, 3, 0);
     let before = global(&cluster, 3);
@@ -94,6 +95,7 @@ fn clone(cluster: &Cluster, origin: &str, other: &str) {
 }
 
 #[test]
+#[ignore = "slow tier"]
 fn a_cloned_node_is_refused_without_harm() {
     let cluster = Cluster::bare(SKEP, 5);
     cluster.skep("node-1", &["swarm", "init"]);
@@ -152,6 +154,7 @@ fn a_cloned_node_is_refused_without_harm() {
 }
 
 #[test]
+#[ignore = "slow tier"]
 fn a_cloned_manager_that_starts_first_neither_leads_nor_replaces_the_original() {
     let cluster = Cluster::bare(SKEP, 3).founded(2, 0);
     let both = || managers(&cluster).matches("Reachable").count() == 1;

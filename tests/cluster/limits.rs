@@ -5,6 +5,7 @@ use skep_harness::cluster::Cluster;
 use crate::SKEP;
 
 #[test]
+#[ignore = "slow tier"]
 fn endless_input_and_control_characters_do_no_harm() {
     let cluster = Cluster::up(SKEP, 1, 0);
     for line in [

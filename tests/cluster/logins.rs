@@ -74,6 +74,7 @@ fn changed(cluster: &Cluster, tag: &str) -> CommandOutput {
 }
 
 #[test]
+#[ignore = "slow tier"]
 fn an_expired_login_is_replaced_without_a_new_task() {
     let (cluster, registry) = private(2);
     let user = User {
@@ -156,6 +157,7 @@ fn planned(user: &User<'_>) {
 }
 
 #[test]
+#[ignore = "slow tier"]
 fn a_refused_login_prompts_for_another() {
     let (cluster, registry) = private(0);
     let home = registry.path("");

@@ -56,6 +56,7 @@ fn numbers(text: &str) -> BTreeMap<String, Vec<u32>> {
 }
 
 #[test]
+#[ignore = "slow tier"]
 fn every_manager_shows_all_logs_by_time_and_names_a_node_that_is_lost() {
     let cluster = cluster(3, 0);
     let script =
@@ -130,6 +131,7 @@ fn every_manager_shows_all_logs_by_time_and_names_a_node_that_is_lost() {
 }
 
 #[test]
+#[ignore = "slow tier"]
 fn a_follower_sees_each_line_once_over_rotations_restarts_and_replacements() {
     let cluster = cluster(1, 1);
     let script = "i=0; while :; do j=0; while [ $j -lt 50 ]; do echo line $i; i=$((i+1)); j=$((j+1)); done; \
@@ -189,6 +191,7 @@ fn a_follower_sees_each_line_once_over_rotations_restarts_and_replacements() {
 }
 
 #[test]
+#[ignore = "slow tier"]
 fn following_a_task_ends_when_the_task_exits() {
     let cluster = cluster(1, 0);
     // It writes more than all that lies between holds: it is known to have ended long before its log is read.
@@ -209,6 +212,7 @@ fn following_a_task_ends_when_the_task_exits() {
 }
 
 #[test]
+#[ignore = "slow tier"]
 fn a_log_follower_reports_a_dead_node_and_continues_with_the_others() {
     let cluster = cluster(1, 2);
     let script = "i=0; while :; do echo line $i; i=$((i+1)); sleep 0.05; done";
@@ -242,6 +246,7 @@ fn a_log_follower_reports_a_dead_node_and_continues_with_the_others() {
 }
 
 #[test]
+#[ignore = "slow tier"]
 fn following_resumes_after_a_node_reconnects() {
     let cluster = cluster(1, 1);
     let script = "i=0; while :; do echo line $i; i=$((i+1)); sleep 0.05; done";
@@ -271,6 +276,7 @@ fn following_resumes_after_a_node_reconnects() {
 }
 
 #[test]
+#[ignore = "slow tier"]
 fn log_drivers_honor_their_retention_options() {
     let cluster = cluster(1, 0);
     create(

@@ -18,6 +18,7 @@ mod canaries;
 mod credentials;
 mod daily_operation;
 mod data_files;
+mod demo;
 mod disaster_recovery;
 mod docker_scripts;
 mod docker_tls;

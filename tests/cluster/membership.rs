@@ -55,6 +55,7 @@ fn a_leaving_worker_stops_its_tasks_and_can_rejoin() {
 }
 
 #[test]
+#[ignore = "slow tier"]
 fn a_node_removed_during_a_partition_stops_its_containers_on_reconnect() {
     let cluster = Cluster::up(SKEP, 1, 2);
     let create = ["service", "create", "--name", "web", "--replicas", "3"];
@@ -87,6 +88,7 @@ fn a_node_removed_during_a_partition_stops_its_containers_on_reconnect() {
 }
 
 #[test]
+#[ignore = "slow tier"]
 fn a_worker_learns_of_managers_that_joined_later() {
     let cluster = Cluster::up(SKEP, 1, 3);
     for joiner in ["node-3", "node-4"] {
@@ -113,6 +115,7 @@ fn a_worker_learns_of_managers_that_joined_later() {
 }
 
 #[test]
+#[ignore = "slow tier"]
 fn a_manager_unreachable_from_the_leader_still_records_its_join() {
     let cluster = Cluster::bare(SKEP, 2);
     cluster.skep("node-1", &["swarm", "init"]);
@@ -134,6 +137,7 @@ fn a_manager_unreachable_from_the_leader_still_records_its_join() {
 }
 
 #[test]
+#[ignore = "slow tier"]
 fn nodes_can_join_with_availability_drain() {
     let cluster = Cluster::bare(SKEP, 2);
     let small = ["swarm", "init", "--default-addr-pool-mask-length", "30"];
@@ -164,6 +168,7 @@ fn nodes_can_join_with_availability_drain() {
 }
 
 #[test]
+#[ignore = "slow tier"]
 fn all_managers_but_the_last_can_leave() {
     let cluster = Cluster::up(SKEP, 3, 0);
     let first = cluster.leader("node-1").expect("a leader");
@@ -199,6 +204,7 @@ fn all_managers_but_the_last_can_leave() {
 }
 
 #[test]
+#[ignore = "slow tier"]
 fn force_new_cluster_completes_after_the_client_disconnects() {
     let cluster = Cluster::up(SKEP, 1, 0);
     cluster.skep("node-1", &["network", "create", "kept"]);

@@ -23,6 +23,7 @@ fn create(cluster: &Cluster, name: &str, more: &[&str]) {
 }
 
 #[test]
+#[ignore = "slow tier"]
 fn a_global_service_has_one_task_on_each_node_that_meets_its_constraints() {
     let cluster = Cluster::up(SKEP, 1, 2);
     create(&cluster, "all", &["--mode", "global"]);
@@ -172,6 +173,7 @@ fn jobs_run_to_completion_including_on_new_nodes() {
 }
 
 #[test]
+#[ignore = "slow tier"]
 fn a_service_with_a_long_lost_after_waits_for_a_down_node() {
     let cluster = Cluster::up(SKEP, 1, 2);
     let workers = ["--replicas", "2", "--constraint", "node.role==worker"];
@@ -196,6 +198,7 @@ fn a_service_with_a_long_lost_after_waits_for_a_down_node() {
 }
 
 #[test]
+#[ignore = "slow tier"]
 fn a_drain_timeout_sets_the_exit_code_and_the_drain_continues() {
     let cluster = crate::secrets::cluster(1, 1);
     let options = [
@@ -243,6 +246,7 @@ fn well_on_node_2(cluster: &Cluster, more: &[&str]) {
 }
 
 #[test]
+#[ignore = "slow tier"]
 fn a_drain_stops_a_task_only_when_its_replacement_is_healthy() {
     let cluster = crate::secrets::cluster(1, 1);
     well_on_node_2(&cluster, &[]);
@@ -265,6 +269,7 @@ fn a_drain_stops_a_task_only_when_its_replacement_is_healthy() {
 }
 
 #[test]
+#[ignore = "slow tier"]
 fn a_drain_waits_for_stop_first_replacements_to_run() {
     let cluster = crate::secrets::cluster(1, 1);
     well_on_node_2(
@@ -297,6 +302,7 @@ fn a_drain_waits_for_stop_first_replacements_to_run() {
 }
 
 #[test]
+#[ignore = "slow tier"]
 fn a_drain_does_not_wait_for_a_dead_node() {
     let cluster = Cluster::up(SKEP, 1, 1);
     create(&cluster, "web", &["--replicas", "2"]);

@@ -98,6 +98,7 @@ fn an_exited_task_restarts_after_its_delay_and_its_service_has_not_converged() {
 }
 
 #[test]
+#[ignore = "slow tier"]
 fn a_task_over_its_memory_limit_is_killed_and_reported() {
     let cluster = Cluster::up(SKEP, 1, 0);
     let args = [
@@ -127,6 +128,7 @@ fn a_task_over_its_memory_limit_is_killed_and_reported() {
 }
 
 #[test]
+#[ignore = "slow tier"]
 fn more_replicas_than_fit_are_pending_with_the_reason() {
     let cluster = Cluster::up(SKEP, 1, 0);
     let args = [

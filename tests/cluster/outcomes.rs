@@ -101,6 +101,7 @@ fn a_rollback_restores_contents_unless_they_were_revoked(cluster: &Cluster) {
 }
 
 #[test]
+#[ignore = "slow tier"]
 fn commands_report_true_outcomes_and_roll_back_to_what_ran() {
     let cluster = cluster(1, 0);
     failures_are_reported_again_and_to_nobody_else(&cluster);

@@ -88,6 +88,7 @@ fn one_name_resolves_to_three_containers_on_three_nodes() {
 }
 
 #[test]
+#[ignore = "slow tier"]
 fn a_service_name_survives_node_loss() {
     let cluster = Cluster::up(SKEP, 3, 0);
     let client = web_and_client(&cluster);
@@ -122,6 +123,7 @@ fn a_service_name_survives_node_loss() {
 }
 
 #[test]
+#[ignore = "slow tier"]
 fn a_network_in_use_is_not_removed_and_an_unused_one_is() {
     let cluster = Cluster::up(SKEP, 1, 0);
     cluster.skep(
@@ -165,6 +167,7 @@ fn a_network_in_use_is_not_removed_and_an_unused_one_is() {
 }
 
 #[test]
+#[ignore = "slow tier"]
 fn a_network_has_the_requested_mtu() {
     let cluster = Cluster::up(SKEP, 1, 0);
     let create = |options: &[&str]| {
@@ -199,6 +202,7 @@ fn a_network_has_the_requested_mtu() {
 }
 
 #[test]
+#[ignore = "slow tier"]
 fn a_network_recreated_at_once_accepts_tasks() {
     let cluster = Cluster::up(SKEP, 1, 0);
     cluster.skep("node-1", &["network", "create", "front"]);
@@ -221,6 +225,7 @@ fn a_network_recreated_at_once_accepts_tasks() {
 }
 
 #[test]
+#[ignore = "slow tier"]
 fn a_container_has_egress_through_its_host() {
     let cluster = Cluster::up(SKEP, 1, 0);
     let client = web_and_client(&cluster);

@@ -22,6 +22,15 @@ fn runs_on(cluster: &Cluster, node: &str) -> Value {
     tasks.remove(0)
 }
 
+/// The worker that runs the task, and the other worker.
+fn workers(cluster: &Cluster) -> (&'static str, &'static str) {
+    if cluster.running("node-1", "db")[0]["node"] == "node-2" {
+        ("node-2", "node-3")
+    } else {
+        ("node-3", "node-2")
+    }
+}
+
 fn refused(cluster: &Cluster, line: &str, words: &str) {
     let output = cluster.tried("node-1", line);
     assert!(
@@ -141,16 +150,26 @@ fn an_outdated_copy_is_set_aside(cluster: &Cluster, home: &str, other: &str) {
 }
 
 #[test]
+fn a_volume_moves_with_its_data_and_its_task() {
+    let cluster = cluster(1, 2);
+    cluster.typed("node-1", CREATE);
+    sh(&cluster, "echo first >/rows/log");
+    let (home, other) = workers(&cluster);
+    refused(&cluster, &format!("node drain {home}"), "--move-volumes");
+
+    cluster.typed("node-1", &format!("volume move rows --to {other}"));
+
+    runs_on(&cluster, other);
+    assert_eq!(sh(&cluster, "cat /rows/log"), "first\n");
+}
+
+#[test]
+#[ignore = "slow tier"]
 fn a_service_never_loses_sight_of_its_volume() {
     let cluster = cluster(1, 2);
     cluster.typed("node-1", CREATE);
     sh(&cluster, "echo first >/rows/log");
-    let on_second = cluster.running("node-1", "db")[0]["node"] == "node-2";
-    let (home, other) = if on_second {
-        ("node-2", "node-3")
-    } else {
-        ("node-3", "node-2")
-    };
+    let (home, other) = workers(&cluster);
     planned_changes_keep_the_data(&cluster, home, other);
     the_user_decides_after_a_loss(&cluster, home, other);
     nodes_correct_restored_managers(&cluster, home);

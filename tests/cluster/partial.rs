@@ -19,6 +19,7 @@ fn row(cluster: &Cluster, on: &str, name: &str) -> Value {
 }
 
 #[test]
+#[ignore = "slow tier"]
 fn nodes_and_tasks_outlast_partial_failures() {
     let cluster = Cluster::bare(SKEP, 5);
     cluster.lab.add_disk(HUNG).unwrap();

@@ -118,6 +118,7 @@ fn update(cluster: &Cluster, version: u32, order: &str, parallelism: &str) {
 }
 
 #[test]
+#[ignore = "slow tier"]
 fn a_rolling_update_under_load_loses_no_request() {
     let cluster = Cluster::alone(SKEP, 3, 0);
     web(&cluster);
@@ -146,6 +147,7 @@ fn a_rolling_update_under_load_loses_no_request() {
 }
 
 #[test]
+#[ignore = "slow tier"]
 fn open_connections_are_served_before_a_draining_task_stops() {
     let log = "--log-level=info,skep_worker=debug";
     let cluster = Cluster::up_with(SKEP, 1, 1, &[log]);
@@ -189,6 +191,7 @@ fn open_connections_are_served_before_a_draining_task_stops() {
 }
 
 #[test]
+#[ignore = "slow tier"]
 fn redis_is_reached_by_its_name_from_another_node() {
     let cluster = Cluster::up(SKEP, 3, 0);
     load_image(&cluster, &programs::redis());
@@ -223,6 +226,7 @@ fn sql(cluster: &Cluster, statement: &str) -> String {
 }
 
 #[test]
+#[ignore = "slow tier"]
 fn postgres_keeps_its_rows_over_a_move_and_the_death_of_its_node() {
     // Machines of a lab have a /tmp of their own, and see this.
     let storage = tempfile::tempdir_in(packages::cache()).unwrap();

@@ -50,6 +50,7 @@ fn every_node_accepts_and_the_task_sees_the_client() {
 }
 
 #[test]
+#[ignore = "slow tier"]
 fn a_port_follows_its_tasks_when_a_node_dies() {
     let cluster = Cluster::up(SKEP, 3, 0);
     publish(&cluster, "3");
@@ -64,6 +65,7 @@ fn a_port_follows_its_tasks_when_a_node_dies() {
 }
 
 #[test]
+#[ignore = "slow tier"]
 fn a_port_conflict_is_reported_with_its_node() {
     let cluster = Cluster::up(SKEP, 1, 0);
     let held = cluster
@@ -95,6 +97,7 @@ fn a_port_conflict_is_reported_with_its_node() {
 }
 
 #[test]
+#[ignore = "slow tier"]
 fn a_port_that_is_taken_is_refused() {
     let cluster = Cluster::up(SKEP, 1, 0);
     publish(&cluster, "1");

@@ -74,6 +74,7 @@ fn digest_of(cluster: &Cluster, service: &str) -> String {
 }
 
 #[test]
+#[ignore = "slow tier"]
 fn three_nodes_run_the_digest_that_the_tag_resolved_to() {
     let mirror = "--registry-mirror=outside:5000=http://outside:5999";
     let plain = "--insecure-registry=outside:5000";
@@ -149,6 +150,7 @@ fn refusals(cluster: &Cluster) {
 }
 
 #[test]
+#[ignore = "slow tier"]
 fn a_private_image_is_pulled_with_the_login_of_its_service() {
     let mut registry = with_images(5443, Kind::Private);
     let config = format!("--config={}", registry.config().display());
@@ -410,6 +412,7 @@ fn a_pruned_name_means_the_registry_again(cluster: &Cluster, base: &str) {
 }
 
 #[test]
+#[ignore = "slow tier"]
 fn a_registry_that_is_a_service_itself_serves_the_cluster() {
     let cluster = Cluster::up(SKEP, 3, 0);
     let files = directory();

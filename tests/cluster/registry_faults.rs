@@ -74,6 +74,7 @@ impl Drop for CloseOnDrop<'_> {
 }
 
 #[test]
+#[ignore = "slow tier"]
 fn a_pull_resumes_after_a_registry_outage() {
     let plain = "--insecure-registry=outside:5000";
     let cluster = Cluster::up_with(SKEP, 1, 1, &[plain]);
@@ -103,6 +104,7 @@ fn a_pull_resumes_after_a_registry_outage() {
 }
 
 #[test]
+#[ignore = "slow tier"]
 fn a_pull_on_a_full_disk_leaves_nothing_and_succeeds_later() {
     let plain = "--insecure-registry=outside:5000";
     let cluster = Cluster::up_with(SKEP, 1, 1, &[plain]);
@@ -170,6 +172,7 @@ fn a_pull_on_a_full_disk_leaves_nothing_and_succeeds_later() {
 }
 
 #[test]
+#[ignore = "slow tier"]
 fn a_custom_ca_is_trusted_only_for_its_registry() {
     let mut trusted = Registry::new(5443, Kind::Mutual);
     let mut stranger = Registry::new(5444, Kind::Tls);
@@ -200,6 +203,7 @@ fn a_custom_ca_is_trusted_only_for_its_registry() {
 }
 
 #[test]
+#[ignore = "slow tier"]
 fn a_filling_disk_loses_its_oldest_images_that_can_be_pulled_again() {
     let cluster = Cluster::up_with(SKEP, 1, 1, &["--insecure-registry=outside:5000"]);
     let mut registry = Registry::new(5000, Kind::Plain);

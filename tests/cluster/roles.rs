@@ -122,6 +122,7 @@ fn promoted_workers_take_over_without_affecting_containers() {
 }
 
 #[test]
+#[ignore = "slow tier"]
 fn managers_come_and_go_in_any_order_from_one_to_five() {
     let cluster = Cluster::up(SKEP, 1, 4);
     global_service(&cluster);
@@ -168,6 +169,7 @@ fn managers_come_and_go_in_any_order_from_one_to_five() {
 }
 
 #[test]
+#[ignore = "slow tier"]
 fn a_voter_that_was_offline_votes_for_an_unknown_member() {
     let cluster = Cluster::up(SKEP, 3, 2);
     until_managers(&cluster, "node-1", &[1, 2, 3]);
@@ -211,6 +213,7 @@ fn a_voter_that_was_offline_votes_for_an_unknown_member() {
 }
 
 #[test]
+#[ignore = "slow tier"]
 fn a_departure_that_would_cost_the_quorum_is_refused() {
     let cluster = Cluster::up(SKEP, 3, 0);
     until_managers(&cluster, "node-1", &[1, 2, 3]);
@@ -250,6 +253,7 @@ fn a_departure_that_would_cost_the_quorum_is_refused() {
 }
 
 #[test]
+#[ignore = "slow tier"]
 fn a_role_change_survives_leader_loss() {
     let cluster = Cluster::up(SKEP, 4, 1);
     until_managers(&cluster, "node-1", &[1, 2, 3, 4]);
@@ -282,6 +286,7 @@ fn a_role_change_survives_leader_loss() {
 }
 
 #[test]
+#[ignore = "slow tier"]
 fn permanently_lost_leaders_are_replaced_one_after_another() {
     let cluster = Cluster::up(SKEP, 3, 2);
     let mut there = vec![1, 2, 3];
@@ -306,6 +311,7 @@ fn permanently_lost_leaders_are_replaced_one_after_another() {
 }
 
 #[test]
+#[ignore = "slow tier"]
 fn roles_change_in_random_order() {
     let cluster = Cluster::up(SKEP, 1, 4);
     let mut there = vec![1];

@@ -25,6 +25,7 @@ fn revision(cluster: &Cluster) -> i64 {
 }
 
 #[test]
+#[ignore = "slow tier"]
 fn a_second_command_completes_an_interrupted_rollout() {
     let cluster = Cluster::up(SKEP, 1, 0);
     create(&cluster, &["--update-delay", "2s"]);
@@ -64,6 +65,7 @@ fn a_second_command_completes_an_interrupted_rollout() {
 }
 
 #[test]
+#[ignore = "slow tier"]
 fn a_paused_rollout_can_be_resumed() {
     let cluster = Cluster::up(SKEP, 1, 0);
     create(&cluster, &["--update-delay", "30s"]);
@@ -91,6 +93,7 @@ fn a_paused_rollout_can_be_resumed() {
 }
 
 #[test]
+#[ignore = "slow tier"]
 fn a_rollout_without_quorum_fails_and_changes_nothing() {
     let cluster = Cluster::up(SKEP, 3, 0);
     create(&cluster, &[]);

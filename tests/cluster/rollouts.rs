@@ -50,6 +50,7 @@ pub(crate) fn web(cluster: &Cluster) {
 }
 
 #[test]
+#[ignore = "slow tier"]
 fn good_bad_and_competing_rollouts_exit_with_their_codes_and_lose_no_request() {
     let cluster = Cluster::alone(SKEP, 3, 0);
     web(&cluster);

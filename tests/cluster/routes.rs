@@ -94,6 +94,7 @@ fn resolve_to(cluster: &Cluster, machine: &str) {
 }
 
 #[test]
+#[ignore = "slow tier"]
 fn acme_certificates_and_requests_survive_updates_and_the_loss_of_the_leader() {
     let cluster = Cluster::up(SKEP, 3, 0);
     // A loaded machine must not make a node count as lost.
@@ -344,6 +345,7 @@ fn stacks_have_own_certificates_and_traefik_labels(cluster: &Cluster, root: &str
 }
 
 #[test]
+#[ignore = "slow tier"]
 fn a_rollback_leaves_the_proxy_its_port_and_a_restore_stops_it() {
     let cluster = Cluster::up(SKEP, 1, 1);
     cluster.typed(ON, "swarm backup -o /run/before");

@@ -28,6 +28,7 @@ fn ends(cluster: &Cluster, line: &str, code: i32, words: &str) {
 }
 
 #[test]
+#[ignore = "slow tier"]
 fn the_backup_example_dumps_and_restores() {
     let images = examples::backup();
     let cluster = Cluster::up_with(SKEP, 1, 1, &["--metrics-addr", "{address}:9323"]);

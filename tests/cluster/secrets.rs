@@ -85,6 +85,7 @@ fn holders(cluster: &Cluster, node: &str, text: &str) -> String {
 }
 
 #[test]
+#[ignore = "slow tier"]
 fn a_task_sees_its_files_as_specified_and_only_its_node_holds_them() {
     let cluster = cluster(1, 2);
     create(&cluster, "secret", "key", "open-sesame-77");
@@ -143,6 +144,7 @@ fn a_task_sees_its_files_as_specified_and_only_its_node_holds_them() {
 }
 
 #[test]
+#[ignore = "slow tier"]
 fn a_rotation_replaces_the_file_and_signals_the_process() {
     let cluster = cluster(1, 1);
     create(&cluster, "secret", "key", "first");
@@ -179,6 +181,7 @@ fn a_rotation_replaces_the_file_and_signals_the_process() {
 }
 
 #[test]
+#[ignore = "slow tier"]
 fn a_rolling_rotation_replaces_tasks_then_revokes_the_old_content() {
     let cluster = cluster(1, 1);
     create(&cluster, "config", "page", "one");
@@ -207,6 +210,7 @@ fn a_rolling_rotation_replaces_tasks_then_revokes_the_old_content() {
 }
 
 #[test]
+#[ignore = "slow tier"]
 fn secrets_survive_a_killed_daemon_and_reach_new_tasks() {
     let cluster = cluster(1, 1);
     create(&cluster, "secret", "key", "kept-in-memory");
@@ -244,6 +248,7 @@ fn secrets_survive_a_killed_daemon_and_reach_new_tasks() {
 }
 
 #[test]
+#[ignore = "slow tier"]
 fn invalid_requests_are_refused_with_names_and_numbers() {
     let cluster = cluster(1, 0);
     create(&cluster, "secret", "db-password", "x");
@@ -384,6 +389,7 @@ configs: {page: {content: hello-1}}
 }
 
 #[test]
+#[ignore = "slow tier"]
 fn a_rotation_resumes_no_update_and_reports_what_it_does_not_reach() {
     let cluster = cluster(1, 0);
     create(&cluster, "secret", "key", "one");
@@ -412,6 +418,7 @@ fn a_rotation_resumes_no_update_and_reports_what_it_does_not_reach() {
 }
 
 #[test]
+#[ignore = "slow tier"]
 fn a_variable_is_stored_nowhere_and_a_rotation_replaces_its_tasks() {
     let cluster = cluster(1, 1);
     create(&cluster, "secret", "key", "sesame-1\n");

@@ -6,6 +6,7 @@ use std::net::SocketAddr;
 use skep_harness::cluster::{Cluster, CommandOutput, node};
 use skep_harness::load::Stop;
 use skep_harness::packages;
+use tempfile::TempDir;
 
 use crate::SKEP;
 
@@ -74,12 +75,12 @@ impl Servers {
     }
 }
 
-#[test]
-fn bare_servers_become_a_cluster_and_are_upgraded_over_ssh() {
+/// Starts machines with sshd, sudo and systemd, and a client that has skep. Also returns the directory of their SSH keys.
+fn bare_servers(count: usize) -> (Servers, TempDir) {
     let tree = packages::tree(&["openssh-client", "openssh-server", "sudo", "systemd"]);
-    let keys = tempfile::tempdir_in(packages::cache()).unwrap();
-    let (tree, keys) = (tree.display(), keys.path().display());
-    let servers = Servers(Cluster::bare(SKEP, 4));
+    let key_directory = tempfile::tempdir_in(packages::cache()).unwrap();
+    let (tree, keys) = (tree.display(), key_directory.path().display());
+    let servers = Servers(Cluster::bare(SKEP, count));
     servers.run(
         CLIENT,
         &format!("{tree}/usr/bin/ssh-keygen -q -t ed25519 -N '' -f {keys}/key"),
@@ -92,7 +93,7 @@ fn bare_servers_become_a_cluster_and_are_upgraded_over_ssh() {
         CLIENT,
         &format!("{prepare}; strip -o /usr/local/bin/skep /run/lab/lab"),
     );
-    for name in (1..=4).map(node) {
+    for name in (1..=count).map(node) {
         servers.0.lab.stop_daemon(&name).unwrap();
         servers.run(
             &name,
@@ -105,6 +106,24 @@ fn bare_servers_become_a_cluster_and_are_upgraded_over_ssh() {
                 == 0
         });
     }
+    (servers, key_directory)
+}
+
+#[test]
+fn a_bare_server_is_installed_over_ssh() {
+    let (servers, _keys) = bare_servers(1);
+    servers.assert_bare("node-1");
+
+    servers.says(CLIENT, "skep swarm bootstrap node-1", "ready, as a manager");
+
+    servers.run("node-1", "systemctl is-active skep");
+    servers.says(CLIENT, "skep node ls", "Leader");
+}
+
+#[test]
+#[ignore = "slow tier"]
+fn bare_servers_become_a_cluster_and_are_upgraded_over_ssh() {
+    let (servers, _keys) = bare_servers(4);
     let before = servers.run("node-4", KERNEL_STATE);
     bootstrap(&servers);
     refusals(&servers);

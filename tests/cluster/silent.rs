@@ -1,4 +1,4 @@
-//! Nodes whose daemons hang, as on an unresponsive disk, while their kernels and containers keep running.
+//! Nodes that shut down, and nodes whose daemons hang while their kernels and containers keep running.
 
 use skep_harness::cluster::{Cluster, node};
 use skep_harness::load::Stop;
@@ -77,6 +77,24 @@ fn shut_down(cluster: &Cluster, node: &str) {
 }
 
 #[test]
+fn a_node_gives_up_its_tasks_when_its_machine_shuts_down() {
+    let cluster = Cluster::up(SKEP, 3, 0);
+    // The daemon restarts first, and must keep its task until the shutdown.
+    cluster.typed("node-1", "swarm update --down-after 2m");
+    cluster.typed(
+        "node-1",
+        "service create --name web --replicas 3 skep/hello",
+    );
+
+    shut_down(&cluster, "node-3");
+
+    cluster.until("all replicas run again", || {
+        cluster.running("node-1", "web").len() == 3
+    });
+}
+
+#[test]
+#[ignore = "slow tier"]
 fn a_node_that_hangs_or_shuts_down_is_replaced_and_rejoins_without_losing_requests() {
     unnoticed(|cluster, more| {
         let leader = cluster.leader("node-1").unwrap();
@@ -99,6 +117,7 @@ fn a_node_that_hangs_or_shuts_down_is_replaced_and_rejoins_without_losing_reques
 }
 
 #[test]
+#[ignore = "slow tier"]
 fn no_request_is_lost_when_all_daemons_stall() {
     unnoticed(|cluster, more| {
         for number in 1..=3 {

@@ -9,6 +9,7 @@ use crate::SKEP;
 const CONFIGS: usize = 220;
 
 #[test]
+#[ignore = "slow tier"]
 fn a_large_snapshot_reaches_a_slow_manager_while_the_leader_accepts_writes() {
     let tools = packages::tree(&["iproute2"]);
     let cluster = Cluster::alone(SKEP, 2, 1);

@@ -87,6 +87,7 @@ fn follows(cluster: &Cluster, folder: &Folder, why: &str) {
 }
 
 #[test]
+#[ignore = "slow tier"]
 fn services_wait_for_healthy_dependencies() {
     let (cluster, folder) = shop();
     follows(&cluster, &folder, "both are new");
@@ -110,6 +111,7 @@ fn services_wait_for_healthy_dependencies() {
 }
 
 #[test]
+#[ignore = "slow tier"]
 fn a_terminal_shows_progress_bars_for_services_and_pending_tasks() {
     let (cluster, folder) = shop();
     let shown = |command: &str, sum: &str| {

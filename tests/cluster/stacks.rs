@@ -160,6 +160,7 @@ fn a_stack_is_created_updated_and_removed() {
 }
 
 #[test]
+#[ignore = "slow tier"]
 fn stack_removal_keeps_objects_that_others_use() {
     let cluster = Cluster::up(SKEP, 1, 0);
     let folder = Folder::new(
@@ -182,6 +183,7 @@ fn stack_removal_keeps_objects_that_others_use() {
 }
 
 #[test]
+#[ignore = "slow tier"]
 fn an_undeployable_stack_is_refused_up_front() {
     let cluster = Cluster::up(SKEP, 1, 0);
     let folder = Folder::new(SHOP);
@@ -241,6 +243,7 @@ fn an_undeployable_stack_is_refused_up_front() {
 }
 
 #[test]
+#[ignore = "slow tier"]
 fn unschedulable_and_slow_services_have_their_exit_codes() {
     let cluster = Cluster::up(SKEP, 1, 0);
     let folder = Folder::new(
@@ -260,6 +263,7 @@ fn unschedulable_and_slow_services_have_their_exit_codes() {
 }
 
 #[test]
+#[ignore = "slow tier"]
 fn the_example_of_the_built_in_image_runs() {
     let cluster = Cluster::up(SKEP, 1, 0);
     let folder = Folder::new("services: {}\n");
@@ -290,6 +294,7 @@ fn versions_of(command: &str, action: &str) -> String {
 }
 
 #[test]
+#[ignore = "slow tier"]
 fn a_failed_version_is_rolled_back_or_paused_with_its_exit_code() {
     let cluster = Cluster::up(SKEP, 1, 0);
     let folder = Folder::new(&versions_of("[serve]", "rollback"));
@@ -326,6 +331,7 @@ fn a_failed_version_is_rolled_back_or_paused_with_its_exit_code() {
 }
 
 #[test]
+#[ignore = "slow tier"]
 fn a_service_that_exits_after_its_start_is_not_reported_running() {
     let cluster = Cluster::up(SKEP, 1, 0);
     // The monitor time must clearly outlast the program.
@@ -351,6 +357,7 @@ fn slowly(greeting: &str, delay: &str) -> String {
 }
 
 #[test]
+#[ignore = "slow tier"]
 fn a_second_deploy_completes_an_interrupted_one() {
     let cluster = Cluster::up(SKEP, 1, 0);
     let slow = |greeting: &str| slowly(greeting, "delay: 3s");
@@ -388,6 +395,7 @@ fn a_second_deploy_completes_an_interrupted_one() {
 }
 
 #[test]
+#[ignore = "slow tier"]
 fn a_deploy_survives_leader_loss_and_ends_when_no_manager_responds() {
     let cluster = Cluster::up(SKEP, 3, 0);
     let slow = |greeting: &str| slowly(greeting, "delay: 3s");
@@ -434,6 +442,7 @@ fn a_deploy_survives_leader_loss_and_ends_when_no_manager_responds() {
 }
 
 #[test]
+#[ignore = "slow tier"]
 fn a_deploy_reports_a_concurrent_change_in_json_too() {
     let cluster = Cluster::up(SKEP, 1, 0);
     let slow = |greeting: &str| slowly(greeting, "delay: 60s");

@@ -53,6 +53,7 @@ fn stop(cluster: &Cluster) {
 }
 
 #[test]
+#[ignore = "slow tier"]
 fn the_cluster_survives_any_missing_or_damaged_file() {
     let cluster = Cluster::up(SKEP, 1, 0);
     cluster.typed("node-1", "service create --name web skep/hello");
@@ -144,6 +145,7 @@ fn only_a_leave_removes_state_without_a_membership(cluster: &Cluster, process: &
 }
 
 #[test]
+#[ignore = "slow tier"]
 fn a_worker_follows_new_managers_and_host_names_and_its_removal_names_its_volumes() {
     let cluster = Cluster::up(SKEP, 1, 2);
     let nodes = || cluster.tried("node-2", "node ls").out;

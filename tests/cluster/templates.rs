@@ -79,6 +79,7 @@ fn templates_are_expanded_per_task_and_invalid_ones_refused() {
 
 /// Neither of the two versions would do with the other's template.
 #[test]
+#[ignore = "slow tier"]
 fn a_stack_changes_a_template_and_its_service_at_once() {
     let cluster = cluster(1, 0);
     let stack = |secret: &str| {

@@ -125,6 +125,7 @@ pub fn skep() -> &'static str {
 const SH: &str = r#"sh -c "$SCRIPT""#;
 
 #[test]
+#[ignore = "slow tier"]
 fn a_terminal_follows_resizes_and_is_restored_on_every_exit() {
     let cluster = boxes(1, 1);
     let all = tasks(&cluster);
@@ -181,6 +182,7 @@ fn a_terminal_follows_resizes_and_is_restored_on_every_exit() {
 }
 
 #[test]
+#[ignore = "slow tier"]
 fn a_service_can_allocate_a_tty() {
     let cluster = boxes(1, 0);
     let script =

@@ -34,6 +34,7 @@ fn three_replicas(cluster: &Cluster) {
 }
 
 #[test]
+#[ignore = "slow tier"]
 fn three_replicas_run_on_three_nodes_through_any_manager() {
     let cluster = Cluster::up(SKEP, 3, 0);
     three_replicas(&cluster);
@@ -43,6 +44,7 @@ fn three_replicas_run_on_three_nodes_through_any_manager() {
 }
 
 #[test]
+#[ignore = "slow tier"]
 fn tasks_of_a_killed_worker_are_rescheduled() {
     let cluster = Cluster::up(SKEP, 1, 2);
     three_replicas(&cluster);
@@ -77,6 +79,7 @@ fn a_killed_leader_is_replaced_and_nothing_acknowledged_is_lost() {
 }
 
 #[test]
+#[ignore = "slow tier"]
 fn a_stopping_leader_hands_over_without_disturbing_clients() {
     let cluster = Cluster::up(SKEP, 3, 0);
     for round in 0..3 {
@@ -113,6 +116,7 @@ fn a_stopping_leader_hands_over_without_disturbing_clients() {
 }
 
 #[test]
+#[ignore = "slow tier"]
 fn a_restarting_leader_keeps_its_tasks() {
     let cluster = Cluster::up(SKEP, 3, 0);
     three_replicas(&cluster);
@@ -142,6 +146,7 @@ fn a_restarting_leader_keeps_its_tasks() {
 }
 
 #[test]
+#[ignore = "slow tier"]
 fn the_cluster_recovers_when_all_nodes_restart_in_any_order() {
     let cluster = Cluster::up(SKEP, 3, 0);
     three_replicas(&cluster);
@@ -159,6 +164,7 @@ fn the_cluster_recovers_when_all_nodes_restart_in_any_order() {
 }
 
 #[test]
+#[ignore = "slow tier"]
 fn a_brief_partition_changes_nothing() {
     let cluster = Cluster::alone(SKEP, 1, 2);
     three_replicas(&cluster);
@@ -183,6 +189,7 @@ fn a_brief_partition_changes_nothing() {
 }
 
 #[test]
+#[ignore = "slow tier"]
 fn a_node_stops_replaced_tasks_after_a_long_partition() {
     let cluster = Cluster::up(SKEP, 1, 2);
     three_replicas(&cluster);
@@ -200,6 +207,7 @@ fn a_node_stops_replaced_tasks_after_a_long_partition() {
 }
 
 #[test]
+#[ignore = "slow tier"]
 fn after_mass_node_loss_tasks_move_node_by_node_with_a_reason() {
     let cluster = Cluster::up(SKEP, 3, 3);
     cluster.typed(

@@ -89,6 +89,7 @@ const REFUSED: [(&str, &str); 23] = [
 ];
 
 #[test]
+#[ignore = "slow tier"]
 fn a_job_with_a_deploy_token_rolls_out_its_service_and_can_do_nothing_else() {
     let cluster = Cluster::up(SKEP, 1, 1);
     for name in ["r.example/web:1", "r.example/web:2", "r.example/other:1"] {
@@ -197,6 +198,7 @@ fn beyond() -> [(String, &'static str); 5] {
 }
 
 #[test]
+#[ignore = "slow tier"]
 fn a_job_with_a_deploy_token_rolls_out_a_stack_within_its_scope() {
     let cluster = Cluster::up(SKEP, 1, 0);
     for name in ["r.example/web:1", "r.example/web:2", "r.example/other:1"] {
@@ -267,6 +269,7 @@ fn a_job_with_a_deploy_token_rolls_out_a_stack_within_its_scope() {
 }
 
 #[test]
+#[ignore = "slow tier"]
 fn readers_can_read_and_admins_can_write() {
     let cluster = Cluster::up(SKEP, 1, 0);
     let create = ["service", "create", "--name", "web", "--update-monitor=0s"];
@@ -295,6 +298,7 @@ fn readers_can_read_and_admins_can_write() {
 }
 
 #[test]
+#[ignore = "slow tier"]
 fn expired_revoked_and_foreign_tokens_are_reported() {
     let cluster = Cluster::up(SKEP, 1, 0);
     let brief = RemoteClient::new(&cluster, &[1], &["--expires", "1s", "brief"]);
@@ -376,6 +380,7 @@ fn a_context_connects_to_the_cluster_and_is_private_to_its_user() {
 }
 
 #[test]
+#[ignore = "slow tier"]
 fn a_watch_fails_over_to_the_next_manager_with_the_same_result() {
     let cluster = Cluster::up(SKEP, 3, 0);
     for name in ["r.example/web:1", "r.example/web:2"] {

@@ -50,6 +50,7 @@ fn here(line: &str, task: &str) -> String {
 }
 
 #[test]
+#[ignore = "slow tier"]
 fn the_tour_with_a_registry_works_as_it_is_typed() {
     let mut registries =
         [(5443, Kind::Private), (5000, Kind::Plain)].map(|(port, kind)| Registry::new(port, kind));
@@ -94,6 +95,7 @@ fn the_tour_with_a_registry_works_as_it_is_typed() {
 }
 
 #[test]
+#[ignore = "slow tier"]
 fn the_first_tour_works_as_it_is_typed() {
     let cluster = Cluster::up(SKEP, 3, 0);
     let mut output = String::new();

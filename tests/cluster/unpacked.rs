@@ -198,6 +198,7 @@ fn mounted(layers: &[PathBuf]) -> BTreeMap<PathBuf, String> {
 }
 
 #[test]
+#[ignore = "slow tier"]
 fn an_unpacked_image_matches_umoci_file_by_file() {
     let layout = programs::Layout::new(&[
         "nginx",

@@ -58,6 +58,7 @@ fn the_pair_is_named(cluster: &Cluster) {
 }
 
 #[test]
+#[ignore = "slow tier"]
 fn new_connections_avoid_unreachable_and_exited_tasks() {
     let cluster = Cluster::up_with(SKEP, 1, 2, &["--metrics-addr", "{address}:9323"]);
     // A busy machine must not move a task.

@@ -109,6 +109,7 @@ fn a_crashing_version_pauses_or_rolls_back_with_its_exit_code() {
 }
 
 #[test]
+#[ignore = "slow tier"]
 fn an_update_and_its_watch_survive_leader_loss() {
     let cluster = Cluster::up(SKEP, 3, 0);
     create(&cluster, "4", &["--update-delay", "1s"]);
@@ -133,6 +134,7 @@ fn an_update_and_its_watch_survive_leader_loss() {
 }
 
 #[test]
+#[ignore = "slow tier"]
 fn a_rollback_restores_the_previous_spec() {
     let cluster = Cluster::up(SKEP, 1, 1);
     create(&cluster, "2", &["--env", "V=1"]);
@@ -153,6 +155,7 @@ fn a_rollback_restores_the_previous_spec() {
 }
 
 #[test]
+#[ignore = "slow tier"]
 fn every_other_outcome_has_its_exit_code() {
     let cluster = Cluster::up(SKEP, 1, 1);
     create(&cluster, "2", &[]);
@@ -221,6 +224,7 @@ fn every_other_outcome_has_its_exit_code() {
 }
 
 #[test]
+#[ignore = "slow tier"]
 fn twenty_replicas_at_once_run_again_without_waiting_for_each_other() {
     let cluster = Cluster::up(SKEP, 1, 1);
     create(&cluster, "20", &["--update-parallelism", "0"]);
@@ -234,6 +238,7 @@ fn twenty_replicas_at_once_run_again_without_waiting_for_each_other() {
 }
 
 #[test]
+#[ignore = "slow tier"]
 fn start_first_completes_despite_host_ports_and_per_node_limits() {
     let cluster = Cluster::up(SKEP, 1, 1);
     for place in [
@@ -253,6 +258,7 @@ fn start_first_completes_despite_host_ports_and_per_node_limits() {
 }
 
 #[test]
+#[ignore = "slow tier"]
 fn an_update_continues_when_the_task_that_it_waits_for_dies_with_its_node() {
     let cluster = Cluster::up(SKEP, 1, 1);
     create(&cluster, "2", &[]);

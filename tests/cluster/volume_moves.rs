@@ -77,6 +77,7 @@ fn deploy(cluster: &Cluster, out: &Path) {
 }
 
 #[test]
+#[ignore = "slow tier"]
 fn postgres_keeps_every_commit_through_moves_and_kills() {
     // Machines of a lab have a /tmp of their own, and see this.
     let directory = tempfile::tempdir_in(packages::cache()).unwrap();

@@ -37,6 +37,7 @@ fn volume_path(cluster: &Cluster, node: &str, volume: &str) -> String {
 }
 
 #[test]
+#[ignore = "slow tier"]
 fn a_named_volume_keeps_its_data_for_the_next_task() {
     let cluster = Cluster::up(SKEP, 1, 0);
     let mount = "type=volume,source=rows,target=/rows";
@@ -106,6 +107,7 @@ fn new_volume_is_reported(cluster: &Cluster) {
 }
 
 #[test]
+#[ignore = "slow tier"]
 fn an_anonymous_volume_is_removed_with_its_task() {
     let cluster = Cluster::up(SKEP, 1, 0);
     create(&cluster, "app", &["--mount", "target=/scratch"], &[]);
@@ -118,6 +120,7 @@ fn an_anonymous_volume_is_removed_with_its_task() {
 }
 
 #[test]
+#[ignore = "slow tier"]
 fn a_mount_source_that_is_missing_rejects_the_task_with_path_and_node() {
     let cluster = Cluster::up(SKEP, 1, 0);
     let mount = "type=bind,source=/no/such/place,target=/srv";
@@ -131,6 +134,7 @@ fn a_mount_source_that_is_missing_rejects_the_task_with_path_and_node() {
 }
 
 #[test]
+#[ignore = "slow tier"]
 fn a_task_reports_that_it_waits_for_a_sticky_volume() {
     let cluster = Cluster::up(SKEP, 1, 2);
     let options = [
@@ -250,6 +254,7 @@ fn backups(cluster: &Cluster) {
 }
 
 #[test]
+#[ignore = "slow tier"]
 fn read_only_mounts_and_tmpfs_sizes_are_enforced() {
     let cluster = Cluster::up(SKEP, 1, 0);
     let options = [

@@ -122,6 +122,7 @@ fn begin_writer(cluster: &Cluster) {
 }
 
 #[test]
+#[ignore = "slow tier"]
 fn a_node_reports_disk_usage_and_prunes_unused_data() {
     let cluster = Cluster::up(SKEP, 1, 0);
     begin_writer(&cluster);

@@ -204,6 +204,7 @@ async fn life_cycle(
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "slow tier"]
 async fn a_spec_near_a_limit_is_refused_or_keeps_working() {
     let manager = SingleManager::found().await;
     let _worker = manager.worker("one").await;

@@ -1,20 +1,23 @@
 //! The simulated world over many seeds, and the bugs that each check must catch.
 //!
-//! `SKEP_SEED` chooses the first seed and `SKEP_SEEDS` their number.
+//! `SKEP_SEED` chooses the first seed and `SKEP_SEEDS` their number. `more_seeds` has the seeds of the slow tier.
 
 #![expect(
     clippy::unwrap_used,
     clippy::expect_used,
     clippy::panic,
+    clippy::print_stdout,
     reason = "a test ends where its expectation breaks, and says how to replay a seed"
 )]
 
-use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::Mutex;
 
 use skep_harness::check::Invariant;
 use skep_harness::world::bug::Bug;
 use skep_harness::world::many::many;
-use skep_harness::world::{Summary, live, live_with_files, live_with_volumes};
+use skep_harness::world::{live, live_with_files, live_with_volumes};
+
+use crate::seeds::Seeds;
 
 mod affinity;
 mod allocation;
@@ -36,6 +39,7 @@ mod levels;
 mod limits;
 mod losses;
 mod modes;
+mod more_seeds;
 mod nodes;
 mod ownership;
 mod parsers;
@@ -51,6 +55,7 @@ mod rollouts;
 mod roots;
 mod routes;
 mod schedules;
+mod seeds;
 mod shutdowns;
 mod silent;
 mod spared;
@@ -63,26 +68,28 @@ mod views;
 mod volume_moves;
 mod writers;
 
-/// Seeds of a run when `SKEP_SEEDS` does not say.
-const SEEDS: u64 = 500;
-/// Seeds of worlds with secrets and configs.
-const SEEDS_WITH_FILES: u64 = 60;
-/// Seeds of worlds with local volumes.
-const SEEDS_WITH_VOLUMES: u64 = 120;
+/// Seeds of the basic worlds in the quick tier.
+const SEEDS: u64 = 50;
+/// Seeds of worlds with secrets and configs in the quick tier.
+const SEEDS_WITH_FILES: u64 = 15;
+/// Seeds of worlds with local volumes in the quick tier.
+const SEEDS_WITH_VOLUMES: u64 = 30;
+/// Seeds of worlds with local volumes in the slow tier.
+const ALL_SEEDS_WITH_VOLUMES: u64 = 120;
 /// A planted bug has to be caught within so many seeds.
 const CAUGHT_WITHIN: u64 = 60;
 
-fn chosen(name: &str, default: u64) -> u64 {
-    std::env::var(name).map_or(default, |text| text.parse().expect("a number"))
-}
-
 #[test]
 fn invariants_hold_in_every_world() {
-    let (first, count) = (chosen("SKEP_SEED", 1), chosen("SKEP_SEEDS", SEEDS));
-    let (next, end) = (AtomicU64::new(first), first + count);
+    check_worlds(&Seeds::first(SEEDS));
+}
+
+fn check_worlds(seeds: &Seeds) {
+    let count = seeds.count();
+    let remaining = Mutex::new(seeds.iter());
     let results = many(
         |seed| live(seed, None),
-        || Some(next.fetch_add(1, Ordering::Relaxed)).filter(|seed| *seed < end),
+        || remaining.lock().unwrap().next(),
         |seed, broken| {
             for one in broken {
                 println!("seed {seed} breaks {:?}: {}", one.invariant, one.found);
@@ -98,7 +105,7 @@ fn invariants_hold_in_every_world() {
     }
     let sum = results.summary;
     println!("{count} worlds: {sum:?}");
-    if count < 100 {
+    if seeds.is_replay() {
         return;
     }
     let least = [
@@ -119,50 +126,55 @@ fn invariants_hold_in_every_world() {
 
 #[test]
 fn secrets_and_configs_are_where_they_are_needed_and_nowhere_else() {
-    let mut sum = Summary::default();
-    for seed in 1..=SEEDS_WITH_FILES {
+    check_worlds_with_files(&Seeds::first(SEEDS_WITH_FILES));
+}
+
+fn check_worlds_with_files(seeds: &Seeds) {
+    let mut rotations = 0;
+    for seed in seeds.iter() {
         let results = live_with_files(seed, None).unwrap_or_else(|broken| {
             panic!("seed {seed} with files: {broken:?}");
         });
-        sum.rotations += results.rotations;
+        rotations += results.rotations;
     }
-    println!(
-        "{SEEDS_WITH_FILES} worlds with files: {} rotations",
-        sum.rotations
-    );
+    println!("{} worlds with files: {rotations} rotations", seeds.count());
     assert!(
-        sum.rotations > SEEDS_WITH_FILES,
+        seeds.is_replay() || rotations > seeds.count(),
         "hardly anything was rotated"
     );
 }
 
 #[test]
 fn volumes_keep_their_writes() {
-    let (first, count) = (
-        chosen("SKEP_SEED", 1),
-        chosen("SKEP_SEEDS", SEEDS_WITH_VOLUMES),
-    );
-    let (mut kept, mut emptied, mut set_aside, mut failed) = (0, 0, 0, Vec::new());
-    for seed in first..first + count {
+    check_worlds_with_volumes(&Seeds::first(SEEDS_WITH_VOLUMES));
+}
+
+fn check_worlds_with_volumes(seeds: &Seeds) {
+    let (mut kept, mut emptied, mut set_aside) = (0, 0, 0);
+    let (mut count, mut failed, mut is_covered) = (0, Vec::new(), false);
+
+    // Only about one world in fifty sets a copy aside, so a short run goes on until it has met one.
+    for seed in seeds.extended_to(ALL_SEEDS_WITH_VOLUMES) {
         match live_with_volumes(seed, true) {
-            Ok(it) => {
-                (kept, emptied, set_aside) = (
-                    kept + it.kept,
-                    emptied + it.emptied,
-                    set_aside + it.set_aside,
-                )
+            Ok(counts) => {
+                kept += counts.kept;
+                emptied += counts.emptied;
+                set_aside += counts.set_aside;
             }
             Err(broken) => failed.push(format!("seed {seed}: {broken:?}")),
         }
+        count += 1;
+        is_covered = seeds.is_replay() || (kept > count && emptied > 0 && set_aside > 0);
+        if count >= seeds.count() && is_covered {
+            break;
+        }
     }
+
     assert!(failed.is_empty(), "{}", failed.join("\n"));
     println!(
         "{count} worlds with volumes: {kept} starts on their data, {emptied} without, {set_aside} copies set aside"
     );
-    assert!(
-        count < 100 || kept > count && emptied > 0 && set_aside > 0,
-        "hardly anything happens to volumes"
-    );
+    assert!(is_covered, "hardly anything happens to volumes");
 }
 
 #[test]
@@ -185,7 +197,15 @@ fn every_planted_bug_is_caught_by_the_check_of_its_invariant() {
             Ok(_) => false,
             Err(broken) => broken.iter().any(|one| one.invariant == Invariant(number)),
         };
-        let caught = (1..=CAUGHT_WITHIN).find(|seed| catches(*seed));
+        // Saves the search for the rare bugs. A seed that no longer catches its bug only costs time.
+        let likely_seed = match bug {
+            Bug::NeverReplaces => Some(23),
+            Bug::AnswersUnasked => Some(10),
+            Bug::HalfIsWhole => Some(18),
+            _ => None,
+        };
+        let mut seeds = likely_seed.into_iter().chain(1..=CAUGHT_WITHIN);
+        let caught = seeds.find(|seed| catches(*seed));
         println!("{bug:?} is caught by invariant {number} at seed {caught:?}");
         assert!(
             caught.is_some(),

@@ -18,11 +18,12 @@ use skep_proto::spec::{FailureAction, Mode, RestartCondition, ServiceSpec, Updat
 use skep_proto::time::ClusterTime;
 
 use crate::bench::{Bench, WEB};
-use crate::chosen;
+use crate::seeds::Seeds;
 use containers::{Containers, Program, version_of};
 use oracle::{Check, Facts, Quality, Targets, ensure};
 
-const SEEDS: u64 = 300;
+/// Seeds in the quick tier.
+pub const SEEDS: u64 = 60;
 const COMMANDS: usize = 6;
 const NODES: u8 = 2;
 /// Milliseconds from one step to the next.
@@ -369,20 +370,22 @@ impl Run {
 
 #[test]
 fn reported_outcomes_match_what_the_containers_did() {
-    let first = chosen("SKEP_SEED", 1);
-    let count = chosen("SKEP_SEEDS", SEEDS);
+    check_outcomes(&Seeds::first(SEEDS));
+}
+
+pub fn check_outcomes(seeds: &Seeds) {
     let mut broken: BTreeMap<String, Vec<u64>> = BTreeMap::new();
     let mut outcomes = Vec::new();
-    for seed in first..first + count {
+    for seed in seeds.iter() {
         let mut run = Run::new(seed);
         if let Err(rule) = run.commands() {
-            let seeds = broken
+            let failed = broken
                 .entry(rule.split(':').next().unwrap().to_owned())
                 .or_default();
-            if seeds.len() < 2 {
+            if failed.len() < 2 {
                 println!("seed {seed} breaks: {rule}\n{}\n", run.report());
             }
-            seeds.push(seed);
+            failed.push(seed);
         }
         outcomes.extend(run.outcomes);
     }
@@ -398,6 +401,9 @@ fn reported_outcomes_match_what_the_containers_did() {
         OutcomeState::Unschedulable,
     ] {
         let seen = outcomes.iter().filter(|it| **it == state).count() as u64;
-        assert!(count < 100 || seen > count / 10, "{state:?} hardly happens");
+        assert!(
+            seeds.is_replay() || seen > seeds.count() / 10,
+            "{state:?} hardly happens"
+        );
     }
 }

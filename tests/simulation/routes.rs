@@ -8,16 +8,16 @@ use skep_proto::file::Content;
 use skep_proto::time::{ClusterTime, WallTime};
 
 use crate::bench::running;
-use crate::chosen;
+use crate::seeds::Seeds;
 
 const HOUR: u64 = 3600;
 const DAY: u64 = 24 * HOUR;
 
 #[test]
 fn invariants_hold_with_routes() {
-    let (first, count) = (chosen("SKEP_SEED", 1), chosen("SKEP_SEEDS", 10));
+    let seeds = Seeds::first(10);
     let mut sum = [0; 3];
-    for seed in first..first + count {
+    for seed in seeds.iter() {
         let it = live_with_routes(seed, None).unwrap_or_else(|it| panic!("seed {seed}: {it:?}"));
         sum = [
             sum[0] + it.drains,
@@ -26,7 +26,7 @@ fn invariants_hold_with_routes() {
         ];
     }
     println!("drains, renewals and failed updates: {sum:?}");
-    assert!(count < 10 || !sum.contains(&0));
+    assert!(seeds.is_replay() || !sum.contains(&0));
 }
 
 #[test]

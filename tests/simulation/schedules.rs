@@ -16,7 +16,7 @@ use skep_proto::time::{ClusterTime, WallTime};
 
 use crate::affinity::option;
 use crate::bench::{Bench, WEB, only_on, plain, running};
-use crate::chosen;
+use crate::seeds::Seeds;
 
 const MINUTE: u64 = 60_000;
 
@@ -232,9 +232,9 @@ fn a_suspended_job_runs_only_by_hand_and_makes_nothing_up() {
 
 #[test]
 fn invariants_hold_with_schedules_affinity_and_priorities() {
-    let (first, count) = (chosen("SKEP_SEED", 1), chosen("SKEP_SEEDS", 20));
+    let seeds = Seeds::first(20);
     let (mut sum, mut failed) = ((0, 0), Vec::new());
-    for seed in first..first + count {
+    for seed in seeds.iter() {
         match live_with_scheduling(seed, None) {
             Ok((runs, displaced)) => sum = (sum.0 + runs, sum.1 + displaced),
             Err(broken) => failed.push(format!("seed {seed}: {broken:?}")),
@@ -242,7 +242,7 @@ fn invariants_hold_with_schedules_affinity_and_priorities() {
     }
     println!("runs and displaced slots: {sum:?}");
     assert!(failed.is_empty(), "{}", failed.join("\n"));
-    assert!(count < 20 || sum.0 > 0 && sum.1 > 0);
+    assert!(seeds.is_replay() || sum.0 > 0 && sum.1 > 0);
 }
 
 #[test]

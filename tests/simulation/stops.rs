@@ -10,17 +10,18 @@ use skep_proto::service::UpdateState;
 use skep_proto::spec::{Mode, RestartCondition, ServiceSpec, UpdateOrder};
 use skep_proto::task::TaskState;
 
+use crate::CAUGHT_WITHIN;
 use crate::bench::{Bench, only_on, plain, running};
+use crate::seeds::Seeds;
 use crate::stateful::with_volume;
-use crate::{CAUGHT_WITHIN, chosen};
 
 const SEEDS: u64 = 24;
 
 #[test]
 fn planned_stops_keep_enough_healthy_tasks() {
-    let (first, count) = (chosen("SKEP_SEED", 1), chosen("SKEP_SEEDS", SEEDS));
+    let seeds = Seeds::first(SEEDS);
     let (mut sum, mut failed) = (StopCounts::new(), Vec::new());
-    for seed in first..first + count {
+    for seed in seeds.iter() {
         match live_with_stops(seed, false) {
             Ok(counts) => {
                 for (cause, stops) in counts {
@@ -35,7 +36,10 @@ fn planned_stops_keep_enough_healthy_tasks() {
             }
         }
     }
-    println!("{count} worlds stopped working tasks for: {sum:?}");
+    println!(
+        "{} worlds stopped working tasks for: {sum:?}",
+        seeds.count()
+    );
     assert!(
         failed.is_empty(),
         "replay with SKEP_SEED and SKEP_SEEDS=1: {failed:?}"
@@ -49,7 +53,7 @@ fn planned_stops_keep_enough_healthy_tasks() {
         "reboot",
     ] {
         assert!(
-            count < SEEDS || sum.contains_key(cause),
+            seeds.is_replay() || sum.contains_key(cause),
             "no {cause} stops a task"
         );
     }

@@ -4,7 +4,7 @@
 pub type Rule = fn(&str, &str) -> Vec<String>;
 
 /// All of them.
-pub const ALL: [Rule; 10] = [
+pub const ALL: [Rule; 11] = [
     is_short,
     opens_with_its_purpose,
     pure_stays_pure,
@@ -14,10 +14,17 @@ pub const ALL: [Rule; 10] = [
     worker_imports_go_down,
     crates_take_the_lints,
     nothing_is_silenced,
+    only_the_slow_tier_is_ignored,
     unsafe_is_named,
 ];
 
 const MAX_LINES: usize = 500;
+
+/// The mark of a test in the slow tier.
+pub const SLOW_TIER: &str = "#[ignore = \"slow tier\"]";
+
+/// The test targets that have a slow tier.
+const WITH_SLOW_TIER: [&str; 3] = ["tests/cluster/", "tests/scenarios/", "tests/simulation/"];
 
 /// Modules that must be pure whether or not they say so. Any other file must be pure if its module comment has the
 /// sentence "Pure."
@@ -350,11 +357,25 @@ fn crates_take_the_lints(path: &str, text: &str) -> Vec<String> {
 }
 
 fn nothing_is_silenced(path: &str, text: &str) -> Vec<String> {
-    let silences = ["#[allow(", "#![allow(", "#[ignore"];
+    let silences = ["#[allow(", "#![allow("];
     let mut wrong = Vec::new();
     for (number, line) in numbered(text).filter(|_| is_rust(path)) {
         let found = silences.iter().find(|silence| line.contains(**silence));
         wrong.extend(found.map(|what| format!("line {number}: {what} hides what is wrong")));
+    }
+    wrong
+}
+
+/// Unit tests are always in the quick tier, and no test is switched off.
+fn only_the_slow_tier_is_ignored(path: &str, text: &str) -> Vec<String> {
+    let has_slow_tier = starts_with_any(path, &WITH_SLOW_TIER);
+    let mut wrong = Vec::new();
+    for (number, line) in (1..).zip(text.lines()).filter(|_| is_rust(path)) {
+        if code(line).contains("#[ignore") && !(has_slow_tier && line.trim() == SLOW_TIER) {
+            wrong.push(format!(
+                "line {number}: only lab tests, scenarios and the simulation may be ignored, with {SLOW_TIER}"
+            ));
+        }
     }
     wrong
 }

@@ -113,9 +113,14 @@ const WRONG: &[(&str, &str, &str)] = &[
         "hides",
     ),
     (
-        "tests/a.rs",
-        "#[test]\n#[ignore = \"slow\"]\nfn a() {}\n",
-        "hides",
+        "tests/cluster/a.rs",
+        "#[test]\n#[ignore = \"flaky\"]\nfn a() {}\n",
+        "may be ignored",
+    ),
+    (
+        "manager/src/a/tests.rs",
+        "#[test]\n#[ignore = \"slow tier\"]\nfn a() {}\n",
+        "may be ignored",
     ),
     (
         "cli/src/a.rs",

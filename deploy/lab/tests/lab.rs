@@ -2,7 +2,7 @@
 //! `up` that is killed halfway.
 //!
 //! It has its own `main` because those roles must start before a test harness would. Arguments that are not options
-//! filter tests by name; without any, all tests run.
+//! filter tests by name; without any, all tests run. `--list` and `--ignored` work as in Rust's test harness.
 
 #![expect(
     clippy::unwrap_used,
@@ -68,19 +68,32 @@ fn main() -> ExitCode {
         _ => {}
     }
     let parts: Vec<&String> = args.iter().filter(|a| !a.starts_with('-')).collect();
-    let mut failed = 0;
-    for (name, test) in TESTS {
-        if parts.is_empty() || parts.iter().any(|part| name.contains(part.as_str())) {
-            let word = if catch_unwind(test).is_ok() {
-                "ok"
-            } else {
-                "FAILED"
-            };
-            failed += usize::from(word != "ok");
-            println!("test lab::{name} ... {word}");
+    let has_option = |option: &str| args.iter().any(|arg| arg == option);
+    let is_selected = |name: &str| {
+        let matches = parts.is_empty() || parts.iter().any(|part| name.contains(part.as_str()));
+        // None of these tests is in the slow tier.
+        matches && !has_option("--ignored")
+    };
+    let selected = TESTS.into_iter().filter(|(name, _)| is_selected(name));
+
+    if has_option("--list") {
+        selected.for_each(|(name, _)| println!("{name}: test"));
+        return ExitCode::SUCCESS;
+    }
+
+    let (mut passed, mut failed) = (0, 0);
+    for (name, test) in selected {
+        if catch_unwind(test).is_ok() {
+            passed += 1;
+            println!("test lab::{name} ... ok");
+        } else {
+            failed += 1;
+            println!("test lab::{name} ... FAILED");
         }
     }
-    println!("\ntest result: {failed} failed");
+
+    let verdict = if failed == 0 { "ok" } else { "FAILED" };
+    println!("\ntest result: {verdict}. {passed} passed; {failed} failed;");
     if failed == 0 {
         ExitCode::SUCCESS
     } else {

@@ -33,6 +33,7 @@ fn ends(day: &Value) -> Vec<&str> {
 }
 
 #[test]
+#[ignore = "slow tier"]
 fn a_game_day_stops_at_the_first_step_over_budget_and_has_one_report() {
     let cluster = Cluster::up(SKEP, 1, 1);
     web(&cluster, "2");

@@ -32,6 +32,7 @@ pub(super) fn apart(cluster: &Cluster, on: &str) {
 }
 
 #[test]
+#[ignore = "slow tier"]
 fn a_disk_drill_frees_the_space_on_expiry_or_daemon_death() {
     let cluster = Cluster::up(SKEP, 1, 2);
     apart(&cluster, "node-3");

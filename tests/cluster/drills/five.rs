@@ -177,6 +177,7 @@ fn rounds() -> usize {
 }
 
 #[test]
+#[ignore = "slow tier"]
 fn repeated_drills_of_each_kind_match_an_external_observer() {
     let cluster = five(Cluster::alone(SKEP, 3, NODES - 3));
     for _ in 0..rounds() {
@@ -208,6 +209,7 @@ fn put_back(cluster: &Cluster, on: &str) {
 }
 
 #[test]
+#[ignore = "slow tier"]
 fn each_kind_is_undone_when_its_client_is_killed() {
     let cluster = five(Cluster::up(SKEP, 3, NODES - 3));
     let first = "node-1";

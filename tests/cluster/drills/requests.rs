@@ -23,6 +23,7 @@ fn endpoints_of<'a>(report: &'a Value, part: &str) -> Vec<&'a Value> {
 }
 
 #[test]
+#[ignore = "slow tier"]
 fn probes_from_several_nodes_match_an_external_client() {
     let cluster = Cluster::alone(SKEP, 1, 2);
     cluster.skep("node-1", &["network", "create", "back"]);

@@ -76,6 +76,7 @@ fn a_local_volume_comes_back_empty_without_the_wait(cluster: &Cluster) {
 }
 
 #[test]
+#[ignore = "slow tier"]
 fn each_drill_kind_fails_when_the_cluster_does_not_recover() {
     let cluster = Cluster::up(SKEP, 3, 1);
     disks::apart(&cluster, "node-4");

@@ -8,6 +8,7 @@ use skep_harness::packages;
 use super::Swarm;
 
 #[test]
+#[ignore = "slow tier"]
 fn dockerd_and_skep_give_the_same_responses() {
     let swarm = Swarm::with_nodes(2);
     let file = |node, path: &str| swarm.cluster.lab.file(node, path.as_ref()).unwrap();

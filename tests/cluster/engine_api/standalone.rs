@@ -65,26 +65,48 @@ fn with_both_clients(scenario: fn(&Swarm, &str)) {
     });
 }
 
-/// Declares a test for each `name: runner(scenario)`.
-macro_rules! tests {
+#[test]
+fn run_passes_streams_and_exit_codes() {
+    with_both_clients(streams);
+}
+
+#[test]
+fn ports_are_published_in_each_network_mode() {
+    with_both_clients(networks);
+}
+
+#[test]
+fn cp_diff_and_export_see_the_files() {
+    with_both_clients(copies::files);
+}
+
+#[test]
+fn resource_limits_are_applied_and_updated() {
+    with_both_clients(isolation::resources);
+}
+
+#[test]
+fn users_are_remapped() {
+    on_new_node(isolation::remapped_users);
+}
+
+/// Declares a test of the slow tier for each `name: runner(scenario)`.
+macro_rules! slow_tests {
     ($($name:ident: $runner:ident($scenario:path),)*) => {$(
         #[test]
+        #[ignore = "slow tier"]
         fn $name() {
             $runner($scenario);
         }
     )*};
 }
 
-tests! {
-    run_passes_streams_and_exit_codes: with_both_clients(streams),
+slow_tests! {
     containers_are_created_started_stopped_and_removed: with_both_clients(life_cycle),
     volumes_are_filled_shared_and_removed: with_both_clients(volumes),
-    cp_diff_and_export_see_the_files: with_both_clients(copies::files),
     cp_refuses_a_target_that_the_container_would_not_see: with_both_clients(copies::refused_copies),
     commit_creates_an_image: with_both_clients(commits::commit),
-    resource_limits_are_applied_and_updated: with_both_clients(isolation::resources),
     host_names_and_device_rules_are_applied: with_both_clients(isolation::names_and_devices),
-    ports_are_published_in_each_network_mode: with_both_clients(networks),
     bridges_resolve_names_and_isolate: with_both_clients(bridges),
     running_containers_change_networks: on_new_node(super::networks::bridges),
     containers_on_an_isolated_bridge_do_not_reach_each_other: on_new_node(super::networks::isolated_bridge),
@@ -93,7 +115,6 @@ tests! {
     unwritable_output_ends_the_client: on_new_node(unwritable_output),
     events_follow_the_life_cycle: on_new_node(commits::events),
     namespaces_are_shared: on_new_node(isolation::shared_namespaces),
-    users_are_remapped: on_new_node(isolation::remapped_users),
     only_the_owner_removes_an_anonymous_volume: on_new_node(damage::volumes_of_others),
     a_damaged_record_is_listed_and_loses_no_data: on_new_node(damage::records),
     restart_policies_and_health_checks_apply: on_new_node(policies),

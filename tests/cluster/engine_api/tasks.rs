@@ -64,6 +64,7 @@ pub fn containers(swarm: &Swarm) {
 
 /// The task runs on the worker `node-2`.
 #[test]
+#[ignore = "slow tier"]
 fn the_container_of_a_task_is_changed_copied_and_started_again() {
     let swarm = Swarm::with_nodes(2);
     let layer = packages::layer(&packages::tree(&["busybox-static"]));

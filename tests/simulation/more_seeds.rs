@@ -1,0 +1,35 @@
+//! The seeds of the slow tier, which follow those of the quick tier. They are split into short tests, so that no share of
+//! the slow tier takes much longer than the others.
+
+use crate::rollouts::{self, check_outcomes};
+use crate::seeds::Seeds;
+use crate::{
+    ALL_SEEDS_WITH_VOLUMES, SEEDS, SEEDS_WITH_FILES, check_worlds, check_worlds_with_files,
+    check_worlds_with_volumes,
+};
+
+macro_rules! slow_tests {
+    ($($name:ident: $check:ident($seeds:expr);)*) => {$(
+        #[test]
+        #[ignore = "slow tier"]
+        fn $name() {
+            $check(&Seeds::exactly($seeds));
+        }
+    )*};
+}
+
+slow_tests! {
+    worlds_up_to_100: check_worlds(SEEDS + 1..=100);
+    worlds_up_to_150: check_worlds(101..=150);
+    worlds_up_to_200: check_worlds(151..=200);
+    worlds_up_to_250: check_worlds(201..=250);
+    worlds_up_to_300: check_worlds(251..=300);
+    worlds_up_to_350: check_worlds(301..=350);
+    worlds_up_to_400: check_worlds(351..=400);
+    worlds_up_to_450: check_worlds(401..=450);
+    worlds_up_to_500: check_worlds(451..=500);
+    files_up_to_60: check_worlds_with_files(SEEDS_WITH_FILES + 1..=60);
+    // From the first seed, because its coverage needs that many.
+    volumes_up_to_120: check_worlds_with_volumes(1..=ALL_SEEDS_WITH_VOLUMES);
+    rollouts_up_to_300: check_outcomes(rollouts::SEEDS + 1..=300);
+}
