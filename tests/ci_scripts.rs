@@ -99,8 +99,12 @@ fn a_pass_counts_until_a_file_other_than_the_record_changes() {
 }
 
 #[test]
-fn a_pass_with_uncommitted_changes_is_not_recorded() {
-    for change in ["echo 2 >source", "touch untracked"] {
+fn a_pass_with_uncommitted_changes_or_other_settings_is_not_recorded() {
+    for change in [
+        "echo 2 >source",
+        "touch untracked",
+        "export SKEP_SOAK_MINUTES=1",
+    ] {
         let repository = Repository::new();
 
         let report = repository.run(&format!("{change} && .ci/full soak"));
