@@ -2,52 +2,15 @@
 //!
 //! Any other record is still written as version 1, which older managers can read.
 
-use prost::{Message, Oneof};
-use skep_proto::wire::v1;
+use prost::Message;
 
+use super::stored::record::Content;
+use super::stored::{self, Record};
 use super::{RecordError, VERSION, entry, jobs, object, routes, unknown_kind, volumes};
 use crate::state::{LogEntry, Operation, SnapshotObject};
 
 /// Needs feature level 7.
 pub(super) const EXTENDED_VERSION: u32 = 2;
-
-/// `v1::Record`, with more fields.
-#[derive(Clone, PartialEq, Message)]
-struct Record {
-    #[prost(uint32, tag = "1")]
-    version: u32,
-    #[prost(oneof = "Content", tags = "2, 3, 5, 6, 7, 8")]
-    content: Option<Content>,
-    #[prost(message, repeated, tag = "4")]
-    operations: Vec<StoredOperation>,
-}
-
-#[derive(Clone, PartialEq, Oneof)]
-enum Content {
-    #[prost(message, tag = "2")]
-    Entry(v1::Entry),
-    #[prost(message, boxed, tag = "3")]
-    Object(Box<v1::Object>),
-    #[prost(message, tag = "5")]
-    VolumeSettings(volumes::StoredSettings),
-    #[prost(message, tag = "6")]
-    Volume(volumes::StoredVolume),
-    #[prost(message, tag = "7")]
-    Job(jobs::StoredJob),
-    #[prost(message, tag = "8")]
-    Route(routes::StoredRecord),
-}
-
-/// Exactly one field is set.
-#[derive(Clone, PartialEq, Message)]
-struct StoredOperation {
-    #[prost(message, optional, tag = "1")]
-    volume: Option<volumes::StoredOperation>,
-    #[prost(message, optional, tag = "2")]
-    job: Option<jobs::StoredJob>,
-    #[prost(message, optional, tag = "3")]
-    route: Option<routes::StoredRecord>,
-}
 
 /// Encodes an entry of any feature level.
 pub fn encode_log_entry(entry: &LogEntry) -> Vec<u8> {
@@ -55,17 +18,17 @@ pub fn encode_log_entry(entry: &LogEntry) -> Vec<u8> {
         return super::encode_entry(&entry.entry);
     }
     let operations = entry.operations.iter().map(|operation| match operation {
-        Operation::Volume(it) => StoredOperation {
+        Operation::Volume(it) => stored::Operation {
             volume: Some(volumes::write_operation(it)),
-            ..StoredOperation::default()
+            ..stored::Operation::default()
         },
-        Operation::PutJob(id, it) => StoredOperation {
+        Operation::PutJob(id, it) => stored::Operation {
             job: Some(jobs::write(*id, it)),
-            ..StoredOperation::default()
+            ..stored::Operation::default()
         },
-        Operation::Route(it) => StoredOperation {
+        Operation::Route(it) => stored::Operation {
             route: Some(routes::write(it)),
-            ..StoredOperation::default()
+            ..stored::Operation::default()
         },
     });
     encode(
@@ -136,7 +99,7 @@ pub(crate) fn decode_snapshot_object(bytes: &[u8]) -> Result<SnapshotObject, Rec
     })
 }
 
-fn encode(content: Content, operations: Vec<StoredOperation>) -> Vec<u8> {
+fn encode(content: Content, operations: Vec<stored::Operation>) -> Vec<u8> {
     let record = Record {
         version: EXTENDED_VERSION,
         content: Some(content),

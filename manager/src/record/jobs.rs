@@ -2,71 +2,12 @@
 
 use std::sync::Arc;
 
-use prost::Message;
 use skep_proto::ids::ServiceId;
 use skep_proto::time::{ClusterTime, WallTime};
 use skep_proto::wire::{self, WireError, WireId, v2};
 
-use super::unknown_kind;
+use super::{stored, unknown_kind};
 use crate::state::{Job, Run, RunStatus};
-
-/// Times are in milliseconds.
-#[derive(Clone, PartialEq, Message)]
-pub(super) struct StoredJob {
-    #[prost(bytes, tag = "1")]
-    service: Vec<u8>,
-    #[prost(uint64, tag = "2")]
-    version: u64,
-    #[prost(string, tag = "3")]
-    schedule: String,
-    #[prost(uint64, tag = "4")]
-    computed: u64,
-    /// The first and the last time of each range.
-    #[prost(uint64, repeated, tag = "5")]
-    handled: Vec<u64>,
-    #[prost(bool, tag = "6")]
-    has_run: bool,
-    #[prost(uint64, tag = "7")]
-    count: u64,
-    #[prost(bool, tag = "8")]
-    suspended: bool,
-    #[prost(uint64, optional, tag = "9")]
-    next: Option<u64>,
-    #[prost(uint64, optional, tag = "10")]
-    last_success: Option<u64>,
-    #[prost(message, repeated, tag = "11")]
-    runs: Vec<StoredRun>,
-}
-
-#[derive(Clone, PartialEq, Message)]
-struct StoredRun {
-    #[prost(uint64, tag = "1")]
-    number: u64,
-    #[prost(enumeration = "v2::RunStatus", tag = "2")]
-    status: i32,
-    #[prost(uint64, optional, tag = "3")]
-    scheduled: Option<u64>,
-    #[prost(string, tag = "4")]
-    message: String,
-    #[prost(bytes, optional, tag = "5")]
-    request: Option<Vec<u8>>,
-    #[prost(uint32, tag = "6")]
-    offset: u32,
-    #[prost(uint32, tag = "7")]
-    total: u32,
-    #[prost(message, required, tag = "8")]
-    started: StoredTime,
-    #[prost(message, optional, tag = "9")]
-    ended: Option<StoredTime>,
-}
-
-#[derive(Clone, Copy, PartialEq, Message)]
-struct StoredTime {
-    #[prost(uint64, tag = "1")]
-    cluster: u64,
-    #[prost(uint64, tag = "2")]
-    wall: u64,
-}
 
 impl From<RunStatus> for v2::RunStatus {
     fn from(status: RunStatus) -> Self {
@@ -82,12 +23,12 @@ impl From<RunStatus> for v2::RunStatus {
     }
 }
 
-pub(super) fn write(service: ServiceId, job: &Job) -> StoredJob {
-    let time = |(cluster, wall): (ClusterTime, WallTime)| StoredTime {
+pub(super) fn write(service: ServiceId, job: &Job) -> stored::Job {
+    let time = |(cluster, wall): (ClusterTime, WallTime)| stored::RunTime {
         cluster: cluster.millis(),
         wall: wall.unix_millis(),
     };
-    let runs = job.runs.iter().map(|run| StoredRun {
+    let runs = job.runs.iter().map(|run| stored::Run {
         number: run.number,
         status: v2::RunStatus::from(run.status).into(),
         scheduled: run.scheduled.map(WallTime::unix_millis),
@@ -95,11 +36,11 @@ pub(super) fn write(service: ServiceId, job: &Job) -> StoredJob {
         request: run.request.map(WireId::to_bytes),
         offset: run.offset,
         total: run.total,
-        started: time(run.started),
+        started: Some(time(run.started)),
         ended: run.ended.map(time),
     });
     let handled = job.handled.iter().flat_map(|it| [*it.start(), *it.end()]);
-    StoredJob {
+    stored::Job {
         service: service.to_bytes(),
         version: job.version,
         schedule: job.schedule.clone(),
@@ -114,43 +55,43 @@ pub(super) fn write(service: ServiceId, job: &Job) -> StoredJob {
     }
 }
 
-pub(super) fn read(stored: StoredJob) -> Result<(ServiceId, Arc<Job>), WireError> {
+pub(super) fn read(from: stored::Job) -> Result<(ServiceId, Arc<Job>), WireError> {
     let wall = WallTime::from_unix_millis;
-    let (handled, []) = stored.handled.as_chunks() else {
+    let (handled, []) = from.handled.as_chunks() else {
         return Err(WireError::new("handled", "has a range without an end"));
     };
     let job = Job {
-        version: stored.version,
-        schedule: stored.schedule,
-        computed: wall(stored.computed),
+        version: from.version,
+        schedule: from.schedule,
+        computed: wall(from.computed),
         handled: handled
             .iter()
             .map(|[first, last]| wall(*first)..=wall(*last))
             .collect(),
-        has_run: stored.has_run,
-        count: stored.count,
-        suspended: stored.suspended,
-        next: stored.next.map(wall),
-        last_success: stored.last_success.map(wall),
-        runs: stored
+        has_run: from.has_run,
+        count: from.count,
+        suspended: from.suspended,
+        next: from.next.map(wall),
+        last_success: from.last_success.map(wall),
+        runs: from
             .runs
             .into_iter()
             .map(read_run)
             .collect::<Result<_, _>>()?,
     };
-    Ok((wire::id(&stored.service, "service")?, Arc::new(job)))
+    Ok((wire::id(&from.service, "service")?, Arc::new(job)))
 }
 
-fn read_run(stored: StoredRun) -> Result<Run, WireError> {
-    let time = |it: StoredTime| {
+fn read_run(from: stored::Run) -> Result<Run, WireError> {
+    let time = |it: stored::RunTime| {
         (
             ClusterTime::from_millis(it.cluster),
             WallTime::from_unix_millis(it.wall),
         )
     };
     Ok(Run {
-        number: stored.number,
-        status: match stored.status() {
+        number: from.number,
+        status: match from.status() {
             v2::RunStatus::Queued => RunStatus::Queued,
             v2::RunStatus::Running => RunStatus::Running,
             v2::RunStatus::Succeeded => RunStatus::Succeeded,
@@ -160,16 +101,12 @@ fn read_run(stored: StoredRun) -> Result<Run, WireError> {
             v2::RunStatus::Skipped => RunStatus::Skipped,
             _ => return Err(unknown_kind("status")),
         },
-        scheduled: stored.scheduled.map(WallTime::from_unix_millis),
-        message: stored.message,
-        request: stored
-            .request
-            .as_deref()
-            .map(wire::request_id)
-            .transpose()?,
-        offset: stored.offset,
-        total: stored.total,
-        started: time(stored.started),
-        ended: stored.ended.map(time),
+        scheduled: from.scheduled.map(WallTime::from_unix_millis),
+        message: from.message,
+        request: from.request.as_deref().map(wire::request_id).transpose()?,
+        offset: from.offset,
+        total: from.total,
+        started: time(from.started.unwrap_or_default()),
+        ended: from.ended.map(time),
     })
 }

@@ -13,6 +13,11 @@ mod routes;
 mod tests;
 mod volumes;
 
+/// The messages of `proto/schema/records.proto`.
+mod stored {
+    tonic::include_proto!("skep.store");
+}
+
 use prost::Message;
 use skep_proto::wire::{WireError, v1};
 

@@ -1,94 +1,44 @@
 //! The stored form of the settings, certificates and keys for routes.
 
-use std::collections::BTreeMap;
 use std::sync::Arc;
 
-use prost::{Message, Oneof};
 use skep_proto::file::Content;
 use skep_proto::time::{ClusterTime, WallTime};
 
-use super::{RecordError, unknown_kind};
+use super::stored::route_record::Kind;
+use super::{RecordError, stored, unknown_kind};
 use crate::routes::Settings;
 use crate::state::{Certificate, Expiry, Issued, RouteOperation};
 
-#[derive(Clone, PartialEq, Message)]
-pub(super) struct StoredRecord {
-    #[prost(string, tag = "1")]
-    name: String,
-    #[prost(uint64, tag = "2")]
-    version: u64,
-    #[prost(oneof = "Kind", tags = "3, 4, 5, 6")]
-    kind: Option<Kind>,
-}
-
-#[derive(Clone, PartialEq, Oneof)]
-enum Kind {
-    #[prost(message, tag = "3")]
-    Settings(StoredSettings),
-    #[prost(message, tag = "4")]
-    Certificate(StoredCertificate),
-    #[prost(message, tag = "5")]
-    DeletedCertificate(()),
-    #[prost(bytes, tag = "6")]
-    Key(Vec<u8>),
-}
-
-#[derive(Clone, PartialEq, Message)]
-struct StoredSettings {
-    #[prost(btree_map = "string, string", tag = "1")]
-    texts: BTreeMap<String, String>,
-}
-
-/// Times are in milliseconds.
-#[derive(Clone, PartialEq, Message)]
-struct StoredCertificate {
-    #[prost(bytes, optional, tag = "1")]
-    pem: Option<Vec<u8>>,
-    #[prost(uint64, tag = "2")]
-    not_before: u64,
-    #[prost(uint64, tag = "3")]
-    not_after: u64,
-    #[prost(string, tag = "4")]
-    source: String,
-    #[prost(uint32, tag = "5")]
-    expiry: u32,
-    #[prost(bool, tag = "6")]
-    is_forced: bool,
-    #[prost(string, tag = "7")]
-    attempted: String,
-    #[prost(uint32, tag = "8")]
-    attempts: u32,
-    #[prost(uint64, tag = "9")]
-    retry_at: u64,
-    #[prost(string, tag = "10")]
-    error: String,
-    #[prost(uint64, repeated, tag = "11")]
-    orders: Vec<u64>,
-}
-
-pub(super) fn write(record: &RouteOperation) -> StoredRecord {
+pub(super) fn write(record: &RouteOperation) -> stored::RouteRecord {
     let (name, version, kind) = match record {
         RouteOperation::PutSettings(version, it) => (
             "",
             *version,
-            Kind::Settings(StoredSettings {
+            Kind::Settings(stored::RouteSettings {
                 texts: it.texts.clone(),
             }),
         ),
-        RouteOperation::DeleteCertificate(host, version) => {
-            (&**host, *version, Kind::DeletedCertificate(()))
-        }
+        RouteOperation::DeleteCertificate(host, version) => (
+            &**host,
+            *version,
+            Kind::DeletedCertificate(stored::Empty {}),
+        ),
         RouteOperation::PutKey(name, version, it) => {
             (&**name, *version, Kind::Key(it.bytes().to_vec()))
         }
         RouteOperation::PutCertificate(host, it) => {
             let issued = it.issued.as_ref();
-            let stored = StoredCertificate {
+            let certificate = stored::Certificate {
                 pem: issued.map(|it| it.pem.bytes().to_vec()),
                 not_before: issued.map_or(0, |it| it.not_before.unix_millis()),
                 not_after: issued.map_or(0, |it| it.not_after.unix_millis()),
                 source: it.source.clone(),
-                expiry: it.expiry as u32,
+                expiry: i32::from(match it.expiry {
+                    Expiry::Valid => stored::Expiry::Valid,
+                    Expiry::Expiring => stored::Expiry::Expiring,
+                    Expiry::Expired => stored::Expiry::Expired,
+                }),
                 is_forced: it.is_forced,
                 attempted: it.attempted.clone(),
                 attempts: it.attempts,
@@ -96,10 +46,10 @@ pub(super) fn write(record: &RouteOperation) -> StoredRecord {
                 error: it.error.clone(),
                 orders: it.orders.iter().map(|it| it.millis()).collect(),
             };
-            (&**host, it.version, Kind::Certificate(stored))
+            (&**host, it.version, Kind::Certificate(certificate))
         }
     };
-    StoredRecord {
+    stored::RouteRecord {
         name: name.to_owned(),
         version,
         kind: Some(kind),
@@ -107,11 +57,11 @@ pub(super) fn write(record: &RouteOperation) -> StoredRecord {
 }
 
 pub(super) fn read(
-    StoredRecord {
+    stored::RouteRecord {
         name,
         version,
         kind,
-    }: StoredRecord,
+    }: stored::RouteRecord,
 ) -> Result<RouteOperation, RecordError> {
     Ok(match kind.ok_or_else(|| unknown_kind("route record"))? {
         Kind::Settings(it) => {
@@ -120,20 +70,23 @@ pub(super) fn read(
                 .map_err(RecordError::Malformed)?;
             RouteOperation::PutSettings(version, Arc::new(settings))
         }
-        Kind::DeletedCertificate(()) => RouteOperation::DeleteCertificate(name, version),
+        Kind::DeletedCertificate(_) => RouteOperation::DeleteCertificate(name, version),
         Kind::Key(key) => RouteOperation::PutKey(name, version, Content::new(key)),
         Kind::Certificate(it) => {
             let [from, until] = [it.not_before, it.not_after].map(WallTime::from_unix_millis);
-            let expiry = [Expiry::Valid, Expiry::Expiring, Expiry::Expired]
-                .into_iter()
-                .find(|known| *known as u32 == it.expiry);
+            let expiry = match stored::Expiry::try_from(it.expiry) {
+                Ok(stored::Expiry::Valid) => Expiry::Valid,
+                Ok(stored::Expiry::Expiring) => Expiry::Expiring,
+                Ok(stored::Expiry::Expired) => Expiry::Expired,
+                Err(_) => return Err(unknown_kind("expiry").into()),
+            };
             let record = Certificate {
                 version,
                 issued: it
                     .pem
                     .map(|pem| Issued::new(Content::new(pem), from, until)),
                 source: it.source,
-                expiry: expiry.ok_or_else(|| unknown_kind("expiry"))?,
+                expiry,
                 is_forced: it.is_forced,
                 attempted: it.attempted,
                 attempts: it.attempts,

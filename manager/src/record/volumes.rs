@@ -2,199 +2,17 @@
 
 use std::sync::Arc;
 
-use prost::{Message, Oneof};
 use skep_proto::ids::NodeId;
 use skep_proto::option::VolumeLoss;
 use skep_proto::time::{ClusterTime, WallTime};
-use skep_proto::wire::{WireError, WireId, id, message, v1, v2};
+use skep_proto::wire::{WireError, WireId, id, message, v2};
 
+use super::stored;
+use super::stored::volume_operation::Kind;
 use crate::state::volumes::{
     Binding, Mount, Presence, Restore, Volume, VolumeCopy, VolumeSettings,
 };
 use crate::state::{CopyReport, VolumeOperation, VolumeUser};
-
-#[derive(Clone, PartialEq, Message)]
-pub(super) struct StoredOperation {
-    #[prost(oneof = "Kind", tags = "1, 2, 3, 4, 5, 6, 7")]
-    kind: Option<Kind>,
-}
-
-#[derive(Clone, PartialEq, Oneof)]
-enum Kind {
-    #[prost(int32, tag = "1")]
-    Enable(i32),
-    #[prost(int32, tag = "2")]
-    SetOnLoss(i32),
-    #[prost(message, tag = "3")]
-    Report(StoredReport),
-    #[prost(bytes, tag = "4")]
-    Reported(Vec<u8>),
-    #[prost(message, tag = "5")]
-    Resume(()),
-    #[prost(message, tag = "6")]
-    SetAside(StoredSetAside),
-    #[prost(message, tag = "7")]
-    Use(StoredChoice),
-}
-
-#[derive(Clone, PartialEq, Message)]
-struct StoredReport {
-    #[prost(bytes, tag = "1")]
-    node: Vec<u8>,
-    #[prost(uint64, tag = "2")]
-    asked_ms: u64,
-    #[prost(message, repeated, tag = "3")]
-    copies: Vec<StoredCopyReport>,
-}
-
-#[derive(Clone, PartialEq, Message)]
-struct StoredCopyReport {
-    #[prost(string, tag = "1")]
-    name: String,
-    #[prost(bool, tag = "2")]
-    missing: bool,
-    #[prost(bool, tag = "3")]
-    shared: bool,
-    #[prost(bool, tag = "4")]
-    empty: bool,
-    #[prost(bool, tag = "5")]
-    closed: bool,
-    #[prost(bool, tag = "6")]
-    moved_in: bool,
-    #[prost(message, repeated, tag = "7")]
-    uses: Vec<StoredUse>,
-    #[prost(string, optional, tag = "18")]
-    plugin: Option<String>,
-    #[prost(bool, tag = "19")]
-    local_directory: bool,
-    #[prost(uint64, optional, tag = "16")]
-    outdated_at: Option<u64>,
-    #[prost(bytes, optional, tag = "17")]
-    former_node: Option<Vec<u8>>,
-}
-
-#[derive(Clone, PartialEq, Message)]
-struct StoredUse {
-    #[prost(message, optional, tag = "1")]
-    user: Option<StoredUser>,
-    #[prost(uint64, tag = "2")]
-    index: u64,
-}
-
-#[derive(Clone, PartialEq, Message)]
-struct StoredSetAside {
-    #[prost(string, tag = "1")]
-    name: String,
-    #[prost(bytes, tag = "2")]
-    node: Vec<u8>,
-    #[prost(uint64, tag = "3")]
-    number: u64,
-    #[prost(bool, tag = "4")]
-    renamed: bool,
-}
-
-#[derive(Clone, PartialEq, Message)]
-struct StoredChoice {
-    #[prost(string, tag = "1")]
-    name: String,
-    #[prost(bytes, tag = "2")]
-    node: Vec<u8>,
-    #[prost(message, repeated, tag = "3")]
-    users: Vec<StoredUser>,
-    #[prost(bool, tag = "4")]
-    empty: bool,
-}
-
-#[derive(Clone, PartialEq, Message)]
-struct StoredUser {
-    #[prost(string, tag = "1")]
-    service: String,
-    #[prost(message, optional, tag = "2")]
-    slot: Option<v1::Slot>,
-}
-
-#[derive(Clone, PartialEq, Message)]
-pub(super) struct StoredSettings {
-    #[prost(int32, tag = "1")]
-    on_loss: i32,
-    /// The next two fields count only with this one.
-    #[prost(uint64, optional, tag = "2")]
-    restore_index: Option<u64>,
-    #[prost(bytes, repeated, tag = "3")]
-    pending: Vec<Vec<u8>>,
-    #[prost(bool, tag = "4")]
-    holds_all: bool,
-}
-
-#[derive(Clone, PartialEq, Message)]
-pub(super) struct StoredVolume {
-    #[prost(string, tag = "1")]
-    name: String,
-    #[prost(message, repeated, tag = "2")]
-    copies: Vec<StoredCopy>,
-    #[prost(message, repeated, tag = "3")]
-    users: Vec<StoredBinding>,
-    #[prost(message, repeated, tag = "4")]
-    mounts: Vec<StoredMount>,
-}
-
-#[derive(Clone, PartialEq, Message)]
-struct StoredCopy {
-    #[prost(bytes, tag = "1")]
-    node: Vec<u8>,
-    #[prost(uint32, tag = "2")]
-    presence: u32,
-    #[prost(bool, tag = "3")]
-    outdated: bool,
-    #[prost(bool, tag = "4")]
-    closed: bool,
-    #[prost(bool, tag = "5")]
-    moved_in: bool,
-    #[prost(bool, tag = "6")]
-    shared: bool,
-    #[prost(bool, tag = "7")]
-    empty: bool,
-    #[prost(uint64, optional, tag = "8")]
-    checked_ms: Option<u64>,
-    #[prost(uint64, optional, tag = "9")]
-    set_aside: Option<u64>,
-    #[prost(uint64, optional, tag = "10")]
-    last_use_ms: Option<u64>,
-    #[prost(string, optional, tag = "16")]
-    plugin: Option<String>,
-    #[prost(bool, tag = "17")]
-    directory: bool,
-}
-
-#[derive(Clone, PartialEq, Message)]
-struct StoredBinding {
-    #[prost(message, optional, tag = "1")]
-    user: Option<StoredUser>,
-    #[prost(bytes, tag = "2")]
-    node: Vec<u8>,
-    #[prost(bytes, tag = "3")]
-    service: Vec<u8>,
-    #[prost(uint64, tag = "4")]
-    generation: u64,
-    #[prost(bool, tag = "5")]
-    writable: bool,
-    #[prost(bool, tag = "6")]
-    exclusive: bool,
-    #[prost(bytes, optional, tag = "7")]
-    previous: Option<Vec<u8>>,
-}
-
-#[derive(Clone, PartialEq, Message)]
-struct StoredMount {
-    #[prost(bytes, tag = "1")]
-    task: Vec<u8>,
-    #[prost(message, optional, tag = "2")]
-    binding: Option<StoredBinding>,
-    #[prost(bool, tag = "3")]
-    binds: bool,
-    #[prost(bool, tag = "4")]
-    started: bool,
-}
 
 fn write_loss(on_loss: Option<VolumeLoss>) -> i32 {
     v2::VolumeLoss::from(on_loss).into()
@@ -205,14 +23,14 @@ fn read_loss(number: i32) -> Result<Option<VolumeLoss>, WireError> {
     Ok(known.into())
 }
 
-fn write_user(user: &VolumeUser) -> StoredUser {
-    StoredUser {
+fn write_user(user: &VolumeUser) -> stored::VolumeUser {
+    stored::VolumeUser {
         service: user.service.to_string(),
         slot: Some(user.slot.into()),
     }
 }
 
-fn read_user(user: Option<StoredUser>) -> Result<VolumeUser, WireError> {
+fn read_user(user: Option<stored::VolumeUser>) -> Result<VolumeUser, WireError> {
     let user = user.ok_or_else(|| WireError::missing("user"))?;
     Ok(VolumeUser::new(
         &user.service,
@@ -220,7 +38,7 @@ fn read_user(user: Option<StoredUser>) -> Result<VolumeUser, WireError> {
     ))
 }
 
-pub(super) fn write_operation(operation: &VolumeOperation) -> StoredOperation {
+pub(super) fn write_operation(operation: &VolumeOperation) -> stored::VolumeOperation {
     let kind = match operation {
         VolumeOperation::Enable(on_loss) => Kind::Enable(write_loss(*on_loss)),
         VolumeOperation::SetOnLoss(on_loss) => Kind::SetOnLoss(write_loss(*on_loss)),
@@ -228,19 +46,19 @@ pub(super) fn write_operation(operation: &VolumeOperation) -> StoredOperation {
             node,
             asked,
             copies,
-        } => Kind::Report(StoredReport {
+        } => Kind::Report(stored::VolumeReport {
             node: node.to_bytes(),
             asked_ms: asked.millis(),
             copies: copies.iter().map(write_report).collect(),
         }),
         VolumeOperation::Reported(node) => Kind::Reported(node.to_bytes()),
-        VolumeOperation::Resume => Kind::Resume(()),
+        VolumeOperation::Resume => Kind::Resume(stored::Empty {}),
         VolumeOperation::SetAside {
             name,
             node,
             number,
             renamed,
-        } => Kind::SetAside(StoredSetAside {
+        } => Kind::SetAside(stored::SetAside {
             name: name.clone(),
             node: node.to_bytes(),
             number: *number,
@@ -251,17 +69,17 @@ pub(super) fn write_operation(operation: &VolumeOperation) -> StoredOperation {
             node,
             users,
             empty,
-        } => Kind::Use(StoredChoice {
+        } => Kind::Use(stored::VolumeChoice {
             name: name.clone(),
             node: node.to_bytes(),
             users: users.iter().map(write_user).collect(),
             empty: *empty,
         }),
     };
-    StoredOperation { kind: Some(kind) }
+    stored::VolumeOperation { kind: Some(kind) }
 }
 
-pub(super) fn read_operation(from: StoredOperation) -> Result<VolumeOperation, WireError> {
+pub(super) fn read_operation(from: stored::VolumeOperation) -> Result<VolumeOperation, WireError> {
     Ok(
         match from.kind.ok_or_else(|| super::unknown_kind("operation"))? {
             Kind::Enable(number) => VolumeOperation::Enable(read_loss(number)?),
@@ -276,7 +94,7 @@ pub(super) fn read_operation(from: StoredOperation) -> Result<VolumeOperation, W
                     .collect::<Result<_, _>>()?,
             },
             Kind::Reported(node) => VolumeOperation::Reported(id(&node, "reported")?),
-            Kind::Resume(()) => VolumeOperation::Resume,
+            Kind::Resume(_) => VolumeOperation::Resume,
             Kind::SetAside(it) => VolumeOperation::SetAside {
                 node: id(&it.node, "set_aside.node")?,
                 name: it.name,
@@ -298,12 +116,12 @@ pub(super) fn read_operation(from: StoredOperation) -> Result<VolumeOperation, W
     )
 }
 
-fn write_report(report: &CopyReport) -> StoredCopyReport {
-    let uses = report.uses.iter().map(|(user, index)| StoredUse {
+fn write_report(report: &CopyReport) -> stored::CopyReport {
+    let uses = report.uses.iter().map(|(user, index)| stored::VolumeUse {
         user: Some(write_user(user)),
         index: *index,
     });
-    StoredCopyReport {
+    stored::CopyReport {
         name: report.name.clone(),
         missing: report.missing,
         shared: report.shared,
@@ -318,7 +136,7 @@ fn write_report(report: &CopyReport) -> StoredCopyReport {
     }
 }
 
-fn read_report(from: StoredCopyReport) -> Result<CopyReport, WireError> {
+fn read_report(from: stored::CopyReport) -> Result<CopyReport, WireError> {
     let uses = from
         .uses
         .into_iter()
@@ -341,10 +159,10 @@ fn read_report(from: StoredCopyReport) -> Result<CopyReport, WireError> {
     })
 }
 
-pub(super) fn write_settings(settings: &VolumeSettings) -> StoredSettings {
+pub(super) fn write_settings(settings: &VolumeSettings) -> stored::VolumeSettings {
     let restore = settings.restore.as_ref();
     let pending = restore.into_iter().flat_map(|it| &it.pending);
-    StoredSettings {
+    stored::VolumeSettings {
         on_loss: write_loss(settings.on_loss),
         restore_index: restore.map(|it| it.index),
         pending: pending.map(|it| it.to_bytes()).collect(),
@@ -352,7 +170,7 @@ pub(super) fn write_settings(settings: &VolumeSettings) -> StoredSettings {
     }
 }
 
-pub(super) fn read_settings(from: &StoredSettings) -> Result<VolumeSettings, WireError> {
+pub(super) fn read_settings(from: &stored::VolumeSettings) -> Result<VolumeSettings, WireError> {
     let pending = from.pending.iter().map(|it| id::<NodeId>(it, "pending"));
     let pending = pending.collect::<Result<_, _>>()?;
     Ok(VolumeSettings {
@@ -365,14 +183,14 @@ pub(super) fn read_settings(from: &StoredSettings) -> Result<VolumeSettings, Wir
     })
 }
 
-pub(super) fn write_volume(name: &str, volume: &Volume) -> StoredVolume {
-    let copies = volume.copies.iter().map(|(node, copy)| StoredCopy {
+pub(super) fn write_volume(name: &str, volume: &Volume) -> stored::Volume {
+    let copies = volume.copies.iter().map(|(node, copy)| stored::VolumeCopy {
         node: node.to_bytes(),
-        presence: match copy.presence {
-            Presence::Expected => 0,
-            Presence::Created => 1,
-            Presence::Listed => 2,
-        },
+        presence: i32::from(match copy.presence {
+            Presence::Expected => stored::Presence::Expected,
+            Presence::Created => stored::Presence::Created,
+            Presence::Listed => stored::Presence::Listed,
+        }),
         outdated: copy.outdated,
         closed: copy.closed,
         moved_in: copy.moved_in,
@@ -387,13 +205,13 @@ pub(super) fn write_volume(name: &str, volume: &Volume) -> StoredVolume {
     let mounts = volume
         .mounts
         .iter()
-        .map(|((user, task), mount)| StoredMount {
+        .map(|((user, task), mount)| stored::VolumeMount {
             task: task.to_bytes(),
             binding: Some(write_binding(user, &mount.binding)),
             binds: mount.binds,
             started: mount.started,
         });
-    StoredVolume {
+    stored::Volume {
         name: name.to_owned(),
         copies: copies.collect(),
         users: volume
@@ -405,15 +223,15 @@ pub(super) fn write_volume(name: &str, volume: &Volume) -> StoredVolume {
     }
 }
 
-pub(super) fn read_volume(from: StoredVolume) -> Result<(String, Arc<Volume>), WireError> {
+pub(super) fn read_volume(from: stored::Volume) -> Result<(String, Arc<Volume>), WireError> {
     let mut volume = Volume::default();
     for it in from.copies {
         let copy = VolumeCopy {
-            presence: match it.presence {
-                0 => Presence::Expected,
-                1 => Presence::Created,
-                2 => Presence::Listed,
-                _ => return Err(super::unknown_kind("copy.presence")),
+            presence: match stored::Presence::try_from(it.presence) {
+                Ok(stored::Presence::Expected) => Presence::Expected,
+                Ok(stored::Presence::Created) => Presence::Created,
+                Ok(stored::Presence::Listed) => Presence::Listed,
+                Err(_) => return Err(super::unknown_kind("copy.presence")),
             },
             outdated: it.outdated,
             closed: it.closed,
@@ -450,8 +268,8 @@ pub(super) fn read_volume(from: StoredVolume) -> Result<(String, Arc<Volume>), W
     Ok((from.name, Arc::new(volume)))
 }
 
-fn write_binding(user: &VolumeUser, binding: &Binding) -> StoredBinding {
-    StoredBinding {
+fn write_binding(user: &VolumeUser, binding: &Binding) -> stored::VolumeBinding {
+    stored::VolumeBinding {
         user: Some(write_user(user)),
         node: binding.node.to_bytes(),
         service: binding.service.to_bytes(),
@@ -462,7 +280,7 @@ fn write_binding(user: &VolumeUser, binding: &Binding) -> StoredBinding {
     }
 }
 
-fn read_binding(from: StoredBinding) -> Result<(VolumeUser, Binding), WireError> {
+fn read_binding(from: stored::VolumeBinding) -> Result<(VolumeUser, Binding), WireError> {
     let binding = Binding {
         node: id(&from.node, "binding.node")?,
         service: id(&from.service, "binding.service")?,

@@ -89,9 +89,9 @@ impl Issued {
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug, Default)]
 pub(crate) enum Expiry {
     #[default]
-    Valid = 0,
-    Expiring = 1,
-    Expired = 2,
+    Valid,
+    Expiring,
+    Expired,
 }
 
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
