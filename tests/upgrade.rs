@@ -71,7 +71,12 @@ fn works(cluster: &Cluster) {
 
 #[test]
 fn two_releases_run_side_by_side_and_no_container_stops() {
-    upgrade_from(LAST, 6);
+    upgrade_from(LAST, 7);
+}
+
+#[test]
+fn a_cluster_of_the_second_release_is_upgraded_directly() {
+    upgrade_from("8efa3663", 6);
 }
 
 #[test]

@@ -11,13 +11,15 @@ use std::path::{Path, PathBuf};
 use protox::prost_reflect::{DescriptorPool, Kind, MessageDescriptor};
 
 /// The schema and the feature level of each release.
-const RELEASES: [(&str, u32); 2] = [
+const RELEASES: [(&str, u32); 3] = [
     ("../tests/fixtures/08d0bc4/schema", 5),
     ("../tests/fixtures/8efa3663/schema", 6),
+    ("../tests/fixtures/f2da1717/schema", 7),
 ];
-/// Everything in the Raft log, in snapshots and in backups is inside this message.
-const STORED: &str = "skep.v1.Record";
-const GATE: &str = "// Gate: Feature::";
+/// Everything in the Raft log, in snapshots and in backups is inside one of these messages.
+const STORED: [&str; 2] = ["skep.v1.Record", "skep.store.Record"];
+/// Is followed by `Feature::NAME` or `ClusterFeature::NAME`.
+const GATE: &str = "Gate: ";
 
 fn here(path: &str) -> PathBuf {
     Path::new(env!("CARGO_MANIFEST_DIR")).join(path)
@@ -78,7 +80,10 @@ fn interface(pool: &DescriptorPool) -> BTreeSet<String> {
 /// behind that field's gate.
 fn new_stored(old: &DescriptorPool, new: &DescriptorPool) -> BTreeMap<String, (String, Vec<i32>)> {
     let mut found = BTreeMap::new();
-    let mut open: Vec<MessageDescriptor> = vec![new.get_message_by_name(STORED).unwrap()];
+    let mut open: Vec<MessageDescriptor> = STORED
+        .iter()
+        .filter_map(|name| new.get_message_by_name(name))
+        .collect();
     let mut seen = BTreeSet::new();
     while let Some(message) = open.pop() {
         let Some(before) = old.get_message_by_name(message.full_name()) else {
@@ -123,31 +128,26 @@ fn ungated(directory: &Path, (released, level): (&str, u32)) -> Vec<String> {
             .as_ref()
             .unwrap();
         let location = source.location.iter().find(|it| it.path == *path).unwrap();
-        let comment = location
-            .leading_comments()
-            .split_once(GATE.trim_start_matches('/'));
+        let gate = location.leading_comments().split_once(GATE);
+        let variant = gate.and_then(|(_, rest)| rest.split_once("Feature::"));
         let feature =
-            comment.and_then(|(_, rest)| rest.split(|c: char| !c.is_alphanumeric()).next());
+            variant.and_then(|(_, rest)| rest.split(|c: char| !c.is_alphanumeric()).next());
         !feature.is_some_and(|name| is_new_feature(name, level))
     });
     found.into_keys().collect()
 }
 
-/// Whether `Feature::level` gives this feature a level above the release's.
+/// Whether `Feature::level` or `ClusterFeature::level` gives this feature a level above the release's.
 fn is_new_feature(name: &str, released_level: u32) -> bool {
     let source = std::fs::read_to_string(here("src/level.rs")).unwrap();
-    let arms = source
-        .split_once("pub fn level(self)")
-        .unwrap()
-        .1
-        .split_once("impl fmt::Display")
-        .unwrap()
-        .0;
-    arms.split_terminator(',')
-        .filter_map(|arm| arm.split_once("=>"))
+    let functions = source.split("fn level(self)").skip(1);
+    let bodies = functions.map(|rest| rest.split_once('}').unwrap().0);
+    let arms = bodies.flat_map(|body| body.split(','));
+    arms.filter_map(|arm| arm.split_once("=>"))
         .any(|(features, level)| {
             let mut features = features.split(|c: char| !c.is_alphanumeric());
-            features.any(|it| it == name) && level.trim().parse::<u32>().unwrap() > released_level
+            features.any(|feature| feature == name)
+                && level.trim().parse::<u32>().unwrap() > released_level
         })
 }
 
@@ -167,28 +167,48 @@ fn every_new_stored_field_names_its_feature() {
         assert_eq!(
             ungated(&here("schema"), release),
             [""; 0],
-            "older managers drop these silently: write them only at a new feature level, and put {GATE}NAME above each"
+            "older managers drop these silently: write them only at a new feature level, and put // {GATE}ClusterFeature::NAME above each"
         );
     }
 }
 
-#[test]
-fn a_stored_field_without_a_new_feature_is_found() {
+/// Copies the schema of a release, and adds fields to the messages with the given names.
+fn with_fields(released: &str, additions: &[(&str, &str)]) -> tempfile::TempDir {
     let copy = tempfile::tempdir().unwrap();
-    for file in std::fs::read_dir(here(RELEASES[0].0))
-        .unwrap()
-        .map(Result::unwrap)
-    {
-        let added = "message Meta {\n bool bare = 90;\n // Gate: Feature::Ranges\n bool old = 91;\n \
-                     // Gate: Feature::DrillKills\n bool gated = 92;";
-        let text = std::fs::read_to_string(file.path()).unwrap();
-        let text = text
-            .replace("message Meta {", added)
-            .replace("message Probed {", "message Probed { bool unstored = 90;");
+    for file in std::fs::read_dir(here(released)).unwrap() {
+        let file = file.unwrap();
+        let mut text = std::fs::read_to_string(file.path()).unwrap();
+        for (message, fields) in additions {
+            let start = format!("message {message} {{");
+            text = text.replace(&start, &format!("{start}\n{fields}"));
+        }
         std::fs::write(copy.path().join(file.file_name()), text).unwrap();
     }
+    copy
+}
+
+#[test]
+fn a_stored_field_without_a_new_feature_is_found() {
+    let stored = "bool bare = 90;\n // Gate: Feature::Ranges\n bool old = 91;\n \
+                  // Gate: Feature::DrillKills\n bool gated = 92;\n \
+                  // Gate: ClusterFeature::Routes\n bool gated_later = 93;";
+    let additions = [("Meta", stored), ("Probed", "bool unstored = 90;")];
+    let schema = with_fields(RELEASES[0].0, &additions);
     assert_eq!(
-        ungated(copy.path(), RELEASES[0]),
+        ungated(schema.path(), RELEASES[0]),
         ["skep.v1.Meta.bare", "skep.v1.Meta.old"]
+    );
+}
+
+#[test]
+fn an_ungated_field_in_the_records_of_level_7_is_found() {
+    let fields = "bool bare = 90;\n // Gate: ClusterFeature::Routes\n bool old = 91;";
+    let schema = with_fields(RELEASES[2].0, &[("VolumeBinding", fields)]);
+    assert_eq!(
+        ungated(schema.path(), RELEASES[2]),
+        [
+            "skep.store.VolumeBinding.bare",
+            "skep.store.VolumeBinding.old"
+        ]
     );
 }

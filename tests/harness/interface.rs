@@ -21,6 +21,9 @@ const SET_UP: &str = "
         --mount source=rows,target=/rows --label com.docker.stack.namespace=shop --limit-memory 64m \
         --update-monitor 100ms --restart-delay 0s skep/hello
     service update --env-add A=2 web
+    service create --name site --route https://site.internal,port=80 --update-monitor 100ms skep/hello
+    service create --name nightly --mode replicated-job --schedule @yearly --detach skep/hello exit 0
+    job run nightly
     network create -d bridge app
     run -d --name solo --network app -p 8081:80 skep/hello
     token create ci
@@ -32,7 +35,8 @@ const LISTS: &str = "service ls, service ps web, service inspect web, node ls, n
     config inspect motd, volume ls, volume inspect rows, image ls, image inspect skep/hello, container ls, \
     container inspect TASK, container stats --no-stream, stack ls, stack ps shop, stack services shop, token ls, \
     context ls, rollout history web, drill ls, drill inspect DRILL, system info, system df, \
-    container inspect solo, network inspect app, image history skep/hello";
+    container inspect solo, network inspect app, image history skep/hello, route ls, job ls, \
+    job history nightly, volume ls --cluster";
 /// Commands that print JSON as they are.
 const OTHERS: &str =
     "events --since rev:0 --until 0s --format json, drill plan task web --output json";

@@ -24,6 +24,7 @@ pub mod linear;
 pub mod load;
 pub mod packages;
 pub mod programs;
+pub mod recorded_log;
 pub mod registry;
 pub mod releases;
 pub mod turn;

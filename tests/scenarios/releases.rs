@@ -4,25 +4,29 @@ use std::fs::{self, File};
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
+use rustls::pki_types::CertificateDer;
+use rustls::pki_types::pem::PemObject;
 use skep_daemon::membership::Membership;
 use skep_harness::in_process::{request, until};
 use skep_manager::control::NoRegistry;
 use skep_manager::recovery::Backup;
-use skep_manager::state::State;
+use skep_manager::state::{RunStatus, State};
 use skep_manager::{Config, ElectionTimeout, Manager, Vault};
 use skep_proto::channel::{self, Identity};
 use skep_proto::file::{FileId, FileKind};
+use skep_proto::token::secret_digest;
 use skep_proto::unlock::Autolock;
 use skep_proto::volume_move::MovePhase;
-use skep_proto::wire::v1;
 use skep_proto::wire::v1::control_client::ControlClient;
+use skep_proto::wire::v2::cluster_volumes_client::ClusterVolumesClient;
+use skep_proto::wire::{v1, v2};
 use skep_worker::db::Db;
 use skep_worker::identity::IdentityStore;
 use skep_worker::step::Moment;
 use skep_worker::volumes::Volumes;
 
 /// A directory for each release; `docs/contributing.md` says how one is made.
-fn releases() -> Vec<PathBuf> {
+pub(crate) fn releases() -> Vec<PathBuf> {
     let all = Path::new(env!("CARGO_MANIFEST_DIR")).join("fixtures");
     let entries = fs::read_dir(all).expect("fixtures");
     let releases: Vec<PathBuf> = entries.map(|it| it.expect("an entry").path()).collect();
@@ -33,6 +37,11 @@ fn releases() -> Vec<PathBuf> {
 /// Whether the service `db` and the move of its volume are in the fixture. They came with the standalone node.
 fn has_volume_move(release: &Path) -> bool {
     release.join("standalone.tar.zst").exists()
+}
+
+/// Whether the fixture has a route, a scheduled job, the records of volumes and a client certificate.
+fn has_level_7(release: &Path) -> bool {
+    release.join("client-certificate.pem").exists()
 }
 
 /// A node's data root of that release.
@@ -105,6 +114,43 @@ fn holds_volume_move(state: &State) {
     assert_eq!(target.description.hostname, "node-2");
 }
 
+/// Some of each kind of record is in the snapshot, and some in the log.
+fn holds_records_of_level_7(state: &State, release: &Path) {
+    for host in ["site.internal", "www.site.internal"] {
+        let certificate = state.certificate(host).expect(host);
+        assert!(certificate.issued.is_some(), "{host}");
+    }
+
+    let nightly = state.service_named("nightly").expect("a job");
+    let job = state.job(nightly.id).expect("its record");
+    let runs: Vec<RunStatus> = job.runs.iter().map(|run| run.status).collect();
+    assert_eq!(runs, [RunStatus::Succeeded; 2]);
+    assert!(job.suspended);
+
+    let certificate = CertificateDer::from_pem_file(release.join("client-certificate.pem"));
+    let digest = secret_digest(&certificate.expect("a certificate"));
+    let token = state.tokens().find(|stored| stored.digest == digest);
+    assert_eq!(token.expect("its token").token.spec.name, "docker");
+}
+
+async fn lists_records_of_level_7(manager: &Manager) {
+    let mut volumes = ClusterVolumesClient::new(manager.user_service());
+    let listed = volumes.list_copies(v2::ListCopiesRequest::default());
+    let listed = listed.await.expect("the copies").into_inner();
+    let copies = listed
+        .copies
+        .iter()
+        .map(|copy| (copy.name.as_str(), copy.node.as_str(), copy.status()));
+    assert_eq!(
+        copies.collect::<Vec<_>>(),
+        [
+            ("pages", "node-1", v2::CopyStatus::Current),
+            ("rows", "node-1", v2::CopyStatus::Outdated),
+            ("rows", "node-2", v2::CopyStatus::Current),
+        ]
+    );
+}
+
 #[tokio::test(flavor = "multi_thread")]
 async fn a_manager_opens_the_data_of_each_release() {
     channel::install_provider();
@@ -142,6 +188,10 @@ async fn a_manager_opens_the_data_of_each_release() {
         holds_all(&manager.state());
         if has_volume_move(&release) {
             holds_volume_move(&manager.state());
+        }
+        if has_level_7(&release) {
+            holds_records_of_level_7(&manager.state(), &release);
+            lists_records_of_level_7(&manager).await;
         }
         manager.stop().await;
     }
@@ -188,11 +238,32 @@ fn a_backup_of_each_release_is_read() {
     for release in releases() {
         let mut file = File::open(release.join("backup")).expect("a backup");
         let content = Backup::read(&mut file).expect("it is understood").content();
-        let services = if has_volume_move(&release) { 4 } else { 3 };
+        let services =
+            3 + usize::from(has_volume_move(&release)) + 2 * usize::from(has_level_7(&release));
         assert_eq!(
             (content.nodes, content.services, content.networks),
             (2, services, 2)
         );
+    }
+}
+
+#[test]
+fn a_backup_of_level_7_is_written_again_with_the_same_objects() {
+    // Between the header, which names the version of skep, and the checksum.
+    fn objects(backup: &[u8]) -> &[u8] {
+        let header_len = u32::from_le_bytes(backup[12..16].try_into().expect("a length"));
+        &backup[16 + header_len as usize..backup.len() - 32]
+    }
+
+    let mut releases = releases();
+    releases.retain(|release| has_level_7(release));
+    assert!(!releases.is_empty());
+    for release in releases {
+        let released = fs::read(release.join("backup")).expect("a backup");
+        let backup = Backup::read(&mut released.as_slice()).expect("it is understood");
+        let mut written = Vec::new();
+        backup.write(&mut written).expect("a backup");
+        assert!(objects(&written) == objects(&released));
     }
 }
 

@@ -15,6 +15,7 @@ mod group;
 mod leader;
 mod leadership;
 mod links;
+pub mod logs;
 mod machine;
 mod manager;
 pub mod many;
@@ -174,10 +175,7 @@ pub fn live(seed: u64, bug: Option<Bug>) -> Result<Summary, Vec<InvariantViolati
 /// # Errors
 /// As [`live`].
 pub fn live_with_files(seed: u64, bug: Option<Bug>) -> Result<Summary, Vec<InvariantViolation>> {
-    let mut world = World::new(seed, bug);
-    world.user.files = true;
-    world.begin_with(files::at_first().collect());
-    world.live()
+    World::with_files(seed, bug).live()
 }
 
 /// Lives one world in which most services have a local volume. Without `records`, managers infer where the data is, as
@@ -189,15 +187,27 @@ pub fn live_with_volumes(
     seed: u64,
     records: bool,
 ) -> Result<VolumeSummary, Vec<InvariantViolation>> {
-    let mut world = World::new(seed, None);
-    (world.user.volumes, world.disks) = (true, Some(volumes::Disks::default()));
-    let enable = records.then_some(VolumeOperation::Enable(None).into());
-    world.begin_with_entry(LogEntry::new(Entry::default(), Vec::from_iter(enable)));
+    let mut world = World::with_volumes(seed, records);
     world.live()?;
     Ok(world.disks.map(|it| it.summary).unwrap_or_default())
 }
 
 impl World {
+    fn with_files(seed: u64, bug: Option<Bug>) -> Self {
+        let mut world = Self::new(seed, bug);
+        world.user.files = true;
+        world.begin_with(files::at_first().collect());
+        world
+    }
+
+    fn with_volumes(seed: u64, records: bool) -> Self {
+        let mut world = Self::new(seed, None);
+        (world.user.volumes, world.disks) = (true, Some(volumes::Disks::default()));
+        let enable = records.then_some(VolumeOperation::Enable(None).into());
+        world.begin_with_entry(LogEntry::new(Entry::default(), Vec::from_iter(enable)));
+        world
+    }
+
     fn live(&mut self) -> Result<Summary, Vec<InvariantViolation>> {
         let world = self;
         for _ in 0..FAULTS {

@@ -88,13 +88,7 @@ pub fn live_with_routes(
     seed: u64,
     bug: Option<RoutingBug>,
 ) -> Result<RoutingSummary, Vec<InvariantViolation>> {
-    let mut world = World::new(seed, None);
-    (world.user.routes, world.routing.bug) = (true, bug);
-    (world.user.volumes, world.disks) = (true, Some(volumes::Disks::default()));
-    world.begin_with_entry(LogEntry::new(
-        Entry::default(),
-        vec![VolumeOperation::Enable(None).into(), enable_acme()],
-    ));
+    let mut world = World::with_routes(seed, bug);
     world.live()?;
     Ok(world.routing.summary)
 }
@@ -132,6 +126,17 @@ pub(super) fn give(mut service: Arc<Service>, rng: &mut Rng) -> Arc<Service> {
 }
 
 impl World {
+    pub(super) fn with_routes(seed: u64, bug: Option<RoutingBug>) -> Self {
+        let mut world = Self::new(seed, None);
+        (world.user.routes, world.routing.bug) = (true, bug);
+        (world.user.volumes, world.disks) = (true, Some(volumes::Disks::default()));
+        world.begin_with_entry(LogEntry::new(
+            Entry::default(),
+            vec![VolumeOperation::Enable(None).into(), enable_acme()],
+        ));
+        world
+    }
+
     pub(super) fn serve_routes(&mut self, number: u64, leader: &mut Leader) {
         if self.user.routes {
             self.sync_proxies(number, leader);

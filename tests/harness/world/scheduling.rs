@@ -9,7 +9,7 @@ use std::sync::Arc;
 
 use skep_manager::plan::{Plan, check_affinity, runs};
 use skep_manager::record::{decode_log_entry, encode_log_entry};
-use skep_manager::state::{Change, Entry, LogEntry, Operation, RunStatus, State, VolumeOperation};
+use skep_manager::state::{Change, Entry, LogEntry, Operation, RunStatus, State};
 use skep_proto::ids::{ServiceId, TaskId};
 use skep_proto::node::Node;
 use skep_proto::option::{AffinityRule, PlacementOptions};
@@ -56,13 +56,7 @@ pub fn live_with_scheduling(
     seed: u64,
     bug: Option<SchedulingBug>,
 ) -> Result<(usize, usize), Vec<InvariantViolation>> {
-    let mut world = World::new(seed, None);
-    (world.user.scheduling, world.scheduling.bug) = (true, bug);
-    (world.user.volumes, world.disks) = (true, Some(volumes::Disks::default()));
-    world.begin_with_entry(LogEntry::new(
-        Entry::default(),
-        vec![VolumeOperation::Enable(None).into()],
-    ));
+    let mut world = World::with_scheduling(seed, bug);
     world.live()?;
     Ok((
         world.scheduling.runs.len(),
@@ -151,6 +145,12 @@ fn displaces(task: &Task) -> bool {
 }
 
 impl World {
+    pub(super) fn with_scheduling(seed: u64, bug: Option<SchedulingBug>) -> Self {
+        let mut world = Self::with_volumes(seed, true);
+        (world.user.scheduling, world.scheduling.bug) = (true, bug);
+        world
+    }
+
     /// Proposes what is due. Once the faults have ended, it suspends the jobs, so that the world comes to rest.
     pub(super) fn run_jobs(&mut self, number: u64, leader: &mut Leader) {
         if !self.user.scheduling || leader.proposed(Kind::Jobs) {

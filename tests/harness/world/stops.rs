@@ -45,40 +45,50 @@ pub(super) struct Stops {
 /// # Errors
 /// The invariants that broke first.
 pub fn live_with_stops(seed: u64, unguarded: bool) -> Result<StopCounts, Vec<InvariantViolation>> {
-    let mut world = World::new(seed, None);
-    world.faults = false;
-    world.stops = Some(Stops {
-        unguarded,
-        ..Stops::default()
-    });
-    for machine in world.machines.values_mut() {
-        machine.runs_bad_versions = true;
-    }
-    for _ in 0..BUSY {
-        if world.user.asked.is_none() && world.rng.in_thousand(200) {
-            let command = requests::draw(&world.newest, &mut world.rng);
-            world.user.asked = Some(PendingCommand {
-                request: RequestId::new(world.rng.id()),
-                command,
-                send_at: world.now,
-            });
-        }
-        world.reboot_machines();
-        world.tick();
-        world.verdict()?;
-    }
-    for machine in world.machines.values_mut() {
-        (machine.runs_bad_versions, machine.shuts_down) = (false, false);
-    }
-    if let Some(stops) = world.stops.as_mut().filter(|it| !it.reboots.is_empty()) {
-        stops.reboots.clear();
-        stops.called_off_until = world.now + SHUTDOWN_TIMEOUT;
-    }
-    world.settle()?;
+    let mut world = World::with_stops(seed, unguarded);
+    world.run_with_stops()?;
     Ok(world.stops.map(|it| it.oracle.counts).unwrap_or_default())
 }
 
 impl World {
+    pub(super) fn with_stops(seed: u64, unguarded: bool) -> Self {
+        let mut world = Self::new(seed, None);
+        world.faults = false;
+        world.stops = Some(Stops {
+            unguarded,
+            ..Stops::default()
+        });
+        for machine in world.machines.values_mut() {
+            machine.runs_bad_versions = true;
+        }
+        world
+    }
+
+    pub(super) fn run_with_stops(&mut self) -> Result<(), Vec<InvariantViolation>> {
+        for _ in 0..BUSY {
+            if self.user.asked.is_none() && self.rng.in_thousand(200) {
+                let command = requests::draw(&self.newest, &mut self.rng);
+                self.user.asked = Some(PendingCommand {
+                    request: RequestId::new(self.rng.id()),
+                    command,
+                    send_at: self.now,
+                });
+            }
+            self.reboot_machines();
+            self.tick();
+            self.verdict()?;
+        }
+        for machine in self.machines.values_mut() {
+            (machine.runs_bad_versions, machine.shuts_down) = (false, false);
+        }
+        if let Some(stops) = self.stops.as_mut().filter(|it| !it.reboots.is_empty()) {
+            stops.reboots.clear();
+            stops.called_off_until = self.now + SHUTDOWN_TIMEOUT;
+        }
+        self.settle()?;
+        Ok(())
+    }
+
     /// Now and then shuts a machine down, and takes those that reboot one step further.
     fn reboot_machines(&mut self) {
         let (now, Some(stops)) = (self.now, &mut self.stops) else {

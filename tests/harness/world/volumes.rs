@@ -30,7 +30,7 @@ use crate::check::Check;
 /// Services with these volumes wait for their data, by their label or by default.
 const WAITING: [&str; 3] = ["rows", "labelled", "own-{{.Task.Slot}}"];
 /// Services with this volume have `--lost-after`, so they may start empty when its node is lost or drained.
-const DISPOSABLE: &str = "cache";
+pub(super) const DISPOSABLE: &str = "cache";
 
 /// What happened to volumes, so that a test can tell that something did.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
