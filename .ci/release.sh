@@ -1,22 +1,23 @@
-# The last release, for the scripts that compare the workspace with it. Source it in the root of the repository.
+# The releases, for the scripts that compare the workspace with them. Source it in the root of the repository.
 
-release=8efa3663
+# The last release.
+release=f2da1717
+# The releases whose Rust API the workspace keeps.
+api_releases=(8efa3663 f2da1717)
 target=$(realpath -m "${CARGO_TARGET_DIR:-target}")
 
-require_release() {
-  git cat-file -e "$release^{commit}" 2>/dev/null && return
-  echo "$0: release $release is not in the git history. Use a full clone, or run: git fetch --unshallow" >&2
-  exit 1
+require_releases() {
+  local commit
+  for commit in "${api_releases[@]}"; do
+    git cat-file -e "$commit^{commit}" 2>/dev/null && continue
+    echo "$0: release $commit is not in the git history. Use a full clone, or run: git fetch --unshallow" >&2
+    exit 1
+  done
 }
 
-# Unpacks the source of the release from the git history, and prints its directory.
+# Unpacks the source of the release $1 from the git history, and prints its directory.
 unpack_release() {
-  require_release
-  local directory=$target/tmp/release-$release
-  rm -rf "$directory" && mkdir -p "$directory" && git archive "$release" | tar -xC "$directory" && echo "$directory"
-}
-
-# Marks the items of moved.rs as hidden in the unpacked release $1, so that cargo-semver-checks does not report them missing.
-hide_moved_items() {
-  sed -i -E 's/^pub (mod warning;|use (finding|syscalls)::)/#[doc(hidden)] &/' "$1/cli/src/check/mod.rs"
+  require_releases
+  local directory=$target/tmp/release-$1
+  rm -rf "$directory" && mkdir -p "$directory" && git archive "$1" | tar -xC "$directory" && echo "$directory"
 }

@@ -5,6 +5,8 @@
     reason = "a test ends where an expectation is broken"
 )]
 
+mod public_items;
+
 use std::fs;
 use std::os::unix::fs::PermissionsExt;
 use std::path::{Path, PathBuf};
