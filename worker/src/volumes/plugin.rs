@@ -170,7 +170,13 @@ impl Volumes {
 
     /// Returns the record of a volume, which is made up for one that a plugin merely lists.
     pub(super) fn describe(&self, dir: &VolumeDir) -> Result<Record, VolumeError> {
-        let read = dir.read();
+        let mut read = dir.read();
+        // The daemon may have been restarted with another scope for the plugin.
+        if let Some(plugin) = read.as_mut().ok().and_then(|record| record.plugin.as_mut())
+            && let Some(scope) = self.0.plugins.scope(&plugin.name)
+        {
+            plugin.global = scope == Scope::Global;
+        }
         if let Err(VolumeError::Unknown(_)) = read
             && let Some((plugin, scope)) = self.0.plugins.owner(&dir.name)
         {
@@ -184,10 +190,13 @@ impl Volumes {
         Some(self.describe(&self.place(name)).ok()?.plugin?.name)
     }
 
-    /// Like [`Self::describe`], but asks the plugins again about an unknown name.
+    /// Like [`Self::describe`], but asks each plugin about an unknown name. Fails if one does not answer.
     pub(super) fn look_up(&self, dir: &VolumeDir) -> Result<Record, VolumeError> {
-        if !dir.root.exists() {
-            self.0.plugins.refresh(true);
+        if !dir.root.exists() && self.0.plugins.owner(&dir.name).is_none() {
+            self.0.plugins.find(&dir.name).map_err(|(plugin, cause)| {
+                let reason = format!("it may belong to plugin {plugin}, which {cause}");
+                error("find volume", dir, reason)
+            })?;
         }
         self.describe(dir)
     }
@@ -209,7 +218,11 @@ impl Volumes {
         let record = match (&held, wanted.plugin()) {
             (Some(held), _) => check_same(dir, held, wanted).map(|()| Some(held.clone()))?,
             (None, Some(plugin)) => Some(new_record(plugin.to_owned(), Scope::Local, wanted, task)),
-            (None, None) => is_by_name.then(|| self.look_up(dir).ok()).flatten(),
+            (None, None) if is_by_name => match self.look_up(dir) {
+                Err(VolumeError::Unknown(_)) => None,
+                found => Some(found?),
+            },
+            (None, None) => None,
         };
         let Some((mut plugin, mut record)) = record.and_then(|it| Some((it.plugin.clone()?, it)))
         else {

@@ -9,6 +9,7 @@ use std::time::Duration;
 use reqwest::header::{ACCEPT, CONTENT_TYPE};
 use reqwest::{Certificate, ClientBuilder, Identity, StatusCode};
 use serde::{Deserialize, Serialize};
+use serde_json::Value;
 use skep_proto::validate;
 use skep_proto::volume_plugin::Scope;
 
@@ -53,9 +54,8 @@ struct Request<'a> {
     opts: Option<&'a BTreeMap<String, String>>,
 }
 
-/// The fields of all responses. Go writes `null` for an empty list.
+/// The fields of all responses, with keys in lower case. Go writes `null` for an empty list.
 #[derive(Default, Deserialize)]
-#[serde(rename_all = "PascalCase")]
 struct Response {
     err: Option<String>,
     implements: Option<Vec<String>>,
@@ -67,13 +67,12 @@ struct Response {
 
 #[derive(Deserialize)]
 struct Capabilities {
-    #[serde(rename = "Scope", alias = "scope")]
     scope: Option<String>,
 }
 
 #[derive(Deserialize)]
 struct Named {
-    #[serde(rename = "Name", alias = "name", default)]
+    #[serde(default)]
     name: String,
 }
 
@@ -230,7 +229,8 @@ fn parse(status: StatusCode, body: &[u8]) -> Result<Response, CallError> {
     };
     let parsed = match body.trim_ascii() {
         b"" | b"null" => Ok(Response::default()),
-        body => serde_json::from_slice::<Response>(body),
+        body => serde_json::from_slice(body)
+            .and_then(|value| serde_json::from_value(with_lower_case_keys(value))),
     };
     match parsed {
         Ok(Response {
@@ -240,6 +240,20 @@ fn parse(status: StatusCode, body: &[u8]) -> Result<Response, CallError> {
             refused(&format!("{status} {}", String::from_utf8_lossy(body)))
         }
         parsed => parsed.map_err(|it| CallError::Broken(it.to_string())),
+    }
+}
+
+/// Go matches the keys of an object in any case, so plugins that work with Docker may use any.
+fn with_lower_case_keys(value: Value) -> Value {
+    match value {
+        Value::Array(items) => items.into_iter().map(with_lower_case_keys).collect(),
+        Value::Object(fields) => {
+            let fields = fields
+                .into_iter()
+                .map(|(key, value)| (key.to_lowercase(), with_lower_case_keys(value)));
+            Value::Object(fields.collect())
+        }
+        other => other,
     }
 }
 

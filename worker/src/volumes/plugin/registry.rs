@@ -64,6 +64,8 @@ struct Plugin {
     definition: Option<Definition>,
     /// The result of the last handshake.
     status: Option<Result<Scope, CallError>>,
+    /// A handshake with it has succeeded since the daemon started.
+    is_volume_driver: bool,
     /// Its last known scope and volumes. They are kept while it is away.
     scope: Scope,
     volumes: BTreeSet<String>,
@@ -141,6 +143,7 @@ impl Registry {
                 Err(error) => tracing::warn!("plugin {name} {error}"),
             }
         }
+        plugin.is_volume_driver |= status.is_ok();
         plugin.scope = *status.as_ref().unwrap_or(&plugin.scope);
         plugin.status = Some(status.clone());
         if status.is_err() {
@@ -220,6 +223,50 @@ impl Registry {
         let plugins = self.plugins();
         let found = plugins.iter().find(|it| it.1.volumes.contains(volume));
         found.map(|(name, it)| (name.clone(), it.scope))
+    }
+
+    /// Returns the scope of a plugin that responded to its last handshake.
+    pub(super) fn scope(&self, name: &str) -> Option<Scope> {
+        self.plugins().get(name)?.status.clone()?.ok()
+    }
+
+    /// Asks each plugin whether it has a volume, and adds the volume to the list of the first that has. Blocks.
+    ///
+    /// # Errors
+    /// Names a plugin that did not answer, and so may have the volume.
+    pub(super) fn find(&self, volume: &str) -> Result<(), (String, CallError)> {
+        let candidates = self
+            .settings
+            .get()
+            .map(|settings| settings.directories.candidates());
+        let mut silent = None;
+        for name in candidates.into_iter().flatten() {
+            let (is_driver, status) = match self.plugins().get(&name) {
+                Some(plugin) => (plugin.is_volume_driver, plugin.status.clone()),
+                None => (false, None),
+            };
+            if status == Some(Err(CallError::OtherKind)) {
+                continue;
+            }
+
+            match self
+                .activate(&name)
+                .and_then(|(client, _)| client.get(volume))
+            {
+                Ok(()) => {
+                    let mut plugins = self.plugins();
+                    let plugin = plugins.entry(name).or_default();
+                    plugin.volumes.insert(volume.to_owned());
+                    plugin.edits = plugin.edits.wrapping_add(1);
+                    return Ok(());
+                }
+                Err(CallError::Refused(_) | CallError::OtherKind | CallError::Missing) => {}
+                // A socket that nothing has ever answered on is a leftover.
+                Err(CallError::Unreachable { .. }) if !is_driver => {}
+                Err(error) => silent = silent.or(Some((name, error))),
+            }
+        }
+        silent.map_or(Ok(()), Err)
     }
 
     /// Drops a volume from the lists, until a plugin lists it again.

@@ -61,6 +61,7 @@ fn serve(mut stream: UnixStream, shared: &(Mutex<MockState>, Condvar), data: &Pa
             state.mounts.retain(|it| *it != id);
             json!({ "Err": "" })
         }
+        "Remove" if name == "attached" => json!({ "err": "it is attached elsewhere" }),
         "Remove" => {
             state.volumes.remove(&name);
             json!({})
@@ -243,6 +244,39 @@ fn a_listed_volume_is_used_by_name_and_an_anonymous_one_is_removed() {
     volumes.release(TASK).unwrap();
     mock.wait_for_mounts(0);
     assert_eq!(mock.state().volumes.len(), 1);
+}
+
+#[test]
+fn a_plugin_that_does_not_answer_may_have_the_volume() {
+    let mock = Mock::new();
+    let volumes = mock.daemon();
+    mock.state().volumes.insert("rows".to_owned());
+    mock.hang("List");
+    mock.acquire(&volumes, TASK, &named("rows")).unwrap();
+    assert!(volumes.plugin_name("rows").is_some());
+    volumes.release(TASK).unwrap();
+
+    // One registration is enough, and each would wait for its timeout.
+    for file in ["spec.spec", "json.json"] {
+        fs::remove_file(mock.rig.directory.path().join(file)).unwrap();
+    }
+    mock.hang("Get");
+    let error = mock.acquire(&volumes, LATER, &named("more")).unwrap_err();
+    assert!(
+        error.to_string().contains("may belong to plugin mock"),
+        "{error}"
+    );
+    assert!(!volumes.place("more").root.exists());
+    mock.acquire(&volumes, LATER, &of("local", "more")).unwrap();
+    mock.hang("");
+}
+
+#[test]
+fn an_error_is_read_whatever_the_case_of_its_key() {
+    let mock = Mock::new();
+    mock.state().volumes.insert("attached".to_owned());
+    let error = mock.daemon().remove("attached").unwrap_err();
+    assert!(error.to_string().contains("attached elsewhere"), "{error}");
 }
 
 #[test]
