@@ -111,7 +111,7 @@ impl VolumesRpc for VolumesService {
         let name = request.into_inner().name;
         self.on_volumes(move |volumes| volumes.remove(&name))
             .await?;
-        self.node.volumes_changed().await;
+        self.node.volume_removed().await;
         Ok(Response::new(v1::RemoveVolumeAnswer {}))
     }
 

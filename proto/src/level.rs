@@ -8,7 +8,7 @@ use std::fmt;
 /// The level that every release supports.
 pub const FIRST: u32 = 1;
 /// The level that this release supports.
-pub const KNOWN: u32 = 7;
+pub const KNOWN: u32 = 8;
 
 /// A feature of the levels 2 to 6. Later ones are in [`ClusterFeature`].
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
@@ -202,6 +202,10 @@ pub enum ClusterFeature {
     PlacementOptions,
     /// Secrets as environment variables.
     SecretVariables,
+    /// A limit on the writers of a volume, and updates that never put two tasks on one.
+    VolumeWriters,
+    /// A node that was removed and joins again brings its copies of volumes back.
+    RejoinedCopies,
 }
 
 impl ClusterFeature {
@@ -217,6 +221,7 @@ impl ClusterFeature {
             Self::ImagePulls => 7,
             Self::TaskOverrides => 7,
             Self::ScheduledJobs | Self::PlacementOptions | Self::SecretVariables => 7,
+            Self::VolumeWriters | Self::RejoinedCopies => 8,
         }
     }
 
@@ -239,6 +244,8 @@ impl fmt::Display for ClusterFeature {
         f.write_str(match self {
             Self::VolumeOwnership => "volume ownership",
             Self::VolumePlugins => "volume plugins",
+            Self::VolumeWriters => "limits on the writers of a volume",
+            Self::RejoinedCopies => "volumes of nodes that join again",
             Self::SecurityProfiles => "AppArmor and seccomp profiles",
             Self::HostProblemEvents => "events for host problems",
             Self::RebootDrills => "reboot drills",

@@ -7,6 +7,7 @@ mod placement;
 mod routing;
 mod schedule;
 pub mod secret_env;
+mod writers;
 
 use std::collections::BTreeMap;
 use std::fmt;
@@ -18,6 +19,7 @@ pub use job::{JobOptions, Overlap, SCHEDULE, is_scheduled};
 pub use placement::{AFFINITY, AffinityRule, PlacementOptions};
 pub use routing::{ROUTE, RoutingOptions};
 pub use schedule::Schedule;
+pub use writers::{VOLUME_WRITERS, VolumeWriters};
 
 /// The value of a flag or key that removes the label.
 pub const AUTO: &str = "auto";
@@ -67,6 +69,7 @@ pub const ON_VOLUME_LOSS: ServiceOption = ServiceOption {
 /// All options.
 pub const ALL: &[ServiceOption] = &[
     ON_VOLUME_LOSS,
+    VOLUME_WRITERS,
     AFFINITY,
     placement::PRIORITY,
     placement::PREEMPT,
@@ -146,6 +149,8 @@ impl ServiceOption {
             && !has(crate::route::TRAEFIK_ENABLE)
         {
             "it applies only to a service with a route"
+        } else if is(VOLUME_WRITERS) && spec.task.container.written_volumes().next().is_none() {
+            "it applies only to a service that writes to a named volume"
         } else if is(routing::MIN_REQUESTS) && !has(routing::MAX_ERROR_RATE.label) {
             "it applies only with a maximum error rate"
         } else if spec.mode.is_global() && is(job::OVERLAP) && value == "allow" {

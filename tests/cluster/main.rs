@@ -78,6 +78,7 @@ mod unreachable;
 mod updates;
 mod volume_moves;
 mod volume_plugins;
+mod volume_writers;
 mod volumes;
 mod watching;
 

@@ -5,6 +5,7 @@ mod losses;
 mod plugins;
 mod restores;
 mod scheduling;
+mod writers;
 
 use std::sync::Arc;
 use std::time::Duration;

@@ -34,6 +34,7 @@ pub(crate) mod session;
 pub(crate) mod shutdown;
 pub mod step;
 pub(crate) mod task;
+mod writers;
 
 /// Why an assignment is rejected.
 #[derive(Debug, thiserror::Error)]
@@ -113,6 +114,7 @@ impl<E: Exec, K: Kernel> Agent<E, K> {
             healths: HealthLog::default(),
             leases: Leases::default(),
             clock: Clock::new(),
+            writers: watch::Sender::default(),
         });
         let now = tools.clock.now();
         let mut found: BTreeMap<TaskId, Local> = tools.db.tasks(now)?.into_iter().collect();
@@ -123,6 +125,10 @@ impl<E: Exec, K: Kernel> Agent<E, K> {
             .filter(|one| !matches!(one.stage, RecoveredStage::Ended(_)));
         let with_container: BTreeSet<TaskId> = alive.map(|one| one.task).collect();
         for container in containers {
+            if container.has_mounts && with_container.contains(&container.task) {
+                let task = container.task;
+                tools.writers.send_modify(|writers| writers.recover(task));
+            }
             let known = found.remove(&container.task).unwrap_or_default();
             let note = tools.exec.note(container.task);
             // It has neither completed nor failed, so it is reported as shut down. A recorded end came before the reboot.
@@ -267,6 +273,8 @@ impl<E: Exec, K: Kernel> Agent<E, K> {
     /// Passes the assignment to netd and every driver, starting the missing drivers.
     fn spread(&self, state: &mut State, assignment: Assignment) {
         while state.running.try_join_next().is_some() {}
+        let writers = &self.tools.writers;
+        writers.send_modify(|writers| writers.follow(&assignment));
         let needed = assignment.contents();
         state.contents.retain(|key, _| needed.contains(key));
         let view = Arc::clone(&assignment.view);

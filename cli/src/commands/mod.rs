@@ -153,6 +153,7 @@ pub(crate) async fn run_addition(
         Addition::TokenCertificate(args, directory) => {
             token::create_certificate(client, args, &directory).await
         }
+        Addition::VolumeBackup(args) => volume::backup::back_up_any_copy(client, args).await,
         Addition::VolumeLs(args) => volume::cluster::ls(client, args).await,
         Addition::VolumeRm(args, node) => volume::cluster::rm(client, args, &node).await,
         Addition::VolumeUse(args) => volume::cluster::use_copy(client, args).await,

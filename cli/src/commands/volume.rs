@@ -1,7 +1,7 @@
 //! `skep volume`.
 
 pub mod args;
-mod backup;
+pub(super) mod backup;
 pub(super) mod cluster;
 pub(super) mod moves;
 
@@ -55,7 +55,7 @@ struct VolumeRow {
     created: String,
     /// Names of the tasks that use it.
     users: Vec<String>,
-    /// Why a move keeps it from being used.
+    /// Its part in a move, or that it is an outdated copy.
     #[serde(skip_serializing_if = "String::is_empty")]
     status: String,
     /// Whether it is unused.

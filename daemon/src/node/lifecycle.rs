@@ -60,6 +60,7 @@ impl Node {
             store,
             registries: Registries::new(config.registries.clone()),
             volumes,
+            unreported_removals: Default::default(),
             phase: Mutex::new(Phase::Inactive),
             user_service: RwLock::new(None),
             streams: Streams::new(standalone.clone()),

@@ -104,7 +104,14 @@ fn volume_note(state: &State, task: &Task) -> Option<String> {
     if task.status.state < TaskState::Starting {
         return state.volume_delay(task).map(str::to_owned);
     }
-    let user = VolumeUser::new(&state.service(task.service)?.spec.name, task.slot);
+    let service = state.service(task.service)?;
+    if let Some(newer) = state.newer_volume_of(service, task.slot) {
+        return Some(format!(
+            "newer data is in {newer}, which the restored service does not mount"
+        ));
+    }
+
+    let user = VolumeUser::new(&service.spec.name, task.slot);
     names.iter().find_map(|name| {
         let host = state.data_left_by(&user, name)?;
         Some(format!("earlier data of volume {name} is on {host}"))

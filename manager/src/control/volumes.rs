@@ -3,6 +3,8 @@
 mod list;
 mod upkeep;
 
+use std::collections::BTreeSet;
+
 use skep_proto::ids::{NodeId, RequestId};
 use skep_proto::level::ClusterFeature;
 use skep_proto::wire::v2::cluster_volumes_server::ClusterVolumes;
@@ -14,7 +16,7 @@ use tonic::{Request, Response, Status};
 use super::{Control, errors, resolve, retry_on_conflict};
 use crate::plan::volume_move;
 use crate::plan::volumes::{self, Choice};
-use crate::state::{Answer, Change, State, VolumeOperation};
+use crate::state::{Answer, State, VolumeOperation};
 
 type RpcResult<T> = Result<Response<T>, Status>;
 
@@ -158,17 +160,36 @@ impl Control {
         let VolumeOperation::Use { node, .. } = operation else {
             return Err(Status::internal("a choice has become another operation"));
         };
-        let mut changes: Vec<Change> = Vec::new();
-        let copy = state.volume(name).and_then(|it| it.copies.get(&node));
-        if copy.is_some_and(|it| it.closed) {
-            let message = message!(v2::NodeCopyRequest { name: name.clone() });
-            upkeep::in_time(async { self.node_volumes(node).await?.reopen_copy(message).await })
+        let others = volumes::choose_others(&state, &operation).map_err(refusal)?;
+        let other_volumes: BTreeSet<String> = (others.iter())
+            .filter_map(|other| match other {
+                VolumeOperation::Use { name, .. } => Some(name.clone()),
+                _ => None,
+            })
+            .collect();
+
+        let mut reopened = Vec::new();
+        for name in other_volumes.iter().chain([name]) {
+            let copy = state
+                .volume(name)
+                .and_then(|volume| volume.copies.get(&node));
+            if copy.is_some_and(|copy| copy.closed) {
+                let message = message!(v2::NodeCopyRequest { name: name.clone() });
+                upkeep::in_time(async {
+                    self.node_volumes(node).await?.reopen_copy(message).await
+                })
                 .await?;
-            changes.extend(volume_move::forget_old_copy(&state, node, name));
+                reopened.push(name.clone());
+            }
         }
-        self.commit_with(id, Answer::Node(node), changes, vec![operation.into()])
+
+        let changes = Vec::from_iter(volume_move::forget_old_copies(&state, node, &reopened));
+        let operations = others.into_iter().chain([operation]).map(Into::into);
+        self.commit_with(id, Answer::Node(node), changes, operations.collect())
             .await?;
-        Ok(chosen(&self.store.stale(), name, node))
+        let mut response = chosen(&self.store.stale(), name, node);
+        response.other_volumes = other_volumes.into_iter().collect();
+        Ok(response)
     }
 }
 

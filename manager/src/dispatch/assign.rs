@@ -18,6 +18,7 @@ use skep_proto::ids::{NetworkId, NodeId, ServiceId};
 use skep_proto::level::Feature;
 use skep_proto::network::Network;
 use skep_proto::node::{Node, NodeState};
+use skep_proto::option::{VOLUME_WRITERS, VolumeWriters};
 use skep_proto::service::Service;
 use skep_proto::spec::{ContainerSpec, NetworkUse, PortSpec, PublishMode, TaskSpec};
 use skep_proto::task::{Task, TaskState};
@@ -128,8 +129,8 @@ fn assigned(state: &State, task: &Task) -> Option<AssignedTask> {
     })
 }
 
-/// Returns the template context, only for tasks that use templates: otherwise a label change does not affect the
-/// worker.
+/// Returns the template context, only for tasks that use templates or are the one writer of their volumes: otherwise a
+/// label change does not affect the worker.
 fn template_inputs(
     state: &State,
     task: &Task,
@@ -137,16 +138,26 @@ fn template_inputs(
     spec: &TaskSpec,
     files: &[AssignedFile],
 ) -> Option<Arc<TemplateInputs>> {
-    if !has_templates(&spec.container) && !files.iter().any(|it| it.template) {
+    let is_sole = crate::plan::volumes::is_sole(state, service);
+    if !is_sole && !has_templates(&spec.container) && !files.iter().any(|it| it.template) {
         return None;
     }
+
+    // The limit holds for the tasks of all revisions.
+    let mut labels = template_labels(service, task.template, spec).clone();
+    if is_sole {
+        labels.insert(VOLUME_WRITERS.label.to_owned(), "one".to_owned());
+    } else if VolumeWriters::of(&labels) == Some(VolumeWriters::One) {
+        labels.remove(VOLUME_WRITERS.label);
+    }
+
     let node = state.node(task.node?)?;
     Some(Arc::new(TemplateInputs {
         node: node.id,
         hostname: node.description.hostname.clone(),
         os: node.description.os.clone(),
         arch: node.description.arch.clone(),
-        labels: template_labels(service, task.template, spec).clone(),
+        labels,
     }))
 }
 

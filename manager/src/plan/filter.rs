@@ -69,6 +69,8 @@ pub enum Unfit {
     Driver(String),
     /// The task wants this volume from a plugin, and the node has a local one of that name.
     OtherDriver(String),
+    /// The named task writes to this volume there, and one of the two services allows no second writer.
+    SecondWriter(String, String),
     /// This affinity rule would not hold. It is the service's own unless another is named.
     Affinity(String, Option<String>),
     /// The node's free resources are kept for a task that displaces others.
@@ -100,6 +102,9 @@ impl Unfit {
             Self::Share(volume) => format!("shared volume {volume} missing"),
             Self::Driver(plugin) => format!("volume plugin {plugin} missing"),
             Self::OtherDriver(volume) => format!("volume {volume} has the local driver"),
+            Self::SecondWriter(volume, writer) => {
+                format!("{writer} is the one writer of volume {volume}")
+            }
             Self::Affinity(rule, None) => format!("affinity {rule} not met"),
             Self::Affinity(rule, Some(owner)) => {
                 format!("affinity {rule} of service {owner} not met")

@@ -11,6 +11,7 @@ pub(crate) mod affinity;
 mod allocate;
 mod attempt;
 pub mod autoscale;
+mod bind_mounts;
 pub mod containers;
 mod difference;
 mod draft;

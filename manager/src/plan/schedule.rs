@@ -22,7 +22,7 @@ use super::filter::{self, Unfit, count};
 use super::spread::{Candidates, Leaf, Rank};
 use super::stateful::{self, Home};
 use super::volumes::{self, Placement};
-use super::{preempt, update, volume_move};
+use super::{bind_mounts, preempt, update, volume_move};
 use crate::state::{Change, FAILURES_KEPT, Load, State, slot_volumes};
 
 /// How long a service's failures on a node count against it.
@@ -133,11 +133,13 @@ fn place_global(draft: &mut Draft<'_>, service: &Service, spec: &TaskSpec, tasks
     }
 }
 
-/// Handles a task that belongs on one node: the target of a rebalance, or the node with its volume. Returns `false` if
+/// Handles a task that belongs on one node: the target of a rebalance, or the node with its data. Returns `false` if
 /// any node will do.
 fn place_directed(draft: &mut Draft<'_>, service: &Service, spec: &TaskSpec, id: TaskId) -> bool {
     let state = &draft.state;
-    if service.rebalance.is_none() && slot_volumes::written_names(spec).next().is_none() {
+    let has_data = slot_volumes::written_names(spec).next().is_some()
+        || spec.container.written_paths().next().is_some();
+    if service.rebalance.is_none() && !has_data {
         return false;
     }
     let Some(task) = state.task(id).cloned() else {
@@ -174,7 +176,9 @@ fn place_directed(draft: &mut Draft<'_>, service: &Service, spec: &TaskSpec, id:
             },
         }
     });
-    let Some(place) = place else {
+    let with_bind_mount =
+        || Some(bind_mounts::place(draft, service, spec, &task)?.map_err(explain));
+    let Some(place) = place.or_else(with_bind_mount) else {
         return false;
     };
     if let Some(until) = awaited {

@@ -13,7 +13,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use skep_proto::ids::{NodeId, ServiceId};
 use skep_proto::network::Predefined;
 use skep_proto::node::Availability;
-use skep_proto::option::PlacementOptions;
+use skep_proto::option::{PlacementOptions, is_scheduled};
 use skep_proto::service::Service;
 use skep_proto::spec::{
     Mount, MountSource, PublishMode, RestartCondition, ServiceSpec, TaskSpec, UpdateConfig,
@@ -322,6 +322,9 @@ impl<'a> Guard<'a> {
     }
 
     fn check_volume_move(&mut self, service: &Service, task: &Task) -> Result<(), Refusal> {
+        if is_scheduled(&service.spec) && !service.spec.mode.is_global() {
+            return Err(Refusal::RunActive);
+        }
         if service.spec.mode.replicas().is_none() || attempt::runs_once(self.state, task) {
             return Err(Refusal::CannotMove);
         }

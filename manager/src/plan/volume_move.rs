@@ -12,6 +12,7 @@ use std::time::Duration;
 use skep_proto::cluster::Cluster;
 use skep_proto::ids::NodeId;
 use skep_proto::node::NodeState;
+use skep_proto::option::is_scheduled;
 use skep_proto::task::{Slot, Task, TaskState};
 use skep_proto::time::ClusterTime;
 use skep_proto::volume_move::{MovePhase, VolumeMove};
@@ -62,6 +63,12 @@ fn live_users<'a>(state: &'a State, record: &'a VolumeMove) -> impl Iterator<Ite
     live.filter(move |it| uses(state, it, record))
 }
 
+fn is_scheduled_run(state: &State, task: &Task) -> bool {
+    state
+        .service(task.service)
+        .is_some_and(|service| is_scheduled(&service.spec))
+}
+
 /// Stops the tasks on volumes that are about to change nodes. Those of one move stop together, because none runs again
 /// before all have stopped.
 pub(super) fn stop_users(draft: &mut Draft<'_>) {
@@ -73,7 +80,10 @@ pub(super) fn stop_users(draft: &mut Draft<'_>) {
         let (wanted, stopping): (Vec<_>, Vec<_>) = live_users(state, &record)
             .cloned()
             .partition(|it| it.desired <= TaskState::Running);
-        let has_begun = !stopping.is_empty() || waiting(state, &record).next().is_some();
+        // A scheduled run starts and stops on its own, so it does not show that the move has taken a service down.
+        let mut absent = stopping.iter().chain(waiting(state, &record));
+        let has_begun = absent.any(|task| !is_scheduled_run(state, task));
+        drop(absent);
         if has_begun
             || wanted
                 .iter()
@@ -225,15 +235,15 @@ fn edited(state: &State, edit: impl FnOnce(&mut Vec<VolumeMove>)) -> Option<Chan
     Some(Change::PutCluster(Arc::new(cluster)))
 }
 
-/// Returns the change that makes the old copy of a finished move an ordinary volume again, if there is one.
-pub(crate) fn forget_old_copy(state: &State, node: NodeId, name: &str) -> Option<Change> {
-    let left = |it: &VolumeMove| it.phase == MovePhase::Done && it.from == node && it.has(name);
-    all(state).iter().find(|it| left(it))?;
+/// Returns the change that makes the old copies of finished moves ordinary volumes again, if there are any.
+pub(crate) fn forget_old_copies(state: &State, node: NodeId, names: &[String]) -> Option<Change> {
+    all(state).iter().find(|record| {
+        record.phase == MovePhase::Done
+            && record.from == node
+            && names.iter().any(|name| record.has(name))
+    })?;
     edited(state, |moves| {
-        for record in moves.iter_mut().filter(|it| left(it)) {
-            record.volumes.retain(|it| it != name);
-        }
-        moves.retain(|it| !it.volumes.is_empty());
+        forget_left_on(moves, node, |name| names.contains(name))
     })
 }
 

@@ -1,7 +1,8 @@
 //! Keeps tasks with their local volumes, by the records in the state. Pure.
 //!
 //! `home` finds the node with a slot's data, `placement` decides what a pending task does about it, `changes` checks a
-//! new spec against it, `choice` carries out a user's decision, and `upkeep` lists what the leader has to ask of nodes.
+//! new spec against it, `choice` carries out a user's decision, `writers` limits who writes to a copy, and `upkeep`
+//! lists what the leader has to ask of nodes.
 
 mod changes;
 mod choice;
@@ -9,6 +10,7 @@ mod home;
 mod placement;
 mod plugins;
 mod upkeep;
+mod writers;
 
 use skep_proto::drill::ALLOW_EMPTY_VOLUMES;
 use skep_proto::option::VolumeLoss;
@@ -22,6 +24,7 @@ use crate::state::{State, VolumeUser};
 
 pub use changes::check_update;
 pub(crate) use changes::{left_behind, obstacle, warnings};
+pub(crate) use choice::choose_others;
 pub use choice::{Choice, choose};
 pub(super) use home::{has_record, node_of};
 pub(super) use placement::{Placement, Wait, place, unfit};
@@ -29,6 +32,8 @@ pub(crate) use placement::{waiting, waits_for};
 pub(super) use plugins::lacks_driver;
 pub(crate) use plugins::{check_removal, uses_plugin};
 pub use upkeep::{Request, requests};
+pub(crate) use writers::is_sole;
+pub(super) use writers::{end_second_writer, forbids_overlap};
 
 /// A slot with a task spec, and the volumes that it mounts.
 struct Subject<'a> {

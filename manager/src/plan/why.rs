@@ -193,7 +193,7 @@ fn cost(unfit: &Unfit) -> u32 {
             Ok(Key::Label(_)) => 1,
             _ => 4,
         },
-        Unfit::MaxPerNode(_) => 2,
+        Unfit::MaxPerNode(_) | Unfit::SecondWriter(..) => 2,
         Unfit::Port(_) => 3,
         Unfit::Cpu | Unfit::Memory | Unfit::Generic(_) => 4,
         Unfit::NotUp | Unfit::DiskFault => 6,
@@ -270,6 +270,7 @@ impl Explainer<'_> {
             | Unfit::Share(_)
             | Unfit::Driver(_)
             | Unfit::OtherDriver(_)
+            | Unfit::SecondWriter(..)
             | Unfit::Affinity(..)
             | Unfit::Claimed
             | Unfit::NoWireguard
@@ -338,6 +339,7 @@ impl Explainer<'_> {
             Unfit::OtherDriver(it) => {
                 format!("remove the local volume: skep volume rm {it} --node {name}")
             }
+            Unfit::SecondWriter(volume, writer) => volumes::end_second_writer(volume, writer),
             Unfit::Affinity(rule, owner) => relax(rule, owner.as_ref().unwrap_or(service)),
             Unfit::Claimed => format!("wait until the displaced tasks have stopped on {name}"),
             Unfit::Former => format!("wait until the previous task has stopped on {name}"),

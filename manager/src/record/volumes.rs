@@ -167,13 +167,23 @@ pub(super) fn write_settings(settings: &VolumeSettings) -> stored::VolumeSetting
         restore_index: restore.map(|it| it.index),
         pending: pending.map(|it| it.to_bytes()).collect(),
         holds_all: restore.is_some_and(|it| it.holds_all),
+        start_first_services: settings
+            .start_first_services
+            .iter()
+            .map(|service| service.to_bytes())
+            .collect(),
     }
 }
 
 pub(super) fn read_settings(from: &stored::VolumeSettings) -> Result<VolumeSettings, WireError> {
     let pending = from.pending.iter().map(|it| id::<NodeId>(it, "pending"));
     let pending = pending.collect::<Result<_, _>>()?;
+    let services = from
+        .start_first_services
+        .iter()
+        .map(|service| id(service, "start_first_services"));
     Ok(VolumeSettings {
+        start_first_services: services.collect::<Result<_, _>>()?,
         on_loss: read_loss(from.on_loss)?,
         restore: from.restore_index.map(|index| Restore {
             index,

@@ -19,7 +19,8 @@ use skep_proto::ids::{NodeId, ServiceId, TaskId};
 use skep_proto::level::ClusterFeature;
 use skep_proto::node::Node;
 use skep_proto::option::VolumeLoss;
-use skep_proto::spec::TaskSpec;
+use skep_proto::service::Service;
+use skep_proto::spec::{TaskSpec, UpdateOrder};
 use skep_proto::task::{Slot, Task, TaskState};
 use skep_proto::time::{ClusterTime, WallTime};
 
@@ -142,6 +143,8 @@ pub(crate) struct VolumeSettings {
     /// For services that do not say.
     pub(crate) on_loss: Option<VolumeLoss>,
     pub(crate) restore: Option<Restore>,
+    /// The services that had a start-first order when the cluster reached feature level 8. They keep it.
+    pub(crate) start_first_services: BTreeSet<ServiceId>,
 }
 
 /// After a restore, the records may be older than what the nodes have.
@@ -297,6 +300,30 @@ impl State {
         self.volumes.settings.is_some()
     }
 
+    /// Whether all managers have a feature.
+    pub(crate) fn supports(&self, feature: ClusterFeature) -> bool {
+        self.cluster()
+            .is_some_and(|cluster| cluster.feature_level >= feature.level())
+    }
+
+    /// Whether a start-first update of a service may put two tasks on its volume, as before feature level 8.
+    pub(crate) fn keeps_update_order(&self, service: ServiceId) -> bool {
+        let settings = self
+            .volume_settings()
+            .filter(|_| self.supports(ClusterFeature::VolumeWriters));
+        settings.is_none_or(|settings| settings.start_first_services.contains(&service))
+    }
+
+    /// Runs once the cluster has both feature level 8 and its records of volumes, whichever comes last.
+    fn note_start_first_services(&mut self) {
+        let starts_first = self.services().filter(|service| {
+            [service.spec.update.order, service.spec.rollback.order]
+                .contains(&UpdateOrder::StartFirst)
+        });
+        let services = starts_first.map(|service| service.id).collect();
+        self.edit_volume_settings(|settings| settings.start_first_services = services);
+    }
+
     pub(crate) fn volume_settings(&self) -> Option<&VolumeSettings> {
         self.volumes.settings.as_deref()
     }
@@ -356,6 +383,27 @@ impl State {
             .usable(node)
             .filter(|it| it.outdated)
             .map(|_| self.host(node))
+    }
+
+    /// Returns a volume that a slot wrote to after the last change of its service, which does not mount it. So the
+    /// managers were restored from a backup that lacks a later change.
+    pub(crate) fn newer_volume_of(&self, service: &Service, slot: Slot) -> Option<String> {
+        self.cluster().filter(|cluster| cluster.incarnation > 1)?;
+        let user = VolumeUser::new(&service.spec.name, slot);
+        let is_mounted = |name: &str| {
+            let mut templates = service.templates.iter();
+            templates.any(|(number, spec)| {
+                let volumes = super::slot_volumes::owned(service, (*number, spec), slot);
+                volumes.iter().any(|volume| volume.name == name)
+            })
+        };
+
+        self.all_volumes().find_map(|(name, volume)| {
+            let binding = volume.users.get(&user)?;
+            let is_newer = binding.service == service.id && binding.generation > service.version;
+            (is_newer && volume.usable(binding.node).is_some() && !is_mounted(name))
+                .then(|| format!("volume {name} on {}", self.host(binding.node)))
+        })
     }
 
     /// Returns the host name of a node, or its id once it has been removed.

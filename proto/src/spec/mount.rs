@@ -1,6 +1,7 @@
 //! Container mounts. Names and defaults follow Docker.
 
 use std::collections::BTreeMap;
+use std::path::Path;
 
 /// A mount in a container.
 #[derive(Clone, PartialEq, Eq, Debug)]
@@ -48,12 +49,38 @@ impl Mount {
 impl super::ContainerSpec {
     /// Returns the writable named volumes whose data is on the node.
     pub fn local_volumes(&self) -> impl Iterator<Item = (&str, &VolumeUse)> {
+        self.written_volumes()
+            .filter(|(_, volume)| volume.is_local())
+    }
+
+    /// Returns the named volumes that it writes to, with any driver.
+    pub fn written_volumes(&self) -> impl Iterator<Item = (&str, &VolumeUse)> {
         self.mounts.iter().filter_map(|mount| match &mount.source {
-            MountSource::Volume(volume) if !mount.read_only && volume.is_local() => {
+            MountSource::Volume(volume) if !mount.read_only => {
                 Some((volume.name.as_deref()?, volume))
             }
             _ => None,
         })
+    }
+
+    /// Returns the sources of its writable bind mounts, without sockets and the kernel's file systems, which hold no data.
+    pub fn written_paths(&self) -> impl Iterator<Item = &str> {
+        let may_hold_data = |path: &Path| {
+            let is_of_kernel = ["/dev", "/proc", "/sys"]
+                .iter()
+                .any(|root| path.starts_with(root));
+            !is_of_kernel && path.extension().is_none_or(|extension| extension != "sock")
+        };
+        self.mounts
+            .iter()
+            .filter_map(move |mount| match &mount.source {
+                MountSource::Bind { path, .. }
+                    if !mount.read_only && may_hold_data(Path::new(path)) =>
+                {
+                    Some(path.as_str())
+                }
+                _ => None,
+            })
     }
 }
 

@@ -124,11 +124,10 @@ fn a_move_back_stops_no_task_until_the_old_copy_is_gone() {
     let mut onward = bench.clone();
     start_move(&mut onward, 2, 2, 3).unwrap();
     finish_move(&mut onward, 2, 3);
-    assert!(
-        start_move(&mut onward, 3, 3, 1)
-            .unwrap_err()
-            .contains("old copy")
-    );
+    start_move(&mut onward, 3, 3, 1).unwrap();
+    assert!(!enter(&mut onward, 3, MovePhase::Stopping));
+    onward.lists(1, &[]);
+    finish_move(&mut onward, 3, 1);
 
     start_move(&mut bench, 2, 2, 1).unwrap();
     let (state, now) = (&bench.state, bench.state.time());
@@ -218,6 +217,65 @@ fn a_machine_that_joins_again_keeps_its_copy_and_a_clone_does_not() {
         bench.converge();
         assert_eq!(bench.places() == [2], takes_over, "{host} {is_down}");
     }
+}
+
+#[test]
+fn a_removed_machine_brings_its_copy_back_if_that_has_seen_the_last_start() {
+    for (level, is_old_clone, places) in [(KNOWN, false, [2]), (KNOWN, true, [0]), (7, false, [0])]
+    {
+        let mut bench = database(3, 1, plain);
+        let started_at = if is_old_clone {
+            1
+        } else {
+            bench.state.applied()
+        };
+        bench.lose(1);
+        bench.remove_node(1);
+        bench.converge();
+
+        bench.lists(2, &["rows"]);
+        bench.edit_cluster(|cluster| cluster.feature_level = level);
+        bench.inspects(2, |report| {
+            report.former_node = Some(NodeId::new(1));
+            used_at(started_at)(report);
+        });
+        bench.converge();
+        assert_eq!(bench.places(), places, "{level} {is_old_clone}");
+        assert_eq!(bench.has_event("outdated"), is_old_clone);
+    }
+}
+
+#[test]
+fn a_task_that_may_start_empty_first_waits_for_the_report_of_a_machine_that_joins_again() {
+    let mut bench = database(1, 1, policy("empty"));
+    let started_at = bench.state.applied();
+    bench.lose(1);
+    bench.remove_node(1);
+    bench.join(builders::up_node(2));
+    bench.lists(2, &["rows"]);
+    bench.converge();
+    assert_eq!(bench.places(), [0]);
+
+    bench.inspects(2, |report| {
+        report.former_node = Some(NodeId::new(1));
+        used_at(started_at)(report);
+    });
+    bench.converge();
+    assert!(bench.places() == [2] && bench.may_start());
+}
+
+#[test]
+fn a_move_may_go_to_a_node_whose_copy_a_failover_has_outdated() {
+    let mut bench = database(2, 1, policy("empty"));
+    bench.lose(1);
+    bench.lists(2, &["rows"]);
+    bench.regain(1);
+    assert!(bench.places() == [2] && bench.has_event("outdated"));
+
+    start_move(&mut bench, 1, 2, 1).unwrap();
+    assert!(!enter(&mut bench, 1, MovePhase::Stopping));
+    bench.lists(1, &[]);
+    finish_move(&mut bench, 1, 1);
 }
 
 #[test]

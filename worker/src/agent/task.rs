@@ -21,6 +21,7 @@ use crate::agent::db::Db;
 use crate::agent::step::{
     Action, Cause, Ending, HealthState, Local, Mounts, PullBackoff, Stage, step,
 };
+use crate::agent::writers::Writers;
 use crate::cluster::report::Outbox;
 use crate::containers::health::log::HealthLog;
 use crate::containers::health::{Health, PriorHealth};
@@ -28,13 +29,14 @@ use crate::containers::{ExecError, Exit};
 use crate::node::clock::{Clock, Moment, wall_now};
 use skep_proto::error::with_causes;
 
+mod admission;
 mod check;
 mod exec;
 mod files;
 mod panic;
 mod prepare;
 pub(crate) mod request;
-mod templates;
+pub(super) mod templates;
 
 pub use exec::Exec;
 
@@ -78,6 +80,8 @@ pub(crate) struct DriverDeps<E, K> {
     pub(crate) healths: HealthLog,
     pub(crate) leases: crate::agent::lease::Leases,
     pub(crate) clock: Clock,
+    /// Tasks that wait for another writer watch it.
+    pub(super) writers: watch::Sender<Writers>,
 }
 
 /// Drives one task.
@@ -92,6 +96,7 @@ impl<E: Exec, K: Kernel> Driver<E, K> {
     /// Runs until the task is removed and no longer assigned.
     pub(crate) async fn run(mut self) {
         loop {
+            self.release_data_if_ended();
             let wanted = self.wanted.borrow_and_update().clone();
             let task = wanted.as_ref().map(|order| order.task.as_ref());
             let contents = wanted.as_ref().map(|order| &order.contents);

@@ -18,6 +18,7 @@ use skep_runtime::runtime::{ExecPlan, RunOutcome};
 mod fake;
 mod files;
 mod stop;
+mod writers;
 use crate::containers::{Exit, InjectedFile};
 pub(crate) use fake::FakeExec;
 use fake::FakeStage;

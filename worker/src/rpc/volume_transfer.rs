@@ -147,6 +147,13 @@ impl TransferServer {
         target: SocketAddr,
         pass: &Arc<Pass>,
     ) -> Result<(), Status> {
+        // Before and after a pass over a volume in use, so that the move fails before it has stopped a task.
+        let check_users = || {
+            let (volumes, name) = (self.0.volumes.clone(), request.name.clone());
+            blocking(move || volumes.check_only_tasks_use(&name))
+        };
+        check_users().await?;
+
         let key = (request.id, request.name.clone());
         let known = lock(&self.0.sent).remove(&key);
         let mut sent = match known {
@@ -162,7 +169,7 @@ impl TransferServer {
             (sent, verified) = self.send_once(request, target, sent, pass).await?;
             if !request.verify {
                 lock(&self.0.sent).insert(key, sent);
-                return Ok(());
+                return check_users().await;
             }
             if verified {
                 return Ok(());

@@ -41,6 +41,14 @@ struct Uses {
     outdated_at: Option<u64>,
 }
 
+impl Uses {
+    /// Returns the log index at which the copy was outdated, unless a slot has started on it since.
+    fn outdated_at(&self) -> Option<u64> {
+        self.outdated_at
+            .filter(|at| self.uses.iter().all(|last| last.index < *at))
+    }
+}
+
 /// The last task of a slot that started on a volume.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub(crate) struct LastUse {
@@ -89,6 +97,17 @@ impl VolumeDir {
             .collect()
     }
 
+    /// Whether managers have said that its users went on with another copy.
+    pub(super) fn is_outdated(&self) -> bool {
+        self.stored_uses().outdated_at().is_some()
+    }
+
+    /// Whether it was used or outdated while this machine was another node than `node`.
+    pub(super) fn is_from_former_node(&self, node: Option<NodeId>) -> bool {
+        let noted_by = self.stored_uses().node.parse().ok();
+        noted_by.is_some() && noted_by != node
+    }
+
     /// Returns what was noted as this node, to add to it.
     fn uses(&self, node: NodeId) -> Uses {
         let node = node.to_string();
@@ -104,7 +123,10 @@ impl VolumeDir {
         let shared = self.read().is_ok_and(|it| !it.is_plain());
         (
             shared,
-            !shared && self.read().is_ok() && fill::is_empty(&self.content()).unwrap_or(false),
+            !shared
+                && self.read().is_ok()
+                && fill::is_empty(&self.content()).unwrap_or(false)
+                && !self.has_lost_content(),
         )
     }
 }
@@ -126,7 +148,7 @@ impl Volumes {
         membership.as_ref().map(|it| it.node)
     }
 
-    fn membership(&self) -> Option<(NodeId, Arc<Assignment>)> {
+    pub(super) fn membership(&self) -> Option<(NodeId, Arc<Assignment>)> {
         let membership = self
             .0
             .membership
@@ -198,9 +220,7 @@ impl Volumes {
         let node = self.node();
         let stored = node.map(|_| dir.stored_uses()).unwrap_or_default();
         let former_node = stored.node.parse().ok().filter(|it| Some(*it) != node);
-        let outdated_at = stored
-            .outdated_at
-            .filter(|at| stored.uses.iter().all(|it| it.index < *at));
+        let outdated_at = stored.outdated_at();
         let uses = stored.uses.into_iter().map(|it| {
             let runs = dir.is_used_by(&it.task) && !self.stopped().contains(&it.task);
             let task = it.task.parse().ok().filter(|_| runs);
@@ -225,7 +245,7 @@ impl Volumes {
     }
 
     /// Fails if a container uses a volume, other than that of a task which has stopped.
-    fn check_unused(&self, dir: &VolumeDir) -> Result<(), VolumeError> {
+    pub(super) fn check_unused(&self, dir: &VolumeDir) -> Result<(), VolumeError> {
         let assignment = self.membership().map(|it| it.1).unwrap_or_default();
         let is_task = |id: &String| {
             id.parse()

@@ -7,6 +7,7 @@ use skep_proto::time::WallTime;
 use skep_proto::validate;
 
 use super::record::VolumeDir;
+use super::slots::original_name;
 use super::{Volume, VolumeError, Volumes};
 
 impl Volumes {
@@ -98,10 +99,18 @@ impl Volumes {
             options: record.options,
             created: WallTime::from_unix_millis(record.created_ms),
             users: dir.holders()?,
-            status: dir.marker().map_or_else(
-                |error| error.to_string(),
-                |it| it.and_then(|it| it.status()).unwrap_or_default(),
-            ),
+            status: status(dir).unwrap_or_default(),
         })
     }
+}
+
+/// Says why a volume does not have the current data of its name, if so.
+fn status(dir: &VolumeDir) -> Option<String> {
+    let of_move = match dir.marker() {
+        Ok(marker) => marker.and_then(|marker| marker.status()),
+        Err(error) => Some(error.to_string()),
+    };
+    // The name of a copy that was set aside says so already.
+    let is_outdated = || original_name(&dir.name).is_none() && dir.is_outdated();
+    of_move.or_else(|| is_outdated().then(|| "an outdated copy".to_owned()))
 }

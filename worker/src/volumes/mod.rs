@@ -3,6 +3,7 @@
 //! ```text
 //! ROOT/NAME/volume.json   what it was made with
 //! ROOT/NAME/_data         its content, or where what it stands for is mounted while it is used
+//! ROOT/NAME/content.json  which directory its content was when a task last used it
 //! ROOT/NAME/move.json     its part in a move between nodes, if any; move.STAGE.ID.PEER on a full disk
 //! ROOT/NAME/digest.json   the last move that verified it, and its digest at that time
 //! ROOT/NAME/mount.json    the ID of its mount, while a plugin may have it mounted
@@ -17,6 +18,7 @@
 //! never removes content that was not asked to be removed, save that of a nameless volume, which goes with its task.
 
 mod anonymous;
+mod content;
 mod copies;
 mod damage;
 mod directories;
@@ -38,6 +40,7 @@ mod spare;
 mod tests;
 pub(crate) mod transfer;
 mod view;
+mod writers;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fs;
@@ -80,6 +83,7 @@ struct Inner {
     plugins: Arc<plugin::Registry>,
     releases: plugin::Releases,
     spares: spare::Spares,
+    writers: writers::Writers,
 }
 
 /// A volume, as listed and inspected.
@@ -99,7 +103,7 @@ pub struct Volume {
     pub anonymous: bool,
     /// Names of the tasks that use it.
     pub users: Vec<String>,
-    /// Why a move keeps it from being used; usually empty.
+    /// Its part in a move, or that it is an outdated copy; usually empty.
     pub status: String,
 }
 
@@ -168,6 +172,7 @@ impl Volumes {
             plugins: Arc::default(),
             releases: plugin::Releases::default(),
             spares: spare::Spares::default(),
+            writers: writers::Writers::default(),
         }));
         for place in volumes.places()? {
             // A missing user file must not delete an anonymous volume: its task does that when it is released.
@@ -279,6 +284,7 @@ impl Volumes {
         let (lock, place) = (self.lock_of(&name), self.place(&name));
         let _turn = self.guard(&lock, &place);
         place.check_not_moving()?;
+        place.check_content()?;
         let owner = wanted.name.is_none().then_some(request.task);
         let of_plugin = self.plugin_volume(&place, wanted, owner)?;
         let (mut record, mut new) = match of_plugin.map_or_else(|| place.read(), Ok) {
@@ -313,6 +319,9 @@ impl Volumes {
         if !is_shared && wanted.name.is_some() {
             self.note_use(&place, request.task);
         }
+        if record.is_plain() && wanted.name.is_some() && !request.task.is_standalone() {
+            place.note_content_in_use();
+        }
         let filled = self.fill(&place, &mut record, request)?;
         if let Some(subpath) = &wanted.subpath {
             has(&place, subpath)?;
@@ -326,6 +335,26 @@ impl Volumes {
             path: place.content(),
             name,
         })
+    }
+
+    /// Fails if a volume exists with other options than those of a mount. Blocks briefly.
+    pub(crate) fn check_options(&self, name: &str, wanted: &VolumeUse) -> Result<(), VolumeError> {
+        validate::volume_name("--mount", name)?;
+        match self.place(name).read() {
+            Ok(held)
+                if held.plugin.is_none()
+                    && !wanted.options.is_empty()
+                    && held.options != wanted.options =>
+            {
+                Err(other(name, &held))
+            }
+            _ => Ok(()),
+        }
+    }
+
+    /// Fails if the disk with a volume's content is missing. Blocks briefly.
+    pub(crate) fn check_content(&self, name: &str) -> Result<(), VolumeError> {
+        self.place(name).check_content()
     }
 
     /// Releases a task's volumes: anonymous ones are removed and unused ones unmounted. Blocks, but never on an

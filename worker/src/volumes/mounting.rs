@@ -26,6 +26,7 @@ impl Volumes {
     /// Notes that a task's container has ended, without unmounting anything.
     pub fn mark_stopped(&self, task: TaskId) {
         self.stopped().insert(task.to_string());
+        self.0.writers.forget(task);
     }
 
     /// Notes that a container which had ended is about to run again, so that its volumes stay mounted.
@@ -116,6 +117,8 @@ impl Volumes {
             driver::unmount_device(&dir.content()).map_err(|reason| stuck(dir, reason))?;
         } else if !plain {
             dir.unmount()?;
+        } else {
+            dir.note_content_after_use();
         }
         if record.is_some_and(|it| it.goes_with_task()) && dir.used_by()?.is_empty() {
             cleanup::start(vec![self.set_aside(dir)?], record::clear);

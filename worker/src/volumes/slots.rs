@@ -1,4 +1,4 @@
-//! Finds the slots of services that have their data in a volume while no task of theirs is on the node.
+//! Keeps a prune from removing a volume that no container uses, but that may have the only copy of a service's data.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -6,7 +6,6 @@ use std::time::Duration;
 use skep_proto::wire::v2::volume_users_client::VolumeUsersClient;
 use skep_proto::wire::v2::{self, CopyStatus, VolumeLoss};
 use tokio::time::timeout;
-use tonic::Code;
 use tonic::transport::Channel;
 
 use super::{Volume, Volumes};
@@ -21,68 +20,90 @@ fn is_unused(volume: &Volume) -> bool {
 }
 
 /// Returns the name that a volume had before it was set aside. Only a user removes such a copy, and no prune.
-fn original_name(name: &str) -> Option<&str> {
+pub(super) fn original_name(name: &str) -> Option<&str> {
     let (original, number) = name.rsplit_once(".outdated-")?;
     number.parse::<u64>().is_ok().then_some(original)
 }
 
 impl Volumes {
-    /// Lists as users of an unused volume the slots for which it is the current copy, so that no prune removes it. If
-    /// the leader does not respond, each slot that has ever started on the volume counts.
+    /// Lists users for each unused volume that no prune may remove: the slots for which it is the current copy, or what
+    /// else it may be needed for. If there is no leader to ask, each slot that has ever started on the volume counts.
     pub async fn add_slot_users(
         &self,
         leader: impl Future<Output = Option<Channel>>,
         volumes: &mut [Volume],
     ) {
-        if !volumes.iter().any(is_unused) {
+        let unused = volumes.iter().filter(|volume| is_unused(volume));
+        let names: Vec<String> = unused.map(|volume| volume.name.clone()).collect();
+        if names.is_empty() {
             return;
         }
-        let mut users =
-            match timeout(QUERY_TIMEOUT, async { current_users(leader.await?).await }).await {
-                Ok(Some(users)) => users,
-                Ok(None) | Err(_) => {
-                    let unused = volumes.iter().filter(|it| is_unused(it));
-                    let names: Vec<String> = unused.map(|it| it.name.clone()).collect();
-                    let this = self.clone();
-                    let past = tokio::task::spawn_blocking(move || this.past_users(names));
-                    past.await.unwrap_or_default()
-                }
-            };
-        for volume in volumes.iter_mut().filter(|it| is_unused(it)) {
+
+        let copies = timeout(QUERY_TIMEOUT, async { own_copies(leader.await?).await }).await;
+        let (this, copies) = (self.clone(), copies.ok().flatten());
+        let users = tokio::task::spawn_blocking(move || {
+            let users = names.into_iter().map(|name| {
+                let copy = copies.as_ref().and_then(|copies| copies.get(&name));
+                let users = this.users_without_container(&name, copy);
+                (name, users)
+            });
+            users.collect::<BTreeMap<_, _>>()
+        });
+
+        let mut users = users.await.unwrap_or_default();
+        for volume in volumes.iter_mut().filter(|volume| is_unused(volume)) {
             volume.users = users.remove(&volume.name).unwrap_or_default();
-            volume
-                .users
-                .extend(original_name(&volume.name).map(|it| format!("earlier data of {it}")));
         }
     }
 
-    fn past_users(&self, names: Vec<String>) -> BTreeMap<String, Vec<String>> {
-        let users = names.into_iter().filter_map(|name| {
-            self.copy_details(&name).filter(|it| !it.closed)?;
-            let slots = self.place(&name).past_slots();
-            Some((name, slots))
-        });
-        users.collect()
+    /// `copy` is the leader's record, if it has one and has responded.
+    pub(super) fn users_without_container(
+        &self,
+        name: &str,
+        copy: Option<&v2::VolumeCopy>,
+    ) -> Vec<String> {
+        if let Some(original) = original_name(name) {
+            return vec![format!("earlier data of {original}")];
+        }
+        let dir = self.place(name);
+        // A move has verified that its target has all that this copy has.
+        let was_moved = || {
+            self.copy_details(name)
+                .is_some_and(|details| details.closed)
+        };
+        let earlier_data = || vec![format!("earlier data of {name}")];
+
+        let Some(copy) = copy else {
+            return match dir.past_slots() {
+                _ if was_moved() => Vec::new(),
+                slots if slots.is_empty() && dir.is_outdated() => earlier_data(),
+                slots => slots,
+            };
+        };
+
+        let users = copy
+            .users
+            .iter()
+            .filter(|user| user.on_loss() != VolumeLoss::Unspecified);
+        let users: Vec<String> = users.map(|user| user.name.clone()).collect();
+        match copy.status() {
+            CopyStatus::Shared => Vec::new(),
+            CopyStatus::Current if !users.is_empty() => users,
+            _ if copy.fallback => earlier_data(),
+            CopyStatus::Outdated if !was_moved() => earlier_data(),
+            // The managers may not have asked about it yet, or be those of another cluster.
+            CopyStatus::Unused if dir.is_from_former_node(self.node()) => earlier_data(),
+            _ => Vec::new(),
+        }
     }
 }
 
-/// Returns, by volume, the slots of existing services whose current copy is on this node.
-async fn current_users(leader: Channel) -> Option<BTreeMap<String, Vec<String>>> {
+/// Returns the leader's records of the copies on this node, by name.
+async fn own_copies(leader: Channel) -> Option<BTreeMap<String, v2::VolumeCopy>> {
     let mut client = VolumeUsersClient::new(leader).max_decoding_message_size(MAX_RESPONSE_BYTES);
-    let request = v2::ListOwnCopiesRequest::default();
-    let copies = match client.list_own_copies(request).await {
-        Ok(response) => response.into_inner().copies,
-        // A leader of an older release has no records.
-        Err(status) if status.code() == Code::Unimplemented => Vec::new(),
-        Err(_) => return None,
-    };
-    let current = copies
-        .into_iter()
-        .filter(|it| it.status() == CopyStatus::Current);
-    let users = current.map(|copy| {
-        let users = copy.users.into_iter();
-        let users = users.filter(|it| it.on_loss() != VolumeLoss::Unspecified);
-        (copy.name, users.map(|it| it.name).collect())
-    });
-    Some(users.collect())
+    let response = client
+        .list_own_copies(v2::ListOwnCopiesRequest::default())
+        .await;
+    let copies = response.ok()?.into_inner().copies.into_iter();
+    Some(copies.map(|copy| (copy.name.clone(), copy)).collect())
 }

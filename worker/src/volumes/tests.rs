@@ -1,6 +1,7 @@
 //! Tests of volumes on a real disk; those that mount need root.
 
 mod anonymous;
+mod content;
 mod copies;
 mod locking;
 mod ownership;

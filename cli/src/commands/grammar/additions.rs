@@ -26,7 +26,7 @@ use crate::commands::service::args::{PsArgs, ServiceCommand};
 use crate::commands::stack::args::{ConfigArgs, NamedArgs};
 use crate::commands::swarm::args::{ClusterArgs, NodePsArgs};
 use crate::commands::token;
-use crate::commands::volume::args::{RmArgs, UseArgs};
+use crate::commands::volume::args::{BackupArgs, RmArgs, UseArgs};
 use crate::endpoint::ssh;
 
 /// A parsed command line.
@@ -77,6 +77,8 @@ pub(crate) enum Addition {
     Route(RouteCommand),
     /// `token create --docker-certs`
     TokenCertificate(token::args::CreateArgs, PathBuf),
+    /// `volume backup --allow-outdated`
+    VolumeBackup(BackupArgs),
     /// `volume ls --cluster`
     VolumeLs(ListArgs),
     /// `volume rm --node`
@@ -151,6 +153,10 @@ pub fn command() -> clap::Command {
     let node = Arg::new("node").long("node").value_name("NODE");
     let node = node.value_parser(clap::builder::NonEmptyStringValueParser::new());
     let node = node.help("Remove the copy on this node, from any manager");
+    let outdated = Arg::new("allow-outdated")
+        .long("allow-outdated")
+        .action(clap::ArgAction::SetTrue)
+        .help("Save this node's copy even if another node has newer data");
     let on_loss = option_flag(&ON_VOLUME_LOSS).group("ClusterArgs");
     let on_loss = on_loss
         .help("The default for services: wait for a lost volume, or start with an empty one");
@@ -183,6 +189,7 @@ pub fn command() -> clap::Command {
         })
         .mut_subcommand("volume", |volume| {
             volume
+                .mut_subcommand("backup", |backup| backup.arg(outdated))
                 .mut_subcommand("ls", |it| it.arg(cluster))
                 .mut_subcommand("rm", |it| it.arg(node))
                 .subcommand(UseArgs::augment_args(clap::Command::new("use")))
@@ -300,6 +307,7 @@ fn addition(path: &[&str], flags: &ArgMatches) -> Result<Option<Addition>, clap:
         ["token", "create"] if let Some(directory) = flags.get_one::<PathBuf>("docker-certs") => {
             Addition::TokenCertificate(args(flags)?, directory.clone())
         }
+        ["volume", "backup"] if has("allow-outdated") => Addition::VolumeBackup(args(flags)?),
         ["volume", "use"] => Addition::VolumeUse(args(flags)?),
         ["volume", "ls"] if has("cluster") => Addition::VolumeLs(args(flags)?),
         ["volume", "rm"] if let Some(node) = text("node") => {
@@ -400,6 +408,7 @@ mod tests {
             ),
             ("skep check --fix", "FixFirewall"),
             ("skep check", "Command(Check("),
+            ("skep volume backup --allow-outdated rows", "VolumeBackup("),
             ("skep volume ls", "Command(Volume(Ls("),
             ("skep volume rm --node a rows", "VolumeRm("),
             ("skep volume rm rows", "Command(Volume(Rm("),

@@ -12,7 +12,28 @@ use crate::commands::archive::{Input, Output, file_path};
 use crate::commands::client::{Client, rpc_error};
 use crate::output;
 
+/// Backs a volume up, unless another node has its current data: a nightly job would save old data unnoticed.
 pub(super) async fn back_up(client: &Client, args: BackupArgs) -> anyhow::Result<ExitCode> {
+    let name = &args.name;
+    let message = v1::GetVolumeRequest { name: name.clone() };
+    let volume = client.volumes.clone().get_volume(message).await;
+    let status = volume
+        .map_err(|status| rpc_error(&status))?
+        .into_inner()
+        .status;
+    if !status.is_empty() {
+        bail!(
+            "cannot back up volume {name}: it is {status}; find the current copy with: skep volume ls --cluster, or \
+             save this one with --allow-outdated"
+        );
+    }
+    back_up_any_copy(client, args).await
+}
+
+pub(in crate::commands) async fn back_up_any_copy(
+    client: &Client,
+    args: BackupArgs,
+) -> anyhow::Result<ExitCode> {
     // The archive holds files that only their owners may read.
     let mut archive = Output::create(args.output.as_deref(), 0o600)?;
     let name = args.name;

@@ -131,6 +131,11 @@ pub(in crate::commands) async fn use_copy(
         "{what} on {} is now current for {users}.",
         response.node
     ));
+    for other in &response.other_volumes {
+        output::notice(&format!(
+            "So is its copy of volume {other}, which the same tasks mount."
+        ));
+    }
     output::line(&args.name)?;
     Ok(ExitCode::SUCCESS)
 }

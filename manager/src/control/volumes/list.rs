@@ -42,18 +42,24 @@ pub(super) fn copies(state: &State, name: &str, node: Option<NodeId>) -> v2::Lis
         copies.extend(asked.map(|(at, users)| copy(state, (name, record), at, &users)));
     }
     copies.sort_by(|a, b| (&a.name, &a.node).cmp(&(&b.name, &b.node)));
-    let waiting =
-        volumes::waiting(state)
-            .filter(|it| is_asked(&it.1))
-            .map(|(task, volume, reason)| {
-                let service = state.service(task.service).map_or("", |it| &it.spec.name);
-                let name = VolumeUser::new(service, task.slot).to_string();
-                message!(v2::WaitingTask {
-                    name,
-                    volume,
-                    reason
-                })
-            });
+
+    let waiting: Vec<_> = volumes::waiting(state)
+        .filter(|it| is_asked(&it.1))
+        .collect();
+    let awaited: BTreeSet<&String> = waiting.iter().map(|(_, volume, _)| volume).collect();
+    for copy in &mut copies {
+        copy.fallback |= awaited.contains(&copy.name);
+    }
+
+    let waiting = waiting.into_iter().map(|(task, volume, reason)| {
+        let service = state.service(task.service).map_or("", |it| &it.spec.name);
+        let name = VolumeUser::new(service, task.slot).to_string();
+        message!(v2::WaitingTask {
+            name,
+            volume,
+            reason
+        })
+    });
     let on_loss = state.volume_settings().and_then(|it| it.on_loss);
     message!(v2::ListCopiesResponse {
         copies,
@@ -78,6 +84,10 @@ fn copy(
         Some(_) if is_bound || !users.is_empty() => CopyStatus::Current,
         Some(_) => CopyStatus::Unused,
     };
+    let fallback = record.users.iter().any(|(user, binding)| {
+        let is_away = record.usable(binding.node).is_none() || state.is_down(binding.node);
+        is_away && volumes::on_loss(state, user, name).is_some()
+    });
     let users = users.iter().map(|user| {
         message!(v2::VolumeUser {
             name: user.to_string(),
@@ -93,5 +103,6 @@ fn copy(
         last_use_ms: copy.and_then(|it| it.last_use).map(WallTime::unix_millis),
         in_use: record.mounts_on(node).next().is_some(),
         node_down: state.is_down(node),
+        fallback,
     })
 }

@@ -34,6 +34,8 @@ pub(crate) enum Refusal {
     NoAttempts,
     #[error("is a global task, a job or never restarted")]
     CannotMove,
+    #[error("belongs to a scheduled run, which has to end first")]
+    RunActive,
     #[error("is being replaced by an update; wait for that, or roll it back")]
     BeingUpdated,
     #[error("waits for its turn in an update; wait for that, or roll it back")]

@@ -64,7 +64,8 @@ pub(super) fn can_keep(draft: &Draft<'_>, service: &Service, update: &Update, sl
 /// Whether the new task must go to the node with its data, where the old one may be in its way.
 fn needs_place_of_old_task(service: &Service) -> bool {
     let spec = &service.spec.task;
-    (spec.is_stateful() || volumes::uses_plugin(spec)) && takes_a_place(service)
+    let has_bind_mount = spec.container.written_paths().next().is_some();
+    (spec.is_stateful() || volumes::uses_plugin(spec) || has_bind_mount) && takes_a_place(service)
 }
 
 /// Whether a task fits on a node however much is reserved there.

@@ -14,7 +14,7 @@ use skep_proto::time::{ClusterTime, WallTime};
 
 use super::before;
 use super::served::{passed_over, served};
-use crate::plan::{MAX_ENTRY_BYTES, MAX_PASS_OBJECTS, level};
+use crate::plan::{MAX_ENTRY_BYTES, MAX_PASS_OBJECTS, level, volumes};
 use crate::record::encode_entry;
 use crate::state::{ApplyError, Change, Entry, State};
 
@@ -221,15 +221,27 @@ fn follow(
             from,
             ..begin(state, old, &new, author.at, direction)
         });
-    } else if let Some(update) = new.update.as_mut().filter(|it| !it.state.finished()) {
-        if !update.state.rolls_back() {
-            update.config = spec.update.clone();
-        } else if spec.rollback != old.spec.rollback {
-            update.config = spec.rollback.clone();
+    } else {
+        let stops_first = must_stop_first(state, &new);
+        if let Some(update) = new.update.as_mut().filter(|it| !it.state.finished()) {
+            if !update.state.rolls_back() {
+                update.config = spec.update.clone();
+            } else if spec.rollback != old.spec.rollback {
+                update.config = spec.rollback.clone();
+            }
+            if stops_first {
+                update.config.order = UpdateOrder::StopFirst;
+            }
         }
     }
     remember(&mut new, old, author);
     new
+}
+
+/// Whether the tasks of a service may not overlap, whatever the order says. A rollback has the order of the spec that
+/// it leaves.
+fn must_stop_first(state: &State, service: &Service) -> bool {
+    service.spec.task.fenced || volumes::forbids_overlap(state, service).is_some()
 }
 
 /// The revision that the next update falls back to when the one in force has not run.
@@ -279,8 +291,7 @@ fn begin(
             "rollback in progress",
         ),
     };
-    if new.spec.task.fenced {
-        // A rollback has the settings of the spec that it leaves, which may not be fenced.
+    if must_stop_first(state, new) {
         config.order = UpdateOrder::StopFirst;
     }
     Update {

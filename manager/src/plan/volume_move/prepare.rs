@@ -4,7 +4,7 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 
 use skep_proto::ids::NodeId;
-use skep_proto::level::Feature;
+use skep_proto::level::{ClusterFeature, Feature};
 use skep_proto::node::{Node, NodeState};
 use skep_proto::task::{Slot, Task, TaskState};
 use skep_proto::time::ClusterTime;
@@ -22,6 +22,8 @@ use crate::state::{Change, State};
 
 /// Maximum number of volume names in all records, which share one log entry.
 const MAX_NAMES: usize = 500;
+/// In a request to reuse a copy: it was left by a failover or a choice. IDs of moves are random.
+const NO_MOVE: u64 = 0;
 /// Nodes whose reason is given if none can take a volume.
 const MAX_REASONS: usize = 3;
 
@@ -287,22 +289,29 @@ pub fn start(state: &State, new: VolumeMove) -> Option<Change> {
     })
 }
 
-/// If a move takes a volume back to a node that still lists its old copy, returns the ID of the move which left that.
-/// The node reuses or renames the copy before the transfer starts.
+/// If the target of a move still lists an older copy, returns the ID of the move which left that, or [`NO_MOVE`]. The
+/// node reuses or renames the copy before the transfer starts.
 pub(crate) fn replaced_by(state: &State, record: &VolumeMove, name: &String) -> Option<u64> {
     let target = state.node(record.to)?;
     let is_supported = state.records_volumes() && reports_volumes(target);
     if record.phase != MovePhase::Copying || !is_supported || !lists(target, name) {
         return None;
     }
-    let is_reverse = |it: &&VolumeMove| {
-        it.phase == MovePhase::Done && (it.from, it.to) == (record.to, record.from) && it.has(name)
+    let volume = state.volume(name)?;
+    if !record.has(name) || volume.users_on(record.to).next().is_some() {
+        return None;
+    }
+
+    let has_left_it = |earlier: &&VolumeMove| {
+        earlier.phase == MovePhase::Done && earlier.from == record.to && earlier.has(name)
     };
-    let left = all(state).iter().rfind(is_reverse)?;
-    let is_current = state
-        .volume(name)
-        .is_some_and(|it| it.users_on(record.to).next().is_some());
-    (record.has(name) && !is_current).then_some(left.id)
+    if let Some(earlier) = all(state).iter().rfind(has_left_it) {
+        return Some(earlier.id);
+    }
+    let copy = volume.copies.get(&record.to)?;
+    let can_rename = target.description.level >= ClusterFeature::RejoinedCopies.level();
+    (copy.outdated && !copy.is_external() && can_rename && volume.is_idle(state, record.to))
+        .then_some(NO_MOVE)
 }
 
 /// Returns why a move cannot start or go on.

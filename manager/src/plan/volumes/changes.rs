@@ -5,13 +5,14 @@ use std::collections::BTreeSet;
 use skep_proto::node::Node;
 use skep_proto::option::ON_VOLUME_LOSS;
 use skep_proto::service::Service;
-use skep_proto::spec::{Mode, TaskSpec};
+use skep_proto::spec::{Mode, TaskSpec, UpdateOrder};
 use skep_proto::task::{Slot, Task, TaskState, TaskStatus};
 use skep_proto::time::WallTime;
 
 use super::home::Home;
 use super::placement::{is_live, split};
 use super::{Policy, Subject};
+use crate::plan::bind_mounts;
 use crate::plan::filter::{self, Unfit};
 use crate::state::slot_volumes;
 use crate::state::volumes::{Presence, is_pinned};
@@ -215,8 +216,51 @@ pub(crate) fn warnings(state: &State, service: &Service) -> Vec<String> {
         .filter_map(Subject::surprise)
         .take(MAX_WARNINGS);
     let unreported = subjects.iter().find_map(Subject::unreported);
-    let general = [implied, unreported];
+    let other_stack = subjects.iter().find_map(Subject::other_stack_warning);
+    let general = [
+        implied,
+        unreported,
+        other_stack,
+        super::writers::order_warning(state, service),
+        bind_mount_left_behind(state, service),
+    ];
     general.into_iter().flatten().chain(surprises).collect()
+}
+
+/// Warns of a task that an update takes away from the directory that it writes to.
+fn bind_mount_left_behind(state: &State, service: &Service) -> Option<String> {
+    let spec = &service.spec.task;
+    service.spec.mode.replicas()?;
+    spec.container.written_paths().next()?;
+
+    let replaced = state
+        .tasks_of(service.id)
+        .filter(|task| is_live(task) && task.template != service.template);
+    replaced.take(MAX_SLOTS as usize).find_map(|task| {
+        let path = bind_mounts::kept_path(service.templates.get(&task.template)?, spec)?;
+        let node = state.node(task.node?)?;
+        let subject = Subject {
+            state,
+            service,
+            spec,
+            user: VolumeUser::new(&service.spec.name, task.slot),
+            volumes: Vec::new(),
+            since: task.created,
+        };
+        let starts_first = service.updating().is_some_and(|update| update.config.order == UpdateOrder::StartFirst);
+        let unfit = if starts_first {
+            filter::unfit(state, service, spec, node)
+        } else {
+            subject.lasting_unfit(node)
+        };
+        Some(format!(
+            "{} cannot stay on {} ({}), so it leaves what it wrote to the bind mount {path} there, unless all nodes \
+             share that directory",
+            subject.user,
+            node.description.hostname,
+            unfit?.text()
+        ))
+    })
 }
 
 /// Names the copies on which the slots of a service have left data behind.
@@ -224,6 +268,9 @@ pub(crate) fn left_behind(state: &State, service: &Service) -> Vec<String> {
     let mut found = BTreeSet::new();
     for slot in slots(service, MAX_SLOTS) {
         let user = VolumeUser::new(&service.spec.name, slot);
+        found.extend(state.newer_volume_of(service, slot).map(|newer| {
+            format!("{user} used {newer} after the backup that the managers were restored from; its newest data is there")
+        }));
         for volume in slot_volumes::owned(service, (service.template, &service.spec.task), slot) {
             found.extend(state.data_left_by(&user, &volume.name).map(|host| {
                 let name = &volume.name;

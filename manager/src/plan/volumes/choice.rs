@@ -5,10 +5,10 @@ use std::collections::{BTreeMap, BTreeSet};
 use skep_proto::ids::NodeId;
 use skep_proto::node::Node;
 
-use super::Subject;
 use super::placement::is_live;
+use super::{Policy, Subject};
 use crate::plan::{filter, volume_move};
-use crate::state::volumes::{Volume, reports_volumes};
+use crate::state::volumes::{Presence, Volume, reports_volumes};
 use crate::state::{State, VolumeOperation, VolumeUser};
 
 /// The arguments of `volume use`.
@@ -90,6 +90,61 @@ pub fn choose(state: &State, choice: &Choice) -> Result<VolumeOperation, String>
         users,
         empty: choice.empty,
     })
+}
+
+/// Returns the choices that go with `chosen`: the volumes of a task are one set, so its others come from the same node.
+///
+/// # Errors
+/// Fails if the node lacks one of them, and the task would start with an empty volume in its place.
+pub(crate) fn choose_others(
+    state: &State,
+    chosen: &VolumeOperation,
+) -> Result<Vec<VolumeOperation>, String> {
+    let VolumeOperation::Use {
+        name,
+        node,
+        users,
+        empty: false,
+    } = chosen
+    else {
+        return Ok(Vec::new());
+    };
+    let subjects = users
+        .iter()
+        .filter_map(|user| Subject::of_slot(state, state.service_named(&user.service)?, user.slot));
+
+    let mut others = Vec::new();
+    for subject in subjects {
+        for (other, record, binding) in subject.own_bindings() {
+            if other == name || binding.node == *node {
+                continue;
+            }
+            let (host, user) = (state.host(*node), &subject.user);
+            if record
+                .copies
+                .get(node)
+                .is_some_and(|copy| copy.presence > Presence::Expected)
+            {
+                let choice = Choice {
+                    name: other.clone(),
+                    node: Some(*node),
+                    service: user.to_string(),
+                    empty: false,
+                };
+                let operation = choose(state, &choice)
+                    .map_err(|reason| format!("{user} also mounts volume {other}: {reason}"))?;
+                others.push(operation);
+            } else if subject.policy() != Policy::Wait
+                && record.usable(binding.node).is_some()
+                && !state.is_down(binding.node)
+            {
+                return Err(format!(
+                    "{user} also mounts volume {other}, which node {host} lacks; restore that volume there too"
+                ));
+            }
+        }
+    }
+    Ok(others)
 }
 
 /// Returns the users that a choice is for: those with a copy, and those whose first task is placed or waits.

@@ -3,6 +3,7 @@
 use std::collections::BTreeMap;
 
 use skep_proto::ids::NodeId;
+use skep_proto::level::ClusterFeature;
 use skep_proto::node::{Availability, Node, NodeState};
 use skep_proto::task::{Task, TaskState};
 use skep_proto::time::ClusterTime;
@@ -66,11 +67,37 @@ pub(in crate::plan) fn place(
         Home::None => Placement::Anywhere,
         Home::Own(at) => subject.go_to(task, &at, true, seen, now),
         Home::Existing(at) => subject.go_to(task, &at, false, seen, now),
+        Home::Lost(volume, node)
+            if let Some(wait) =
+                unchecked_copy(state, &volume, node).filter(|_| policy != Policy::Wait) =>
+        {
+            Placement::Wait(wait)
+        }
         Home::Lost(..) | Home::Split(..) if policy != Policy::Wait => subject.give_up(task),
         Home::Ambiguous(..) if policy == Policy::Empty => Placement::Anywhere,
         Home::Lost(volume, node) => Placement::Wait(subject.lost(volume, node)),
         Home::Ambiguous(volume, nodes) => Placement::Wait(subject.ambiguous(volume, &nodes)),
         Home::Split(one, other) => Placement::Wait(split(&one, &other)),
+    })
+}
+
+/// A machine that was removed and has joined again may have the lost copy. The leader is about to ask it.
+fn unchecked_copy(state: &State, volume: &str, lost: NodeId) -> Option<Wait> {
+    if !(state.was_removed(lost) && state.supports(ClusterFeature::RejoinedCopies)) {
+        return None;
+    }
+    let (node, _) = state.volume(volume)?.copies.iter().find(|(node, copy)| {
+        let responds = |node: &Node| node.status.state == NodeState::Up && reports_volumes(node);
+        let is_new = copy.presence == Presence::Listed && copy.checked.is_none() && !copy.outdated;
+        is_new && state.node(**node).is_some_and(|node| responds(node))
+    })?;
+    Some(Wait {
+        volume: volume.to_owned(),
+        reason: format!(
+            "waiting for {} to report its copy of volume {volume}",
+            state.host(*node)
+        ),
+        ..Wait::default()
     })
 }
 
@@ -93,6 +120,10 @@ pub(crate) fn waits_for(state: &State, task: &Task) -> bool {
 /// The scheduler filter for a task that may go to any node.
 pub(in crate::plan) fn unfit(state: &State, task: &Task, node: &Node) -> Option<Unfit> {
     let subject = Subject::of_task(state, task)?;
+    if let Some(unfit) = subject.second_writer(node.id) {
+        return Some(unfit);
+    }
+
     let waits = subject.policy() == Policy::Wait;
     subject.volumes.iter().find_map(|volume| {
         let (name, record) = (&volume.name, state.volume(&volume.name)?);
@@ -255,6 +286,9 @@ impl Subject<'_> {
                 vec!["use another name, or remove that volume".to_owned()],
             ),
             Unfit::NotUp | Unfit::VolumeMoving(_) => (unfit.text(), Vec::new()),
+            Unfit::SecondWriter(volume, writer) => {
+                (unfit.text(), vec![super::end_second_writer(volume, writer)])
+            }
             _ if !is_movable => (unfit.text(), self.alternatives(volume, node.id)),
             Unfit::Constraint(_) | Unfit::Platform(_) | Unfit::MaxPerNode(_) => {
                 let to_move = format!(

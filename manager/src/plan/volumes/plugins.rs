@@ -1,4 +1,4 @@
-//! Keeps tasks off nodes that cannot give them the volumes of their plugins. Pure.
+//! Keeps tasks off nodes that cannot give them their volumes with the driver and options that they name. Pure.
 
 use std::collections::BTreeMap;
 
@@ -53,7 +53,7 @@ pub(super) fn obstacle(
     old: &TaskSpec,
 ) -> Option<String> {
     let spec = &service.spec.task;
-    if !(uses_plugin(spec) || uses_plugin(old)) {
+    if !(uses_plugin(spec) || uses_plugin(old) || redefined(spec, old).is_some()) {
         return None;
     }
     let mut tasks = state.tasks_in(service.id, slot).filter(|it| is_live(it));
@@ -97,23 +97,27 @@ pub(super) fn obstacle(
     ))
 }
 
-/// Returns a volume that `new` defines differently than `old` did, if one of them names a plugin.
+/// Returns a volume that `new` defines differently than `old` did. A mount by name alone defines nothing.
 fn redefined<'a>(new: &'a TaskSpec, old: &TaskSpec) -> Option<&'a String> {
-    volumes(new)
-        .filter(|it| it.driver.is_some())
-        .find_map(|new| {
-            let name = new.name.as_ref().filter(|it| !it.contains(".Task.ID"))?;
-            let old = volumes(old).find(|it| it.name == new.name && it.driver.is_some())?;
-            let has_other_options =
-                !(new.options.is_empty() || old.options.is_empty()) && new.options != old.options;
-            (new.plugin() != old.plugin() || new.plugin().is_some() && has_other_options)
-                .then_some(name)
-        })
+    let defines = |volume: &&VolumeUse| volume.driver.is_some() || !volume.options.is_empty();
+    volumes(new).filter(defines).find_map(|new| {
+        let name = new
+            .name
+            .as_ref()
+            .filter(|name| !name.contains(".Task.ID"))?;
+        let old = volumes(old)
+            .filter(defines)
+            .find(|old| old.name == new.name)?;
+        let has_other_options =
+            !(new.options.is_empty() || old.options.is_empty()) && new.options != old.options;
+        (new.plugin() != old.plugin() || has_other_options).then_some(name)
+    })
 }
 
 /// Checks a new spec against each live task of a service.
 pub(super) fn check_update(state: &State, old: &Service, new: &Service) -> Result<(), String> {
-    if !(uses_plugin(&new.spec.task) || uses_plugin(&old.spec.task)) {
+    let has_options = volumes(&new.spec.task).any(|volume| !volume.options.is_empty());
+    if !(uses_plugin(&new.spec.task) || uses_plugin(&old.spec.task) || has_options) {
         return Ok(());
     }
     let mut tasks = state.tasks_of(old.id).filter(|it| is_live(it));

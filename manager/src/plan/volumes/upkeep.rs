@@ -3,12 +3,14 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use skep_proto::ids::NodeId;
-use skep_proto::node::NodeState;
+use skep_proto::level::ClusterFeature;
+use skep_proto::node::{Node, NodeState};
+use skep_proto::volume_plugin::{self, Scope};
 
 use super::Subject;
 use super::home::Home;
 use crate::state::State;
-use crate::state::volumes::{aside_name, reports_volumes};
+use crate::state::volumes::{Presence, aside_name, reports_volumes};
 
 /// Volumes that one request asks about.
 const MAX_NAMES: usize = 500;
@@ -32,6 +34,32 @@ pub enum Request {
     },
 }
 
+/// Returns the copies on a node whose plugin has another scope now than when they were reported.
+fn copies_with_another_scope<'a>(
+    state: &'a State,
+    node: &'a Node,
+) -> impl Iterator<Item = &'a String> {
+    let labels = &node.description.labels;
+    // An older node reports the scope at the volume's last use, so it would be asked again and again.
+    let can_tell = node.description.level >= ClusterFeature::RejoinedCopies.level();
+    let has_plugins = can_tell && volume_plugin::on_node(labels).next().is_some();
+
+    let names = has_plugins.then(|| state.volumes_on(node.id));
+    names.into_iter().flatten().filter(move |name| {
+        let copy = state
+            .volume(name)
+            .and_then(|volume| volume.copies.get(&node.id));
+        copy.filter(|copy| copy.presence == Presence::Listed)
+            .is_some_and(|copy| {
+                let scope = copy
+                    .plugin
+                    .as_ref()
+                    .and_then(|plugin| volume_plugin::scope_on(labels, plugin));
+                scope.is_some_and(|scope| (scope == Scope::Global) != copy.shared)
+            })
+    })
+}
+
 /// Returns the next request for each node that is up and has one.
 pub fn requests(state: &State) -> BTreeMap<NodeId, Request> {
     let responds = |id: &NodeId| {
@@ -53,6 +81,11 @@ pub fn requests(state: &State) -> BTreeMap<NodeId, Request> {
     let mut names: BTreeMap<NodeId, BTreeSet<String>> = BTreeMap::new();
     for (node, name) in state.unchecked_copies().filter(|it| responds(&it.0)) {
         names.entry(*node).or_default().insert(name.clone());
+    }
+    for node in state.nodes().filter(|node| responds(&node.id)) {
+        for name in copies_with_another_scope(state, node) {
+            names.entry(node.id).or_default().insert(name.clone());
+        }
     }
     // A copy that was empty may have been filled since.
     for subject in state

@@ -4,6 +4,7 @@ use std::collections::BTreeSet;
 
 use skep_proto::cluster::Cluster;
 use skep_proto::ids::NodeId;
+use skep_proto::level::ClusterFeature;
 use skep_proto::task::TaskState;
 use skep_proto::volume_move::{MovePhase, VolumeMove};
 
@@ -69,6 +70,10 @@ impl State {
         let Some(new) = self.cluster().filter(|_| self.records_volumes()).cloned() else {
             return;
         };
+        let level = ClusterFeature::VolumeWriters.level();
+        if old.feature_level < level && new.feature_level >= level {
+            self.note_start_first_services();
+        }
         if new.incarnation != old.incarnation {
             self.begin_restore(false);
         }

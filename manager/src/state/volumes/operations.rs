@@ -1,6 +1,7 @@
 //! The changes to the records of volumes that follow from no other object. Pure.
 
 use skep_proto::ids::{NodeId, ServiceId};
+use skep_proto::level::ClusterFeature;
 use skep_proto::option::VolumeLoss;
 use skep_proto::time::ClusterTime;
 
@@ -90,8 +91,11 @@ impl State {
             VolumeOperation::Enable(on_loss) => {
                 self.load_volume_settings(VolumeSettings {
                     on_loss: *on_loss,
-                    restore: None,
+                    ..VolumeSettings::default()
                 });
+                if self.supports(ClusterFeature::VolumeWriters) {
+                    self.note_start_first_services();
+                }
                 self.adopt_copies();
                 self.adopt_tasks();
                 // The cluster may just have been restored from a backup that has no records.

@@ -3,7 +3,10 @@
 //! A node notes the log index at which each user last started on a copy. Log indexes also grow across restores, so the
 //! copy with the highest one is current.
 
+use std::collections::BTreeSet;
+
 use skep_proto::ids::{NodeId, ServiceId};
+use skep_proto::level::ClusterFeature;
 
 use super::{Binding, CopyReport, Presence, Restore, VolumeEdit, VolumeUser, reports_volumes};
 use crate::state::State;
@@ -80,6 +83,13 @@ impl VolumeEdit<'_> {
     /// again, or when a backup is restored on it.
     pub(super) fn take_over(&mut self, node: NodeId, report: &CopyReport) {
         let state = self.state;
+        if state.supports(ClusterFeature::RejoinedCopies)
+            && report
+                .former_node
+                .is_some_and(|former| state.was_removed(former))
+        {
+            return self.bring_back(node, report);
+        }
         let Some(former) = report
             .former_node
             .filter(|it| *it != node && state.node(*it).is_some())
@@ -113,6 +123,49 @@ impl VolumeEdit<'_> {
         if let Some(restore) = restore {
             self.correct(node, report, restore);
         }
+    }
+
+    /// Applies the report of a copy whose machine was removed from the cluster and has joined again.
+    ///
+    /// The copy is current if it has seen its user's last start. Otherwise it is outdated: the user has gone on
+    /// elsewhere, or this is an old clone of the machine.
+    fn bring_back(&mut self, node: NodeId, report: &CopyReport) {
+        let state = self.state;
+        let is_open = self
+            .volume
+            .copies
+            .get(&node)
+            .is_some_and(|copy| !(copy.closed || copy.shared));
+        if !is_open || !self.volume.is_idle(state, node) {
+            return;
+        }
+
+        let (mut lost_nodes, mut is_behind) = (BTreeSet::new(), report.outdated_at.is_some());
+        for (user, index) in &report.uses {
+            match self.volume.users.get(user) {
+                Some(binding) if binding.generation > *index => is_behind = true,
+                Some(binding) if state.was_removed(binding.node) => {
+                    lost_nodes.insert(binding.node);
+                }
+                _ => {}
+            }
+        }
+
+        if lost_nodes.is_empty() || report.outdated_at.is_some() {
+            if is_behind {
+                self.outdate(node);
+            }
+            return;
+        }
+        for binding in self
+            .volume
+            .users
+            .values_mut()
+            .filter(|binding| lost_nodes.contains(&binding.node))
+        {
+            binding.node = node;
+        }
+        self.event(node, "current", &[]);
     }
 
     fn correct_user(

@@ -157,7 +157,10 @@ impl<S: Source + 'static> Exec for ContainerExec<S> {
         self.pull(&container_request(task)).await?;
         // The creation of the container reports a template that cannot be expanded.
         match super::templates::expand_templates(task) {
-            Ok(task) => self.prepare_volumes(&task.spec.container.mounts).await,
+            Ok(task) => {
+                self.prepare_volumes(task.id, &task.spec.container.mounts)
+                    .await
+            }
             Err(_) => Ok(()),
         }
     }

@@ -56,8 +56,12 @@ impl<E: Exec, K: Kernel> Driver<E, K> {
             .await
     }
 
-    /// Returns the container's network namespace, or ends the task.
+    /// Returns the container's network namespace, unless the task has ended or its assignment has changed.
     async fn begin_creation(&mut self, order: &TaskAssignment) -> Option<PathBuf> {
+        if !self.wait_for_other_writers(order).await {
+            return None;
+        }
+
         let netns = match Predefined::of_task(&order.task.spec) {
             Some(Predefined::Host) => Ok(self.tools.netd.host_netns()),
             _ => self.tools.netd.prepare_netns(self.id).await,

@@ -53,6 +53,7 @@ impl<S: Source + 'static> ContainerExec<S> {
             let name = name.map_or(container.id(), String::as_str);
             self.volumes.restore_user(&volume, task, name);
         }
+        super::volumes::restore_writer(&self.volumes, task, &container);
         // A record that lists nothing is a lost one.
         let has_mounts =
             sources.is_empty() || sources.iter().any(|it| !it.starts_with(&self.files));

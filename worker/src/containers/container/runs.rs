@@ -134,6 +134,7 @@ impl<S: Source + 'static> ContainerExec<S> {
         for container in self.runtime.recover().await.map_err(chain)? {
             if let Ok(id) = container.id().parse() {
                 self.placeholders.recover(id);
+                super::volumes::restore_writer(&self.volumes, id, &container);
                 self.forward_log(id, &container);
                 self.containers().insert(id, container);
             }

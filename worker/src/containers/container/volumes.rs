@@ -2,13 +2,17 @@
 
 use std::path::{Path, PathBuf};
 
+use skep_proto::ids::TaskId;
 use skep_proto::spec::{Mount, MountSource, VolumeUse};
 
 use super::super::{ContainerRequest, ExecError};
 use super::mounts::{self, Owner, Planned};
-use super::{ContainerExec, files, off_runtime, targets};
-use crate::volumes::{AcquiredVolume, VolumeOrigin, VolumeRequest, Volumes};
+use super::targets::{self, Target};
+use super::{ContainerExec, files, off_runtime};
+use crate::containers::table::NAME;
+use crate::volumes::{AcquiredVolume, VolumeError, VolumeOrigin, VolumeRequest, Volumes};
 use skep_image::{Source, StoredImage};
+use skep_runtime::runtime::Container;
 
 /// The mounts and volumes acquired for a task.
 #[derive(Debug, Default)]
@@ -22,8 +26,13 @@ pub(super) struct Acquired {
 }
 
 impl<S: Source + 'static> ContainerExec<S> {
-    /// Has plugins create the named volumes among `mounts`. Cancel-safe.
-    pub(crate) async fn prepare_volumes(&self, mounts: &[Mount]) -> Result<(), ExecError> {
+    /// Checks the named volumes among a task's `mounts`, and has plugins create theirs. So a task that cannot get them
+    /// fails or waits before the one that it replaces is stopped. Cancel-safe.
+    pub(crate) async fn prepare_volumes(
+        &self,
+        task: TaskId,
+        mounts: &[Mount],
+    ) -> Result<(), ExecError> {
         if !mounts
             .iter()
             .any(|it| matches!(it.source, MountSource::Volume(_)))
@@ -33,10 +42,67 @@ impl<S: Source + 'static> ContainerExec<S> {
         let (volumes, mounts) = (self.volumes.clone(), mounts.to_vec());
         off_runtime(move || {
             let prepared = volumes.prepare_plugin_volumes(&mounts);
-            prepared.map_err(|error| ExecError::from_chain(&error))
+            prepared.map_err(|error| ExecError::from_chain(&error))?;
+
+            // Somebody may yet mount the disk, or stop the other writer.
+            let wait = |error: VolumeError| ExecError::passing(error.to_string());
+            for mount in &mounts {
+                if let MountSource::Volume(wanted) = &mount.source
+                    && let Some(name) = &wanted.name
+                {
+                    volumes
+                        .check_options(name, wanted)
+                        .map_err(|error| ExecError::from_chain(&error))?;
+                    volumes.check_content(name).map_err(wait)?;
+                    if !mount.read_only {
+                        volumes.check_writer(name, task).map_err(wait)?;
+                    }
+                }
+            }
+            Ok(())
         })
         .await
     }
+}
+
+/// Counts a container that was found running as a writer of its volumes.
+pub(super) fn restore_writer(volumes: &Volumes, id: TaskId, container: &Container) {
+    if container.ended().is_some() {
+        return;
+    }
+    let name = container
+        .labels()
+        .get(NAME)
+        .map_or(container.id(), String::as_str);
+    let writable = container
+        .mounts()
+        .iter()
+        .filter(|mount| !mount.options.iter().any(|option| option == "ro"));
+    for volume in writable.filter_map(|mount| volumes.name_at(mount.source.as_deref()?)) {
+        volumes.restore_writer(&volume, id, name);
+    }
+}
+
+/// Returns a notice if a `VOLUME` of the image lies below a mount that seems to keep its data. `all` has the mounts of
+/// the spec first, and `own` is their number.
+fn hidden_by_image_volume(all: &[(Mount, Target)], own: usize) -> Option<String> {
+    let (of_spec, of_image) = all.split_at_checked(own)?;
+    let keeps_data = |mount: &Mount| match &mount.source {
+        MountSource::Volume(volume) => volume.name.is_some(),
+        MountSource::Bind { .. } => true,
+        MountSource::Tmpfs { .. } => false,
+    };
+
+    of_image.iter().find_map(|(declared, below)| {
+        let (mount, _) = of_spec.iter().find(|(mount, above)| {
+            !mount.read_only && keeps_data(mount) && below.resolved.starts_with(&above.resolved)
+        })?;
+        Some(format!(
+            "the image's VOLUME {} is not part of the mount at {}, so each new task starts without that data; mount a \
+             named volume there",
+            declared.target, mount.target
+        ))
+    })
 }
 
 /// Gives a task its volumes and plans its mounts. `own` is where containers have their own files. Blocks for as long as a
@@ -49,10 +115,16 @@ pub(super) fn acquire(
 ) -> Result<Acquired, ExecError> {
     let mut acquired = Acquired::default();
     let mut notes = Vec::new();
-    for (mut mount, target) in mounts::with_targets(&request.spec.mounts, image)? {
+    let all = mounts::with_targets(&request.spec.mounts, image)?;
+    notes.extend(hidden_by_image_volume(&all, request.spec.mounts.len()));
+    for (mut mount, target) in all {
         mounts::redirect_docker_volumes(&mut mount, volumes);
         let mut given = None;
         if let MountSource::Volume(wanted) = &mount.source {
+            if let Some(name) = wanted.name.as_ref().filter(|_| !mount.read_only) {
+                let claimed = volumes.claim_for_writing(name, request.id, &request.name);
+                claimed.map_err(|error| ExecError::new(error.to_string()))?;
+            }
             let req = VolumeRequest {
                 task: request.id,
                 task_name: &request.name,

@@ -42,6 +42,7 @@ impl Volumes {
             if dir.marker()?.is_some_and(|it| it.is_incoming()) {
                 dir.check_not_moving()?;
             }
+            dir.check_content()?;
             let content = dir.content();
             let root = Node::directory(&content).doing("open", &content)?;
             let identity = (root.about.dev(), root.about.ino());

@@ -48,13 +48,17 @@ impl VolumeDir {
         }
     }
 
-    /// Returns whether it is the old copy of this move, or false if its name is free.
+    /// Returns whether it is the old copy of this move, or false if its name is free. With the ID 0, it has to be a copy
+    /// that the managers have declared outdated.
     fn is_left_by(&self, id: u64) -> Result<bool, VolumeError> {
         if matches!(self.stage(id)?, Some(Stage::Sealed | Stage::Retired)) {
             return Ok(true);
         }
         if !self.root.exists() || self.marker()?.is_some_and(|it| it.is_incoming()) {
             return Ok(false);
+        }
+        if id == 0 && self.is_outdated() {
+            return Ok(true);
         }
         Err(self.moving("on the target already"))
     }
@@ -118,6 +122,10 @@ impl Volumes {
                 self.0.spares.keep(name, gone, Origin::OldCopy);
                 return Ok(());
             };
+            // No move has closed such a copy to containers.
+            if request.left_by == 0 {
+                self.check_unused(dir)?;
+            }
             let target = self.place(new_name);
             self.rename(dir, &target)?;
             tracing::warn!(volume = name, new_name, %reason, "renamed an old copy that cannot be reused");

@@ -86,6 +86,7 @@ fn check_sendable(dir: &VolumeDir, request: &v1::SendVolumeRequest) -> Result<Re
     if !sealed {
         dir.check_not_moving()?;
     }
+    dir.check_content()?;
     Ok(record)
 }
 

@@ -1,0 +1,149 @@
+//! Limits who writes to a copy of a volume: the order of updates, placement, and warnings. Pure.
+//!
+//! The node has the last word, because only it knows what still runs.
+
+use skep_proto::expand::may_name_slot;
+use skep_proto::ids::NodeId;
+use skep_proto::level::ClusterFeature;
+use skep_proto::option::{VOLUME_WRITERS, VolumeWriters};
+use skep_proto::service::Service;
+use skep_proto::spec::{MountSource, STACK_LABEL, ServiceSpec, UpdateOrder};
+
+use super::Subject;
+use crate::plan::filter::Unfit;
+use crate::state::volumes::{Mount, Volume, is_wanted};
+use crate::state::{State, VolumeUser};
+
+/// Whether a service has `--volume-writers one`.
+pub(crate) fn is_sole(state: &State, service: &Service) -> bool {
+    VolumeWriters::of(&service.spec.labels) == Some(VolumeWriters::One)
+        && state.supports(ClusterFeature::VolumeWriters)
+}
+
+/// Whether no other slot of the service uses a volume name. Replicas that share one do so on purpose.
+fn is_per_slot(spec: &ServiceSpec, name: &str) -> bool {
+    spec.mode
+        .replicas()
+        .is_some_and(|replicas| replicas <= 1 || may_name_slot(name))
+}
+
+/// Returns a volume that keeps the updates of a service from starting the new task first.
+pub(in crate::plan) fn forbids_overlap<'a>(state: &State, service: &'a Service) -> Option<&'a str> {
+    let spec = &*service.spec;
+    if is_sole(state, service) {
+        return spec
+            .task
+            .container
+            .written_volumes()
+            .next()
+            .map(|(name, _)| name);
+    }
+    if VolumeWriters::of(&spec.labels).is_some() || state.keeps_update_order(service.id) {
+        return None;
+    }
+    let mut names = spec.task.container.local_volumes().map(|(name, _)| name);
+    names.find(|name| is_per_slot(spec, name))
+}
+
+/// Says that a start-first order is overridden, or that it lets two tasks write to one volume.
+pub(super) fn order_warning(state: &State, service: &Service) -> Option<String> {
+    let spec = &*service.spec;
+    let starts_first = [spec.update.order, spec.rollback.order].contains(&UpdateOrder::StartFirst);
+    if !starts_first || VolumeWriters::of(&spec.labels) == Some(VolumeWriters::Many) {
+        return None;
+    }
+
+    let (service_name, flag, key) = (&spec.name, VOLUME_WRITERS.flag, VOLUME_WRITERS.key);
+    if let Some(volume) = forbids_overlap(state, service) {
+        return Some(format!(
+            "{service_name} is updated stop-first instead of start-first, so that two tasks never write to volume \
+             {volume}. If its program allows that, use --{flag} many (x-skep.{key} in a stack)"
+        ));
+    }
+    let mut names = spec.task.container.written_volumes().map(|(name, _)| name);
+    let volume = names.find(|name| is_per_slot(spec, name))?;
+    Some(format!(
+        "with start-first, the old and the new task of {service_name} write to volume {volume} at once, which corrupts \
+         most databases. Use --{flag} one to stop first, or many if that is safe (x-skep.{key} in a stack)"
+    ))
+}
+
+/// Returns the tasks that should run and write to a copy of a volume.
+fn writers<'a>(
+    state: &'a State,
+    record: &'a Volume,
+) -> impl Iterator<Item = (&'a VolumeUser, &'a Mount)> {
+    let mounts = record.mounts.iter();
+    let writing =
+        mounts.filter(|((_, task), mount)| mount.binding.writable && is_wanted(state, *task));
+    writing.map(|((user, _), mount)| (user, mount))
+}
+
+/// Returns the ways to end a wait for the one writer of a volume.
+pub(in crate::plan) fn end_second_writer(volume: &str, writer: &str) -> String {
+    format!(
+        "stop {writer}, mount {volume} read-only, or remove the limit with --{} auto",
+        VOLUME_WRITERS.flag
+    )
+}
+
+impl Subject<'_> {
+    /// The scheduler filter for `--volume-writers one`, of this service or of the one that writes already.
+    pub(super) fn second_writer(&self, node: NodeId) -> Option<Unfit> {
+        let state = self.state;
+        let is_own_sole = is_sole(state, self.service);
+        self.volumes
+            .iter()
+            .filter(|volume| volume.writable)
+            .find_map(|volume| {
+                let record = state.volume(&volume.name)?;
+                let is_shared = |node| record.copies.get(&node).is_some_and(|copy| copy.shared);
+                let (other, _) = writers(state, record).find(|(user, mount)| {
+                    let (at, service) = (mount.binding.node, mount.binding.service);
+                    (at == node || is_shared(at))
+                        && **user != self.user
+                        && (is_own_sole
+                            || state
+                                .service(service)
+                                .is_some_and(|other| is_sole(state, other)))
+                })?;
+                Some(Unfit::SecondWriter(volume.name.clone(), other.to_string()))
+            })
+    }
+
+    /// Warns that a volume which a stack declares as its own is being written to from outside that stack.
+    pub(super) fn other_stack_warning(&self) -> Option<String> {
+        // A stack labels the volumes that it declares, and not the external ones.
+        let stack = self.service.spec.labels.get(STACK_LABEL)?;
+        let external: Vec<&str> = (self.spec.container.mounts.iter())
+            .filter_map(|mount| match &mount.source {
+                MountSource::Volume(volume) if !volume.labels.contains_key(STACK_LABEL) => {
+                    volume.name.as_deref()
+                }
+                _ => None,
+            })
+            .collect();
+
+        let slot = self.user.slot.to_string();
+        let is_external = |name: &str| {
+            external
+                .iter()
+                .any(|written| written.replace("{{.Task.Slot}}", &slot) == name)
+        };
+        let mut own = self
+            .volumes
+            .iter()
+            .filter(|volume| volume.writable && !is_external(&volume.name));
+        own.find_map(|volume| {
+            let (other, _) = writers(self.state, self.state.volume(&volume.name)?).find(|(_, mount)| {
+                let service = self.state.service(mount.binding.service);
+                service.is_some_and(|service| service.removed.is_none() && service.spec.labels.get(STACK_LABEL) != Some(stack))
+            })?;
+            Some(format!(
+                "{} writes to volume {}, and so does {other}, which is not in stack {stack}. Give the volume another name, \
+                 or declare it as external if they are to share it",
+                self.user, volume.name
+            ))
+        })
+    }
+}

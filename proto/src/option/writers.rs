@@ -1,0 +1,48 @@
+//! The option that limits who writes to a service's volumes.
+
+use std::collections::BTreeMap;
+
+use super::ServiceOption;
+use crate::assignment::AssignedTask;
+use crate::level::ClusterFeature;
+
+/// The option whose value is a [`VolumeWriters`].
+pub const VOLUME_WRITERS: ServiceOption = ServiceOption {
+    label: "skep.volume-writers",
+    flag: "volume-writers",
+    key: "volume_writers",
+    value_name: "VALUE",
+    values: &["one", "many"],
+    validate: |_| Ok(()),
+    is_list: false,
+    heading: "Placement",
+    feature: ClusterFeature::VolumeWriters,
+    help: "Let only one task or container write to each copy of its named volumes, or let an old and a new task write at once",
+};
+
+/// How many containers may write to one copy of a service's volumes at a time.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+#[non_exhaustive]
+pub enum VolumeWriters {
+    /// No other task or standalone container writes to it.
+    One,
+    /// Any number, including the old and the new task of a start-first update.
+    Many,
+}
+
+impl VolumeWriters {
+    /// Reads it from a service's labels.
+    pub fn of(labels: &BTreeMap<String, String>) -> Option<Self> {
+        match labels.get(VOLUME_WRITERS.label)?.as_str() {
+            "one" => Some(Self::One),
+            "many" => Some(Self::Many),
+            _ => None,
+        }
+    }
+
+    /// Whether a task must be the only writer of its volumes. Managers send such a task with its service's label.
+    pub fn is_sole(task: &AssignedTask) -> bool {
+        let inputs = task.surroundings.as_ref();
+        inputs.is_some_and(|inputs| Self::of(&inputs.labels) == Some(Self::One))
+    }
+}

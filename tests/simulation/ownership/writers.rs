@@ -1,0 +1,133 @@
+//! Who may write to a copy, and where a task with a bind mount goes.
+
+use skep_proto::level::KNOWN;
+use skep_proto::spec::{Mount, Propagation};
+
+use super::*;
+use crate::affinity::option;
+
+fn start_first(spec: &mut ServiceSpec) {
+    spec.update.order = UpdateOrder::StartFirst;
+    spec.rollback.order = UpdateOrder::StartFirst;
+}
+
+fn next_version(spec: &mut ServiceSpec) {
+    spec.task.container.env.push("A=1".into());
+}
+
+/// Runs an update, and returns whether two tasks of slot 1 were ever told to run at once.
+fn overlaps_in_update(bench: &mut Bench) -> bool {
+    bench.revise(next_version);
+    let mut overlaps = false;
+    loop {
+        bench.settle();
+        let running = bench.tasks(|task| {
+            let is_live =
+                task.desired == TaskState::Running || task.status.state == TaskState::Running;
+            task.slot == Slot::Replica(1) && is_live
+        });
+        overlaps |= running.len() > 1;
+        if !bench.step_workers() {
+            assert!(
+                bench
+                    .wanted()
+                    .iter()
+                    .any(|task| task.template == bench.service().template)
+            );
+            return overlaps;
+        }
+    }
+}
+
+#[test]
+fn a_start_first_update_stops_first_unless_the_volume_has_many_writers() {
+    for (replicas, writers, expected) in [
+        (1, None, false),
+        (1, Some("many"), true),
+        (2, None, true),
+        (2, Some("one"), false),
+    ] {
+        let mut bench = database(2, replicas, plain);
+        bench.change(|spec| {
+            start_first(spec);
+            writers.inspect(|&value| option("volume-writers", value)(spec));
+        });
+        assert_eq!(
+            overlaps_in_update(&mut bench),
+            expected,
+            "{replicas} {writers:?}"
+        );
+    }
+}
+
+#[test]
+fn a_service_from_before_level_8_keeps_its_order_until_it_asks_for_one_writer() {
+    let mut bench = database(2, 1, plain);
+    bench.edit_cluster(|cluster| cluster.feature_level = 7);
+    bench.revise(start_first);
+    bench.edit_cluster(|cluster| cluster.feature_level = KNOWN);
+    // This also checks that a snapshot keeps the record.
+    bench.inspects(1, |_| {});
+    assert!(overlaps_in_update(&mut bench.clone()));
+
+    bench.change(option("volume-writers", "one"));
+    assert!(!overlaps_in_update(&mut bench));
+}
+
+#[test]
+fn a_second_writer_waits_and_a_reader_does_not() {
+    for (first_is_sole, read_only, places) in
+        [(true, false, [0]), (false, false, [0]), (true, true, [1])]
+    {
+        let sole = |is_sole: bool, spec: &mut ServiceSpec| {
+            if is_sole {
+                option("volume-writers", "one")(spec);
+            }
+        };
+        let mut bench = database(2, 1, |spec| sole(first_is_sole, spec));
+        bench.other(1, |spec| {
+            with_volume(spec, "rows");
+            spec.task.container.mounts[0].read_only = read_only;
+            sole(!first_is_sole, spec);
+        });
+        assert_eq!(bench.other_places(), places, "{first_is_sole} {read_only}");
+
+        bench.scale(0);
+        bench.converge_all();
+        assert_eq!(bench.other_places(), [1]);
+    }
+}
+
+#[test]
+fn an_update_keeps_a_task_with_its_bind_mount_and_a_drain_does_not() {
+    for needs_its_port in [false, true] {
+        let mut bench = running(2, 1, |spec| {
+            spec.task.container.mounts.push(Mount {
+                source: MountSource::Bind {
+                    path: "/srv/rows".into(),
+                    propagation: Propagation::default(),
+                    recursive: true,
+                },
+                target: "/data".into(),
+                read_only: false,
+            });
+            if needs_its_port {
+                published(PublishMode::Host)(spec);
+            }
+        });
+        let home = bench.places()[0];
+        bench.other(3, only_on(&format!("node.hostname==node-{home}")));
+
+        let before = bench.only().id;
+        bench.change(next_version);
+        bench.converge_all();
+        assert!(
+            bench.only().id != before && bench.places() == [home],
+            "{needs_its_port}"
+        );
+
+        bench.set(home, Availability::Drain);
+        bench.converge_all();
+        assert_eq!(bench.places(), [3 - home]);
+    }
+}

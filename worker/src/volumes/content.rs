@@ -1,0 +1,111 @@
+//! Notices when the content of a volume has gone missing, as when its disk is not mounted after a reboot.
+//!
+//! `content.json` notes which directory `_data` was when a task last used it. An empty directory in its place is a bare
+//! mount point. The same directory, emptied, is what somebody wanted.
+
+use std::os::unix::fs::MetadataExt;
+use std::time::UNIX_EPOCH;
+use std::{fs, io};
+
+use serde::{Deserialize, Serialize};
+
+use super::record::VolumeDir;
+use super::{VolumeError, fill};
+
+const FILE: &str = "content.json";
+
+/// Identifies a directory. Its device number is left out, because a reboot may change that.
+#[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize, Deserialize)]
+struct DirectoryId {
+    inode: u64,
+    /// Nanoseconds since 1970, where the file system has them. They tell directories with a reused inode apart.
+    created: Option<u64>,
+}
+
+#[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize, Deserialize)]
+struct Content {
+    directory: DirectoryId,
+    /// False only if it was empty when its last user stopped.
+    may_have_data: bool,
+}
+
+impl VolumeDir {
+    fn directory_id(&self) -> Option<DirectoryId> {
+        let metadata = fs::metadata(self.content()).ok()?;
+        let age = metadata
+            .created()
+            .ok()
+            .and_then(|time| time.duration_since(UNIX_EPOCH).ok());
+        Some(DirectoryId {
+            inode: metadata.ino(),
+            created: age.and_then(|age| age.as_nanos().try_into().ok()),
+        })
+    }
+
+    fn noted_content(&self) -> Option<Content> {
+        serde_json::from_slice(&fs::read(self.root.join(FILE)).ok()?).ok()
+    }
+
+    /// A full disk must not keep a task from starting or stopping.
+    fn note_content(&self, content: Content) {
+        if self.noted_content() != Some(content)
+            && let Err(error) = self.write_json(FILE, &content)
+        {
+            tracing::warn!(volume = self.name, %error, "cannot note the directory of a volume");
+        }
+    }
+
+    /// Notes that a task starts on a plain volume, whose lock is held.
+    pub(super) fn note_content_in_use(&self) {
+        if let Some(directory) = self.directory_id() {
+            self.note_content(Content {
+                directory,
+                may_have_data: true,
+            });
+        }
+    }
+
+    /// Notes whether the last user has left a plain volume empty. Its lock is held.
+    pub(super) fn note_content_after_use(&self) {
+        // After a reboot, this may be the bare mount point.
+        let noted = self
+            .noted_content()
+            .filter(|noted| Some(noted.directory) == self.directory_id());
+        if let Some(noted) = noted {
+            self.note_content(Content {
+                may_have_data: !fill::is_empty(&self.content()).unwrap_or(false),
+                ..noted
+            });
+        }
+    }
+
+    /// Whether the directory that had the data is gone, and nothing has been put in its place.
+    pub(super) fn has_lost_content(&self) -> bool {
+        let Some(noted) = self.noted_content().filter(|noted| noted.may_have_data) else {
+            return false;
+        };
+        match self.directory_id() {
+            None => true,
+            Some(directory) => {
+                directory != noted.directory && fill::is_empty(&self.content()).unwrap_or(false)
+            }
+        }
+    }
+
+    /// Fails if the content is missing, so that nothing uses, copies or saves the empty directory.
+    pub(super) fn check_content(&self) -> Result<(), VolumeError> {
+        if !self.has_lost_content() {
+            return Ok(());
+        }
+        let reason = format!(
+            "its data is missing from {}; mount its disk there, or start with an empty volume: skep volume use {} --empty",
+            self.content().display(),
+            self.name
+        );
+        Err(VolumeError::Files {
+            act: "use volume",
+            path: self.name.clone().into(),
+            source: io::Error::other(reason),
+        })
+    }
+}
