@@ -216,6 +216,14 @@ fn cgroup(
     }];
     for (name, controllers) in legacy {
         steps.push(new("cgroup", controllers, &path.join(name))?);
+
+        // Programs look for `cpu/cpu.cfs_quota_us` also where the hierarchy is `cpu,cpuacct`.
+        for controller in controllers.iter().filter(|controller| *controller != name) {
+            steps.push(Step::Symlink {
+                target: text(path.join(controller))?,
+                text: text(name)?,
+            });
+        }
     }
     if attributes & RDONLY != 0 {
         steps.push(Step::Seal(text(path)?));

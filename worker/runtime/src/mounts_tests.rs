@@ -91,6 +91,8 @@ fn cgroup_mounts_match_the_host_layout() {
     let [
         Step::Mount { attributes, .. },
         Step::Mount { options, .. },
+        Step::Symlink { target, text },
+        Step::Symlink { .. },
         Step::Seal(_),
     ] = &found[..]
     else {
@@ -98,4 +100,6 @@ fn cgroup_mounts_match_the_host_layout() {
     };
     assert_eq!(*attributes, NOSUID);
     assert_eq!(options.len(), 2);
+    assert_eq!(target.as_c_str(), c"/sys/fs/cgroup/cpu");
+    assert_eq!(text.as_c_str(), c"cpu,cpuacct");
 }

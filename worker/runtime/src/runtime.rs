@@ -313,7 +313,7 @@ impl Inner {
             place: paths,
             group: &record.group,
             supervisor_files: self.cgroups.supervisor_files(&own),
-            visible_hierarchies: &launch::hierarchies(bundle, &self.cgroups),
+            visible_hierarchies: &self.cgroups.visible(),
             filter,
         };
         launch::plan(bundle, around)

@@ -22,7 +22,7 @@ pub use detect::{Hierarchies, Layout};
 pub use devices::{DeviceRule, Kind};
 pub use error::CgroupError;
 pub use limits::Limits;
-pub use usage::{Usage, UsageDetails};
+pub use usage::{MemoryCounters, Usage, UsageDetails};
 
 use skep_shim::plan;
 use std::collections::BTreeSet;
@@ -34,7 +34,7 @@ use std::time::{Duration, Instant};
 
 /// The cgroup of the supervisors, a sibling of the containers' cgroups.
 const SUPERVISORS: &str = "_supervisors";
-/// The v1 hierarchies of a container. Its cpuset is created only when it is needed, since joining one is slow.
+/// The v1 hierarchies of a container. It sees them all: a JVM ignores every limit if it finds no cpuset.
 const V1_CONTROLLERS: &[&str] = &[
     "memory", "cpu", "cpuacct", "pids", "freezer", "devices", "blkio", "cpuset",
 ];
@@ -158,17 +158,8 @@ impl Cgroups {
     /// Returns the v1 hierarchies that a container may see, as directory name and controllers; empty with v2.
     #[must_use]
     pub fn visible(&self) -> Vec<(String, Vec<String>)> {
-        self.visible_with(&[])
-    }
-
-    /// Those of a container that may write to them. A runtime inside it, such as BuildKit's runc, needs more controllers.
-    pub(crate) fn visible_to_writer(&self) -> Vec<(String, Vec<String>)> {
-        self.visible_with(&["blkio", "devices", "freezer"])
-    }
-
-    fn visible_with(&self, more: &[&str]) -> Vec<(String, Vec<String>)> {
         let mut by_path = std::collections::BTreeMap::<&Path, Vec<String>>::new();
-        for &name in ["cpu", "cpuacct", "memory", "pids"].iter().chain(more) {
+        for &name in V1_CONTROLLERS {
             if let Some(path) = self.hierarchies.legacy.get(name) {
                 by_path.entry(path).or_default().push(name.to_owned());
             }
@@ -211,9 +202,11 @@ impl Cgroups {
 
 impl Group {
     fn create(&self, limits: &Limits) -> Result<(), CgroupError> {
-        let always = self.legacy.iter().filter(|(name, _)| name != "cpuset");
-        for path in always.map(|(_, path)| path).chain(&self.unified) {
+        for path in self.paths() {
             make(path)?;
+        }
+        if let Some(cpuset) = self.legacy("cpuset") {
+            self.enter_cpuset(cpuset)?;
         }
         limits.apply(self)
     }
@@ -238,11 +231,9 @@ impl Group {
     #[must_use]
     pub fn plan(&self) -> plan::Groups {
         let text = |path: &Path| CString::new(path.as_os_str().as_bytes()).unwrap_or_default();
-        let later = self.legacy("cpuset").filter(|path| !path.exists());
         let mut tasks: Vec<_> = self
             .legacy
             .iter()
-            .filter(|(_, path)| later != Some(path.as_path()))
             .map(|(_, path)| text(&path.join("tasks")))
             .collect();
         tasks.sort();
@@ -256,7 +247,7 @@ impl Group {
         plan::Groups {
             unified: self.unified.as_deref().map(text),
             tasks,
-            later_tasks: later.map(|path| text(&path.join("tasks"))),
+            later_tasks: None,
             oom: oom.map(|path| path.to_string_lossy().into_owned()),
             private: true,
         }

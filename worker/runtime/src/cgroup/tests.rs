@@ -112,6 +112,10 @@ fn version_2_gets_its_own_files() {
     let stats = group.stats();
     assert_eq!((stats.oom_kills, stats.memory_bytes), (2, 4096));
     assert_eq!(stats.cpu, Duration::from_micros(1500));
+    std::fs::write(place.join("memory.stat"), "anon 7\nfile 9\n").unwrap();
+    let memory = group.memory_counters();
+    assert_eq!((memory.usage, memory.failures), (4096, 1));
+    assert_eq!(memory.stat["file"], 9);
     group.set_frozen(true).unwrap();
     check("cgroup.freeze", "1");
     let plan = group.plan();

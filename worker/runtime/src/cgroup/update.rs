@@ -40,6 +40,7 @@ impl Group {
     }
 
     pub(super) fn change(&self, old: &Limits, new: &Limits) -> Result<(), CgroupError> {
+        // A container of an earlier release may have no cpuset yet.
         let cpuset = self.legacy("cpuset").filter(|_| new.wants_cpuset());
         cpuset.map_or(Ok(()), |path| self.enter_cpuset(path))?;
         for (file, value) in settings(self, old, new)? {
@@ -107,7 +108,7 @@ impl Group {
     }
 
     /// Creates the v1 cpuset with all CPUs, unless it exists, and moves the container's processes into it.
-    fn enter_cpuset(&self, path: &Path) -> Result<(), CgroupError> {
+    pub(super) fn enter_cpuset(&self, path: &Path) -> Result<(), CgroupError> {
         make(path)?;
         // A new one is empty, and so are the parents that skep has created.
         let chain: Vec<&Path> = path

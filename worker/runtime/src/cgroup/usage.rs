@@ -1,6 +1,7 @@
 //! A container's resource usage, as `docker stats` counts it.
 
 use super::Group;
+use std::collections::BTreeMap;
 use std::path::PathBuf;
 use std::time::Duration;
 
@@ -43,7 +44,54 @@ pub struct UsageDetails {
     pub swap: u64,
 }
 
+/// A container's memory as the kernel counts it. Unreadable counters count as zero.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+#[non_exhaustive]
+pub struct MemoryCounters {
+    /// Bytes, the page cache included.
+    pub usage: u64,
+    /// The highest usage so far.
+    pub peak: u64,
+    /// How often an allocation has met the limit in cgroup v1, or has failed in v2.
+    pub failures: u64,
+    /// The lines of `memory.stat`, whose names depend on the cgroup version.
+    pub stat: BTreeMap<String, u64>,
+}
+
 impl Group {
+    /// Returns the container's memory counters.
+    #[must_use]
+    pub fn memory_counters(&self) -> MemoryCounters {
+        let unified = self.unified.as_deref().filter(|_| self.counts_unified);
+        let directory = unified.or(self.legacy("memory"));
+        let file = |name: &str| read(directory.map(|path| path.join(name)));
+        let number = |name: &str| {
+            let text = file(name).unwrap_or_default();
+            text.trim().parse::<u64>().unwrap_or(0)
+        };
+
+        let text = file("memory.stat").unwrap_or_default();
+        let lines = text.lines().filter_map(|line| line.split_once(' '));
+        let stat = lines
+            .filter_map(|(name, value)| Some((name.to_owned(), value.parse().ok()?)))
+            .collect();
+
+        if self.counts_unified {
+            return MemoryCounters {
+                usage: number("memory.current"),
+                peak: number("memory.peak"),
+                failures: field(file("memory.events"), "oom"),
+                stat,
+            };
+        }
+        MemoryCounters {
+            usage: number("memory.usage_in_bytes"),
+            peak: number("memory.max_usage_in_bytes"),
+            failures: number("memory.failcnt"),
+            stat,
+        }
+    }
+
     /// Returns the details of the container's current usage.
     #[must_use]
     pub fn usage_details(&self) -> UsageDetails {

@@ -7,7 +7,7 @@ use super::RuntimeError;
 use super::namespaces::{self, joined};
 use super::paths::ContainerPaths;
 use crate::bundle::{Bundle, RootSource};
-use crate::cgroup::{Cgroups, Group, Limits};
+use crate::cgroup::{Group, Limits};
 use crate::mounts;
 use crate::mounts::{MountError, text};
 use crate::seccomp;
@@ -66,18 +66,6 @@ pub fn limits(bundle: &Bundle) -> Limits {
     Limits {
         cpu_weight: bundle.cpu_weight,
         ..resources.map(Limits::from).unwrap_or_default()
-    }
-}
-
-/// The cgroup v1 hierarchies that a bundle's container sees.
-pub fn hierarchies(bundle: &Bundle, cgroups: &Cgroups) -> Vec<(String, Vec<String>)> {
-    let is_writable = bundle.spec.mounts().iter().flatten().any(|it| {
-        it.typ().as_deref() == Some("cgroup") && it.options().iter().flatten().all(|it| it != "ro")
-    });
-    if is_writable {
-        cgroups.visible_to_writer()
-    } else {
-        cgroups.visible()
     }
 }
 
