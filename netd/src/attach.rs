@@ -404,6 +404,7 @@ impl<K: Kernel> Netd<K> {
                 .free_address(pool, host::gateway_of(pool).addr())
         };
         record.way_out = record.way_out.or_else(free);
+        record.egress_gateway = Some(host::gateway_of(pool).addr());
         let wire = Wire::egress(task, record, pool, inner.underlay.egress_mtu());
         let added = self.add_interface(&wire.ok_or(NetError::NoRange)?).await;
         added.map_err(|source| NetError::WayOut { task, source })

@@ -57,7 +57,12 @@ impl InterfaceOptions {
         let mac = |network| self.macs.get(&network).map(|it| it.0);
         for endpoint in &mut record.plugs {
             endpoint.mac = mac(endpoint.network);
-            endpoint.granted = local.networks.iter().all(|it| it.id != endpoint.network);
+            let mut bridges = local.networks.iter();
+            let bridge = bridges.find(|bridge| bridge.id == endpoint.network);
+            endpoint.granted = bridge.is_none();
+            endpoint.gateway = bridge
+                .filter(|bridge| !bridge.internal)
+                .map(|bridge| bridge.gateway);
         }
         (record.default_bridge, record.egress_mac) = (self.default_bridge, mac(BRIDGE_ID));
         record.outside = has_egress(record);

@@ -29,6 +29,9 @@ pub(crate) struct Record {
     pub(crate) plugs: Vec<EndpointRecord>,
     /// Its address on the egress bridge.
     pub(crate) way_out: Option<Ipv4Addr>,
+    /// The node's address on the egress bridge. `None` if an older release attached it.
+    #[serde(default)]
+    pub(crate) egress_gateway: Option<Ipv4Addr>,
     /// Whether its egress interface is on the shared port of the bridge.
     #[serde(default)]
     pub(crate) shared_egress: bool,
@@ -72,6 +75,9 @@ pub(crate) struct EndpointRecord {
     /// The MAC that a user chose.
     #[serde(default)]
     pub(crate) mac: Option<[u8; 6]>,
+    /// The gateway address of a user-defined bridge with egress, which stands for the node.
+    #[serde(default)]
+    pub(crate) gateway: Option<Ipv4Addr>,
 }
 
 /// One host-mode published port.
@@ -120,6 +126,7 @@ impl Record {
             version: VERSION,
             plugs: endpoints,
             way_out: None,
+            egress_gateway: None,
             shared_egress: false,
             egress_device: None,
             default_bridge: false,
@@ -178,6 +185,12 @@ impl Record {
         overlays.chain(self.way_out.map(|_| egress))
     }
 
+    /// Returns the gateway addresses of its user-defined bridges.
+    pub(crate) fn bridge_gateways(&self) -> Vec<Ipv4Addr> {
+        let endpoints = self.plugs.iter();
+        endpoints.filter_map(|endpoint| endpoint.gateway).collect()
+    }
+
     /// Its interface on the ingress network.
     pub(crate) fn ingress(&self) -> Option<&EndpointRecord> {
         self.plugs.iter().find(|endpoint| endpoint.ingress)
@@ -208,6 +221,7 @@ pub(crate) fn record_of(
                 internal: network.internal,
                 granted: false,
                 mac: None,
+                gateway: None,
             }
         });
     let outside = networks.is_empty() || networks.iter().any(|(_, network)| !network.internal);

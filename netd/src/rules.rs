@@ -4,6 +4,7 @@
 
 mod balance;
 pub(crate) mod expressions;
+pub(crate) mod gateway;
 mod guard;
 mod ingress;
 mod node;

@@ -71,13 +71,21 @@ impl<K: Kernel> Netd<K> {
 }
 
 impl Inner {
-    /// Lets programs on the node reach standalone containers at their addresses on bridges, unless a node has the address.
+    /// Lets programs on the node reach standalone containers at their addresses on bridges, and published ports at the
+    /// gateways of bridges, unless a node has the address.
     pub(crate) fn add_container_addresses(&self, targets: &mut BalanceTargets, view: &View) {
         let is_free = |address| {
             view.nodes
                 .iter()
                 .all(|it| it.address != std::net::IpAddr::V4(address))
         };
+        for attached in self.tasks.values() {
+            let gateways = attached.record.bridge_gateways().into_iter();
+            for gateway in gateways.filter(|gateway| is_free(*gateway)) {
+                targets.add_bridge_gateway(gateway);
+            }
+        }
+
         for (_, attached) in self.tasks.iter().filter(|(task, _)| task.is_standalone()) {
             let record = &attached.record;
             let Some(egress) = record.way_out else {

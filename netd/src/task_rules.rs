@@ -44,8 +44,12 @@ impl AttachedTask {
             has_reply_filter: content.reply_filter.is_some(),
         };
         let own_macs = rules::own_macs(&self.record.with_own_mac());
+        let node = self.record.way_out.and(self.record.egress_gateway);
+        let gateways = self.record.bridge_gateways();
+        let to_node = node.map(|node| rules::gateway::to_node(&gateways, node));
         [
             rules::container(rules, &content.backends().balanced),
+            to_node.unwrap_or_default(),
             own_macs,
         ]
         .concat()

@@ -3,14 +3,15 @@
 //! Pure.
 
 use std::collections::BTreeSet;
-use std::net::IpAddr;
+use std::net::{IpAddr, Ipv4Addr};
 
 use ipnet::Ipv4Net;
 use skep_proto::spec::Protocol;
 
 use super::balance::{balance, drop_unbalanced, follow, load_key, maps, port_key};
 use super::expressions::{
-    base, chain, device, differs, load, local, meta, recreate, rule, verdict_map,
+    address, arrives_on, base, chain, device, differs, load, local, meta, recreate, rule,
+    verdict_map,
 };
 use super::{BalanceKey, BalanceTargets, IP, NAT_DESTINATION, guard, routing};
 use crate::names::{EGRESS_BRIDGE, GATEWAY};
@@ -19,6 +20,8 @@ use crate::nft::{Datum, Edit, Expr, Header, Hook, Key, Kind, Meta, Policy, Reg, 
 /// The map of ports that are published on one address, and the map of those ports with their addresses.
 const RESTRICTED: &str = "restricted";
 const ADDRESSED: &str = "addressed";
+/// The map of the gateway addresses of user-defined bridges.
+const GATEWAYS: &str = "gateways";
 /// The chain that balances a published port.
 const PORTS: &str = "ports";
 
@@ -63,6 +66,12 @@ pub fn node(rules: &NodeRules, balanced: &BalanceTargets) -> Vec<Edit> {
 }
 
 impl BalanceTargets {
+    /// Serves the published ports at the gateway address of a user-defined bridge, to the node and its containers.
+    pub(crate) fn add_bridge_gateway(&mut self, gateway: Ipv4Addr) {
+        let key = gateway.octets().to_vec();
+        self.add_element(IP, GATEWAYS, key, Datum::Goto(PORTS.to_owned()));
+    }
+
     /// Limits a published port to one address of the node.
     pub fn restrict_port(&mut self, protocol: Protocol, port: u16, address: IpAddr) {
         let mut key = port_key(protocol, port);
@@ -80,6 +89,7 @@ fn published_ports() -> Vec<Edit> {
     edits.extend([
         verdict_map(IP, RESTRICTED, Key::ProtocolPort),
         verdict_map(IP, ADDRESSED, Key::ProtocolPortAddress),
+        verdict_map(IP, GATEWAYS, Key::Address),
         chain(IP, PORTS, None),
         rule(IP, PORTS, follow(BalanceKey::Port)),
     ]);
@@ -114,6 +124,7 @@ fn published_ports() -> Vec<Edit> {
             ),
         ]);
     }
+    edits.extend(at_gateways());
     // While targets change, a packet may briefly miss the map. Drop it so that it is retransmitted; otherwise it would
     // be refused, since the sockets that hold the ports receive only loopback traffic.
     let from_elsewhere = meta(Meta::InterfaceIn, Test::Differs, &device("lo"));
@@ -131,4 +142,15 @@ fn published_ports() -> Vec<Edit> {
         ),
     ]);
     edits
+}
+
+/// Returns the rules for published ports at the gateways of bridges. They follow those for restricted ports.
+fn at_gateways() -> [Edit; 2] {
+    let follow = Expr::Follow {
+        map: GATEWAYS,
+        key: Reg(0),
+    };
+    let to_gateway = vec![address(Side::Destination), follow];
+    let from_container = [arrives_on(EGRESS_BRIDGE), to_gateway.clone()].concat();
+    [rule(IP, "in", from_container), rule(IP, "out", to_gateway)]
 }
