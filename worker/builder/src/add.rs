@@ -79,6 +79,8 @@ pub fn unpack(
     let program = match head.as_slice() {
         _ if context::is_tar(&head) => None,
         [0x1f, 0x8b, ..] | [0x28, 0xb5, 0x2f, 0xfd, ..] => None,
+        // A skippable zstd frame.
+        [0x50..=0x5f, 0x2a, 0x4d, 0x18, ..] => None,
         head => match Decompressor::program_for(head) {
             None => return Ok(None),
             program => program,

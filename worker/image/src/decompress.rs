@@ -1,4 +1,4 @@
-//! Decompresses xz and bzip2 with the node's programs.
+//! Recognises compressed streams, and decompresses xz and bzip2 with the node's programs.
 
 use std::io::{self, Read};
 use std::os::unix::process::CommandExt;
@@ -8,6 +8,14 @@ use std::process::{Child, Command, Stdio};
 const NOBODY: u32 = 65534;
 /// Several times what `xz -9` needs. A header can ask for 4 GiB.
 const XZ_DEFAULTS: &str = "--memlimit-decompress=512MiB";
+
+/// Whether a stream starts with a zstd frame. That may be a skippable one, as in all output of pzstd.
+pub(crate) fn is_zstd(head: &[u8]) -> bool {
+    matches!(
+        head,
+        [0x28, 0xb5, 0x2f, 0xfd, ..] | [0x50..=0x5f, 0x2a, 0x4d, 0x18, ..]
+    )
+}
 
 /// The output of a decompressing program. It ends with an error if the program fails; dropping it kills the program.
 #[derive(Debug)]

@@ -166,7 +166,7 @@ impl Store {
             .map(|(file, _)| file.take(MAGIC_LEN).read_to_end(&mut head));
         match (read, head.as_slice()) {
             (Ok(Ok(_)), [0x1f, 0x8b, ..]) => "+gzip",
-            (Ok(Ok(_)), [0x28, 0xb5, 0x2f, 0xfd]) => "+zstd",
+            (Ok(Ok(_)), head) if crate::decompress::is_zstd(head) => "+zstd",
             _ => "",
         }
     }
@@ -175,6 +175,20 @@ impl Store {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn zstd_may_start_with_a_skippable_frame() {
+        let root = tempfile::tempdir().unwrap();
+        let store = Store::open(root.path()).unwrap();
+        let tar = crate::samples::Tar::new().file("file", b"content").done();
+        let skippable = [0x5a, 0x2a, 0x4d, 0x18, 2, 0, 0, 0, 7, 7];
+        let archive = [&skippable[..], &crate::samples::zstd(&tar)].concat();
+
+        let loaded = store.import(&mut &archive[..], &ImageConfig::default());
+        let image = store.image(&loaded.unwrap().digest).unwrap();
+        assert!(image.layers.iter().any(|layer| layer.join("file").exists()));
+        assert_eq!(store.compression(&image.parts[0].0), "+zstd");
+    }
 
     #[test]
     fn xz_and_bzip2_give_the_image_of_the_plain_archive() {

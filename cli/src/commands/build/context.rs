@@ -144,6 +144,8 @@ fn from_stdin(file: Option<&Path>) -> anyhow::Result<Inputs> {
     let dockerfile = file.map_or("Dockerfile".into(), |it| it.display().to_string());
     let is_archive = match head.as_slice() {
         [0x1f, 0x8b, ..] | [0x28, 0xb5, 0x2f, 0xfd, ..] => true,
+        // A skippable zstd frame.
+        [0x50..=0x5f, 0x2a, 0x4d, 0x18, ..] => true,
         [0xfd, b'7', b'z', ..] | [b'B', b'Z', b'h', ..] => {
             bail!("the context must be a tar archive that is plain or compressed with gzip or zstd")
         }

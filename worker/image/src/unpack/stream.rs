@@ -177,7 +177,7 @@ fn decompressed(
         return Err(StreamError::Empty);
     }
     let gzip = head.starts_with(&[0x1f, 0x8b]);
-    let zstd = head.starts_with(&[0x28, 0xb5, 0x2f, 0xfd]);
+    let zstd = crate::decompress::is_zstd(&head);
     let whole = io::BufReader::with_capacity(256 << 10, io::Cursor::new(head).chain(input));
     if gzip {
         return Ok(Box::new(flate2::bufread::MultiGzDecoder::new(whole)));
