@@ -1,13 +1,16 @@
 //! Gets the files of a repository with the `git` program.
 
+use std::ffi::OsString;
 use std::fs::{self, File, Permissions};
 use std::io::{self, Read, Seek, SeekFrom};
+use std::os::unix::ffi::OsStringExt;
 use std::os::unix::fs::PermissionsExt;
 use std::os::unix::process::CommandExt;
 use std::path::{Path, PathBuf};
 use std::process::{Child, Command, ExitStatus, Stdio};
 use std::time::Duration;
 
+use percent_encoding::percent_decode_str;
 use rustix::process::{Pid, Signal, kill_process_group};
 
 use super::{Repository, is_commit};
@@ -32,6 +35,9 @@ const DAEMON_VARIABLES: [&str; 5] = [
     "GIT_SSL_CAINFO",
     "GIT_SSL_CAPATH",
 ];
+/// Gives git the login from the environment, which only the same user can read. `printf` is built into the shell.
+const CREDENTIAL_HELPER: &str =
+    r#"!f() { printf 'username=%s\npassword=%s\n' "$SKEP_GIT_USER" "$SKEP_GIT_PASSWORD"; }; f"#;
 /// How often a build checks whether `git` has exited.
 const POLL: Duration = Duration::from_millis(10);
 /// How much of the end of git's output is read.
@@ -189,21 +195,40 @@ impl Git<'_> {
         }
         command.env("GIT_ALLOW_PROTOCOL", protocols);
         command.args(SETTINGS.iter().flat_map(|it| ["-c", it]));
-        if let (Some(login), Some((scheme, rest))) = (
-            &self.repository.login,
-            self.repository.url.split_once("://"),
-        ) {
-            // In this form, git writes the login to no file.
-            let (login, host) = (
-                login.replace('=', "%3D"),
-                rest.split('/').next().unwrap_or_default(),
-            );
-            command.arg("-c").arg(format!(
-                "url.{scheme}://{login}@{host}/.insteadOf={scheme}://{host}/"
-            ));
-        }
+        self.add_login(&mut command);
         command.current_dir(&self.tree).stdin(Stdio::null());
         command
+    }
+
+    /// Gives git the login of the URL, for that server alone. It gets into no file and, if it may be secret, into no
+    /// command line, which every user of the machine can read.
+    fn add_login(&self, command: &mut Command) {
+        let Repository { login, url, .. } = self.repository;
+        let (Some(login), Some((scheme, rest))) = (login, url.split_once("://")) else {
+            return;
+        };
+        let host = rest.split('/').next().unwrap_or_default();
+
+        // With a user name alone, the client's git takes the password from the user's helper, or asks for it.
+        if self.build.is_none() && !login.contains(':') {
+            let user = login.replace('=', "%3D");
+            let setting = format!("url.{scheme}://{user}@{host}/.insteadOf={scheme}://{host}/");
+            command.args(["-c", &setting]);
+            return;
+        }
+
+        let (user, password) = login.split_once(':').unwrap_or((login.as_str(), ""));
+        for (name, value) in [("SKEP_GIT_USER", user), ("SKEP_GIT_PASSWORD", password)] {
+            let mut decoded = Vec::from_iter(percent_decode_str(value));
+            // These would end the value in git's protocol.
+            decoded.retain(|byte| !b"\0\r\n".contains(byte));
+            command.env(name, OsString::from_vec(decoded));
+        }
+        // The empty value drops the user's helpers.
+        for helper in ["", CREDENTIAL_HELPER] {
+            let setting = format!("credential.{scheme}://{host}.helper={helper}");
+            command.args(["-c", &setting]);
+        }
     }
 
     /// Returns the end of a command's output, which is also the error if it fails.

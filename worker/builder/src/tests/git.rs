@@ -19,6 +19,12 @@ git checkout -qb local; git config -f .gitmodules submodule.lib.url "$HOME/lib.g
 git clone -q --bare . ../app.git; git -C ../app.git update-server-info; git -C ../lib.git update-server-info
 "#;
 
+fn is_in_a_command_line(text: &str) -> bool {
+    let processes = std::fs::read_dir("/proc").unwrap().flatten();
+    let mut lines = processes.filter_map(|entry| std::fs::read(entry.path().join("cmdline")).ok());
+    lines.any(|line| String::from_utf8_lossy(&line).contains(text))
+}
+
 /// Creates the repositories in `root`, and returns the URL of the main one.
 fn serve(root: &Path) -> String {
     let mut script = Command::new("sh");
@@ -31,14 +37,14 @@ fn serve(root: &Path) -> String {
             .success()
     );
     let (listener, root) = (TcpListener::bind("127.0.0.1:0").unwrap(), root.to_owned());
-    let url = format!(
-        "http://me:secret@{}/app.git",
-        listener.local_addr().unwrap()
-    );
+    let login = format!("me:%73ecret@{}", listener.local_addr().unwrap());
+    let url = format!("http://{login}/app.git");
     std::thread::spawn(move || {
         for mut stream in listener.incoming().flatten() {
             let lines = BufReader::new(&stream).lines().map_while(Result::ok);
             let head = Vec::from_iter(lines.take_while(|it| !it.is_empty())).join(" ");
+            // Git is running now. A failure here closes the server, and so fails the build.
+            assert!(!is_in_a_command_line(&login));
             let path = head.split([' ', '?']).nth(1).unwrap_or_default();
             let (status, body) = match std::fs::read(root.join(path.trim_start_matches('/'))) {
                 _ if !head.contains("Basic bWU6c2VjcmV0") => {
@@ -89,7 +95,7 @@ fn add_clones_a_repository() {
             .build(&format!("FROM scratch\nARG U={source}\nADD $U /"))
             .error();
         assert!(
-            error.contains(reason) && !error.contains("secret"),
+            error.contains(reason) && !error.contains("ecret"),
             "{error}"
         );
     }
