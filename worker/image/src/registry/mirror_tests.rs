@@ -30,8 +30,13 @@ fn parts(fake: &Fake) -> Vec<String> {
 }
 
 fn all_of(sample: &Sample) -> Vec<String> {
-    let digests = sample.blobs().into_iter();
-    let digests = digests.map(|blob| super::super::blob::digest_of(blob).to_string());
+    let digests = sample
+        .blobs()
+        .into_iter()
+        .map(super::super::blob::digest_of);
+    // The manifest comes with the tag.
+    let digests = digests.filter(|digest| *digest != sample.digest());
+    let digests = digests.map(|digest| digest.to_string());
     let mut parts: Vec<String> = digests.chain(["1".to_owned()]).collect();
     parts.sort();
     parts

@@ -8,6 +8,7 @@ mod certificates;
 mod client;
 mod error;
 mod failures;
+mod known;
 mod login;
 mod push;
 mod redirect;
@@ -39,6 +40,7 @@ pub use upload::{UploadState, Uploads};
 
 use auth::Tokens;
 use client::Clients;
+use known::KnownManifests;
 use settings::Endpoint;
 
 /// How long an unreachable endpoint is tried last.
@@ -54,6 +56,7 @@ struct Inner {
     settings: RegistrySettings,
     clients: Clients,
     tokens: Tokens,
+    known: KnownManifests,
     /// Base URLs that were unreachable, and until when they are tried last.
     shunned: Mutex<BTreeMap<String, Instant>>,
 }
@@ -82,6 +85,7 @@ impl Registries {
                 settings,
                 clients: Clients::default(),
                 tokens: Tokens::default(),
+                known: KnownManifests::default(),
                 shunned: Mutex::default(),
             }),
         }

@@ -46,6 +46,59 @@ impl Registries {
         image: &Reference,
         auth: Option<&RegistryAuth>,
     ) -> Result<Resolved, RegistryError> {
+        let (known, mut budget) = (&self.inner.known, RetryBudget::new());
+        let _turn = known.turn(image).await;
+        if known.has_repository(image)
+            && let Some(digest) = self.current_digest(image, auth, &mut budget).await?
+            && let Some(resolved) = known.get(image, digest)
+        {
+            return Ok(resolved);
+        }
+
+        let resolved = self.fetch_manifest(image, auth, &mut budget).await?;
+        known.put(image, &resolved);
+        Ok(resolved)
+    }
+
+    /// Asks for the digest alone. Returns `None` if only a GET can tell, or can say why the registry refuses.
+    async fn current_digest(
+        &self,
+        image: &Reference,
+        auth: Option<&RegistryAuth>,
+        budget: &mut RetryBudget,
+    ) -> Result<Option<Digest>, RegistryError> {
+        let request = RegistryRequest {
+            method: Method::HEAD,
+            path: format!("manifests/{}", image.wanted()),
+            what: format!("image {}:{}", image.repository, image.tag),
+            image,
+            auth,
+            headers: accept(MANIFESTS),
+        };
+        let response = match self.ask(&request).await {
+            Ok((_, response)) => response,
+            // The GET counts as the retry.
+            Err(
+                error @ (RegistryError::Unreachable { .. }
+                | RegistryError::Busy { status: 429, .. }),
+            ) => {
+                let may_retry = budget.wait_to_retry(error.again()).await;
+                return if may_retry { Ok(None) } else { Err(error) };
+            }
+            Err(_) => return Ok(None),
+        };
+
+        let header = response.headers().get("docker-content-digest");
+        let digest = header.and_then(|value| value.to_str().ok()?.parse::<Digest>().ok());
+        Ok(digest.filter(|digest| image.digest.is_none_or(|wanted| wanted == *digest)))
+    }
+
+    async fn fetch_manifest(
+        &self,
+        image: &Reference,
+        auth: Option<&RegistryAuth>,
+        budget: &mut RetryBudget,
+    ) -> Result<Resolved, RegistryError> {
         let request = RegistryRequest {
             method: Method::GET,
             path: format!("manifests/{}", image.wanted()),
@@ -54,10 +107,9 @@ impl Registries {
             auth,
             headers: accept(MANIFESTS),
         };
-        let mut budget = RetryBudget::new();
-        let document = match self.read(&request, MAX_RESPONSE, &mut budget).await {
+        let document = match self.read(&request, MAX_RESPONSE, budget).await {
             Err(RegistryError::Absent { registry, what, .. }) => {
-                let there_is = self.tags(image, auth, &mut budget).await;
+                let there_is = self.tags(image, auth, budget).await;
                 return Err(RegistryError::Absent {
                     registry,
                     what,
@@ -70,7 +122,7 @@ impl Registries {
         if image.digest.is_some_and(|wanted| wanted != digest) {
             return Err(wrong(&request, &format!("its content has digest {digest}")));
         }
-        let platforms = self.platforms(image, auth, &document, &mut budget).await?;
+        let platforms = self.platforms(image, auth, &document, budget).await?;
         Ok(Resolved {
             digest,
             platforms,

@@ -38,6 +38,13 @@ impl Registries {
 
 impl RegistrySource {
     async fn stream(&self, content: ContentRef, offset: u64) -> io::Result<BlobStream> {
+        if let (ContentRef::Manifest(digest), 0) = (content, offset)
+            && let Some(known) = self.registries.inner.known.get(&self.image, digest)
+        {
+            let document = Bytes::from(known.document);
+            return Ok(futures_util::stream::iter([Ok(document)]).boxed());
+        }
+
         let (path, mut headers) = match content {
             ContentRef::Manifest(digest) => (format!("manifests/{digest}"), accept(MANIFESTS)),
             ContentRef::Blob(digest) => (format!("blobs/{digest}"), accept("*/*")),
