@@ -63,7 +63,7 @@ fn value(
     budget: &Budget,
     at: &SourceLocation,
 ) -> Result<String, ComposeError> {
-    let (own, malformed) = scan(text, known, findings, budget, at);
+    let (own, malformed) = scan(text, known, findings, budget, at, Origin::ComposeFile);
     if own.is_err() && !malformed {
         return own;
     }
@@ -97,7 +97,14 @@ pub fn substitute(
     budget: &Budget,
     at: &SourceLocation,
 ) -> Result<String, ComposeError> {
-    scan(text, known, findings, budget, at).0
+    scan(text, known, findings, budget, at, Origin::EnvFile).0
+}
+
+/// Where a text is from. `docker stack` interpolates only in compose files.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Origin {
+    ComposeFile,
+    EnvFile,
 }
 
 /// Also returns whether an error is one of syntax.
@@ -107,6 +114,7 @@ fn scan(
     findings: &mut Findings,
     budget: &Budget,
     at: &SourceLocation,
+    origin: Origin,
 ) -> (Result<String, ComposeError>, bool) {
     let mut scan = Scan {
         rest: text,
@@ -116,6 +124,7 @@ fn scan(
         budget,
         at,
         malformed: false,
+        origin,
     };
     (scan.until_end(0), scan.malformed)
 }
@@ -126,6 +135,7 @@ struct Scan<'a, 'k> {
     known: Lookup<'k>,
     findings: &'a mut Findings,
     malformed: bool,
+    origin: Origin,
     budget: &'a Budget,
     at: &'a SourceLocation,
 }
@@ -267,6 +277,16 @@ impl<'k> Scan<'_, 'k> {
                 "{at}: the operand of variable {name} ends at its first \"}}\", as in docker stack; Compose pairs the braces"
             ));
         }
+        if let (Operator::Default, None, Some((default, after))) = (operator, &value, operand)
+            && self.would_lose_text(default)
+        {
+            self.findings.differences.insert(format!(
+                "{}: the default of variable {name} is taken literally, as in docker stack; Compose gives another value",
+                self.at
+            ));
+            self.rest = after;
+            return Ok(default.to_owned());
+        }
         let word = self.word(depth, needed.then_some(()))?;
         match (operator, value) {
             (Operator::Default, value) => Ok(value.unwrap_or(word)),
@@ -284,6 +304,21 @@ impl<'k> Scan<'_, 'k> {
                 ))
             }
         }
+    }
+
+    /// Whether Compose would take a part of a default for an unset variable and drop it, as in the hash `$2y$10$abc`.
+    fn would_lose_text(&self, default: &str) -> bool {
+        if self.origin != Origin::ComposeFile || default.contains("${") {
+            return false;
+        }
+        let is_outside = |c: char| !c.is_ascii_alphanumeric() && c != '_';
+        let unescaped = default.split("$$");
+        let mut names = unescaped
+            .flat_map(|part| part.split('$').skip(1))
+            .filter_map(|rest| rest.split(is_outside).next());
+        names.any(|name| {
+            name.starts_with(|c: char| !c.is_ascii_digit()) && (self.known)(name).is_none()
+        })
     }
 
     fn word(&mut self, depth: usize, needed: Option<()>) -> Result<String, ComposeError> {
