@@ -236,7 +236,33 @@ impl FromStr for Key {
     }
 }
 
+/// Gives a key its usual case. The name of a label, and whatever follows the key, stay as they are.
+fn lower_key(text: &str) -> String {
+    let rest = text.trim_start();
+    let lower = rest.to_ascii_lowercase();
+    let is_outside = |c: char| !c.is_ascii_alphabetic() && c != '.';
+    let label = ["node.labels.", "engine.labels."]
+        .into_iter()
+        .find(|prefix| lower.starts_with(prefix));
+    let length = label.map_or_else(|| rest.find(is_outside).unwrap_or(rest.len()), str::len);
+
+    let mut lowered = text.to_owned();
+    let start = text.len().saturating_sub(rest.len());
+    if let Some(key) = lowered.get_mut(start..start.saturating_add(length)) {
+        key.make_ascii_lowercase();
+    }
+    lowered
+}
+
 impl Key {
+    /// Parses what a user wrote. As in Swarm, the key may have any case, except for the name of a label.
+    ///
+    /// # Errors
+    /// Lists the known keys.
+    pub fn from_any_case(text: &str) -> Result<Self, String> {
+        lower_key(text).parse().or_else(|_| text.parse())
+    }
+
     /// Returns the node's value for this key, or `None` if it has no such label.
     pub fn of<'a>(&self, node: &'a Node) -> Option<Cow<'a, str>> {
         let label = |labels: &'a BTreeMap<String, String>, name: &str| {
@@ -256,6 +282,20 @@ impl Key {
 }
 
 impl Constraint {
+    /// Parses what a user wrote, with keys as for [`Key::from_any_case`]. [`FromStr`] also reads stored settings, so it
+    /// accepts only what every release does.
+    ///
+    /// # Errors
+    /// Gives the position and what was expected there.
+    pub fn from_any_case(text: &str) -> Result<Self, ConstraintError> {
+        let pieces: Vec<String> = text.split("||").map(lower_key).collect();
+        let parsed = pieces.join("||").parse::<Self>();
+        parsed.map_err(|error| ConstraintError {
+            text: text.to_owned(),
+            ..error
+        })
+    }
+
     /// `KEY==VALUE`.
     pub fn equal(key: Key, value: impl Into<String>) -> Self {
         Self {

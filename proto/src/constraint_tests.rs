@@ -167,3 +167,20 @@ fn an_address_matches_a_subnet_that_contains_it() {
         );
     }
 }
+
+#[test]
+fn a_user_may_write_a_key_in_any_case() {
+    for (text, expected) in [
+        ("node.Labels.Zone==Red", "node.labels.Zone==Red"),
+        (" Node.ID != A", "node.id!=A"),
+        (
+            "ENGINE.LABELS.a exists || Node.Role==b",
+            "engine.labels.a exists || node.role==b",
+        ),
+    ] {
+        let parsed = Constraint::from_any_case(text).unwrap();
+        assert_eq!(parsed.to_string(), expected);
+        assert!(text.parse::<Constraint>().is_err(), "{text}");
+    }
+    assert_eq!(Key::from_any_case("Node.Hostname"), Ok(Key::Hostname));
+}

@@ -222,7 +222,7 @@ pub fn preference(text: &str) -> Result<Key, String> {
             "\"{text}\" is not a preference; expected spread=KEY, such as spread=node.labels.zone"
         )
     })?;
-    key.parse()
+    Key::from_any_case(key)
 }
 
 #[cfg(test)]

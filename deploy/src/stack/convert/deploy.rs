@@ -220,13 +220,13 @@ fn generic(reserved: &Fields<'_>) -> Result<BTreeMap<String, u64>, ComposeError>
 
 fn placement(fields: &Fields<'_>, task: &mut TaskSpec) -> Result<(), ComposeError> {
     task.constraints = fields.each("constraints", |text| {
-        let read: Result<Constraint, _> = text.parse();
+        let read = Constraint::from_any_case(text);
         read.map_err(|error| error.to_string())
     })?;
     for item in fields.items("preferences")? {
         let spread = item.read("spread", |text| {
             // Parse it as the key of a constraint, which has the same syntax.
-            let read: Result<Constraint, _> = format!("{text}==any").parse();
+            let read = Constraint::from_any_case(&format!("{text}==any"));
             read.map(|constraint| constraint.key)
                 .map_err(|_| format!("\"{text}\" is not a key such as node.labels.zone"))
         })?;

@@ -104,7 +104,7 @@ fn constraint(reader: &mut Reader, text: &str) -> Result<Constraint> {
                 .chars()
                 .all(|c| c.is_ascii_alphanumeric() || "-_.".contains(c))
     };
-    match node_key(key.trim()) {
+    match Key::from_any_case(key.trim()) {
         Ok(known) => parse("Constraints", &text.replacen(key, &known.to_string(), 1)),
         Err(reason) if is_word(key.trim()) && !value.trim().is_empty() => {
             reader
@@ -119,26 +119,11 @@ fn constraint(reader: &mut Reader, text: &str) -> Result<Constraint> {
     }
 }
 
-/// As in Docker, a key matches in any case, except for the name of a label.
-fn node_key(text: &str) -> Result<Key, String> {
-    let labelled = ["node.labels.", "engine.labels."]
-        .into_iter()
-        .find_map(|prefix| {
-            let (start, name) = text.split_at_checked(prefix.len())?;
-            start
-                .eq_ignore_ascii_case(prefix)
-                .then(|| format!("{prefix}{name}"))
-        });
-    labelled
-        .unwrap_or_else(|| text.to_ascii_lowercase())
-        .parse()
-}
-
 /// As in Docker, a key that no node can have puts all nodes in one group.
 fn spread(reader: &mut Reader, written: &[model::Preference]) -> Vec<Key> {
     let (mut keys, mut is_exact) = (Vec::new(), true);
     for text in written.iter().map(|it| &it.spread.descriptor) {
-        let key = node_key(text);
+        let key = Key::from_any_case(text);
         is_exact &= key.as_ref().is_ok_and(|it| it.to_string() == *text);
         match key {
             Ok(key) => keys.push(key),

@@ -49,7 +49,7 @@ pub struct CreateArgs {
     #[arg(long, value_name = "NETWORK", value_parser = read::network)]
     pub network: Vec<read::NetworkArg>,
     /// Placement constraint, such as node.role==worker or node.labels.disk!=ssd.
-    #[arg(long, value_name = "EXPRESSION")]
+    #[arg(long, value_name = "EXPRESSION", value_parser = skep_proto::constraint::Constraint::from_any_case)]
     pub constraint: Vec<skep_proto::constraint::Constraint>,
     /// Signal that stops a task [default: the image's, then SIGTERM].
     #[arg(long, value_name = "SIGNAL", value_parser = read::signal)]

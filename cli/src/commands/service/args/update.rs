@@ -91,10 +91,10 @@ pub struct UpdateArgs {
     #[arg(long, value_name = "NETWORK", value_parser = read::remove::network)]
     pub network_rm: Vec<String>,
     /// Add a placement constraint.
-    #[arg(long, value_name = "EXPRESSION")]
+    #[arg(long, value_name = "EXPRESSION", value_parser = Constraint::from_any_case)]
     pub constraint_add: Vec<Constraint>,
     /// Remove a placement constraint.
-    #[arg(long, value_name = "EXPRESSION")]
+    #[arg(long, value_name = "EXPRESSION", value_parser = Constraint::from_any_case)]
     pub constraint_rm: Vec<Constraint>,
     /// Signal that stops a task; "" restores the image's.
     #[arg(long, value_name = "SIGNAL", value_parser = read::container::stop_signal)]
