@@ -47,6 +47,15 @@ pub(super) struct RotateOptions {
     pub(super) changing: Vec<ServiceId>,
 }
 
+impl RotateOptions {
+    /// Whether it has labels and no content, which no client can read back. A stack deploy's rotation is a rolling one.
+    fn is_only_for_labels(&self) -> bool {
+        self.labels.is_some()
+            && self.content.bytes().is_empty()
+            && self.rotation == Rotation::InPlace { signal: None }
+    }
+}
+
 /// The result of a rotation.
 pub(super) struct RotateOutcome {
     pub(super) file: Arc<File>,
@@ -100,7 +109,8 @@ impl Control {
 
     /// Replaces the content of a secret or config. Identical content changes nothing, except that a rolling rotation
     /// updates the services that do not have it yet.
-    pub(super) async fn rotate(&self, request: RotateOptions) -> Result<RotateOutcome, Status> {
+    pub(super) async fn rotate(&self, mut request: RotateOptions) -> Result<RotateOutcome, Status> {
+        let keeps_content = request.is_only_for_labels();
         for _ in 0..MAX_ATTEMPTS {
             let state = self.read().await?;
             let file = match answered(&state, request.request)? {
@@ -112,6 +122,10 @@ impl Control {
                 Some(file) => file,
                 None => resolve::file(&state, request.kind, &request.reference)?,
             };
+            let current = state.content(file.id, file.newest());
+            if let Some(current) = current.filter(|_| keeps_content) {
+                request.content = current.clone();
+            }
             fits(request.kind, &file.spec.name, &request.content)?;
             if let Some(labels) = &request.labels {
                 validate::file_labels(labels, Some(&file.spec.labels))
@@ -123,7 +137,7 @@ impl Control {
             if !known {
                 check_user_templates(&state, file.id, &request)?;
             }
-            let same = state.content(file.id, file.newest()) == Some(&request.content);
+            let same = current == Some(&request.content);
             if !known && !same {
                 routes::secrets::check(&state, &file, &request.content, &request.changing)?;
             }
