@@ -35,7 +35,7 @@ use super::{
 use crate::containers::health::Check;
 use crate::node::metrics::metrics;
 use crate::volumes::Volumes;
-pub(crate) use files::{node_address, node_resolv_conf};
+pub(crate) use files::{node_address, node_resolv_conf, own_names};
 use placeholders::Placeholders;
 pub(crate) use plan::{arguments as default_arguments, default_environment};
 pub(crate) use runs::RunOptions;

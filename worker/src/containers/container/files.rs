@@ -189,14 +189,34 @@ fn hosts(spec: &ContainerSpec, own: &[String], hostname: &str) -> String {
 }
 
 fn own_hosts(own: &[String], hostname: &str) -> String {
-    // RabbitMQ and others look up the short name before the first dot, which no DNS server knows.
-    let names = match hostname.split_once('.') {
-        Some((short, _)) => format!("{hostname} {short}"),
-        None => hostname.to_owned(),
-    };
+    let names = own_names(hostname, "");
     own.iter()
         .map(|address| format!("{address}\t{names}\n"))
         .collect()
+}
+
+/// Returns the names of a container's own lines in `/etc/hosts`. `hostname -f` prints the first.
+pub(crate) fn own_names(hostname: &str, domain: &str) -> String {
+    let mut names = Vec::new();
+    if !domain.is_empty() {
+        names.push(format!("{hostname}.{domain}"));
+    }
+    names.push(hostname.to_owned());
+
+    // RabbitMQ and others look up the short name before the first dot, which no DNS server knows.
+    names.extend(hostname.split_once('.').map(|(short, _)| short.to_owned()));
+    names.join(" ")
+}
+
+/// Adds the full name to the own lines of the `hosts` file that [`write`] has made. Writes in place, since it is mounted.
+pub(super) fn add_domain(files: &Path, task: TaskId, domain: &str) -> Result<(), ExecError> {
+    let read = |path: &Path| fs::read_to_string(path).map_err(|error| failed(path, &error));
+    let own = read(&hostname(files, task))?;
+    let ending = |domain: &str| format!("\t{}\n", own_names(own.trim(), domain));
+
+    let path = files.join(task.to_string()).join("hosts");
+    let text = read(&path)?.replace(&ending(""), &ending(domain));
+    fs::write(&path, text).map_err(|error| failed(&path, &error))
 }
 
 /// Builds the resolv.conf of a container on the network `host`: the node's, with the service's own settings instead.
@@ -324,6 +344,17 @@ mod tests {
         assert_eq!(own_addresses(&[]), ["127.0.1.1"]);
         let addresses = [Ipv4Addr::new(10, 1, 0, 2), Ipv4Addr::new(10, 2, 0, 2)];
         assert_eq!(own_addresses(&addresses), ["10.1.0.2", "10.2.0.2"]);
+    }
+
+    #[test]
+    fn the_full_name_comes_first() {
+        for (hostname, domain, expected) in [
+            ("mail", "", "mail"),
+            ("mail", "example.test", "mail.example.test mail"),
+            ("mail.eu", "test", "mail.eu.test mail.eu mail"),
+        ] {
+            assert_eq!(own_names(hostname, domain), expected);
+        }
     }
 
     #[test]
