@@ -1,6 +1,7 @@
 //! The shared registry of this node's containers; only [`super::container`] creates and removes them.
 
 mod events;
+mod oom;
 
 use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
@@ -8,6 +9,8 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use skep_proto::ids::TaskId;
 
 use skep_runtime::runtime::Container;
+
+pub(crate) use oom::{OomWatch, has_oom_kills};
 
 /// The label that holds a container's name, such as `web.1.ID`.
 pub const NAME: &str = "skep.task.name";

@@ -10,6 +10,7 @@ use super::record::Record;
 use super::{Engine, Entry, Error, NOT_STARTED, Phase, Status, create, lock, off_runtime, warn};
 use crate::containers::ExecError;
 use crate::containers::container::RunOptions;
+use crate::containers::table::has_oom_kills;
 use crate::node::clock::wall_now;
 use crate::volumes::Volumes;
 
@@ -46,11 +47,11 @@ impl Status {
         self.exits += 1;
     }
 
-    fn note_exit(&mut self, ended: Ended) {
+    fn note_exit(&mut self, ended: Ended, had_oom_kills: bool) {
         let at = ended.at.duration_since(UNIX_EPOCH).unwrap_or_default();
         let history = &mut self.record_mut().history;
         history.ended_ms = u64::try_from(at.as_millis()).unwrap_or(u64::MAX);
-        history.out_of_memory = ended.out_of_memory;
+        history.out_of_memory = had_oom_kills;
         if history.ended_ms.saturating_sub(history.started_ms) >= LONG_RUN_MS {
             self.short_runs = 0;
         }
@@ -170,19 +171,21 @@ impl Engine {
     pub(super) fn supervise(self: &Arc<Self>, entry: &Arc<Entry>, run: Container) {
         let (engine, entry) = (Arc::clone(self), Arc::clone(entry));
         self.spawn(Box::pin(async move {
+            let watch = engine.exec.oom_watch();
+            let report_oom = || engine.shared.publish(&entry, "oom");
             let ended = tokio::select! {
                 biased;
-                ended = run.wait() => ended,
-                () = engine.check_health(&entry) => run.wait().await,
+                ended = watch.until_exit(&run, &report_oom) => ended,
+                () = engine.check_health(&entry) => watch.until_exit(&run, &report_oom).await,
             };
+            watch.check(&run, &report_oom);
+            let had_oom_kills = has_oom_kills(&run);
+
             let _turn = entry.turn().await;
             engine.release_run(&entry).await;
-            if ended.out_of_memory {
-                engine.shared.publish(&entry, "oom");
-            }
             let details = [("exitCode", ended.code.to_string())];
             engine.shared.publish_with(&entry, "die", &details);
-            entry.change(|it| it.note_exit(ended));
+            entry.change(|status| status.note_exit(ended, had_oom_kills));
             engine.after_end(&entry).await;
         }));
     }

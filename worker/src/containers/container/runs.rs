@@ -11,7 +11,8 @@ use skep_proto::standalone::{StandaloneOptions, has_host_cgroupns};
 use skep_runtime::bundle::{Bundle, RootSource};
 use skep_runtime::runtime::Container;
 
-use super::{ContainerExec, chain, mounts, off_runtime};
+use super::{ContainerExec, chain, files, mounts, off_runtime};
+use crate::containers::table::OomWatch;
 use crate::containers::{ContainerRequest, ExecError};
 use crate::volumes::VolumeRequest;
 
@@ -96,7 +97,17 @@ impl<S: Source + 'static> ContainerExec<S> {
         let container = self.make(request, image, netns, connect).await?;
         self.forward_log(request.id, &container);
         self.containers().insert(request.id, container.clone());
+
+        let (directory, domain) = (self.files.clone(), options.container.domainname);
+        if !domain.is_empty() {
+            off_runtime(move || files::add_domain(&directory, id, &domain)).await?;
+        }
         Ok(container)
+    }
+
+    /// Returns the watch for the OOM kills in the runs.
+    pub(crate) fn oom_watch(&self) -> &OomWatch {
+        self.containers.oom_watch()
     }
 
     /// Kills and deletes a container's run, if it has one. Its log stays, and is still sent to its collector.

@@ -7,7 +7,7 @@ use std::sync::{Mutex, MutexGuard, OnceLock, PoisonError};
 use skep_proto::ids::TaskId;
 use skep_runtime::runtime::{Container, Ended, RuntimeError};
 
-use super::Containers;
+use super::{Containers, OomWatch};
 use crate::containers::Exit;
 
 /// Receives a container, an action and its details.
@@ -26,6 +26,7 @@ pub(super) struct Events {
     observer: OnceLock<AssertUnwindSafe<Observer>>,
     stages: Mutex<BTreeMap<String, Stage>>,
     restarted: Mutex<BTreeSet<TaskId>>,
+    oom: AssertUnwindSafe<OomWatch>,
 }
 
 impl std::fmt::Debug for Events {
@@ -48,6 +49,10 @@ impl Containers {
             .restarted
             .lock()
             .unwrap_or_else(PoisonError::into_inner)
+    }
+
+    pub(crate) fn oom_watch(&self) -> &OomWatch {
+        &self.events.oom.0
     }
 
     /// Sets the observer, unless there is one.
@@ -92,11 +97,10 @@ impl Containers {
 
     /// Waits for the exit of a container, and reports it once. Cancel-safe.
     pub(crate) async fn wait(&self, container: &Container) -> Ended {
-        let ended = container.wait().await;
+        let report_oom = || self.publish(container, "oom", &[]);
+        let ended = self.oom_watch().until_exit(container, &report_oom).await;
         self.advance(container, Stage::Exited, |before| {
-            if ended.out_of_memory {
-                self.publish(container, "oom", &[]);
-            }
+            self.oom_watch().check(container, &report_oom);
             self.publish(container, "die", &[("exitCode", ended.code.to_string())]);
             if before == Some(Stage::Stopping) {
                 self.publish(container, "stop", &[]);
@@ -133,6 +137,7 @@ impl Containers {
     /// Takes a deleted container out of the table.
     pub(in crate::containers) fn forget(&self, id: TaskId) {
         self.restarted().remove(&id);
+        self.oom_watch().forget(&id.to_string());
         let mut all = self.lock();
         if let Some(container) = all.remove(&id)
             && self.stages().remove(container.id()) != Some(Stage::Removed)

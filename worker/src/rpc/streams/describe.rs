@@ -86,8 +86,12 @@ pub(super) fn inspect(standalone: &Standalone, found: &Entry) -> v1::InspectCont
     inherit(&mut task.container, &config);
     // A name without a value unsets a variable.
     let unset = task.container.env.iter().filter(|it| !it.contains('='));
+    let out_of_memory = match found.run() {
+        Some(run) => crate::containers::table::has_oom_kills(&run),
+        None => entry.exit_code.is_some() && record.history.out_of_memory,
+    };
     let response = v1::InspectContainerAnswer {
-        out_of_memory: entry.exit_code.is_some() && record.history.out_of_memory,
+        out_of_memory,
         container: Some(entry),
         env: record.history.env.iter().chain(unset).cloned().collect(),
         spec: Some((&task).into()),

@@ -57,7 +57,7 @@ pub(super) async fn inspect(
         env: container.env().to_vec(),
         workdir,
         user,
-        out_of_memory: container.ended().is_some_and(|ended| ended.out_of_memory),
+        out_of_memory: crate::containers::table::has_oom_kills(container),
     };
     details::with_drivers(response, &sources.volumes)
 }
