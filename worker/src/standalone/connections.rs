@@ -25,6 +25,13 @@ fn is_on_already(network: &str) -> Error {
     Error::Conflict(format!("the container is on network {network} already"))
 }
 
+/// Returns the network `host` or `none`, if `reference` names it and the container was created on it.
+fn own_predefined(options: &StandaloneOptions, reference: &str) -> Option<Predefined> {
+    Predefined::named(reference).filter(|network| {
+        options.network == NetworkMode::Predefined(*network) && options.endpoints.is_empty()
+    })
+}
+
 impl Engine {
     fn find_bridge(&self, reference: &str) -> Option<Network> {
         lock(&self.shared.bridges).find(reference).ok().cloned()
@@ -123,6 +130,10 @@ impl Engine {
         let _turn = entry.live_turn().await?;
         let mut record = Record::clone(&entry.record());
         let options = &mut record.spec.options;
+        // A tool that has disconnected a stopped container connects it again if its next step fails.
+        if own_predefined(options, &used.network).is_some() && entry.run().is_none() {
+            return Ok(());
+        }
         if ![NetworkMode::Bridge, NO_NETWORK].contains(&options.network)
             || Predefined::named(&used.network).is_some()
         {
@@ -177,6 +188,16 @@ impl Engine {
         let _turn = entry.live_turn().await?;
         let mut record = Record::clone(&entry.record());
         let options = &mut record.spec.options;
+        // As in Docker, the network mode stays, and applies again at the next start.
+        match own_predefined(options, reference) {
+            Some(Predefined::Host) if entry.run().is_some() => {
+                let reason = "cannot disconnect container from host network; stop it first";
+                return Err(Error::Conflict(reason.to_owned()));
+            }
+            Some(_) => return Ok(()),
+            None => {}
+        }
+
         let is_default = is_default_bridge(reference);
         let name = match is_default || options.endpoints.iter().any(|it| it.network == reference) {
             true => reference.to_owned(),

@@ -103,6 +103,9 @@ impl v1::bridges_server::Bridges for StandaloneService {
         let request = request.into_inner();
         let used = endpoint(request.endpoint)?;
         let found = match task {
+            Some(task) if task.has_left(&used.network) => {
+                return Ok(Response::new(v1::ExecNothing {}));
+            }
             Some(task) => task.entry_for_network(&used).await,
             None => self.0.entry(&request.container),
         };

@@ -128,6 +128,25 @@ impl TaskContainer {
         self.entry().await
     }
 
+    /// Whether it has exited, and so has left this network of its service already.
+    pub(crate) fn has_left(&self, reference: &str) -> bool {
+        let Some(assigned) = self.assigned().ok().filter(|_| self.run.ended().is_some()) else {
+            return false;
+        };
+        let assignment = self.sources.assignment.borrow().clone();
+        let mut known = assignment
+            .iter()
+            .flat_map(|assignment| &assignment.view.networks);
+        let named = known.find(|network| network.name == reference);
+        let id = Predefined::named(reference)
+            .map(Predefined::id)
+            .or(named.map(|network| network.id))
+            .or(reference.parse().ok());
+
+        let mut own = assigned.spec.networks.iter();
+        own.any(|used| Some(used.network) == id)
+    }
+
     /// Returns its entry for a change of the network `used`, unless only its service can make that change.
     pub(crate) async fn entry_for_network(
         &self,
