@@ -41,6 +41,21 @@ pub fn cluster_only(state: &State) -> BTreeMap<Digest, Vec<ServiceId>> {
     found
 }
 
+/// Returns the images that services would roll back to, and that were built, loaded or imported. They get no spare copy,
+/// but no registry could replace a pruned one.
+pub(super) fn cluster_only_rollbacks(state: &State) -> BTreeSet<Digest> {
+    let named: BTreeSet<Digest> = state.images().map(|image| image.digest).collect();
+    let services = state.services().filter(|service| service.removed.is_none());
+    let targets = services.filter_map(|service| service.rollback_target());
+
+    let mut found = BTreeSet::new();
+    for image in targets.map(|revision| &revision.spec.task.container.image) {
+        let is_own = |digest: &Digest| named.contains(digest) || state.image(&image.name).is_some();
+        found.extend(image.digest.filter(is_own));
+    }
+    found
+}
+
 /// The leader's attempt to copy an image to a node.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum Attempt {

@@ -166,6 +166,7 @@ impl v1::dispatch_server::Dispatch for Dispatch {
         let state = self.store.read().await;
         let state = &state.map_err(|error| Status::unavailable(error.to_string()))?;
         let (needed, own) = (NeededImages::of(state), cluster_only(state));
+        let rollbacks = super::image_copies::cluster_only_rollbacks(state);
         let seen = &self.live.seen(Instant::now(), 0);
         let mut images = request.into_inner().images;
         images.retain_mut(|it| {
@@ -182,6 +183,8 @@ impl v1::dispatch_server::Dispatch for Dispatch {
                     services,
                 };
                 it.kept = placement.is_kept_on(node);
+            } else {
+                it.kept = rollbacks.contains(&image);
             }
             needed.contains(&image, &it.names)
         });

@@ -34,6 +34,8 @@ const IMAGE_FILE: &str = "image";
 const DISCARDED: &str = ".gone-";
 /// Stands for the image of a container whose `image` file is lost. No image has it, so all layers are kept.
 const UNKNOWN: Digest = Digest([0; 32]);
+/// The content of the `image` file of a root file system that is never mounted again.
+const UNUSED: &str = "unused";
 
 impl Store {
     /// Creates the directories of a task's root file system, or reuses existing ones. The image counts as in use until
@@ -88,6 +90,19 @@ impl Store {
         Ok(())
     }
 
+    /// Ends a task's use of its image, also across a restart. Its directories stay until [`Self::release`], since they
+    /// show that it has run. Blocks.
+    pub fn release_image(&self, task: TaskId) -> Result<(), ImageError> {
+        let task = task.to_string();
+        let used = self.rootfs_path(&task).join(IMAGE_FILE);
+        match fs::write(&used, UNUSED) {
+            Err(error) if error.kind() == std::io::ErrorKind::NotFound => Ok(()),
+            other => other.doing("write", &used),
+        }?;
+        self.forget_use(&task);
+        Ok(())
+    }
+
     /// As [`Self::release`], but the files are removed in the background.
     pub fn discard(&self, task: TaskId) -> Result<(), ImageError> {
         let gone = self.rootfs_path(&format!("{DISCARDED}{:032x}", rand::random::<u128>()));
@@ -133,7 +148,7 @@ impl Store {
                 let task = path.file_name()?.to_str()?.to_owned();
                 let id = task.parse::<TaskId>().ok()?;
                 let text = fs::read_to_string(path.join(IMAGE_FILE)).unwrap_or_default();
-                let unknown = || self.was_mounted(id).then_some(UNKNOWN);
+                let unknown = || (text != UNUSED && self.was_mounted(id)).then_some(UNKNOWN);
                 Some((task, text.parse().ok().or_else(unknown)?))
             })
             .collect())

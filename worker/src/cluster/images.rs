@@ -43,7 +43,7 @@ pub struct NeededImage {
     pub digest: Digest,
     /// A service that uses it, if only the cluster has the image.
     pub service: Option<String>,
-    /// Whether this node has one of the two copies that the cluster keeps for that service.
+    /// Whether this node has one of the two copies that the cluster keeps for that service, or one that a rollback needs.
     pub is_kept: bool,
 }
 

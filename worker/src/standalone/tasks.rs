@@ -21,7 +21,7 @@ use tokio::sync::watch;
 use super::control::{KILL, end};
 use super::events::record_event;
 use super::files::{Change, compare};
-use super::{Error, Found, Standalone, StopOptions, commit, lock, settings};
+use super::{Error, Found, Standalone, StopOptions, commit, lock, off_runtime, settings, warn};
 use crate::cluster::info::ClusterInfo;
 use crate::cluster::report::Outbox;
 use crate::containers::table::Containers;
@@ -217,7 +217,7 @@ impl TaskContainer {
         ended.await.map_err(Error::failed)?
     }
 
-    /// Deletes the container and its log. Its files and volumes are released with the task.
+    /// Deletes the container and its log, and frees its image. Its files and volumes are released with the task.
     pub(crate) async fn remove(&self, force: bool) -> Result<(), Error> {
         if force {
             self.halt(KILL, false).await?;
@@ -238,6 +238,10 @@ impl TaskContainer {
                 .perform(move |engine| async move { engine.forget_overrides(&entry).await })
                 .await?;
         }
+
+        let (id, store) = (self.id, self.node.config().store.clone());
+        let released = off_runtime(move || store.release_image(id).map_err(Error::failed)).await;
+        warn(id, "cannot free the image of a removed container", released);
         Ok(())
     }
 
