@@ -263,7 +263,9 @@ pub async fn prune(call: Call) -> Reply {
     for name in ["keep-storage", "reserved-space", "max-used-space"] {
         keep = call.number::<u64>(name)?.unwrap_or(0).max(keep);
     }
-    let mut before_ms = call.filters(&["until"])?.until_ms()?;
+    // `docker system prune` passes its label filters on. The cache has no labels, and Docker ignores them too.
+    let filters = call.filters(&["until", "unused-for", "label", "label!"])?;
+    let mut before_ms = filters.until_ms()?.or(filters.time_ms("unused-for")?);
     if keep > 0 {
         let entries = call.backend.query(rpc::STORED).await?.build_cache_entries;
         let cutoff = skep_docker::build_cache_cutoff_ms(entries, keep);

@@ -128,7 +128,12 @@ impl Filters {
 
     /// Reads `until`, a time or an age, as milliseconds since 1970.
     pub fn until_ms(&self) -> Result<Option<u64>> {
-        let Some(text) = self.values("until").first() else {
+        self.time_ms("until")
+    }
+
+    /// Reads a time or an age as milliseconds since 1970.
+    pub fn time_ms(&self, key: &str) -> Result<Option<u64>> {
+        let Some(text) = self.values(key).first() else {
             return Ok(None);
         };
         let date = || u64::try_from(text.parse::<jiff::Timestamp>().ok()?.as_millisecond()).ok();
@@ -139,7 +144,7 @@ impl Filters {
             .or_else(age);
         let invalid = || {
             Error::invalid(format!(
-                "invalid filter 'until={text}'; use a time or an age such as 24h"
+                "invalid filter '{key}={text}'; use a time or an age such as 24h"
             ))
         };
         millis.map(Some).ok_or_else(invalid)
