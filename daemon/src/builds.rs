@@ -192,18 +192,23 @@ impl Builds for BuildsService {
         options.networks = Some(Arc::new(self.node.standalone()));
         let (events, receiver) = mpsc::channel(QUEUE_CAPACITY);
         let leased = self.builder.with_lease();
+        let late_events = events.clone();
         let building = leased.build(options, context(first, inputs), images, events);
         let node = self.node.clone();
         let result = async move {
             let image = building.await.map_err(status)?;
             for tag in &tags {
                 let tagged = node.tag_image(&image.digest.to_string(), tag).await;
-                tagged.map_err(|error| {
+                let warnings = tagged.map_err(|error| {
                     let digest = image.digest;
                     Status::aborted(format!(
                         "cannot name the built image {digest} {tag}: {error:#}"
                     ))
                 })?;
+                for warning in warnings {
+                    // This fails if the client has disconnected.
+                    drop(late_events.send(Event::Warning(warning)).await);
+                }
             }
             drop(leased);
             Ok(WireEvent::Image(v1::Image::from(&Image {

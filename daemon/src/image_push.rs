@@ -22,7 +22,7 @@ pub fn start(node: Arc<Node>, request: v1::PushRequest, sender: Sender) -> Resul
     let with_image = |(name, target): (String, Reference)| {
         let image = node.image_for(&name, platform.as_ref());
         let image = image.map_err(|error| Status::failed_precondition(format!("{error:#}")))?;
-        Ok::<_, Status>((image, target))
+        Ok::<_, Status>((name, image, target))
     };
     let tags = tags
         .into_iter()
@@ -31,8 +31,8 @@ pub fn start(node: Arc<Node>, request: v1::PushRequest, sender: Sender) -> Resul
     let auth = request.auth.map(RegistryAuth::from);
     tokio::spawn(async move {
         let all = async {
-            for (image, target) in tags {
-                push(&node, image, &target, auth.as_ref(), &sender).await?;
+            for (name, image, target) in tags {
+                push(&node, &name, image, &target, auth.as_ref(), &sender).await?;
             }
             Ok::<_, Status>(v1::PushProgress {
                 complete: true,
@@ -86,13 +86,18 @@ fn select(
 /// Pushes one tag, and sends the changed layers every [`TICK`].
 async fn push(
     node: &Node,
+    name: &str,
     image: Arc<StoredImage>,
     target: &Reference,
     auth: Option<&RegistryAuth>,
     sender: &Sender,
 ) -> Result<(), Status> {
     let (progress, mut shown) = (Uploads::default(), Vec::new());
-    let mut pushing = std::pin::pin!(node.push_image(image, target, auth, &progress));
+    let mut pushing = std::pin::pin!(async {
+        let digest = image.digest;
+        let result = node.push_image(image, target, auth, &progress).await?;
+        anyhow::Ok(pushed(target, result, node.note_push(name, digest).await))
+    });
     let mut tick = tokio::time::interval(TICK);
     loop {
         let (ended, permit) = tokio::select! {
@@ -110,7 +115,7 @@ async fn push(
                     .filter(|it| !shown.contains(*it))
                     .map(layer)
                     .collect(),
-                pushed: ended.map(|it| pushed(target, it)),
+                pushed: ended.clone(),
                 complete: false,
             }));
             shown = now;
@@ -121,7 +126,7 @@ async fn push(
     }
 }
 
-fn pushed(target: &Reference, pushed: Pushed) -> v1::PushedTag {
+fn pushed(target: &Reference, pushed: Pushed, about_name: Option<String>) -> v1::PushedTag {
     let warning = pushed.without_index.then(|| {
         format!(
             "tag {} has only this node's platform, and so another digest: the image's other platforms are neither on \
@@ -133,7 +138,7 @@ fn pushed(target: &Reference, pushed: Pushed) -> v1::PushedTag {
         tag: target.tag.clone(),
         digest: pushed.digest.0.to_vec(),
         size: pushed.size,
-        warning: warning.unwrap_or_default(),
+        warning: Vec::from_iter(warning.into_iter().chain(about_name)).join("; "),
     }
 }
 

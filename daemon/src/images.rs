@@ -140,8 +140,8 @@ impl Images for ImagesService {
     async fn tag(&self, request: Request<v1::TagImageRequest>) -> RpcResult<v1::TagImageAnswer> {
         let message = request.into_inner();
         let tagged = self.node.tag_image(&message.reference, &message.name).await;
-        tagged.map_err(|error| refused(&error))?;
-        Ok(Response::new(v1::TagImageAnswer {}))
+        let warnings = tagged.map_err(|error| refused(&error))?;
+        Ok(crate::warnings::attach(v1::TagImageAnswer {}, &warnings))
     }
 
     async fn remove(

@@ -17,7 +17,7 @@ use tonic::{Request, Response, Status, Streaming};
 use super::backup_stream;
 use super::bootstrap::{Autolock, InitOptions};
 use super::chunks;
-use super::node::{InitOutcome, Node};
+use super::node::{InitOutcome, Node, StoredImages};
 
 /// The gRPC service for the local daemon.
 pub struct LocalService {
@@ -210,12 +210,12 @@ impl Local for LocalService {
         request: Request<Streaming<v1::ImageChunk>>,
     ) -> Result<Response<v1::LoadImageAnswer>, Status> {
         let (reader, ..) = reader(request.into_inner()).await?;
-        let images = self
+        let StoredImages { images, warnings } = self
             .node
             .load_image(reader)
             .await
             .map_err(|error| refused(&error))?;
-        Ok(Response::new(answer(&images)))
+        Ok(crate::warnings::attach(answer(&images), &warnings))
     }
 
     async fn import_image(
@@ -242,12 +242,12 @@ impl Local for LocalService {
         let platform = platform
             .map_err(Status::invalid_argument)?
             .unwrap_or_default();
-        let images = self
+        let StoredImages { images, warnings } = self
             .node
             .import_image(reader, name, config, (platform, note))
             .await
             .map_err(|error| refused(&error))?;
-        Ok(Response::new(answer(&images)))
+        Ok(crate::warnings::attach(answer(&images), &warnings))
     }
 
     async fn list_local_images(

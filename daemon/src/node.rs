@@ -20,6 +20,7 @@ mod role_change;
 mod state;
 mod volumes;
 
+pub use images::StoredImages;
 pub use local_images::ImageRemoval;
 pub use registry::Pull;
 pub use state::{InitOutcome, Node};

@@ -195,8 +195,26 @@ fn image_names_are_stable_and_unknown_images_are_refused() {
     import(&cluster, "node-1", "app:1");
     let args = ["image", "import", "-", "app:1"];
     let output = given(&cluster, "node-2", &args, &root("another"));
-    assert_ne!(output.code, 0);
+    assert_eq!(output.code, 0, "{output:?}");
     assert!(output.err.contains("use another name"), "{}", output.err);
+
+    // The name is the worker's own, and services keep the manager's image.
+    let id_on = |node| cluster.typed(node, "image inspect --format {{.Id}} app:1");
+    assert_ne!(id_on("node-1"), id_on("node-2"));
+    let built = given(
+        &cluster,
+        "node-2",
+        &["build", "-t", "app:1", "-"],
+        b"FROM app:1\nENV A=b",
+    );
+    assert!(
+        built.code == 0 && built.err.contains("only this node"),
+        "{built:?}"
+    );
+    create(&cluster, "app", "0", "app:1");
+    let service = cluster.list("node-1", &["service", "inspect", "app"]);
+    assert_eq!(service[0]["digest"], id_on("node-1").trim());
+
     let output = cluster.attempt(
         "node-1",
         &["service", "create", "-d", "--name", "none", "nowhere:1"],

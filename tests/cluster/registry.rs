@@ -131,6 +131,31 @@ fn three_nodes_run_the_digest_that_the_tag_resolved_to() {
     refusals(&cluster);
 }
 
+#[test]
+#[ignore = "slow tier"]
+fn a_push_or_a_pull_hands_a_name_back_to_its_registry() {
+    let cluster = Cluster::up_with(SKEP, 1, 0, &["--insecure-registry=outside:5000"]);
+    let mut registry = with_images(5000, Kind::Plain);
+    registry.start(&cluster);
+    let name = "outside:5000/app:1";
+    let deployed = |service: &str| {
+        create(&cluster, service, "0", &[name]);
+        digest_of(&cluster, service)
+    };
+
+    for command in ["push", "pull"] {
+        let imported = given(&cluster, "node-1", &["import", "-", name], &root(command));
+        assert_eq!(imported.code, 0, "{imported:?}");
+        let own = digest_on(&cluster, "node-1", name).unwrap();
+        assert_eq!(deployed(&format!("before-{command}")), own);
+
+        cluster.skep("node-1", &[command, name]);
+        // Another machine pushes.
+        image("2").put(&registry.store(), "app", "1");
+        assert_eq!(deployed(&format!("after-{command}")), image("2").digest());
+    }
+}
+
 /// Unavailable images are reported with the alternatives; images in use are kept.
 fn refusals(cluster: &Cluster) {
     let refused = |image: &str, words: &str| {

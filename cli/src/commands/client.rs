@@ -124,3 +124,10 @@ pub async fn next_shown<T>(stream: &mut Streaming<T>) -> Result<Option<T>, Statu
         () = stdout_closed() => Ok(None),
     }
 }
+
+/// Prints the warnings that a response has in its metadata.
+pub(crate) fn show_warnings<T>(response: &tonic::Response<T>) {
+    for warning in skep_daemon::warnings::of(response) {
+        crate::output::notice(&format!("Warning: {warning}"));
+    }
+}

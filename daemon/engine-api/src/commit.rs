@@ -32,10 +32,11 @@ pub async fn commit(mut call: Call) -> Reply {
     };
     let image = call.backend.call(rpc::COMMIT_CONTAINER, &request).await;
     let reference = wire::digest(&image.map_err(conflict)?.digest, "digest")?.to_string();
-    let response = Created::new(&reference);
+    let mut response = created(&Created::new(&reference))?;
     if let Some(name) = name {
         let request = v1::TagImageRequest { reference, name };
-        call.backend.call(rpc::TAG_IMAGE, &request).await?;
+        let warnings = crate::images::add_name(&call, &request).await?;
+        crate::response::add_warnings(&mut response, &warnings);
     }
-    created(&response)
+    Ok(response)
 }

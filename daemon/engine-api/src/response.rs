@@ -163,3 +163,11 @@ impl Framing {
         out
     }
 }
+
+/// Adds `Warning` headers to a response whose body has no field for them.
+pub fn add_warnings(response: &mut Response, warnings: &[String]) {
+    let texts = warnings.iter().map(|warning| format!("299 - {warning:?}"));
+    for value in texts.filter_map(|text| http::HeaderValue::try_from(text).ok()) {
+        response.headers_mut().append(http::header::WARNING, value);
+    }
+}

@@ -7,7 +7,7 @@ use std::time::Duration;
 use anyhow::Context;
 use skep_image::{ImageConfig, ImagePlatform, ImportNote, Loaded, Store};
 use skep_proto::ids::RequestId;
-use skep_proto::image::{Digest, Image};
+use skep_proto::image::{BUILT_IN, Digest, Image};
 use skep_proto::service::Service;
 use skep_proto::wire::WireId;
 use skep_proto::wire::v1::control_client::ControlClient;
@@ -22,12 +22,24 @@ type Control = ControlClient<skep_manager::UserService>;
 /// How long `swarm init` and `swarm join` spend on the node's image names.
 const PUBLISH_TIMEOUT: Duration = Duration::from_secs(15);
 
+/// How long a push or a pull waits for the leader to remove a name.
+const HAND_BACK_TIMEOUT: Duration = Duration::from_secs(5);
+
+/// Images that were stored on this node.
+pub struct StoredImages {
+    pub images: Vec<Image>,
+    /// One for each name that the cluster did not take.
+    pub warnings: Vec<String>,
+}
+
 /// What an image name must refer to for the cluster to remove it.
 pub(super) enum NameTarget {
     /// The image with this digest.
     This(Digest),
     /// An image that no node has any more.
     Nothing,
+    /// An image that was named on a manager, and so comes before the registry's.
+    Preferred,
 }
 
 impl Node {
@@ -38,7 +50,7 @@ impl Node {
     pub async fn load_image(
         &self,
         mut reader: impl std::io::Read + Send + 'static,
-    ) -> anyhow::Result<Vec<Image>> {
+    ) -> anyhow::Result<StoredImages> {
         let load = move |store: &Store| {
             let leased = store.with_lease();
             leased.load(&mut reader).map(|loaded| (loaded, leased))
@@ -50,9 +62,11 @@ impl Node {
             .filter(|image| !image.name.is_empty())
             .cloned()
             .collect();
-        self.publish_if_clustered(&named).await?;
         self.name_images(&named).await?;
-        Ok(all)
+        Ok(StoredImages {
+            images: all,
+            warnings: self.publish_if_clustered(&named).await,
+        })
     }
 
     /// Creates an image from a root file system archive. An empty name is none. The name of an image for this node's
@@ -66,7 +80,7 @@ impl Node {
         name: String,
         config: ImageConfig,
         (platform, note): (ImagePlatform, ImportNote),
-    ) -> anyhow::Result<Vec<Image>> {
+    ) -> anyhow::Result<StoredImages> {
         let is_published = platform.is_own() && !name.is_empty();
         let name = if name.is_empty() {
             name
@@ -85,12 +99,14 @@ impl Node {
             size: loaded.size,
             named_by: None,
         };
+        let images = vec![image];
+        self.name_images(&images).await?;
+
+        let mut warnings = Vec::new();
         if is_published {
-            self.publish_if_clustered(std::slice::from_ref(&image))
-                .await?;
+            warnings = self.publish_if_clustered(&images).await;
         }
-        self.name_images(std::slice::from_ref(&image)).await?;
-        Ok(vec![image])
+        Ok(StoredImages { images, warnings })
     }
 
     /// Runs an image store operation on a blocking thread.
@@ -125,12 +141,42 @@ impl Node {
         self.on_store(name).await
     }
 
-    /// Publishes image names to the cluster, if this node is in one.
-    pub(super) async fn publish_if_clustered(&self, images: &[Image]) -> anyhow::Result<()> {
+    /// Publishes image names to the cluster, if this node is in one. The names are this node's either way, so a failure
+    /// is a warning.
+    pub(super) async fn publish_if_clustered(&self, images: &[Image]) -> Vec<String> {
+        let mut warnings = Vec::new();
         if matches!(&*self.phase.lock().await, Phase::Inactive) {
-            return Ok(());
+            return warnings;
         }
-        self.publish(images).await
+
+        for image in images {
+            if let Err(error) = self.publish(std::slice::from_ref(image)).await {
+                let name = &image.name;
+                tracing::warn!(image = name, %error, "cannot publish an image name to the cluster");
+                warnings.push(format!(
+                    "only this node has the image as {name}, so services will not get it: {error:#}"
+                ));
+            }
+        }
+        warnings
+    }
+
+    /// Lets services get a name from its registry again, after a push or a pull. Returns a warning if they still may not.
+    pub(super) async fn hand_back(&self, name: &str) -> Option<String> {
+        if name == BUILT_IN {
+            return None;
+        }
+        let removal = self.untag_in_cluster(name, NameTarget::Preferred);
+        let removed = tokio::time::timeout(HAND_BACK_TIMEOUT, removal).await;
+        let error = removed
+            .context("the leader does not respond")
+            .flatten()
+            .err()?;
+
+        tracing::warn!(image = name, %error, "cannot hand an image name back to its registry");
+        Some(format!(
+            "services may still get an image that was named {name} on a manager: {error:#}; pull the name on a manager later"
+        ))
     }
 
     /// Publishes the names that users gave on this node before it created or joined its cluster. Those of a node that joins
@@ -176,6 +222,7 @@ impl Node {
             image.is_some_and(|image| match means {
                 NameTarget::This(digest) => image.digest == digest.0,
                 NameTarget::Nothing => entry.nodes.is_empty(),
+                NameTarget::Preferred => image.named_by.is_none(),
             })
         };
         if !known.images.iter().any(fits) {

@@ -101,11 +101,11 @@ impl Node {
         self.on_store(move |store| store.history(&held)).await
     }
 
-    /// Adds a name to an image, on this node and in the cluster.
+    /// Adds a name to an image, on this node and in the cluster. Returns a warning if the cluster does not take it.
     ///
     /// # Errors
     /// Fails if the image is not on this node or the name is invalid.
-    pub async fn tag_image(&self, reference: &str, name: &str) -> anyhow::Result<()> {
+    pub async fn tag_image(&self, reference: &str, name: &str) -> anyhow::Result<Vec<String>> {
         Reference::check_tag(name).map_err(anyhow::Error::msg)?;
         let held = find(&self.store, reference)?;
         let image = Image {
@@ -117,10 +117,9 @@ impl Node {
         self.name_images(std::slice::from_ref(&image)).await?;
         // Services would get an image that nodes like this one cannot run.
         if !held.platform.is_own() {
-            return Ok(());
+            return Ok(Vec::new());
         }
-        self.publish_if_clustered(std::slice::from_ref(&image))
-            .await
+        Ok(self.publish_if_clustered(&[image]).await)
     }
 
     /// Removes a name, and the image with its last name; `force` removes all names at once. A name published to the

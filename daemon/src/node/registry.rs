@@ -10,7 +10,7 @@ use skep_image::registry::{
 use skep_image::{ImagePlatform, Progress, Store, StoredImage};
 use skep_manager::control::{ImageResolver, ResolvedImage, Unresolved};
 use skep_proto::error::with_causes;
-use skep_proto::image::{BUILT_IN, Image, RegistryAuth, familiar};
+use skep_proto::image::{BUILT_IN, Digest, Image, RegistryAuth, familiar};
 use skep_worker::Worker;
 use skep_worker::cluster_images::ClusterImages;
 
@@ -139,6 +139,10 @@ impl Node {
         })
         .await?;
         self.images_changed().await;
+        if asks {
+            // A pull has no place for the warning, which is in the log.
+            self.hand_back(&name).await;
+        }
         Ok(PullOutcome {
             image: Image {
                 name,
@@ -198,6 +202,23 @@ impl Node {
             .on_store(move |store: &Store| store.outgoing(&held, &to))
             .await?;
         Ok(self.registries.push(&image, target, auth, progress).await?)
+    }
+
+    /// Makes a name that was pushed the registry's, on this node and in the cluster. Returns a warning if services may not
+    /// get the pushed image.
+    pub async fn note_push(&self, name: &str, digest: Digest) -> Option<String> {
+        // It may be another platform's, or a build may have taken the name during the push.
+        if self.store.named(name) != Some(digest) {
+            return None;
+        }
+
+        // Otherwise `swarm init` would publish the name.
+        let owned = name.to_owned();
+        let marked = self.on_store(move |store| store.set_name(&owned, digest));
+        if let Err(error) = marked.await {
+            tracing::warn!(image = name, %error, "cannot record that an image name was pushed");
+        }
+        self.hand_back(name).await
     }
 
     /// Reports this node's current images to the managers.

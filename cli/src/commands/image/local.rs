@@ -11,7 +11,7 @@ use skep_proto::wire::{self, v1};
 use super::args::{DfArgs, HistoryArgs, PruneArgs, RmArgs, TagArgs};
 use crate::args::Format;
 use crate::args::objects::{InspectArgs, PruneOptions};
-use crate::commands::client::{Client, rpc_error};
+use crate::commands::client::{Client, rpc_error, show_warnings};
 use crate::commands::objects::for_each;
 use crate::commands::rows::{ago, stamp};
 use crate::output::{self, Column, ListLayout, Width};
@@ -110,7 +110,7 @@ pub(super) async fn tag(client: &Client, args: TagArgs) -> anyhow::Result<ExitCo
         name: args.target,
     };
     let response = client.images.clone().tag(message).await;
-    response.map_err(|status| rpc_error(&status))?;
+    show_warnings(&response.map_err(|status| rpc_error(&status))?);
     Ok(ExitCode::SUCCESS)
 }
 

@@ -19,7 +19,7 @@ use tokio_stream::StreamExt;
 
 use crate::commands::archive;
 use crate::commands::build::{self, args::BuilderCommand};
-use crate::commands::client::{Client, rpc_error, with_retries};
+use crate::commands::client::{Client, rpc_error, show_warnings, with_retries};
 use crate::commands::rows::{ago, stamp};
 use crate::output::{self, Column, ListLayout};
 use args::{ImageCommand, ImportArgs, LoadArgs, LsArgs};
@@ -61,10 +61,7 @@ async fn load(client: &Client, args: LoadArgs) -> anyhow::Result<ExitCode> {
     let input = archive::Input::open(args.input.as_deref()).await?;
     let chunks = chunks(v1::ImageChunk::default(), input);
     let response = client.local.clone().load_image(chunks).await;
-    show(
-        response.map_err(|status| rpc_error(&status))?.into_inner(),
-        args.quiet,
-    )
+    show(response.map_err(|status| rpc_error(&status))?, args.quiet)
 }
 
 async fn import(client: &Client, args: ImportArgs) -> anyhow::Result<ExitCode> {
@@ -84,14 +81,12 @@ async fn import(client: &Client, args: ImportArgs) -> anyhow::Result<ExitCode> {
         .clone()
         .import_image(chunks(first, input))
         .await;
-    show(
-        response.map_err(|status| rpc_error(&status))?.into_inner(),
-        false,
-    )
+    show(response.map_err(|status| rpc_error(&status))?, false)
 }
 
-fn show(response: v1::LoadImageAnswer, quiet: bool) -> anyhow::Result<ExitCode> {
-    for image in response.images {
+fn show(response: tonic::Response<v1::LoadImageAnswer>, quiet: bool) -> anyhow::Result<ExitCode> {
+    show_warnings(&response);
+    for image in response.into_inner().images {
         let image = Image::try_from(image)?;
         if image.name.is_empty() {
             // Docker's wording. Many tools write only a tag into the archive, which is not a full name.
@@ -175,9 +170,7 @@ async fn ls(client: &Client, args: LsArgs) -> anyhow::Result<ExitCode> {
         .list(v1::ListNodeImagesRequest {})
         .await;
     let here = here.map_err(|status| rpc_error(&status))?;
-    for warning in skep_daemon::warnings::of(&here) {
-        output::notice(&format!("Warning: {warning}"));
-    }
+    show_warnings(&here);
     let here = here.into_inner().images;
     let mut rows = in_cluster(client, &here).await?;
     for image in &here {

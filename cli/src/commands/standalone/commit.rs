@@ -6,7 +6,7 @@ use anyhow::Context;
 use clap::{ArgAction, Args};
 use skep_proto::wire::{self, v1};
 
-use crate::commands::client::{Client, rpc_error};
+use crate::commands::client::{Client, rpc_error, show_warnings};
 use crate::output;
 
 /// Arguments of `skep commit`.
@@ -56,8 +56,9 @@ pub(super) async fn run(client: &Client, args: CommitArgs) -> anyhow::Result<Exi
         let reference = digest.clone();
         let request = v1::TagImageRequest { reference, name };
         let response = client.images.clone().tag(request).await;
-        (response.map_err(|status| rpc_error(&status)))
+        let response = (response.map_err(|status| rpc_error(&status)))
             .with_context(|| format!("the image {digest} is stored, but cannot be named"))?;
+        show_warnings(&response);
     }
     output::line(&digest)?;
     Ok(ExitCode::SUCCESS)
