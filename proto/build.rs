@@ -59,6 +59,7 @@ fn add_default_body(code: &mut String, service: &str, method: &str) -> Option<()
 /// The files of the package `skep.v2`, whose types can grow.
 const FILES_V2: &[&str] = &[
     "cluster_volumes.proto",
+    "counters.proto",
     "node_images.proto",
     "routes.proto",
     "scheduling.proto",

@@ -50,7 +50,7 @@ use super::node::Node;
 use super::notify::Notifier;
 use super::shutdown::ShutdownScope;
 use super::socket;
-use super::streams::{ContainersService, RelayService};
+use super::streams::{ContainersService, CountersService, RelayService};
 use super::volumes::VolumesService;
 
 /// Runs the daemon until it gets a stop signal or hits a fatal error.
@@ -143,6 +143,7 @@ fn routes(node: &Arc<Node>, builder: &Builder) -> Routes {
         )))
         .add_service(BridgesServer::new(StandaloneService(node.standalone())))
         .add_service(ContainersService(node.streams()))
+        .add_service(CountersService(node.streams()))
         .add_service(RelayService(node.streams()))
 }
 

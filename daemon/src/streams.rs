@@ -12,6 +12,7 @@ use skep_proto::wire::v1::blobs_server::BlobsServer;
 use skep_proto::wire::v1::containers_server::ContainersServer;
 use skep_proto::wire::v1::streams_server::StreamsServer;
 use skep_proto::wire::v1::volume_transfer_server::VolumeTransferServer;
+use skep_proto::wire::v2::container_counters_server::ContainerCountersServer;
 use skep_proto::wire::v2::incoming_volumes_server::IncomingVolumesServer;
 use skep_proto::wire::v2::node_images_server::NodeImagesServer;
 use skep_proto::wire::v2::node_proxy_server::NodeProxyServer;
@@ -144,6 +145,10 @@ impl Streams {
 #[derive(Clone)]
 pub struct ContainersService(pub Streams);
 
+/// Serves the counters of this node's containers on the Unix socket.
+#[derive(Clone)]
+pub struct CountersService(pub Streams);
+
 /// Serves cluster-wide logs and exec on the Unix socket.
 #[derive(Clone)]
 pub struct RelayService(pub Streams);
@@ -170,6 +175,25 @@ impl Service<Request<Body>> for ContainersService {
     fn call(&mut self, request: Request<Body>) -> Self::Future {
         let mut containers = ContainersServer::from_arc(self.0.parts().containers);
         Box::pin(async move { containers.call(request).await })
+    }
+}
+
+impl NamedService for CountersService {
+    const NAME: &'static str = "skep.v2.ContainerCounters";
+}
+
+impl Service<Request<Body>> for CountersService {
+    type Response = Response<Body>;
+    type Error = Infallible;
+    type Future = ResponseFuture;
+
+    fn poll_ready(&mut self, _: &mut PollContext<'_>) -> Poll<Result<(), Infallible>> {
+        Poll::Ready(Ok(()))
+    }
+
+    fn call(&mut self, request: Request<Body>) -> Self::Future {
+        let mut counters = ContainerCountersServer::from_arc(self.0.parts().containers);
+        Box::pin(async move { counters.call(request).await })
     }
 }
 

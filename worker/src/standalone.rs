@@ -343,9 +343,9 @@ impl Shared {
         skep_proto::validate::container_name(name)?;
         let mut names = lock(&self.names);
         if let Some(holder) = names.get(name) {
-            // Clients recognise "is already in use by container".
+            // Clients recognise Docker's words.
             return Err(Error::Conflict(format!(
-                "the name \"{name}\" is already in use by container {holder}; remove or rename that container"
+                "Conflict. The container name \"/{name}\" is already in use by container \"{holder}\"; remove or rename that container"
             )));
         }
         names.insert(name.to_owned(), id);

@@ -10,6 +10,7 @@ use skep_proto::wire::v1;
 
 use crate::error::{Error, Result};
 use crate::models::{Change, PathStat};
+use crate::phrases::Phrase;
 use crate::request::Call;
 use crate::response::{Reply, empty, ok, streamed};
 use crate::standalone::{conflict, id};
@@ -58,7 +59,7 @@ async fn stat_header(call: &Call, path: &v1::ContainerPath) -> Result<HeaderValu
         .backend
         .call(rpc::STAT_PATH, path)
         .await
-        .map_err(conflict)?;
+        .map_err(|error| Phrase::missing_file(&path.path, &call.name).start(conflict(error)))?;
     let modified = jiff::Timestamp::from_second(info.modified_s).unwrap_or_default();
     let stat = to_json(&PathStat {
         name: name(&path.path).to_owned(),

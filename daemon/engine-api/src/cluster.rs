@@ -12,6 +12,7 @@ use skep_proto::service::Service;
 use skep_proto::wire::{self, v1};
 
 use crate::error::{Error, Result};
+use crate::phrases::Phrase;
 use crate::rpc::pages::{ServiceEntry, ServicePage};
 use crate::rpc::{self, Backend};
 
@@ -37,7 +38,8 @@ pub async fn services(backend: &Backend, counts: bool) -> Result<Vec<ServiceEntr
 }
 
 pub async fn service(backend: &Backend, reference: &str) -> Result<Service> {
-    let entry = backend.call(rpc::GET_SERVICE, &rpc::get(reference)).await?;
+    let entry = backend.call(rpc::GET_SERVICE, &rpc::get(reference)).await;
+    let entry = entry.map_err(|error| Phrase::missing("service", reference).start(error))?;
     Ok(wire::message(entry.service, "service")?)
 }
 

@@ -310,9 +310,6 @@ async fn task_fields(call: &Call, container: &v1::ContainerEntry) -> Map<String,
 }
 
 pub async fn top(call: Call) -> Reply {
-    if call.param("ps_args").is_some_and(|it| it != "-ef") {
-        return Err(Error::invalid("ps_args: only -ef is supported"));
-    }
     let request = v1::ContainerTopRequest {
         reference: get(&call).await?.0.id,
     };
@@ -321,9 +318,14 @@ pub async fn top(call: Call) -> Reply {
         .map_err(|it| it.refused_as(StatusCode::CONFLICT))?
         .processes;
     crate::events::record(&call.backend, &request.reference, "top", &[]).await;
+    if let Some(options) = call.param("ps_args").filter(|options| *options != "-ef") {
+        let pids = processes.iter().map(|process| process.pid).collect();
+        return ok(&crate::ps::top(options, &pids).await?);
+    }
+
     let rows = processes.into_iter().map(|it| {
         let (started, cpu) = (it.started_ms / 60_000, it.cpu_ms / 1000);
-        [
+        vec![
             it.user,
             it.pid.to_string(),
             it.parent.to_string(),
@@ -335,7 +337,9 @@ pub async fn top(call: Call) -> Reply {
         ]
     });
     ok(&Top {
-        titles: ["UID", "PID", "PPID", "C", "STIME", "TTY", "TIME", "CMD"],
+        titles: ["UID", "PID", "PPID", "C", "STIME", "TTY", "TIME", "CMD"]
+            .map(str::to_owned)
+            .into(),
         processes: rows.collect(),
     })
 }

@@ -14,6 +14,7 @@ use skep_proto::wire::{self, v1};
 use crate::cluster;
 use crate::error::{Error, Result};
 use crate::models::CreatedInSwarm;
+use crate::phrases::Phrase;
 use crate::request::Call;
 use crate::response::{Reply, created, empty, ok};
 use crate::rpc::{self, Backend, request_id};
@@ -27,7 +28,9 @@ async fn get(backend: &Backend, kind: FileKind, reference: &str) -> Result<(File
         kind: wire_kind(kind),
         reference: reference.to_owned(),
     };
-    let mut entry = backend.call(rpc::GET_FILE, &request).await?;
+    let missing = Phrase::missing(&kind.to_string(), reference);
+    let entry = backend.call(rpc::GET_FILE, &request).await;
+    let mut entry = entry.map_err(|error| missing.start(error))?;
     Ok((wire::message(entry.file.take(), "file")?, entry))
 }
 
@@ -88,7 +91,9 @@ pub async fn create(mut call: Call, kind: FileKind) -> Reply {
         spec: Some((&spec).into()),
         content: content.unwrap_or_default(),
     };
-    let response = call.backend.call(rpc::CREATE_FILE, &request).await?;
+    let taken = Phrase::taken(&kind.to_string(), &spec.name);
+    let response = call.backend.call(rpc::CREATE_FILE, &request).await;
+    let response = response.map_err(|error| taken.start(error))?;
     let id: FileId = wire::message(response.id, "id")?;
     created(&CreatedInSwarm {
         id: id.to_string(),
@@ -132,14 +137,9 @@ pub async fn update(mut call: Call, kind: FileKind) -> Reply {
         )));
     }
     if spec.labels != file.spec.labels {
-        let needed = || {
-            Error::invalid("Data: the secret's current content is required to change its labels")
-        };
-        let request = rotation(
-            &file,
-            content.or(entry.content).ok_or_else(needed)?,
-            Some(spec.labels),
-        );
+        // Without content, the manager keeps the current one.
+        let content = content.or(entry.content).unwrap_or_default();
+        let request = rotation(&file, content, Some(spec.labels));
         call.backend.call(rpc::ROTATE_FILE, &request).await?;
     }
     empty(StatusCode::OK)

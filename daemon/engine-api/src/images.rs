@@ -21,9 +21,10 @@ use skep_proto::wire::{self, v1};
 use crate::error::{Error, Result};
 use crate::events::record_image;
 use crate::models::{self, Deletion, ImageSummary, Pruned};
+use crate::phrases::Phrase;
 use crate::progress::{self, failure, status};
 use crate::request::Call;
-use crate::response::{JSON, Reply, empty, ok, streamed, with_body};
+use crate::response::{JSON, Reply, add_warnings, empty, ok, streamed, with_body};
 use crate::rpc;
 use crate::upload::Upload;
 
@@ -182,10 +183,21 @@ pub async fn tag(call: Call) -> Reply {
         name: with_tag(&call, "repo")?,
         reference: call.name.clone(),
     };
-    call.backend.call(rpc::TAG_IMAGE, &request).await?;
+    let warnings = add_name(&call, &request).await?;
     let id = image["Id"].as_str().unwrap_or_default();
     record_image(&call.backend, id, "tag", &request.name).await;
-    empty(StatusCode::CREATED)
+
+    let mut response = empty(StatusCode::CREATED)?;
+    add_warnings(&mut response, &warnings);
+    Ok(response)
+}
+
+/// Names an image, and returns a warning if the cluster does not take the name.
+pub async fn add_name(call: &Call, request: &v1::TagImageRequest) -> Result<Vec<String>> {
+    let requests = stream::iter([request.clone()]).boxed();
+    let mut responses = call.backend.exchange(rpc::TAG_IMAGE, requests).await?;
+    while responses.next().await?.is_some() {}
+    Ok(responses.warnings)
 }
 
 /// Lists what was removed, and adds its events.
@@ -358,7 +370,11 @@ async fn import(call: Call) -> Reply {
     let image: Image = wire::message(image, "image")?;
     let id = image.digest.to_string();
     record_image(&call.backend, &id, "import", &id).await;
-    at_once(status(id))
+
+    // Scripts take the whole output for the ID.
+    let mut response = at_once(status(id))?;
+    add_warnings(&mut response, &responses.warnings);
+    Ok(response)
 }
 
 /// Responds with progress that is complete already.
@@ -374,18 +390,19 @@ pub async fn load(call: Call) -> Reply {
     }
     let chunks = chunks(call.http.into_body());
     let loaded = async {
-        call.backend
-            .exchange(rpc::LOAD_IMAGE, chunks)
-            .await?
-            .next()
-            .await
+        let mut responses = call.backend.exchange(rpc::LOAD_IMAGE, chunks).await?;
+        let images = responses.next().await?.unwrap_or_default().images;
+        Ok::<_, Error>((images, responses.warnings))
     };
     // Clients expect a bad archive to be reported in the stream.
-    let images = match loaded.await {
+    let (images, warnings) = match loaded.await {
         Err(error) if error.is_refusal() => return at_once(failure(error.message, None)),
-        other => other?.unwrap_or_default().images,
+        other => other?,
     };
     let mut lines = Vec::new();
+    for warning in warnings {
+        lines.extend(progress::output(format!("Warning: {warning}\n")));
+    }
     for image in images {
         let id = wire::digest(&image.digest, "digest")?.to_string();
         record_image(&call.backend, &id, "load", &id).await;
@@ -410,7 +427,9 @@ pub async fn save(call: Call) -> Reply {
         platform: platform(&call),
     };
     let responses = call.backend.stream(rpc::SAVE_IMAGES, &request).await;
-    let mut responses = responses.map_err(|it| it.refused_as(StatusCode::NOT_FOUND))?;
+    let missing = Phrase::missing_image(&request.references.join(", "));
+    let mut responses =
+        responses.map_err(|error| missing.start(error.refused_as(StatusCode::NOT_FOUND)))?;
     streamed("application/x-tar", |sink| async move {
         while let Some(chunk) = responses.next().await? {
             sink.send(chunk.bytes.into()).await;

@@ -5,7 +5,7 @@ mod system;
 use std::collections::BTreeMap;
 
 use serde_json::Value;
-use skep_docker::model::{self, Driver, Empty, IpamConfig, Named, Table, Version};
+use skep_docker::model::{self, Driver, IpamConfig, Named, Table, Version};
 
 pub use system::*;
 
@@ -68,8 +68,8 @@ skep_docker::responses! {
     }
 
     struct Top {
-        titles: [&'static str; 8] = "Titles",
-        processes: Vec<[String; 8]> = "Processes",
+        titles: Vec<String> = "Titles",
+        processes: Vec<Vec<String>> = "Processes",
     }
 
     struct Exit {
@@ -269,16 +269,27 @@ skep_docker::responses! {
         usage: CpuUsage = "cpu_usage",
         system: u64 = "system_cpu_usage",
         cpus: u32 = "online_cpus",
+        throttling: Throttling = "throttling_data",
+    }
+
+    struct Throttling {
+        periods: u64 = "periods",
+        throttled_periods: u64 = "throttled_periods",
+        throttled: u64 = "throttled_time",
     }
 
     struct CpuUsage {
         total: u64 = "total_usage",
+        user: u64 = "usage_in_usermode",
+        kernel: u64 = "usage_in_kernelmode",
     }
 
     struct MemoryStats {
         usage: u64 = "usage",
         limit: u64 = "limit",
-        details: Empty = "stats",
+        peak: u64 = "max_usage",
+        failures: u64 = "failcnt",
+        details: BTreeMap<String, u64> = "stats",
     }
 
     struct PidsStats {
@@ -287,7 +298,13 @@ skep_docker::responses! {
 
     struct NetworkStats {
         received: u64 = "rx_bytes",
+        received_packets: u64 = "rx_packets",
+        receive_errors: u64 = "rx_errors",
+        receive_drops: u64 = "rx_dropped",
         sent: u64 = "tx_bytes",
+        sent_packets: u64 = "tx_packets",
+        send_errors: u64 = "tx_errors",
+        send_drops: u64 = "tx_dropped",
     }
 
     struct BlkioStats {

@@ -18,6 +18,7 @@ use skep_proto::wire::{self, WireId, v1};
 
 use crate::error::{Error, Result};
 use crate::models::{self, Created, NetworkMember, Pruned};
+use crate::phrases::Phrase;
 use crate::request::Call;
 use crate::response::{Reply, created, empty, ok};
 use crate::rpc::{self, Backend, request_id};
@@ -267,7 +268,8 @@ pub async fn create(mut call: Call) -> Reply {
         request: request_id(),
         spec: Some((&spec).into()),
     };
-    let response = call.backend.call(rpc::CREATE_NETWORK, &request).await?;
+    let response = call.backend.call(rpc::CREATE_NETWORK, &request).await;
+    let response = response.map_err(|error| Phrase::taken_by_network(&spec.name).start(error))?;
     let id = wire::id::<NetworkId>(&response.id, "id")?;
     let mut warnings = response.warnings;
     if spec.labels.keys().any(|it| it.ends_with(".vxlanid_list")) {
@@ -358,7 +360,8 @@ pub async fn connect(mut call: Call, connects: bool) -> Reply {
     let mut used = skep_docker::read::endpoint(call.name.clone(), fields.below("EndpointConfig"))?;
     // A container can be disconnected from a network that was removed.
     if connects {
-        let network = get(&call).await?.0;
+        let missing = Phrase::missing("network", &call.name);
+        let (network, _) = get(&call).await.map_err(|error| missing.start(error))?;
         if !is_predefined(&network) {
             used.network = network.id.to_string();
         }
@@ -377,6 +380,6 @@ pub async fn connect(mut call: Call, connects: bool) -> Reply {
     call.backend
         .call(method, &request)
         .await
-        .map_err(conflict)?;
+        .map_err(|error| Phrase::missing_container(&request.container).start(conflict(error)))?;
     empty(StatusCode::OK)
 }

@@ -91,11 +91,17 @@ fn start(
         }
     };
     let (handler, name) = route.ok_or_else(|| missing(segments))?;
+    let phrases = crate::phrases::of_route(method, segments);
     let call = Call::new(session, version, name, request)?;
     let warnings = crate::unheeded::warnings(&call);
     let reply = handler(call);
     Ok(Box::pin(async move {
-        let mut response = reply.await?;
+        let with_phrase = |error| {
+            phrases
+                .iter()
+                .fold(error, |error, phrase| phrase.start(error))
+        };
+        let mut response = reply.await.map_err(with_phrase)?;
         for warning in warnings {
             response
                 .headers_mut()

@@ -20,6 +20,7 @@ use skep_proto::wire::{self, v1};
 use crate::cluster::{self, Networks};
 use crate::error::{Error, Result};
 use crate::models::{CreatedInSwarm, Updated};
+use crate::phrases::Phrase;
 use crate::request::{Access, Call};
 use crate::response::{JSON, Reply, created, empty, ok, with_body, without_nulls};
 use crate::rpc::pages::ServiceEntry;
@@ -260,7 +261,8 @@ pub async fn create(mut call: Call) -> Reply {
             call.backend.call(rpc::CREATE_SERVICE, &request).await
         }
         response => response,
-    }?;
+    }
+    .map_err(|error| Phrase::taken("service", &spec.name).start(error))?;
     notes.extend(response.warnings);
     let id = wire::id::<ServiceId>(&response.id, "id")?;
     created(&CreatedInSwarm {

@@ -3,7 +3,8 @@
 use std::time::Duration;
 
 use skep_docker::nanoseconds;
-use skep_proto::wire::v1;
+use skep_proto::message;
+use skep_proto::wire::{v1, v2};
 
 use crate::error::{Error, Result};
 use crate::models::{self, CpuStats, CpuUsage, Stats};
@@ -14,9 +15,16 @@ use crate::{containers, rpc};
 /// Docker's CPU counters. Clients compute a percentage from the difference between two samples.
 struct Counters {
     cpus: u32,
-    /// The container's CPU time and the machine's uptime at the last sample.
-    last: Option<(Duration, Duration)>,
+    last: Option<CpuSample>,
     read: String,
+}
+
+#[derive(Clone, Default)]
+struct CpuSample {
+    used: Duration,
+    /// Of the machine.
+    uptime: Duration,
+    details: v2::GetCountersResponse,
 }
 
 fn uptime() -> Result<Duration> {
@@ -27,22 +35,41 @@ fn uptime() -> Result<Duration> {
 }
 
 impl Counters {
-    fn cpu(&self, (used, uptime): (Duration, Duration)) -> CpuStats {
-        let total = nanoseconds(used);
+    fn cpu(&self, sample: &CpuSample) -> CpuStats {
+        let details = &sample.details;
         CpuStats {
-            usage: CpuUsage { total },
-            system: nanoseconds(uptime.saturating_mul(self.cpus)),
+            usage: CpuUsage {
+                total: nanoseconds(sample.used),
+                user: details.cpu_user_ns,
+                kernel: details.cpu_system_ns,
+            },
+            system: nanoseconds(sample.uptime.saturating_mul(self.cpus)),
             cpus: self.cpus,
+            throttling: models::Throttling {
+                periods: details.cpu_periods,
+                throttled_periods: details.cpu_throttled_periods,
+                throttled: details.cpu_throttled_ns,
+            },
         }
     }
 
-    fn sample(&mut self, stats: &v1::ContainerStats, uptime: Duration) -> Stats {
+    fn sample(
+        &mut self,
+        stats: &v1::ContainerStats,
+        details: v2::GetCountersResponse,
+        uptime: Duration,
+    ) -> Stats {
         // A container that has exited reports no time.
         let used = stats.cpu_time_ns.map(Duration::from_nanos);
-        let used = used.or(self.last.map(|it| it.0)).unwrap_or_default();
-        let previous = self.last.replace((used, uptime)).unwrap_or_default();
+        let used = used.or(self.last.as_ref().map(|last| last.used));
+        let current = CpuSample {
+            used: used.unwrap_or_default(),
+            uptime,
+            details: details.clone(),
+        };
+        let previous = self.last.replace(current.clone()).unwrap_or_default();
         let preread = std::mem::replace(&mut self.read, rfc3339(now_ms()));
-        let (received, sent) = (stats.net_received, stats.net_sent);
+
         let bytes = [("read", stats.block_read), ("write", stats.block_written)];
         let bytes = bytes.map(|(operation, value)| models::BlkioEntry {
             operation,
@@ -55,19 +82,37 @@ impl Counters {
             os: "linux",
             read: self.read.clone(),
             preread,
-            cpu: self.cpu((used, uptime)),
-            precpu: self.cpu(previous),
+            cpu: self.cpu(&current),
+            precpu: self.cpu(&previous),
+            networks: [("eth0", network(stats, &details))].into(),
             memory: models::MemoryStats {
-                usage: stats.memory,
+                // As in Docker, clients subtract the inactive page cache, which they find in the details.
+                usage: details.memory_usage,
                 limit: stats.memory_limit,
-                details: Default::default(),
+                peak: details.memory_peak,
+                failures: details.memory_failures,
+                details: details.memory_stat,
             },
             pids: models::PidsStats {
                 current: stats.pids,
             },
-            networks: [("eth0", models::NetworkStats { received, sent })].into(),
             blkio: models::BlkioStats { bytes },
         }
+    }
+}
+
+fn network(stats: &v1::ContainerStats, details: &v2::GetCountersResponse) -> models::NetworkStats {
+    let received = details.received.unwrap_or_default();
+    let sent = details.sent.unwrap_or_default();
+    models::NetworkStats {
+        received: stats.net_received,
+        received_packets: received.packets,
+        receive_errors: received.errors,
+        receive_drops: received.dropped,
+        sent: stats.net_sent,
+        sent_packets: sent.packets,
+        send_errors: sent.errors,
+        send_drops: sent.dropped,
     }
 }
 
@@ -89,6 +134,9 @@ pub async fn stream(call: Call) -> Reply {
         read: "0001-01-01T00:00:00Z".into(),
     };
     let mut responses = call.backend.stream(rpc::STATS, &request).await?;
+    let wanted = message!(v2::GetCountersRequest {
+        reference: container.id.clone()
+    });
     let exited = v1::ContainerStats {
         id: container.id,
         name: container.name,
@@ -99,7 +147,13 @@ pub async fn stream(call: Call) -> Reply {
     streamed(JSON, |sink| async move {
         while let Some(mut response) = responses.next().await? {
             let stats = response.containers.pop();
-            let sample = counters.sample(stats.as_ref().unwrap_or(&exited), uptime()?);
+            let uptime = uptime()?;
+            let details = match call.backend.call(rpc::GET_COUNTERS, &wanted).await {
+                // It has exited.
+                Err(error) if error.status.is_client_error() => Default::default(),
+                details => details?,
+            };
+            let sample = counters.sample(stats.as_ref().unwrap_or(&exited), details, uptime);
             if std::mem::take(&mut skips) && stats.is_some() {
                 continue;
             }
@@ -128,7 +182,7 @@ mod tests {
                 cpu_time_ns: Some(used_ms * 1_000_000),
                 ..Default::default()
             };
-            let shown = counters.sample(&stats, Duration::from_secs(uptime_s));
+            let shown = counters.sample(&stats, Default::default(), Duration::from_secs(uptime_s));
             let shown = skep_docker::model::to_json(&shown);
             ["precpu_stats", "cpu_stats"].map(|key| {
                 let values = [

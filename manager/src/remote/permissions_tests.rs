@@ -24,6 +24,7 @@ const INSIDE: &[&str] = &[
     "/skep.v1.Standalone/",
     "/skep.v1.VolumeTransfer/",
     "/skep.v1.Volumes/",
+    "/skep.v2.ContainerCounters/",
     "/skep.v2.IncomingVolumes/",
     "/skep.v2.NodeImages/",
     "/skep.v2.NodeProxy/",

@@ -7,6 +7,7 @@
 mod attach;
 mod bridges;
 mod cadvisor;
+mod counters;
 mod describe;
 mod details;
 mod diagnosis;

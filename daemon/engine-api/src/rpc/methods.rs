@@ -2,7 +2,7 @@
 
 use std::marker::PhantomData;
 
-use skep_proto::wire::v1;
+use skep_proto::wire::{v1, v2};
 
 /// A method with its request and response messages.
 pub struct Method<Request, Response> {
@@ -19,6 +19,11 @@ impl<Request, Response> Method<Request, Response> {
         }
     }
 }
+
+pub const GET_COUNTERS: Method<v2::GetCountersRequest, v2::GetCountersResponse> = Method {
+    path: "/skep.v2.ContainerCounters/GetCounters",
+    messages: PhantomData,
+};
 
 macro_rules! methods {
     ($($name:ident = $service:ident.$method:ident($request:ident) -> $response:ident;)+) => {

@@ -1,0 +1,127 @@
+//! The words with which Docker's errors start. Wrappers of its clients match them, so skep's own message follows them.
+
+use http::StatusCode;
+
+use crate::error::Error;
+
+/// The start of an error with a certain status.
+pub struct Phrase {
+    status: StatusCode,
+    text: String,
+}
+
+impl Phrase {
+    fn new(status: StatusCode, text: String) -> Self {
+        Self { status, text }
+    }
+
+    /// For a missing service, task, node, secret, config or network.
+    pub fn missing(kind: &str, name: &str) -> Self {
+        Self::new(StatusCode::NOT_FOUND, format!("{kind} {name} not found"))
+    }
+
+    pub fn missing_container(name: &str) -> Self {
+        Self::new(StatusCode::NOT_FOUND, format!("No such container: {name}"))
+    }
+
+    pub fn missing_image(name: &str) -> Self {
+        Self::new(StatusCode::NOT_FOUND, format!("No such image: {name}"))
+    }
+
+    pub fn missing_file(path: &str, container: &str) -> Self {
+        let text = format!("Could not find the file {path} in container {container}");
+        Self::new(StatusCode::NOT_FOUND, text)
+    }
+
+    /// For the name of a new service, secret or config that is taken.
+    pub fn taken(kind: &str, name: &str) -> Self {
+        let conflict = match kind {
+            "service" => "name conflicts with an existing object: ",
+            _ => "",
+        };
+        let text = format!(
+            "rpc error: code = AlreadyExists desc = {conflict}{kind} {name} already exists"
+        );
+        Self::new(StatusCode::CONFLICT, text)
+    }
+
+    pub fn taken_by_network(name: &str) -> Self {
+        let text = format!("network with name {name} already exists");
+        Self::new(StatusCode::CONFLICT, text)
+    }
+
+    /// Puts the phrase before the message of an error that has its status, unless it is there.
+    pub fn start(&self, mut error: Error) -> Error {
+        if error.status == self.status && !error.message.starts_with(&self.text) {
+            error.message = format!("{}: {}", self.text, error.message);
+        }
+        error
+    }
+}
+
+/// Returns the phrases of a request whose errors can only be about the object in its path. An update also refers to other
+/// objects, so its handler adds the phrase.
+pub fn of_route(method: &str, path: &[&str]) -> Vec<Phrase> {
+    let conflict = |text: String| Phrase::new(StatusCode::CONFLICT, text);
+    match (method, path) {
+        (
+            "GET" | "DELETE",
+            [
+                kind @ ("services" | "tasks" | "nodes" | "secrets" | "configs" | "networks"),
+                name,
+                ..,
+            ],
+        ) => vec![Phrase::missing(kind.trim_end_matches('s'), name)],
+        ("POST", ["nodes", name, "update"]) => vec![Phrase::missing("node", name)],
+        ("GET" | "DELETE", ["volumes", name]) => vec![
+            Phrase::new(StatusCode::NOT_FOUND, format!("get {name}: no such volume")),
+            conflict(format!("remove {name}: volume is in use")),
+        ],
+        ("DELETE", ["containers", name]) => {
+            vec![conflict(format!("cannot remove container \"{name}\""))]
+        }
+        ("POST", ["containers", name, "kill"]) => {
+            vec![conflict(format!("cannot kill container: {name}"))]
+        }
+        ("DELETE", ["images", name @ ..]) => {
+            vec![conflict(format!(
+                "conflict: unable to delete {}",
+                name.join("/")
+            ))]
+        }
+        ("POST", ["images", name @ .., "push"]) => {
+            let name = name.join("/");
+            let text = format!("An image does not exist locally with the tag: {name}");
+            vec![Phrase::new(StatusCode::NOT_FOUND, text)]
+        }
+        _ => Vec::new(),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn an_error_starts_with_the_phrase_of_its_route_and_status() {
+        for (request, status, expected) in [
+            ("DELETE services web", 404, "service web not found: advice"),
+            ("GET tasks a logs", 404, "task a not found: advice"),
+            ("GET volumes a", 404, "get a: no such volume: advice"),
+            (
+                "DELETE volumes a",
+                409,
+                "remove a: volume is in use: advice",
+            ),
+            ("DELETE services web", 503, "advice"),
+            ("POST services web update", 404, "advice"),
+        ] {
+            let words = Vec::from_iter(request.split(' '));
+            let mut error = Error::new(StatusCode::from_u16(status).unwrap(), "advice");
+            for phrase in of_route(words[0], &words[1..]) {
+                error = phrase.start(phrase.start(error));
+            }
+            assert_eq!(error.message, expected, "{request}");
+        }
+    }
+}

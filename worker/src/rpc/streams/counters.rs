@@ -1,0 +1,66 @@
+//! The RPC service for the detailed counters of a container, which the statistics of the Engine API have.
+
+use std::time::Duration;
+
+use skep_proto::message;
+use skep_proto::wire::v2;
+use skep_proto::wire::v2::container_counters_server::ContainerCounters;
+use skep_runtime::runtime::Container;
+use tonic::{Request, Response, Status};
+
+use super::{StreamServer, stats};
+
+#[tonic::async_trait]
+impl ContainerCounters for StreamServer {
+    async fn get_counters(
+        &self,
+        request: Request<v2::GetCountersRequest>,
+    ) -> Result<Response<v2::GetCountersResponse>, Status> {
+        self.admit(&request)?;
+        let container = self.find(&request.into_inner().reference)?;
+        if container.ended().is_some() {
+            return Err(Status::failed_precondition("the container is not running"));
+        }
+
+        let read = tokio::task::spawn_blocking(move || read(&container)).await;
+        read.map(Response::new)
+            .map_err(|_| Status::unavailable("the daemon is shutting down"))
+    }
+}
+
+/// Blocks.
+fn read(container: &Container) -> v2::GetCountersResponse {
+    let group = container.group();
+    let (cpu, memory) = (group.usage_details(), group.memory_counters());
+    let nanos = |time: Duration| u64::try_from(time.as_nanos()).unwrap_or(u64::MAX);
+
+    let interfaces = container.pid().map(stats::interfaces).unwrap_or_default();
+    let sum = |column: usize| {
+        let values = interfaces
+            .values()
+            .filter_map(|columns| columns.get(column));
+        values.copied().fold(0, u64::saturating_add)
+    };
+    // The columns of each direction are bytes, packets, errors and drops.
+    let packets = |bytes: usize| {
+        message!(v2::PacketCounters {
+            packets: sum(bytes + 1),
+            errors: sum(bytes + 2),
+            dropped: sum(bytes + 3),
+        })
+    };
+
+    message!(v2::GetCountersResponse {
+        cpu_user_ns: nanos(cpu.user),
+        cpu_system_ns: nanos(cpu.system),
+        cpu_periods: cpu.periods,
+        cpu_throttled_periods: cpu.throttled_periods,
+        cpu_throttled_ns: nanos(cpu.throttled),
+        memory_usage: memory.usage,
+        memory_peak: memory.peak,
+        memory_failures: memory.failures,
+        memory_stat: memory.stat,
+        received: Some(packets(0)),
+        sent: Some(packets(stats::SENT_COLUMN)),
+    })
+}
