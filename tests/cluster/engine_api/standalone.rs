@@ -3,7 +3,9 @@
 mod commits;
 mod copies;
 mod damage;
+mod inside;
 mod isolation;
+mod scripts;
 
 use serde_json::json;
 use skep_harness::packages;
@@ -102,6 +104,14 @@ macro_rules! slow_tests {
 }
 
 slow_tests! {
+    a_jvm_sees_its_limits: on_new_node(inside::jvm),
+    a_container_looks_like_dockers_from_inside: on_new_node(inside::compared_with_dockerd),
+    the_domain_name_is_in_the_hosts_file: on_new_node(inside::domain_name),
+    the_gateway_of_a_bridge_stands_for_the_node: on_new_node(inside::gateway),
+    each_oom_kill_is_reported: on_new_node(scripts::oom_kills),
+    dockers_usual_requests_are_accepted: on_new_node(scripts::usual_requests),
+    errors_start_with_dockers_phrases: on_new_node(scripts::phrases),
+    a_removed_task_container_frees_its_image: on_new_node(scripts::image_clean_up),
     containers_are_created_started_stopped_and_removed: with_both_clients(life_cycle),
     volumes_are_filled_shared_and_removed: with_both_clients(volumes),
     cp_refuses_a_target_that_the_container_would_not_see: with_both_clients(copies::refused_copies),

@@ -1,0 +1,162 @@
+//! What clean-up jobs, monitors and wrappers of the `docker` client expect of the daemon.
+
+use super::Swarm;
+
+const SERVICE: &str = "docker service create -q --update-monitor 100ms --stop-signal KILL";
+
+pub(super) fn oom_kills(swarm: &Swarm) {
+    swarm.run(&format!(
+        "docker swarm init; docker run -d --name server -m 24m box sleep 999
+         {SERVICE} --name task --limit-memory 24m box sleep 999"
+    ));
+    for id in swarm.run("docker ps -q").lines() {
+        let killed = format!("docker inspect -f '{{{{.State.OOMKilled}}}}' {id}");
+        let events = format!(
+            "docker events --since 0 --until 0s -f container={id} -f event=oom -f event=die \
+             --format '{{{{.Action}}}}' | xargs"
+        );
+        swarm.is(&killed, "false");
+
+        for expected in ["oom", "oom oom"] {
+            swarm.exits(&format!("docker exec {id} tail /dev/zero"), 137);
+            swarm.until(&events, expected);
+            swarm.is(&killed, "true");
+        }
+        swarm.run(&format!("docker kill {id}"));
+        swarm.until(&events, "oom oom die");
+        swarm.is(&killed, "true");
+    }
+
+    let restarted = "docker start server; docker inspect -f '{{.State.OOMKilled}}' server";
+    swarm.is(restarted, "server\nfalse");
+    swarm.run("docker service rm task");
+    swarm.until("docker ps -aq | wc -l", "1");
+}
+
+pub(super) fn usual_requests(swarm: &Swarm) {
+    swarm.run(
+        "docker swarm init; docker run -d --name home --network host --cpus 0.5 box sleep 999",
+    );
+    for options in ["aux", "-o pid,args", "axf"] {
+        let count = format!("docker top home {options} | tee top | wc -l; grep -c 'sleep 999' top");
+        swarm.is(&count, "2\n1");
+    }
+    swarm.refuses("docker top home -o args", "PID");
+
+    let (_, stats) = swarm.request("node-1", "", "GET /containers/home/stats?stream=0", "");
+    for pointer in [
+        "/cpu_stats/throttling_data/periods",
+        "/memory_stats/stats/pgfault",
+        "/memory_stats/usage",
+    ] {
+        let value = stats.pointer(pointer).and_then(serde_json::Value::as_u64);
+        assert!(value > Some(0), "{pointer}: {stats}");
+    }
+    assert!(stats["networks"]["eth0"]["tx_packets"].is_u64(), "{stats}");
+
+    swarm.refuses("docker network disconnect host home", "host network");
+    swarm.run(
+        "docker stop -t 0 home; docker network disconnect -f host home; docker network connect host home
+         docker start home; docker system prune -f --filter 'label!=keep'",
+    );
+
+    secret_labels(swarm);
+    swarm.run(
+        "skep service create -d --name red --replicas 0 --constraint Node.Labels.zone==red \
+         --placement-pref spread=Node.ID box; skep service rm red",
+    );
+}
+
+fn secret_labels(swarm: &Swarm) {
+    let version = swarm.run(
+        "printf one | docker secret create key - > /dev/null; docker secret inspect -f '{{.Version.Index}}' key",
+    );
+    let line = format!("POST /secrets/key/update?version={version}");
+    let body = r#"{"Name": "key", "Labels": {"team": "shop"}}"#;
+    let (status, response) = swarm.request("node-1", "", &line, body);
+    assert_eq!(status, 200, "{response}");
+    swarm.is(
+        "docker secret inspect -f '{{.Spec.Labels.team}}' key",
+        "shop",
+    );
+
+    swarm.run(&format!(
+        "{SERVICE} --name reader --secret key box sleep 999"
+    ));
+    swarm.is("skep exec reader.1 cat /run/secrets/key", "one");
+    swarm.run("docker service rm reader");
+    swarm.until("docker ps -aq | wc -l", "1");
+}
+
+pub(super) fn phrases(swarm: &Swarm) {
+    swarm.run(
+        "docker swarm init; docker create --name db -v data:/data box; echo a | docker secret create key -
+         docker network create -d overlay back; docker service create -d --replicas 0 --name web box",
+    );
+    for (command, phrase) in [
+        ("service rm absent", "service absent not found"),
+        ("node rm absent", "node absent not found"),
+        ("secret rm absent", "secret absent not found"),
+        ("config rm absent", "config absent not found"),
+        ("network connect absent db", "network absent not found"),
+        ("network connect bridge absent", "No such container: absent"),
+        ("save -o saved absent", "No such image: absent"),
+        ("volume rm data", "remove data: volume is in use"),
+        ("rmi box", "conflict: unable to delete box"),
+        ("kill db", "cannot kill container: db"),
+        (
+            "create --name db box",
+            "Conflict. The container name \"/db\"",
+        ),
+        (
+            "network create -d overlay back",
+            "network with name back already exists",
+        ),
+        (
+            "secret create key /etc/hostname",
+            "secret key already exists",
+        ),
+        (
+            "service create -d --name web box",
+            "service web already exists",
+        ),
+    ] {
+        swarm.refuses(&format!("docker {command}"), phrase);
+    }
+
+    // Some versions of the client replace these with their own words.
+    for (path, phrase) in [
+        ("networks/absent", "network absent not found: "),
+        ("volumes/absent", "get absent: no such volume: "),
+        ("tasks/absent", "task absent not found: "),
+        (
+            "containers/db/archive?path=/absent",
+            "Could not find the file /absent in container db: ",
+        ),
+    ] {
+        let (status, body) = swarm.request("node-1", "", &format!("GET /{path}"), "");
+        let message = body["message"].as_str().unwrap();
+        assert!(status == 404 && message.starts_with(phrase), "{body}");
+    }
+    swarm.run("docker service rm web");
+}
+
+pub(super) fn image_clean_up(swarm: &Swarm) {
+    swarm.run(&format!(
+        "docker swarm init; docker create --name keeper --label keep box
+         for n in 1 2 3; do docker import -c \"ENV N=$n\" root.tar localhost/app:$n; done
+         {SERVICE} --name web localhost/app:1 /bin/sleep 999
+         for n in 2 3; do docker service update -q --image localhost/app:$n web; done
+         docker container prune -f --filter 'label!=keep'; docker image prune -af"
+    ));
+    let tags = "docker images --format '{{.Tag}}' localhost/app | sort | xargs";
+    swarm.is(tags, "2 3");
+
+    swarm.is(
+        "docker service rollback -q web > /dev/null; skep exec web.1 sh -c 'echo $N'",
+        "2",
+    );
+    swarm.run("docker service rm web");
+    swarm.until("docker ps -aq | wc -l", "1");
+    swarm.run("docker rmi -f localhost/app:2 localhost/app:3");
+}
