@@ -77,9 +77,6 @@ pub fn of_route(method: &str, path: &[&str]) -> Vec<Phrase> {
             Phrase::new(StatusCode::NOT_FOUND, format!("get {name}: no such volume")),
             conflict(format!("remove {name}: volume is in use")),
         ],
-        ("DELETE", ["containers", name]) => {
-            vec![conflict(format!("cannot remove container \"{name}\""))]
-        }
         ("POST", ["containers", name, "kill"]) => {
             vec![conflict(format!("cannot kill container: {name}"))]
         }

@@ -60,6 +60,12 @@ pub(super) fn usual_requests(swarm: &Swarm) {
          docker start home; docker system prune -f --filter 'label!=keep'",
     );
 
+    swarm.run(
+        "network=$(docker network create -d overlay back)
+         docker service create -q --name job --mode replicated-job --network back box true
+         docker network disconnect $network $(docker ps -aq -f name=job); docker service rm job",
+    );
+
     secret_labels(swarm);
     swarm.run(
         "skep service create -d --name red --replicas 0 --constraint Node.Labels.zone==red \
@@ -83,7 +89,10 @@ fn secret_labels(swarm: &Swarm) {
     swarm.run(&format!(
         "{SERVICE} --name reader --secret key box sleep 999"
     ));
-    swarm.is("skep exec reader.1 cat /run/secrets/key", "one");
+    swarm.is(
+        "docker exec $(docker ps -q -f name=reader) cat /run/secrets/key",
+        "one",
+    );
     swarm.run("docker service rm reader");
     swarm.until("docker ps -aq | wc -l", "1");
 }
@@ -153,7 +162,7 @@ pub(super) fn image_clean_up(swarm: &Swarm) {
     swarm.is(tags, "2 3");
 
     swarm.is(
-        "docker service rollback -q web > /dev/null; skep exec web.1 sh -c 'echo $N'",
+        "docker service rollback -q web > /dev/null; docker exec $(docker ps -q) sh -c 'echo $N'",
         "2",
     );
     swarm.run("docker service rm web");
