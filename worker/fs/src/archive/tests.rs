@@ -2,6 +2,12 @@
 
 use std::fs;
 use std::os::unix::fs::{MetadataExt, PermissionsExt, symlink};
+use std::path::PathBuf;
+use std::process::Command;
+use std::time::{Duration, Instant};
+
+use nix::mount::{MntFlags, umount2};
+use nix::sched::{CloneFlags, unshare};
 
 use super::*;
 
@@ -186,32 +192,61 @@ fn a_file_that_shrinks_fails_the_copy_and_replaces_nothing() {
     assert_eq!(fs::read(to.path().join("log")).unwrap(), b"old");
 }
 
+/// An empty ext4 in a mount namespace of this thread. It gives a new file the lowest free inode number, and no other process
+/// takes that number first.
+struct PrivateExt4(tempfile::TempDir);
+
+impl PrivateExt4 {
+    fn new() -> Self {
+        unshare(CloneFlags::CLONE_NEWNS).expect("this test needs root");
+        let directory = tempfile::tempdir().unwrap();
+        // Without a journal ext4 avoids recently freed inodes, and smaller inodes have no creation time.
+        let script = "mount --make-rprivate /; truncate -s 8M disk; mkfs.ext4 -q -j -I 256 disk
+            mkdir mounted; mount -o loop disk mounted; rmdir mounted/lost+found";
+        let mut shell = Command::new("sh");
+        let shell = shell.args(["-ec", script]).current_dir(directory.path());
+        let output = shell.output().unwrap();
+        assert!(output.status.success(), "{output:?}");
+        Self(directory)
+    }
+
+    fn path(&self) -> PathBuf {
+        self.0.path().join("mounted")
+    }
+}
+
+impl Drop for PrivateExt4 {
+    fn drop(&mut self) {
+        umount2(&self.path(), MntFlags::MNT_DETACH).unwrap();
+    }
+}
+
 #[test]
 fn a_new_file_with_a_reused_inode_number_is_no_link_to_the_old_one() {
-    let (from, to) = (tempfile::tempdir().unwrap(), tempfile::tempdir().unwrap());
+    let (from, to) = (PrivateExt4::new(), tempfile::tempdir().unwrap());
     let at = |name: &str| from.path().join(name);
     fs::create_dir(at("z")).unwrap();
     fs::write(at("a"), "old").unwrap();
     fs::hard_link(at("a"), at("b")).unwrap();
-    let inode = |name: &str| fs::metadata(at(name)).unwrap().ino();
-    let old = inode("a");
-    let (packed, bytes) = pack_during(from.path(), || {
-        #[expect(
-            clippy::disallowed_methods,
-            reason = "file times advance with the kernel's tick"
-        )]
-        std::thread::sleep(std::time::Duration::from_millis(20));
+    let old = fs::metadata(at("a")).unwrap();
+
+    let (packed, bytes) = pack_during(&from.path(), || {
         fs::remove_file(at("a")).unwrap();
         fs::remove_file(at("b")).unwrap();
-        // ext4 and XFS soon use the number again.
-        for number in 0..200 {
-            let name = number.to_string();
-            fs::write(at(&name), "new").unwrap();
-            if inode(&name) == old || number == 199 {
-                return fs::hard_link(at(&name), at("z/new")).unwrap();
+        // File times advance with the kernel's tick, and a process that another test forks holds the old inode until its exec.
+        let deadline = Instant::now() + Duration::from_secs(30);
+        loop {
+            fs::write(at("new"), "new").unwrap();
+            let new = fs::metadata(at("new")).unwrap();
+            if new.ino() == old.ino() && new.created().unwrap() != old.created().unwrap() {
+                break;
             }
+            assert!(Instant::now() < deadline, "the inode number is not reused");
+            fs::remove_file(at("new")).unwrap();
         }
+        fs::hard_link(at("new"), at("z/new")).unwrap();
     });
+
     packed.unwrap();
     unpack(to.path(), "/", &bytes).unwrap();
     assert_eq!(fs::read_to_string(to.path().join("z/new")).unwrap(), "new");
