@@ -1,9 +1,12 @@
-//! Tests that a container that starts from the small mount namespace gets the node's mounts that it binds.
+//! Tests that a container starts without a copy of the node's mounts, and still gets those that it binds.
 
 use super::rig::{Rig, output};
 use crate::bundle::{Attachment, Bind};
 use nix::sched::{CloneFlags, unshare};
-use rustix::mount::{MountPropagationFlags, UnmountFlags, mount_change, unmount};
+use rustix::io::Errno;
+use rustix::mount::{
+    MountPropagationFlags, UnmountFlags, mount_bind_recursive, mount_change, unmount,
+};
 use skep_proto::spec::Propagation;
 use std::path::Path;
 use std::process::Command;
@@ -25,6 +28,57 @@ fn shell(directory: &Path, script: &str) {
         .current_dir(directory)
         .status();
     assert!(status.unwrap().success(), "{script}");
+}
+
+/// Adds mounts below the mount point `top` until this thread's namespace has reached `fs.mount-max`.
+fn fill_mount_table(top: &Path) {
+    let limit = std::fs::read_to_string("/proc/sys/fs/mount-max").unwrap();
+    let limit: u32 = limit.trim().parse().unwrap();
+    assert!(limit <= 1 << 20, "fs.mount-max is too high for this test");
+
+    let copy = |source: &Path, name: String| {
+        std::fs::create_dir(top.join(&name)).unwrap();
+        let result = mount_bind_recursive(source, top.join(name));
+        assert!(matches!(result, Ok(()) | Err(Errno::NOSPC)), "{result:?}");
+        result.is_ok()
+    };
+
+    // The tree at `top/N` has 2^N mounts, so copies of these trees fill the rest exactly.
+    let mut doublings = 0;
+    while copy(top, doublings.to_string()) {
+        doublings += 1;
+    }
+    for power in (0..doublings).rev() {
+        copy(&top.join(power.to_string()), format!("rest-{power}"));
+    }
+}
+
+/// The limit is per namespace, so other tests cannot change the result. Nothing can be mounted in a copy of a full one.
+#[tokio::test]
+async fn a_start_copies_no_mount_of_the_node() {
+    let rig = isolated("many-mounts");
+    shell(rig.path(), "mkdir many; mount -t tmpfs many many");
+    fill_mount_table(&rig.path().join("many"));
+
+    let create = async |id: &str, propagation| {
+        let mut plan = rig.plan(id, "exit 0");
+        plan.mounts = vec![Attachment::Bind(Bind {
+            propagation,
+            ..Bind::new(rig.path().join("rootfs"), "/mnt")
+        })];
+        rig.runtime.create(&plan.bundle()).await
+    };
+    let private = create("private", Propagation::Rprivate).await;
+    // A bind that receives the node's mounts needs the copy.
+    let propagated = create("propagated", Propagation::Rslave).await;
+    unmount(rig.path().join("many"), UnmountFlags::DETACH).unwrap();
+
+    let container = private.unwrap();
+    container.start().await.unwrap();
+    assert_eq!(container.wait().await.code, 0);
+    container.delete().await.unwrap();
+    let error = skep_proto::error::with_causes(&propagated.unwrap_err());
+    assert!(error.contains("No space left on device"), "{error}");
 }
 
 #[tokio::test]
