@@ -19,13 +19,9 @@ fn is_alive(pid: i32) -> bool {
     })
 }
 
-/// Not a test of its own: the daemon of the next test, which makes a container and is killed.
-#[tokio::test]
-async fn a_daemon_that_dies() {
-    let Ok(root) = std::env::var(ROLE) else {
-        return;
-    };
-    let (root, parent) = root.split_once(',').unwrap();
+/// The body of the process that [`run_daemon`] starts: it creates a container and is killed.
+async fn create_a_container_and_die(role: &str) {
+    let (root, parent) = role.split_once(',').unwrap();
     let runtime = Runtime::open(RuntimePaths::below(Path::new(root), Path::new(parent))).unwrap();
     let layer = Path::new(root).join("layers/long");
     for part in ["upper", "work"] {
@@ -58,7 +54,7 @@ fn run_daemon(rig: &Rig) -> i32 {
         rig.path().display(),
         rig.paths.cgroup_parent.display()
     );
-    let name = "runtime::tests::outlive::a_daemon_that_dies";
+    let name = "runtime::tests::outlive::a_container_survives_daemon_death";
     let daemon = Command::new(std::env::current_exe().unwrap())
         .args(["--exact", name, "--nocapture"])
         .env(ROLE, role)
@@ -73,6 +69,11 @@ fn run_daemon(rig: &Rig) -> i32 {
 
 #[tokio::test]
 async fn a_container_survives_daemon_death() {
+    // A test binary has no entry point but its tests, so `run_daemon` starts this one.
+    if let Ok(role) = std::env::var(ROLE) {
+        return create_a_container_and_die(&role).await;
+    }
+
     let rig = Rig::new("outlive");
     let pid = run_daemon(&rig);
     assert!(is_alive(pid));
