@@ -1,7 +1,6 @@
 //! Runs a test in its own mount namespace and runtime.
 
 use std::cell::Cell;
-use std::io::Write;
 use std::path::PathBuf;
 
 use nix::mount::{MsFlags, mount};
@@ -52,12 +51,12 @@ where
     let create = "ip link add v0 type veth && ip link add m0 link v0 type macvlan";
     let mut probe = std::process::Command::new("unshare");
     let probe = probe.args(["--net", "sh", "-c", create]).output().unwrap();
-    if String::from_utf8_lossy(&probe.stderr).contains("Unknown device type") {
-        // Bypasses the capture of test output.
-        let warning =
-            "warning: this kernel has no macvlan, so shared bridge ports are not tested\n";
-        return std::io::stderr().write_all(warning.as_bytes()).unwrap();
-    }
+    assert!(
+        probe.status.success(),
+        "cannot create a macvlan device, which the tests of shared bridge ports need; try `modprobe macvlan`: {}",
+        String::from_utf8_lossy(&probe.stderr)
+    );
+
     for count in [1, 0] {
         DEDICATED_PORTS.set(Some(count));
         run(&test);
