@@ -62,7 +62,7 @@ pub fn until_idle() -> anyhow::Result<()> {
     };
     for _ in 0..60 {
         let (idle, total) = ticks()?;
-        std::thread::park_timeout(Duration::from_secs(1));
+        skep_harness::cluster::pause(Duration::from_secs(1));
         let after = ticks()?;
         if 100 * (after.0 - idle) > 92 * (after.1 - total) {
             return Ok(());

@@ -74,7 +74,7 @@ impl Rig {
 
     /// Times a command inside its node, so that entering the node does not count.
     fn time(&self, tool: Tool, arguments: &str) -> anyhow::Result<Duration> {
-        std::thread::park_timeout(PAUSE);
+        skep_harness::cluster::pause(PAUSE);
         let program = match tool {
             Tool::Skep => &self.skep,
             Tool::Docker => "DOCKER_BUILDKIT=0 docker",

@@ -52,7 +52,7 @@ impl Api {
 
     /// Times a list that must have `length` items.
     fn time(&self, path: &str, length: usize) -> anyhow::Result<Duration> {
-        std::thread::park_timeout(PAUSE);
+        skep_harness::cluster::pause(PAUSE);
         let (body, taken) = self.request("GET", path, "")?;
         let items: Vec<serde::de::IgnoredAny> = serde_json::from_str(&body)?;
         ensure!(items.len() == length, "{path} has {} items", items.len());

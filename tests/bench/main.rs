@@ -169,7 +169,7 @@ async fn one_node(selected: &impl Fn(&str) -> bool) -> anyhow::Result<Vec<Line>>
     let mut lines = Vec::new();
     if selected("memory") {
         // Nothing tells that a daemon has come to rest.
-        std::thread::park_timeout(IDLE);
+        skep_harness::cluster::pause(IDLE);
         lines.push(start::memory(&cluster).context("memory")?);
     }
     if selected("start") {

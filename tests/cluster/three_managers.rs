@@ -6,9 +6,13 @@ use std::sync::atomic::{AtomicBool, AtomicUsize};
 use std::time::Duration;
 
 use serde_json::Value;
-use skep_harness::cluster::{Cluster, node};
+use skep_harness::cluster::{Cluster, node, pause};
+use skep_proto::cluster::ClusterSpec;
 
 use crate::SKEP;
+
+/// A partition of this length must not mark a node down at the default settings.
+const BRIEF_PARTITION: Duration = Duration::from_secs(2);
 
 fn spread(cluster: &Cluster, on: &str, service: &str) -> BTreeSet<String> {
     let tasks = cluster.running(on, service);
@@ -31,6 +35,21 @@ fn three_replicas(cluster: &Cluster) {
             "skep/hello",
         ],
     );
+}
+
+/// The id and the process of each running task of `web`.
+fn containers(cluster: &Cluster) -> BTreeSet<String> {
+    let tasks = cluster.running("node-1", "web");
+    tasks
+        .iter()
+        .map(|task| format!("{} {}", task["id"], task["pid"]))
+        .collect()
+}
+
+#[track_caller]
+fn assert_no_node_was_down(cluster: &Cluster) {
+    let events = cluster.typed("node-1", "events --since rev:0 --until 0s -f event=down");
+    assert_eq!(events, "", "{}", cluster.logs());
 }
 
 #[test]
@@ -135,14 +154,36 @@ fn a_restarting_leader_keeps_its_tasks() {
     );
     let enter = "nsenter --net=$(ls /run/skep/netns/task-* | head -1)";
     cluster.shell(&old, &format!("{enter} bash -c '{client}' >/dev/null 2>&1"));
-    // A node that has said nothing is lost after three seconds of silence.
-    std::thread::park_timeout(Duration::from_secs(5));
+    // A node that had not announced its restart would be down after one timeout, counted from the new leader's start.
+    cluster.until("another manager leads", || {
+        cluster.leader(other).is_some_and(|leader| leader != old)
+    });
+    pause(2 * ClusterSpec::default().down_after);
     cluster.start(&old);
     cluster.until("the query is answered", || {
         cluster.shell(&old, "cat /run/response").trim() == "OK"
     });
     cluster.until("all nodes are ready", || cluster.ready() == 3);
     assert_eq!(before, ids());
+}
+
+#[test]
+#[ignore = "slow tier"]
+fn a_killed_daemon_restarts_within_the_default_timeout() {
+    let cluster = Cluster::alone(SKEP, 1, 1);
+    three_replicas(&cluster);
+    assert_eq!(spread(&cluster, "node-1", "web").len(), 2);
+    let before = containers(&cluster);
+    let sessions = cluster.logged("node-2", "session opened");
+
+    cluster.lab.kill_daemon("node-2").unwrap();
+    cluster.start("node-2");
+    cluster.until("the node has a new session", || {
+        cluster.logged("node-2", "session opened") > sessions
+    });
+
+    assert_no_node_was_down(&cluster);
+    assert_eq!(containers(&cluster), before);
 }
 
 #[test]
@@ -168,24 +209,17 @@ fn the_cluster_recovers_when_all_nodes_restart_in_any_order() {
 fn a_brief_partition_changes_nothing() {
     let cluster = Cluster::alone(SKEP, 1, 2);
     three_replicas(&cluster);
-    let ids = |tasks: Vec<Value>| -> BTreeSet<String> {
-        tasks
-            .iter()
-            .map(|task| format!("{} {}", task["id"], task["pid"]))
-            .collect()
-    };
-    let before = ids(cluster.running("node-1", "web"));
-    for _ in 0..3 {
+    let before = containers(&cluster);
+    let defaults = ClusterSpec::default();
+    for round in 0..3 {
         cluster.lab.cut("node-3").unwrap();
-        // Two seconds of silence are what is tested.
-        std::thread::park_timeout(Duration::from_secs(2));
+        pause(BRIEF_PARTITION);
         cluster.lab.heal("node-3").unwrap();
-        // Beyond its deadline; and the next cut begins a third of a beat later.
-        std::thread::park_timeout(Duration::from_millis(2160));
+        // A node that does not reconnect is down after this. Each cut starts at another point between two heartbeats.
+        pause(defaults.down_after + defaults.heartbeat * (round + 1) / 3);
     }
-    let down = cluster.typed("node-1", "events --since rev:0 --until 0s -f event=down");
-    assert_eq!(down, "");
-    assert_eq!(before, ids(cluster.running("node-1", "web")));
+    assert_no_node_was_down(&cluster);
+    assert_eq!(containers(&cluster), before);
 }
 
 #[test]

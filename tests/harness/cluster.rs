@@ -98,8 +98,15 @@ impl Cluster {
     /// # Panics
     /// When it cannot be made.
     pub fn alone(program: &str, managers: usize, workers: usize) -> Self {
-        let nodes = managers + workers;
-        Self::in_turn(program, nodes, &[], MachineLock::alone()).founded(managers, workers)
+        Self::bare_alone(program, managers + workers).founded(managers, workers)
+    }
+
+    /// As [`Self::bare`], with the machine to itself like [`Self::alone`].
+    ///
+    /// # Panics
+    /// When the lab cannot be created.
+    pub fn bare_alone(program: &str, nodes: usize) -> Self {
+        Self::in_turn(program, nodes, &[], MachineLock::alone())
     }
 
     /// Makes a cluster of bare machines: managers, then workers, all ready.
@@ -142,6 +149,9 @@ impl Cluster {
 
     /// Runs `work`, which restarts the daemon of `node` without a clean stop, while no node can count as down. A start syncs
     /// several times, so on a busy disk it outlasts the default timeout and the node loses its tasks. Node-1 is a manager.
+    ///
+    /// This is for tests that share the machine and are not about the duration of the restart. A test that has the machine
+    /// [alone](Self::alone) keeps the default timeout.
     pub fn keeping_up<T>(&self, node: &str, work: impl FnOnce() -> T) -> T {
         let set_timeout = |timeout: &str| {
             let sessions = || self.logged(node, "session opened");
@@ -392,6 +402,16 @@ impl Drop for Cluster {
         if let Err(error) = self.lab.clone().down() {
             eprintln!("the lab did not go down: {error}");
         }
+    }
+}
+
+/// Waits for the whole `duration`, where the time itself is tested. Otherwise use [`Cluster::until`].
+///
+/// A single `park_timeout` is not enough: each command leaves its thread unparked, so the next park returns at once.
+pub fn pause(duration: Duration) {
+    let started = Instant::now();
+    while let Some(left) = duration.checked_sub(started.elapsed()) {
+        std::thread::park_timeout(left);
     }
 }
 
