@@ -21,12 +21,11 @@ fn row(cluster: &Cluster, on: &str, name: &str) -> Value {
 #[test]
 #[ignore = "slow tier"]
 fn nodes_and_tasks_outlast_partial_failures() {
-    let cluster = Cluster::bare(SKEP, 5);
+    // The change of route has to fit into the default timeout, which needs a quiet machine.
+    let cluster = Cluster::bare_alone(SKEP, 5);
     cluster.lab.add_disk(HUNG).unwrap();
     cluster.until("its daemon listens", || cluster.listens(HUNG));
     let cluster = cluster.founded(3, 2);
-    // A loaded machine needs longer than the default to change routes.
-    cluster.typed("node-1", "swarm update --down-after 8s");
     let create = "service create --name fenced --on-partition stop --constraint node.hostname==node-4 skep/hello";
     cluster.typed("node-1", create);
     let fenced = |on: &str| -> Vec<Value> {
