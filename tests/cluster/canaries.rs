@@ -103,9 +103,9 @@ fn a_failed_canary_rolls_back_and_a_held_one_survives_leader_loss() {
         "1",
         "--args",
         "exit 3",
-        // A busy node may take more than a second to report the exit. The rollback restores this too.
-        "--update-monitor",
-        "1m",
+        // With a health check the task never counts as running, so its exit is a failure however late it is reported.
+        "--health-cmd",
+        "false",
         "--update-failure-action",
         "rollback",
     ];
