@@ -1,6 +1,6 @@
 //! Exit codes and rollbacks on real daemons, for what the simulation leaves out: the commands themselves and stored contents.
 
-use skep_harness::cluster::{Cluster, CommandOutput};
+use skep_harness::cluster::CommandOutput;
 
 use crate::secrets::{cluster, filed};
 use crate::stacks::Folder;
@@ -29,7 +29,10 @@ fn expect(output: &CommandOutput, code: i32, expected: &str) {
     );
 }
 
-fn failures_are_reported_again_and_to_nobody_else(cluster: &Cluster) {
+#[test]
+#[ignore = "slow tier"]
+fn a_failed_job_update_fails_again_and_can_be_rolled_back() {
+    let cluster = cluster(1, 0);
     let tried = |line: &str| cluster.tried("node-1", line);
     let script = "test -z \"$FAIL\"";
     let create =
@@ -44,7 +47,13 @@ fn failures_are_reported_again_and_to_nobody_else(cluster: &Cluster) {
         );
     }
     expect(&tried("service rollback job"), 0, "");
+}
 
+#[test]
+#[ignore = "slow tier"]
+fn a_rolled_back_update_is_no_rollback_target_and_fails_no_later_command() {
+    let cluster = cluster(1, 0);
+    let tried = |line: &str| cluster.tried("node-1", line);
     let create = "service create --name web --update-monitor 0s --rollback-monitor 1s skep/hello";
     expect(&tried(create), 0, "goes unnoticed");
     let bad = "service update --entrypoint /missing --update-failure-action rollback web";
@@ -53,7 +62,10 @@ fn failures_are_reported_again_and_to_nobody_else(cluster: &Cluster) {
     expect(&tried("service scale web=2"), 0, "");
 }
 
-fn a_rollback_restores_contents_unless_they_were_revoked(cluster: &Cluster) {
+#[test]
+#[ignore = "slow tier"]
+fn a_rollback_restores_contents_unless_they_were_revoked() {
+    let cluster = cluster(1, 0);
     let page = || {
         let task = cluster.running("node-1", "shop_web").remove(0);
         cluster.skep(
@@ -64,7 +76,7 @@ fn a_rollback_restores_contents_unless_they_were_revoked(cluster: &Cluster) {
     let folder = Folder::new(STACK);
     let deploy = |content: &str| {
         folder.write(&STACK.replace("first", content));
-        expect(&folder.stack(cluster, &["deploy"]), 0, "");
+        expect(&folder.stack(&cluster, &["deploy"]), 0, "");
     };
     deploy("first");
     deploy("second");
@@ -73,7 +85,7 @@ fn a_rollback_restores_contents_unless_they_were_revoked(cluster: &Cluster) {
     assert_eq!(page(), "first");
 
     let rotated = filed(
-        cluster,
+        &cluster,
         &["config", "rotate", "--rolling", "shop_page"],
         "third",
     );
@@ -85,10 +97,15 @@ fn a_rollback_restores_contents_unless_they_were_revoked(cluster: &Cluster) {
         "keeps its new content",
     );
     assert_eq!(page(), "third");
+}
 
-    folder.write(FAILING_JOB);
+#[test]
+#[ignore = "slow tier"]
+fn each_deploy_reports_a_failed_job_once() {
+    let cluster = cluster(1, 0);
+    let folder = Folder::new(FAILING_JOB);
     for progress in ["0 out of 1 tasks", ""] {
-        let failed = folder.stack(cluster, &["deploy"]);
+        let failed = folder.stack(&cluster, &["deploy"]);
         expect(&failed, 11, progress);
         for once in [
             "the job failed",
@@ -98,12 +115,4 @@ fn a_rollback_restores_contents_unless_they_were_revoked(cluster: &Cluster) {
             assert_eq!(failed.err.matches(once).count(), 1, "{failed:?}");
         }
     }
-}
-
-#[test]
-#[ignore = "slow tier"]
-fn commands_report_true_outcomes_and_roll_back_to_what_ran() {
-    let cluster = cluster(1, 0);
-    failures_are_reported_again_and_to_nobody_else(&cluster);
-    a_rollback_restores_contents_unless_they_were_revoked(&cluster);
 }

@@ -31,6 +31,26 @@ fn workers(cluster: &Cluster) -> (&'static str, &'static str) {
     }
 }
 
+/// Starts a cluster in which `db` has written one line. Returns it with the two workers, as [`workers`] does.
+fn cluster_with_data() -> (Cluster, &'static str, &'static str) {
+    let cluster = cluster(1, 2);
+    cluster.typed("node-1", CREATE);
+    sh(&cluster, "echo first >/rows/log");
+    let (home, other) = workers(&cluster);
+    (cluster, home, other)
+}
+
+/// Continues on `other` with an empty volume while `home` is off, writes a line, and starts `home` again.
+fn replace_the_copy(cluster: &Cluster, home: &str, other: &str) {
+    cluster.lab.kill(home).unwrap();
+    cluster.until("the node is down", || cluster.ready() == 2);
+    cluster.typed("node-1", "volume use rows --empty");
+    runs_on(cluster, other);
+    sh(cluster, "echo second >>/rows/log");
+    cluster.start(home);
+    cluster.until("the node is back", || cluster.ready() == 3);
+}
+
 fn refused(cluster: &Cluster, line: &str, words: &str) {
     let output = cluster.tried("node-1", line);
     assert!(
@@ -46,25 +66,28 @@ fn copies(cluster: &Cluster) -> String {
     )
 }
 
-fn planned_changes_keep_the_data(cluster: &Cluster, home: &str, other: &str) {
-    let task = runs_on(cluster, home);
-    refused(cluster, &format!("node drain {home}"), "--move-volumes");
+#[test]
+#[ignore = "slow tier"]
+fn a_volume_survives_updates_scaling_and_a_redeploy() {
+    let (cluster, home, other) = cluster_with_data();
+    let task = runs_on(&cluster, home);
+    refused(&cluster, &format!("node drain {home}"), "--move-volumes");
     refused(
-        cluster,
+        &cluster,
         &format!("service update --constraint-add node.hostname=={other} db"),
         "volume move rows",
     );
     refused(
-        cluster,
+        &cluster,
         &format!("volume rm rows --node {home}"),
         "current copy of db.1",
     );
     refused(
-        cluster,
+        &cluster,
         "service update --label-add skep.on-volume-loss=never db",
         "expected wait or empty",
     );
-    assert_eq!(runs_on(cluster, home)["id"], task["id"]);
+    assert_eq!(runs_on(&cluster, home)["id"], task["id"]);
     cluster.typed(
         "node-1",
         &format!("node update --availability pause {home}"),
@@ -89,10 +112,13 @@ fn planned_changes_keep_the_data(cluster: &Cluster, home: &str, other: &str) {
         "node-1",
         &format!("node update --availability active {home}"),
     );
-    assert_eq!(sh(cluster, "cat /rows/log"), "first\nmigrated\n");
+    assert_eq!(sh(&cluster, "cat /rows/log"), "first\nmigrated\n");
 }
 
-fn the_user_decides_after_a_loss(cluster: &Cluster, home: &str, other: &str) {
+#[test]
+#[ignore = "slow tier"]
+fn a_task_waits_for_its_lost_volume_until_the_user_decides() {
+    let (cluster, home, other) = cluster_with_data();
     cluster.lab.kill(home).unwrap();
     cluster.until("the task says for what it waits", || {
         let tasks = cluster.typed("node-1", "service ps --no-trunc db");
@@ -100,33 +126,48 @@ fn the_user_decides_after_a_loss(cluster: &Cluster, home: &str, other: &str) {
             && tasks.contains("skep volume use rows --empty")
     });
     cluster.typed("node-1", "volume use rows --empty");
-    let message = runs_on(cluster, other)["message"].to_string();
+    let message = runs_on(&cluster, other)["message"].to_string();
     assert!(
         message.contains(&format!("earlier data of volume rows is on {home}")),
         "{message}"
     );
     assert_eq!(
-        sh(cluster, "echo second >>/rows/log; cat /rows/log"),
+        sh(&cluster, "echo second >>/rows/log; cat /rows/log"),
         "second\n"
     );
     cluster.start(home);
     cluster.until("the node is back", || cluster.ready() == 3);
-    assert!(copies(cluster).contains(&format!("rows@{home}=outdated")));
+    assert!(copies(&cluster).contains(&format!("rows@{home}=outdated")));
 }
 
-/// The backup says that the data is on `other`.
-fn nodes_correct_restored_managers(cluster: &Cluster, home: &str) {
+#[test]
+#[ignore = "slow tier"]
+fn nodes_correct_the_volume_records_of_restored_managers() {
+    let (cluster, home, other) = cluster_with_data();
+    replace_the_copy(&cluster, home, other);
+
+    // The backup says that the data is on `other`.
     cluster.typed("node-1", "swarm backup -o /tmp/backup");
     cluster.typed("node-1", &format!("volume use rows --node {home}"));
-    runs_on(cluster, home);
-    sh(cluster, "echo third >>/rows/log");
+    runs_on(&cluster, home);
+    sh(&cluster, "echo third >>/rows/log");
     cluster.typed("node-1", "swarm leave --force");
     cluster.typed("node-1", "swarm restore /tmp/backup");
-    runs_on(cluster, home);
-    assert_eq!(sh(cluster, "cat /rows/log"), "first\nmigrated\nthird\n");
+    runs_on(&cluster, home);
+    assert_eq!(sh(&cluster, "cat /rows/log"), "first\nthird\n");
+    cluster.until("the copy of the backup is outdated", || {
+        copies(&cluster).contains(&format!("rows@{other}=outdated"))
+    });
 }
 
-fn an_outdated_copy_is_set_aside(cluster: &Cluster, home: &str, other: &str) {
+#[test]
+#[ignore = "slow tier"]
+fn an_outdated_copy_is_set_aside() {
+    let (cluster, home, other) = cluster_with_data();
+    replace_the_copy(&cluster, home, other);
+    cluster.typed("node-1", &format!("volume use rows --node {home}"));
+    runs_on(&cluster, home);
+
     cluster.typed("node-1", "service update --on-volume-loss empty db");
     let drained = cluster.tried("node-1", &format!("node drain --wait {home}"));
     assert!(
@@ -136,8 +177,8 @@ fn an_outdated_copy_is_set_aside(cluster: &Cluster, home: &str, other: &str) {
                 .contains(&format!("volume rows stays on {home}")),
         "{drained:?}"
     );
-    runs_on(cluster, other);
-    assert_eq!(sh(cluster, "echo /rows/*"), "/rows/*\n");
+    runs_on(&cluster, other);
+    assert_eq!(sh(&cluster, "echo /rows/*"), "/rows/*\n");
     cluster.typed(other, "volume prune --all --force");
     let names = cluster.typed(other, "volume ls -q");
     let aside = names.lines().find(|it| it.starts_with("rows.outdated-"));
@@ -146,32 +187,16 @@ fn an_outdated_copy_is_set_aside(cluster: &Cluster, home: &str, other: &str) {
     let log = cluster.shell(other, &format!("cat {}/log", path.trim()));
     assert_eq!(log, "second\n");
     cluster.typed("node-1", &format!("volume rm rows --node {home}"));
-    cluster.until("the copy is gone", || !copies(cluster).contains(home));
+    cluster.until("the copy is gone", || !copies(&cluster).contains(home));
 }
 
 #[test]
 fn a_volume_moves_with_its_data_and_its_task() {
-    let cluster = cluster(1, 2);
-    cluster.typed("node-1", CREATE);
-    sh(&cluster, "echo first >/rows/log");
-    let (home, other) = workers(&cluster);
+    let (cluster, home, other) = cluster_with_data();
     refused(&cluster, &format!("node drain {home}"), "--move-volumes");
 
     cluster.typed("node-1", &format!("volume move rows --to {other}"));
 
     runs_on(&cluster, other);
     assert_eq!(sh(&cluster, "cat /rows/log"), "first\n");
-}
-
-#[test]
-#[ignore = "slow tier"]
-fn a_service_never_loses_sight_of_its_volume() {
-    let cluster = cluster(1, 2);
-    cluster.typed("node-1", CREATE);
-    sh(&cluster, "echo first >/rows/log");
-    let (home, other) = workers(&cluster);
-    planned_changes_keep_the_data(&cluster, home, other);
-    the_user_decides_after_a_loss(&cluster, home, other);
-    nodes_correct_restored_managers(&cluster, home);
-    an_outdated_copy_is_set_aside(&cluster, home, other);
 }
