@@ -154,7 +154,7 @@ fn pids(cluster: &Cluster, on: &str, services: &[&str], tasks: usize) -> Vec<i64
 #[test]
 #[ignore = "slow tier"]
 fn task_and_daemon_drills_match_an_external_observer() {
-    let cluster = Cluster::up(SKEP, 3, 1);
+    let cluster = Cluster::alone(SKEP, 3, 1);
     web(&cluster, "4");
     let on = asked_on(&cluster, "");
     let task = || passes(&cluster, || on.clone(), &["task", "web.1"]);
@@ -169,7 +169,7 @@ fn task_and_daemon_drills_match_an_external_observer() {
     whole(&cluster, &on, 4);
     let before = pids(&cluster, &on, &["web"], 4);
     let args = ["restart-daemon", "node-4", "--max-lost", "0"];
-    let report = cluster.keeping_up("node-4", || passes(&cluster, || on.clone(), &args));
+    let report = passes(&cluster, || on.clone(), &args);
     assert_eq!(report["services"][0]["lowest"], 4, "{report:#}");
     assert_eq!(pids(&cluster, &on, &["web"], 4), before, "containers stay");
     let log = cluster.lab.logs("node-4").unwrap();
@@ -211,7 +211,7 @@ fn a_reboot_replaces_the_tasks_of_its_node(cluster: &Cluster, on: &str) {
 #[test]
 #[ignore = "slow tier"]
 fn partition_drills_match_an_external_observer() {
-    let cluster = Cluster::up(SKEP, 3, 1);
+    let cluster = Cluster::alone(SKEP, 3, 1);
     web(&cluster, "4");
     for (kind, target) in [("link", "node-4"), ("node", "node-3")] {
         whole(&cluster, "node-1", 4);

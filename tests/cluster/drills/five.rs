@@ -5,7 +5,8 @@ use skep_harness::cluster::{Cluster, node};
 
 use super::disks::apart;
 use super::observer::{
-    ProbeFn, ProbeResult, closed, gone, looked_at, open, page, port_probe, space, there, written,
+    ProbeFn, ProbeResult, closed, gone, looked_at, new_leader_known, open, page, port_probe, space,
+    there, written,
 };
 use super::{
     asked_on, at, event, killed, may_begin, millis, passes, pids, service, start_drill_as, whole,
@@ -116,18 +117,18 @@ fn the_leader(cluster: &Cluster) {
     let addrs = managers
         .iter()
         .map(|node| (*node, port_probe(cluster, node)));
-    let next = ("next", written(cluster, &managers, "this manager leads"));
+    // The report has the time at which the drill's own node knows the new leader, which is after the election.
+    let on = asked_on(cluster, "");
+    let next = ("next", new_leader_known(cluster, &managers, &on));
     let looks = addrs.chain([next]).collect();
-    let hold = || passes(cluster, || asked_on(cluster, ""), &["leader", "--for", CUT]);
+    let hold = || passes(cluster, || on.clone(), &["leader", "--for", CUT]);
     let (report, outside) = looked_at(cluster, looks, hold);
     let target = report["drill"]["target"].as_str().unwrap();
     let (seen, next) = (outside.of(target), outside.of("next"));
     let down = event(cluster, "node-1", "node", "down", target);
     let failed = millis(&report["failed_at_ms"]);
     outside.agrees("leader: the failure", failed, seen.closed);
-    // The report has the time at which the drill learns of the new leader, which follows its line in the log.
-    let known = (next.opened.0, next.opened.1 + 500);
-    outside.agrees("leader: the next", at(&report, "leader_ms"), known);
+    outside.agrees("leader: the next", at(&report, "leader_ms"), next.opened);
     outside.agrees("leader: seen down", at(&report, "detected_ms"), down);
     outside.agrees("leader: its end", at(&report, "lasted_ms"), seen.opened);
 }
@@ -149,17 +150,15 @@ fn a_disk(cluster: &Cluster) {
 fn a_daemon(cluster: &Cluster) {
     let target = settled(cluster);
     let before = containers(cluster);
-    let (report, outside) = cluster.keeping_up(&target, || {
-        let says = |words| written(cluster, &[&target], words);
-        let looks = vec![
-            ("port", port_probe(cluster, &target)),
-            ("ready", says("the daemon is ready")),
-            ("session", says("session opened")),
-        ];
-        let args = ["restart-daemon", &target, "--max-lost", "0"];
-        let hold = || passes(cluster, || "node-1".into(), &args);
-        looked_at(cluster, looks, hold)
-    });
+    let says = |words| written(cluster, &[&target], words);
+    let looks = vec![
+        ("port", port_probe(cluster, &target)),
+        ("ready", says("the daemon is ready")),
+        ("session", says("session opened")),
+    ];
+    let args = ["restart-daemon", &target, "--max-lost", "0"];
+    let hold = || passes(cluster, || "node-1".into(), &args);
+    let (report, outside) = looked_at(cluster, looks, hold);
     let (seen, ready) = (outside.of("port"), outside.of("ready"));
     let failed = millis(&report["failed_at_ms"]);
     outside.agrees("a daemon's end", failed, seen.closed);

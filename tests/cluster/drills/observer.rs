@@ -8,17 +8,16 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::{Duration, Instant, SystemTime, UNIX_EPOCH};
 
 use skep_harness::cluster::{Cluster, DEADLINE};
+use skep_proto::channel;
+use skep_proto::wire::v1::{StatusRequest, local_client::LocalClient};
 
 use super::disks::STORE;
 
 /// The port on which a node listens for other nodes.
 const CLUSTER_PORT: u16 = 2377;
-/// A report and what others saw differ by no more than this, in milliseconds, on a machine that is never late.
+/// The maximum difference between a report and an observation, in milliseconds. It holds on a quiet machine, so a test that
+/// compares them uses [`Cluster::alone`].
 const TOLERANCE: i64 = 200;
-/// What is seen passes so many threads that each may have to wait for a processor.
-const THREAD_HOPS: i64 = 8;
-/// About how long a thread runs before the next gets its processor.
-const TIME_SLICE: Duration = Duration::from_millis(6);
 /// A port that says nothing within this time is silent.
 const CONNECT_TIMEOUT: Duration = Duration::from_millis(200);
 /// So many silent looks in a row are a failure and not a busy machine.
@@ -58,7 +57,7 @@ pub struct Outage {
 #[derive(Debug)]
 pub struct Observations {
     looks: Vec<(String, Option<Outage>)>,
-    /// Longest time, in milliseconds, for which somebody who only wanted to look had to wait for a processor.
+    /// The observer's longest wait for a processor, in milliseconds. It helps to explain a failure, and excuses none.
     late: i64,
 }
 
@@ -78,9 +77,8 @@ impl Observations {
             "{what}: off by {off} ms; the machine was late by {} ms",
             self.late
         );
-        let spare = TOLERANCE + THREAD_HOPS * self.late;
         assert!(
-            reported >= from - spare && reported <= to + spare,
+            off.abs() <= TOLERANCE,
             "{what}: said {reported}, seen between {from} and {to}, late by {} ms",
             self.late
         );
@@ -149,6 +147,31 @@ pub fn written(cluster: &Cluster, nodes: &[&str], words: &'static str) -> ProbeF
         match logs.iter_mut().any(has) {
             true => ProbeResult::There,
             false => ProbeResult::Gone,
+        }
+    })
+}
+
+/// Returns a probe of whether one of `managers` has become the leader since now, and `node` knows of it.
+pub fn new_leader_known(cluster: &Cluster, managers: &[&str], node: &str) -> ProbeFn {
+    let socket = cluster.lab.socket(node).unwrap();
+    let mut builder = tokio::runtime::Builder::new_current_thread();
+    let runtime = builder.enable_all().build().unwrap();
+    let known_leader = move || {
+        runtime.block_on(async {
+            let mut client = LocalClient::new(channel::connect_unix(&socket).await.unwrap());
+            let status = client.status(StatusRequest {}).await.unwrap();
+            status.into_inner().leader
+        })
+    };
+    let old = known_leader().unwrap();
+
+    // The logs come first, so that no requests slow down the election.
+    let mut elected = written(cluster, managers, "this manager leads");
+    Box::new(move || {
+        if elected() == ProbeResult::There && known_leader().is_some_and(|leader| leader != old) {
+            ProbeResult::There
+        } else {
+            ProbeResult::Gone
         }
     })
 }
@@ -229,11 +252,7 @@ fn late(over: &AtomicBool) -> i64 {
         std::thread::park_timeout(POLL_INTERVAL);
         latest = latest.max(started.elapsed().saturating_sub(POLL_INTERVAL));
     }
-    // The scheduler favours this thread, which mostly sleeps. A busy daemon waits for a time slice of each runnable thread.
-    let load = std::fs::read_to_string("/proc/loadavg").unwrap();
-    let load: u32 = load.split('.').next().unwrap().parse().unwrap();
-    let cores = u32::try_from(std::thread::available_parallelism().unwrap().get()).unwrap();
-    i64::try_from(latest.max(TIME_SLICE * load / cores).as_millis()).unwrap()
+    i64::try_from(latest.as_millis()).unwrap()
 }
 
 /// Looks until it was gone and there again, or, where it never was, until the work is over.
