@@ -7,6 +7,8 @@ mod objects;
 mod standalone;
 mod tasks;
 
+use std::panic::{AssertUnwindSafe, catch_unwind};
+
 use serde_json::{Value, json};
 use skep_harness::cluster::{Cluster, CommandOutput};
 use skep_harness::packages;
@@ -81,6 +83,13 @@ impl Swarm {
         );
     }
 
+    /// Runs a scenario, and returns its name if it fails. Its panic is printed, and the next scenario can use the same lab.
+    fn failure_of(&self, scenario: impl FnOnce(&Self)) -> Option<&'static str> {
+        let name = std::any::type_name_of_val(&scenario);
+        let result = catch_unwind(AssertUnwindSafe(|| scenario(self)));
+        result.is_err().then_some(name)
+    }
+
     /// Waits until a script prints exactly `expected`.
     fn until(&self, script: &str, expected: &str) {
         let what = format!("{script} prints {expected}");
@@ -152,25 +161,35 @@ fn the_docker_client_creates_updates_and_removes_a_service() {
 fn the_docker_client_forms_and_runs_a_cluster() {
     let swarm = Swarm::new();
     form(&swarm);
-    statuses(&swarm);
-    objects::services(&swarm);
-    objects::skep_settings_survive(&swarm);
-    objects::specs_are_shown_as_written(&swarm);
-    objects::stacks(&swarm);
-    node::images_and_volumes(&swarm);
-    node::builds(&swarm);
-    node::containers(&swarm);
-    objects::tools_see_what_docker_shows(&swarm);
-    objects::unchanged_updates(&swarm);
-    objects::parameters(&swarm);
-    tasks::containers(&swarm);
-    node::logs(&swarm);
-    node::predefined_networks(&swarm);
-    networks::overlays(&swarm);
-    node::discovery_hides_secrets(&swarm);
-    credentials(&swarm);
-    node::mounted_sockets_survive_an_upgrade(&swarm);
-    dissolve(&swarm);
+
+    let failed: Vec<&str> = [
+        swarm.failure_of(statuses),
+        swarm.failure_of(objects::services),
+        swarm.failure_of(objects::skep_settings_survive),
+        swarm.failure_of(objects::specs_are_shown_as_written),
+        swarm.failure_of(objects::stacks),
+        swarm.failure_of(node::images_and_volumes),
+        swarm.failure_of(node::builds),
+        swarm.failure_of(node::containers),
+        swarm.failure_of(objects::tools_see_what_docker_shows),
+        swarm.failure_of(objects::unchanged_updates),
+        swarm.failure_of(objects::parameters),
+        swarm.failure_of(tasks::containers),
+        swarm.failure_of(node::logs),
+        swarm.failure_of(node::predefined_networks),
+        swarm.failure_of(networks::overlays),
+        swarm.failure_of(node::discovery_hides_secrets),
+        swarm.failure_of(credentials),
+        swarm.failure_of(node::mounted_sockets_survive_an_upgrade),
+        swarm.failure_of(dissolve),
+    ]
+    .into_iter()
+    .flatten()
+    .collect();
+    assert!(
+        failed.is_empty(),
+        "these scenarios failed; one may have left objects that disturb the next: {failed:#?}"
+    );
 }
 
 fn form(swarm: &Swarm) {
