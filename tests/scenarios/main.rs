@@ -8,6 +8,7 @@
 mod images;
 mod levels;
 mod limits;
+mod manual;
 mod recorded_logs;
 mod relays;
 mod released_names;
