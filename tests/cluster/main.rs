@@ -73,6 +73,7 @@ mod terminal;
 mod three_managers;
 mod tokens;
 mod tour;
+mod tutorial;
 mod unpacked;
 mod unreachable;
 mod updates;

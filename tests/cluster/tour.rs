@@ -1,4 +1,4 @@
-//! The commands of the getting-started and recovery pages, typed as they stand there.
+//! The commands of the lab and recovery pages and of the tutorial's last section, typed as they stand there.
 
 use std::path::Path;
 
@@ -24,6 +24,7 @@ const STACK: &str = "services:
 fn lines(first: &str) -> Vec<&'static str> {
     let pages = [
         include_str!("../../docs/getting-started.md"),
+        include_str!("../../docs/lab.md"),
         include_str!("../../docs/recovery.md"),
     ];
     let all = pages.into_iter().flat_map(str::lines).map(str::trim);
