@@ -99,7 +99,7 @@ fn secret_labels(swarm: &Swarm) {
 
 pub(super) fn phrases(swarm: &Swarm) {
     swarm.run(
-        "docker swarm init; docker create --name db -v data:/data box; echo a | docker secret create key -
+        "docker swarm init; docker create --name db -v data:/data box true; echo a | docker secret create key -
          docker network create -d overlay back; docker service create -d --replicas 0 --name web box",
     );
     for (command, phrase) in [
@@ -114,7 +114,7 @@ pub(super) fn phrases(swarm: &Swarm) {
         ("rmi box", "conflict: unable to delete box"),
         ("kill db", "cannot kill container: db"),
         (
-            "create --name db box",
+            "create --name db box true",
             "Conflict. The container name \"/db\"",
         ),
         (
@@ -152,7 +152,7 @@ pub(super) fn phrases(swarm: &Swarm) {
 
 pub(super) fn image_clean_up(swarm: &Swarm) {
     swarm.run(&format!(
-        "docker swarm init; docker create --name keeper --label keep box
+        "docker swarm init; docker create --name keeper --label keep box true
          for n in 1 2 3; do docker import -c \"ENV N=$n\" root.tar localhost/app:$n; done
          {SERVICE} --name web localhost/app:1 /bin/sleep 999
          for n in 2 3; do docker service update -q --image localhost/app:$n web; done
