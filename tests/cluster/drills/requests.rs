@@ -10,6 +10,7 @@ use crate::SKEP;
 
 /// From one request to the next, in milliseconds, by default.
 const REQUEST_INTERVAL: i64 = 50;
+const NODES: [&str; 3] = ["node-1", "node-2", "node-3"];
 
 fn words(text: &str) -> Vec<&str> {
     text.split(' ').collect()
@@ -35,12 +36,6 @@ fn probes_from_several_nodes_match_an_external_client() {
         "{alone:?}"
     );
     service(&cluster, "users", &words("--network back --mode global"));
-    // The first request of a new task waits until the server's node knows its address. The drill could count that time
-    // as lost, and the observer would not see it.
-    for task in cluster.running("node-1", "users") {
-        let id = task["id"].as_str().unwrap();
-        cluster.typed("node-1", &format!("task exec {id} /hello get http://only/"));
-    }
 
     let args = words(
         "task only --max-lost 0 --probe http://:8081/ --probe http://only/ --probe-timeout 500ms",
@@ -52,10 +47,10 @@ fn probes_from_several_nodes_match_an_external_client() {
             &[&args, &LONG_TIMEOUTS[..2]].concat(),
         )
     };
-    let looks = vec![("only", page(&cluster, "node-1", 8081))];
+    let looks = NODES.map(|node| (node, page(&cluster, node, 8081))).into();
     let ((code, report), outside) = looked_at(&cluster, looks, hold);
     assert_eq!(code, 1, "{report:#}");
-    for node in ["node-1", "node-2", "node-3"] {
+    for node in NODES {
         for place in [":8081/", "http://only:80/"] {
             assert_eq!(
                 endpoints_of(&report, &format!("{place} from {node}")).len(),
@@ -64,10 +59,13 @@ fn probes_from_several_nodes_match_an_external_client() {
             );
         }
     }
-    let seen = outside.of("only");
+    // Each node removes and adds the backend at its own time, so their outages differ.
+    let outages = NODES.map(|node| outside.of(node));
+    let shortest = outages.iter().map(|seen| seen.opened.0 - seen.closed.1);
+    let longest = outages.iter().map(|seen| seen.opened.1 - seen.closed.0);
     let missed = (
-        seen.opened.0 - seen.closed.1 - REQUEST_INTERVAL,
-        seen.opened.1 - seen.closed.0 + REQUEST_INTERVAL,
+        shortest.min().unwrap() - REQUEST_INTERVAL,
+        longest.max().unwrap() + REQUEST_INTERVAL,
     );
     for addr in endpoints_of(&report, "") {
         assert!(millis(&addr["sent"]) > millis(&addr["lost"]), "{addr}");
@@ -79,7 +77,7 @@ fn probes_from_several_nodes_match_an_external_client() {
     }
 
     let args = words("restart-daemon node-3 --max-lost 0 --probe tcp://users:80");
-    let report = cluster.keeping_up("node-3", || passes(&cluster, || "node-1".into(), &args));
+    let report = passes(&cluster, || "node-1".into(), &args);
     assert_eq!(
         endpoints_of(&report, "tcp://users:80 from").len(),
         2,
