@@ -11,6 +11,7 @@ use std::thread;
 use std::time::Duration;
 
 use crate::addresses;
+use crate::signals::{self, ExitGuard};
 
 /// Maximum number of connections served at once.
 const THREADS: usize = 128;
@@ -59,8 +60,14 @@ pub fn serve(port: u16) -> Result<(), String> {
             TcpListener::bind(("0.0.0.0".parse::<IpAddr>().map_err(io::Error::other)?, port))
         })
         .map_err(|error| format!("cannot listen on port {port}: {error}"))?;
-    accept(&Arc::new(Server::new(listener, hostname(), io::stdout())));
-    Ok(())
+    signals::stop_listening_on_signal(&listener);
+    let server = Arc::new(Server::new(listener, hostname(), io::stdout()));
+    accept(&server);
+
+    // The thread that sends the last response exits the process.
+    loop {
+        thread::park();
+    }
 }
 
 fn hostname() -> String {
@@ -69,17 +76,23 @@ fn hostname() -> String {
         .map_or_else(|_| "unknown".to_owned(), |name| name.trim().to_owned())
 }
 
+/// Serves one connection after another, until a signal has stopped the listener.
 fn accept(server: &Arc<Server>) {
     loop {
+        // Taken before the connection is, so that no signal falls between the two.
+        let guard = ExitGuard::new();
         server.idle.fetch_add(1, Ordering::SeqCst);
         let accepted = server.listener.accept();
         let others = server.idle.fetch_sub(1, Ordering::SeqCst);
+        if accepted.is_err() && signals::is_stopping() {
+            return;
+        }
         if others <= 1 {
             start_another(server);
         }
         if let Ok((stream, client)) = accepted {
             // A client that disconnects mid-request is not a server error.
-            let _ = serve_connection(server, &stream, client);
+            let _ = serve_connection(server, &stream, client, guard);
         }
     }
 }
@@ -101,8 +114,15 @@ fn start_another(server: &Arc<Server>) {
     }
 }
 
-/// Serves the requests of one connection in sequence.
-fn serve_connection(server: &Server, stream: &TcpStream, client: SocketAddr) -> io::Result<()> {
+/// Serves the requests of one connection in sequence. Only the first delays an exit: a client has to expect that a
+/// connection which it keeps alive is closed.
+fn serve_connection(
+    server: &Server,
+    stream: &TcpStream,
+    client: SocketAddr,
+    guard: ExitGuard,
+) -> io::Result<()> {
+    let mut guard = Some(guard);
     stream.set_read_timeout(Some(IDLE_TIMEOUT))?;
     stream.set_write_timeout(Some(IDLE_TIMEOUT))?;
     stream.set_nodelay(true)?;
@@ -113,6 +133,7 @@ fn serve_connection(server: &Server, stream: &TcpStream, client: SocketAddr) -> 
         // A path may contain terminal escape sequences.
         let (address, asked) = (client.ip().to_canonical(), request.line.escape_debug());
         server.log(&format!("{address} {asked}\n"));
+        drop(guard.take());
         if !request.keep {
             break;
         }
