@@ -103,10 +103,6 @@ pub(super) fn phrases(swarm: &Swarm) {
          docker network create -d overlay back; docker service create -d --replicas 0 --name web box",
     );
     for (command, phrase) in [
-        ("service rm absent", "service absent not found"),
-        ("node rm absent", "node absent not found"),
-        ("secret rm absent", "secret absent not found"),
-        ("config rm absent", "config absent not found"),
         ("network connect absent db", "network absent not found"),
         ("network connect bridge absent", "No such container: absent"),
         ("save -o saved absent", "No such image: absent"),
@@ -134,16 +130,20 @@ pub(super) fn phrases(swarm: &Swarm) {
     }
 
     // Some versions of the client replace these with their own words.
-    for (path, phrase) in [
-        ("networks/absent", "network absent not found: "),
-        ("volumes/absent", "get absent: no such volume: "),
-        ("tasks/absent", "task absent not found: "),
+    for (line, phrase) in [
+        ("DELETE /services/absent", "service absent not found: "),
+        ("DELETE /nodes/absent", "node absent not found: "),
+        ("DELETE /secrets/absent", "secret absent not found: "),
+        ("DELETE /configs/absent", "config absent not found: "),
+        ("GET /networks/absent", "network absent not found: "),
+        ("GET /volumes/absent", "get absent: no such volume: "),
+        ("GET /tasks/absent", "task absent not found: "),
         (
-            "containers/db/archive?path=/absent",
+            "GET /containers/db/archive?path=/absent",
             "Could not find the file /absent in container db: ",
         ),
     ] {
-        let (status, body) = swarm.request("node-1", "", &format!("GET /{path}"), "");
+        let (status, body) = swarm.request("node-1", "", line, "");
         let message = body["message"].as_str().unwrap();
         assert!(status == 404 && message.starts_with(phrase), "{body}");
     }
