@@ -187,6 +187,25 @@ impl Control {
         let operations = others.into_iter().chain([operation]).map(Into::into);
         self.commit_with(id, Answer::Node(node), changes, operations.collect())
             .await?;
+
+        // The node would go on refusing backups of a copy that was outdated, until a task starts on it.
+        for name in other_volumes.iter().chain([name]) {
+            let copy = state
+                .volume(name)
+                .and_then(|volume| volume.copies.get(&node));
+            if copy.is_some_and(|copy| copy.outdated && !copy.closed) && !state.is_down(node) {
+                let message = message!(v2::NodeCopyRequest { name: name.clone() });
+                let call = async { self.node_volumes(node).await?.reopen_copy(message).await };
+                if let Err(status) = upkeep::in_time(call).await {
+                    tracing::warn!(
+                        volume = name,
+                        error = status.message(),
+                        "cannot tell a node that its copy is current"
+                    );
+                }
+            }
+        }
+
         let mut response = chosen(&self.store.stale(), name, node);
         response.other_volumes = other_volumes.into_iter().collect();
         Ok(response)

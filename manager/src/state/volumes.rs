@@ -388,7 +388,9 @@ impl State {
     /// Returns a volume that a slot wrote to after the last change of its service, which does not mount it. So the
     /// managers were restored from a backup that lacks a later change.
     pub(crate) fn newer_volume_of(&self, service: &Service, slot: Slot) -> Option<String> {
-        self.cluster().filter(|cluster| cluster.incarnation > 1)?;
+        // A restore writes the cluster's object.
+        self.cluster()
+            .filter(|cluster| cluster.incarnation > 1 && cluster.version > service.version)?;
         let user = VolumeUser::new(&service.spec.name, slot);
         let is_mounted = |name: &str| {
             let mut templates = service.templates.iter();

@@ -9,7 +9,9 @@ use skep_proto::task::Slot;
 use skep_proto::volume_move::MovePhase;
 
 use super::database;
+use super::policy;
 use crate::bench::{Bench, plain};
+use crate::stateful::with_volume;
 
 /// A log index between the backup and the restore.
 const LOST_INDEX: u64 = 5000;
@@ -246,12 +248,34 @@ fn a_removed_machine_brings_its_copy_back_if_that_has_seen_the_last_start() {
 }
 
 #[test]
+fn a_copy_that_is_behind_for_one_of_its_users_is_not_brought_back() {
+    let mut bench = database(3, 1, plain);
+    let cloned_at = bench.state.applied();
+    bench.other(1, |spec| with_volume(spec, "rows"));
+    bench.converge_all();
+    bench.lose(1);
+    bench.remove_node(1);
+
+    bench.lists(2, &["rows"]);
+    bench.inspects(2, |report| {
+        report.former_node = Some(NodeId::new(1));
+        used_at(cloned_at)(report);
+        report.uses.push((
+            skep_manager::state::VolumeUser::new("other", Slot::Replica(1)),
+            1,
+        ));
+    });
+    bench.converge();
+    assert!(bench.places() == [0] && bench.has_event("outdated"));
+}
+
+#[test]
 fn a_task_that_may_start_empty_first_waits_for_the_report_of_a_machine_that_joins_again() {
     let mut bench = database(1, 1, policy("empty"));
     let started_at = bench.state.applied();
     bench.lose(1);
     bench.remove_node(1);
-    bench.join(builders::up_node(2));
+    bench.join(skep_harness::builders::up_node(2));
     bench.lists(2, &["rows"]);
     bench.converge();
     assert_eq!(bench.places(), [0]);

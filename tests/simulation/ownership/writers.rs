@@ -99,6 +99,33 @@ fn a_second_writer_waits_and_a_reader_does_not() {
 }
 
 #[test]
+fn one_writer_is_refused_where_the_next_task_would_wait_for_good() {
+    let sole = |bench: &Bench| {
+        let old = bench.service();
+        let mut spec = ServiceSpec::clone(&old.spec);
+        option("volume-writers", "one")(&mut spec);
+        revised(&bench.state, &old, spec, Author::default())
+    };
+    let refusal =
+        |bench: &Bench, new| volumes::check_update(&bench.state, &bench.service(), &new).err();
+
+    let alone = database(2, 1, start_first);
+    assert_eq!(refusal(&alone, sole(&alone)), None);
+
+    let mut shared = alone.clone();
+    shared.other(1, |spec| with_volume(spec, "rows"));
+    assert!(refusal(&shared, sole(&shared)).unwrap().contains("other.1"));
+
+    let mut updating = alone.clone();
+    updating.change(next_version);
+    assert!(
+        refusal(&updating, sole(&updating))
+            .unwrap()
+            .contains("start-first")
+    );
+}
+
+#[test]
 fn an_update_keeps_a_task_with_its_bind_mount_and_a_drain_does_not() {
     for needs_its_port in [false, true] {
         let mut bench = running(2, 1, |spec| {

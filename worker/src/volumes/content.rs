@@ -7,10 +7,11 @@ use std::os::unix::fs::MetadataExt;
 use std::time::UNIX_EPOCH;
 use std::{fs, io};
 
+use nix::sys::statfs::{TMPFS_MAGIC, statfs};
 use serde::{Deserialize, Serialize};
 
 use super::record::VolumeDir;
-use super::{VolumeError, fill};
+use super::{VolumeError, driver, fill};
 
 const FILE: &str = "content.json";
 
@@ -57,6 +58,13 @@ impl VolumeDir {
 
     /// Notes that a task starts on a plain volume, whose lock is held.
     pub(super) fn note_content_in_use(&self) {
+        // What somebody keeps in memory is meant to be gone after a reboot.
+        let is_tmpfs =
+            || statfs(&self.content()).is_ok_and(|about| about.filesystem_type() == TMPFS_MAGIC);
+        if driver::is_mount_point(&self.content()) && is_tmpfs() {
+            return;
+        }
+
         if let Some(directory) = self.directory_id() {
             self.note_content(Content {
                 directory,
@@ -67,6 +75,11 @@ impl VolumeDir {
 
     /// Notes whether the last user has left a plain volume empty. Its lock is held.
     pub(super) fn note_content_after_use(&self) {
+        // A stop must not wait for a file server that somebody has mounted or linked here.
+        if driver::is_mount_point(&self.content()) || self.content().is_symlink() {
+            return;
+        }
+
         // After a reboot, this may be the bare mount point.
         let noted = self
             .noted_content()
@@ -98,9 +111,9 @@ impl VolumeDir {
             return Ok(());
         }
         let reason = format!(
-            "its data is missing from {}; mount its disk there, or start with an empty volume: skep volume use {} --empty",
+            "its data is missing from {}; mount its disk there, or delete {} to start without the data",
             self.content().display(),
-            self.name
+            self.root.join(FILE).display()
         );
         Err(VolumeError::Files {
             act: "use volume",

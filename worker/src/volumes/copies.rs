@@ -290,14 +290,22 @@ impl Volumes {
         users.try_for_each(|task| target.forget_user(&task))
     }
 
-    /// Admits tasks to a volume that a move has closed. Blocks.
+    /// Admits tasks to a volume that a move has closed, and forgets that it was outdated. Blocks.
     pub(crate) fn reopen_copy(&self, name: &str) -> Result<(), VolumeError> {
         self.locked(name, |dir| {
             dir.read()?;
             match dir.marker()?.map(|it| it.stage) {
-                Some(Stage::Sealed | Stage::Retired) => dir.unmark(),
-                _ => dir.check_not_moving(),
+                Some(Stage::Sealed | Stage::Retired) => dir.unmark()?,
+                _ => dir.check_not_moving()?,
             }
+
+            let mut stored = dir.stored_uses();
+            if stored.outdated_at.take().is_some()
+                && let Err(error) = dir.write_json(FILE, &stored)
+            {
+                tracing::warn!(volume = name, %error, "cannot note that a copy is current");
+            }
+            Ok(())
         })
     }
 

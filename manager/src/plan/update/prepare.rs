@@ -30,9 +30,10 @@ pub(super) fn keep_old_tasks(
     if chosen.is_empty() {
         return BTreeSet::new();
     }
-    // A node has plugins create their volumes along with the pull.
-    let pulls_first = a_failure_stops(update)
-        && (volumes::uses_plugin(&service.spec.task) || may_lack_image(draft, service));
+    // Along with the pull, a node has plugins create their volumes, and looks for containers that write to them.
+    let checks_volumes =
+        volumes::uses_plugin(&service.spec.task) || volumes::is_sole(&draft.state, service);
+    let pulls_first = a_failure_stops(update) && (checks_volumes || may_lack_image(draft, service));
     let old = chosen.iter().filter(|it| {
         it.needs_place || pulls_first && can_keep(draft, service, update, it.tasks.slot)
     });

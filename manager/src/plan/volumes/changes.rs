@@ -44,6 +44,7 @@ fn slots(service: &Service, limit: u32) -> impl Iterator<Item = Slot> {
 /// # Errors
 /// Fails with the reason and the remedy.
 pub fn check_update(state: &State, old: &Service, new: &Service) -> Result<(), String> {
+    super::writers::check_update(state, old, new)?;
     if old.spec.same_tasks(&new.spec) {
         return Ok(());
     }

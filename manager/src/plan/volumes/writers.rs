@@ -6,10 +6,11 @@ use skep_proto::expand::may_name_slot;
 use skep_proto::ids::NodeId;
 use skep_proto::level::ClusterFeature;
 use skep_proto::option::{VOLUME_WRITERS, VolumeWriters};
-use skep_proto::service::Service;
+use skep_proto::service::{Service, Update};
 use skep_proto::spec::{MountSource, STACK_LABEL, ServiceSpec, UpdateOrder};
 
 use super::Subject;
+use super::placement::is_live;
 use crate::plan::filter::Unfit;
 use crate::state::volumes::{Mount, Volume, is_wanted};
 use crate::state::{State, VolumeUser};
@@ -72,11 +73,54 @@ pub(super) fn order_warning(state: &State, service: &Service) -> Option<String> 
 fn writers<'a>(
     state: &'a State,
     record: &'a Volume,
+    on_copy: impl Fn(&Mount) -> bool + 'a,
 ) -> impl Iterator<Item = (&'a VolumeUser, &'a Mount)> {
     let mounts = record.mounts.iter();
-    let writing =
-        mounts.filter(|((_, task), mount)| mount.binding.writable && is_wanted(state, *task));
+    let writing = mounts.filter(move |((_, task), mount)| {
+        on_copy(mount) && mount.binding.writable && is_wanted(state, *task)
+    });
     writing.map(|((user, _), mount)| (user, mount))
+}
+
+/// Refuses a change after which the next task, or the job before it, would wait for another writer for good.
+pub(super) fn check_update(state: &State, old: &Service, new: &Service) -> Result<(), String> {
+    let (name, flag) = (&new.spec.name, VOLUME_WRITERS.flag);
+    let (is_new_sole, replaces_tasks) = (is_sole(state, new), !old.spec.same_tasks(&new.spec));
+    let becomes_sole = is_new_sole && !is_sole(state, old);
+
+    let job = |service: &Service| service.unfinished().and_then(Update::waits_for);
+    if is_new_sole && job(new).is_some() && (becomes_sole || replaces_tasks || job(old).is_none()) {
+        return Err(format!(
+            "the job of --before-update would write to the volumes of {name} beside its task, which --{flag} one forbids"
+        ));
+    }
+    let starts_first = old
+        .unfinished()
+        .is_some_and(|update| update.config.order == UpdateOrder::StartFirst);
+    if becomes_sole && starts_first && !replaces_tasks {
+        return Err(format!(
+            "{name} is in a start-first update; set --{flag} one when that has finished, or roll it back first"
+        ));
+    }
+
+    if !(becomes_sole || replaces_tasks)
+        || new.spec.task.container.written_volumes().next().is_none()
+    {
+        return Ok(());
+    }
+    for task in state.tasks_of(old.id).filter(|task| is_live(task)) {
+        let subject = Subject::of_slot(state, new, task.slot).zip(task.node);
+        if let Some(Unfit::SecondWriter(volume, writer)) =
+            subject.and_then(|(subject, node)| subject.second_writer(node))
+        {
+            return Err(format!(
+                "{name}.{} and {writer} would both write to volume {volume}, which --{flag} one forbids; stop {writer}, \
+                 or mount the volume read-only",
+                task.slot
+            ));
+        }
+    }
+    Ok(())
 }
 
 /// Returns the ways to end a wait for the one writer of a volume.
@@ -97,11 +141,11 @@ impl Subject<'_> {
             .filter(|volume| volume.writable)
             .find_map(|volume| {
                 let record = state.volume(&volume.name)?;
-                let is_shared = |node| record.copies.get(&node).is_some_and(|copy| copy.shared);
-                let (other, _) = writers(state, record).find(|(user, mount)| {
-                    let (at, service) = (mount.binding.node, mount.binding.service);
-                    (at == node || is_shared(at))
-                        && **user != self.user
+                let is_shared = record.copies.values().any(|copy| copy.shared);
+                let on_copy = |mount: &Mount| is_shared || mount.binding.node == node;
+                let (other, _) = writers(state, record, on_copy).find(|(user, mount)| {
+                    let service = mount.binding.service;
+                    **user != self.user
                         && (is_own_sole
                             || state
                                 .service(service)
@@ -135,7 +179,7 @@ impl Subject<'_> {
             .iter()
             .filter(|volume| volume.writable && !is_external(&volume.name));
         own.find_map(|volume| {
-            let (other, _) = writers(self.state, self.state.volume(&volume.name)?).find(|(_, mount)| {
+            let (other, _) = writers(self.state, self.state.volume(&volume.name)?, |_| true).find(|(_, mount)| {
                 let service = self.state.service(mount.binding.service);
                 service.is_some_and(|service| service.removed.is_none() && service.spec.labels.get(STACK_LABEL) != Some(stack))
             })?;

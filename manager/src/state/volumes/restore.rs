@@ -140,10 +140,13 @@ impl VolumeEdit<'_> {
             return;
         }
 
-        let (mut lost_nodes, mut is_behind) = (BTreeSet::new(), report.outdated_at.is_some());
+        // The nodes of the current copies that this one equals, and of those that it is behind.
+        let (mut lost_nodes, mut newer_nodes) = (BTreeSet::new(), BTreeSet::new());
         for (user, index) in &report.uses {
             match self.volume.users.get(user) {
-                Some(binding) if binding.generation > *index => is_behind = true,
+                Some(binding) if binding.generation > *index => {
+                    newer_nodes.insert(binding.node);
+                }
                 Some(binding) if state.was_removed(binding.node) => {
                     lost_nodes.insert(binding.node);
                 }
@@ -151,8 +154,9 @@ impl VolumeEdit<'_> {
             }
         }
 
+        lost_nodes.retain(|lost| !newer_nodes.contains(lost));
         if lost_nodes.is_empty() || report.outdated_at.is_some() {
-            if is_behind {
+            if !newer_nodes.is_empty() || report.outdated_at.is_some() {
                 self.outdate(node);
             }
             return;
