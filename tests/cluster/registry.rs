@@ -430,6 +430,8 @@ fn a_pruned_name_means_the_registry_again(cluster: &Cluster, base: &str) {
     let build = ["build", "--push", "-t", &name, "-"];
     let built = given(cluster, "node-1", &build, b"FROM scratch\nCOPY <<E /f\nE");
     assert_eq!(built.code, 0, "{built:?}");
+    // The push has removed the name from the cluster.
+    cluster.typed("node-1", &format!("tag {name} {name}"));
     cluster.typed("node-1", "image prune -af");
     assert!(!cluster.typed("node-1", "image ls").contains(&name));
     cluster.typed("node-1", &format!("create --name pulled {name} /f"));

@@ -6,6 +6,7 @@ use std::time::Duration;
 
 use anyhow::Context;
 use skep_image::{ImageConfig, ImagePlatform, ImportNote, Loaded, Store};
+use skep_proto::channel::retrying_until;
 use skep_proto::ids::RequestId;
 use skep_proto::image::{BUILT_IN, Digest, Image};
 use skep_proto::service::Service;
@@ -19,7 +20,7 @@ use super::state::{Node, Phase};
 
 type Control = ControlClient<skep_manager::UserService>;
 
-/// How long `swarm init` and `swarm join` spend on the node's image names.
+/// How long one command waits for a leader to take its image names.
 const PUBLISH_TIMEOUT: Duration = Duration::from_secs(15);
 
 /// How long a push or a pull waits for the leader to remove a name.
@@ -38,8 +39,6 @@ pub(super) enum NameTarget {
     This(Digest),
     /// An image that no node has any more.
     Nothing,
-    /// An image that was named on a manager, and so comes before the registry's.
-    Preferred,
 }
 
 impl Node {
@@ -149,8 +148,11 @@ impl Node {
             return warnings;
         }
 
+        // Without a leader, all names share one wait.
+        let end = std::time::Instant::now() + PUBLISH_TIMEOUT;
         for image in images {
-            if let Err(error) = self.publish(std::slice::from_ref(image)).await {
+            if let Err(error) = retrying_until(end, self.publish(std::slice::from_ref(image))).await
+            {
                 let name = &image.name;
                 tracing::warn!(image = name, %error, "cannot publish an image name to the cluster");
                 warnings.push(format!(
@@ -162,11 +164,13 @@ impl Node {
     }
 
     /// Lets services get a name from its registry again, after a push or a pull. Returns a warning if they still may not.
-    pub(super) async fn hand_back(&self, name: &str) -> Option<String> {
+    ///
+    /// `own` is the image that had the name on this node. A name that another manager gave to another image stays.
+    pub(super) async fn hand_back(&self, name: &str, own: Digest) -> Option<String> {
         if name == BUILT_IN {
             return None;
         }
-        let removal = self.untag_in_cluster(name, NameTarget::Preferred);
+        let removal = self.end_precedence(name, own);
         let removed = tokio::time::timeout(HAND_BACK_TIMEOUT, removal).await;
         let error = removed
             .context("the leader does not respond")
@@ -177,6 +181,44 @@ impl Node {
         Some(format!(
             "services may still get an image that was named {name} on a manager: {error:#}; pull the name on a manager later"
         ))
+    }
+
+    async fn end_precedence(&self, name: &str, own: Digest) -> anyhow::Result<()> {
+        let Some((control, known)) = self.cluster_names().await? else {
+            return Ok(());
+        };
+        let mut images = known.images.into_iter().filter_map(|entry| entry.image);
+        let is_own = |image: &v1::Image| {
+            image.name == name && image.named_by.is_none() && image.digest == own.0
+        };
+        let Some(mut image) = images.find(is_own) else {
+            return Ok(());
+        };
+
+        let is_used = services(&control).await?.iter().any(|service| {
+            let specs = service.history.iter().map(|revision| &revision.spec);
+            specs
+                .chain([&service.spec])
+                .any(|spec| spec.task.container.image.name == name)
+        });
+        if !is_used {
+            return forget(&control, name).await;
+        }
+
+        // The name is what keeps the builds that services use, which the registry may lack. So it stays, as a worker's.
+        let node = match &*self.phase.lock().await {
+            Phase::Active(active) => active.membership.node,
+            Phase::Inactive | Phase::Locked(_) => anyhow::bail!("the node has left"),
+        };
+        image.named_by = Some(node.to_bytes());
+        if let Some(held) = self
+            .store
+            .named(name)
+            .and_then(|digest| self.store.image(&digest))
+        {
+            (image.digest, image.size) = (held.digest.0.to_vec(), held.size);
+        }
+        put(&control, image).await
     }
 
     /// Publishes the names that users gave on this node before it created or joined its cluster. Those of a node that joins
@@ -222,7 +264,6 @@ impl Node {
             image.is_some_and(|image| match means {
                 NameTarget::This(digest) => image.digest == digest.0,
                 NameTarget::Nothing => entry.nodes.is_empty(),
-                NameTarget::Preferred => image.named_by.is_none(),
             })
         };
         if !known.images.iter().any(fits) {
@@ -264,17 +305,8 @@ impl Node {
         if last.is_empty() {
             return Ok(());
         }
-        let listed = crate::call::on_leader(|| {
-            let mut control = control.clone().max_decoding_message_size(usize::MAX);
-            async move {
-                control
-                    .list_services(v1::ListServicesRequest::default())
-                    .await
-            }
-        });
         // Its name is what keeps an earlier image of a service on two nodes.
-        for entry in listed.await?.services {
-            let service: Service = wire::message(entry.service, "service")?;
+        for service in services(&control).await? {
             last.retain(|it| it.name != service.spec.task.container.image.name);
         }
         for image in last {
@@ -293,15 +325,7 @@ impl Node {
         let user_service = self.user_service().await.map_err(anyhow::Error::msg)?;
         let control = ControlClient::new(user_service);
         for image in images {
-            let message = v1::PutImageRequest {
-                request: RequestId::new(rand::random()).to_bytes(),
-                image: Some(v1::Image::from(image)),
-            };
-            crate::call::on_leader(|| {
-                let (mut control, message) = (control.clone(), message.clone());
-                async move { control.put_image(message).await }
-            })
-            .await?;
+            put(&control, image.into()).await?;
         }
         Ok(())
     }
@@ -317,6 +341,34 @@ impl Node {
         };
         held.into_iter().map(image).collect()
     }
+}
+
+async fn services(control: &Control) -> anyhow::Result<Vec<Service>> {
+    let listed = crate::call::on_leader(|| {
+        let mut control = control.clone().max_decoding_message_size(usize::MAX);
+        async move {
+            control
+                .list_services(v1::ListServicesRequest::default())
+                .await
+        }
+    });
+    let entries = listed.await?.services.into_iter();
+    entries
+        .map(|entry| Ok(wire::message(entry.service, "service")?))
+        .collect()
+}
+
+async fn put(control: &Control, image: v1::Image) -> anyhow::Result<()> {
+    let message = v1::PutImageRequest {
+        request: RequestId::new(rand::random()).to_bytes(),
+        image: Some(image),
+    };
+    crate::call::on_leader(|| {
+        let (mut control, message) = (control.clone(), message.clone());
+        async move { control.put_image(message).await }
+    })
+    .await?;
+    Ok(())
 }
 
 async fn forget(control: &Control, name: &str) -> anyhow::Result<()> {

@@ -127,6 +127,7 @@ impl Node {
         let source = self.registries.source(reference.at(digest), auth.clone());
         let held = self.store.fetch_telling(&source, digest, progress).await;
         let held = held.map_err(|error| anyhow!("{}", with_causes(&error)))?;
+        let previous = self.store.named(&name);
         let (named, platform) = (name.clone(), held.platform.clone());
         self.on_store(move |store| {
             store.note_pull(&digest, &reference, auth.as_ref());
@@ -139,9 +140,9 @@ impl Node {
         })
         .await?;
         self.images_changed().await;
-        if asks {
+        if let Some(previous) = previous.filter(|_| asks) {
             // A pull has no place for the warning, which is in the log.
-            self.hand_back(&name).await;
+            self.hand_back(&name, previous).await;
         }
         Ok(PullOutcome {
             image: Image {
@@ -218,7 +219,7 @@ impl Node {
         if let Err(error) = marked.await {
             tracing::warn!(image = name, %error, "cannot record that an image name was pushed");
         }
-        self.hand_back(name).await
+        self.hand_back(name, digest).await
     }
 
     /// Reports this node's current images to the managers.

@@ -91,14 +91,27 @@ impl Control {
         Ok(network.id)
     }
 
-    /// Registers an image name for the whole cluster.
+    /// Registers an image name for the whole cluster. If a manager gave the name and `image` names a node, the name
+    /// becomes that node's instead, and so comes after the registry.
     pub(super) async fn put_img(&self, request: RequestId, image: Image) -> Result<(), Status> {
         validate::image("IMAGE", &image.name).map_err(|error| errors::invalid(&error))?;
+        let state = self.read().await?;
+        let is_preferred = state
+            .image(&image.name)
+            .is_some_and(|known| known.named_by.is_none());
+        if is_preferred && image.named_by.is_some() && state.answered(request).is_none() {
+            let (response, name) = (Answer::Image(image.digest), image.name.clone());
+            let changes = vec![
+                Change::DeleteImage { name },
+                Change::PutImage(Arc::new(image)),
+            ];
+            return self.commit(request, response, changes).await.map(drop);
+        }
+
         let image = Image {
             named_by: None,
             ..image
         };
-        let state = self.read().await?;
         let known = state
             .image(&image.name)
             .is_some_and(|known| **known == image);
