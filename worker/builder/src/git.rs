@@ -36,7 +36,10 @@ impl Repository {
         }
         let authority = rest.split('/').next().unwrap_or_default();
         let (login, host) = authority.rsplit_once('@').unwrap_or(("", authority));
+        // An HTTP host becomes part of a key in git's configuration, where `=` would start a value.
+        let is_plain = |c: char| c.is_ascii_alphanumeric() || "._:[]-".contains(c);
         if host.is_empty()
+            || is_http && !host.chars().all(is_plain)
             || host.starts_with('-')
             || rest.starts_with('-')
             || url.contains(char::is_control)
@@ -158,6 +161,7 @@ mod tests {
             let parts = [Some(it.url), it.login, it.reference, it.directory];
             assert_eq!(parts.map(Option::unwrap_or_default).join(" "), expected);
         }
+        assert!(Repository::parse("https://u:p@h.helper=x/a.git").is_err());
         for text in [
             "a.git",
             "git@a",
