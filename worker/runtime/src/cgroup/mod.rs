@@ -206,7 +206,16 @@ impl Group {
             make(path)?;
         }
         if let Some(cpuset) = self.legacy("cpuset") {
-            self.enter_cpuset(cpuset)?;
+            // An exclusive cpuset beside skep's, or a hierarchy without prefixes, leaves it without CPUs.
+            let entered = self.enter_cpuset(cpuset);
+            let cpus = std::fs::read_to_string(cpuset.join("cpuset.cpus")).unwrap_or_default();
+            if limits.wants_cpuset() {
+                entered?;
+            } else if entered.is_err() || cpus.trim().is_empty() {
+                tracing::debug!(path = %cpuset.display(), "the container gets no cpuset");
+                // One that stays is removed with the container.
+                let _ = std::fs::remove_dir(cpuset);
+            }
         }
         limits.apply(self)
     }
@@ -231,9 +240,11 @@ impl Group {
     #[must_use]
     pub fn plan(&self) -> plan::Groups {
         let text = |path: &Path| CString::new(path.as_os_str().as_bytes()).unwrap_or_default();
+        let later = self.legacy("cpuset").filter(|path| !path.exists());
         let mut tasks: Vec<_> = self
             .legacy
             .iter()
+            .filter(|(_, path)| later != Some(path.as_path()))
             .map(|(_, path)| text(&path.join("tasks")))
             .collect();
         tasks.sort();
@@ -247,7 +258,7 @@ impl Group {
         plan::Groups {
             unified: self.unified.as_deref().map(text),
             tasks,
-            later_tasks: None,
+            later_tasks: later.map(|path| text(&path.join("tasks"))),
             oom: oom.map(|path| path.to_string_lossy().into_owned()),
             private: true,
         }
