@@ -141,14 +141,7 @@ impl<E: Exec, K: Kernel> Agent<E, K> {
             };
             found.insert(container.task, local);
         }
-        for task in tools.netd.attached().await {
-            if !task.is_standalone()
-                && !with_container.contains(&task)
-                && let Err(error) = tools.netd.detach(task).await
-            {
-                tracing::warn!(task.id = %task, error = with_causes(&error), "cannot detach a leftover task from its networks");
-            }
-        }
+        network::detach_leftovers(&tools, &with_container).await;
         network::resume_dns(&tools).await;
         let assignment = tools.db.assignment()?;
         let agent = Arc::new(Self {

@@ -8,7 +8,7 @@ use skep_netd::{Kernel, Limits, NetError};
 use skep_proto::assignment::Assignment;
 use skep_proto::backoff::Backoff;
 use skep_proto::error::with_causes;
-use skep_proto::ids::NodeId;
+use skep_proto::ids::{NodeId, TaskId};
 use skep_proto::network::{NetworkHealth, OVERLAY_MTU};
 use skep_proto::spec::{Privileges, Protocol};
 use skep_proto::validate;
@@ -47,6 +47,21 @@ fn taken_port(failure: &NetError) -> Option<(Protocol, u16)> {
         Protocol::Tcp
     };
     Some((protocol, *port))
+}
+
+/// Detaches the tasks that a previous daemon attached, except those in `with_container`.
+pub(super) async fn detach_leftovers<E: Exec, K: Kernel>(
+    tools: &DriverDeps<E, K>,
+    with_container: &BTreeSet<TaskId>,
+) {
+    for task in tools.netd.attached().await {
+        if !task.is_standalone()
+            && !with_container.contains(&task)
+            && let Err(error) = tools.netd.detach(task).await
+        {
+            tracing::warn!(task.id = %task, error = with_causes(&error), "cannot detach a leftover task from its networks");
+        }
+    }
 }
 
 /// Gives netd the DNS sockets that the supervisors kept open, with the queries that arrived while no daemon ran.

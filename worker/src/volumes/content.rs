@@ -4,6 +4,7 @@
 //! mount point. The same directory, emptied, is what somebody wanted.
 
 use std::os::unix::fs::MetadataExt;
+use std::path::Path;
 use std::time::UNIX_EPOCH;
 use std::{fs, io};
 
@@ -26,21 +27,33 @@ struct DirectoryId {
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize, Deserialize)]
 struct Content {
     directory: DirectoryId,
+    /// The volume's own directory, unless the content is mounted or linked there. A copy of it includes the content.
+    parent: Option<DirectoryId>,
     /// False only if it was empty when its last user stopped.
     may_have_data: bool,
 }
 
-impl VolumeDir {
-    fn directory_id(&self) -> Option<DirectoryId> {
-        let metadata = fs::metadata(self.content()).ok()?;
+impl DirectoryId {
+    fn of(path: &Path) -> Option<Self> {
+        let metadata = fs::metadata(path).ok()?;
         let age = metadata
             .created()
             .ok()
             .and_then(|time| time.duration_since(UNIX_EPOCH).ok());
-        Some(DirectoryId {
+        Some(Self {
             inode: metadata.ino(),
             created: age.and_then(|age| age.as_nanos().try_into().ok()),
         })
+    }
+}
+
+impl VolumeDir {
+    fn directory_id(&self) -> Option<DirectoryId> {
+        DirectoryId::of(&self.content())
+    }
+
+    fn is_content_elsewhere(&self) -> bool {
+        driver::is_mount_point(&self.content()) || self.content().is_symlink()
     }
 
     fn noted_content(&self) -> Option<Content> {
@@ -68,6 +81,7 @@ impl VolumeDir {
         if let Some(directory) = self.directory_id() {
             self.note_content(Content {
                 directory,
+                parent: DirectoryId::of(&self.root).filter(|_| !self.is_content_elsewhere()),
                 may_have_data: true,
             });
         }
@@ -76,7 +90,7 @@ impl VolumeDir {
     /// Notes whether the last user has left a plain volume empty. Its lock is held.
     pub(super) fn note_content_after_use(&self) {
         // A stop must not wait for a file server that somebody has mounted or linked here.
-        if driver::is_mount_point(&self.content()) || self.content().is_symlink() {
+        if self.is_content_elsewhere() {
             return;
         }
 
@@ -100,7 +114,12 @@ impl VolumeDir {
         match self.directory_id() {
             None => true,
             Some(directory) => {
-                directory != noted.directory && fill::is_empty(&self.content()).unwrap_or(false)
+                // As when the data directory has been moved to another disk.
+                let was_copied =
+                    noted.parent.is_some() && noted.parent != DirectoryId::of(&self.root);
+                directory != noted.directory
+                    && !was_copied
+                    && fill::is_empty(&self.content()).unwrap_or(false)
             }
         }
     }
