@@ -19,7 +19,7 @@ use super::election_timeout::RESPONSE_TIMEOUT;
 use super::log::{LogStore, NoSpace};
 use super::machine::{Machine, Replicated, blocking};
 use super::members::target_of;
-use super::message::{ReadAt, Relayed, SnapshotHead, Wire};
+use super::message::{AppendResponse, ReadAt, Relayed, SnapshotHead, Wire, last_log_id};
 use super::snapshot::{SnapshotStore, meta_of};
 use super::timers::Timers;
 use super::transport::{Call, ChunkStream, Inbound, Transport, TransportError};
@@ -81,12 +81,9 @@ impl<S: Replicated> Parts<S> {
                 let request = AppendEntriesRequest::<Types>::decode(body).map_err(refused)?;
                 self.timers.hear(&self.raft, &request.vote).await;
                 self.check_space(&request)?;
-                Ok(self
-                    .raft
-                    .append_entries(request)
-                    .await
-                    .map_err(refused)?
-                    .encode())
+                let last = last_log_id(&request);
+                let result = self.raft.append_entries(request).await.map_err(refused)?;
+                Ok(AppendResponse::new(result, last).encode())
             }
             Call::Vote => {
                 let request = VoteRequest::decode(body).map_err(refused)?;

@@ -3,7 +3,7 @@
 
 use bytes::Bytes;
 use openraft::raft::{
-    AppendEntriesRequest, AppendEntriesResponse, TransferLeaderError, TransferLeaderRequest,
+    AppendEntriesRequest, AppendError, AppendResult, TransferLeaderError, TransferLeaderRequest,
     VoteRequest, VoteResponse,
 };
 use prost::Message;
@@ -137,7 +137,52 @@ impl Wire for AppendEntriesRequest<Types> {
     }
 }
 
-impl Wire for AppendEntriesResponse<Types> {
+/// The response to an append request. It leaves out the log ids that the leader knows from its request.
+#[derive(Debug, PartialEq, Eq)]
+pub(crate) enum AppendResponse {
+    Success,
+    /// The follower has the entries up to this one only.
+    PartialSuccess(Option<LogId>),
+    /// The follower lacks the entry before those of the request.
+    Conflict,
+    HigherVote(Vote),
+}
+
+/// Returns the id of the last entry that a follower has once it has accepted `request`.
+pub(crate) fn last_log_id(request: &AppendEntriesRequest<Types>) -> Option<LogId> {
+    let last = request.entries.last().map(|entry| entry.log_id);
+    last.or(request.prev_log_id)
+}
+
+impl AppendResponse {
+    /// Converts Raft's result for a request that ends at `last`.
+    pub(crate) fn new(result: AppendResult<Types>, last: Option<LogId>) -> Self {
+        match result {
+            Ok(accepted) if accepted == last => Self::Success,
+            Ok(accepted) => Self::PartialSuccess(accepted),
+            Err(AppendError::Conflict { .. }) => Self::Conflict,
+            Err(AppendError::HigherVote(vote)) => Self::HigherVote(vote),
+        }
+    }
+
+    /// Restores Raft's result for `request`.
+    pub(crate) fn into_result(
+        self,
+        request: &AppendEntriesRequest<Types>,
+    ) -> Result<AppendResult<Types>, CodecError> {
+        Ok(match self {
+            Self::Success => Ok(last_log_id(request)),
+            Self::PartialSuccess(accepted) => Ok(accepted),
+            Self::Conflict => Err(AppendError::Conflict {
+                log_id: (request.prev_log_id).ok_or(CodecError::Missing("log id of a conflict"))?,
+                hint: None,
+            }),
+            Self::HigherVote(vote) => Err(AppendError::HigherVote(vote)),
+        })
+    }
+}
+
+impl Wire for AppendResponse {
     fn encode(&self) -> Bytes {
         let reply = match self {
             Self::Success => ReplyBytes {
@@ -179,14 +224,15 @@ impl Wire for VoteRequest<Types> {
         bytes(&VoteRequestBytes {
             vote: Some(VoteBytes::from(&self.vote)),
             last: ids(self.last_log_id),
-            transfer: self.leadership_transfer,
+            transfer: self.leadership_transfer_from.is_some(),
         })
     }
 
     fn decode(bytes: Bytes) -> Result<Self, CodecError> {
         let ask = VoteRequestBytes::decode(bytes)?;
         let mut request = Self::new(vote_of(ask.vote)?, ask.last.map(LogId::from));
-        request.leadership_transfer = ask.transfer;
+        // The message does not name the leader that handed over. `Timers::vote` replaces this placeholder.
+        request.leadership_transfer_from = ask.transfer.then_some(request.vote);
         Ok(request)
     }
 }
@@ -334,6 +380,35 @@ impl Wire for Vote {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn append_results_keep_their_released_encoding() {
+        let id = |index| LogId::new_term_index(1, index);
+        let entry = |index| crate::raft::log::tests::entry(1, index, 0);
+        let request = AppendEntriesRequest::<Types> {
+            vote: Vote::new_committed(1, 1),
+            prev_log_id: Some(id(4)),
+            entries: vec![entry(5), entry(6)],
+            leader_commit: None,
+        };
+        let conflict = AppendError::Conflict {
+            log_id: id(4),
+            hint: None,
+        };
+        let higher = AppendError::HigherVote(Vote::new(2, 3));
+        let cases: [(AppendResult<Types>, &[u8]); 4] = [
+            (Ok(Some(id(6))), &[8, 1]),
+            (Ok(Some(id(5))), &[8, 2, 26, 4, 8, 1, 16, 5]),
+            (Err(conflict), &[8, 3]),
+            (Err(higher), &[8, 4, 18, 4, 8, 2, 16, 3]),
+        ];
+        for (result, released) in cases {
+            let encoded = AppendResponse::new(result.clone(), last_log_id(&request)).encode();
+            assert_eq!(encoded, released);
+            let decoded = AppendResponse::decode(encoded).unwrap();
+            assert_eq!(decoded.into_result(&request).unwrap(), result);
+        }
+    }
 
     #[test]
     fn relayed_and_direct_vote_requests_are_never_confused() {

@@ -13,8 +13,8 @@ use openraft::errors::{
 };
 use openraft::network::{RPCOption, stream_append_sequential};
 use openraft::raft::{
-    AppendEntriesRequest, AppendEntriesResponse, SnapshotResponse, StreamAppendResult,
-    TransferLeaderRequest, TransferLeaderResponse, VoteRequest, VoteResponse,
+    AppendEntriesRequest, AppendResult, SnapshotResponse, TransferLeaderRequest,
+    TransferLeaderResponse, VoteRequest, VoteResponse,
 };
 use openraft::{OptionalSend, RPCTypes, RaftNetworkFactory, RaftNetworkV2};
 use prost::Message;
@@ -22,13 +22,15 @@ use prost::Message;
 use super::campaign;
 use super::latency::Operation;
 use super::machine::blocking;
-use super::message::{SnapshotHead, Wire};
+use super::message::{AppendResponse, SnapshotHead, Wire};
 use super::sending::{SnapshotTransfers, TransferGuard};
 use super::snapshot::{MetaBytes, SnapshotFile, SnapshotReader};
 use super::timers::Timers;
 use super::transport::{Call, ChunkStream, Lane, Target, Transport, TransportError};
 use super::types::{Peer, Types, Vote};
 
+/// Timeout for an append request without entries. Raft suggests the heartbeat interval, which a slow disk exceeds.
+const APPEND_TIMEOUT: Duration = Duration::from_secs(3);
 /// Larger messages are not sampled: their time depends on the link's throughput.
 const MAX_SAMPLED_BYTES: usize = 64 << 10;
 /// Minimum throughput, in bytes per second, at which the largest entries still arrive in time: each follower's share
@@ -124,19 +126,32 @@ impl Client {
         Ok(response)
     }
 
-    /// Repeats a heartbeat until one copy is answered. A follower answers only after its pending writes, and Raft sends
-    /// the next heartbeat only then, so a follower with a slow disk would otherwise take the leader for dead.
-    async fn heartbeat(
+    async fn append(
         &self,
-        vote: &Vote,
-        body: Bytes,
-        within: Duration,
-    ) -> Result<AppendEntriesResponse<Types>, RPCError<Types>> {
+        request: &AppendEntriesRequest<Types>,
+    ) -> Result<AppendResponse, RPCError<Types>> {
+        let body = request.encode();
+        if self.lane == Lane::Heartbeat {
+            return self.heartbeat(&request.vote, body).await;
+        }
+        self.check_gate(&request.vote)?;
+        let len = u32::try_from(body.len()).unwrap_or(u32::MAX);
+        let within = APPEND_TIMEOUT + Duration::from_secs(1) * len / MIN_THROUGHPUT;
+        if request.entries.is_empty() {
+            return self.ask(Call::Append, body, within).await;
+        }
+        let kind = (Call::Append, Operation::Write(self.target.id));
+        self.ask_timed(kind, body, within).await
+    }
+
+    /// Repeats a heartbeat until one copy is answered. Raft sends the next heartbeat only then, and the response may
+    /// wait for a sync, so a follower with a slow disk would otherwise take the leader for dead.
+    async fn heartbeat(&self, vote: &Vote, body: Bytes) -> Result<AppendResponse, RPCError<Types>> {
         let kind = (Call::Append, Operation::Heartbeat(self.target.id));
         let mut copies = FuturesUnordered::new();
         loop {
             match self.check_gate(vote) {
-                Ok(()) => copies.push(self.ask_timed(kind, body.clone(), within)),
+                Ok(()) => copies.push(self.ask_timed(kind, body.clone(), APPEND_TIMEOUT)),
                 Err(silenced) if copies.is_empty() => return Err(silenced.into()),
                 Err(_) => {}
             }
@@ -177,7 +192,7 @@ impl Client {
 }
 
 /// The responses to append requests, in order.
-type AppendResults<'a> = BoxStream<'a, Result<StreamAppendResult<Types>, RPCError<Types>>>;
+type AppendResults<'a> = BoxStream<'a, Result<AppendResult<Types>, RPCError<Types>>>;
 
 impl RaftNetworkV2<Types> for Client {
     type SnapshotData = SnapshotFile;
@@ -196,20 +211,10 @@ impl RaftNetworkV2<Types> for Client {
     async fn append_entries(
         &mut self,
         request: AppendEntriesRequest<Types>,
-        option: RPCOption,
-    ) -> Result<AppendEntriesResponse<Types>, RPCError<Types>> {
-        let body = request.encode();
-        if self.lane == Lane::Heartbeat {
-            return self.heartbeat(&request.vote, body, option.soft_ttl()).await;
-        }
-        self.check_gate(&request.vote)?;
-        let len = u32::try_from(body.len()).unwrap_or(u32::MAX);
-        let within = option.soft_ttl() + Duration::from_secs(1) * len / MIN_THROUGHPUT;
-        if request.entries.is_empty() {
-            return self.ask(Call::Append, body, within).await;
-        }
-        let kind = (Call::Append, Operation::Write(self.target.id));
-        self.ask_timed(kind, body, within).await
+        _option: RPCOption,
+    ) -> Result<AppendResult<Types>, RPCError<Types>> {
+        let result = self.append(&request).await?.into_result(&request);
+        result.map_err(|error| NetworkError::new(&error).into())
     }
 
     async fn vote(

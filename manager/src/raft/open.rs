@@ -88,9 +88,9 @@ impl Config {
         let millis = |time: Duration| u64::try_from(time.as_millis()).unwrap_or(u64::MAX);
         let config = openraft::Config {
             cluster_name: "skep".to_owned(),
-            // `timers` sends the heartbeats and starts the elections. These values limit how long openraft waits for a
-            // response, and must ascend.
-            heartbeat_interval: millis(RESPONSE_TIMEOUT),
+            heartbeat_interval: millis(self.election_timeout.heartbeat()),
+            // `timers` starts the elections and ends the leases. These values limit how long openraft waits for a
+            // vote, and must ascend.
             election_timeout_min: millis(RESPONSE_TIMEOUT * 3 / 2),
             election_timeout_max: millis(RESPONSE_TIMEOUT * 2),
             install_snapshot_timeout: millis(self.snapshot_bound),

@@ -1,8 +1,8 @@
-//! Heartbeats, elections and leader leases.
+//! Elections and leader leases.
 //!
 //! openraft has one set of fixed timeouts, both for noticing a dead leader and for waiting on a live manager. Short
 //! ones never elect a leader on slow disks, and long ones make failover slow. So openraft gets long ones, and this module
-//! decides when to send heartbeats, when to campaign, and when a lease has ended.
+//! decides when to campaign and when a lease has ended.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -116,8 +116,10 @@ impl Timers {
         mut request: VoteRequest<Types>,
     ) -> Result<VoteResponse<Types>, openraft::errors::RaftError<Types>> {
         let contact = self.contact.lock().await;
-        // The only effect of this flag is that openraft ignores its own, longer lease.
-        request.leadership_transfer |= !self.has_leader(raft, *contact);
+        if request.leadership_transfer_from.is_some() || !self.has_leader(raft, *contact) {
+            // The only effect of naming the current leader is that openraft ignores its own, longer lease.
+            request.leadership_transfer_from = Some(view(raft).await?.vote);
+        }
         raft.vote(request).await
     }
 
@@ -152,7 +154,7 @@ impl Timers {
     }
 }
 
-/// Sends heartbeats as the leader, and otherwise campaigns when no leader is heard from. Runs until Raft stops.
+/// Checks the quorum as the leader, and otherwise campaigns when no leader is heard from. Runs until Raft stops.
 pub(crate) async fn run<S: Replicated>(
     id: u64,
     raft: Raft<Types, Machine<S>>,
@@ -186,7 +188,6 @@ pub(crate) async fn run<S: Replicated>(
         check = check.filter(|check| lacks_lease && check.is_for(&own.vote));
         let mut wait = tick;
         if own.state == ServerState::Leader {
-            raft.trigger().heartbeat().await?;
             if lacks_lease {
                 let start = || QuorumCheck::new(&timers, &*transport, own.vote);
                 let check = check.get_or_insert_with(start);
