@@ -20,6 +20,8 @@ pub(super) struct Cuts {
     pub managers: u64,
     /// No request passes from the first manager to the second.
     blocked: BTreeSet<(u64, u64)>,
+    /// Responses pass all the same, as through a stateful firewall.
+    responses_pass: bool,
 }
 
 impl Cuts {
@@ -29,6 +31,18 @@ impl Cuts {
         Self {
             managers,
             blocked: blocked.collect(),
+            responses_pass: false,
+        }
+    }
+
+    /// Cuts each direction of each link at random.
+    pub(super) fn one_way(managers: u64, rng: &mut StdRng) -> Self {
+        let share = rng.random_range(0.2..0.6);
+        let blocked = directions(managers).filter(|_| rng.random_bool(share));
+        Self {
+            managers,
+            blocked: blocked.collect(),
+            responses_pass: rng.random_bool(0.3),
         }
     }
 
@@ -78,6 +92,9 @@ impl fmt::Debug for Cuts {
             } else if a < b {
                 write!(f, " {a}-{b}")?;
             }
+        }
+        if self.responses_pass {
+            write!(f, " and all responses")?;
         }
         Ok(())
     }
@@ -149,7 +166,7 @@ impl Port {
             let inbound = network.inbound.lock().get(&to).cloned();
             let inbound = inbound.ok_or(TransportError::Unreachable("it has stopped".into()))?;
             let response = handle(&*inbound).await;
-            let passes = |cuts: &Cuts| !cuts.blocked.contains(&(to, from));
+            let passes = |cuts: &Cuts| cuts.responses_pass || !cuts.blocked.contains(&(to, from));
             network.travel(passes).await;
             response
         };

@@ -10,12 +10,14 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use futures_util::future::{join_all, select_all};
+use rand::SeedableRng;
+use rand::rngs::StdRng;
 use tokio::time::{Instant, sleep, timeout};
 
 use super::host::{self, SimHost};
 use super::links::{Cuts, Network, Port};
 use super::users::{self, Users};
-use super::{CAUGHT_UP, wait_written};
+use super::{CAUGHT_UP, chosen, wait_written};
 use crate::raft::{Config, Consensus, ElectionTimeout, Threads};
 use crate::state::State;
 
@@ -30,6 +32,9 @@ const ATTEMPT: Duration = Duration::from_millis(100);
 const RETRY: Duration = Duration::from_millis(40);
 /// The user of those requests, beside the clients with a history.
 const PROBE_USER: u64 = 0;
+/// Seeds of one-way cuts in the quick tier, and in both tiers.
+const QUICK_SEEDS: u64 = 4;
+const ALL_SEEDS: u64 = 60;
 
 struct Cluster {
     network: Arc<Network>,
@@ -204,6 +209,14 @@ fn after_isolating(follower: u64, cuts: Cuts) -> Vec<Cuts> {
     vec![isolated, cuts]
 }
 
+/// Three patterns of one-way cuts in a row.
+fn one_way_cuts(seed: u64) -> (u64, Vec<Cuts>) {
+    let mut rng = StdRng::seed_from_u64(seed);
+    let managers = if seed.is_multiple_of(4) { 3 } else { 5 };
+    let stages = (0..3).map(|_| Cuts::one_way(managers, &mut rng));
+    (seed, stages.collect())
+}
+
 /// Five managers that have only these links.
 fn five_with(links: &[(u64, u64)]) -> Cuts {
     Cuts::between(5, |a, b| !links.contains(&(a, b)))
@@ -253,4 +266,16 @@ fn a_new_leader_is_elected_whichever_candidate_lags() {
         }
     }
     check((1..).zip(runs));
+}
+
+#[test]
+fn a_connected_majority_writes_under_one_way_cuts() {
+    let first = chosen("SKEP_SEED", 1);
+    check((first..first + chosen("SKEP_SEEDS", QUICK_SEEDS)).map(one_way_cuts));
+}
+
+#[test]
+#[ignore = "slow tier"]
+fn a_connected_majority_writes_under_more_one_way_cuts() {
+    check((QUICK_SEEDS + 1..=ALL_SEEDS).map(one_way_cuts));
 }
