@@ -38,6 +38,11 @@ pub fn run() -> ExitCode {
         return skep_worker::unpack_main(rest);
     }
     if let Some((word, rest)) = arguments.split_first()
+        && word == skep_worker::THAW_SUBCOMMAND
+    {
+        return skep_worker::thaw_main(rest);
+    }
+    if let Some((word, rest)) = arguments.split_first()
         && word == skep_proxy::SUBCOMMAND
     {
         return skep_proxy::run(rest);

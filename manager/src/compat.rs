@@ -297,7 +297,13 @@ mod without_leader {
         now: ClusterTime,
         options: &DrillOptions,
     ) -> Option<DrillImpact> {
-        drills::assess(state, seen, Conditions::without_leader(now), options, false)
+        drills::assess(
+            state,
+            seen,
+            Conditions::without_leader(now),
+            options,
+            drills::Variant::Plain,
+        )
     }
 
     /// Returns the record of a new move.

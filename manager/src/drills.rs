@@ -4,15 +4,16 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
 
-use skep_proto::drill::{DrillKind, Fill, START_DELAY};
+use skep_proto::drill::{Drill, DrillKind, Fill, START_DELAY};
 use skep_proto::ids::{NetworkId, NodeId, ServiceId, TaskId};
+use skep_proto::level::ClusterFeature;
 use skep_proto::node::{Node, NodeState};
 use skep_proto::service::Service;
 use skep_proto::task::{Task, TaskState};
 
 use crate::plan::deallocate::waited_for;
 use crate::plan::stop::Conditions;
-use crate::plan::{Liveness, cluster_ports, fence, service_summary, stateful, volumes};
+use crate::plan::{Liveness, cluster_ports, fence, node_loss, service_summary, stateful, volumes};
 use crate::raft_store::Voters;
 use crate::state::State;
 
@@ -40,6 +41,60 @@ pub struct DrillOptions {
     pub leader: NodeId,
     /// The managers that vote.
     pub voters: Voters,
+}
+
+/// Tells apart the drills that share the options and guards of one [`DrillKind`].
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub(crate) enum Variant {
+    Plain,
+    /// Has those of a node drill.
+    Reboot,
+    /// Has those of a link drill.
+    Pause,
+}
+
+impl Variant {
+    pub(crate) fn of(drill: &Drill) -> Self {
+        if drill.kind.is_reboot(drill.lasts) {
+            Self::Reboot
+        } else if drill.kind.is_pause(drill.lasts) {
+            Self::Pause
+        } else {
+            Self::Plain
+        }
+    }
+
+    /// Returns the kind that is stored for a drill with the options of `kind`.
+    pub(crate) fn stored_kind(self, kind: DrillKind) -> DrillKind {
+        match self {
+            Self::Plain => kind,
+            Self::Reboot => DrillKind::RestartDaemon,
+            Self::Pause => DrillKind::Task,
+        }
+    }
+
+    /// What the managers and the node must support.
+    pub(crate) fn feature(self) -> Option<ClusterFeature> {
+        match self {
+            Self::Plain => None,
+            Self::Reboot => Some(ClusterFeature::RebootDrills),
+            Self::Pause => Some(ClusterFeature::PauseDrills),
+        }
+    }
+
+    /// Describes the steps of a drill for the user.
+    pub(crate) fn steps(
+        self,
+        state: &State,
+        options: &DrillOptions,
+        drilled: &DrillImpact,
+    ) -> Vec<String> {
+        match self {
+            Self::Plain => steps(state, options, drilled),
+            Self::Reboot => reboot_steps(state, options, drilled),
+            Self::Pause => pause_steps(state, options, drilled),
+        }
+    }
 }
 
 /// The target of a drill.
@@ -91,20 +146,19 @@ struct DrillPlanner<'a> {
     seen: &'a Liveness,
     conditions: Conditions<'a>,
     options: &'a DrillOptions,
-    is_reboot: bool,
+    variant: Variant,
 }
 
-/// Selects the target for `options` and computes its impact. Returns `None` if there is no candidate. A reboot has the options
-/// of a node drill.
+/// Selects the target for `options` and computes its impact. Returns `None` if there is no candidate.
 pub(crate) fn assess(
     state: &State,
     seen: &Liveness,
     conditions: Conditions<'_>,
     options: &DrillOptions,
-    is_reboot: bool,
+    variant: Variant,
 ) -> Option<DrillImpact> {
     let look = DrillPlanner {
-        is_reboot,
+        variant,
         state,
         seen,
         conditions,
@@ -179,12 +233,7 @@ pub fn steps(state: &State, options: &DrillOptions, drilled: &DrillImpact) -> Ve
     steps
 }
 
-/// Like [`steps`], for a reboot.
-pub(crate) fn reboot_steps(
-    state: &State,
-    options: &DrillOptions,
-    drilled: &DrillImpact,
-) -> Vec<String> {
+fn reboot_steps(state: &State, options: &DrillOptions, drilled: &DrillImpact) -> Vec<String> {
     let (node, duration) = (name(state, drilled.node), options.lasts);
     let mut steps = vec![
         format!("{node} accepts the drill and records it on disk; {START_DELAY:?} later it begins"),
@@ -198,6 +247,25 @@ pub(crate) fn reboot_steps(
     steps.extend(waiting_tasks(state, drilled.node, duration));
     steps.push(format!(
         "{duration:?} later the daemon starts again, even if the client has disconnected"
+    ));
+    steps
+}
+
+fn pause_steps(state: &State, options: &DrillOptions, drilled: &DrillImpact) -> Vec<String> {
+    let (node, duration) = (name(state, drilled.node), options.lasts);
+    let down = node_loss::period(state);
+    let mut steps = vec![
+        format!("{node} accepts the drill and records it on disk; {START_DELAY:?} later it begins"),
+        format!(
+            "{node} drops its traffic to and from other nodes, and freezes its tasks and its daemon"
+        ),
+        format!(
+            "after about {down:?}, managers mark it as down and replace the tasks that can run on another node"
+        ),
+    ];
+    steps.extend(waiting_tasks(state, drilled.node, duration));
+    steps.push(format!(
+        "after {duration:?} {node} goes on, even if the client has disconnected; its tasks also go on if its daemon is killed"
     ));
     steps
 }

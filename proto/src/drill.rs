@@ -32,6 +32,8 @@ pub const ALLOW_EMPTY_VOLUMES: &str = "drill.allow-empty-volumes";
 
 /// The name of the drill that shuts a node down cleanly and starts it again. See [`DrillKind::is_reboot`].
 pub const REBOOT: &str = "reboot";
+/// The name of the drill that freezes a node. See [`DrillKind::is_pause`].
+pub const PAUSE: &str = "pause";
 
 /// The kind of failure.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
@@ -76,10 +78,19 @@ impl DrillKind {
         self == Self::RestartDaemon && !lasts.is_zero()
     }
 
-    /// Returns the kind whose guards and checks apply. Like a node failure, a reboot ends all tasks of its node.
+    /// Returns whether it is a pause of all tasks of a node. This type cannot grow, so that is a task drill that has a
+    /// duration.
+    pub fn is_pause(self, lasts: Duration) -> bool {
+        self == Self::Task && !lasts.is_zero()
+    }
+
+    /// Returns the kind whose guards and checks apply. Like a node failure, a reboot ends all tasks of its node. Like a
+    /// cut link, a pause ends none.
     pub fn effect(self, lasts: Duration) -> Self {
         if self.is_reboot(lasts) {
             Self::Node
+        } else if self.is_pause(lasts) {
+            Self::Link
         } else {
             self
         }
@@ -89,6 +100,8 @@ impl DrillKind {
     pub fn name(self, lasts: Duration) -> String {
         if self.is_reboot(lasts) {
             REBOOT.to_owned()
+        } else if self.is_pause(lasts) {
+            PAUSE.to_owned()
         } else {
             self.to_string()
         }

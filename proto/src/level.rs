@@ -210,6 +210,8 @@ pub enum ClusterFeature {
     ReturningTasks,
     /// The containers of a silent node keep their traffic while its peers reach them.
     ServingNodes,
+    /// `drill pause`.
+    PauseDrills,
 }
 
 impl ClusterFeature {
@@ -226,7 +228,7 @@ impl ClusterFeature {
             Self::TaskOverrides => 7,
             Self::ScheduledJobs | Self::PlacementOptions | Self::SecretVariables => 7,
             Self::VolumeWriters | Self::RejoinedCopies => 8,
-            Self::ReturningTasks | Self::ServingNodes => 8,
+            Self::ReturningTasks | Self::ServingNodes | Self::PauseDrills => 8,
         }
     }
 
@@ -256,6 +258,7 @@ impl fmt::Display for ClusterFeature {
             Self::SecurityProfiles => "AppArmor and seccomp profiles",
             Self::HostProblemEvents => "events for host problems",
             Self::RebootDrills => "reboot drills",
+            Self::PauseDrills => "pause drills",
             Self::Routes => "routes",
             Self::ImagePulls => "pulls ahead of an update",
             Self::TaskOverrides => "changes to the containers of tasks",

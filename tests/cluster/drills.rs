@@ -5,6 +5,7 @@ mod days;
 mod disks;
 mod five;
 mod observer;
+mod pauses;
 mod requests;
 mod verdicts;
 

@@ -18,7 +18,7 @@ mod worker;
 
 #[doc(hidden)]
 pub use crate::compat::in_root::*;
-pub use agent::drill::RestartFn;
+pub use agent::drill::{RestartFn, THAW_SUBCOMMAND, thaw_main};
 pub use agent::session::address::{OwnAddress, interface_of};
 pub use agent::task::TaskRuntime;
 pub use agent::{AgentError, AssignmentError, db, step};

@@ -29,8 +29,16 @@ pub struct Audit {
     trouble: Option<(u64, Vec<String>)>,
     /// Probes that never answered fail the drill: the user named them.
     named_probes: bool,
-    /// The node whose tasks the fault does not end, so that none may be replaced.
-    keeps_tasks: Option<NodeId>,
+    kept: Option<Kept>,
+}
+
+/// The tasks of a node that a fault gives no reason to restart.
+#[derive(Clone, Copy, Debug)]
+pub(super) enum Kept {
+    /// Only its daemon restarts.
+    All(NodeId),
+    /// It is paused. A task may be replaced on another node, but a restart on this one gains nothing.
+    UnlessMoved(NodeId),
 }
 
 /// The result of an audit.
@@ -52,16 +60,13 @@ impl Audit {
             replacements: BTreeMap::new(),
             trouble: None,
             named_probes,
-            keeps_tasks: None,
+            kept: None,
         }
     }
 
-    /// Also requires that the tasks on `node` are not replaced.
-    pub(super) fn keeping_tasks_on(self, node: Option<NodeId>) -> Self {
-        Self {
-            keeps_tasks: node,
-            ..self
-        }
+    /// Also requires that these tasks are not restarted.
+    pub(super) fn keeping(self, kept: Option<Kept>) -> Self {
+        Self { kept, ..self }
     }
 
     /// Takes the next census.
@@ -186,9 +191,12 @@ impl Audit {
             };
         };
         reasons.extend(listed(self.before.emptied(now).into_iter()));
-        if let Some(node) = self.keeps_tasks {
-            reasons.extend(listed(self.before.given_up_on(node, now).into_iter()));
-        }
+        let restarted = match self.kept {
+            Some(Kept::All(node)) => self.before.given_up_on(node, now),
+            Some(Kept::UnlessMoved(node)) => self.before.restarted_on(node, now),
+            None => Vec::new(),
+        };
+        reasons.extend(listed(restarted.into_iter()));
         // Tasks of a global service come back with their node, which is measured apart.
         let replicated = now.services.values().filter(|it| !it.spec.mode.is_global());
         let since = replicated

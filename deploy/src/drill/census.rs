@@ -184,6 +184,26 @@ impl Census {
         found
     }
 
+    /// Describes the tasks that ran on `node`, and whose slots have another task on that node by `now`. A fenced task has to
+    /// end with its lease.
+    pub(super) fn restarted_on(&self, node: NodeId, now: &Self) -> Vec<String> {
+        let mut found = Vec::new();
+        for (id, service) in &self.services {
+            let Some(later) = now.services.get(id).filter(|_| !service.spec.task.fenced) else {
+                continue;
+            };
+            for (task, place) in service.tasks.iter().filter(|(_, (_, at))| *at == node) {
+                if !later.tasks.contains_key(task) && later.tasks.values().any(|new| new == place) {
+                    let (name, slot) = (&service.spec.name, place.0);
+                    found.push(format!(
+                        "task {name}.{slot} was restarted on its own node, although that was only paused; see: skep service ps {name}"
+                    ));
+                }
+            }
+        }
+        found
+    }
+
     /// What this census has and `now` lacks.
     pub(super) fn missing(&self, now: &Self) -> Vec<String> {
         let nodes = self
@@ -218,8 +238,36 @@ mod tests {
     use skep_proto::time::ClusterTime;
 
     use super::*;
-    use crate::drill::audit::Audit;
+    use crate::drill::audit::{Audit, Kept};
     use crate::drill::requests::Requests;
+
+    #[test]
+    fn a_pause_may_move_a_task_but_not_restart_it_in_place() {
+        let (paused, other) = (NodeId::new(3), NodeId::new(4));
+        let census = |task, node| {
+            let spec = ServiceSpec::new("web", TaskSpec::new(ContainerSpec::new("web")));
+            let running = Running {
+                spec: Arc::new(spec),
+                tasks: [(TaskId::new(task), (Slot::Replica(1), node))].into(),
+            };
+            Census {
+                services: [(ServiceId::new(2), running)].into(),
+                ..Census::default()
+            }
+        };
+
+        for (task, node, fails) in [(1, paused, false), (2, other, false), (2, paused, true)] {
+            let mut audit =
+                Audit::new(census(1, paused), false).keeping(Some(Kept::UnlessMoved(paused)));
+            audit.see(census(task, node), 1);
+            let requests = Requests::new(std::iter::empty::<String>());
+            let reasons = audit.unfinished(&requests, 1).reasons;
+            let is_named = reasons
+                .iter()
+                .any(|reason| reason.starts_with("task web.1 was restarted"));
+            assert_eq!(is_named, fails, "{reasons:?}");
+        }
+    }
 
     #[test]
     fn a_task_that_is_given_up_fails_a_drill_that_must_keep_it() {
@@ -256,7 +304,7 @@ mod tests {
                 lease_end: None,
                 attachments: Vec::new(),
             };
-            let mut audit = Audit::new(before.clone(), false).keeping_tasks_on(keeps);
+            let mut audit = Audit::new(before.clone(), false).keeping(keeps.map(Kept::All));
             audit.see(Census::new(&[], &[], &[task]), 1);
 
             let reasons = audit

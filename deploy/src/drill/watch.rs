@@ -70,6 +70,7 @@ pub enum Stage {
 pub struct Watch {
     kind: DrillKind,
     is_reboot: bool,
+    is_pause: bool,
     /// Expected delay from acceptance to failure, used until the node reports the exact one.
     fuse: u64,
     /// Per leader: an upper bound on how far its clock is behind the watcher's.
@@ -93,6 +94,7 @@ impl Watch {
         Self {
             kind,
             is_reboot: false,
+            is_pause: false,
             fuse: start_delay,
             clocks: BTreeMap::new(),
             first_leader: leader.to_owned(),
@@ -112,6 +114,11 @@ impl Watch {
     /// In a reboot, tasks are replaced before their node is down.
     pub(super) fn of_reboot(self, is_reboot: bool) -> Self {
         Self { is_reboot, ..self }
+    }
+
+    /// A short pause may go unnoticed.
+    pub(super) fn of_pause(self, is_pause: bool) -> Self {
+        Self { is_pause, ..self }
     }
 
     /// Returns the current stage.
@@ -245,8 +252,8 @@ impl Watch {
             _ if self.is_reboot => self.detected = Some(at),
             // A daemon can restart before its absence is noticed.
             DrillKind::RestartDaemon => self.detected = Some(at),
-            // A full disk may affect nothing, in which case there is nothing to recover from.
-            DrillKind::Disk => {
+            // A full disk or a short pause may affect nothing, in which case there is nothing to recover from.
+            kind if kind == DrillKind::Disk || self.is_pause => {
                 let failed = self.failed_at();
                 (self.detected, self.replaced, self.names) = (failed, failed, failed);
                 self.note(at, "nothing was affected".to_owned());

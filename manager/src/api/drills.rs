@@ -9,14 +9,14 @@ use skep_proto::drill::{
     START_DELAY,
 };
 use skep_proto::ids::{DrillId, NodeId, RequestId};
-use skep_proto::level::{ClusterFeature, Feature};
+use skep_proto::level::Feature;
 use skep_proto::suggest::similar_names;
 use skep_proto::time::ClusterTime;
 use tonic::{Code, Status};
 
 use super::Control;
 use crate::actor;
-use crate::drills::{DrillImpact, DrillOptions, Target, assess};
+use crate::drills::{DrillImpact, DrillOptions, Target, Variant, assess};
 use crate::raft_store::wall_time;
 use crate::rpc::resolve;
 use crate::state::{Answer, Change, State};
@@ -30,9 +30,9 @@ const VERDICTS: [&str; 3] = ["passed", "failed", "stopped"];
 
 /// The arguments of a drill, as given by the user.
 pub(super) struct DrillArgs {
-    /// [`DrillKind::Node`] for a reboot.
+    /// The kind whose options and guards apply.
     pub(super) kind: DrillKind,
-    pub(super) is_reboot: bool,
+    pub(super) variant: Variant,
     pub(super) target: Option<String>,
     pub(super) fill: Option<Fill>,
     pub(super) duration: Duration,
@@ -49,9 +49,8 @@ impl Control {
         check_limits(request)?;
         let state = self.read().await?;
         self.require_feature(&state, Feature::Drills)?;
-        if request.is_reboot {
-            let supported =
-                ClusterFeature::RebootDrills.require(self.cluster(&state)?.feature_level);
+        if let Some(feature) = request.variant.feature() {
+            let supported = feature.require(self.cluster(&state)?.feature_level);
             supported.map_err(Status::failed_precondition)?;
         }
         let options = DrillOptions {
@@ -67,7 +66,7 @@ impl Control {
             voters: self.store.voters(&state),
         };
         let found = self
-            .drilled(&state, &options, request.is_reboot)
+            .drilled(&state, &options, request.variant)
             .ok_or_else(|| {
                 Status::failed_precondition(match options.target {
                     Some(Target::Service(_)) => "no task of this service is running".to_owned(),
@@ -81,10 +80,10 @@ impl Control {
         &self,
         state: &State,
         options: &DrillOptions,
-        is_reboot: bool,
+        variant: Variant,
     ) -> Option<DrillImpact> {
         let seen = self.live.seen(Instant::now(), state.meta().looked);
-        assess(state, &seen, self.view().conditions(), options, is_reboot)
+        assess(state, &seen, self.view().conditions(), options, variant)
     }
 
     /// Returns what a drill that has already started affects.
@@ -110,7 +109,7 @@ impl Control {
             target: drill.target.clone(),
             refusals: Vec::new(),
             ..self
-                .drilled(state, &options, drill.kind.is_reboot(drill.lasts))
+                .drilled(state, &options, Variant::of(drill))
                 .unwrap_or_else(gone)
         };
         (options, found)
@@ -129,11 +128,7 @@ impl Control {
             return Ok((drill, state, options, found));
         }
         let (_, options, found) = self.look_at_drill(req).await?;
-        let kind = if req.is_reboot {
-            DrillKind::RestartDaemon
-        } else {
-            options.kind
-        };
+        let kind = req.variant.stored_kind(options.kind);
         let lasts = if options.kind.lasts() {
             req.duration
         } else {

@@ -20,7 +20,7 @@ use tonic::{Request, Response, Status};
 
 use super::Control;
 use super::drills::{DrillArgs, state_name};
-use crate::drills::{AffectedService, DrillImpact, DrillOptions, behind, reboot_steps, steps};
+use crate::drills::{AffectedService, DrillImpact, DrillOptions, Variant, behind};
 use crate::plan::{ServiceSummary, service_summary};
 use crate::raft_store::wall_time;
 use crate::rpc::{errors, forward};
@@ -43,15 +43,14 @@ fn known<T>(read: Result<T, wire::WireError>) -> Result<T, Status> {
 }
 
 fn drill_args(message: &v1::DrillRequest) -> Result<DrillArgs, Status> {
-    let is_reboot = message.kind == i32::from(successor::DrillKind::Reboot);
-    let kind = if is_reboot {
-        v1::DrillKind::Node.into()
-    } else {
-        message.kind
+    let (kind, variant) = match successor::DrillKind::try_from(message.kind) {
+        Ok(successor::DrillKind::Reboot) => (v1::DrillKind::Node.into(), Variant::Reboot),
+        Ok(successor::DrillKind::Pause) => (v1::DrillKind::Link.into(), Variant::Pause),
+        _ => (message.kind, Variant::Plain),
     };
     Ok(DrillArgs {
         kind: known(wire::enumeration::<v1::DrillKind, DrillKind>(kind, "kind"))?,
-        is_reboot,
+        variant,
         target: message.target.clone(),
         fill: message.fill.map(Into::into),
         duration: Duration::from_millis(message.lasts_ms),
@@ -70,12 +69,7 @@ impl v1::drills_server::Drills for Control {
     async fn plan_drill(&self, request: Request<v1::DrillRequest>) -> RpcResult<v1::DrillPlan> {
         let req = drill_args(&request.into_inner())?;
         let (state, options, drilled) = self.look_at_drill(&req).await?;
-        Ok(Response::new(plan(
-            &state,
-            &options,
-            drilled,
-            req.is_reboot,
-        )))
+        Ok(Response::new(plan(&state, &options, drilled, req.variant)))
     }
 
     async fn begin_drill(
@@ -88,12 +82,7 @@ impl v1::drills_server::Drills for Control {
             self.create_drill(id, &drill_args(&message)?).await?;
         Ok(Response::new(v1::BeginDrillAnswer {
             drill: Some((&*drill).into()),
-            plan: Some(plan(
-                &state,
-                &options,
-                drilled,
-                drill.kind.is_reboot(drill.lasts),
-            )),
+            plan: Some(plan(&state, &options, drilled, Variant::of(&drill))),
         }))
     }
 
@@ -255,14 +244,13 @@ fn plan(
     state: &State,
     options: &DrillOptions,
     drilled: DrillImpact,
-    is_reboot: bool,
+    variant: Variant,
 ) -> v1::DrillPlan {
-    let steps = if is_reboot { reboot_steps } else { steps };
     v1::DrillPlan {
         kind: v1::DrillKind::from(options.kind).into(),
         node: drilled.node.to_bytes(),
         node_name: name(state, drilled.node),
-        steps: steps(state, options, &drilled),
+        steps: variant.steps(state, options, &drilled),
         doors: endpoints(state, options, &drilled),
         task: drilled.task.map(WireId::to_bytes),
         target: drilled.target,

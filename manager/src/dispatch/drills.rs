@@ -117,6 +117,7 @@ fn fault(state: &State, drill: &Drill) -> Option<Fault> {
         fuse: drill.fuse,
         lasts: drill.lasts,
         what: match drill.kind {
+            _ if drill.kind.is_pause(drill.lasts) => FaultTarget::Link(cluster_ports(state)),
             DrillKind::Task => FaultTarget::Task(drill.task?),
             DrillKind::RestartDaemon => FaultTarget::Daemon,
             DrillKind::Node => FaultTarget::Node(cluster_ports(state)),

@@ -471,9 +471,10 @@ fn message(outgoing: ToWorker) -> successor::ManagerMessage {
         ToWorker::Content(file, revision, content) => {
             Message::Content(wire::content_message(file, revision, &content))
         }
-        ToWorker::Drill(fault) => Message::Drill(v1::DrillOrder {
+        ToWorker::Drill { fault, freeze } => Message::Drill(message!(successor::DrillOrder {
             fault: fault.as_ref().map(v1::DrillFault::from),
-        }),
+            freeze,
+        })),
         ToWorker::Managers(known) => Message::Managers(managers(&known)),
         ToWorker::Place(place) => Message::Place(v1::Place::from(place)),
         ToWorker::Roots(roots) => Message::Roots(v1::Roots::from(roots)),

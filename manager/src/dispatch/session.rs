@@ -63,8 +63,8 @@ pub enum ToWorker {
     BeatAck(Arc<[NodeId]>),
     /// All reports up to this number are committed.
     Committed(u64),
-    /// The fault to inject; `None` cancels it.
-    Drill(Option<Fault>),
+    /// The fault to inject; `None` cancels it. With `freeze`, a cut is a pause.
+    Drill { fault: Option<Fault>, freeze: bool },
     /// The list of managers, sent when it changes.
     Managers(Managers),
     /// The node's role and Raft id.
@@ -390,7 +390,9 @@ impl<'a> SessionSender<'a> {
             return Ok(());
         }
         self.drill = id;
-        let sent = self.sender.send(ToWorker::Drill(fault)).await;
+        let drill = id.and_then(|id| state.drill(id));
+        let freeze = drill.is_some_and(|drill| drill.kind.is_pause(drill.lasts));
+        let sent = self.sender.send(ToWorker::Drill { fault, freeze }).await;
         sent.map_err(|_| "the connection closed")
     }
 

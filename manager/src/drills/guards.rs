@@ -4,11 +4,13 @@ use std::collections::BTreeSet;
 
 use skep_proto::drill::{Drill, DrillKind, LABEL, MINIMUM};
 use skep_proto::ids::{NodeId, TaskId};
-use skep_proto::level::{ClusterFeature, Feature};
+use skep_proto::level::Feature;
 use skep_proto::service::Service;
 use skep_proto::task::{Slot, Task, TaskState};
 
-use super::{AffectedService, DrillImpact, DrillPlanner, Voters, has_container, is_up, name, runs};
+use super::{
+    AffectedService, DrillImpact, DrillPlanner, Variant, Voters, has_container, is_up, name, runs,
+};
 use crate::plan::drain::unschedulable_after_drain;
 use crate::plan::stop::{Guard, Purpose};
 use crate::plan::{
@@ -122,8 +124,8 @@ impl DrillPlanner<'_> {
                 found.extend(self.against_service(service, touched));
             }
         }
-        // After a reboot, a task that fits nowhere else starts on its node again.
-        if self.options.kind.cuts() && !self.is_reboot {
+        // After a reboot, a task that fits nowhere else starts on its node again. After a pause it goes on there.
+        if self.options.kind.cuts() && self.variant == Variant::Plain {
             let left =
                 unschedulable_after_drain(self.state, self.seen, self.conditions.now, drilled.node);
             // These need no other node: they wait for this one.
@@ -136,6 +138,8 @@ impl DrillPlanner<'_> {
             found.extend(left.take(3).map(|(task, why)| {
                 format!("{task} could not be rescheduled: {why}; add capacity for it first")
             }));
+        }
+        if self.options.kind.cuts() && self.variant != Variant::Reboot {
             found.extend(self.against_displacement(drilled.node));
         }
         found
@@ -202,14 +206,13 @@ impl DrillPlanner<'_> {
                 node.status.state
             ));
         }
-        let can_reboot = node.description.level >= ClusterFeature::RebootDrills.level();
-        if !node.description.knows(Feature::Drills) || self.is_reboot && !can_reboot {
+        let lacking = self
+            .variant
+            .feature()
+            .filter(|feature| node.description.level < feature.level());
+        if !node.description.knows(Feature::Drills) || lacking.is_some() {
             let release = &node.description.engine;
-            let drills = if self.is_reboot {
-                "reboot drills"
-            } else {
-                "drills"
-            };
+            let drills = lacking.map_or_else(|| "drills".to_owned(), |feature| feature.to_string());
             found.push(format!(
                 "{host} runs release {release}, which does not support {drills}: upgrade it to this release first"
             ));
@@ -286,7 +289,7 @@ impl DrillPlanner<'_> {
             DrillKind::RestartDaemon => None,
             DrillKind::Task => runs(task).then_some(Purpose::Kill),
             // A shutdown uses no restart attempt.
-            DrillKind::Node if is_global && !self.is_reboot => Some(Purpose::Kill),
+            DrillKind::Node if is_global && self.variant != Variant::Reboot => Some(Purpose::Kill),
             DrillKind::Node => Some(Purpose::NodeLoss),
             DrillKind::Link | DrillKind::Leader | DrillKind::Disk => {
                 let timeout =

@@ -1,10 +1,11 @@
 //! Runs drills on this node: injects a fault for a limited time and reverts it automatically.
 //!
 //! A drill is saved to disk before it starts and runs once, even if managers resend it. Ending it needs no manager: a
-//! local timer ends it, and the fault lives only in the daemon, so it disappears if the daemon dies. It touches only
-//! this node's own containers and its own firewall table.
+//! local timer ends it, and the fault lives only in the daemon, so it disappears if the daemon dies. A pause has
+//! its own safeguards. A drill touches only this node's own containers and its own firewall table.
 
 mod filler;
+mod pause;
 
 use std::io;
 use std::path::PathBuf;
@@ -20,6 +21,7 @@ use tokio::task::JoinHandle;
 use tokio_util::sync::CancellationToken;
 
 use self::filler::{Filled, Filler};
+pub use self::pause::{THAW_SUBCOMMAND, thaw_main};
 use crate::agent::Agent;
 use crate::agent::db::{Db, DbError, DrillRecord, UndoneRecord};
 use crate::agent::task::TaskRuntime;
@@ -53,6 +55,14 @@ pub(crate) fn cutter() -> PartitionFn {
         Ok(cut) => Ok(Box::new(cut) as Box<dyn Send>),
         Err(error) => Err(with_causes(&error)),
     })
+}
+
+/// What the managers order.
+#[derive(Clone, Debug)]
+pub(crate) struct Order {
+    pub(crate) fault: Fault,
+    /// The daemon and the containers are frozen while the node is cut off.
+    pub(crate) freezes: bool,
 }
 
 /// The status of the last drill, as reported to managers.
@@ -96,6 +106,7 @@ impl<E: TaskRuntime, K: Kernel> Drills<E, K> {
         db: &Db,
         means: FaultInjectors,
     ) -> Result<Arc<Self>, DbError> {
+        pause::recover(&means.data_root);
         let mut kept = db.drill()?;
         if let Some(record) = kept.as_mut().filter(|record| record.undone.is_none()) {
             let after = millis(since(record.accepted_ms, wall_now()));
@@ -149,14 +160,15 @@ impl<E: TaskRuntime, K: Kernel> Drills<E, K> {
     }
 
     /// Applies the managers' order: starts a drill, at most once, or stops the current one on `None`.
-    pub(crate) async fn take(self: &Arc<Self>, order: Option<Fault>) {
+    pub(crate) async fn take(self: &Arc<Self>, order: Option<Order>) {
         let mut running = self.running.lock().await;
-        let Some(fault) = order else {
+        let Some(order) = order else {
             if let Some((stop, _)) = &running.present {
                 stop.cancel();
             }
             return;
         };
+        let fault = &order.fault;
         if running.last == Some(fault.id) {
             return;
         }
@@ -172,13 +184,13 @@ impl<E: TaskRuntime, K: Kernel> Drills<E, K> {
         if let Err(error) = self.db.keep_drill(&record).await {
             // A drill that cannot be saved does not start.
             let undone = undone(Duration::ZERO, Duration::ZERO, with_causes(&error));
-            self.publish(&fault, Some(undone));
+            self.publish(fault, Some(undone));
             return;
         }
         tracing::warn!(drill.id = %fault.id, what = ?fault.what, "a drill begins");
-        self.publish(&fault, None);
+        self.publish(fault, None);
         let stop = CancellationToken::new();
-        let execution = tokio::spawn(Arc::clone(self).execute(fault, record, stop.clone()));
+        let execution = tokio::spawn(Arc::clone(self).execute(order, record, stop.clone()));
         running.present = Some((stop, execution));
     }
 
@@ -202,8 +214,8 @@ impl<E: TaskRuntime, K: Kernel> Drills<E, K> {
         end(&mut *self.running.lock().await).await;
     }
 
-    async fn execute(self: Arc<Self>, fault: Fault, record: DrillRecord, stop: CancellationToken) {
-        let accepted = Instant::now();
+    async fn execute(self: Arc<Self>, order: Order, record: DrillRecord, stop: CancellationToken) {
+        let (fault, accepted) = (&order.fault, Instant::now());
         let burnt = tokio::select! {
             () = tokio::time::sleep(fault.fuse) => true,
             () = stop.cancelled() => false,
@@ -216,7 +228,7 @@ impl<E: TaskRuntime, K: Kernel> Drills<E, K> {
         }
         let failed_after = accepted.elapsed();
         let done = match burnt {
-            true => self.fail(&fault, &stop).await,
+            true => self.fail(&order, &stop).await,
             false => Err("the drill was called off before it started".to_owned()),
         };
         // A fault that was never injected has no duration.
@@ -239,11 +251,12 @@ impl<E: TaskRuntime, K: Kernel> Drills<E, K> {
                 "cannot save the end of a drill"
             );
         }
-        self.publish(&fault, Some(undone));
+        self.publish(fault, Some(undone));
     }
 
     /// Injects the fault until it is over. Returns how long it took to take effect.
-    async fn fail(&self, fault: &Fault, stop: &CancellationToken) -> Result<Duration, String> {
+    async fn fail(&self, order: &Order, stop: &CancellationToken) -> Result<Duration, String> {
+        let fault = &order.fault;
         let over = async {
             tokio::select! {
                 () = tokio::time::sleep(fault.lasts.min(MAX_DURATION)) => {}
@@ -258,7 +271,11 @@ impl<E: TaskRuntime, K: Kernel> Drills<E, K> {
             }
             FaultTarget::Link(ports) => {
                 let cut = self.cut(ports).await?;
-                over.await;
+                if order.freezes {
+                    self.freeze(fault.lasts.min(MAX_DURATION)).await?;
+                } else {
+                    over.await;
+                }
                 drop(cut);
                 Ok(Duration::ZERO)
             }
@@ -283,6 +300,13 @@ impl<E: TaskRuntime, K: Kernel> Drills<E, K> {
     async fn cut(&self, ports: &PartitionPorts) -> Result<Box<dyn Send>, String> {
         let (cutter, ports) = (Arc::clone(&self.means.cutter), ports.clone());
         off_runtime(move || cutter(&ports)).await
+    }
+
+    async fn freeze(&self, duration: Duration) -> Result<(), String> {
+        let tasks = self.agent.known().await.into_iter();
+        let groups = Vec::from_iter(tasks.filter_map(|task| self.agent.exec().cgroup(task)));
+        let data_root = self.means.data_root.clone();
+        off_runtime(move || pause::pause(&data_root, &groups, duration)).await
     }
 
     async fn kill(&self, task: TaskId) -> Result<(), String> {

@@ -23,7 +23,7 @@ use tonic::{Code, Status, Streaming};
 
 use crate::agent::Agent;
 use crate::agent::db::Db;
-use crate::agent::drill::Drills;
+use crate::agent::drill::{Drills, Order};
 use crate::agent::task::TaskRuntime;
 use crate::cluster::connect;
 use crate::cluster::dial::{CurrentRoots, Dial};
@@ -385,10 +385,14 @@ impl<E: TaskRuntime, K: Kernel> Session<E, K> {
     }
 
     /// Applies a drill order. A drill that this release does not support is rejected without ending the session.
-    async fn suffer(&self, order: v1::DrillOrder) -> Result<(), SessionError> {
+    async fn suffer(&self, order: successor::DrillOrder) -> Result<(), SessionError> {
         let id = order.fault.as_ref().map(|fault| fault.id.clone());
         match (wire::optional(order.fault, "drill.fault"), id) {
-            (Ok(fault), _) => self.drills.take(fault).await,
+            (Ok(fault), _) => {
+                let freezes = order.freeze;
+                let order = fault.map(|fault| Order { fault, freezes });
+                self.drills.take(order).await;
+            }
             (Err(error), Some(id)) => {
                 let id = wire::id(&id, "drill.fault.id")?;
                 self.drills.refuse(id, error.to_string()).await;

@@ -384,6 +384,11 @@ impl<S: Source + 'static> ContainerManager<S> {
         looked.await.unwrap_or_default()
     }
 
+    /// Returns the cgroups of the task's container, if it has one.
+    pub(crate) fn cgroup(&self, task: TaskId) -> Option<skep_runtime::cgroup::Group> {
+        Some(self.container(task).ok()?.group().clone())
+    }
+
     /// Releases the mounts of a task that has ended: volumes that no other task uses are unmounted when this succeeds.
     /// Its files and its claim on its volumes stay until it is removed. May be repeated.
     ///

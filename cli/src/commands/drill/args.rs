@@ -66,7 +66,12 @@ pub(crate) enum DrillSubcommand {
     ///
     /// Its tasks are withdrawn from all nodes, then get their stop signals and grace periods. The machine and its standalone
     /// containers keep running. No request through another node should be lost.
-    Reboot(RebootArgs),
+    Reboot(AbsenceArgs),
+    /// Freeze a node's daemon and tasks, as a hypervisor does during maintenance.
+    ///
+    /// The node also drops skep's control and overlay traffic. It goes on when the time is over, and its tasks also if its
+    /// daemon is killed. The drill fails if a task is restarted on the same node.
+    Pause(AbsenceArgs),
     /// Predict whether the cluster survives the loss of each node or zone; changes nothing.
     ///
     /// Exits with 1 if a loss costs the quorum, leaves a task without a place, or takes the only copy of a volume or an image.
@@ -160,12 +165,12 @@ pub struct CutArgs {
     pub measure: MeasureArgs,
 }
 
-/// Arguments of `skep drill reboot`.
+/// Arguments of `skep drill reboot` and `skep drill pause`.
 #[derive(Args, Debug)]
-pub(crate) struct RebootArgs {
+pub(crate) struct AbsenceArgs {
     /// Node ID, ID prefix or host name [default: a node that passes the guards].
     pub(crate) node: Option<String>,
-    /// How long the daemon stays away after its tasks have stopped.
+    /// How long the node stays away. In a reboot, that begins once its tasks have stopped.
     #[arg(long = "for", value_name = "DURATION", value_parser = absence, default_value = "15s")]
     pub(crate) lasts: Duration,
     /// Show the target, effects, warnings and refusals, without running the drill.
@@ -175,7 +180,7 @@ pub(crate) struct RebootArgs {
     pub(crate) measure: MeasureArgs,
 }
 
-/// Without a duration, the drill would only restart the daemon.
+/// Without a duration, a reboot or a pause would be another kind of drill.
 fn absence(text: &str) -> Result<Duration, String> {
     let duration = read::duration(text)?;
     if duration < Duration::from_secs(1) {

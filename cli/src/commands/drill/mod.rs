@@ -18,7 +18,7 @@ use skep_proto::drill::{DrillKind, Fill};
 use super::client::Client;
 pub use crate::compat::commands::run_drill as run;
 use crate::output;
-use args::{DrillSubcommand, MeasureArgs, PlanArgs, RebootArgs, ReportFormat, StopArgs};
+use args::{AbsenceArgs, DrillSubcommand, MeasureArgs, PlanArgs, ReportFormat, StopArgs};
 use report_file::{writable, write_report};
 
 /// Runs a `skep drill` command.
@@ -41,15 +41,17 @@ pub(crate) async fn execute(client: &Client, command: DrillSubcommand) -> anyhow
         DrillSubcommand::Ls(args) => return show::ls(client, args).await,
         DrillSubcommand::Inspect(args) => return show::inspect(client, args).await,
         DrillSubcommand::Stop(args) => return stop(client, args).await,
-        DrillSubcommand::Reboot(args) => return reboot(client, args).await,
+        DrillSubcommand::Reboot(args) => {
+            return absence(client, DrillKind::RestartDaemon, args).await;
+        }
+        DrillSubcommand::Pause(args) => return absence(client, DrillKind::Task, args).await,
         DrillSubcommand::Capacity(args) => return capacity::run(client, args).await,
     };
     measure_drill(client, kind, target, (lasts, fill), measure).await
 }
 
-/// Runs `skep drill reboot`.
-async fn reboot(client: &Client, args: RebootArgs) -> anyhow::Result<ExitCode> {
-    let kind = DrillKind::RestartDaemon;
+/// Runs `skep drill reboot` or `skep drill pause`. Each is a released `kind` with a duration.
+async fn absence(client: &Client, kind: DrillKind, args: AbsenceArgs) -> anyhow::Result<ExitCode> {
     if args.plan {
         let params = DrillParams {
             kind,
@@ -150,7 +152,7 @@ async fn stop(client: &Client, args: StopArgs) -> anyhow::Result<ExitCode> {
             "{} starts again by itself, {:?} after its tasks have stopped",
             drill.target, drill.lasts
         ));
-    } else if drill.kind.cuts() && !undone {
+    } else if drill.kind.effect(drill.lasts).cuts() && !undone {
         output::notice(&format!(
             "{} may still be cut off; it reconnects by itself {:?} after the fault started",
             drill.target, drill.lasts

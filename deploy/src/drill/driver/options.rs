@@ -15,7 +15,8 @@ pub struct DrillOptions {
     pub kind: DrillKind,
     /// The node, service or task; `None` lets the manager choose.
     pub target: Option<String>,
-    /// The duration of the fault; zero for the kinds that have none. See [`DrillKind::is_reboot`].
+    /// The duration of the fault; zero for the kinds that have none. See [`DrillKind::is_reboot`] and
+    /// [`DrillKind::is_pause`].
     pub lasts: Duration,
     /// How a disk drill fills the disk.
     pub fill: Option<Fill>,
@@ -58,7 +59,8 @@ pub struct DrillParams<'a> {
     pub kind: DrillKind,
     /// The node, service or task; `None` lets the manager choose.
     pub target: Option<&'a str>,
-    /// The duration of the fault; zero for the kinds that have none. See [`DrillKind::is_reboot`].
+    /// The duration of the fault; zero for the kinds that have none. See [`DrillKind::is_reboot`] and
+    /// [`DrillKind::is_pause`].
     pub lasts: Duration,
     /// How a disk drill fills the disk.
     pub fill: Option<Fill>,

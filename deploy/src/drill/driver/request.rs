@@ -37,6 +37,8 @@ pub async fn drill_request(
         request: request(),
         kind: if params.kind.is_reboot(params.lasts) {
             successor::DrillKind::Reboot.into()
+        } else if params.kind.is_pause(params.lasts) {
+            successor::DrillKind::Pause.into()
         } else {
             v1::DrillKind::from(params.kind).into()
         },

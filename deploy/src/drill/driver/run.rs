@@ -21,7 +21,7 @@ use super::request::{begin, drill_request, lease, plan};
 use super::targets::TargetSelector;
 use crate::client::{Client, request, with_retries};
 use crate::clock::{Clock, millis, rfc3339};
-use crate::drill::audit::{Audit, Findings};
+use crate::drill::audit::{Audit, Findings, Kept};
 use crate::drill::census::Census;
 use crate::drill::report::{DrillInfo, Report, Verdict};
 use crate::drill::requests::Requests;
@@ -103,6 +103,7 @@ async fn run(
 ) -> anyhow::Result<(Report, Ending)> {
     let (kind, measure) = (wanted.kind.effect(wanted.lasts), &wanted.measure);
     let is_reboot = wanted.kind.is_reboot(wanted.lasts);
+    let is_pause = wanted.kind.is_pause(wanted.lasts);
     let mut message = drill_request(client, wanted.params()).await?;
     let plan = plan(client, &message).await?;
     if plan.refusals.is_empty() {
@@ -144,14 +145,20 @@ async fn run(
     let monitored = watched.saturating_add(audit.longest_monitor());
     message.lease_ms = millis(monitored.min(MAX_LEASE).max(watched));
     let drill = begin(client, &message).await?;
+    let kept = match kind {
+        DrillKind::RestartDaemon => Some(Kept::All(drill.node)),
+        _ => is_pause.then_some(Kept::UnlessMoved(drill.node)),
+    };
     let mut watcher = Watcher {
         client,
         host: &**host,
         clock,
-        watch: Watch::new(kind, millis(START_DELAY), &leader).of_reboot(is_reboot),
+        watch: Watch::new(kind, millis(START_DELAY), &leader)
+            .of_reboot(is_reboot)
+            .of_pause(is_pause),
         requests: Requests::new(targets.iter().map(|target| target.name.clone())),
         progress: requests,
-        audit: audit.keeping_tasks_on((kind == DrillKind::RestartDaemon).then_some(drill.node)),
+        audit: audit.keeping(kept),
         names,
         stage: Stage::Asked,
         drill,
@@ -320,7 +327,8 @@ impl Watcher<'_> {
             begun: rfc3339(drill.begun),
         };
         let budget = wanted.measure.budget();
-        let mut report = Report::new(headline, wanted.kind, budget, &self.watch, &self.requests);
+        let kind = wanted.kind.effect(wanted.lasts);
+        let mut report = Report::new(headline, kind, budget, &self.watch, &self.requests);
         if ending == Ending::Interrupted {
             report.verdict = Verdict::Failed;
             report.reasons.insert(0, "it was interrupted".to_owned());
@@ -338,7 +346,7 @@ impl Watcher<'_> {
             let (mut drills, message) = (self.client.drills.clone(), message.clone());
             async move { drills.end_drill(message).await }
         });
-        if ending == Ending::Interrupted && wanted.kind.cuts() {
+        if ending == Ending::Interrupted && kind.cuts() && !wanted.kind.is_reboot(wanted.lasts) {
             self.host.notice(&format!(
                 "{} reconnects by itself, at most {:?} after the fault started",
                 drill.target, drill.lasts

@@ -71,7 +71,7 @@ impl State {
 
     /// Prunes old drills per kind, so that many of one kind do not evict those of another.
     fn forget_drills(&mut self, new: &Drill) {
-        let kind = |it: &Drill| (it.kind, it.kind.is_reboot(it.lasts));
+        let kind = |it: &Drill| it.kind.name(it.lasts);
         let mut own: Vec<_> = self
             .drills
             .values()

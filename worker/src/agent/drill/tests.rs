@@ -70,12 +70,16 @@ pub(crate) fn idle(node: &Node) -> FakeDrills {
     Arc::new(Drills::new(agent, db, means, None))
 }
 
-fn fault(id: u128, what: FaultTarget, duration: Duration) -> Fault {
-    Fault {
+fn fault(id: u128, what: FaultTarget, duration: Duration) -> Order {
+    let fault = Fault {
         id: DrillId::new(id),
         fuse: SHORT,
         lasts: duration,
         what,
+    };
+    Order {
+        fault,
+        freezes: false,
     }
 }
 
@@ -213,10 +217,8 @@ async fn a_failed_partition_is_reported_and_kills_nothing() {
 async fn a_daemon_drill_restarts_the_daemon_once() {
     let (node, machine) = (with_a_task().await, Machine::default());
     let drills = machine.drills(&node).await;
-    let order = Fault {
-        fuse: LONG,
-        ..fault(1, FaultTarget::Daemon, Duration::ZERO)
-    };
+    let mut order = fault(1, FaultTarget::Daemon, Duration::ZERO);
+    order.fault.fuse = LONG;
     // It is written down before it happens.
     let before = node.db.as_ref().unwrap().drill().unwrap();
     assert_eq!(before, None);

@@ -9,6 +9,7 @@ use skep_image::Source;
 use skep_proto::assignment::AssignedTask;
 use skep_proto::ids::TaskId;
 use skep_proto::image::Digest;
+use skep_runtime::cgroup::Group;
 use skep_runtime::runtime::{ExecPlan, RunOutcome};
 
 use super::request::container_request;
@@ -109,6 +110,11 @@ pub trait TaskRuntime: Send + Sync + 'static {
     /// Returns whether the container is paused.
     fn is_paused(&self, _task: TaskId) -> impl Future<Output = bool> + Send {
         std::future::ready(false)
+    }
+
+    /// Returns the cgroups of the task's container, if it has one.
+    fn cgroup(&self, _task: TaskId) -> Option<Group> {
+        None
     }
 
     /// Releases the mounts of a task that has ended: volumes that no other task uses are unmounted when this succeeds.
@@ -239,6 +245,10 @@ impl<S: Source + 'static> TaskRuntime for ContainerManager<S> {
 
     fn is_paused(&self, task: TaskId) -> impl Future<Output = bool> + Send {
         Self::is_paused(self, task)
+    }
+
+    fn cgroup(&self, task: TaskId) -> Option<Group> {
+        Self::cgroup(self, task)
     }
 
     fn unmount(&self, task: TaskId) -> impl Future<Output = Result<(), ExecError>> + Send {

@@ -7,7 +7,7 @@ use anyhow::{Context, bail};
 use clap::ValueEnum;
 use serde::Deserialize;
 use skep_deploy::drill::driver::{DrillOptions, MeasureOptions, Probe, Script, Step};
-use skep_proto::drill::{DrillKind, Fill, MAX_DURATION, REBOOT};
+use skep_proto::drill::{DrillKind, Fill, MAX_DURATION, PAUSE as PAUSE_DRILL, REBOOT};
 use skep_proto::limits::INPUT_FILE;
 
 use crate::args::read;
@@ -113,13 +113,24 @@ struct Kind {
     has_duration: bool,
 }
 
+impl Kind {
+    fn name(self) -> String {
+        self.kind
+            .name(FAULT_DURATION * u32::from(self.has_duration))
+    }
+}
+
 impl TryFrom<String> for Kind {
     type Error = String;
 
     fn try_from(text: String) -> Result<Self, String> {
-        if text == REBOOT {
+        let with_duration = [
+            (REBOOT, DrillKind::RestartDaemon),
+            (PAUSE_DRILL, DrillKind::Task),
+        ];
+        if let Some((_, kind)) = with_duration.iter().find(|(name, _)| *name == text) {
             return Ok(Self {
-                kind: DrillKind::RestartDaemon,
+                kind: *kind,
                 has_duration: true,
             });
         }
@@ -131,7 +142,7 @@ impl TryFrom<String> for Kind {
             })
             .map_err(|_| {
                 let mut all: Vec<String> = DrillKind::ALL.iter().map(ToString::to_string).collect();
-                all.push(REBOOT.to_owned());
+                all.extend(with_duration.map(|(name, _)| name.to_owned()));
                 format!(
                     "unknown drill \"{text}\"; expected one of {}",
                     all.join(", ")
@@ -163,7 +174,7 @@ pub fn parse(text: &str) -> anyhow::Result<Script> {
     }
     let steps = form.steps.iter().enumerate().map(|(place, step)| {
         let number = place.saturating_add(1);
-        build_step(&form, step).with_context(|| format!("step {number} ({})", step.drill.kind))
+        build_step(&form, step).with_context(|| format!("step {number} ({})", step.drill.name()))
     });
     Ok(Script {
         steps: steps.collect::<Result<_, _>>()?,
@@ -177,7 +188,10 @@ fn build_step(all: &RawScript, step: &RawStep) -> anyhow::Result<Step> {
         bail!("target: a leader drill always targets the current leader; remove it");
     }
     if kind != DrillKind::Disk && (step.reserve.is_some() || step.allow_shared.is_some()) {
-        bail!("reserve, allow-shared: a drill of kind {kind} fills no disk; remove them");
+        bail!(
+            "reserve, allow-shared: a drill of kind {} fills no disk; remove them",
+            step.drill.name()
+        );
     }
     if !has_duration && step.lasts.is_some() {
         bail!("for: a drill of kind {kind} has no duration; remove it");
