@@ -23,9 +23,11 @@ const ONLY_SERVICE_PORT: u16 = 8081;
 /// elsewhere while it is cut off still, also on a busy machine.
 const CUT: &str = "8s";
 
-/// Who leads to a task says so once it has gone through the connections that it knows. A build that is not optimised gets so
+/// A node confirms a backend once it has gone through the connections that it knows. A build that is not optimised gets so
 /// many milliseconds for that.
-const REPORT_DELAY: i64 = if cfg!(debug_assertions) { 1_000 } else { 0 };
+fn report_delay() -> i64 {
+    if SKEP.contains("/debug/") { 1_000 } else { 0 }
+}
 
 /// Each manager has a task of `web`, and one of the workers has all there is of `only`.
 fn five(cluster: Cluster) -> Cluster {
@@ -84,7 +86,7 @@ fn a_task(cluster: &Cluster) {
     let (report, outside) = looked_at(cluster, vec![("only", only(cluster, ""))], hold);
     let seen = outside.of("only");
     outside.agrees("a task's end", millis(&report["failed_at_ms"]), seen.closed);
-    let next = (seen.opened.0, seen.opened.1 + REPORT_DELAY);
+    let next = (seen.opened.0, seen.opened.1 + report_delay());
     outside.agrees("a task's next", at(&report, "recovered_ms"), next);
 }
 
@@ -98,7 +100,7 @@ fn a_worker_cut_off(cluster: &Cluster, kind: &str) {
     let hold = || passes(cluster, || "node-1".into(), &args);
     let (report, outside) = looked_at(cluster, looks, hold);
     let (seen, only) = (outside.of("port"), outside.of("only"));
-    let elsewhere = (only.opened.0, only.opened.1 + REPORT_DELAY);
+    let elsewhere = (only.opened.0, only.opened.1 + report_delay());
     let down = event(cluster, "node-1", "node", "down", &target);
     let failed = millis(&report["failed_at_ms"]);
     outside.agrees(&format!("{kind}: the failure"), failed, seen.closed);
