@@ -154,6 +154,39 @@ fn a_single_writer_waits_for_its_node_as_a_stateful_task_does() {
     }
 }
 
+#[test]
+fn an_update_waits_as_long_for_a_single_writer_on_a_silent_node() {
+    let mut bench = running(2, 1, on_share);
+    bench.edit_cluster(|cluster| cluster.spec.stateful_lost_after = Some(Duration::from_secs(60)));
+    let old = bench.only();
+    let is_started = |bench: &Bench| {
+        let new = bench.tasks(|task| task.id != old.id && task.desired == TaskState::Running);
+        !new.is_empty()
+    };
+    bench.session(1, SessionState::Silent);
+    bench.at(1000);
+    bench.new_version();
+    bench.at(50_000);
+    assert!(!is_started(&bench));
+    bench.at(60_000);
+    assert!(is_started(&bench));
+}
+
+#[test]
+fn a_rejected_task_is_tried_on_each_other_node_first() {
+    let mut bench = running(3, 1, plain);
+    bench.see(&bench.only(), TaskState::Failed);
+    bench.settle();
+    let mut tried = Vec::new();
+    for attempt in 1..=4 {
+        bench.at(attempt * 30_000);
+        tried.extend(bench.places());
+        bench.see(&bench.only(), TaskState::Rejected);
+        bench.settle();
+    }
+    assert_eq!(tried, [1, 2, 3, 1]);
+}
+
 fn set_serving(bench: &mut Bench, serves: bool) {
     let time = ClusterTime::from_millis(bench.now);
     let header = Entry {

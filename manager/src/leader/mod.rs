@@ -14,7 +14,7 @@ mod members;
 pub(crate) mod notify;
 pub mod reports;
 mod runner;
-mod serving;
+pub(crate) mod serving;
 
 use std::net::SocketAddr;
 use std::time::{Duration, Instant};

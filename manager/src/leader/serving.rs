@@ -2,6 +2,7 @@
 //!
 //! The result is stored, because the networks' views follow from the state alone, and so that a new leader continues. The
 //! tasks of such a node keep their traffic until a replacement runs, and are replaced only after the grace of a daemon restart.
+//! A daemon that has announced its restart needs no peer's report for that time.
 
 use std::collections::BTreeSet;
 
@@ -10,7 +11,7 @@ use skep_proto::level::ClusterFeature;
 use skep_proto::node::NodeState;
 
 use crate::decision::{Decisions, Observations, entry_with_operations};
-use crate::plan::{Unresponsive, node_loss};
+use crate::plan::{RESTART_GRACE, SessionState, Unresponsive, node_loss};
 use crate::state::{Operation, State};
 
 /// Limits the response to a heartbeat. The nodes beyond it fail over as dead ones do.
@@ -19,7 +20,7 @@ const MAX_SILENT_NODES: usize = 256;
 /// Returns the nodes that peers are to be asked about.
 ///
 /// One that is down without a record is left out: its tasks are no backends, so no peer probes them.
-pub(super) fn silent_nodes(state: &State, observed: &Observations) -> Vec<NodeId> {
+pub(crate) fn silent_nodes(state: &State, observed: &Observations) -> Vec<NodeId> {
     if !state.supports(ClusterFeature::ServingNodes) {
         return Vec::new();
     }
@@ -35,6 +36,24 @@ fn is_silent(observed: &Observations, node: NodeId) -> bool {
         observed.unresponsive.get(&node),
         Some(Unresponsive::Stopped | Unresponsive::Overdue)
     )
+}
+
+fn session(observed: &Observations, node: NodeId) -> Option<SessionState> {
+    observed.liveness.nodes.get(&node).map(|live| live.session)
+}
+
+/// Whether this leader has yet to hear from a node.
+fn is_awaited(observed: &Observations, node: NodeId) -> bool {
+    session(observed, node) == Some(SessionState::Away)
+}
+
+/// Whether a node's daemon has announced a restart, and its time for that is not over.
+fn restarts(observed: &Observations, node: NodeId) -> bool {
+    observed.unresponsive.get(&node) == Some(&Unresponsive::Stopped) && is_awaited(observed, node)
+}
+
+fn has_left(observed: &Observations, node: NodeId) -> bool {
+    session(observed, node) == Some(SessionState::Left) || observed.shutting_down.contains(&node)
 }
 
 pub(super) fn decide(state: &State, observed: &Observations, decisions: &mut Decisions) {
@@ -58,9 +77,19 @@ pub(super) fn decide(state: &State, observed: &Observations, decisions: &mut Dec
 
     let mut operations = Vec::new();
     for node in asked {
-        let is_away = is_silent(observed, node) || state.is_down(node);
-        let serves = is_away && observed.reached.contains(&node) && !unreachable.contains(&node);
-        match (state.serving_since(node), serves) {
+        let since = state.serving_since(node);
+        let grace = since.map(|since| since.after(RESTART_GRACE));
+        let grace = grace.filter(|end| *end > observed.now);
+        if let Some(end) = grace {
+            decisions.wake(end);
+        }
+
+        let is_away =
+            is_silent(observed, node) || state.is_down(node) || is_awaited(observed, node);
+        let is_presumed = grace.is_some() || since.is_none() && restarts(observed, node);
+        let is_gone = unreachable.contains(&node) || has_left(observed, node);
+        let serves = is_away && !is_gone && (is_presumed || observed.reached.contains(&node));
+        match (since, serves) {
             (None, true) => operations.push(Operation::SetServing(node, Some(observed.now))),
             (Some(_), false) if observed.now < informed_at => decisions.wake(informed_at),
             (Some(_), false) => operations.push(Operation::SetServing(node, None)),

@@ -2,10 +2,11 @@
 //!
 //! Spread preferences select a group of nodes. Within it, nodes with five failures of the service in five minutes rank
 //! last; then nodes rank by affinity preferences, fewest tasks of the service, least reserved resources, fewest tasks, and
-//! id. `binpack` ranks by the most reserved resources and tasks instead.
+//! id. `binpack` ranks by the most reserved resources and tasks instead. A slot avoids the nodes that have just rejected
+//! its tasks.
 
 use std::cmp::Reverse;
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -240,7 +241,7 @@ fn place_group(draft: &mut Draft<'_>, service: &Service, spec: &TaskSpec, tasks:
         let fits = |node: &Node| filter::occupied(&draft.state, service, spec, node);
         match next_node(
             &draft.state,
-            &task,
+            (&task, &rejected_by(&draft.state, &task, draft.now)),
             (fits, &rules),
             &mut found,
             &mut turned_away,
@@ -256,7 +257,7 @@ fn place_group(draft: &mut Draft<'_>, service: &Service, spec: &TaskSpec, tasks:
                         node,
                         (draft.state.load_of(node.id), kept),
                     );
-                    found.offer(leaf, rank);
+                    found.put_back(leaf, rank);
                     found.count(leaf, 1);
                 }
             }
@@ -334,17 +335,29 @@ fn candidates(
     (found, turned_away)
 }
 
-/// Takes the best node that still fits; tasks placed a moment ago may have filled it. If there is none, returns the
-/// reason of each node that refuses only this task.
+/// Returns the nodes on which recent tasks of this slot and version could not be started. The cause is often the node's: a
+/// full disk, a missing device or path, a registry that it cannot reach.
+fn rejected_by(state: &State, task: &Task, now: ClusterTime) -> BTreeSet<NodeId> {
+    let earlier = state.tasks_in(task.service, task.slot);
+    let rejected = earlier.filter(|other| {
+        other.status.state == TaskState::Rejected
+            && other.template == task.template
+            && (state.times(other.id).ended).is_some_and(|at| now.since(at) < FAILURE_WINDOW)
+    });
+    rejected.filter_map(|other| other.node).collect()
+}
+
+/// Takes the best node that still fits; tasks placed a moment ago may have filled it. One of `avoided` is taken only if no
+/// other fits. If there is none, returns the reason of each node that refuses only this task.
 fn next_node(
     state: &State,
-    task: &Task,
+    (task, avoided): (&Task, &BTreeSet<NodeId>),
     (unfit, rules): (impl Fn(&Node) -> Option<Unfit>, &Rules<'_>),
     found: &mut Candidates,
     turned_away: &mut BTreeMap<Unfit, usize>,
 ) -> Result<(Leaf, NodeId), Vec<Unfit>> {
     let (mut aside, mut own) = (Vec::new(), Vec::new());
-    let mut chosen = None;
+    let (mut chosen, mut last_resort) = (None, None);
     while let Some((leaf, best)) = found.take() {
         let Some(node) = state.node(best.node) else {
             continue;
@@ -358,13 +371,20 @@ fn next_node(
         } else if let Some(unfit) = filter::unfit_for_task(state, task, node) {
             aside.push((leaf, best));
             own.push(unfit);
+        } else if avoided.contains(&node.id) {
+            last_resort.get_or_insert((leaf, best.node));
+            aside.push((leaf, best));
         } else {
             chosen = Some((leaf, best.node));
             break;
         }
     }
+
+    let chosen = chosen.or(last_resort);
     for (leaf, rank) in aside {
-        found.put_back(leaf, rank);
+        if chosen != Some((leaf, rank.node)) {
+            found.put_back(leaf, rank);
+        }
     }
     chosen.ok_or(own)
 }

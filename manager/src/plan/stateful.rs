@@ -39,6 +39,19 @@ pub(crate) fn replaced_after(state: &State, task: &Task) -> Option<Duration> {
     })
 }
 
+/// Returns until when a task on a down node holds back its successor in an update: as long as it would have stayed wanted
+/// without the update. The successor of a stateful task waits when it is placed.
+pub(super) fn may_run_until(state: &State, task: &Task) -> Option<ClusterTime> {
+    let node = state.node(task.node?)?;
+    let is_awaited = state.is_down(node.id)
+        && !node.spec.availability.drains()
+        && !task.status.state.ended()
+        && must_run_alone(state, task)
+        && !state.template(task.service, task.template)?.is_stateful();
+    let wait = replaced_after(state, task).filter(|_| is_awaited)?;
+    Some((node.status.since).after(wait.saturating_sub(node_loss::period(state))))
+}
+
 /// Whether a task is the only writer of a bind mount or a share, or belongs to a job that forbids overlapping runs.
 fn must_run_alone(state: &State, task: &Task) -> bool {
     let (Some(service), Some(spec)) = (

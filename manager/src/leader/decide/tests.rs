@@ -396,13 +396,13 @@ fn a_task_that_peers_reach_is_replaced_only_after_the_grace_of_a_restart() {
 }
 
 #[test]
-fn a_task_is_replaced_at_once_when_its_peers_lose_it() {
+fn a_node_that_no_peer_probes_serves_until_the_grace_ends() {
     let mut leader = with_silent_daemon();
-    leader.wait(5000);
+    leader.reached.clear();
+    leader.wait(50_000);
     assert_eq!(places(&leader), [1]);
 
-    leader.reached.clear();
-    leader.settle();
+    leader.wait(11_000);
     assert_eq!(places(&leader), [2]);
     assert_eq!(leader.state.serving_nodes().count(), 0);
 }

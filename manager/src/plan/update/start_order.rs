@@ -13,7 +13,7 @@ use skep_proto::task::{Slot, Task, TaskState};
 use super::{canary, failure};
 use crate::plan::draft::{Draft, SlotFilter};
 use crate::plan::stop::{self, Purpose};
-use crate::plan::{attempt, fence};
+use crate::plan::{attempt, fence, stateful};
 use crate::state::{Change, State};
 
 /// In a slot with two tasks desired to run, stops the old one once the new one runs. A task that was started and is no
@@ -105,7 +105,12 @@ pub(super) fn start(draft: &mut Draft<'_>) {
         if draft.full() {
             return;
         }
-        if alone(&draft.state, &task) {
+        let others = draft.state.tasks_in(task.service, task.slot);
+        let others = others.filter(|other| other.id != task.id);
+        let awaited = others.filter_map(|other| stateful::may_run_until(&draft.state, other));
+        if let Some(until) = awaited.max().filter(|until| *until > draft.now) {
+            draft.wake(until);
+        } else if alone(&draft.state, &task) {
             draft.change(Change::SetDesired {
                 task: task.id,
                 desired: TaskState::Running,
