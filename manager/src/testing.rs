@@ -1,5 +1,9 @@
 //! What the simulation needs in order to drive a leader's decisions. It is no part of the API, and may change in any release.
 
+use std::time::{Duration, Instant};
+
+use skep_proto::ids::NodeId;
+
 pub use crate::api::volumes::list::own_copies;
 pub use crate::decision::{
     Call, CallError, CallId, CopyReports, ErrorKind, MoveStep, Observations, OrderError, Output,
@@ -20,13 +24,22 @@ pub fn listening(report: ProxyReport) -> ProxyReport {
     }
 }
 
-/// Adds the nodes that would not start a task at `now`, as the runner does.
-pub fn observe_unresponsive(
-    observed: &mut Observations,
-    live: &LiveState,
-    now: std::time::Instant,
-) {
+/// Adds the nodes that would not start a task at `now`, and the silent ones that peers reach, as the runner does.
+pub fn observe_unresponsive(observed: &mut Observations, live: &LiveState, now: Instant) {
     observed.unresponsive = live.unresponsive(now);
+    observed.reached = live.reached_nodes(now);
+}
+
+/// Chooses the nodes that peers are asked about, as the runner does. Returns their number.
+pub fn ask_about_silent_nodes(live: &LiveState, state: &State, observed: &Observations) -> usize {
+    let silent = crate::leader::serving::silent_nodes(state, observed);
+    live.ask_about(&silent);
+    silent.len()
+}
+
+/// Records a peer's report that it reaches the containers of `nodes`.
+pub fn report_reached(live: &LiveState, nodes: &[NodeId], now: Instant, down_after: Duration) {
+    live.reached(nodes, now, down_after);
 }
 
 /// Plans the changes of tasks as a leader with these observations does.

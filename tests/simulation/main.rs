@@ -45,6 +45,7 @@ mod ownership;
 mod parsers;
 mod partial;
 mod passes;
+mod pauses;
 mod placement;
 mod plans;
 mod preparing;

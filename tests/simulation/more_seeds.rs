@@ -2,6 +2,7 @@
 //! the slow tier takes much longer than the others.
 
 use crate::identities::{self, check_identities};
+use crate::pauses::{self, check_pauses};
 use crate::rollouts::{self, check_outcomes};
 use crate::seeds::Seeds;
 use crate::{
@@ -33,5 +34,6 @@ slow_tests! {
     // From the first seed, because its coverage needs that many.
     volumes_up_to_120: check_worlds_with_volumes(1..=ALL_SEEDS_WITH_VOLUMES);
     identities_up_to_60: check_identities(identities::SEEDS + 1..=60);
+    pauses_up_to_60: check_pauses(pauses::SEEDS + 1..=60);
     rollouts_up_to_300: check_outcomes(rollouts::SEEDS + 1..=300);
 }

@@ -22,6 +22,7 @@ mod machine;
 mod manager;
 pub mod many;
 pub mod partial;
+mod pauses;
 mod program;
 pub mod rng;
 pub mod routes;
@@ -50,6 +51,7 @@ pub use identities::{IdentitySummary, simulate_with_identities};
 use links::{Host, Links};
 use machine::{Heartbeat, Machine};
 use manager::{Disk, Manager, Members, Payload, Record};
+pub use pauses::{PauseSummary, simulate_with_pauses};
 use rng::Rng;
 use user::User;
 pub use volumes::VolumeSummary;
@@ -245,6 +247,10 @@ impl World {
     }
 
     fn new(seed: u64, bug: Option<Bug>) -> Self {
+        Self::at_level(seed, bug, skep_proto::level::KNOWN)
+    }
+
+    fn at_level(seed: u64, bug: Option<Bug>, feature_level: u32) -> Self {
         let nodes = (1..=MACHINES).map(builders::node);
         let machine = |number| {
             let mut machine = Machine::new(NodeId::new(u128::from(number)));
@@ -255,7 +261,9 @@ impl World {
             voters: (1..=MANAGERS).collect(),
             learners: BTreeSet::new(),
         };
-        let mut changes = vec![Change::PutCluster(Arc::new(builders::cluster()))];
+        let mut cluster = builders::cluster();
+        cluster.feature_level = feature_level;
+        let mut changes = vec![Change::PutCluster(Arc::new(cluster))];
         changes.extend(nodes.map(|node| Change::PutNode(Arc::new(node))));
         let mut world = Self {
             now: 0,
