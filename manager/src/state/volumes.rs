@@ -48,6 +48,14 @@ impl VolumeUser {
         let service = service.into();
         Self { service, slot }
     }
+
+    /// Whether its service keeps a task in its slot. Its node notes the start of that task beside the data.
+    pub(crate) fn runs(&self, state: &State) -> bool {
+        let replicas = state
+            .service_named(&self.service)
+            .and_then(|service| service.spec.mode.replicas());
+        matches!(self.slot, Slot::Replica(slot) if replicas >= Some(slot))
+    }
 }
 
 impl fmt::Display for VolumeUser {

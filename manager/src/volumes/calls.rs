@@ -137,7 +137,7 @@ impl VolumeCalls {
     }
 }
 
-/// Returns the request about some of a node's copies, which also tells the node the outdated ones among them.
+/// Returns the request about some of a node's copies, which also tells the node the outdated and the current ones among them.
 pub fn inspect_request(
     state: &State,
     node: NodeId,
@@ -150,12 +150,37 @@ pub fn inspect_request(
         })
     });
     let outdated = outdated.cloned().collect();
+    let current = names
+        .iter()
+        .flat_map(|name| current_for(state, node, name))
+        .collect();
     message!(v2::InspectCopiesRequest {
         names,
         outdated,
+        current,
         index: state.applied(),
         node: wire::WireId::to_bytes(node),
     })
+}
+
+/// Returns the slots for which a node's copy is current.
+fn current_for(state: &State, node: NodeId, name: &str) -> Vec<v2::CurrentCopy> {
+    // Restored records may be older than what the node has noted.
+    let volume = state
+        .volume(name)
+        .filter(|_| state.volume_restore().is_none());
+    let volume = volume.filter(|volume| volume.usable(node).is_some_and(|copy| !copy.shared));
+    let users = volume.into_iter().flat_map(|volume| volume.users_on(node));
+    let slots = users.filter_map(|(user, binding)| match user.slot {
+        Slot::Replica(slot) if !user.runs(state) => Some(message!(v2::CurrentCopy {
+            name: name.to_owned(),
+            service: user.service.to_string(),
+            slot,
+            index: binding.generation,
+        })),
+        _ => None,
+    });
+    slots.collect()
 }
 
 fn report(details: v2::CopyDetails) -> CopyReport {

@@ -285,6 +285,13 @@ impl Disks {
                             .note_outdated(node, message.index);
                     }
                 }
+                for current in message.current {
+                    let key = (node, current.name);
+                    if self.copies.contains_key(&key) {
+                        let uses = self.uses.entry(key).or_default();
+                        uses.note_current(node, &current.service, current.slot, current.index);
+                    }
+                }
                 let copies = names.iter().filter_map(|name| self.report(machine, name));
                 Some(Ok(Output::Copies(CopyReports {
                     asked,

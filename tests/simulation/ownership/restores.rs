@@ -1,9 +1,12 @@
 //! Moves, and managers that were restored from a backup older than what the nodes have.
 
+use std::sync::Arc;
+
+use skep_harness::builders;
 use skep_manager::plan::volume_move::{self, MoveRequest, Step};
 use skep_manager::plan::volumes::{self, Request};
-use skep_manager::state::{CopyReport, Entry, VolumeOperation, VolumeUser};
-use skep_manager::testing::own_copies;
+use skep_manager::state::{Change, CopyReport, Entry, VolumeOperation, VolumeUser};
+use skep_manager::testing::{inspect_request, own_copies};
 use skep_proto::ids::NodeId;
 use skep_proto::level::KNOWN;
 use skep_proto::task::Slot;
@@ -11,7 +14,7 @@ use skep_proto::volume_move::MovePhase;
 
 use super::database;
 use super::policy;
-use crate::fixture::{Bench, plain};
+use crate::fixture::{Bench, WEB, plain};
 use crate::stateful::with_volume;
 
 /// A log index between the backup and the restore.
@@ -81,6 +84,76 @@ fn a_prune_keeps_a_volume_whose_service_mount_or_slot_is_newer_than_the_backup()
             "{service}.{slot}: {copies:?}"
         );
     }
+}
+
+#[test]
+fn a_prune_keeps_the_volume_of_a_service_that_was_created_again_after_the_backup() {
+    let mut bench = database(3, 1, plain);
+    bench.remove(WEB);
+    bench.converge();
+    bench.state.apply(2 * LOST_INDEX, &Entry::default());
+    bench.edit_cluster(|cluster| cluster.incarnation += 1);
+    reports(&mut bench, 1, used_at(LOST_INDEX));
+
+    let copies = own_copies(&bench.state, NodeId::new(1));
+    assert!(copies.iter().any(|copy| copy.fallback), "{copies:?}");
+}
+
+#[test]
+fn a_restore_does_not_wait_for_the_former_id_of_a_machine_that_has_reported() {
+    let mut bench = database(3, 1, plain);
+    let backup = bench.state.applied();
+    restore(&mut bench);
+    let mut again = builders::up_node(4);
+    again.address = bench.node(3).address;
+    again.description = bench.node(3).description.clone();
+    bench.put(Change::PutNode(Arc::new(again)));
+
+    reports(&mut bench, 1, used_at(backup));
+    reports(&mut bench, 2, missing);
+    assert!(!bench.may_start());
+    assert_eq!(
+        volumes::requests(&bench.state).get(&NodeId::new(4)),
+        Some(&Request::InspectAll)
+    );
+    reports(&mut bench, 4, missing);
+    assert!(bench.may_start());
+}
+
+#[test]
+fn a_node_is_told_that_its_copy_was_chosen_for_a_slot_without_a_task() {
+    let mut bench = database(3, 1, plain);
+    bench.scale(0);
+    bench.converge();
+    bench.lists(2, &["rows"]);
+    bench.inspects(2, |_| {});
+    bench.choose(Some(2), "", false).unwrap();
+
+    let (node, names) = (NodeId::new(2), vec!["rows".to_owned()]);
+    assert_eq!(
+        volumes::requests(&bench.state).get(&node),
+        Some(&Request::Inspect(names.clone()))
+    );
+    let [current] = inspect_request(&bench.state, node, names)
+        .current
+        .try_into()
+        .unwrap();
+    assert_eq!((&*current.service, current.slot), ("web", 1));
+
+    // The machine leaves, and joins again as node 4.
+    bench.lose(2);
+    bench.remove_node(2);
+    let mut again = builders::up_node(4);
+    again.description.level = KNOWN;
+    bench.put(Change::PutNode(Arc::new(again)));
+    bench.lists(4, &["rows"]);
+    bench.inspects(4, |report| {
+        report.former_node = Some(node);
+        used_at(current.index)(report);
+    });
+    bench.scale(1);
+    bench.converge();
+    assert_eq!(bench.places(), [4]);
 }
 
 #[test]

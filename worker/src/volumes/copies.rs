@@ -143,6 +143,21 @@ impl Volumes {
         }
     }
 
+    /// Notes that a copy is current for a slot, for the managers that this machine joins later. Blocks.
+    pub(crate) fn note_current(&self, current: &skep_proto::wire::v2::CurrentCopy) {
+        let Some(node) = self.node() else {
+            return;
+        };
+        let noted = self.locked(&current.name, |dir| {
+            let mut uses = dir.stored_uses();
+            uses.note_current(node, &current.service, current.slot, current.index);
+            dir.write_json(FILE, &uses)
+        });
+        if let Err(error) = noted {
+            tracing::warn!(volume = current.name, %error, "cannot note that a copy is current");
+        }
+    }
+
     /// Returns the state of a named volume, or `None` if there is none. Blocks, but takes no lock.
     pub(crate) fn copy_details(&self, name: &str) -> Option<CopyDetails> {
         let dir = self.place(name);

@@ -25,6 +25,7 @@ pub(crate) struct LastUse {
     pub(crate) slot: u32,
     /// The log index of the node's assignment at that time.
     pub(crate) index: u64,
+    /// Empty if the copy became current while the slot had no task.
     pub(super) task: String,
 }
 
@@ -67,6 +68,21 @@ impl Uses {
     /// Notes that a task starts under the assignment with the log index `index`.
     pub fn note_start(&mut self, node: NodeId, service: &str, slot: u32, task: TaskId, index: u64) {
         self.continue_as(node);
+        self.push(service, slot, task.to_string(), index);
+    }
+
+    /// Notes that a move or a user made the copy current for a slot at the log index `index`, unless the slot has started since.
+    pub fn note_current(&mut self, node: NodeId, service: &str, slot: u32, index: u64) {
+        self.continue_as(node);
+        if !self
+            .starts()
+            .any(|last| (last.0, last.1) == (service, slot) && last.2 >= index)
+        {
+            self.push(service, slot, String::new(), index);
+        }
+    }
+
+    fn push(&mut self, service: &str, slot: u32, task: String, index: u64) {
         let uses = &mut self.uses;
         uses.retain(|last| (&*last.service, last.slot) != (service, slot));
         uses.drain(..uses.len().saturating_sub(MAX_USES - 1));
@@ -74,7 +90,7 @@ impl Uses {
             service: service.to_owned(),
             slot,
             index,
-            task: task.to_string(),
+            task,
         });
     }
 

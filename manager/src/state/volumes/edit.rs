@@ -1,6 +1,7 @@
 //! The steps that all changes to the record of a volume share. Pure.
 
 use skep_proto::ids::{NodeId, TaskId};
+use skep_proto::level::ClusterFeature;
 
 use super::{Binding, Presence, Volume, VolumeEvent, VolumeUser};
 use crate::state::State;
@@ -84,6 +85,21 @@ impl VolumeEdit<'_> {
             // Its node is asked about it again, and notes the change beside the data.
             (copy.outdated, copy.checked) = (true, None);
             self.event(node, "outdated", &[]);
+        }
+    }
+
+    /// Has a node asked about a copy that has become current for a slot without a task. It then notes that beside the data,
+    /// where it outlasts the node's ID.
+    pub(super) fn note_current(&mut self, node: NodeId) {
+        let state = self.state;
+        if state.supports(ClusterFeature::RejoinedCopies)
+            && self
+                .volume
+                .users_on(node)
+                .any(|(user, _)| !user.runs(state))
+            && let Some(copy) = self.volume.copies.get_mut(&node)
+        {
+            copy.checked = None;
         }
     }
 

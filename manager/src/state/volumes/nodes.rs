@@ -25,6 +25,7 @@ impl State {
         let Some(node) = self.node(id).filter(|_| self.records_volumes()).cloned() else {
             return;
         };
+        self.await_same_machine(&node);
         let listed: BTreeSet<&String> = node.description.volumes.iter().collect();
         for name in &listed {
             let copy = self.volume(name).and_then(|it| it.copies.get(&id));
@@ -187,6 +188,7 @@ impl VolumeEdit<'_> {
         for binding in self.volume.users.values_mut().filter(|it| it.node == from) {
             (binding.node, binding.generation) = (to, self.state.applied());
         }
+        self.note_current(to);
         self.close(from);
     }
 

@@ -115,7 +115,12 @@ impl State {
                 asked,
                 copies,
             } => self.report_copies(*node, *asked, copies),
-            VolumeOperation::Reported(node) => self.end_restore_of(*node),
+            VolumeOperation::Reported(node) => {
+                for former in self.pending_ids_of(*node) {
+                    self.end_restore_of(former);
+                }
+                self.end_restore_of(*node);
+            }
             VolumeOperation::Resume => self.edit_volume_settings(|settings| {
                 settings
                     .restore
@@ -258,6 +263,7 @@ impl VolumeEdit<'_> {
             self.bind(user, new);
             self.stop_tasks_of(user, Some(node).filter(|_| !empty));
         }
+        self.note_current(node);
         if was_unknown {
             let others = self.volume.copies.keys().copied().filter(|it| *it != node);
             let idle: Vec<NodeId> = others

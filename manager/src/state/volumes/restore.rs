@@ -7,6 +7,7 @@ use std::collections::BTreeSet;
 
 use skep_proto::ids::{NodeId, ServiceId};
 use skep_proto::level::ClusterFeature;
+use skep_proto::node::Node;
 
 use super::{Binding, CopyReport, Presence, Restore, VolumeEdit, VolumeUser, reports_volumes};
 use crate::state::State;
@@ -25,6 +26,35 @@ impl State {
         self.edit_volume_settings(|it| {
             it.restore = (!restore.pending.is_empty()).then_some(restore)
         });
+    }
+
+    /// Returns the other IDs of a node's machine that a restore waits for. They never report, because the machine has a new ID.
+    pub(super) fn pending_ids_of(&self, id: NodeId) -> Vec<NodeId> {
+        let restore = self
+            .volume_restore()
+            .filter(|_| self.supports(ClusterFeature::RejoinedCopies));
+        let (Some(restore), Some(node)) = (restore, self.node(id)) else {
+            return Vec::new();
+        };
+        let is_same = |other: &NodeId| {
+            self.node(*other).is_some_and(|other| {
+                other.id != id
+                    && other.address == node.address
+                    && other.description.hostname == node.description.hostname
+            })
+        };
+        restore.pending.iter().copied().filter(is_same).collect()
+    }
+
+    /// Has a machine report under its new node ID in place of its former one.
+    pub(super) fn await_same_machine(&mut self, node: &Node) {
+        if reports_volumes(node) && !self.pending_ids_of(node.id).is_empty() {
+            self.edit_volume_settings(|settings| {
+                if let Some(restore) = &mut settings.restore {
+                    restore.pending.insert(node.id);
+                }
+            });
+        }
     }
 
     /// A node has reported all its volumes, or has been removed.
@@ -205,10 +235,21 @@ impl VolumeEdit<'_> {
             return;
         };
         if known.generation < generation {
+            // The start may be that of a later service with the same name, which the backup lacks.
+            let is_gone = self.state.supports(ClusterFeature::RejoinedCopies)
+                && self
+                    .state
+                    .service(known.service)
+                    .is_none_or(|service| service.removed.is_some());
             self.bind(
                 user,
                 Binding {
                     node,
+                    service: if is_gone {
+                        ServiceId::new(0)
+                    } else {
+                        known.service
+                    },
                     generation,
                     ..known
                 },

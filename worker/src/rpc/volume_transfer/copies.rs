@@ -48,6 +48,9 @@ impl NodeVolumes for TransferServer {
             for name in &request.outdated {
                 volumes.note_outdated(name, request.index);
             }
+            for current in &request.current {
+                volumes.note_current(current);
+            }
             let names = request.names;
             let with_uses = names.is_empty();
             let names = if with_uses { volumes.names()? } else { names };
