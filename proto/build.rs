@@ -158,21 +158,27 @@ fn generate_successors(mut schema: FileDescriptorSet, out: &Path) -> std::io::Re
     builder.compile_fds(schema)
 }
 
-/// The files of the package `skep.v2`, whose types can grow.
-const FILES_V2: &[&str] = &[
-    "cluster_volumes.proto",
-    "counters.proto",
-    "node_images.proto",
-    "routes.proto",
-    "scheduling.proto",
-];
+/// Returns the files of the package `skep.v2`, whose types can grow.
+fn files_v2(schema: &Path) -> std::io::Result<BTreeSet<PathBuf>> {
+    let mut files = BTreeSet::new();
+    for entry in std::fs::read_dir(schema)? {
+        let path = entry?.path();
+        let is_schema = path
+            .extension()
+            .is_some_and(|extension| extension == "proto");
+        if is_schema && std::fs::read_to_string(&path)?.contains("\npackage skep.v2;") {
+            files.insert(path);
+        }
+    }
+    Ok(files)
+}
 
 fn main() -> Result<(), Box<dyn std::error::Error>> {
     let schema = Path::new("schema");
     println!("cargo::rerun-if-changed=schema");
     let files = FILES.iter().map(|file| schema.join(file));
     let descriptors = protox::compile(files, [schema])?;
-    let descriptors_v2 = protox::compile(FILES_V2.iter().map(|file| schema.join(file)), [schema])?;
+    let descriptors_v2 = protox::compile(files_v2(schema)?, [schema])?;
     // List all RPC methods, so that authorization code can cover every one of them.
     let mut calls = Vec::new();
     for file in descriptors.file.iter().chain(&descriptors_v2.file) {

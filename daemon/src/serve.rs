@@ -10,7 +10,7 @@ use std::task::{Context as PollContext, Poll};
 use anyhow::Context;
 use futures_util::StreamExt;
 use skep_builder::Builder;
-use skep_manager::api::Control;
+use skep_manager::api::{Front, add_user_services};
 use skep_proto::wire::successor::images_server::ImagesServer;
 use skep_proto::wire::successor::local_server::LocalServer;
 use skep_proto::wire::successor::volumes_server::VolumesServer;
@@ -18,15 +18,8 @@ use skep_proto::wire::v1::bridges_server::BridgesServer;
 use skep_proto::wire::v1::builds_server::BuildsServer;
 use skep_proto::wire::v1::container_files_server::ContainerFilesServer;
 use skep_proto::wire::v1::containers_server::ContainersServer;
-use skep_proto::wire::v1::control_server::ControlServer;
-use skep_proto::wire::v1::drills_server::DrillsServer;
 use skep_proto::wire::v1::standalone_server::StandaloneServer;
-use skep_proto::wire::v1::tokens_server::TokensServer;
-use skep_proto::wire::v1::volume_moves_server::VolumeMovesServer;
-use skep_proto::wire::v2::cluster_volumes_server::ClusterVolumesServer;
 use skep_proto::wire::v2::container_counters_server::ContainerCountersServer;
-use skep_proto::wire::v2::routing_server::RoutingServer;
-use skep_proto::wire::v2::scheduling_server::SchedulingServer;
 use skep_worker::resources::hostname;
 use skep_worker::streams::StandaloneService;
 use tokio::signal::unix::{Signal, SignalKind, signal};
@@ -128,17 +121,11 @@ pub async fn serve(settings: Settings) -> anyhow::Result<()> {
 
 /// Returns the services of the Unix socket.
 fn routes(node: &Arc<Node>, builder: &Builder) -> Routes {
-    Routes::new(LocalServer::new(LocalService::new(node.clone())))
+    add_user_services(Routes::default(), &ToManager(node))
+        .add_service(LocalServer::new(LocalService::new(node.clone())))
         .add_service(BuildsServer::new(BuildsService::new(node, builder)))
         .add_service(ImagesServer::new(ImagesService::new(node.clone())))
         .add_service(VolumesServer::new(VolumesService::new(node.clone())))
-        .add_service(ManagerProxy::<ControlServer<Control>>::new(node))
-        .add_service(ManagerProxy::<TokensServer<Control>>::new(node))
-        .add_service(ManagerProxy::<DrillsServer<Control>>::new(node))
-        .add_service(ManagerProxy::<VolumeMovesServer<Control>>::new(node))
-        .add_service(ManagerProxy::<RoutingServer<Control>>::new(node))
-        .add_service(ManagerProxy::<SchedulingServer<Control>>::new(node))
-        .add_service(ManagerProxy::<ClusterVolumesServer<Control>>::new(node))
         .add_service(StandaloneServer::new(StandaloneService(node.standalone())))
         .add_service(ContainerFilesServer::new(StandaloneService(
             node.standalone(),
@@ -150,6 +137,15 @@ fn routes(node: &Arc<Node>, builder: &Builder) -> Routes {
                 .local_service(ContainerCountersServer::from_arc),
         )
         .add_service(RelayService(node.streams()))
+}
+
+/// Passes the user services on to this node's manager.
+struct ToManager<'a>(&'a Arc<Node>);
+
+impl Front for ToManager<'_> {
+    fn add<N: NamedService + 'static>(&self, routes: Routes) -> Routes {
+        routes.add_service(ManagerProxy::<N>::new(self.0))
+    }
 }
 
 /// Stops as in a shutdown, stays away for `duration`, and starts again. A stop signal meanwhile ends the daemon.

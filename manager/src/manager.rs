@@ -15,23 +15,17 @@ use skep_proto::node::{ManagerStatus, Node, Role};
 use skep_proto::unlock::Autolock;
 use skep_proto::wire::successor::dispatch_server::DispatchServer;
 use skep_proto::wire::v1::ca_server::CaServer;
-use skep_proto::wire::v1::control_server::ControlServer;
-use skep_proto::wire::v1::drills_server::DrillsServer;
 use skep_proto::wire::v1::reachability_server::ReachabilityServer;
 use skep_proto::wire::v1::streams_server::StreamsServer;
-use skep_proto::wire::v1::tokens_server::TokensServer;
-use skep_proto::wire::v1::volume_moves_server::VolumeMovesServer;
-use skep_proto::wire::v2::cluster_volumes_server::ClusterVolumesServer;
-use skep_proto::wire::v2::routing_server::RoutingServer;
-use skep_proto::wire::v2::scheduling_server::SchedulingServer;
 use skep_proto::wire::v2::volume_users_server::VolumeUsersServer;
 use tokio::sync::watch;
 use tokio::task::JoinSet;
 use tokio_util::sync::CancellationToken;
+use tonic::server::NamedService;
 use tonic::service::Routes;
 
 use crate::admit::{Admit, AllowedCallers};
-use crate::api::{Control, Forward, SharedResolver};
+use crate::api::{self, Control, Forward, SharedResolver};
 use crate::ca::{
     CaService, JoinLimiter, MAX_JOIN_REQUEST_BYTES, SelfRenewalError, renew_own_certificate,
 };
@@ -135,6 +129,15 @@ pub struct Manager {
     node: NodeId,
     live: LiveState,
     vault: Vault,
+}
+
+/// Serves the user services to other managers, and to users with a token.
+struct Authenticated<'a>(&'a Manager);
+
+impl api::Front for Authenticated<'_> {
+    fn add<N: NamedService + 'static>(&self, routes: Routes) -> Routes {
+        routes.add_service(self.0.with_auth::<N, _>(self.0.user_service()))
+    }
 }
 
 /// A manager's status, for monitoring.
@@ -294,14 +297,7 @@ impl Manager {
         let (store, members) = (self.store.clone(), AllowedCallers::Members);
         let raft = RaftService::new(self.consensus.inbound()).into_server();
         let routes = routes.add_service(Admit::new(raft, store, members));
-        let routes = routes
-            .add_service(self.with_auth::<ControlServer<Control>, _>(self.user_service()))
-            .add_service(self.with_auth::<DrillsServer<Control>, _>(self.user_service()))
-            .add_service(self.with_auth::<VolumeMovesServer<Control>, _>(self.user_service()))
-            .add_service(self.with_auth::<RoutingServer<Control>, _>(self.user_service()))
-            .add_service(self.with_auth::<SchedulingServer<Control>, _>(self.user_service()))
-            .add_service(self.with_auth::<ClusterVolumesServer<Control>, _>(self.user_service()))
-            .add_service(self.with_auth::<TokensServer<Control>, _>(self.user_service()));
+        let routes = api::add_user_services(routes, &Authenticated(self));
         let routes = routes.add_service(self.with_auth::<StreamsServer<Relay>, _>(self.streams()));
         let users = VolumeUsersServer::new(self.control.clone());
         let routes = routes.add_service(self.for_nodes(users));
@@ -347,13 +343,7 @@ impl Manager {
 
     /// Returns the services for users on this node's socket.
     pub fn user_service(&self) -> UserService {
-        let services = Routes::new(ControlServer::new(self.control.clone()))
-            .add_service(TokensServer::new(self.control.clone()))
-            .add_service(VolumeMovesServer::new(self.control.clone()))
-            .add_service(RoutingServer::new(self.control.clone()))
-            .add_service(SchedulingServer::new(self.control.clone()))
-            .add_service(ClusterVolumesServer::new(self.control.clone()))
-            .add_service(DrillsServer::new(self.control.clone()));
+        let services = api::user_services(&self.control);
         Forward::new(services, self.leader_state.clone(), self.peers.clone())
     }
 

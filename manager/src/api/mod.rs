@@ -41,7 +41,10 @@ use std::sync::Arc;
 
 use skep_proto::ids::{NodeId, RequestId};
 use skep_proto::level::Feature;
+use skep_proto::wire::{v1, v2};
 use tokio::sync::Mutex;
+use tonic::server::NamedService;
+use tonic::service::Routes;
 use tonic::{Code, Status};
 
 use crate::decision::LeaderView;
@@ -62,6 +65,129 @@ pub use settings::validate_init_spec;
 
 /// Maximum number of attempts for a change that conflicts with another.
 const MAX_ATTEMPTS: usize = 10;
+
+/// Serves the user services in front of a manager, for example to authenticate or forward their calls.
+pub trait Front {
+    /// Adds a service with the name of `N`.
+    fn add<N: NamedService + 'static>(&self, routes: Routes) -> Routes;
+}
+
+macro_rules! user_services {
+    ($($($server:ident)::+),+ $(,)?) => {
+        /// Adds every user service to `routes`, as `front` serves it.
+        pub fn add_user_services(mut routes: Routes, front: &impl Front) -> Routes {
+            $(routes = front.add::<$($server)::+<Control>>(routes);)+
+            routes
+        }
+
+        /// Returns the user services themselves.
+        pub(crate) fn user_services(control: &Control) -> Routes {
+            Routes::default()$(.add_service($($server)::+::new(control.clone())))+
+        }
+    };
+}
+
+user_services! {
+    v1::control_server::ControlServer,
+    v1::drills_server::DrillsServer,
+    v1::tokens_server::TokensServer,
+    v1::volume_moves_server::VolumeMovesServer,
+    v2::cluster_volumes_server::ClusterVolumesServer,
+    v2::routing_server::RoutingServer,
+    v2::scheduling_server::SchedulingServer,
+}
+
+/// The roles that may make a call remotely. Admins may make every listed call.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub enum Permission {
+    /// Admins only.
+    Admin,
+    /// Readers.
+    Read,
+    /// Readers, and deploy tokens for their own services.
+    ReadOrDeploy,
+    /// Deploy tokens, for their own services and within their bounds.
+    Deploy,
+}
+
+/// All calls that are available remotely. One that is not listed is denied to all remote users, and a test flags it.
+pub const CALLS: &[(&str, Permission)] = &[
+    ("/skep.v1.Control/CreateService", Permission::Admin),
+    ("/skep.v1.Control/UpdateService", Permission::Deploy),
+    ("/skep.v1.Control/RollbackService", Permission::Deploy),
+    ("/skep.v1.Control/ChangeRollout", Permission::Deploy),
+    ("/skep.v1.Control/RemoveService", Permission::Admin),
+    ("/skep.v1.Control/RebalanceServices", Permission::Admin),
+    ("/skep.v1.Control/CheckChanges", Permission::Admin),
+    ("/skep.v1.Control/ListServices", Permission::Read),
+    ("/skep.v1.Control/GetService", Permission::ReadOrDeploy),
+    ("/skep.v1.Control/WatchService", Permission::ReadOrDeploy),
+    ("/skep.v1.Control/ListTasks", Permission::ReadOrDeploy),
+    ("/skep.v1.Control/GetTask", Permission::ReadOrDeploy),
+    // The response names nodes and what else runs on them.
+    ("/skep.v1.Control/WhyTask", Permission::Read),
+    ("/skep.v1.Control/ListNodes", Permission::Read),
+    ("/skep.v1.Control/GetNode", Permission::Read),
+    ("/skep.v1.Control/UpdateNode", Permission::Admin),
+    ("/skep.v1.Control/DrainNode", Permission::Admin),
+    ("/skep.v1.Control/RemoveNode", Permission::Admin),
+    ("/skep.v1.Control/RemoveManager", Permission::Admin),
+    ("/skep.v1.Control/CreateNetwork", Permission::Admin),
+    ("/skep.v1.Control/ListNetworks", Permission::Read),
+    ("/skep.v1.Control/GetNetwork", Permission::ReadOrDeploy),
+    ("/skep.v1.Control/RemoveNetwork", Permission::Admin),
+    ("/skep.v1.Control/CreateFile", Permission::Admin),
+    ("/skep.v1.Control/ListFiles", Permission::Read),
+    // The content of a secret is never returned.
+    ("/skep.v1.Control/GetFile", Permission::Read),
+    ("/skep.v1.Control/RemoveFile", Permission::Admin),
+    ("/skep.v1.Control/RotateFile", Permission::Admin),
+    ("/skep.v1.Control/PutImage", Permission::Admin),
+    ("/skep.v1.Control/ListImages", Permission::Read),
+    ("/skep.v1.Control/ForgetImage", Permission::Admin),
+    ("/skep.v1.Control/ReplicateImage", Permission::Admin),
+    ("/skep.v1.Control/GetCluster", Permission::Read),
+    ("/skep.v1.Control/UpdateCluster", Permission::Admin),
+    // A join token lets its holder become a manager.
+    ("/skep.v1.Control/JoinTokens", Permission::Admin),
+    // The key decrypts the data on a manager's disk.
+    ("/skep.v1.Control/UnlockKey", Permission::Admin),
+    ("/skep.v1.Control/SwarmRoot", Permission::Admin),
+    ("/skep.v1.Control/Events", Permission::Read),
+    // A drill stops containers and disconnects nodes.
+    ("/skep.v1.Drills/PlanDrill", Permission::Admin),
+    ("/skep.v1.Drills/BeginDrill", Permission::Admin),
+    ("/skep.v1.Drills/WatchDrill", Permission::Admin),
+    ("/skep.v1.Drills/EndDrill", Permission::Admin),
+    ("/skep.v1.Drills/ListDrills", Permission::Admin),
+    ("/skep.v1.VolumeMoves/MoveVolume", Permission::Admin),
+    ("/skep.v1.VolumeMoves/GetVolumeMove", Permission::Read),
+    ("/skep.v1.VolumeMoves/CancelVolumeMove", Permission::Admin),
+    ("/skep.v2.ClusterVolumes/ListCopies", Permission::Read),
+    ("/skep.v2.ClusterVolumes/UseCopy", Permission::Admin),
+    ("/skep.v2.ClusterVolumes/RemoveCopy", Permission::Admin),
+    ("/skep.v2.ClusterVolumes/SetVolumeLoss", Permission::Admin),
+    ("/skep.v2.Routing/ListRoutes", Permission::Read),
+    ("/skep.v2.Routing/RenewCertificate", Permission::Admin),
+    ("/skep.v2.Routing/UpdateRouteSettings", Permission::Admin),
+    ("/skep.v2.Scheduling/ListJobs", Permission::Read),
+    ("/skep.v2.Scheduling/PredictLosses", Permission::Read),
+    ("/skep.v2.Scheduling/RunJob", Permission::Admin),
+    ("/skep.v2.Scheduling/SuspendJob", Permission::Admin),
+    ("/skep.v1.Tokens/CreateToken", Permission::Admin),
+    ("/skep.v1.Tokens/ListTokens", Permission::Read),
+    ("/skep.v1.Tokens/GetToken", Permission::Read),
+    ("/skep.v1.Tokens/RemoveToken", Permission::Admin),
+    ("/skep.v1.Streams/Logs", Permission::Read),
+    ("/skep.v1.Streams/Usage", Permission::Read),
+    ("/skep.v1.Streams/Exec", Permission::Admin),
+    ("/skep.v1.Streams/Probe", Permission::Admin),
+    ("/skep.v1.Streams/DiagnoseNetwork", Permission::Admin),
+    (
+        "/skep.v1.Streams/AnonymousVolumes",
+        Permission::ReadOrDeploy,
+    ),
+];
 
 /// The control API service.
 #[derive(Clone)]

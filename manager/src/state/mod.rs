@@ -3,6 +3,8 @@
 //! Tables are persistent maps of shared objects, so a clone is O(1); drafts, snapshots and stale reads are clones. Only
 //! `apply` maintains the indexes and dirty marks. This module uses no clock, file or random number, and never panics on
 //! any input.
+//!
+//! This file lists every kind of object: its table, and for the newer kinds its [`Operation`] and its `SnapshotObject`.
 
 #![warn(clippy::indexing_slicing, clippy::arithmetic_side_effects)]
 
@@ -20,7 +22,6 @@ mod files_tests;
 mod index;
 mod jobs;
 mod object;
-mod operation;
 mod patch;
 mod placement;
 mod read;
@@ -61,9 +62,7 @@ pub use endpoint::local_endpoint;
 pub use events::{EVENTS_AGE, EVENTS_BYTES, EVENTS_KEPT, EventPosition};
 pub use files::uses;
 pub use jobs::{Job, Run, RunStatus};
-pub(crate) use object::SnapshotObject;
 pub use object::{Meta, Object};
-pub use operation::{LogEntry, Operation};
 pub use patch::ServicePatch;
 pub use removals::REMOVALS_KEPT;
 pub(crate) use routes::Expiry;
@@ -117,6 +116,109 @@ pub struct State {
     routes: routes::RouteTables,
     journal: events::Journal,
     index: Index,
+}
+
+/// A change that [`Change`] has no variant for.
+#[derive(Clone, PartialEq, Eq, Debug)]
+#[non_exhaustive]
+pub enum Operation {
+    /// A change to the records of volumes.
+    Volume(VolumeOperation),
+    /// The new record of a scheduled job.
+    PutJob(ServiceId, Arc<Job>),
+    /// A change to the settings or certificates of routes.
+    Route(RouteOperation),
+    /// Since when a silent node's containers answer its peers, or `None` if that has ended.
+    SetServing(NodeId, Option<ClusterTime>),
+}
+
+/// A log entry of any feature level. [`Entry`] is a released type that cannot grow.
+#[derive(Clone, PartialEq, Eq, Debug, Default)]
+#[non_exhaustive]
+pub struct LogEntry {
+    /// The header, and the changes that are applied first.
+    pub entry: Entry,
+    /// Applied after the changes. Their positions in an outcome follow those of the changes.
+    pub operations: Vec<Operation>,
+}
+
+impl LogEntry {
+    /// Adds operations to an entry.
+    pub fn new(entry: Entry, operations: Vec<Operation>) -> Self {
+        Self { entry, operations }
+    }
+}
+
+impl From<Entry> for LogEntry {
+    fn from(entry: Entry) -> Self {
+        Self::new(entry, Vec::new())
+    }
+}
+
+impl From<VolumeOperation> for Operation {
+    fn from(operation: VolumeOperation) -> Self {
+        Self::Volume(operation)
+    }
+}
+
+impl State {
+    /// A rejected operation writes nothing.
+    fn apply_operation(&mut self, operation: &Operation, entry: &Entry) -> Result<(), ApplyError> {
+        match operation {
+            Operation::Volume(operation) => self.apply_volume_operation(operation),
+            Operation::PutJob(id, job) => self.put_job(*id, job, entry),
+            Operation::Route(operation) => self.apply_route_operation(operation, entry),
+            Operation::SetServing(node, since) => self.set_serving(*node, *since),
+        }
+    }
+}
+
+/// One object of a snapshot of any feature level.
+pub(crate) enum SnapshotObject {
+    Object(Object),
+    VolumeSettings(volumes::VolumeSettings),
+    Volume(String, Arc<volumes::Volume>),
+    Job(ServiceId, Arc<Job>),
+    Route(RouteOperation),
+    ServingNode(NodeId, ClusterTime),
+}
+
+impl State {
+    /// Returns the whole state, in the order that `from_snapshot` requires.
+    pub(crate) fn snapshot_objects(&self) -> impl Iterator<Item = SnapshotObject> + '_ {
+        let settings = self.volume_settings().cloned();
+        let volumes = self.all_volumes();
+        self.objects()
+            .map(SnapshotObject::Object)
+            .chain(self.route_records().map(SnapshotObject::Route))
+            .chain(
+                self.serving_nodes()
+                    .map(|(node, since)| SnapshotObject::ServingNode(node, since)),
+            )
+            .chain(settings.map(SnapshotObject::VolumeSettings))
+            .chain(volumes.map(|(name, it)| SnapshotObject::Volume(name.clone(), it.clone())))
+            .chain(
+                self.jobs()
+                    .map(|(service, it)| SnapshotObject::Job(service.id, it.clone())),
+            )
+    }
+
+    pub(crate) fn from_snapshot(objects: impl IntoIterator<Item = SnapshotObject>) -> Self {
+        let mut state = Self::default();
+        for object in objects {
+            match object {
+                SnapshotObject::Object(object) => state.load(object),
+                SnapshotObject::VolumeSettings(settings) => state.load_volume_settings(settings),
+                SnapshotObject::Volume(name, volume) => state.load_volume(&name, volume),
+                SnapshotObject::Job(id, job) => state.load_job(id, job),
+                SnapshotObject::Route(record) => state.load_route_record(record),
+                SnapshotObject::ServingNode(node, since) => {
+                    state.serving.insert(node, since);
+                }
+            }
+        }
+        state
+    }
 }
 
 /// Secondary indexes, derived entirely from the tables.

@@ -20,7 +20,6 @@ use skep_proto::task::{Slot, Task};
 use skep_proto::time::ClusterTime;
 use skep_proto::token::StoredToken;
 
-use super::volumes::{Volume, VolumeSettings};
 use super::{AppliedRequest, Mark, Restarts, State, TaskTimes};
 
 /// The state's metadata, apart from its tables.
@@ -87,53 +86,7 @@ pub enum Object {
     Event(Arc<Event>),
 }
 
-/// One object of a snapshot of any feature level.
-pub(crate) enum SnapshotObject {
-    Object(Object),
-    VolumeSettings(VolumeSettings),
-    Volume(String, Arc<Volume>),
-    Job(ServiceId, Arc<super::Job>),
-    Route(super::RouteOperation),
-    ServingNode(NodeId, skep_proto::time::ClusterTime),
-}
-
 impl State {
-    /// Returns the whole state, in the order that `from_snapshot` requires.
-    pub(crate) fn snapshot_objects(&self) -> impl Iterator<Item = SnapshotObject> + '_ {
-        let settings = self.volume_settings().cloned();
-        let volumes = self.all_volumes();
-        self.objects()
-            .map(SnapshotObject::Object)
-            .chain(self.route_records().map(SnapshotObject::Route))
-            .chain(
-                self.serving_nodes()
-                    .map(|(node, since)| SnapshotObject::ServingNode(node, since)),
-            )
-            .chain(settings.map(SnapshotObject::VolumeSettings))
-            .chain(volumes.map(|(name, it)| SnapshotObject::Volume(name.clone(), it.clone())))
-            .chain(
-                self.jobs()
-                    .map(|(service, it)| SnapshotObject::Job(service.id, it.clone())),
-            )
-    }
-
-    pub(crate) fn from_snapshot(objects: impl IntoIterator<Item = SnapshotObject>) -> Self {
-        let mut state = Self::default();
-        for object in objects {
-            match object {
-                SnapshotObject::Object(object) => state.load(object),
-                SnapshotObject::VolumeSettings(settings) => state.load_volume_settings(settings),
-                SnapshotObject::Volume(name, volume) => state.load_volume(&name, volume),
-                SnapshotObject::Job(id, job) => state.load_job(id, job),
-                SnapshotObject::Route(record) => state.load_route_record(record),
-                SnapshotObject::ServingNode(node, since) => {
-                    state.serving.insert(node, since);
-                }
-            }
-        }
-        state
-    }
-
     /// Returns the state as a manager would load it from a snapshot, with its indexes rebuilt.
     #[must_use]
     pub fn reloaded(&self) -> Self {
@@ -208,7 +161,7 @@ impl State {
         state
     }
 
-    fn load(&mut self, object: Object) {
+    pub(super) fn load(&mut self, object: Object) {
         match object {
             Object::Meta(meta) => self.meta = meta,
             Object::Cluster(cluster) => self.cluster = Some(cluster),
