@@ -223,6 +223,7 @@ async fn several_nodes(
         lines.extend(watchers::measure().await.context("watchers")?);
     }
     if selected(LONG) {
+        lines.extend(pauses::of_a_node().context("pauses of a node")?);
         lines.push(pauses::measure().await.context("pauses")?);
     }
     Ok(())

@@ -1,4 +1,5 @@
-//! Pauses daemons for two seconds, which must not cause any reaction.
+//! Pauses a whole node for up to 30 s, which must restart nothing there, and daemons for two seconds, which must not cause
+//! any reaction.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Range;
@@ -7,6 +8,7 @@ use std::time::{Duration, Instant};
 use anyhow::{Context, ensure};
 use rand::rngs::SmallRng;
 use rand::{RngExt, SeedableRng};
+use skep_deploy::drill::Report;
 use skep_harness::cluster::Cluster;
 use skep_proto::ids::TaskId;
 use skep_proto::task::Task;
@@ -39,6 +41,9 @@ const PAUSE_SCRIPT: &str =
 /// When a process began, in `/proc/PID/stat`.
 const START_TIME_FIELD: usize = 22;
 
+/// Seconds for which a whole node is paused.
+const NODE_PAUSES: [u32; 4] = [2, 5, 10, 30];
+
 /// Each task with its node, its first process and when that began, in the kernel's ticks.
 type Containers = BTreeMap<TaskId, (String, i32, u64)>;
 
@@ -48,6 +53,76 @@ struct Pauses {
     count: u32,
     of_leader: u32,
     longest: Duration,
+}
+
+/// Pauses a worker that has a pinned task, a stateful task and replicas of a published service, while the other nodes get
+/// requests for that service.
+pub fn of_a_node() -> anyhow::Result<Vec<Line>> {
+    let cluster = crate::cluster::up(1, 2)?;
+    let run = |line: &str| {
+        let output = cluster.skep_output(NODE, line);
+        ensure!(
+            output.code == 0,
+            "skep {line}: {}{}",
+            output.out,
+            output.err
+        );
+        Ok(output.out)
+    };
+    let create = "service create --update-monitor 1s --label drill.minimum=0 --name";
+    run("node update --label-add disk=yes node-3")?;
+    run(&format!(
+        "{create} pinned --constraint node.hostname==node-3 skep/hello"
+    ))?;
+    run(&format!(
+        "{create} stateful --constraint node.labels.disk==yes --mount source=rows,target=/data skep/hello"
+    ))?;
+    run("node update --label-add disk=yes node-2")?;
+    run(&format!(
+        "{create} web --replicas 6 --publish 8080:80 skep/hello"
+    ))?;
+    let kept = || {
+        ["pinned", "stateful"].map(|name| {
+            cluster
+                .running(NODE, name)
+                .first()
+                .map(|task| task["id"].clone())
+        })
+    };
+
+    let mut lines = Vec::new();
+    for seconds in NODE_PAUSES {
+        // The last pause has moved the replicas away.
+        run("service rebalance web")?;
+        let before = kept();
+        let drill = format!(
+            "drill pause node-3 --for {seconds}s --max-recovery 60s --probe http://:8080/ --output json"
+        );
+        let report: Report =
+            serde_json::from_str(&cluster.skep_output(NODE, &drill).out).context(drill)?;
+        let restarted = before
+            .iter()
+            .zip(kept())
+            .filter(|(before, after)| *before != after)
+            .count();
+
+        let requests = &report.requests;
+        let longest_gap = requests.doors.iter().map(|door| door.longest_gap_ms).max();
+        lines.push(Line {
+            what: format!("a worker is paused for {seconds} s"),
+            measured: format!(
+                "{restarted} of 2 pinned and stateful tasks restarted; {} of {} requests lost, for at most {} ms in a row; {}",
+                requests.lost,
+                requests.sent,
+                longest_gap.unwrap_or_default(),
+                report.reasons.first().map_or("the drill passed", String::as_str),
+            ),
+            floor: "none".into(),
+            ratio: restarted as f64,
+            goal: "no restart; only requests in flight are lost",
+        });
+    }
+    Ok(lines)
 }
 
 /// One daemon after another stands still, for an hour; how many nodes were taken for dead and how many tasks replaced.
