@@ -86,7 +86,10 @@ impl Latency {
     pub(crate) fn allowance(&self) -> Duration {
         let mut samples = self.lock();
         samples.forget_silent_peers(Instant::now());
-        let slowest = samples.series.values().map(median).max();
+        // One response of another manager may have waited for a link that was cut.
+        let known = samples.series.iter();
+        let known = known.filter(|(operation, series)| **operation == Operation::Sync || series.len() > 1);
+        let slowest = known.map(|(_, series)| median(series)).max();
         slowest.unwrap_or_default().min(MAX_SAMPLE) * WAITS
     }
 }
@@ -117,6 +120,7 @@ mod tests {
         assert_eq!(after(Operation::Sync, &[]), 0);
         assert_eq!(after(Operation::Sync, &[2, 2, 5_000]), 6);
         assert_eq!(latency.lock().reported, None);
+        assert_eq!(after(Operation::Write(7), &[400]), 6);
         assert_eq!(after(Operation::Write(7), &[400]), 1_200);
         assert_eq!(after(Operation::Heartbeat(7), &[1, 1, 1]), 1_200);
         assert_eq!(after(Operation::Sync, &[60_000]), 6_000);

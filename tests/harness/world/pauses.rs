@@ -227,7 +227,7 @@ impl World {
 
                 let is_signalled = machine
                     .assigned(id)
-                    .is_none_or(|assigned| assigned.desired > TaskState::Running);
+                    .is_none_or(|assigned| assigned.drained);
                 if is_signalled && !lost.is_excused && !lost.is_replaced {
                     let name = &service.spec.name;
                     return Err(format!(
