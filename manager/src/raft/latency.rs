@@ -40,14 +40,18 @@ struct Samples {
     series: BTreeMap<Operation, VecDeque<Duration>>,
     /// When each manager last responded.
     heard: BTreeMap<u64, Instant>,
+    /// When the last response in each series arrived.
+    arrived: BTreeMap<Operation, tokio::time::Instant>,
     reported: Option<Instant>,
 }
 
 impl Samples {
     fn forget_silent_peers(&mut self, now: Instant) {
         for (peer, _) in self.heard.extract_if(.., |_, at| now > *at + PEER_MEMORY) {
-            self.series.remove(&Operation::Heartbeat(peer));
-            self.series.remove(&Operation::Write(peer));
+            for operation in [Operation::Heartbeat(peer), Operation::Write(peer)] {
+                self.series.remove(&operation);
+                self.arrived.remove(&operation);
+            }
         }
     }
 }
@@ -82,13 +86,24 @@ impl Latency {
         }
     }
 
+    /// Records a response to a request that was `sent` then. Requests that overlap count once: one cut link or one stall
+    /// delays them all.
+    pub(crate) fn record_response(&self, operation: Operation, sent: tokio::time::Instant) {
+        let now = tokio::time::Instant::now();
+        let earlier = self.lock().arrived.insert(operation, now);
+        if earlier.is_none_or(|earlier| earlier <= sent) {
+            self.record(operation, now - sent);
+        }
+    }
+
     /// Returns the time to add to a timeout that suits fast machines.
     pub(crate) fn allowance(&self) -> Duration {
         let mut samples = self.lock();
         samples.forget_silent_peers(Instant::now());
         // One response of another manager may have waited for a link that was cut.
         let known = samples.series.iter();
-        let known = known.filter(|(operation, series)| **operation == Operation::Sync || series.len() > 1);
+        let known =
+            known.filter(|(operation, series)| **operation == Operation::Sync || series.len() > 1);
         let slowest = known.map(|(_, series)| median(series)).max();
         slowest.unwrap_or_default().min(MAX_SAMPLE) * WAITS
     }
@@ -107,6 +122,19 @@ fn median(series: &VecDeque<Duration>) -> Duration {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[tokio::test(start_paused = true)]
+    async fn responses_that_waited_together_count_once() {
+        let latency = Latency::default();
+        for expected in [0, 3_000] {
+            let sent = tokio::time::Instant::now();
+            tokio::time::advance(Duration::from_secs(1)).await;
+            for _ in 0..SAMPLES {
+                latency.record_response(Operation::Write(7), sent);
+            }
+            assert_eq!(latency.allowance().as_millis(), expected);
+        }
+    }
 
     #[test]
     fn the_allowance_follows_the_slowest_operation_and_ignores_one_stall() {

@@ -121,7 +121,7 @@ impl Client {
         let (sent, is_small) = (tokio::time::Instant::now(), body.len() <= MAX_SAMPLED_BYTES);
         let response = self.ask(call, body, within).await?;
         if is_small {
-            self.timers.latency.record(operation, sent.elapsed());
+            self.timers.latency.record_response(operation, sent);
         }
         Ok(response)
     }

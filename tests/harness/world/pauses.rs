@@ -225,9 +225,7 @@ impl World {
                     pauses.summary.replaced += 1;
                 }
 
-                let is_signalled = machine
-                    .assigned(id)
-                    .is_none_or(|assigned| assigned.drained);
+                let is_signalled = machine.assigned(id).is_none_or(|assigned| assigned.drained);
                 if is_signalled && !lost.is_excused && !lost.is_replaced {
                     let name = &service.spec.name;
                     return Err(format!(

@@ -4,12 +4,13 @@
 //! The managers share one simulated clock and exchange messages in memory, which is much cheaper than a host and gRPC
 //! for each. Manager 1 is the first leader. As in the parent module, a seed does not reproduce the election timeouts.
 
-use std::cell::Cell;
+use std::cell::{Cell, RefCell};
 use std::rc::Rc;
 use std::sync::Arc;
 use std::time::Duration;
 
 use futures_util::future::{join_all, select_all};
+use openraft::async_runtime::WatchReceiver;
 use rand::SeedableRng;
 use rand::rngs::StdRng;
 use tokio::time::{Instant, sleep, timeout};
@@ -42,6 +43,8 @@ struct Cluster {
     users: Rc<Users>,
     /// Number of requests that measured progress.
     probes: Cell<u64>,
+    /// Each change of the links, a vote, a role or a timeout, to explain a failure.
+    timeline: RefCell<Vec<String>>,
 }
 
 impl Cluster {
@@ -68,6 +71,7 @@ impl Cluster {
             managers: hosts.iter().filter_map(|host| host.manager()).collect(),
             users: Users::new(hosts),
             probes: Cell::default(),
+            timeline: RefCell::default(),
         }
     }
 
@@ -78,6 +82,26 @@ impl Cluster {
                 wait_written(manager)?;
             }
             sleep(DISK_TICK).await;
+        }
+    }
+
+    /// Fills the timeline. Never returns.
+    async fn record(&self) -> Result<Duration, String> {
+        let (started, mut last) = (Instant::now(), String::new());
+        loop {
+            let (mut now, mut logs) = (format!("{:?}", *self.network.cuts.borrow()), Vec::new());
+            for manager in &self.managers {
+                let metrics = manager.0.raft.metrics().borrow_watched().clone();
+                let allowance = manager.0.timers.latency.allowance().as_millis() / 100 * 100;
+                now += &format!(" | {:?} {} +{allowance}ms", metrics.state, metrics.vote);
+                logs.push(metrics.last_log_index.unwrap_or_default());
+            }
+            if now != last {
+                let line = format!("{:?}: {now}; logs {logs:?}", started.elapsed());
+                self.timeline.borrow_mut().push(line);
+                last = now;
+            }
+            sleep(RETRY).await;
         }
     }
 
@@ -180,8 +204,12 @@ fn simulate(stages: &[Cuts], seed: u64) -> Result<Duration, String> {
         let result = tokio::select! {
             result = cluster.run(stages, seed) => result,
             failed = cluster.sync_disks() => failed,
+            never = cluster.record() => never,
             () = sleep(Duration::from_secs(120)) => Err("the run does not end".to_owned()),
         };
+        if result.is_err() {
+            println!("{}", cluster.timeline.borrow().join("\n"));
+        }
         cluster.network.inbound.lock().clear();
         join_all(cluster.managers.iter().map(Consensus::shutdown)).await;
         result
