@@ -195,6 +195,36 @@ fn a_change_during_the_job_waits_and_one_after_its_failure_does_not() {
 }
 
 #[test]
+fn a_failed_job_holds_every_revision_with_its_image() {
+    let mut bench = Bench::serving(3, 3, config());
+    let before = bench.all();
+    bench.revise(crate::preparing::new_image);
+    bench.after_a_job();
+    bench.job_ends(TaskState::Failed, 1);
+
+    let changes: [fn(&mut ServiceSpec); 2] = [
+        |spec| spec.task.limits.memory = Some(1 << 30),
+        |spec| spec.task.force += 1,
+    ];
+    for change in changes {
+        bench.change(change);
+        bench.rest();
+        assert_eq!(bench.update().state, UpdateState::Paused);
+        assert_eq!(bench.all(), before);
+    }
+
+    for to in [None, Some(3)] {
+        bench.take(rolled_back(&bench.state, &bench.service(), to, Author::default()).unwrap());
+        bench.rest();
+        assert_eq!(bench.all(), before, "{to:?}");
+    }
+
+    bench.change(|spec| spec.task.container.image = ContainerSpec::new("localhost/web:3").image);
+    bench.rest();
+    assert_eq!(bench.update().state, UpdateState::Completed);
+}
+
+#[test]
 fn a_job_that_is_removed_stops_the_update() {
     let mut bench = Bench::serving(3, 3, config());
     bench.after_a_job();

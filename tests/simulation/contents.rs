@@ -123,3 +123,26 @@ fn an_automatic_rollback_warns_of_revoked_content() {
         assert_eq!(why.contains("keeps its new content"), revokes, "{why}");
     }
 }
+
+#[test]
+fn a_rollback_keeps_a_rotation_unless_that_is_all_that_failed() {
+    for (has_new_version, content) in [(true, 2), (false, 1)] {
+        let mut bench = using();
+        bench.change(|it| {
+            it.update.failure_action = FailureAction::Rollback;
+            it.task.container.secrets[0].revision = Some(1);
+        });
+        bench.at(60_000);
+        bench.put(files::rotated(&bench.state, FILE, Rotation::Rolling).unwrap());
+        bench.revise(|it| it.task.container.secrets[0].revision = Some(2));
+        if has_new_version {
+            bench.revise(|it| it.task.force += 1);
+        }
+        bench.converge();
+
+        bench.reports(&bench.only(), TaskState::Failed, Some(1));
+        bench.converge();
+        assert_eq!(bench.service().spec.task.force, 0);
+        assert_eq!(bench.state.tasks_with(FILE, content), 1);
+    }
+}

@@ -29,7 +29,7 @@ use crate::actor;
 use crate::plan::{Author, level, revised};
 use crate::raft_store::wall_time;
 use crate::rpc::{errors, resolve};
-use crate::state::{Answer, Change, Entry, State, uses};
+use crate::state::{Answer, Change, Entry, State, pins, uses};
 
 /// Maximum number of attempts for a change that conflicts with another.
 const MAX_ATTEMPTS: usize = 10;
@@ -325,8 +325,8 @@ fn changes_next(state: &State, service: &Service, changing: &[ServiceId]) -> boo
     changing.contains(&of)
 }
 
-/// A rolling rotation also rolls out the rest of a service's newest spec. Rejects it if that would promote an undecided
-/// canary or resume an update that a user paused.
+/// A rolling rotation also rolls out the rest of a service's newest spec. Rejects it if that would stop at an undecided
+/// canary, or resume an update that a user paused.
 fn check_no_held_update(state: &State, id: FileId, request: &RotateOptions) -> Result<(), Status> {
     let newest = state.file(id).map_or(0, |file| file.newest());
     let same = state.content(id, newest) == Some(&request.content);
@@ -345,7 +345,7 @@ fn check_no_held_update(state: &State, id: FileId, request: &RotateOptions) -> R
             "or rotate in place, without --rolling"
         };
         return Err(Status::failed_precondition(format!(
-            "service \"{0}\" has {has}, and a rolling rotation would deploy that version to all tasks; first run: \
+            "service \"{0}\" has {has}, and a rolling rotation cannot reach all tasks without that version; first run: \
              skep rollout {on} {0}, or skep rollout {back} {0}; {otherwise}",
             service.spec.name
         )));
@@ -407,7 +407,7 @@ fn went_back(state: &State, service: &Service, id: FileId) -> bool {
 pub(super) fn take_newest(state: &State, spec: &mut ServiceSpec, only: Option<FileId>) -> bool {
     let mut behind = false;
     let exact = variables::files(state, spec);
-    for (id, pinned) in pins(spec).filter(|(id, _)| only.is_none_or(|only| only == *id)) {
+    for (id, pinned) in pins(&mut spec.task).filter(|(id, _)| only.is_none_or(|only| only == *id)) {
         let newest = state.file(id).map(|file| file.newest());
         let current = pinned.filter(|_| exact.contains(&id));
         if current.or_else(|| state.resolved(id, *pinned)) != newest {
@@ -416,14 +416,6 @@ pub(super) fn take_newest(state: &State, spec: &mut ServiceSpec, only: Option<Fi
         }
     }
     behind
-}
-
-/// The pinned revision of each reference.
-fn pins(spec: &mut ServiceSpec) -> impl Iterator<Item = (FileId, &mut Option<u64>)> {
-    let container = &mut spec.task.container;
-    let (secrets, configs) = (container.secrets.iter_mut(), container.configs.iter_mut());
-    let secrets = secrets.map(|it| (it.id.into(), &mut it.revision));
-    secrets.chain(configs.map(|it| (it.id.into(), &mut it.revision)))
 }
 
 /// Returns the service with its references to the file pinned to the newest revision, or `None` if they already are.

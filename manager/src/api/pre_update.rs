@@ -42,6 +42,13 @@ impl PreUpdateJob {
     pub(super) fn image(&self) -> &str {
         &self.image.name
     }
+
+    fn spec_for(self, service: &Service) -> ServiceSpec {
+        let mut job = job_before(&service.spec, self.image, self.args);
+        job.task.platforms = self.platforms;
+        slot_volumes::name_as_in(service, &mut job.task);
+        job
+    }
 }
 
 /// The objects that a service change writes.
@@ -87,9 +94,7 @@ pub(super) fn first(
     options: PreUpdateJob,
     author: Author,
 ) -> Result<ServiceWrite, Status> {
-    let mut job = job_before(&new.spec, options.image, options.args);
-    job.task.platforms = options.platforms;
-    slot_volumes::name_as_in(&new, &mut job.task);
+    let job = options.spec_for(&new);
     let name = validate::name("--before-update: the job", &job.name);
     name.map_err(|error| errors::invalid(&error))?;
     validate_spec(state, &job, Some(&new.spec))?;
@@ -131,13 +136,19 @@ fn waits_for_another(state: &State, old: &Service, wanted: &ServiceSpec) -> bool
     job.is_some_and(|job| what(&job.spec) != what(wanted))
 }
 
-/// Resumes an update, rerunning its job if the update was stuck on it.
+/// Resumes an update, rerunning its job if the update was stuck on it. The job gets the service's current settings,
+/// because a later change may have fixed them.
 pub(super) fn again(state: &State, old: &Service, new: Service, author: Author) -> ServiceWrite {
-    let job = of(state, old).filter(|_| stuck(state, old));
-    ServiceWrite {
-        job: job.map(|job| restarted_job(state, job, ServiceSpec::clone(&job.spec), &new, author)),
-        service: new,
-    }
+    let job = of(state, old).filter(|_| stuck(state, old)).map(|job| {
+        let container = &job.spec.task.container;
+        let options = PreUpdateJob {
+            image: container.image.clone(),
+            args: container.args.clone(),
+            platforms: job.spec.task.platforms.clone(),
+        };
+        restarted_job(state, job, options.spec_for(&new), &new, author)
+    });
+    ServiceWrite { job, service: new }
 }
 
 /// Returns the job set to run again, with its service's current registry credentials.

@@ -11,6 +11,7 @@ mod canary;
 mod failure;
 mod fallback;
 mod first_batch;
+mod inherit;
 mod pre_update_job;
 mod prepare;
 mod revise;

@@ -225,6 +225,14 @@ pub fn uses(spec: &TaskSpec) -> impl Iterator<Item = (FileId, Option<u64>)> + '_
     secrets.chain(configs.map(|used| (FileId::from(used.id), used.revision)))
 }
 
+/// Like [`uses`], for changing the pinned revisions.
+pub(crate) fn pins(spec: &mut TaskSpec) -> impl Iterator<Item = (FileId, &mut Option<u64>)> {
+    let container = &mut spec.container;
+    let (secrets, configs) = (container.secrets.iter_mut(), container.configs.iter_mut());
+    let secrets = secrets.map(|used| (FileId::from(used.id), &mut used.revision));
+    secrets.chain(configs.map(|used| (FileId::from(used.id), &mut used.revision)))
+}
+
 /// Returns the files that a service uses, or may use again after an automatic rollback.
 pub(super) fn files_of(service: &Service) -> BTreeSet<FileId> {
     let specs = service.templates.values().map(AsRef::as_ref);

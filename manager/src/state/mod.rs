@@ -59,6 +59,7 @@ pub use change::{Answer, ApplyError, Change, Dropped, Entry, Outcome};
 pub use drills::DRILLS_KEPT;
 pub use endpoint::local_endpoint;
 pub use events::{EVENTS_AGE, EVENTS_BYTES, EVENTS_KEPT, EventPosition};
+pub(crate) use files::pins;
 pub use files::uses;
 pub use jobs::{Job, Run, RunStatus};
 pub(crate) use object::SnapshotObject;

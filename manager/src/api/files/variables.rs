@@ -6,8 +6,7 @@ use skep_proto::option::secret_env::{self, variables};
 use skep_proto::spec::ServiceSpec;
 use tonic::Status;
 
-use super::pins;
-use crate::state::{State, uses};
+use crate::state::{State, pins, uses};
 
 /// Checks the variables of a spec that is new or replaces `old`.
 pub(in crate::api) fn check_variables(
@@ -47,7 +46,7 @@ pub(super) fn check_content(spec: &ServiceSpec, id: FileId, new: &Content) -> Re
 /// not run it again. One that has only been a file so far keeps the content that it has reached.
 pub(super) fn pin(state: &State, spec: &mut ServiceSpec, old: Option<&ServiceSpec>) {
     let (ids, is_job) = (files(state, spec), spec.mode.is_job());
-    for (id, pinned) in pins(spec).filter(|(id, _)| ids.contains(id)) {
+    for (id, pinned) in pins(&mut spec.task).filter(|(id, _)| ids.contains(id)) {
         if is_job {
             *pinned = None;
         } else if old.is_some_and(|old| !state.sets_variable(&old.task, id)) {

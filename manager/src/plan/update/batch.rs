@@ -1,12 +1,14 @@
 //! Selects the slots that an update replaces next, and the old tasks that it stops. Pure.
 
+use std::cmp::Reverse;
+
 use skep_proto::ids::TaskId;
 use skep_proto::service::{Service, Update, UpdateState};
 use skep_proto::spec::UpdateOrder;
 use skep_proto::task::TaskState;
 use skep_proto::time::ClusterTime;
 
-use super::{SlotTasks, fallback, parallelism, prepare};
+use super::{SlotTasks, fallback, parallelism, prepare, previous_template};
 use crate::plan::PullProgress;
 use crate::plan::draft::Draft;
 use crate::plan::stop::{Purpose, Refusal};
@@ -24,7 +26,7 @@ pub(super) struct Batch<'a> {
     pub(super) chosen: Vec<Chosen<'a>>,
     /// For each slot that waits for a pull: the node, when the pull began, and its last error.
     pub(super) pulling: Vec<(String, ClusterTime, Option<String>)>,
-    /// A slot gets its turn once its old task runs again.
+    /// A slot gets its turn once its old task, or that of another slot, runs again.
     pub(super) awaits_restart: bool,
 }
 
@@ -42,7 +44,7 @@ pub(super) fn choose<'a>(
 ) -> Result<Batch<'a>, String> {
     let (mut guard, max) = (draft.guard(), parallelism(update));
     let mut batch = Batch::default();
-    for tasks in slots.iter().filter(|it| it.current.is_none()) {
+    for tasks in in_turn(service, slots, update) {
         let (has_begun, idle) = (update.replacing.contains(&tasks.slot), tasks.idle());
         let begun = update.replacing.len().saturating_add(batch.pulling.len());
         let has_turn = capacity > 0 && (idle || unproven > 0 && begun < max);
@@ -61,7 +63,8 @@ pub(super) fn choose<'a>(
             // A task with data is placed where that is, or once its predecessor has stopped.
             Err(Refusal::Unprepared) => can_keep && !service.spec.task.is_stateful(),
             Err(Refusal::NoPlace(_)) if can_keep => true,
-            Err(Refusal::Unavailable(_) | Refusal::NodeFault) => {
+            Err(refusal @ (Refusal::Unavailable(_) | Refusal::NodeFault)) => {
+                batch.awaits_restart |= refusal != Refusal::NodeFault;
                 // The slots that it waits for may need its turn.
                 update.replacing.remove(&tasks.slot);
                 continue;
@@ -73,7 +76,7 @@ pub(super) fn choose<'a>(
         match working.and_then(|old| prepare::pending_pull(draft, service, update, old)) {
             Some((host, PullProgress::Failed(error))) => {
                 return Err(format!(
-                    "{host} cannot get the image for {}.{}: {error}",
+                    "{host} cannot prepare {}.{}: {error}",
                     service.spec.name, tasks.slot
                 ));
             }
@@ -97,6 +100,26 @@ pub(super) fn choose<'a>(
         batch.chosen.push(Chosen { tasks, needs_place });
     }
     Ok(batch)
+}
+
+/// Returns the slots that lack their new task. Those that the last unfinished update has reached come first, so that a
+/// later change is tried in the same slots and costs no more of the version that works.
+fn in_turn<'a>(service: &Service, slots: &'a [SlotTasks], update: &Update) -> Vec<&'a SlotTasks> {
+    let mut due = Vec::from_iter(slots.iter().filter(|it| it.current.is_none()));
+    let Some(working) = previous_template(service) else {
+        return due;
+    };
+    let on_trial = |slot: &SlotTasks| {
+        let templates = slot.old.iter().map(|task| task.template);
+        templates.filter(|template| *template != working).max()
+    };
+    due.sort_by_key(|slot| Reverse(on_trial(slot)));
+
+    // If such a slot has to wait, another one must not take its place in a canary.
+    if update.canary_of().is_some() && due.first().is_some_and(|slot| on_trial(slot).is_some()) {
+        due.retain(|slot| on_trial(slot).is_some() || update.replacing.contains(&slot.slot));
+    }
+    due
 }
 
 /// Applies the progress deadline to the pulls that a batch waits for, and shows the error of one that is being repeated.

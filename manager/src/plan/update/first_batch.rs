@@ -8,7 +8,7 @@ use skep_proto::spec::FailureAction;
 use skep_proto::task::{Task, TaskState};
 use skep_proto::time::ClusterTime;
 
-use super::{SlotTasks, parallelism};
+use super::{SlotTasks, inherit, parallelism};
 use crate::plan::draft::Draft;
 use crate::plan::{attempt, restart};
 use crate::state::State;
@@ -21,7 +21,7 @@ pub(super) fn remaining_slots(
     update: &Update,
 ) -> usize {
     // A canary is a trial of the size that the user chose, and with `continue` no result would change anything.
-    let is_exempt = update.state.rolls_back()
+    let is_exempt = update.state.rolls_back() && !has_new_contents(service, update)
         || update.canary_of().is_some()
         || update.config.failure_action == FailureAction::Continue;
     if is_exempt || slots.iter().all(|it| it.current.is_some()) {
@@ -59,6 +59,13 @@ pub(super) fn remaining_slots(
     }
     size.saturating_sub(survived.len())
         .saturating_sub(on_trial.len())
+}
+
+/// Whether a rollback has kept a rotation, so that its tasks have a content that the version has never run with.
+fn has_new_contents(service: &Service, update: &Update) -> bool {
+    let earlier = || service.history.iter().filter(|it| it.number < update.to);
+    earlier().all(|it| it.spec.task != service.spec.task)
+        && earlier().any(|it| inherit::only_rotates(&it.spec, &service.spec))
 }
 
 /// When a new task, or the attempt before it, has run for the monitor time or has succeeded.

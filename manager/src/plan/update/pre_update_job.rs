@@ -118,14 +118,28 @@ pub fn stuck(state: &State, service: &Service) -> bool {
     job.is_some_and(|job| matches!(job_state(state, job), JobState::Failed(_)))
 }
 
-/// Returns the pre-update job that an update inherits from the previous one. A change requested while the job runs
-/// builds on the job's result, so it waits too.
-pub(super) fn inherited_job(state: &State, old: &Service) -> Option<PreUpdateJob> {
+/// Returns the pre-update job that an update inherits from the previous one, and whether it waits for it.
+///
+/// A change requested while the job runs builds on the job's result. After a failure, it waits if it has the version
+/// that `held` holds back, or if it `retries` a version that never ran.
+pub(super) fn inherited_job(
+    state: &State,
+    old: &Service,
+    held: Option<&Update>,
+    retries: bool,
+) -> Option<PreUpdateJob> {
     let before = old.update.as_ref()?.before?;
-    let waits = old.unfinished().and_then(Update::waits_for);
-    let runs = waits.is_some_and(|job| matches!(job_state(state, job), JobState::Runs));
+    let was_awaited = old.unfinished().and_then(Update::waits_for).is_some();
+    let exists = state
+        .service(before.job)
+        .is_some_and(|job| job.removed.is_none());
+    let waits = match job_state(state, before.job) {
+        JobState::Done => false,
+        JobState::Runs => was_awaited || retries,
+        JobState::Failed(_) => was_awaited && held.is_some() || retries && exists,
+    };
     Some(PreUpdateJob {
-        done: !runs,
+        done: !waits,
         ..before
     })
 }
@@ -168,7 +182,7 @@ fn job_state(state: &State, job: ServiceId) -> JobState {
     }
     summary.given_up.first().map_or(JobState::Done, |task| {
         JobState::Failed(format!(
-            "job {0} {1}; see its output with: skep service logs {0}",
+            "job {0} {1}; on a manager, skep service logs {0} shows its output",
             job.spec.name,
             attempt::end_of(task)
         ))

@@ -12,8 +12,8 @@ use skep_proto::spec::{EndpointMode, ServiceSpec, UpdateOrder};
 use skep_proto::task::{Slot, Task, TaskState};
 use skep_proto::time::{ClusterTime, WallTime};
 
-use super::pre_update_job;
 use super::rollback_target::{passed_over, served};
+use super::{inherit, pre_update_job, start_order};
 use crate::plan::{MAX_ENTRY_BYTES, MAX_PASS_OBJECTS, level, volumes};
 use crate::record::encode_entry;
 use crate::state::{ApplyError, Change, Entry, State};
@@ -97,10 +97,33 @@ pub fn rolled_back(
     state: &State,
     old: &Service,
     to: Option<u64>,
-    author: Author,
+    mut author: Author,
 ) -> Result<Service, RollbackError> {
-    let spec = earlier(old, to)?.spec.as_ref().clone();
-    Ok(follow(state, old, spec, author, Direction::Back))
+    let target = earlier(old, to)?;
+    let mut spec = target.spec.as_ref().clone();
+    let is_stopped = old
+        .unfinished()
+        .is_some_and(|update| update.state.paused() || !update.failed.is_empty());
+    if !(is_stopped && inherit::only_rotates(&old.spec, &spec)) {
+        keep_rotations(state, old, &mut spec, &mut author);
+    }
+
+    let is_default = old
+        .rollback_target()
+        .is_some_and(|default| default.number == target.number);
+    let direction = if old.is_abandoned(target) && !is_default {
+        Direction::Retry
+    } else {
+        Direction::Back
+    };
+    Ok(follow(state, old, spec, author, direction))
+}
+
+fn keep_rotations(state: &State, old: &Service, spec: &mut ServiceSpec, author: &mut Author) {
+    for note in inherit::keep_rotations(state, &old.spec.task, &mut spec.task) {
+        let separator = if author.why.is_empty() { "" } else { "; " };
+        author.why = format!("{}{separator}{note}", author.why);
+    }
 }
 
 /// The revision that a rollback takes up: `to`, or the last one that ran.
@@ -140,14 +163,14 @@ pub(super) fn undone(
     state: &State,
     old: &Service,
     update: &Update,
-    author: Author,
+    mut author: Author,
 ) -> Option<Service> {
     let (from, to) = (old.kept(update.from)?, old.kept(update.to)?);
     let (now, from, to) = (&*old.spec, &*from.spec, &*to.spec);
     // The rollback target may be several revisions old, but the replica count is reverted for this update only.
     let before = old.history.iter().rev().find(|it| it.number < update.to);
     let before = before.map_or(now.mode, |it| it.spec.mode);
-    let spec = ServiceSpec {
+    let mut spec = ServiceSpec {
         name: now.name.clone(),
         labels: merged(&now.labels, &to.labels, &from.labels),
         mode: merged(&now.mode, &to.mode, &before),
@@ -162,6 +185,10 @@ pub(super) fn undone(
     };
     if spec.same_tasks(now) {
         return None;
+    }
+    // If nothing else has changed, the new content is what failed.
+    if !inherit::only_rotates(now, &spec) {
+        keep_rotations(state, old, &mut spec, &mut author);
     }
     let mut new = follow(state, old, spec, author, Direction::Back);
     if let Some(back) = &mut new.update {
@@ -180,6 +207,8 @@ fn merged<T: Clone + PartialEq>(now: &T, changed: &T, before: &T) -> T {
 enum Direction {
     Forth,
     Back,
+    /// To an earlier revision that has never run. It has to prove itself like a new one.
+    Retry,
 }
 
 fn follow(
@@ -204,7 +233,8 @@ fn follow(
         new.vips.clear();
     }
     if !spec.same_tasks(&old.spec) {
-        let served = served(state, old) && !passed_over(old, &spec);
+        let held = inherit::held_update(old, &spec).filter(|_| direction != Direction::Back);
+        let served = held.is_none() && served(state, old) && !passed_over(old, &spec);
         if !served && level::reached(state, Feature::RollbackTargets).is_ok() {
             let history = new.history.iter_mut().rev();
             for revision in history.take_while(|it| it.spec.same_tasks(&old.spec)) {
@@ -212,15 +242,18 @@ fn follow(
             }
         }
         let from = match direction {
-            Direction::Forth if !served => fallback(old),
+            Direction::Forth | Direction::Retry if !served => fallback(old),
             _ => old.revision,
         };
         take_template(&mut new, old);
         let job = spec.mode.is_job();
         new.update = (!job).then(|| Update {
             from,
+            canary: held.and_then(Update::canary_of),
+            before: pre_update_job::inherited_job(state, old, held, direction == Direction::Retry),
             ..begin(state, old, &new, author.at, direction)
         });
+        start_order::keep_before(&mut new);
     } else {
         let stops_first = must_stop_first(state, &new);
         if let Some(update) = new.update.as_mut().filter(|it| !it.state.finished()) {
@@ -280,7 +313,7 @@ fn begin(
 ) -> Update {
     let unfinished = old.unfinished();
     let (update_state, mut config, message) = match direction {
-        Direction::Forth => (
+        Direction::Forth | Direction::Retry => (
             UpdateState::Updating,
             new.spec.update.clone(),
             "update in progress",
@@ -306,7 +339,7 @@ fn begin(
         replacing: unfinished.map_or_else(BTreeSet::new, |update| update.replacing.clone()),
         failed: BTreeSet::new(),
         canary: None,
-        before: pre_update_job::inherited_job(state, old),
+        before: None,
     }
 }
 

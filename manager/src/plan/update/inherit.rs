@@ -1,0 +1,98 @@
+//! What a new revision takes over from the one that it replaces: the conditions that its version has not met, and the
+//! rotations that a rollback must not undo. Pure.
+
+use skep_proto::file::{File, FileId};
+use skep_proto::image::ImageRef;
+use skep_proto::level::Feature;
+use skep_proto::service::{Service, Update};
+use skep_proto::spec::{ServiceSpec, TaskSpec};
+
+use crate::plan::level;
+use crate::state::{State, pins, uses};
+
+/// Returns the update of `old` if it waits for a job or a promotion, and `new` still has the version that it holds back.
+///
+/// That version is the image. If an update has changed other settings without the image, it is those settings too.
+pub(super) fn held_update<'a>(old: &'a Service, new: &ServiceSpec) -> Option<&'a Update> {
+    let update = old.unfinished().filter(|update| update.holds_back())?;
+    let base = &*old.kept(update.from)?.spec;
+    let keeps_image = !same_image(&old.spec, base) && same_image(&old.spec, new);
+
+    let changed_only_settings = old.history.iter().any(|revision| {
+        revision.number > update.from
+            && same_image(&revision.spec, base)
+            && !same_settings(&revision.spec, base)
+    });
+    let keeps_settings = changed_only_settings && !same_settings(new, base);
+
+    (keeps_image || keeps_settings).then_some(update)
+}
+
+fn same_image(one: &ServiceSpec, other: &ServiceSpec) -> bool {
+    let [one, other]: [&ImageRef; 2] = [one, other].map(|spec| &spec.task.container.image);
+    match (one.digest, other.digest) {
+        (Some(one), Some(other)) => one == other,
+        _ => one.name == other.name,
+    }
+}
+
+/// Whether the tasks of two specs differ in no more than their image and `--force`.
+fn same_settings(one: &ServiceSpec, other: &ServiceSpec) -> bool {
+    let mut aligned = one.clone();
+    aligned.task.container.image = other.task.container.image.clone();
+    aligned.task.platforms.clone_from(&other.task.platforms);
+    aligned.task.force = other.task.force;
+    aligned.same_tasks(other)
+}
+
+/// Whether a rollback from `current` to `target` would change nothing but the contents of secrets and configs.
+pub(super) fn only_rotates(current: &ServiceSpec, target: &ServiceSpec) -> bool {
+    let [current, target] = [current, target].map(|spec| {
+        let mut spec = spec.clone();
+        pins(&mut spec.task).for_each(|(_, pinned)| *pinned = None);
+        spec
+    });
+    current.same_tasks(&target)
+}
+
+/// Gives `target`, the spec that a rollback returns to, the rotations that `current` has got since. Returns a note for
+/// each. The contents that a stack deploy has changed belong to its version, and are rolled back with it.
+pub(super) fn keep_rotations(
+    state: &State,
+    current: &TaskSpec,
+    target: &mut TaskSpec,
+) -> Vec<String> {
+    // Below that level, a deploy cannot be told from a rotation.
+    if level::reached(state, Feature::RollbackTargets).is_err() {
+        return Vec::new();
+    }
+
+    let before = target.clone();
+    let mut notes = Vec::new();
+    for (id, pinned) in pins(target) {
+        let Some(file) = state.file(id) else {
+            continue;
+        };
+        let rotation = last_rotation(state, file, id, current);
+        if state.resolved_in(&before, id, *pinned) < rotation {
+            *pinned = rotation;
+            notes.push(format!(
+                "{} \"{}\" keeps its new content",
+                id.kind(),
+                file.spec.name
+            ));
+        }
+    }
+    notes.dedup();
+    notes
+}
+
+/// Returns the last revision of a file that revoked those before it, and that `spec` has not stayed behind.
+fn last_rotation(state: &State, file: &File, id: FileId, spec: &TaskSpec) -> Option<u64> {
+    let pinned = uses(spec).find_map(|(used, pinned)| pinned.filter(|_| used == id));
+    let reached = state.resolved_in(spec, id, pinned)?;
+    let mut newest_first = file.revisions.iter().rev();
+    newest_first
+        .find(|revision| revision.number <= reached && !revision.keeps_previous)
+        .map(|revision| revision.number)
+}
