@@ -5,6 +5,7 @@ use std::time::{Duration, Instant};
 
 use skep_proto::channel::retrying_until;
 
+use super::file::args::FileSubcommand;
 use super::grammar::RootCommand;
 use super::service::args::{RolloutCommand, ServiceSubcommand};
 use super::watch::args::WaitArgs;
@@ -51,6 +52,8 @@ pub(super) fn wait_args(command: &RootCommand) -> Option<WaitArgs> {
         | RootCommand::Rollout(Undo(args)) => args.wait,
         RootCommand::Rollout(Status(args)) => args.wait,
         RootCommand::Rollout(Resume(args) | Promote(args) | Abort(args)) => args.wait,
+        RootCommand::Secret(FileSubcommand::Rotate { wait, .. })
+        | RootCommand::Config(FileSubcommand::Rotate { wait, .. }) => *wait,
         _ => return None,
     })
 }
@@ -82,6 +85,8 @@ mod tests {
             "rollout promote web",
             "rollout abort web",
             "rollout undo web",
+            "secret rotate key -",
+            "config rotate site -",
         ] {
             let mut words: Vec<&str> = ["skep"].into_iter().chain(line.split(' ')).collect();
             words.insert(3, "--timeout=7s");

@@ -94,11 +94,11 @@ pub(crate) fn handler(command: RootCommand, options: &TargetOptions) -> Handler<
         Root::Token(command) => policy.call(token::execute, command),
         Root::Network(command) => policy.call(network::run, command),
         Root::Secret(command) => policy.call(
-            async |client, command| file::run(client, FileKind::Secret, command).await,
+            async |client, command| file::execute(client, FileKind::Secret, command).await,
             command,
         ),
         Root::Config(command) => policy.call(
-            async |client, command| file::run(client, FileKind::Config, command).await,
+            async |client, command| file::execute(client, FileKind::Config, command).await,
             command,
         ),
         Root::Volume(command) => policy.call(volume::execute, command),

@@ -1,6 +1,7 @@
 //! `skep secret` and `skep config`.
 
 pub mod args;
+mod updates;
 
 use std::collections::BTreeMap;
 use std::fs::File as StdFile;
@@ -19,9 +20,10 @@ use zeroize::Zeroizing;
 use super::client::{Client, request, require_cluster_feature, with_retries};
 use super::objects::{for_each, labels};
 use super::rows::{ago, time};
+use super::watch::args::{OutputArg, WaitArgs};
 use crate::args::objects::{InspectArgs, ListArgs, RemoveArgs};
 use crate::output::{self, Column, ListLayout};
-use args::{CreateArgs, FileCommand, RotateArgs};
+use args::{CreateArgs, FileCommand, FileSubcommand, RotateArgs};
 use skep_fs::input;
 
 /// Runs a `skep secret` or `skep config` command.
@@ -33,12 +35,21 @@ pub async fn run(
     kind: FileKind,
     command: FileCommand,
 ) -> anyhow::Result<ExitCode> {
+    execute(client, kind, command.into()).await
+}
+
+/// The successor of [`run`].
+pub(crate) async fn execute(
+    client: &Client,
+    kind: FileKind,
+    command: FileSubcommand,
+) -> anyhow::Result<ExitCode> {
     match command {
-        FileCommand::Create(args) => create(client, kind, args).await,
-        FileCommand::Ls(args) => ls(client, kind, args).await,
-        FileCommand::Inspect(args) => inspect(client, kind, args).await,
-        FileCommand::Rm(args) => rm(client, kind, args).await,
-        FileCommand::Rotate(args) => rotate(client, kind, args).await,
+        FileSubcommand::Create(args) => create(client, kind, args).await,
+        FileSubcommand::Ls(args) => ls(client, kind, args).await,
+        FileSubcommand::Inspect(args) => inspect(client, kind, args).await,
+        FileSubcommand::Rm(args) => rm(client, kind, args).await,
+        FileSubcommand::Rotate { args, wait } => rotate(client, kind, args, wait).await,
     }
 }
 
@@ -297,7 +308,12 @@ async fn rm(client: &Client, kind: FileKind, args: RemoveArgs) -> anyhow::Result
     .await
 }
 
-async fn rotate(client: &Client, kind: FileKind, args: RotateArgs) -> anyhow::Result<ExitCode> {
+async fn rotate(
+    client: &Client,
+    kind: FileKind,
+    args: RotateArgs,
+    wait: WaitArgs,
+) -> anyhow::Result<ExitCode> {
     let rotation = match args.rolling {
         true => Rotation::Rolling,
         false => Rotation::InPlace {
@@ -320,34 +336,17 @@ async fn rotate(client: &Client, kind: FileKind, args: RotateArgs) -> anyhow::Re
         async move { control.rotate_file(message).await }
     })
     .await?;
-    output::line(&args.name)?;
-    output::notice(&rotation_summary(&response, rotation));
-    if rotation != Rotation::Rolling && !response.unchanged {
-        announce_updates(client, &response.services).await;
+    if wait.output != Some(OutputArg::Json) {
+        output::line(&args.name)?;
     }
+    output::notice(&rotation_summary(&response, rotation));
     if rotation != Rotation::Rolling && !response.behind.is_empty() {
         output::notice(&format!(
             "Warning: these services rolled back a rolling rotation and keep older content: {}; repeat with --rolling",
             response.behind.join(", ")
         ));
     }
-    Ok(ExitCode::SUCCESS)
-}
-
-/// Names the services that get new tasks for their secret variables. The rotation has succeeded even if this fails.
-async fn announce_updates(client: &Client, services: &[String]) {
-    for name in services {
-        if let Ok(service) = skep_deploy::query::service(client, name).await
-            && service.updating().is_some()
-            && skep_proto::option::secret_env::variables(&service.spec.task.container)
-                .next()
-                .is_some()
-        {
-            output::notice(&format!(
-                "{name} gets new tasks for its variables; wait for them with: skep rollout status {name}"
-            ));
-        }
-    }
+    updates::follow(client, &response, wait).await
 }
 
 fn rotation_summary(response: &v1::RotateFileAnswer, rotation: Rotation) -> String {

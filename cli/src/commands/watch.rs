@@ -48,11 +48,22 @@ pub async fn rollout(
     request: Request,
     wait: WaitArgs,
 ) -> anyhow::Result<ExitCode> {
+    let end = result(client, service, request, wait).await?;
+    Ok(ExitCode::from(end.code()))
+}
+
+/// As [`rollout`], for a command that follows several services.
+pub(super) async fn result(
+    client: &Client,
+    service: &str,
+    request: Request,
+    wait: WaitArgs,
+) -> anyhow::Result<RolloutResult> {
     let mut watch = Watch::new(wait);
     let end = watch.run(client, service, request).await;
     let end = end.unwrap_or_else(|error| result_of_error(&error));
     watch.finish(service, &end)?;
-    Ok(ExitCode::from(end.code()))
+    Ok(end)
 }
 
 struct Watch {

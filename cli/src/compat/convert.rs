@@ -15,6 +15,7 @@ use crate::commands::container::args::{
 };
 use crate::commands::context::args::{self as context, ContextSubcommand};
 use crate::commands::drill::args::DrillSubcommand;
+use crate::commands::file::args::{FileCommand, FileSubcommand};
 use crate::commands::grammar::{NodeSubcommand, RootCommand, SwarmSubcommand};
 use crate::commands::service::args::{self as service, ServiceSubcommand};
 use crate::commands::stack::args::StackSubcommand;
@@ -23,6 +24,7 @@ use crate::commands::swarm::args::{NodeRequest, SwarmRequest};
 use crate::commands::task::args::NamingArgs;
 use crate::commands::token::args::TokenSubcommand;
 use crate::commands::volume::args::VolumeSubcommand;
+use crate::commands::watch::args::WaitArgs;
 
 impl From<Command> for RootCommand {
     fn from(command: Command) -> Self {
@@ -40,8 +42,8 @@ impl From<Command> for RootCommand {
             Command::Token(command) => Self::Token(command.into()),
             Command::Context(command) => Self::Context(command.into()),
             Command::Network(command) => Self::Network(command),
-            Command::Secret(command) => Self::Secret(command),
-            Command::Config(command) => Self::Config(command),
+            Command::Secret(command) => Self::Secret(command.into()),
+            Command::Config(command) => Self::Config(command.into()),
             Command::Volume(command) => Self::Volume(command.into()),
             Command::Image(command) => Self::Image(command),
             Command::Build(args) => Self::Build(args),
@@ -176,6 +178,21 @@ fn create_options<T: Args>(args: T) -> Box<standalone::CreateOptions<T>> {
         cgroupns: None,
         volume_driver: None,
     })
+}
+
+impl From<FileCommand> for FileSubcommand {
+    fn from(command: FileCommand) -> Self {
+        match command {
+            FileCommand::Create(args) => Self::Create(args),
+            FileCommand::Ls(args) => Self::Ls(args),
+            FileCommand::Inspect(args) => Self::Inspect(args),
+            FileCommand::Rm(args) => Self::Rm(args),
+            FileCommand::Rotate(args) => Self::Rotate {
+                args,
+                wait: WaitArgs::default(),
+            },
+        }
+    }
 }
 
 impl From<TokenCommand> for TokenSubcommand {

@@ -401,7 +401,7 @@ fn a_rotation_resumes_no_update_and_reports_what_it_does_not_reach() {
     ];
     run(&cluster, "web", &options, "exec sleep 100000");
     cluster.until("it runs", || cluster.running("node-1", "web").len() == 2);
-    let rolling = ["secret", "rotate", "--rolling", "key"];
+    let rolling = ["secret", "rotate", "--rolling", "--detach", "key"];
     assert_eq!(filed(&cluster, &rolling, "two").code, 0);
     cluster.skep_ok("node-1", "rollout pause web");
     let refused = filed(&cluster, &rolling, "three");
@@ -469,7 +469,6 @@ fn a_variable_is_stored_nowhere_and_a_rotation_replaces_its_tasks() {
         "{refused:?}"
     );
     assert_eq!(rotate("sesame-2").code, 0);
-    cluster.skep_ok("node-1", "rollout status app");
     assert_eq!(inside(&cluster, "app", "echo $KEY"), "sesame-2\n");
     assert_eq!(only(&cluster, "file")["id"], file["id"]);
     assert!(rotate("sesame-2").err.contains("nothing changed"));
@@ -478,8 +477,7 @@ fn a_variable_is_stored_nowhere_and_a_rotation_replaces_its_tasks() {
         1
     );
 
-    assert_eq!(rotate("bad").code, 0);
-    let failed = cluster.skep_output("node-1", "rollout status app --revision 3");
+    let failed = rotate("bad");
     assert_eq!(failed.code, 10, "{failed:?}");
     assert_eq!(inside(&cluster, "app", "echo $KEY"), "sesame-2\n");
 }

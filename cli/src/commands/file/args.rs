@@ -6,6 +6,7 @@ use clap::{Args, Subcommand};
 
 use crate::args::objects::{InspectArgs, ListArgs, RemoveArgs};
 use crate::args::read;
+use crate::commands::watch::args::WaitArgs;
 
 /// Subcommands of `skep secret` and `skep config`.
 #[derive(Subcommand, Debug)]
@@ -22,6 +23,28 @@ pub enum FileCommand {
     Rm(RemoveArgs),
     /// Replace the content.
     Rotate(RotateArgs),
+}
+
+/// Subcommands of `skep secret` and `skep config`.
+#[derive(Subcommand, Debug)]
+pub(crate) enum FileSubcommand {
+    /// Create one from a file or standard input (-).
+    Create(CreateArgs),
+    /// List them.
+    #[command(alias = "list")]
+    Ls(ListArgs),
+    /// Display detailed information; the content of a secret is never shown.
+    Inspect(InspectArgs),
+    /// Remove them, if no service uses them.
+    #[command(alias = "remove")]
+    Rm(RemoveArgs),
+    /// Replace the content, and wait for the updates that this starts.
+    Rotate {
+        #[command(flatten)]
+        args: RotateArgs,
+        #[command(flatten)]
+        wait: WaitArgs,
+    },
 }
 
 /// Arguments of `create`.

@@ -91,10 +91,10 @@ pub(crate) enum RootCommand {
     Network(super::network::args::NetworkCommand),
     /// Manage secrets.
     #[command(subcommand)]
-    Secret(super::file::args::FileCommand),
+    Secret(super::file::args::FileSubcommand),
     /// Manage configs.
     #[command(subcommand)]
-    Config(super::file::args::FileCommand),
+    Config(super::file::args::FileSubcommand),
     /// Manage the volumes on this node, and their copies in the cluster.
     #[command(subcommand)]
     Volume(super::volume::args::VolumeSubcommand),
