@@ -66,6 +66,7 @@ mod stops;
 mod task_reuse;
 mod update_order;
 mod updates;
+mod versions;
 mod views;
 mod volume_moves;
 mod writers;

@@ -328,7 +328,7 @@ impl Machine {
             let held = self.held.entry(id).or_default();
             let task = assignment.tasks.get(&id).map(AsRef::as_ref);
             let program = task.and_then(|it| Program::of(&it.spec));
-            context.program = program.filter(|_| self.runs_bad_versions);
+            context.program = program.filter(|it| self.runs_bad_versions || it.is_job());
             if finish(held, task, &mut context) {
                 self.next_beat = now;
             }
@@ -415,10 +415,10 @@ fn finish(
         return true;
     }
     if let Stage::Running { .. } = held.local.stage
-        && context.program == Some(Program::Crashes)
+        && let Some(code) = context.program.and_then(Program::exit_code)
         && context.now >= held.started + CRASHES_AFTER
     {
-        turn(held, ended(Cause::Exited(1)), context);
+        turn(held, ended(Cause::Exited(code)), context);
         return true;
     }
     if let Stage::Running { .. } = held.local.stage

@@ -29,6 +29,7 @@ pub mod scheduling;
 mod settled;
 pub mod stops;
 mod user;
+pub mod versions;
 mod volumes;
 mod writers;
 
@@ -153,6 +154,8 @@ struct World {
     identities: Option<identities::Identities>,
     /// `None` unless all stops are planned.
     stops: Option<stops::Stops>,
+    /// `None` unless the user sends further commands during updates.
+    versions: Option<versions::Oracle>,
     scheduling: scheduling::Oracle,
     routing: routes::Routing,
     summary: Summary,
@@ -280,6 +283,7 @@ impl World {
             writers: writers::Oracle::default(),
             identities: None,
             stops: None,
+            versions: None,
             scheduling: scheduling::Oracle::default(),
             routing: routes::Routing::default(),
             summary: Summary::default(),
@@ -393,6 +397,7 @@ impl World {
         if !chosen && !self.stops_beside_updates(before) {
             self.note(14, check::updates_keep_what_they_promise(before, after));
         }
+        self.check_versions(before, after);
         self.check_scheduling(before, after);
         self.check_routes(before, after);
         self.count_updates(before, after);

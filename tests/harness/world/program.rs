@@ -21,6 +21,10 @@ pub enum Program {
     Hangs,
     /// Its image cannot be pulled.
     Missing,
+    /// A job that exits with 0 soon after its start.
+    JobSucceeds,
+    /// A job that exits with an error soon after its start.
+    JobFails,
 }
 
 impl Program {
@@ -28,8 +32,29 @@ impl Program {
     pub fn of(spec: &TaskSpec) -> Option<Self> {
         let mut env = spec.container.env.iter();
         let name = env.find_map(|it| it.strip_prefix(VARIABLE))?;
-        let all = [Self::Works, Self::Crashes, Self::Hangs, Self::Missing];
+        let all = [
+            Self::Works,
+            Self::Crashes,
+            Self::Hangs,
+            Self::Missing,
+            Self::JobSucceeds,
+            Self::JobFails,
+        ];
         all.into_iter().find(|it| format!("{it:?}") == name)
+    }
+
+    /// Whether it ends by itself also once the faults are over.
+    pub fn is_job(self) -> bool {
+        matches!(self, Self::JobSucceeds | Self::JobFails)
+    }
+
+    /// The code with which it exits after [`CRASHES_AFTER`], if it does.
+    pub fn exit_code(self) -> Option<i32> {
+        match self {
+            Self::Crashes | Self::JobFails => Some(1),
+            Self::JobSucceeds => Some(0),
+            Self::Works | Self::Hangs | Self::Missing => None,
+        }
     }
 
     /// Makes a spec run this program, from an image that has to be `pulled` or one that every node has.

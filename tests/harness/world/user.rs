@@ -22,7 +22,7 @@ use skep_proto::spec::{
 use skep_proto::time::{ClusterTime, WallTime};
 
 use super::rng::Rng;
-use super::{files, stops, volumes};
+use super::{files, stops, versions, volumes};
 use crate::builders::{self, MIB};
 
 /// What a user asks for.
@@ -66,6 +66,8 @@ pub enum Command {
     UseVolume(Choice),
     /// A command of a world with only planned stops.
     Planned(stops::Request),
+    /// A command of a world with further commands during updates.
+    Version(versions::Request),
 }
 
 impl Command {
@@ -82,6 +84,7 @@ impl Command {
             | Self::Promote(name)
             | Self::Abort(name)
             | Self::Remove(name) => Some(name),
+            Self::Version(_) => Some(versions::NAME),
             _ => None,
         }
     }
@@ -179,6 +182,9 @@ impl User {
             // Goes back to some number of replicas or other.
             Command::Rollback(name) => {
                 self.confirmed.remove(&name);
+            }
+            Command::Version(_) => {
+                self.confirmed.remove(versions::NAME);
             }
             _ => {}
         }
@@ -407,6 +413,10 @@ pub fn entry(
             entry.operations.push(choose(state, choice).ok()?.into());
             return Some(entry);
         }
+        Command::Version(request) => {
+            entry.entry.changes = request.changes(&state.clone().at(time))?;
+            return Some(entry);
+        }
         Command::Planned(request) => (request.change(state, time)?, Answer::Done),
         Command::Create(service) => put(Service::clone(service)),
         Command::Scale(name, mode) => {
@@ -446,12 +456,7 @@ pub fn entry(
             let network = new_network(state, *id, builders::network_spec(name), wall).ok()?;
             (Change::PutNetwork(Arc::new(network)), Answer::Network(*id))
         }
-        Command::RemoveNode(id) => {
-            let found = state.node(*id);
-            let found = found.filter(|node| node.status.state == NodeState::Down)?;
-            let (node, version) = (*id, found.version);
-            (Change::DeleteNode { node, version }, Answer::Done)
-        }
+        Command::RemoveNode(id) => removed_node(state, *id)?,
         Command::Join(node) => (Change::PutNode(node.clone()), Answer::Done),
         Command::Rotate(id, rotation) => {
             (files::rotated(state, *id, *rotation)?, Answer::File(*id))
@@ -464,6 +469,15 @@ pub fn entry(
     };
     (entry.entry.changes, entry.entry.answer) = (vec![change], response);
     Some(entry)
+}
+
+/// The removal of a node that is down.
+fn removed_node(state: &State, node: NodeId) -> Option<(Change, Answer)> {
+    let found = state.node(node);
+    let version = found
+        .filter(|it| it.status.state == NodeState::Down)?
+        .version;
+    Some((Change::DeleteNode { node, version }, Answer::Done))
 }
 
 /// A node with another spec.
