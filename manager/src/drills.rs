@@ -18,6 +18,7 @@ use crate::state::State;
 
 mod guards;
 
+pub(crate) use guards::displacement_refusals;
 pub use guards::recheck;
 
 /// Maximum number of candidates considered if no target was named.

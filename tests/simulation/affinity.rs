@@ -159,6 +159,27 @@ fn a_new_rule_moves_one_task_at_a_time_but_none_with_data_or_without_a_place() {
 }
 
 #[test]
+fn a_start_first_service_keeps_its_tasks_while_they_move() {
+    let mut bench = running(1, 3, |it| it.update.order = UpdateOrder::StartFirst);
+    (2..=3).for_each(|node| bench.join(builders::up_node(node)));
+    bench.change(option("affinity", "away=web"));
+    assert_eq!((bench.running(1), bench.wanted().len()), (3, 4));
+
+    // A replacement that fails is restarted like any other task, after its delay.
+    let new = bench.tasks(|it| it.status.state < TaskState::Running);
+    bench.reports(&new[0], TaskState::Failed, Some(1));
+    bench.settle();
+    assert_eq!(bench.tasks(|it| it.start_at.is_some()).len(), 1);
+
+    for _ in 0..20 {
+        bench.step_workers();
+        bench.at(bench.now + 1000);
+        assert!(bench.running(1) >= 3);
+    }
+    assert_eq!(bench.places(), [1, 2, 3]);
+}
+
+#[test]
 fn replicas_in_every_zone_can_be_updated_and_drained() {
     for order in [UpdateOrder::StopFirst, UpdateOrder::StartFirst] {
         let mut bench = zones(2, |spec| {

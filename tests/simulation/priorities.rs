@@ -6,9 +6,10 @@ use skep_harness::builders::MIB;
 use skep_manager::plan::drain::unschedulable_after_drain;
 use skep_manager::plan::why::why;
 use skep_manager::plan::{SessionState, predict_loss};
+use skep_proto::drill::MINIMUM;
 use skep_proto::ids::NodeId;
 use skep_proto::node::Availability;
-use skep_proto::spec::{RestartCondition, ServiceSpec};
+use skep_proto::spec::{RestartCondition, ServiceSpec, UpdateOrder};
 use skep_proto::task::TaskState;
 
 use crate::affinity::option;
@@ -129,7 +130,10 @@ fn binpack_fills_one_node_after_another() {
 
 #[test]
 fn a_drain_may_displace_and_task_why_names_the_cause() {
-    let mut bench = running(2, 1, reserves(900));
+    let mut bench = running(2, 1, |spec| {
+        reserves(900)(spec);
+        spec.labels.insert(MINIMUM.to_owned(), "0".to_owned());
+    });
     bench.other(1, important);
     bench.converge_all();
     let now = bench.state.time();
@@ -154,4 +158,55 @@ fn an_update_loses_no_place_to_a_higher_priority() {
     bench.new_version();
     bench.converge_all();
     assert_eq!((bench.running(2), bench.follower_nodes()), (1, vec![0]));
+}
+
+#[test]
+fn a_drain_displaces_no_more_than_an_update_would_stop() {
+    for (order, needed, left) in [
+        (UpdateOrder::StopFirst, 300, 2),
+        (UpdateOrder::StopFirst, 600, 3),
+        (UpdateOrder::StartFirst, 300, 3),
+    ] {
+        let mut bench = running(2, 3, |spec| {
+            reserves(300)(spec);
+            only_on("node.hostname==node-1")(spec);
+            spec.update.order = order;
+        });
+        bench.other(1, |spec| {
+            important(spec);
+            reserves(needed)(spec);
+        });
+        bench.converge_all();
+        bench.set(2, Availability::Surge);
+        bench.converge_all();
+        assert_eq!(bench.running(1), left, "{order:?} {needed}");
+    }
+}
+
+#[test]
+fn an_update_displaces_only_what_its_order_needs() {
+    // The other service has four tasks of 150 MiB, and the old task has 300 of the remaining 424.
+    for (order, needed, left) in [
+        (UpdateOrder::StopFirst, 400, 4),
+        (UpdateOrder::StopFirst, 700, 2),
+        (UpdateOrder::StartFirst, 400, 2),
+        (UpdateOrder::StartFirst, 900, 0),
+    ] {
+        let mut bench = running(1, 1, |spec| {
+            important(spec);
+            reserves(300)(spec);
+            spec.update.order = order;
+        });
+        bench.other(4, reserves(150));
+        bench.converge_all();
+        let others = bench.others();
+
+        bench.change(reserves(needed));
+        let is_kept = order == UpdateOrder::StartFirst && needed == 400;
+        assert!(!is_kept || bench.running(1) == 1);
+        bench.converge_all();
+        assert_eq!(bench.running(2), 1, "{order:?} {needed}");
+        let kept = bench.others().into_iter().filter(|it| others.contains(it));
+        assert_eq!(kept.count(), left, "{order:?} {needed}");
+    }
 }

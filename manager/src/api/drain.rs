@@ -10,7 +10,7 @@ use skep_proto::task::TaskState;
 use tonic::Status;
 
 use super::Control;
-use crate::plan::drain::unschedulable_after_drain;
+use crate::plan::drain::predict_drain;
 use crate::plan::stop::{Conditions, Guard, Purpose, Refusal};
 use crate::rpc::resolve;
 use crate::state::{Answer, Change, State};
@@ -55,25 +55,39 @@ impl Control {
 
     fn all_find_a_place(&self, state: &State, node: &Node) -> Result<(), Status> {
         let seen = self.live.seen(Instant::now(), state.meta().looked);
-        let left = unschedulable_after_drain(state, &seen, self.store.now(), node.id);
-        let Some((_, why)) = left.first() else {
+        let predict =
+            |availability| predict_drain(state, &seen, self.store.now(), node.id, availability);
+        let unplaced = predict(Availability::Surge).unplaced;
+        let Some((_, why)) = unplaced.first() else {
             return Ok(());
         };
-        let names: Vec<&str> = left
-            .iter()
-            .take(MAX_NAMED_TASKS)
-            .map(|it| it.0.as_str())
-            .collect();
-        let more = match left.len().saturating_sub(MAX_NAMED_TASKS) {
-            0 => String::new(),
-            more => format!(" and {more} more"),
+
+        let mut displaced = predict(Availability::Drain).displaced;
+        displaced.sort();
+        let why = if displaced.is_empty() {
+            why.clone()
+        } else {
+            format!(
+                "{why}; displacing {} would leave too few tasks running",
+                listed(&displaced)
+            )
         };
+        let names = Vec::from_iter(unplaced.iter().map(|(name, _)| name.clone()));
         Err(Status::failed_precondition(format!(
-            "cannot drain node {}: {}{more} could not be rescheduled, {why}; add capacity, or use --force to stop \
-             them anyway",
+            "cannot drain node {}: {} could not be rescheduled, {why}; add capacity, or use --force to stop them \
+             anyway",
             node.description.hostname,
-            names.join(", ")
+            listed(&names)
         )))
+    }
+}
+
+fn listed(names: &[String]) -> String {
+    match names.split_at_checked(MAX_NAMED_TASKS) {
+        Some((first, rest)) if !rest.is_empty() => {
+            format!("{} and {} more", first.join(", "), rest.len())
+        }
+        _ => names.join(", "),
     }
 }
 

@@ -15,6 +15,7 @@ use tonic::{Request, Response, Status};
 
 use super::{Control, retry_on_conflict, services};
 use crate::cron;
+use crate::drills::displacement_refusals;
 use crate::images::placement::cluster_only;
 use crate::plan::{self, Liveness, predict_loss};
 use crate::raft_store::wall_time;
@@ -91,23 +92,25 @@ impl Scheduling for Control {
         for (name, lost) in groups(&state, &request.get_ref().by)? {
             let loses_quorum = voters.reachable.difference(&lost).count() <= voters.count / 2;
             let images = lost_images(&state, &seen, &lost);
-            let (state, seen) = (state.clone(), seen.clone());
+            let (copy, seen, nodes) = (state.clone(), seen.clone(), lost.clone());
             // One at a time, so that the work ends with the call.
             let found =
-                tokio::task::spawn_blocking(move || predict_loss(&state, &seen, now, &lost)).await;
+                tokio::task::spawn_blocking(move || predict_loss(&copy, &seen, now, &nodes)).await;
             let found = found.map_err(|error| {
                 Status::internal(format!("cannot predict the loss of {name}: {error}"))
             })?;
+            let refusals = displacement_refusals(&state, &lost, &found.displaced);
             let is_whole =
                 found.unplaced.is_empty() && found.volumes.is_empty() && images.is_empty();
             losses.push(message!(v2::PredictedLoss {
                 name,
-                survives: is_whole && !loses_quorum,
+                survives: is_whole && !loses_quorum && refusals.is_empty(),
                 loses_quorum,
                 unplaced: found.unplaced,
                 displaced: Vec::from_iter(found.displaced),
                 volumes: Vec::from_iter(found.volumes),
                 images: Vec::from_iter(images),
+                refusals,
             }));
         }
         Ok(Response::new(message!(v2::PredictLossesResponse {

@@ -77,6 +77,32 @@ fn quorum(state: &State, voters: &Voters, node: NodeId) -> Option<String> {
     })
 }
 
+/// Why the services of the `displaced` tasks cannot do without them when the nodes in `lost` are gone.
+pub(crate) fn displacement_refusals(
+    state: &State,
+    lost: &BTreeSet<NodeId>,
+    displaced: &BTreeSet<String>,
+) -> Vec<String> {
+    if displaced.is_empty() {
+        return Vec::new();
+    }
+    let reasons = state.services().filter_map(|service| {
+        let task_name = |task: &Task| format!("{}.{}", service.spec.name, task.slot);
+        let running = || state.tasks_of(service.id).filter(|it| runs(it));
+        let name = running()
+            .map(|it| task_name(it))
+            .find(|it| displaced.contains(it))?;
+        let left = running().filter(|it| {
+            it.node.is_none_or(|id| !lost.contains(&id)) && !displaced.contains(&task_name(it))
+        });
+        let [left, of] =
+            [left.count(), running().count()].map(|it| u32::try_from(it).unwrap_or(u32::MAX));
+        let reason = excluded(service).or_else(|| below_minimum(service, left, of))?;
+        Some(format!("{name} would be displaced, and {reason}"))
+    });
+    reasons.take(3).collect()
+}
+
 fn excluded(service: &Service) -> Option<String> {
     let spec = &service.spec;
     never(spec.labels.get(LABEL))
@@ -150,26 +176,9 @@ impl DrillPlanner<'_> {
         {
             return Vec::new();
         }
-        let displaced = predict_loss(
-            state,
-            self.seen,
-            self.conditions.now,
-            &BTreeSet::from([node]),
-        )
-        .displaced;
-        let reasons = state.services().filter_map(|service| {
-            let running = || state.tasks_of(service.id).filter(|it| runs(it));
-            let name = running()
-                .map(|it| self.task_name(it))
-                .find(|it| displaced.contains(it))?;
-            let left = running()
-                .filter(|it| it.node != Some(node) && !displaced.contains(&self.task_name(it)));
-            let [left, of] =
-                [left.count(), running().count()].map(|it| u32::try_from(it).unwrap_or(u32::MAX));
-            let reason = excluded(service).or_else(|| below_minimum(service, left, of))?;
-            Some(format!("{name} would be displaced, and {reason}"))
-        });
-        reasons.take(3).collect()
+        let lost = BTreeSet::from([node]);
+        let displaced = predict_loss(state, self.seen, self.conditions.now, &lost).displaced;
+        displacement_refusals(state, &lost, &displaced)
     }
 
     /// Explains why another drill blocks this one.

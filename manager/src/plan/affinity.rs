@@ -16,9 +16,9 @@ use skep_proto::task::{Slot, Task, TaskState};
 
 use super::draft::Draft;
 use super::filter::{self, Unfit};
-use super::stop::{Conditions, Guard, Purpose, has_local_data};
+use super::stop::{Conditions, Guard, Purpose, has_local_data, moves_start_first};
 use super::{orchestrate, volumes};
-use crate::state::{FAILURES_KEPT, State};
+use crate::state::{Change, FAILURES_KEPT, State};
 pub use check::check;
 pub(crate) use check::{check_consistent, check_names};
 
@@ -253,7 +253,7 @@ pub(super) fn unfit_for_task(state: &State, task: &Task, node: &Node) -> Option<
     broken.map(|it| Unfit::Affinity(it.to_string(), None))
 }
 
-/// Stops tasks that break a required rule and can run elsewhere, or else the task that one with local data follows. It stops
+/// Moves tasks that break a required rule and can run elsewhere, or else the task that one with local data follows. It moves
 /// one for each service in a pass, because two might count on the same free place.
 pub(super) fn enforce(draft: &mut Draft<'_>) {
     for service in Vec::from_iter(draft.state.with_affinity().cloned()) {
@@ -276,13 +276,55 @@ pub(super) fn enforce(draft: &mut Draft<'_>) {
             .filter(|it| it.service == service.id && is_live(it))
             .chain(tied.flat_map(|it| would_join(state, &rules, it)))
             .find(|it| guard.check(it, Purpose::Affinity).is_ok())
-            .map(|it| it.id);
+            .cloned();
         match (stopped, guard.next_change()) {
-            (Some(task), _) => orchestrate::end(draft, task),
+            (Some(task), _) => move_away(draft, &task),
             (None, Some(at)) => draft.wake(at),
             (None, None) => {}
         }
     }
+}
+
+/// Has a task replaced on another node, in the update order of its service.
+fn move_away(draft: &mut Draft<'_>, task: &Task) {
+    let service = draft.state.service(task.service).filter(|service| {
+        task.status.state == TaskState::Running && moves_start_first(&draft.state, service)
+    });
+    let Some(mut service) = service.map(|service| Service::clone(service)) else {
+        return orchestrate::end(draft, task.id);
+    };
+    service.moving.insert(task.id);
+    draft.change(Change::PutService(Arc::new(service)));
+}
+
+/// Returns the services that have a rule or are named by one, and have tasks that are being moved. A change of another
+/// service may take the reason for those moves away.
+pub(super) fn moving_services(state: &State) -> impl Iterator<Item = ServiceId> {
+    let bound = state.with_affinity().flat_map(move |owner| {
+        let rules = rules_of(state, owner.id).iter();
+        let named = rules.filter_map(move |rule| state.service_named(&rule.service));
+        named.chain([owner])
+    });
+    bound
+        .filter(|service| !service.moving.is_empty())
+        .map(|service| service.id)
+}
+
+/// Whether a rule still needs the move of `task`. Called off, it would only be started again.
+pub(super) fn needs_move(state: &State, service: &Service, task: &Task) -> bool {
+    let node = task.node.and_then(|id| state.node(id));
+    let is_excluded =
+        node.is_some_and(|node| Rules::of(state, service).unfit(state, node).is_some());
+    let is_waiting = |follower: &Arc<Service>| {
+        let rules = Rules::of(state, follower);
+        let mut hosts = state.hosts_of(follower.id).filter_map(|id| state.node(id));
+        has_local_data(&follower.spec.task) && hosts.any(|node| rules.broken(state, node).is_some())
+    };
+    is_excluded
+        || state
+            .with_affinity_to(&service.spec.name)
+            .into_iter()
+            .any(is_waiting)
 }
 
 /// Returns the tasks of a followed service that no follower needs where they are, and that would start again beside the

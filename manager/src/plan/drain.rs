@@ -2,11 +2,12 @@
 
 use std::sync::Arc;
 
-use skep_proto::ids::{NodeId, ServiceId};
+use skep_proto::ids::NodeId;
 use skep_proto::node::{Availability, Node};
 use skep_proto::task::{Slot, Task, TaskState};
 use skep_proto::time::{ClusterTime, WallTime};
 
+use super::stop::{Conditions, Guard, Purpose, Refusal};
 use super::{Ids, Liveness, plan, preempt};
 #[doc(hidden)]
 pub use crate::compat::in_plan_drain::*;
@@ -23,19 +24,76 @@ pub fn unschedulable_after_drain(
     now: ClusterTime,
     node: NodeId,
 ) -> Vec<(String, String)> {
+    predict_drain(state, seen, now, node, Availability::Drain).unplaced
+}
+
+/// What a drain would do. Tasks are named as SERVICE.SLOT.
+#[derive(Default)]
+pub(crate) struct DrainPrediction {
+    /// The tasks of the node that no other node could take, with the reason.
+    pub(crate) unplaced: Vec<(String, String)>,
+    /// The tasks on other nodes that would be stopped for them, and not get another node.
+    pub(crate) displaced: Vec<String>,
+}
+
+/// Predicts a drain: a forced one with [`Availability::Drain`], or else one with [`Availability::Surge`].
+pub(crate) fn predict_drain(
+    state: &State,
+    seen: &Liveness,
+    now: ClusterTime,
+    node: NodeId,
+    availability: Availability,
+) -> DrainPrediction {
     let Some(found) = state.node(node) else {
-        return Vec::new();
+        return DrainPrediction::default();
     };
-    let to_run = |task: &&Arc<Task>| {
-        let replica = matches!(task.slot, Slot::Replica(_));
-        replica && task.desired <= TaskState::Running && !task.status.state.ended()
-    };
-    let slots = state.tasks_on(node).filter(to_run);
-    let slots: Vec<(ServiceId, Slot)> = slots.map(|task| (task.service, task.slot)).collect();
+    // Unless it is forced, the drain lets a running job finish.
+    let mut guard = Guard::new(state, Conditions::without_leader(now));
+    let moved = Vec::from_iter(state.tasks_on(node).filter(|task| {
+        matches!(task.slot, Slot::Replica(_))
+            && is_live(task)
+            && (availability == Availability::Drain
+                || guard.check(task, Purpose::Drain) != Err(Refusal::JobRunning))
+    }));
+
+    // The order in which the tasks stop does not change where their replacements fit.
     let mut drained = Node::clone(found);
-    drained.spec.availability = Availability::Drain;
+    drained.spec.availability = availability;
+    let mut changes = vec![Change::PutNode(Arc::new(drained))];
+    changes.extend(moved.iter().map(|task| Change::SetDesired {
+        task: task.id,
+        desired: TaskState::Shutdown,
+    }));
     let mut copy = state.clone();
-    apply(&mut copy, now, vec![Change::PutNode(Arc::new(drained))]);
+    apply(&mut copy, now, changes);
+    let after = planned(copy, seen, now);
+
+    let pending = |task: &Arc<Task>| {
+        let mut slot = after.tasks_in(task.service, task.slot);
+        let next = slot.find(|it| it.node.is_none() && it.desired <= TaskState::Running)?;
+        let name = &after.service(task.service)?.spec.name;
+        Some((format!("{name}.{}", task.slot), next.status.error.clone()))
+    };
+    let displaced = state.tasks().filter(|task| {
+        task.node.is_some_and(|id| id != node)
+            && is_live(task)
+            && after.task(task.id).is_none_or(|task| !is_live(task))
+    });
+    DrainPrediction {
+        unplaced: moved.into_iter().filter_map(pending).collect(),
+        displaced: displaced
+            .filter_map(pending)
+            .map(|(name, _)| name)
+            .collect(),
+    }
+}
+
+fn is_live(task: &Task) -> bool {
+    task.desired <= TaskState::Running && !task.status.state.ended()
+}
+
+/// Returns the state once the planner has nothing more to do.
+fn planned(mut copy: State, seen: &Liveness, now: ClusterTime) -> State {
     let mut ids = Ids::new(0);
     for _ in 0..MAX_PASSES {
         let mut pass = plan(&copy, seen, now, WallTime::default(), &mut ids);
@@ -47,13 +105,7 @@ pub fn unschedulable_after_drain(
         }
         apply(&mut copy, now, pass.changes);
     }
-    let without = slots.into_iter().filter_map(|(service, slot)| {
-        let waits = |task: &&Arc<Task>| task.node.is_none() && task.desired <= TaskState::Running;
-        let task = copy.tasks_in(service, slot).find(waits)?;
-        let name = &copy.service(service)?.spec.name;
-        Some((format!("{name}.{slot}"), task.status.error.clone()))
-    });
-    without.collect()
+    copy
 }
 
 fn apply(state: &mut State, time: ClusterTime, changes: Vec<Change>) {

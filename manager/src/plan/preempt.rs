@@ -8,7 +8,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use skep_proto::ids::{NodeId, ServiceId, TaskId};
-use skep_proto::node::Node;
+use skep_proto::node::{Availability, Node};
 use skep_proto::service::Service;
 use skep_proto::spec::TaskSpec;
 use skep_proto::task::{Slot, Task, TaskState, TaskStatus};
@@ -21,7 +21,7 @@ use super::volumes::{self, Placement};
 use super::{Ids, Inputs, Liveness, Scope, orchestrate, shutdown, update, volume_move};
 use crate::state::{Change, State, slot_volumes};
 
-/// Partial selections that the search for the fewest tasks keeps. Beyond that, its result may not be the smallest.
+/// Partial selections that the search for the cheapest tasks keeps. Beyond that, its result may not be the cheapest.
 const MAX_SELECTIONS: usize = 256;
 /// The tasks that `task why` names for one node.
 const MAX_NOTES: usize = 3;
@@ -34,7 +34,7 @@ pub(super) fn free_places(
     tasks: &[TaskId],
 ) -> Vec<(Arc<Task>, String)> {
     let tasks = tasks.iter().filter_map(|id| draft.state.task(*id));
-    let pending = tasks.filter(|it| it.node.is_none() && !is_surplus(&draft.state, it));
+    let pending = tasks.filter(|it| it.node.is_none() && !is_surplus(draft, service, it));
     let (mut later, mut waiting, mut is_full) = (None, Vec::new(), false);
     for task in Vec::from_iter(pending.cloned()) {
         let Some(only) = allowed_node(draft, service, spec, &task) else {
@@ -47,20 +47,23 @@ pub(super) fn free_places(
         let nodes = later
             .nodes()
             .filter(|it| only.is_none_or(|id| id == it.id) && !draft.is_unavailable(it.id));
+        let is_drained = replaces_drained(&draft.state, &task);
         let options = nodes.filter_map(|node| {
-            Some((
-                node.id,
-                victims(draft, later, (service, spec), &task, node)?,
-            ))
+            let unfit = filter::unfit_for_task(later, &task, node);
+            let need = Need {
+                service,
+                spec,
+                is_drained,
+            };
+            let fits = unfit.is_none_or(|unfit| is_shortage(&unfit));
+            let found = fits.then(|| victims(draft.guard(), later, need, node))??;
+            Some((node.id, found))
         });
-        let highest = |tasks: &[Arc<Task>]| {
-            tasks
-                .iter()
-                .map(|it| draft.state.priority(it.service))
-                .max()
-        };
-        let Some((node, victims)) = options.min_by_key(|(_, it)| (it.len(), highest(it))) else {
-            is_full |= only.is_none();
+        let best = options.min_by_key(|(_, victims)| {
+            cost(victims.iter().map(|it| draft.state.priority(it.service)))
+        });
+        let Some((node, victims)) = best else {
+            is_full |= only.is_none() && !is_drained;
             continue;
         };
         for victim in victims {
@@ -142,12 +145,48 @@ fn is_shortage(unfit: &Unfit) -> bool {
     matches!(unfit, Unfit::Cpu | Unfit::Memory | Unfit::Generic(_))
 }
 
-/// Whether a task is started beside one that can stay, as in an update or a rebalance.
-fn is_surplus(state: &State, task: &Task) -> bool {
-    state.tasks_in(task.service, task.slot).any(|it| {
-        let node = it.node.and_then(|id| state.node(id));
-        it.desired <= TaskState::Running && node.is_some_and(|it| !it.spec.availability.drains())
+/// Whether a task is started beside one that can stay, as in a rebalance, or whose place it is about to get.
+fn is_surplus(draft: &Draft<'_>, service: &Service, task: &Task) -> bool {
+    let state = &draft.state;
+    let is_update = service.updating().is_some() && task.template == service.template;
+    state.tasks_in(task.service, task.slot).any(|old| {
+        let node = old.node.and_then(|id| state.node(id));
+        old.desired <= TaskState::Running
+            && node.is_some_and(|node| !node.spec.availability.drains())
+            && (!is_update
+                || old.template == task.template
+                || draft.guard().needs_place_of(service, old))
     })
+}
+
+/// Whether the last task that had a node in the slot of `task` is being drained, without force.
+fn replaces_drained(state: &State, task: &Task) -> bool {
+    let placed = state
+        .tasks_in(task.service, task.slot)
+        .filter(|other| other.node.is_some());
+    let last = placed.max_by_key(|other| (other.created, other.id));
+    let node = last.and_then(|last| state.node(last.node?));
+    node.is_some_and(|node| {
+        node.spec.availability == Availability::Surge && !state.is_down(node.id)
+    })
+}
+
+/// Whether a service preempts, and a task of its newest spec would fit on `node` in the state `later` once the stopping
+/// tasks and those that it may displace have ended.
+pub(super) fn has_place(guard: Guard<'_>, later: &State, service: &Service, node: &Node) -> bool {
+    if !preempts(later, service.id) {
+        return false;
+    }
+    let mut stopped = later.draft();
+    for task in later.tasks_on(node.id).filter(|task| is_stopping(task)) {
+        assume_stopped(&mut stopped, task.id);
+    }
+    let need = Need {
+        service,
+        spec: &service.spec.task,
+        is_drained: false,
+    };
+    victims(guard, &stopped, need, node).is_some()
 }
 
 /// Returns the only node that can get a task, `Some(None)` if any can, or `None` if it waits for more than a place.
@@ -215,18 +254,25 @@ fn assume_placed(state: &mut State, task: TaskId, node: NodeId) {
     }
 }
 
-/// Returns the fewest tasks without which `task` fits on `node`, if there are any.
+/// A task that needs a place.
+#[derive(Clone, Copy)]
+struct Need<'a> {
+    service: &'a Service,
+    spec: &'a TaskSpec,
+    /// It replaces a task of a drained node, so what it displaces is a planned stop.
+    is_drained: bool,
+}
+
+/// Returns the cheapest tasks without which the one in need fits on `node`, if there are any.
 fn victims(
-    draft: &Draft<'_>,
+    mut guard: Guard<'_>,
     later: &State,
-    (service, spec): (&Service, &TaskSpec),
-    task: &Task,
+    need: Need<'_>,
     node: &Node,
 ) -> Option<Vec<Arc<Task>>> {
-    let mut unfit = filter::all_unfit(later, service, spec, node)
-        .into_iter()
-        .chain(filter::unfit_for_task(later, task, node));
-    if !unfit.all(|it| is_shortage(&it)) {
+    let Need { service, spec, .. } = need;
+    let unfit = filter::all_unfit(later, service, spec, node);
+    if !unfit.iter().all(is_shortage) {
         return None;
     }
     let (has, options) = (&node.description, later.placement(service.id)?);
@@ -253,7 +299,6 @@ fn victims(
                 .is_some_and(|it| it.id == task.service)
         })
     };
-    let mut guard = draft.guard();
     let mut tasks = Vec::from_iter(later.tasks_on(node.id).filter(|it| {
         !it.status.state.ended()
             && later.priority(it.service) < options.priority
@@ -267,6 +312,9 @@ fn victims(
             Reverse(it.slot),
         )
     });
+    if need.is_drained {
+        keep_minimum(&mut guard, later, &mut tasks);
+    }
     let offers = tasks.into_iter().filter_map(|task| {
         let its = later.template(task.service, task.template)?;
         let generic = spec.generic.keys().map(|kind| amount(&its.generic, kind));
@@ -275,17 +323,43 @@ fn victims(
             .chain(generic);
         Some((task.clone(), frees.collect()))
     });
-    fewest(missing, offers)
+    cheapest(missing, offers, |task| later.priority(task.service))
 }
 
-/// Selects the fewest offers that cover all the missing amounts, and among those the earliest.
-fn fewest<T: Clone>(
+/// Drops the healthy tasks that their services cannot spare.
+fn keep_minimum(guard: &mut Guard<'_>, state: &State, tasks: &mut Vec<&Arc<Task>>) {
+    let mut spare: BTreeMap<ServiceId, usize> = BTreeMap::new();
+    tasks.retain(|task| {
+        let service = state.service(task.service);
+        let Some(service) = service.filter(|_| guard.is_healthy(task)) else {
+            return true;
+        };
+        let left = spare
+            .entry(service.id)
+            .or_insert_with(|| guard.spare_tasks(service));
+        let is_spare = *left > 0;
+        *left = left.saturating_sub(1);
+        is_spare
+    });
+}
+
+/// Orders selections by their highest priority, then by how many tasks have it, and so on down the priorities.
+fn cost(priorities: impl Iterator<Item = i32>) -> Vec<i32> {
+    let mut priorities = Vec::from_iter(priorities);
+    priorities.sort_unstable_by_key(|priority| Reverse(*priority));
+    priorities
+}
+
+/// Selects the offers with the lowest [`cost`] that cover all the missing amounts, and among those the earliest.
+fn cheapest<T: Clone>(
     missing: Vec<u64>,
     offers: impl Iterator<Item = (T, Vec<u64>)>,
+    priority: impl Fn(&T) -> i32,
 ) -> Option<Vec<T>> {
+    let cost_of = |chosen: &[T]| cost(chosen.iter().map(&priority));
     let covered = vec![0; missing.len()];
     // The best selection for each remainder.
-    let mut selections = BTreeMap::from([(missing, Vec::new())]);
+    let mut selections = BTreeMap::from([(missing, Vec::<T>::new())]);
     for (offer, amounts) in offers {
         for (rest, mut chosen) in selections.clone() {
             let rest: Vec<u64> = rest
@@ -297,7 +371,7 @@ fn fewest<T: Clone>(
             if [&rest, &covered].iter().all(|it| {
                 selections
                     .get(*it)
-                    .is_none_or(|best| chosen.len() < best.len())
+                    .is_none_or(|best| cost_of(&chosen) < cost_of(best))
             }) {
                 selections.insert(rest, chosen);
             }
@@ -339,10 +413,26 @@ mod tests {
         ] {
             let offers = offers.into_iter().map(Vec::from).enumerate();
             assert_eq!(
-                super::fewest(missing.into(), offers),
+                super::cheapest(missing.into(), offers, |_| 0),
                 expected,
                 "{missing:?}"
             );
+        }
+    }
+
+    #[test]
+    fn lower_priorities_come_before_fewer_tasks() {
+        // Each offer is its own priority.
+        let offers = [(0, 2), (0, 2), (50, 3), (50, 3), (90, 9)];
+        for (missing, expected) in [
+            (3, vec![0, 0]),
+            (6, vec![0, 0, 50]),
+            (8, vec![0, 50, 50]),
+            (11, vec![0, 90]),
+        ] {
+            let offers = offers.map(|(priority, amount)| (priority, vec![amount]));
+            let found = super::cheapest(vec![missing], offers.into_iter(), |offer| *offer);
+            assert_eq!(found, Some(expected), "{missing}");
         }
     }
 }

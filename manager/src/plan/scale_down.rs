@@ -18,7 +18,7 @@ use skep_proto::task::{Slot, Task, TaskState};
 
 use super::draft::Draft;
 use super::stop::{self, Purpose};
-use super::{attempt, level, orchestrate, update, volumes};
+use super::{affinity, attempt, level, orchestrate, update, volumes};
 use crate::state::{Change, State};
 
 /// Runs before the surplus slots are emptied.
@@ -274,7 +274,9 @@ fn share_out(hosts: &[&Host<'_>], count: usize, keys: &[Key], moving: &mut BTree
 
 /// Runs after scheduling: forgets moves that are done, and calls off those whose replacement failed or has no node.
 pub(super) fn end_moves(draft: &mut Draft<'_>) {
-    for id in draft.service_ids() {
+    let mut services = draft.service_ids();
+    services.extend(affinity::moving_services(&draft.state));
+    for id in services {
         end_moves_of(draft, id);
     }
 }
@@ -303,7 +305,9 @@ pub(super) fn end_moves_of(draft: &mut Draft<'_>, id: ServiceId) {
             .collect();
         let is_prepared =
             matches!(new[..], [only] if update::is_prepared_beside(&service, old, only));
-        if !is_prepared && (service.unfinished().is_some() || new.iter().copied().any(hopeless)) {
+        let is_futile =
+            || new.iter().copied().any(hopeless) && !affinity::needs_move(state, &service, old);
+        if !is_prepared && (service.unfinished().is_some() || is_futile()) {
             called_off.extend(new.iter().map(|it| it.id));
         } else {
             moving.insert(old.id);

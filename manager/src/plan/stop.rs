@@ -26,6 +26,7 @@ use super::orchestrate::{Claim, claim};
 use super::{Pulls, UnresponsiveNodes, attempt, filter, restart, update, volumes};
 use crate::state::State;
 use census::Census;
+pub(super) use displace::moves_start_first;
 pub(crate) use reasons::{Purpose, Refusal};
 
 /// What a stop depends on besides the state. A pass and a user's request both get it from the leader, so they agree.
@@ -201,7 +202,7 @@ impl<'a> Guard<'a> {
         let is_due = match new.status.state {
             // It lacks an address, and the old task has one.
             TaskState::New => stops_first && is_blocked,
-            TaskState::Pending => is_blocked && self.frees_a_place(service, old),
+            TaskState::Pending => is_blocked && self.needs_place_of(service, old),
             TaskState::Ready => stops_first && new.node.is_some_and(|id| self.starts_tasks(id)),
             _ => false,
         };
@@ -272,6 +273,9 @@ impl<'a> Guard<'a> {
             return Err(Refusal::DataOnNode(state.volumes_of(task.id).join(", ")));
         }
         let has_started = task.status.state >= TaskState::Starting;
+        if has_started && service.spec.mode.is_job() {
+            return Err(Refusal::JobRunning);
+        }
         if has_started && attempt::runs_once(state, task) && !service.spec.mode.is_global() {
             return Err(Refusal::RunsOnce);
         }

@@ -20,6 +20,7 @@ struct Loss {
     displaced: Vec<String>,
     volumes: Vec<String>,
     images: Vec<String>,
+    refusals: Vec<String>,
 }
 
 pub(super) async fn run(client: &Client, args: CapacityArgs) -> anyhow::Result<ExitCode> {
@@ -37,6 +38,7 @@ pub(super) async fn run(client: &Client, args: CapacityArgs) -> anyhow::Result<E
         displaced: it.displaced,
         volumes: it.volumes,
         images: it.images,
+        refusals: it.refusals,
     }));
     match args.format {
         Format::Table => losses
@@ -77,5 +79,6 @@ fn lines(loss: &Loss) -> Vec<String> {
     ] {
         lines.extend((!names.is_empty()).then(|| format!("  {what}: {}", names.join(", "))));
     }
+    lines.extend(loss.refusals.iter().map(|reason| format!("  {reason}")));
     lines
 }

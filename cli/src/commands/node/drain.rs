@@ -6,7 +6,7 @@ use std::time::{Duration, Instant};
 
 use anyhow::{bail, ensure};
 use skep_deploy::query;
-use skep_proto::ids::ServiceId;
+use skep_proto::ids::{NodeId, ServiceId};
 use skep_proto::node::{Node, NodeState};
 use skep_proto::task::{Slot, Task, TaskState};
 use skep_proto::wire::{self, v1};
@@ -70,8 +70,10 @@ async fn drain(
     }
     let (mut last, mut lagged) = (None, Vec::new());
     loop {
-        let here = still_there(client, &reference).await?;
-        let lagging = lagging(client, &(&moving - &here)).await?;
+        let (node, here) = still_there(client, &reference).await?;
+        let mut lagging = lagging(client, &(&moving - &here)).await?;
+        // A job that has failed on the node was not moved.
+        lagging.retain(|task| task.node != Some(node));
         // A restart creates the next task at once, even with a delay, so a task still unreplaced a poll later has
         // failed for good.
         let given_up = |it: &&Task| {
@@ -120,9 +122,9 @@ async fn to_move(client: &Client, reference: &str) -> anyhow::Result<Slots> {
     Ok(there.iter().filter(moves).map(slot).collect())
 }
 
-/// Returns the slots with an unfinished task on the node. A down node reports nothing, so there the desired state
-/// decides.
-async fn still_there(client: &Client, reference: &str) -> anyhow::Result<Slots> {
+/// Returns the node's id, and the slots with an unfinished task on it. A down node reports nothing, so there the desired
+/// state decides.
+async fn still_there(client: &Client, reference: &str) -> anyhow::Result<(NodeId, Slots)> {
     let node: Node = wire::message(node_lookup::get(client, reference).await?.node, "node")?;
     ensure!(
         node.spec.availability.drains(),
@@ -133,7 +135,8 @@ async fn still_there(client: &Client, reference: &str) -> anyhow::Result<Slots> 
     let gone =
         |task: &Task| task.status.state.ended() || (down && task.desired > TaskState::Running);
     let there = tasks(client, Vec::new(), vec![reference.to_owned()]).await?;
-    Ok(there.iter().filter(|task| !gone(task)).map(slot).collect())
+    let slots = there.iter().filter(|task| !gone(task)).map(slot).collect();
+    Ok((node.id, slots))
 }
 
 /// Returns the tasks of these slots that should be running but are not.

@@ -6,13 +6,13 @@ use skep_proto::ids::TaskId;
 use skep_proto::image::BUILT_IN;
 use skep_proto::node::Node;
 use skep_proto::service::Service;
-use skep_proto::spec::TaskSpec;
+use skep_proto::spec::{TaskSpec, UpdateOrder};
 use skep_proto::task::{Slot, Task, TaskState, TaskStatus};
 use skep_proto::time::WallTime;
 
-use super::{Guard, Refusal};
+use super::{Guard, Refusal, settings};
 use crate::plan::filter::{self, Unfit};
-use crate::plan::{PullProgress, volumes};
+use crate::plan::{PullProgress, preempt, volumes};
 use crate::state::{Change, Entry, State};
 
 impl Guard<'_> {
@@ -43,20 +43,55 @@ impl Guard<'_> {
             return Err(Refusal::NodeFault);
         }
         let turned_away = BTreeMap::from([(reason, 1)]);
-        if is_global || volumes::waits_for(state, old) {
-            return Err(Refusal::NoPlace(filter::explain(&turned_away)));
+        let elsewhere = if is_global || volumes::waits_for(state, old) {
+            Err(Refusal::NoPlace(filter::explain(&turned_away)))
+        } else {
+            self.check_other_nodes(service, &service.spec.task, old, turned_away)
+        };
+        match elsewhere {
+            Err(_) if self.can_displace(&later, service, node) => Ok(()),
+            Err(refusal) if !self.can_displace_beside(service, old) => Err(refusal),
+            _ => Err(Refusal::Unprepared),
         }
-        self.check_other_nodes(service, &service.spec.task, old, turned_away)?;
-        Err(Refusal::Unprepared)
     }
 
-    /// Whether the new task of an update would fit on the node of `old`, but only without it.
-    pub(super) fn frees_a_place(&self, service: &Service, old: &Task) -> bool {
+    /// Whether the new task of an update would fit on `node` in the state `later`, by displacing others if need be.
+    fn can_displace(&self, later: &State, service: &Service, node: &Node) -> bool {
+        self.starts_tasks(node.id)
+            && preempt::has_place(
+                Guard::new(self.state, self.conditions),
+                later,
+                service,
+                node,
+            )
+    }
+
+    /// Whether the new task of an update can displace others while `old` goes on running.
+    fn can_displace_beside(&self, service: &Service, old: &Task) -> bool {
+        let state = self.state;
+        if !preempt::preempts(state, service.id) {
+            return false;
+        }
+        let is_bound = matches!(old.slot, Slot::Node(_)) || filter::writes(state, old);
+        state
+            .nodes()
+            .filter(|node| !is_bound || Some(node.id) == old.node)
+            .any(|node| self.can_displace(state, service, node))
+    }
+
+    /// Whether the new task of an update would fit on the node of `old`, but only without it. A start-first update rather
+    /// displaces other tasks, if it may.
+    pub(in crate::plan) fn needs_place_of(&self, service: &Service, old: &Task) -> bool {
+        let starts_first = settings(service).order == UpdateOrder::StartFirst;
+        if starts_first && self.can_displace_beside(service, old) {
+            return false;
+        }
         let node = old.node.and_then(|id| self.state.node(id));
         node.is_some_and(|node| {
             let later = without(self.state, [old.id].into_iter());
             unfit(self.state, service, old.slot, node).is_some()
-                && unfit(&later, service, old.slot, node).is_none()
+                && (unfit(&later, service, old.slot, node).is_none()
+                    || self.can_displace(&later, service, node))
         })
     }
 

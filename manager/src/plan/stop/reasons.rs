@@ -36,6 +36,10 @@ pub(crate) enum Refusal {
     CannotMove,
     #[error("belongs to a scheduled run, which has to end first")]
     RunActive,
+    #[error("is a job, and runs until it has finished")]
+    JobRunning,
+    #[error("waits for other tasks of its service to move")]
+    OtherMoves,
     #[error("is being replaced by an update; wait for that, or roll it back")]
     BeingUpdated,
     #[error("waits for its turn in an update; wait for that, or roll it back")]
