@@ -88,13 +88,20 @@ fn a_new_task_that_needs_the_place_of_the_old_one_gets_it() {
 }
 
 #[test]
-fn nothing_waits_for_an_image_that_every_node_has() {
-    let mut bench = running(2, 1, plain);
-    for node in bench.seen.nodes.values_mut() {
-        node.images = Arc::new([IMAGE].into());
+fn with_the_image_on_every_node_only_a_changed_container_is_waited_for() {
+    let cases: [(fn(&mut ServiceSpec), usize); 3] = [
+        (|it| it.task.container.env.push("A=1".into()), 0),
+        (|it| it.task.container.user = Some("nobody".into()), 1),
+        (|it| it.task.container.privileges.privileged = true, 1),
+    ];
+    for (case, (change, kept)) in cases.into_iter().enumerate() {
+        let mut bench = running(2, 1, new_image);
+        for node in bench.seen.nodes.values_mut() {
+            node.images = Arc::new([IMAGE].into());
+        }
+        bench.change(change);
+        assert_eq!(bench.running(1), kept, "{case}");
     }
-    bench.change(new_image);
-    assert_eq!(bench.running(1), 0);
 }
 
 #[test]
@@ -145,6 +152,14 @@ pub fn run_without_registry(bench: &mut Bench) {
             }
         }
     }
+}
+
+#[test]
+fn a_node_checks_the_container_before_a_task_gives_up_its_place() {
+    let mut bench = running(1, 1, |it| it.task.max_per_node = Some(1));
+    bench.revise(|it| it.task.container.user = Some("nobody".into()));
+    run_without_registry(&mut bench);
+    assert_eq!((bench.running(1), bench.tasks(|_| true).len()), (1, 1));
 }
 
 #[test]

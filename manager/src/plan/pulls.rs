@@ -31,7 +31,7 @@ pub enum PullProgress {
     Running(ClusterTime, Option<String>),
     /// The node has the image.
     Done,
-    /// The node cannot get the image, for this reason.
+    /// The node cannot get the image, or could not create the container, for this reason.
     Failed(String),
 }
 

@@ -82,16 +82,44 @@ fn run_parser(action: &str) -> io::Result<()> {
 fn load_default() -> io::Result<()> {
     static IS_CURRENT: Mutex<bool> = Mutex::new(false);
     let mut is_current = IS_CURRENT.lock();
-    let is_default = |line: &str| line.rsplit_once(" (").is_some_and(|it| it.0 == DEFAULT);
-    if !*is_current
-        || !String::from_utf8_lossy(&fs::read(PROFILES)?)
-            .lines()
-            .any(is_default)
-    {
+    if !*is_current || !is_loaded(DEFAULT)? {
         run_parser("--replace")?;
         *is_current = true;
     }
     Ok(())
+}
+
+fn is_loaded(profile: &str) -> io::Result<bool> {
+    let is_named = |line: &str| line.rsplit_once(" (").is_some_and(|it| it.0 == profile);
+    let loaded = fs::read(PROFILES)?;
+    Ok(String::from_utf8_lossy(&loaded).lines().any(is_named))
+}
+
+fn is_off(profile: &str) -> io::Error {
+    io::Error::other(format!(
+        "cannot apply the AppArmor profile {profile}: AppArmor is off on this node"
+    ))
+}
+
+/// Checks that a container could get a profile, as far as this process can tell.
+///
+/// # Errors
+/// Fails if the profile is not the default one, and AppArmor is off or has not loaded it.
+pub fn check(profile: &str) -> io::Result<()> {
+    if [DEFAULT, UNCONFINED].contains(&profile) {
+        return Ok(());
+    }
+    // The list does not have the names of stacked profiles, or of those in another namespace, in this form.
+    let is_listable = !profile.contains(['&', ':']);
+    match support() {
+        Support::Off => Err(is_off(profile)),
+        Support::On | Support::NoParser if is_listable && !is_loaded(profile)? => {
+            Err(io::Error::other(format!(
+                "cannot apply the AppArmor profile {profile}: it is not loaded on this node; load it with apparmor_parser"
+            )))
+        }
+        _ => Ok(()),
+    }
 }
 
 impl Bundle {
@@ -107,11 +135,7 @@ impl Bundle {
                 ))
             })?,
             (DEFAULT, _) | (UNCONFINED, Support::Off) => return Ok(()),
-            (_, Support::Off) => {
-                return Err(io::Error::other(format!(
-                    "cannot apply the AppArmor profile {profile}: AppArmor is off on this node"
-                )));
-            }
+            (_, Support::Off) => return Err(is_off(profile)),
             _ => {}
         }
         self.labels

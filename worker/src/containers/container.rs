@@ -8,6 +8,7 @@ mod mounts;
 mod options;
 mod placeholders;
 mod plan;
+mod preflight;
 mod queue;
 mod recover;
 mod runs;

@@ -1,4 +1,4 @@
-//! Keeps the old task of a stop-first update running until the new one has a node and its image. Pure.
+//! Keeps the old task of a stop-first update running until the new one has a node, its image and a checked container. Pure.
 //!
 //! The old task is listed in [`Service::moving`], which lets its slot have a second task. A leader of an older release
 //! calls such a move off, and stops the old task at once.
@@ -11,7 +11,9 @@ use skep_proto::level::Feature;
 use skep_proto::node::{Availability, Node, NodeState};
 use skep_proto::resources::Resources;
 use skep_proto::service::{Service, Update};
-use skep_proto::spec::{FailureAction, PublishMode, PullPolicy, TaskSpec, UpdateOrder};
+use skep_proto::spec::{
+    ContainerSpec, FailureAction, PublishMode, PullPolicy, TaskSpec, UpdateOrder,
+};
 use skep_proto::task::{Slot, Task, TaskState};
 
 use super::batch::Chosen;
@@ -33,9 +35,14 @@ pub(super) fn keep_old_tasks(
     // Along with the pull, a node has plugins create their volumes, and looks for containers that write to them.
     let checks_volumes =
         volumes::uses_plugin(&service.spec.task) || volumes::is_sole(&draft.state, service);
-    let pulls_first = a_failure_stops(update) && (checks_volumes || may_lack_image(draft, service));
+    let pulls_first = checks_volumes || may_lack_image(draft, service);
     let old = chosen.iter().filter(|it| {
-        it.needs_place || pulls_first && can_keep(draft, service, update, it.tasks.slot)
+        let running = it.tasks.running();
+        let may_fail = pulls_first || running.is_some_and(|old| needs_check(service, old));
+        it.needs_place
+            || may_fail
+                && a_failure_stops(update)
+                && can_keep(draft, service, update, it.tasks.slot)
     });
     let old: Vec<&Arc<Task>> = old.filter_map(|it| it.tasks.running()).collect();
     let current = draft.state.service(service.id);
@@ -50,6 +57,21 @@ pub(super) fn keep_old_tasks(
         Ok(()) => old.iter().map(|it| it.slot).collect(),
         Err(_) => BTreeSet::new(),
     }
+}
+
+/// Whether a node that runs `old` may yet refuse the container of the newest spec, for example for its user, a device, a
+/// mount source or a security profile. Variables, secrets and configs mean nothing to the node.
+fn needs_check(service: &Service, old: &Task) -> bool {
+    let new = &service.spec.task.container;
+    service.templates.get(&old.template).is_some_and(|old| {
+        let comparable = ContainerSpec {
+            env: new.env.clone(),
+            secrets: new.secrets.clone(),
+            configs: new.configs.clone(),
+            ..old.container.clone()
+        };
+        comparable != *new
+    })
 }
 
 /// Whether the old task of a slot can go on running while the new one is prepared.
@@ -87,7 +109,7 @@ fn takes_a_place(service: &Service) -> bool {
 }
 
 /// Returns the pull that a slot has to wait for, with its node. The new task cannot be prepared if it needs the place of
-/// `old`, or while `old` is restarted, so the node of `old` gets the image first.
+/// `old`, or while `old` is restarted, so the node of `old` gets the image and checks the container first.
 pub(super) fn pending_pull(
     draft: &Draft<'_>,
     service: &Service,
@@ -103,7 +125,7 @@ pub(super) fn pending_pull(
     let is_needed = stops_early
         && a_failure_stops(update)
         && filter::unsuitable(spec, node).is_none()
-        && may_lack_image_on(draft, spec, node);
+        && (may_lack_image_on(draft, spec, node) || needs_check(service, old));
     if !is_needed {
         return None;
     }

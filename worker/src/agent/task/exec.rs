@@ -9,6 +9,7 @@ use skep_image::Source;
 use skep_proto::assignment::AssignedTask;
 use skep_proto::ids::TaskId;
 use skep_proto::image::Digest;
+use skep_proto::task::TaskState;
 use skep_runtime::runtime::{ExecPlan, RunOutcome};
 
 use super::request::container_request;
@@ -156,10 +157,16 @@ impl<S: Source + 'static> TaskRuntime for ContainerManager<S> {
     async fn fetch(&self, task: &AssignedTask) -> Result<(), ExecError> {
         self.pull(&container_request(task)).await?;
         // The creation of the container reports a template that cannot be expanded.
-        match super::templates::expand_templates(task) {
-            Ok(task) => self.prepare_volumes(task.id, &task.spec.container).await,
-            Err(_) => Ok(()),
+        let Ok(task) = super::templates::expand_templates(task) else {
+            return Ok(());
+        };
+        self.prepare_volumes(task.id, &task.spec.container).await?;
+
+        // Its container may be created only once the task that it replaces has stopped.
+        if task.desired < TaskState::Running {
+            self.preflight(&container_request(&task)).await?;
         }
+        Ok(())
     }
 
     async fn create(&self, task: &AssignedTask, netns: &Path) -> Result<(), ExecError> {

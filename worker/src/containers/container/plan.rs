@@ -101,7 +101,7 @@ pub(super) fn bundle(
     Ok(bundle)
 }
 
-fn user(
+pub(super) fn user(
     root: &RootSource,
     spec: &ContainerSpec,
     image: &ImageConfig,

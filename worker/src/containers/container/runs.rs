@@ -59,11 +59,6 @@ impl<S: Source + 'static> ContainerManager<S> {
         .await
     }
 
-    /// Pulls and verifies the image for a container that may never exist. Cancel-safe.
-    pub(crate) async fn pull_ahead(&self, request: &ContainerRequest) -> Result<(), ExecError> {
-        self.origins.bring(request).await.map(drop)
-    }
-
     /// Creates a run, without starting its program. After a failure, the container's storage stays.
     pub(crate) async fn create_run(
         &self,
