@@ -9,6 +9,7 @@ use skep_manager::state::RunStatus::{
 };
 use skep_manager::state::{Entry, LogEntry, Operation};
 use skep_proto::ids::RequestId;
+use skep_proto::node::Availability;
 use skep_proto::rollout::{OutcomeState, Request};
 use skep_proto::spec::{Mode, RestartCondition, ServiceSpec};
 use skep_proto::task::TaskState;
@@ -281,4 +282,27 @@ fn an_update_repairs_a_pending_run_and_scaling_to_zero_stops_it() {
         (bench.history(), bench.wanted()),
         (vec![(10, Failed)], vec![])
     );
+}
+
+#[test]
+fn an_update_replaces_a_run_that_cannot_get_its_image() {
+    let mut bench = job(plain);
+    assert!(bench.commit(runs::advance(&bench.state, bench.times(10))));
+    bench.settle();
+    bench.complains(&bench.only(), TaskState::Preparing, "no such image", None);
+    bench.new_version();
+    bench.converge();
+    assert_eq!(bench.running(2), 1);
+}
+
+#[test]
+fn a_drain_waits_for_a_running_job_unless_it_is_forced() {
+    for (availability, is_kept) in [(Availability::Surge, true), (Availability::Drain, false)] {
+        let mut bench = job(plain);
+        bench.clock(10);
+        let task = bench.only();
+        bench.set(task.node.unwrap().bits(), availability);
+        bench.clock(11);
+        assert_eq!(bench.only().id == task.id, is_kept);
+    }
 }

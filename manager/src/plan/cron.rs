@@ -1,7 +1,7 @@
 //! Starts and stops the tasks of a scheduled job's runs, and gives the result of a run. Pure.
 //!
 //! A run starts in slots without a wanted task, so each task that is wanted in its slots is its own. A new spec replaces
-//! only the tasks that have no node yet.
+//! only the tasks that have not started yet.
 
 use std::sync::Arc;
 
@@ -25,7 +25,8 @@ pub(super) fn advance(draft: &mut Draft<'_>, service: &Service) {
         if draft.full() {
             return;
         }
-        let is_outdated = task.node.is_none() && task.template != service.template;
+        let is_outdated =
+            task.status.state < TaskState::Starting && task.template != service.template;
         if claim(&draft.state, service, task.slot) == Claim::Empty {
             orchestrate::empty(draft, service.id, task.slot);
         } else if task.desired <= TaskState::Running
