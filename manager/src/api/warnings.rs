@@ -1,5 +1,7 @@
 //! Warnings about a service or network that is created or changed. Pure.
 
+mod labels;
+
 use std::sync::Arc;
 
 use skep_proto::constraint::{Constraint, Key, Operator};
@@ -28,7 +30,8 @@ pub(super) fn of_new(state: &State, spec: &ServiceSpec) -> Vec<String> {
         Logins::default(),
         Author::default(),
     );
-    let mut warnings = of_spec(state, &service);
+    let mut warnings = labels::warnings(spec, None);
+    warnings.extend(of_spec(state, &service));
     warnings.extend(volumes::left_behind(state, &service));
     warnings.extend(crate::routes::warnings(state, &service));
     warnings.extend(of_hosts(state));
@@ -81,7 +84,7 @@ pub(super) fn of_count(requested: Mode, spec: &ServiceSpec) -> Option<String> {
 /// Warnings about the change from `old` to `new`.
 pub(super) fn of_change(state: &State, old: &Service, new: &Service) -> Vec<String> {
     let replaces = !old.spec.same_tasks(&new.spec);
-    let mut warnings = Vec::new();
+    let mut warnings = labels::warnings(&new.spec, Some(&old.spec));
     if replaces
         || old.spec.update.monitor != new.spec.update.monitor
         || old.spec.lost_after != new.spec.lost_after
