@@ -55,6 +55,7 @@ const ADDED: &[(&str, &str)] = &[
 /// the types of `wire::successor` have it. A field comes last in its message, and is not `optional`.
 const GROWN: &[&str] = &[
     "BeatAck.silent_nodes",
+    "CreateTokenRequest.failure_logs",
     "CreateVolumeRequest.driver",
     "DescribeAnswer.warnings",
     "DrillKind.DRILL_KIND_REBOOT",
@@ -62,6 +63,7 @@ const GROWN: &[&str] = &[
     "Hello.shutting_down",
     "HostReport",
     "ListNodeImagesAnswer.warnings",
+    "ListTokensAnswer.failure_log_tokens",
     "ListVolumesAnswer.warnings",
     "LoadImageAnswer.warnings",
     "ReachedNodes",

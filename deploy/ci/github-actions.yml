@@ -1,6 +1,6 @@
 # Rolls an image out to one service. Copy it to .github/workflows/rollout.yml and fill in the five values below and
 # the secret SKEP_TOKEN: what this printed on a manager, with the repository of IMAGE:
-#   skep token create --role deploy --service web --image registry.example.com/web --expires 90d ci
+#   skep token create --role deploy --service web --image registry.example.com/web --failure-logs --expires 90d ci
 name: rollout
 on:
   workflow_dispatch:
@@ -49,7 +49,7 @@ jobs:
           case $code in
             0) echo "::notice::$SERVICE runs $IMAGE" ;;
             10) echo "::error::rolled back: $IMAGE failed, the version before runs" ;;
-            11) echo "::error::failed or paused: skep rollout resume $SERVICE, or skep rollout undo $SERVICE" ;;
+            11) echo "::error::failed or paused: the lines above give the cause and the next step" ;;
             12) echo "::error::not in time; it goes on: skep rollout status $SERVICE" ;;
             13) echo "::error::no node can take its tasks" ;;
             14) echo "::error::superseded by a later rollout" ;;

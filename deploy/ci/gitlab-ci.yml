@@ -1,6 +1,6 @@
 # Rolls the image of a commit out to one service. Include it in .gitlab-ci.yml, fill in the variables, and set
 # SKEP_TOKEN as a protected and masked variable: what this printed on a manager, with the repository of IMAGE:
-#   skep token create --role deploy --service web --image registry.example.com/web --expires 90d ci
+#   skep token create --role deploy --service web --image registry.example.com/web --failure-logs --expires 90d ci
 rollout:
   stage: deploy
   image: alpine:3
@@ -42,7 +42,7 @@ rollout:
       case $code in
         0) echo "$SERVICE runs $IMAGE" ;;
         10) echo "rolled back: $IMAGE failed, the version before runs" ;;
-        11) echo "failed or paused: skep rollout resume $SERVICE, or skep rollout undo $SERVICE" ;;
+        11) echo "failed or paused: the lines above give the cause and the next step" ;;
         12) echo "not in time; it goes on: skep rollout status $SERVICE" ;;
         13) echo "no node can take its tasks" ;;
         14) echo "superseded by a later rollout" ;;

@@ -4,7 +4,7 @@
 #   deploy/ci/rollout.sh SERVICE IMAGE [TIMEOUT]
 #
 # Runs on a manager, or anywhere with SKEP_HOST=tcp://MANAGER,MANAGER,… and, in SKEP_TOKEN, what this printed:
-#   skep token create --role deploy --service SERVICE --image REPOSITORY ci
+#   skep token create --role deploy --service SERVICE --image REPOSITORY --failure-logs ci
 set -eu
 
 [ $# -ge 2 ] && [ $# -le 3 ] || {
@@ -20,7 +20,7 @@ skep service update --image "$image" --timeout "${3:-5m}" --output lines \
 case $code in
     0) echo "$service runs $image" ;;
     10) echo "rolled back: $image failed, the version before runs" ;;
-    11) echo "failed or paused: skep rollout resume $service, or skep rollout undo $service" ;;
+    11) echo "failed or paused: the lines above give the cause and the next step" ;;
     12) echo "not in time; it goes on: skep rollout status $service" ;;
     13) echo "no node can take its tasks" ;;
     14) echo "superseded by a later rollout" ;;

@@ -126,6 +126,8 @@ pub struct Connection {
     pub images: successor::images_client::ImagesClient<AuthTransport>,
     /// Likewise for [`Client::volumes`].
     pub volumes: successor::volumes_client::VolumesClient<AuthTransport>,
+    /// Likewise for [`Client::tokens`].
+    pub tokens: successor::tokens_client::TokensClient<AuthTransport>,
 }
 
 impl Connection {
@@ -175,6 +177,7 @@ impl Connection {
             local: successor::local_client::LocalClient::new(on_node.clone()),
             images: successor::images_client::ImagesClient::new(on_node.clone()),
             volumes: successor::volumes_client::VolumesClient::new(on_node),
+            tokens: successor::tokens_client::TokensClient::new(authorized.clone()),
             routing: RoutingClient::new(authorized.clone())
                 .max_decoding_message_size(MAX_RESPONSE_BYTES),
             scheduling: SchedulingClient::new(authorized.clone())

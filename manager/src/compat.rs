@@ -1,6 +1,7 @@
 //! Names of earlier releases, forwarded to what replaces them.
 
 mod dispatch_service;
+mod tokens_service;
 
 // Moved and renamed items, by the module that had them.
 

@@ -206,6 +206,8 @@ pub enum ClusterFeature {
     VolumeWriters,
     /// A node that was removed and joins again brings its copies of volumes back.
     RejoinedCopies,
+    /// Deploy tokens that may read the last output of failed tasks.
+    FailureLogTokens,
     /// A task whose node returns before a replacement has run keeps its slot.
     ReturningTasks,
     /// The containers of a silent node keep their traffic while its peers reach them.
@@ -225,6 +227,7 @@ impl ClusterFeature {
             Self::ImagePulls => 7,
             Self::TaskOverrides => 7,
             Self::ScheduledJobs | Self::PlacementOptions | Self::SecretVariables => 7,
+            Self::FailureLogTokens => 8,
             Self::VolumeWriters | Self::RejoinedCopies => 8,
             Self::ReturningTasks | Self::ServingNodes => 8,
         }
@@ -256,6 +259,7 @@ impl fmt::Display for ClusterFeature {
             Self::SecurityProfiles => "AppArmor and seccomp profiles",
             Self::HostProblemEvents => "events for host problems",
             Self::RebootDrills => "reboot drills",
+            Self::FailureLogTokens => "deploy tokens that read the logs of failed tasks",
             Self::Routes => "routes",
             Self::ImagePulls => "pulls ahead of an update",
             Self::TaskOverrides => "changes to the containers of tasks",

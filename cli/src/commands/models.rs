@@ -53,6 +53,7 @@ skep_docker::responses! {
         images: Vec<String> = "Images",
         replicas: Option<String> = "Replicas",
         before_update: bool = "BeforeUpdate",
+        failure_logs: bool = "FailureLogs",
     }
 
     /// `volume inspect`

@@ -14,15 +14,17 @@ use std::time::{Duration, SystemTime};
 use anyhow::{Context, bail};
 use serde::Serialize;
 use serde_json::Value;
+use skep_deploy::client::feature_level;
 use skep_manager::remote::ClientCertificate;
 use skep_proto::channel::AccessToken;
 use skep_proto::ids::TokenId;
 use skep_proto::image::Digest;
-use skep_proto::level::Feature;
+use skep_proto::level::{ClusterFeature, Feature};
+use skep_proto::message;
 use skep_proto::time::WallTime;
 use skep_proto::token::{DeployScope, Token, TokenRole, TokenSpec, secret_digest};
 use skep_proto::validate;
-use skep_proto::wire::{self, WireId, v1};
+use skep_proto::wire::{self, WireId, successor, v1};
 
 use super::client::{Client, request, require_cluster_feature, with_retries};
 use super::docker::time as docker_time;
@@ -38,9 +40,13 @@ use certificates::CertificateFiles;
 /// Runs a `skep token` command.
 pub(crate) async fn execute(client: &Client, command: TokenSubcommand) -> anyhow::Result<ExitCode> {
     match command {
-        TokenSubcommand::Create { args, docker_certs } => match docker_certs {
+        TokenSubcommand::Create {
+            args,
+            docker_certs,
+            failure_logs,
+        } => match docker_certs {
             Some(directory) => create_certificate(client, args, &directory).await,
-            None => create(client, args).await,
+            None => create(client, args, failure_logs).await,
         },
         TokenSubcommand::Ls(args) => ls(client, args).await,
         TokenSubcommand::Inspect(args) => inspect(client, args).await,
@@ -84,20 +90,29 @@ async fn store(
     args: &CreateArgs,
     id: TokenId,
     digest: Digest,
+    failure_logs: bool,
 ) -> anyhow::Result<v1::CreateTokenAnswer> {
     let spec = spec(args)?;
     if args.before_update {
         require_cluster_feature(client, Feature::JobsBefore).await?;
     }
-    let message = v1::CreateTokenRequest {
+    if failure_logs {
+        // An older manager would create the token without the right.
+        let level = feature_level(client).await?;
+        ClusterFeature::FailureLogTokens
+            .require(level)
+            .map_err(anyhow::Error::msg)?;
+    }
+    let message = message!(successor::CreateTokenRequest {
         request: request(),
         id: id.to_bytes(),
         digest: digest.0.to_vec(),
         spec: Some((&spec).into()),
         lasts_ms: lifetime(args).map(wire::millis),
-    };
+        failure_logs,
+    });
     with_retries(|| {
-        let (mut tokens, message) = (client.tokens.clone(), message.clone());
+        let (mut tokens, message) = (client.connection().tokens.clone(), message.clone());
         async move { tokens.create_token(message).await }
     })
     .await
@@ -131,6 +146,7 @@ async fn create_certificate(
         &args,
         TokenId::new(rand::random()),
         certificate.digest,
+        false,
     )
     .await?;
     files.keep();
@@ -145,9 +161,9 @@ async fn create_certificate(
 }
 
 /// Creates a token. The secret is generated here and shown only to the user; the cluster gets its digest.
-async fn create(client: &Client, args: CreateArgs) -> anyhow::Result<ExitCode> {
+async fn create(client: &Client, args: CreateArgs, failure_logs: bool) -> anyhow::Result<ExitCode> {
     let (id, secret) = (TokenId::new(rand::random()), rand::random::<[u8; 32]>());
-    let response = store(client, &args, id, secret_digest(&secret)).await?;
+    let response = store(client, &args, id, secret_digest(&secret), failure_logs).await?;
     let token = AccessToken {
         root_digest: wire::digest(&response.root_digest, "root_digest")?.0,
         id,
@@ -203,6 +219,8 @@ struct TokenRow {
     replicas: Option<String>,
     /// Whether it may run `--before-update` jobs.
     before_update: bool,
+    /// Whether it may read the output of failed tasks.
+    failure_logs: bool,
     created: String,
     /// The caller that created it.
     by: String,
@@ -212,7 +230,7 @@ struct TokenRow {
 }
 
 impl TokenRow {
-    fn of(token: &Token) -> Self {
+    fn of(token: &Token, all: &successor::ListTokensAnswer) -> Self {
         let none = DeployScope::default();
         let bounds = match &token.spec.role {
             TokenRole::Deploy(bounds) => bounds,
@@ -226,6 +244,7 @@ impl TokenRow {
             images: bounds.images.iter().map(ToString::to_string).collect(),
             replicas: bounds.replicas.map(|range| range.to_string()),
             before_update: bounds.jobs,
+            failure_logs: all.failure_log_tokens.contains(&token.id.to_bytes()),
             created: time(token.created),
             by: token.by.clone(),
             expires: token.expires.map(time),
@@ -250,15 +269,19 @@ const COLUMNS: &[Column<TokenRow>] = &[
     }),
 ];
 
-async fn ls(client: &Client, args: ListArgs) -> anyhow::Result<ExitCode> {
-    let response = with_retries(|| {
-        let mut tokens = client.tokens.clone();
+async fn list(client: &Client) -> anyhow::Result<successor::ListTokensAnswer> {
+    with_retries(|| {
+        let mut tokens = client.connection().tokens.clone();
         async move { tokens.list_tokens(v1::ListTokensRequest {}).await }
     })
-    .await?;
+    .await
+}
+
+async fn ls(client: &Client, args: ListArgs) -> anyhow::Result<ExitCode> {
+    let all = list(client).await?;
     let mut rows = Vec::new();
-    for token in response.tokens {
-        rows.push(TokenRow::of(&Token::try_from(token)?));
+    for token in &all.tokens {
+        rows.push(TokenRow::of(&Token::try_from(token.clone())?, &all));
     }
     rows.sort_by(|a, b| a.name.cmp(&b.name));
     output::list(&rows, COLUMNS, |row| &row.id, &args)?;
@@ -277,7 +300,7 @@ async fn inspect(client: &Client, args: InspectArgs) -> anyhow::Result<ExitCode>
         })
         .await?;
         let token = Token::try_from(token)?;
-        let row = TokenRow::of(&token);
+        let row = TokenRow::of(&token, &list(client).await?);
         documents.push(details(&token, &row));
         rows.push(row);
     }
@@ -302,6 +325,7 @@ fn details(token: &Token, row: &TokenRow) -> Value {
             images: row.images.clone(),
             replicas: row.replicas.clone(),
             before_update: row.before_update,
+            failure_logs: row.failure_logs,
         },
     })
 }

@@ -201,6 +201,7 @@ impl From<TokenCommand> for TokenSubcommand {
             TokenCommand::Create(args) => Self::Create {
                 args,
                 docker_certs: None,
+                failure_logs: false,
             },
             TokenCommand::Ls(args) => Self::Ls(args),
             TokenCommand::Inspect(args) => Self::Inspect(args),

@@ -4,13 +4,14 @@ use std::time::Duration;
 
 use futures_util::future::BoxFuture;
 use skep_proto::ids::ServiceId;
-use skep_proto::service::{PreUpdateJob, Service};
+use skep_proto::service::{AUTO_ROLLBACK_AUTHOR, PreUpdateJob, Service};
 use skep_proto::task::{Task, TaskState};
 use skep_proto::wire::v1;
 use skep_proto::wire::v1::logs_answer::What;
+use tonic::{Code, Status};
 
 use super::exit::RolloutResult;
-use crate::client::Client;
+use crate::client::{Client, request, text_of};
 use crate::query;
 
 /// The number of lines of output that are shown.
@@ -20,8 +21,8 @@ const MAX_LINE: usize = 500;
 /// The result is known by now, so a node that does not respond must not hold it up for long.
 const TIMEOUT: Duration = Duration::from_secs(3);
 
-/// Returns the lines to show with the result of the service `name`; none if it has not failed. The output is left out if
-/// the caller may not read logs.
+/// Returns the lines to show with the result of the service `name`; none if it has not failed. If the output cannot be
+/// read, they say why.
 pub fn explain<'a>(
     client: &'a Client,
     name: &'a str,
@@ -35,17 +36,18 @@ pub fn explain<'a>(
             return Vec::new();
         }
         // The caller may know the service only by its ID.
-        let service = tokio::time::timeout(TIMEOUT, query::service(client, name)).await;
+        let service = in_time(query::service(client, name)).await;
         let service = service.ok().and_then(Result::ok);
         let name = service.as_ref().map_or(name, |it| &it.spec.name);
-        let next = match result {
-            RolloutResult::Paused(_) => format!(
-                "deploy a fixed version, or return to the last one with: skep rollout undo {name}"
-            ),
-            _ => format!("see all attempts with: skep service ps {name}"),
+
+        let output = async {
+            match &service {
+                Some(service) => last_output(client, service).await,
+                None => Vec::new(),
+            }
         };
-        let output = tokio::time::timeout(TIMEOUT, last_output(client, name)).await;
-        let mut lines = output.ok().flatten().unwrap_or_default();
+        let next = next_step(client, name, result);
+        let (mut lines, next) = futures_util::future::join(output, next).await;
         // Without tasks that failed, as after an aborted canary or a pause by hand, the result says it all.
         if !lines.is_empty() || matches!(result, RolloutResult::Stuck(_)) {
             lines.push(format!("Next: {next}"));
@@ -54,69 +56,134 @@ pub fn explain<'a>(
     })
 }
 
-/// Returns `None` if no task has failed.
-async fn last_output(client: &Client, name: &str) -> Option<Vec<String>> {
-    let service = query::service(client, name).await.ok()?;
-    let (owner, task) = failed_task(client, &service).await?;
-    let task_name = format!("{owner}.{} ({})", task.slot, task.id);
-    let output = read_log(client, &task).await.unwrap_or_default();
-    if output.trim().is_empty() {
-        return Some(vec![format!("No output of task {task_name} is available")]);
+async fn in_time<T>(work: impl Future<Output = T>) -> Result<T, Status> {
+    let result = tokio::time::timeout(TIMEOUT, work).await;
+    result.map_err(|_| Status::deadline_exceeded(format!("no response within {TIMEOUT:?}")))
+}
+
+/// Returns a step that the caller may take. Whoever can follow a rollout can list its tasks.
+async fn next_step(client: &Client, name: &str, result: &RolloutResult) -> String {
+    let attempts = format!("see all attempts with: skep service ps {name}");
+    if !matches!(result, RolloutResult::Paused(_)) {
+        return attempts;
     }
-    let mut lines = vec![format!("Last output of task {task_name}:")];
+
+    let dry_run = v1::RollbackServiceRequest {
+        request: request(),
+        reference: name.to_owned(),
+        only_try: true,
+        ..Default::default()
+    };
+    let mut control = client.control.clone();
+    match in_time(control.rollback_service(dry_run)).await {
+        Ok(Ok(_)) => format!(
+            "deploy a fixed version, or return to the last one with: skep rollout undo {name}"
+        ),
+        _ => format!("deploy a fixed version; {attempts}"),
+    }
+}
+
+/// Returns nothing if no task has failed.
+async fn last_output(client: &Client, service: &Service) -> Vec<String> {
+    let unreadable = |what: &str, status: &Status| {
+        vec![format!(
+            "Cannot read the output of {what}: {}",
+            text_of(status)
+        )]
+    };
+    let (owner, task) = match in_time(failed_task(client, service)).await.flatten() {
+        Ok(Some(found)) => found,
+        Ok(None) => return Vec::new(),
+        // Only the tasks of the job can be out of a token's reach.
+        Err(status) if status.code() == Code::PermissionDenied => {
+            return vec![format!(
+                "Cannot read the output of job {}{}: a deploy token may do that only if it is created with \
+                 --failure-logs",
+                service.spec.name,
+                PreUpdateJob::SUFFIX
+            )];
+        }
+        Err(status) => return unreadable("the failed task", &status),
+    };
+
+    let task_name = format!("task {owner}.{} ({})", task.slot, task.id);
+    let output = match in_time(read_log(client, &task)).await.flatten() {
+        Ok(output) => output,
+        Err(status) => return unreadable(&task_name, &status),
+    };
+    if output.trim().is_empty() {
+        return vec![format!("No output of {task_name} is available")];
+    }
+    let mut lines = vec![format!("Last output of {task_name}:")];
     // The prefix keeps a CI system from taking a line for a command.
     let shown = |line: &str| format!("  | {}", String::from_iter(line.chars().take(MAX_LINE)));
     lines.extend(output.lines().take(LINES.into()).map(shown));
-    Some(lines)
+    lines
 }
 
-/// Returns the last task that failed in the `--before-update` job or else in the service, with the name of that.
-async fn failed_task(client: &Client, service: &Service) -> Option<(String, Task)> {
-    let name = &service.spec.name;
-    let update = service.update.as_ref();
-    if let Some(before) = update.and_then(|it| it.before) {
-        let tasks = tasks_of(client, before.job).await;
-        let newest = tasks.iter().map(|it| it.template).max();
-        let tasks = Vec::from_iter(tasks.into_iter().filter(|it| Some(it.template) == newest));
-        if tasks
-            .iter()
-            .all(|it| it.status.state != TaskState::Complete)
-            && let Some(task) = last_failed(tasks)
-        {
-            return Some((format!("{name}{}", PreUpdateJob::SUFFIX), task));
-        }
-    }
-    let mut tasks = tasks_of(client, service.id).await;
+/// Returns the last task that failed in the service or in its `--before-update` job, with the name of that.
+async fn failed_task(client: &Client, service: &Service) -> Result<Option<(String, Task)>, Status> {
+    let (name, update) = (&service.spec.name, service.update.as_ref());
     let undone = service.undoing().filter(|it| it.failed.is_empty());
-    let template = undone.map_or(service.template, |it| it.from);
-    tasks.retain(|it| it.template == template);
-    Some((name.clone(), last_failed(tasks)?))
+    let version = match undone.and_then(|it| service.kept(it.from)) {
+        Some(revision) => &revision.spec.task,
+        None => &service.spec.task,
+    };
+    let mut tasks = tasks_of(client, service.id).await?;
+    tasks.retain(|task| {
+        let spec = service.templates.get(&task.template);
+        spec.is_some_and(|spec| **spec == *version)
+    });
+
+    let is_automatic = undone
+        .and_then(|it| service.kept(it.to))
+        .is_some_and(|it| it.by == AUTO_ROLLBACK_AUTHOR);
+    let is_waiting = update.is_some_and(|it| it.waits_for().is_some());
+    if let Some(before) = update.and_then(|it| it.before)
+        && (is_waiting || is_automatic && tasks.is_empty())
+    {
+        let mut tasks = tasks_of(client, before.job).await?;
+        let newest = tasks.iter().map(|it| it.template).max();
+        tasks.retain(|it| Some(it.template) == newest && it.status.state != TaskState::Complete);
+        let job = format!("{name}{}", PreUpdateJob::SUFFIX);
+        return Ok(last_failed(tasks, |_| false).map(|task| (job, task)));
+    }
+
+    let has_failed_update =
+        |task: &Task| is_automatic || update.is_some_and(|it| it.failed.contains(&task.slot));
+    Ok(last_failed(tasks, has_failed_update).map(|task| (name.clone(), task)))
 }
 
-/// Returns the newest task that crashed or was rejected, or else one that exited with 0 or never became healthy.
-fn last_failed(tasks: Vec<Task>) -> Option<Task> {
+/// Returns the newest task that crashed or was rejected, or else one that exited with 0 or never became healthy, or
+/// else one that has failed its update in another way, for example by its responses.
+fn last_failed(tasks: Vec<Task>, has_failed_update: impl Fn(&Task) -> bool) -> Option<Task> {
     let rank = |task: &Task| match task.status.state {
         TaskState::Failed | TaskState::Rejected => Some(2),
         TaskState::Complete | TaskState::Starting => Some(1),
+        TaskState::Running | TaskState::Shutdown if has_failed_update(task) => Some(0),
         _ => None,
     };
     let failed = tasks.into_iter().filter(|it| rank(it).is_some());
     failed.max_by_key(|it| (rank(it), it.created))
 }
 
-async fn tasks_of(client: &Client, service: ServiceId) -> Vec<Task> {
+async fn tasks_of(client: &Client, service: ServiceId) -> Result<Vec<Task>, Status> {
     let request = v1::ListTasksRequest {
         services: vec![service.to_string()],
         ..Default::default()
     };
-    let response = query::task_pages(client, request).await;
-    let entries = response.into_iter().flat_map(|it| it.into_inner().tasks);
-    entries
+    let entries = match query::task_pages(client, request).await {
+        Ok(response) => response.into_inner().tasks,
+        Err(status) if status.code() == Code::NotFound => Vec::new(),
+        Err(status) => return Err(status),
+    };
+    let tasks = entries.into_iter();
+    Ok(tasks
         .filter_map(|it| Task::try_from(it.task?).ok())
-        .collect()
+        .collect())
 }
 
-async fn read_log(client: &Client, task: &Task) -> Option<String> {
+async fn read_log(client: &Client, task: &Task) -> Result<String, Status> {
     let request = v1::LogsRequest {
         references: vec![task.id.to_string()],
         range: Some(v1::LogRange {
@@ -125,18 +192,18 @@ async fn read_log(client: &Client, task: &Task) -> Option<String> {
         }),
         tasks: true,
     };
-    let mut responses = client
-        .streams
-        .clone()
-        .logs(request)
-        .await
-        .ok()?
-        .into_inner();
+    let mut responses = client.streams.clone().logs(request).await?.into_inner();
     let mut output = Vec::new();
-    while let Ok(Some(response)) = responses.message().await {
-        if let Some(What::Records(records)) = response.what {
-            output.extend(records.records.into_iter().flat_map(|it| it.line));
+    while let Some(response) = responses.message().await? {
+        match response.what {
+            Some(What::Records(records)) => {
+                output.extend(records.records.into_iter().flat_map(|it| it.line));
+            }
+            Some(What::Notice(reason)) if output.is_empty() => {
+                return Err(Status::unavailable(reason));
+            }
+            _ => {}
         }
     }
-    Some(String::from_utf8_lossy(&output).into_owned())
+    Ok(String::from_utf8_lossy(&output).into_owned())
 }

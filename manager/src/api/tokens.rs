@@ -5,10 +5,11 @@ use std::time::Duration;
 
 use skep_proto::channel::root_digest;
 use skep_proto::ids::TokenId;
-use skep_proto::level::Feature;
+use skep_proto::level::{ClusterFeature, Feature};
+use skep_proto::message;
 use skep_proto::time::WallTime;
 use skep_proto::token::{StoredToken, Token, TokenRole, TokenSpec};
-use skep_proto::wire::{self, WireError, WireId, v1};
+use skep_proto::wire::{self, WireError, WireId, successor, v1};
 use skep_proto::{image, validate};
 use tonic::{Request, Response, Status};
 
@@ -16,7 +17,7 @@ use super::Control;
 use crate::actor;
 use crate::raft_store::wall_time;
 use crate::rpc::{errors, resolve};
-use crate::state::{Answer, Change};
+use crate::state::{Answer, Change, Operation};
 
 /// Minimum lifetime of a token: anything shorter is a mistake.
 const MIN_LIFETIME: Duration = Duration::from_secs(1);
@@ -26,10 +27,10 @@ fn known<T>(read: Result<T, WireError>) -> Result<T, Status> {
 }
 
 #[tonic::async_trait]
-impl v1::tokens_server::Tokens for Control {
+impl successor::tokens_server::Tokens for Control {
     async fn create_token(
         &self,
-        request: Request<v1::CreateTokenRequest>,
+        request: Request<successor::CreateTokenRequest>,
     ) -> Result<Response<v1::CreateTokenAnswer>, Status> {
         let message = request.into_inner();
         let request = known(wire::request_id(&message.request))?;
@@ -47,6 +48,9 @@ impl v1::tokens_server::Tokens for Control {
                 // allows.
                 self.require_feature(&state, Feature::JobsBefore)?;
             }
+            if message.failure_logs {
+                check_failure_logs(&spec, cluster.feature_level)?;
+            }
             let token = Token {
                 id,
                 version: 0,
@@ -56,7 +60,11 @@ impl v1::tokens_server::Tokens for Control {
                 spec,
             };
             let stored = Arc::new(StoredToken { token, digest });
-            self.commit(request, Answer::Done, vec![Change::PutToken(stored)])
+            let changes = vec![Change::PutToken(stored)];
+            let right = message
+                .failure_logs
+                .then_some(Operation::AllowFailureLogs(id));
+            self.commit_with(request, Answer::Done, changes, Vec::from_iter(right))
                 .await?;
         }
         let made = self.store.stale().token(id).cloned();
@@ -74,12 +82,15 @@ impl v1::tokens_server::Tokens for Control {
     async fn list_tokens(
         &self,
         _: Request<v1::ListTokensRequest>,
-    ) -> Result<Response<v1::ListTokensAnswer>, Status> {
+    ) -> Result<Response<successor::ListTokensAnswer>, Status> {
         let state = self.read().await?;
         let tokens = state.tokens().map(|it| v1::Token::from(&it.token));
-        Ok(Response::new(v1::ListTokensAnswer {
+        let ids = state.tokens().map(|stored| stored.token.id);
+        let readers = ids.filter(|id| state.reads_failure_logs(*id));
+        Ok(Response::new(message!(successor::ListTokensAnswer {
             tokens: tokens.collect(),
-        }))
+            failure_log_tokens: readers.map(|id| id.to_bytes()).collect(),
+        })))
     }
 
     async fn get_token(
@@ -108,6 +119,17 @@ impl v1::tokens_server::Tokens for Control {
         let id = token.to_bytes();
         Ok(Response::new(v1::RemoveTokenAnswer { id }))
     }
+}
+
+fn check_failure_logs(spec: &TokenSpec, level: u32) -> Result<(), Status> {
+    if !matches!(spec.role, TokenRole::Deploy(_)) {
+        return Err(Status::invalid_argument(
+            "--failure-logs applies only to a deploy token; the other roles read all logs",
+        ));
+    }
+    ClusterFeature::FailureLogTokens
+        .require(level)
+        .map_err(Status::failed_precondition)
 }
 
 /// Returns the expiry time of a token with this lifetime.

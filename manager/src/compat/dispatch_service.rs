@@ -11,7 +11,7 @@ use crate::dispatch::Dispatch;
 
 type RpcResult<T> = Result<Response<T>, Status>;
 
-fn converted<To: prost::Message + Default>(
+pub(super) fn converted<To: prost::Message + Default>(
     message: Result<impl prost::Message, Status>,
 ) -> Result<To, Status> {
     transcode(&message?).map_err(|error| Status::internal(error.to_string()))

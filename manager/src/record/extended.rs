@@ -29,6 +29,10 @@ pub fn encode_log_entry(entry: &LogEntry) -> Vec<u8> {
             job: Some(jobs::write(*id, it)),
             ..stored::Operation::default()
         },
+        Operation::AllowFailureLogs(token) => stored::Operation {
+            failure_log_token: Some(token.to_bytes()),
+            ..stored::Operation::default()
+        },
         Operation::Route(it) => stored::Operation {
             route: Some(routes::write(it)),
             ..stored::Operation::default()
@@ -62,6 +66,10 @@ pub fn decode_log_entry(bytes: &[u8]) -> Result<LogEntry, RecordError> {
             operations.push(Operation::PutJob(id, job));
             continue;
         }
+        if let Some(token) = stored.failure_log_token {
+            operations.push(Operation::AllowFailureLogs(wire::id(&token, "token")?));
+            continue;
+        }
         if let Some(record) = stored.route {
             operations.push(routes::read(record)?.into());
             continue;
@@ -86,6 +94,7 @@ pub(crate) fn encode_snapshot_object(object: &SnapshotObject) -> Vec<u8> {
         SnapshotObject::VolumeSettings(it) => Content::VolumeSettings(volumes::write_settings(it)),
         SnapshotObject::Volume(name, it) => Content::Volume(volumes::write_volume(name, it)),
         SnapshotObject::Job(id, it) => Content::Job(jobs::write(*id, it)),
+        SnapshotObject::FailureLogToken(id) => Content::FailureLogToken(id.to_bytes()),
         SnapshotObject::Route(it) => Content::Route(routes::write(it)),
         SnapshotObject::ServingNode(node, since) => {
             Content::ServingNode(write_serving(*node, Some(*since)))
@@ -107,6 +116,9 @@ pub(crate) fn decode_snapshot_object(bytes: &[u8]) -> Result<SnapshotObject, Rec
         Some(Content::Job(it)) => {
             let (id, job) = jobs::read(it)?;
             SnapshotObject::Job(id, job)
+        }
+        Some(Content::FailureLogToken(id)) => {
+            SnapshotObject::FailureLogToken(wire::id(&id, "token")?)
         }
         Some(Content::Route(it)) => SnapshotObject::Route(routes::read(it)?),
         Some(Content::ServingNode(record)) => {

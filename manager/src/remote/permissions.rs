@@ -86,7 +86,8 @@ pub const CALLS: &[(&str, Permission)] = &[
     ("/skep.v1.Tokens/ListTokens", Permission::Read),
     ("/skep.v1.Tokens/GetToken", Permission::Read),
     ("/skep.v1.Tokens/RemoveToken", Permission::Admin),
-    ("/skep.v1.Streams/Logs", Permission::Read),
+    // A deploy token needs a right of its own for this.
+    ("/skep.v1.Streams/Logs", Permission::ReadOrDeploy),
     ("/skep.v1.Streams/Usage", Permission::Read),
     ("/skep.v1.Streams/Exec", Permission::Admin),
     ("/skep.v1.Streams/Probe", Permission::Admin),

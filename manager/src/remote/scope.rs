@@ -3,6 +3,8 @@
 //! References are replaced by ids, and a change is pinned to the revision that it was checked against, so that either
 //! exactly the checked change is applied, or nothing.
 
+mod failure_logs;
+
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -63,6 +65,7 @@ impl Bearer<'_> {
             "GetNetwork" => framed(&self.get_network(message(&bytes)?)?),
             "WatchService" => framed(&self.watch_service(message(&bytes)?)?),
             "ListTasks" => framed(&self.list_tasks(message(&bytes)?)?),
+            "Logs" => framed(&self.logs(message(&bytes)?)?),
             "GetTask" => framed(&self.get_task(message(&bytes)?)?),
             "AnonymousVolumes" => framed(&self.anonymous_volumes(message(&bytes)?)?),
             "UpdateService" => framed(&self.update_service(message(&bytes)?)?),
@@ -165,7 +168,7 @@ impl Bearer<'_> {
         }
         limits::filters("services", &message.services)?;
         for reference in &mut message.services {
-            *reference = self.service(reference)?.id.to_string();
+            *reference = self.service_or_job(reference)?.id.to_string();
         }
         Ok(message)
     }

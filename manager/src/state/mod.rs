@@ -97,6 +97,8 @@ pub struct State {
     /// Stored contents of secrets and configs, by revision.
     contents: OrdMap<(FileId, u64), Content>,
     tokens: OrdMap<TokenId, Arc<StoredToken>>,
+    /// The deploy tokens that may read the last output of failed tasks.
+    failure_log_tokens: OrdSet<TokenId>,
     drills: OrdMap<DrillId, Arc<Drill>>,
     /// Addresses of nodes on the ingress network.
     gateways: OrdMap<NodeId, Ipv4Addr>,

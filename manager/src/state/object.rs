@@ -11,7 +11,7 @@ use skep_proto::drill::Drill;
 use skep_proto::endpoint::ContainerEndpoint;
 use skep_proto::event::Event;
 use skep_proto::file::{Content, File, FileId};
-use skep_proto::ids::{NetworkId, NodeId, RequestId, ServiceId};
+use skep_proto::ids::{NetworkId, NodeId, RequestId, ServiceId, TokenId};
 use skep_proto::image::Image;
 use skep_proto::network::Network;
 use skep_proto::node::Node;
@@ -93,6 +93,7 @@ pub(crate) enum SnapshotObject {
     VolumeSettings(VolumeSettings),
     Volume(String, Arc<Volume>),
     Job(ServiceId, Arc<super::Job>),
+    FailureLogToken(TokenId),
     Route(super::RouteOperation),
     ServingNode(NodeId, skep_proto::time::ClusterTime),
 }
@@ -102,8 +103,10 @@ impl State {
     pub(crate) fn snapshot_objects(&self) -> impl Iterator<Item = SnapshotObject> + '_ {
         let settings = self.volume_settings().cloned();
         let volumes = self.all_volumes();
+        let failure_log_tokens = self.failure_log_tokens.iter().copied();
         self.objects()
             .map(SnapshotObject::Object)
+            .chain(failure_log_tokens.map(SnapshotObject::FailureLogToken))
             .chain(self.route_records().map(SnapshotObject::Route))
             .chain(
                 self.serving_nodes()
@@ -125,6 +128,9 @@ impl State {
                 SnapshotObject::VolumeSettings(settings) => state.load_volume_settings(settings),
                 SnapshotObject::Volume(name, volume) => state.load_volume(&name, volume),
                 SnapshotObject::Job(id, job) => state.load_job(id, job),
+                SnapshotObject::FailureLogToken(id) => {
+                    state.failure_log_tokens.insert(id);
+                }
                 SnapshotObject::Route(record) => state.load_route_record(record),
                 SnapshotObject::ServingNode(node, since) => {
                     state.serving.insert(node, since);

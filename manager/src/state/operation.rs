@@ -4,7 +4,7 @@
 
 use std::sync::Arc;
 
-use skep_proto::ids::{NodeId, ServiceId};
+use skep_proto::ids::{NodeId, ServiceId, TokenId};
 use skep_proto::time::ClusterTime;
 
 use super::{ApplyError, Entry, Job, RouteOperation, State, VolumeOperation};
@@ -17,6 +17,8 @@ pub enum Operation {
     Volume(VolumeOperation),
     /// The new record of a scheduled job.
     PutJob(ServiceId, Arc<Job>),
+    /// Lets the deploy token that the same entry creates read the last output of failed tasks.
+    AllowFailureLogs(TokenId),
     /// A change to the settings or certificates of routes.
     Route(RouteOperation),
     /// Since when a silent node's containers answer its peers, or `None` if that has ended.
@@ -62,6 +64,7 @@ impl State {
         match operation {
             Operation::Volume(operation) => self.apply_volume_operation(operation),
             Operation::PutJob(id, job) => self.put_job(*id, job, entry),
+            Operation::AllowFailureLogs(token) => self.allow_failure_logs(*token),
             Operation::Route(operation) => self.apply_route_operation(operation, entry),
             Operation::SetServing(node, since) => self.set_serving(*node, *since),
         }

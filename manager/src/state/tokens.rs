@@ -5,7 +5,7 @@ use std::sync::Arc;
 use skep_proto::ids::TokenId;
 use skep_proto::token::StoredToken;
 
-use super::State;
+use super::{ApplyError, State};
 
 impl State {
     /// Returns a token, even an expired one.
@@ -24,9 +24,24 @@ impl State {
         self.tokens.get(id)
     }
 
+    /// Whether a deploy token may read the last output of failed tasks.
+    pub(crate) fn reads_failure_logs(&self, id: TokenId) -> bool {
+        self.failure_log_tokens.contains(&id)
+    }
+
+    pub(super) fn allow_failure_logs(&mut self, id: TokenId) -> Result<(), ApplyError> {
+        if self.token(id).is_none() {
+            let object = format!("token {id}");
+            return Err(ApplyError::Missing { object });
+        }
+        self.failure_log_tokens.insert(id);
+        Ok(())
+    }
+
     pub(super) fn index_token(&mut self, id: TokenId, new: Option<Arc<StoredToken>>) {
         if let Some(old) = self.tokens.remove(&id) {
             self.index.token_names.remove(&old.token.spec.name);
+            self.failure_log_tokens.remove(&id);
         }
         if let Some(stored) = new {
             let name = stored.token.spec.name.clone();

@@ -24,6 +24,10 @@ pub(crate) enum TokenSubcommand {
         /// Write a client certificate for DOCKER_CERT_PATH instead of printing a token.
         #[arg(long, value_name = "DIR", conflicts_with = "output")]
         docker_certs: Option<PathBuf>,
+        /// With --role deploy: allow reading the last output of the failed tasks of its services, which a failed
+        /// rollout then prints.
+        #[arg(long, conflicts_with = "docker_certs")]
+        failure_logs: bool,
     },
     /// List access tokens.
     Ls(ListArgs),
@@ -36,7 +40,7 @@ pub(crate) enum TokenSubcommand {
 /// Arguments of `skep token create`.
 #[derive(Args, Debug)]
 #[command(after_help = "Example, for a CI job that updates one service:\n\
-    \x20   skep token create --role deploy --service web --image registry.example.com/web --expires 90d ci > token")]
+    \x20   skep token create --role deploy --service web --image registry.example.com/web --failure-logs --expires 90d ci > token")]
 pub struct CreateArgs {
     /// Token name; events show the caller as token:NAME@ADDRESS.
     #[arg(value_name = "NAME")]

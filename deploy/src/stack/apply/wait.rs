@@ -94,8 +94,8 @@ impl Waiter<'_> {
         let end = match end.unwrap_or_else(|error| result_of_error(&error)) {
             RolloutResult::Stuck(why) if until == Until::Completed => {
                 RolloutResult::Stuck(format!(
-                    "it failed, and other services wait for it to complete: {why}; run it again with: skep service \
-                 update --force {}",
+                    "it failed, and other services wait for it to complete: {why}; on a manager, skep service \
+                 update --force {} runs it again",
                     of.name
                 ))
             }

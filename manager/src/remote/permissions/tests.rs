@@ -65,6 +65,7 @@ fn each_role_is_limited_to_its_rpcs() {
         "GetService",
         "GetTask",
         "ListTasks",
+        "Logs",
         "RollbackService",
         "UpdateService",
         "WatchService",

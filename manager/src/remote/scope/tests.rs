@@ -486,4 +486,5 @@ async fn a_request_is_read_completely_or_refused() {
 }
 
 mod canary;
+mod failure_logs;
 mod stack;
