@@ -41,7 +41,7 @@ use std::sync::Arc;
 
 use skep_proto::ids::{NodeId, RequestId};
 use skep_proto::level::Feature;
-use skep_proto::wire::{v1, v2};
+use skep_proto::wire::{successor, v1, v2};
 use tokio::sync::Mutex;
 use tonic::server::NamedService;
 use tonic::service::Routes;
@@ -90,7 +90,7 @@ macro_rules! user_services {
 user_services! {
     v1::control_server::ControlServer,
     v1::drills_server::DrillsServer,
-    v1::tokens_server::TokensServer,
+    successor::tokens_server::TokensServer,
     v1::volume_moves_server::VolumeMovesServer,
     v2::cluster_volumes_server::ClusterVolumesServer,
     v2::routing_server::RoutingServer,
@@ -178,7 +178,8 @@ pub const CALLS: &[(&str, Permission)] = &[
     ("/skep.v1.Tokens/ListTokens", Permission::Read),
     ("/skep.v1.Tokens/GetToken", Permission::Read),
     ("/skep.v1.Tokens/RemoveToken", Permission::Admin),
-    ("/skep.v1.Streams/Logs", Permission::Read),
+    // A deploy token needs a right of its own for this.
+    ("/skep.v1.Streams/Logs", Permission::ReadOrDeploy),
     ("/skep.v1.Streams/Usage", Permission::Read),
     ("/skep.v1.Streams/Exec", Permission::Admin),
     ("/skep.v1.Streams/Probe", Permission::Admin),

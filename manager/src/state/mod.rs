@@ -60,6 +60,7 @@ pub use change::{Answer, ApplyError, Change, Dropped, Entry, Outcome};
 pub use drills::DRILLS_KEPT;
 pub use endpoint::local_endpoint;
 pub use events::{EVENTS_AGE, EVENTS_BYTES, EVENTS_KEPT, EventPosition};
+pub(crate) use files::pins;
 pub use files::uses;
 pub use jobs::{Job, Run, RunStatus};
 pub use object::{Meta, Object};
@@ -95,6 +96,8 @@ pub struct State {
     /// Stored contents of secrets and configs, by revision.
     contents: OrdMap<(FileId, u64), Content>,
     tokens: OrdMap<TokenId, Arc<StoredToken>>,
+    /// The deploy tokens that may read the last output of failed tasks.
+    failure_log_tokens: OrdSet<TokenId>,
     drills: OrdMap<DrillId, Arc<Drill>>,
     /// Addresses of nodes on the ingress network.
     gateways: OrdMap<NodeId, Ipv4Addr>,
@@ -126,6 +129,8 @@ pub enum Operation {
     Volume(VolumeOperation),
     /// The new record of a scheduled job.
     PutJob(ServiceId, Arc<Job>),
+    /// Lets the deploy token that the same entry creates read the last output of failed tasks.
+    AllowFailureLogs(TokenId),
     /// A change to the settings or certificates of routes.
     Route(RouteOperation),
     /// Since when a silent node's containers answer its peers, or `None` if that has ended.
@@ -167,6 +172,7 @@ impl State {
         match operation {
             Operation::Volume(operation) => self.apply_volume_operation(operation),
             Operation::PutJob(id, job) => self.put_job(*id, job, entry),
+            Operation::AllowFailureLogs(token) => self.allow_failure_logs(*token),
             Operation::Route(operation) => self.apply_route_operation(operation, entry),
             Operation::SetServing(node, since) => self.set_serving(*node, *since),
         }
@@ -179,6 +185,7 @@ pub(crate) enum SnapshotObject {
     VolumeSettings(volumes::VolumeSettings),
     Volume(String, Arc<volumes::Volume>),
     Job(ServiceId, Arc<Job>),
+    FailureLogToken(TokenId),
     Route(RouteOperation),
     ServingNode(NodeId, ClusterTime),
 }
@@ -188,8 +195,10 @@ impl State {
     pub(crate) fn snapshot_objects(&self) -> impl Iterator<Item = SnapshotObject> + '_ {
         let settings = self.volume_settings().cloned();
         let volumes = self.all_volumes();
+        let failure_log_tokens = self.failure_log_tokens.iter().copied();
         self.objects()
             .map(SnapshotObject::Object)
+            .chain(failure_log_tokens.map(SnapshotObject::FailureLogToken))
             .chain(self.route_records().map(SnapshotObject::Route))
             .chain(
                 self.serving_nodes()
@@ -211,6 +220,9 @@ impl State {
                 SnapshotObject::VolumeSettings(settings) => state.load_volume_settings(settings),
                 SnapshotObject::Volume(name, volume) => state.load_volume(&name, volume),
                 SnapshotObject::Job(id, job) => state.load_job(id, job),
+                SnapshotObject::FailureLogToken(id) => {
+                    state.failure_log_tokens.insert(id);
+                }
                 SnapshotObject::Route(record) => state.load_route_record(record),
                 SnapshotObject::ServingNode(node, since) => {
                     state.serving.insert(node, since);
