@@ -42,19 +42,37 @@ fn every_operator() {
         ("$1$(a)", "$1$(a)"),
         ("${ABSENT:-$1$2}", "$1$2"),
         ("${ABSENT:-$2y$10$abc.D/e}", "$2y$10$abc.D/e"),
-        ("${ABSENT-${EMPTY:-$apr1$SET}}x", "$apr1$SETx"),
-        ("${ABSENT:-$$2y$$abc}", "$2y$abc"),
-        ("${ABSENT:-$SET/a}", "v/a"),
         ("${ABSENT:-${SET}", "${SET"),
         ("x$${SET}", "x${SET}"),
-        ("${ABSENT:-${OTHER}}", "o"),
-        ("${ABSENT:-a${EMPTY:-b${SET}}c}", "abvc"),
-        ("${SET:-${ABSENT:?must}}", "v"),
+        ("${SET:-$OTHER$$}", "v"),
+        // Only Compose accepts these.
+        ("${SET:+${ABSENT:-a${EMPTY:-b$SET}}}$", "abv$"),
+        ("${SET:-${ABSENT:?must}}$", "v$"),
         ("${ABSENT:-a:b/c-d}", "a:b/c-d"),
         ("${SET:+$OTHER-$$}", "o-$"),
     ] {
         assert_eq!(value(text), Ok(expected.to_owned()), "{text}");
     }
+}
+
+#[test]
+fn a_default_that_the_two_tools_read_differently_is_refused() {
+    for (text, name) in [
+        ("${ABSENT:-a$SET}", "ABSENT"),
+        ("${ABSENT-$$2y$$abc}", "ABSENT"),
+        ("${EMPTY:-${ABSENT:-x}}", "EMPTY"),
+        ("${SET:-${OTHER}}", "SET"),
+        ("$SET/${ABSENT-${EMPTY:-$apr1$SET}}", "ABSENT"),
+    ] {
+        let error = value(text).unwrap_err();
+        let expected = format!("compose.yaml:1:22: the default of variable {name} has a");
+        assert!(error.contains(&expected), "{text}: {error}");
+    }
+
+    // What the error advises.
+    let fixture = Fixture::new("services: {a: {image: '${A}'}}").file(".env", "A=${A:-${B:-x}}\n");
+    let desired = fixture.wanted().unwrap();
+    assert_eq!(desired.services[0].spec.task.container.image.name, "x");
 }
 
 #[test]
