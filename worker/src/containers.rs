@@ -36,6 +36,8 @@ pub struct ExecError {
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 enum Kind {
     Final,
+    /// Final, and a fault of the container's settings.
+    Invalid,
     Passing,
     Refused,
 }
@@ -48,6 +50,18 @@ impl ExecError {
             kind: Kind::Final,
             exit_code: None,
         }
+    }
+
+    /// Creates a permanent error that the container's settings are at fault for.
+    pub(crate) fn invalid(words: String) -> Self {
+        Self {
+            kind: Kind::Invalid,
+            ..Self::new(words)
+        }
+    }
+
+    pub(crate) fn is_invalid(&self) -> bool {
+        self.kind == Kind::Invalid
     }
 
     /// Creates a transient error: a later retry may succeed.
@@ -70,7 +84,7 @@ impl ExecError {
 
     /// Returns whether a later retry may succeed.
     pub fn passes(&self) -> bool {
-        self.kind != Kind::Final
+        matches!(self.kind, Kind::Passing | Kind::Refused)
     }
 
     /// Returns Docker's exit code, 125 to 127, if the supervisor could not run the container's program.

@@ -67,6 +67,16 @@ pub enum NotFound {
     Several(String),
 }
 
+impl NotFound {
+    /// The message about a container that another one refers to. Scripts recognise Docker's words at its start.
+    pub(crate) fn in_option(&self, option: &str) -> String {
+        match self {
+            Self::None(reference) => format!("No such container: {reference}: {option}: {self}"),
+            Self::Several(_) => format!("{option}: {self}"),
+        }
+    }
+}
+
 impl Containers {
     pub(super) fn lock(&self) -> MutexGuard<'_, BTreeMap<TaskId, Container>> {
         self.table.lock()

@@ -250,8 +250,12 @@ impl StandaloneRunner {
                 continue;
             }
             // Not "not found", which makes a client pull the image.
-            let other = self.shared.entry(reference);
-            let other = other.map_err(|error| invalid(error.to_string()))?;
+            let other = self.shared.entry(reference).map_err(|error| match error {
+                Error::NotFound(error) => {
+                    Error::Failed(ExecError::invalid(error.in_option("--volumes-from")))
+                }
+                other => invalid(other.to_string()).into(),
+            })?;
             other.check_intact()?;
             let other = other.record();
             inherit_mounts(&mut container.mounts, &other.mounts, mode == "ro");

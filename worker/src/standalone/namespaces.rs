@@ -53,7 +53,10 @@ impl StandaloneRunner {
             let run = match self.shared.find(reference) {
                 Ok(Found::Task(run)) => Some(run),
                 Ok(Found::Standalone(entry)) => entry.run(),
-                Err(error) => return Err(refused(&what, &error.to_string())),
+                Err(error) => {
+                    let option = format!("cannot join the {what}");
+                    return Err(Error::Conflict(error.in_option(&option)));
+                }
             };
             let running = run
                 .filter(|it| it.ended().is_none())

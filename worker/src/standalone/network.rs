@@ -154,13 +154,15 @@ impl StandaloneRunner {
     }
 
     fn join(&self, reference: &str, request: &mut ContainerRequest) -> Result<Namespace, Error> {
-        let refused = |why: &str| {
+        // Scripts that start such a container again recognise Docker's words.
+        let not_running = || {
             Error::Conflict(format!(
-                "cannot join the network of container {reference}: {why}"
+                "cannot join network of a non running container: {}; start that container first",
+                skep_proto::container_id::for_docker(reference)
             ))
         };
         let found = self.shared.find(reference);
-        let other = match found.map_err(|error| refused(&error.to_string()))? {
+        let other = match found.map_err(|error| Error::Conflict(error.in_option("--network")))? {
             Found::Task(container) => Some(container),
             Found::Standalone(entry) => {
                 request
@@ -169,13 +171,13 @@ impl StandaloneRunner {
                 entry.run()
             }
         };
-        let other = other.ok_or_else(|| refused("it is not running"))?;
+        let other = other.ok_or_else(not_running)?;
         let file = other
             .network_namespace()
             .and_then(|path| File::open(path).ok());
         // Checked afterwards, since the PID of a container that has exited may be another process's.
         let file = file.filter(|_| other.ended().is_none());
-        let file = file.ok_or_else(|| refused("it is not running"))?;
+        let file = file.ok_or_else(not_running)?;
         let own = std::fs::metadata("/proc/self/ns/net").map_err(Error::failed)?;
         request.host_network = file.metadata().map_err(Error::failed)?.ino() == own.ino();
         if request.spec.hosts.is_empty() && request.spec.hostname.is_none() {

@@ -113,6 +113,7 @@ slow_tests! {
     dockers_usual_requests_are_accepted: on_new_node(scripts::usual_requests),
     a_backup_script_reaches_the_volumes_of_a_task: on_new_node(scripts::backup),
     errors_start_with_dockers_phrases: on_new_node(scripts::phrases),
+    errors_of_a_run_start_with_dockers_phrases: on_new_node(scripts::phrases_of_a_run),
     a_removed_task_container_frees_its_image: on_new_node(scripts::image_clean_up),
     a_restarted_task_container_frees_its_image: on_new_node(scripts::image_of_a_restarted_task),
     containers_are_created_started_stopped_and_removed: with_both_clients(life_cycle),

@@ -21,15 +21,17 @@ pub struct User {
     pub groups: Vec<u32>,
 }
 
-/// Why a user or group cannot be resolved.
+/// Why a user or group cannot be resolved. Scripts recognise Docker's words at the start.
 #[derive(Debug, Error, PartialEq, Eq)]
 pub enum UserError {
     /// The user is not in the image.
-    #[error("the image has no user {0:?} in /etc/passwd; specify a numeric id or an existing user")]
+    #[error(
+        "unable to find user {0}: no matching entries in passwd file; specify a numeric id or a user of the image"
+    )]
     NoUser(String),
     /// The group is not in the image.
     #[error(
-        "the image has no group {0:?} in /etc/group; specify a numeric id or an existing group"
+        "unable to find group {0}: no matching entries in group file; specify a numeric id or a group of the image"
     )]
     NoGroup(String),
     /// The passwd or group file is over [`USER_FILE`].

@@ -222,14 +222,17 @@ fn attachment(
 
 fn exists(path: &str) -> Result<(), ExecError> {
     fs::metadata(path).map(|_| ()).map_err(|error| {
-        let reason = match error.kind() {
-            std::io::ErrorKind::NotFound => {
-                "does not exist: create it there, or constrain the service to nodes that have it"
-                    .to_owned()
-            }
-            _ => format!("cannot be used: {error}"),
-        };
-        ExecError::new(format!("mount source {path} on node {} {reason}", node()))
+        let node = node();
+        if error.kind() != std::io::ErrorKind::NotFound {
+            return ExecError::new(format!(
+                "mount source {path} on node {node} cannot be used: {error}"
+            ));
+        }
+        // Scripts recognise Docker's words.
+        ExecError::invalid(format!(
+            "invalid mount config for type \"bind\": bind source path does not exist: {path}; create it on node {node}, \
+             or constrain the service to nodes that have it"
+        ))
     })
 }
 

@@ -49,6 +49,7 @@ impl From<Error> for Status {
             Error::NotFound(_) | Error::NoImage(_) => Self::not_found(text),
             Error::Invalid(_) => Self::invalid_argument(text),
             Error::Conflict(_) => Self::failed_precondition(text),
+            Error::Failed(error) if error.is_invalid() => Self::invalid_argument(text),
             Error::Failed(_) => Self::internal(text),
         }
     }

@@ -192,6 +192,40 @@ pub(super) fn phrases(swarm: &Swarm) {
     swarm.run("docker service rm web");
 }
 
+pub(super) fn phrases_of_a_run(swarm: &Swarm) {
+    swarm.run("docker create --name db box true");
+    for (options, phrase) in [
+        (
+            "--mount type=bind,source=/absent,target=/a",
+            "invalid mount config for type \"bind\": bind source path does not exist: /absent",
+        ),
+        (
+            "--user ann",
+            "unable to find user ann: no matching entries in passwd file",
+        ),
+        (
+            "--user 1:staff7",
+            "unable to find group staff7: no matching entries in group file",
+        ),
+        ("--volumes-from absent", "No such container: absent"),
+        ("--network container:absent", "No such container: absent"),
+        ("--pid container:absent", "No such container: absent"),
+        (
+            "--network container:db",
+            "cannot join network of a non running container: ",
+        ),
+    ] {
+        let run = format!("docker run --rm {options} box true");
+        swarm.refuses(&run, &format!("Error response from daemon: {phrase}"));
+    }
+
+    let mount = r#"{"Type": "bind", "Source": "/absent", "Target": "/a"}"#;
+    let body =
+        format!(r#"{{"Image": "box", "Cmd": ["true"], "HostConfig": {{"Mounts": [{mount}]}}}}"#);
+    let (status, response) = swarm.request("node-1", "", "POST /containers/create", &body);
+    assert_eq!(status, 400, "{response}");
+}
+
 pub(super) fn image_of_a_restarted_task(swarm: &Swarm) {
     swarm.run(&format!(
         "docker swarm init; for n in 1 2 3; do docker import -c \"ENV N=$n\" root.tar localhost/again:$n; done
