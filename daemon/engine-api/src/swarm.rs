@@ -268,10 +268,18 @@ pub async fn join(mut call: Call) -> Reply {
     empty(StatusCode::OK)
 }
 
+const MANAGER_LEAVES: &str = "You are attempting to leave the swarm on a node that is participating as a manager. Use \
+                              `--force` to suppress this message, or first run: docker node demote NODE. If the last \
+                              manager leaves, the cluster and all of its state are deleted";
+
 pub async fn leave(call: Call) -> Reply {
     let request = v1::LeaveRequest {
         force: call.flag("force"),
     };
+    // `skep swarm leave` takes a manager out safely. Those who use Docker's clients rely on the refusal.
+    if !request.force && rpc::is_manager(&call.backend.status().await?) {
+        return Err(Error::new(StatusCode::SERVICE_UNAVAILABLE, MANAGER_LEAVES));
+    }
     let Err(error) = call.backend.call(rpc::LEAVE, &request).await else {
         return empty(StatusCode::OK);
     };
@@ -280,9 +288,6 @@ pub async fn leave(call: Call) -> Reply {
     let text = match status.state() {
         v1::LocalState::Inactive => "This node is not part of a swarm",
         v1::LocalState::Locked => "Swarm is encrypted and locked",
-        _ if rpc::is_manager(&status) => {
-            "You are attempting to leave the swarm on a node that is participating as a manager"
-        }
         _ => return Err(wrong_state(error)),
     };
     Err(Phrase::unavailable(text).start(wrong_state(error)))

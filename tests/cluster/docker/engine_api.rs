@@ -364,5 +364,8 @@ fn dissolve(swarm: &Swarm) {
     swarm.run("docker node rm --force node-3");
     networks::left(swarm);
     swarm.until("docker node ls -q | wc -l", "2");
+    swarm.run("docker node promote node-2");
+    swarm.until("docker info -f '{{.Swarm.Managers}}'", "2");
+    swarm.refuses("docker swarm leave", "participating as a manager");
     swarm.prints("docker swarm leave --force; docker info", "Swarm: inactive");
 }
