@@ -199,6 +199,11 @@ impl<S: Source + 'static> ContainerManager<S> {
             plan::bundle(&plan, &owned, image, &files)
         });
         let mut bundle = bundle.await?;
+        let layout = self.runtime.cgroups().layout();
+        if namespaces.remap.is_none() && isolation::needs_node_cgroups(&request.spec.mounts, layout)
+        {
+            bundle.share_cgroup_namespace();
+        }
         adjust(&mut bundle);
         let begin = Instant::now();
         let container = self.runtime.create(&bundle).await.map_err(chain)?;

@@ -1,15 +1,30 @@
 //! A container's namespaces and resources on this node, and changes to its resources.
 
 use std::os::unix::fs::{FileTypeExt, MetadataExt};
+use std::path::Path;
 
 use skep_image::Source;
-use skep_proto::spec::{IpcMode, PidMode};
+use skep_proto::spec::{IpcMode, Mount, MountSource, PidMode};
 use skep_proto::validate;
 use skep_runtime::bundle::{ContainerPlan, Ipc, Namespaces, Pid, Remap, Resources, Tuning};
+use skep_runtime::cgroup::Layout;
 use skep_runtime::runtime::Container;
 
 use super::{ContainerManager, off_runtime};
 use crate::containers::{ContainerRequest, ExecError, Joined, UserRemap};
+
+/// Whether a container needs the node's cgroup namespace, because a mount hides its own cgroups behind the node's. A program
+/// finds its limits there by the paths in `/proc/self/cgroup`. With cgroup v2, Docker has a private namespace too.
+pub(super) fn needs_node_cgroups(mounts: &[Mount], layout: Layout) -> bool {
+    let shows_cgroups = |mount: &Mount| {
+        let target = Path::new(&mount.target);
+        matches!(&mount.source, MountSource::Bind { path, .. } if Path::new(path) == target)
+            && ["/sys", "/sys/fs", "/sys/fs/cgroup"]
+                .map(Path::new)
+                .contains(&target)
+    };
+    layout != Layout::Unified && mounts.iter().any(shows_cgroups)
+}
 
 /// Returns the namespaces of a container on a node with this setting.
 pub(super) fn namespaces(

@@ -14,17 +14,30 @@ pub(super) fn jvm(swarm: &Swarm) {
     let tree = packages::tree(&["openjdk-17-jre-headless"]);
     let directories = ["usr", "lib", "lib64", "etc/java-17-openjdk"];
     let mounts = directories.map(|path| format!("-v {}/{path}:/{path}:ro", tree.display()));
-    let output = swarm.run(&format!(
-        "skep run --rm -m 256m --cpus 1 {} box sh -c 'home=$(echo /usr/lib/jvm/java-17-*); \
-         $home/bin/java -Xlog:os+container=trace -XX:+PrintFlagsFinal -version'",
-        mounts.join(" ")
-    ));
+    let run = |options: &str| {
+        format!(
+            "docker run --rm --network none -m 256m --cpus 1 {options} {} box sh -c 'home=$(echo /usr/lib/jvm/java-17-*); \
+             $home/bin/java -Xlog:os+container=trace -XX:+PrintFlagsFinal -version'",
+            mounts.join(" ")
+        )
+    };
+    let sees_limits = |output: &str| {
+        let mut lines = output.lines().map(str::split_whitespace);
+        let heap = lines.find(|words| words.clone().nth(1) == Some("MaxHeapSize"));
+        let heap: u64 = heap.unwrap().nth(3).unwrap().parse().unwrap();
+        heap <= 256 << 20 && output.contains("active_processor_count: 1")
+    };
 
-    let mut lines = output.lines().map(str::split_whitespace);
-    let heap = lines.find(|words| words.clone().nth(1) == Some("MaxHeapSize"));
-    let heap: u64 = heap.unwrap().nth(3).unwrap().parse().unwrap();
-    assert!(heap <= 256 << 20, "{heap}");
-    assert!(output.contains("active_processor_count: 1"), "{output}");
+    let output = swarm.run(&run(""));
+    assert!(sees_limits(&output), "{output}");
+
+    // With the node's cgroups in place of its own, the result depends on the cgroup version.
+    let with_cgroups = run("-v /sys/fs/cgroup:/sys/fs/cgroup:ro");
+    let own = swarm.run(&with_cgroups);
+    let docker = Docker::start(&swarm.cluster, "node-1", &[]).unwrap();
+    let script = format!("docker import /tmp/root.tar box > /dev/null && {with_cgroups}");
+    let dockers = docker.shell(&swarm.cluster, &script).unwrap();
+    assert_eq!(sees_limits(&own), sees_limits(&dockers), "{own}\n{dockers}");
 }
 
 /// Runs `tools/inside.sh` under both daemons. `tools/inside-differences.txt` has the lines that only one may print.
