@@ -42,12 +42,13 @@ fn refused(error: &anyhow::Error) -> Status {
     Status::failed_precondition(format!("{error:#}"))
 }
 
-fn removed(gone: ImageRemoval) -> v1::RemoveImageAnswer {
-    v1::RemoveImageAnswer {
+fn removed(gone: ImageRemoval) -> successor::RemoveImageAnswer {
+    skep_proto::message!(successor::RemoveImageAnswer {
         untagged: gone.untagged,
         deleted: gone.deleted.map(|digest| digest.0.to_vec()),
         reclaimed: gone.reclaimed,
-    }
+        warnings: Vec::from_iter(gone.warning),
+    })
 }
 
 #[tonic::async_trait]
@@ -150,7 +151,7 @@ impl Images for ImagesService {
     async fn remove(
         &self,
         request: Request<v1::RemoveImageRequest>,
-    ) -> RpcResult<v1::RemoveImageAnswer> {
+    ) -> RpcResult<successor::RemoveImageAnswer> {
         let message = request.into_inner();
         let gone = self
             .node
@@ -163,7 +164,7 @@ impl Images for ImagesService {
     async fn prune(
         &self,
         request: Request<v1::PruneImagesRequest>,
-    ) -> RpcResult<v1::PruneImagesAnswer> {
+    ) -> RpcResult<successor::PruneImagesAnswer> {
         let v1::PruneImagesRequest {
             all,
             before_ms,
@@ -174,11 +175,13 @@ impl Images for ImagesService {
                 .is_none_or(|only| only.digests.iter().any(|it| *it == digest.0))
         };
         let pruned = self.node.prune_images(all, before_ms, &is_selected).await;
-        let (gone, reclaimed) = pruned.map_err(|error| refused(&error))?;
-        Ok(Response::new(v1::PruneImagesAnswer {
-            removed: gone.into_iter().map(removed).collect(),
-            reclaimed,
-        }))
+        let pruned = pruned.map_err(|error| refused(&error))?;
+        let response = skep_proto::message!(successor::PruneImagesAnswer {
+            removed: pruned.removals.into_iter().map(removed).collect(),
+            reclaimed: pruned.reclaimed,
+            warnings: Vec::from_iter(pruned.warning),
+        });
+        Ok(Response::new(response))
     }
 
     async fn disk_use(&self, _: Request<v1::DiskUseRequest>) -> RpcResult<v1::DiskUseAnswer> {

@@ -17,6 +17,7 @@ use skep_docker::model::given;
 use skep_docker::read::ApiVersion;
 use skep_proto::glob;
 use skep_proto::image::{Image, familiar};
+use skep_proto::wire::successor::RemoveImageAnswer;
 use skep_proto::wire::{self, v1};
 
 use crate::error::{Error, Result};
@@ -208,7 +209,7 @@ pub async fn add_name(call: &Call, request: &v1::TagImageRequest) -> Result<Vec<
 }
 
 /// Lists what was removed, and adds its events.
-async fn deletions(call: &Call, removals: &[v1::RemoveImageAnswer]) -> Result<Vec<Deletion>> {
+async fn deletions(call: &Call, removals: &[RemoveImageAnswer]) -> Result<Vec<Deletion>> {
     let item = |untagged, deleted| Deletion { untagged, deleted };
     let mut items = Vec::new();
     for removal in removals {
@@ -250,7 +251,11 @@ pub async fn remove(call: Call) -> Reply {
         force: call.flag("force") && !only_untags,
     };
     let error = match call.backend.call(rpc::REMOVE_IMAGE, &request).await {
-        Ok(removal) => return ok(&deletions(&call, &[removal]).await?),
+        Ok(removal) => {
+            let mut response = ok(&deletions(&call, std::slice::from_ref(&removal)).await?)?;
+            add_warnings(&mut response, &removal.warnings);
+            return Ok(response);
+        }
         Err(error) => error.refused_as(StatusCode::CONFLICT),
     };
 
@@ -281,12 +286,14 @@ pub async fn prune(call: Call) -> Reply {
         all: filters.flag("dangling")? == Some(false),
         before_ms: filters.until_ms()?,
     };
-    let response = call.backend.call(rpc::PRUNE_IMAGES, &request).await?;
-    ok(&Pruned {
-        images: Some(list_or_null(&deletions(&call, &response.removed).await?)),
-        reclaimed: Some(response.reclaimed),
+    let pruned = call.backend.call(rpc::PRUNE_IMAGES, &request).await?;
+    let mut response = ok(&Pruned {
+        images: Some(list_or_null(&deletions(&call, &pruned.removed).await?)),
+        reclaimed: Some(pruned.reclaimed),
         ..Pruned::default()
-    })
+    })?;
+    add_warnings(&mut response, &pruned.warnings);
+    Ok(response)
 }
 
 fn lines(message: v1::PullProgress) -> Result<Vec<u8>> {

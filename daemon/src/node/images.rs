@@ -26,6 +26,9 @@ const PUBLISH_TIMEOUT: Duration = Duration::from_secs(15);
 /// How long a push or a pull waits for the leader to remove a name.
 const HAND_BACK_TIMEOUT: Duration = Duration::from_secs(5);
 
+/// How long a removal waits for the leader to remove the names too. It covers an election.
+const UNTAG_TIMEOUT: Duration = Duration::from_secs(3);
+
 /// Images that were stored on this node.
 pub struct StoredImages {
     pub images: Vec<Image>,
@@ -340,6 +343,14 @@ impl Node {
         };
         held.into_iter().map(image).collect()
     }
+}
+
+/// Waits briefly for a removal of names from the cluster.
+pub(super) async fn within_untag_timeout<T>(
+    removal: impl Future<Output = anyhow::Result<T>>,
+) -> anyhow::Result<T> {
+    let removed = tokio::time::timeout(UNTAG_TIMEOUT, removal).await;
+    removed.context("the leader does not respond").flatten()
 }
 
 async fn services(control: &Control) -> anyhow::Result<Vec<Service>> {

@@ -3,12 +3,12 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-use anyhow::{Context, bail};
+use anyhow::bail;
 use skep_image::registry::Reference;
 use skep_image::{DiskUse, ImageError, ImagePlatform, Step, Store, StoredImage};
 use skep_proto::image::{Digest, Image, familiar};
 
-use super::images::NameTarget;
+use super::images::{NameTarget, within_untag_timeout};
 use super::state::Node;
 
 /// An image stored on this node.
@@ -40,6 +40,25 @@ pub struct ImageRemoval {
     pub deleted: Option<Digest>,
     /// Bytes of blobs freed.
     pub reclaimed: u64,
+    /// Says so if the cluster may still have the names.
+    pub warning: Option<String>,
+}
+
+/// The result of a prune.
+pub struct PrunedImages {
+    pub removals: Vec<ImageRemoval>,
+    /// Bytes freed, with those of unreferenced blobs.
+    pub reclaimed: u64,
+    /// Says so if the cluster may still have the names.
+    pub warning: Option<String>,
+}
+
+/// The images are gone from this node either way, so a failure to remove their names from the cluster is a warning.
+fn names_left(names: &str, error: &anyhow::Error) -> String {
+    tracing::warn!(names, %error, "cannot remove image names from the cluster");
+    format!(
+        "the cluster may still have {names}: {error:#}; later, check with skep image ls, and remove the name with skep image rm"
+    )
 }
 
 impl Node {
@@ -145,8 +164,10 @@ impl Node {
             (Err(absent), None) => return Err(absent),
             (Err(absent), Some(name)) => {
                 // Otherwise every new service would resolve the name to an image that no node has.
-                if !self.untag_in_cluster(name, NameTarget::Nothing).await? {
-                    return Err(absent);
+                match within_untag_timeout(self.untag_in_cluster(name, NameTarget::Nothing)).await {
+                    Ok(true) => {}
+                    Ok(false) => return Err(absent),
+                    Err(error) => bail!("{absent}; the cluster may have that name: {error:#}"),
                 }
                 return Ok(ImageRemoval {
                     untagged: vec![name.clone()],
@@ -176,12 +197,24 @@ impl Node {
                 gone.untagged = names;
             }
         }
-        for name in gone.untagged.iter().filter(|_| !stays_in_cluster) {
-            self.untag_in_cluster(name, NameTarget::This(digest))
-                .await?;
+        if !stays_in_cluster {
+            gone.warning = self.untag_removed(&gone.untagged, digest).await;
         }
         self.images_changed().await;
         Ok(gone)
+    }
+
+    /// Removes the names that an image had on this node from the cluster. Returns a warning if that fails.
+    async fn untag_removed(&self, names: &[String], digest: Digest) -> Option<String> {
+        let removal = async {
+            for name in names {
+                self.untag_in_cluster(name, NameTarget::This(digest))
+                    .await?;
+            }
+            Ok(())
+        };
+        let error = within_untag_timeout(removal).await.err()?;
+        Some(names_left(&names.join(", "), &error))
     }
 
     /// Fails if the cluster keeps this node's copy of an image for a service. Returns whether it keeps others.
@@ -241,7 +274,7 @@ impl Node {
         all: bool,
         before_ms: Option<u64>,
         is_selected: &(dyn Fn(&Digest) -> bool + Sync),
-    ) -> anyhow::Result<(Vec<ImageRemoval>, u64)> {
+    ) -> anyhow::Result<PrunedImages> {
         let images = self.store.images().into_iter().map(|it| it.digest);
         let images = Vec::from_iter(images.filter(is_selected));
         let images = self.without_kept(images, all).await?;
@@ -262,7 +295,7 @@ impl Node {
         let untagged = if deleted.is_empty() {
             Ok(())
         } else {
-            self.untag_pruned(&deleted).await
+            within_untag_timeout(self.untag_pruned(&deleted)).await
         };
         let sum = gone
             .iter()
@@ -273,10 +306,13 @@ impl Node {
             let summary = format!("{removed} images were pruned, and {failed} removals failed");
             return Err(anyhow::Error::new(first).context(summary));
         }
-        untagged.with_context(|| {
-            format!("{removed} images were pruned, but the cluster may still have their names; remove those with skep image rm")
-        })?;
-        Ok((gone, sum))
+        Ok(PrunedImages {
+            removals: gone,
+            reclaimed: sum,
+            warning: untagged
+                .err()
+                .map(|error| names_left("the names of the pruned images", &error)),
+        })
     }
 
     /// Returns the disk usage of the images.
@@ -369,6 +405,7 @@ fn prune_image(
         untagged,
         deleted: Some(image.digest),
         reclaimed: freed.bytes,
+        warning: None,
     }))
 }
 

@@ -92,6 +92,8 @@ with_warnings!(
     ListNodeImagesAnswer,
     ListVolumesAnswer,
     LoadImageAnswer,
+    PruneImagesAnswer,
+    RemoveImageAnswer,
     TagImageAnswer
 );
 

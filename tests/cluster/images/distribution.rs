@@ -226,3 +226,29 @@ fn image_names_are_stable_and_unknown_images_are_refused() {
     assert_ne!(output.code, 0);
     assert!(output.err.contains("nowhere:1"), "{}", output.err);
 }
+
+#[test]
+#[ignore = "slow tier"]
+fn an_image_is_removed_without_a_leader_with_a_warning() {
+    let cluster = Cluster::up(SKEP, 2, 0);
+    import(&cluster, "node-1", "app:1");
+    cluster.lab.kill_daemon("node-2").unwrap();
+
+    let removed = cluster.skep_output("node-1", "image rm app:1");
+    assert!(
+        removed.code == 0 && removed.out.contains("Deleted: "),
+        "{removed:?}"
+    );
+    assert!(removed.err.contains("may still have app:1"), "{removed:?}");
+    let again = cluster.skep_output("node-1", "image rm app:1");
+    assert!(
+        again.code != 0 && again.err.contains("is not on this node"),
+        "{again:?}"
+    );
+
+    // What the warning advises.
+    cluster.start("node-2");
+    cluster.until("the name is removed", || {
+        cluster.skep_output("node-1", "image rm app:1").code == 0
+    });
+}

@@ -6,6 +6,7 @@ use std::process::ExitCode;
 use anyhow::bail;
 use serde::Serialize;
 use serde_json::{Value, json};
+use skep_proto::wire::successor::RemoveImageAnswer;
 use skep_proto::wire::{self, v1};
 
 use super::args::{DfArgs, HistoryArgs, PruneArgs, RmArgs, TagArgs};
@@ -114,7 +115,7 @@ pub(super) async fn tag(client: &Client, args: TagArgs) -> anyhow::Result<ExitCo
     Ok(ExitCode::SUCCESS)
 }
 
-fn show(gone: &v1::RemoveImageAnswer) -> anyhow::Result<()> {
+fn show(gone: &RemoveImageAnswer) -> anyhow::Result<()> {
     for name in &gone.untagged {
         output::line(&format!("Untagged: {name}"))?;
     }
@@ -128,8 +129,10 @@ pub(super) async fn rm(client: &Client, args: RmArgs) -> anyhow::Result<ExitCode
     let force = args.force;
     for_each(&args.images, |reference| async move {
         let message = v1::RemoveImageRequest { reference, force };
-        let response = client.images.clone().remove(message).await;
-        show(&response.map_err(|status| rpc_error(&status))?.into_inner())
+        let response = client.connection().images.clone().remove(message).await;
+        show(&show_warnings(
+            response.map_err(|status| rpc_error(&status))?,
+        ))
     })
     .await
 }
@@ -152,6 +155,7 @@ pub(super) async fn prune(client: &Client, args: PruneArgs) -> anyhow::Result<Ex
 /// Returns the reclaimed bytes.
 pub async fn prune_now(client: &Client, all: bool, before_ms: Option<u64>) -> anyhow::Result<u64> {
     let response = client
+        .connection()
         .images
         .clone()
         .prune(v1::PruneImagesRequest {
@@ -160,7 +164,7 @@ pub async fn prune_now(client: &Client, all: bool, before_ms: Option<u64>) -> an
             only: None,
         })
         .await;
-    let response = response.map_err(|status| rpc_error(&status))?.into_inner();
+    let response = show_warnings(response.map_err(|status| rpc_error(&status))?);
     response.removed.iter().try_for_each(show)?;
     Ok(response.reclaimed)
 }

@@ -28,7 +28,8 @@ pub const GET_COUNTERS: Method<v2::GetCountersRequest, v2::GetCountersResponse> 
 /// The messages of `skep.v1`, with their successors in place of those that have one.
 mod newest {
     pub use skep_proto::wire::successor::{
-        CreateVolumeRequest, ListVolumesAnswer, LoadImageAnswer, TagImageAnswer, Volume,
+        CreateVolumeRequest, ListVolumesAnswer, LoadImageAnswer, PruneImagesAnswer,
+        RemoveImageAnswer, TagImageAnswer, Volume,
     };
     pub use skep_proto::wire::v1::*;
 }
