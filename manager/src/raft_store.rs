@@ -23,6 +23,8 @@ use crate::state::{Answer, Change, Entry, LogEntry, Operation, Outcome, State};
 pub struct RaftStore {
     consensus: Consensus<State>,
     clock: Arc<Mutex<Anchor>>,
+    /// Held from reading an image name until replacing it. A name has no version, so `apply` would not notice a race.
+    pub(crate) image_names: Arc<tokio::sync::Mutex<()>>,
 }
 
 /// The Raft group as its leader sees it.
@@ -50,6 +52,7 @@ impl RaftStore {
         Self {
             consensus,
             clock: Arc::new(Mutex::new(anchor)),
+            image_names: Arc::default(),
         }
     }
 

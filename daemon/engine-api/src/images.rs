@@ -369,7 +369,13 @@ pub async fn pull(call: Call) -> Reply {
         while let Ok(Some(message)) = next {
             if let Some(image) = &message.image {
                 record_image(&call.backend, &image.name, "pull", repository(&image.name)).await;
-                if let Some(warning) = precedence_warning(&call, image).await {
+                let fallback = image.named_by.is_some().then(|| {
+                    format!(
+                        "Warning: {} is from another node instead of its registry, and may be older than the last build or push",
+                        image.name
+                    )
+                });
+                if let Some(warning) = fallback.or(precedence_warning(&call, image).await) {
                     sink.send(status(warning)).await;
                 }
             }

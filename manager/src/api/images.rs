@@ -52,17 +52,30 @@ pub(super) enum Resolution {
     Local,
     /// By a query, which can be slow.
     Registry,
+    /// By a worker's report, after a query has failed. With the warning for the user.
+    Reported(String),
     /// Not at all, for this reason: the spec leaves it to each node.
     RateLimited(String),
 }
 
 impl Resolution {
+    /// Says so if tasks may not get the image that the registry has under the name.
+    pub(super) fn warning(&self) -> Option<String> {
+        match self {
+            Self::Local | Self::Registry => None,
+            Self::Reported(warning) => Some(warning.clone()),
+            Self::RateLimited(reason) => Some(format!(
+                "{reason}; each node resolves the name itself, so nodes may run different versions"
+            )),
+        }
+    }
+
     /// Returns whether a registry was queried. Fails if the image is unresolved: an update could not tell whether it
     /// changes anything, and a node might run an old image of the same name.
     pub(super) fn required(self) -> Result<bool, Status> {
         match self {
             Self::Local => Ok(false),
-            Self::Registry => Ok(true),
+            Self::Registry | Self::Reported(_) => Ok(true),
             Self::RateLimited(reason) => Err(Status::failed_precondition(format!(
                 "{reason}; try again later, or let each node resolve the name with: --no-resolve-image"
             ))),
@@ -249,67 +262,50 @@ impl Control {
         let tagged = state.image(&name).filter(|_| named.is_none());
         let text = named.map_or_else(|| name.clone(), |digest| format!("{name}@{digest}"));
         let fallback = tagged.filter(|image| !is_superseded(state, image));
-        let found = match self.ask(&text, options, fallback).await {
-            Ok(found) => found,
-            Err(Unresolved::RateLimited(reason)) => {
-                container.image = ImageRef {
-                    name,
-                    digest: named,
-                };
-                let reason = format!("cannot resolve image \"{text}\": {reason}");
-                return Ok(Resolution::RateLimited(reason));
+        let found = self.ask(&text, options, fallback.is_some()).await;
+        let (digest, resolution) = match (found, fallback) {
+            (Ok(found), _) => {
+                if !chosen {
+                    spec.task.platforms = found.platforms;
+                }
+                (Some(found.digest), Resolution::Registry)
             }
-            Err(reason) if tagged.is_some() && fallback.is_none() => {
+            (Err(Unresolved::Nowhere(reason)), Some(reported)) => {
+                let warning = fallback_warning(state, reported, &reason);
+                tracing::warn!("{warning}");
+                (Some(reported.digest), Resolution::Reported(warning))
+            }
+            (Err(Unresolved::RateLimited(reason)), _) => {
+                let reason = format!("cannot resolve image \"{text}\": {reason}");
+                (named, Resolution::RateLimited(reason))
+            }
+            (Err(reason), None) if tagged.is_some() => {
                 return Err(Status::failed_precondition(format!(
                     "cannot resolve image \"{text}\": {reason}; the cluster's image of that name is not the one that \
                      services run and may be older, so try again later, or load the right one on a manager"
                 )));
             }
-            Err(reason) => return Err(unknown(&text, tagged.is_some(), &reason)),
+            (Err(reason), _) => return Err(unknown(&text, tagged.is_some(), &reason)),
         };
-        container.image = ImageRef {
-            name,
-            digest: Some(found.digest),
-        };
-        if !chosen {
-            spec.task.platforms = found.platforms;
-        }
-        Ok(Resolution::Registry)
+        container.image = ImageRef { name, digest };
+        Ok(resolution)
     }
 
-    /// Resolves an image at its registry. Falls back to `tagged`, a worker's report, if the registry is unreachable or
-    /// lacks the image.
+    /// Resolves an image at its registry.
     async fn ask(
         &self,
         image: &str,
         options: &ImageOptions,
-        tagged: Option<&Arc<Image>>,
+        has_fallback: bool,
     ) -> Result<ResolvedImage, Unresolved> {
-        let timeout = if tagged.is_some() {
+        let timeout = if has_fallback {
             SHORT_RESOLVE_TIMEOUT
         } else {
             RESOLVE_TIMEOUT
         };
         let resolving = self.resolver.resolve(image, options.auth.as_ref());
         let found = tokio::time::timeout(timeout, resolving).await;
-        let silence = || format!("no answer within {timeout:?}");
-        let found = found.unwrap_or_else(|_| Err(Unresolved::Nowhere(silence())));
-        match (&found, tagged) {
-            (Err(Unresolved::Nowhere(reason)), Some(tagged)) => {
-                let node = tagged.named_by.map(tracing::field::display);
-                tracing::warn!(
-                    image,
-                    node.id = node,
-                    reason,
-                    "cannot resolve the image at its registry; using the digest reported by a worker"
-                );
-                Ok(ResolvedImage {
-                    digest: tagged.digest,
-                    platforms: Vec::new(),
-                })
-            }
-            _ => found,
-        }
+        found.unwrap_or_else(|_| Err(Unresolved::Nowhere(format!("no answer within {timeout:?}"))))
     }
 
     /// Removes an image name from the cluster. Returns whether it was known.
@@ -338,6 +334,17 @@ fn is_superseded(state: &State, reported: &Image) -> bool {
         let used = &service.spec.task.container.image;
         used.name == reported.name && used.digest.is_some_and(|digest| digest != reported.digest)
     })
+}
+
+/// Nothing tells the cluster of a push from another machine, so a worker's name can be stale without any sign of it.
+fn fallback_warning(state: &State, reported: &Image, reason: &str) -> String {
+    let node = reported.named_by.and_then(|id| state.node(id));
+    format!(
+        "cannot resolve image \"{}\" at its registry, so the image that was given that name on {} is used, which may be \
+         older than the last build or push: {reason}",
+        reported.name,
+        node.map_or("a removed node", |node| &node.description.hostname)
+    )
 }
 
 fn unknown(image: &str, tagged: bool, reason: &Unresolved) -> Status {

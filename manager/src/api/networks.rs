@@ -96,6 +96,7 @@ impl Control {
     /// becomes that node's instead, and so comes after the registry.
     pub(super) async fn put_img(&self, request: RequestId, image: Image) -> Result<(), Status> {
         validate::image("IMAGE", &image.name).map_err(|error| errors::invalid(&error))?;
+        let _turn = self.store.image_names.lock().await;
         let state = self.read().await?;
         let is_preferred = state
             .image(&image.name)

@@ -58,23 +58,24 @@ impl From<Service> for ServiceWrite {
 }
 
 impl Control {
-    /// Resolves a job's image in the same way as the image of `spec`.
+    /// Resolves a job's image in the same way as the image of `spec`. Returns a warning about it.
     pub(super) async fn resolve_job(
         &self,
         state: &State,
         spec: &ServiceSpec,
         job: &mut PreUpdateJob,
         image: &ImageOptions,
-    ) -> Result<(), Status> {
+    ) -> Result<Option<String>, Status> {
         self.require_feature(state, Feature::JobsBefore)?;
         let mut container = ContainerSpec::new(job.image.name.clone());
         container.pull = spec.task.container.pull;
         let mut found = ServiceSpec::new(spec.name.clone(), TaskSpec::new(container));
         let resolution = self.resolve_image(state, &mut found, image).await?;
+        let warning = resolution.warning();
         resolution.required()?;
         job.image = found.task.container.image;
         job.platforms = found.task.platforms;
-        Ok(())
+        Ok(warning)
     }
 }
 

@@ -104,6 +104,11 @@ pub(super) struct ChangeOutcome {
 }
 
 impl ChangeOutcome {
+    fn with_warnings(mut self, warnings: Vec<String>) -> Self {
+        self.warnings.extend(warnings);
+        self
+    }
+
     fn of(service: Arc<Service>, revision: u64) -> Self {
         Self {
             service,
@@ -123,8 +128,9 @@ impl Control {
         image: ImageOptions,
         mut how: RolloutOptions,
     ) -> Result<ChangeOutcome, Status> {
+        let mut warnings = Vec::new();
         let read = self
-            .resolve_changed(&request, &mut spec, &image, &mut how)
+            .resolve_changed(&request, &mut spec, &image, &mut how, &mut warnings)
             .await?;
         let always_revises = request.always_revises;
         self.change(
@@ -179,6 +185,7 @@ impl Control {
             },
         )
         .await
+        .map(|outcome| outcome.with_warnings(warnings))
     }
 
     /// Resolves the changed images. Returns the state that it read, unless a registry was queried, which can be slow.
@@ -188,6 +195,7 @@ impl Control {
         spec: &mut ServiceSpec,
         image: &ImageOptions,
         how: &mut RolloutOptions,
+        warnings: &mut Vec<String>,
     ) -> Result<Option<State>, Status> {
         let state = self.read().await?;
         if answered(&state, request.request)?.is_some() {
@@ -201,7 +209,7 @@ impl Control {
         };
         if let Some(job) = &mut how.job {
             let options = options(job.image());
-            self.resolve_job(&state, spec, job, &options).await?;
+            warnings.extend(self.resolve_job(&state, spec, job, &options).await?);
         }
         if spec.task.container.image == old.spec.task.container.image {
             return Ok(how.job.is_none().then_some(state));
@@ -209,6 +217,7 @@ impl Control {
         let options = options(&spec.task.container.image.name);
         // Clients that drop digests send the current image as a new reference with every update.
         let resolution = self.resolve_image(&state, spec, &options).await?;
+        warnings.extend(resolution.warning());
         let registry = resolution.required()?;
         Ok((how.job.is_none() && !registry).then_some(state))
     }

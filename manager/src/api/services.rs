@@ -39,12 +39,8 @@ impl Control {
         files::pin(&state, &mut spec, None)?;
         spec.keep_autoscaled_count(None);
         checked(&state, &spec)?;
-        let warning = match self.resolve_image(&state, &mut spec, &image).await? {
-            super::images::Resolution::RateLimited(reason) => Some(format!(
-                "{reason}; each node resolves the name itself, so nodes may run different versions"
-            )),
-            _ => None,
-        };
+        let resolution = self.resolve_image(&state, &mut spec, &image).await?;
+        let warning = resolution.warning();
         let mut logins = Logins::default();
         if let Some(auth) = image.auth {
             logins.give(&spec.task.container.image.name, auth);

@@ -1,5 +1,5 @@
-//! Registers the names of images loaded on a worker. A worker can neither redefine a name nor define one that belongs
-//! to a registry; if a registry resolves such a name, the registry wins (`control/images`).
+//! Registers the names of images loaded on a worker. A worker can redefine only a name of its own that no service uses,
+//! and define none that belongs to a registry; if a registry resolves such a name, the registry wins (`api/images`).
 
 use std::sync::Arc;
 
@@ -27,21 +27,23 @@ pub async fn name_image(
             "an image name can have at most {MAX_NAME_LEN} bytes"
         )));
     }
+    let _turn = dispatch.store.image_names.lock().await;
     let read = dispatch.store.read().await;
     let state = read.map_err(|error| Status::unavailable(error.to_string()))?;
     if state.answered(request).is_some() {
         return Ok(());
     }
-    match state.image(&image.name) {
-        Some(known) if known.digest == image.digest => return Ok(()),
-        Some(_) => {
+    let old = state.image(&image.name);
+    match old {
+        Some(old) if old.digest == image.digest => return Ok(()),
+        Some(old) if !may_reassign(&state, old, worker) => {
             return Err(Status::already_exists(format!(
-                "{} is already the name of another image, and a worker cannot reassign a name: use another name, \
-                 or load it on a manager",
+                "{} is already the name of another image, and a worker can reassign only its own names that no service \
+                 uses: use another name, or load it on a manager",
                 image.name
             )));
         }
-        None if is_of_registry(&state, &image.name) => {
+        _ if is_of_registry(&state, &image.name) => {
             return Err(Status::permission_denied(format!(
                 "services run {} from its registry, and a worker cannot define other tags of it: load {} on a \
                  manager, or use another name",
@@ -49,7 +51,7 @@ pub async fn name_image(
                 image.name
             )));
         }
-        None => {}
+        _ => {}
     }
     // An older manager would drop `named_by`, and its state would diverge from the others.
     let known = reached(&state, Feature::WorkersNames).is_ok();
@@ -58,9 +60,13 @@ pub async fn name_image(
         ..image
     };
     let response = Answer::Image(image.digest);
+    let mut changes = Vec::from_iter(old.map(|old| Change::DeleteImage {
+        name: old.name.clone(),
+    }));
+    changes.push(Change::PutImage(Arc::new(image)));
     let outcome = dispatch
         .store
-        .command(request, response, vec![Change::PutImage(Arc::new(image))])
+        .command(request, response, changes)
         .await
         .map_err(|error| Status::unavailable(error.to_string()))?;
     match outcome.dropped.first().map(|dropped| &dropped.reason) {
@@ -72,6 +78,15 @@ pub async fn name_image(
             "the cluster state changed concurrently; try again",
         )),
     }
+}
+
+/// Whether a name follows a worker's new image. Otherwise a first deploy would get the first build while its registry is down.
+fn may_reassign(state: &State, old: &Image, worker: NodeId) -> bool {
+    let mut specs = state.services().flat_map(|service| {
+        let earlier = service.history.iter().map(|revision| &revision.spec);
+        earlier.chain([&service.spec])
+    });
+    old.named_by == Some(worker) && specs.all(|spec| spec.task.container.image.name != old.name)
 }
 
 /// Whether services run another tag of this repository that a registry resolved. A compromised worker could otherwise
@@ -148,6 +163,26 @@ mod tests {
         check(web(IMAGE, None), "r.io:5000/web:2", false);
         check(web(IMAGE, Some(WORKER)), "r.io:5000/web:2", false);
         check(web(Digest([2; 32]), Some(WORKER)), "r.io:5000/web:2", true);
+    }
+
+    #[test]
+    fn a_worker_reassigns_only_its_own_unused_names() {
+        let mut state = State::default();
+        let entry = Entry {
+            changes: vec![service("used:1")],
+            ..Entry::default()
+        };
+        state.apply(1, &entry);
+
+        for (name, named_by, expected) in [
+            ("free:1", Some(WORKER), true),
+            ("used:1", Some(WORKER), false),
+            ("free:1", Some(NodeId::new(2)), false),
+            ("free:1", None, false),
+        ] {
+            let old = image(name, IMAGE, named_by);
+            assert_eq!(may_reassign(&state, &old, WORKER), expected, "{old:?}");
+        }
     }
 
     #[test]

@@ -222,6 +222,36 @@ fn a_registry_without_the_tag_does_not_bring_back_the_first_build() {
     assert_eq!(kept, built);
 }
 
+#[test]
+#[ignore = "slow tier"]
+fn a_first_deploy_without_the_registry_gets_the_workers_last_build_and_warns() {
+    let cluster = Cluster::up_with(SKEP, 1, 1, &["--insecure-registry=outside:5000"]);
+    let name = "outside:5000/app:1";
+    let import = |release: &str| {
+        let imported = given(&cluster, "node-2", &["import", "-", name], &root(release));
+        assert_eq!(imported.code, 0, "{imported:?}");
+        let id = format!("image inspect --format {{{{.Id}}}} {name}");
+        cluster.skep_ok("node-2", &id).trim().to_owned()
+    };
+    import("first");
+    let second = import("second");
+
+    for command in [
+        format!("service create -d --name app --replicas 0 {name}"),
+        format!("service update -d --image {name} app"),
+        format!("pull {name}"),
+    ] {
+        let output = cluster.skep_output("node-1", &command);
+        assert!(
+            output.code == 0 && output.err.contains("may be older"),
+            "{command}: {output:?}"
+        );
+        assert_eq!(digest_of(&cluster, "app"), second);
+        // Now that a service uses the name, the worker cannot change it.
+        import("third");
+    }
+}
+
 /// Unavailable images are reported with the alternatives; images in use are kept.
 fn refusals(cluster: &Cluster) {
     let refused = |image: &str, words: &str| {

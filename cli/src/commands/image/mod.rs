@@ -4,7 +4,7 @@ pub mod args;
 pub(super) mod local;
 pub mod origin;
 mod progress;
-mod pull;
+pub(super) mod pull;
 pub(super) mod push;
 pub(super) mod save;
 

@@ -36,8 +36,9 @@ pub(super) async fn run(client: &Client, args: PullArgs) -> anyhow::Result<ExitC
             )?;
         }
         let Some(image) = message.image else { continue };
-        let image = Image::try_from(image)?;
         shown.end();
+        warn_of_fallback(&image);
+        let image = Image::try_from(image)?;
         if !args.quiet {
             output::line(&format!("Digest: {}", image.digest))?;
             output::line(&match message.present {
@@ -51,6 +52,16 @@ pub(super) async fn run(client: &Client, args: PullArgs) -> anyhow::Result<ExitC
     Err(anyhow::anyhow!(
         "the daemon ended the pull before it finished; pull again: downloaded data is kept"
     ))
+}
+
+/// Warns if a pull got a worker's image, because the registry did not have the name or did not respond.
+pub(in crate::commands) fn warn_of_fallback(pulled: &v1::Image) {
+    if pulled.named_by.is_some() {
+        output::notice(&format!(
+            "Warning: {} is from another node instead of its registry, and may be older than the last build or push",
+            pulled.name
+        ));
+    }
 }
 
 fn words(phase: v1::LayerPhase) -> &'static str {

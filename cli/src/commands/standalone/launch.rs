@@ -155,12 +155,15 @@ async fn create_from(
     };
     let response = client.images.clone().pull(pull).await;
     let mut updates = response.map_err(|status| rpc_error(&status))?.into_inner();
-    while updates
+    while let Some(update) = updates
         .message()
         .await
         .map_err(|status| rpc_error(&status))?
-        .is_some()
-    {}
+    {
+        if let Some(pulled) = &update.image {
+            crate::commands::image::pull::warn_of_fallback(pulled);
+        }
+    }
     let created = standalone.create(request).await;
     Ok(created
         .map_err(|status| rpc_error(&status))?
