@@ -296,11 +296,9 @@ pub(crate) fn duration(text: &str) -> Result<Duration, String> {
 /// Names the invalid line, without its content.
 pub fn users(file: &[u8]) -> Result<BTreeMap<String, String>, String> {
     let mut users = BTreeMap::new();
-    for (index, line) in String::from_utf8_lossy(file)
-        .lines()
-        .map(str::trim)
-        .enumerate()
-    {
+    // A byte-order mark would become part of a user's name.
+    let text = String::from_utf8_lossy(file).replace('\u{feff}', "");
+    for (index, line) in text.lines().map(str::trim).enumerate() {
         if line.is_empty() || line.starts_with('#') {
             continue;
         }

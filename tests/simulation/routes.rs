@@ -2,8 +2,8 @@
 
 use skep_harness::check::Invariant;
 use skep_harness::world::routes::{RoutingBug, enable_acme, simulate_with_routes};
-use skep_manager::routes::{certificates, served};
-use skep_manager::state::{Entry, Issued, LogEntry, Operation, State};
+use skep_manager::routes::{Settings, certificates, served};
+use skep_manager::state::{Entry, Issued, LogEntry, Operation, RouteOperation, State};
 use skep_proto::file::Content;
 use skep_proto::time::{ClusterTime, WallTime};
 
@@ -112,6 +112,33 @@ fn orders_stay_within_the_limits_of_the_ca() {
     );
     let mut state = with_hosts(310);
     assert_eq!([0, HOUR].map(|it| fail_orders(&mut state, it)), [300, 0]);
+}
+
+#[test]
+fn another_directory_replaces_a_certificate_only_when_it_is_due_or_on_request() {
+    let mut state = with_hosts(1);
+    let order = |state: &State| certificates::wanted(state, &served(state))["h0.test"].clone();
+    let issued = Issued::new(Content::new(vec![1]), at(0).1, at(90 * DAY).1);
+    let issued = order(&state).succeed(&state, issued, at(0).1);
+    let settings_version = state.applied();
+    commit(&mut state, issued);
+
+    let changes = [("acme", "on"), ("acme-directory", "https://staging.test")]
+        .map(|(name, text)| (name.into(), text.into()));
+    let settings = Settings::default().with(&changes.into()).unwrap();
+    commit(
+        &mut state,
+        RouteOperation::PutSettings(settings_version, settings.into()).into(),
+    );
+    assert!(order(&state).is_met(&state, at(DAY).1));
+    assert_eq!(
+        [1, 60].map(|day| fail_orders(&mut state.clone(), day * DAY)),
+        [0, 1]
+    );
+
+    let forced = order(&state).force(&state, at(DAY).0).unwrap();
+    commit(&mut state, forced);
+    assert_eq!(fail_orders(&mut state, DAY), 1);
 }
 
 #[test]

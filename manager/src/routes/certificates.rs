@@ -31,7 +31,8 @@ pub struct Order {
     pub host: String,
     /// Where it comes from.
     pub issuer: Issuer,
-    /// Identifies the directory, or the versions of the secrets. A certificate from another source is replaced.
+    /// Identifies the directory, or the versions of the secrets. A certificate from another source is replaced, unless both are
+    /// directories.
     source: String,
 }
 
@@ -60,6 +61,23 @@ pub fn wanted(state: &State, served: &Served) -> BTreeMap<String, Order> {
         });
     }
     wanted
+}
+
+/// Warns of the certificates that the present ACME directory has not issued.
+pub(crate) fn from_other_directories(state: &State, served: &Served) -> Vec<String> {
+    let warning = |order: Order| {
+        let record = state.certificate(&order.host)?;
+        order.is_of_other_directory(record).then(|| {
+            format!(
+                "{0} keeps its certificate from {1} until that is renewed; to get one from {2} now, run: skep route renew {0}",
+                order.host, record.source, order.source
+            )
+        })
+    };
+    wanted(state, served)
+        .into_values()
+        .filter_map(warning)
+        .collect()
 }
 
 impl Issued {
@@ -159,10 +177,17 @@ impl Order {
         record
     }
 
+    /// Whether another ACME CA has issued a record. It stays until it is due, since the new directory may be for testing.
+    fn is_of_other_directory(&self, record: &Certificate) -> bool {
+        self.issuer == Issuer::Acme
+            && record.source != self.source
+            && record.source.starts_with("https://")
+    }
+
     fn issued<'a>(&self, state: &'a State) -> Option<&'a Issued> {
         state
             .certificate(&self.host)
-            .filter(|it| it.source == self.source)?
+            .filter(|record| record.source == self.source || self.is_of_other_directory(record))?
             .issued
             .as_ref()
     }

@@ -20,21 +20,55 @@ const DAY: Duration = Duration::from_secs(24 * 3600);
 const ROOT_DAYS: u32 = 20 * 365;
 const LEAF_DAYS: u32 = 90;
 const MAX_PEM_BYTES: usize = 64 << 10;
-pub(crate) const NO_CERTIFICATE: &str = "there is no certificate in PEM";
-pub(crate) const NO_KEY: &str = "there is no unencrypted private key in PEM";
+const NO_CERTIFICATE: &str = "there is no certificate in PEM";
+const NO_KEY: &str = "there is no unencrypted private key in PEM";
+
+/// Puts each marker on a line of its own. Joined files may lack a final newline, or start with a byte-order mark, and a
+/// parser skips a block whose marker does not start its line.
+pub(crate) fn normalized(pem: &[u8]) -> String {
+    let text = String::from_utf8_lossy(pem).replace('\u{feff}', "");
+    let text = text.replace("-----BEGIN ", "\n-----BEGIN ");
+    let lines = text.lines().map(str::trim).filter(|line| !line.is_empty());
+    lines.flat_map(|line| [line, "\n"]).collect()
+}
+
+/// Reads all certificates of a file, or none: clients would not trust a chain that lacks one.
+pub(crate) fn certificates(pem: &[u8]) -> Result<Vec<CertificateDer<'static>>, String> {
+    let text = normalized(pem);
+    let is_valid = |der: &CertificateDer<'_>| x509_parser::parse_x509_certificate(der).is_ok();
+    let blocks = CertificateDer::pem_slice_iter(text.as_bytes());
+    let chain = Vec::from_iter(blocks.map_while(Result::ok).take_while(is_valid));
+
+    // Each has two markers, of which a damaged one may have lost one. UTF-16 hides them from the parser.
+    let markers = text.replace('\0', "").matches("CERTIFICATE-----").count();
+    if markers == 0 {
+        return Err(NO_CERTIFICATE.to_owned());
+    }
+    if markers != 2 * chain.len() {
+        return Err(format!(
+            "only {} of its {} certificates can be read; each must be complete, in PEM and in ASCII",
+            chain.len(),
+            markers.div_ceil(2)
+        ));
+    }
+    Ok(chain)
+}
+
+pub(crate) fn private_key(pem: &[u8]) -> Result<PrivateKeyDer<'static>, String> {
+    PrivateKeyDer::from_pem_slice(normalized(pem).as_bytes()).map_err(|_| NO_KEY.to_owned())
+}
 
 /// Checks that `pem` has a current certificate for `host`, and its key.
 pub(crate) fn check(host: &str, pem: Content, wall: WallTime) -> Result<Issued, String> {
     if pem.bytes().len() > MAX_PEM_BYTES {
         return Err("the chain and the key are larger than 64 KiB".to_owned());
     }
-    let chain: Result<Vec<_>, _> = CertificateDer::pem_slice_iter(pem.bytes()).collect();
-    let chain = chain.unwrap_or_default();
+    let chain = certificates(pem.bytes())?;
     let leaf = chain
         .first()
         .and_then(|it| x509_parser::parse_x509_certificate(it).ok());
     let (_, leaf) = leaf.ok_or(NO_CERTIFICATE)?;
-    let key = PrivateKeyDer::from_pem_slice(pem.bytes()).or(Err(NO_KEY))?;
+    let key = private_key(pem.bytes())?;
     let provider = rustls::crypto::aws_lc_rs::default_provider();
     CertifiedKey::from_der(chain.clone(), key, &provider)
         .map_err(|error| format!("the key does not fit the first certificate: {error}"))?;
@@ -65,6 +99,7 @@ pub(crate) fn check(host: &str, pem: Content, wall: WallTime) -> Result<Issued, 
             validity.not_before, validity.not_after
         ));
     }
+    let pem = Content::new(normalized(pem.bytes()).into());
     Ok(Issued::new(pem, from, until))
 }
 
@@ -114,6 +149,45 @@ pub(crate) fn sign(root: &Content, host: &str) -> Result<Content, rcgen::Error> 
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn a_joined_chain_is_served_whole_or_refused() {
+        let root = new_root().unwrap();
+        let signed = sign(&root, "a.test").unwrap();
+        let ((leaf, key), (issuer, _)) = (split_root(&signed).unwrap(), split_root(&root).unwrap());
+        let served = |parts: [&str; 3]| {
+            let issued = check(
+                "a.test",
+                Content::new(parts.concat().into()),
+                crate::wall_time(),
+            )?;
+            // As a proxy reads it.
+            Ok::<_, String>(
+                CertificateDer::pem_slice_iter(issued.pem.bytes())
+                    .flatten()
+                    .count(),
+            )
+        };
+
+        for parts in [
+            [leaf.trim_end(), issuer.trim_end(), key],
+            [leaf, &format!("\u{feff}{issuer}"), key],
+            [leaf, &issuer.replace('\n', " \r\n  "), key],
+        ] {
+            assert_eq!(served(parts), Ok(2), "{parts:?}");
+        }
+
+        let wide = String::from_iter(issuer.chars().flat_map(|letter| [letter, '\0']));
+        for damaged in [
+            &issuer[..200],
+            &issuer[200..],
+            &issuer.replacen("MII", "", 1),
+            &wide,
+        ] {
+            let error = served([leaf, key, damaged]).unwrap_err();
+            assert!(error.contains("only 1 of its 2"), "{damaged}: {error}");
+        }
+    }
 
     #[test]
     fn a_certificate_needs_its_host_its_key_and_its_time() {

@@ -2,8 +2,6 @@
 
 use std::sync::Arc;
 
-use rustls::pki_types::pem::PemObject;
-use rustls::pki_types::{CertificateDer, PrivateKeyDer};
 use skep_proto::file::{Content, File, FileKind};
 use skep_proto::ids::ServiceId;
 use skep_proto::route::{self, Issuer, Route};
@@ -55,10 +53,10 @@ fn check_route(route: &Route, name: &str, content: &Content) -> Result<(), Strin
         }
         // Two secrets are replaced one after the other, and do not fit each other in between.
         Some(Issuer::Secret(chain, _)) if chain == name => {
-            CertificateDer::from_pem_slice(content.bytes()).or(Err(pem::NO_CERTIFICATE))?;
+            pem::certificates(content.bytes())?;
         }
         Some(Issuer::Secret(_, Some(key))) if key == name => {
-            PrivateKeyDer::from_pem_slice(content.bytes()).or(Err(pem::NO_KEY))?;
+            pem::private_key(content.bytes())?;
         }
         _ => {}
     }
