@@ -1,10 +1,9 @@
 //! The tasks behind a route: choosing one, counting its requests and keeping connections to it.
 
-use std::collections::VecDeque;
 use std::io;
 use std::net::SocketAddr;
 use std::sync::atomic::Ordering::{Relaxed, SeqCst};
-use std::sync::atomic::{AtomicBool, AtomicU8, AtomicUsize};
+use std::sync::atomic::{AtomicBool, AtomicU8, AtomicU64, AtomicUsize};
 use std::sync::{Arc, OnceLock};
 use std::thread::{self, ThreadId};
 use std::time::{Duration, Instant};
@@ -15,87 +14,121 @@ use hyper::body::Incoming;
 use hyper::client::conn::{TrySendError, http1, http2};
 use hyper_util::rt::{TokioExecutor, TokioIo};
 use parking_lot::Mutex;
-use socket2::{SockRef, TcpKeepalive};
 use tokio::net::{TcpSocket, TcpStream};
+use tokio_util::sync::CancellationToken;
 
 use crate::body::RequestBody;
 use crate::context::BUFFER_BYTES;
+use crate::sample::Sample;
+use crate::socket::TaskSocket;
 
 /// Allows for one lost SYN.
 const CONNECT_TIMEOUT: Duration = Duration::from_millis(1500);
 const IDLE_TIMEOUT: Duration = Duration::from_secs(30);
 /// Servers close idle connections after as little as 2 s. A request that cannot be repeated must not meet that.
 const FRESH: Duration = Duration::from_secs(1);
+/// Some servers, such as uWSGI, close each connection after its response without saying so. They have done that by then.
+const SETTLED: Duration = Duration::from_millis(250);
 const MAX_IDLE_CONNECTIONS: usize = 256;
 /// How many backends are compared for a request.
 const CHOICES: usize = 4;
 /// For how many seconds others are preferred after a failure.
 const PENALTY_SECONDS: u8 = 3;
-/// How many seconds a sample of responses covers.
-const SAMPLE_SECONDS: usize = 60;
+
+/// A backend of one route.
+pub(crate) struct Target {
+    pub backend: Arc<Backend>,
+    /// Whether the route's prefix is removed for this task's version.
+    pub strip: bool,
+}
 
 #[derive(Default)]
 pub(crate) struct Balancer {
-    pub backends: ArcSwap<Vec<Arc<Backend>>>,
+    pub targets: ArcSwap<Vec<Target>>,
     pub expects_backends: AtomicBool,
     next: AtomicUsize,
+    /// Whether a request has come since the last target went.
+    has_missed: AtomicBool,
 }
 
 impl Balancer {
-    /// Picks the least busy of the next few backends, so one that has gone silent soon gets no more requests.
-    pub fn pick(&self) -> Option<Lease> {
-        let backends = self.backends.load();
-        let (before, after) = backends.split_at(
-            self.next
-                .fetch_add(1, Relaxed)
-                .checked_rem(backends.len())?,
-        );
+    pub fn set_targets(&self, targets: Vec<Target>) {
+        self.has_missed.fetch_and(targets.is_empty(), Relaxed);
+        self.targets.store(Arc::new(targets));
+    }
+
+    /// Whether requests have found no target, although one is expected.
+    pub fn is_starved(&self) -> bool {
+        self.has_missed.load(Relaxed)
+            && self.expects_backends.load(Relaxed)
+            && self.targets.load().is_empty()
+    }
+
+    /// Picks the least busy of the next few backends, so one that has gone silent soon gets no more requests. That would
+    /// hide a bad version from its error rate, so a task on trial keeps its turn, except in a retry.
+    pub fn pick(&self, is_retry: bool) -> Option<Lease> {
+        let targets = self.targets.load();
+        let Some(turn) = self.next.fetch_add(1, Relaxed).checked_rem(targets.len()) else {
+            self.has_missed.store(true, Relaxed);
+            return None;
+        };
+        let (before, after) = targets.split_at(turn);
         let working = after
             .iter()
             .chain(before)
-            .filter(|it| it.penalty.load(Relaxed) == 0);
-        let backend = working
+            .filter(|target| target.backend.penalty.load(Relaxed) == 0);
+        let least_busy = working
             .take(CHOICES)
-            .min_by_key(|it| it.requests.load(Relaxed))
-            .or(after.first())?;
+            .min_by_key(|target| target.backend.requests.load(Relaxed));
+        let on_trial = after
+            .first()
+            .filter(|target| !is_retry && target.backend.needs_requests());
+        let Target { backend, strip } = on_trial.or(least_busy).or(after.first())?;
+
         // Counted first: either `is_busy` sees this request, or this sees the retirement.
         backend.requests.fetch_add(1, SeqCst);
-        let lease = Lease(backend.clone());
+        let lease = Lease {
+            backend: backend.clone(),
+            strip: *strip,
+            has_response: false,
+        };
         (!backend.retired.load(SeqCst)).then_some(lease)
     }
 
     /// Starts a connection to the next backend, unless one has ever accepted any. Returns for how long all were probed.
     pub fn probe(&self, device: Option<&str>) -> Option<Duration> {
-        let backends = self.backends.load();
-        if backends.iter().any(|it| it.has_accepted.load(Relaxed)) {
+        let targets = self.targets.load();
+        let backends = || targets.iter().map(|target| &target.backend);
+        if backends().any(|backend| backend.open_for().is_some()) {
             return None;
         }
-        let next = self
-            .next
-            .fetch_add(1, Relaxed)
-            .checked_rem(backends.len())?;
-        let (backend, device) = (backends[next].clone(), device.map(str::to_owned));
-        // Many routes may share a backend.
-        if !backend.is_probing.swap(true, Relaxed) {
-            tokio::spawn(async move {
-                // Success is noted in `has_accepted`.
-                let _ = backend.open(device.as_deref()).await;
-                backend.is_probing.store(false, Relaxed);
-            });
-        }
-        let starts = backends
-            .iter()
-            .map(|it| it.first_probe.get_or_init(Instant::now));
-        starts.max().map(Instant::elapsed)
+        let next = self.next.fetch_add(1, Relaxed).checked_rem(targets.len())?;
+        targets[next].backend.probe(device);
+        backends().map(|backend| backend.probed_for()).min()
     }
 }
 
 /// A request in flight to a backend.
-pub(crate) struct Lease(pub Arc<Backend>);
+pub(crate) struct Lease {
+    pub backend: Arc<Backend>,
+    pub strip: bool,
+    has_response: bool,
+}
+
+impl Lease {
+    /// Notes that the head of the response has arrived.
+    pub fn start_response(&mut self) {
+        self.has_response = true;
+        self.backend.responses.fetch_add(1, Relaxed);
+    }
+}
 
 impl Drop for Lease {
     fn drop(&mut self) {
-        self.0.requests.fetch_sub(1, SeqCst);
+        if self.has_response {
+            self.backend.responses.fetch_sub(1, Relaxed);
+        }
+        self.backend.requests.fetch_sub(1, SeqCst);
     }
 }
 
@@ -108,15 +141,22 @@ pub(crate) struct Endpoint {
 
 pub(crate) struct Backend {
     pub endpoint: Endpoint,
+    pub sample: Sample,
+    /// How many requests its sample needs to decide an update; 0 if it decides none.
+    pub trial_requests: AtomicU64,
     requests: AtomicUsize,
+    /// Those of `requests` whose response has begun.
+    responses: AtomicUsize,
     retired: AtomicBool,
+    /// Tells its connections of `retired`.
+    retirement: CancellationToken,
     penalty: AtomicU8,
-    has_accepted: AtomicBool,
+    first_accepted: OnceLock<Instant>,
     is_probing: AtomicBool,
     first_probe: OnceLock<Instant>,
+    /// Whether the last reuse of a connection worked.
+    keeps_connections: AtomicBool,
     idle: Mutex<Vec<(Connection, Instant)>>,
-    /// Responses and errors in each recent second, newest first. Empty while there are none.
-    responses: Mutex<VecDeque<(u32, u32)>>,
 }
 
 /// It carries one request at a time.
@@ -126,6 +166,8 @@ pub(crate) struct Connection {
     streams: bool,
     /// The thread that drives it, and the only one that reuses it.
     thread: ThreadId,
+    /// For how long it was idle before this request; `None` if it is new.
+    pub idled: Option<Duration>,
 }
 
 enum Sender {
@@ -157,25 +199,66 @@ impl Backend {
     pub fn new(endpoint: Endpoint) -> Self {
         Self {
             endpoint,
+            sample: Sample::default(),
+            trial_requests: AtomicU64::new(0),
             requests: AtomicUsize::new(0),
+            responses: AtomicUsize::new(0),
             retired: AtomicBool::new(false),
+            retirement: CancellationToken::new(),
             penalty: AtomicU8::new(0),
-            has_accepted: AtomicBool::new(false),
+            first_accepted: OnceLock::new(),
             is_probing: AtomicBool::new(false),
             first_probe: OnceLock::new(),
+            keeps_connections: AtomicBool::new(false),
             idle: Mutex::default(),
-            responses: Mutex::default(),
         }
     }
 
     /// Gives it no more requests.
     pub fn retire(&self) {
         self.retired.store(true, SeqCst);
+        self.retirement.cancel();
         self.idle.lock().clear();
     }
 
     pub fn is_busy(&self) -> bool {
         self.requests.load(SeqCst) > 0
+    }
+
+    /// Whether a request still waits for the head of its response.
+    pub fn owes_response(&self) -> bool {
+        self.requests.load(SeqCst) > self.responses.load(Relaxed)
+    }
+
+    pub fn is_on_trial(&self) -> bool {
+        self.trial_requests.load(Relaxed) > 0
+    }
+
+    fn needs_requests(&self) -> bool {
+        let had = || self.sample.ended().requests + self.requests.load(Relaxed) as u64;
+        self.is_on_trial() && self.open_for().is_some() && had() < self.trial_requests.load(Relaxed)
+    }
+
+    /// The time since it first accepted a connection.
+    pub fn open_for(&self) -> Option<Duration> {
+        self.first_accepted.get().map(Instant::elapsed)
+    }
+
+    /// The time since the first call of this.
+    pub fn probed_for(&self) -> Duration {
+        self.first_probe.get_or_init(Instant::now).elapsed()
+    }
+
+    /// Starts a connection, whose success shows in [`Backend::open_for`].
+    pub fn probe(self: &Arc<Self>, device: Option<&str>) {
+        // Many routes may share a backend.
+        if !self.is_probing.swap(true, Relaxed) {
+            let (backend, device) = (self.clone(), device.map(str::to_owned));
+            tokio::spawn(async move {
+                let _ = backend.open(device.as_deref()).await;
+                backend.is_probing.store(false, Relaxed);
+            });
+        }
     }
 
     /// Makes requests prefer other backends. Returns whether they did already.
@@ -192,44 +275,45 @@ impl Backend {
         self.idle
             .lock()
             .retain(|(it, since)| it.is_ready() && since.elapsed() < IDLE_TIMEOUT);
-        let mut responses = self.responses.lock();
-        if !responses.is_empty() {
-            responses.truncate(SAMPLE_SECONDS - 1);
-            responses.push_front((0, 0));
+        self.sample.tick();
+    }
+
+    /// Notes that a request on `connection` got a response.
+    pub fn note_response(&self, connection: &Connection) {
+        if connection.idled.is_some() {
+            self.keeps_connections.store(true, Relaxed);
         }
     }
 
-    pub fn record(&self, is_error: bool) {
-        let mut responses = self.responses.lock();
-        let (all, errors) = responses.pop_front().unwrap_or_default();
-        responses.push_front((
-            all.saturating_add(1),
-            errors.saturating_add(is_error.into()),
-        ));
-    }
-
-    /// The recent responses, and the errors among them.
-    pub fn sample(&self) -> (u64, u64) {
-        self.responses.lock().iter().fold((0, 0), |sum, it| {
-            (sum.0 + u64::from(it.0), sum.1 + u64::from(it.1))
-        })
+    /// Notes that a request on `connection` got none. Returns whether the task may only have closed an idle connection.
+    pub fn note_closed(&self, connection: &Connection) -> bool {
+        connection
+            .idled
+            .is_some_and(|idled| !self.keeps_connections.swap(false, Relaxed) || idled >= FRESH)
     }
 
     pub fn reuse(&self, streams: bool, is_repeatable: bool) -> Option<Connection> {
+        let may_close = !is_repeatable && !self.keeps_connections.load(Relaxed);
         let (thread, mut idle) = (thread::current().id(), self.idle.lock());
-        let at = idle
-            .iter()
-            .rposition(|(it, _)| it.thread == thread && it.streams == streams && it.is_ready())?;
-        let (connection, since) = idle.remove(at);
-        (is_repeatable || since.elapsed() < FRESH).then_some(connection)
+        let at = idle.iter().rposition(|(connection, since)| {
+            connection.thread == thread
+                && connection.streams == streams
+                && connection.is_ready()
+                && !(may_close && since.elapsed() < SETTLED)
+        })?;
+        let (mut connection, since) = idle.remove(at);
+        let idled = since.elapsed();
+        connection.idled = Some(idled);
+        (is_repeatable || idled < FRESH).then_some(connection)
     }
 
     pub fn keep(&self, connection: Connection) {
         let mut idle = self.idle.lock();
-        if idle.len() == MAX_IDLE_CONNECTIONS {
+        // A full pool must let its oldest connection settle.
+        if idle.len() == MAX_IDLE_CONNECTIONS && idle[0].1.elapsed() >= FRESH {
             idle.remove(0);
         }
-        if !self.retired.load(SeqCst) {
+        if idle.len() < MAX_IDLE_CONNECTIONS && !self.retired.load(SeqCst) {
             idle.push((connection, Instant::now()));
         }
     }
@@ -241,17 +325,17 @@ impl Backend {
         }
         let stream =
             tokio::time::timeout(CONNECT_TIMEOUT, socket.connect(self.endpoint.address)).await??;
-        self.has_accepted.store(true, Relaxed);
+        self.first_accepted.get_or_init(Instant::now);
         Ok(stream)
     }
 
     pub async fn connect(&self, device: Option<&str>, streams: bool) -> io::Result<Connection> {
         let stream = self.open(device).await?;
-        configure(
-            &SockRef::from(&stream),
-            Duration::from_secs(if streams { 60 } else { 5 }),
-        )?;
-        let io = TokioIo::new(stream);
+        let io = TokioIo::new(if streams {
+            TaskSocket::for_streams(stream, &self.retirement)?
+        } else {
+            TaskSocket::new(stream)?
+        });
         // The tasks end with their sender and its last response.
         let sender = if self.endpoint.h2c {
             let mut builder = http2::Builder::new(TokioExecutor::new());
@@ -275,18 +359,7 @@ impl Backend {
             sender,
             streams,
             thread: thread::current().id(),
+            idled: None,
         })
     }
-}
-
-/// Has the kernel close a connection whose peer acknowledges nothing for `silence`.
-pub(crate) fn configure(socket: &SockRef<'_>, silence: Duration) -> io::Result<()> {
-    let interval = (silence / 5).max(Duration::from_secs(1));
-    socket.set_tcp_nodelay(true)?;
-    socket.set_tcp_keepalive(
-        &TcpKeepalive::new()
-            .with_time(2 * interval)
-            .with_interval(interval),
-    )?;
-    socket.set_tcp_user_timeout(Some(silence))
 }

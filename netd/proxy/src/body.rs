@@ -3,9 +3,9 @@
 use std::error::Error;
 use std::fmt;
 use std::pin::Pin;
-use std::sync::Arc;
 use std::sync::atomic::Ordering::Relaxed;
 use std::sync::atomic::{AtomicBool, AtomicUsize};
+use std::sync::{Arc, Weak};
 use std::task::{Context, Poll, ready};
 use std::time::Duration;
 
@@ -17,6 +17,7 @@ use tokio::sync::OwnedSemaphorePermit;
 use tokio::time::Sleep;
 
 use crate::backend::{Connection, Lease};
+use crate::sample::ResponseTimer;
 
 /// Whether a client's connection is in use.
 #[derive(Default)]
@@ -59,11 +60,20 @@ impl fmt::Display for ClientError {
 
 impl Error for ClientError {}
 
+impl ClientError {
+    /// Finds it as the cause of a failed exchange with a task.
+    pub fn behind(error: &hyper::Error) -> Option<&Self> {
+        error.source()?.downcast_ref()
+    }
+}
+
 #[derive(Default)]
 pub(crate) struct RequestBody {
     inner: Option<Incoming>,
     timeout: Option<Duration>,
     silence: Option<Pin<Box<Sleep>>>,
+    /// It does not run while the body is awaited.
+    pub response_timer: Weak<ResponseTimer>,
 }
 
 impl RequestBody {
@@ -72,6 +82,7 @@ impl RequestBody {
             inner: Some(inner),
             timeout,
             silence: None,
+            response_timer: Weak::new(),
         }
     }
 }
@@ -88,6 +99,11 @@ impl Body for RequestBody {
             return Poll::Ready(None);
         };
         let polled = Pin::new(inner).poll_frame(cx);
+        match self.response_timer.upgrade() {
+            Some(timer) if polled.is_pending() => timer.stop(),
+            Some(timer) => timer.restart(),
+            None => {}
+        }
         if let Some(timeout) = self.timeout.filter(|_| polled.is_pending()) {
             let silence = self
                 .silence
@@ -120,6 +136,8 @@ pub(crate) struct Relayed {
     pub inner: Incoming,
     pub connection: Option<Connection>,
     pub lease: Lease,
+    /// Whether the request counts as the task's error already.
+    pub is_error: bool,
     pub activity: Arc<Activity>,
     pub waiting: Option<Waiting>,
     pub _permit: OwnedSemaphorePermit,
@@ -129,7 +147,7 @@ impl Drop for Relayed {
     fn drop(&mut self) {
         // One whose response was abandoned never becomes ready, and is not reused.
         if let Some(connection) = self.connection.take() {
-            self.lease.0.keep(connection);
+            self.lease.backend.keep(connection);
         }
     }
 }
@@ -148,6 +166,12 @@ impl Body for ResponseBody {
                 let polled = Pin::new(&mut body.inner).poll_frame(cx);
                 body.activity.is_quiet.store(false, Relaxed);
                 body.waiting = polled.is_pending().then(|| body.activity.wait());
+                if let Poll::Ready(Some(Err(error))) = &polled
+                    && ClientError::behind(error).is_none()
+                    && !std::mem::replace(&mut body.is_error, true)
+                {
+                    body.lease.backend.sample.record_break();
+                }
                 polled
             }
         }

@@ -10,7 +10,7 @@ use std::time::Duration;
 use prost::Message;
 use skep_proto::message;
 use skep_proto::route::{self, Route};
-use skep_proto::wire::v2;
+use skep_proto::wire::{self, v2};
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::{TcpListener, UnixStream};
 use tokio::sync::Semaphore;
@@ -21,7 +21,7 @@ use tokio_util::sync::CancellationToken;
 use tokio_util::task::TaskTracker;
 
 use crate::auth::Users;
-use crate::backend::{Backend, Endpoint};
+use crate::backend::{Backend, Endpoint, Target};
 use crate::context::{Config, Context};
 use crate::table::{Certificate, Entry, Table};
 use crate::{metrics, server};
@@ -29,6 +29,8 @@ use crate::{metrics, server};
 /// The size limit of a table: enough for tens of thousands of certificates.
 pub const MAX_MESSAGE_BYTES: usize = 256 << 20;
 const CALL_TIMEOUT: Duration = Duration::from_secs(5);
+/// Keeps a status small while all routes fail.
+const MAX_FAILURES: usize = 1000;
 
 /// A proxy. It accepts connections from its first table on.
 pub struct Proxy {
@@ -97,20 +99,13 @@ impl Proxy {
                 .iter()
                 .map(|it| it.endpoint.task.clone())
                 .collect(),
+            streaming: self.streaming_tasks(),
+            starved: self.starved_services(),
+            samples: self.samples(&command.sampled, command.probe),
+            failures: self.failures(),
             ports: self.ports.clone(),
             release: skep_proto::version::full().to_owned(),
         });
-        let sampled = BTreeSet::from_iter(command.sampled);
-        for (endpoint, backend) in self
-            .backends
-            .iter()
-            .filter(|(it, _)| sampled.contains(&it.task))
-        {
-            let sum = status.samples.entry(endpoint.task.clone()).or_default();
-            let (requests, errors) = backend.sample();
-            sum.requests += requests;
-            sum.errors += errors;
-        }
         if command.probe {
             let (device, entries) = (self.context.config.device.as_deref(), self.entries.iter());
             status.unconnected = entries
@@ -129,6 +124,69 @@ impl Proxy {
             );
         }
         status
+    }
+
+    fn streaming_tasks(&self) -> Vec<String> {
+        let mut owes_response: BTreeMap<&String, bool> = BTreeMap::new();
+        for backend in &self.retired {
+            *owes_response.entry(&backend.endpoint.task).or_default() |= backend.owes_response();
+        }
+        owes_response.retain(|_, owes| !*owes);
+        owes_response.into_keys().cloned().collect()
+    }
+
+    fn starved_services(&self) -> Vec<String> {
+        let entries = self.entries.values();
+        let starved = entries.filter(|entry| entry.balancer.is_starved());
+        let services = BTreeSet::from_iter(starved.map(|entry| &entry.service));
+        services.into_iter().cloned().collect()
+    }
+
+    fn failures(&self) -> BTreeMap<String, v2::RouteFailure> {
+        let failures = self.entries.iter().filter_map(|(url, entry)| {
+            let failure = entry.metrics.last_failure()?;
+            let failure = message!(v2::RouteFailure {
+                status: failure.status.as_u16().into(),
+                age_seconds: failure.at.elapsed().as_secs(),
+                cause: failure.cause,
+            });
+            Some((url.clone(), failure))
+        });
+        failures.take(MAX_FAILURES).collect()
+    }
+
+    /// Reports on tasks, each of which may have several ports.
+    fn samples(&self, tasks: &[String], probes: bool) -> BTreeMap<String, v2::ResponseSample> {
+        let tasks = BTreeSet::from_iter(tasks);
+        let mut samples: BTreeMap<String, v2::ResponseSample> = BTreeMap::new();
+        for (endpoint, backend) in &self.backends {
+            if !tasks.contains(&endpoint.task) {
+                continue;
+            }
+            let sum = samples.entry(endpoint.task.clone()).or_default();
+            let counts = backend.sample.total();
+            sum.requests += counts.requests;
+            sum.errors += counts.errors;
+            sum.refused += counts.refused;
+            sum.reset += counts.reset;
+            sum.unanswered += counts.unanswered;
+            sum.pending += counts.pending;
+
+            match backend.open_for().map(wire::millis) {
+                Some(open) if sum.closed_port == 0 => {
+                    sum.port_ms = Some(sum.port_ms.map_or(open, |other| other.min(open)));
+                }
+                Some(_) => {}
+                None => {
+                    sum.closed_port = endpoint.address.port().into();
+                    sum.port_ms = Some(wire::millis(backend.probed_for()));
+                    if probes {
+                        backend.probe(self.context.config.device.as_deref());
+                    }
+                }
+            }
+        }
+        samples
     }
 
     fn apply(&mut self, change: v2::ProxyTable) {
@@ -174,7 +232,8 @@ impl Proxy {
                 .entry(entry.route.host.clone())
                 .or_default()
                 .push(entry.clone());
-            used.extend(entry.balancer.backends.load().iter().map(Arc::as_ptr));
+            let targets = entry.balancer.targets.load();
+            used.extend(targets.iter().map(|target| Arc::as_ptr(&target.backend)));
         }
         self.context.table.store(Arc::new(table));
         self.version = change.version;
@@ -208,23 +267,26 @@ impl Proxy {
             format!("{},port=1,wait=0s", url.replacen("https:", "http:", 1)).parse()
         });
         let (route, old) = (route.ok()?, old.filter(|it| it.service == new.service));
-        let backends = new.backends.into_iter().filter_map(|it| {
+        let targets = new.backends.into_iter().filter_map(|it| {
             let endpoint = Endpoint {
                 task: it.task,
                 address: it.address.parse().ok()?,
                 h2c: it.h2c,
             };
-            Some(
-                self.backends
-                    .entry(endpoint)
-                    .or_insert_with_key(|it| Arc::new(Backend::new(it.clone())))
-                    .clone(),
-            )
+            let backend = self
+                .backends
+                .entry(endpoint)
+                .or_insert_with_key(|it| Arc::new(Backend::new(it.clone())));
+            backend.trial_requests.store(it.trial_requests, Relaxed);
+            Some(Target {
+                backend: backend.clone(),
+                strip: it.strip.unwrap_or(route.strip),
+            })
         });
         let (balancer, metrics) = old
             .map(|it| (it.balancer.clone(), it.metrics.clone()))
             .unwrap_or_default();
-        balancer.backends.store(Arc::new(backends.collect()));
+        balancer.set_targets(targets.collect());
         balancer
             .expects_backends
             .store(new.expects_backends, Relaxed);

@@ -1,20 +1,23 @@
 //! Sends a request to a task, and to another one as long as it cannot have had an effect.
 
-use std::error::Error;
+use std::io;
 use std::sync::Arc;
 use std::sync::atomic::Ordering::Relaxed;
 use std::time::{Duration, Instant};
 
 use http::header::{HOST, TRANSFER_ENCODING, UPGRADE};
+use http::uri::PathAndQuery;
 use http::{HeaderValue, Request, Response, StatusCode, Uri, Version};
 use hyper::body::{Body, Incoming};
 use hyper_util::rt::TokioIo;
+use skep_proto::error::with_causes;
 use tokio::sync::OwnedSemaphorePermit;
 
-use crate::backend::{Connection, Lease};
+use crate::backend::{Backend, Connection, Lease};
 use crate::body::{Activity, ClientError, Relayed, RequestBody, ResponseBody, respond};
 use crate::context::Context;
-use crate::headers::remove_hop_by_hop;
+use crate::headers::{PREFIX, remove_hop_by_hop};
+use crate::sample::{Fault, Watch};
 use crate::table::Entry;
 
 /// A body up to this size fits into the receive buffer of a task that does not read it yet.
@@ -23,9 +26,18 @@ const SMALL_BODY_BYTES: u64 = 16 << 10;
 const MAX_REPEATS: u32 = 2;
 const MIN_PAUSE: Duration = Duration::from_millis(10);
 const MAX_PAUSE: Duration = Duration::from_millis(250);
+/// A request counts as unanswered after the route's `wait`, or after this if that is longer.
+const MIN_RESPONSE_TIME: Duration = Duration::from_secs(10);
 
 type Failure = (StatusCode, &'static str);
-const BAD_GATEWAY: Failure = (StatusCode::BAD_GATEWAY, "the task gave no valid response\n");
+const INVALID_URL: Failure = (StatusCode::BAD_REQUEST, "the URL is invalid\n");
+
+/// Records the cause, which is not for the client to see.
+fn bad_gateway(entry: &Entry, backend: &Backend, cause: &str) -> Failure {
+    let cause = format!("task {}: {cause}", backend.endpoint.task);
+    entry.metrics.note_failure(StatusCode::BAD_GATEWAY, cause);
+    (StatusCode::BAD_GATEWAY, "the task gave no valid response\n")
+}
 
 pub(crate) async fn forward(
     context: &Context,
@@ -41,16 +53,25 @@ pub(crate) async fn forward(
     // A gRPC stream may be silent for any time.
     let timeout = (!entry.route.h2c).then_some(context.config.client_timeout);
     let request = request.map(|body| RequestBody::new(body, timeout));
-    let (mut response, connection, lease) = match exchange(context, entry, request).await {
+    let (mut response, connection, mut lease) = match exchange(context, entry, request).await {
         Ok(exchanged) => exchanged,
         Err((status, text)) => return respond(status, text),
     };
-    lease.0.record(response.status().is_server_error());
+    let is_switch = response.status() == StatusCode::SWITCHING_PROTOCOLS;
+    if is_switch && upgrade.is_none() {
+        lease.backend.sample.record(Some(Fault::Reset));
+        let (status, text) = bad_gateway(entry, &lease.backend, "it switched protocols unasked");
+        return respond(status, text);
+    }
+    let is_error = response.status().is_server_error();
+    lease
+        .backend
+        .sample
+        .record(is_error.then_some(Fault::Status));
+    lease.start_response();
+
     *response.version_mut() = Version::HTTP_11;
-    if response.status() == StatusCode::SWITCHING_PROTOCOLS {
-        let Some(client) = upgrade else {
-            return respond(BAD_GATEWAY.0, BAD_GATEWAY.1);
-        };
+    if let Some(client) = upgrade.filter(|_| is_switch) {
         let task = hyper::upgrade::on(&mut response);
         context.clients.spawn(async move {
             if let Ok((client, task)) = tokio::try_join!(client, task) {
@@ -71,6 +92,7 @@ pub(crate) async fn forward(
             inner,
             connection: Some(connection),
             lease,
+            is_error,
             activity: activity.clone(),
             waiting: None,
             _permit: permit,
@@ -83,32 +105,49 @@ async fn exchange(
     entry: &Entry,
     mut request: Request<RequestBody>,
 ) -> Result<(Response<Incoming>, Connection, Lease), Failure> {
-    let is_safe = request.method().is_safe() && request.body().is_end_stream();
-    let streams = request.headers().contains_key(UPGRADE)
-        || request
-            .body()
-            .size_hint()
-            .upper()
-            .is_none_or(|it| it > SMALL_BODY_BYTES);
-    let (start, mut repeats) = (Instant::now(), 0);
+    let address = Address::of(&request).ok_or(INVALID_URL)?;
+    let (mut attempts, mut repeats) = (Attempts::new(context, entry, &request), 0);
     loop {
-        let (mut connection, lease) = connect(context, entry, start, streams, is_safe).await?;
-        set_protocol(&mut request, lease.0.endpoint.h2c).ok_or(BAD_GATEWAY)?;
-        let (head, body) = request.into_parts();
-        let copy = (is_safe && repeats < MAX_REPEATS).then(|| head.clone());
-        let mut error = match connection.send(Request::from_parts(head, body)).await {
-            Ok(response) => return Ok((response, connection, lease)),
+        let (mut connection, lease) = attempts.connect().await?;
+        let backend = &lease.backend;
+        address
+            .apply(&mut request, entry, &lease)
+            .ok_or(INVALID_URL)?;
+        let (head, mut body) = request.into_parts();
+        let copy = (attempts.is_safe && repeats < MAX_REPEATS).then(|| head.clone());
+
+        let limit = entry.route.wait.max(MIN_RESPONSE_TIME);
+        let watch = backend.is_on_trial().then(|| backend.sample.watch(limit));
+        if let Some(watch) = &watch {
+            body.response_timer = watch.timer();
+        }
+        let sent = connection.send(Request::from_parts(head, body)).await;
+        watch.into_iter().for_each(Watch::end);
+        let mut error = match sent {
+            Ok(response) => {
+                backend.note_response(&connection);
+                return Ok((response, connection, lease));
+            }
             Err(error) => error,
         };
+
         let unsent = error.take_message();
-        if let Some(ClientError(status)) = error.error().source().and_then(|it| it.downcast_ref()) {
+        if let Some(ClientError(status)) = ClientError::behind(error.error()) {
             return Err((*status, "the body of the request is incomplete\n"));
         }
-        let failed_before = lease.0.penalize();
+        let was_idle = backend.note_closed(&connection);
+        let can_retry = unsent.is_some() || copy.is_some();
+        let cause = with_causes(error.error());
+        attempts.note_failure(
+            backend,
+            (!was_idle || !can_retry).then_some(Fault::Reset),
+            &cause,
+        );
+        let failed_before = !was_idle && backend.penalize();
         request = match (unsent, copy) {
             (Some(unsent), _) => {
                 if failed_before {
-                    pause(entry, start).await?;
+                    attempts.pause().await?;
                 }
                 unsent
             }
@@ -116,81 +155,151 @@ async fn exchange(
                 repeats += 1;
                 Request::from_parts(head, RequestBody::default())
             }
-            (None, None) => {
-                lease.0.record(true);
-                return Err(BAD_GATEWAY);
-            }
+            (None, None) => return Err(bad_gateway(entry, backend, &cause)),
         };
     }
 }
 
-async fn connect(
-    context: &Context,
-    entry: &Entry,
+/// The attempts to deliver one request.
+struct Attempts<'a> {
+    context: &'a Context,
+    entry: &'a Entry,
     start: Instant,
-    streams: bool,
+    /// Whether the request may be sent twice.
     is_safe: bool,
-) -> Result<(Connection, Lease), Failure> {
-    let mut attempts = 0;
-    loop {
-        if let Some(lease) = entry.balancer.pick() {
-            if let Some(connection) = lease.0.reuse(streams, is_safe) {
-                return Ok((connection, lease));
-            }
-            // Boxed, because most requests do not need this large future.
-            if let Ok(connection) =
-                Box::pin(lease.0.connect(context.config.device.as_deref(), streams)).await
-            {
-                return Ok((connection, lease));
-            }
-            lease.0.penalize();
+    streams: bool,
+    /// The tasks whose error the request is already.
+    blamed: Vec<Arc<Backend>>,
+    last_failure: Option<String>,
+}
+
+impl<'a> Attempts<'a> {
+    fn new(context: &'a Context, entry: &'a Entry, request: &Request<RequestBody>) -> Self {
+        let length = request.body().size_hint().upper();
+        Self {
+            context,
+            entry,
+            start: Instant::now(),
+            is_safe: request.method().is_safe() && request.body().is_end_stream(),
+            streams: request.headers().contains_key(UPGRADE)
+                || length.is_none_or(|length| length > SMALL_BODY_BYTES),
+            blamed: Vec::new(),
+            last_failure: None,
         }
-        attempts += 1;
-        // Even a route that does not wait tries other tasks.
-        if attempts > MAX_REPEATS {
-            pause(entry, start).await?;
+    }
+
+    /// A request is an error of each task that fails it, whatever another task does with it.
+    fn note_failure(&mut self, backend: &Arc<Backend>, fault: Option<Fault>, cause: &str) {
+        self.last_failure = Some(format!("task {}: {cause}", backend.endpoint.task));
+        if fault.is_some() && !self.blamed.iter().any(|known| Arc::ptr_eq(known, backend)) {
+            self.blamed.push(backend.clone());
+            backend.sample.record(fault);
         }
+    }
+
+    async fn connect(&mut self) -> Result<(Connection, Lease), Failure> {
+        // The other idle connections may be as stale as one that has just failed.
+        let (may_reuse, mut attempts) = (self.last_failure.is_none(), 0);
+        let device = self.context.config.device.as_deref();
+        loop {
+            if let Some(lease) = self.entry.balancer.pick(self.last_failure.is_some()) {
+                let backend = &lease.backend;
+                if may_reuse && let Some(connection) = backend.reuse(self.streams, self.is_safe) {
+                    return Ok((connection, lease));
+                }
+                // Boxed, because most requests do not need this large future.
+                let connected = Box::pin(backend.connect(device, self.streams)).await;
+                let error = match connected {
+                    Ok(connection) => return Ok((connection, lease)),
+                    Err(error) => error,
+                };
+                // A task that is still starting is judged by its port, and silence is a fault of its node.
+                let has_refused = error.kind() == io::ErrorKind::ConnectionRefused
+                    && backend.open_for().is_some();
+                self.note_failure(
+                    backend,
+                    has_refused.then_some(Fault::Refused),
+                    &error.to_string(),
+                );
+                backend.penalize();
+            }
+            attempts += 1;
+            // Even a route that does not wait tries other tasks.
+            if attempts > MAX_REPEATS {
+                self.pause().await?;
+            }
+        }
+    }
+
+    /// Waits before the next attempt, or fails if the request has waited long enough.
+    async fn pause(&self) -> Result<(), Failure> {
+        let (entry, waited) = (self.entry, self.start.elapsed());
+        if waited >= entry.route.wait || !entry.balancer.expects_backends.load(Relaxed) {
+            let status = StatusCode::SERVICE_UNAVAILABLE;
+            let cause = self.last_failure.as_deref().unwrap_or("no task runs");
+            entry.metrics.note_failure(status, cause.to_owned());
+            return Err((status, "no task of the service is available\n"));
+        }
+        tokio::time::sleep((waited / 4).clamp(MIN_PAUSE, MAX_PAUSE)).await;
+        Ok(())
     }
 }
 
-/// Waits before the next attempt, or fails if the request has waited long enough.
-async fn pause(entry: &Entry, start: Instant) -> Result<(), Failure> {
-    let waited = start.elapsed();
-    if waited >= entry.route.wait || !entry.balancer.expects_backends.load(Relaxed) {
-        return Err((
-            StatusCode::SERVICE_UNAVAILABLE,
-            "no task of the service is available\n",
-        ));
-    }
-    tokio::time::sleep((waited / 4).clamp(MIN_PAUSE, MAX_PAUSE)).await;
-    Ok(())
+/// What a request asks for. Each attempt writes it anew, as the version of its task expects it.
+struct Address {
+    host: HeaderValue,
+    target: PathAndQuery,
+    /// What a trusted proxy has stripped.
+    prefix: Option<HeaderValue>,
 }
 
-/// HTTP/2 has the host in the URI, and HTTP/1.1 in a header. The request may be in either form.
-fn set_protocol(request: &mut Request<RequestBody>, h2c: bool) -> Option<()> {
-    let target = request.uri().path_and_query()?.clone();
-    let host = match request.headers_mut().remove(HOST) {
-        Some(host) => host,
-        None => request.uri().authority()?.as_str().parse().ok()?,
-    };
-    if h2c {
-        *request.uri_mut() = Uri::builder()
-            .scheme("http")
-            .authority(host.as_bytes())
-            .path_and_query(target)
-            .build()
-            .ok()?;
-        *request.version_mut() = Version::HTTP_2;
-        return Some(());
+impl Address {
+    fn of(request: &Request<RequestBody>) -> Option<Self> {
+        Some(Self {
+            host: request.headers().get(HOST)?.clone(),
+            target: request.uri().path_and_query()?.clone(),
+            prefix: request.headers().get(PREFIX).cloned(),
+        })
     }
-    request.headers_mut().insert(HOST, host);
-    // Otherwise hyper would drop such a body of a GET request.
-    if !request.body().is_end_stream() && request.body().size_hint().exact().is_none() {
-        request
-            .headers_mut()
-            .insert(TRANSFER_ENCODING, HeaderValue::from_static("chunked"));
+
+    fn apply(
+        &self,
+        request: &mut Request<RequestBody>,
+        entry: &Entry,
+        lease: &Lease,
+    ) -> Option<()> {
+        let (mut target, mut prefix) = (self.target.clone(), self.prefix.clone());
+        if lease.strip {
+            let rest = self.target.as_str().strip_prefix(entry.route.prefix())?;
+            target = format!("/{}", rest.trim_start_matches('/')).parse().ok()?;
+            prefix = Some(entry.route.prefix().parse().ok()?);
+        }
+        match prefix {
+            Some(prefix) => request.headers_mut().insert(PREFIX, prefix),
+            None => request.headers_mut().remove(PREFIX),
+        };
+
+        // HTTP/2 has the host in the URI, and HTTP/1.1 in a header.
+        if lease.backend.endpoint.h2c {
+            request.headers_mut().remove(HOST);
+            *request.uri_mut() = Uri::builder()
+                .scheme("http")
+                .authority(self.host.as_bytes())
+                .path_and_query(target)
+                .build()
+                .ok()?;
+            *request.version_mut() = Version::HTTP_2;
+            return Some(());
+        }
+        request.headers_mut().insert(HOST, self.host.clone());
+        // Otherwise hyper would drop such a body of a GET request.
+        if !request.body().is_end_stream() && request.body().size_hint().exact().is_none() {
+            request
+                .headers_mut()
+                .insert(TRANSFER_ENCODING, HeaderValue::from_static("chunked"));
+        }
+        *request.uri_mut() = target.into();
+        *request.version_mut() = Version::HTTP_11;
+        Some(())
     }
-    *request.uri_mut() = target.into();
-    *request.version_mut() = Version::HTTP_11;
-    Some(())
 }

@@ -13,7 +13,9 @@ mod headers;
 mod metrics;
 mod process;
 mod request;
+mod sample;
 mod server;
+mod socket;
 mod table;
 
 pub use context::Config;

@@ -1,22 +1,45 @@
-//! Counts responses by route, for Prometheus.
+//! Counts responses by route, for Prometheus, and remembers the last failure.
 
 use std::sync::atomic::AtomicU64;
 use std::sync::atomic::Ordering::Relaxed;
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use http::StatusCode;
+use parking_lot::Mutex;
 
 /// The upper bounds of the latency buckets, in seconds.
 const BOUNDS: [f64; 8] = [0.005, 0.025, 0.1, 0.25, 0.5, 1.0, 2.5, 10.0];
+/// For how long a failure is of interest.
+const FAILURE_KEPT: Duration = Duration::from_secs(600);
 
 #[derive(Default)]
 pub(crate) struct RouteMetrics {
     buckets: [AtomicU64; BOUNDS.len() + 1],
     micros: AtomicU64,
     errors: AtomicU64,
+    last_failure: Mutex<Option<LastFailure>>,
+}
+
+/// A response with 5xx that the proxy has made up.
+#[derive(Clone)]
+pub(crate) struct LastFailure {
+    pub status: StatusCode,
+    pub cause: String,
+    pub at: Instant,
 }
 
 impl RouteMetrics {
+    pub fn note_failure(&self, status: StatusCode, cause: String) {
+        let at = Instant::now();
+        *self.last_failure.lock() = Some(LastFailure { status, cause, at });
+    }
+
+    pub fn last_failure(&self) -> Option<LastFailure> {
+        let mut failure = self.last_failure.lock();
+        failure.take_if(|failure| failure.at.elapsed() > FAILURE_KEPT);
+        failure.clone()
+    }
+
     pub fn record(&self, status: StatusCode, took: Duration) {
         self.buckets[BOUNDS.partition_point(|it| *it < took.as_secs_f64())].fetch_add(1, Relaxed);
         self.micros

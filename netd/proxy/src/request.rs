@@ -114,7 +114,9 @@ impl Client {
             );
         }
         let Ok(permit) = self.context.requests.clone().try_acquire_owned() else {
-            return respond(StatusCode::SERVICE_UNAVAILABLE, "too many requests\n");
+            let (status, cause) = (StatusCode::SERVICE_UNAVAILABLE, "too many requests");
+            found.entry.metrics.note_failure(status, cause.to_owned());
+            return respond(status, format!("{cause}\n"));
         };
         if self.rewrite(&mut request, found).is_none() {
             return respond(StatusCode::BAD_REQUEST, "the URL is invalid\n");
@@ -147,15 +149,6 @@ impl Client {
         if let Some(protocol) = upgrade {
             headers.insert(UPGRADE, protocol);
             headers.insert(CONNECTION, HeaderValue::from_static("Upgrade"));
-        }
-        if route.strip {
-            headers.insert(headers::PREFIX, route.prefix().parse().ok()?);
-            let rest = request
-                .uri()
-                .path_and_query()?
-                .as_str()
-                .strip_prefix(route.prefix())?;
-            *request.uri_mut() = format!("/{}", rest.trim_start_matches('/')).parse().ok()?;
         }
         Some(())
     }

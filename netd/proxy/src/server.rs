@@ -12,16 +12,16 @@ use hyper_util::rt::{TokioExecutor, TokioIo, TokioTimer};
 use rustls::ServerConfig;
 use rustls::crypto::aws_lc_rs;
 use socket2::SockRef;
-use tokio::io::{AsyncRead, AsyncWrite, AsyncWriteExt};
+use tokio::io::{AsyncRead, AsyncWrite, AsyncWriteExt, copy, sink};
 use tokio::net::{TcpListener, TcpStream};
 use tokio::sync::Semaphore;
 use tokio::time::{sleep, timeout};
 use tokio_rustls::TlsAcceptor;
 
-use crate::backend::configure;
 use crate::context::{BUFFER_BYTES, Context};
 use crate::headers::Peer;
 use crate::request::Client;
+use crate::socket::configure;
 use crate::table::Resolver;
 
 /// Also the lifetime of a connection above the limit.
@@ -33,6 +33,8 @@ const MAX_STREAMS: u32 = 100;
 pub(crate) const ACCEPT_RETRY: Duration = Duration::from_millis(50);
 /// The time for the last bytes to a client that is too slow.
 const CLOSE_TIMEOUT: Duration = Duration::from_secs(1);
+/// The time for a client to notice a response that came before the end of its body.
+const LINGER_TIMEOUT: Duration = Duration::from_secs(5);
 const TIMED_OUT: &[u8] =
     b"HTTP/1.1 408 Request Timeout\r\nconnection: close\r\ncontent-length: 0\r\n\r\n";
 
@@ -146,12 +148,18 @@ async fn serve(
         .serve_connection(io, service)
         .with_upgrades();
     let ended = drive(&client, &mut connection, |it| it.graceful_shutdown()).await;
-    if ended.is_err_and(|it| it.is_timeout())
-        && let Some(parts) = connection.into_parts().filter(|it| !it.read_buf.is_empty())
-    {
-        let mut stream = parts.io.into_inner();
-        timeout(CLOSE_TIMEOUT, stream.write_all(TIMED_OUT)).await??;
-        timeout(CLOSE_TIMEOUT, stream.shutdown()).await??;
+    let Some(parts) = connection.into_parts() else {
+        return Ok(());
+    };
+    let mut stream = parts.io.into_inner();
+    match ended {
+        // Closing with unread data would reset the connection, and the client might lose its response.
+        Ok(()) => drop(timeout(LINGER_TIMEOUT, copy(&mut stream, &mut sink())).await),
+        Err(error) if error.is_timeout() && !parts.read_buf.is_empty() => {
+            timeout(CLOSE_TIMEOUT, stream.write_all(TIMED_OUT)).await??;
+            timeout(CLOSE_TIMEOUT, stream.shutdown()).await??;
+        }
+        Err(_) => {}
     }
     Ok(())
 }

@@ -92,7 +92,7 @@ impl fmt::Debug for Resolver {
 
 impl ResolvesServerCert for Resolver {
     fn resolve(&self, hello: ClientHello<'_>) -> Option<Arc<CertifiedKey>> {
-        let (table, host) = (self.0.load(), hello.server_name()?);
+        let (table, host) = (self.0.load(), hello.server_name()?.trim_end_matches('.'));
         let all = &table.certificates;
         let found = all.get(host).or_else(|| all.get(&wildcard(host)?))?;
         found.parsed.get_or_init(|| found.parse()).clone()

@@ -48,6 +48,9 @@ async fn a_sent_request_is_repeated_only_if_it_is_safe() {
         let mut client = it.start(method, "a/", "").await;
         Wire::accept(&crashing).await.message().await;
         has(&client.message().await, expected);
+        let failures = it.proxy.execute(Default::default()).await.failures;
+        let is_named = |url| failures[url].cause.contains(&address.to_string());
+        assert_eq!(failures.keys().any(is_named), method != "GET");
     }
 }
 
@@ -66,5 +69,24 @@ async fn a_silent_task_gets_no_more_requests_and_connections_are_reused() {
         task.send(OK).await;
         has(&client.message().await, " 200 ");
         client.request("GET", "a/", "").await;
+    }
+}
+
+#[tokio::test]
+async fn the_refusal_of_an_unread_upload_reaches_its_client() {
+    let (mut it, (listener, address)) = (Fixture::new().await, listen().await);
+    it.route("http://a", &[address]).await;
+    let body = "x".repeat(4 << 20);
+    for _ in 0..5 {
+        let length = format!("content-length: {}\r\n", body.len());
+        let mut client = it.start("PUT", "a/", &length).await;
+        let refuse = async {
+            let mut task = Wire::accept(&listener).await;
+            task.until("\r\n\r\n").await;
+            task.send("HTTP/1.1 413 X\r\ncontent-length: 0\r\n\r\n")
+                .await;
+        };
+        tokio::join!(client.send(&body), refuse);
+        has(&client.message().await, " 413 ");
     }
 }

@@ -31,6 +31,8 @@ pub struct Fixture {
     /// What the next change has besides its route.
     pub next: v2::ProxyTable,
     pub users: String,
+    /// Changes each backend of the next routes.
+    pub edit_backend: Box<dyn Fn(&mut v2::ProxyBackend)>,
 }
 
 impl Fixture {
@@ -47,17 +49,20 @@ impl Fixture {
             https,
             next: message!(v2::ProxyTable { https_port: 8443 }),
             users: String::new(),
+            edit_backend: Box::new(|_| {}),
         }
     }
 
     /// Adds or replaces a route. A task's id is its address.
     pub async fn route(&mut self, text: &str, tasks: &[SocketAddr]) -> v2::ProxyStatus {
         let backends = tasks.iter().map(|it| {
-            message!(v2::ProxyBackend {
+            let mut backend = message!(v2::ProxyBackend {
                 task: it.to_string(),
                 address: it.to_string(),
                 h2c: text.contains("h2c")
-            })
+            });
+            (self.edit_backend)(&mut backend);
+            backend
         });
         let text = format!("{text},port=1");
         let url = text.split(',').next().unwrap().to_owned();
@@ -78,6 +83,28 @@ impl Fixture {
                 table: Some(self.next.clone())
             }))
             .await
+    }
+
+    /// Probes a task until its sample `holds`, and returns that.
+    pub async fn sample_when(
+        &mut self,
+        task: SocketAddr,
+        holds: impl Fn(&v2::ResponseSample) -> bool,
+    ) -> v2::ResponseSample {
+        let command = message!(v2::ProxyCommand {
+            sampled: vec![task.to_string()],
+            probe: true
+        });
+        soon(async {
+            loop {
+                let sample = self.proxy.execute(command.clone()).await.samples[&task.to_string()];
+                if holds(&sample) {
+                    return sample;
+                }
+                tokio::time::sleep(Duration::from_millis(5)).await;
+            }
+        })
+        .await
     }
 
     pub async fn until_drained(&mut self) {

@@ -7,3 +7,4 @@ mod fixture;
 mod limits;
 mod protocols;
 mod routing;
+mod updates;
