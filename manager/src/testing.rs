@@ -1,5 +1,7 @@
 //! What the simulation needs in order to drive a leader's decisions. It is no part of the API, and may change in any release.
 
+use skep_proto::ids::TaskId;
+
 pub use crate::api::volumes::list::own_copies;
 pub use crate::decision::{
     Call, CallError, CallId, CopyReports, ErrorKind, MoveStep, Observations, OrderError, Output,
@@ -7,6 +9,8 @@ pub use crate::decision::{
 };
 use crate::leader::LiveState;
 pub use crate::leader::decide::{Actions, Decider};
+pub use crate::plan::routes::trial::Ports;
+use crate::plan::routes::trial::TaskReport;
 use crate::plan::{self, Ids, Plan, Scope};
 use crate::routes::ProxyReport;
 use crate::state::State;
@@ -18,6 +22,24 @@ pub fn listening(report: ProxyReport) -> ProxyReport {
         listens: true,
         ..report
     }
+}
+
+/// Adds the state of a task's ports to a report, and the number of its requests that wait for a response.
+pub fn report_task(report: &mut ProxyReport, task: TaskId, ports: Ports, pending: u64) {
+    let details = TaskReport {
+        ports,
+        refused: 0,
+        reset: 0,
+        unanswered: 0,
+        pending,
+    };
+    report.tasks.insert(task, details);
+}
+
+/// Adds to a report that the requests of a service find no backend, and which of its busy tasks have only streams.
+pub fn report_starvation(report: &mut ProxyReport, service: &str, streaming: &[TaskId]) {
+    report.starved.insert(service.to_owned());
+    report.streaming.extend(streaming);
 }
 
 /// Adds the nodes that would not start a task at `now`, as the runner does.

@@ -210,6 +210,8 @@ pub enum ClusterFeature {
     ReturningTasks,
     /// The containers of a silent node keep their traffic while its peers reach them.
     ServingNodes,
+    /// A node's proxy reports whether the new tasks of an update accept connections.
+    RouteTrials,
 }
 
 impl ClusterFeature {
@@ -222,6 +224,7 @@ impl ClusterFeature {
             Self::HostProblemEvents => 7,
             Self::RebootDrills => 7,
             Self::Routes => 7,
+            Self::RouteTrials => 8,
             Self::ImagePulls => 7,
             Self::TaskOverrides => 7,
             Self::ScheduledJobs | Self::PlacementOptions | Self::SecretVariables => 7,
@@ -257,6 +260,7 @@ impl fmt::Display for ClusterFeature {
             Self::HostProblemEvents => "events for host problems",
             Self::RebootDrills => "reboot drills",
             Self::Routes => "routes",
+            Self::RouteTrials => "checks of new tasks by the proxies",
             Self::ImagePulls => "pulls ahead of an update",
             Self::TaskOverrides => "changes to the containers of tasks",
             Self::SecretVariables => "secrets as variables",

@@ -6,4 +6,5 @@ pub mod canaries;
 pub mod ci_job;
 pub mod interruptions;
 pub mod outcomes;
+pub mod routed;
 pub mod updates;

@@ -55,9 +55,11 @@ fn a_ratio_of_failures_is_tolerated() {
 }
 
 #[test]
-fn a_failed_update_that_cannot_roll_back_pauses_and_reports_why() {
-    pauses_after_losing_port_80("port 80/tcp", |other| other.ports = published(80));
-    pauses_after_losing_port_80("port 80 is used for routes", |other| {
+fn a_rollback_leaves_out_a_port_that_was_taken_and_reports_why() {
+    rolls_back_without_port_80("service \"other\" publishes it", |other| {
+        other.ports = published(80)
+    });
+    rolls_back_without_port_80("it is used for routes", |other| {
         other
             .labels
             .insert("skep.route".into(), "http://a.test,port=1".into());
@@ -68,7 +70,7 @@ fn published(port: u16) -> Vec<skep_proto::spec::PortSpec> {
     vec![builders::publish(Some(port), PublishMode::Ingress)]
 }
 
-fn pauses_after_losing_port_80(reason: &str, take_port: fn(&mut ServiceSpec)) {
+fn rolls_back_without_port_80(reason: &str, take_port: fn(&mut ServiceSpec)) {
     let spec = ServiceSpec {
         ports: published(80),
         update: UpdateConfig {
@@ -90,14 +92,13 @@ fn pauses_after_losing_port_80(reason: &str, take_port: fn(&mut ServiceSpec)) {
     bench.step_workers();
     bench.settle();
     bench.fail_new();
-    let update = bench.update();
-    assert_eq!(update.state, UpdateState::Paused);
+    let service = bench.service();
+    assert_eq!(bench.update().state, UpdateState::RollbackStarted);
+    assert_eq!((service.spec.task.force, service.spec.ports.len()), (0, 0));
+    let why = &service.history.last().unwrap().why;
     assert!(
-        update
-            .message
-            .contains(&format!("it cannot be rolled back: {reason}")),
-        "{}",
-        update.message
+        why.contains(&format!("leaves out port 80: {reason}")),
+        "{why}"
     );
 }
 

@@ -56,6 +56,7 @@ mod replan_triggers;
 mod returning;
 mod rollouts;
 mod roots;
+mod routed_updates;
 mod routes;
 mod schedules;
 mod seeds;

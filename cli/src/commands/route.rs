@@ -28,6 +28,8 @@ struct RouteRow {
     /// In RFC 3339, or empty.
     expires: String,
     message: String,
+    /// The last 502 or 503 of a proxy.
+    failure: String,
 }
 
 const COLUMNS: &[Column<RouteRow>] = &[
@@ -36,7 +38,10 @@ const COLUMNS: &[Column<RouteRow>] = &[
     ("BACKENDS", |row, _| row.backends.len().to_string()),
     ("CERTIFICATE", |row, _| row.certificate.clone()),
     ("EXPIRES", |row, _| row.expires.clone()),
-    ("MESSAGE", |row, width| width.reason(&row.message)),
+    ("MESSAGE", |row, width| {
+        let parts = [&*row.message, &*row.failure].into_iter();
+        width.reason(&Vec::from_iter(parts.filter(|part| !part.is_empty())).join("; "))
+    }),
 ];
 
 pub(super) async fn run(client: &Client, command: RouteCommand) -> anyhow::Result<ExitCode> {
@@ -54,6 +59,7 @@ pub(super) async fn run(client: &Client, command: RouteCommand) -> anyhow::Resul
                     .map(rows::time)
                     .unwrap_or_default(),
                 message: it.message,
+                failure: it.failure,
             });
             output::named(&Vec::from_iter(rows), COLUMNS, |row| &row.url, &args)?;
             warn(&listed.warnings);

@@ -34,7 +34,7 @@ impl Routing for Control {
         let state = self.read().await?;
         let served = routes::served(&state);
         let wanted = certificates::wanted(&state, &served);
-        let mut backends = BTreeMap::new();
+        let (mut backends, reports) = (BTreeMap::new(), self.live.proxies().reports());
         let entries = served.routes.iter().map(|(service, route)| {
             let backends = backends
                 .entry(service.id)
@@ -57,6 +57,9 @@ impl Routing for Control {
                 issuer: order.map_or("", |it| it.issuer.word()).to_owned(),
                 expires_ms: issued.map(|it| it.not_after.unix_millis()),
                 message: message.unwrap_or_default(),
+                failure: reports
+                    .last_failure(&state, &route.url())
+                    .unwrap_or_default(),
             })
         });
         let mut routes = Vec::from_iter(entries);
@@ -76,7 +79,16 @@ impl Routing for Control {
         &self,
         request: Request<v2::UpdateRouteSettingsRequest>,
     ) -> RpcResult<v2::UpdateRouteSettingsResponse> {
-        let message = request.get_ref();
+        let mut message = request.into_inner();
+        if let Some(roots) = message
+            .settings
+            .get_mut("acme-root")
+            .filter(|it| !it.is_empty())
+        {
+            let invalid = |why| Status::invalid_argument(format!("--acme-root: {why}"));
+            pem::certificates(roots.as_bytes()).map_err(invalid)?;
+            *roots = pem::normalized(roots.as_bytes());
+        }
         let change = |state: &State| {
             let old = state.route_settings();
             let new = Settings::clone(old)
@@ -146,6 +158,7 @@ impl Control {
                 .routed()
                 .flat_map(|(it, _)| routes::warnings(state, it)),
         );
+        warnings.extend(certificates::from_other_directories(state, served));
         if !served.routes.is_empty() {
             let reports = self.live.proxies().reports();
             warnings.extend(reports.errors(state, 0));

@@ -4,9 +4,11 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use skep_proto::file::FileId;
 use skep_proto::ids::{NetworkId, NodeId, ServiceId, TaskId};
-use skep_proto::task::{Slot, TaskState};
+use skep_proto::service::Service;
+use skep_proto::task::{Slot, Task, TaskState};
 use skep_proto::time::{ClusterTime, WallTime};
 
+use super::routes::trial::Trial;
 use super::stop::{Conditions, Guard};
 use super::{Ids, Inputs, Liveness, MAX_CHANGES_SIZE, MAX_PASS_OBJECTS, Scope};
 use crate::record::change_size;
@@ -104,8 +106,15 @@ impl<'a> Draft<'a> {
     }
 
     /// Why the responses of its new tasks fail the update of a service.
-    pub(super) fn too_many_errors(&self, service: &skep_proto::service::Service) -> Option<String> {
+    pub(super) fn too_many_errors(&self, service: &Service) -> Option<String> {
         self.proxies?.too_many_errors(&self.state, service)
+    }
+
+    /// What the proxies make of a new task.
+    pub(super) fn route_trial(&self, service: &Service, task: &Task) -> Trial {
+        self.proxies.map_or(Trial::Passed, |reports| {
+            reports.trial(&self.state, service, task)
+        })
     }
 
     /// Applies a change to the draft. A rejected change is skipped, and the next pass sees the cause.

@@ -2,13 +2,14 @@
 
 pub(crate) mod proxies;
 mod traefik;
+pub(crate) mod trial;
 pub(crate) mod validate;
+mod versions;
 
-use std::collections::BTreeMap;
 use std::net::{Ipv4Addr, SocketAddrV4};
 use std::sync::Arc;
 
-use skep_proto::ids::TaskId;
+use skep_proto::ids::{ServiceId, TaskId};
 use skep_proto::route::Route;
 use skep_proto::service::Service;
 use skep_proto::spec::ServiceSpec;
@@ -16,10 +17,12 @@ use skep_proto::task::{Task, TaskState};
 use skep_proto::view::EndpointState;
 
 use crate::state::State;
-use crate::state::routes::{collide, have_same_routes, labelled};
-pub use proxies::{ProxyReport, ProxyReports, sampled_tasks};
+use crate::state::routes::{collide, labelled};
+pub use proxies::{ProxyReport, ProxyReports};
 pub(crate) use proxies::{is_routed, runs_proxy};
+pub use trial::sampled_tasks;
 pub(crate) use validate::{check_ports, check_service, warnings};
+use versions::Versions;
 
 /// The routes of a cluster.
 #[derive(Default)]
@@ -29,6 +32,8 @@ pub struct Served {
     pub routes: Vec<(Arc<Service>, Route)>,
     /// Why the routers in the Traefik labels of these services are left out.
     pub refused: Vec<(Arc<Service>, String)>,
+    /// The services whose earlier version has a part in `routes`, until their update finishes.
+    pub(crate) unfinished: Vec<ServiceId>,
 }
 
 /// A task that gets the requests of a route.
@@ -40,6 +45,8 @@ pub struct Backend {
     pub address: SocketAddrV4,
     /// Whether it speaks HTTP/2.
     pub h2c: bool,
+    /// Whether it expects paths without the route's prefix.
+    pub(crate) strip: bool,
 }
 
 /// The routes that a spec asks for, in either way.
@@ -74,10 +81,11 @@ pub fn served(state: &State) -> Served {
             .refused
             .extend(read.warnings.into_iter().map(|it| (service.clone(), it)));
     }
+    versions::keep_earlier_routes(state, &mut served);
     served
 }
 
-/// Returns the backends of a route. During an update, a task is reached at the port of its own version.
+/// Returns the backends of a route. During an update, a task is reached as its own version of the route says.
 pub fn backends(state: &State, service: &Service, route: &Route) -> Vec<Backend> {
     Backends::of(state, service).of_route(route).collect()
 }
@@ -85,8 +93,7 @@ pub fn backends(state: &State, service: &Service, route: &Route) -> Vec<Backend>
 /// The live tasks of a service. Take them once for all its routes.
 pub(crate) struct Backends {
     tasks: Vec<LiveTask>,
-    /// The routes of each earlier task spec whose labels differ, by host.
-    earlier: BTreeMap<u64, BTreeMap<String, Vec<Route>>>,
+    versions: Versions,
 }
 
 struct LiveTask {
@@ -97,65 +104,33 @@ struct LiveTask {
 
 impl Backends {
     pub(crate) fn of(state: &State, service: &Service) -> Self {
-        let (mut tasks, mut earlier) = (Vec::new(), BTreeMap::new());
-        for task in state.tasks_of(service.id) {
-            let is_live = state.endpoint(task) == Some(EndpointState::Live);
-            let Some(address) = ingress_address(state, task).filter(|_| is_live) else {
-                continue;
-            };
-            let (id, template) = (task.id, task.template);
-            tasks.push(LiveTask {
-                id,
-                template,
-                address,
-            });
-            if template != service.template {
-                earlier
-                    .entry(template)
-                    .or_insert_with(|| earlier_routes(state, service, template));
-            }
+        let live = state
+            .tasks_of(service.id)
+            .filter(|task| state.endpoint(task) == Some(EndpointState::Live));
+        let tasks = live.filter_map(|task| {
+            Some(LiveTask {
+                id: task.id,
+                template: task.template,
+                address: ingress_address(state, task)?,
+            })
+        });
+        Self {
+            tasks: tasks.collect(),
+            versions: Versions::of(state, service),
         }
-        Self { tasks, earlier }
     }
 
     pub(crate) fn of_route<'a>(&'a self, route: &'a Route) -> impl Iterator<Item = Backend> + 'a {
-        self.tasks.iter().map(move |task| {
-            let of_host = self
-                .earlier
-                .get(&task.template)
-                .and_then(|routes| routes.get(&route.host));
-            let earlier = of_host
-                .into_iter()
-                .flatten()
-                .find(|earlier| collide(earlier, route));
-            let own = earlier.unwrap_or(route);
-            Backend {
+        self.tasks.iter().filter_map(move |task| {
+            let own = self.versions.route_of(task.template, route)?;
+            Some(Backend {
                 task: task.id,
                 address: SocketAddrV4::new(task.address, own.port),
                 h2c: own.h2c,
-            }
+                strip: own.strip,
+            })
         })
     }
-}
-
-/// The routes of the last revision with a task spec, by host. It is empty if they are those of the current revision.
-fn earlier_routes(state: &State, service: &Service, template: u64) -> BTreeMap<String, Vec<Route>> {
-    let revision = service.templates.get(&template).and_then(|spec| {
-        service
-            .history
-            .iter()
-            .rfind(|revision| revision.spec.task == **spec)
-    });
-
-    let mut by_host: BTreeMap<String, Vec<Route>> = BTreeMap::new();
-    if let Some(revision) =
-        revision.filter(|revision| !have_same_routes(&revision.spec, &service.spec))
-    {
-        for route in requested(state, &revision.spec) {
-            by_host.entry(route.host.clone()).or_default().push(route);
-        }
-    }
-    by_host
 }
 
 fn ingress_address(state: &State, task: &Task) -> Option<Ipv4Addr> {

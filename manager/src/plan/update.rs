@@ -8,6 +8,7 @@
 mod adopt;
 mod batch;
 mod canary;
+mod conflicts;
 mod failure;
 mod fallback;
 mod first_batch;
@@ -29,6 +30,7 @@ use skep_proto::time::ClusterTime;
 
 use super::draft::Draft;
 use super::orchestrate::{Claim, claim};
+use super::routes::trial::Trial;
 use super::{attempt, restart, scale_down};
 use crate::state::{Change, State};
 
@@ -240,7 +242,8 @@ fn release(draft: &mut Draft<'_>, service: &Service, slots: &[SlotTasks], update
         let over = update.failed.contains(&slot_tasks.slot)
             || current.is_some_and(|task| attempt::has_done_its_work(state, service, task));
         let over = over.then(|| failure::first_end(state, service, slot_tasks.slot));
-        let running = current.and_then(|task| state.times(task.id).running);
+        let reached = current.filter(|task| draft.route_trial(service, task).is_reached());
+        let running = reached.and_then(|task| state.times(task.id).running);
         let ended = current.and_then(|task| {
             let stays = task.status.state.ended() && !restart::tries_again(state, service, task);
             state.times(task.id).ended.filter(|_| stays)
@@ -335,6 +338,7 @@ fn finished(
         let done = passed || task.status.state.ended() || update.failed.contains(&slot_tasks.slot);
         match draft.state.times(task.id).running {
             _ if done => {}
+            _ if draft.route_trial(service, task) != Trial::Passed => return false,
             Some(at) => until = until.max(at.after(update.config.monitor)),
             None => return false,
         }

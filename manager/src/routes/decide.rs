@@ -4,6 +4,7 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
+use skep_proto::ids::ServiceId;
 use skep_proto::level::ClusterFeature;
 use skep_proto::node::Node;
 use skep_proto::route::Issuer;
@@ -25,6 +26,8 @@ const MIN_RETRY_DELAY: Duration = Duration::from_secs(10);
 pub(crate) struct Memory {
     /// What `wanted` was derived from.
     sources: Option<RouteSources>,
+    /// The services whose old tasks had routes of their own then.
+    unfinished: Vec<ServiceId>,
     wanted: BTreeMap<String, Order>,
     attempts: BTreeMap<String, Attempt>,
     /// `None` if the next pass has to examine all certificates.
@@ -94,13 +97,20 @@ fn proxies_serve(state: &State, observed: &Observations) -> bool {
 
 impl Memory {
     fn follow_routes(&mut self, state: &State) {
-        if !self
+        let is_unfinished = |id: &ServiceId| {
+            state
+                .service(*id)
+                .is_some_and(|it| it.unfinished().is_some())
+        };
+        let is_current = self
             .sources
             .as_ref()
-            .is_some_and(|sources| sources.are_current(state))
-        {
+            .is_some_and(|sources| sources.are_current(state));
+        if !is_current || !self.unfinished.iter().all(is_unfinished) {
+            let served = served(state);
             self.sources = Some(state.route_sources());
-            self.wanted = certificates::wanted(state, &served(state));
+            self.wanted = certificates::wanted(state, &served);
+            self.unfinished = served.unfinished;
             self.idle = None;
         }
     }

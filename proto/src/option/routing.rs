@@ -41,7 +41,7 @@ pub(super) const MAX_ERROR_RATE: ServiceOption = ServiceOption {
     value_name: "RATIO",
     validate: |it| unit::share(it).map(drop),
     heading: "Updates and rollbacks",
-    help: "Fail an update whose new tasks answer more than this share of routed requests with 5xx, such as 0.05",
+    help: "Fail an update whose new tasks fail more than this share of routed requests, such as 0.05",
     ..DRAIN
 };
 
@@ -66,7 +66,7 @@ fn count(text: &str) -> Result<u64, String> {
 pub struct RoutingOptions {
     /// How long a stop waits for requests.
     pub drain: Duration,
-    /// The share of 5xx responses above which an update fails, in millionths.
+    /// The share of failed requests above which an update fails, in millionths.
     pub max_error_rate: Option<u32>,
     /// With fewer requests, the error rate is ignored.
     pub min_requests: u64,

@@ -10,19 +10,24 @@ use skep_proto::node::{Node, NodeState};
 use skep_proto::option::{ROUTE, RoutingOptions};
 use skep_proto::rollout::{Outcome, OutcomeState};
 use skep_proto::route::{Route, TRAEFIK_ENABLE};
-use skep_proto::service::Service;
 use skep_proto::spec::ServiceSpec;
-use skep_proto::task::{Task, TaskState};
+use skep_proto::task::Task;
 use skep_proto::time::ClusterTime;
-use skep_proto::unit;
 
 use super::ingress_address;
+use super::trial::TaskReport;
 use crate::state::State;
 
 /// How long the address of a task is kept from reuse for a proxy that does not confirm its removal.
 const RELEASE_TIMEOUT: Duration = Duration::from_secs(300);
 /// The least time that a deploy gives tasks to listen, and a node that is up to answer.
-const MIN_WAIT: Duration = Duration::from_secs(10);
+pub(super) const MIN_WAIT: Duration = Duration::from_secs(10);
+/// The longest drain while it holds up new requests.
+const STARVED_DRAIN: Duration = Duration::from_secs(10);
+/// The same if only streams are left, which may never end.
+const STARVED_STREAM_DRAIN: Duration = Duration::from_secs(2);
+/// Some programs listen only on loopback, or on the address of their host name, which may be on another network.
+pub(super) const LISTEN_ADVICE: &str = "the program must listen there on all addresses (0.0.0.0)";
 
 /// The last report of a node's proxy.
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
@@ -34,6 +39,14 @@ pub struct ProxyReport {
     pub busy: BTreeSet<TaskId>,
     /// The recent responses of the sampled tasks, and the errors among them.
     pub samples: BTreeMap<TaskId, (u64, u64)>,
+    /// More about the sampled tasks. An older proxy has none.
+    pub(crate) tasks: BTreeMap<TaskId, TaskReport>,
+    /// Those of `busy` that have begun to respond to all their requests.
+    pub(crate) streaming: BTreeSet<TaskId>,
+    /// The names of the services whose requests find no backend.
+    pub(crate) starved: BTreeSet<String>,
+    /// The last 502 or 503 that it has made up, by URL.
+    pub(crate) failures: BTreeMap<String, RouteFailure>,
     pub(crate) listens: bool,
     /// The HTTP-01 challenges that it answers.
     pub(crate) tokens: Vec<String>,
@@ -43,6 +56,14 @@ pub struct ProxyReport {
     pub(crate) unreachable: Option<(ClusterTime, String)>,
     /// For how many seconds no task of these routes has accepted a connection, by URL.
     pub(crate) unconnected: BTreeMap<String, u64>,
+}
+
+/// A response with 5xx that a proxy has made up.
+#[derive(Clone, PartialEq, Eq, Debug)]
+pub(crate) struct RouteFailure {
+    pub(crate) age: Duration,
+    pub(crate) status: u32,
+    pub(crate) cause: String,
 }
 
 /// The reports that this leader has had.
@@ -82,21 +103,6 @@ pub(crate) fn is_routed(state: &State, task: &Task) -> bool {
         })
 }
 
-/// The new tasks of an update that has a maximum error rate.
-pub fn sampled_tasks<'a>(
-    state: &'a State,
-    service: &'a Service,
-) -> impl Iterator<Item = TaskId> + 'a {
-    let is_sampled = service.updating().is_some_and(|it| !it.state.rolls_back())
-        && RoutingOptions::of(&service.spec.labels)
-            .max_error_rate
-            .is_some();
-    let tasks = state.tasks_of(service.id).take_while(move |_| is_sampled);
-    tasks
-        .filter(|it| it.template == service.template && it.status.state == TaskState::Running)
-        .map(|it| it.id)
-}
-
 impl ProxyReports {
     /// Whether a proxy may still use a task that stopped being a backend at the log index `removed`.
     fn uses(&self, state: &State, task: &Task, removed: Option<u64>) -> bool {
@@ -118,7 +124,22 @@ impl ProxyReports {
         let service = state
             .service(task.service)
             .filter(|_| self.uses(state, task, removed))?;
-        Some(since.after(RoutingOptions::of(&service.spec.labels).drain))
+        let mut drain = RoutingOptions::of(&service.spec.labels).drain;
+
+        // The task's successor may be waiting for it to stop, and with it all new requests.
+        let mut reports = self.nodes.values();
+        if reports.any(|report| report.starved.contains(&service.spec.name)) {
+            let has_only_streams = |report: &Arc<ProxyReport>| {
+                removed.is_some_and(|at| report.index >= at)
+                    && (!report.busy.contains(&task.id) || report.streaming.contains(&task.id))
+            };
+            let mut nodes = proxy_nodes(state);
+            if nodes.all(|node| self.nodes.get(&node.id).is_some_and(has_only_streams)) {
+                drain = drain.min(STARVED_STREAM_DRAIN);
+            }
+            drain = drain.min(STARVED_DRAIN);
+        }
+        Some(since.after(drain))
     }
 
     /// Until when the address of a task that has ended waits for the proxies, if it does.
@@ -133,26 +154,18 @@ impl ProxyReports {
             .then(|| ended.after(RELEASE_TIMEOUT))
     }
 
-    /// Why the responses of its new tasks fail the update of a service.
-    pub(crate) fn too_many_errors(&self, state: &State, service: &Service) -> Option<String> {
-        let options = RoutingOptions::of(&service.spec.labels);
-        let max = options.max_error_rate?;
-        let samples = sampled_tasks(state, service).flat_map(|task| {
-            self.nodes
-                .values()
-                .filter_map(move |it| it.samples.get(&task))
-        });
-        let (mut requests, mut errors) = (0_u128, 0_u128);
-        for (responses, failed) in samples {
-            requests = requests.saturating_add((*responses).into());
-            errors = errors.saturating_add((*failed).into());
-        }
-
-        // The maximum is in parts per million.
-        let is_too_high = errors.saturating_mul(1_000_000) > requests.saturating_mul(max.into());
-        (requests >= options.min_requests.into() && is_too_high).then(|| {
-            format!("the new tasks answered {errors} of {requests} requests with 5xx, above the maximum error rate of {}", unit::share_text(max))
-        })
+    /// The last 502 or 503 that a proxy has made up for a route, with its cause.
+    pub(crate) fn last_failure(&self, state: &State, url: &str) -> Option<String> {
+        let failures = proxy_nodes(state)
+            .filter_map(|node| Some((node, self.nodes.get(&node.id)?.failures.get(url)?)));
+        let (node, failure) = failures.min_by_key(|(_, failure)| failure.age)?;
+        Some(format!(
+            "{} on {} {}s ago: {}",
+            failure.status,
+            node.description.hostname,
+            failure.age.as_secs(),
+            failure.cause
+        ))
     }
 
     /// Whether some proxy serves, and all that can be reached satisfy `is_done`.
@@ -214,7 +227,7 @@ impl ProxyReports {
             let report = self.nodes.get(&node.id).filter(|it| it.index >= since)?;
             let waited = Duration::from_secs(*report.unconnected.get(&url)?);
             let reason = format!(
-                "no task of {url} accepts connections on port {} from node {}",
+                "no task of {url} accepts connections on port {} from node {}; {LISTEN_ADVICE}",
                 route.port, node.description.hostname
             );
             Some(waiting_or_failed(

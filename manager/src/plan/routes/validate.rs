@@ -47,20 +47,14 @@ pub(crate) fn check_service(
     spec: &ServiceSpec,
     old: Option<&ServiceSpec>,
 ) -> Result<(), String> {
-    let (settings, routes) = (state.route_settings(), requested(state, spec));
+    let routes = requested(state, spec);
     let is_changed = !routes.is_empty() && old.is_none_or(|old| requested(state, old) != routes);
     let is_new = |port: &&PortSpec| is_changed || old.is_none_or(|old| !old.ports.contains(port));
-    let taken = |it: &PortSpec| {
-        it.published
-            .filter(|port| takes_port(settings, it.protocol, *port, it.mode))
-    };
-    if let Some(port) = spec.ports.iter().filter(is_new).find_map(taken)
-        && (!routes.is_empty()
-            || served(state)
-                .routes
-                .iter()
-                .any(|(it, _)| it.spec.name != spec.name))
-    {
+    let mut ports = spec.ports.iter().filter(is_new);
+    if let Some(port) = ports.find_map(|port| {
+        port.published
+            .filter(|_| takes_proxy_port(state, spec, port))
+    }) {
         return Err(format!(
             "port {port} is used for routes; publish another port, {OTHER_PORTS}"
         ));
@@ -71,16 +65,10 @@ pub(crate) fn check_service(
     if !is_changed {
         return Ok(());
     }
-    if state.ingress().is_none() && state.cluster().is_some_and(|it| it.spec.ingress_removed) {
-        return Err("routes need an ingress network; create one with: skep network create --ingress ingress".to_owned());
-    }
-    check_ports(state, settings, &spec.name)?;
+    check_proxies(state, &spec.name)?;
     let own = labelled(spec);
     for route in &own {
-        if let Some(name) = route
-            .secrets()
-            .find(|name| state.secret_named(name).is_none())
-        {
+        if let Some(name) = missing_secret(state, route) {
             return Err(format!(
                 "{} needs the secret {name:?}, which does not exist",
                 route.url()
@@ -88,6 +76,44 @@ pub(crate) fn check_service(
         }
     }
     check_issuers(state, &spec.name, &own)
+}
+
+/// Whether a port of `spec` is one that the proxies need.
+pub(crate) fn takes_proxy_port(state: &State, spec: &ServiceSpec, port: &PortSpec) -> bool {
+    let is_taken = |number| takes_port(state.route_settings(), port.protocol, number, port.mode);
+    let others_have_routes = || {
+        let routes = served(state).routes;
+        routes.iter().any(|(other, _)| other.spec.name != spec.name)
+    };
+    port.published.is_some_and(is_taken)
+        && (!requested(state, spec).is_empty() || others_have_routes())
+}
+
+/// Checks that proxies can serve the routes of the service `name`.
+pub(crate) fn check_proxies(state: &State, name: &str) -> Result<(), String> {
+    if state.ingress().is_none() && state.cluster().is_some_and(|it| it.spec.ingress_removed) {
+        return Err("routes need an ingress network; create one with: skep network create --ingress ingress".to_owned());
+    }
+    check_ports(state, state.route_settings(), name)
+}
+
+fn missing_secret<'a>(state: &State, route: &'a Route) -> Option<&'a String> {
+    route
+        .secrets()
+        .find(|name| state.secret_named(name).is_none())
+}
+
+/// Says why the service `name` cannot have a route.
+pub(crate) fn conflict(state: &State, name: &str, route: &Route) -> Option<String> {
+    let mut others = state.routed().filter(|(other, _)| other.spec.name != name);
+    if let Some((owner, _)) = others.find(|(_, routes)| routes.iter().any(|it| collide(it, route)))
+    {
+        return Some(format!("service {:?} has it now", owner.spec.name));
+    }
+    if let Some(secret) = missing_secret(state, route) {
+        return Some(format!("its secret {secret:?} was removed"));
+    }
+    check_issuers(state, name, std::slice::from_ref(route)).err()
 }
 
 /// Checks that no other service has another certificate for a host. A route that both have is left to `apply`.

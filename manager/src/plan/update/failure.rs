@@ -13,6 +13,7 @@ use super::{Reversal, SlotTasks, revoked};
 use crate::plan::attempt;
 use crate::plan::draft::Draft;
 use crate::plan::orchestrate::{Claim, claim};
+use crate::plan::routes::trial::Trial;
 use crate::state::{Change, State};
 
 /// Records the slots whose new task failed. Returns the reason for the last one.
@@ -53,6 +54,9 @@ fn failed(
     let interrupted = task.desired > TaskState::Running;
     if interrupted || ended_while_watched(&draft.state, service, task, update) {
         return Some(attempt::end_of(task));
+    }
+    if let Trial::Failed(why) = draft.route_trial(service, task) {
+        return Some(why);
     }
     let deadline = update.config.progress_deadline?;
     if times.running.is_some() || task.status.state.ended() {
@@ -216,9 +220,6 @@ fn roll_back(
         update.message =
             format!("update rolled back due to failure or early termination: {reason}");
     }
-    // Another service may since have taken a resource of the previous version, such as a port.
-    crate::plan::routes::check_service(&draft.state, &new.spec, Some(&old.spec))
-        .map_err(|why| format!("it cannot be rolled back: {why}"))?;
     let back = revise::shortened(draft.base, new);
     let back = back.and_then(|new| draft.attempt(Change::PutService(Arc::new(new))));
     back.map_err(|rejection| format!("it cannot be rolled back: {rejection}"))

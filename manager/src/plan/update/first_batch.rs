@@ -10,6 +10,7 @@ use skep_proto::time::ClusterTime;
 
 use super::{SlotTasks, parallelism};
 use crate::plan::draft::Draft;
+use crate::plan::routes::trial::Trial;
 use crate::plan::{attempt, restart};
 use crate::state::State;
 
@@ -41,6 +42,9 @@ pub(super) fn remaining_slots(
         };
         let has_no_node = task.node.is_none() && !task.status.error.is_empty();
         match survives_at(&draft.state, service, task, update) {
+            Some(_) if draft.route_trial(service, task) != Trial::Passed => {
+                on_trial.push(task.created);
+            }
             Some(at) if at <= draft.now => survived.push(at),
             Some(at) => {
                 draft.wake(at);

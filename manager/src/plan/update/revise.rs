@@ -12,8 +12,8 @@ use skep_proto::spec::{EndpointMode, ServiceSpec, UpdateOrder};
 use skep_proto::task::{Slot, Task, TaskState};
 use skep_proto::time::{ClusterTime, WallTime};
 
-use super::pre_update_job;
 use super::rollback_target::{passed_over, served};
+use super::{conflicts, pre_update_job};
 use crate::plan::{MAX_ENTRY_BYTES, MAX_PASS_OBJECTS, level, volumes};
 use crate::record::encode_entry;
 use crate::state::{ApplyError, Change, Entry, State};
@@ -140,14 +140,14 @@ pub(super) fn undone(
     state: &State,
     old: &Service,
     update: &Update,
-    author: Author,
+    mut author: Author,
 ) -> Option<Service> {
     let (from, to) = (old.kept(update.from)?, old.kept(update.to)?);
     let (now, from, to) = (&*old.spec, &*from.spec, &*to.spec);
     // The rollback target may be several revisions old, but the replica count is reverted for this update only.
     let before = old.history.iter().rev().find(|it| it.number < update.to);
     let before = before.map_or(now.mode, |it| it.spec.mode);
-    let spec = ServiceSpec {
+    let mut spec = ServiceSpec {
         name: now.name.clone(),
         labels: merged(&now.labels, &to.labels, &from.labels),
         mode: merged(&now.mode, &to.mode, &before),
@@ -160,6 +160,11 @@ pub(super) fn undone(
         lost_after: merged(&now.lost_after, &to.lost_after, &from.lost_after),
         echoes: merged(&now.echoes, &to.echoes, &from.echoes),
     };
+    for conflict in conflicts::leave_out(state, old, &mut spec) {
+        author
+            .why
+            .push_str(&format!("; warning: the rollback leaves out {conflict}"));
+    }
     if spec.same_tasks(now) {
         return None;
     }

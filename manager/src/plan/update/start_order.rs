@@ -12,6 +12,7 @@ use skep_proto::task::{Slot, Task, TaskState};
 
 use super::{canary, failure};
 use crate::plan::draft::{Draft, SlotFilter};
+use crate::plan::routes::is_routed;
 use crate::plan::stop::{self, Purpose};
 use crate::plan::{attempt, fence};
 use crate::state::{Change, State};
@@ -19,7 +20,21 @@ use crate::state::{Change, State};
 /// In a slot with two tasks desired to run, stops the old one once the new one runs. A task that was started and is no
 /// longer wanted is stopped immediately.
 pub(super) fn stop_superfluous(draft: &mut Draft<'_>) {
-    for (id, slot) in draft.slots(SlotFilter::Several) {
+    let mut slots = draft.slots(SlotFilter::Several);
+    // The report of a proxy marks no slot.
+    for service in draft
+        .state
+        .updating()
+        .take_while(|_| draft.state.uses_routes())
+    {
+        slots.extend(
+            draft
+                .state
+                .doubled(service.id)
+                .map(|slot| (service.id, slot)),
+        );
+    }
+    for (id, slot) in slots {
         let Some(service) = draft.state.service(id).cloned() else {
             continue;
         };
@@ -32,7 +47,9 @@ pub(super) fn stop_superfluous(draft: &mut Draft<'_>) {
             .any(|it| is_done(&draft.state, &service, it));
         for task in superfluous(&draft.state, &service, slot) {
             if task.status.state == TaskState::Running && !done {
-                if draft.guard().check(&task, Purpose::Handover).is_ok() {
+                if !awaits_proxies(draft, &service, slot)
+                    && draft.guard().check(&task, Purpose::Handover).is_ok()
+                {
                     draft.replace(task.id, target_revision(&service));
                 }
             } else {
@@ -43,6 +60,21 @@ pub(super) fn stop_superfluous(draft: &mut Draft<'_>) {
             }
         }
     }
+}
+
+/// Whether the new task of a slot runs, but cannot take the requests of its routes. If that has paused the update, the proxies
+/// no longer report on it.
+fn awaits_proxies(draft: &Draft<'_>, service: &Service, slot: Slot) -> bool {
+    let has_paused = service
+        .unfinished()
+        .is_some_and(|update| update.state == UpdateState::Paused && update.failed.contains(&slot));
+    let tasks = draft.state.tasks_in(service.id, slot);
+    tasks
+        .filter(|task| task.template == service.template && task.desired <= TaskState::Running)
+        .any(|task| {
+            has_paused && is_routed(&draft.state, task)
+                || !draft.route_trial(service, task).is_reached()
+        })
 }
 
 /// Returns the target revision of a service's last update, or 0 if there was none.

@@ -1,10 +1,10 @@
 //! Sends the table to the proxies, and collects their reports. A proxy reports only in response to a call.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-use skep_proto::ids::NodeId;
+use skep_proto::ids::{NodeId, TaskId};
 use skep_proto::message;
 use skep_proto::wire::v2;
 use skep_proto::wire::v2::node_proxy_client::NodeProxyClient;
@@ -15,6 +15,8 @@ use tonic::transport::Channel;
 use super::RouteCalls;
 use super::table::Table;
 use crate::decision::Output;
+use crate::plan::routes::proxies::RouteFailure;
+use crate::plan::routes::trial::{Ports, TaskReport};
 use crate::routes::decide::synced_nodes;
 use crate::routes::{self, ProxyReport};
 use crate::state::State;
@@ -186,6 +188,9 @@ impl RouteCalls {
         let now = self.store.now();
         self.proxies.note(node, false, |report| {
             report.samples.clear();
+            report.tasks.clear();
+            report.starved.clear();
+            report.failures.clear();
             let since = report.unreachable.take().map_or(now, |(since, _)| since);
             report.unreachable = Some((since, status.message().to_owned()));
         });
@@ -219,14 +224,26 @@ impl RouteCalls {
             .samples
             .iter()
             .filter_map(|(task, it)| Some((task.parse().ok()?, (it.requests, it.errors))));
+        let tasks = status
+            .samples
+            .iter()
+            .filter_map(|(task, sample)| Some((task.parse().ok()?, task_report(sample)?)));
+        let failures = status.failures.into_iter().map(|(url, failure)| {
+            let failure = RouteFailure {
+                age: Duration::from_secs(failure.age_seconds),
+                status: failure.status,
+                cause: failure.cause,
+            };
+            (url, failure)
+        });
         Ok(ProxyReport {
             index: desired.index,
-            busy: status
-                .busy
-                .iter()
-                .filter_map(|it| it.parse().ok())
-                .collect(),
+            busy: task_ids(&status.busy),
+            streaming: task_ids(&status.streaming),
+            starved: status.starved.into_iter().collect(),
             samples: samples.collect(),
+            tasks: tasks.collect(),
+            failures: failures.collect(),
             listens: !status.ports.is_empty(),
             tokens: link.sent.head.challenges.keys().cloned().collect(),
             error: Some(status.error).filter(|it| !it.is_empty()),
@@ -234,4 +251,27 @@ impl RouteCalls {
             unconnected: status.unconnected,
         })
     }
+}
+
+fn task_ids(texts: &[String]) -> BTreeSet<TaskId> {
+    texts.iter().filter_map(|text| text.parse().ok()).collect()
+}
+
+/// Returns `None` for the sample of an older proxy.
+fn task_report(sample: &v2::ResponseSample) -> Option<TaskReport> {
+    let time = Duration::from_millis(sample.port_ms?);
+    let ports = match u16::try_from(sample.closed_port).ok()? {
+        0 => Ports::Open(time),
+        port => Ports::Closed {
+            port,
+            probed_for: time,
+        },
+    };
+    Some(TaskReport {
+        ports,
+        refused: sample.refused,
+        reset: sample.reset,
+        unanswered: sample.unanswered,
+        pending: sample.pending,
+    })
 }

@@ -1,9 +1,12 @@
 //! Builds the table of the proxies from the state, and the changes between two tables.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use skep_proto::file::Content;
+use skep_proto::ids::TaskId;
 use skep_proto::message;
+use skep_proto::option::RoutingOptions;
+use skep_proto::route::Route;
 use skep_proto::service::Service;
 use skep_proto::task::TaskState;
 use skep_proto::wire::v2;
@@ -35,27 +38,16 @@ impl Table {
         };
         let mut by_service = BTreeMap::new();
         for (service, route) in routes::served(state).routes {
-            let (backends, expects_backends) = by_service.entry(service.id).or_insert_with(|| {
-                (
-                    Backends::of(state, &service),
-                    expects_backends(state, &service),
-                )
-            });
-            let backends = backends.of_route(&route);
-            let backends = backends.map(|it| {
-                message!(v2::ProxyBackend {
-                    task: it.task.to_string(),
-                    address: it.address.to_string(),
-                    h2c: it.h2c
-                })
-            });
+            let tasks = by_service
+                .entry(service.id)
+                .or_insert_with(|| Tasks::of(state, &service));
             let users = route.auth.as_ref().and_then(|it| state.secret_named(it));
             let entry = message!(v2::ProxyRoute {
                 route: route.to_string(),
                 service: service.spec.name.clone(),
-                backends: backends.collect(),
+                backends: tasks.of_route(&route),
                 users: users.map(|(_, it)| it.bytes().to_vec()).unwrap_or_default(),
-                expects_backends: *expects_backends,
+                expects_backends: tasks.expects_backends,
             });
             table.routes.insert(route.url(), entry);
             if let Some(issued) = route
@@ -81,6 +73,44 @@ impl Table {
                 });
         }
         change
+    }
+}
+
+/// What the routes of a service share.
+struct Tasks {
+    backends: Backends,
+    expects_backends: bool,
+    /// Those whose error rate decides an update, and how many requests that takes.
+    on_trial: BTreeSet<TaskId>,
+    min_requests: u64,
+}
+
+impl Tasks {
+    fn of(state: &State, service: &Service) -> Self {
+        let options = RoutingOptions::of(&service.spec.labels);
+        let sampled = routes::sampled_tasks(state, service);
+        Self {
+            backends: Backends::of(state, service),
+            expects_backends: expects_backends(state, service),
+            on_trial: sampled
+                .take_while(|_| options.max_error_rate.is_some())
+                .collect(),
+            min_requests: options.min_requests,
+        }
+    }
+
+    fn of_route(&self, route: &Route) -> Vec<v2::ProxyBackend> {
+        let backends = self.backends.of_route(route).map(|backend| {
+            let is_on_trial = self.on_trial.contains(&backend.task);
+            message!(v2::ProxyBackend {
+                task: backend.task.to_string(),
+                address: backend.address.to_string(),
+                h2c: backend.h2c,
+                strip: Some(backend.strip),
+                trial_requests: if is_on_trial { self.min_requests } else { 0 },
+            })
+        });
+        backends.collect()
     }
 }
 

@@ -1,0 +1,233 @@
+//! Judges the new tasks of an update by what the proxies see of them. Pure.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use skep_proto::ids::TaskId;
+use skep_proto::level::ClusterFeature;
+use skep_proto::option::RoutingOptions;
+use skep_proto::service::Service;
+use skep_proto::task::{Task, TaskState};
+use skep_proto::unit;
+
+use super::proxies::{LISTEN_ADVICE, MIN_WAIT, proxy_nodes};
+use super::{ProxyReport, ProxyReports, is_routed, requested};
+use crate::state::State;
+
+/// What a proxy knows of a sampled task, besides the numbers of its requests and errors.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub(crate) struct TaskReport {
+    pub(crate) ports: Ports,
+    /// The errors that are no response with 5xx, by their cause.
+    pub(crate) refused: u64,
+    pub(crate) reset: u64,
+    pub(crate) unanswered: u64,
+    /// The requests that still wait for their response.
+    pub(crate) pending: u64,
+}
+
+/// Whether a task has accepted a connection on each port of its routes.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub enum Ports {
+    /// It has, so long ago.
+    Open(Duration),
+    /// It has not.
+    Closed {
+        /// One of the ports.
+        port: u16,
+        /// For how long the proxy has tried.
+        probed_for: Duration,
+    },
+}
+
+/// How far a new task is.
+#[derive(Clone, PartialEq, Eq, Debug)]
+pub(crate) enum Trial {
+    /// No proxy has connected to it yet, so it replaces nothing.
+    Unreached,
+    /// It accepts connections, but its error rate is not known yet.
+    Unproven,
+    /// The proxies have nothing against it, or nothing to do with it.
+    Passed,
+    Failed(String),
+}
+
+impl Trial {
+    /// Whether the task can take the requests of its predecessor.
+    pub(crate) fn is_reached(&self) -> bool {
+        matches!(self, Self::Unproven | Self::Passed)
+    }
+}
+
+/// The new tasks of an update that the proxies report on: those that are replacing a task, or all if it has a maximum error rate.
+pub fn sampled_tasks<'a>(
+    state: &'a State,
+    service: &'a Service,
+) -> impl Iterator<Item = TaskId> + 'a {
+    let tasks = state.tasks_of(service.id);
+    tasks
+        .take_while(|_| service.updating().is_some())
+        .filter(|task| is_sampled(state, service, task))
+        .map(|task| task.id)
+}
+
+fn is_sampled(state: &State, service: &Service, task: &Task) -> bool {
+    let Some(update) = service.updating().filter(|it| !it.state.rolls_back()) else {
+        return false;
+    };
+    let has_max_rate = || {
+        RoutingOptions::of(&service.spec.labels)
+            .max_error_rate
+            .is_some()
+    };
+    task.template == service.template
+        && task.status.state == TaskState::Running
+        && is_routed(state, task)
+        && (update.replacing.contains(&task.slot) || has_max_rate())
+}
+
+/// How long a task may take to listen, or to respond.
+fn time_limit(state: &State, service: &Service) -> Duration {
+    let routes = requested(state, &service.spec).into_iter();
+    routes.map(|route| route.wait).fold(MIN_WAIT, Duration::max)
+}
+
+impl ProxyReports {
+    pub(crate) fn trial(&self, state: &State, service: &Service, task: &Task) -> Trial {
+        if !is_sampled(state, service, task) {
+            return Trial::Passed;
+        }
+
+        // One proxy that connects is enough: if another cannot, that is no fault of the version.
+        let (mut open_for, mut closed) = (None, None);
+        for report in self.nodes.values() {
+            match report.tasks.get(&task.id).map(|task| task.ports) {
+                Some(Ports::Open(time)) => open_for = open_for.max(Some(time)),
+                Some(Ports::Closed { port, probed_for }) => {
+                    closed = closed.max(Some((probed_for, port)));
+                }
+                None => {}
+            }
+        }
+
+        match (open_for, closed) {
+            (Some(open_for), _) if self.is_unproven(state, service, task.id, open_for) => {
+                Trial::Unproven
+            }
+            (Some(_), _) => Trial::Passed,
+            (None, Some((probed_for, port))) => {
+                let limit = time_limit(state, service);
+                if probed_for < limit {
+                    return Trial::Unreached;
+                }
+                Trial::Failed(format!(
+                    "accepts no connection on port {port} of its route after {limit:?}; {LISTEN_ADVICE}"
+                ))
+            }
+            (None, None) if self.will_report(state, task.version.max(service.version)) => {
+                Trial::Unreached
+            }
+            (None, None) => Trial::Passed,
+        }
+    }
+
+    /// Whether some proxy works, and none that does has answered for the state at `index` yet.
+    fn will_report(&self, state: &State, index: u64) -> bool {
+        let works =
+            |report: &Arc<ProxyReport>| report.unreachable.is_none() && report.error.is_none();
+        let mut reports = proxy_nodes(state)
+            .filter(|node| node.description.level >= ClusterFeature::RouteTrials.level())
+            .map(|node| self.nodes.get(&node.id))
+            .filter(|report| report.is_none_or(works))
+            .peekable();
+        reports.peek().is_some() && reports.all(|report| report.is_none_or(|it| it.index < index))
+    }
+
+    /// With a maximum error rate, the monitor time starts when a task listens. One that has had requests and served none
+    /// gets more time, in which those that wait become errors.
+    fn is_unproven(
+        &self,
+        state: &State,
+        service: &Service,
+        task: TaskId,
+        open_for: Duration,
+    ) -> bool {
+        let has_max_rate = RoutingOptions::of(&service.spec.labels)
+            .max_error_rate
+            .is_some();
+        let Some(update) = service.updating().filter(|_| has_max_rate) else {
+            return false;
+        };
+        let Some(beyond_monitor) = open_for.checked_sub(update.config.monitor) else {
+            return true;
+        };
+        let sum = self.sum([task].into_iter());
+        let has_served_none = sum.errors >= sum.requests && (sum.requests > 0 || sum.pending > 0);
+        has_served_none && beyond_monitor <= time_limit(state, service)
+    }
+
+    fn sum(&self, tasks: impl Iterator<Item = TaskId>) -> Sum {
+        let mut sum = Sum::default();
+        let add = |total: &mut u64, count: u64| *total = total.saturating_add(count);
+        for task in tasks {
+            for report in self.nodes.values() {
+                if let Some((requests, errors)) = report.samples.get(&task) {
+                    add(&mut sum.requests, *requests);
+                    add(&mut sum.errors, *errors);
+                }
+                if let Some(details) = report.tasks.get(&task) {
+                    add(&mut sum.refused, details.refused);
+                    add(&mut sum.reset, details.reset);
+                    add(&mut sum.unanswered, details.unanswered);
+                    add(&mut sum.pending, details.pending);
+                }
+            }
+        }
+        sum
+    }
+
+    /// Why the requests of its new tasks fail the update of a service.
+    pub(crate) fn too_many_errors(&self, state: &State, service: &Service) -> Option<String> {
+        let options = RoutingOptions::of(&service.spec.labels);
+        let max = options.max_error_rate?;
+        let sum = self.sum(sampled_tasks(state, service));
+        let (requests, errors) = (sum.requests, sum.errors);
+
+        // The maximum is in parts per million.
+        let is_too_high = u128::from(errors).saturating_mul(1_000_000)
+            > u128::from(requests).saturating_mul(max.into());
+        (requests >= options.min_requests && is_too_high).then(|| {
+            format!(
+                "the new tasks failed {errors} of {requests} requests with {}, above the maximum error rate of {}",
+                sum.causes(),
+                unit::share_text(max)
+            )
+        })
+    }
+}
+
+/// The recent requests of tasks, on all proxies.
+#[derive(Default)]
+struct Sum {
+    requests: u64,
+    errors: u64,
+    refused: u64,
+    reset: u64,
+    unanswered: u64,
+    pending: u64,
+}
+
+impl Sum {
+    fn causes(&self) -> String {
+        let others = [self.refused, self.reset, self.unanswered];
+        let statuses = others.into_iter().fold(self.errors, u64::saturating_sub);
+        let all = [
+            (statuses, "5xx"),
+            (self.refused, "a refused connection"),
+            (self.reset, "a reset connection"),
+            (self.unanswered, "no response"),
+        ];
+        let found = all.into_iter().filter(|(count, _)| *count > 0);
+        Vec::from_iter(found.map(|(_, cause)| cause)).join(" or ")
+    }
+}

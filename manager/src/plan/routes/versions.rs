@@ -1,0 +1,124 @@
+//! The routes of each version of a service that still has tasks. Pure.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
+
+use skep_proto::route::Route;
+use skep_proto::service::Service;
+use skep_proto::task::{Task, TaskState};
+use skep_proto::view::EndpointState;
+
+use super::{Served, requested};
+use crate::state::State;
+use crate::state::routes::{collide, have_same_routes};
+
+/// The routes of one version, by host.
+#[derive(Default)]
+struct Version(BTreeMap<String, Vec<Route>>);
+
+impl Version {
+    fn new(routes: Vec<Route>) -> Self {
+        let mut by_host: BTreeMap<String, Vec<Route>> = BTreeMap::new();
+        for route in routes {
+            by_host.entry(route.host.clone()).or_default().push(route);
+        }
+        Self(by_host)
+    }
+
+    /// Its route for the same requests, if possible with the same scheme.
+    fn counterpart(&self, route: &Route) -> Option<&Route> {
+        let of_host = self.0.get(&route.host)?.iter();
+        of_host
+            .filter(|own| collide(own, route))
+            .max_by_key(|own| own.tls.is_some() == route.tls.is_some())
+    }
+}
+
+/// The versions of a service.
+pub(super) struct Versions {
+    /// Those whose labels differ from the current ones, by task spec.
+    earlier: BTreeMap<u64, Version>,
+    /// Empty if there is no earlier one.
+    current: Version,
+}
+
+impl Versions {
+    pub(super) fn of(state: &State, service: &Service) -> Self {
+        let may_serve = |task: &&Arc<Task>| {
+            task.template != service.template
+                && (task.desired <= TaskState::Running
+                    || state.endpoint(task) == Some(EndpointState::Live))
+        };
+        let tasks = state.tasks_of(service.id).filter(may_serve);
+        let templates = BTreeSet::from_iter(tasks.map(|task| task.template));
+
+        let mut earlier = BTreeMap::new();
+        for template in templates {
+            // Labels change without new tasks, so the last revision with the task spec has its routes.
+            let revision = service.templates.get(&template).and_then(|spec| {
+                let mut history = service.history.iter();
+                history.rfind(|revision| revision.spec.task == **spec)
+            });
+            if let Some(revision) = revision
+                && !have_same_routes(&revision.spec, &service.spec)
+            {
+                earlier.insert(template, Version::new(requested(state, &revision.spec)));
+            }
+        }
+
+        let mut current = Version::default();
+        if !earlier.is_empty() {
+            current = Version::new(requested(state, &service.spec));
+        }
+        Self { earlier, current }
+    }
+
+    /// A served route as the tasks of a task spec have it; `None` if they do not.
+    pub(super) fn route_of<'a>(&'a self, template: u64, route: &'a Route) -> Option<&'a Route> {
+        if self.earlier.is_empty() {
+            return Some(route);
+        }
+        let version = self.earlier.get(&template).unwrap_or(&self.current);
+        version.counterpart(route)
+    }
+}
+
+/// While the old tasks of an update remain, they keep the routes that no service has now, and the restrictions that the new
+/// version drops. A restriction is checked before a task is chosen, so one that the new version has applies to all tasks.
+pub(super) fn keep_earlier_routes(state: &State, served: &mut Served) {
+    let unfinished = state
+        .services()
+        .take_while(|_| state.uses_routes())
+        .filter(|service| service.unfinished().is_some() && service.removed.is_none());
+    for service in unfinished {
+        let versions = Versions::of(state, service);
+        for version in versions.earlier.values().rev() {
+            if !version.0.is_empty() {
+                keep(service, version, served);
+                served.unfinished.push(service.id);
+            }
+        }
+    }
+}
+
+fn keep(service: &Arc<Service>, earlier: &Version, served: &mut Served) {
+    let mut taken = BTreeSet::new();
+    for (owner, route) in &mut served.routes {
+        let Some(old) = earlier.counterpart(route) else {
+            continue;
+        };
+        taken.insert((&old.host, old.prefix()));
+        if owner.id == service.id {
+            route.auth = route.auth.take().or_else(|| old.auth.clone());
+            if route.allow.is_empty() {
+                route.allow.clone_from(&old.allow);
+            }
+        }
+    }
+
+    let routes = earlier.0.values().flatten();
+    let left = routes.filter(|route| !taken.contains(&(&route.host, route.prefix())));
+    served
+        .routes
+        .extend(left.map(|route| (service.clone(), route.clone())));
+}

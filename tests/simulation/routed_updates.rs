@@ -1,0 +1,271 @@
+//! Updates of services with routes: what the proxies report, and what each version's tasks get.
+
+use std::collections::BTreeSet;
+use std::sync::Arc;
+use std::time::Duration;
+
+use skep_harness::world::routes::enable_acme;
+use skep_manager::plan::{Scope, plan_with_proxies};
+use skep_manager::routes::{ProxyReport, ProxyReports, backends, sampled_tasks, served};
+use skep_manager::state::{Entry, LogEntry};
+use skep_manager::testing::{Ports, listening, report_starvation, report_task};
+use skep_proto::ids::{NodeId, TaskId};
+use skep_proto::service::UpdateState;
+use skep_proto::spec::{FailureAction, ServiceSpec, UpdateConfig};
+use skep_proto::task::TaskState;
+use skep_proto::time::{ClusterTime, WallTime};
+
+use crate::fixture::Bench;
+use crate::updates::{config, start_first};
+
+const ROUTE: &str = "http://a.test,port=80";
+const OPEN: Ports = Ports::Open(Duration::from_secs(5));
+
+fn label(spec: &mut ServiceSpec, name: &str, value: &str) {
+    spec.labels.insert(format!("skep.{name}"), value.into());
+}
+
+fn closed(seconds: u64) -> Ports {
+    let probed_for = Duration::from_secs(seconds);
+    Ports::Closed {
+        port: 80,
+        probed_for,
+    }
+}
+
+/// One node with a proxy, and a service whose tasks run.
+fn routed(replicas: u32, routes: &str, update: UpdateConfig) -> Bench {
+    let mut bench = crate::fixture::running(1, replicas, |spec| {
+        label(spec, "route", routes);
+        spec.update = update;
+    });
+    let entry = LogEntry::new(Entry::default(), vec![enable_acme()]);
+    let index = bench.state.applied() + 1;
+    assert!(
+        bench
+            .state
+            .apply_log_entry(index, &entry)
+            .is_fully_applied()
+    );
+    bench.now = 100_000;
+    bench
+}
+
+impl Bench {
+    /// Like `settle`, with an up-to-date report of the proxy that `complete` fills in.
+    fn settle_with(&mut self, complete: &dyn Fn(&Self, &mut ProxyReport)) {
+        let time = (ClusterTime::from_millis(self.now), WallTime::default());
+        for _ in 0..20 {
+            self.acknowledge();
+            let (mut report, mut reports) = (ProxyReport::default(), ProxyReports::default());
+            report.index = self.state.applied();
+            complete(self, &mut report);
+            reports
+                .nodes
+                .insert(NodeId::new(1), Arc::new(listening(report)));
+
+            let nodes = (&self.seen, &BTreeSet::new(), None);
+            let plan = plan_with_proxies(
+                Scope::Marked,
+                &self.state,
+                nodes,
+                Some(&reports),
+                time,
+                &mut self.ids,
+            );
+            if plan.changes.is_empty() {
+                self.seen.looked = plan.looked.unwrap_or(self.seen.looked);
+                return;
+            }
+            let (index, entry) = (self.state.applied() + 1, plan.into_entry(time.0, time.1));
+            assert!(self.state.apply(index, &entry).is_fully_applied());
+        }
+        panic!("it does not settle");
+    }
+
+    /// Lets twenty monitor times pass, in which the proxy says the same of each sampled task.
+    fn run_with(&mut self, of_task: impl Fn(&mut ProxyReport, TaskId)) {
+        for _ in 0..20 {
+            self.settle_with(&|bench, report| {
+                sampled_tasks(&bench.state, &bench.service())
+                    .for_each(|task| of_task(report, task));
+            });
+            self.step_workers();
+            self.now += 5000;
+        }
+    }
+
+    fn run_with_ports(&mut self, ports: Ports) {
+        self.run_with(|report, task| report_task(report, task, ports, 0));
+    }
+
+    /// Each served route, with the ports of its backends.
+    fn table(&self) -> Vec<(String, Vec<u16>)> {
+        let routes = served(&self.state).routes;
+        let rows = routes.iter().map(|(service, route)| {
+            let backends = backends(&self.state, service, route).into_iter();
+            let mut ports = Vec::from_iter(backends.map(|backend| backend.address.port()));
+            ports.sort_unstable();
+            (route.to_string(), ports)
+        });
+        rows.collect()
+    }
+}
+
+#[test]
+fn no_other_task_is_replaced_until_the_new_one_accepts_connections() {
+    for (update, old) in [(config(), 2), (start_first(), 3)] {
+        let mut bench = routed(3, ROUTE, update);
+        bench.revise(|spec| spec.task.force += 1);
+        bench.run_with(|report, _| report.index = 0);
+        assert_eq!((bench.running(1), bench.running(2)), (old, 1));
+        bench.run_with_ports(closed(59));
+        assert_eq!((bench.running(1), bench.running(2)), (old, 1));
+
+        let mut late = bench.clone();
+        late.run_with_ports(OPEN);
+        assert_eq!(late.update().state, UpdateState::Completed);
+        assert_eq!((late.running(1), late.running(2)), (0, 3));
+
+        bench.run_with_ports(closed(60));
+        let update = bench.update();
+        assert_eq!((update.state, bench.running(1)), (UpdateState::Paused, old));
+        assert!(
+            update.message.contains("no connection on port 80"),
+            "{}",
+            update.message
+        );
+    }
+}
+
+#[test]
+fn an_update_does_not_wait_for_a_proxy_that_reports_no_ports() {
+    let mut bench = routed(3, ROUTE, config());
+    bench.revise(|spec| spec.task.force += 1);
+    bench.run_with(|_, _| {});
+    assert_eq!(bench.update().state, UpdateState::Completed);
+}
+
+#[test]
+fn a_task_that_has_served_no_request_is_not_proven() {
+    // For how long it has listened; its requests and errors; those that wait; and the old tasks that remain.
+    for (seconds, sample, pending, old) in [
+        (4, (9, 0), 0, 2),
+        (5, (0, 0), 3, 2),
+        (5, (3, 3), 0, 2),
+        (5, (0, 0), 0, 0),
+        (5, (1, 0), 3, 0),
+        (66, (3, 3), 0, 0),
+    ] {
+        let mut bench = routed(3, ROUTE, config());
+        bench.revise(|spec| {
+            label(spec, "update-max-error-rate", "0.1");
+            spec.task.force += 1;
+        });
+        bench.run_with(|report, task| {
+            report_task(
+                report,
+                task,
+                Ports::Open(Duration::from_secs(seconds)),
+                pending,
+            );
+            report.samples.insert(task, sample);
+        });
+        assert_eq!(bench.running(1), old, "{seconds} {sample:?} {pending}");
+    }
+}
+
+#[test]
+fn old_tasks_keep_their_routes_and_restrictions_until_they_are_replaced() {
+    let old = "http://a.test,port=80,allow=192.0.2.0/24;http://old.test,port=80";
+    let mut bench = routed(3, old, config());
+    bench.revise(|spec| {
+        label(
+            spec,
+            "route",
+            "http://a.test,port=81;http://new.test,port=81",
+        );
+        spec.task.force += 1;
+    });
+    let row = |route: &str, ports: &[u16]| (format!("http://{route}"), ports.to_vec());
+
+    bench.run_with_ports(closed(1));
+    let both = [
+        row("a.test,port=81,allow=192.0.2.0/24", &[80, 80, 81]),
+        row("new.test,port=81", &[81]),
+        row("old.test,port=80", &[80, 80]),
+    ];
+    assert_eq!(bench.table(), both);
+
+    let mut moved = bench.clone();
+    moved.other(0, |spec| label(spec, "route", "http://old.test,port=1"));
+    assert_eq!(moved.table()[2..], [row("old.test,port=1", &[])]);
+
+    bench.run_with_ports(OPEN);
+    let new = [
+        row("a.test,port=81", &[81; 3]),
+        row("new.test,port=81", &[81; 3]),
+    ];
+    assert_eq!(bench.table(), new);
+}
+
+#[test]
+fn a_rollback_leaves_out_the_routes_and_rules_that_conflict_now() {
+    let update = UpdateConfig {
+        failure_action: FailureAction::Rollback,
+        ..config()
+    };
+    let routes = "http://a.test,port=80;http://a.test/api,port=80;http://b.test,port=80,auth=gone";
+    let mut bench = routed(2, routes, update);
+    bench.change(|spec| label(spec, "affinity", "away=web,preferred;away=other;with=gone"));
+    bench.change(|spec| {
+        label(spec, "route", ROUTE);
+        spec.labels.remove("skep.affinity");
+        spec.task.force += 1;
+    });
+    bench.other(0, |spec| {
+        label(spec, "route", "http://a.test/api,port=80");
+        label(spec, "affinity", "with=web");
+    });
+    bench.converge();
+    bench.fail_new();
+
+    let service = bench.service();
+    assert_eq!(
+        (bench.update().state, service.template),
+        (UpdateState::RollbackStarted, 1)
+    );
+    assert_eq!(service.spec.labels["skep.route"], ROUTE);
+    assert_eq!(service.spec.labels["skep.affinity"], "away=web,preferred");
+    let why = &service.history.last().unwrap().why;
+    for part in [
+        "route http://a.test/api",
+        "route http://b.test",
+        "affinity away=other",
+        "affinity with=gone",
+    ] {
+        assert!(why.contains(&format!("leaves out {part}: ")), "{why}");
+    }
+}
+
+#[test]
+fn a_drain_is_cut_short_while_it_holds_up_new_requests() {
+    for (is_starved, streams, seconds) in [(false, true, 30), (true, false, 10), (true, true, 2)] {
+        let mut bench = routed(1, ROUTE, config());
+        let (old, start) = (bench.only().id, bench.now);
+        let report = |_: &Bench, report: &mut ProxyReport| {
+            report.busy.insert(old);
+            let service = if is_starved { "web" } else { "other" };
+            report_starvation(report, service, streams.then_some(old).as_slice());
+        };
+        bench.revise(|spec| spec.task.force += 1);
+        bench.settle_with(&report);
+        assert_eq!(bench.state.task(old).unwrap().desired, TaskState::Shutdown);
+
+        for (early, expected) in [(1, false), (0, true)] {
+            bench.now = start + seconds * 1000 - early;
+            bench.settle_with(&report);
+            assert_eq!(bench.state.times(old).drained, expected, "{seconds}");
+        }
+    }
+}
