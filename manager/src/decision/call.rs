@@ -11,7 +11,7 @@ use skep_proto::ids::{NodeId, ServiceId, TaskId};
 use skep_proto::image::Digest;
 use skep_proto::route::Issuer;
 use skep_proto::service::TaskMove;
-use skep_proto::time::ClusterTime;
+use skep_proto::time::{ClusterTime, WallTime};
 use skep_proto::volume_move::VolumeMove;
 
 use crate::plan::Pull;
@@ -44,6 +44,8 @@ pub enum Call {
     SyncProxy(NodeId),
     /// Gets the certificate of a host. It is made once for each attempt in the log.
     Certificate(String, Issuer),
+    /// Follows the CA's renewal information, until it wants certificates renewed.
+    CheckRenewals,
     /// Measures the CPU use of the tasks of autoscaled services.
     SampleCpu,
     /// Finds the moves that spread all services evenly.
@@ -63,6 +65,7 @@ pub enum CallId {
     BuildProxyTable,
     SyncProxy(NodeId),
     Certificate(String),
+    CheckRenewals,
     SampleCpu,
     PlanRebalance,
     FindImageVolumes(ServiceId),
@@ -121,6 +124,8 @@ pub enum Output {
     CleanedUp(Vec<String>),
     /// The end of an attempt. A failure is recorded and not retried, because the log holds the back-off.
     Certificate(Result<Issued, OrderError>),
+    /// The hosts whose certificates the CA wants renewed now, each with the expiry of that certificate.
+    Renewals(Vec<(String, WallTime)>),
     /// The CPU use of tasks since the last sample, in billionths of a core.
     CpuUsage(BTreeMap<TaskId, u64>),
     /// The moves of a rebalance.
@@ -201,6 +206,7 @@ impl Call {
             Self::BuildProxyTable => CallId::BuildProxyTable,
             Self::SyncProxy(node) => CallId::SyncProxy(*node),
             Self::Certificate(host, _) => CallId::Certificate(host.clone()),
+            Self::CheckRenewals => CallId::CheckRenewals,
             Self::SampleCpu => CallId::SampleCpu,
             Self::PlanRebalance => CallId::PlanRebalance,
             Self::FindImageVolumes(service) => CallId::FindImageVolumes(*service),
@@ -247,6 +253,7 @@ impl Call {
                 _ => Some(Duration::ZERO),
             },
             Self::Volumes(..) => Some(Duration::ZERO),
+            Self::CheckRenewals => Some(SECOND),
             Self::SampleCpu => Some(SAMPLE_PAUSE),
             Self::Move(..) | Self::BuildProxyTable | Self::SyncProxy(_) => Some(SECOND / 10),
         }
@@ -269,6 +276,7 @@ impl fmt::Display for Call {
             Self::BuildProxyTable => f.write_str("build the table of the proxies"),
             Self::SyncProxy(node) => write!(f, "update the proxy on node {node}"),
             Self::Certificate(host, _) => write!(f, "get a certificate for {host}"),
+            Self::CheckRenewals => f.write_str("get the CA's renewal information"),
             Self::SampleCpu => f.write_str("measure the CPU use of tasks"),
             Self::PlanRebalance => f.write_str("rebalance"),
             Self::FindImageVolumes(service) => write!(f, "list the volumes of service {service}"),

@@ -227,6 +227,7 @@ impl Callers {
             Call::BuildProxyTable => Box::pin(self.routes.build_table()).await,
             Call::SyncProxy(node) => Box::pin(self.routes.sync_proxy(*node)).await,
             Call::Certificate(host, issuer) => Box::pin(self.routes.issue(host, issuer)).await,
+            Call::CheckRenewals => Box::pin(self.routes.check_renewals()).await,
             Call::SampleCpu => Box::pin(self.scaling.sample_cpu()).await,
             Call::PlanRebalance => Box::pin(self.scaling.plan_rebalance()).await,
             Call::FindImageVolumes(service) => {

@@ -2,6 +2,7 @@
 
 mod acme;
 mod issue;
+mod renewal;
 mod sync;
 mod table;
 
@@ -82,6 +83,8 @@ pub(crate) struct RouteCalls {
     challenges: watch::Sender<BTreeMap<String, String>>,
     /// Held while the ACME account is created.
     account: Mutex<()>,
+    /// What the CA has said of each host's certificate.
+    renewals: Mutex<BTreeMap<String, renewal::Schedule>>,
 }
 
 impl RouteCalls {
@@ -93,6 +96,7 @@ impl RouteCalls {
             desired: watch::Sender::default(),
             challenges: watch::Sender::default(),
             account: Mutex::default(),
+            renewals: Mutex::default(),
         }
     }
 

@@ -296,6 +296,15 @@ impl Order {
         put(&self.host, record)
     }
 
+    /// Makes it due because the CA says so, unless the certificate that expires at `not_after` was replaced meanwhile.
+    pub(super) fn renew_early(&self, state: &State, not_after: WallTime) -> Option<Operation> {
+        let mut record = self.record(state);
+        let is_same =
+            record.issued.as_ref()?.not_after == not_after && record.source == self.source;
+        let was_forced = std::mem::replace(&mut record.is_forced, true);
+        (is_same && !was_forced).then(|| put(&self.host, record))
+    }
+
     /// Makes it due now, at a user's request.
     ///
     /// # Errors

@@ -29,6 +29,7 @@ pub(crate) struct Memory {
     /// The services whose old tasks had routes of their own then.
     unfinished: Vec<ServiceId>,
     wanted: BTreeMap<String, Order>,
+    wants_acme: bool,
     attempts: BTreeMap<String, Attempt>,
     /// `None` if the next pass has to examine all certificates.
     idle: Option<Idle>,
@@ -79,6 +80,7 @@ pub(crate) fn decide(
     if state.uses_routes() {
         memory.follow_routes(state);
         memory.follow_attempts(state, observed, decisions);
+        memory.follow_renewal_information(state, observed, decisions);
         memory.examine_certificates(state, observed, decisions);
     } else if state.routed().any(|(_, routes)| !routes.is_empty()) {
         let first = state.put_route_settings(Settings::default());
@@ -110,6 +112,7 @@ impl Memory {
             let served = served(state);
             self.sources = Some(state.route_sources());
             self.wanted = certificates::wanted(state, &served);
+            self.wants_acme = state.route_settings().acme && self.wanted.values().any(is_acme);
             self.unfinished = served.unfinished;
             self.idle = None;
         }
@@ -151,6 +154,26 @@ impl Memory {
         });
         if self.attempts.len() != count {
             self.idle = None;
+        }
+    }
+
+    fn follow_renewal_information(
+        &self,
+        state: &State,
+        observed: &Observations,
+        decisions: &mut Decisions,
+    ) {
+        if !self.wants_acme {
+            return;
+        }
+        decisions.run(Call::CheckRenewals);
+        if let Some((_, Output::Renewals(hosts))) = observed.calls.returned(&CallId::CheckRenewals)
+        {
+            let operations = hosts.iter().filter_map(|(host, not_after)| {
+                self.wanted.get(host)?.renew_early(state, *not_after)
+            });
+            let entries = operations.map(|operation| entry_with_operations(vec![operation]));
+            decisions.record(CallId::CheckRenewals, entries.collect());
         }
     }
 

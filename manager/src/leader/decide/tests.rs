@@ -248,6 +248,39 @@ fn a_transfer_is_not_repeated_because_its_entry_was_lost() {
 }
 
 #[test]
+fn the_ca_brings_forward_the_renewal_of_the_certificate_that_it_means() {
+    let mut leader = Leader::new(Vec::new());
+    let route = ("skep.route", "https://a.test,port=80,tls=acme");
+    leader.create(Mode::Replicated { replicas: 0 }, &[route]);
+    leader.settle();
+    assert!(
+        !leader.running.contains_key(&CallId::CheckRenewals),
+        "ACME is off"
+    );
+
+    let acme = [("acme".to_owned(), "on".to_owned())].into();
+    let settings = crate::routes::Settings::default().with(&acme).unwrap();
+    let settings = leader.state.put_route_settings(settings);
+    leader.apply(crate::decision::entry_with_operations(vec![settings]));
+    let [now, expiry] = [START, START + 100 * HOUR].map(WallTime::from_unix_millis);
+    let served = crate::routes::served(&leader.state);
+    let order = &crate::routes::certificates::wanted(&leader.state, &served)["a.test"];
+    let issued = order.succeed(
+        &leader.state,
+        Issued::new(Content::new(vec![1]), now, expiry),
+        now,
+    );
+    leader.apply(crate::decision::entry_with_operations(vec![issued]));
+
+    for (not_after, is_due) in [(now, false), (expiry, true)] {
+        leader.wait(2000);
+        let hosts = vec![("a.test".to_owned(), not_after)];
+        leader.end(&CallId::CheckRenewals, Ok(Output::Renewals(hosts)));
+        assert_eq!(order.is_due(&leader.state, now), is_due);
+    }
+}
+
+#[test]
 fn a_certificate_is_requested_after_its_attempt_is_committed_and_renewed_in_time() {
     let call = Call::Certificate("a.test".to_owned(), Issuer::Internal);
     let mut leader = Leader::new(Vec::new());

@@ -25,6 +25,8 @@ const REQUEST_TIMEOUT: Duration = Duration::from_secs(30);
 const POLLING: RetryPolicy = RetryPolicy::new()
     .backoff(1.5)
     .timeout(Duration::from_secs(120));
+/// Another order in place of one that the CA is still processing would get a second certificate.
+const ISSUE_POLLING: RetryPolicy = POLLING.timeout(Duration::from_secs(3600));
 /// After this, the CA is asked to validate although some proxy lacks the challenge.
 const PUBLISH_TIMEOUT: Duration = Duration::from_secs(30);
 const MAX_RESPONSE_BYTES: usize = 1 << 20;
@@ -96,7 +98,7 @@ impl<'a> Acme<'a> {
             );
         }
         let key = order.finalize().await?;
-        let chain = order.poll_certificate(&POLLING).await?;
+        let chain = order.poll_certificate(&ISSUE_POLLING).await?;
         Ok(Content::new(format!("{chain}\n{key}").into()))
     }
 
@@ -163,7 +165,7 @@ fn other(error: impl Into<Box<dyn StdError + Send + Sync>>) -> Error {
     Error::Other(error.into())
 }
 
-fn reason(error: &Error) -> String {
+pub(super) fn reason(error: &Error) -> String {
     if let Error::Api(problem) = error
         && let Some(detail) = &problem.detail
     {
@@ -174,14 +176,14 @@ fn reason(error: &Error) -> String {
 }
 
 #[derive(Clone)]
-struct Http {
+pub(super) struct Http {
     client: reqwest::Client,
     /// The longest `Retry-After` of an error, in seconds.
     retry_after: Arc<AtomicU64>,
 }
 
 impl Http {
-    fn new(settings: &Settings) -> Result<Self, Error> {
+    pub fn new(settings: &Settings) -> Result<Self, Error> {
         let mut roots = RootCertStore::empty();
         roots.add_parsable_certificates(if settings.roots.is_empty() {
             rustls_native_certs::load_native_certs().certs
@@ -203,6 +205,17 @@ impl Http {
             client: client.build().map_err(other)?,
             retry_after: Arc::default(),
         })
+    }
+
+    /// Gets a public document of the CA, and the seconds after which it may be asked for again.
+    pub async fn get(&self, url: &str) -> Result<(serde_json::Value, Option<u64>), Error> {
+        let response = self.client.get(url).send().await;
+        let response = response.and_then(reqwest::Response::error_for_status);
+        let response: http::Response<reqwest::Body> = response.map_err(other)?.into();
+        let (head, body) = response.into_parts();
+        let body = Limited::new(body, MAX_RESPONSE_BYTES).collect().await;
+        let document = serde_json::from_slice(&body.map_err(other)?.to_bytes())?;
+        Ok((document, retry_after(&head.headers)))
     }
 }
 
