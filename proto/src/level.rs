@@ -214,6 +214,8 @@ pub enum ClusterFeature {
     ServingNodes,
     /// `drill pause`.
     PauseDrills,
+    /// A node's proxy reports whether the new tasks of an update accept connections.
+    RouteTrials,
 }
 
 impl ClusterFeature {
@@ -226,6 +228,7 @@ impl ClusterFeature {
             Self::HostProblemEvents => 7,
             Self::RebootDrills => 7,
             Self::Routes => 7,
+            Self::RouteTrials => 8,
             Self::ImagePulls => 7,
             Self::TaskOverrides => 7,
             Self::ScheduledJobs | Self::PlacementOptions | Self::SecretVariables => 7,
@@ -264,6 +267,7 @@ impl fmt::Display for ClusterFeature {
             Self::PauseDrills => "pause drills",
             Self::FailureLogTokens => "deploy tokens that read the logs of failed tasks",
             Self::Routes => "routes",
+            Self::RouteTrials => "checks of new tasks by the proxies",
             Self::ImagePulls => "pulls ahead of an update",
             Self::TaskOverrides => "changes to the containers of tasks",
             Self::SecretVariables => "secrets as variables",

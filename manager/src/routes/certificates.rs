@@ -31,7 +31,8 @@ pub struct Order {
     pub host: String,
     /// Where it comes from.
     pub issuer: Issuer,
-    /// Identifies the directory, or the versions of the secrets. A certificate from another source is replaced.
+    /// Identifies the directory, or the versions of the secrets. A certificate from another source is replaced, unless both are
+    /// directories.
     source: String,
 }
 
@@ -60,6 +61,23 @@ pub fn wanted(state: &State, served: &Served) -> BTreeMap<String, Order> {
         });
     }
     wanted
+}
+
+/// Warns of the certificates that the present ACME directory has not issued.
+pub(crate) fn from_other_directories(state: &State, served: &Served) -> Vec<String> {
+    let warning = |order: Order| {
+        let record = state.certificate(&order.host)?;
+        order.is_of_other_directory(record).then(|| {
+            format!(
+                "{0} keeps its certificate from {1} until that is renewed; to get one from {2} now, run: skep route renew {0}",
+                order.host, record.source, order.source
+            )
+        })
+    };
+    wanted(state, served)
+        .into_values()
+        .filter_map(warning)
+        .collect()
 }
 
 impl Issued {
@@ -159,10 +177,17 @@ impl Order {
         record
     }
 
+    /// Whether another ACME CA has issued a record. It stays until it is due, since the new directory may be for testing.
+    fn is_of_other_directory(&self, record: &Certificate) -> bool {
+        self.issuer == Issuer::Acme
+            && record.source != self.source
+            && record.source.starts_with("https://")
+    }
+
     fn issued<'a>(&self, state: &'a State) -> Option<&'a Issued> {
         state
             .certificate(&self.host)
-            .filter(|it| it.source == self.source)?
+            .filter(|record| record.source == self.source || self.is_of_other_directory(record))?
             .issued
             .as_ref()
     }
@@ -269,6 +294,15 @@ impl Order {
         record.error = error.chars().take(MAX_ERROR_CHARS).collect();
         record.retry_at = record.retry_at.max(earliest);
         put(&self.host, record)
+    }
+
+    /// Makes it due because the CA says so, unless the certificate that expires at `not_after` was replaced meanwhile.
+    pub(super) fn renew_early(&self, state: &State, not_after: WallTime) -> Option<Operation> {
+        let mut record = self.record(state);
+        let is_same =
+            record.issued.as_ref()?.not_after == not_after && record.source == self.source;
+        let was_forced = std::mem::replace(&mut record.is_forced, true);
+        (is_same && !was_forced).then(|| put(&self.host, record))
     }
 
     /// Makes it due now, at a user's request.

@@ -13,7 +13,7 @@ use skep_proto::task::{Slot, Task, TaskState};
 use skep_proto::time::{ClusterTime, WallTime};
 
 use super::rollback_target::{passed_over, served};
-use super::{inherit, pre_update_job, start_order};
+use super::{conflicts, inherit, pre_update_job, start_order};
 use crate::plan::{MAX_ENTRY_BYTES, MAX_PASS_OBJECTS, level, volumes};
 use crate::record::encode_entry;
 use crate::state::{ApplyError, Change, Entry, State};
@@ -183,6 +183,11 @@ pub(super) fn undone(
         lost_after: merged(&now.lost_after, &to.lost_after, &from.lost_after),
         echoes: merged(&now.echoes, &to.echoes, &from.echoes),
     };
+    for conflict in conflicts::leave_out(state, old, &mut spec) {
+        author
+            .why
+            .push_str(&format!("; warning: the rollback leaves out {conflict}"));
+    }
     if spec.same_tasks(now) {
         return None;
     }
