@@ -208,6 +208,58 @@ fn set_serving(bench: &mut Bench, serves: bool) {
 }
 
 #[test]
+fn a_single_writer_that_peers_reach_is_never_replaced() {
+    let mut bench = running(2, 1, on_share);
+    bench.edit_cluster(|cluster| cluster.spec.stateful_lost_after = Some(Duration::from_secs(60)));
+    set_serving(&mut bench, true);
+    bench.session(1, SessionState::Silent);
+    bench.at(3000);
+    bench.at(600_000);
+    assert_eq!(bench.places(), [1]);
+
+    set_serving(&mut bench, false);
+    bench.settle();
+    assert_eq!(bench.places(), [2]);
+}
+
+#[test]
+fn a_drain_waits_for_a_single_writer_whose_node_falls_silent_while_it_stops() {
+    let mut bench = running(2, 1, on_share);
+    bench.edit_cluster(|cluster| cluster.spec.stateful_lost_after = Some(Duration::from_secs(60)));
+    let old = bench.only();
+    let is_started = |bench: &Bench| {
+        let new = bench.tasks(|task| task.id != old.id && task.desired == TaskState::Running);
+        !new.is_empty()
+    };
+    bench.set(1, Availability::Surge);
+    bench.settle();
+    assert_eq!(bench.task(&old).desired, TaskState::Shutdown);
+
+    bench.session(1, SessionState::Silent);
+    bench.at(1000);
+    bench.at(50_000);
+    assert!(!is_started(&bench));
+    bench.at(60_000);
+    assert!(is_started(&bench));
+}
+
+#[test]
+fn an_update_takes_no_more_slots_because_their_node_is_paused() {
+    let mut bench = running(2, 3, pinned);
+    let old = bench.wanted();
+    bench.new_version();
+    bench.session(1, SessionState::Silent);
+    bench.at(1000);
+    bench.at(6000);
+    bench.session(1, SessionState::Open);
+    bench.settle();
+    let kept = old
+        .iter()
+        .filter(|task| bench.task(task).desired == TaskState::Running);
+    assert!(kept.count() >= 2);
+}
+
+#[test]
 fn a_task_that_peers_reach_is_a_backend_until_its_replacement_runs() {
     let mut bench = running(2, 2, attached);
     let [old] = bench

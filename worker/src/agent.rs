@@ -411,7 +411,7 @@ impl<E: TaskRuntime, K: Kernel> Agent<E, K> {
     }
 }
 
-/// Returns `current` with the stops of `next`, and nothing that would start a task.
+/// Returns `current` with the stops and the backends of `next`, and nothing that would start a task.
 ///
 /// A task that `next` no longer names is stopped but not forgotten: after a restart of the daemon, the stored assignment
 /// would otherwise start it again.
@@ -438,6 +438,7 @@ fn with_stops_of(current: &Assignment, next: &Assignment) -> Assignment {
     }
     Assignment {
         tasks,
+        view: Arc::clone(&next.view),
         ..current.clone()
     }
 }

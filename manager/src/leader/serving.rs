@@ -5,10 +5,12 @@
 //! A daemon that has announced its restart needs no peer's report for that time.
 
 use std::collections::BTreeSet;
+use std::sync::Arc;
 
 use skep_proto::ids::NodeId;
 use skep_proto::level::ClusterFeature;
 use skep_proto::node::NodeState;
+use skep_proto::task::Task;
 
 use crate::decision::{Decisions, Observations, entry_with_operations};
 use crate::plan::{RESTART_GRACE, SessionState, Unresponsive, node_loss};
@@ -18,8 +20,6 @@ use crate::state::{Operation, State};
 const MAX_SILENT_NODES: usize = 256;
 
 /// Returns the nodes that peers are to be asked about.
-///
-/// One that is down without a record is left out: its tasks are no backends, so no peer probes them.
 pub(crate) fn silent_nodes(state: &State, observed: &Observations) -> Vec<NodeId> {
     if !state.supports(ClusterFeature::ServingNodes) {
         return Vec::new();
@@ -28,7 +28,18 @@ pub(crate) fn silent_nodes(state: &State, observed: &Observations) -> Vec<NodeId
     let others = observed.unresponsive.keys().copied().filter(|node| {
         is_silent(observed, *node) && !state.is_down(*node) && state.serving_since(*node).is_none()
     });
-    recorded.chain(others).take(MAX_SILENT_NODES).collect()
+    // Its network may return without its daemon. Peers probe its tasks until those are replaced.
+    let down = state.down_nodes().map(|node| node.id).filter(|node| {
+        let is_probed = |task: &Arc<Task>| state.endpoint(task).is_some();
+        matches!(session(observed, *node), None | Some(SessionState::Silent))
+            && state.serving_since(*node).is_none()
+            && state.tasks_on(*node).any(is_probed)
+    });
+    recorded
+        .chain(others)
+        .chain(down)
+        .take(MAX_SILENT_NODES)
+        .collect()
 }
 
 fn is_silent(observed: &Observations, node: NodeId) -> bool {

@@ -7,7 +7,7 @@ use std::time::Duration;
 use skep_proto::ids::{NodeId, TaskId};
 use skep_proto::node::{Availability, Node, NodeState, NodeStatus};
 use skep_proto::resources::Resources;
-use skep_proto::spec::TaskSpec;
+use skep_proto::spec::{Mode, TaskSpec};
 use skep_proto::task::{Slot, Task, TaskState, TaskStatus};
 use skep_proto::time::ClusterTime;
 
@@ -34,6 +34,7 @@ pub(super) fn update_and_evict(draft: &mut Draft<'_>) {
         match draft.state.node(id).cloned() {
             None => give_up_all(draft, id, "its node is no longer in the cluster"),
             Some(node) if node.status.state == NodeState::Down => {
+                withdraw_outdated(draft, id);
                 evict_from_down_node(draft, &node, turns.get(&id).copied(), help);
                 for task in live_on(draft, id) {
                     fence::revoke(draft, task.id);
@@ -186,6 +187,24 @@ fn end_of_grace(state: &State, node: &Node, task: &Task) -> Option<ClusterTime> 
     benefits.then(|| since.after(RESTART_GRACE))
 }
 
+/// Gives up the global tasks of a silent node that an update has passed over. The old version must get no more traffic.
+fn withdraw_outdated(draft: &mut Draft<'_>, node: NodeId) {
+    if draft.state.serving_since(node).is_none() {
+        return;
+    }
+    for task in live_on(draft, node) {
+        let service = draft.state.service(task.service);
+        let is_outdated = service.is_some_and(|service| {
+            service.spec.mode == Mode::Global
+                && service.unfinished().is_none()
+                && service.template != task.template
+        });
+        if is_outdated && task.desired <= TaskState::Running {
+            orchestrate::end(draft, task.id);
+        }
+    }
+}
+
 /// Reschedules the tasks of a node that is down: immediately, or after the service's `lost_after` and the pacing for
 /// mass node loss. Global tasks stay, and so do all tasks while no other node could take them. A node that has only
 /// just come back does not count yet, because the others may follow.
@@ -206,7 +225,10 @@ fn evict_from_down_node(
     let mut waits = false;
     for task in live_on(draft, node.id) {
         let at_home = matches!(task.slot, Slot::Node(_)) && !drains;
-        if task.desired > TaskState::Running || at_home {
+        if task.desired > TaskState::Running
+            || at_home
+            || !drains && stateful::still_runs_alone(&draft.state, &task)
+        {
             continue;
         }
         let more = wait_on_down_node(&draft.state, &task);

@@ -49,7 +49,7 @@ fn may_stay(draft: &Draft<'_>, task: &Task) -> bool {
     };
     let suits = |spec: &Arc<_>| filter::unsuitable(spec, node).is_none();
     let is_updated = match service.unfinished() {
-        Some(update) => update.replacing.contains(&task.slot),
+        Some(update) => service.updating().is_some() && update.replacing.contains(&task.slot),
         None => task.template != service.template,
     };
 

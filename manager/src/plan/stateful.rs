@@ -39,17 +39,37 @@ pub(crate) fn replaced_after(state: &State, task: &Task) -> Option<Duration> {
     })
 }
 
-/// Returns until when a task on a down node holds back its successor in an update: as long as it would have stayed wanted
-/// without the update. The successor of a stateful task waits when it is placed.
-pub(super) fn may_run_until(state: &State, task: &Task) -> Option<ClusterTime> {
+/// Returns until when a stopping task on a down node holds back its successor: as long as it would have stayed wanted
+/// without the update or the drain. The successor of a stateful task waits when it is placed.
+pub(super) fn may_run_until(state: &State, task: &Task, now: ClusterTime) -> Option<ClusterTime> {
     let node = state.node(task.node?)?;
+    // A forced drain gives a node up, and so does a drain of a node that is down already.
+    let availability = node.spec.availability;
+    let is_given_up =
+        availability == Availability::Drain || availability.drains() && state.times(task.id).lost;
     let is_awaited = state.is_down(node.id)
-        && !node.spec.availability.drains()
+        && !is_given_up
         && !task.status.state.ended()
         && must_run_alone(state, task)
         && !state.template(task.service, task.template)?.is_stateful();
     let wait = replaced_after(state, task).filter(|_| is_awaited)?;
+
+    if still_runs_alone(state, task) {
+        return Some(now.after(wait));
+    }
     Some((node.status.since).after(wait.saturating_sub(node_loss::period(state))))
+}
+
+/// Whether a task must not get a second copy, and its node's containers are known to run. No wait makes that safe.
+pub(super) fn still_runs_alone(state: &State, task: &Task) -> bool {
+    task.node
+        .is_some_and(|node| state.serving_since(node).is_some())
+        && task.status.state == TaskState::Running
+        && must_run_alone(state, task)
+        && replaced_after(state, task).is_some()
+        && state
+            .service(task.service)
+            .is_some_and(|service| service.spec.lost_after.is_none())
 }
 
 /// Whether a task is the only writer of a bind mount or a share, or belongs to a job that forbids overlapping runs.

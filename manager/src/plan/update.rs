@@ -55,6 +55,8 @@ struct SlotTasks {
     current: Option<Arc<Task>>,
     /// The tasks of other templates.
     old: Vec<Arc<Task>>,
+    /// A task of another template was lost with its node, and goes on if that was only paused.
+    may_return: bool,
 }
 
 impl SlotTasks {
@@ -65,12 +67,13 @@ impl SlotTasks {
 
     /// Whether no old task is running or about to run, so that replacing them costs no availability.
     fn idle(&self) -> bool {
-        self.old.iter().all(|task| {
-            let status = &task.status;
-            let placeless = task.node.is_none() && !status.error.is_empty();
-            let tries_again = task.start_at.is_some() && status.state < TaskState::Running;
-            status.state.ended() || placeless || tries_again
-        })
+        !self.may_return
+            && self.old.iter().all(|task| {
+                let status = &task.status;
+                let placeless = task.node.is_none() && !status.error.is_empty();
+                let tries_again = task.start_at.is_some() && status.state < TaskState::Running;
+                status.state.ended() || placeless || tries_again
+            })
     }
 }
 
@@ -201,6 +204,7 @@ fn slots_of(state: &State, service: &Service) -> Vec<SlotTasks> {
             slot: task.slot,
             current: None,
             old: Vec::new(),
+            may_return: false,
         });
         if task.template == service.template && slot_tasks.current.is_none() {
             slot_tasks.current = Some(task.clone());
@@ -210,6 +214,10 @@ fn slots_of(state: &State, service: &Service) -> Vec<SlotTasks> {
     }
     for it in slots.values_mut().filter(|it| it.current.is_none()) {
         it.current = attempt::interrupted_beside(state, service, it.slot).cloned();
+        it.may_return = state.down_nodes().next().is_some()
+            && state
+                .tasks_in(service.id, it.slot)
+                .any(|task| task.template != service.template && state.can_return(task));
     }
     slots.into_values().collect()
 }

@@ -61,7 +61,12 @@ impl State {
         let times = self.times(task.id);
         let is_wanted = match task.desired {
             TaskState::Running => true,
-            TaskState::Shutdown => times.lost && !times.drained && !self.has_run_since(task),
+            TaskState::Shutdown => {
+                matches!(task.slot, Slot::Replica(_))
+                    && times.lost
+                    && !times.drained
+                    && !self.has_run_since(task)
+            }
             _ => false,
         };
         self.serving.contains_key(&node)

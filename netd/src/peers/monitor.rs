@@ -10,7 +10,7 @@ use std::net::Ipv4Addr;
 use std::time::Duration;
 
 use skep_proto::ids::{NetworkId, NodeId, ServiceId, TaskId};
-use skep_proto::view::{EndpointState, NetworkView, NodeView, View};
+use skep_proto::view::{EndpointState, EndpointView, NetworkView, NodeView, View};
 
 use super::frame::Echo;
 use crate::load_balancing::exclusion::PeerPath;
@@ -92,6 +92,8 @@ struct Path {
     is_silent: bool,
     /// The ticks that a reply takes beyond the first.
     latency: u64,
+    /// It has only draining tasks. Their silence is expected, and is not reported.
+    is_unused: bool,
     status: Status,
 }
 
@@ -256,10 +258,30 @@ fn sources(network: &NetworkView, own: &NodeView) -> Vec<(Mac, Ipv4Addr)> {
         .collect()
 }
 
-/// Returns whether another node has a live task on a network.
+/// A draining task may be on a node that is down. Managers make it a backend again if it answers.
+fn is_probed(endpoint: &EndpointView) -> bool {
+    matches!(
+        endpoint.state,
+        EndpointState::Live | EndpointState::Draining
+    )
+}
+
+/// Returns the paths that have a backend.
+fn paths_in_use(view: &View) -> BTreeSet<PeerPath> {
+    let paths = view.networks.iter().flat_map(|network| {
+        let live = network
+            .endpoints
+            .iter()
+            .filter(|endpoint| endpoint.state == EndpointState::Live);
+        live.map(|endpoint| PeerPath::of(network, endpoint))
+    });
+    paths.collect()
+}
+
+/// Returns whether another node has a task to probe on a network.
 pub fn has_peers(network: &NetworkView, me: NodeId) -> bool {
     let mut endpoints = network.endpoints.iter();
-    endpoints.any(|it| it.node != me && it.state == EndpointState::Live)
+    endpoints.any(|it| it.node != me && is_probed(it))
 }
 
 /// The state of the paths to all peers.
@@ -277,6 +299,7 @@ impl Monitor {
     /// Follows a new view, on the networks that `can_probe` accepts.
     pub fn set_view(&mut self, view: &View, own: &NodeView, can_probe: impl Fn(NetworkId) -> bool) {
         let before = std::mem::take(&mut self.targets).tasks;
+        let in_use = paths_in_use(view);
         let mut by_path: BTreeMap<PeerPath, Vec<(usize, bool, Endpoint)>> = BTreeMap::new();
         for network in view.networks.iter().filter(|it| can_probe(it.id)) {
             let sources = sources(network, own);
@@ -284,15 +307,13 @@ impl Monitor {
                 continue;
             }
             self.targets.sources.insert(network.id, sources);
-            for endpoint in network
-                .endpoints
-                .iter()
-                .filter(|it| it.state == EndpointState::Live)
-            {
-                let (key, path) = (
-                    (network.id, endpoint.address),
-                    PeerPath::of(network, endpoint),
-                );
+            for endpoint in network.endpoints.iter().filter(|it| is_probed(it)) {
+                let key = (network.id, endpoint.address);
+                let path = PeerPath::of(network, endpoint);
+                let is_live = endpoint.state == EndpointState::Live;
+                if !is_live && in_use.contains(&path) {
+                    continue;
+                }
                 let has_answered = before
                     .get(&key)
                     .is_some_and(|it| it.task == endpoint.task && it.has_answered);
@@ -311,7 +332,9 @@ impl Monitor {
                     .services
                     .entry((network.id, service))
                     .or_default();
-                service.witnesses.insert(endpoint.node, endpoint.address);
+                if is_live {
+                    service.witnesses.insert(endpoint.node, endpoint.address);
+                }
                 service.answers_pings |= has_answered;
                 if endpoint.node != own.id {
                     let ranked = by_path.entry(path).or_default();
@@ -320,13 +343,25 @@ impl Monitor {
                 }
             }
         }
+        self.set_paths(by_path, &in_use);
+    }
+
+    fn set_paths(
+        &mut self,
+        by_path: BTreeMap<PeerPath, Vec<(usize, bool, Endpoint)>>,
+        in_use: &BTreeSet<PeerPath>,
+    ) {
         let mut before = std::mem::take(&mut self.paths);
         for (peer, mut ranked) in by_path {
             // Ingress comes first, because its source does not come and go with this node's tasks.
             ranked.sort_unstable();
             let targets: Vec<Endpoint> = ranked.into_iter().map(|(.., key)| key).collect();
             let is_expected = targets.iter().any(|it| self.targets.answers_pings(*it));
+            let is_unused = !in_use.contains(&peer);
             let known = before.remove(&peer);
+            let known = known.filter(|it| {
+                it.is_unused == is_unused || !is_unused && it.status == Status::Reachable
+            });
             let known = known
                 .filter(|it| is_expected || (it.status == Status::Unknown && !it.expects_reply));
             let mut path = known.unwrap_or_default();
@@ -338,7 +373,7 @@ impl Monitor {
                 // Its silence was that of a task that has exited.
                 (path.waiting_since, path.expects_reply) = (None, false);
             }
-            path.targets = targets;
+            (path.targets, path.is_unused) = (targets, is_unused);
             self.paths.insert(peer, path);
         }
     }
@@ -396,7 +431,7 @@ impl Monitor {
 
     /// Returns the paths that are not to be used.
     pub fn unreachable(&self) -> BTreeSet<PeerPath> {
-        let paths = self.paths.iter();
+        let paths = self.paths.iter().filter(|(_, path)| !path.is_unused);
         let paths = paths
             .filter(|(_, path)| matches!(path.status, Status::NeverReached | Status::Lost { .. }));
         paths.map(|(peer, _)| *peer).collect()

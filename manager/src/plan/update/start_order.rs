@@ -139,7 +139,8 @@ pub(super) fn start(draft: &mut Draft<'_>) {
         }
         let others = draft.state.tasks_in(task.service, task.slot);
         let others = others.filter(|other| other.id != task.id);
-        let awaited = others.filter_map(|other| stateful::may_run_until(&draft.state, other));
+        let awaited =
+            others.filter_map(|other| stateful::may_run_until(&draft.state, other, draft.now));
         if let Some(until) = awaited.max().filter(|until| *until > draft.now) {
             draft.wake(until);
         } else if alone(&draft.state, &task) {

@@ -196,3 +196,17 @@ fn the_rate_of_probes_is_bounded() {
         assert_eq!(bench.sent, 2 * 5 * expected);
     }
 }
+
+#[test]
+fn a_node_with_only_draining_tasks_is_reached_again_but_never_unreachable() {
+    let mut bench = Bench::of(&[(2, WEB, 2)]);
+    bench.run(1000, &[]);
+    let mut down = network(&[(2, WEB, 2)]);
+    down.endpoints[1].state = EndpointState::Draining;
+    bench.set(vec![down]);
+
+    assert_eq!(bench.run(5000, &[2]), []);
+    assert_eq!(bench.monitor.reachable(), [].into());
+    assert_eq!(bench.run(3000, &[]), []);
+    assert_eq!(bench.monitor.reachable(), [node(2).id].into());
+}

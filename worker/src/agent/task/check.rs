@@ -35,7 +35,7 @@ impl<E: TaskRuntime, K: Kernel> Driver<E, K> {
         let (plan, began) = (plan(&check), wall_now());
         enum Ended {
             Exited(Exit),
-            Ran(Result<RunOutcome, ExecError>),
+            Ran(Result<RunOutcome, ExecError>, Stall),
         }
         let result = tokio::select! {
             biased;
@@ -47,14 +47,16 @@ impl<E: TaskRuntime, K: Kernel> Driver<E, K> {
                 }
                 return;
             }
-            ran = exec.run(id, &plan, check.timeout, MAX_OUTPUT) => Ended::Ran(ran),
+            (ran, stall) = noting_stalls(exec.run(id, &plan, check.timeout, MAX_OUTPUT)) => Ended::Ran(ran, stall),
         };
         let paused = self.tools.exec.is_paused(self.id).await;
         match result {
             Ended::Exited(exit) => self.exited(exit).await,
             // A check cannot run in a paused container, which is not its program's fault. Docker skips it too.
-            Ended::Ran(_) if paused => self.pass_over(),
-            Ended::Ran(ran) => self.tested(began, ran, check.timeout).await,
+            Ended::Ran(..) if paused => self.pass_over(),
+            // Neither is the time for which this machine stood still.
+            Ended::Ran(Ok(RunOutcome { code: None, .. }), Stall::Seen) => self.pass_over(),
+            Ended::Ran(ran, _) => self.tested(began, ran, check.timeout).await,
         }
     }
 
@@ -103,5 +105,44 @@ impl<E: TaskRuntime, K: Kernel> Driver<E, K> {
         };
         let healths = &self.tools.healths;
         healths.record(self.id, condition, health.failures(), test);
+    }
+}
+
+/// Whether this daemon stood still during a check.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+enum Stall {
+    None,
+    Seen,
+}
+
+async fn noting_stalls<T>(work: impl Future<Output = T>) -> (T, Stall) {
+    const TICK: Duration = Duration::from_millis(250);
+    /// A busy machine delays a timer by less.
+    const MIN_STALL: Duration = Duration::from_secs(1);
+
+    tokio::pin!(work);
+    let mut stall = Stall::None;
+    loop {
+        let before = tokio::time::Instant::now();
+        let done = tokio::time::timeout(TICK, &mut work).await;
+        if before.elapsed() > TICK + MIN_STALL {
+            stall = Stall::Seen;
+        }
+        if let Ok(result) = done {
+            return (result, stall);
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[tokio::test(start_paused = true)]
+    async fn a_slow_check_is_no_stall_but_a_jump_of_the_clock_is() {
+        let duration = Duration::from_secs(6);
+        let ((), slow) = noting_stalls(tokio::time::sleep(duration)).await;
+        let ((), jump) = noting_stalls(tokio::time::advance(duration)).await;
+        assert_eq!((slow, jump), (Stall::None, Stall::Seen));
     }
 }
