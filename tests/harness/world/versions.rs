@@ -89,6 +89,8 @@ pub(super) struct Oracle {
     promoted: BTreeSet<String>,
     /// For each image that crashes, the slots in which it has taken the place of a working task.
     taken: BTreeMap<String, BTreeSet<Slot>>,
+    /// The commands are over, and no version crashes any more.
+    is_healed: bool,
     /// The revision of the secret that every task is to get.
     rotated: u64,
 }
@@ -123,6 +125,9 @@ pub fn simulate_with_versions(
 
     for machine in world.machines.values_mut() {
         machine.runs_bad_versions = false;
+    }
+    if let Some(oracle) = &mut world.versions {
+        oracle.is_healed = true;
     }
     world.settle()?;
     if let Some(oracle) = &world.versions {
@@ -379,7 +384,8 @@ impl Oracle {
                 let spec = before.template(old.service, old.template);
                 runs(old) && spec.is_some_and(|spec| Program::of(spec) == Some(Program::Works))
             };
-            if Program::of(spec) == Some(Program::Crashes)
+            if !self.is_healed
+                && Program::of(spec) == Some(Program::Crashes)
                 && before.tasks_in(service.id, task.slot).any(works)
             {
                 let taken = self.taken.entry(image(spec).clone()).or_default();
