@@ -25,7 +25,11 @@ fn with_token(has_right: bool) -> State {
     let digest = FOREIGN;
     let mut changes = vec![
         Change::PutToken(Arc::new(StoredToken { token, digest })),
-        task(7, WEB, 3),
+        Change::PutTask(Arc::new(Task {
+            template: 3,
+            slot: Slot::Replica(2),
+            ..crate::builders::task(TaskId::new(7), WEB)
+        })),
     ];
     changes.extend([5, 6].map(|id| Change::Observed {
         task: TaskId::new(id),
