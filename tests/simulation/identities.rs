@@ -8,7 +8,7 @@ use crate::CAUGHT_WITHIN;
 use crate::seeds::Seeds;
 
 /// Seeds in the quick tier.
-pub const SEEDS: u64 = 20;
+pub const SEEDS: u64 = 10;
 
 #[test]
 fn a_copy_has_one_writer_and_keeps_its_writes() {

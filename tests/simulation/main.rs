@@ -74,11 +74,11 @@ mod volume_moves;
 mod writers;
 
 /// Seeds of the basic worlds in the quick tier.
-const SEEDS: u64 = 50;
+const SEEDS: u64 = 30;
 /// Seeds of worlds with secrets and configs in the quick tier.
-const SEEDS_WITH_FILES: u64 = 15;
+const SEEDS_WITH_FILES: u64 = 8;
 /// Seeds of worlds with local volumes in the quick tier.
-const SEEDS_WITH_VOLUMES: u64 = 30;
+const SEEDS_WITH_VOLUMES: u64 = 15;
 /// Seeds of worlds with local volumes in the slow tier.
 const ALL_SEEDS_WITH_VOLUMES: u64 = 120;
 /// A planted bug has to be caught within so many seeds.
@@ -165,6 +165,9 @@ fn check_worlds_with_volumes(seeds: &Seeds) {
                 kept += counts.kept;
                 emptied += counts.emptied;
                 set_aside += counts.set_aside;
+                if counts.set_aside > 0 {
+                    println!("seed {seed} sets a copy aside");
+                }
             }
             Err(broken) => failed.push(format!("seed {seed}: {broken:?}")),
         }

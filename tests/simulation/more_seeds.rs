@@ -2,9 +2,12 @@
 //! the slow tier takes much longer than the others.
 
 use crate::identities::{self, check_identities};
+use crate::partial::{self, check_partial_failures};
 use crate::pauses::{self, check_pauses};
 use crate::rollouts::{self, check_outcomes};
+use crate::schedules::{self, check_schedules};
 use crate::seeds::Seeds;
+use crate::stops::{self, check_stops};
 use crate::{
     ALL_SEEDS_WITH_VOLUMES, SEEDS, SEEDS_WITH_FILES, check_worlds, check_worlds_with_files,
     check_worlds_with_volumes,
@@ -34,6 +37,10 @@ slow_tests! {
     // From the first seed, because its coverage needs that many.
     volumes_up_to_120: check_worlds_with_volumes(1..=ALL_SEEDS_WITH_VOLUMES);
     identities_up_to_60: check_identities(identities::SEEDS + 1..=60);
+    partial_failures_up_to_6: check_partial_failures(partial::SEEDS + 1..=partial::ALL_SEEDS);
+    schedules_up_to_20: check_schedules(schedules::SEEDS + 1..=20);
+    // From the first seed, because its coverage needs that many.
+    stops_up_to_24: check_stops(1..=2 * stops::SEEDS);
     pauses_up_to_60: check_pauses(pauses::SEEDS + 1..=60);
     rollouts_up_to_300: check_outcomes(rollouts::SEEDS + 1..=300);
 }

@@ -8,18 +8,28 @@ use skep_proto::task::TaskState;
 use skep_proto::view::EndpointState;
 
 use crate::fixture::{Bench, plain, running, two};
+use crate::seeds::Seeds;
 use crate::stateful::with_volume;
 
-const SEEDS: u64 = 6;
+/// Seeds in the quick tier.
+pub const SEEDS: u64 = 2;
+/// Seeds in both tiers.
+pub const ALL_SEEDS: u64 = 6;
 
 #[test]
 fn the_cluster_works_through_each_lasting_partial_failure() {
+    check_partial_failures(&Seeds::first(SEEDS));
     for kind in KINDS {
-        for seed in 1..=SEEDS {
+        let caught = (1..=ALL_SEEDS).any(|seed| outlast(seed, kind, true).is_err());
+        assert!(caught, "a cluster that ignores {kind:?} passes too");
+    }
+}
+
+pub fn check_partial_failures(seeds: &Seeds) {
+    for kind in KINDS {
+        for seed in seeds.iter() {
             assert_eq!(outlast(seed, kind, false), Ok(()), "{kind:?}, seed {seed}");
         }
-        let caught = (1..=SEEDS).any(|seed| outlast(seed, kind, true).is_err());
-        assert!(caught, "a cluster that ignores {kind:?} passes too");
     }
 }
 

@@ -231,9 +231,15 @@ fn a_suspended_job_runs_only_by_hand_and_makes_nothing_up() {
     assert_eq!(bench.history(), [(0, Succeeded), (30, Running)]);
 }
 
+/// Seeds in the quick tier.
+pub const SEEDS: u64 = 10;
+
 #[test]
 fn invariants_hold_with_schedules_affinity_and_priorities() {
-    let seeds = Seeds::first(20);
+    check_schedules(&Seeds::first(SEEDS));
+}
+
+pub fn check_schedules(seeds: &Seeds) {
     let (mut sum, mut failed) = ((0, 0), Vec::new());
     for seed in seeds.iter() {
         match simulate_with_scheduling(seed, None) {

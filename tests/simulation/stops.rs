@@ -15,11 +15,15 @@ use crate::fixture::{Bench, only_on, plain, running};
 use crate::seeds::Seeds;
 use crate::stateful::with_volume;
 
-const SEEDS: u64 = 24;
+/// Seeds in the quick tier.
+pub const SEEDS: u64 = 12;
 
 #[test]
 fn planned_stops_keep_enough_healthy_tasks() {
-    let seeds = Seeds::first(SEEDS);
+    check_stops(&Seeds::first(SEEDS));
+}
+
+pub fn check_stops(seeds: &Seeds) {
     let (mut sum, mut failed) = (StopCounts::new(), Vec::new());
     for seed in seeds.iter() {
         match simulate_with_stops(seed, false) {
