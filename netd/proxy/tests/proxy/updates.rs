@@ -1,6 +1,6 @@
 //! What the proxy reports about the tasks of an update, and what each version gets.
 
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use tokio::net::TcpSocket;
 
@@ -139,11 +139,19 @@ async fn a_task_that_closes_each_connection_unannounced_fails_no_request() {
     drop(first);
     let mut second = Wire::accept(&listener).await;
     second.message().await;
+    let idle_since = Instant::now();
     second.send(OK).await;
     has(&client.message().await, " 200 ");
 
     client.request("POST", "a/", "").await;
-    let mut third = Wire::accept(&listener).await;
+    let mut byte = [0];
+    let mut third = tokio::select! {
+        third = Wire::accept(&listener) => third,
+        _ = second.0.get_ref().peek(&mut byte) => {
+            assert!(idle_since.elapsed() >= Duration::from_millis(250), "reused too early");
+            second
+        }
+    };
     has(&third.message().await, "post / ");
     third.send(OK).await;
     has(&client.message().await, " 200 ");

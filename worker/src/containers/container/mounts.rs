@@ -229,7 +229,7 @@ fn exists(path: &str) -> Result<(), ExecError> {
             ));
         }
         // Scripts recognise Docker's words.
-        ExecError::invalid(format!(
+        ExecError::new(format!(
             "invalid mount config for type \"bind\": bind source path does not exist: {path}; create it on node {node}, \
              or constrain the service to nodes that have it"
         ))

@@ -219,10 +219,9 @@ pub(super) fn phrases_of_a_run(swarm: &Swarm) {
         swarm.refuses(&run, &format!("Error response from daemon: {phrase}"));
     }
 
-    let mount = r#"{"Type": "bind", "Source": "/absent", "Target": "/a"}"#;
-    let body =
-        format!(r#"{{"Image": "box", "Cmd": ["true"], "HostConfig": {{"Mounts": [{mount}]}}}}"#);
-    let (status, response) = swarm.request("node-1", "", "POST /containers/create", &body);
+    // With 404, a client would pull the image.
+    let body = r#"{"Image": "box", "Cmd": ["true"], "HostConfig": {"VolumesFrom": ["absent"]}}"#;
+    let (status, response) = swarm.request("node-1", "", "POST /containers/create", body);
     assert_eq!(status, 400, "{response}");
 }
 
