@@ -9,6 +9,7 @@ use skep_proto::task::{Task, TaskState};
 use super::failure;
 use crate::plan::attempt;
 use crate::plan::orchestrate::{Claim, claim};
+use crate::plan::routes::is_routed;
 use crate::plan::summary::service_summary;
 use crate::state::{STEADY_AFTER, State};
 
@@ -63,6 +64,9 @@ fn took_over(state: &State, service: &Service, update: &Update) -> bool {
             if task.status.state == TaskState::Running {
                 return false;
             }
+        } else if update.failed.contains(&task.slot) && is_routed(state, task) {
+            // A task that the proxies have failed keeps running.
+            return false;
         } else if proven(state, service, task) {
             works = true;
         } else if update.failed.contains(&task.slot) {
