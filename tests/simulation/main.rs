@@ -81,6 +81,8 @@ const SEEDS_WITH_FILES: u64 = 8;
 const SEEDS_WITH_VOLUMES: u64 = 15;
 /// Seeds of worlds with local volumes in the slow tier.
 const ALL_SEEDS_WITH_VOLUMES: u64 = 120;
+/// Saves the search for a world that sets a copy aside. A seed that no longer does only costs time.
+const LIKELY_TO_SET_ASIDE: u64 = 30;
 /// A planted bug has to be caught within so many seeds.
 const CAUGHT_WITHIN: u64 = 60;
 
@@ -159,7 +161,10 @@ fn check_worlds_with_volumes(seeds: &Seeds) {
     let (mut count, mut failed, mut is_covered) = (0, Vec::new(), false);
 
     // Only about one world in fifty sets a copy aside, so a short run goes on until it has met one.
-    for seed in seeds.extended_to(ALL_SEEDS_WITH_VOLUMES) {
+    let more = seeds
+        .extended_to(ALL_SEEDS_WITH_VOLUMES)
+        .skip(seeds.iter().count());
+    for seed in seeds.iter().chain([LIKELY_TO_SET_ASIDE]).chain(more) {
         match simulate_with_volumes(seed, true) {
             Ok(counts) => {
                 kept += counts.kept;
@@ -207,9 +212,11 @@ fn every_planted_bug_is_caught_by_the_check_of_its_invariant() {
         };
         // Saves the search for the rare bugs. A seed that no longer catches its bug only costs time.
         let likely_seed = match bug {
-            Bug::NeverReplaces => Some(23),
-            Bug::AnswersUnasked => Some(10),
-            Bug::HalfIsWhole => Some(18),
+            Bug::NeverReplaces => Some(6),
+            Bug::AnswersUnasked => Some(15),
+            Bug::SaysItIsWritten => Some(21),
+            Bug::HalfIsWhole => Some(17),
+            Bug::TimeOfTheWall => Some(13),
             _ => None,
         };
         let mut seeds = likely_seed.into_iter().chain(1..=CAUGHT_WITHIN);

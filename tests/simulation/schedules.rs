@@ -254,12 +254,13 @@ pub fn check_schedules(seeds: &Seeds) {
 
 #[test]
 fn planted_scheduling_bugs_are_caught() {
-    for (bug, invariant) in [
-        (SchedulingBug::DoubleRun, 22),
-        (SchedulingBug::IgnoresAffinity, 23),
-        (SchedulingBug::PreemptionLoop, 24),
+    // The likely seed saves the search. One that no longer catches its bug only costs time.
+    for (bug, invariant, likely_seed) in [
+        (SchedulingBug::DoubleRun, 22, 2),
+        (SchedulingBug::IgnoresAffinity, 23, 8),
+        (SchedulingBug::PreemptionLoop, 24, 22),
     ] {
-        let seed = (1..60).find(|seed| {
+        let seed = [likely_seed].into_iter().chain(1..60).find(|seed| {
             simulate_with_scheduling(*seed, Some(bug))
                 .is_err_and(|it| it.iter().any(|it| it.invariant == Invariant(invariant)))
         });
