@@ -19,7 +19,7 @@ const RELEASES: [(&str, u32); 3] = [
 /// Everything in the Raft log, in snapshots and in backups is inside one of these messages.
 const STORED: [&str; 2] = ["skep.v1.Record", "skep.store.Record"];
 /// Values of a stored enum that only requests have. The domain type that is stored has no variant for them.
-const ONLY_IN_REQUESTS: [&str; 1] = ["skep.v1.DRILL_KIND_REBOOT"];
+const ONLY_IN_REQUESTS: [&str; 2] = ["skep.v1.DRILL_KIND_PAUSE", "skep.v1.DRILL_KIND_REBOOT"];
 /// Is followed by `Feature::NAME` or `ClusterFeature::NAME`.
 const GATE: &str = "Gate: ";
 

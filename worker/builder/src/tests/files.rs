@@ -80,7 +80,7 @@ fn copy_stays_inside_the_context_and_the_image() {
         ("COPY dir/etc .dockerignore /one", "must end with /"),
         ("COPY dir /", "cannot replace the directory /etc"),
         ("WORKDIR /etc/passwd/x", "/etc/passwd exists and is not"),
-        ("COPY --chown=nobody dir /d", "no user \"nobody\""),
+        ("COPY --chown=nobody dir /d", "unable to find user nobody"),
     ] {
         let error = rig.build(&format!("FROM box\n{step}")).error();
         let place = format!("Dockerfile:2: {step}: ");

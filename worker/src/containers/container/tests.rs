@@ -404,7 +404,10 @@ async fn a_missing_mount_source_is_reported_with_the_node() {
     let netns = rig.netns();
     let made = tokio::time::timeout(SOON, exec.create_container(&task, &netns)).await;
     let error = made.unwrap().unwrap_err().to_string();
-    assert!(error.contains("/no/such/source on node"), "{error}");
+    assert!(
+        error.contains("/no/such/source; create it on node"),
+        "{error}"
+    );
     rig.is_empty();
 }
 

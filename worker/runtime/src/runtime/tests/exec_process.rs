@@ -121,7 +121,9 @@ async fn user_environment_and_directory_are_applied() {
     output.user = Some("nobody-here".into());
     let error = container.exec(&output).await.unwrap_err();
     assert!(
-        error.to_string().contains("no user \"nobody-here\""),
+        error
+            .to_string()
+            .contains("unable to find user nobody-here"),
         "{error}"
     );
     remove(&rig, &container).await;
