@@ -89,7 +89,8 @@ fn a_new_task_that_needs_the_place_of_the_old_one_gets_it() {
 
 #[test]
 fn with_the_image_on_every_node_only_a_changed_container_is_waited_for() {
-    let cases: [(fn(&mut ServiceSpec), usize); 3] = [
+    type Edit = fn(&mut ServiceSpec);
+    let cases: [(Edit, usize); 3] = [
         (|it| it.task.container.env.push("A=1".into()), 0),
         (|it| it.task.container.user = Some("nobody".into()), 1),
         (|it| it.task.container.privileges.privileged = true, 1),

@@ -245,12 +245,22 @@ fn a_drain_waits_for_a_single_writer_whose_node_falls_silent_while_it_stops() {
 
 #[test]
 fn an_update_takes_no_more_slots_because_their_node_is_paused() {
-    let mut bench = running(2, 3, pinned);
+    let mut bench = running(2, 3, |spec| {
+        pinned(spec);
+        spec.update.monitor = Duration::from_secs(40);
+    });
     let old = bench.wanted();
     bench.new_version();
+    bench.converge();
+    assert!(
+        bench
+            .wanted()
+            .iter()
+            .all(|task| task.status.state == TaskState::Running)
+    );
     bench.session(1, SessionState::Silent);
     bench.at(1000);
-    bench.at(6000);
+    bench.at(3000);
     bench.session(1, SessionState::Open);
     bench.settle();
     let kept = old

@@ -103,7 +103,6 @@ async fn run(
 ) -> anyhow::Result<(Report, Ending)> {
     let (kind, measure) = (wanted.kind.effect(wanted.lasts), &wanted.measure);
     let is_reboot = wanted.kind.is_reboot(wanted.lasts);
-    let is_pause = wanted.kind.is_pause(wanted.lasts);
     let mut message = drill_request(client, wanted.params()).await?;
     let plan = plan(client, &message).await?;
     if plan.refusals.is_empty() {
@@ -145,20 +144,16 @@ async fn run(
     let monitored = watched.saturating_add(audit.longest_monitor());
     message.lease_ms = millis(monitored.min(MAX_LEASE).max(watched));
     let drill = begin(client, &message).await?;
-    let kept = match kind {
-        DrillKind::RestartDaemon => Some(Kept::All(drill.node)),
-        _ => is_pause.then_some(Kept::UnlessMoved(drill.node)),
-    };
     let mut watcher = Watcher {
         client,
         host: &**host,
         clock,
         watch: Watch::new(kind, millis(START_DELAY), &leader)
             .of_reboot(is_reboot)
-            .of_pause(is_pause),
+            .of_pause(drill.kind.is_pause(drill.lasts)),
         requests: Requests::new(targets.iter().map(|target| target.name.clone())),
         progress: requests,
-        audit: audit.keeping(kept),
+        audit: audit.keeping(kept_tasks(&drill)),
         names,
         stage: Stage::Asked,
         drill,
@@ -176,6 +171,13 @@ async fn run(
     drop((probers, results));
     let report = watcher.end(wanted, ending).await?;
     Ok((report, ending))
+}
+
+fn kept_tasks(drill: &Drill) -> Option<Kept> {
+    match drill.kind.effect(drill.lasts) {
+        DrillKind::RestartDaemon => Some(Kept::All(drill.node)),
+        _ => (drill.kind.is_pause(drill.lasts)).then_some(Kept::UnlessMoved(drill.node)),
+    }
 }
 
 /// Returns the ID of the plan's target, to name in the request.

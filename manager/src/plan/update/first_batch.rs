@@ -40,7 +40,11 @@ pub(super) fn remaining_slots(
             );
             continue;
         };
-        let has_no_node = task.node.is_none() && !task.status.error.is_empty();
+        // The trial of a task on a paused node goes on when that returns.
+        let has_no_node = task.node.is_none()
+            && !task.status.error.is_empty()
+            && !(draft.state.tasks_in(service.id, slot_tasks.slot))
+                .any(|lost| draft.state.can_return(lost));
         match survives_at(&draft.state, service, task, update) {
             Some(_) if draft.route_trial(service, task) != Trial::Passed => {
                 on_trial.push(task.created);
