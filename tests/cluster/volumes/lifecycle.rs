@@ -130,7 +130,7 @@ fn a_mount_source_that_is_missing_rejects_the_task_with_path_and_node() {
     cluster.until("a task was rejected for it", || {
         tasks(&cluster, "app").iter().any(|task| {
             task["state"] == "rejected"
-                && status_text(task).contains("/no/such/place on node node-1")
+                && status_text(task).contains("/no/such/place; create it on node node-1")
         })
     });
 }
