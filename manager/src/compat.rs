@@ -268,6 +268,7 @@ mod planner {
             wall,
             liveness: seen,
             proxies,
+            stalled: None,
         };
         pass(scope, state, inputs, ids)
     }

@@ -39,6 +39,8 @@ pub struct Observations {
     pub(crate) unresponsive: UnresponsiveNodes,
     /// The silent nodes whose containers a peer reaches.
     pub(crate) reached: BTreeSet<NodeId>,
+    /// Those of them where a task has exited or all processes hang.
+    pub(crate) stalled: BTreeSet<NodeId>,
     pub(crate) image_copies: Arc<RecentCopies>,
     pub(crate) calls: Calls,
 }
@@ -91,6 +93,7 @@ impl Observations {
             wall: self.wall,
             liveness: &self.liveness,
             proxies: Some(&self.proxies),
+            stalled: Some(&self.stalled),
         }
     }
 

@@ -48,6 +48,7 @@ pub fn report_starvation(report: &mut ProxyReport, service: &str, streaming: &[T
 pub fn observe_unresponsive(observed: &mut Observations, live: &LiveState, now: Instant) {
     observed.unresponsive = live.unresponsive(now);
     observed.reached = live.reached_nodes(now);
+    observed.stalled = live.stalled_nodes();
 }
 
 /// Chooses the nodes that peers are asked about, as the runner does. Returns their number.
@@ -57,9 +58,9 @@ pub fn ask_about_silent_nodes(live: &LiveState, state: &State, observed: &Observ
     silent.len()
 }
 
-/// Records a peer's report that it reaches the containers of `nodes`.
+/// Records a peer's report that it reaches the containers of `nodes`, and gets their beacons.
 pub fn report_reached(live: &LiveState, nodes: &[NodeId], now: Instant, down_after: Duration) {
-    live.reached(nodes, now, down_after);
+    live.reached(nodes, nodes, now, down_after);
 }
 
 /// Plans the changes of tasks as a leader with these observations does.

@@ -11,6 +11,7 @@ mod search;
 mod server;
 
 pub use directory::Directory;
+pub(crate) use directory::StoredDirectory;
 pub(crate) use forward::{Forwarder, Upstream};
 pub(crate) use handover::Handover;
 pub(crate) use server::{Resolver, serve};

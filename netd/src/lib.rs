@@ -19,6 +19,7 @@ mod ports;
 mod reconcile;
 mod repair;
 mod rules;
+pub mod standby;
 
 #[doc(hidden)]
 pub use crate::compat::in_root::*;

@@ -3,6 +3,7 @@
 //! A probe is a ping to one of the peer's tasks, so the peer's kernel answers it without a daemon of any release. It is
 //! sent from the network's bridge, where a rule also takes the reply, so no host firewall sees more than a tunnel packet.
 
+pub(crate) mod beacon;
 mod frame;
 mod monitor;
 mod sockets;
@@ -68,6 +69,12 @@ impl<K: Kernel> Netd<K> {
         self.reachable.borrow().contains(&peer)
     }
 
+    /// Whether the standby process of another node has just confirmed that all backends there run.
+    pub fn has_beacon(&self, peer: NodeId) -> bool {
+        let received = self.beacons.lock().get(&peer).copied();
+        received.is_some_and(|at| at.elapsed() < beacon::LIFETIME)
+    }
+
     /// Uses all backends again. Call it once [`Self::watch_peers`] has stopped: nothing would notice a peer's return.
     pub async fn lift_exclusions(&self) {
         metrics().unreachable.clear();
@@ -80,7 +87,12 @@ impl<K: Kernel> Netd<K> {
         let (mut monitor, mut sockets) = (Monitor::default(), Sockets::default());
         let (mut current, mut opened) = (CurrentView::default(), Instant::now());
         loop {
-            sockets.receive(|network, echo| monitor.note_reply(network, echo));
+            sockets.receive(
+                |network, echo| match beacon::sender(echo, &current.assigned) {
+                    Some(peer) => drop(self.beacons.lock().insert(peer, Instant::now())),
+                    None => monitor.note_reply(network, echo),
+                },
+            );
             let latest = views.borrow_and_update().clone();
             let latest = latest.filter(|it| !Arc::ptr_eq(&it.assigned, &current.assigned));
             let retries = sockets.is_incomplete()

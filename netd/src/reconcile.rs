@@ -117,6 +117,8 @@ pub struct Netd<K> {
     pub(crate) unreachable: watch::Sender<BTreeSet<PeerPath>>,
     /// The nodes whose tasks answer probes.
     pub(crate) reachable: watch::Sender<BTreeSet<NodeId>>,
+    /// When the last beacon of each node arrived.
+    pub(crate) beacons: parking_lot::Mutex<BTreeMap<NodeId, Instant>>,
 }
 
 /// A view and the id of this node.
@@ -278,6 +280,7 @@ impl<K: Kernel> Netd<K> {
             probe: Mutex::default(),
             unreachable: watch::Sender::default(),
             reachable: watch::Sender::default(),
+            beacons: parking_lot::Mutex::default(),
         })
     }
 

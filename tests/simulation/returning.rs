@@ -244,6 +244,25 @@ fn a_drain_waits_for_a_single_writer_whose_node_falls_silent_while_it_stops() {
 }
 
 #[test]
+fn a_drain_waits_for_a_single_writer_whose_node_falls_silent_before_it_is_told_to_stop() {
+    let mut bench = running(2, 1, on_share);
+    bench.edit_cluster(|cluster| cluster.spec.stateful_lost_after = Some(Duration::from_secs(60)));
+    let old = bench.only();
+    let is_started = |bench: &Bench| {
+        let new = bench.tasks(|task| task.id != old.id && task.desired == TaskState::Running);
+        !new.is_empty()
+    };
+    bench.set(1, Availability::Surge);
+    bench.session(1, SessionState::Silent);
+
+    bench.at(1000);
+    bench.at(50_000);
+    assert!(!is_started(&bench));
+    bench.at(60_000);
+    assert!(is_started(&bench));
+}
+
+#[test]
 fn an_update_takes_no_more_slots_because_their_node_is_paused() {
     let mut bench = running(2, 3, |spec| {
         pinned(spec);

@@ -199,6 +199,11 @@ impl<E: TaskRuntime, K: Kernel> Agent<E, K> {
         self.tools.netd.reaches(peer)
     }
 
+    /// Whether the standby process of another node confirms that its backends run.
+    pub(crate) fn has_beacon(&self, peer: NodeId) -> bool {
+        self.tools.netd.has_beacon(peer)
+    }
+
     /// Returns the leases of its fenced tasks.
     pub(crate) fn leases(&self) -> &Leases {
         &self.tools.leases

@@ -1,7 +1,7 @@
 //! The worker: runs the tasks that managers assign to this node.
 //!
 //! It carries out its assignment and reports status; it creates no work of its own. Imports go down this list: `worker`,
-//! which wires the rest; `rpc`; `agent` and `standalone`, the two owners of containers; `cluster`; `containers`;
+//! which wires the rest; `standby`; `rpc`; `agent` and `standalone`, the two owners of containers; `cluster`; `containers`;
 //! `volumes`; `node`.
 
 mod agent;
@@ -11,6 +11,7 @@ mod containers;
 mod node;
 mod rpc;
 pub mod standalone;
+mod standby;
 #[cfg(test)]
 mod unpack_tests;
 pub mod volumes;
@@ -32,6 +33,7 @@ pub use node::{features, metrics, probe, resources};
 pub use rpc::{streams, volume_transfer};
 pub use skep_image::unpack::{UNPACK_SUBCOMMAND, unpack_main};
 pub use skep_runtime::blocking::use_own_threads;
+pub use standby::{STANDBY_SUBCOMMAND, keep_standby, standby_main};
 pub use worker::{Config, Worker, WorkerError};
 
 /// What the simulation needs in order to make a node's decisions. It is no part of the API, and may change in any release.

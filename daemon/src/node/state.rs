@@ -58,6 +58,13 @@ pub struct Node {
 }
 
 impl Node {
+    /// Keeps the standby process running. Never returns.
+    pub(crate) fn keep_standby(&self) -> futures_util::future::BoxFuture<'static, ()> {
+        let absolute = |path| std::path::absolute(path).unwrap_or_default();
+        let (exec_root, socket) = (&self.config.exec_root, &self.config.socket);
+        skep_worker::keep_standby(self.network.clone(), absolute(exec_root), absolute(socket))
+    }
+
     /// Returns the check of client certificates, if this node's manager runs.
     pub async fn certificate_auth(&self) -> Option<CertificateAuth> {
         self.phase.lock().await.manager().map(CertificateAuth::new)

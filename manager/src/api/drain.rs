@@ -32,7 +32,9 @@ impl Control {
         if state.answered(request).is_some() {
             return Ok(old.id);
         }
-        let availability = if force {
+        // To drain a node that is gone already gives it up. One that falls silent later may only be paused.
+        let is_gone = state.is_down(old.id) && state.serving_since(old.id).is_none();
+        let availability = if force || is_gone {
             Availability::Drain
         } else {
             Availability::Surge

@@ -431,11 +431,13 @@ fn decode_message(message: successor::WorkerMessage) -> Result<Option<FromWorker
             .map(|description| FromWorker::Described(Described::Labels(description.labels))),
         Some(Message::Beat(it)) => Some(FromWorker::Beat(it.disk_fault)),
         Some(Message::Reached(reached)) => {
-            let nodes = reached
-                .nodes
-                .iter()
-                .map(|node| wire::id(node, "reached.nodes"));
-            Some(FromWorker::Reached(nodes.collect::<Result<_, _>>()?))
+            let ids = |nodes: &[Vec<u8>]| -> Result<Vec<NodeId>, _> {
+                nodes.iter().map(|node| wire::id(node, "reached")).collect()
+            };
+            Some(FromWorker::Reached(
+                ids(&reached.nodes)?,
+                ids(&reached.confirmed)?,
+            ))
         }
         Some(Message::Stopping(_)) => Some(FromWorker::Stopping),
         Some(Message::Roots(roots)) => {

@@ -37,8 +37,8 @@ const RESEND_DELAY: Duration = Duration::from_secs(1);
 pub enum FromWorker {
     /// A heartbeat, with the node's disk fault; empty if it has none.
     Beat(String),
-    /// The silent nodes whose containers answer the worker's probes.
-    Reached(Vec<NodeId>),
+    /// The silent nodes whose containers answer the worker's probes, and those of them that confirm that their backends run.
+    Reached(Vec<NodeId>, Vec<NodeId>),
     /// A report, with its number.
     Report(u64, Report),
     /// The worker stored the message with this sequence number, or rejected it for the given reason.
@@ -160,7 +160,7 @@ async fn session_loop(
                             break "cannot commit the node's description";
                         }
                     }
-                    FromWorker::Reached(nodes) => dispatch.live.reached(&nodes, Instant::now(), full),
+                    FromWorker::Reached(nodes, confirmed) => dispatch.live.reached(&nodes, &confirmed, Instant::now(), full),
                     FromWorker::Stopping => { stopping = true; break "the worker's daemon is stopping" }
                     FromWorker::Acknowledged(sequence, refused) => {
                         teller.acknowledged(sequence, refused.is_some());

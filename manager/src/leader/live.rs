@@ -63,8 +63,21 @@ struct Inner {
     pulls: Pulls,
     /// The nodes that the last pass wants peers to be asked about.
     silent: Arc<[NodeId]>,
-    /// Until when a peer's report that it reaches one of them holds.
-    reached: BTreeMap<NodeId, Instant>,
+    /// What peers report of them.
+    reached: BTreeMap<NodeId, Reach>,
+}
+
+/// How long no peer may get a beacon from a silent node before its tasks lose their grace. The standby process needs 1 s
+/// to take over, and a busy machine longer.
+const STALLED_AFTER: Duration = Duration::from_secs(3);
+
+/// What peers report of a silent node whose containers answer.
+struct Reach {
+    /// The last report holds until this time.
+    until: Instant,
+    /// The first report, or the last that confirmed that the node's backends run.
+    confirmed: Instant,
+    is_stalled: bool,
 }
 
 struct NodeLive {
@@ -216,8 +229,9 @@ impl LiveState {
             node.deadline += still;
             node.overdue_at += still;
         }
-        for until in inner.reached.values_mut() {
-            *until += still;
+        for reach in inner.reached.values_mut() {
+            reach.until += still;
+            reach.confirmed += still;
         }
         drop(inner);
         tracing::warn!(for = ?still, "this manager stalled; extending the node deadlines by the same time");
@@ -566,14 +580,32 @@ impl LiveState {
     }
 
     /// Records that a peer reaches the containers of `nodes`. That holds for half of the time `full`, which is several heartbeats.
-    pub(crate) fn reached(&self, nodes: &[NodeId], now: Instant, full: Duration) {
+    /// It also gets the beacons of those in `confirmed`.
+    pub(crate) fn reached(
+        &self,
+        nodes: &[NodeId],
+        confirmed: &[NodeId],
+        now: Instant,
+        full: Duration,
+    ) {
         let mut inner = self.inner();
         let mut is_news = false;
         for node in nodes {
-            if inner.silent.contains(node) {
-                let before = inner.reached.insert(*node, now + full / 2);
-                is_news |= before.is_none_or(|until| until <= now);
+            if !inner.silent.contains(node) {
+                continue;
             }
+            let before = inner.reached.remove(node).filter(|reach| reach.until > now);
+            let confirmed = match &before {
+                Some(before) if !confirmed.contains(node) => before.confirmed,
+                _ => now,
+            };
+            let reach = Reach {
+                until: now + full / 2,
+                confirmed,
+                is_stalled: now.saturating_duration_since(confirmed) >= STALLED_AFTER,
+            };
+            is_news |= before.is_none_or(|before| before.is_stalled != reach.is_stalled);
+            inner.reached.insert(*node, reach);
         }
         drop(inner);
         if is_news {
@@ -584,15 +616,22 @@ impl LiveState {
     /// Returns the silent nodes whose containers a peer reaches at `now`.
     pub(crate) fn reached_nodes(&self, now: Instant) -> BTreeSet<NodeId> {
         let inner = self.inner();
-        let current = inner.reached.iter().filter(|(_, until)| **until > now);
+        let current = inner.reached.iter().filter(|(_, reach)| reach.until > now);
         current.map(|(node, _)| *node).collect()
+    }
+
+    /// Returns the silent nodes whose kernel answers, but where a task has exited or all processes hang.
+    pub(crate) fn stalled_nodes(&self) -> BTreeSet<NodeId> {
+        let inner = self.inner();
+        let stalled = inner.reached.iter().filter(|(_, reach)| reach.is_stalled);
+        stalled.map(|(node, _)| *node).collect()
     }
 
     /// Returns when a node next becomes overdue, or a peer's report expires.
     pub(crate) fn next_expiry(&self, now: Instant) -> Option<Instant> {
         let inner = self.inner();
         let overdue = inner.nodes.values().map(|entry| entry.overdue_at);
-        let times = overdue.chain(inner.reached.values().copied());
+        let times = overdue.chain(inner.reached.values().map(|reach| reach.until));
         times.filter(|at| *at > now).min()
     }
 

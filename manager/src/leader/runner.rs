@@ -90,6 +90,7 @@ impl Runner {
         observed.shutting_down = self.live.shutting_down();
         observed.unresponsive = self.live.unresponsive(instant);
         observed.reached = self.live.reached_nodes(instant);
+        observed.stalled = self.live.stalled_nodes();
         observed.proxies = self.live.proxies().reports();
         observed.image_copies = self.live.image_copies().recent(now);
         self.live.set_pulls(observed.pulls());

@@ -73,7 +73,6 @@ pub(super) fn decide(state: &State, observed: &Observations, decisions: &mut Dec
         return;
     }
 
-    // If only some peers reach a node, a replacement elsewhere serves the others sooner.
     let up = state
         .nodes()
         .filter(|node| node.status.state == NodeState::Up && !is_silent(observed, node.id));
@@ -98,8 +97,10 @@ pub(super) fn decide(state: &State, observed: &Observations, decisions: &mut Dec
         let is_away =
             is_silent(observed, node) || state.is_down(node) || is_awaited(observed, node);
         let is_presumed = grace.is_some() || since.is_none() && restarts(observed, node);
-        let is_gone = unreachable.contains(&node) || has_left(observed, node);
-        let serves = is_away && !is_gone && (is_presumed || observed.reached.contains(&node));
+        // One peer that reaches it is enough. The others avoid its tasks by themselves.
+        let answers =
+            observed.reached.contains(&node) || is_presumed && !unreachable.contains(&node);
+        let serves = is_away && answers && !has_left(observed, node);
         match (since, serves) {
             (None, true) => operations.push(Operation::SetServing(node, Some(observed.now))),
             (Some(_), false) if observed.now < informed_at => decisions.wake(informed_at),

@@ -34,6 +34,7 @@ pub(super) struct Draft<'a> {
     pub(super) shutting_down: BTreeSet<NodeId>,
     pub(super) unresponsive: &'a super::UnresponsiveNodes,
     pub(super) proxies: Option<&'a crate::plan::routes::ProxyReports>,
+    pub(super) stalled: Option<&'a BTreeSet<NodeId>>,
     pub(super) pulls: Option<&'a super::Pulls>,
     /// The pending tasks that get their places on a node once others have stopped there.
     pub(super) claims: BTreeMap<NodeId, Vec<TaskId>>,
@@ -81,6 +82,7 @@ impl<'a> Draft<'a> {
             shutting_down: inputs.conditions.shutting_down.clone(),
             unresponsive: inputs.conditions.unresponsive,
             proxies: inputs.proxies,
+            stalled: inputs.stalled,
             pulls: inputs.conditions.pulls,
             claims: BTreeMap::new(),
             uninspected: BTreeSet::new(),

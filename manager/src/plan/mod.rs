@@ -133,6 +133,8 @@ pub(crate) struct Inputs<'a> {
     pub(crate) liveness: &'a Liveness,
     /// Without them, no stop waits for routed requests, and no update fails on their errors.
     pub(crate) proxies: Option<&'a ProxyReports>,
+    /// The silent nodes where a task has exited or all processes hang.
+    pub(crate) stalled: Option<&'a BTreeSet<NodeId>>,
 }
 
 impl<'a> Inputs<'a> {
@@ -143,6 +145,7 @@ impl<'a> Inputs<'a> {
             wall: WallTime::default(),
             liveness,
             proxies: None,
+            stalled: None,
         }
     }
 }

@@ -175,16 +175,29 @@ pub(crate) fn wait_on_down_node(state: &State, task: &Task) -> Duration {
     }
 }
 
-/// Returns until when a task stays wanted because only its node's daemon is away.
+/// Returns until when the tasks of a node stay wanted because only its daemon is away.
 ///
-/// That does not help a task that has yet to start. A fenced one ends with its lease, and a service's own `lost_after` holds
-/// as it is.
-fn end_of_grace(state: &State, node: &Node, task: &Task) -> Option<ClusterTime> {
-    let since = state.serving_since(node.id)?;
-    let benefits = task.status.state == TaskState::Running
+/// There is no grace if something on the node has stopped working, or if some peers do not reach it. Its tasks then keep
+/// their traffic only until their replacements run.
+fn end_of_grace(draft: &Draft<'_>, node: NodeId) -> Option<ClusterTime> {
+    let since = draft.state.serving_since(node)?;
+    let is_stalled = draft.stalled.is_some_and(|nodes| nodes.contains(&node));
+    let is_cut_off = draft.state.nodes().any(|peer| {
+        peer.description.network.unreachable.contains(&node)
+            && peer.status.state == NodeState::Up
+            && !draft.unresponsive.contains_key(&peer.id)
+    });
+    (!is_stalled && !is_cut_off).then(|| since.after(RESTART_GRACE))
+}
+
+/// The grace does not help a task that has yet to start. A fenced one ends with its lease, and a service's own `lost_after`
+/// holds as it is.
+fn gets_grace(state: &State, task: &Task) -> bool {
+    task.status.state == TaskState::Running
         && !fence::is_fenced(state, task)
-        && state.service(task.service)?.spec.lost_after.is_none();
-    benefits.then(|| since.after(RESTART_GRACE))
+        && state
+            .service(task.service)
+            .is_some_and(|service| service.spec.lost_after.is_none())
 }
 
 /// Gives up the global tasks of a silent node that an update has passed over. The old version must get no more traffic.
@@ -222,6 +235,7 @@ fn evict_from_down_node(
         None if drains => node.status.since,
         None => return,
     };
+    let grace = end_of_grace(draft, node.id);
     let mut waits = false;
     for task in live_on(draft, node.id) {
         let at_home = matches!(task.slot, Slot::Node(_)) && !drains;
@@ -233,7 +247,8 @@ fn evict_from_down_node(
         }
         let more = wait_on_down_node(&draft.state, &task);
         let lost = node.status.since.after(more).max(helped);
-        let lost = end_of_grace(&draft.state, node, &task).map_or(lost, |end| end.max(lost));
+        let grace = grace.filter(|_| gets_grace(&draft.state, &task));
+        let lost = grace.map_or(lost, |end| end.max(lost));
         let at = turn.map_or(lost, |turn| lost.max(turn));
         if at > draft.now && !drains {
             waits |= turn.is_some_and(|turn| turn > draft.now);

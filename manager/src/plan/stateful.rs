@@ -43,10 +43,7 @@ pub(crate) fn replaced_after(state: &State, task: &Task) -> Option<Duration> {
 /// without the update or the drain. The successor of a stateful task waits when it is placed.
 pub(super) fn may_run_until(state: &State, task: &Task, now: ClusterTime) -> Option<ClusterTime> {
     let node = state.node(task.node?)?;
-    // A forced drain gives a node up, and so does a drain of a node that is down already.
-    let availability = node.spec.availability;
-    let is_given_up =
-        availability == Availability::Drain || availability.drains() && state.times(task.id).lost;
+    let is_given_up = node.spec.availability == Availability::Drain;
     let is_awaited = state.is_down(node.id)
         && !is_given_up
         && !task.status.state.ended()

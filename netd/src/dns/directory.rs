@@ -5,6 +5,7 @@
 use std::collections::BTreeMap;
 use std::net::Ipv4Addr;
 
+use serde::{Deserialize, Serialize};
 use skep_proto::ids::NetworkId;
 use skep_proto::view::{EndpointState, EndpointView, NetworkView, ServiceView, View};
 
@@ -14,7 +15,22 @@ pub struct Directory {
     networks: BTreeMap<NetworkId, NetworkRecords>,
 }
 
-#[derive(Debug, Default, PartialEq, Eq)]
+/// A [`Directory`] on its way to another process.
+#[derive(Serialize, Deserialize)]
+pub(crate) struct StoredDirectory(Vec<(u128, NetworkRecords)>);
+
+impl From<StoredDirectory> for Directory {
+    fn from(stored: StoredDirectory) -> Self {
+        let networks = stored.0.into_iter();
+        Self {
+            networks: networks
+                .map(|(id, records)| (NetworkId::new(id), records))
+                .collect(),
+        }
+    }
+}
+
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 struct NetworkRecords {
     network: String,
     addresses: BTreeMap<String, Vec<Ipv4Addr>>,
@@ -31,6 +47,15 @@ impl Directory {
                 .map(|network| (network.id, NetworkRecords::of(network)))
                 .collect(),
         }
+    }
+
+    pub(crate) fn to_stored(&self) -> StoredDirectory {
+        let networks = self.networks.iter();
+        StoredDirectory(
+            networks
+                .map(|(id, records)| (id.bits(), records.clone()))
+                .collect(),
+        )
     }
 
     /// Adds the records of another view.

@@ -82,6 +82,11 @@ impl LinuxKernel {
         self.handles.lock()
     }
 
+    /// Stops keeping a namespace alive, in a process that is not told when it is removed.
+    pub(crate) fn close_handle(&self, ns: &Ns) {
+        self.handles().remove(ns);
+    }
+
     fn handle(&self, ns: &Ns) -> Result<Arc<NetlinkHandle>, KernelError> {
         if let Some(handle) = self.handles().get(ns) {
             return Ok(Arc::clone(handle));

@@ -26,16 +26,30 @@ pub struct Echo {
 impl Echo {
     /// Returns the request of the node with this number, which is the ICMP identifier.
     pub fn request(self, source_mac: Mac, node: u16) -> [u8; LEN] {
+        self.frame(ECHO_REQUEST, source_mac, Mac::of_address(self.target), node)
+    }
+
+    /// Returns the reply to a request of the node with this number.
+    pub fn reply(self, source_mac: Mac, target_mac: Mac, node: u16) -> [u8; LEN] {
+        let reversed = Self {
+            source: self.target,
+            target: self.source,
+            ..self
+        };
+        reversed.frame(ECHO_REPLY, target_mac, source_mac, node)
+    }
+
+    fn frame(self, kind: u8, from: Mac, to: Mac, node: u16) -> [u8; LEN] {
         // 32 bytes, not to be fragmented, TTL 64, ICMP.
         const HEADER: [u8; 12] = [0x45, 0, 0, 32, 0, 0, 0x40, 0, 64, 1, 0, 0];
         let mut frame = [0; LEN];
-        frame[..6].copy_from_slice(&Mac::of_address(self.target).0);
-        frame[6..12].copy_from_slice(&source_mac.0);
+        frame[..6].copy_from_slice(&to.0);
+        frame[6..12].copy_from_slice(&from.0);
         frame[12..IP].copy_from_slice(&[0x08, 0x00]);
         frame[IP..26].copy_from_slice(&HEADER);
         frame[26..30].copy_from_slice(&self.source.octets());
         frame[30..ICMP].copy_from_slice(&self.target.octets());
-        frame[ICMP] = ECHO_REQUEST;
+        frame[ICMP] = kind;
         frame[38..40].copy_from_slice(&node.to_be_bytes());
         frame[40..42].copy_from_slice(&self.sequence.to_be_bytes());
         frame[42..].copy_from_slice(&PROBE_TAG);

@@ -238,8 +238,8 @@ fn in_turn<T>(all: &[T], turn: usize) -> Option<&T> {
     all.get(turn.checked_rem(all.len())?)
 }
 
-/// Returns the addresses on a network whose replies come to this node. Peers have known a live task for longest.
-fn sources(network: &NetworkView, own: &NodeView) -> Vec<(Mac, Ipv4Addr)> {
+/// Returns the addresses on a network whose replies come to a node. Peers have known a live task for longest.
+pub fn sources(network: &NetworkView, own: &NodeView) -> Vec<(Mac, Ipv4Addr)> {
     if network.ingress {
         return Vec::from_iter(
             own.ingress

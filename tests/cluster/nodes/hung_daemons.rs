@@ -168,3 +168,52 @@ fn a_task_keeps_its_traffic_and_its_slot_while_only_its_daemon_is_frozen() {
         [&before["id"]]
     );
 }
+
+#[test]
+#[ignore = "slow tier"]
+fn the_tasks_of_a_silent_daemon_resolve_names_and_are_replaced_once_one_exits() {
+    let cluster = Cluster::alone(SKEP, 1, 1);
+    cluster.skep_ok("node-1", "network create back");
+    cluster.skep_ok(
+        "node-1",
+        "service create --name web --update-monitor 1ms --replicas 2 --network back -p 8080:80 skep/hello",
+    );
+    let on_worker = || {
+        let mut tasks = cluster.running("node-1", "web").into_iter();
+        tasks.find(|task| task["node"] == "node-2")
+    };
+    let pid = on_worker().unwrap()["pid"].clone();
+    let busybox = skep_harness::packages::tree(&["busybox-static"]).join("bin/busybox");
+    let look_up = format!(
+        "nsenter -t {pid} -n {} nslookup -type=a web. 127.0.0.11",
+        busybox.display()
+    );
+    let standbys = || {
+        let count = "cat /proc/[0-9]*/comm 2>/dev/null | grep -c '^skep-standby$' || true";
+        cluster.shell("node-2", count).trim().to_owned()
+    };
+    cluster.until("the standby process runs", || standbys() == "1");
+    let expected = cluster.shell("node-2", &look_up);
+    assert!(expected.contains("Name:"), "{expected}");
+
+    cluster.signal("node-2", "STOP");
+    assert_eq!(cluster.shell("node-2", &look_up), expected);
+    cluster.lab.kill_daemon("node-2").unwrap();
+    assert_eq!(cluster.shell("node-2", &look_up), expected);
+
+    // Without the standby process's beacons, the task would be replaced within this time.
+    cluster.until("the node is down", || cluster.ready() == 1);
+    skep_harness::cluster::pause(std::time::Duration::from_secs(8));
+    assert_eq!(on_worker().unwrap()["pid"], pid);
+
+    // The grace would last for 60 s, and the replacement must come long before.
+    cluster.shell("node-2", &format!("kill -9 {pid}"));
+    skep_harness::cluster::pause(std::time::Duration::from_secs(15));
+    let tasks = cluster.list("node-1", &["service", "ps", "web"]);
+    let wanted = tasks.iter().filter(|task| task["desired"] == "running");
+    assert_eq!(
+        Vec::from_iter(wanted.map(|task| &task["node"])),
+        ["node-1"; 2]
+    );
+    cluster.until("the standby process has exited", || standbys() == "0");
+}

@@ -25,6 +25,7 @@ pub use attach::Attached;
 pub use container::{Container, State};
 pub use ended::Ended;
 pub use error::RuntimeError;
+pub use held::Supervisor;
 pub use launch::PlanError;
 pub use process::{
     ExecPlan, Privileges, Process, ProcessControl, ProcessExit, Reader, Streams, TerminalSize,

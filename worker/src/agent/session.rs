@@ -355,7 +355,7 @@ impl<E: TaskRuntime, K: Kernel> Session<E, K> {
                     let message = message?.ok_or(SessionError::Closed)?;
                     if let Some(successor::manager_message::Message::BeatAck(ack)) = &message.message {
                         acks.send_replace(());
-                        outgoing::send_reached(sender, &ack.silent_nodes, |peer| self.agent.reaches(peer))?;
+                        self.report_silent_nodes(sender, &ack.silent_nodes)?;
                     }
                     let applied = self.apply(message, number, sender);
                     with_heartbeats(&mut ticker, sender, &outbox, applied).await??;
@@ -382,6 +382,11 @@ impl<E: TaskRuntime, K: Kernel> Session<E, K> {
                 }
             }
         }
+    }
+
+    fn report_silent_nodes(&self, sender: &Sender, silent: &[Vec<u8>]) -> Result<(), SessionError> {
+        let reaches = |peer| self.agent.reaches(peer);
+        outgoing::send_reached(sender, silent, reaches, |peer| self.agent.has_beacon(peer))
     }
 
     /// Applies a drill order. A drill that this release does not support is rejected without ending the session.

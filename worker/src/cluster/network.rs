@@ -42,6 +42,10 @@ impl NodeNetwork {
         Ok(netd)
     }
 
+    pub(crate) async fn netd_if_open(&self) -> Option<Arc<Netd<LinuxKernel>>> {
+        self.netd.lock().await.upgrade()
+    }
+
     pub(crate) fn claim(
         &self,
         dial: Dial,

@@ -33,6 +33,7 @@ struct Leader {
     loses_entries: bool,
     unresponsive: UnresponsiveNodes,
     reached: BTreeSet<NodeId>,
+    stalled: BTreeSet<NodeId>,
 }
 
 impl Leader {
@@ -72,6 +73,7 @@ impl Leader {
             loses_entries: false,
             unresponsive: UnresponsiveNodes::new(),
             reached: BTreeSet::new(),
+            stalled: BTreeSet::new(),
         };
         let entry = Entry {
             changes,
@@ -111,6 +113,7 @@ impl Leader {
             let mut observed = self.decider.observe(Liveness::default(), self.now, wall);
             observed.unresponsive.clone_from(&self.unresponsive);
             observed.reached.clone_from(&self.reached);
+            observed.stalled.clone_from(&self.stalled);
             let actions = self.decider.pass(&self.state, &observed);
             self.running.retain(|id, _| !actions.cancel.contains(id));
             self.running
@@ -450,4 +453,23 @@ fn a_task_is_replaced_if_one_peer_cannot_reach_it() {
     )));
     leader.settle();
     assert_eq!(places(&leader), [2]);
+
+    // The peers that reach it go on using it until the replacement runs.
+    leader.wait(5000);
+    assert_eq!(leader.state.serving_nodes().count(), 1);
+    leader.reached.clear();
+    leader.settle();
+    assert_eq!(leader.state.serving_nodes().count(), 0);
+}
+
+#[test]
+fn the_tasks_of_a_stalled_node_lose_their_grace_but_not_their_traffic() {
+    let mut leader = with_silent_daemon();
+    leader.wait(5000);
+    assert_eq!(places(&leader), [1]);
+
+    leader.stalled.insert(NodeId::new(1));
+    leader.settle();
+    assert_eq!(places(&leader), [2]);
+    assert_eq!(leader.state.serving_nodes().count(), 1);
 }

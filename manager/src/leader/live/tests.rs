@@ -210,8 +210,24 @@ fn a_node_is_unresponsive_while_it_is_overdue_stopped_or_refusing() {
 fn a_peers_report_counts_for_a_while_and_only_for_nodes_that_were_asked_about() {
     let (live, _, now) = led();
     live.ask_about(&[node()]);
-    live.reached(&[node(), NodeId::new(8)], now, FULL);
+    live.reached(&[node(), NodeId::new(8)], &[], now, FULL);
     assert_eq!(live.reached_nodes(now), [node()].into());
     assert_eq!(live.next_expiry(now), Some(now + FULL / 2));
     assert!(live.reached_nodes(now + FULL / 2).is_empty());
+}
+
+#[test]
+fn a_reached_node_is_stalled_while_no_peer_gets_its_beacons() {
+    let (live, _, start) = led();
+    live.ask_about(&[node()]);
+    let nodes = [node()];
+    // Each second, one peer without beacons reports, and one that gets them until second 5 and from second 10.
+    for second in 0..12 {
+        let now = start + Duration::from_secs(second);
+        let has_beacon = !(6..10).contains(&second);
+        live.reached(&nodes, &nodes[..usize::from(has_beacon)], now, FULL);
+        live.reached(&nodes, &[], now, FULL);
+        let is_stalled = live.stalled_nodes().contains(&node());
+        assert_eq!(is_stalled, (8..10).contains(&second), "{second}");
+    }
 }

@@ -1,10 +1,12 @@
 //! Descriptors that a container's supervisor keeps open for the daemon, so that they survive its restart.
 
 use super::container::REPLY_TIMEOUT;
+use super::paths::ContainerPaths;
 use super::{Container, RuntimeError};
 use crate::shim::{self, Connection, ShimError};
 use skep_shim::protocol::{Reply, Request};
 use std::os::fd::{AsFd, OwnedFd};
+use std::path::{Path, PathBuf};
 use tokio::net::UnixStream;
 
 impl Container {
@@ -32,24 +34,8 @@ impl Container {
     /// # Errors
     /// [`RuntimeError::Shim`].
     pub async fn held(&self) -> Result<Vec<OwnedFd>, RuntimeError> {
-        let exchange = async {
-            let (ours, theirs) = UnixStream::pair().map_err(ShimError::Gone)?;
-            let mut connection = Connection::open(&self.place.socket()).await?;
-            let passed = [theirs.as_fd()];
-            connection.send_with(&Request::Held, &passed).await?;
-            drop(theirs);
-            let mut held = Vec::new();
-            loop {
-                tokio::select! {
-                    next = shim::next_descriptor(&ours) => match next.map_err(ShimError::Gone)? {
-                        Some(descriptor) => held.push(descriptor),
-                        None => return Ok(held),
-                    },
-                    // Only a supervisor that does not know the request, or whose container has exited, replies.
-                    reply = connection.receive() => return reply.map(|_| Vec::new()),
-                }
-            }
-        };
+        let socket = self.place.socket();
+        let exchange = fetch_held(&socket);
         self.within_timeout("get the sockets of", exchange).await
     }
 
@@ -61,5 +47,57 @@ impl Container {
         let done = tokio::time::timeout(REPLY_TIMEOUT, exchange).await;
         done.unwrap_or(Err(ShimError::Late(REPLY_TIMEOUT)))
             .map_err(|source| self.failed(act, source))
+    }
+}
+
+async fn fetch_held(socket: &Path) -> Result<Vec<OwnedFd>, ShimError> {
+    let (ours, theirs) = UnixStream::pair().map_err(ShimError::Gone)?;
+    let mut connection = Connection::open(socket).await?;
+    let passed = [theirs.as_fd()];
+    connection.send_with(&Request::Held, &passed).await?;
+    drop(theirs);
+    let mut held = Vec::new();
+    loop {
+        tokio::select! {
+            next = shim::next_descriptor(&ours) => match next.map_err(ShimError::Gone)? {
+                Some(descriptor) => held.push(descriptor),
+                None => return Ok(held),
+            },
+            // Only a supervisor that does not know the request, or whose container has exited, replies.
+            reply = connection.receive() => return reply.map(|_| Vec::new()),
+        }
+    }
+}
+
+/// The supervisor of a container, for a process other than the daemon. Nothing here changes the container.
+#[derive(Debug)]
+pub struct Supervisor {
+    socket: PathBuf,
+}
+
+impl Supervisor {
+    /// Names the supervisor of the container `id` in the runtime with this exec root.
+    #[must_use]
+    pub fn of(exec_root: &Path, id: &str) -> Self {
+        Self {
+            socket: ContainerPaths::new(exec_root, Path::new(""), id).socket(),
+        }
+    }
+
+    /// Like [`Container::held`].
+    ///
+    /// # Errors
+    /// Fails if the supervisor is gone or does not respond.
+    pub async fn held(&self) -> Result<Vec<OwnedFd>, ShimError> {
+        let held = tokio::time::timeout(REPLY_TIMEOUT, fetch_held(&self.socket)).await;
+        held.unwrap_or(Err(ShimError::Late(REPLY_TIMEOUT)))
+    }
+
+    /// Waits until the supervisor has exited, which it does with its container.
+    pub async fn exited(&self) {
+        // A request for the exit status would count as its delivery to a daemon.
+        if let Ok(mut connection) = Connection::open(&self.socket).await {
+            while connection.receive().await.is_ok() {}
+        }
     }
 }

@@ -37,13 +37,17 @@ pub(super) fn send_reached(
     sender: &Sender,
     silent: &[Vec<u8>],
     reaches: impl Fn(NodeId) -> bool,
+    has_beacon: impl Fn(NodeId) -> bool,
 ) -> Result<(), SessionError> {
     let is_reached = |id: &&Vec<u8>| wire::id(id, "silent_nodes").is_ok_and(&reaches);
     let nodes = Vec::from_iter(silent.iter().filter(is_reached).cloned());
     if nodes.is_empty() {
         return Ok(());
     }
-    let reached = skep_proto::message!(successor::ReachedNodes { nodes });
+
+    let is_confirmed = |id: &&Vec<u8>| wire::id(id, "silent_nodes").is_ok_and(&has_beacon);
+    let confirmed = Vec::from_iter(nodes.iter().filter(is_confirmed).cloned());
+    let reached = skep_proto::message!(successor::ReachedNodes { nodes, confirmed });
     send(sender, successor::worker_message::Message::Reached(reached))
 }
 

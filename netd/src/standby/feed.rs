@@ -1,0 +1,60 @@
+//! The daemon's side: the lines for the standby process.
+
+use std::sync::Arc;
+
+use tokio::sync::watch;
+
+use super::Message;
+use crate::dns::Directory;
+use crate::kernel::Kernel;
+use crate::peers::beacon::Beacons;
+use crate::reconcile::{CurrentView, Netd};
+
+/// Follows what a standby process has to know. It does not keep its [`Netd`] open.
+pub struct Feed {
+    directory: watch::Receiver<Arc<Directory>>,
+    view: watch::Receiver<Option<CurrentView>>,
+}
+
+impl<K: Kernel> Netd<K> {
+    /// Returns the input for a new standby process, or `None` if this daemon serves no task yet.
+    pub fn standby_feed(&self) -> Option<Feed> {
+        // The caller asks again, and need not wait for a view that is being programmed.
+        let inner = self.inner.try_lock().ok()?;
+        let mut tasks = inner.tasks.iter();
+        if !tasks.any(|(task, attached)| !task.is_standalone() && attached.resolver.is_some()) {
+            return None;
+        }
+
+        let mut feed = Feed {
+            directory: self.directory.subscribe(),
+            view: self.view.subscribe(),
+        };
+        feed.directory.mark_changed();
+        feed.view.mark_changed();
+        Some(feed)
+    }
+}
+
+impl Feed {
+    /// Returns a heartbeat, after whatever has changed since the last call. Returns `None` once netd is closed.
+    pub fn next_lines(&mut self) -> Option<Vec<u8>> {
+        let mut messages = Vec::new();
+        if self.directory.has_changed().ok()? {
+            let directory = Arc::clone(&self.directory.borrow_and_update());
+            messages.push(Message::Names(directory.to_stored()));
+        }
+        if self.view.has_changed().ok()? {
+            let current = self.view.borrow_and_update().clone().unwrap_or_default();
+            messages.push(Message::Beacons(Beacons::of(&current.view, current.me)));
+        }
+
+        let mut lines = Vec::new();
+        for message in messages {
+            serde_json::to_writer(&mut lines, &message).ok()?;
+            lines.push(b'\n');
+        }
+        lines.push(b'\n');
+        Some(lines)
+    }
+}
