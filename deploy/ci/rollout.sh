@@ -5,6 +5,9 @@
 #
 # Runs on a manager, or anywhere with SKEP_HOST=tcp://MANAGER,MANAGER,… and, in SKEP_TOKEN, what this printed:
 #   skep token create --role deploy --service SERVICE --image REPOSITORY --failure-logs ci
+#
+# If BEFORE_UPDATE is set, that command first runs in the new image, for example a migration. The token then needs
+# --before-update.
 set -eu
 
 [ $# -ge 2 ] && [ $# -le 3 ] || {
@@ -14,8 +17,14 @@ set -eu
 service=$1
 image=$2
 
+if [ -n "${BEFORE_UPDATE:-}" ]; then
+    set -- --timeout "${3:-5m}" --before-update "$image" "$BEFORE_UPDATE"
+else
+    set -- --timeout "${3:-5m}"
+fi
+
 code=0
-skep service update --image "$image" --timeout "${3:-5m}" --output lines \
+skep service update --image "$image" "$@" --output lines \
     --reason "rollout.sh by $(id -un)" "$service" || code=$?
 case $code in
     0) echo "$service runs $image" ;;

@@ -68,6 +68,21 @@ fn a_crash_costs_one_replica_and_new_slots_get_the_version_that_ran() {
 }
 
 #[test]
+fn slots_that_are_added_during_the_first_batch_get_the_version_that_ran() {
+    let mut bench = Bench::serving(3, 3, config());
+    bench.new_version();
+    bench.converge();
+    bench.at(1000);
+    bench.change(|spec| spec.mode = Mode::Replicated { replicas: 6 });
+    bench.converge();
+    assert_eq!((bench.running(1), bench.running(2)), (5, 1));
+
+    bench.now = 5000;
+    bench.converge();
+    assert_eq!((bench.running(1), bench.running(2)), (0, 6));
+}
+
+#[test]
 fn a_tolerated_failure_passes_the_trial_on_to_the_next_slot() {
     let goes_on = UpdateConfig {
         failure_action: FailureAction::Continue,

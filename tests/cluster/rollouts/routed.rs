@@ -123,7 +123,7 @@ fn each_bad_version_costs_one_replica_at_most_and_its_cause_is_in_the_log() {
             );
         }
         cluster.shell(ON, "sh /run/rollout.sh web localhost/web:slow");
-        let migration = "skep service update --output lines --env-add V=2 --before-update skep/hello 'exit 4' web";
+        let migration = "BEFORE_UPDATE='exit 4' sh /run/rollout.sh web localhost/web:moved";
         fails(cluster, migration, "code 4");
     });
 }

@@ -9,6 +9,7 @@ mod options;
 mod placeholders;
 mod plan;
 mod preflight;
+mod program;
 mod queue;
 mod recover;
 mod runs;

@@ -5,7 +5,7 @@
 
 use skep_proto::service::{Service, Update};
 use skep_proto::spec::FailureAction;
-use skep_proto::task::{Task, TaskState};
+use skep_proto::task::{Slot, Task, TaskState};
 use skep_proto::time::ClusterTime;
 
 use super::{SlotTasks, inherit, parallelism};
@@ -67,6 +67,28 @@ pub(super) fn remaining_slots(
     }
     size.saturating_sub(survived.len())
         .saturating_sub(on_trial.len())
+}
+
+/// Whether a slot was added by a later command than the update, which has yet to get beyond its first batch.
+pub(super) fn excludes(state: &State, service: &Service, slot: Slot) -> bool {
+    let Some(update) = service.unfinished() else {
+        return false;
+    };
+    let replicas = service
+        .kept(update.to)
+        .and_then(|revision| revision.spec.mode.replicas());
+    let is_added = replicas.is_some_and(|replicas| slot > Slot::Replica(replicas));
+    if !is_added
+        || update.config.failure_action == FailureAction::Continue
+        || update.config.parallelism == 0
+    {
+        return false;
+    }
+
+    let mut updated = state
+        .tasks_of(service.id)
+        .filter(|task| task.template == service.template && task.desired <= TaskState::Running);
+    updated.nth(parallelism(update)).is_none()
 }
 
 /// Whether a rollback has kept a rotation, so that its tasks have a content that the version has never run with.

@@ -10,7 +10,7 @@ use skep_proto::service::{Service, UpdateState};
 use skep_proto::spec::UpdateOrder;
 use skep_proto::task::{Slot, Task, TaskState};
 
-use super::{canary, failure};
+use super::{canary, failure, first_batch};
 use crate::plan::draft::{Draft, SlotFilter};
 use crate::plan::routes::is_routed;
 use crate::plan::stop::{self, Purpose};
@@ -214,6 +214,9 @@ pub(in crate::plan) fn template_for(state: &State, service: &Service, slot: Slot
                 true => last,
                 false => before,
             }
+        }
+        (None, None) if first_batch::excludes(state, service, slot) => {
+            previous_template(service).unwrap_or(service.template)
         }
         (last, before) => last.or(before).unwrap_or(service.template),
     }

@@ -1,13 +1,16 @@
 //! Checks whether this node could create a container, without taking anything that a running one may still hold.
 
+use std::path::{Path, PathBuf};
+
 use skep_image::{Source, StoredImage};
-use skep_proto::image::Digest;
+use skep_proto::image::{BUILT_IN, Digest};
 use skep_proto::spec::{MountSource, profiles};
 use skep_runtime::apparmor;
 use skep_runtime::bundle::RootSource;
 
 use super::{
     ContainerManager, MOUNT_TIMEOUT, devices, isolation, mounts, off_runtime, options, plan,
+    program, targets,
 };
 use crate::containers::{ContainerRequest, ExecError};
 use crate::volumes::Volumes;
@@ -33,7 +36,8 @@ impl<S: Source + 'static> ContainerManager<S> {
         let (request, volumes) = (request.clone(), self.volumes.clone());
         let checked = off_runtime(move || {
             check_process(&request, &image)?;
-            check_mounts(&request, &image, &volumes)
+            check_mounts(&request, &image, &volumes)?;
+            check_program(&request, &image)
         });
         let checked = tokio::time::timeout(MOUNT_TIMEOUT, checked).await;
         checked.unwrap_or_else(|_| {
@@ -62,6 +66,49 @@ fn check_process(request: &ContainerRequest, image: &StoredImage) -> Result<(), 
     options::rlimits(&spec.ulimits)?;
     options::seccomp(request)?;
     apparmor::check(profiles::apparmor(spec)).map_err(|error| ExecError::from_chain(&error))
+}
+
+fn check_program(request: &ContainerRequest, image: &StoredImage) -> Result<(), ExecError> {
+    let spec = &request.spec;
+    let arguments = plan::arguments(&image.config, spec)?;
+    let environment = plan::default_environment(&image.config, request);
+    let search_path = environment
+        .iter()
+        .find_map(|entry| entry.strip_prefix("PATH="));
+    let (Some(command), Some(search_path)) = (arguments.first(), search_path) else {
+        return Ok(());
+    };
+    let workdir = spec.workdir.as_ref().unwrap_or(&image.config.working_dir);
+    // A pull has no task whose values could expand a template.
+    let has_template = [command.as_str(), search_path, workdir.as_str()]
+        .iter()
+        .any(|text| text.contains("{{"));
+    if has_template || spec.image.name == BUILT_IN {
+        return Ok(());
+    }
+
+    let mounts = spec.mounts.iter().map(|mount| mount.target.as_str());
+    let secrets = spec.secrets.iter().map(|used| used.target.as_str());
+    let configs = spec.configs.iter().map(|used| used.target.as_str());
+    let mut covered = Vec::new();
+    for target in mounts
+        .chain(secrets)
+        .chain(configs)
+        .chain(["/proc", "/dev"])
+    {
+        let resolved = targets::resolve(&image.layers, target, &[]);
+        covered.extend(resolved.map(|target| target.resolved));
+        covered.push(PathBuf::from(target));
+    }
+    // A secret that sets a variable has no path.
+    covered.retain(|path| path.is_absolute());
+
+    let root = program::Root {
+        layers: &image.layers,
+        covered,
+        workdir: &Path::new("/").join(workdir),
+    };
+    root.check(command, search_path)
 }
 
 fn check_mounts(
