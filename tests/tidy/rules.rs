@@ -320,8 +320,9 @@ fn crates_depend_one_way(path: &str, text: &str) -> Vec<String> {
 }
 
 /// The modules of `worker/src` with their layers. Each imports only itself and lower layers.
-const WORKER_LAYERS: [(&str, u8); 8] = [
+const WORKER_LAYERS: [(&str, u8); 9] = [
     ("worker", 6),
+    ("standby", 5),
     ("rpc", 5),
     ("agent", 4),
     ("standalone", 4),

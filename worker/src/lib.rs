@@ -1,7 +1,7 @@
 //! The worker: runs the tasks that managers assign to this node.
 //!
 //! It carries out its assignment and reports status; it creates no work of its own. Imports go down this list: `worker`,
-//! which wires the rest; `standby`; `rpc`; `agent` and `standalone`, the two owners of containers; `cluster`; `containers`;
+//! which wires the rest; `standby` and `rpc`; `agent` and `standalone`, the two owners of containers; `cluster`; `containers`;
 //! `volumes`; `node`.
 
 mod agent;
