@@ -21,6 +21,7 @@ use netlink_packet_netfilter::{
 use netlink_sys::protocols::NETLINK_NETFILTER;
 use netlink_sys::{Socket, SocketAddr};
 
+use super::probe::FILTER_TABLE;
 use crate::names::TABLE;
 
 pub use fix::{FIX_COMMAND, Program, blocked_forwarding, programs};
@@ -204,7 +205,8 @@ fn note_chain(family: NetfilterProtoFamily, chain: ChainMessage, rules: &mut Rul
     }
     rules.names.push((table.clone(), name.clone()));
     // skep's own rules are no firewall of another program.
-    let Some(family) = family_name(family).filter(|_| table != TABLE) else {
+    let Some(family) = family_name(family).filter(|_| table != TABLE && table != FILTER_TABLE)
+    else {
         return;
     };
     let chain = Chain {

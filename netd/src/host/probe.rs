@@ -21,11 +21,14 @@ use tokio::task::JoinSet;
 use crate::error::NetError;
 use crate::kernel::{Kernel, KernelError};
 use crate::names::{BRIDGE, Mac, Ns, wireguard_ns};
+use crate::nft::{Edit, Family, Table};
 use crate::plan::{NetworkGoal, Underlay, wireguard};
 use crate::reconcile::Netd;
+use crate::rules;
 use crate::step::{Neighbour, Step, Tunnel};
 
 const NAMESPACE: &str = "probe";
+pub(super) const FILTER_TABLE: &str = "skep-diagnosis";
 /// Below the identifiers that managers allocate.
 const VNI: u32 = 4095;
 const PORT: u16 = 7;
@@ -111,6 +114,14 @@ fn namespace() -> Ns {
     Ns::Named(NAMESPACE.to_owned())
 }
 
+/// Returns the table that filters the probes by their source, as the node's own table does for real networks.
+fn filter_table(family: Family) -> Table {
+    Table {
+        family,
+        name: FILTER_TABLE,
+    }
+}
+
 fn address_of(node: &NodeView) -> Ipv4Addr {
     let [high, low] = node.number.to_be_bytes();
     Ipv4Addr::new(10, 0, high, low)
@@ -186,6 +197,19 @@ impl<K: Kernel> Netd<K> {
         self.kernel.make_namespace(&ns).await?;
         self.program_switch(&ns, &goal).await?;
         self.kernel.run(&ns, steps).await?;
+
+        let family = if own.address.is_ipv4() {
+            Family::Ip
+        } else {
+            Family::Ip6
+        };
+        let sources = Vec::from_iter(others.iter().map(|node| node.address));
+        let filter = rules::held_tunnel_filter(filter_table(family), plan.port, VNI, &sources);
+        self.remove_probe_filter().await;
+        self.kernel
+            .run(&Ns::Host, vec![Step::Rules(filter)])
+            .await?;
+
         let peers = others.iter().map(|node| (node.number, address_of(node)));
         Ok(Probe {
             run: plan.run,
@@ -194,6 +218,14 @@ impl<K: Kernel> Netd<K> {
             plain: self.listen(&ns, address, peers.collect()).await?,
             encrypted: self.listen_encrypted().await?,
         })
+    }
+
+    async fn remove_probe_filter(&self) {
+        for family in [Family::Ip, Family::Ip6] {
+            let step = Step::Rules(vec![Edit::DropTable(filter_table(family))]);
+            // At most one of them exists.
+            let _ = self.kernel.run(&Ns::Host, vec![step]).await;
+        }
     }
 
     async fn listen_encrypted(&self) -> Result<Option<Listener>, KernelError> {
@@ -293,10 +325,11 @@ impl<K: Kernel> Netd<K> {
     pub(crate) async fn expire_probe(&self) {
         let mut probe = self.probe.lock().await;
         probe.take_if(|probe| probe.started.elapsed() > LIFETIME);
-        if probe.is_none()
-            && self.kernel.path_of(&namespace()).exists()
-            && let Err(error) = self.remove_network(&namespace()).await
-        {
+        if probe.is_some() || !self.kernel.path_of(&namespace()).exists() {
+            return;
+        }
+        self.remove_probe_filter().await;
+        if let Err(error) = self.remove_network(&namespace()).await {
             tracing::debug!(
                 error = with_causes(&error),
                 "cannot remove the probe network"

@@ -11,7 +11,9 @@ use super::expressions::{
 use super::switch::allowed_frames;
 use super::{BalanceTargets, IP, IP6, MANGLE, NodeRules, SWITCH, UDP};
 use crate::names::{EGRESS_BRIDGE, EGRESS_PORT_PREFIX, GATEWAY, MARK, Mac, OPEN_PORT_PREFIX};
-use crate::nft::{Ct, Datum, Edit, Expr, Header, Hook, Key, Kind, Meta, Policy, Reg, Side, Test};
+use crate::nft::{
+    Ct, Datum, Edit, Expr, Header, Hook, Key, Kind, Meta, Policy, Reg, Side, Table, Test,
+};
 
 /// The map of the tunnel addresses of other nodes, and the map of this node's VXLAN identifiers.
 const PEERS: &str = "peers";
@@ -105,6 +107,30 @@ pub(super) fn tunnels(rules: &NodeRules) -> Vec<Edit> {
             [to_tunnel_port(rules), look_up].concat(),
         ));
     }
+    edits
+}
+
+/// Returns a table that filters the tunnel packets of one network as [`tunnels`] does, and that ends with the daemon.
+pub(crate) fn held_tunnel_filter(table: Table, port: u16, vni: u32, peers: &[IpAddr]) -> Vec<Edit> {
+    let hook = base(Kind::Filter, Hook::Input, 0, Policy::Accept);
+    let mut edits = vec![Edit::HoldTable(table), chain(table, "members", hook)];
+    let is_tunnel = [
+        protocol(UDP),
+        field(Header::Transport, 2, &port.to_be_bytes()),
+        field(Header::Transport, 12, &(vni << 8).to_be_bytes()),
+    ];
+    for peer in peers {
+        let source = match peer {
+            IpAddr::V4(address) => field(Header::Network, 12, &address.octets()),
+            IpAddr::V6(address) => field(Header::Network, 8, &address.octets()),
+        };
+        edits.push(rule(
+            table,
+            "members",
+            [source, vec![Expr::Accept]].concat(),
+        ));
+    }
+    edits.push(rule(table, "members", dropped(&is_tunnel)));
     edits
 }
 

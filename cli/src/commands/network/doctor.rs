@@ -242,7 +242,7 @@ fn path_problems(paths: &[Path<'_>], port: u16) -> Vec<(String, String)> {
     if !blocked.is_empty() {
         problems.push((
             format!("{port}/udp is blocked: no tunnel packet arrives from {}", names(&blocked)),
-            format!("allow {port}/udp from the other nodes in its firewall (see skep check), in theirs, and in any between them"),
+            format!("allow {port}/udp from the other nodes in its firewall (see skep check), in theirs, and in any between them; a router must not change the source address of these packets"),
         ));
     }
     if let Some((fits, sent)) = narrow
