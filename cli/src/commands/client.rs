@@ -1,5 +1,7 @@
 //! Connects to the selected daemon or cluster, and maps failed calls to exit codes.
 
+pub(crate) mod ssh;
+
 use std::ops::{Deref, DerefMut};
 use std::process::ExitCode;
 
@@ -24,6 +26,15 @@ use crate::endpoint::ssh::Ssh;
 use crate::endpoint::{Target, TargetOptions, access};
 use crate::output::hangup::stdout_closed;
 
+/// What a command acts on.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub(crate) enum Scope {
+    /// Any manager gives the same result.
+    Cluster,
+    /// The daemon that it connects to.
+    Node,
+}
+
 /// The API client for the target that the flags and the environment select.
 #[derive(Clone)]
 pub struct Client(Connection, Option<Ssh>);
@@ -34,9 +45,13 @@ impl Client {
     /// # Errors
     /// Fails if the context or address is invalid or unreachable.
     pub async fn connect(options: &TargetOptions) -> anyhow::Result<Self> {
+        Self::connect_for(Scope::Cluster, options).await
+    }
+
+    /// Like [`Self::connect`]. Only for the cluster does an SSH context try other managers than its host.
+    pub(crate) async fn connect_for(scope: Scope, options: &TargetOptions) -> anyhow::Result<Self> {
         if let Some(destination) = options.ssh()? {
-            let relay = [&crate::endpoint::ssh::PROVISION[..], &["relay"]].concat();
-            return Self::over_ssh(&destination.into(), &relay).await;
+            return Box::pin(ssh::connect(options, destination, scope)).await;
         }
         let connection = match options.reach()? {
             Target::Socket(path) => {

@@ -6,7 +6,7 @@ use std::io;
 use std::path::Path;
 use std::process::ExitCode;
 
-use anyhow::{Context, bail};
+use anyhow::{Context, bail, ensure};
 use data_encoding::HEXLOWER;
 use serde::Serialize;
 use serde_json::Value;
@@ -20,7 +20,7 @@ pub use crate::compat::commands::run_context as run;
 use crate::endpoint::ssh::Destination;
 use crate::endpoint::{DEFAULT, Store, StoredContext, TargetOptions, addresses};
 use crate::output::{self, Column, ListLayout};
-use args::{ContextSubcommand, CreateOptions, InspectArgs, RemoveArgs};
+use args::{ContextSubcommand, CreateOptions, InspectArgs, RemoveArgs, UpdateOptions};
 use skep_fs::input;
 
 /// Runs a `skep context` command.
@@ -30,6 +30,7 @@ pub(crate) fn execute(
 ) -> anyhow::Result<ExitCode> {
     match command {
         ContextSubcommand::Create(args) => create(args)?,
+        ContextSubcommand::Update(args) => update(args)?,
         ContextSubcommand::Ls(args) => ls(&args, options)?,
         ContextSubcommand::Use(args) => {
             Store::open()?.turn_to(&args.name)?;
@@ -75,6 +76,34 @@ fn create(args: CreateOptions) -> anyhow::Result<()> {
     };
     Store::open()?.create(&kept)?;
     report_created(&kept.name)
+}
+
+fn update(args: UpdateOptions) -> anyhow::Result<()> {
+    let store = Store::open()?;
+    let mut file = store.describe(&args.name)?;
+    let had_token = !file.is_ssh();
+    if let Some(address) = args.address {
+        // The new host may be in another cluster.
+        (file.host, file.managers) = (address, None);
+    }
+    file.description = args.description.unwrap_or(file.description);
+
+    if file.is_ssh() {
+        file.host.parse::<Destination>().context("--host")?;
+        ensure!(args.token.is_none(), "an ssh:// host takes no --token");
+    } else {
+        addresses(&file.host)?;
+        ensure!(
+            had_token || args.token.is_some(),
+            "a tcp:// host needs --token"
+        );
+    }
+
+    if let Some(path) = &args.token {
+        store.save_token(&args.name, &token(path).context("--token")?)?;
+    }
+    store.save(&args.name, &file)?;
+    Ok(output::line(&args.name)?)
 }
 
 fn report_created(name: &str) -> anyhow::Result<()> {

@@ -13,12 +13,14 @@ use skep_deploy::rollout::{RolloutResult, result_of_error};
 use skep_proto::file::FileKind;
 
 use super::build::args::BuilderSubcommand;
-use super::client::{Client, is_unreachable};
+use super::client::{Client, Scope, is_unreachable};
 use super::container::args::ContainerSubcommand;
 use super::grammar::{CommandLine, NodeSubcommand, RootCommand, SwarmSubcommand};
+use super::install::args::MachineCommand;
 use super::servers::args::ServersCommand;
 use super::service::args::ServiceSubcommand;
 use super::standalone::args::StandaloneSubcommand;
+use super::swarm::args::SwarmRequest;
 use super::watch::args::WaitArgs;
 use super::{
     build, container, context, dashboard, deadline, drill, events, file, image, import, install,
@@ -34,10 +36,44 @@ type Outcome = anyhow::Result<ExitCode>;
 /// Runs the command of `line`.
 pub(crate) fn run(line: CommandLine) -> Outcome {
     let options = TargetOptions::of(line.global.context, line.global.host);
+    if acts_on_this_machine(&line.command)
+        && let Some(target) = options.remote_name()
+    {
+        output::notice(&format!(
+            "Warning: this command acts on this machine, not on {target}"
+        ));
+    }
+
     match handler(line.command, &options) {
         Handler::Blocking(work) => work(),
         Handler::Async(work) => runtime()?.block_on(work),
         Handler::Connected(call) => runtime()?.block_on(call.run(&options)),
+    }
+}
+
+/// Whether a command examines or changes the machine that it runs on, whatever host or context is selected.
+fn acts_on_this_machine(command: &RootCommand) -> bool {
+    use RootCommand::{Check, Demo, Import, Lab, Machine};
+    matches!(
+        command,
+        Check { .. }
+            | Demo(_)
+            | Import(_)
+            | Lab(_)
+            | Machine(MachineCommand::Install | MachineCommand::Uninstall(_))
+    )
+}
+
+/// Returns what a command that needs the daemon acts on.
+fn scope(command: &RootCommand) -> Scope {
+    use RootCommand::{Build, Builder, Container, Image, Swarm, System, Volume};
+    use SwarmRequest::{Init, Join, Leave, Restore, Unlock};
+    match command {
+        Build(_) | Builder(_) | Container(_) | Image(_) | System(_) | Volume(_) => Scope::Node,
+        Swarm(SwarmSubcommand::Request(Init(_) | Join(_) | Leave(_) | Restore(_) | Unlock)) => {
+            Scope::Node
+        }
+        _ => Scope::Cluster,
     }
 }
 
@@ -84,6 +120,8 @@ pub(crate) fn handler(command: RootCommand, options: &TargetOptions) -> Handler<
         Root::Swarm(SwarmSubcommand::Bootstrap(args)) => over_ssh(ServersCommand::Bootstrap(args)),
         Root::Swarm(SwarmSubcommand::Upgrade(args)) => over_ssh(ServersCommand::Upgrade(args)),
         Root::Node(NodeSubcommand::Add(args)) => over_ssh(ServersCommand::Add(args)),
+        Root::Node(NodeSubcommand::Reboot(args)) => over_ssh(ServersCommand::Reboot(args)),
+        Root::Node(NodeSubcommand::Uninstall(args)) => over_ssh(ServersCommand::Uninstall(args)),
 
         Root::Swarm(SwarmSubcommand::Request(command)) => policy.call(swarm::execute, command),
         Root::Node(NodeSubcommand::Request(command)) => policy.call(node::execute, command),
@@ -125,6 +163,7 @@ fn blocking<'a>(work: impl FnOnce() -> Outcome + 'a) -> Handler<'a> {
 struct Policy {
     codes: ExitCodes,
     wait: WaitArgs,
+    scope: Scope,
 }
 
 impl Policy {
@@ -132,6 +171,7 @@ impl Policy {
         Self {
             codes: ExitCodes::of(command),
             wait: deadline::wait_args(command).unwrap_or_default(),
+            scope: scope(command),
         }
     }
 
@@ -158,10 +198,10 @@ pub(crate) struct Call {
 impl Call {
     /// Connects and runs the command, both within its `--timeout`.
     pub(crate) async fn run(self, options: &TargetOptions) -> Outcome {
-        let Policy { codes, wait } = self.policy;
+        let Policy { codes, wait, scope } = self.policy;
         let deadline = deadline::after(wait.timeout);
         let work = Box::pin(async {
-            match Client::connect(options).await {
+            match Client::connect_for(scope, options).await {
                 Ok(client) => (self.work)(client)
                     .await
                     .or_else(|error| codes.command_failed(error)),

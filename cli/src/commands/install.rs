@@ -3,6 +3,7 @@
 pub(crate) mod args;
 pub(super) mod ports;
 pub(super) mod provision;
+mod proxy;
 pub(super) mod report;
 pub(super) mod service;
 mod uninstall;
@@ -36,7 +37,14 @@ fn install() -> anyhow::Result<()> {
         "this machine cannot run skep; nothing was changed:\n  {}",
         verdict.problems.join("\n  ")
     );
-    let changed = service.install()?;
+    let has_new_proxy = service.set_proxy()?;
+    if has_new_proxy {
+        output::notice(&format!(
+            "The daemon gets this machine's proxy variables from {}",
+            proxy::DROP_IN
+        ));
+    }
+    let changed = service.install(has_new_proxy)?;
     let (program, version) = (service.program.display(), skep_proto::version::full());
     Ok(output::line(&if service.is_packaged {
         format!(

@@ -1,6 +1,6 @@
 //! `skep node`.
 
-mod drain;
+pub(super) mod drain;
 
 use std::collections::BTreeSet;
 use std::process::ExitCode;

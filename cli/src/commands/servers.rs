@@ -1,4 +1,4 @@
-//! The commands that install, join and upgrade other machines over SSH.
+//! The commands that install, join, upgrade, reboot and uninstall other machines over SSH.
 
 mod admit;
 pub(crate) mod args;
@@ -6,7 +6,10 @@ mod binary;
 mod cluster;
 mod host;
 mod join;
+mod machines;
 mod preflight;
+mod reboot;
+mod retire;
 mod upgrade;
 
 use std::process::ExitCode;
@@ -25,6 +28,8 @@ pub(crate) async fn run(
             ServersCommand::Bootstrap(args) => join::bootstrap(&mut logins, args, options).await,
             ServersCommand::Add(args) => join::add(&mut logins, args, options).await,
             ServersCommand::Upgrade(args) => upgrade::run(&mut logins, args, options).await,
+            ServersCommand::Reboot(args) => reboot::run(&mut logins, args, options).await,
+            ServersCommand::Uninstall(args) => retire::run(&mut logins, args, options).await,
         }
     });
     let result = tokio::select! {

@@ -34,6 +34,10 @@ use args::{
     SwarmRequest,
 };
 
+/// How long a node that has joined may take to open its session.
+const SESSION_TIMEOUT: Duration = Duration::from_secs(10);
+const SESSION_POLL: Duration = Duration::from_millis(20);
+
 /// Runs a `skep swarm` command.
 pub(crate) async fn execute(client: &Client, command: SwarmRequest) -> anyhow::Result<ExitCode> {
     match command {
@@ -163,7 +167,39 @@ async fn join(client: &Client, args: JoinArgs) -> anyhow::Result<ExitCode> {
     output::line(&format!("This node joined a swarm as a {role}."))?;
     // The data path port is a cluster setting, which is not known here.
     warn_of_firewall(client, None);
+    warn_without_session(client).await;
     Ok(ExitCode::SUCCESS)
+}
+
+/// A node joins through the address that the user gave, but opens its session at those that the managers advertise.
+async fn warn_without_session(client: &Client) {
+    let mut managers = Vec::new();
+    let connected = async {
+        while let Ok(status) = client.local.clone().status(v1::StatusRequest {}).await {
+            let status = status.into_inner();
+            if status.connected {
+                return;
+            }
+            managers = status.managers;
+            tokio::time::sleep(SESSION_POLL).await;
+        }
+    };
+    if tokio::time::timeout(SESSION_TIMEOUT, connected)
+        .await
+        .is_ok()
+    {
+        return;
+    }
+
+    let addresses = managers
+        .into_iter()
+        .filter_map(|address| SocketAddr::try_from(address).ok());
+    let addresses = Vec::from_iter(addresses.map(|address| address.to_string()));
+    output::notice(&format!(
+        "Warning: this node has no session with a manager after {SESSION_TIMEOUT:?}, so it gets no tasks. Check that it \
+         can reach the addresses that the managers advertise: {}",
+        addresses.join(", ")
+    ));
 }
 
 async fn join_token(client: &Client, args: JoinTokenArgs) -> anyhow::Result<ExitCode> {

@@ -4,6 +4,7 @@
 //! only this user can read, and are never printed.
 
 pub(crate) mod access;
+pub(crate) mod failover;
 pub(crate) mod ssh;
 mod store;
 
@@ -83,6 +84,18 @@ impl TargetOptions {
         host.filter(|it| it.starts_with(ssh::SCHEME))
             .map(|it| it.parse())
             .transpose()
+    }
+
+    /// Names the selected target, unless it is a daemon of this machine.
+    pub(crate) fn remote_name(&self) -> Option<String> {
+        match self.context().ok()? {
+            Some(name) if name == DEFAULT => None,
+            Some(name) => Some(format!("the host of context \"{name}\"")),
+            None => self
+                .host
+                .clone()
+                .filter(|host| !host.starts_with("unix://")),
+        }
     }
 
     /// Resolves a target that is not reached over SSH.

@@ -1,9 +1,11 @@
 //! Runs commands and reaches a daemon through the user's `ssh`, with its configuration, keys and host key checks.
 
 use std::fmt;
+use std::net::IpAddr;
 use std::path::PathBuf;
 use std::process::Stdio;
 use std::str::FromStr;
+use std::time::Duration;
 
 use anyhow::{Context, bail};
 use hyper_util::rt::TokioIo;
@@ -17,6 +19,8 @@ pub(crate) const SCHEME: &str = "ssh://";
 pub(crate) const GREETING: &str = "skep: ready\n";
 /// The most that is read in search of the greeting, in bytes.
 const MAX_PREAMBLE: u64 = 1 << 20;
+/// How long a machine may take to respond, unless another can be tried.
+const CONNECT_TIMEOUT: Duration = Duration::from_secs(30);
 
 /// The standard output and input of a remote command, which exits when they are dropped.
 pub(crate) type Pipe = Join<BufReader<ChildStdout>, ChildStdin>;
@@ -27,6 +31,16 @@ pub(crate) struct Destination {
     user: Option<String>,
     host: String,
     port: Option<u16>,
+}
+
+impl Destination {
+    /// Returns the same user and port at another address.
+    pub(crate) fn at(&self, address: IpAddr) -> Self {
+        Self {
+            host: address.to_string(),
+            ..self.clone()
+        }
+    }
 }
 
 impl FromStr for Destination {
@@ -102,18 +116,41 @@ pub(crate) struct Ssh {
     pub(crate) destination: Destination,
     /// The socket through which all commands share one login.
     pub(crate) control: Option<PathBuf>,
+    pub(crate) connect_timeout: Duration,
 }
 
 impl From<Destination> for Ssh {
     fn from(destination: Destination) -> Self {
-        Self {
-            destination,
-            control: None,
-        }
+        Self::with_timeout(destination, CONNECT_TIMEOUT)
     }
 }
 
 impl Ssh {
+    pub(crate) fn with_timeout(destination: Destination, connect_timeout: Duration) -> Self {
+        Self {
+            destination,
+            control: None,
+            connect_timeout,
+        }
+    }
+
+    /// Returns the addresses at which `ssh` reaches the machine, with the aliases of the user's configuration resolved.
+    pub(crate) async fn addresses(&self) -> Vec<IpAddr> {
+        let Ok(output) = self.with_options(&["-G"]).output().await else {
+            return Vec::new();
+        };
+        let settings = String::from_utf8_lossy(&output.stdout);
+        let host = settings
+            .lines()
+            .find_map(|line| line.strip_prefix("hostname "));
+        let found = tokio::net::lookup_host((host.unwrap_or(&self.destination.host), 0)).await;
+        found
+            .into_iter()
+            .flatten()
+            .map(|address| address.ip())
+            .collect()
+    }
+
     fn with_options(&self, options: &[&str]) -> Command {
         let Destination { user, host, port } = &self.destination;
         let mut ssh = Command::new("ssh");
@@ -135,7 +172,7 @@ impl Ssh {
     pub(crate) fn command(&self, words: &[&str]) -> Command {
         let mut ssh = self.with_options(&[
             "-T",
-            "-oConnectTimeout=30",
+            &format!("-oConnectTimeout={}", self.connect_timeout.as_secs()),
             "-oServerAliveInterval=15",
             "-oClearAllForwardings=yes",
             "-oRemoteCommand=none",

@@ -13,6 +13,7 @@ use skep_proto::channel::AccessToken;
 use skep_proto::limits::{INPUT_FILE, INPUT_LINE};
 use skep_proto::validate;
 
+use super::failover::KnownManagers;
 use crate::output;
 use skep_fs::input;
 
@@ -43,6 +44,8 @@ pub(crate) struct ContextFile {
     /// The SSH destinations of the nodes that were added through this context, by node ID.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     pub(crate) machines: BTreeMap<String, String>,
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub(crate) managers: Option<KnownManagers>,
 }
 
 impl ContextFile {
@@ -203,20 +206,21 @@ impl Store {
         let written = ContextFile {
             description: description.to_owned(),
             host: host.to_owned(),
-            machines: BTreeMap::new(),
+            ..ContextFile::default()
         };
         if let Some(token) = token {
-            write(
-                &self.directory(name),
-                "token",
-                format!("{token}\n").as_bytes(),
-            )?;
+            self.save_token(name, token)?;
         }
         // Written last: the context exists only once this file does.
         self.save(name, &written)
     }
 
-    fn save(&self, name: &str, file: &ContextFile) -> anyhow::Result<()> {
+    pub(crate) fn save_token(&self, name: &str, token: &AccessToken) -> anyhow::Result<()> {
+        let text = format!("{token}\n");
+        write(&self.directory(name), "token", text.as_bytes())
+    }
+
+    pub(crate) fn save(&self, name: &str, file: &ContextFile) -> anyhow::Result<()> {
         write(
             &self.directory(name),
             "context.json",

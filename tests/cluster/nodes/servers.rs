@@ -394,3 +394,88 @@ fn uninstall(servers: &Servers) {
     );
     servers.assert_bare(on);
 }
+
+/// A `systemctl` whose reboot restarts the daemon under a new boot ID. A lab machine cannot reboot by itself.
+const FAKE_REBOOT: &str = r#"cat >/usr/local/bin/systemctl <<'END'
+#!/bin/sh
+[ "$1" = reboot ] || exec /usr/bin/systemctl "$@"
+setsid -f sh -c '/usr/bin/systemctl stop skep; date +%s%N >/run/boot; mount --bind /run/boot /proc/sys/kernel/random/boot_id
+    /usr/bin/systemctl start skep' >/dev/null 2>&1 </dev/null
+END
+chmod +x /usr/local/bin/systemctl"#;
+
+#[test]
+#[ignore = "slow tier"]
+fn one_context_replaces_reboots_and_uninstalls_its_machines() {
+    let (servers, _keys) = bare_servers(3);
+    servers.run(CLIENT, BOOTSTRAP);
+    servers.run(
+        CLIENT,
+        "skep service create --name web --mode global --update-monitor 1ms skep/hello",
+    );
+    let old = servers.run(CLIENT, "skep node ls -q --filter name=node-1");
+
+    // The context's host is reinstalled.
+    servers.run(
+        "node-1",
+        "systemctl kill -s KILL skep; systemctl stop skep; umount -R /run/skep/* 2>/dev/null || true; mv /var/lib/skep /var/lib/old",
+    );
+    servers.0.until("its node is down", || {
+        servers.attempt(CLIENT, "skep node ls").out.contains("Down")
+    });
+    servers.says(CLIENT, "skep node ls", "using the manager root@node-2");
+    servers.fails(CLIENT, "skep ps", "does not switch");
+    servers.says(
+        CLIENT,
+        "skep node add --role manager node-1",
+        "demoted the former manager",
+    );
+    servers.run(CLIENT, &format!("skep node rm {}", old.trim()));
+    assert_eq!(
+        servers.run(CLIENT, "skep node ls | grep -c 'Leader\\|Reachable'"),
+        "3\n"
+    );
+
+    for name in (1..=3).map(node) {
+        servers.run(&name, FAKE_REBOOT);
+    }
+    servers.run(CLIENT, "skep swarm update --autolock=true");
+    let before = [1, 2, 3].map(|number| servers.daemon(&node(number)));
+    servers.start_only_if("node-2", "false");
+    servers.fails(
+        CLIENT,
+        "skep node reboot --timeout 20s node-1 node-2 node-3",
+        "stopped at node-2, after 1 of 3",
+    );
+    assert_ne!(servers.daemon("node-1"), before[0]);
+    assert_eq!(servers.daemon("node-3"), before[2]);
+    servers.fails(CLIENT, "skep node reboot --all", "nothing was changed");
+    servers.start_only_if("node-2", "true");
+    servers.run(
+        "node-2",
+        "systemctl reset-failed skep; systemctl start skep",
+    );
+    servers.run(
+        CLIENT,
+        "skep swarm unlock-key -q | skep -H ssh://node-2 swarm unlock",
+    );
+    servers.0.until("all managers work", || {
+        let nodes = servers.attempt(CLIENT, "skep node ls").out;
+        nodes.matches(" Ready ").count() == 3 && !nodes.contains("Unreachable")
+    });
+
+    servers.says(CLIENT, "skep node uninstall node-3", "Removed skep");
+    servers.run("node-3", "test ! -e /usr/local/bin/skep");
+    assert_eq!(servers.run(CLIENT, "skep node ls -q").lines().count(), 2);
+    servers.says(
+        CLIENT,
+        "skep context update swarm --host ssh://node-2; skep context ls",
+        "ssh://node-2",
+    );
+    servers.says(
+        CLIENT,
+        "skep node uninstall node-2",
+        "now points to ssh://node-1",
+    );
+    servers.fails(CLIENT, "skep node uninstall node-1", "the only manager");
+}

@@ -13,6 +13,8 @@ pub use crate::compat::grammar::{ContextCommand, ContextCreateArgs as CreateArgs
 pub(crate) enum ContextSubcommand {
     /// Create a context: a node over SSH, or a remote cluster and its access token.
     Create(CreateOptions),
+    /// Change the host, the token or the description of a context.
+    Update(UpdateOptions),
     /// List contexts; the current one is marked.
     #[command(alias = "list")]
     Ls(ListArgs),
@@ -46,6 +48,23 @@ pub(crate) struct CreateOptions {
         hide_default_value = true
     )]
     pub(crate) description: String,
+}
+
+/// Arguments of `skep context update`.
+#[derive(Args, Debug)]
+pub(crate) struct UpdateOptions {
+    /// Context name.
+    #[arg(value_name = "NAME")]
+    pub(crate) name: String,
+    /// Manager addresses, tried in this order. Or one node as `ssh://[USER@]HOST[:PORT]`.
+    #[arg(long = "host", value_name = "tcp://HOST[:PORT],…")]
+    pub(crate) address: Option<String>,
+    /// File with a new token, for tcp://; - is standard input.
+    #[arg(long, value_name = "FILE|-")]
+    pub(crate) token: Option<PathBuf>,
+    /// Description of the context.
+    #[arg(long, value_name = "TEXT")]
+    pub(crate) description: Option<String>,
 }
 
 /// Arguments of `skep context use`.

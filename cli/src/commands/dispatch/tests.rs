@@ -8,7 +8,7 @@ use crate::commands::client::{code_of, rpc_error};
 use crate::commands::grammar::{self, tests::samples};
 
 /// The commands and groups that the dispatcher does not connect for.
-const UNCONNECTED: [&str; 15] = [
+const UNCONNECTED: [&str; 17] = [
     "check",
     "completion",
     "context",
@@ -19,6 +19,8 @@ const UNCONNECTED: [&str; 15] = [
     "lab",
     "man",
     "node add",
+    "node reboot",
+    "node uninstall",
     "provision",
     "stack",
     "swarm bootstrap",
@@ -75,6 +77,32 @@ async fn every_command_exits_with_its_documented_code_without_a_daemon() {
         assert_eq!(code, ExitCode::from(expected), "{name}");
     }
     assert_eq!(unconnected, BTreeSet::from(UNCONNECTED));
+}
+
+#[test]
+fn every_command_honours_the_host_or_says_that_it_acts_on_this_machine() {
+    // They connect by themselves, name their machines, or touch no machine.
+    let without_notice = [
+        "completion",
+        "context",
+        "daemon",
+        "man",
+        "node add",
+        "node reboot",
+        "node uninstall",
+        "provision",
+        "stack",
+        "swarm bootstrap",
+        "swarm upgrade",
+    ];
+    let options = TargetOptions::default();
+    for sample in samples(grammar::command()) {
+        let line = CommandLine::from_arg_matches(&sample.matches).unwrap();
+        let has_notice = acts_on_this_machine(&line.command);
+        let connects = matches!(handler(line.command, &options), Handler::Connected(_));
+        let is_exempt = entry(&without_notice, &sample.name).is_some();
+        assert_eq!(has_notice, !connects && !is_exempt, "{}", sample.name);
+    }
 }
 
 #[test]

@@ -20,7 +20,7 @@ use super::container::args::{
 use super::context::args::ContextSubcommand;
 use super::image::args::{self as image, ImageCommand};
 use super::install::args::MachineCommand;
-use super::servers::args::{AddArgs, BootstrapArgs, UpgradeArgs};
+use super::servers::args::{AddArgs, BootstrapArgs, RebootArgs, UninstallNodeArgs, UpgradeArgs};
 use super::service::args::ServiceSubcommand;
 use super::standalone::args::{CreateOptions, RunArgs, StandaloneSubcommand};
 use super::swarm::args::{NodeRequest, SwarmRequest};
@@ -183,6 +183,15 @@ pub(crate) enum NodeSubcommand {
     Request(NodeRequest),
     /// Install skep on machines over SSH, and join them to this cluster.
     Add(AddArgs),
+    /// Reboot nodes over SSH, one at a time.
+    ///
+    /// After each reboot it waits until the node is healthy, and until every service runs as many tasks as before. It stops
+    /// at the first node for which that fails.
+    Reboot(RebootArgs),
+    /// Drain, demote and remove a node, and uninstall skep from its machine over SSH.
+    ///
+    /// The machine keeps its volumes and images. Run it again to continue after a failure.
+    Uninstall(UninstallNodeArgs),
 }
 
 /// A top-level shortcut for a command.

@@ -40,11 +40,18 @@ pub(super) async fn run(command: ProvisionCommand) -> anyhow::Result<()> {
             let ports: Vec<Port> = serde_json::from_str(&ports).context("invalid list of ports")?;
             respond(&ports::unreachable(&ports).await)
         }
-        ProvisionCommand::Install => Service::find()?.install().map(drop),
+        ProvisionCommand::Install => install(),
         ProvisionCommand::Save => Service::find()?.save(),
         ProvisionCommand::Restore => Service::find()?.restore(),
         ProvisionCommand::Discard => Service::find()?.discard(),
     }
+}
+
+fn install() -> anyhow::Result<()> {
+    let service = Service::find()?;
+    // An upgrade leaves the daemon's environment as it is.
+    let has_new_proxy = !service.has_unit && service.set_proxy()?;
+    service.install(has_new_proxy).map(drop)
 }
 
 fn greet() -> io::Result<()> {

@@ -13,6 +13,8 @@ use rustix::fs::{AtFlags, CWD, Mode};
 use skep_daemon::config::{self, DEFAULT_FILE, DEFAULT_GROUP, DaemonArgs, EngineApiArgs, Settings};
 use skep_fs::atomic;
 
+use super::proxy;
+
 const PROGRAM: &str = "/usr/local/bin/skep";
 const PACKAGED_PROGRAM: &str = "/usr/bin/skep";
 /// Where a binary is copied over SSH. Unlike /tmp, only root can write there, and it is never mounted `noexec`.
@@ -30,7 +32,7 @@ pub(super) struct Service {
     pub(super) program: PathBuf,
     pub(super) is_packaged: bool,
     pub(super) settings: Settings,
-    has_unit: bool,
+    pub(super) has_unit: bool,
     /// The binary of the running daemon, which may no longer be `program`.
     running: Option<PathBuf>,
 }
@@ -95,12 +97,25 @@ impl Service {
         is_own_binary(&self.program) && self.running.as_deref().is_some_and(is_own_binary)
     }
 
+    /// Writes the proxy variables for the daemon, if there are any. Returns whether they have changed.
+    pub(super) fn set_proxy(&self) -> anyhow::Result<bool> {
+        let old = fs::read_to_string(proxy::DROP_IN).ok();
+        let Some(text) = proxy::drop_in().filter(|text| Some(text) != old.as_ref()) else {
+            return Ok(false);
+        };
+        // A proxy's address may hold a password.
+        write_with_mode(proxy::DROP_IN, &text, 0o600)?;
+        run("systemctl", &["daemon-reload"])?;
+        Ok(true)
+    }
+
     /// Installs this binary, unless a package has, and returns once the daemon is ready. Returns whether it restarted.
-    pub(super) fn install(&self) -> anyhow::Result<bool> {
+    pub(super) fn install(&self, needs_restart: bool) -> anyhow::Result<bool> {
         if self.is_packaged {
-            return systemctl("start").map(|()| false);
+            let verb = if needs_restart { "restart" } else { "start" };
+            return systemctl(verb).map(|()| needs_restart);
         }
-        let mut changed = !self.is_current();
+        let mut changed = needs_restart || !self.is_current();
         if !is_own_binary(&self.program) {
             // Any other file may be a user's, who could change it later.
             let may_link = std::env::current_exe().is_ok_and(|it| it == Path::new(STAGED));
@@ -169,6 +184,9 @@ impl Service {
         if self.has_unit {
             systemctl("disable")?;
             remove(Path::new(UNIT))?;
+            remove(Path::new(proxy::DROP_IN))?;
+            // It stays if it holds the administrator's files.
+            drop(fs::remove_dir(Path::new(proxy::DROP_IN).with_file_name("")));
             run("systemctl", &["daemon-reload"])?;
         }
         [Path::new(STAGED), &self.saved(), &self.program]
@@ -277,8 +295,12 @@ fn place(from: &Path, to: &Path, may_link: bool) -> anyhow::Result<()> {
 }
 
 fn write(path: &str, text: &str) -> anyhow::Result<()> {
+    write_with_mode(path, text, 0o644)
+}
+
+fn write_with_mode(path: &str, text: &str, mode: u32) -> anyhow::Result<()> {
     fs::create_dir_all(Path::new(path).with_file_name(""))
-        .and_then(|()| atomic::replace(Path::new(path), text.as_bytes(), 0o644))
+        .and_then(|()| atomic::replace(Path::new(path), text.as_bytes(), mode))
         .with_context(|| format!("cannot write {path}"))
 }
 

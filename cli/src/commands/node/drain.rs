@@ -27,6 +27,16 @@ type Slots = BTreeSet<(ServiceId, Slot)>;
 
 /// Drains a node. With `--wait`, waits until no task runs on it and, without `--force`, until the replacements run.
 pub(super) async fn run(client: &Client, args: DrainArgs) -> anyhow::Result<ExitCode> {
+    let node = args.node.clone();
+    let code = without_output(client, args).await?;
+    if code == ExitCode::SUCCESS {
+        output::line(&node)?;
+    }
+    Ok(code)
+}
+
+/// Like [`run`], but prints only to standard error.
+pub(crate) async fn without_output(client: &Client, args: DrainArgs) -> anyhow::Result<ExitCode> {
     let deadline = deadline::after(Some(args.timeout).filter(|it| !it.is_zero()));
     let ended = deadline::limit(deadline, drain(client, &args, deadline)).await;
     ended.unwrap_or_else(|| {
@@ -65,7 +75,6 @@ async fn drain(
     .await?;
     warnings.iter().for_each(|it| output::notice(it));
     if !args.wait {
-        output::line(&args.node)?;
         return Ok(ExitCode::SUCCESS);
     }
     let (mut last, mut lagged) = (None, Vec::new());
@@ -91,7 +100,6 @@ async fn drain(
         lagged = lagging;
         let left = here.union(&moving).count();
         if left == 0 {
-            output::line(&args.node)?;
             return Ok(ExitCode::SUCCESS);
         }
         if last.replace(left) != Some(left) {

@@ -1,4 +1,4 @@
-//! `skep swarm bootstrap`, `skep node add` and `skep swarm upgrade`.
+//! `skep swarm bootstrap`, `skep swarm upgrade`, and `skep node add`, `reboot` and `uninstall`.
 
 use std::path::PathBuf;
 use std::time::Duration;
@@ -15,6 +15,8 @@ pub(crate) enum ServersCommand {
     Bootstrap(BootstrapArgs),
     Add(AddArgs),
     Upgrade(UpgradeArgs),
+    Reboot(RebootArgs),
+    Uninstall(UninstallNodeArgs),
 }
 
 /// Arguments of `skep swarm bootstrap`.
@@ -52,8 +54,8 @@ pub(super) struct MachineArgs {
     /// SSH destinations. The user is root, or may use sudo without a password.
     #[arg(value_name = "[USER@]HOST[:PORT]", required = true)]
     pub(super) hosts: Vec<Destination>,
-    /// Interface or subnet through which the nodes reach each other [default: each machine's only address].
-    #[arg(long, value_name = "INTERFACE|SUBNET")]
+    /// Interface or subnet through which the nodes reach each other; behind a NAT, `ssh` for the address of each SSH destination [default: each machine's only address].
+    #[arg(long, value_name = "INTERFACE|SUBNET|ssh")]
     pub(super) advertise_addr: Option<String>,
     /// Binary to install; repeat it for each architecture [default: this one].
     #[arg(long, value_name = "FILE")]
@@ -85,5 +87,32 @@ pub(crate) struct UpgradeArgs {
     pub(super) backup: Option<PathBuf>,
     /// How long each node may take to become healthy.
     #[arg(long, value_name = "DURATION", default_value = "2m", value_parser = timeout)]
+    pub(super) timeout: Duration,
+}
+
+/// Arguments of `skep node reboot`.
+#[derive(Args, Debug)]
+pub(crate) struct RebootArgs {
+    /// IDs, ID prefixes or host names, in the order of their reboot.
+    #[arg(value_name = "NODE", required_unless_present = "all")]
+    pub(super) nodes: Vec<String>,
+    /// Reboot all nodes: the workers first, and the leader last.
+    #[arg(long, short, conflicts_with = "nodes")]
+    pub(super) all: bool,
+    /// How long each node may take to return, and then its tasks.
+    #[arg(long, value_name = "DURATION", default_value = "10m", value_parser = timeout)]
+    pub(super) timeout: Duration,
+}
+
+/// Arguments of `skep node uninstall`.
+#[derive(Args, Debug)]
+pub(crate) struct UninstallNodeArgs {
+    /// ID, ID prefix or host name.
+    pub(super) node: String,
+    /// First move the local volumes of replicated services to other nodes.
+    #[arg(long)]
+    pub(super) move_volumes: bool,
+    /// How long the drain may take; 0s is no timeout.
+    #[arg(long, value_name = "DURATION", default_value = "0s", value_parser = read::duration)]
     pub(super) timeout: Duration,
 }

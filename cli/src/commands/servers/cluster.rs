@@ -7,10 +7,11 @@ use skep_deploy::query;
 use skep_proto::host_problem::HostProblem;
 use skep_proto::ids::NodeId;
 use skep_proto::node::{Node, NodeState, Role};
-use skep_proto::wire::v1;
+use skep_proto::wire::{self, v1};
 use tokio::time::Instant;
 
 use crate::commands::client::{Client, rpc_error, with_retries};
+use crate::commands::node_lookup;
 
 const POLL_INTERVAL: Duration = Duration::from_millis(250);
 
@@ -52,6 +53,11 @@ pub(super) async fn node(client: &Client, id: NodeId) -> anyhow::Result<(Node, b
         .into_iter()
         .find(|it| it.0.id == id);
     found.with_context(|| format!("node {id} is not in the cluster"))
+}
+
+pub(super) async fn find_node(client: &Client, reference: &str) -> anyhow::Result<Node> {
+    let entry = node_lookup::get(client, reference).await?;
+    Ok(wire::message(entry.node, "node")?)
 }
 
 pub(super) async fn healthy_node(client: &Client, id: NodeId) -> anyhow::Result<Node> {

@@ -2,7 +2,8 @@
 
 use std::collections::BTreeMap;
 use std::fmt;
-use std::fs::{File, Permissions};
+use std::fs::{self, File, Permissions};
+use std::net::IpAddr;
 use std::os::unix::fs::PermissionsExt;
 use std::path::Path;
 use std::process::Stdio;
@@ -19,7 +20,7 @@ use super::cluster;
 use crate::commands::client::Client;
 use crate::commands::install::report::Report;
 use crate::commands::install::service::STAGED;
-use crate::endpoint::ssh::{self, Destination, GREETING, Pipe, Ssh};
+use crate::endpoint::ssh::{self, Destination, GREETING, PROVISION, Pipe, Ssh};
 use crate::output;
 
 /// The clock difference, in seconds, beyond which a machine is refused.
@@ -28,6 +29,16 @@ const MAX_CLOCK_SKEW: i64 = 60;
 const CLEANUP_TIMEOUT: Duration = Duration::from_secs(30);
 /// Prints the user, the system, the architecture, and an identity that even cloned machines do not share.
 const FACTS: &str = "echo; echo $(id -u) $(uname -sm) $(cat /proc/sys/kernel/random/boot_id)$(readlink /proc/self/ns/net)";
+const BOOT_ID: &str = "/proc/sys/kernel/random/boot_id";
+/// Runs the installed binary. The `PATH` of sudo may lack its directory.
+const INSTALLED: [&str; 4] = [
+    "sh",
+    "-c",
+    r#"PATH=$PATH:/usr/local/bin; exec skep "$@""#,
+    "sh",
+];
+/// The exit code of `ssh` if the connection fails.
+const SSH_FAILED: i32 = 255;
 /// Writes standard input to the file $0, which must then have $1 bytes.
 const RECEIVE: &str = r#"umask 022 && mkdir -p "${0%/*}" && rm -f "$0" && cat > "$0" && test $(wc -c < "$0") = "$1" && chmod 755 "$0""#;
 /// Held during a command. A second one would replace and then remove the copied binary, which the first needs for a restore.
@@ -60,6 +71,15 @@ pub(super) async fn run(ssh: &Ssh, words: &[&str], input: Stdio) -> anyhow::Resu
 pub(super) struct Login {
     ssh: Ssh,
     needs_sudo: bool,
+    architecture: String,
+    /// It differs between any two machines, also cloned ones.
+    identity: String,
+}
+
+impl fmt::Display for Login {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        self.ssh.destination.fmt(f)
+    }
 }
 
 impl Login {
@@ -90,6 +110,42 @@ impl Login {
         self.ssh.open(&self.step_words(args)).await
     }
 
+    pub(super) async fn run_installed(&self, args: &[&str]) -> anyhow::Result<String> {
+        self.run(&[&INSTALLED[..], args].concat()).await
+    }
+
+    pub(super) async fn connect_installed(&self) -> anyhow::Result<Client> {
+        let relay = self.as_root(&[&PROVISION[..], &["relay"]].concat());
+        Client::over_ssh(&self.ssh, &relay).await
+    }
+
+    pub(super) fn destination(&self) -> &Destination {
+        &self.ssh.destination
+    }
+
+    pub(super) fn is_this_machine(&self) -> bool {
+        let boot = fs::read_to_string(BOOT_ID).unwrap_or_default();
+        let namespace = fs::read_link("/proc/self/ns/net").unwrap_or_default();
+        self.identity == format!("{}{}", boot.trim(), namespace.display())
+    }
+
+    pub(super) async fn boot_id(&self) -> anyhow::Result<String> {
+        let text = run(&self.ssh, &["cat", BOOT_ID], Stdio::null()).await?;
+        Ok(text.lines().last().unwrap_or_default().to_owned())
+    }
+
+    /// Starts a reboot, which may end the connection before the command does.
+    pub(super) async fn reboot(&self) -> anyhow::Result<()> {
+        let mut command = self.ssh.command(&self.as_root(&["systemctl", "reboot"]));
+        let output = command.output().await.context(ssh::NO_CLIENT)?;
+        if !matches!(output.status.code(), Some(0 | SSH_FAILED)) {
+            return Err(ssh::failure(&output));
+        }
+        // The shared connection would notice its end only after a timeout.
+        self.ssh.close().await;
+        Ok(())
+    }
+
     async fn lock(&self) -> anyhow::Result<Pipe> {
         let words = self.as_root(&["sh", "-c", HOLD, LOCK, GREETING.trim_end()]);
         self.ssh.open(&words).await.with_context(|| {
@@ -97,7 +153,7 @@ impl Login {
         })
     }
 
-    fn say(&self, text: &str) {
+    pub(super) fn say(&self, text: &str) {
         output::notice(&format!("{}: {text}", self.ssh.destination));
     }
 
@@ -131,6 +187,7 @@ impl Login {
             report.verdict.problems.join("\n    ")
         );
         Ok(Host {
+            ssh_addresses: self.ssh.addresses().await,
             login: self,
             report,
         })
@@ -153,6 +210,8 @@ fn check_clock(remote: i64, before: i64, after: i64) -> anyhow::Result<()> {
 pub(super) struct Host {
     pub(super) login: Login,
     pub(super) report: Report,
+    /// The addresses of its SSH destination. Behind a NAT it has none of them itself.
+    pub(super) ssh_addresses: Vec<IpAddr>,
 }
 
 impl Host {
@@ -233,14 +292,13 @@ impl Logins {
         let (mut results, mut machines) = (Vec::new(), BTreeMap::new());
         // One at a time, because ssh may prompt.
         for (index, destination) in destinations.iter().enumerate() {
-            results.push(self.open(destination).await.and_then(
-                |(login, architecture, identity)| {
-                    if let Some(other) = machines.insert(identity, index) {
-                        bail!("it is the same machine as {}", destinations[other]);
-                    }
-                    Ok((login, binaries.get(&architecture)?))
-                },
-            ));
+            results.push(self.log_in(destination).await.and_then(|login| {
+                if let Some(other) = machines.insert(login.identity.clone(), index) {
+                    bail!("it is the same machine as {}", destinations[other]);
+                }
+                let binary = binaries.get(&login.architecture)?;
+                Ok((login, binary))
+            }));
         }
         let logins = all_pass(destinations, results)?;
         // In the same order for every command, so that one of two gets all locks.
@@ -267,13 +325,13 @@ impl Logins {
         Ok(hosts)
     }
 
-    /// Returns the login, the architecture and the identity of a machine.
-    async fn open(&mut self, destination: &Destination) -> anyhow::Result<(Login, String, String)> {
+    /// Logs in to a machine, and checks that commands can run there as root.
+    pub(super) async fn log_in(&mut self, destination: &Destination) -> anyhow::Result<Login> {
         output::notice(&format!("{destination}: connecting"));
         let control = Some(self.sockets.path().join(self.opened.len().to_string()));
         let ssh = Ssh {
-            destination: destination.clone(),
             control,
+            ..Ssh::from(destination.clone())
         };
         self.opened.push(ssh.clone());
         let facts = run(&ssh, &["sh", "-c", FACTS], Stdio::null()).await?;
@@ -285,12 +343,14 @@ impl Logins {
         let login = Login {
             ssh,
             needs_sudo: user != "0",
+            architecture: architecture.to_owned(),
+            identity: identity.to_owned(),
         };
         let allowed = login.run(&["sh", "-c", "true"]).await;
         allowed.context(
             "cannot become root; log in as root, or allow this user sudo without a password",
         )?;
-        Ok((login, architecture.to_owned(), identity.to_owned()))
+        Ok(login)
     }
 
     /// Removes the copied binaries and the locks, and logs out.

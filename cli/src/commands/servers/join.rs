@@ -6,21 +6,22 @@ use anyhow::{Context, bail, ensure};
 use futures_util::future::join_all;
 use skep_deploy::query;
 use skep_proto::cluster::ClusterSpec;
-use skep_proto::ids::{ClusterId, NodeId};
-use skep_proto::node::{Node, NodeState};
+use skep_proto::ids::ClusterId;
+use skep_proto::node::{Node, NodeState, Role};
 use skep_proto::wire::{self, v1};
 
 use super::args::{AddArgs, BootstrapArgs};
 use super::binary::Binaries;
 use super::host::{Host, Logins};
+use super::machines::Machines;
 use super::preflight::{self, Target};
 use super::{admit, cluster};
-use crate::commands::client::{Client, rpc_error, text_of};
-use crate::commands::context;
+use crate::commands::client::{Client, rpc_error, ssh, text_of};
 use crate::commands::install::service::STAGED;
 use crate::commands::swarm::args::RoleArg;
+use crate::commands::{context, node};
 use crate::endpoint::ssh::SCHEME;
-use crate::endpoint::{DEFAULT, Store, TargetOptions};
+use crate::endpoint::{Store, TargetOptions};
 use crate::output;
 
 pub(super) async fn bootstrap(
@@ -85,8 +86,11 @@ pub(super) async fn bootstrap(
 
 async fn select_context(store: &Store, name: &str, options: &TargetOptions) -> anyhow::Result<()> {
     let through_context = Client::connect(&TargetOptions::of(Some(name.to_owned()), None)).await;
-    through_context
-        .with_context(|| format!("the cluster is ready, but context \"{name}\" does not work"))?;
+    let failed = || format!("the cluster is ready, but context \"{name}\" does not work");
+    let client = through_context.with_context(failed)?;
+    ssh::learn_managers(&client, name)
+        .await
+        .with_context(failed)?;
     store.turn_to(name)?;
     output::line(&format!(
         "The cluster is ready, and \"{name}\" is now the current context. Try: skep node ls"
@@ -99,10 +103,11 @@ async fn select_context(store: &Store, name: &str, options: &TargetOptions) -> a
 async fn resume(hosts: &[Host], ports: [u16; 2]) -> anyhow::Result<Target> {
     let (target, nodes) = describe(&hosts[0].connect().await?).await?;
     let is_named = |node: &Node| {
-        hosts
-            .iter()
-            .flat_map(|it| &it.report.addresses)
-            .any(|it| it.1 == node.address)
+        hosts.iter().any(|host| {
+            let mut own = host.report.addresses.iter();
+            own.any(|(_, address)| *address == node.address)
+                || host.ssh_addresses.contains(&node.address)
+        })
     };
     if let Some(other) = nodes.iter().find(|it| !is_named(it)) {
         bail!(
@@ -148,18 +153,56 @@ pub(super) async fn add(
     }
     let addresses = preflight::check(&hosts, &target, machines, Some(&manager)).await?;
     install(&hosts).await?;
-    let context = options.context()?.filter(|it| it != DEFAULT);
+    take_votes_of_predecessors(&manager, &hosts, &addresses).await?;
     let managers = if args.role == RoleArg::Manager {
         hosts.len()
     } else {
         0
     };
     let nodes = admit::all(&manager, &hosts, &addresses, managers, machines.timeout).await?;
-    for (host, node) in hosts.iter().zip(nodes.iter().map(NodeId::to_string)) {
-        output::line(&node)?;
-        if let Some(name) = &context {
-            Store::open()?.record_machine(name, node, host.to_string())?;
+    let known = Machines::of(options)?;
+    for (host, node) in hosts.iter().zip(nodes) {
+        output::line(&node.to_string())?;
+        known.record(node, host.login.destination())?;
+    }
+    known.learn_managers(&manager).await;
+    Ok(())
+}
+
+/// Demotes each unreachable manager whose address a new machine has taken: it cannot return, and its vote would count
+/// against the quorum. Warns of any other unreachable manager.
+async fn take_votes_of_predecessors(
+    manager: &Client,
+    hosts: &[Host],
+    addresses: &[SocketAddr],
+) -> anyhow::Result<()> {
+    for (old, is_reachable) in query::nodes(manager).await? {
+        if is_reachable || old.spec.role != Role::Manager {
+            continue;
         }
+        let (id, name) = (old.id, &old.description.hostname);
+        let mut new = hosts.iter().zip(addresses);
+        let successor =
+            new.find(|(host, address)| host.report.member.is_none() && address.ip() == old.address);
+        let Some((host, _)) = successor else {
+            output::notice(&format!(
+                "Warning: manager {name} is unreachable, and still counts for the quorum; if it is lost, run: skep node \
+                 demote {id} && skep node rm {id}"
+            ));
+            continue;
+        };
+
+        let demoted = node::change(manager, &id.to_string(), |spec| {
+            spec.role = Role::Worker;
+            Ok(())
+        })
+        .await;
+        demoted.with_context(|| {
+            format!("cannot demote {id}, the former manager at the address of {host}")
+        })?;
+        host.say(&format!(
+            "demoted the former manager {name} at this address; remove it from the list with: skep node rm {id}"
+        ));
     }
     Ok(())
 }

@@ -3,7 +3,7 @@
 use std::net::{IpAddr, SocketAddr};
 use std::process::Stdio;
 
-use anyhow::{bail, ensure};
+use anyhow::{Context, bail, ensure};
 use futures_util::future::join_all;
 use ipnet::IpNet;
 use tokio::io::AsyncReadExt;
@@ -13,8 +13,10 @@ use super::cluster;
 use super::host::{self, Host, all_pass};
 use crate::commands::client::Client;
 use crate::commands::install::ports::{self, Port};
-use crate::commands::install::report::Report;
 use crate::endpoint::ssh::PROVISION;
+
+/// The value of `--advertise-addr` that selects the address of each SSH destination.
+const AS_FOR_SSH: &str = "ssh";
 
 /// The cluster that machines are to be nodes of.
 pub(super) struct Target {
@@ -34,6 +36,36 @@ pub(super) async fn check(
     manager: Option<&Client>,
 ) -> anyhow::Result<Vec<SocketAddr>> {
     let addresses = check_each(hosts, target, args).await?;
+    let Err(error) = check_ports(hosts, &addresses, target, manager).await else {
+        return Ok(addresses);
+    };
+
+    let mut chosen = hosts.iter().zip(&addresses);
+    match chosen.find(|(host, address)| is_behind_nat(host) && has_address(host, address.ip())) {
+        Some((host, _)) => bail!(
+            "{error:#}\n{host} seems to be behind a NAT; if the nodes cannot reach its private address, add: \
+             --advertise-addr {AS_FOR_SSH}"
+        ),
+        None => Err(error),
+    }
+}
+
+fn has_address(host: &Host, address: IpAddr) -> bool {
+    host.report.addresses.iter().any(|(_, own)| *own == address)
+}
+
+fn is_behind_nat(host: &Host) -> bool {
+    let mut addresses = host.ssh_addresses.iter();
+    !host.ssh_addresses.is_empty() && !addresses.any(|address| has_address(host, *address))
+}
+
+/// Checks that all machines reach the ports of the new ones and of the cluster's nodes.
+async fn check_ports(
+    hosts: &[Host],
+    addresses: &[SocketAddr],
+    target: &Target,
+    manager: Option<&Client>,
+) -> anyhow::Result<()> {
     let new = hosts
         .iter()
         .zip(addresses.iter().copied())
@@ -43,9 +75,12 @@ pub(super) async fn check(
         .collect();
     let listeners = join_all(new.iter().map(|(host, tcp, udp)| async move {
         host.say("testing the ports");
-        host.login
-            .start(&["listen", &tcp.to_string(), &udp.to_string()])
-            .await
+        let [tcp, udp] = [*tcp, *udp].map(|address| {
+            let local = Some(address.ip()).filter(|ip| has_address(host, *ip));
+            SocketAddr::new(local.unwrap_or(ports::unspecified(address)), address.port())
+                .to_string()
+        });
+        host.login.start(&["listen", &tcp, &udp]).await
     }));
     let listeners = all_pass(&Vec::from_iter(new.iter().map(|it| it.0)), listeners.await)?;
     let opened: Vec<Port> = new
@@ -59,10 +94,15 @@ pub(super) async fn check(
         .copied()
         .map(Port::Tcp)
         .chain(opened.iter().copied());
-    let all = &serde_json::to_string(&Vec::from_iter(all))?;
-    let results = join_all(hosts.iter().map(|host| async move {
+    let all = &Vec::from_iter(all);
+    let results = join_all(hosts.iter().zip(addresses).map(|(host, own)| async move {
+        // A NAT need not let a machine reach its own public address.
+        let is_needed = |(Port::Tcp(address) | Port::Udp(address)): &&Port| {
+            address.ip() != own.ip() || has_address(host, own.ip())
+        };
+        let needed = serde_json::to_string(&Vec::from_iter(all.iter().filter(is_needed)))?;
         all_open(serde_json::from_str(
-            &host.login.step(&["reach", all]).await?,
+            &host.login.step(&["reach", &needed]).await?,
         )?)
     }));
     all_pass(hosts, results.await)?;
@@ -75,7 +115,7 @@ pub(super) async fn check(
         drop(input);
         output.read_to_end(&mut Vec::new()).await?;
     }
-    Ok(addresses)
+    Ok(())
 }
 
 /// Returns the advertise address of each host, if each may join by itself.
@@ -90,7 +130,7 @@ async fn check_each(
         for warning in &report.verdict.warnings {
             host.say(&format!("warning: {warning}"));
         }
-        let address = admit(report, target, args.advertise_addr.as_deref())?;
+        let address = admit(host, target, args.advertise_addr.as_deref())?;
         if report.member.is_some() {
             host.connect_member().await?;
         } else {
@@ -101,6 +141,14 @@ async fn check_each(
                 address.ip()
             );
         }
+        ensure!(
+            taken.is_empty()
+                || taken
+                    .iter()
+                    .any(|other| other.is_ipv4() == address.is_ipv4()),
+            "its address {} is of another IP version than those of the other nodes; all nodes need IPv4, or all IPv6",
+            address.ip()
+        );
         taken.push(address);
         match &report.verdict.forwarding {
             Some(it) if !report.can_fix_firewall => bail!("{}; run there: {}", it.found, it.fix),
@@ -141,7 +189,8 @@ fn all_open(closed: Vec<String>) -> anyhow::Result<()> {
 }
 
 /// Returns the advertise address of a machine that may join.
-fn admit(report: &Report, target: &Target, selector: Option<&str>) -> anyhow::Result<SocketAddr> {
+fn admit(host: &Host, target: &Target, selector: Option<&str>) -> anyhow::Result<SocketAddr> {
+    let report = &host.report;
     if let Some(member) = &report.member {
         ensure!(
             target.id.as_ref() == Some(&member.cluster),
@@ -156,10 +205,18 @@ fn admit(report: &Report, target: &Target, selector: Option<&str>) -> anyhow::Re
             report.version
         );
     }
-    Ok(SocketAddr::new(
-        address(&report.addresses, selector)?,
-        target.control_port,
-    ))
+
+    let public = &host.ssh_addresses;
+    let given = selector.and_then(|text| text.parse().ok());
+    let chosen = match given.filter(|address| public.contains(address)) {
+        Some(address) => address,
+        None if selector == Some(AS_FOR_SSH) => {
+            let first = public.iter().min_by_key(|address| address.is_ipv6());
+            *first.context("cannot look up the address of its SSH destination")?
+        }
+        None => address(&report.addresses, selector)?,
+    };
+    Ok(SocketAddr::new(chosen, target.control_port))
 }
 
 /// Does not guess between networks: the overlay's traffic is not encrypted.
@@ -183,7 +240,7 @@ fn address(all: &[(String, IpAddr)], selector: Option<&str>) -> anyhow::Result<I
             .map(|(interface, address)| format!("{address} ({interface})")),
     );
     bail!(
-        "--advertise-addr INTERFACE|SUBNET must select one of its addresses: {}",
+        "--advertise-addr INTERFACE|SUBNET must select one of its addresses: {}; behind a NAT, use: --advertise-addr {AS_FOR_SSH}",
         listed.join(", ")
     )
 }

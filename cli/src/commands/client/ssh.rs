@@ -1,0 +1,148 @@
+//! Connects through an SSH context, to another manager if its host is lost.
+
+use std::time::Duration;
+
+use anyhow::{Context, ensure};
+use jiff::Timestamp;
+use skep_deploy::query;
+use skep_proto::ids::ClusterId;
+use skep_proto::wire::{self, WireId, v1};
+
+use super::{Client, Scope, rpc_error};
+use crate::endpoint::failover::{KnownManagers, alternatives, destination_of};
+use crate::endpoint::ssh::{Destination, PROVISION, Ssh};
+use crate::endpoint::{Store, TargetOptions};
+use crate::output;
+
+/// How long a machine and its daemon may each take to respond, if there is another to try.
+const RESPONSE_TIMEOUT: Duration = Duration::from_secs(5);
+/// A cluster without a quorum must not delay each command for long.
+const LEARN_TIMEOUT: Duration = Duration::from_secs(2);
+
+pub(super) async fn connect(
+    options: &TargetOptions,
+    host: Destination,
+    scope: Scope,
+) -> anyhow::Result<Client> {
+    let Some(name) = options.context()? else {
+        return relay(&host.into()).await;
+    };
+    let store = Store::open()?;
+    let file = store.describe(&name)?;
+    let others = alternatives(&file, &host);
+
+    let client = match (scope, others.first(), &file.managers) {
+        (Scope::Cluster, Some(_), Some(known)) => {
+            any_manager(&name, &host, &others, &known.cluster).await?
+        }
+        (Scope::Node, Some(other), _) => {
+            return relay(&host.into()).await.with_context(|| {
+                format!(
+                    "this command acts on one node, so it does not switch to another manager; choose a node, for \
+                     example with: skep -H ssh://{other}"
+                )
+            });
+        }
+        _ => relay(&host.clone().into()).await?,
+    };
+
+    let now = Timestamp::now().as_second();
+    if scope == Scope::Cluster && file.managers.is_none_or(|known| known.is_stale(now)) {
+        // The command does not depend on it, and the context may be read-only.
+        let _ = tokio::time::timeout(LEARN_TIMEOUT, learn_managers(&client, &name)).await;
+    }
+    Ok(client)
+}
+
+/// Connects to the daemon of a machine on which skep is installed.
+pub(crate) async fn relay(ssh: &Ssh) -> anyhow::Result<Client> {
+    Client::over_ssh(ssh, &[&PROVISION[..], &["relay"]].concat()).await
+}
+
+async fn any_manager(
+    context: &str,
+    host: &Destination,
+    others: &[Destination],
+    cluster: &str,
+) -> anyhow::Result<Client> {
+    let own = relay(&Ssh::with_timeout(host.clone(), RESPONSE_TIMEOUT)).await;
+    let cause = match &own {
+        Ok(client) => match cluster_of_manager(client).await {
+            Ok(_) => return own,
+            Err(error) => format!("{error:#}"),
+        },
+        Err(error) => format!("{error:#}"),
+    };
+
+    let Some(client) = first_manager(others, cluster).await else {
+        return own;
+    };
+    if let Some(ssh) = client.ssh() {
+        let other = &ssh.destination;
+        output::notice(&format!(
+            "Warning: using the manager {other} instead of {host}: {cause}\nTo keep using it: skep context update \
+             {context} --host ssh://{other}"
+        ));
+    }
+    Ok(client)
+}
+
+/// Connects to the first of `destinations` that is a manager of `cluster`.
+pub(crate) async fn first_manager(destinations: &[Destination], cluster: &str) -> Option<Client> {
+    for destination in destinations {
+        let ssh = Ssh::with_timeout(destination.clone(), RESPONSE_TIMEOUT);
+        if let Ok(client) = relay(&ssh).await
+            && cluster_of_manager(&client)
+                .await
+                .is_ok_and(|id| id == cluster)
+        {
+            return Some(client);
+        }
+    }
+    None
+}
+
+async fn status(client: &Client) -> anyhow::Result<v1::StatusAnswer> {
+    let mut local = client.local.clone();
+    let status = tokio::time::timeout(RESPONSE_TIMEOUT, local.status(v1::StatusRequest {})).await;
+    let status = status.ok().context("its daemon does not respond")?;
+    Ok(status.map_err(|status| rpc_error(&status))?.into_inner())
+}
+
+/// Returns the ID of a manager's cluster. Fails for any other daemon.
+async fn cluster_of_manager(client: &Client) -> anyhow::Result<String> {
+    let status = status(client).await?;
+    ensure!(
+        status.state() == v1::LocalState::Active && status.role() == v1::Role::Manager,
+        "it is not an active manager"
+    );
+    Ok(wire::id::<ClusterId>(&status.cluster.unwrap_or_default(), "cluster")?.to_string())
+}
+
+/// Stores the managers of the cluster in an SSH context.
+pub(crate) async fn learn_managers(client: &Client, context: &str) -> anyhow::Result<()> {
+    let (store, cluster) = (Store::open()?, cluster_of_manager(client).await?);
+    let own = status(client).await?.node;
+    let nodes = query::nodes(client).await?;
+
+    let mut file = store.describe(context)?;
+    let host: Destination = file.host.parse()?;
+    let connected = client.ssh().map(|ssh| &ssh.destination);
+    let mut destinations = Vec::new();
+    for (node, _) in nodes.iter().filter(|(node, _)| node.manages()) {
+        let destination = match connected.filter(|_| own == Some(node.id.to_bytes())) {
+            Some(connected) => connected.clone(),
+            None => destination_of(node, &file.machines, &host)?,
+        };
+        if destination != host {
+            destinations.push(destination.to_string());
+        }
+    }
+
+    file.managers = Some(KnownManagers {
+        cluster,
+        destinations,
+        time: Timestamp::now().as_second(),
+    });
+    store.save(context, &file)
+}
