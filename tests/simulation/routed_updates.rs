@@ -5,13 +5,14 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use skep_harness::world::routes::enable_acme;
-use skep_manager::plan::{Scope, plan_with_proxies};
+use skep_manager::plan::{Scope, paused, plan_with_proxies};
 use skep_manager::routes::{ProxyReport, ProxyReports, backends, sampled_tasks, served};
 use skep_manager::state::{Entry, LogEntry};
 use skep_manager::testing::{Ports, listening, report_starvation, report_task};
 use skep_proto::ids::{NodeId, TaskId};
+use skep_proto::node::Availability;
 use skep_proto::service::UpdateState;
-use skep_proto::spec::{FailureAction, ServiceSpec, UpdateConfig};
+use skep_proto::spec::{ContainerSpec, FailureAction, Mode, ServiceSpec, UpdateConfig};
 use skep_proto::task::TaskState;
 use skep_proto::time::{ClusterTime, WallTime};
 
@@ -172,6 +173,122 @@ fn a_task_that_has_served_no_request_is_not_proven() {
             report.samples.insert(task, sample);
         });
         assert_eq!(bench.running(1), old, "{seconds} {sample:?} {pending}");
+    }
+}
+
+fn failing(report: &mut ProxyReport, task: TaskId) {
+    report_task(report, task, OPEN, 0);
+    report.samples.insert(task, (30, 30));
+}
+
+#[test]
+fn an_image_that_failed_its_error_rate_needs_a_request_whichever_change_carries_it() {
+    let mut bench = routed(3, ROUTE, config());
+    bench.revise(|spec| {
+        label(spec, "update-max-error-rate", "0.1");
+        spec.task.container.image = ContainerSpec::new("failing").image;
+    });
+    bench.run_with(failing);
+    assert_eq!(bench.update().state, UpdateState::Paused);
+    assert_eq!(bench.update().failed.len(), 1);
+
+    bench.revise(|spec| spec.mode = Mode::Replicated { replicas: 4 });
+    for _ in 0..2 {
+        bench.revise(|spec| spec.task.force += 1);
+        bench.run_with_ports(OPEN);
+        assert_eq!(
+            (bench.update().state, bench.running(1)),
+            (UpdateState::Updating, 3)
+        );
+    }
+
+    bench.run_with(|report, task| {
+        report_task(report, task, OPEN, 0);
+        report.samples.insert(task, (1, 0));
+    });
+    assert_eq!(
+        (bench.update().state, bench.running(1)),
+        (UpdateState::Completed, 0)
+    );
+}
+
+#[test]
+fn the_old_task_outlives_a_successor_that_fails_and_is_replaced_by_its_own_version() {
+    let mut bench = routed(1, ROUTE, start_first());
+    bench.revise(|spec| {
+        label(spec, "update-max-error-rate", "0.1");
+        spec.task.force += 1;
+    });
+    bench.run_with_ports(Ports::Open(Duration::from_secs(1)));
+    assert_eq!((bench.running(1), bench.running(2)), (1, 1));
+    bench.run_with(failing);
+    assert_eq!(
+        (bench.update().state, bench.running(1)),
+        (UpdateState::Paused, 1)
+    );
+
+    let old = bench.tasks(|task| task.template == 1).remove(0);
+    bench.reports(&old, TaskState::Failed, Some(1));
+    bench.run_with_ports(OPEN);
+    assert_eq!((bench.running(1), bench.running(2)), (1, 0));
+}
+
+#[test]
+fn a_pause_keeps_the_old_task_of_a_successor_that_does_not_listen() {
+    let mut bench = routed(1, ROUTE, start_first());
+    bench.revise(|spec| spec.task.force += 1);
+    bench.run_with_ports(closed(1));
+    bench.edit(|service| *service = paused(service, String::new()).unwrap());
+    bench.run_with_ports(closed(1));
+    assert_eq!((bench.running(1), bench.running(2)), (1, 1));
+}
+
+#[test]
+fn a_drain_waits_until_the_replacement_listens_or_its_time_is_over() {
+    for last in [OPEN, closed(60)] {
+        let mut bench = routed(1, ROUTE, config());
+        let old = bench.only();
+        bench.join(skep_harness::builders::node(2));
+        bench.set(1, Availability::Surge);
+        let run = |bench: &mut Bench, ports| {
+            for _ in 0..20 {
+                bench.settle_with(&|bench, report| {
+                    let new = bench.tasks(|task| task.id != old.id);
+                    new.iter()
+                        .for_each(|task| report_task(report, task.id, ports, 0));
+                });
+                bench.step_workers();
+            }
+        };
+        run(&mut bench, closed(59));
+        assert_eq!(bench.running(1), 2);
+        run(&mut bench, last);
+        assert_eq!(bench.task(&old).desired, TaskState::Shutdown);
+    }
+}
+
+#[test]
+fn a_wrong_port_in_a_route_is_rolled_back_and_a_later_label_stays() {
+    let update = UpdateConfig {
+        failure_action: FailureAction::Rollback,
+        ..config()
+    };
+    for replaces_tasks in [false, true] {
+        let mut bench = routed(2, ROUTE, update.clone());
+        let before = bench.table();
+        bench.revise(|spec| {
+            label(spec, "route", "http://a.test,port=81");
+            spec.task.force += u64::from(replaces_tasks);
+        });
+        bench.revise(|spec| drop(spec.labels.insert("team".into(), "shop".into())));
+        bench.run_with_ports(closed(60));
+
+        assert_eq!(bench.update().state, UpdateState::RollbackCompleted);
+        assert_eq!(bench.table(), before, "{replaces_tasks}");
+        assert!(
+            bench.service().spec.labels.contains_key("team"),
+            "{replaces_tasks}"
+        );
     }
 }
 

@@ -330,7 +330,7 @@ fn changes_next(state: &State, service: &Service, changing: &[ServiceId]) -> boo
 fn check_no_held_update(state: &State, id: FileId, request: &RotateOptions) -> Result<(), Status> {
     let newest = state.file(id).map_or(0, |file| file.newest());
     let same = state.content(id, newest) == Some(&request.content);
-    for service in rolled(state, id, request).filter(|it| !same || lags(state, it, id)) {
+    for service in rolled(state, id, request).filter(|it| !same || lags(state, it, id, request)) {
         let by_hand = |it: &Update| it.failed.is_empty() && it.waits_for().is_none();
         let (has, on, back) = match service.unfinished() {
             Some(it) if it.canary_of().is_some() => ("a canary", "promote", "abort"),
@@ -368,22 +368,23 @@ fn rolled<'a>(
         .filter(move |it| !changes_next(state, it, &request.changing))
 }
 
-/// Whether a service uses an older revision of a file, other than through a rollback.
-fn lags(state: &State, service: &Service, id: FileId) -> bool {
-    !went_back(state, service, id)
+/// Whether a service uses an older revision of a file. A stack deploy leaves the rollbacks of other services alone.
+fn lags(state: &State, service: &Service, id: FileId, request: &RotateOptions) -> bool {
+    let is_deploy = request.labels.is_some();
+    !(is_deploy && went_back(state, service, id))
         && take_newest(state, &mut ServiceSpec::clone(&service.spec), Some(id))
 }
 
 /// Returns the services that use an older revision of a file, in update order.
 fn behind(state: &State, id: FileId, request: &RotateOptions) -> Vec<ServiceId> {
-    let users = rolled(state, id, request).filter(|it| lags(state, it, id));
+    let users = rolled(state, id, request).filter(|it| lags(state, it, id, request));
     let mut users: Vec<_> = users.collect();
     // Jobs come first: a service that waits for a failed job keeps waiting once the job runs again.
     users.sort_by_key(|it| !it.spec.mode.is_job());
     users.iter().map(|service| service.id).collect()
 }
 
-/// Whether a service of another stack had the newest content and was rolled back. A repeated rotation skips such a
+/// Whether a service of another stack had the newest content and was rolled back. A repeated deploy skips such a
 /// service.
 fn went_back(state: &State, service: &Service, id: FileId) -> bool {
     let Some(file) = state.file(id) else {

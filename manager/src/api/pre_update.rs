@@ -7,6 +7,7 @@ use skep_proto::image::ImageRef;
 use skep_proto::level::Feature;
 use skep_proto::service::{Service, Update};
 use skep_proto::spec::{ContainerSpec, Platform, ServiceSpec, TaskSpec};
+use skep_proto::task::TaskState;
 use skep_proto::validate;
 use skep_proto::wire::v1;
 use tonic::Status;
@@ -104,6 +105,13 @@ pub(super) fn first(
         return Ok(new.into());
     }
     let job = match of(state, old) {
+        Some(there) if is_running(state, there) => {
+            return Err(Status::failed_precondition(format!(
+                "--before-update: the job \"{0}\" of the previous update is still running, and is not interrupted; wait \
+                 for it with: skep rollout status {1}, or stop it on a manager with: skep service rm {0}",
+                job.name, old.spec.name
+            )));
+        }
         Some(there) => restarted_job(state, there, job, &new, author),
         None if state.service_named(&job.name).is_some() => {
             return Err(Status::failed_precondition(format!(
@@ -124,6 +132,12 @@ pub(super) fn first(
     let service = service.map_err(|error| Status::invalid_argument(error.to_string()))?;
     let job = Some(job);
     Ok(ServiceWrite { service, job })
+}
+
+/// Whether a job has begun its work. One that cannot start may be replaced.
+fn is_running(state: &State, job: &Service) -> bool {
+    let mut tasks = state.tasks_of(job.id);
+    tasks.any(|task| (task.status.state, task.desired) == (TaskState::Running, TaskState::Running))
 }
 
 /// Returns whether an update waits for a job that differs from the one now requested.

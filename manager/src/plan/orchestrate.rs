@@ -12,6 +12,7 @@ use skep_proto::task::{Slot, Task, TaskState, TaskStatus};
 use skep_proto::time::ClusterTime;
 
 use super::draft::{Draft, Slots};
+use super::routes::trial;
 use super::stop::{self, Purpose};
 use super::{MAX_PASS_OBJECTS, attempt, cron, filter, job, scale_down, update};
 use crate::state::{Change, State};
@@ -22,6 +23,14 @@ pub(super) fn fill_slots(draft: &mut Draft<'_>) {
         services
             .entry(id)
             .or_insert_with(|| Slots::These(BTreeSet::new()));
+    }
+    for (id, slot) in trial::handovers(&draft.state) {
+        let slots = services
+            .entry(id)
+            .or_insert_with(|| Slots::These(BTreeSet::new()));
+        if let Slots::These(slots) = slots {
+            slots.insert(slot);
+        }
     }
     for (id, slots) in services {
         let Some(service) = draft.state.service(id).cloned() else {
@@ -174,6 +183,8 @@ fn fill(draft: &mut Draft<'_>, service: &Service, slot: Slot) {
         Mode::Global if service.unfinished().is_none() => catch_up(draft, service, slot),
         _ => {}
     }
+    keep_working_version(draft, service, slot);
+
     let to_run = |task: &&Arc<Task>| task.desired <= TaskState::Running;
     let tasks = draft.state.tasks_in(service.id, slot).filter(to_run);
     let (mut leaving, steady): (Vec<Arc<Task>>, Vec<Arc<Task>>) =
@@ -182,16 +193,65 @@ fn fill(draft: &mut Draft<'_>, service: &Service, slot: Slot) {
         if !leaving.iter().any(|it| stop::stops_first(&draft.state, it)) {
             start_new_task(draft, service, slot);
         }
-    } else if steady
-        .iter()
-        .any(|task| task.status.state == TaskState::Running)
-    {
+    } else if steady.iter().any(|task| {
+        task.status.state == TaskState::Running && draft.route_trial(service, task).is_reached()
+    }) {
         let mut guard = draft.guard();
         leaving.retain(|task| guard.check(task, Purpose::Handover).is_ok());
         for task in leaving {
             draft.replace(task.id, update::target_revision(service));
         }
     }
+}
+
+/// Where a paused update has left a new task beside an old one, only the old one is known to serve. If that has to go,
+/// a task of its own version replaces both.
+fn keep_working_version(draft: &mut Draft<'_>, service: &Service, slot: Slot) {
+    let starts_first = |update: &Update| update.config.order == UpdateOrder::StartFirst;
+    if !service.unfinished().is_some_and(starts_first) {
+        return;
+    }
+
+    let state = &draft.state;
+    let is_unproven = |task: &&Arc<Task>| update::is_on_hold(state, service, task);
+    let Some(new) = state.tasks_in(service.id, slot).find(is_unproven) else {
+        return;
+    };
+    let others = state.tasks_in(service.id, slot);
+    let old = Vec::from_iter(others.filter(|task| task.template != service.template));
+    let is_wanted = |task: &Task| task.desired <= TaskState::Running;
+    let has_to_go = |task: &Task| {
+        let times = state.times(task.id);
+        let is_lost = times.lost && !times.drained && !task.status.state.ended();
+        is_lost || is_wanted(task) && (task.status.state.ended() || state.gives_way(task))
+    };
+    let stays = old.iter().any(|task| is_wanted(task) && !has_to_go(task));
+    // One that was lost before the new task existed has never been its neighbour.
+    let leaving = old.iter().find(|task| {
+        has_to_go(task)
+            && state
+                .times(task.id)
+                .stopping
+                .is_none_or(|at| at > new.created)
+    });
+    let Some(leaving) =
+        leaving.filter(|task| !stays && service.templates.contains_key(&task.template))
+    else {
+        return;
+    };
+
+    let (new, leaving) = (new.id, Arc::clone(leaving));
+    end(draft, new);
+    if leaving.status.state.ended() {
+        end(draft, leaving.id);
+    }
+    put_from(
+        draft,
+        service,
+        leaving.template,
+        slot,
+        (TaskState::Running, None),
+    );
 }
 
 /// Updates the task of a node that was unavailable during the service's update. The new task is prepared and held until

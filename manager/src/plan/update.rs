@@ -25,7 +25,7 @@ use std::sync::Arc;
 
 use skep_proto::ids::ServiceId;
 use skep_proto::service::{Service, Update, UpdateState};
-use skep_proto::spec::UpdateOrder;
+use skep_proto::spec::{FailureAction, UpdateOrder};
 use skep_proto::task::{Slot, Task, TaskState, TaskStatus};
 use skep_proto::time::ClusterTime;
 
@@ -46,7 +46,9 @@ pub use revise::{
     stop_failed_tasks,
 };
 pub use revoked::revoked;
-pub(super) use start_order::{given_up, previous_template, target_revision, template_for};
+pub(super) use start_order::{
+    given_up, is_on_hold, previous_template, target_revision, template_for,
+};
 
 /// The tasks of a slot that are desired to run.
 struct SlotTasks {
@@ -123,6 +125,12 @@ fn advance(draft: &mut Draft<'_>, service: &Service) -> Reversal {
     drop_removed_slots(&mut update, &slots);
     let found = failure::note(draft, service, &slots, &mut update);
     let errors = draft.too_many_errors(service);
+    if errors.is_some() && update.config.failure_action != FailureAction::Continue {
+        // The rate is that of all new tasks together.
+        let new = slots.iter().filter_map(|slot| slot.current.as_ref());
+        let running = new.filter(|task| task.status.state == TaskState::Running);
+        update.failed.extend(running.map(|task| task.slot));
+    }
     if (failure::too_many(&update) || errors.is_some())
         && let Some(turned) =
             failure::stop(draft, service, &mut update, errors.or(found).as_deref())
@@ -251,7 +259,8 @@ fn release(draft: &mut Draft<'_>, service: &Service, slots: &[SlotTasks], update
         let over = update.failed.contains(&slot_tasks.slot)
             || current.is_some_and(|task| attempt::has_done_its_work(state, service, task));
         let over = over.then(|| failure::first_end(state, service, slot_tasks.slot));
-        let reached = current.filter(|task| draft.route_trial(service, task).is_reached());
+        let reached =
+            current.filter(|task| start_order::can_take_over(draft, service, update, task));
         let running = reached.and_then(|task| state.times(task.id).running);
         let ended = current.and_then(|task| {
             let stays = task.status.state.ended() && !restart::tries_again(state, service, task);

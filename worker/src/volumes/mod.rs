@@ -356,6 +356,17 @@ impl Volumes {
         }
     }
 
+    /// Whether a volume has files on this node, but none at `subpath`. An empty one may yet be filled or mounted. Blocks.
+    pub(crate) fn lacks_subpath(&self, name: &str, subpath: &str) -> bool {
+        if validate::volume_name("--mount", name).is_err() {
+            return false;
+        }
+        let content = self.place(name).content();
+        let has_files = fs::read_dir(&content).is_ok_and(|mut entries| entries.next().is_some());
+        let entry = content.join(subpath).symlink_metadata();
+        has_files && entry.is_err_and(|error| error.kind() == std::io::ErrorKind::NotFound)
+    }
+
     /// Fails if the disk with a volume's content is missing. Blocks briefly.
     pub(crate) fn check_content(&self, name: &str) -> Result<(), VolumeError> {
         self.place(name).check_content()

@@ -7,6 +7,7 @@ use skep_deploy::query;
 use skep_deploy::rollout::{result_of_error, worst};
 use skep_manager::state::uses;
 use skep_proto::file::FileId;
+use skep_proto::option::is_scheduled;
 use skep_proto::rollout::Request;
 use skep_proto::service::{Revision, Service};
 use skep_proto::wire::v1;
@@ -56,11 +57,16 @@ pub(super) async fn follow(
 
 /// Whether the last update of a service brings its tasks this content, or is the rollback of one that did.
 fn rolls_out(service: &Service, file: FileId, content: u64) -> bool {
-    let Some(update) = &service.update else {
-        return false;
-    };
     let has_content =
         |revision: &Revision| uses(&revision.spec.task).any(|used| used == (file, Some(content)));
+    let Some(update) = &service.update else {
+        // A job has no update. It runs again with its new revision, unless it has a schedule.
+        let newest = [service.revision.saturating_sub(1), service.revision];
+        let has = newest.map(|number| service.kept(number).map(has_content));
+        return service.spec.mode.is_job()
+            && !is_scheduled(&service.spec)
+            && has == [Some(false), Some(true)];
+    };
     let revisions = [update.from, update.to].map(|number| service.kept(number));
     match revisions.map(|revision| revision.is_some_and(has_content)) {
         [false, has_now] => has_now,

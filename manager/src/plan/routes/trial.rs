@@ -1,18 +1,23 @@
 //! Judges the new tasks of an update by what the proxies see of them. Pure.
 
+use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::Duration;
 
-use skep_proto::ids::TaskId;
+use skep_proto::ids::{ServiceId, TaskId};
 use skep_proto::level::ClusterFeature;
 use skep_proto::option::RoutingOptions;
-use skep_proto::service::Service;
-use skep_proto::task::{Task, TaskState};
+use skep_proto::service::{Service, Update};
+use skep_proto::task::{Slot, Task, TaskState};
 use skep_proto::unit;
 
 use super::proxies::{LISTEN_ADVICE, MIN_WAIT, proxy_nodes};
 use super::{ProxyReport, ProxyReports, is_routed, requested};
 use crate::state::State;
+
+/// Ends the reason of a revision that keeps a version which has failed its error rate. A quiet minute must not pass it.
+pub(crate) const NEEDS_REQUEST: &str =
+    "its image has exceeded the error rate, so the update waits for a request that succeeds";
 
 /// What a proxy knows of a sampled task, besides the numbers of its requests and errors.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -59,7 +64,8 @@ impl Trial {
     }
 }
 
-/// The new tasks of an update that the proxies report on: those that are replacing a task, or all if it has a maximum error rate.
+/// The new tasks of an update that the proxies judge: those that are replacing a task, or all if it has a maximum error rate or
+/// changes only routes.
 pub fn sampled_tasks<'a>(
     state: &'a State,
     service: &'a Service,
@@ -83,7 +89,72 @@ fn is_sampled(state: &State, service: &Service, task: &Task) -> bool {
     task.template == service.template
         && task.status.state == TaskState::Running
         && is_routed(state, task)
-        && (update.replacing.contains(&task.slot) || has_max_rate())
+        && (update.replacing.contains(&task.slot)
+            || has_max_rate()
+            || changes_only_routes(service, update))
+}
+
+/// Whether an update replaces no task, and gives the tasks that run another port in a route.
+pub(crate) fn changes_only_routes(service: &Service, update: &Update) -> bool {
+    let [from, to] = [update.from, update.to].map(|number| service.kept(number));
+    update.total == 0
+        && from
+            .zip(to)
+            .is_some_and(|(from, to)| from.spec.same_tasks(&to.spec))
+}
+
+/// Whether a task takes over from another in a rollback, a drain or a move. It is not judged, but gets time to listen.
+fn is_awaited(state: &State, service: &Service, task: &Task) -> bool {
+    if (task.status.state, task.desired) != (TaskState::Running, TaskState::Running)
+        || !is_routed(state, task)
+    {
+        return false;
+    }
+    let is_restored = task.template == service.template
+        && service.updating().is_some_and(|update| {
+            update.state.rolls_back() && update.replacing.contains(&task.slot)
+        });
+    let mut slot = state.tasks_in(service.id, task.slot);
+    let takes_over = !state.gives_way(task)
+        && slot.any(|other| other.desired <= TaskState::Running && state.gives_way(other));
+    is_restored || takes_over
+}
+
+/// Returns the slots in which the report of a proxy may let a task take over. Such a report marks no slot.
+pub(crate) fn handovers(state: &State) -> impl Iterator<Item = (ServiceId, Slot)> {
+    let services = state.routed().map(|(service, _)| service.id);
+    services.flat_map(|id| state.doubled(id).map(move |slot| (id, slot)))
+}
+
+/// Returns all tasks that the proxies report on.
+pub(crate) fn reported_tasks(state: &State) -> BTreeSet<TaskId> {
+    let (mut tasks, mut slots) = (BTreeSet::new(), Vec::from_iter(handovers(state)));
+    for service in state.updating() {
+        tasks.extend(sampled_tasks(state, service));
+        let replacing = service
+            .updating()
+            .into_iter()
+            .flat_map(|update| &update.replacing);
+        slots.extend(replacing.map(|slot| (service.id, *slot)));
+    }
+
+    for (id, slot) in slots {
+        let is_due = |task: &&Arc<Task>| {
+            state
+                .service(id)
+                .is_some_and(|service| is_awaited(state, service, task))
+        };
+        tasks.extend(state.tasks_in(id, slot).filter(is_due).map(|task| task.id));
+    }
+    tasks
+}
+
+/// Whether the update of a service has inherited a version that failed its error rate.
+pub(crate) fn needs_request(service: &Service) -> bool {
+    let revision = service
+        .unfinished()
+        .and_then(|update| service.kept(update.to));
+    revision.is_some_and(|revision| revision.why.ends_with(NEEDS_REQUEST))
 }
 
 /// How long a task may take to listen, or to respond.
@@ -94,7 +165,8 @@ fn time_limit(state: &State, service: &Service) -> Duration {
 
 impl ProxyReports {
     pub(crate) fn trial(&self, state: &State, service: &Service, task: &Task) -> Trial {
-        if !is_sampled(state, service, task) {
+        let is_judged = is_sampled(state, service, task);
+        if !is_judged && !is_awaited(state, service, task) {
             return Trial::Passed;
         }
 
@@ -111,7 +183,9 @@ impl ProxyReports {
         }
 
         match (open_for, closed) {
-            (Some(open_for), _) if self.is_unproven(state, service, task.id, open_for) => {
+            (Some(open_for), _)
+                if is_judged && self.is_unproven(state, service, task.id, open_for) =>
+            {
                 Trial::Unproven
             }
             (Some(_), _) => Trial::Passed,
@@ -119,6 +193,9 @@ impl ProxyReports {
                 let limit = time_limit(state, service);
                 if probed_for < limit {
                     return Trial::Unreached;
+                }
+                if !is_judged {
+                    return Trial::Passed;
                 }
                 Trial::Failed(format!(
                     "accepts no connection on port {port} of its route after {limit:?}; {LISTEN_ADVICE}"
@@ -161,6 +238,12 @@ impl ProxyReports {
         let Some(beyond_monitor) = open_for.checked_sub(update.config.monitor) else {
             return true;
         };
+        if needs_request(service) {
+            let all = self.sum(sampled_tasks(state, service));
+            if all.errors >= all.requests {
+                return true;
+            }
+        }
         let sum = self.sum([task].into_iter());
         let has_served_none = sum.errors >= sum.requests && (sum.requests > 0 || sum.pending > 0);
         has_served_none && beyond_monitor <= time_limit(state, service)

@@ -1,13 +1,18 @@
 //! What a new revision takes over from the one that it replaces: the conditions that its version has not met, and the
 //! rotations that a rollback must not undo. Pure.
 
+use std::collections::BTreeSet;
+
 use skep_proto::file::{File, FileId};
 use skep_proto::image::ImageRef;
 use skep_proto::level::Feature;
+use skep_proto::option::RoutingOptions;
 use skep_proto::service::{Service, Update};
 use skep_proto::spec::{ServiceSpec, TaskSpec};
+use skep_proto::task::TaskState;
 
 use crate::plan::level;
+use crate::plan::routes::trial;
 use crate::state::{State, pins, uses};
 
 /// Returns the update of `old` if it waits for a job or a promotion, and `new` still has the version that it holds back.
@@ -26,6 +31,49 @@ pub(super) fn held_update<'a>(old: &'a Service, new: &ServiceSpec) -> Option<&'a
     let keeps_settings = changed_only_settings && !same_settings(new, base);
 
     (keeps_image || keeps_settings).then_some(update)
+}
+
+/// Whether `new` keeps an image that has failed the error rate of `old`, or has yet to make up for that.
+pub(super) fn keeps_failing_image(state: &State, old: &Service, new: &ServiceSpec) -> bool {
+    let Some(update) = old.unfinished().filter(|update| !update.state.rolls_back()) else {
+        return false;
+    };
+    let has_max_rate =
+        |spec: &ServiceSpec| RoutingOptions::of(&spec.labels).max_error_rate.is_some();
+    let is_new_image = old
+        .kept(update.from)
+        .is_some_and(|base| !same_image(&base.spec, new));
+    // A task that has failed in another way shows that again without any request.
+    let has_failed = update.failed.iter().any(|slot| {
+        let mut tasks = state.tasks_in(old.id, *slot);
+        tasks.any(|task| {
+            task.template == old.template
+                && task.status.state == TaskState::Running
+                && task.start_at.is_none()
+        })
+    });
+
+    (has_failed || trial::needs_request(old))
+        && is_new_image
+        && same_image(&old.spec, new)
+        && has_max_rate(&old.spec)
+        && has_max_rate(new)
+}
+
+/// Returns the secrets and configs that the last change of the tasks has rotated.
+pub(super) fn last_rotated(service: &Service) -> BTreeSet<FileId> {
+    let now = &service.spec.task;
+    let before = service
+        .history
+        .iter()
+        .rfind(|revision| revision.spec.task != *now);
+    let before = Vec::from_iter(
+        before
+            .into_iter()
+            .flat_map(|revision| uses(&revision.spec.task)),
+    );
+    let changed = uses(now).filter(|used| !before.contains(used));
+    changed.map(|(file, _)| file).collect()
 }
 
 fn same_image(one: &ServiceSpec, other: &ServiceSpec) -> bool {
@@ -56,11 +104,13 @@ pub(super) fn only_rotates(current: &ServiceSpec, target: &ServiceSpec) -> bool 
 }
 
 /// Gives `target`, the spec that a rollback returns to, the rotations that `current` has got since. Returns a note for
-/// each. The contents that a stack deploy has changed belong to its version, and are rolled back with it.
+/// each. The contents that a stack deploy has changed belong to its version, and are rolled back with it. So are the
+/// files in `failed`.
 pub(super) fn keep_rotations(
     state: &State,
     current: &TaskSpec,
     target: &mut TaskSpec,
+    failed: &BTreeSet<FileId>,
 ) -> Vec<String> {
     // Below that level, a deploy cannot be told from a rotation.
     if level::reached(state, Feature::RollbackTargets).is_err() {
@@ -70,7 +120,7 @@ pub(super) fn keep_rotations(
     let before = target.clone();
     let mut notes = Vec::new();
     for (id, pinned) in pins(target) {
-        let Some(file) = state.file(id) else {
+        let Some(file) = state.file(id).filter(|_| !failed.contains(&id)) else {
             continue;
         };
         let rotation = last_rotation(state, file, id, current);

@@ -176,6 +176,12 @@ fn job_state(state: &State, job: ServiceId) -> JobState {
         let why = "the pre-update job was removed; repeat the update with --before-update";
         return JobState::Failed(why.to_owned());
     };
+    if matches!(job.spec.mode, Mode::ReplicatedJob { total: 0, .. }) {
+        return JobState::Failed(format!(
+            "job {} was scaled to 0 before it had succeeded",
+            job.spec.name
+        ));
+    }
     let summary = service_summary(state, job);
     if !summary.converged {
         return JobState::Runs;

@@ -2,18 +2,19 @@
 //!
 //! Used by the control API, and by the planner for the automatic rollback of a failed update.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use skep_proto::level::Feature;
 use skep_proto::limits::{HISTORY, spec_size};
 use skep_proto::service::{REVISIONS_KEPT, Revision, Service, Update, UpdateState};
-use skep_proto::spec::{EndpointMode, ServiceSpec, UpdateOrder};
+use skep_proto::spec::{EndpointMode, FailureAction, ServiceSpec, UpdateOrder};
 use skep_proto::task::{Slot, Task, TaskState};
 use skep_proto::time::{ClusterTime, WallTime};
 
 use super::rollback_target::{passed_over, served};
 use super::{conflicts, inherit, pre_update_job, start_order};
+use crate::plan::routes::{requested, trial};
 use crate::plan::{MAX_ENTRY_BYTES, MAX_PASS_OBJECTS, level, volumes};
 use crate::record::encode_entry;
 use crate::state::{ApplyError, Change, Entry, State};
@@ -104,9 +105,7 @@ pub fn rolled_back(
     let is_stopped = old
         .unfinished()
         .is_some_and(|update| update.state.paused() || !update.failed.is_empty());
-    if !(is_stopped && inherit::only_rotates(&old.spec, &spec)) {
-        keep_rotations(state, old, &mut spec, &mut author);
-    }
+    keep_rotations(state, old, is_stopped, &mut spec, &mut author);
 
     let is_default = old
         .rollback_target()
@@ -119,11 +118,30 @@ pub fn rolled_back(
     Ok(follow(state, old, spec, author, direction))
 }
 
-fn keep_rotations(state: &State, old: &Service, spec: &mut ServiceSpec, author: &mut Author) {
-    for note in inherit::keep_rotations(state, &old.spec.task, &mut spec.task) {
-        let separator = if author.why.is_empty() { "" } else { "; " };
-        author.why = format!("{}{separator}{note}", author.why);
+/// Gives `spec` the rotations since. If the update of `old` has failed and has changed nothing else, its last rotation
+/// is what failed.
+fn keep_rotations(
+    state: &State,
+    old: &Service,
+    has_failed: bool,
+    spec: &mut ServiceSpec,
+    author: &mut Author,
+) {
+    let mut failed = BTreeSet::new();
+    if has_failed && inherit::only_rotates(&old.spec, spec) {
+        failed = inherit::last_rotated(old);
+        if failed.is_empty() {
+            return;
+        }
     }
+    for note in inherit::keep_rotations(state, &old.spec.task, &mut spec.task, &failed) {
+        add_note(author, &note);
+    }
+}
+
+fn add_note(author: &mut Author, note: &str) {
+    let separator = if author.why.is_empty() { "" } else { "; " };
+    author.why = format!("{}{separator}{note}", author.why);
 }
 
 /// The revision that a rollback takes up: `to`, or the last one that ran.
@@ -172,7 +190,7 @@ pub(super) fn undone(
     let before = before.map_or(now.mode, |it| it.spec.mode);
     let mut spec = ServiceSpec {
         name: now.name.clone(),
-        labels: merged(&now.labels, &to.labels, &from.labels),
+        labels: merged_labels(&now.labels, &to.labels, &from.labels),
         mode: merged(&now.mode, &to.mode, &before),
         autoscale: merged(&now.autoscale, &to.autoscale, &from.autoscale),
         task: merged(&now.task, &to.task, &from.task),
@@ -188,13 +206,10 @@ pub(super) fn undone(
             .why
             .push_str(&format!("; warning: the rollback leaves out {conflict}"));
     }
-    if spec.same_tasks(now) {
+    if spec.same_tasks(now) && !(trial::changes_only_routes(old, update) && spec != *now) {
         return None;
     }
-    // If nothing else has changed, the new content is what failed.
-    if !inherit::only_rotates(now, &spec) {
-        keep_rotations(state, old, &mut spec, &mut author);
-    }
+    keep_rotations(state, old, true, &mut spec, &mut author);
     let mut new = follow(state, old, spec, author, Direction::Back);
     if let Some(back) = &mut new.update {
         back.from = update.to;
@@ -208,6 +223,18 @@ fn merged<T: Clone + PartialEq>(now: &T, changed: &T, before: &T) -> T {
     if now == changed { before } else { now }.clone()
 }
 
+/// Like [`merged`] for each label, because one holds the routes of a version, and another may change meanwhile.
+fn merged_labels(now: &Labels, changed: &Labels, before: &Labels) -> Labels {
+    let keys = now.keys().chain(before.keys());
+    let entries = keys.filter_map(|key| {
+        let value = merged(&now.get(key), &changed.get(key), &before.get(key))?;
+        Some((key.clone(), value.clone()))
+    });
+    entries.collect()
+}
+
+type Labels = BTreeMap<String, String>;
+
 #[derive(Clone, Copy, PartialEq, Eq)]
 enum Direction {
     Forth,
@@ -220,7 +247,7 @@ fn follow(
     state: &State,
     old: &Service,
     mut spec: ServiceSpec,
-    author: Author,
+    mut author: Author,
     direction: Direction,
 ) -> Service {
     spec.keep_autoscaled_count(Some(&old.spec));
@@ -259,6 +286,22 @@ fn follow(
             ..begin(state, old, &new, author.at, direction)
         });
         start_order::keep_before(&mut new);
+        if direction != Direction::Back && inherit::keeps_failing_image(state, old, &spec) {
+            add_note(&mut author, trial::NEEDS_REQUEST);
+            if let Some(update) = &mut new.update {
+                update.message = format!("{}: {}", update.message, trial::NEEDS_REQUEST);
+            }
+        }
+    } else if tries_routes(state, old, &spec, direction) {
+        let before = old.update.as_ref().and_then(|update| update.before);
+        let mut update = begin(state, old, &new, author.at, direction);
+        if direction != Direction::Back {
+            update.from = old
+                .unfinished()
+                .filter(|tried| !tried.state.rolls_back())
+                .map_or(update.from, |tried| tried.from);
+        }
+        new.update = Some(Update { before, ..update });
     } else {
         let stops_first = must_stop_first(state, &new);
         if let Some(update) = new.update.as_mut().filter(|it| !it.state.finished()) {
@@ -274,6 +317,24 @@ fn follow(
     }
     remember(&mut new, old, author);
     new
+}
+
+/// Whether a change that replaces no task is an update all the same: it gives a route a port that may be wrong, and is to be
+/// rolled back then; or it is that rollback.
+fn tries_routes(state: &State, old: &Service, spec: &ServiceSpec, direction: Direction) -> bool {
+    let is_candidate = match (old.unfinished(), direction) {
+        (Some(update), Direction::Back) => return trial::changes_only_routes(old, update),
+        (Some(update), _) => trial::changes_only_routes(old, update),
+        (None, Direction::Back) => false,
+        (None, _) => spec.update.failure_action == FailureAction::Rollback && !spec.mode.is_job(),
+    };
+    if !is_candidate || spec.labels == old.spec.labels || stale_slots(state, old) > 0 {
+        return false;
+    }
+
+    let [before, after] = [&*old.spec, spec]
+        .map(|spec| BTreeSet::from_iter(requested(state, spec).iter().map(|route| route.port)));
+    !before.is_empty() && !after.is_subset(&before)
 }
 
 /// Whether the tasks of a service may not overlap, whatever the order says. A rollback has the order of the spec that

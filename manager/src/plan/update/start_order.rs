@@ -6,13 +6,14 @@ use std::sync::Arc;
 
 use skep_proto::ids::TaskId;
 use skep_proto::node::NodeState;
-use skep_proto::service::{Service, UpdateState};
+use skep_proto::service::{Service, Update, UpdateState};
 use skep_proto::spec::UpdateOrder;
 use skep_proto::task::{Slot, Task, TaskState};
 
-use super::{canary, failure, first_batch};
+use super::{canary, first_batch};
 use crate::plan::draft::{Draft, SlotFilter};
 use crate::plan::routes::is_routed;
+use crate::plan::routes::trial::Trial;
 use crate::plan::stop::{self, Purpose};
 use crate::plan::{attempt, fence, stateful};
 use crate::state::{Change, State};
@@ -62,19 +63,41 @@ pub(super) fn stop_superfluous(draft: &mut Draft<'_>) {
     }
 }
 
-/// Whether the new task of a slot runs, but cannot take the requests of its routes. If that has paused the update, the proxies
-/// no longer report on it.
+/// Whether the new task of a slot runs, but is not known to serve the requests of its routes.
 fn awaits_proxies(draft: &Draft<'_>, service: &Service, slot: Slot) -> bool {
-    let has_paused = service
-        .unfinished()
-        .is_some_and(|update| update.state == UpdateState::Paused && update.failed.contains(&slot));
     let tasks = draft.state.tasks_in(service.id, slot);
     tasks
         .filter(|task| task.template == service.template && task.desired <= TaskState::Running)
-        .any(|task| {
-            has_paused && is_routed(&draft.state, task)
-                || !draft.route_trial(service, task).is_reached()
+        .any(|task| match service.updating() {
+            Some(update) => !can_take_over(draft, service, update, task),
+            None => is_on_hold(&draft.state, service, task),
         })
+}
+
+/// Whether the proxies let a new task take its slot. Beside an old task, it must also have passed its error rate.
+pub(super) fn can_take_over(
+    draft: &Draft<'_>,
+    service: &Service,
+    update: &Update,
+    task: &Task,
+) -> bool {
+    let trial = draft.route_trial(service, task);
+    match update.config.order {
+        UpdateOrder::StartFirst => trial == Trial::Passed,
+        UpdateOrder::StopFirst => trial.is_reached(),
+    }
+}
+
+/// Whether a paused update has interrupted or failed the trial of a new task. The proxies no longer report on it.
+pub(in crate::plan) fn is_on_hold(state: &State, service: &Service, task: &Task) -> bool {
+    let paused = service
+        .unfinished()
+        .filter(|update| update.state == UpdateState::Paused);
+    paused.is_some_and(|update| {
+        update.replacing.contains(&task.slot) || update.failed.contains(&task.slot)
+    }) && task.template == service.template
+        && task.desired <= TaskState::Running
+        && is_routed(state, task)
 }
 
 /// Returns the target revision of a service's last update, or 0 if there was none.
@@ -226,7 +249,7 @@ pub(in crate::plan) fn template_for(state: &State, service: &Service, slot: Slot
 /// is paused by its failures.
 fn template_before(service: &Service) -> Option<u64> {
     let update = service.unfinished()?;
-    let has_failed = update.state == UpdateState::Paused && failure::too_many(update);
+    let has_failed = update.state == UpdateState::Paused && !update.failed.is_empty();
     previous_template(service).filter(|_| update.holds_back() || has_failed)
 }
 

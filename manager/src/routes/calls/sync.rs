@@ -64,10 +64,9 @@ impl Desired {
             nodes: nodes
                 .map(|it| (it.id, routes::runs_proxy(state, it)))
                 .collect(),
-            sampled: state
-                .updating()
-                .flat_map(|it| routes::sampled_tasks(state, it))
-                .map(|it| it.to_string())
+            sampled: routes::trial::reported_tasks(state)
+                .iter()
+                .map(ToString::to_string)
                 .collect(),
             drains: leaving.any(|it| {
                 routes::is_routed(state, it)

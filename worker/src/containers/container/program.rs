@@ -1,4 +1,4 @@
-//! Checks that an image has the program that a container is to run.
+//! Looks at the files of an image as a container would, above all for the program that it is to run.
 
 use std::fs::File;
 use std::io::Read;
@@ -25,6 +25,7 @@ enum Entry {
     /// Something else than the image decides.
     Unknown,
     Missing,
+    Directory,
     NotExecutable,
     /// With its path on the node.
     Executable(PathBuf),
@@ -45,7 +46,7 @@ impl Root<'_> {
             match self.entry(&candidate) {
                 Entry::Unknown => return Ok(()),
                 Entry::Missing => {}
-                Entry::NotExecutable => {
+                Entry::Directory | Entry::NotExecutable => {
                     cause = "permission denied: it is not executable".to_owned()
                 }
                 Entry::Executable(file) => match self.missing_interpreter(&file) {
@@ -55,6 +56,15 @@ impl Root<'_> {
             }
         }
         Err(ExecError::new(format!("cannot run {command}: {cause}")))
+    }
+
+    /// Whether the image has a directory at a path; `None` if it has nothing there, or a mount hides it.
+    pub(super) fn is_directory(&self, path: &Path) -> Option<bool> {
+        match self.entry(path) {
+            Entry::Directory => Some(true),
+            Entry::NotExecutable | Entry::Executable(_) => Some(false),
+            Entry::Unknown | Entry::Missing => None,
+        }
     }
 
     fn entry(&self, path: &Path) -> Entry {
@@ -77,6 +87,7 @@ impl Root<'_> {
             Ok(metadata) if metadata.is_file() && metadata.permissions().mode() & 0o111 != 0 => {
                 Entry::Executable(file)
             }
+            Ok(metadata) if metadata.is_dir() => Entry::Directory,
             Ok(_) => Entry::NotExecutable,
             Err(_) => Entry::Unknown,
         }
