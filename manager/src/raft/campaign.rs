@@ -12,6 +12,7 @@ use futures_util::StreamExt;
 use futures_util::stream::FuturesUnordered;
 use openraft::raft::{VoteRequest, VoteResponse};
 use parking_lot::Mutex;
+use tokio::time::Instant;
 
 use super::election_timeout::RESPONSE_TIMEOUT;
 use super::members::{is_majority, target_of};
@@ -62,46 +63,101 @@ pub(super) async fn ask(
     response.unwrap_or(Err(TransportError::Late(within)))
 }
 
+/// The times of one pre-vote.
+#[derive(Clone, Copy)]
+pub(super) struct Pace {
+    /// From then on, a supporter that lacks entries relays the requests.
+    pub(super) relays_from: Instant,
+    /// The pause before a voter is asked again.
+    pub(super) retry_after: Duration,
+}
+
+/// One request of a pre-vote.
+struct Request {
+    voter: u64,
+    relay: Option<Target>,
+    is_repeated: bool,
+}
+
 /// Runs a pre-vote: returns a majority that would vote for this manager. It changes no term, so a manager that is cut
 /// off disturbs nobody.
+///
+/// A request over a cut link gets no response. Meanwhile those who have refused are asked again, since their reason may end.
 pub(super) async fn find_support(
     id: u64,
     own: &View,
     membership: &Membership,
     transport: &dyn Transport,
-    use_relays: bool,
+    pace: Pace,
 ) -> Option<Supporters> {
-    let pre_vote = |voter: u64, relay: Option<Target>| async move {
-        let request = VoteRequest::new(own.next_vote(id), own.last_log_id);
-        let (target, via) = (target_of(membership, voter)?, relay.as_ref());
-        let asked = ask(
-            transport,
-            &target,
-            via,
-            Call::PreVote,
-            request,
-            RESPONSE_TIMEOUT,
-        );
-        let response = VoteResponse::<Types>::decode(asked.await.ok()?).ok()?;
-        (response.vote_granted).then_some((target, relay, response.last_log_id))
+    let send = |request: Request| async move {
+        if request.is_repeated {
+            tokio::time::sleep(pace.retry_after).await;
+        }
+        let vote = VoteRequest::new(own.next_vote(id), own.last_log_id);
+        let response = async {
+            let (target, via) = (
+                target_of(membership, request.voter)?,
+                request.relay.as_ref(),
+            );
+            let asked = ask(
+                transport,
+                &target,
+                via,
+                Call::PreVote,
+                vote,
+                RESPONSE_TIMEOUT,
+            );
+            VoteResponse::<Types>::decode(asked.await.ok()?).ok()
+        };
+        let response = response.await;
+        (request, response)
     };
+    let first = |voter: u64, relay: Option<Target>| {
+        send(Request {
+            voter,
+            relay,
+            is_repeated: false,
+        })
+    };
+
     let others = membership.voter_ids().filter(|voter| *voter != id);
-    let mut grants: FuturesUnordered<_> = others.map(|voter| pre_vote(voter, None)).collect();
-    let mut supporters = Supporters::from([(id, None)]);
-    while let Some(grant) = grants.next().await {
-        let Some((voter, relay, last_log_id)) = grant else {
+    let mut pending: FuturesUnordered<_> = others.map(|voter| first(voter, None)).collect();
+    let (mut supporters, mut unanswered) = (Supporters::from([(id, None)]), pending.len());
+    while unanswered > 0 {
+        let (request, response) = pending.next().await?;
+        unanswered -= usize::from(!request.is_repeated);
+        let Some(response) = response else {
             continue;
         };
-        // A supporter with the same log can win by itself, and would be the better leader.
-        let is_relay = use_relays && relay.is_none() && last_log_id < own.last_log_id;
-        supporters.entry(voter.id).or_insert(relay);
-        if is_majority(membership, |voter| supporters.contains_key(&voter)) {
-            return Some(supporters);
+
+        if response.vote_granted {
+            supporters
+                .entry(request.voter)
+                .or_insert(request.relay.clone());
+            if is_majority(membership, |voter| supporters.contains_key(&voter)) {
+                return Some(supporters);
+            }
+            // A supporter with the same log can win by itself, and would be the better leader.
+            if request.relay.is_some() || response.last_log_id >= own.last_log_id {
+                continue;
+            }
+            if Instant::now() >= pace.relays_from {
+                let relay = target_of(membership, request.voter);
+                for voter in membership
+                    .voter_ids()
+                    .filter(|voter| !supporters.contains_key(voter))
+                {
+                    pending.push(first(voter, relay.clone()));
+                    unanswered += 1;
+                }
+                continue;
+            }
         }
-        if is_relay {
-            let missing = (membership.voter_ids()).filter(|other| !supporters.contains_key(other));
-            grants.extend(missing.map(|other| pre_vote(other, Some(voter.clone()))));
-        }
+        pending.push(send(Request {
+            is_repeated: true,
+            ..request
+        }));
     }
     None
 }

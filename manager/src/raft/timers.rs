@@ -15,7 +15,7 @@ use skep_proto::backoff::Backoff;
 use tokio::sync::Mutex;
 use tokio::time::Instant;
 
-use super::campaign::{Relays, find_support};
+use super::campaign::{Pace, Relays, find_support};
 use super::check_quorum::{Gate, QuorumCheck};
 use super::election_timeout::ElectionTimeout;
 use super::latency::Latency;
@@ -224,8 +224,11 @@ async fn campaign<S: Replicated>(
     let members = (raft.server_metrics().borrow_watched().membership_config).clone();
     let (maximum, allowance) = (timers.timeout.maximum(), timers.latency.allowance());
     // The first election, within twice the maximum timeout, is left to the managers that reach a majority directly.
-    let use_relays = timers.contact.lock().await.elapsed() > maximum * 3 + allowance;
-    let asked = find_support(id, own, members.membership(), transport, use_relays);
+    let pace = Pace {
+        relays_from: *timers.contact.lock().await + maximum * 3 + allowance,
+        retry_after: (timers.timeout.heartbeat()).mul_f64(1.0 + 2.0 * rand::random::<f64>()),
+    };
+    let asked = find_support(id, own, members.membership(), transport, pace);
     let Ok(Some(supporters)) = tokio::time::timeout(maximum * 2 + allowance, asked).await else {
         return Ok(false);
     };

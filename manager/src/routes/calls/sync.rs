@@ -16,7 +16,7 @@ use super::RouteCalls;
 use super::table::Table;
 use crate::decision::Output;
 use crate::plan::routes::proxies::RouteFailure;
-use crate::plan::routes::trial::{Ports, TaskReport};
+use crate::plan::routes::trial::{Ports, TaskReport, reported_tasks};
 use crate::routes::decide::synced_nodes;
 use crate::routes::{self, ProxyReport};
 use crate::state::State;
@@ -64,7 +64,7 @@ impl Desired {
             nodes: nodes
                 .map(|it| (it.id, routes::runs_proxy(state, it)))
                 .collect(),
-            sampled: routes::trial::reported_tasks(state)
+            sampled: reported_tasks(state)
                 .iter()
                 .map(ToString::to_string)
                 .collect(),
