@@ -10,7 +10,7 @@ use skep_proto::time::ClusterTime;
 
 use super::{SlotTasks, inherit, parallelism};
 use crate::plan::draft::Draft;
-use crate::plan::routes::trial::Trial;
+use crate::plan::routes::trial::{Trial, needs_request};
 use crate::plan::{attempt, restart};
 use crate::state::State;
 
@@ -69,7 +69,7 @@ pub(super) fn remaining_slots(
         .saturating_sub(on_trial.len())
 }
 
-/// Whether a slot was added by a later command than the update, which has yet to get beyond its first batch.
+/// Whether a new slot was added by a later command than the version, which has yet to get beyond its first batch.
 pub(super) fn excludes(state: &State, service: &Service, slot: Slot) -> bool {
     let Some(update) = service.unfinished() else {
         return false;
@@ -78,7 +78,7 @@ pub(super) fn excludes(state: &State, service: &Service, slot: Slot) -> bool {
         .kept(update.to)
         .and_then(|revision| revision.spec.mode.replicas());
     let is_added = replicas.is_some_and(|replicas| slot > Slot::Replica(replicas));
-    if !is_added
+    if !(is_added || needs_request(service))
         || update.config.failure_action == FailureAction::Continue
         || update.config.parallelism == 0
     {
