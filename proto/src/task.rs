@@ -11,6 +11,10 @@ use crate::time::{ClusterTime, WallTime};
 /// Managers and nodes of different releases must agree on it, so it never changes.
 pub const LEASE: Duration = Duration::from_secs(15);
 
+/// How a node says that the kernel killed a process for lack of memory: at the start of the error of a task that has ended,
+/// or in the message of one that still runs. [`TaskStatus`] has no field for it, so the text never changes.
+pub const OUT_OF_MEMORY: &str = "killed: it reached its memory limit";
+
 /// A task as stored in the cluster state.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct Task {

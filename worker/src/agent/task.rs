@@ -13,7 +13,7 @@ use skep_proto::assignment::AssignedTask;
 use skep_proto::backoff::Backoff;
 use skep_proto::file::{Content, FileId};
 use skep_proto::ids::TaskId;
-use skep_proto::task::TaskState;
+use skep_proto::task::{OUT_OF_MEMORY, TaskState};
 use skep_proto::time::WallTime;
 use tokio::sync::watch;
 
@@ -350,9 +350,15 @@ impl<E: TaskRuntime, K: Kernel> Driver<E, K> {
                 None => std::future::pending().await,
             }
         };
+        let is_unharmed = running && !self.local.note.contains(OUT_OF_MEMORY);
         let exit: Option<Exit> = tokio::select! {
             biased;
             exit = exited => Some(exit),
+            () = exec.oom_kill(id), if is_unharmed => {
+                // The container goes on, so only its status tells the managers.
+                self.local.note = format!("a process was {OUT_OF_MEMORY}");
+                None
+            }
             changed = self.wanted.changed() => {
                 if changed.is_err() {
                     // The agent is shutting down; do nothing more.

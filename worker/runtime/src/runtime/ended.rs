@@ -33,7 +33,7 @@ impl Ended {
                 "cannot {act}: {}",
                 io::Error::from_raw_os_error(*errno)
             )),
-            _ if out_of_memory => Some(format!("killed: it reached its memory limit{limit}")),
+            _ if out_of_memory => Some(format!("{}{limit}", skep_proto::task::OUT_OF_MEMORY)),
             (None, Some(signal), _) => Some(format!("killed by signal {signal}")),
             (None, None, 0) => None,
             (None, None, code) => Some(format!("exited with code {code}")),

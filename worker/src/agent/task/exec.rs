@@ -108,6 +108,11 @@ pub trait TaskRuntime: Send + Sync + 'static {
         keep: usize,
     ) -> impl Future<Output = Result<RunOutcome, ExecError>> + Send;
 
+    /// Waits until the kernel has killed a process of the container for lack of memory. Cancel-safe.
+    fn oom_kill(&self, _task: TaskId) -> impl Future<Output = ()> + Send {
+        std::future::pending()
+    }
+
     /// Returns whether the container is paused.
     fn is_paused(&self, _task: TaskId) -> impl Future<Output = bool> + Send {
         std::future::ready(false)
@@ -248,6 +253,13 @@ impl<S: Source + 'static> TaskRuntime for ContainerManager<S> {
         keep: usize,
     ) -> impl Future<Output = Result<RunOutcome, ExecError>> + Send {
         Self::run(self, task, plan, within, keep)
+    }
+
+    async fn oom_kill(&self, task: TaskId) {
+        match self.container(task) {
+            Ok(container) => self.shared().oom_watch().first_kill(&container).await,
+            Err(_) => std::future::pending().await,
+        }
     }
 
     fn is_paused(&self, task: TaskId) -> impl Future<Output = bool> + Send {

@@ -77,6 +77,17 @@ impl OomWatch {
         }
     }
 
+    /// Waits until the kernel has killed a process of the container. Cancel-safe.
+    pub(crate) async fn first_kill(&self, container: &Container) {
+        let mut machine = self.machine.get_or_init(follow_machine).clone();
+        while machine.changed().await.is_ok() {
+            if container.stats().oom_kills > 0 {
+                return;
+            }
+        }
+        std::future::pending().await
+    }
+
     pub(super) fn forget(&self, id: &str) {
         self.reported().remove(id);
     }
