@@ -95,7 +95,7 @@ pub(super) fn runs_once(state: &State, task: &Task) -> bool {
 
 /// The task that keeps its slot empty: it has the restart condition `none`, had started, and was stopped because of its
 /// node. A second start could repeat its work.
-pub(super) fn interrupted<'a>(
+pub(crate) fn interrupted<'a>(
     state: &'a State,
     service: &Service,
     slot: Slot,
