@@ -121,8 +121,11 @@ impl Watch {
         let (done, wanted) = snapshot.counts();
         let verifies = snapshot.outcome.state == OutcomeState::Verifying;
         let verifies = verifies.then_some(snapshot.service.spec.update.monitor);
-        self.progress
-            .show(count(done), count(wanted), &snapshot.slots, verifies);
+        // A scheduled job has no tasks until it is due.
+        if !skep_proto::option::is_scheduled(&snapshot.service.spec) {
+            self.progress
+                .show(count(done), count(wanted), &snapshot.slots, verifies);
+        }
         let obstacle = snapshot.obstacle();
         if self.obstacle.as_deref() != obstacle {
             self.obstacle = obstacle.map(str::to_owned);

@@ -70,7 +70,10 @@ impl Waiter<'_> {
             let why = snapshot
                 .obstacle()
                 .map_or_else(|| snapshot.waiting(), |it| format!(" ({it})"));
-            let line = format!("{done} out of {wanted} tasks{why}");
+            let line = match skep_proto::option::JobOptions::of(&snapshot.service.spec) {
+                Some(job) => format!("runs at {}", job.schedule_text()),
+                None => format!("{done} out of {wanted} tasks{why}"),
+            };
             if shown != line {
                 self.session.observer.service(ServiceSummary {
                     service: &of.name,
