@@ -167,6 +167,7 @@ fn the_page_follows_a_node_loss_shows_text_as_text_and_says_when_it_is_stale() {
     cluster.skep_ok("node-1", "drill task web --no-probe");
     cluster.lab.kill("node-3").unwrap();
     shows("[data-node=node-3]", "down");
+    shows("[data-problem=node-down]", "skep node rm node-3");
     shows("[data-node=node-1]", "web \u{d7}3");
     shows("[data-node=node-2]", "web \u{d7}3");
     assert!(!browser.text("[data-node=node-3]").contains("web"));
@@ -181,6 +182,8 @@ fn the_page_follows_a_node_loss_shows_text_as_text_and_says_when_it_is_stale() {
     for (view, text) in [
         ("services/odd", MARKUP),
         ("services/odd", "max replicas per node"),
+        ("status", "replicas-missing"),
+        ("nodes/node-2", "metrics."),
         ("events", "odd"),
         ("drills", "passed"),
     ] {

@@ -47,6 +47,11 @@ pub fn run() -> ExitCode {
     {
         return skep_proxy::run(rest);
     }
+    if let Some((word, rest)) = arguments.split_first()
+        && word == commands::complete::SUBCOMMAND
+    {
+        return commands::complete::run(rest);
+    }
     if arguments
         .first()
         .is_some_and(|word| word == check::USERNS_PROBE_ARG)

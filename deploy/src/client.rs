@@ -27,6 +27,8 @@ use skep_proto::wire::v1::tokens_client::TokensClient;
 use skep_proto::wire::v1::volume_moves_client::VolumeMovesClient;
 use skep_proto::wire::v1::volumes_client::VolumesClient;
 use skep_proto::wire::v2::cluster_volumes_client::ClusterVolumesClient;
+use skep_proto::wire::v2::monitoring_client::MonitoringClient;
+use skep_proto::wire::v2::notifications_client::NotificationsClient;
 use skep_proto::wire::v2::routing_client::RoutingClient;
 use skep_proto::wire::v2::scheduling_client::SchedulingClient;
 use tonic::metadata::{Ascii, MetadataValue};
@@ -120,6 +122,10 @@ pub struct Connection {
     pub scheduling: SchedulingClient<AuthTransport>,
     /// HTTP routes.
     pub routing: RoutingClient<AuthTransport>,
+    /// The cluster's problems.
+    pub monitoring: MonitoringClient<AuthTransport>,
+    /// Webhooks.
+    pub notifications: NotificationsClient<AuthTransport>,
     /// The daemon itself, with the fields that [`Client::local`] lacks.
     pub local: successor::local_client::LocalClient<AuthTransport>,
     /// Likewise for [`Client::images`].
@@ -178,6 +184,9 @@ impl Connection {
             images: successor::images_client::ImagesClient::new(on_node.clone()),
             volumes: successor::volumes_client::VolumesClient::new(on_node),
             tokens: successor::tokens_client::TokensClient::new(authorized.clone()),
+            monitoring: MonitoringClient::new(authorized.clone())
+                .max_decoding_message_size(MAX_RESPONSE_BYTES),
+            notifications: NotificationsClient::new(authorized.clone()),
             routing: RoutingClient::new(authorized.clone())
                 .max_decoding_message_size(MAX_RESPONSE_BYTES),
             scheduling: SchedulingClient::new(authorized.clone())

@@ -1,16 +1,49 @@
-//! Reads nodes, services and tasks from the cluster.
+//! Reads nodes, services, tasks and problems from the cluster.
 
 use std::collections::BTreeMap;
+use std::time::Duration;
 
 use anyhow::Context;
 use skep_proto::limits::{SERVICE_PAGE, TASK_PAGE};
+use skep_proto::message;
 use skep_proto::node::Node;
 use skep_proto::service::Service;
 use skep_proto::task::Task;
-use skep_proto::wire::v1;
-use tonic::{Response, Status};
+use skep_proto::wire::{v1, v2};
+use tonic::{Code, Response, Status};
 
-use crate::client::{Client, with_retries};
+use crate::client::{Client, Connection, with_retries};
+
+/// Longer than an election, and shorter than the usual timeout of a monitoring check.
+const LEADER_WAIT: Duration = Duration::from_secs(4);
+/// A manager takes up to 3 s to find that it has no quorum, and as long to call the others.
+const LOCAL_STATUS_TIMEOUT: Duration = Duration::from_secs(15);
+
+/// Fetches the cluster's problems from the leader. If there is none, fetches what the connected manager knows.
+///
+/// # Errors
+/// Fails if that manager does not respond either, or refuses the call.
+pub async fn status(
+    connection: &Connection,
+    service_statuses: bool,
+) -> Result<v2::GetStatusResponse, Status> {
+    let request = message!(v2::GetStatusRequest { service_statuses });
+    let from_leader = skep_proto::channel::retry(|| {
+        let mut monitoring = connection.monitoring.clone();
+        async move { monitoring.get_status(request).await }
+    });
+    match tokio::time::timeout(LEADER_WAIT, from_leader).await {
+        Ok(Err(status)) if status.code() != Code::Unavailable => return Err(status),
+        Ok(Ok(response)) => return Ok(response),
+        Ok(Err(_)) | Err(_) => {}
+    }
+
+    let mut monitoring = connection.monitoring.clone();
+    match tokio::time::timeout(LOCAL_STATUS_TIMEOUT, monitoring.get_local_status(request)).await {
+        Ok(response) => response.map(Response::into_inner),
+        Err(_) => Err(Status::unavailable("the manager does not respond")),
+    }
+}
 
 /// All nodes, each with whether it is a manager that the leader reaches.
 pub async fn nodes(client: &Client) -> anyhow::Result<Vec<(Node, bool)>> {

@@ -58,6 +58,7 @@ pub mod in_leader {
         stop: tokio_util::sync::CancellationToken,
     ) {
         let scope = Scope {
+            monitor: crate::leader::monitor::ProblemMonitor::default(),
             nodes: crate::streams::NodeChannels::default(),
             store,
             consensus,

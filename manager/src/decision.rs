@@ -17,7 +17,7 @@ use skep_proto::time::{ClusterTime, WallTime};
 use crate::plan::routes::ProxyReports;
 use crate::plan::stop::Conditions;
 use crate::plan::{Inputs, Liveness, Plan, PullProgress, Pulls, UnresponsiveNodes};
-use crate::state::{Change, Entry, LogEntry, Operation};
+use crate::state::{Change, Entry, LogEntry, Operation, Problem};
 pub use call::{
     Call, CallError, CallId, CopyReports, ErrorKind, MoveStep, OrderError, Output, VolumeRequest,
 };
@@ -40,6 +40,8 @@ pub struct Observations {
     /// The silent nodes whose containers a peer reaches.
     pub(crate) reached: BTreeSet<NodeId>,
     pub(crate) image_copies: Arc<RecentCopies>,
+    /// `None` until this leader has listed them.
+    pub(crate) problems: Option<Arc<[Problem]>>,
     pub(crate) calls: Calls,
 }
 

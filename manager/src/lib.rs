@@ -21,8 +21,10 @@ mod images;
 pub mod leader;
 mod manager;
 pub mod metrics;
+mod notify;
 mod peers;
 pub mod plan;
+mod problems;
 pub mod raft;
 mod raft_store;
 pub mod record;
@@ -40,6 +42,8 @@ mod volumes;
 
 #[doc(hidden)]
 pub use crate::compat::in_root::*;
-pub use manager::{Bootstrap, Config, Manager, ManagerStats, StartError, UserService};
+pub use manager::{
+    Bootstrap, Config, Manager, ManagerStats, ProblemLabels, StartError, UserService,
+};
 pub use raft::{ElectionTimeout, Vault, VaultError};
 pub use raft_store::wall_time;

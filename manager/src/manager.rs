@@ -32,8 +32,10 @@ use crate::ca::{
 use crate::dispatch::relay::{RelayToLeader, Relayed};
 use crate::dispatch::{Dispatch, Notifier, reports};
 use crate::leader::connect_back::Reachability;
+use crate::leader::monitor::ProblemMonitor;
 use crate::leader::{self, LeaderState, LiveState};
 use crate::peers::Peers;
+use crate::problems::kind;
 use crate::raft::{
     self, Consensus, ElectionTimeout, GrpcTransport, Lane, MembershipError, OpenError,
     ProposeError, RaftService, ReadError, Target, TransportError, Vault,
@@ -41,7 +43,7 @@ use crate::raft::{
 use crate::raft_store::RaftStore;
 use crate::recovery::Backup;
 use crate::remote::RemoteAuth;
-use crate::state::{Change, Entry, State, VolumeOperation};
+use crate::state::{Change, Entry, Severity, State, VolumeOperation};
 use crate::streams::{NodeChannels, Relay};
 
 /// Timeout for the first election. A single manager elects itself in milliseconds, but a stalling disk can delay that.
@@ -153,6 +155,20 @@ pub struct ManagerStats {
     pub sessions: usize,
 }
 
+/// The labels of a problem's sample in the metrics.
+#[derive(Clone, PartialEq, Eq, Debug)]
+#[non_exhaustive]
+pub struct ProblemLabels {
+    /// The name of its kind, such as `crash-loop`.
+    pub name: String,
+    /// `critical` or `warning`.
+    pub severity: &'static str,
+    /// Such as `service`.
+    pub object_type: String,
+    /// The name of the object; empty for the cluster.
+    pub object: String,
+}
+
 impl Manager {
     /// Opens the stored state and starts taking part in Raft.
     ///
@@ -187,7 +203,10 @@ impl Manager {
             live: live.clone(),
             nodes: NodeChannels::new(relay.clone()),
             notifier: changed.clone(),
+            monitor: ProblemMonitor::default(),
         };
+        let monitor = scope.monitor.clone();
+        parts.spawn(monitor.clone().follow(leader_state.clone()));
         parts.spawn(scope.run(batcher, leader_state.clone(), stop.clone()));
         parts.spawn(keep_locked(store.clone(), config.vault.clone()));
         let (node, peers) = (config.node, Peers::new(config.identity));
@@ -199,14 +218,16 @@ impl Manager {
             peers: peers.clone(),
         };
         parts.spawn(fitness.run(leader_state.clone()));
+        let resolver = config.resolver;
         let control = Control::new(
             store.clone(),
             consensus.clone(),
             live.clone(),
             node,
-            config.resolver,
+            resolver,
         )
-        .with_nodes(NodeChannels::new(relay.clone()));
+        .with_nodes(NodeChannels::new(relay.clone()))
+        .with_monitor(monitor, peers.clone());
         Ok(Self {
             control,
             dispatch: Dispatch::new(
@@ -376,6 +397,26 @@ impl Manager {
             },
             sessions: self.live.sessions(),
         }
+    }
+
+    /// Returns the cluster's problems on the leader. Another manager has one only while it knows no leader.
+    pub fn problems(&self) -> Vec<ProblemLabels> {
+        if !self.stats().leader_known {
+            return vec![ProblemLabels {
+                name: kind::NO_QUORUM.name.to_owned(),
+                severity: Severity::Critical.word(),
+                object_type: "cluster".to_owned(),
+                object: String::new(),
+            }];
+        }
+        let problems = self.control.monitor.latest().unwrap_or_default();
+        let labels = problems.iter().map(|problem| ProblemLabels {
+            name: problem.key.name.clone(),
+            severity: problem.severity.word(),
+            object_type: problem.key.object_type.clone(),
+            object: problem.key.object.clone(),
+        });
+        labels.collect()
     }
 
     /// Returns the keys of the manager's directory.

@@ -216,6 +216,8 @@ pub enum ClusterFeature {
     PauseDrills,
     /// A node's proxy reports whether the new tasks of an update accept connections.
     RouteTrials,
+    /// Webhooks that are told of the cluster's problems.
+    Webhooks,
 }
 
 impl ClusterFeature {
@@ -233,6 +235,7 @@ impl ClusterFeature {
             Self::TaskOverrides => 7,
             Self::ScheduledJobs | Self::PlacementOptions | Self::SecretVariables => 7,
             Self::FailureLogTokens => 8,
+            Self::Webhooks => 8,
             Self::VolumeWriters | Self::RejoinedCopies => 8,
             Self::ReturningTasks | Self::ServingNodes | Self::PauseDrills => 8,
         }
@@ -265,6 +268,7 @@ impl fmt::Display for ClusterFeature {
             Self::HostProblemEvents => "events for host problems",
             Self::RebootDrills => "reboot drills",
             Self::PauseDrills => "pause drills",
+            Self::Webhooks => "notifications",
             Self::FailureLogTokens => "deploy tokens that read the logs of failed tasks",
             Self::Routes => "routes",
             Self::RouteTrials => "checks of new tasks by the proxies",

@@ -1,5 +1,6 @@
-//! Events, logs and metrics.
+//! Events, logs, metrics and problems.
 
 pub mod events;
 pub mod logs;
 pub mod metrics;
+pub mod status;

@@ -363,17 +363,19 @@ fn worker_imports_go_down(path: &str, text: &str) -> Vec<String> {
 }
 
 /// Modules of `manager/src` with their layers. None imports a higher layer, and no feature imports another.
-const MANAGER_LAYERS: [(&str, u8); 12] = [
+const MANAGER_LAYERS: [(&str, u8); 14] = [
     ("api", 6),
     ("dispatch", 5),
     ("leader", 4),
     ("cron", 3),
     ("drills", 3),
     ("images", 3),
+    ("notify", 3),
     ("routes", 3),
     ("scaling", 3),
     ("volumes", 3),
     ("decision", 2),
+    ("problems", 2),
     ("plan", 1),
     ("state", 0),
 ];

@@ -14,6 +14,7 @@ use skep_proto::channel::NoManager;
 pub use skep_proto::channel::repeats;
 use skep_proto::wire::successor::Warnings;
 use skep_proto::wire::v2::cluster_volumes_client::ClusterVolumesClient;
+use skep_proto::wire::v2::notifications_client::NotificationsClient;
 use skep_proto::wire::v2::routing_client::RoutingClient;
 use skep_proto::wire::v2::scheduling_client::SchedulingClient;
 use tonic::{Code, Status, Streaming};
@@ -70,6 +71,10 @@ impl Client {
 
     pub(crate) fn cluster_volumes(&self) -> ClusterVolumesClient<AuthTransport> {
         self.0.cluster_volumes.clone()
+    }
+
+    pub(crate) fn notifications(&self) -> NotificationsClient<AuthTransport> {
+        self.0.notifications.clone()
     }
 
     pub(crate) fn routing(&self) -> RoutingClient<AuthTransport> {

@@ -22,8 +22,8 @@ use super::standalone::args::StandaloneSubcommand;
 use super::watch::args::WaitArgs;
 use super::{
     build, container, context, dashboard, deadline, drill, events, file, image, import, install,
-    job, login, network, node, rollout, route, servers, service, shell, stack, standalone, swarm,
-    system, task, token, volume, watch,
+    job, login, network, node, notify, rollout, route, servers, service, shell, stack, standalone,
+    status, swarm, system, task, token, volume, watch,
 };
 use crate::endpoint::TargetOptions;
 use crate::{check, demo, lab, output};
@@ -113,6 +113,8 @@ pub(crate) fn handler(command: RootCommand, options: &TargetOptions) -> Handler<
         Root::Drill(command) => policy.call(drill::execute, command),
         Root::Job(command) => policy.call(job::run, command),
         Root::Route(command) => policy.call(route::run, command),
+        Root::Status(args) => policy.call(status::run, args),
+        Root::Notify(command) => policy.call(notify::run, command),
     }
 }
 

@@ -8,6 +8,7 @@ use std::process::ExitCode;
 use anyhow::Context;
 use clap_complete::{generate, shells};
 
+use crate::commands::complete::SUBCOMMAND;
 use crate::commands::grammar;
 use crate::commands::grammar::shell::{CompletionArgs, ManArgs, Shell};
 
@@ -46,7 +47,46 @@ fn script(shell: Shell) -> Vec<u8> {
         Shell::Zsh => generate(shells::Zsh, &mut command, NAME, &mut script),
         Shell::Fish => generate(shells::Fish, &mut command, NAME, &mut script),
     }
-    script
+    with_names(shell, &String::from_utf8_lossy(&script)).into_bytes()
+}
+
+/// Makes a generated script ask skep for the names of objects first.
+fn with_names(shell: Shell, script: &str) -> String {
+    const FUNCTION: &str = "_skep() {\n";
+    let ask = match shell {
+        // COMP_WORDS is also split at colons, which would break the address after -H.
+        Shell::Bash => format!(
+            r#"    local line="${{COMP_LINE:0:COMP_POINT}}" typed names
+    read -ra typed <<<"$line"
+    [[ "$line" == *" " ]] && typed+=("")
+    names=$("$1" {SUBCOMMAND} "${{typed[@]:1}}" 2>/dev/null)
+    if [[ -n "$names" ]]; then
+        mapfile -t COMPREPLY <<<"$names"
+        return 0
+    fi
+"#
+        ),
+        Shell::Zsh => format!(
+            r#"    local -a names
+    names=(${{(f)"$("${{words[1]}}" {SUBCOMMAND} "${{(@)words[2,CURRENT]}}" 2>/dev/null)"}})
+    (( $#names )) && compadd -a names && return 0
+"#
+        ),
+        Shell::Fish => {
+            return format!(
+                r#"{script}
+function __fish_skep_names
+    set -l typed (commandline -opc)
+    set -l current (commandline -ct)
+    set -e typed[1]
+    skep {SUBCOMMAND} $typed "$current" 2>/dev/null
+end
+complete -c skep -f -n 'count (__fish_skep_names) >/dev/null' -a '(__fish_skep_names)'
+"#
+            );
+        }
+    };
+    script.replacen(FUNCTION, &format!("{FUNCTION}{ask}"), 1)
 }
 
 /// Writes `skep.1`, `skep-service.1`, `skep-service-update.1` and so on.

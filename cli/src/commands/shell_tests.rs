@@ -39,12 +39,31 @@ fn bash_completes_commands_and_options() {
 }
 
 #[test]
+fn bash_offers_the_names_that_skep_prints() {
+    let directory = tempfile::tempdir().unwrap();
+    let path = directory.path().join("skep.bash");
+    fs::write(&path, script(Shell::Bash)).unwrap();
+    let asked = r#"source "$1"; skep() { printf '<%s>\n' "$@"; }
+        COMP_LINE='skep -H unix:///s service ps '; COMP_POINT=${#COMP_LINE}
+        _skep skep '' ps; echo "${COMPREPLY[@]}""#;
+    let mut bash = Command::new("bash");
+    let out = bash
+        .args(["--norc", "-c", asked, "bash"])
+        .arg(&path)
+        .output()
+        .unwrap();
+    let offered = String::from_utf8_lossy(&out.stdout);
+    assert_eq!(offered, "<__complete> <-H> <unix:///s> <service> <ps> <>\n");
+}
+
+#[test]
 fn the_other_shells_get_a_script_of_their_own() {
     let zsh = String::from_utf8(script(Shell::Zsh)).unwrap();
     assert!(zsh.starts_with("#compdef skep"), "{}", &zsh[..60]);
     let fish = String::from_utf8(script(Shell::Fish)).unwrap();
     assert!(fish.contains("complete -c skep "));
     for script in [zsh, fish] {
+        assert!(script.contains(SUBCOMMAND));
         assert!(script.contains("rollback") && script.contains("update-parallelism"));
     }
 }

@@ -1,6 +1,7 @@
 //! `skep task`, and the lists of tasks that other commands show.
 
 pub mod args;
+mod table;
 mod why;
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -11,10 +12,10 @@ use skep_proto::ids::ServiceId;
 use skep_proto::wire::{self, v1};
 
 use super::client::{Client, with_retries};
-use super::rows::{TaskRow, ago};
+use super::rows::TaskRow;
 use super::{docker, exec, logs};
 use crate::args::objects::{InspectArgs, ListArgs};
-use crate::output::{self, Column, ListLayout};
+use crate::output;
 use args::TaskCommand;
 
 /// Runs a `skep task` command.
@@ -28,32 +29,6 @@ pub async fn run(client: &Client, command: TaskCommand) -> anyhow::Result<ExitCo
         TaskCommand::Logs(args) => logs::run(client, args, logs::LogTarget::Tasks).await,
         TaskCommand::Exec(args) => exec::run(client, args, exec::ExecScope::Cluster).await,
         TaskCommand::Why(args) => why::run(client, args).await,
-    }
-}
-
-const COLUMNS: &[Column<TaskRow>] = &[
-    ("ID", |row, width| width.id(&row.id)),
-    ("NAME", |row, _| row.name.clone()),
-    ("IMAGE", |row, _| row.image.clone()),
-    ("NODE", |row, _| row.node.clone()),
-    ("DESIRED STATE", |row, _| capital(&row.desired)),
-    ("CURRENT STATE", |row, _| {
-        let canary = if row.canary { " (canary)" } else { "" };
-        format!("{} {}{canary}", capital(&row.state), ago(&row.since))
-    }),
-    ("ERROR", |row, width| width.reason(note(row))),
-    ("PORTS", |row, _| output::ports::joined(&row.ports)),
-];
-
-/// In templates, the error field holds only the error, never a note.
-const FIELDS: &[Column<TaskRow>] = &[("ERROR", |row, width| width.reason(&row.error))];
-
-/// Returns the task's error or, while it runs, its status message, such as that its volume is new and empty.
-fn note(row: &TaskRow) -> &str {
-    let runs = row.state == "running" && row.desired == "running";
-    match row.error.as_str() {
-        "" if runs => &row.message,
-        error => error,
     }
 }
 
@@ -138,11 +113,7 @@ pub(super) async fn list_with(
         let newest_first = std::cmp::Reverse(row.since.clone());
         (row.service.clone(), number, row.slot.clone(), newest_first)
     });
-    let layout = ListLayout {
-        columns: COLUMNS,
-        fields: FIELDS,
-    };
-    output::list(&rows, layout, |row| &row.id, &args)?;
+    table::print(rows, &args)?;
     Ok(ExitCode::SUCCESS)
 }
 

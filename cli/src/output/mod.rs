@@ -4,6 +4,7 @@ pub mod aligned;
 pub mod escape;
 pub mod fields;
 pub mod filter;
+pub(crate) mod fit;
 pub mod format;
 pub mod hangup;
 mod layout;
@@ -24,6 +25,7 @@ use skep_proto::template::Template;
 
 #[doc(hidden)]
 pub use crate::compat::in_output::*;
+use fit::{Arrangement, Cells};
 pub use format::Format;
 pub(crate) use layout::terminal_size;
 pub use layout::{Column, ListLayout, Width};
@@ -58,6 +60,11 @@ pub fn list<T: Serialize + 'static>(
         line(&text)?;
     }
     Ok(())
+}
+
+/// Whether a list is shown to a person as a table. Only such a table may have other columns than the released ones.
+pub(crate) fn is_terminal_table(args: &ListArgs) -> bool {
+    args.format == Format::Table && io::stdout().is_terminal()
 }
 
 /// Renders a list in the requested format. Each returned string is printed with a newline.
@@ -133,28 +140,51 @@ fn escape_cells(value: &mut Value) {
     }
 }
 
-/// Renders `rows` as a borderless table, as Docker does.
+/// Renders `rows` as a borderless table, as Docker does. For a terminal, it is made to fit.
 pub fn table<'a, T: 'a>(
     rows: impl IntoIterator<Item = &'a T>,
     columns: &[Column<T>],
     width: Width,
 ) -> String {
+    let rows = Vec::from_iter(rows);
+    // A reason that does not fit moves below its row, so it needs no cut of its own.
+    let (width, max) = match width {
+        Width::Terminal(max) => (Width::Short, usize::from(max)),
+        width => (width, usize::MAX),
+    };
+    let cells = columns.iter().map(|&(heading, cell)| {
+        let cells = rows
+            .iter()
+            .map(|row| escape::inline(&cell(row, width)).into_owned());
+        let cells = cells.collect();
+        Cells { heading, cells }
+    });
+    let mut arrangement = Arrangement::whole(cells.collect());
+    arrangement.fit(max);
+    render(&arrangement, rows.len(), max)
+}
+
+fn render(arrangement: &Arrangement, rows: usize, max: usize) -> String {
+    let columns = &arrangement.columns;
     let mut table = Table::new();
     table.load_style(comfy_table::presets::NOTHING);
     table.set_content_arrangement(ContentArrangement::Disabled);
-    table.set_header(columns.iter().map(|(heading, _)| *heading));
-    for row in rows {
-        let cells = columns.iter().map(|(_, cell)| cell(row, width));
-        table.add_row(cells.map(|cell| escape::inline(&cell).into_owned()));
+    table.set_header(columns.iter().map(|column| column.heading));
+    for row in 0..rows {
+        table.add_row(columns.iter().map(|column| column.cells[row].as_str()));
     }
-    let last = columns.len().saturating_sub(1);
+    let (last, gap) = (columns.len().saturating_sub(1), arrangement.gap);
     for (number, column) in table.column_iter_mut().enumerate() {
-        column.set_padding((0, if number == last { 0 } else { 3 }));
+        column.set_padding((0, if number == last { 0 } else { gap.into() }));
     }
-    let lines: Vec<String> = table
-        .lines()
-        .map(|line| line.trim_end().to_owned())
-        .collect();
+
+    let mut lines = Vec::new();
+    for (number, line) in table.lines().enumerate() {
+        lines.push(line.trim_end().to_owned());
+        if let Some(row) = number.checked_sub(1) {
+            lines.extend(arrangement.lines_below(row, max));
+        }
+    }
     lines.join("\n")
 }
 

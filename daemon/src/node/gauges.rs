@@ -99,10 +99,28 @@ impl Node {
             && let Some(manager) = &active.manager
         {
             manager_gauges(manager, take);
+            problem_gauge(manager, take);
             service_gauges(&manager.state(), take);
             certificate_gauges(&manager.state(), take);
         }
     }
+}
+
+fn problem_gauge(manager: &skep_manager::Manager, take: &mut GaugeSink<'_>) {
+    // Two nodes may have one name, and a scrape with two equal series is refused.
+    let mut counts = BTreeMap::new();
+    for problem in manager.problems() {
+        let labels = vec![
+            ("problem", problem.name),
+            ("severity", problem.severity.to_owned()),
+            ("object_type", problem.object_type),
+            // The encoder does not escape a label, and a node chooses its own name.
+            ("object", problem.object.replace(['"', '\\'], "_")),
+        ];
+        *counts.entry(labels).or_default() += 1;
+    }
+    let help = "1 for each problem that skep status lists; reported by the leader";
+    take("problem", help, counts.into_iter().collect());
 }
 
 fn certificate_gauges(state: &State, take: &mut GaugeSink<'_>) {

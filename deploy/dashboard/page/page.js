@@ -4,27 +4,35 @@
 /** @typedef {Node | string | number | null | undefined | false | Child[]} Child */
 /** @typedef {Record<string, string>} Labels */
 /** @typedef {{id: string, name: string, address: string, role: string, state: string, availability: string,
- *   problem: string, labels: Labels, nanoCpus: number, memory: number}} ClusterNode */
+ *   problem: string, labels: Labels, nanoCpus: number, memory: number, release: string, platform: string}} ClusterNode */
 /** @typedef {{id: string, name: string, mode: string, image: string, running: number, desired: number,
- *   update: ?string, ports: string[], morePorts: number}} Service */
-/** @typedef {{service: string, node: ?string, state: string}} LiveTask */
+ *   stack: ?string, status: ?string, update: ?string, ports: string[], morePorts: number}} Service */
+/** @typedef {{service: string, slot: string, node: ?string, state: string}} LiveTask */
 /** @typedef {{nodes: ClusterNode[], services: Service[], tasks: LiveTask[]}} Overview */
 /** @typedef {Record<string, {cpuPercent: number, memory: number}>} Usage */
+/** @typedef {{name: string, severity: string, objectType: string, objectId: string, object: string, since: number,
+ *   cause: string, advice: string, command: string}} Problem */
+/** @typedef {{hasQuorum: boolean, manager: string, problems: Problem[]}} ClusterStatus */
 /** @typedef {{data?: any, text?: string, error?: string, at: number, next: number, busy: boolean}} Source */
 
 const POLL_MS = 1000;
 /** For logs and resource use, which involve every node. */
 const SLOW_POLL_MS = 5000;
+const SLOW_PATHS = /^usage$|\/logs$/;
 const STALE_MS = 5000;
-const REQUEST_TIMEOUT_MS = 10000;
+const REQUEST_TIMEOUT_MS = 15000;
 /** Services named on a node's card. Those that match the filter or do not run come first. */
 const MAX_CHIPS = 10;
+/** Problems shown at once. The filter finds the others. */
+const MAX_PROBLEMS = 30;
+/** The statuses of a service that name no problem. */
+const NORMAL = ["running", "succeeded", "scheduled", "suspended", "stopped", "starting", "updating", "canary"];
 
 /** @type {Record<string, string>} */
 const TONES = {
   ready: "good", running: "good", completed: "good", complete: "good", passed: "good", succeeded: "good", up: "good",
   down: "bad", failed: "bad", timed_out: "bad", rejected: "bad", orphaned: "bad", paused: "bad", rollback_paused: "bad",
-  shutdown: "muted", remove: "muted",
+  shutdown: "muted", remove: "muted", scheduled: "muted", stopped: "muted", critical: "bad",
   current: "good", shared: "good", lost: "bad", unused: "muted",
 };
 
@@ -66,9 +74,48 @@ const pairs = (labels) => Object.entries(labels).map(([name, value]) => `${name}
 const byName = (a, b) => a.name.localeCompare(b.name, undefined, { numeric: true });
 /** @type {(bytes: number) => string} */
 const size = (bytes) => (bytes < 2 ** 30 ? `${Math.round(bytes / 2 ** 20)} MiB` : `${(bytes / 2 ** 30).toFixed(1)} GiB`);
-/** @type {(service: Service) => HTMLElement} */
+/** @type {(service: Service) => Child} */
 const replicas = ({ running, desired }) =>
-  element("span", { class: running >= desired ? "good" : "warn" }, `${running}/${desired}`);
+  element("span", { class: running < desired ? "warn" : desired > 0 ? "good" : "muted" }, `${running}/${desired}`);
+/** @type {(service: Service) => Child} */
+const serviceStatus = (service) =>
+  service.status && (NORMAL.includes(service.status) ? status(service.status) : element("span", { class: "bad" }, service.status));
+/** @type {(usage: Source, id: string) => Usage[string] | undefined} */
+const usageOf = (usage, id) => (usage.error ? undefined : usage.data?.[id]);
+/** @type {(used: Usage[string] | undefined) => Child[]} */
+const usageCells = (used) => (used ? [(used.cpuPercent / 100).toFixed(2), size(used.memory)] : ["", ""]);
+
+/** @type {(problem: Problem) => HTMLElement} */
+function problemCard({ name, severity, objectType, objectId, object, since, cause, advice, command }) {
+  const title = `${objectType} ${object}`;
+  const subject = objectId ? element("a", { href: `#${objectType}s/${objectId}` }, title) : element("span", {}, title);
+  return element("section", { class: `problem ${severity === "warning" ? "" : "critical"}`, "data-problem": name },
+    element("h3", {}, status(severity), element("span", {}, name), subject, element("span", { class: "muted" }, "since ", time(since))),
+    element("div", {}, cause),
+    element("div", { class: "muted" }, `Next: ${advice}`, command && [": ", element("code", {}, command)]));
+}
+
+/** @type {(problems: Problem[]) => Child} */
+function problemCards(problems) {
+  const found = problems.filter((problem) => matches(`${problem.name} ${problem.object} ${problem.cause}`));
+  const more = found.length - MAX_PROBLEMS;
+  return [found.slice(0, MAX_PROBLEMS).map(problemCard), more > 0 && note(`${more} more; use the filter, or skep status.`)];
+}
+
+/** The problems of one node or service. @type {(source: Source, id: string) => Child} */
+const problemsOf = ({ data, error }, id) =>
+  !error && data?.problems && problemCards(data.problems.filter((problem) => problem.objectId === id));
+
+/** @type {(found: ClusterStatus, overview: Source, usage: Source) => Child} */
+function statusView({ hasQuorum, manager, problems }, overview, usage) {
+  const count = problems.length;
+  return [
+    element("h1", { class: count ? "" : "good" }, count ? `${count} problem${count > 1 ? "s" : ""}` : "No problems"),
+    !hasQuorum && note(`Without a quorum, this is the last that ${manager} knew.`),
+    problemCards(problems),
+    hasQuorum && (overview.error ? note(overview.error) : overview.data && nodesView(overview.data, usage)),
+  ];
+}
 
 /** One chip for each service and state. @type {(tasks: LiveTask[], names: Map<string, string>) => HTMLElement} */
 function taskChips(tasks, names) {
@@ -99,7 +146,7 @@ function nodeCard(node, used, chips) {
     element("span", {}, `${size(used.memory)} of ${size(node.memory)}`));
   const facts = [node.role, node.address, node.availability !== "active" && node.availability, pairs(node.labels)];
   return element("section", { class: node.state === "down" ? "card down" : "card", "data-node": node.name },
-    element("h3", {}, element("span", {}, node.name), status(node.state)),
+    element("h3", {}, element("a", { href: `#nodes/${node.id}` }, node.name), status(node.state)),
     element("div", { class: "muted" }, facts.filter(Boolean).join(" \u00b7 ")),
     node.problem && element("div", { class: "bad" }, node.problem), load, chips);
 }
@@ -114,24 +161,58 @@ function nodesView(overview, usage) {
   for (const task of overview.tasks) byNode.get(task.node)?.push(down.has(task.node) ? { ...task, state: "unknown" } : task);
   const pending = byNode.get(null) ?? [];
   const cards = overview.nodes.sort(byName).map((node) =>
-    nodeCard(node, usage.error ? undefined : usage.data?.[node.id], taskChips(byNode.get(node.id) ?? [], names)));
+    nodeCard(node, usageOf(usage, node.id), taskChips(byNode.get(node.id) ?? [], names)));
   const ready = overview.nodes.filter((node) => node.state === "ready").length;
   return [
     heading(`${ready} of ${cards.length} nodes ready, ${overview.tasks.length} tasks`),
     usage.error && note(`The load is not available: ${usage.error}`),
     element("div", { class: "cards" }, cards.filter((card) => matches(card.textContent))),
     pending.length > 0 && [heading("Waiting for a node"), taskChips(pending, names)],
-    servicesView(overview),
+    servicesView(overview, usage),
   ];
 }
 
-/** @type {(overview: Overview) => Child} */
-function servicesView({ services }) {
-  const rows = services.sort(byName).map((service) => [
-    element("a", { href: `#services/${service.id}` }, service.name), replicas(service), service.mode, service.image,
-    service.ports.join(", ") + (service.morePorts ? ` and ${service.morePorts} more` : ""), status(service.update),
-  ]);
-  return [heading("Services"), table(["Name", "Running", "Mode", "Image", "Ports", "Last update"], rows, "No services.")];
+/** @type {(overview: Overview, usage: Source, found: Source, id: string) => Child} */
+function nodeView(overview, usage, found, id) {
+  const node = overview.nodes.find((each) => each.id === id || each.name === id);
+  if (!node) return note("There is no such node.");
+  const names = new Map(overview.services.map((service) => [service.id, service.name]));
+  const tasks = overview.tasks.filter((task) => task.node === node.id).map((task) =>
+    ({ ...task, name: `${names.get(task.service) ?? task.service}.${task.slot}`, state: node.state === "down" ? "unknown" : task.state }));
+  const rows = tasks.sort(byName).map((task) => [element("a", { href: `#services/${task.service}` }, task.name), status(task.state)]);
+  return [
+    element("h1", {}, `Node ${node.name}`),
+    note([node.id, node.platform, `skep ${node.release}`, node.availability].join(" \u00b7 ")),
+    problemsOf(found, node.id),
+    nodeCard(node, usageOf(usage, node.id), taskChips(tasks, names)),
+    heading("Tasks"), table(["Task", "State"], rows, "No tasks."),
+  ];
+}
+
+/** One table, with a heading row and the sums for each stack. @type {(overview: Overview, usage: Source) => Child} */
+function servicesView({ services }, usage) {
+  const columns = ["Name", "Status", "Running", "CPU", "Memory", "Mode", "Image", "Ports", "Last update"];
+  /** @type {Map<string, Service[]>} */
+  const stacks = new Map();
+  for (const service of services.sort(byName)) {
+    if (!stacks.has(service.stack ?? "")) stacks.set(service.stack ?? "", []);
+    stacks.get(service.stack ?? "")?.push(service);
+  }
+  const groups = [...stacks].sort(([a], [b]) => !a - !b || a.localeCompare(b)).map(([stack, members]) => {
+    const rows = members.map((service) => element("tr", {}, [
+      element("a", { href: `#services/${service.id}` }, service.name), serviceStatus(service), replicas(service),
+      ...usageCells(usageOf(usage, service.id)), service.mode, service.image,
+      service.ports.join(", ") + (service.morePorts ? ` and ${service.morePorts} more` : ""), status(service.update),
+    ].map((cell) => element("td", {}, cell)))).filter((row) => matches(`${stack} ${row.textContent}`));
+    const used = members.map((service) => usageOf(usage, service.id)).filter(Boolean);
+    const sum = used.length ? used.reduce((a, b) => ({ cpuPercent: a.cpuPercent + b.cpuPercent, memory: a.memory + b.memory })) : undefined;
+    const head = element("tr", { class: "group", "data-stack": stack }, element("th", { colspan: 3 }, stack ? `Stack ${stack}` : "In no stack"),
+      usageCells(sum).map((cell) => element("th", {}, cell)), element("th", { colspan: 4 }));
+    return rows.length > 0 && [(stack || stacks.size > 1) && head, rows];
+  }).filter(Boolean);
+  const empty = services.length ? "Nothing matches the filter." : "No services.";
+  return [heading("Services"),
+    groups.length ? element("table", {}, element("tr", {}, columns.map((name) => element("th", {}, name))), groups) : note(empty)];
 }
 
 /** @type {(logs: Source) => Child} */
@@ -142,11 +223,12 @@ function logLines({ data, error }) {
   return [data.notices.map(note), lines.length ? element("pre", {}, lines) : note("No log lines.")];
 }
 
-/** @type {(details: Record<string, any>, logs: Source) => Child} */
-function serviceView({ service, labels, rollout, revisions, tasks, moreTasks, pending }, logs) {
+/** @type {(details: Record<string, any>, logs: Source, found: Source) => Child} */
+function serviceView({ service, labels, rollout, revisions, tasks, moreTasks, pending }, logs, found) {
   return [
     element("h1", {}, service.name, " ", replicas(service)),
     note([service.mode, service.image, pairs(labels)].filter(Boolean).join(" \u00b7 ")),
+    problemsOf(found, service.id),
     rollout && [heading("Rollout"), element("div", { class: "card" }, status(rollout.state),
       ` revision ${rollout.from} to ${rollout.to}, ${rollout.updated} of ${service.desired} tasks. ${rollout.message}`,
       element("progress", { max: service.desired || 1, value: rollout.updated }))],
@@ -207,19 +289,23 @@ function drillsView(drills) {
 }
 
 /** The paths that the current view reads, the main one first.
- * @type {() => {tab: string, paths: string[], draw: (main: any, second: Source) => Child}} */
+ * @type {() => {tab: string, paths: string[], draw: (main: any, ...others: Source[]) => Child}} */
 function route() {
   const [tab, id] = location.hash.slice(1).split("/");
   if (tab === "services" && /^[\w.-]+$/.test(id ?? "")) {
-    return { tab, paths: [`services/${id}`, `services/${id}/logs`], draw: serviceView };
+    return { tab, paths: [`services/${id}`, `services/${id}/logs`, "status"], draw: serviceView };
   }
-  if (tab === "services") return { tab, paths: ["overview"], draw: servicesView };
+  if (tab === "nodes" && id) {
+    return { tab, paths: ["overview", "usage", "status"], draw: (overview, usage, found) => nodeView(overview, usage, found, id) };
+  }
+  if (tab === "nodes") return { tab, paths: ["overview", "usage"], draw: nodesView };
+  if (tab === "services") return { tab, paths: ["overview", "usage"], draw: servicesView };
   if (tab === "routes") return { tab, paths: ["routes"], draw: routesView };
   if (tab === "jobs") return { tab, paths: ["jobs"], draw: jobsView };
   if (tab === "volumes") return { tab, paths: ["volumes"], draw: volumesView };
   if (tab === "events") return { tab, paths: ["events"], draw: eventsView };
   if (tab === "drills") return { tab, paths: ["drills"], draw: drillsView };
-  return { tab: "nodes", paths: ["overview", "usage"], draw: nodesView };
+  return { tab: "status", paths: ["status", "overview", "usage"], draw: statusView };
 }
 
 /** @type {(path: string, source: Source, pause: number) => Promise<void>} */
@@ -243,7 +329,7 @@ function showFreshness({ data, error, at }, paused) {
   const age = Date.now() - at;
   const banner = /** @type {HTMLElement} */ (document.getElementById("stale"));
   const since = data ? `Stale: the data is from ${new Date(at).toLocaleTimeString()}` : "No data";
-  const text = error || age > STALE_MS ? `${since}. ${error ?? "Waiting for the managers."}` : "";
+  const text = error || age > (data?.hasQuorum === false ? REQUEST_TIMEOUT_MS : STALE_MS) ? `${since}. ${error ?? "Waiting for the managers."}` : "";
   if (banner.textContent !== text) banner.textContent = text;
   banner.hidden = !text;
   const state = paused ? "Paused while text is selected" : "Live";
@@ -254,10 +340,10 @@ function showFreshness({ data, error, at }, paused) {
 function tick() {
   const { tab, paths, draw } = route();
   for (const path of sources.keys()) if (!paths.includes(path)) sources.delete(path);
-  const [main, second] = paths.map((path, index) => {
+  const [main, ...others] = paths.map((path) => {
     const source = sources.get(path) ?? { at: Date.now(), next: 0, busy: false };
     sources.set(path, source);
-    if (!source.busy && !document.hidden && Date.now() >= source.next) refresh(path, source, index ? SLOW_POLL_MS : POLL_MS);
+    if (!source.busy && !document.hidden && Date.now() >= source.next) refresh(path, source, SLOW_PATHS.test(path) ? SLOW_POLL_MS : POLL_MS);
     return source;
   });
   // A redraw would drop text that is being selected.
@@ -266,7 +352,9 @@ function tick() {
   if (!outdated || selecting) return;
   outdated = false;
   for (const link of document.querySelectorAll("nav a")) link.toggleAttribute("aria-current", link.hash === `#${tab}`);
-  view.replaceChildren(element("div", {}, main.data ? draw(main.data, second) : !main.error && note("Loading\u2026")));
+  // A manager of an older release has no status, but the rest of the first page.
+  const rest = tab === "status" && others[0].data && nodesView(others[0].data, others[1]);
+  view.replaceChildren(element("div", {}, main.data ? draw(main.data, ...others) : main.error ? rest : note("Loading\u2026")));
 }
 
 /** @type {() => void} */

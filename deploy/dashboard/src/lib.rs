@@ -29,6 +29,8 @@ use events::RecentEvents;
 
 /// How long the managers may take before the page is told that its data is stale.
 const QUERY_TIMEOUT: Duration = Duration::from_secs(6);
+/// Without a quorum, the status waits for a leader, and then for the other managers.
+const STATUS_TIMEOUT: Duration = Duration::from_secs(14);
 /// How long a connection may wait for a request.
 const IDLE_TIMEOUT: Duration = Duration::from_secs(10);
 /// Pause after a failed accept, which usually means that descriptors are short.
@@ -71,7 +73,7 @@ impl Dashboard {
         Self::listen(client, None, port).await
     }
 
-    /// Like [`Self::bind`], and also serves the Routes, Jobs and Volumes views.
+    /// Like [`Self::bind`], and also serves the problems, and the Routes, Jobs and Volumes views.
     ///
     /// # Errors
     /// Fails if the port cannot be bound.
@@ -152,8 +154,9 @@ impl Site {
     async fn query(&self, path: &str) -> Response<Full<Bytes>> {
         let client = &self.client;
         let query: BoxFuture<'_, _> = match path.split('/').collect::<Vec<_>>().as_slice() {
-            ["api", "overview"] => Box::pin(queries::overview(client)),
-            ["api", "usage"] => Box::pin(queries::usage(client)),
+            ["api", "overview"] => Box::pin(queries::overview(client, self.connection.as_ref())),
+            ["api", "status"] => Box::pin(queries::status(self.connection.as_ref())),
+            ["api", "usage"] => Box::pin(queries::usage(client, self.connection.as_ref())),
             ["api", "routes"] => Box::pin(queries::routes(self.connection.as_ref())),
             ["api", "jobs"] => Box::pin(queries::jobs(self.connection.as_ref())),
             ["api", "volumes"] => Box::pin(queries::volumes(self.connection.as_ref())),
@@ -163,7 +166,12 @@ impl Site {
             ["api", "services", id, "logs"] => Box::pin(queries::logs(client, id)),
             _ => return response(StatusCode::NOT_FOUND, TEXT, "no such page"),
         };
-        match tokio::time::timeout(QUERY_TIMEOUT, query).await {
+        let timeout = if path == "api/status" {
+            STATUS_TIMEOUT
+        } else {
+            QUERY_TIMEOUT
+        };
+        match tokio::time::timeout(timeout, query).await {
             Ok(Ok(value)) => response(StatusCode::OK, "application/json", value.to_string()),
             Ok(Err(error)) => response(
                 StatusCode::BAD_GATEWAY,

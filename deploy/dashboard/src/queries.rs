@@ -11,10 +11,10 @@ use skep_proto::host_problem::HostProblem;
 use skep_proto::ids::NodeId;
 use skep_proto::node::Node;
 use skep_proto::service::Service;
-use skep_proto::spec::{Mode, ServiceSpec};
+use skep_proto::spec::{Mode, STACK_LABEL, ServiceSpec};
 use skep_proto::task::{Task, TaskState};
 use skep_proto::wire::{self, v1, v2};
-use tonic::{Response, Status};
+use tonic::{Code, Response, Status};
 
 use crate::views;
 
@@ -31,28 +31,70 @@ fn message<T>(response: Result<Response<T>, Status>) -> Result<T> {
         .map_err(|status| rpc_error(&status))
 }
 
+/// The problems, the worst first.
+pub(crate) async fn status(connection: Option<&Connection>) -> Result<Value> {
+    let connection = connection.context("this dashboard has no client for problems")?;
+    let status = query::status(connection, false).await;
+    let status = status.map_err(|status| rpc_error(&status))?;
+    let problems = status.problems.into_iter().map(|problem| views::Problem {
+        name: problem.name,
+        severity: problem.severity,
+        object_type: problem.object_type,
+        object_id: problem.object_id,
+        object: problem.object,
+        since: problem.since_ms,
+        cause: problem.cause,
+        advice: problem.advice,
+        command: problem.command,
+    });
+    Ok(to_value(views::ClusterStatus {
+        has_quorum: status.has_quorum,
+        manager: status.manager,
+        problems: problems.collect(),
+    })?)
+}
+
+/// The status of each service by its ID; none from a manager of an older release.
+async fn service_statuses(connection: Option<&Connection>) -> Option<BTreeMap<String, String>> {
+    let request = skep_proto::message!(v2::GetStatusRequest {
+        service_statuses: true
+    });
+    let response = connection?
+        .monitoring
+        .clone()
+        .get_status(request)
+        .await
+        .ok()?;
+    Some(response.into_inner().service_statuses)
+}
+
 /// The nodes, the services, and the tasks that have not stopped.
-pub(crate) async fn overview(client: &Client) -> Result<Value> {
+pub(crate) async fn overview(client: &Client, connection: Option<&Connection>) -> Result<Value> {
     let mut control = client.control.clone();
     let live = v1::ListTasksRequest {
         only_live: true,
         ..Default::default()
     };
-    let (nodes, services, tasks) = tokio::join!(
+    let (nodes, services, tasks, statuses) = tokio::join!(
         control.list_nodes(v1::ListNodesRequest::default()),
         query::service_pages(client, v1::ListServicesRequest::default()),
         query::task_pages(client, live),
+        service_statuses(connection),
     );
+    let mut statuses = statuses.unwrap_or_default();
     let nodes: Result<Vec<_>> = message(nodes)?.nodes.into_iter().map(node).collect();
     let services = message(services)?.services.into_iter().map(|entry| {
         let counts = (entry.running, entry.desired);
-        Ok(summary(&query::service_of(entry)?, counts))
+        let mut service = summary(&query::service_of(entry)?, counts);
+        service.status = statuses.remove(&service.id);
+        Ok(service)
     });
     let services = services.collect::<Result<_>>()?;
     let tasks = message(tasks)?.tasks.into_iter().map(|entry| {
         let task: Task = wire::message(entry.task, "task")?;
         Ok(views::LiveTask {
             service: task.service.to_string(),
+            slot: task.slot.to_string(),
             node: task.node.map(|it| it.to_string()),
             state: task.status.state.to_string(),
         })
@@ -88,6 +130,8 @@ fn node(entry: v1::NodeEntry) -> Result<views::Node> {
         labels: node.spec.labels.clone(),
         nano_cpus: has.resources.nano_cpus,
         memory: has.resources.memory,
+        release: has.engine.clone(),
+        platform: format!("{}/{}", has.os, has.arch),
     })
 }
 
@@ -105,6 +149,8 @@ fn summary(service: &Service, (running, desired): (u32, u32)) -> views::Service 
         image: spec.task.container.image.name.clone(),
         running,
         desired,
+        stack: spec.labels.get(STACK_LABEL).cloned(),
+        status: None,
         update: service.update.as_ref().map(|it| it.state.to_string()),
         ports: ports.collect(),
         more_ports: service.ports.len().saturating_sub(8),
@@ -121,8 +167,31 @@ fn mode(spec: &ServiceSpec) -> String {
     }
 }
 
-/// What the containers of each node use, by node id.
-pub(crate) async fn usage(client: &Client) -> Result<Value> {
+/// What the containers of each node and each service use, by its ID.
+pub(crate) async fn usage(client: &Client, connection: Option<&Connection>) -> Result<Value> {
+    let Some(mut monitoring) = connection.map(|connection| connection.monitoring.clone()) else {
+        return node_usage(client).await;
+    };
+    let measured = match monitoring.get_usage(v2::GetUsageRequest::default()).await {
+        Err(status) if status.code() == Code::Unimplemented => return node_usage(client).await,
+        response => message(response)?,
+    };
+    let all = measured.nodes.into_iter().chain(measured.services);
+    let all = all.map(|(id, used)| {
+        let (cpu_percent, memory) = (used.cpu_percent, used.memory);
+        (
+            id,
+            views::Usage {
+                cpu_percent,
+                memory,
+            },
+        )
+    });
+    Ok(to_value(BTreeMap::from_iter(all))?)
+}
+
+/// Like [`usage`], from a manager that measures only nodes.
+async fn node_usage(client: &Client) -> Result<Value> {
     let nodes = message(client.streams.clone().usage(v1::UsageRequest {}).await)?.nodes;
     let nodes = nodes.into_iter().map(|it| {
         let id: NodeId = wire::id(&it.node, "node")?;

@@ -4,6 +4,30 @@ use std::collections::BTreeMap;
 
 use serde::Serialize;
 
+/// The response of `api/status`.
+#[derive(Serialize)]
+#[serde(rename_all = "camelCase")]
+pub struct ClusterStatus {
+    pub has_quorum: bool,
+    pub manager: String,
+    pub problems: Vec<Problem>,
+}
+
+/// A problem as `skep status` lists it.
+#[derive(Serialize)]
+#[serde(rename_all = "camelCase")]
+pub struct Problem {
+    pub name: String,
+    pub severity: String,
+    pub object_type: String,
+    pub object_id: String,
+    pub object: String,
+    pub since: u64,
+    pub cause: String,
+    pub advice: String,
+    pub command: String,
+}
+
 /// The response of `api/overview`.
 #[derive(Serialize)]
 pub struct Overview {
@@ -16,6 +40,7 @@ pub struct Overview {
 #[derive(Serialize)]
 pub struct LiveTask {
     pub service: String,
+    pub slot: String,
     pub node: Option<String>,
     pub state: String,
 }
@@ -34,6 +59,8 @@ pub struct Node {
     pub labels: BTreeMap<String, String>,
     pub nano_cpus: u64,
     pub memory: u64,
+    pub release: String,
+    pub platform: String,
 }
 
 /// A service in a list.
@@ -46,12 +73,15 @@ pub struct Service {
     pub image: String,
     pub running: u32,
     pub desired: u32,
+    pub stack: Option<String>,
+    /// The name of its worst problem, or a word such as `running`. Only in the overview.
+    pub status: Option<String>,
     pub update: Option<String>,
     pub ports: Vec<String>,
     pub more_ports: usize,
 }
 
-/// What a node's containers use.
+/// What the containers of a node or a service use.
 #[derive(Serialize)]
 #[serde(rename_all = "camelCase")]
 pub struct Usage {

@@ -14,9 +14,11 @@ mod files;
 mod files_rpc;
 mod image_copies;
 mod images;
+mod monitoring;
 mod networks;
 mod nodes;
 mod noop_revisions;
+mod notifications;
 mod pre_update;
 mod rebalance;
 mod roles;
@@ -49,6 +51,8 @@ use tonic::{Code, Status};
 
 use crate::decision::LeaderView;
 use crate::leader::LiveState;
+use crate::leader::monitor::ProblemMonitor;
+use crate::peers::Peers;
 use crate::plan::level;
 use crate::raft::Consensus;
 use crate::raft_store::RaftStore;
@@ -93,6 +97,8 @@ user_services! {
     successor::tokens_server::TokensServer,
     v1::volume_moves_server::VolumeMovesServer,
     v2::cluster_volumes_server::ClusterVolumesServer,
+    v2::monitoring_server::MonitoringServer,
+    v2::notifications_server::NotificationsServer,
     v2::routing_server::RoutingServer,
     v2::scheduling_server::SchedulingServer,
 }
@@ -167,6 +173,14 @@ pub const CALLS: &[(&str, Permission)] = &[
     ("/skep.v2.ClusterVolumes/UseCopy", Permission::Admin),
     ("/skep.v2.ClusterVolumes/RemoveCopy", Permission::Admin),
     ("/skep.v2.ClusterVolumes/SetVolumeLoss", Permission::Admin),
+    ("/skep.v2.Monitoring/GetStatus", Permission::Read),
+    ("/skep.v2.Monitoring/GetLocalStatus", Permission::Read),
+    ("/skep.v2.Monitoring/GetUsage", Permission::Read),
+    // A webhook makes the leader send requests to any address, and even its host name may be a secret.
+    ("/skep.v2.Notifications/AddWebhook", Permission::Admin),
+    ("/skep.v2.Notifications/ListWebhooks", Permission::Admin),
+    ("/skep.v2.Notifications/TestWebhook", Permission::Admin),
+    ("/skep.v2.Notifications/RemoveWebhook", Permission::Admin),
     ("/skep.v2.Routing/ListRoutes", Permission::Read),
     ("/skep.v2.Routing/RenewCertificate", Permission::Admin),
     ("/skep.v2.Routing/UpdateRouteSettings", Permission::Admin),
@@ -203,6 +217,9 @@ pub struct Control {
     /// Serializes network creation: concurrent calls would pick the same free subnet and network number.
     networks: Arc<Mutex<()>>,
     nodes: NodeChannels,
+    pub(crate) monitor: ProblemMonitor,
+    /// Without them, it reaches no other manager.
+    peers: Option<Peers>,
 }
 
 impl Control {
@@ -223,11 +240,18 @@ impl Control {
             departures: Arc::default(),
             networks: Arc::default(),
             nodes: NodeChannels::default(),
+            monitor: ProblemMonitor::default(),
+            peers: None,
         }
     }
 
     pub(crate) fn with_nodes(mut self, nodes: NodeChannels) -> Self {
         self.nodes = nodes;
+        self
+    }
+
+    pub(crate) fn with_monitor(mut self, monitor: ProblemMonitor, peers: Peers) -> Self {
+        (self.monitor, self.peers) = (monitor, Some(peers));
         self
     }
 

@@ -1,4 +1,4 @@
-//! The leader's calls to nodes and CAs: their arguments, their results, and when each is repeated. Pure.
+//! The leader's calls to nodes, CAs and webhooks: their arguments, their results, and when each is repeated. Pure.
 //!
 //! Any call may be repeated or cancelled at any point, by this leader or the next.
 
@@ -20,6 +20,8 @@ use crate::state::{CopyReport, Issued};
 const SECOND: Duration = Duration::from_secs(1);
 /// For calls that cost a registry's quota, or much of the leader's time.
 const SLOW_RETRIES: Backoff = Backoff::new(SECOND, Duration::from_secs(30));
+/// A receiver that is down for long gets a request a minute.
+const WEBHOOK_RETRIES: Backoff = Backoff::new(SECOND, Duration::from_secs(60));
 /// How often the nodes of an ended move are asked whether anything is left of it.
 const CLEAN_UP_INTERVAL: Duration = Duration::from_secs(30);
 /// Attempts to clean up after a failed move that follow each other quickly: an incomplete copy may have filled a disk.
@@ -52,6 +54,10 @@ pub enum Call {
     PlanRebalance,
     /// Asks a node whether the tasks of a service have volumes that their image declares.
     FindImageVolumes(ServiceId),
+    /// Delivers the message with this number to a webhook.
+    Notify(String, u64),
+    /// Tells a webhook at this interval that the cluster has a quorum.
+    Ping(String, Duration),
 }
 
 /// Identifies a call. A running call is not cancelled when only its other arguments change.
@@ -69,6 +75,8 @@ pub enum CallId {
     SampleCpu,
     PlanRebalance,
     FindImageVolumes(ServiceId),
+    Notify(String, u64),
+    Ping(String, Duration),
 }
 
 /// A request to a node about its volumes.
@@ -210,6 +218,8 @@ impl Call {
             Self::SampleCpu => CallId::SampleCpu,
             Self::PlanRebalance => CallId::PlanRebalance,
             Self::FindImageVolumes(service) => CallId::FindImageVolumes(*service),
+            Self::Notify(webhook, number) => CallId::Notify(webhook.clone(), *number),
+            Self::Ping(webhook, interval) => CallId::Ping(webhook.clone(), *interval),
         }
     }
 
@@ -233,6 +243,10 @@ impl Call {
             Self::Move(_, MoveStep::Retire) => CLEAN_UP_INTERVAL,
             Self::Move(..) => SECOND * 2,
             Self::SyncProxy(_) => SECOND / 2,
+            Self::Notify(..) => WEBHOOK_RETRIES.doubled(failures.saturating_sub(1)),
+            Self::Ping(_, interval) => WEBHOOK_RETRIES
+                .doubled(failures.saturating_sub(1))
+                .min(*interval),
             // Only a bug makes this call fail, and each repeat would count against the CA's limits.
             Self::Certificate(..) => Duration::from_secs(3600),
             _ => SECOND,
@@ -253,6 +267,8 @@ impl Call {
                 _ => Some(Duration::ZERO),
             },
             Self::Volumes(..) => Some(Duration::ZERO),
+            Self::Notify(..) => None,
+            Self::Ping(_, interval) => Some(*interval),
             Self::CheckRenewals => Some(SECOND),
             Self::SampleCpu => Some(SAMPLE_PAUSE),
             Self::Move(..) | Self::BuildProxyTable | Self::SyncProxy(_) => Some(SECOND / 10),
@@ -280,6 +296,8 @@ impl fmt::Display for Call {
             Self::SampleCpu => f.write_str("measure the CPU use of tasks"),
             Self::PlanRebalance => f.write_str("rebalance"),
             Self::FindImageVolumes(service) => write!(f, "list the volumes of service {service}"),
+            Self::Notify(webhook, _) => write!(f, "notify webhook {webhook}"),
+            Self::Ping(webhook, _) => write!(f, "ping webhook {webhook}"),
         }
     }
 }

@@ -12,7 +12,7 @@ use crate::decision::{
 };
 use crate::plan::{self, Ids, Liveness, Plan, Scope};
 use crate::state::{ApplyError, Outcome, State};
-use crate::{cron, images, routes, scaling, volumes};
+use crate::{cron, images, notify, routes, scaling, volumes};
 
 /// Steps that have to visit all services do so at most this often.
 const SCAN_INTERVAL: Duration = Duration::from_secs(1);
@@ -31,6 +31,7 @@ struct Memory {
     routes: routes::Memory,
     images: images::Memory,
     scaling: scaling::Memory,
+    notify: notify::Memory,
 }
 
 /// Returns what a leader should do now. The same arguments give the same decisions.
@@ -46,6 +47,7 @@ fn decide(state: &State, observed: &Observations, memory: &mut Memory) -> Decisi
     cron::decide(state, observed, &mut decisions);
     volumes::decide(state, observed, &mut memory.volumes, &mut decisions);
     routes::decide(state, observed, &mut memory.routes, &mut decisions);
+    notify::decide(state, observed, &mut memory.notify, &mut decisions);
     images::decide(
         state,
         observed,
@@ -154,6 +156,7 @@ impl Decider {
             routes: routes::Memory::default(),
             images: images::Memory::default(),
             scaling: scaling::Memory::default(),
+            notify: notify::Memory::default(),
         };
         Self {
             memory,

@@ -11,6 +11,7 @@ pub(crate) mod fitness;
 pub mod hand_over;
 pub mod live;
 mod members;
+pub(crate) mod monitor;
 pub(crate) mod notify;
 pub mod reports;
 mod runner;
@@ -62,6 +63,7 @@ pub(crate) struct Scope {
     pub(crate) live: LiveState,
     pub(crate) nodes: NodeChannels,
     pub(crate) notifier: Notifier,
+    pub(crate) monitor: monitor::ProblemMonitor,
 }
 
 impl Scope {
@@ -112,7 +114,9 @@ impl Scope {
 
         let (truncated, is_truncated) = watch::channel(false);
         let mut tasks = JoinSet::new();
-        tasks.spawn(runner::run(store(), live(), self.nodes.clone(), truncated));
+        let (nodes, monitor) = (self.nodes.clone(), self.monitor.clone());
+        tasks.spawn(runner::run(store(), live(), nodes, monitor, truncated));
+        tasks.spawn(self.monitor.clone().run(store(), live()));
         tasks.spawn(self.notifier.clone().run(store(), is_truncated));
         tasks.spawn(members::run(store(), self.consensus.clone(), scope.clone()));
         tasks.spawn(watch_clocks(live()));

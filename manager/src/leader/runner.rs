@@ -14,9 +14,11 @@ use tonic::{Code, Status};
 
 use super::LiveState;
 use super::decide::{Actions, Decider};
+use super::monitor::ProblemMonitor;
 use crate::decision::{Call, CallError, CallId, ErrorKind, Output, Proposal};
 use crate::images::calls::ImageCalls;
 use crate::metrics::{metrics, seconds_since};
+use crate::notify::calls::WebhookCalls;
 use crate::plan::{Ids, Plan};
 use crate::raft::ProposeError;
 use crate::raft_store::{RaftStore, wall_time};
@@ -40,11 +42,13 @@ pub(super) async fn run(
     store: RaftStore,
     live: LiveState,
     nodes: NodeChannels,
+    monitor: ProblemMonitor,
     truncated: watch::Sender<bool>,
 ) {
     let mut runner = Runner {
         decider: Decider::new(Ids::new(rand::random()), store.now()),
-        calls: RunningCalls::new(Callers::new(&store, &live, nodes)),
+        calls: RunningCalls::new(Callers::new(&store, &live, nodes, &monitor)),
+        monitor,
         store,
         live,
         truncated,
@@ -69,6 +73,7 @@ struct Runner {
     store: RaftStore,
     live: LiveState,
     truncated: watch::Sender<bool>,
+    monitor: ProblemMonitor,
     decider: Decider,
     calls: RunningCalls,
 }
@@ -92,6 +97,7 @@ impl Runner {
         observed.reached = self.live.reached_nodes(instant);
         observed.proxies = self.live.proxies().reports();
         observed.image_copies = self.live.image_copies().recent(now);
+        observed.problems = self.monitor.latest();
         self.live.set_pulls(observed.pulls());
         let mut actions = self.decider.pass(&state, &observed);
         metrics().plans.observe(seconds_since(instant));
@@ -203,10 +209,16 @@ struct Callers {
     moves: MoveCalls,
     routes: RouteCalls,
     scaling: ScalingCalls,
+    webhooks: WebhookCalls,
 }
 
 impl Callers {
-    fn new(store: &RaftStore, live: &LiveState, nodes: NodeChannels) -> Self {
+    fn new(
+        store: &RaftStore,
+        live: &LiveState,
+        nodes: NodeChannels,
+        monitor: &ProblemMonitor,
+    ) -> Self {
         let (store, nodes) = (|| store.clone(), || nodes.clone());
         Self {
             images: ImageCalls::new(store(), nodes(), live.image_copies().clone()),
@@ -214,6 +226,7 @@ impl Callers {
             moves: MoveCalls::new(store(), nodes(), live.transfers().clone()),
             routes: RouteCalls::new(store(), nodes(), live.proxies().clone()),
             scaling: ScalingCalls::new(store(), nodes()),
+            webhooks: WebhookCalls::new(store(), monitor.deliveries.clone()),
         }
     }
 
@@ -228,6 +241,8 @@ impl Callers {
             Call::SyncProxy(node) => Box::pin(self.routes.sync_proxy(*node)).await,
             Call::Certificate(host, issuer) => Box::pin(self.routes.issue(host, issuer)).await,
             Call::CheckRenewals => Box::pin(self.routes.check_renewals()).await,
+            Call::Notify(webhook, number) => Box::pin(self.webhooks.notify(webhook, *number)).await,
+            Call::Ping(webhook, _) => Box::pin(self.webhooks.ping(webhook)).await,
             Call::SampleCpu => Box::pin(self.scaling.sample_cpu()).await,
             Call::PlanRebalance => Box::pin(self.scaling.plan_rebalance()).await,
             Call::FindImageVolumes(service) => {

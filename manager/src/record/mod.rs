@@ -11,6 +11,7 @@ mod routes;
 #[cfg(test)]
 mod tests;
 mod volumes;
+mod webhooks;
 
 /// The messages of `proto/schema/records.proto`.
 mod stored {
@@ -144,6 +145,10 @@ pub fn encode_log_entry(entry: &LogEntry) -> Vec<u8> {
             route: Some(routes::write(it)),
             ..stored::Operation::default()
         },
+        Operation::Webhook(change) => stored::Operation {
+            webhook: Some(webhooks::write(change)),
+            ..stored::Operation::default()
+        },
         Operation::SetServing(node, since) => stored::Operation {
             serving_node: Some(write_serving(*node, *since)),
             ..stored::Operation::default()
@@ -181,6 +186,10 @@ pub fn decode_log_entry(bytes: &[u8]) -> Result<LogEntry, RecordError> {
             operations.push(routes::read(record)?.into());
             continue;
         }
+        if let Some(record) = stored.webhook {
+            operations.push(Operation::Webhook(webhooks::read(record)?));
+            continue;
+        }
         if let Some(record) = stored.serving_node {
             let since = record.since_ms.map(ClusterTime::from_millis);
             operations.push(Operation::SetServing(
@@ -203,6 +212,7 @@ pub(crate) fn encode_snapshot_object(object: &SnapshotObject) -> Vec<u8> {
         SnapshotObject::Job(id, it) => Content::Job(jobs::write(*id, it)),
         SnapshotObject::FailureLogToken(id) => Content::FailureLogToken(id.to_bytes()),
         SnapshotObject::Route(it) => Content::Route(routes::write(it)),
+        SnapshotObject::Webhook(record) => Content::Webhook(webhooks::write(record)),
         SnapshotObject::ServingNode(node, since) => {
             Content::ServingNode(write_serving(*node, Some(*since)))
         }
@@ -228,6 +238,7 @@ pub(crate) fn decode_snapshot_object(bytes: &[u8]) -> Result<SnapshotObject, Rec
             SnapshotObject::FailureLogToken(wire::id(&id, "token")?)
         }
         Some(Content::Route(it)) => SnapshotObject::Route(routes::read(it)?),
+        Some(Content::Webhook(record)) => SnapshotObject::Webhook(webhooks::read(record)?),
         Some(Content::ServingNode(record)) => {
             let since = ClusterTime::from_millis(record.since_ms());
             SnapshotObject::ServingNode(wire::id(&record.node, "node")?, since)

@@ -153,8 +153,12 @@ async fn authorize(
         Ok(_) => None,
         Err(_) => Some(lookups.place()?),
     };
-    let state = store.read().await;
-    let state = state.map_err(|error| Status::unavailable(error.to_string()))?;
+    let state = match store.read().await {
+        Ok(state) => state,
+        // This call exists for a cluster without a quorum, so the manager's last state has to do.
+        Err(_) if request.uri().path() == crate::rpc::forward::LOCAL_STATUS => store.stale(),
+        Err(error) => return Err(Status::unavailable(error.to_string())),
+    };
     let stored = verify_token(&state, &shown, wall_time()).map_err(|unknown| refused(&unknown))?;
     drop(place);
     let spec = &stored.token.spec;

@@ -25,7 +25,13 @@ use crate::peers::Peers;
 /// How long a call waits for an election to finish.
 const ELECTION_WAIT: Duration = Duration::from_secs(2);
 /// Methods that every manager serves itself.
-const LOCAL_METHODS: [&str; 1] = ["/skep.v1.Control/Events"];
+const LOCAL_METHODS: [&str; 3] = [
+    "/skep.v1.Control/Events",
+    "/skep.v2.Monitoring/GetUsage",
+    LOCAL_STATUS,
+];
+/// The method for users who find no leader.
+pub(crate) const LOCAL_STATUS: &str = "/skep.v2.Monitoring/GetLocalStatus";
 /// Header that marks a call forwarded by another manager.
 pub const FORWARDED: &str = "skep-forwarded";
 /// Header with the address of the original caller.
@@ -125,7 +131,7 @@ pub(crate) fn leader_changed() -> Status {
 pub fn no_leader() -> Status {
     Status::unavailable(
         "the cluster has no leader: more than half of its managers must be up and able to reach each other; check \
-         them with: skep node ls",
+         them with: skep status",
     )
 }
 

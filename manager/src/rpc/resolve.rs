@@ -125,6 +125,26 @@ pub fn task(state: &State, reference: &str) -> Result<Arc<Task>, Status> {
     )
 }
 
+/// Like [`task`], but the name of a service selects its first running task. That name goes before a prefix of a task's ID.
+pub(crate) fn task_or_replica(state: &State, reference: &str) -> Result<Arc<Task>, Status> {
+    let service = state.service_named(reference);
+    let Some(service) = service.filter(|_| present(state, reference).is_none()) else {
+        return task(state, reference);
+    };
+
+    let candidates = state.tasks_of(service.id).filter(|task| {
+        matches!(task.status.state, TaskState::Starting | TaskState::Running)
+            && task.desired == TaskState::Running
+            && task.node.is_some_and(|node| !state.is_down(node))
+    });
+    let first = candidates.min_by_key(|task| (task.status.state != TaskState::Running, task.slot));
+    first.cloned().ok_or_else(|| {
+        Status::failed_precondition(format!(
+            "service {reference} has no running task; see why with: skep service ps {reference}"
+        ))
+    })
+}
+
 /// Returns the current task of the slot `SERVICE.SLOT`: during a replacement the running task, and the newest task if
 /// none is desired to run.
 fn present(state: &State, name: &str) -> Option<Arc<Task>> {

@@ -129,6 +129,12 @@ impl State {
             .filter_map(|(id, job)| Some((self.service(*id)?, job)))
     }
 
+    /// The jobs whose record differs in `before`.
+    pub(super) fn jobs_changed_since(&self, before: &Self) -> Vec<ServiceId> {
+        let changes = before.jobs.records.diff(&self.jobs.records);
+        changes.map(|item| *super::changed::entry(item).0).collect()
+    }
+
     /// The run that fills a slot.
     pub(crate) fn run_in(&self, id: ServiceId, slot: Slot) -> Option<&Run> {
         self.job(id)?.running().find(|it| it.has(slot))

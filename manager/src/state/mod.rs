@@ -11,6 +11,7 @@
 mod affected;
 mod apply;
 mod change;
+mod changed;
 mod containers;
 mod counts;
 mod drills;
@@ -24,6 +25,7 @@ mod jobs;
 mod object;
 mod patch;
 mod placement;
+mod problem;
 mod read;
 mod removals;
 pub(crate) mod routes;
@@ -33,6 +35,7 @@ mod tasks;
 mod tests;
 mod tokens;
 pub(crate) mod volumes;
+pub(crate) mod webhooks;
 
 use std::net::Ipv4Addr;
 use std::sync::Arc;
@@ -65,11 +68,13 @@ pub use files::uses;
 pub use jobs::{Job, Run, RunStatus};
 pub use object::{Meta, Object};
 pub use patch::ServicePatch;
+pub(crate) use problem::{Problem, ProblemKey, Severity};
 pub use removals::REMOVALS_KEPT;
 pub(crate) use routes::Expiry;
 pub use routes::{Certificate, Issued, RouteOperation};
 use tasks::{TaskEntry, TaskKey};
 pub use volumes::{CopyReport, VolumeOperation, VolumeUser};
+pub use webhooks::WebhookChange;
 
 /// Maximum number of image names per worker, since every manager keeps them in memory.
 pub const MAX_IMAGE_NAMES: usize = 1000;
@@ -117,6 +122,7 @@ pub struct State {
     volumes: volumes::VolumeTables,
     jobs: jobs::JobTables,
     routes: routes::RouteTables,
+    webhooks: webhooks::Webhooks,
     journal: events::Journal,
     index: Index,
 }
@@ -135,6 +141,8 @@ pub enum Operation {
     Route(RouteOperation),
     /// Since when a silent node's containers answer its peers, or `None` if that has ended.
     SetServing(NodeId, Option<ClusterTime>),
+    /// The new record of a webhook, or its removal.
+    Webhook(WebhookChange),
 }
 
 /// A log entry of any feature level. [`Entry`] is a released type that cannot grow.
@@ -175,6 +183,7 @@ impl State {
             Operation::AllowFailureLogs(token) => self.allow_failure_logs(*token),
             Operation::Route(operation) => self.apply_route_operation(operation, entry),
             Operation::SetServing(node, since) => self.set_serving(*node, *since),
+            Operation::Webhook(change) => self.change_webhook(change),
         }
     }
 }
@@ -188,6 +197,7 @@ pub(crate) enum SnapshotObject {
     FailureLogToken(TokenId),
     Route(RouteOperation),
     ServingNode(NodeId, ClusterTime),
+    Webhook(WebhookChange),
 }
 
 impl State {
@@ -200,6 +210,7 @@ impl State {
             .map(SnapshotObject::Object)
             .chain(failure_log_tokens.map(SnapshotObject::FailureLogToken))
             .chain(self.route_records().map(SnapshotObject::Route))
+            .chain(self.webhook_records().map(SnapshotObject::Webhook))
             .chain(
                 self.serving_nodes()
                     .map(|(node, since)| SnapshotObject::ServingNode(node, since)),
@@ -224,6 +235,7 @@ impl State {
                     state.failure_log_tokens.insert(id);
                 }
                 SnapshotObject::Route(record) => state.load_route_record(record),
+                SnapshotObject::Webhook(record) => state.load_webhook(record),
                 SnapshotObject::ServingNode(node, since) => {
                     state.serving.insert(node, since);
                 }

@@ -42,7 +42,7 @@ impl Relay {
             limits::check(TEXT, field, text.as_ref().map_or(0, String::len))?;
         }
         let state = self.state().await;
-        let task = resolve::task(&state, &start.reference)?;
+        let task = resolve::task_or_replica(&state, &start.reference)?;
         let name = tasks::name(&state, &task);
         // A task that waits for its health check is still starting, but its container runs.
         if !matches!(task.status.state, TaskState::Starting | TaskState::Running) {

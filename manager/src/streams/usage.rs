@@ -39,22 +39,29 @@ impl Relay {
         tokio::time::timeout(STATS_TIMEOUT, request).await.ok()?
     }
 
-    /// Sums the use of each node's containers.
-    pub(super) async fn node_usage(&self) -> Vec<v1::NodeUsage> {
+    /// Measures the containers of each node that responds.
+    pub(crate) async fn container_usage(&self) -> Vec<(NodeId, Vec<v1::ContainerStats>)> {
         let state = &self.store.stale();
         let measure = |node: NodeId| async move {
             let (_, all) = self.stats(state, (node, Vec::new()), None).await?;
-            Some(v1::NodeUsage {
-                node: node.to_bytes(),
-                cpu_percent: all.iter().map(|it| it.cpu_percent).sum(),
-                memory: all.iter().map(|it| it.memory).fold(0, u64::saturating_add),
-            })
+            Some((node, all))
         };
         let nodes: Vec<NodeId> = state.nodes().map(|it| it.id).collect();
         let measured = futures_util::stream::iter(nodes)
             .map(measure)
             .buffer_unordered(CONCURRENT_NODES);
         measured.filter_map(std::future::ready).collect().await
+    }
+
+    /// Sums the use of each node's containers.
+    pub(super) async fn node_usage(&self) -> Vec<v1::NodeUsage> {
+        let measured = self.container_usage().await.into_iter();
+        let sums = measured.map(|(node, all)| v1::NodeUsage {
+            node: node.to_bytes(),
+            cpu_percent: all.iter().map(|it| it.cpu_percent).sum(),
+            memory: all.iter().map(|it| it.memory).fold(0, u64::saturating_add),
+        });
+        sums.collect()
     }
 }
 

@@ -68,8 +68,8 @@ fn a_named_volume_keeps_its_data_for_the_next_task() {
     );
     let task = runs(&cluster, "reader");
     assert!(!status_text(&task).contains("new on this node"), "{task}");
-    let table = cluster.skep("node-1", &["service", "ps", "reader"]);
-    assert!(!table.contains("rows"), "{table}");
+    let table = cluster.attempt("node-1", &["service", "ps", "reader"]);
+    assert_eq!((table.code, table.err.as_str()), (0, ""));
     let pid = task["pid"].as_u64().unwrap_or_default();
     let read = cluster.run("node-1", &["cat", &format!("/proc/{pid}/root/r/file")]);
     assert_eq!(read.out, "kept\n", "{read:?}");
@@ -88,11 +88,14 @@ fn a_named_volume_keeps_its_data_for_the_next_task() {
     });
 }
 
-/// What people see says it: the plain table, and events of the task and of the volume.
+/// What people see says it: a note beside the table, and events of the task and of the volume.
 fn new_volume_is_reported(cluster: &Cluster) {
     let new = "volume rows is new on this node, and empty";
-    let table = cluster.skep("node-1", &["service", "ps", "keeper"]);
-    assert!(table.contains(new), "{table}");
+    let table = cluster.attempt("node-1", &["service", "ps", "keeper"]);
+    assert!(
+        table.err.contains(new) && !table.out.contains(new),
+        "{table:?}"
+    );
     let errors = ["service", "ps", "keeper", "--format", "<{{.Error}}>"];
     assert_eq!(cluster.skep("node-1", &errors), "<>\n", "it is no error");
     let events = |filter: &str| {

@@ -33,9 +33,11 @@ impl World {
                 Call::FindImageVolumes(_) => Some(Ok(Output::ImageVolumes(false))),
                 Call::SyncProxy(node) => self.sync_proxy(number, leader, *node),
                 Call::Certificate(..) => self.issue_certificate(number),
-                Call::CopyImage(..) | Call::SampleCpu | Call::PlanRebalance => {
-                    failure(ErrorKind::Other, "no world has this feature")
-                }
+                Call::CopyImage(..)
+                | Call::SampleCpu
+                | Call::PlanRebalance
+                | Call::Notify(..)
+                | Call::Ping(..) => failure(ErrorKind::Other, "no world has this feature"),
             };
             if let Some(result) = response {
                 leader.calls.remove(&id);

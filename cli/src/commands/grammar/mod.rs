@@ -1,5 +1,6 @@
 //! The command-line grammar, with Docker's names. Only parses; makes no decisions.
 
+mod help;
 pub mod shell;
 pub mod short;
 pub mod switch;
@@ -158,6 +159,11 @@ pub(crate) enum RootCommand {
     /// Create one with: skep service create --route URL,port=PORT IMAGE
     #[command(subcommand)]
     Route(super::route::args::RouteCommand),
+    /// Show what is wrong in the cluster, and what to do next.
+    Status(super::status::StatusArgs),
+    /// Manage the webhooks that are told of problems.
+    #[command(subcommand)]
+    Notify(super::notify::args::NotifyCommand),
 }
 
 /// Subcommands of `skep swarm`.
@@ -285,14 +291,17 @@ pub struct DemoArgs {
 
 /// Returns the grammar of all commands.
 pub fn command() -> clap::Command {
-    CommandLine::command()
+    help::grouped(CommandLine::command())
 }
 
 /// Parses `words`, starting with the program name.
 fn parse(words: &[OsString]) -> Result<CommandLine, clap::Error> {
     let mut matches = match match_named_command(words) {
         Some(matches) => matches,
-        None => command().try_get_matches_from(words)?,
+        None => {
+            let named = command_index(words).and_then(|index| words.get(index..));
+            help::brief(command(), named.unwrap_or_default()).try_get_matches_from(words)?
+        }
     };
     let line = CommandLine::from_arg_matches_mut(&mut matches)?;
 

@@ -11,6 +11,7 @@ mod diff;
 pub mod files;
 #[cfg(test)]
 mod grammar_tests;
+pub(super) mod list;
 mod networks;
 mod options;
 mod rebalance;
@@ -30,11 +31,10 @@ use skep_proto::wire::{self, v1};
 
 use super::client::{Client, is_not_found, request, with_retries};
 use super::objects::for_each;
-use super::rows::ServiceRow;
 use super::user::current_user;
 use super::{docker, logs, task, watch};
 use crate::args::objects::{InspectArgs, ListArgs, RemoveArgs};
-use crate::output::{self, Column, Format};
+use crate::output::{self, Format};
 use args::{PsArgs, ScaleArgs, ServiceSubcommand};
 
 pub use crate::compat::commands::run_service as run;
@@ -65,35 +65,10 @@ pub(crate) async fn execute(
     }
 }
 
-pub(super) const COLUMNS: &[Column<ServiceRow>] = &[
-    ("ID", |row, width| width.id(&row.id)),
-    ("NAME", |row, _| row.name.clone()),
-    ("MODE", |row, _| row.mode.clone()),
-    ("REPLICAS", |row, _| {
-        let mut now = format!("{}/{}", row.running, row.desired);
-        if row.update == "canary" {
-            now.push_str(" (canary)");
-        }
-        match (row.completed, row.total) {
-            (None, _) => now,
-            (Some(done), Some(total)) => format!("{now} ({done}/{total} completed)"),
-            (Some(done), None) => format!("{now} ({done} completed)"),
-        }
-    }),
-    ("IMAGE", |row, _| row.image.clone()),
-    ("PORTS", |row, _| output::ports::joined(&row.ports)),
-];
-
 async fn ls(client: &Client, args: ListArgs) -> anyhow::Result<ExitCode> {
     let pages = || query::service_pages(client, v1::ListServicesRequest::default());
     let response = with_retries(pages).await?;
-    let mut rows = response
-        .services
-        .into_iter()
-        .map(ServiceRow::read)
-        .collect::<anyhow::Result<Vec<_>>>()?;
-    rows.sort_by(|a, b| a.name.cmp(&b.name));
-    output::list(&rows, COLUMNS, |row| &row.id, &args)?;
+    list::print(client, response.services, &args).await?;
     Ok(ExitCode::SUCCESS)
 }
 

@@ -7,6 +7,7 @@ use clap::{Args, Subcommand, ValueEnum};
 
 use crate::args::objects::ListArgs;
 use crate::args::read;
+use crate::commands::logs::args::LogsArgs;
 use crate::commands::task::args::NamingArgs;
 use crate::commands::watch::args::OutputArg;
 pub use crate::compat::grammar::StackCommand;
@@ -31,6 +32,9 @@ pub(crate) enum StackSubcommand {
     },
     /// List the services of a stack.
     Services(NamedArgs),
+    /// Show the logs of all services of stacks.
+    #[command(mut_arg("objects", |stacks| stacks.value_name("STACK").help("Names of stacks")))]
+    Logs(LogsArgs),
     /// Remove stacks, with their services, networks, secrets and configs.
     #[command(aliases = ["remove", "down"])]
     Rm(RmArgs),

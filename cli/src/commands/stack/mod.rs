@@ -16,8 +16,8 @@ use skep_proto::service::Service;
 use skep_proto::wire::v1;
 
 use super::client::Client;
-use super::rows::ServiceRow;
-use super::{service, task};
+use super::logs::args::LogsArgs;
+use super::{logs, service, task};
 use crate::args::objects::ListArgs;
 pub use crate::compat::commands::run_stack as run;
 use crate::endpoint::TargetOptions;
@@ -37,6 +37,7 @@ pub(crate) async fn execute(
             ps(&Client::connect(options).await?, args, naming.into()).await
         }
         StackSubcommand::Services(args) => services(&Client::connect(options).await?, args).await,
+        StackSubcommand::Logs(args) => show_logs(&Client::connect(options).await?, args).await,
         StackSubcommand::Rm(args) => deploy::remove(&Client::connect(options).await?, args).await,
         StackSubcommand::Config {
             args,
@@ -114,22 +115,29 @@ async fn entries_of(client: &Client, stack: &str) -> anyhow::Result<Vec<v1::Serv
 
 async fn services(client: &Client, args: NamedArgs) -> anyhow::Result<ExitCode> {
     let entries = entries_of(client, &args.stack).await?;
-    let mut rows = entries
-        .into_iter()
-        .map(ServiceRow::read)
-        .collect::<anyhow::Result<Vec<_>>>()?;
-    rows.sort_by(|a, b| a.name.cmp(&b.name));
-    output::list(&rows, service::COLUMNS, |row| &row.id, &args.list)?;
+    service::list::print(client, entries, &args.list).await?;
     Ok(ExitCode::SUCCESS)
 }
 
-async fn ps(client: &Client, args: NamedArgs, naming: task::Naming) -> anyhow::Result<ExitCode> {
+async fn service_ids(client: &Client, stack: &str) -> anyhow::Result<Vec<String>> {
     let mut ids = Vec::new();
-    for entry in entries_of(client, &args.stack).await? {
+    for entry in entries_of(client, stack).await? {
         if let Some(service) = entry.service {
             ids.push(Service::try_from(service)?.id.to_string());
         }
     }
+    Ok(ids)
+}
+
+async fn show_logs(client: &Client, mut args: LogsArgs) -> anyhow::Result<ExitCode> {
+    for stack in std::mem::take(&mut args.objects) {
+        args.objects.extend(service_ids(client, &stack).await?);
+    }
+    logs::run(client, args, logs::LogTarget::Services).await
+}
+
+async fn ps(client: &Client, args: NamedArgs, naming: task::Naming) -> anyhow::Result<ExitCode> {
+    let ids = service_ids(client, &args.stack).await?;
     let filter = v1::ListTasksRequest {
         services: ids,
         ..Default::default()

@@ -15,7 +15,7 @@ pub enum TaskCommand {
     Inspect(InspectArgs),
     /// Show the logs of tasks.
     Logs(LogsArgs),
-    /// Run a command in a task's container, on any node.
+    /// Run a command in a task's container, on any node. The name of a service selects its first running task.
     Exec(ExecArgs),
     /// Explain why a task is not running, and the smallest change that would schedule it.
     Why(WhyArgs),

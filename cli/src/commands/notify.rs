@@ -1,0 +1,130 @@
+//! `skep notify`: the webhooks that are told of problems.
+
+pub(crate) mod args;
+
+use std::io::{self, Read};
+use std::process::ExitCode;
+use std::time::Duration;
+
+use anyhow::Context;
+use serde::Serialize;
+use skep_proto::message;
+use skep_proto::time::WallTime;
+use skep_proto::unit::duration_text;
+use skep_proto::wire::v2;
+
+use super::client::{Client, request, with_retries};
+use super::objects::for_each;
+use super::rows::{self, ago};
+use crate::args::objects::ListArgs;
+use crate::output::{self, Column};
+use args::{AddArgs, FormatArg, NotifyCommand};
+
+/// More than a manager accepts, so that it refuses a longer URL instead of storing a part.
+const MAX_INPUT_BYTES: u64 = 8192;
+
+/// A webhook in a list.
+#[derive(Serialize, Debug)]
+struct WebhookRow {
+    name: String,
+    /// `json`, `slack`, `ntfy` or `ping`.
+    format: String,
+    /// The scheme, host and port of its URL.
+    receiver: String,
+    /// The delay of a problem, or the interval of pings.
+    period: String,
+    queued: u64,
+    /// In RFC 3339; empty if the present leader has delivered nothing.
+    delivered: String,
+    error: String,
+}
+
+const COLUMNS: &[Column<WebhookRow>] = &[
+    ("NAME", |row, _| row.name.clone()),
+    ("FORMAT", |row, _| row.format.clone()),
+    ("RECEIVER", |row, _| row.receiver.clone()),
+    ("PERIOD", |row, _| row.period.clone()),
+    ("QUEUED", |row, _| row.queued.to_string()),
+    ("DELIVERED", |row, _| ago(&row.delivered)),
+    ("ERROR", |row, width| width.reason(&row.error)),
+];
+
+pub(super) async fn run(client: &Client, command: NotifyCommand) -> anyhow::Result<ExitCode> {
+    match command {
+        NotifyCommand::Add(args) => add(client, args).await,
+        NotifyCommand::Ls(args) => list(client, &args).await,
+        NotifyCommand::Test(args) => for_each(&args.names, |name| test(client, name)).await,
+        NotifyCommand::Rm(args) => for_each(&args.names, |name| remove(client, name)).await,
+    }
+}
+
+async fn add(client: &Client, args: AddArgs) -> anyhow::Result<ExitCode> {
+    let mut url = args.url;
+    if url == "-" {
+        url.clear();
+        let read = io::stdin().take(MAX_INPUT_BYTES).read_to_string(&mut url);
+        read.context("cannot read the URL from standard input")?;
+    }
+    let format = match args.format {
+        _ if args.ping.is_some() => v2::WebhookFormat::Ping,
+        FormatArg::Json => v2::WebhookFormat::Json,
+        FormatArg::Slack => v2::WebhookFormat::Slack,
+        FormatArg::Ntfy => v2::WebhookFormat::Ntfy,
+    };
+    let period = args.ping.unwrap_or(args.after);
+
+    let message = message!(v2::AddWebhookRequest {
+        request: request(),
+        name: args.name,
+        url: url.trim().to_owned(),
+        format: format.into(),
+        period_ms: u64::try_from(period.as_millis()).unwrap_or(u64::MAX),
+    });
+    with_retries(|| async { client.notifications().add_webhook(message.clone()).await }).await?;
+    output::line(&message.name)?;
+    Ok(ExitCode::SUCCESS)
+}
+
+async fn list(client: &Client, args: &ListArgs) -> anyhow::Result<ExitCode> {
+    let message = v2::ListWebhooksRequest::default();
+    let listed =
+        with_retries(|| async { client.notifications().list_webhooks(message).await }).await?;
+    let rows = listed.webhooks.into_iter().map(|webhook| {
+        let format = webhook
+            .format()
+            .as_str_name()
+            .trim_start_matches("WEBHOOK_FORMAT_");
+        let delivered = webhook.delivered_ms.map(WallTime::from_unix_millis);
+        WebhookRow {
+            name: webhook.name,
+            format: format.to_lowercase(),
+            receiver: webhook.origin,
+            period: duration_text(Duration::from_millis(webhook.period_ms)),
+            queued: webhook.queued,
+            delivered: delivered.map(rows::time).unwrap_or_default(),
+            error: webhook.error,
+        }
+    });
+    output::named(&Vec::from_iter(rows), COLUMNS, |row| &row.name, args)?;
+    Ok(ExitCode::SUCCESS)
+}
+
+async fn test(client: &Client, name: String) -> anyhow::Result<()> {
+    let message = message!(v2::TestWebhookRequest { name });
+    let sent =
+        with_retries(|| async { client.notifications().test_webhook(message.clone()).await }).await;
+    sent.with_context(|| format!("cannot test webhook {}", message.name))?;
+    Ok(output::line(&format!(
+        "{}: the receiver accepted the message",
+        message.name
+    ))?)
+}
+
+async fn remove(client: &Client, name: String) -> anyhow::Result<()> {
+    let message = message!(v2::RemoveWebhookRequest {
+        request: request(),
+        name
+    });
+    with_retries(|| async { client.notifications().remove_webhook(message.clone()).await }).await?;
+    Ok(output::line(&message.name)?)
+}

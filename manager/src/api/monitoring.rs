@@ -1,0 +1,192 @@
+//! The `Monitoring` gRPC service.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::time::Duration;
+
+use futures_util::future::join_all;
+use skep_proto::ids::NodeId;
+use skep_proto::message;
+use skep_proto::node::NodeState;
+use skep_proto::wire::v2;
+use skep_proto::wire::v2::monitoring_server::Monitoring;
+use tokio::task::JoinError;
+use tonic::{Request, Response, Status};
+
+use super::Control;
+use crate::leader::connect_back;
+use crate::leader::hand_over::ConnectBack;
+use crate::leader::monitor::Listing;
+use crate::problems::{Facts, Tracker, kind, service_status};
+use crate::raft_store::wall_time;
+use crate::state::Problem;
+
+/// A new leader hears from the last of its followers within this time.
+const FOLLOWER_WAIT: Duration = Duration::from_millis(500);
+
+type RpcResult<T> = Result<Response<T>, Status>;
+
+#[tonic::async_trait]
+impl Monitoring for Control {
+    async fn get_status(
+        &self,
+        request: Request<v2::GetStatusRequest>,
+    ) -> RpcResult<v2::GetStatusResponse> {
+        // The list is made from the local state, which this read proves to be current.
+        let state = self.read().await?;
+        let voters = self.store.voters(&state);
+        let is_up = |id: NodeId| !state.is_down(id);
+        if voters.reachable.len() < state.managers().filter(|node| is_up(node.id)).count() {
+            tokio::time::sleep(FOLLOWER_WAIT).await;
+        }
+        drop(state);
+
+        let listing = self.monitor.list(&self.store, &self.live).await;
+        let listing = listing.map_err(|error| not_listed(&error))?;
+        Ok(Response::new(self.show_status(&listing, request.get_ref())))
+    }
+
+    async fn get_local_status(
+        &self,
+        request: Request<v2::GetStatusRequest>,
+    ) -> RpcResult<v2::GetStatusResponse> {
+        // The client's wait also ends if the leader is only slow, which must not be reported as a lost quorum.
+        let (quorum, reachable) = tokio::join!(self.store.read(), self.reachable_managers());
+        if quorum.is_ok() {
+            return Err(Status::deadline_exceeded(
+                "the cluster has a leader, but it did not send the status in time; try again",
+            ));
+        }
+
+        let state = self.store.stale();
+        let facts = Facts {
+            now: self.store.now(),
+            wall: wall_time(),
+            lacks_quorum: true,
+            voters: self.store.voters(&state).count,
+            reachable,
+            ..Facts::default()
+        };
+        let lost = self.monitor.leaderless_since().unwrap_or(facts.wall);
+        let listing = tokio::task::spawn_blocking(move || {
+            let mut problems = Tracker::default().list(&state, &facts);
+            let of_quorum = [kind::NO_QUORUM.name, kind::MANAGER_UNREACHABLE.name];
+            for problem in &mut problems {
+                if of_quorum.contains(&&*problem.key.name) {
+                    problem.since = problem.since.min(lost);
+                } else {
+                    // Every command that changes the cluster would fail.
+                    "restore the quorum first".clone_into(&mut problem.advice);
+                    problem.command.clear();
+                }
+            }
+            Listing {
+                state,
+                facts,
+                problems,
+            }
+        });
+        let listing = listing.await.map_err(|error| not_listed(&error))?;
+        Ok(Response::new(self.show_status(&listing, request.get_ref())))
+    }
+
+    async fn get_usage(&self, _: Request<v2::GetUsageRequest>) -> RpcResult<v2::GetUsageResponse> {
+        let measured = self.nodes.relay()?.container_usage().await;
+        let (state, mut response) = (self.store.stale(), v2::GetUsageResponse::default());
+        for (node, containers) in measured {
+            let of_node = response.nodes.entry(node.to_string()).or_default();
+            for container in containers {
+                let task = container.id.parse().ok().and_then(|id| state.task(id));
+                let services = &mut response.services;
+                let of_service =
+                    task.map(|task| services.entry(task.service.to_string()).or_default());
+                for sum in [Some(&mut *of_node), of_service].into_iter().flatten() {
+                    sum.cpu_percent += container.cpu_percent;
+                    sum.memory = sum.memory.saturating_add(container.memory);
+                }
+            }
+        }
+        Ok(Response::new(response))
+    }
+}
+
+fn not_listed(error: &JoinError) -> Status {
+    Status::internal(format!("cannot list the problems of the cluster: {error}"))
+}
+
+impl Control {
+    /// Calls the other managers. Raft tells only a leader which of them respond.
+    async fn reachable_managers(&self) -> BTreeSet<NodeId> {
+        let state = self.store.stale();
+        let others = state.nodes().filter(|node| node.id != self.me);
+        let calls = others.filter_map(|node| {
+            let (id, address) = (node.id, node.manager.as_ref()?.address);
+            let peers = self.peers.as_ref()?.unshared();
+            Some(async move { (id, connect_back::request(peers, address).await) })
+        });
+        let responses = join_all(Vec::from_iter(calls)).await.into_iter();
+        let reached =
+            responses.filter(|(_, response)| !matches!(response, ConnectBack::NoResponse));
+        reached.map(|(id, _)| id).chain([self.me]).collect()
+    }
+
+    fn show_status(
+        &self,
+        listing: &Listing,
+        request: &v2::GetStatusRequest,
+    ) -> v2::GetStatusResponse {
+        let (state, facts) = (&listing.state, &listing.facts);
+        let mut worst = BTreeMap::new();
+        for key in listing.problems.iter().map(|problem| &problem.key) {
+            if key.object_type == "service" {
+                worst
+                    .entry(key.object_id.as_str())
+                    .or_insert(key.name.as_str());
+            }
+        }
+
+        let services = || state.services().filter(|service| service.removed.is_none());
+        let statuses = services()
+            .take_while(|_| request.service_statuses)
+            .map(|service| {
+                let id = service.id.to_string();
+                let status = worst.get(id.as_str()).copied();
+                let status = status.unwrap_or_else(|| service_status(state, service));
+                (id, status.to_owned())
+            });
+
+        let up = state
+            .nodes()
+            .filter(|node| node.status.state == NodeState::Up);
+        let total = services().count();
+        message!(v2::GetStatusResponse {
+            problems: listing.problems.iter().map(show_problem).collect(),
+            manager: state.host(self.me),
+            has_quorum: !facts.lacks_quorum,
+            managers: count(facts.reachable.len(), facts.voters),
+            nodes: count(up.count(), state.nodes().count()),
+            services: count(total.saturating_sub(worst.len()), total),
+            service_statuses: statuses.collect(),
+        })
+    }
+}
+
+fn count(healthy: usize, total: usize) -> Option<v2::HealthyCount> {
+    Some(message!(v2::HealthyCount {
+        healthy: healthy as u64,
+        total: total as u64,
+    }))
+}
+
+fn show_problem(problem: &Problem) -> v2::Problem {
+    message!(v2::Problem {
+        name: problem.key.name.clone(),
+        severity: problem.severity.word().to_owned(),
+        object_type: problem.key.object_type.clone(),
+        object_id: problem.key.object_id.clone(),
+        object: problem.key.object.clone(),
+        since_ms: problem.since.unix_millis(),
+        cause: problem.cause.clone(),
+        advice: problem.advice.clone(),
+        command: problem.command.clone(),
+    })
+}

@@ -1,0 +1,51 @@
+//! The kinds of problem. Pure.
+//!
+//! Scripts and alert rules match on their names, so a name never changes. Each has a row in `docs/status.md`.
+
+/// A kind of problem.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub(crate) struct Kind {
+    pub(crate) name: &'static str,
+}
+
+macro_rules! kinds {
+    ($($constant:ident = $name:literal,)+) => {
+        $(pub(crate) const $constant: Kind = Kind { name: $name };)+
+
+        /// All kinds. Causes come before their effects.
+        pub(crate) const ALL: &[Kind] = &[$($constant),+];
+    };
+}
+
+kinds! {
+    NO_QUORUM = "no-quorum",
+    MANAGER_UNREACHABLE = "manager-unreachable",
+    NODE_DOWN = "node-down",
+    NODE_UNRESPONSIVE = "node-unresponsive",
+    DISK_FAULT = "disk-fault",
+    DISK_SPACE = "disk-space",
+    NETWORK_FAULT = "network-fault",
+    PEERS_UNREACHABLE = "peers-unreachable",
+    FIREWALL = "firewall",
+    CANNOT_RUN_CONTAINERS = "cannot-run-containers",
+    OUT_OF_MEMORY = "out-of-memory",
+    CRASH_LOOP = "crash-loop",
+    VOLUME_WAIT = "volume-wait",
+    REPLICAS_MISSING = "replicas-missing",
+    UPDATE_PAUSED = "update-paused",
+    JOB_FAILED = "job-failed",
+    JOB_STUCK = "job-stuck",
+    PROXY_FAILED = "proxy-failed",
+    NO_BACKENDS = "no-backends",
+    CERTIFICATE_MISSING = "certificate-missing",
+    CERTIFICATE_EXPIRY = "certificate-expiry",
+    ROOT_CA_EXPIRY = "root-ca-expiry",
+    TOKEN_EXPIRY = "token-expiry",
+    MIXED_VERSIONS = "mixed-versions",
+    WEBHOOK_FAILING = "webhook-failing",
+}
+
+/// Returns the position of a kind in a list of problems of one severity.
+pub(super) fn rank(name: &str) -> Option<usize> {
+    ALL.iter().position(|kind| kind.name == name)
+}

@@ -1,0 +1,119 @@
+//! The rules for nodes and their machines. Pure.
+
+use skep_proto::host_problem::HostProblem;
+use skep_proto::node::{Node, NodeState, Role};
+
+use super::kind;
+use super::report::{Report, Subject, listed, node_reference};
+use crate::plan::Unresponsive;
+
+/// The time that a node has from joining to its first session.
+const JOIN_GRACE_MS: u64 = 60_000;
+
+pub(super) fn examine(report: &mut Report<'_>) {
+    let (state, now) = (report.state, report.facts.wall.unix_millis());
+    for node in state.nodes() {
+        match node.status.state {
+            NodeState::Unknown
+                if now.saturating_sub(node.created.unix_millis()) < JOIN_GRACE_MS => {}
+            NodeState::Unknown | NodeState::Down => down(report, node),
+            // What a node reported before it went down may no longer be true.
+            NodeState::Up => {
+                daemon(report, node);
+                network(report, node);
+                machine(report, node);
+            }
+        }
+    }
+}
+
+fn down(report: &mut Report<'_>, node: &Node) {
+    let (state, name) = (report.state, &node.description.hostname);
+    let mut cause = match node.status.message.as_str() {
+        "" => "it has not connected to a manager".to_owned(),
+        message => message.to_owned(),
+    };
+    if state.serving_since(node.id).is_some() {
+        cause.push_str("; its containers still answer");
+    }
+
+    let verb = match node.spec.role {
+        Role::Manager => "demote",
+        Role::Worker => "rm",
+    };
+    let advice =
+        format!("start {name} and its daemon, or repair its network; if it is lost for good");
+    let command = format!("skep node {verb} {}", node_reference(state, node));
+    report
+        .add(kind::NODE_DOWN, Subject::Node(node), &cause)
+        .critical_if(!node.spec.availability.drains())
+        .since(node.status.since)
+        .advise(&advice, &command);
+}
+
+fn daemon(report: &mut Report<'_>, node: &Node) {
+    let name = &node.description.hostname;
+    let (why, advice) = match report.facts.unresponsive.get(&node.id).copied() {
+        Some(why @ Unresponsive::Stopped) => (why, format!("start the daemon on {name}")),
+        Some(why @ Unresponsive::Refusing) => (why, format!("free disk space on {name}")),
+        // It responds again or is down within seconds.
+        Some(Unresponsive::Overdue) | None => return,
+    };
+    let cause = format!("{}; it gets no new tasks", why.text());
+    report
+        .add(kind::NODE_UNRESPONSIVE, Subject::Node(node), &cause)
+        .advise(&advice, "");
+}
+
+fn network(report: &mut Report<'_>, node: &Node) {
+    let (state, health) = (report.state, &node.description.network);
+    let (advice, command) = ("to find the cause", "skep network doctor");
+    if !health.fault.is_empty() {
+        report
+            .add(kind::NETWORK_FAULT, Subject::Node(node), &health.fault)
+            .critical_if(true)
+            .advise(advice, command);
+    }
+
+    // A peer that is down has a problem of its own.
+    let peers = health.unreachable.iter().filter_map(|id| state.node(*id));
+    let peers = peers.filter(|peer| peer.status.state == NodeState::Up);
+    let peers = Vec::from_iter(peers.map(|peer| peer.description.hostname.clone()));
+    if !peers.is_empty() {
+        let cause = format!("its containers cannot reach those on {}", listed(&peers));
+        report
+            .add(kind::PEERS_UNREACHABLE, Subject::Node(node), &cause)
+            .advise(advice, command);
+    }
+}
+
+fn machine(report: &mut Report<'_>, node: &Node) {
+    let (description, name) = (&node.description, &node.description.hostname);
+    if !description.disk_fault.is_empty() {
+        let advice = format!("free space on {name}, or look for disk errors in its kernel log");
+        report
+            .add(
+                kind::DISK_FAULT,
+                Subject::Node(node),
+                &description.disk_fault,
+            )
+            .critical_if(true)
+            .advise(&advice, "");
+    }
+
+    for (problem, found) in HostProblem::read(&description.labels) {
+        let (kind, purpose, command) = match problem {
+            HostProblem::Firewall => (kind::FIREWALL, "open the firewall", "skep check --fix"),
+            HostProblem::DiskSpace => (
+                kind::DISK_SPACE,
+                "see what takes the space",
+                "skep system df",
+            ),
+            _ => (kind::CANNOT_RUN_CONTAINERS, "find the fix", "skep check"),
+        };
+        report
+            .add(kind, Subject::Node(node), &found)
+            .critical_if(problem == HostProblem::Containers)
+            .advise(&format!("to {purpose}, run on {name}"), command);
+    }
+}

@@ -1,0 +1,152 @@
+//! The rules for routes and their certificates. Pure.
+
+use std::collections::BTreeMap;
+
+use skep_proto::ids::ServiceId;
+use skep_proto::route::{Issuer, Route};
+use skep_proto::service::Service;
+
+use super::cluster::{ahead_of, expiry_text};
+use super::kind;
+use super::report::{Report, Subject, listed};
+use crate::plan::routes::{Backends, served};
+use crate::state::State;
+use crate::state::routes::RouteSources;
+
+/// The served routes. Reading them from the labels of all services is costly, so it is repeated only after a change.
+#[derive(Default)]
+pub(super) struct RouteIndex {
+    /// `None` while the routes also depend on the progress of an update.
+    sources: Option<RouteSources>,
+    by_service: BTreeMap<ServiceId, Vec<Route>>,
+    issuers: BTreeMap<String, Issuer>,
+}
+
+impl RouteIndex {
+    /// Returns the services whose routes have changed.
+    pub(super) fn refresh(&mut self, state: &State) -> Vec<ServiceId> {
+        if self
+            .sources
+            .as_ref()
+            .is_some_and(|sources| sources.are_current(state))
+        {
+            return Vec::new();
+        }
+        let served = served(state);
+        self.sources = served.unfinished.is_empty().then(|| state.route_sources());
+
+        let before = std::mem::take(&mut self.by_service);
+        self.issuers.clear();
+        for (service, route) in served.routes {
+            if let Some(issuer) = &route.tls {
+                self.issuers.insert(route.host.clone(), issuer.clone());
+            }
+            self.by_service.entry(service.id).or_default().push(route);
+        }
+
+        let all = before.keys().chain(self.by_service.keys()).copied();
+        all.filter(|id| before.get(id) != self.by_service.get(id))
+            .collect()
+    }
+
+    /// Runs after the other rules for the service: a start or an update may leave a route without backends for a moment.
+    pub(super) fn examine_backends(&self, report: &mut Report<'_>, service: &Service) {
+        let (state, name) = (report.state, &service.spec.name);
+        let Some(routes) = self.by_service.get(&service.id) else {
+            return;
+        };
+        let is_failing = report.has_critical_problem();
+        let is_settled = state.running_tasks(service.id) > 0 && service.unfinished().is_none();
+        if !is_failing && !is_settled {
+            return;
+        }
+
+        let backends = Backends::of(state, service);
+        let unserved = routes
+            .iter()
+            .filter(|route| backends.of_route(route).next().is_none());
+        let urls = Vec::from_iter(unserved.map(Route::url));
+        if urls.is_empty() {
+            return;
+        }
+
+        let cause = format!("no task gets the requests for {}", listed(&urls));
+        let (advice, command) = if is_failing {
+            ("fix the other problem of this service", String::new())
+        } else {
+            let advice = "its tasks were started before its routes; to replace them";
+            (advice, format!("skep service update --force {name}"))
+        };
+        report
+            .add(kind::NO_BACKENDS, Subject::Service(service), &cause)
+            .critical_if(true)
+            .advise(advice, &command);
+    }
+
+    pub(super) fn examine_certificates(&self, report: &mut Report<'_>) {
+        for (host, issuer) in &self.issuers {
+            certificate(report, host, issuer);
+        }
+    }
+}
+
+fn certificate(report: &mut Report<'_>, host: &str, issuer: &Issuer) {
+    let (state, wall) = (report.state, report.facts.wall);
+    let record = state.certificate(host);
+    let is_off = *issuer == Issuer::Acme && !state.route_settings().acme;
+    let error = match record {
+        _ if is_off => "ACME is off",
+        Some(record) => record.error.as_str(),
+        None => "",
+    };
+
+    let (kind, mut cause, since) = match record.and_then(|record| record.issued.as_ref()) {
+        // The first order is under way.
+        None if error.is_empty() => return,
+        None => (
+            kind::CERTIFICATE_MISSING,
+            "it was not issued".to_owned(),
+            wall,
+        ),
+        Some(issued) => {
+            // Renewal starts when a third is left, so it has been failing for a while by then.
+            let (start, end) = (issued.not_before, issued.not_after);
+            let since = ahead_of(
+                end,
+                end.unix_millis().saturating_sub(start.unix_millis()) / 6,
+            );
+            if since > wall {
+                return;
+            }
+            (
+                kind::CERTIFICATE_EXPIRY,
+                format!("it {}", expiry_text(end, wall)),
+                since,
+            )
+        }
+    };
+    if !error.is_empty() {
+        cause += &format!(": {error}");
+    }
+
+    let (advice, command) = match issuer {
+        _ if is_off => (
+            "to accept the CA's terms and get certificates".to_owned(),
+            "skep route config --acme on".to_owned(),
+        ),
+        Issuer::Secret(chain, _) => (
+            format!("put a new certificate into the secret {chain} with skep secret rotate"),
+            String::new(),
+        ),
+        _ => (
+            "fix the cause; to try again at once".to_owned(),
+            format!("skep route renew {host}"),
+        ),
+    };
+    let issued = record.and_then(|record| record.issued.as_ref());
+    report
+        .add(kind, Subject::Named("certificate", host), &cause)
+        .critical_if(issued.is_none_or(|issued| issued.not_after <= wall))
+        .since_wall(since)
+        .advise(&advice, &command);
+}

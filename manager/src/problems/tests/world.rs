@@ -1,0 +1,270 @@
+//! A cluster of three nodes with the real planner, whose entries are committed at once.
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+use std::time::Duration;
+
+use skep_proto::cluster::{Authority, Cluster, ClusterSpec, JoinSecrets};
+use skep_proto::ids::{ClusterId, NodeId, ServiceId};
+use skep_proto::level;
+use skep_proto::node::{Node, NodeState, NodeStatus};
+use skep_proto::service::Service;
+use skep_proto::spec::{ContainerSpec, ServiceSpec, TaskSpec};
+use skep_proto::task::{OUT_OF_MEMORY, Task, TaskState, TaskStatus};
+use skep_proto::time::{ClusterTime, WallTime};
+
+use crate::builders;
+use crate::decision::{Call, CallId, Output, entry_with_change, entry_with_operations};
+use crate::leader::decide::Decider;
+use crate::plan::{self, Author, Ids, Liveness};
+use crate::problems::{Facts, Tracker};
+use crate::record::{decode_log_entry, encode_log_entry};
+use crate::state::{Change, LogEntry, Operation, Problem, State, VolumeOperation};
+
+pub(crate) const START_MS: u64 = 1_800_000_000_000;
+const TICK: Duration = Duration::from_millis(500);
+
+pub(crate) struct World {
+    pub(crate) state: State,
+    pub(crate) facts: Facts,
+    pub(crate) decider: Decider,
+    pub(crate) calls: BTreeMap<CallId, Call>,
+    pub(crate) problems: Arc<[Problem]>,
+    /// The size of the largest entry so far.
+    pub(crate) largest_entry: usize,
+    tracker: Tracker,
+}
+
+/// The image says how the program behaves; see [`next_status`].
+pub(crate) fn spec(name: &str, image: &str) -> ServiceSpec {
+    ServiceSpec::new(name, TaskSpec::new(ContainerSpec::new(image)))
+}
+
+impl World {
+    pub(crate) fn new() -> Self {
+        let mut world = Self {
+            state: State::default(),
+            facts: Facts {
+                wall: WallTime::from_unix_millis(START_MS),
+                ..Facts::default()
+            },
+            decider: Decider::new(Ids::new(1), ClusterTime::ZERO),
+            calls: BTreeMap::new(),
+            problems: Arc::default(),
+            largest_entry: 0,
+            tracker: Tracker::default(),
+        };
+        world.change(Change::PutCluster(Arc::new(Cluster {
+            id: ClusterId::new(1),
+            version: 0,
+            created: WallTime::default(),
+            spec: ClusterSpec::default(),
+            authority: Authority {
+                certificate: Vec::new(),
+                key: Vec::new(),
+            },
+            tokens: JoinSecrets {
+                worker: [1; 16],
+                manager: [2; 16],
+            },
+            feature_level: level::KNOWN,
+            incarnation: 1,
+            unlock: None,
+            rotation: None,
+            volume_moves: Vec::new(),
+        })));
+        world.operate(VolumeOperation::Enable(None).into());
+        for number in 1..=3 {
+            let mut node = builders::node(NodeId::new(number));
+            node.description.hostname = format!("node-{number}");
+            node.description.engine = "1.0.0".to_owned();
+            node.description.level = level::KNOWN;
+            world.change(Change::PutNode(Arc::new(node)));
+        }
+        world.run(1);
+        world
+    }
+
+    fn apply(&mut self, mut entry: LogEntry) -> crate::state::Outcome {
+        (entry.entry.time, entry.entry.wall) = (self.facts.now, self.facts.wall);
+        if !entry.operations.is_empty() {
+            let bytes = encode_log_entry(&entry);
+            self.largest_entry = self.largest_entry.max(bytes.len());
+            assert_eq!(decode_log_entry(&bytes).unwrap(), entry);
+        }
+        self.state.apply_log_entry(self.state.applied() + 1, &entry)
+    }
+
+    pub(crate) fn change(&mut self, change: Change) {
+        let outcome = self.apply(entry_with_change(change));
+        assert!(outcome.is_fully_applied(), "{outcome:?}");
+    }
+
+    pub(crate) fn operate(&mut self, operation: Operation) {
+        let outcome = self.apply(entry_with_operations(vec![operation]));
+        assert!(outcome.is_fully_applied(), "{outcome:?}");
+    }
+
+    pub(crate) fn service(&self, name: &str) -> Arc<Service> {
+        self.state.service_named(name).unwrap().clone()
+    }
+
+    pub(crate) fn author(&self) -> Author {
+        Author {
+            by: "anna".to_owned(),
+            why: String::new(),
+            at: self.facts.wall,
+        }
+    }
+
+    pub(crate) fn create(&mut self, spec: ServiceSpec) {
+        let mut service = builders::service(ServiceId::new(self.state.applied().into()), spec);
+        service.history = vec![plan::first_revision(&service.spec, self.author())];
+        (service.created, service.updated) = (self.facts.wall, self.facts.wall);
+        self.change(Change::PutService(Arc::new(service)));
+    }
+
+    pub(crate) fn update(&mut self, name: &str, edit: impl FnOnce(&mut ServiceSpec)) {
+        let old = self.service(name);
+        let mut spec = ServiceSpec::clone(&old.spec);
+        edit(&mut spec);
+        let new = plan::revised(&self.state, &old, spec, self.author());
+        self.change(Change::PutService(Arc::new(new)));
+    }
+
+    pub(crate) fn set_image(&mut self, name: &str, image: &str) {
+        self.update(name, |spec| {
+            image.clone_into(&mut spec.task.container.image.name)
+        });
+    }
+
+    pub(crate) fn edit_node(&mut self, number: u128, edit: impl FnOnce(&mut Node)) {
+        let mut node = Node::clone(self.state.node(NodeId::new(number)).unwrap());
+        edit(&mut node);
+        self.change(Change::PutNode(Arc::new(node)));
+    }
+
+    pub(crate) fn turn(&mut self, number: u128, state: NodeState) {
+        let status = NodeStatus {
+            state,
+            since: self.facts.now,
+            message: String::new(),
+            paced: false,
+        };
+        let node = NodeId::new(number);
+        self.change(Change::Turned { node, status });
+    }
+
+    /// Loses all that the leader has in memory.
+    pub(crate) fn elect(&mut self) {
+        self.decider = Decider::new(Ids::new(self.state.applied().into()), self.facts.now);
+        self.tracker = Tracker::default();
+        self.calls.clear();
+    }
+
+    pub(crate) fn names(&self) -> Vec<&str> {
+        self.problems
+            .iter()
+            .map(|problem| &*problem.key.name)
+            .collect()
+    }
+
+    pub(crate) fn run(&mut self, seconds: u64) {
+        for _ in 0..seconds * 2 {
+            self.tick();
+        }
+    }
+
+    pub(crate) fn tick(&mut self) {
+        self.facts.now = self.facts.now.after(TICK);
+        self.facts.wall = WallTime::from_unix_millis(self.facts.wall.unix_millis() + 500);
+
+        let tasks = self.state.tasks();
+        let reports = Vec::from_iter(
+            tasks.filter_map(|task| Some((task.id, next_status(&self.state, task)?))),
+        );
+        for (task, status) in reports {
+            self.change(Change::Observed { task, status });
+        }
+        self.list();
+        self.decide();
+        self.list();
+    }
+
+    /// Also checks that the incremental list equals a full one.
+    fn list(&mut self) {
+        let problems = self.tracker.list(&self.state, &self.facts);
+        let outline = |problems: &[Problem]| {
+            Vec::from_iter(
+                problems
+                    .iter()
+                    .map(|problem| (problem.key.clone(), problem.severity)),
+            )
+        };
+        let full = Tracker::default().list(&self.state, &self.facts);
+        assert_eq!(outline(&problems), outline(&full));
+        if *self.problems != *problems {
+            self.problems = problems.into();
+        }
+    }
+
+    fn decide(&mut self) {
+        let (now, wall) = (self.facts.now, self.facts.wall);
+        for _ in 0..50 {
+            let mut observed = self.decider.observe(Liveness::default(), now, wall);
+            observed.problems = Some(self.problems.clone());
+            let actions = self.decider.pass(&self.state, &observed);
+            self.calls.retain(|id, _| !actions.cancel.contains(id));
+            for call in actions.start {
+                let output = match call {
+                    Call::Pull(_) => Output::Nothing,
+                    Call::FindImageVolumes(_) => Output::ImageVolumes(false),
+                    _ => {
+                        self.calls.insert(call.id(), call);
+                        continue;
+                    }
+                };
+                self.decider.call_ended(&call.id(), Ok(output), now);
+            }
+            if !actions.commits_plan && actions.proposals.is_empty() {
+                return;
+            }
+
+            if actions.commits_plan {
+                self.apply(actions.plan.into_entry(now, wall).into());
+            }
+            for mut proposal in actions.proposals {
+                let outcome = self.apply(proposal.entries.remove(0));
+                self.decider
+                    .proposal_ended(proposal.source, Some(&outcome), now);
+            }
+        }
+        panic!("the leader keeps proposing");
+    }
+}
+
+/// Returns what the node of a task reports next.
+fn next_status(state: &State, task: &Task) -> Option<TaskStatus> {
+    task.node
+        .filter(|node| !state.is_down(*node) && !task.status.state.ended())?;
+    let image = &state
+        .template(task.service, task.template)?
+        .container
+        .image
+        .name;
+    let (next, error) = match (task.desired, task.status.state, image.as_str()) {
+        (desired, ..) if desired > TaskState::Running => (TaskState::Shutdown, ""),
+        (TaskState::Ready, ..) => (TaskState::Ready, ""),
+        (_, _, "slow") => (TaskState::Starting, ""),
+        (_, TaskState::Running, "crashes") => (TaskState::Failed, "exited with code 3"),
+        (_, TaskState::Running, "leaks") => (TaskState::Failed, OUT_OF_MEMORY),
+        (_, TaskState::Running, "exits") => (TaskState::Complete, ""),
+        _ => (TaskState::Running, ""),
+    };
+    let mut status = TaskStatus::of(next, WallTime::default());
+    error.clone_into(&mut status.error);
+    if image == "loses-a-child" && next == TaskState::Running {
+        status.message = format!("a process was {OUT_OF_MEMORY}");
+    }
+    (next != task.status.state).then_some(status)
+}
