@@ -66,6 +66,8 @@ const note = (text) => element("p", { class: "muted" }, text);
 const heading = (text) => element("h2", {}, text);
 /** @type {(word: ?string) => Child} */
 const status = (word) => word && element("span", { class: TONES[word] ?? "warn" }, word.replace("_", " "));
+/** A node that is ready works, but a task that is ready does not run yet. @type {(state: string) => Child} */
+const taskState = (state) => (state === "ready" ? element("span", { class: "warn" }, state) : status(state));
 /** @type {(ms: number) => HTMLElement} */
 const time = (ms) => element("time", {}, ms > 0 && new Date(ms).toLocaleString());
 /** @type {(labels: Labels) => string} */
@@ -179,7 +181,7 @@ function nodeView(overview, usage, found, id) {
   const names = new Map(overview.services.map((service) => [service.id, service.name]));
   const tasks = overview.tasks.filter((task) => task.node === node.id).map((task) =>
     ({ ...task, name: `${names.get(task.service) ?? task.service}.${task.slot}`, state: node.state === "down" ? "unknown" : task.state }));
-  const rows = tasks.sort(byName).map((task) => [element("a", { href: `#services/${task.service}` }, task.name), status(task.state)]);
+  const rows = tasks.sort(byName).map((task) => [element("a", { href: `#services/${task.service}` }, task.name), taskState(task.state)]);
   return [
     element("h1", {}, `Node ${node.name}`),
     note([node.id, node.platform, `skep ${node.release}`, node.availability].join(" \u00b7 ")),
@@ -236,7 +238,7 @@ function serviceView({ service, labels, rollout, revisions, tasks, moreTasks, pe
       pending.map((task) => [task.slot, task.reason, task.changes.join("; ")]), "")],
     heading("Tasks"),
     table(["Slot", "Node", "Revision", "Desired", "State", "Since", "Message"], tasks.map((task) =>
-      [task.slot, task.node, task.revision, task.desired, status(task.state), time(task.at), task.message]), "No tasks."),
+      [task.slot, task.node, task.revision, task.desired, taskState(task.state), time(task.at), task.message]), "No tasks."),
     moreTasks > 0 && note(`${moreTasks} more; skep service ps lists all.`),
     heading("Revisions"),
     table(["Revision", "Time", "By", "Image", "Mode", "Reason"], revisions.map((revision) =>
