@@ -94,8 +94,8 @@ impl<'a> SlotTasks<'a> {
         let killed = self.last_attempt();
         let killed = killed.filter(|task| task.status.error.starts_with(OUT_OF_MEMORY))?;
         let at = state.times(killed.id).ended?;
-        let has_recovered = runs(state, current) && report.has_come(at.after(KILL_LISTED));
-        (!has_recovered).then_some((killed, at))
+        let is_history = killed.id != current.id && report.has_come(at.after(KILL_LISTED));
+        (!is_history).then_some((killed, at))
     }
 
     /// Returns since when its tasks keep exiting soon after their start.
@@ -105,6 +105,8 @@ impl<'a> SlotTasks<'a> {
         service: &Service,
     ) -> Option<ClusterTime> {
         let (state, current) = (report.state, self.current?);
+        // The count of failures outlives a loop, so it says nothing of a task that a drain or the loss of a node has started.
+        current.start_at?;
         let restarts = state.restarts(service.id, self.slot);
         let restarts = restarts.filter(|restarts| restarts.template == current.template)?;
         let failed = usize::try_from(restarts.failed).unwrap_or(usize::MAX);
@@ -126,11 +128,12 @@ impl<'a> SlotTasks<'a> {
             return None;
         }
 
-        let started = state
-            .times(current.id)
-            .running
-            .filter(|_| runs(state, current));
-        let is_steady = started.is_some_and(|at| report.has_come(at.after(STEADY_AFTER)));
+        let times = state.times(current.id);
+        let steady_at = times.running.map(|at| at.after(STEADY_AFTER));
+        let is_steady = steady_at.is_some_and(|at| match times.ended {
+            Some(ended) => at <= ended,
+            None => report.has_come(at),
+        });
         (!is_steady).then_some(since)
     }
 

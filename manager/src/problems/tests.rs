@@ -365,7 +365,7 @@ const OF_SERVICES: &[Case] = &[
             world.change(Change::PutService(Arc::new(back.unwrap())));
         },
     )
-    .after(12),
+    .after(3),
     case(
         "job-failed",
         "skep service update --force app",
@@ -568,6 +568,25 @@ fn a_healthy_cluster_has_no_problem_under_updates_jobs_and_elections() {
         "running"
     );
     assert_eq!(world.service("many").spec.task.container.image.name, "v200");
+}
+
+#[test]
+fn a_loop_that_has_ended_is_not_listed_again_when_its_task_moves() {
+    for image in ["crashes", "leaks"] {
+        let mut world = World::new();
+        world.create(spec("app", image));
+        world.run(20);
+        assert!(world.names().contains(&"crash-loop"));
+        world.is_repaired = true;
+        world.run(620);
+
+        let node = world.state.tasks().find(|task| !task.status.state.ended());
+        world.turn(node.unwrap().node.unwrap().bits(), NodeState::Down);
+        for _ in 0..20 {
+            world.tick();
+            assert_eq!(world.names(), ["node-down"], "{image}");
+        }
+    }
 }
 
 #[test]

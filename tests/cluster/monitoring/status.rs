@@ -15,7 +15,8 @@ const ON: &str = "node-1";
 const BOX: &str = "localhost/box:1";
 
 fn import_busybox(cluster: &Cluster) {
-    let directory = tempfile::tempdir().unwrap();
+    // A node has a /tmp of its own.
+    let directory = tempfile::tempdir_in("/var/tmp").unwrap();
     let bin = directory.path().join("root/bin");
     std::fs::create_dir_all(&bin).unwrap();
     let tree = packages::tree(&["busybox-static"]);
@@ -236,7 +237,7 @@ fn follow_advice(cluster: &Cluster, name: &str, preparation: &str) {
 fn the_advised_commands_end_their_problems() {
     let cluster = Cluster::up(SKEP, 3, 0);
     import_busybox(&cluster);
-    let create = "skep service create -d --name app --stop-signal KILL --update-monitor 2s --rollback-monitor 100ms";
+    let create = "skep service create -d --name app --stop-signal KILL";
     for (name, cause, preparation) in CASES {
         shell(
             &cluster,

@@ -30,7 +30,7 @@ const INDENT: &str = "              ";
 const BRIEF_FLAGS: [(&str, &str); 2] = [
     (
         "create",
-        "name replicas mode publish route network env secret mount constraint limit-memory detach",
+        "name replicas mode publish route network env secret mount constraint detach",
     ),
     (
         "update",
@@ -104,7 +104,11 @@ pub(super) fn brief(root: Command, words: &[OsString]) -> Command {
         let is_rare = flag
             .get_long()
             .is_some_and(|long| !flags.split(' ').any(|name| name == long));
-        flag.hide(is_rare).help_heading(None::<&str>)
+        let help = flag.get_help().map(ToString::to_string).unwrap_or_default();
+        let first_sentence = help.split(". ").next().unwrap_or_default().to_owned();
+        flag.hide(is_rare)
+            .help(first_sentence)
+            .help_heading(None::<&str>)
     };
     root.mut_subcommand("service", |service| {
         service.mut_subcommand(verb, |command| {

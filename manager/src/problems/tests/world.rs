@@ -30,6 +30,8 @@ pub(crate) struct World {
     pub(crate) decider: Decider,
     pub(crate) calls: BTreeMap<CallId, Call>,
     pub(crate) problems: Arc<[Problem]>,
+    /// Every program works, as when the database that it needs is back.
+    pub(crate) is_repaired: bool,
     /// The size of the largest entry so far.
     pub(crate) largest_entry: usize,
     tracker: Tracker,
@@ -51,6 +53,7 @@ impl World {
             decider: Decider::new(Ids::new(1), ClusterTime::ZERO),
             calls: BTreeMap::new(),
             problems: Arc::default(),
+            is_repaired: false,
             largest_entry: 0,
             tracker: Tracker::default(),
         };
@@ -180,9 +183,10 @@ impl World {
         self.facts.wall = WallTime::from_unix_millis(self.facts.wall.unix_millis() + 500);
 
         let tasks = self.state.tasks();
-        let reports = Vec::from_iter(
-            tasks.filter_map(|task| Some((task.id, next_status(&self.state, task)?))),
-        );
+        let reports =
+            Vec::from_iter(tasks.filter_map(|task| {
+                Some((task.id, next_status(&self.state, task, self.is_repaired)?))
+            }));
         for (task, status) in reports {
             self.change(Change::Observed { task, status });
         }
@@ -244,7 +248,7 @@ impl World {
 }
 
 /// Returns what the node of a task reports next.
-fn next_status(state: &State, task: &Task) -> Option<TaskStatus> {
+fn next_status(state: &State, task: &Task, is_repaired: bool) -> Option<TaskStatus> {
     task.node
         .filter(|node| !state.is_down(*node) && !task.status.state.ended())?;
     let image = &state
@@ -255,6 +259,7 @@ fn next_status(state: &State, task: &Task) -> Option<TaskStatus> {
     let (next, error) = match (task.desired, task.status.state, image.as_str()) {
         (desired, ..) if desired > TaskState::Running => (TaskState::Shutdown, ""),
         (TaskState::Ready, ..) => (TaskState::Ready, ""),
+        _ if is_repaired => (TaskState::Running, ""),
         (_, _, "slow") => (TaskState::Starting, ""),
         (_, TaskState::Running, "crashes") => (TaskState::Failed, "exited with code 3"),
         (_, TaskState::Running, "leaks") => (TaskState::Failed, OUT_OF_MEMORY),
@@ -263,6 +268,7 @@ fn next_status(state: &State, task: &Task) -> Option<TaskStatus> {
     };
     let mut status = TaskStatus::of(next, WallTime::default());
     error.clone_into(&mut status.error);
+    status.exit_code = next.ended().then_some(if error.is_empty() { 0 } else { 3 });
     if image == "loses-a-child" && next == TaskState::Running {
         status.message = format!("a process was {OUT_OF_MEMORY}");
     }
