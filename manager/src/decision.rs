@@ -17,7 +17,7 @@ use skep_proto::time::{ClusterTime, WallTime};
 use crate::plan::routes::ProxyReports;
 use crate::plan::stop::Conditions;
 use crate::plan::{Inputs, Liveness, Plan, PullProgress, Pulls, UnresponsiveNodes};
-use crate::state::{Change, Entry, LogEntry, Operation};
+use crate::state::{Change, Entry, LogEntry, Operation, Problem};
 pub use call::{
     Call, CallError, CallId, CopyReports, ErrorKind, MoveStep, OrderError, Output, VolumeRequest,
 };
@@ -42,6 +42,8 @@ pub struct Observations {
     /// Those of them where a task has exited or all processes hang.
     pub(crate) stalled: BTreeSet<NodeId>,
     pub(crate) image_copies: Arc<RecentCopies>,
+    /// `None` until this leader has listed them.
+    pub(crate) problems: Option<Arc<[Problem]>>,
     pub(crate) calls: Calls,
 }
 
