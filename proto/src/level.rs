@@ -216,6 +216,10 @@ pub enum ClusterFeature {
     PauseDrills,
     /// A node's proxy reports whether the new tasks of an update accept connections.
     RouteTrials,
+    /// The options of routes for headers, redirects, forward authentication and compression, and the settings that came with them.
+    RouteOptions,
+    /// Open ACME orders are stored, and each order names its CA.
+    AcmeOrders,
 }
 
 impl ClusterFeature {
@@ -228,7 +232,7 @@ impl ClusterFeature {
             Self::HostProblemEvents => 7,
             Self::RebootDrills => 7,
             Self::Routes => 7,
-            Self::RouteTrials => 8,
+            Self::RouteTrials | Self::RouteOptions | Self::AcmeOrders => 8,
             Self::ImagePulls => 7,
             Self::TaskOverrides => 7,
             Self::ScheduledJobs | Self::PlacementOptions | Self::SecretVariables => 7,
@@ -268,6 +272,8 @@ impl fmt::Display for ClusterFeature {
             Self::FailureLogTokens => "deploy tokens that read the logs of failed tasks",
             Self::Routes => "routes",
             Self::RouteTrials => "checks of new tasks by the proxies",
+            Self::RouteOptions => "these options and settings of routes",
+            Self::AcmeOrders => "stored ACME orders",
             Self::ImagePulls => "pulls ahead of an update",
             Self::TaskOverrides => "changes to the containers of tasks",
             Self::SecretVariables => "secrets as variables",

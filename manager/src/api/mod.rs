@@ -168,6 +168,8 @@ pub const CALLS: &[(&str, Permission)] = &[
     ("/skep.v2.ClusterVolumes/RemoveCopy", Permission::Admin),
     ("/skep.v2.ClusterVolumes/SetVolumeLoss", Permission::Admin),
     ("/skep.v2.Routing/ListRoutes", Permission::Read),
+    ("/skep.v2.Routing/PlanMigration", Permission::Read),
+    ("/skep.v2.Routing/ReadAccessLogs", Permission::Read),
     ("/skep.v2.Routing/RenewCertificate", Permission::Admin),
     ("/skep.v2.Routing/UpdateRouteSettings", Permission::Admin),
     ("/skep.v2.Scheduling/ListJobs", Permission::Read),

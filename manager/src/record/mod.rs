@@ -13,7 +13,7 @@ mod tests;
 mod volumes;
 
 /// The messages of `proto/schema/records.proto`.
-mod stored {
+pub(crate) mod stored {
     tonic::include_proto!("skep.store");
 }
 
