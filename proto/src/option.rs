@@ -106,7 +106,13 @@ pub fn required_feature(spec: &ServiceSpec, old: Option<&ServiceSpec>) -> Option
     let has_profile = |it: &ServiceSpec| crate::spec::profiles::has_custom(&it.task.container);
     let profile = has_profile(spec) && !old.is_some_and(has_profile);
     changed(&spec.labels, old.map(|it| &it.labels))
-        .map(|(option, _)| option.feature)
+        .map(|(option, value)| {
+            if option.label == ROUTE.label {
+                routing::feature_of(value)
+            } else {
+                option.feature
+            }
+        })
         .chain(variables.then_some(ClusterFeature::SecretVariables))
         .chain(profile.then_some(ClusterFeature::SecurityProfiles))
         .max()

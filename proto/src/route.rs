@@ -1,5 +1,10 @@
 //! HTTP routes: the syntax of `--route`, and of the password files that it names. Pure.
 
+mod access;
+mod options;
+#[cfg(test)]
+mod tests;
+
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
 use std::net::IpAddr;
@@ -8,11 +13,14 @@ use std::time::Duration;
 
 use ipnet::IpNet;
 
-use crate::option::SEPARATOR;
 use crate::unit;
+pub use access::AccessRecord;
+pub use options::{ForwardAuth, Header, Redirect, RouteOptions, field, split_list};
 
 /// The label with which a service asks Traefik for routes.
 pub const TRAEFIK_ENABLE: &str = "traefik.enable";
+/// The host of the certificate for names that have no other.
+pub const DEFAULT_CERTIFICATE: &str = "*";
 /// Covers the default drain time, the default stop grace period and a start.
 const DEFAULT_WAIT: Duration = Duration::from_secs(60);
 const MAX_DURATION: Duration = Duration::from_secs(3600);
@@ -32,11 +40,12 @@ const PRIVATE_DOMAINS: [&str; 6] = [
 pub struct Route {
     /// In lower case. A leading `*.` stands for one label.
     pub host: String,
-    /// A prefix of whole segments without a final slash, or any prefix and `*`. Empty for all paths.
+    /// A prefix of whole segments without a final slash, or any prefix and `*`. Empty for all paths. With `exact`, the
+    /// whole path.
     pub path: String,
     /// `None` for plain HTTP.
     pub tls: Option<Issuer>,
-    /// The port of the tasks.
+    /// The port of the tasks; 0 for a route that only redirects.
     pub port: u16,
     /// The prefix is removed from the path.
     pub strip: bool,
@@ -48,6 +57,10 @@ pub struct Route {
     pub allow: Vec<IpNet>,
     /// How long a request waits for a task.
     pub wait: Duration,
+    /// It matches only its path, and nothing below that.
+    pub exact: bool,
+    /// What the proxy does with its requests and responses.
+    pub options: RouteOptions,
 }
 
 /// Where a certificate comes from.
@@ -80,7 +93,7 @@ impl Route {
     /// Names the route that is invalid or contradicts another.
     pub fn list(text: &str) -> Result<Vec<Self>, String> {
         let (mut routes, mut urls, mut issuers) = (Vec::new(), BTreeSet::new(), BTreeMap::new());
-        for item in text.split(SEPARATOR) {
+        for item in split_list(text) {
             let route: Self = item.parse()?;
             if !urls.insert(route.url()) {
                 return Err(format!("{} is given twice", route.url()));
@@ -114,8 +127,26 @@ impl Route {
 
     /// Whether the path of a request is below its prefix.
     pub fn matches(&self, path: &str) -> bool {
+        if self.exact {
+            return path == self.path;
+        }
         let rest = path.strip_prefix(self.prefix());
         rest.is_some_and(|it| it.is_empty() || it.starts_with('/') || self.path.ends_with('*'))
+    }
+
+    /// Whether it needs [`crate::level::ClusterFeature::RouteOptions`].
+    pub fn is_extended(&self) -> bool {
+        self.exact || self.options != RouteOptions::default()
+    }
+
+    /// Whether it refuses some clients.
+    pub fn is_restricted(&self) -> bool {
+        self.has_users() || !self.allow.is_empty() || self.options.forward_auth.is_some()
+    }
+
+    /// Whether it asks for basic authentication.
+    pub fn has_users(&self) -> bool {
+        self.auth.is_some() || !self.options.users.is_empty()
     }
 
     /// Whether the two need different certificates for one host.
@@ -149,7 +180,7 @@ impl FromStr for Route {
     type Err = String;
 
     fn from_str(text: &str) -> Result<Self, String> {
-        let mut fields = text.split(',').map(str::trim);
+        let mut fields = options::split(text, ',').into_iter().map(str::trim);
         let url = fields.next().unwrap_or_default();
         let Some((scheme @ ("http" | "https"), rest)) = url.split_once("://") else {
             return Err(format!("{url:?} does not start with https:// or http://"));
@@ -161,32 +192,18 @@ impl FromStr for Route {
             wait: DEFAULT_WAIT,
             ..Self::default()
         };
+
         let mut given = BTreeMap::new();
         for field in fields {
             let (key, value) = field.split_once('=').unwrap_or((field, ""));
-            if given.insert(key, value).is_some() && key != "allow" {
+            let value = options::unquoted(value).map_err(|why| format!("{key}: {why}"))?;
+            route.set(key, &value)?;
+            if given.insert(key, value).is_some() && !options::REPEATABLE.contains(&key) {
                 return Err(format!("{url} has {key} twice"));
             }
-            match (key, value) {
-                ("port", _) => route.port = value.parse().unwrap_or(0),
-                ("strip", "" | "true" | "false") => route.strip = value != "false",
-                ("protocol", "http" | "h2c") => route.h2c = value == "h2c",
-                ("allow", _) => route.allow.push(range(value)?),
-                ("wait", _) => {
-                    route.wait = duration(value).map_err(|why| format!("wait: {why}"))?
-                }
-                ("auth", _) if !value.is_empty() => route.auth = Some(value.to_owned()),
-                ("cert" | "key", _) if !value.is_empty() => {}
-                ("tls", "acme" | "internal") => {}
-                _ => {
-                    return Err(format!(
-                        "{field:?} is not one of port=PORT, strip, auth=SECRET, allow=RANGE, tls=acme|internal, \
-                         cert=SECRET, key=SECRET, protocol=http|h2c, wait=DURATION"
-                    ));
-                }
-            }
         }
-        if route.port == 0 {
+
+        if route.port == 0 && (route.options.redirects.is_empty() || given.contains_key("port")) {
             return Err(format!(
                 "{url} needs the port of the tasks, from 1 to 65535, as in {url},port=8000"
             ));
@@ -194,7 +211,18 @@ impl FromStr for Route {
         if route.strip && route.path.is_empty() {
             return Err(format!("{url} has no path to strip"));
         }
-        let options = ["tls", "cert", "key"].map(|it| given.get(it).copied());
+        if route.exact {
+            if prefix.ends_with('*') {
+                return Err(format!("{url} cannot have both * and exact"));
+            }
+            route.path = if prefix.is_empty() { "/" } else { prefix }.to_owned();
+        }
+        route
+            .options
+            .check(&route)
+            .map_err(|why| format!("{url}: {why}"))?;
+
+        let options = ["tls", "cert", "key"].map(|key| given.get(key).map(String::as_str));
         if scheme == "https" {
             route.tls = Some(issuer(&route.host, options).map_err(|why| format!("{url}: {why}"))?);
         } else if options != [None; 3] {
@@ -204,9 +232,28 @@ impl FromStr for Route {
     }
 }
 
+impl Route {
+    fn set(&mut self, key: &str, value: &str) -> Result<(), String> {
+        match (key, value) {
+            ("port", _) => self.port = value.parse().unwrap_or(0),
+            ("strip", "" | "true" | "false") => self.strip = value != "false",
+            ("exact", "" | "true" | "false") => self.exact = value != "false",
+            ("protocol", "http" | "h2c") => self.h2c = value == "h2c",
+            ("allow", _) => self.allow.push(range(value)?),
+            ("wait", _) => self.wait = duration(value).map_err(|why| format!("wait: {why}"))?,
+            ("auth", _) if !value.is_empty() => self.auth = Some(value.to_owned()),
+            ("cert" | "key", _) if !value.is_empty() => {}
+            ("tls", "acme" | "internal") => {}
+            _ => return self.options.set(key, value),
+        }
+        Ok(())
+    }
+}
+
 impl fmt::Display for Route {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let mut fields = vec![self.url(), format!("port={}", self.port)];
+        let mut fields = vec![self.url()];
+        fields.extend((self.port != 0).then(|| format!("port={}", self.port)));
         fields.extend(self.tls.as_ref().map(|issuer| match issuer {
             Issuer::Secret(chain, None) => format!("cert={chain}"),
             Issuer::Secret(chain, Some(key)) => format!("cert={chain},key={key}"),
@@ -219,6 +266,8 @@ impl fmt::Display for Route {
         if self.wait != DEFAULT_WAIT {
             fields.push(format!("wait={}ms", self.wait.as_millis()));
         }
+        fields.extend(self.exact.then(|| "exact".to_owned()));
+        fields.extend(self.options.fields());
         f.write_str(&fields.join(","))
     }
 }

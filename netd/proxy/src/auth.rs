@@ -1,4 +1,4 @@
-//! Basic authentication against bcrypt hashes.
+//! Basic authentication against the hashes of `htpasswd`.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -19,10 +19,13 @@ pub(crate) struct Users {
 }
 
 impl Users {
-    /// An invalid file admits nobody.
-    pub fn new(file: &[u8]) -> Self {
+    /// Takes a password file and more lines of one. An invalid file admits nobody.
+    pub fn new(file: &[u8], lines: &[String]) -> Self {
+        let mut hashes = skep_proto::route::users(file).unwrap_or_default();
+        let more = lines.iter().filter_map(|line| line.split_once(':'));
+        hashes.extend(more.map(|(user, hash)| (user.to_owned(), hash.to_owned())));
         Self {
-            hashes: skep_proto::route::users(file).unwrap_or_default(),
+            hashes,
             verified: Mutex::default(),
         }
     }
@@ -49,10 +52,9 @@ impl Users {
         if is_verified() {
             return name;
         }
-        let checked = tokio::task::spawn_blocking(move || {
-            (bcrypt::verify(password, &hash).unwrap_or(false), turn)
-        })
-        .await;
+        let checked =
+            tokio::task::spawn_blocking(move || (crate::password::verify(&password, &hash), turn))
+                .await;
         if own.is_none() || !matches!(checked, Ok((true, _))) {
             return Err(denied);
         }

@@ -30,6 +30,8 @@ const FRESH: Duration = Duration::from_secs(1);
 /// Some servers, such as uWSGI, close each connection after its response without saying so. They have done that by then.
 const SETTLED: Duration = Duration::from_millis(250);
 const MAX_IDLE_CONNECTIONS: usize = 256;
+/// A login may set many cookies. hyper reserves memory for each header of each response.
+const MAX_RESPONSE_HEADERS: usize = 500;
 /// How many backends are compared for a request.
 const CHOICES: usize = 4;
 /// For how many seconds others are preferred after a failure.
@@ -350,6 +352,7 @@ impl Backend {
             let mut builder = http1::Builder::new();
             builder
                 .max_buf_size(BUFFER_BYTES as usize)
+                .max_headers(MAX_RESPONSE_HEADERS)
                 .title_case_headers(true);
             let (sender, connection) = builder.handshake(io).await.map_err(io::Error::other)?;
             tokio::spawn(connection.with_upgrades());

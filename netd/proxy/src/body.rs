@@ -13,11 +13,18 @@ use bytes::Bytes;
 use http::header::CONTENT_TYPE;
 use http::{HeaderValue, Response, StatusCode};
 use hyper::body::{Body, Frame, Incoming, SizeHint};
-use tokio::sync::OwnedSemaphorePermit;
+use tokio::sync::{Notify, OwnedSemaphorePermit};
 use tokio::time::Sleep;
 
 use crate::backend::{Connection, Lease};
 use crate::sample::ResponseTimer;
+
+/// How long a task has to refuse a body before it is sent anyway. Many servers never send `100 Continue`.
+const CONTINUE_TIMEOUT: Duration = Duration::from_secs(1);
+
+/// Why the proxy has responded itself, if the body does not say it. It is an extension of the response.
+#[derive(Clone)]
+pub(crate) struct Cause(pub String);
 
 /// Whether a client's connection is in use.
 #[derive(Default)]
@@ -72,6 +79,8 @@ pub(crate) struct RequestBody {
     inner: Option<Incoming>,
     timeout: Option<Duration>,
     silence: Option<Pin<Box<Sleep>>>,
+    /// Until it ends the body is not read, because reading it tells the client to continue.
+    gate: Option<Pin<Box<dyn Future<Output = ()> + Send + Sync>>>,
     /// It does not run while the body is awaited.
     pub response_timer: Weak<ResponseTimer>,
 }
@@ -82,8 +91,23 @@ impl RequestBody {
             inner: Some(inner),
             timeout,
             silence: None,
+            gate: None,
             response_timer: Weak::new(),
         }
+    }
+
+    /// Holds the body of a request back until its task has responded with `100 Continue`.
+    pub fn await_continue(request: &mut http::Request<Self>) {
+        let signal = Arc::new(Notify::new());
+        let continued = signal.clone();
+        request.body_mut().gate = Some(Box::pin(async move {
+            let _ = tokio::time::timeout(CONTINUE_TIMEOUT, continued.notified()).await;
+        }));
+        hyper::ext::on_informational(request, move |response| {
+            if response.status() == StatusCode::CONTINUE {
+                signal.notify_one();
+            }
+        });
     }
 }
 
@@ -95,6 +119,10 @@ impl Body for RequestBody {
         mut self: Pin<&mut Self>,
         cx: &mut Context<'_>,
     ) -> Poll<Option<Result<Frame<Bytes>, ClientError>>> {
+        if let Some(gate) = &mut self.gate {
+            ready!(gate.as_mut().poll(cx));
+            self.gate = None;
+        }
         let Some(inner) = &mut self.inner else {
             return Poll::Ready(None);
         };
@@ -140,7 +168,8 @@ pub(crate) struct Relayed {
     pub is_error: bool,
     pub activity: Arc<Activity>,
     pub waiting: Option<Waiting>,
-    pub _permit: OwnedSemaphorePermit,
+    /// `None` for the response of an authentication service.
+    pub _permit: Option<OwnedSemaphorePermit>,
 }
 
 impl Drop for Relayed {

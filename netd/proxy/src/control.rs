@@ -20,11 +20,13 @@ use tokio_rustls::TlsAcceptor;
 use tokio_util::sync::CancellationToken;
 use tokio_util::task::TaskTracker;
 
+use crate::access_log::{AccessLog, Queue, Text};
 use crate::auth::Users;
 use crate::backend::{Backend, Endpoint, Target};
 use crate::context::{Config, Context};
+use crate::options::Prepared;
 use crate::table::{Certificate, Entry, Table};
-use crate::{metrics, server};
+use crate::{forward_auth, metrics, server};
 
 /// The size limit of a table: enough for tens of thousands of certificates.
 pub const MAX_MESSAGE_BYTES: usize = 256 << 20;
@@ -42,6 +44,7 @@ pub struct Proxy {
     entries: BTreeMap<String, Arc<Entry>>,
     backends: BTreeMap<Endpoint, Arc<Backend>>,
     retired: Vec<Arc<Backend>>,
+    access_log: Option<AccessLog>,
 }
 
 impl Proxy {
@@ -72,11 +75,17 @@ impl Proxy {
             entries: BTreeMap::new(),
             backends: BTreeMap::new(),
             retired: Vec::new(),
+            access_log: None,
         })
     }
 
     /// Carries out a command. A task that is neither in the table nor reported as busy gets no more requests.
     pub async fn execute(&mut self, command: v2::ProxyCommand) -> v2::ProxyStatus {
+        if let Some(query) = &command.access_log {
+            self.collect_log();
+            let page = self.access_log.as_ref().map(|log| log_page(log, query));
+            return message!(v2::ProxyStatus { access_log: page });
+        }
         if command.stop {
             self.stop().await;
         }
@@ -192,11 +201,10 @@ impl Proxy {
     fn apply(&mut self, change: v2::ProxyTable) {
         let mut table = Table {
             challenges: change.challenges,
-            trusted: change
-                .trusted_proxies
-                .iter()
-                .filter_map(|it| route::range(it).ok())
-                .collect(),
+            trusted: ranges(&change.trusted_proxies),
+            proxy_protocol: ranges(&change.proxy_protocol),
+            health_path: change.health_path,
+            access_log: self.switch_log(change.access_log.is_some()),
             https_port: change.https_port,
             ..Table::default()
         };
@@ -232,8 +240,10 @@ impl Proxy {
                 .entry(entry.route.host.clone())
                 .or_default()
                 .push(entry.clone());
-            let targets = entry.balancer.targets.load();
-            used.extend(targets.iter().map(|target| Arc::as_ptr(&target.backend)));
+            for balancer in entry.balancers() {
+                let targets = balancer.targets.load();
+                used.extend(targets.iter().map(|target| Arc::as_ptr(&target.backend)));
+            }
         }
         self.context.table.store(Arc::new(table));
         self.version = change.version;
@@ -267,7 +277,44 @@ impl Proxy {
             format!("{},port=1,wait=0s", url.replacen("https:", "http:", 1)).parse()
         });
         let (route, old) = (route.ok()?, old.filter(|it| it.service == new.service));
-        let targets = new.backends.into_iter().filter_map(|it| {
+        let (balancer, metrics) = old
+            .map(|it| (it.balancer.clone(), it.metrics.clone()))
+            .unwrap_or_default();
+        balancer.set_targets(self.targets(new.backends, route.strip));
+        balancer
+            .expects_backends
+            .store(new.expects_backends, Relaxed);
+
+        let auth_service = route.options.forward_auth.as_ref().map(|auth| {
+            let mut service = Box::<Entry>::default();
+            service.route.wait = route.wait.min(forward_auth::WAIT);
+            // Requests that wait for the same service get its new tasks.
+            let old = old.filter(|old| old.route.options.forward_auth.as_ref() == Some(auth));
+            if let Some(old) = old.and_then(|old| old.auth_service.as_ref()) {
+                service.balancer = old.balancer.clone();
+            }
+            service
+                .balancer
+                .set_targets(self.targets(new.auth_backends, false));
+            service.balancer.expects_backends.store(true, Relaxed);
+            service
+        });
+        Some(Entry {
+            url: url.to_owned(),
+            users: route
+                .has_users()
+                .then(|| Users::new(&new.users, &route.options.users)),
+            prepared: Prepared::new(&route)?,
+            auth_service,
+            route,
+            service: new.service,
+            balancer,
+            metrics,
+        })
+    }
+
+    fn targets(&mut self, backends: Vec<v2::ProxyBackend>, strip: bool) -> Vec<Target> {
+        let targets = backends.into_iter().filter_map(|it| {
             let endpoint = Endpoint {
                 task: it.task,
                 address: it.address.parse().ok()?,
@@ -280,23 +327,26 @@ impl Proxy {
             backend.trial_requests.store(it.trial_requests, Relaxed);
             Some(Target {
                 backend: backend.clone(),
-                strip: it.strip.unwrap_or(route.strip),
+                strip: it.strip.unwrap_or(strip),
             })
         });
-        let (balancer, metrics) = old
-            .map(|it| (it.balancer.clone(), it.metrics.clone()))
-            .unwrap_or_default();
-        balancer.set_targets(targets.collect());
-        balancer
-            .expects_backends
-            .store(new.expects_backends, Relaxed);
-        Some(Entry {
-            users: route.auth.as_ref().map(|_| Users::new(&new.users)),
-            route,
-            service: new.service,
-            balancer,
-            metrics,
-        })
+        targets.collect()
+    }
+
+    /// Starts the access log or drops it, and returns its queue.
+    fn switch_log(&mut self, is_on: bool) -> Option<Arc<Queue>> {
+        self.access_log = is_on.then(|| self.access_log.take().unwrap_or_else(AccessLog::new));
+        self.access_log.as_ref().map(|log| log.queue.clone())
+    }
+
+    pub(crate) fn logs_requests(&self) -> bool {
+        self.access_log.is_some()
+    }
+
+    pub(crate) fn collect_log(&mut self) {
+        if let Some(log) = &mut self.access_log {
+            log.collect();
+        }
     }
 
     /// Closes the ports and drops the table. Requests in flight continue.
@@ -326,6 +376,45 @@ impl Proxy {
         let status = self.execute(command).await;
         timeout(CALL_TIMEOUT, write(&mut stream, &status)).await?
     }
+}
+
+fn ranges(texts: &[String]) -> Vec<ipnet::IpNet> {
+    texts
+        .iter()
+        .filter_map(|text| route::range(text).ok())
+        .collect()
+}
+
+fn log_page(log: &AccessLog, query: &v2::AccessLogQuery) -> v2::AccessLogPage {
+    let tail = query.tail.map(|tail| tail as usize);
+    let page = log.read(query.from, &query.host, tail, query.limit as usize);
+    let entries = page.records.iter().map(|record| {
+        message!(v2::AccessLogEntry {
+            time_ms: wire::millis(record.since_epoch),
+            client: record
+                .client
+                .map(|client| client.to_string())
+                .unwrap_or_default(),
+            method: record.escaped(Text::Method),
+            host: record.escaped(Text::Host),
+            target: record.escaped(Text::Target),
+            protocol: format!("{:?}", record.version),
+            status: record.status.into(),
+            bytes: record.bytes,
+            duration_us: record.took.as_micros().try_into().unwrap_or(u64::MAX),
+            route: record.escaped(Text::Route),
+            service: record.escaped(Text::Service),
+            task: record.escaped(Text::Task),
+            user_agent: record.escaped(Text::UserAgent),
+            cause: record.escaped(Text::Cause),
+        })
+    });
+    message!(v2::AccessLogPage {
+        entries: entries.collect(),
+        next: page.next,
+        end: page.end,
+        lost: page.lost,
+    })
 }
 
 /// Sends a command to the proxy that listens on `socket`. Returns `None` if none does.

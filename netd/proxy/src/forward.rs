@@ -5,7 +5,7 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering::Relaxed;
 use std::time::{Duration, Instant};
 
-use http::header::{HOST, TRANSFER_ENCODING, UPGRADE};
+use http::header::{EXPECT, HOST, TRANSFER_ENCODING, UPGRADE};
 use http::uri::PathAndQuery;
 use http::{HeaderValue, Request, Response, StatusCode, Uri, Version};
 use hyper::body::{Body, Incoming};
@@ -14,9 +14,10 @@ use skep_proto::error::with_causes;
 use tokio::sync::OwnedSemaphorePermit;
 
 use crate::backend::{Backend, Connection, Lease};
-use crate::body::{Activity, ClientError, Relayed, RequestBody, ResponseBody, respond};
+use crate::body::{Activity, Cause, ClientError, Relayed, RequestBody, ResponseBody, respond};
 use crate::context::Context;
 use crate::headers::{PREFIX, remove_hop_by_hop};
+use crate::path::{has_dot_segment, normalized};
 use crate::sample::{Fault, Watch};
 use crate::table::Entry;
 
@@ -29,14 +30,38 @@ const MAX_PAUSE: Duration = Duration::from_millis(250);
 /// A request counts as unanswered after the route's `wait`, or after this if that is longer.
 const MIN_RESPONSE_TIME: Duration = Duration::from_secs(10);
 
-type Failure = (StatusCode, &'static str);
-const INVALID_URL: Failure = (StatusCode::BAD_REQUEST, "the URL is invalid\n");
+/// Why a request has no response of a task.
+pub(crate) struct Failure {
+    pub status: StatusCode,
+    pub text: &'static str,
+    /// For the administrator, and not for the client to see.
+    pub cause: Option<String>,
+}
 
-/// Records the cause, which is not for the client to see.
-fn bad_gateway(entry: &Entry, backend: &Backend, cause: &str) -> Failure {
-    let cause = format!("task {}: {cause}", backend.endpoint.task);
-    entry.metrics.note_failure(StatusCode::BAD_GATEWAY, cause);
-    (StatusCode::BAD_GATEWAY, "the task gave no valid response\n")
+impl Failure {
+    /// Records the cause, and returns the response.
+    pub fn respond(self, entry: &Entry) -> Response<ResponseBody> {
+        let mut response = respond(self.status, self.text);
+        if let Some(cause) = self.cause {
+            entry.metrics.note_failure(self.status, cause.clone());
+            response.extensions_mut().insert(Cause(cause));
+        }
+        response
+    }
+}
+
+const INVALID_URL: Failure = Failure {
+    status: StatusCode::BAD_REQUEST,
+    text: "the URL is invalid\n",
+    cause: None,
+};
+
+fn bad_gateway(backend: &Backend, cause: &str) -> Failure {
+    Failure {
+        status: StatusCode::BAD_GATEWAY,
+        text: "the task gave no valid response\n",
+        cause: Some(format!("task {}: {cause}", backend.endpoint.task)),
+    }
 }
 
 pub(crate) async fn forward(
@@ -52,17 +77,60 @@ pub(crate) async fn forward(
         .then(|| hyper::upgrade::on(&mut request));
     // A gRPC stream may be silent for any time.
     let timeout = (!entry.route.h2c).then_some(context.config.client_timeout);
-    let request = request.map(|body| RequestBody::new(body, timeout));
+    let mut request = request.map(|body| RequestBody::new(body, timeout));
+    pass_expectation(&mut request, entry);
     let (mut response, connection, mut lease) = match exchange(context, entry, request).await {
         Ok(exchanged) => exchanged,
-        Err((status, text)) => return respond(status, text),
+        Err(failure) => return failure.respond(entry),
     };
-    let is_switch = response.status() == StatusCode::SWITCHING_PROTOCOLS;
-    if is_switch && upgrade.is_none() {
-        lease.backend.sample.record(Some(Fault::Reset));
-        let (status, text) = bad_gateway(entry, &lease.backend, "it switched protocols unasked");
-        return respond(status, text);
+    if response.status() != StatusCode::SWITCHING_PROTOCOLS {
+        return relay(response, connection, lease, activity, Some(permit));
     }
+
+    let Some(client) = upgrade else {
+        lease.backend.sample.record(Some(Fault::Reset));
+        return bad_gateway(&lease.backend, "it switched protocols unasked").respond(entry);
+    };
+    lease.backend.sample.record(None);
+    lease.start_response();
+    *response.version_mut() = Version::HTTP_11;
+    let task = hyper::upgrade::on(&mut response);
+    context.clients.spawn(async move {
+        if let Ok((client, task)) = tokio::try_join!(client, task) {
+            // Either side may reset its connection.
+            let _ =
+                tokio::io::copy_bidirectional(&mut TokioIo::new(client), &mut TokioIo::new(task))
+                    .await;
+        }
+        drop((lease, permit));
+    });
+    response.map(|_| ResponseBody::Own(None))
+}
+
+/// Lets the task decide on `Expect: 100-continue`. hyper has interim responses only in HTTP/1.1.
+fn pass_expectation(request: &mut Request<RequestBody>, entry: &Entry) {
+    let Some(expectation) = request.headers().get(EXPECT) else {
+        return;
+    };
+    let is_passed = expectation.as_bytes().eq_ignore_ascii_case(b"100-continue")
+        && request.version() == Version::HTTP_11
+        && !request.body().is_end_stream()
+        && !entry.route.h2c;
+    if is_passed {
+        RequestBody::await_continue(request);
+    } else {
+        request.headers_mut().remove(EXPECT);
+    }
+}
+
+/// Turns the response of a task into one for the client.
+pub(crate) fn relay(
+    mut response: Response<Incoming>,
+    connection: Connection,
+    mut lease: Lease,
+    activity: &Arc<Activity>,
+    permit: Option<OwnedSemaphorePermit>,
+) -> Response<ResponseBody> {
     let is_error = response.status().is_server_error();
     lease
         .backend
@@ -71,21 +139,6 @@ pub(crate) async fn forward(
     lease.start_response();
 
     *response.version_mut() = Version::HTTP_11;
-    if let Some(client) = upgrade.filter(|_| is_switch) {
-        let task = hyper::upgrade::on(&mut response);
-        context.clients.spawn(async move {
-            if let Ok((client, task)) = tokio::try_join!(client, task) {
-                // Either side may reset its connection.
-                let _ = tokio::io::copy_bidirectional(
-                    &mut TokioIo::new(client),
-                    &mut TokioIo::new(task),
-                )
-                .await;
-            }
-            drop((lease, permit));
-        });
-        return response.map(|_| ResponseBody::Own(None));
-    }
     remove_hop_by_hop(response.headers_mut());
     response.map(|inner| {
         ResponseBody::Relayed(Relayed {
@@ -100,7 +153,7 @@ pub(crate) async fn forward(
     })
 }
 
-async fn exchange(
+pub(crate) async fn exchange(
     context: &Context,
     entry: &Entry,
     mut request: Request<RequestBody>,
@@ -133,7 +186,11 @@ async fn exchange(
 
         let unsent = error.take_message();
         if let Some(ClientError(status)) = ClientError::behind(error.error()) {
-            return Err((*status, "the body of the request is incomplete\n"));
+            return Err(Failure {
+                status: *status,
+                text: "the body of the request is incomplete\n",
+                cause: None,
+            });
         }
         let was_idle = backend.note_closed(&connection);
         let can_retry = unsent.is_some() || copy.is_some();
@@ -155,7 +212,7 @@ async fn exchange(
                 repeats += 1;
                 Request::from_parts(head, RequestBody::default())
             }
-            (None, None) => return Err(bad_gateway(entry, backend, &cause)),
+            (None, None) => return Err(bad_gateway(backend, &cause)),
         };
     }
 }
@@ -235,10 +292,12 @@ impl<'a> Attempts<'a> {
     async fn pause(&self) -> Result<(), Failure> {
         let (entry, waited) = (self.entry, self.start.elapsed());
         if waited >= entry.route.wait || !entry.balancer.expects_backends.load(Relaxed) {
-            let status = StatusCode::SERVICE_UNAVAILABLE;
             let cause = self.last_failure.as_deref().unwrap_or("no task runs");
-            entry.metrics.note_failure(status, cause.to_owned());
-            return Err((status, "no task of the service is available\n"));
+            return Err(Failure {
+                status: StatusCode::SERVICE_UNAVAILABLE,
+                text: "no task of the service is available\n",
+                cause: Some(cause.to_owned()),
+            });
         }
         tokio::time::sleep((waited / 4).clamp(MIN_PAUSE, MAX_PAUSE)).await;
         Ok(())
@@ -269,10 +328,22 @@ impl Address {
         lease: &Lease,
     ) -> Option<()> {
         let (mut target, mut prefix) = (self.target.clone(), self.prefix.clone());
-        if lease.strip {
-            let rest = self.target.as_str().strip_prefix(entry.route.prefix())?;
+        let own = lease.strip.then(|| entry.route.prefix());
+        let mut listed = entry
+            .route
+            .options
+            .strip_prefixes
+            .iter()
+            .map(String::as_str);
+        if let Some(stripped) = own.or_else(|| listed.find(|it| self.target.path().starts_with(it)))
+        {
+            let rest = self.target.as_str().strip_prefix(stripped)?;
             target = format!("/{}", rest.trim_start_matches('/')).parse().ok()?;
-            prefix = Some(entry.route.prefix().parse().ok()?);
+            // A prefix that ends within a segment may leave `..` of it.
+            if normalized(target.path()).is_some_and(|path| has_dot_segment(&path)) {
+                return None;
+            }
+            prefix = Some(stripped.parse().ok()?);
         }
         match prefix {
             Some(prefix) => request.headers_mut().insert(PREFIX, prefix),

@@ -2,15 +2,13 @@
 
 use std::net::{IpAddr, SocketAddr};
 
-use http::header::{
-    CONNECTION, CONTENT_LENGTH, COOKIE, EXPECT, HOST, TE, TRANSFER_ENCODING, UPGRADE,
-};
+use http::header::{CONNECTION, CONTENT_LENGTH, COOKIE, HOST, TE, TRANSFER_ENCODING, UPGRADE};
 use http::{HeaderMap, HeaderName, HeaderValue};
 use ipnet::IpNet;
 
 const FOR: HeaderName = HeaderName::from_static("x-forwarded-for");
 const PROTO: HeaderName = HeaderName::from_static("x-forwarded-proto");
-const FORWARDED_HOST: HeaderName = HeaderName::from_static("x-forwarded-host");
+pub(crate) const FORWARDED_HOST: HeaderName = HeaderName::from_static("x-forwarded-host");
 const PORT: HeaderName = HeaderName::from_static("x-forwarded-port");
 const REAL_IP: HeaderName = HeaderName::from_static("x-real-ip");
 pub(crate) const PREFIX: HeaderName = HeaderName::from_static("x-forwarded-prefix");
@@ -38,7 +36,10 @@ fn text_of(address: Option<IpAddr>) -> HeaderValue {
 }
 
 /// The items of a header that is a list. One that is not text is empty.
-fn items(headers: &HeaderMap, name: HeaderName) -> impl DoubleEndedIterator<Item = &str> {
+pub(crate) fn items(
+    headers: &HeaderMap,
+    name: HeaderName,
+) -> impl DoubleEndedIterator<Item = &str> {
     let items = headers
         .get_all(name)
         .into_iter()
@@ -92,9 +93,7 @@ impl Peer {
         let takes_trailers = items(headers, TE).any(|it| it == "trailers");
         remove_hop_by_hop(headers);
         remove_if(headers, |name| {
-            name == EXPECT
-                || name == "proxy"
-                || is_forwarding(name) && (!origin.is_relayed || name.contains('_'))
+            name == "proxy" || is_forwarding(name) && (!origin.is_relayed || name.contains('_'))
         });
         if takes_trailers {
             headers.insert(TE, HeaderValue::from_static("trailers"));
@@ -134,6 +133,14 @@ fn is_forwarding(name: &str) -> bool {
         return is_forwarding(&name.replace('_', "-"));
     }
     name.starts_with("x-forwarded-") || matches!(name, "forwarded" | "x-real-ip")
+}
+
+/// Removes a header whose name is given in lower case, also where `_` stands for `-`.
+pub(crate) fn remove_spellings(headers: &mut HeaderMap, name: &str) {
+    let plain = |byte: u8| if byte == b'_' { b'-' } else { byte };
+    remove_if(headers, |other| {
+        other.bytes().map(plain).eq(name.bytes().map(plain))
+    });
 }
 
 fn remove_if(headers: &mut HeaderMap, is_unwanted: impl Fn(&str) -> bool) {

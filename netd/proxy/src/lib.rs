@@ -1,17 +1,25 @@
 //! The reverse proxy for routes. It runs in a process of its own, and gets its table from the node's daemon.
 //!
 //! `server` accepts connections, `request` decides what a request gets, and `forward` sends it to a `backend`.
-//! `control` changes the `table`.
+//! The response leaves through `outgoing`. `control` changes the `table`.
 
+mod access_log;
 mod auth;
 mod backend;
 mod body;
+mod compress;
 mod context;
 mod control;
 mod forward;
+mod forward_auth;
 mod headers;
 mod metrics;
+mod options;
+mod outgoing;
+mod password;
+mod path;
 mod process;
+mod proxy_protocol;
 mod request;
 mod sample;
 mod server;

@@ -17,6 +17,7 @@ use socket2::{Domain, Socket, Type};
 use tokio::runtime::{Builder, Handle};
 use tokio::signal::unix::{SignalKind, signal};
 
+use crate::access_log::COLLECT_INTERVAL;
 use crate::context::Config;
 use crate::control::Proxy;
 use crate::server::ACCEPT_RETRY;
@@ -128,6 +129,8 @@ fn confine(directory: &Path) -> io::Result<UnixListener> {
 async fn serve(mut proxy: Proxy, control: tokio::net::UnixListener) -> io::Result<()> {
     let mut terminate = signal(SignalKind::terminate())?;
     let mut ticks = tokio::time::interval(Duration::from_secs(1));
+    let mut collections = tokio::time::interval(COLLECT_INTERVAL);
+    collections.set_missed_tick_behavior(tokio::time::MissedTickBehavior::Skip);
     let mut stopped = None;
     writeln!(io::stdout(), "{READY}")?;
     loop {
@@ -138,6 +141,7 @@ async fn serve(mut proxy: Proxy, control: tokio::net::UnixListener) -> io::Resul
                 Err(_) => tokio::time::sleep(ACCEPT_RETRY).await,
             },
             _ = terminate.recv() => proxy.stop().await,
+            _ = collections.tick(), if proxy.logs_requests() => proxy.collect_log(),
             _ = ticks.tick() => {
                 proxy.tick();
                 if matches!(fs::exists(SOCKET), Ok(false)) {

@@ -5,16 +5,22 @@ use std::time::Instant;
 
 use http::header::{AUTHORIZATION, CONNECTION, HOST, LOCATION, UPGRADE, WWW_AUTHENTICATE};
 use http::uri::Authority;
-use http::{HeaderValue, Method, Request, Response, StatusCode, Uri};
+use http::{HeaderName, HeaderValue, Method, Request, Response, StatusCode, Uri};
 use hyper::body::Incoming;
 
-use crate::body::{Activity, ResponseBody, respond};
+use crate::access_log::Pending;
+use crate::body::{Activity, Cause, ResponseBody, respond};
 use crate::context::Context;
 use crate::forward::forward;
+use crate::forward_auth;
 use crate::headers::{self, Origin, Peer};
-use crate::table::Entry;
+use crate::options::{self, Asked};
+use crate::outgoing::Outgoing;
+use crate::path::{has_dot_segment, normalized};
+use crate::table::{Entry, Table};
 
 const CHALLENGES: &str = "/.well-known/acme-challenge/";
+const NO_ROUTE: &str = "no route for this host and path\n";
 
 /// A client's connection.
 pub(crate) struct Client {
@@ -32,27 +38,49 @@ struct Match {
 }
 
 impl Client {
-    pub async fn handle(&self, request: Request<Incoming>) -> Response<ResponseBody> {
+    pub async fn handle(&self, request: Request<Incoming>) -> Response<Outgoing> {
         let (_waiting, start) = (self.activity.wait(), Instant::now());
         let is_head = request.method() == Method::HEAD;
-        let mut response = match self.find(&request) {
-            Ok(found) => {
-                let response = self.serve(request, &found).await;
-                found
-                    .entry
-                    .metrics
-                    .record(response.status(), start.elapsed());
-                response
-            }
-            Err((status, text)) => respond(status, text),
+        let (mut log, found) = {
+            let table = self.context.table.load();
+            let origin = self.peer.origin(request.headers(), &table.trusted);
+            let queue = table.access_log.as_ref();
+            let log = queue.map(|queue| Pending::start(queue, &request, origin.address));
+            (log, self.find(&table, &request, origin))
         };
-        if is_head && let ResponseBody::Own(text) = response.body_mut() {
-            *text = None;
+
+        let (mut response, encoder) = match found {
+            Ok(found) => {
+                let entry = &found.entry;
+                if let Some(log) = &mut log {
+                    log.note_route(entry);
+                }
+                let asked = Asked::of(&entry.route, &request, found.origin.is_secure);
+                let mut response = self.serve(request, &found).await;
+                entry.metrics.record(response.status(), start.elapsed());
+                let encoder = entry.prepared.finish(&entry.route, asked, &mut response);
+                (response, encoder)
+            }
+            Err((status, text)) => (respond(status, text), None),
+        };
+
+        if let Some(log) = &mut log {
+            log.note_response(&response);
         }
-        response
+        // The refusal of an authentication service is the response to a GET, and has a body too.
+        let has_own_body = matches!(response.body(), ResponseBody::Own(_));
+        if is_head && (has_own_body || response.extensions().get::<Cause>().is_some()) {
+            *response.body_mut() = ResponseBody::Own(None);
+        }
+        response.map(|body| Outgoing::new(body, encoder, log))
     }
 
-    fn find(&self, request: &Request<Incoming>) -> Result<Match, (StatusCode, String)> {
+    fn find(
+        &self,
+        table: &Table,
+        request: &Request<Incoming>,
+        origin: Origin,
+    ) -> Result<Match, (StatusCode, String)> {
         let bad = |text: &str| (StatusCode::BAD_REQUEST, format!("{text}\n"));
         if self.is_excess {
             return Err((
@@ -60,7 +88,7 @@ impl Client {
                 "too many connections\n".to_owned(),
             ));
         }
-        let (table, path) = (self.context.table.load(), request.uri().path());
+        let path = request.uri().path();
         if let Some(response) = path
             .strip_prefix(CHALLENGES)
             .and_then(|it| table.challenges.get(it))
@@ -70,20 +98,22 @@ impl Client {
         if request.method() == Method::CONNECT || !path.starts_with('/') {
             return Err(bad("the request is not for a path"));
         }
+        // A load balancer checks a node by its address, or names no host at all.
+        let unrouted = |refusal| {
+            if path == table.health_path {
+                return (StatusCode::OK, "ok\n".to_owned());
+            }
+            refusal
+        };
         let authority =
-            authority(request).ok_or_else(|| bad("the request needs one valid host"))?;
+            authority(request).ok_or_else(|| unrouted(bad("the request needs one valid host")))?;
         let host = authority.host().trim_end_matches('.').to_ascii_lowercase();
-        let origin = self.peer.origin(request.headers(), &table.trusted);
         let find = |path| table.find(&host, path, origin.is_secure);
-        let entry = find(path).ok_or_else(|| {
-            (
-                StatusCode::NOT_FOUND,
-                "no route for this host and path\n".to_owned(),
-            )
-        })?;
+        let entry =
+            find(path).ok_or_else(|| unrouted((StatusCode::NOT_FOUND, NO_ROUTE.to_owned())))?;
         // A task might read the path as one that another route restricts.
         if let Some(normal) = &normalized(path)
-            && (normal.split('/').any(|it| matches!(it, "." | ".."))
+            && (has_dot_segment(normal)
                 || table
                     .find(&host, normal, origin.is_secure)
                     .is_none_or(|it| !Arc::ptr_eq(it, entry)))
@@ -113,6 +143,9 @@ impl Client {
                 request.uri(),
             );
         }
+        if let Some(response) = own_response(&request, found) {
+            return response;
+        }
         let Ok(permit) = self.context.requests.clone().try_acquire_owned() else {
             let (status, cause) = (StatusCode::SERVICE_UNAVAILABLE, "too many requests");
             found.entry.metrics.note_failure(status, cause.to_owned());
@@ -121,19 +154,60 @@ impl Client {
         if self.rewrite(&mut request, found).is_none() {
             return respond(StatusCode::BAD_REQUEST, "the URL is invalid\n");
         }
-        if let Some(users) = &found.entry.users {
-            match Box::pin(users.check(request.headers_mut().remove(AUTHORIZATION))).await {
-                Ok(user) => drop(request.headers_mut().insert(headers::USER, user)),
-                Err(status) => {
+        let asks_client = found.entry.users.is_some() || route.options.forward_auth.is_some();
+        // Boxed, because most requests do not need this large future.
+        if asks_client
+            && let Err(refusal) = Box::pin(self.authenticate(&mut request, &found.entry)).await
+        {
+            return *refusal;
+        }
+        options::edit(request.headers_mut(), &route.options.request_headers);
+        forward(&self.context, &found.entry, request, &self.activity, permit).await
+    }
+
+    /// Puts the user's identity into the headers, or returns the refusal.
+    async fn authenticate(
+        &self,
+        request: &mut Request<Incoming>,
+        entry: &Entry,
+    ) -> Result<(), Box<Response<ResponseBody>>> {
+        let options = &entry.route.options;
+        if let Some(users) = &entry.users {
+            let headers = request.headers_mut();
+            let user = users
+                .check(headers.get(AUTHORIZATION).cloned())
+                .await
+                .map_err(|status| {
                     let mut response = respond(status, "not authenticated\n");
                     let challenge =
                         HeaderValue::from_static("Basic realm=\"restricted\", charset=\"UTF-8\"");
                     response.headers_mut().insert(WWW_AUTHENTICATE, challenge);
-                    return response;
-                }
+                    Box::new(response)
+                })?;
+            if !options.auth_keep_header {
+                headers.remove(AUTHORIZATION);
+            }
+            let named = options
+                .auth_user_header
+                .iter()
+                .filter_map(|name| name.parse::<HeaderName>().ok());
+            for name in named.chain([headers::USER]) {
+                headers::remove_spellings(headers, name.as_str());
+                headers.insert(name, user.clone());
             }
         }
-        forward(&self.context, &found.entry, request, &self.activity, permit).await
+
+        if let Some(auth) = &options.forward_auth {
+            let query = forward_auth::query(auth, request);
+            let permission =
+                forward_auth::check(&self.context, entry, query, &self.activity).await?;
+            forward_auth::copy_identity(
+                &options.forward_auth_headers,
+                &permission,
+                request.headers_mut(),
+            );
+        }
+        Ok(())
     }
 
     fn rewrite(&self, request: &mut Request<Incoming>, found: &Match) -> Option<()> {
@@ -154,6 +228,35 @@ impl Client {
     }
 }
 
+/// The response of a route whose options answer the request without a task.
+fn own_response(request: &Request<Incoming>, found: &Match) -> Option<Response<ResponseBody>> {
+    let Entry {
+        route, prepared, ..
+    } = &*found.entry;
+    if !route.options.redirects.is_empty() {
+        let scheme = if found.origin.is_secure {
+            "https"
+        } else {
+            "http"
+        };
+        // A pattern must match however the client spells the host.
+        let host = found
+            .authority
+            .host()
+            .trim_end_matches('.')
+            .to_ascii_lowercase();
+        let port = found.authority.port_u16().map(|port| format!(":{port}"));
+        let site = format!("{scheme}://{host}{}", port.unwrap_or_default());
+        if let Some(response) = prepared.redirect(route, &site, request) {
+            return Some(response);
+        }
+    }
+    if route.port == 0 {
+        return Some(respond(StatusCode::NOT_FOUND, NO_ROUTE));
+    }
+    options::preflight(route, request)
+}
+
 fn authority(request: &Request<Incoming>) -> Option<Authority> {
     let mut hosts = request.headers().get_all(HOST).iter();
     let authority = match (request.uri().authority(), hosts.next(), hosts.next()) {
@@ -162,24 +265,6 @@ fn authority(request: &Request<Incoming>) -> Option<Authority> {
         _ => return None,
     };
     (!authority.as_str().contains('@')).then_some(authority)
-}
-
-/// The path as a lenient server reads it: decoded, without empty segments and parameters. `None` if it is plain.
-fn normalized(path: &str) -> Option<String> {
-    if !path.contains(['%', '\\', ';']) && !path.contains("//") && !path.contains("/.") {
-        return None;
-    }
-    let mut normal = String::new();
-    for segment in percent_encoding::percent_decode_str(path)
-        .decode_utf8_lossy()
-        .split(['/', '\\'])
-    {
-        if !normal.ends_with('/') {
-            normal.push('/');
-        }
-        normal.extend(segment.split(';').next());
-    }
-    Some(normal)
 }
 
 fn redirect(authority: &Authority, https_port: u32, uri: &Uri) -> Response<ResponseBody> {

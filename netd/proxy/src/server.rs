@@ -2,6 +2,7 @@
 
 use std::convert::Infallible;
 use std::io;
+use std::net::IpAddr;
 use std::pin::{Pin, pin};
 use std::sync::Arc;
 use std::time::Duration;
@@ -20,6 +21,7 @@ use tokio_rustls::TlsAcceptor;
 
 use crate::context::{BUFFER_BYTES, Context};
 use crate::headers::Peer;
+use crate::proxy_protocol;
 use crate::request::Client;
 use crate::socket::configure;
 use crate::table::Resolver;
@@ -75,16 +77,11 @@ pub(crate) async fn accept(
         let Ok(permit) = permit.or_else(|_| excess.clone().try_acquire_owned()) else {
             continue;
         };
-        let client = Client {
-            context: context.clone(),
-            peer: Peer::new(address.ip(), tls.is_some()),
-            activity: Arc::default(),
-            is_excess,
-        };
+        let shared = context.clone();
         let connection = async move {
             tokio::select! {
                 // A failed connection concerns only its client.
-                _ = serve(Arc::new(client), stream, tls) => {}
+                _ = serve(shared, stream, address.ip(), tls, is_excess) => {}
                 () = sleep(HANDSHAKE_TIMEOUT), if is_excess => {}
             }
             drop(permit);
@@ -95,6 +92,22 @@ pub(crate) async fn accept(
             None => context.clients.spawn(connection),
         };
     }
+}
+
+/// Returns the client's address. A listed load balancer must send it: if that were optional, a client behind one that
+/// sends none could send its own.
+async fn source(context: &Context, stream: &mut TcpStream, peer: IpAddr) -> io::Result<IpAddr> {
+    let is_listed = context
+        .table
+        .load()
+        .proxy_protocol
+        .iter()
+        .any(|range| range.contains(&peer));
+    if !is_listed {
+        return Ok(peer);
+    }
+    let source = timeout(HANDSHAKE_TIMEOUT, proxy_protocol::read(stream)).await??;
+    Ok(source.unwrap_or(peer))
 }
 
 /// Returns the stream, and whether the client speaks HTTP/2.
@@ -113,13 +126,22 @@ async fn negotiate(
 }
 
 async fn serve(
-    client: Arc<Client>,
+    context: Arc<Context>,
     stream: std::net::TcpStream,
+    peer: IpAddr,
     tls: Option<TlsAcceptor>,
+    is_excess: bool,
 ) -> io::Result<()> {
-    let stream = TcpStream::from_std(stream)?;
-    let limit = client.context.config.client_timeout;
+    let mut stream = TcpStream::from_std(stream)?;
+    let limit = context.config.client_timeout;
     configure(&SockRef::from(&stream), limit)?;
+    let address = source(&context, &mut stream, peer.to_canonical()).await?;
+    let client = Arc::new(Client {
+        context,
+        peer: Peer::new(address, tls.is_some()),
+        activity: Arc::default(),
+        is_excess,
+    });
     let (stream, is_h2) = timeout(limit, Box::pin(negotiate(stream, tls))).await??;
     let (io, shared) = (TokioIo::new(stream), client.clone());
     let service = service_fn(move |request| {

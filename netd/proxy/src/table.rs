@@ -11,11 +11,13 @@ use rustls::pki_types::pem::PemObject;
 use rustls::pki_types::{CertificateDer, PrivateKeyDer};
 use rustls::server::{ClientHello, ResolvesServerCert};
 use rustls::sign::CertifiedKey;
-use skep_proto::route::Route;
+use skep_proto::route::{DEFAULT_CERTIFICATE, Route};
 
+use crate::access_log::Queue;
 use crate::auth::Users;
 use crate::backend::Balancer;
 use crate::metrics::RouteMetrics;
+use crate::options::Prepared;
 
 #[derive(Default)]
 pub(crate) struct Table {
@@ -24,10 +26,20 @@ pub(crate) struct Table {
     pub challenges: BTreeMap<String, String>,
     pub trusted: Vec<IpNet>,
     pub https_port: u32,
+    /// The peers that send a header of the PROXY protocol.
+    pub proxy_protocol: Vec<IpNet>,
+    pub health_path: String,
+    /// `None` while the access log is off.
+    pub access_log: Option<Arc<Queue>>,
 }
 
+#[derive(Default)]
 pub(crate) struct Entry {
+    pub url: String,
     pub route: Route,
+    pub prepared: Prepared,
+    /// The tasks that `forward-auth` names.
+    pub auth_service: Option<Box<Entry>>,
     pub service: String,
     pub users: Option<Users>,
     /// Shared with earlier versions of the entry, whose requests may be waiting.
@@ -37,6 +49,14 @@ pub(crate) struct Entry {
 
 fn wildcard(host: &str) -> Option<String> {
     Some(format!("*.{}", host.split_once('.')?.1))
+}
+
+impl Entry {
+    /// The backends to which it sends requests, with those for authentication.
+    pub fn balancers(&self) -> impl Iterator<Item = &Arc<Balancer>> {
+        let auth = self.auth_service.iter().map(|service| &service.balancer);
+        auth.chain([&self.balancer])
+    }
 }
 
 impl Table {
@@ -92,9 +112,13 @@ impl fmt::Debug for Resolver {
 
 impl ResolvesServerCert for Resolver {
     fn resolve(&self, hello: ClientHello<'_>) -> Option<Arc<CertifiedKey>> {
-        let (table, host) = (self.0.load(), hello.server_name()?.trim_end_matches('.'));
+        let table = self.0.load();
         let all = &table.certificates;
-        let found = all.get(host).or_else(|| all.get(&wildcard(host)?))?;
+        let own = hello.server_name().and_then(|host| {
+            let host = host.trim_end_matches('.');
+            all.get(host).or_else(|| all.get(&wildcard(host)?))
+        });
+        let found = own.or_else(|| all.get(DEFAULT_CERTIFICATE))?;
         found.parsed.get_or_init(|| found.parse()).clone()
     }
 }

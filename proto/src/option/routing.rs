@@ -15,12 +15,13 @@ pub const ROUTE: ServiceOption = ServiceOption {
     key: "routes",
     value_name: "URL,port=PORT",
     values: &[],
-    validate: |it| Route::list(it).map(drop),
+    validate: check_routes,
     is_list: true,
     feature: ClusterFeature::Routes,
     heading: "Networking",
     help: "Serve the service at a URL, such as https://shop.example.com,port=8000. Further options: strip, auth=SECRET, \
-           allow=RANGE, tls=acme|internal, cert=SECRET, key=SECRET, protocol=h2c, wait=DURATION",
+           allow=RANGE, tls=acme|internal, cert=SECRET, key=SECRET, protocol=h2c, wait=DURATION, compress, hsts, \
+           redirect=URL, request-header=HEADER, response-header=HEADER, forward-auth=URL",
 };
 
 pub(super) const DRAIN: ServiceOption = ServiceOption {
@@ -54,6 +55,29 @@ pub(super) const MIN_REQUESTS: ServiceOption = ServiceOption {
     help: "Requests that the new tasks must have had before their error rate counts [default: 20]",
     ..MAX_ERROR_RATE
 };
+
+fn check_routes(text: &str) -> Result<(), String> {
+    let routes = Route::list(text)?;
+    match routes.iter().find(|route| !route.options.users.is_empty()) {
+        Some(route) => Err(format!(
+            "{}: labels are public, so put the users into a secret and name it with auth=SECRET",
+            route.url()
+        )),
+        None => Ok(()),
+    }
+}
+
+/// The feature that a value of [`ROUTE`] needs.
+pub(super) fn feature_of(text: &str) -> ClusterFeature {
+    // An older manager cannot read quotes either.
+    let is_extended = text.contains('"')
+        || Route::list(text).is_ok_and(|routes| routes.iter().any(Route::is_extended));
+    if is_extended {
+        ClusterFeature::RouteOptions
+    } else {
+        ROUTE.feature
+    }
+}
 
 fn count(text: &str) -> Result<u64, String> {
     let number = text.parse().ok().filter(|it| *it > 0);

@@ -369,7 +369,7 @@ fn routes_of(service: &Node) -> Vec<Route> {
         return Vec::new();
     };
     let items = node.as_list().unwrap_or(std::slice::from_ref(node)).iter();
-    let lists = items.filter_map(|it| Route::list(it.as_text()?).ok());
+    let lists = items.filter_map(|it| Route::list(&super::route::route_text(it).ok()?).ok());
     lists.flatten().collect()
 }
 

@@ -54,6 +54,11 @@ impl<'a> Fields<'a> {
         ComposeError::new(at, format!("{}: {reason}", self.path_of(key)))
     }
 
+    /// Returns the error for one item of a list.
+    pub fn wrong_item(&self, key: &str, item: &Node, reason: String) -> ComposeError {
+        ComposeError::new(&item.at, format!("{}: {reason}", self.path_of(key)))
+    }
+
     /// Adds a warning about the value of a key.
     pub fn warn(&self, key: &str, reason: impl std::fmt::Display) {
         let warning = self.wrong_at(key, reason).to_string();

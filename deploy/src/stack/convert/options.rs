@@ -8,10 +8,12 @@ use skep_proto::route::Route;
 use skep_proto::spec::ServiceSpec;
 
 use super::fields::Fields;
+use crate::stack::compose::route_text;
+use crate::stack::compose::tree::Node;
 use crate::stack::desired::DesiredService;
 use crate::stack::location::ComposeError;
 
-/// Sets the labels. `full_name` gives the name in the cluster of a service that an affinity rule names.
+/// Sets the labels. `full_name` gives the name in the cluster of a service that an affinity rule or a route names.
 /// `secrets` has the names in the cluster of the stack's secrets.
 pub(super) fn apply(
     fields: &Fields<'_>,
@@ -31,7 +33,7 @@ pub(super) fn apply(
         let items = items(fields, option, |text| match text {
             _ if text.eq_ignore_ascii_case(option::AUTO) => Ok(None),
             _ if option.label == AFFINITY.label => rules(text).map(Some),
-            _ if option.label == option::ROUTE.label => routes(text, secrets).map(Some),
+            _ if option.label == option::ROUTE.label => routes(text, secrets, &full_name).map(Some),
             _ if option.values.is_empty() => Ok(Some(text.trim().to_owned())),
             _ => Ok(Some(text.to_lowercase())),
         })?;
@@ -46,13 +48,23 @@ pub(super) fn apply(
     Ok(())
 }
 
-fn routes(text: &str, secrets: &BTreeMap<String, String>) -> Result<String, String> {
+fn routes(
+    text: &str,
+    secrets: &BTreeMap<String, String>,
+    full_name: &dyn Fn(&str) -> Result<String, String>,
+) -> Result<String, String> {
     let mut routes = Route::list(text)?;
     for name in routes.iter_mut().flat_map(Route::secrets_mut) {
         let full = secrets
             .get(name)
             .ok_or_else(|| format!("the secret {name:?} is not among the top-level secrets"))?;
         name.clone_from(full);
+    }
+    for auth in routes
+        .iter_mut()
+        .filter_map(|route| route.options.forward_auth.as_mut())
+    {
+        auth.service = full_name(&auth.service)?;
     }
     Ok(Vec::from_iter(routes.iter().map(Route::to_string)).join(SEPARATOR))
 }
@@ -85,6 +97,17 @@ fn items(
     option: &ServiceOption,
     read: impl Fn(&str) -> Result<Option<String>, String>,
 ) -> Result<Vec<String>, ComposeError> {
+    if let Some(list) = fields.get(option.key).and_then(Node::as_list)
+        && option.label == option::ROUTE.label
+        && list.iter().any(|item| item.as_map().is_some())
+    {
+        let mut items = Vec::new();
+        for node in list {
+            let item = route_text(node).and_then(|text| read(&text));
+            items.extend(item.map_err(|why| fields.wrong_item(option.key, node, why))?);
+        }
+        return Ok(items);
+    }
     if option.is_list
         && fields
             .get(option.key)

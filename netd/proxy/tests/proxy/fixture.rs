@@ -31,6 +31,8 @@ pub struct Fixture {
     /// What the next change has besides its route.
     pub next: v2::ProxyTable,
     pub users: String,
+    /// The task of the authentication service of the next routes.
+    pub auth_task: Option<SocketAddr>,
     /// Changes each backend of the next routes.
     pub edit_backend: Box<dyn Fn(&mut v2::ProxyBackend)>,
 }
@@ -49,6 +51,7 @@ impl Fixture {
             https,
             next: message!(v2::ProxyTable { https_port: 8443 }),
             users: String::new(),
+            auth_task: None,
             edit_backend: Box::new(|_| {}),
         }
     }
@@ -73,6 +76,12 @@ impl Fixture {
             service: "web".into(),
             backends: backends.collect(),
             users: self.users.clone().into(),
+            auth_backends: Vec::from_iter(self.auth_task.map(|task| {
+                message!(v2::ProxyBackend {
+                    task: task.to_string(),
+                    address: task.to_string()
+                })
+            })),
             expects_backends: true
         });
         self.next.routes = [(url, route)].into();

@@ -2,9 +2,12 @@
 
 #![expect(clippy::unwrap_used, reason = "a test ends where its setup fails")]
 
+mod access_log;
 mod failover;
 mod fixture;
 mod limits;
+mod load_balancers;
+mod options;
 mod protocols;
 mod routing;
 mod updates;

@@ -1,0 +1,84 @@
+//! Tests of the options of routes.
+
+use super::*;
+use crate::option::ROUTE;
+
+#[test]
+fn options_survive_their_text_form() {
+    for options in [
+        r#"response-header="Content-Security-Policy: default-src 'self'; img-src a, b""#,
+        r#"request-header="X-Quote: say ""hi""",request-header=Cookie:"#,
+        "response-header=X-City: Zürich",
+        "hsts=180d,hsts-subdomains,hsts-preload",
+        r#"redirect="^https://a\.test/(.{1,3})$ /$1",permanent-redirect=https://b.test"#,
+        "forward-auth=http://auth:9091?rd=https://a.test/,forward-auth-header=Remote-User",
+        "auth=staff,auth-keep-header,auth-user-header=X-User",
+        "compress,compress-except=text/html,strip-prefix=/a,exact",
+        r#"cors-origin=*,cors-methods="GET,PUT",cors-headers=x-a,cors-max-age=1h"#,
+    ] {
+        let text = format!("https://a.test,port=1,{options};http://b.test,port=2");
+        let routes = Route::list(&text).unwrap();
+        assert_eq!(routes.len(), 2, "{options}");
+        assert!(routes[0].is_extended() && !routes[1].is_extended());
+        assert_eq!(routes[0].to_string().parse().as_ref(), Ok(&routes[0]));
+    }
+}
+
+#[test]
+fn invalid_options_are_refused_with_their_reason() {
+    for (options, reason) in [
+        ("response-header=X-A: b\r\nX-C: d", "line break"),
+        ("response-header=X-A: b; c", "does not start with"),
+        ("response-header=X-A: b, c", "double quotes"),
+        (r#"response-header="X-A: b"#, "double quotes"),
+        (
+            "request-header=Transfer-Encoding: chunked",
+            "only the proxy",
+        ),
+        ("request-header=Host:", "needs its Host"),
+        ("request-header=X-A", "NAME:VALUE"),
+        ("hsts-preload", "need hsts"),
+        ("redirect=example.com", "expected a URL"),
+        ("redirect=( /a", "regular expression"),
+        ("redirect=/a,redirect=/b", "must be the last"),
+        ("forward-auth=https://auth.example.com", "this cluster"),
+        ("forward-auth=http://10.0.0.1", "this cluster"),
+        ("forward-auth=http://auth:99999", "this cluster"),
+        ("forward-auth-header=X-User", "needs forward-auth"),
+        ("auth-user=ann:plain", "hash of htpasswd"),
+        (
+            "auth-user=ann:{SHA}W6ph5Mm5Pz8GgiULbPgzG37mj9g=",
+            "labels are public",
+        ),
+    ] {
+        let error = ROUTE.check(&format!("https://a.test,port=1,{options}"));
+        assert!(
+            error.as_ref().is_err_and(|it| it.contains(reason)),
+            "{options}: {error:?}"
+        );
+    }
+}
+
+#[test]
+fn only_a_redirect_needs_no_port() {
+    assert!(
+        "http://a.test,redirect=https://b.test"
+            .parse::<Route>()
+            .is_ok()
+    );
+    assert!(
+        "http://a.test,port=x,redirect=https://b.test"
+            .parse::<Route>()
+            .is_err()
+    );
+    assert!("http://a.test,compress".parse::<Route>().is_err());
+}
+
+#[test]
+fn an_exact_route_matches_one_path() {
+    for (url, path) in [("", "/"), ("/a", "/a"), ("/a/", "/a/")] {
+        let route: Route = format!("http://a.test{url},port=1,exact").parse().unwrap();
+        let paths = ["/", "/a", "/a/", "/a/b", "/ab"].into_iter();
+        assert_eq!(Vec::from_iter(paths.filter(|it| route.matches(it))), [path]);
+    }
+}
