@@ -44,7 +44,9 @@ pub(super) fn leave_out(state: &State, service: &Service, spec: &mut ServiceSpec
 /// Returns the items of a list label, if the rollback changes it.
 fn changed_items(label: &str, now: &ServiceSpec, spec: &ServiceSpec) -> Option<Vec<String>> {
     let text = spec.labels.get(label)?;
-    let items = text.split(SEPARATOR).map(str::to_owned);
+    let items = skep_proto::route::split_list(text)
+        .into_iter()
+        .map(str::to_owned);
     (now.labels.get(label) != Some(text)).then(|| items.collect())
 }
 
