@@ -3,9 +3,12 @@
 pub(crate) mod calls;
 pub mod certificates;
 mod decide;
+pub(crate) mod migration;
 pub(crate) mod pem;
 mod readiness;
 
+pub(crate) use crate::plan::routes::proxies::{outdated_proxies, proxy_nodes};
+pub(crate) use crate::plan::routes::sites::withdrawal_warnings;
 pub use crate::plan::routes::{
     Backend, ProxyReport, ProxyReports, Served, backends, sampled_tasks, served,
 };

@@ -1,5 +1,6 @@
 //! The `Routing` gRPC service.
 
+mod access_log;
 pub(super) mod secrets;
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -8,6 +9,7 @@ use std::time::Duration;
 use skep_proto::level::ClusterFeature;
 use skep_proto::message;
 use skep_proto::rollout::{self, Outcome, OutcomeState, RequestKind, Until};
+use skep_proto::route::Route;
 use skep_proto::service::Service;
 use skep_proto::time::ClusterTime;
 use skep_proto::wire::v2::routing_server::Routing;
@@ -16,7 +18,7 @@ use tonic::{Request, Response, Status};
 
 use super::{Control, retry_on_conflict};
 use crate::raft_store::wall_time;
-use crate::routes::{self, Backends, Served, Settings, certificates, pem};
+use crate::routes::{self, Backends, Served, Settings, certificates, migration, pem};
 use crate::rpc::errors;
 use crate::state::{Answer, Operation, State};
 
@@ -60,6 +62,7 @@ impl Routing for Control {
                 failure: reports
                     .last_failure(&state, &route.url())
                     .unwrap_or_default(),
+                needs: needs(&state, &served, service, route),
             })
         });
         let mut routes = Vec::from_iter(entries);
@@ -70,7 +73,7 @@ impl Routing for Control {
         Ok(Response::new(message!(v2::ListRoutesResponse {
             routes,
             warnings: self.route_warnings(&state, &served),
-            settings: state.route_settings().texts.clone(),
+            settings: state.route_settings().shown(),
             internal_ca: root.map_or("", |(certificate, _)| certificate).to_owned(),
         })))
     }
@@ -94,6 +97,13 @@ impl Routing for Control {
             let new = Settings::clone(old)
                 .with(&message.settings)
                 .map_err(Status::invalid_argument)?;
+            if new.are_extended() {
+                let level = state.cluster().map_or(0, |cluster| cluster.feature_level);
+                ClusterFeature::RouteOptions
+                    .require(level)
+                    .map_err(Status::failed_precondition)?;
+            }
+            secrets::check_settings(state, &new).map_err(Status::invalid_argument)?;
             let listens = new.reads_traefik() || state.routed().any(|(_, it)| !it.is_empty());
             if listens {
                 routes::check_ports(state, &new, "").map_err(Status::failed_precondition)?;
@@ -102,6 +112,36 @@ impl Routing for Control {
         };
         retry_on_conflict(|| self.change_routes(&message.request, &change)).await?;
         Ok(Response::new(Default::default()))
+    }
+
+    async fn plan_migration(
+        &self,
+        request: Request<v2::PlanMigrationRequest>,
+    ) -> RpcResult<v2::PlanMigrationResponse> {
+        let state = self.read().await?;
+        let plan = migration::plan(&state, &request.get_ref().settings)
+            .map_err(Status::invalid_argument)?;
+        let sites = plan.sites.into_iter().map(|site| {
+            message!(v2::PlannedSite {
+                url: site.url,
+                service: site.service,
+                obstacle: site.obstacle,
+            })
+        });
+        Ok(Response::new(message!(v2::PlanMigrationResponse {
+            sites: sites.collect(),
+            warnings: plan.warnings,
+        })))
+    }
+
+    async fn read_access_logs(
+        &self,
+        request: Request<v2::ReadAccessLogsRequest>,
+    ) -> RpcResult<v2::ReadAccessLogsResponse> {
+        let state = self.read().await?;
+        access_log::read(&state, &self.nodes, request.into_inner())
+            .await
+            .map(Response::new)
     }
 
     async fn renew_certificate(
@@ -126,6 +166,20 @@ impl Routing for Control {
         retry_on_conflict(|| self.change_routes(&request.get_ref().request, &change)).await?;
         Ok(Response::new(Default::default()))
     }
+}
+
+/// The other services without which a route is not served.
+fn needs(state: &State, served: &Served, service: &Service, route: &Route) -> Vec<String> {
+    let auth = route
+        .options
+        .forward_auth
+        .as_ref()
+        .and_then(|auth| served.auth_service(state, auth).ok());
+    let definers = served.needs.get(&service.spec.name).into_iter().flatten();
+    definers
+        .chain(auth.map(|auth| &auth.spec.name))
+        .cloned()
+        .collect()
 }
 
 impl Control {
@@ -158,6 +212,13 @@ impl Control {
                 .routed()
                 .flat_map(|(it, _)| routes::warnings(state, it)),
         );
+        warnings.extend(
+            served
+                .routes
+                .iter()
+                .filter_map(|(_, route)| served.auth_warning(state, route)),
+        );
+        warnings.extend(routes::outdated_proxies(state, served));
         warnings.extend(certificates::from_other_directories(state, served));
         if !served.routes.is_empty() {
             let reports = self.live.proxies().reports();

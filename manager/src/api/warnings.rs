@@ -34,6 +34,7 @@ pub(super) fn of_new(state: &State, spec: &ServiceSpec) -> Vec<String> {
     warnings.extend(of_spec(state, &service));
     warnings.extend(volumes::left_behind(state, &service));
     warnings.extend(crate::routes::warnings(state, &service));
+    warnings.extend(crate::routes::withdrawal_warnings(state, spec, None));
     warnings.extend(of_hosts(state));
     warnings
 }
@@ -94,6 +95,11 @@ pub(super) fn of_change(state: &State, old: &Service, new: &Service) -> Vec<Stri
     warnings.extend(volumes::left_behind(state, new));
     warnings.extend(volumes::bind_mount_forgotten(state, old, new));
     warnings.extend(crate::routes::warnings(state, new));
+    warnings.extend(crate::routes::withdrawal_warnings(
+        state,
+        &new.spec,
+        Some(&old.spec),
+    ));
     if replaces {
         warnings.extend(revoked(state, old, &new.spec));
     }

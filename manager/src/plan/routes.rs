@@ -1,25 +1,29 @@
 //! Decides which routes are served, by which nodes and with which tasks. Pure.
 
 pub(crate) mod proxies;
-mod traefik;
+pub(crate) mod sites;
+pub(crate) mod traefik;
 pub(crate) mod trial;
 pub(crate) mod validate;
 mod versions;
 
+use std::collections::{BTreeMap, BTreeSet};
 use std::net::{Ipv4Addr, SocketAddrV4};
 use std::sync::Arc;
 
 use skep_proto::ids::{ServiceId, TaskId};
-use skep_proto::route::Route;
+use skep_proto::route::{ForwardAuth, Route};
 use skep_proto::service::Service;
 use skep_proto::spec::ServiceSpec;
 use skep_proto::task::{Task, TaskState};
 use skep_proto::view::EndpointState;
 
 use crate::state::State;
-use crate::state::routes::{collide, labelled};
+use crate::state::routes::labelled;
 pub use proxies::{ProxyReport, ProxyReports};
 pub(crate) use proxies::{is_routed, runs_proxy};
+use sites::Sites;
+use traefik::{Reader, Reading};
 pub use trial::sampled_tasks;
 pub(crate) use validate::{check_ports, check_service, warnings};
 use versions::Versions;
@@ -34,6 +38,10 @@ pub struct Served {
     pub refused: Vec<(Arc<Service>, String)>,
     /// The services whose earlier version has a part in `routes`, until their update finishes.
     pub(crate) unfinished: Vec<ServiceId>,
+    /// The URLs that a router with a higher priority hides.
+    pub(crate) hidden: BTreeSet<String>,
+    /// The services that define the middlewares of a service, by name.
+    pub(crate) needs: BTreeMap<String, BTreeSet<String>>,
 }
 
 /// A task that gets the requests of a route.
@@ -49,40 +57,98 @@ pub struct Backend {
     pub(crate) strip: bool,
 }
 
+fn read_traefik(state: &State, spec: &ServiceSpec) -> Reading {
+    Reader::new(state, state.route_settings(), Some(spec)).read(spec)
+}
+
 /// The routes that a spec asks for, in either way.
 pub(crate) fn requested(state: &State, spec: &ServiceSpec) -> Vec<Route> {
-    [labelled(spec), traefik::read(state, spec).routes].concat()
+    let mut routes = labelled(spec);
+    routes.extend(
+        read_traefik(state, spec)
+            .routes
+            .into_iter()
+            .map(|ranked| ranked.route),
+    );
+    routes
 }
 
 /// Returns the routes to serve. Traefik's labels give way to `--route`, and to those of an older service.
 pub fn served(state: &State) -> Served {
-    let (mut served, mut others) = (Served::default(), Vec::new());
-    for (service, routes) in state.routed() {
-        served
-            .routes
-            .extend(routes.iter().map(|it| (service.clone(), it.clone())));
-        others.extend(routes.is_empty().then_some(service));
-    }
-    others.sort_by_key(|it| (it.created, it.id));
-    for service in others {
-        let mut read = traefik::read(state, &service.spec);
-        let is_rival = |other| read.routes.iter().any(|it| collide(it, other));
-        if let Some((owner, route)) = served.routes.iter().find(|(_, it)| is_rival(it)) {
-            read = traefik::Reading::refused(&format!(
-                "{} belongs to service {}",
-                route.url(),
-                owner.spec.name
-            ));
-        }
-        served
-            .routes
-            .extend(read.routes.into_iter().map(|it| (service.clone(), it)));
-        served
-            .refused
-            .extend(read.warnings.into_iter().map(|it| (service.clone(), it)));
-    }
+    let mut served = Served::of(Sites::of(state, state.route_settings(), None));
     versions::keep_earlier_routes(state, &mut served);
     served
+}
+
+impl Served {
+    pub(crate) fn of(sites: Sites<'_>) -> Self {
+        let refused = sites.refused.iter().cloned().chain(sites.hidden_warnings());
+        let refused = refused
+            .filter_map(|(owner, why)| Some((owner.service?.clone(), why)))
+            .collect();
+        let routes = sites.routes.into_iter();
+        let needs = sites.needs.into_iter();
+        Self {
+            routes: routes
+                .filter_map(|(owner, route)| Some((owner.service?.clone(), route)))
+                .collect(),
+            refused,
+            unfinished: Vec::new(),
+            hidden: sites
+                .hidden
+                .iter()
+                .map(|(_, route, _)| route.url())
+                .collect(),
+            needs: needs
+                .map(|(name, needed)| (name.to_owned(), needed))
+                .collect(),
+        }
+    }
+
+    /// Finds the service that `forward-auth` names. It needs a route of its own: only then are the addresses of its tasks kept
+    /// from other programs until every proxy has dropped them.
+    pub(crate) fn auth_service<'a>(
+        &self,
+        state: &'a State,
+        auth: &ForwardAuth,
+    ) -> Result<&'a Arc<Service>, String> {
+        let name = auth.service.strip_prefix("tasks.").unwrap_or(&auth.service);
+        let has_alias = |service: &&Arc<Service>| {
+            let mut aliases = service
+                .spec
+                .task
+                .networks
+                .iter()
+                .flat_map(|used| &used.aliases);
+            service.removed.is_none() && aliases.any(|alias| alias == name)
+        };
+        let found = match state.service_named(name) {
+            Some(service) => vec![service],
+            None => state.services().filter(has_alias).collect(),
+        };
+        match found[..] {
+            [] => Err(format!("no service has the name or alias {name}")),
+            [service] if self.routes.iter().any(|(owner, _)| owner.id == service.id) => Ok(service),
+            [service] => Err(format!(
+                "service {} needs a route of its own",
+                service.spec.name
+            )),
+            _ => Err(format!(
+                "several services have the alias {name}; give the full name of one"
+            )),
+        }
+    }
+
+    /// Warns of a route whose authentication service is missing.
+    pub(crate) fn auth_warning(&self, state: &State, route: &Route) -> Option<String> {
+        let why = self
+            .auth_service(state, route.options.forward_auth.as_ref()?)
+            .err()?;
+        Some(format!(
+            "{} admits nobody: forward-auth: {why}",
+            route.url()
+        ))
+    }
 }
 
 /// Returns the backends of a route. During an update, a task is reached as its own version of the route says.
@@ -120,9 +186,22 @@ impl Backends {
         }
     }
 
+    /// All of them on one port, as an authentication service is asked.
+    pub(crate) fn on_port(&self, port: u16) -> impl Iterator<Item = Backend> {
+        self.tasks.iter().map(move |task| Backend {
+            task: task.id,
+            address: SocketAddrV4::new(task.address, port),
+            h2c: false,
+            strip: false,
+        })
+    }
+
     pub(crate) fn of_route<'a>(&'a self, route: &'a Route) -> impl Iterator<Item = Backend> + 'a {
         self.tasks.iter().filter_map(move |task| {
-            let own = self.versions.route_of(task.template, route)?;
+            let own = self
+                .versions
+                .route_of(task.template, route)
+                .filter(|own| own.port != 0)?;
             Some(Backend {
                 task: task.id,
                 address: SocketAddrV4::new(task.address, own.port),
@@ -141,14 +220,17 @@ fn ingress_address(state: &State, task: &Task) -> Option<Ipv4Addr> {
         .map(|it| it.address)
 }
 
-/// Warns of tasks that were started before the Traefik labels of their service were read.
-pub(crate) fn detached(state: &State, service: &Service) -> Option<String> {
+/// Whether a service has tasks that no proxy can reach.
+pub(crate) fn has_detached_tasks(state: &State, service: &Service) -> bool {
     let mut tasks = state
         .tasks_of(service.id)
         .filter(|it| it.template == service.template && it.desired == TaskState::Running);
-    let is_detached = tasks
-        .any(|it| it.status.state == TaskState::Running && ingress_address(state, it).is_none());
-    (is_detached && !requested(state, &service.spec).is_empty()).then(|| {
+    tasks.any(|it| it.status.state == TaskState::Running && ingress_address(state, it).is_none())
+}
+
+/// Warns of tasks that were started before the Traefik labels of their service were read.
+pub(crate) fn detached(state: &State, service: &Service) -> Option<String> {
+    (has_detached_tasks(state, service) && !requested(state, &service.spec).is_empty()).then(|| {
         format!("service {0} has tasks from before its routes, which get no requests; replace them with: skep service update --force {0}", service.spec.name)
     })
 }

@@ -45,6 +45,11 @@ pub(super) fn write(record: &RouteOperation) -> stored::RouteRecord {
                 retry_at: it.retry_at.millis(),
                 error: it.error.clone(),
                 orders: it.orders.iter().map(|it| it.millis()).collect(),
+                order_directories: it
+                    .order_directories
+                    .iter()
+                    .map(|(at, url)| (at.millis(), url.clone()))
+                    .collect(),
             };
             (&**host, it.version, Kind::Certificate(certificate))
         }
@@ -92,6 +97,11 @@ pub(super) fn read(
                 attempts: it.attempts,
                 retry_at: ClusterTime::from_millis(it.retry_at),
                 error: it.error,
+                order_directories: it
+                    .order_directories
+                    .into_iter()
+                    .map(|(at, url)| (ClusterTime::from_millis(at), url))
+                    .collect(),
                 orders: it
                     .orders
                     .into_iter()

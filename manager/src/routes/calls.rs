@@ -2,6 +2,7 @@
 
 mod acme;
 mod issue;
+mod orders;
 mod renewal;
 mod sync;
 mod table;
@@ -81,7 +82,7 @@ pub(crate) struct RouteCalls {
     desired: watch::Sender<Arc<sync::Desired>>,
     /// The responses to the open HTTP-01 challenges, by token.
     challenges: watch::Sender<BTreeMap<String, String>>,
-    /// Held while the ACME account is created.
+    /// Held while the ACME account is created, or an order is placed and stored.
     account: Mutex<()>,
     /// What the CA has said of each host's certificate.
     renewals: Mutex<BTreeMap<String, renewal::Schedule>>,

@@ -6,11 +6,13 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
+use skep_proto::level::ClusterFeature;
+use skep_proto::option::ROUTE;
 use skep_proto::route::Issuer;
 use skep_proto::time::{ClusterTime, WallTime};
 use skep_proto::unit::duration_text;
 
-use super::Served;
+use super::{Served, Settings, pem};
 use crate::state::{Certificate, Expiry, Issued, Operation, RouteOperation, State};
 
 /// The seconds after the first, second and later attempts. The first covers a leader that was lost during an order.
@@ -38,15 +40,31 @@ pub struct Order {
 
 /// Returns the certificates that routes need, by host.
 pub fn wanted(state: &State, served: &Served) -> BTreeMap<String, Order> {
-    let mut wanted = BTreeMap::new();
-    for (host, issuer) in served
-        .routes
-        .iter()
-        .filter_map(|(_, it)| Some((&it.host, it.tls.as_ref()?)))
-    {
+    wanted_with(state, state.route_settings(), served)
+}
+
+pub(super) fn wanted_with(
+    state: &State,
+    settings: &Settings,
+    served: &Served,
+) -> BTreeMap<String, Order> {
+    let (mut wanted, stored) = (
+        BTreeMap::new(),
+        StoredCertificates::of(state, settings, served),
+    );
+    for (service, route) in &served.routes {
+        let (host, Some(named)) = (&route.host, &route.tls) else {
+            continue;
+        };
+        // Traefik's labels cannot name a certificate.
+        let is_free = !service.spec.labels.contains_key(ROUTE.label);
+        let issuer = stored
+            .covering(state, host)
+            .filter(|_| is_free)
+            .unwrap_or(named);
         let version = |name: &String| state.secret_named(name).map_or(0, |(version, _)| version);
         let source = match issuer {
-            Issuer::Acme => state.route_settings().directory.clone(),
+            Issuer::Acme => settings.directory.clone(),
             Issuer::Secret(chain, key) => format!(
                 "secret {chain} {} {}",
                 version(chain),
@@ -61,6 +79,49 @@ pub fn wanted(state: &State, served: &Served) -> BTreeMap<String, Order> {
         });
     }
     wanted
+}
+
+/// The certificates in secrets that are for more than one host, by the names that they cover.
+struct StoredCertificates(BTreeMap<String, Issuer>);
+
+impl StoredCertificates {
+    fn of(state: &State, settings: &Settings, served: &Served) -> Self {
+        let mut by_name = BTreeMap::new();
+        let level = state.cluster().map_or(0, |cluster| cluster.feature_level);
+        if level < ClusterFeature::RouteOptions.level() {
+            return Self(by_name);
+        }
+        if let Some(secret) = settings.default_certificate()
+            && let Some((_, content)) = state.secret_named(secret)
+        {
+            let issuer = Issuer::Secret(secret.to_owned(), None);
+            by_name.extend(
+                pem::names(content.bytes())
+                    .into_iter()
+                    .map(|name| (name, issuer.clone())),
+            );
+        }
+        for (_, route) in served
+            .routes
+            .iter()
+            .filter(|(_, route)| route.host.starts_with("*."))
+        {
+            if let Some(issuer @ Issuer::Secret(..)) = &route.tls {
+                by_name.insert(route.host.clone(), issuer.clone());
+            }
+        }
+        Self(by_name)
+    }
+
+    /// A host that has a certificate from ACME keeps to that.
+    fn covering(&self, state: &State, host: &str) -> Option<&Issuer> {
+        let wildcard = || self.0.get(&format!("*.{}", host.split_once('.')?.1));
+        let issuer = self.0.get(host).or_else(wildcard)?;
+        let is_from_acme = state
+            .certificate(host)
+            .is_some_and(|record| record.source.starts_with("https://"));
+        (!is_from_acme).then_some(issuer)
+    }
 }
 
 /// Warns of the certificates that the present ACME directory has not issued.
@@ -130,7 +191,10 @@ fn allowed_at<'a>(
 
 /// Whether the CA's limit for the account allows another order.
 pub(super) fn account_may_order(state: &State, now: ClusterTime) -> bool {
-    let orders = state.certificates().flat_map(|(_, record)| &record.orders);
+    let directory = &state.route_settings().directory;
+    let orders = state
+        .certificates()
+        .flat_map(|(_, record)| record.orders_at(directory));
     state.route_settings().acme && allowed_at(orders, ACCOUNT_LIMIT) <= now
 }
 
@@ -208,8 +272,10 @@ impl Order {
         let own = state
             .certificate(&self.host)
             .into_iter()
-            .flat_map(|it| &it.orders);
-        let all = state.certificates().flat_map(|(_, it)| &it.orders);
+            .flat_map(|it| it.orders_at(&self.source));
+        let all = state
+            .certificates()
+            .flat_map(|(_, it)| it.orders_at(&self.source));
         let at = allowed_at(own, HOST_LIMIT).max(allowed_at(all, ACCOUNT_LIMIT));
         (at > now).then(|| {
             format!(
@@ -264,8 +330,15 @@ impl Order {
         record.error.clear();
         record.orders.retain(|at| now.since(*at) < ACCOUNT_LIMIT.1);
         record
-            .orders
-            .extend((self.issuer == Issuer::Acme).then_some(now));
+            .order_directories
+            .retain(|at, _| record.orders.contains(at));
+        if self.issuer == Issuer::Acme {
+            record.orders.push(now);
+            let level = state.cluster().map_or(0, |cluster| cluster.feature_level);
+            if level >= ClusterFeature::AcmeOrders.level() {
+                record.order_directories.insert(now, self.source.clone());
+            }
+        }
         Some(put(&self.host, record))
     }
 

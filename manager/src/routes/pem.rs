@@ -11,6 +11,7 @@ use rustls::pki_types::{CertificateDer, PrivateKeyDer};
 use rustls::sign::CertifiedKey;
 use skep_proto::channel::BACKDATED;
 use skep_proto::file::Content;
+use skep_proto::route::DEFAULT_CERTIFICATE;
 use skep_proto::time::WallTime;
 use x509_parser::extensions::GeneralName;
 
@@ -58,7 +59,39 @@ pub(crate) fn private_key(pem: &[u8]) -> Result<PrivateKeyDer<'static>, String> 
     PrivateKeyDer::from_pem_slice(normalized(pem).as_bytes()).map_err(|_| NO_KEY.to_owned())
 }
 
-/// Checks that `pem` has a current certificate for `host`, and its key.
+/// The host names of the first certificate, in lower case.
+pub(crate) fn names(pem: &[u8]) -> Vec<String> {
+    let chain = certificates(pem).unwrap_or_default();
+    let leaf = chain
+        .first()
+        .and_then(|der| x509_parser::parse_x509_certificate(der).ok());
+    let Some((_, leaf)) = leaf else {
+        return Vec::new();
+    };
+    let extension = leaf.subject_alternative_name().ok().flatten();
+    let mut names = Vec::new();
+    for name in extension.into_iter().flat_map(|it| &it.value.general_names) {
+        if let GeneralName::DNSName(name) = name {
+            names.push(name.to_ascii_lowercase());
+        }
+    }
+    names
+}
+
+/// Decodes the key for external account binding. CAs hand it out in base64url, and some with padding.
+pub(crate) fn account_key(file: &[u8]) -> Result<Vec<u8>, String> {
+    let text = String::from_utf8_lossy(file).replace('\u{feff}', "");
+    let text: String = text.split_whitespace().collect();
+    let text = text
+        .trim_end_matches('=')
+        .replace('+', "-")
+        .replace('/', "_");
+    let key = data_encoding::BASE64URL_NOPAD.decode(text.as_bytes()).ok();
+    key.filter(|key| !key.is_empty())
+        .ok_or_else(|| "it must hold only the CA's HMAC key, in base64url and in ASCII".to_owned())
+}
+
+/// Checks that `pem` has a current certificate for `host`, and its key. The default certificate may have any name.
 pub(crate) fn check(host: &str, pem: Content, wall: WallTime) -> Result<Issued, String> {
     if pem.bytes().len() > MAX_PEM_BYTES {
         return Err("the chain and the key are larger than 64 KiB".to_owned());
@@ -75,16 +108,8 @@ pub(crate) fn check(host: &str, pem: Content, wall: WallTime) -> Result<Issued, 
     let wildcard = host
         .split_once('.')
         .map(|(_, parent)| format!("*.{parent}"));
-    let covers = |name: &str| name == host || Some(name) == wildcard.as_deref();
-    let mut names = leaf
-        .subject_alternative_name()
-        .ok()
-        .flatten()
-        .into_iter()
-        .flat_map(|it| &it.value.general_names);
-    if !names
-        .any(|it| matches!(it, GeneralName::DNSName(name) if covers(&name.to_ascii_lowercase())))
-    {
+    let covers = |name: &String| name == host || Some(name) == wildcard.as_ref();
+    if host != DEFAULT_CERTIFICATE && !names(pem.bytes()).iter().any(covers) {
         return Err(format!(
             "the certificate has no subject alternative name for {host}"
         ));
@@ -149,6 +174,20 @@ pub(crate) fn sign(root: &Content, host: &str) -> Result<Content, rcgen::Error> 
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn an_account_key_is_read_as_people_save_it() {
+        for text in ["-_8", "-_8=\r\n", "\u{feff}+/8=", " -_\n8 "] {
+            assert_eq!(
+                account_key(text.as_bytes()),
+                Ok(vec![0xfb, 0xff]),
+                "{text:?}"
+            );
+        }
+        for text in ["", "key: -_8", "-\0_\0"] {
+            assert!(account_key(text.as_bytes()).is_err(), "{text:?}");
+        }
+    }
 
     #[test]
     fn a_joined_chain_is_served_whole_or_refused() {

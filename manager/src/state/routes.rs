@@ -59,9 +59,21 @@ pub struct Certificate {
     pub(crate) error: String,
     /// When the recent ACME orders started.
     pub orders: Vec<ClusterTime>,
+    /// The CA of each. An order without one counts for every CA.
+    pub(crate) order_directories: BTreeMap<ClusterTime, String>,
 }
 
 impl Certificate {
+    /// When the recent orders started that the CA of this directory has seen.
+    pub(crate) fn orders_at(&self, directory: &str) -> impl Iterator<Item = &ClusterTime> {
+        let orders = self.orders.iter();
+        orders.filter(move |at| {
+            self.order_directories
+                .get(*at)
+                .is_none_or(|own| own == directory)
+        })
+    }
+
     pub(crate) fn reset_backoff(&mut self) {
         (self.attempts, self.retry_at) = (0, ClusterTime::ZERO);
         self.error.clear();
@@ -276,6 +288,13 @@ impl State {
 
     /// Refuses to remove a secret that a route names.
     pub(super) fn check_unrouted(&self, secret: &str) -> Result<(), ApplyError> {
+        // No setting names a secret below feature level 8.
+        if self.route_settings().secrets().any(|name| name == secret) {
+            return Err(ApplyError::InUse {
+                object: format!("secret {secret:?}"),
+                user: "the route configuration".to_owned(),
+            });
+        }
         let user = self.routed().find(|(_, routes)| {
             routes
                 .iter()

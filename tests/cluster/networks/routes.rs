@@ -331,8 +331,14 @@ fn stacks_have_own_certificates_and_traefik_labels(cluster: &Cluster, root: &str
     ends(
         cluster,
         "service update --label-add traefik.http.routers.old.middlewares=auth app_old",
+        15,
+        "would withdraw https://old.test",
+    );
+    ends(
+        cluster,
+        "service update --label-add traefik.enable=false app_old",
         0,
-        "are not served",
+        "withdraws https://old.test",
     );
     cluster.until("the router is withdrawn", || {
         client.request("GET /").0 == 404

@@ -8,7 +8,7 @@ use skep_proto::route::{self, Issuer, Route};
 use skep_proto::service::Service;
 use tonic::Status;
 
-use super::pem;
+use super::{Settings, pem};
 use crate::raft_store::wall_time;
 use crate::state::State;
 
@@ -32,6 +32,13 @@ pub(in crate::api) fn check(
     content: &Content,
     changing: &[ServiceId],
 ) -> Result<(), Status> {
+    if file.id.kind() == FileKind::Secret {
+        check_setting(state.route_settings(), &file.spec.name, content).map_err(|why| {
+            Status::invalid_argument(format!(
+                "the route configuration cannot use the new content: {why}"
+            ))
+        })?;
+    }
     let mut routes = users(state, file).filter(|(it, _)| !changing.contains(&it.id));
     routes.try_for_each(|(_, route)| {
         check_route(route, &file.spec.name, content).map_err(|why| {
@@ -41,6 +48,33 @@ pub(in crate::api) fn check(
             ))
         })
     })
+}
+
+/// Checks the secrets that new settings name, and the present ones do not.
+pub(super) fn check_settings(state: &State, new: &Settings) -> Result<(), String> {
+    if new.secrets().eq(state.route_settings().secrets()) {
+        return Ok(());
+    }
+    for name in new.secrets() {
+        let (_, content) = state
+            .secret_named(name)
+            .ok_or_else(|| format!("the secret {name:?} does not exist"))?;
+        check_setting(new, name, content).map_err(|why| format!("secret {name}: {why}"))?;
+    }
+    Ok(())
+}
+
+fn check_setting(settings: &Settings, name: &str, content: &Content) -> Result<(), String> {
+    if settings.default_certificate() == Some(name) {
+        pem::check(route::DEFAULT_CERTIFICATE, content.clone(), wall_time())?;
+    }
+    if settings
+        .external_account()
+        .is_some_and(|(_, secret)| secret == name)
+    {
+        pem::account_key(content.bytes())?;
+    }
+    Ok(())
 }
 
 fn check_route(route: &Route, name: &str, content: &Content) -> Result<(), String> {

@@ -14,8 +14,8 @@ use skep_proto::spec::ServiceSpec;
 use skep_proto::task::Task;
 use skep_proto::time::ClusterTime;
 
-use super::ingress_address;
 use super::trial::TaskReport;
+use super::{Served, ingress_address};
 use crate::state::State;
 
 /// How long the address of a task is kept from reuse for a proxy that does not confirm its removal.
@@ -26,7 +26,7 @@ pub(super) const MIN_WAIT: Duration = Duration::from_secs(10);
 const STARVED_DRAIN: Duration = Duration::from_secs(10);
 /// The same if only streams are left, which may never end.
 const STARVED_STREAM_DRAIN: Duration = Duration::from_secs(2);
-/// Some programs listen only on loopback, or on the address of their host name, which may be on another network.
+/// Some programs listen only on loopback.
 pub(super) const LISTEN_ADVICE: &str = "the program must listen there on all addresses (0.0.0.0)";
 
 /// The last report of a node's proxy.
@@ -88,6 +88,21 @@ pub(crate) fn proxy_nodes(state: &State) -> impl Iterator<Item = &Arc<Node>> {
     state
         .nodes()
         .filter(|it| it.status.state == NodeState::Up && runs_proxy(state, it))
+}
+
+/// Warns of the nodes whose release does not know an option or a setting that is in use.
+pub(crate) fn outdated_proxies(state: &State, served: &Served) -> Vec<String> {
+    let is_needed = state.route_settings().are_extended()
+        || served.routes.iter().any(|(_, route)| route.is_extended());
+    let outdated = proxy_nodes(state)
+        .filter(|node| is_needed && node.description.level < ClusterFeature::RouteOptions.level());
+    let warning = |node: &Arc<Node>| {
+        format!(
+            "node {} has an older release: its proxy ignores newer settings, and responds with 503 for routes with newer options",
+            node.description.hostname
+        )
+    };
+    outdated.map(warning).collect()
 }
 
 /// Whether a proxy may know a task. Its route may have been removed just now.

@@ -2,60 +2,367 @@
 //!
 //! A service is served whole or not at all: without its router for `/admin`, the one for `/` would get those requests.
 
+mod headers;
+mod middleware;
+mod rule;
+#[cfg(test)]
+mod tests;
+
+use std::cell::OnceCell;
 use std::collections::{BTreeMap, BTreeSet};
 
+use skep_proto::level::ClusterFeature;
 use skep_proto::option::ROUTE;
 use skep_proto::route::{Route, TRAEFIK_ENABLE};
 use skep_proto::spec::ServiceSpec;
 
 use crate::state::State;
+use crate::state::routes::Settings;
+use middleware::{Chain, Definitions};
 
 type Labels = BTreeMap<String, String>;
 /// The options of a router, service or middleware, in lower case.
 type Options<'a> = BTreeMap<String, &'a str>;
 
+const ROUTERS: &str = "traefik.http.routers.";
+const MIDDLEWARES: &str = "traefik.http.middlewares.";
+/// A route needs a port or a redirect. This one matches no URL, so the requests get 404 and no wider route has them.
+const NO_TASKS: &str = "redirect=^$ /";
+
+/// A route with the priority of its router.
+#[derive(Clone, PartialEq, Eq, Debug)]
+pub(super) struct Ranked {
+    pub route: Route,
+    /// Without a label, Traefik takes the length of the rule.
+    pub priority: i64,
+    pub has_priority_label: bool,
+}
+
+impl Ranked {
+    /// Whether it takes all requests of `other`. Otherwise the narrower route gets them, which is what the proxy does.
+    pub fn hides(&self, other: &Self) -> bool {
+        let (wide, narrow) = (&self.route, &other.route);
+        let covers = if wide.exact {
+            narrow.exact && narrow.path == wide.path
+        } else {
+            narrow.prefix().starts_with(wide.prefix())
+        };
+        // A rule that is merely longer hides a narrower one only where that keeps a restriction.
+        let is_meant = self.has_priority_label
+            || other.has_priority_label
+            || wide.is_restricted()
+            || wide.path == narrow.path;
+        self.priority > other.priority
+            && wide.host == narrow.host
+            && wide.tls.is_some() == narrow.tls.is_some()
+            && covers
+            && is_meant
+    }
+}
+
 #[derive(Default)]
 pub(super) struct Reading {
-    pub routes: Vec<Route>,
+    pub routes: Vec<Ranked>,
     pub warnings: Vec<String>,
+    /// The services that define its middlewares.
+    pub needs: BTreeSet<String>,
 }
 
 impl Reading {
     pub fn refused(why: &str) -> Self {
         Self {
-            routes: Vec::new(),
             warnings: vec![format!("its Traefik routers are not served: {why}")],
+            ..Self::default()
         }
     }
 }
 
-fn is_enabled(labels: &Labels) -> bool {
+pub(crate) fn is_enabled(labels: &Labels) -> bool {
     labels
         .get(TRAEFIK_ENABLE)
         .is_some_and(|it| it.eq_ignore_ascii_case("true"))
 }
 
-pub(super) fn read(state: &State, spec: &ServiceSpec) -> Reading {
-    let settings = state.route_settings();
-    if !settings.reads_traefik()
-        || !is_enabled(&spec.labels)
-        || spec.labels.contains_key(ROUTE.label)
+pub(super) fn defines_middleware(labels: &Labels) -> bool {
+    labels
+        .keys()
+        .any(|label| below(label, MIDDLEWARES).is_some())
+}
+
+/// The rules of a service's routers.
+pub(crate) fn rules(labels: &Labels) -> BTreeSet<&str> {
+    let routers = objects(labels, ROUTERS).into_values();
+    routers
+        .filter_map(|router| router.get("rule").copied())
+        .collect()
+}
+
+/// Reads the labels of services, which may use each other's middlewares.
+pub(super) struct Reader<'a> {
+    state: &'a State,
+    settings: &'a Settings,
+    /// It stands in for the stored service of its name.
+    changed: Option<&'a ServiceSpec>,
+    definitions: OnceCell<Definitions<'a>>,
+}
+
+impl<'a> Reader<'a> {
+    pub fn new(state: &'a State, settings: &'a Settings, changed: Option<&'a ServiceSpec>) -> Self {
+        Self {
+            state,
+            settings,
+            changed,
+            definitions: OnceCell::new(),
+        }
+    }
+
+    pub fn read(&self, spec: &ServiceSpec) -> Reading {
+        if !self.settings.reads_traefik()
+            || !is_enabled(&spec.labels)
+            || spec.labels.contains_key(ROUTE.label)
+        {
+            return Reading::default();
+        }
+        if !spec.can_have_routes() {
+            return Reading::refused("it is a job, or on the network host or none");
+        }
+        let mut reading = self
+            .convert(&spec.labels)
+            .unwrap_or_else(|why| Reading::refused(&why));
+        reading.needs.remove(&spec.name);
+
+        // Until then, a leader of the last release may take over, and would withdraw the site.
+        let level = self
+            .state
+            .cluster()
+            .map_or(0, |cluster| cluster.feature_level);
+        let is_new = |ranked: &Ranked| {
+            let route = &ranked.route;
+            route.is_extended() || route.is_restricted() || route.strip || ranked.has_priority_label
+        };
+        match ClusterFeature::RouteOptions.require(level) {
+            Err(why) if reading.routes.iter().any(is_new) => Reading::refused(&why),
+            _ => reading,
+        }
+    }
+
+    fn definitions(&self) -> &Definitions<'a> {
+        self.definitions.get_or_init(|| {
+            let stored = self.state.routed().map(|(service, _)| &*service.spec);
+            let others =
+                stored.filter(|spec| self.changed.is_none_or(|changed| changed.name != spec.name));
+            let specs = others
+                .chain(self.changed)
+                .filter(|spec| is_enabled(&spec.labels));
+            Definitions::new(specs, &self.settings.middlewares)
+        })
+    }
+
+    fn convert(&self, labels: &Labels) -> Result<Reading, String> {
+        for (label, value) in labels {
+            if let Some(name) = below(label, "traefik.") {
+                self.check_label(name, value)?;
+            }
+        }
+        let (mut reading, mut redirected) = (Reading::default(), Vec::new());
+        for (name, router) in objects(labels, ROUTERS) {
+            let failed = |why: String| format!("router {name}: {why}");
+            match self.schemes(&router).map_err(failed)? {
+                [false, false] => reading.warnings.push(format!(
+                    "its Traefik router {name} is not served: none of its entrypoints is listed in: skep route config"
+                )),
+                schemes => {
+                    let urls = self.add_router(labels, &router, schemes, &mut reading);
+                    redirected.extend(urls.map_err(failed)?);
+                }
+            }
+        }
+
+        let urls = BTreeSet::from_iter(reading.routes.iter().map(|ranked| ranked.route.url()));
+        if let Some(url) = redirected.iter().find(|url| !urls.contains(*url)) {
+            return Err(format!(
+                "it needs {url}, which no router on a listed entrypoint serves"
+            ));
+        }
+        if reading.routes.is_empty() && reading.warnings.is_empty() {
+            return Err("it defines no router".to_owned());
+        }
+        reading.routes = without_hidden(&reading.routes)?;
+        Ok(reading)
+    }
+
+    fn check_label(&self, name: &str, value: &str) -> Result<(), String> {
+        let lower = name.to_ascii_lowercase();
+        let is_accepted = |selector: &String| {
+            let selector = below(selector, "traefik.").unwrap_or(selector);
+            match selector.split_once('=') {
+                Some((key, accepted)) => key.eq_ignore_ascii_case(name) && accepted == value,
+                None => selector.eq_ignore_ascii_case(name),
+            }
+        };
+        match lower.split('.').collect::<Vec<_>>()[..] {
+            ["enable"]
+            | ["docker" | "swarm", "network" | "lbswarm"]
+            | ["http", "routers" | "services" | "middlewares", _, _, ..] => Ok(()),
+            // No setting turns these into selectors: a misspelled one may hold a restriction.
+            [
+                "http" | "tcp" | "udp" | "tls" | "frontend" | "backend",
+                _,
+                ..,
+            ] => Err(format!("the label traefik.{name} is not supported")),
+            _ if self.settings.selectors.iter().any(is_accepted) => Ok(()),
+            _ => Err(format!(
+                "the label traefik.{name} is not supported; if it only selects an instance of Traefik, accept it with: \
+                 skep route config --traefik-selector {name}={value}"
+            )),
+        }
+    }
+
+    /// Whether a router has a listed entrypoint for HTTP, and for HTTPS.
+    fn schemes(&self, router: &Options<'_>) -> Result<[bool; 2], String> {
+        let mut named = Vec::from_iter(items(
+            router.get("entrypoints").copied().unwrap_or_default(),
+        ));
+        if named.is_empty() {
+            named.extend(self.settings.default_entrypoints.iter().map(String::as_str));
+        }
+        if named.is_empty() {
+            return Err("it names no entrypoints; choose them with: skep route config --traefik-default-entrypoint NAME".to_owned());
+        }
+        let listed = self.settings.entrypoints.each_ref();
+        Ok(listed.map(|names| names.iter().any(|name| named.contains(&name.as_str()))))
+    }
+
+    /// Adds the routes of a router. Returns the URLs to which it redirects plain HTTP.
+    fn add_router(
+        &self,
+        labels: &Labels,
+        router: &Options<'_>,
+        [http, https]: [bool; 2],
+        reading: &mut Reading,
+    ) -> Result<Vec<String>, String> {
+        let (mut has_tls, mut priority, mut chain) = (false, None, Chain::default());
+        for (option, value) in router {
+            match (&**option, *value) {
+                ("rule" | "entrypoints" | "service" | "rulesyntax", _) => {}
+                ("tls", _) if flag(value).is_some() => has_tls |= flag(value) == Some(true),
+                ("tls", "") | ("tls.certresolver", _) | ("tls.options", "default") => {
+                    has_tls = true
+                }
+                _ if option.starts_with("tls.domains[") => has_tls = true,
+                _ if option.starts_with("observability.") => {}
+                ("priority", _) if value.parse::<i64>().is_ok() => {
+                    priority = value.parse::<i64>().ok().filter(|priority| *priority != 0);
+                }
+                ("middlewares", names) => {
+                    items(names).try_for_each(|name| chain.add(name, self.definitions()))?;
+                }
+                _ => return Err(unsupported(option, value)),
+            }
+        }
+        let target = target(labels, router.get("service").copied())?;
+        let rule = router.get("rule").ok_or("it has no rule")?;
+        let urls = rule::urls(rule).ok_or_else(|| format!("the rule {rule} is not supported"))?;
+
+        // The route for HTTPS redirects plain HTTP by itself.
+        let redirects = has_tls || chain.redirects_to_https;
+        let only_redirects = target.is_none() && chain.redirects_to_https;
+        let schemes = [
+            ("http", http && !redirects),
+            ("https", https && !only_redirects),
+        ];
+        let target = target.unwrap_or_else(|| NO_TASKS.to_owned());
+        let fields = Vec::from_iter([target].into_iter().chain(chain.fields())).join(",");
+        let mut redirected = Vec::new();
+        for url in urls {
+            for (scheme, _) in schemes.iter().filter(|(_, is_served)| *is_served) {
+                let text = format!("{scheme}://{url},{fields}");
+                reading.routes.push(Ranked {
+                    route: with_plain_strip(text.parse()?),
+                    priority: priority.unwrap_or(rule.len() as i64),
+                    has_priority_label: priority.is_some(),
+                });
+            }
+            if redirects {
+                redirected.push(format!("https://{url},port=1").parse::<Route>()?.url());
+            }
+        }
+        reading.needs.extend(chain.needs);
+        Ok(redirected)
+    }
+}
+
+/// Prefers the option `strip`, which follows the version of each task during an update.
+fn with_plain_strip(mut route: Route) -> Route {
+    if !route.exact && route.options.strip_prefixes == [route.prefix()] {
+        route.options.strip_prefixes.clear();
+        route.strip = true;
+    }
+    route
+}
+
+/// Leaves one route for each URL, in their order, and none that a router with a higher priority hides.
+fn without_hidden(all: &[Ranked]) -> Result<Vec<Ranked>, String> {
+    let mut by_url = BTreeMap::new();
+    for ranked in all
+        .iter()
+        .filter(|ranked| !all.iter().any(|other| other.hides(ranked)))
     {
-        return Reading::default();
+        let url = ranked.route.url();
+        if by_url
+            .insert(url.clone(), ranked)
+            .is_some_and(|other| other.route != ranked.route)
+        {
+            return Err(format!("two routers of the same priority have {url}"));
+        }
     }
-    if !spec.can_have_routes() {
-        return Reading::refused("it is a job, or on the network host or none");
-    }
-    // Any service may define a middleware.
-    let redirects = |name: &str| {
-        let others = state
-            .routed()
-            .map(|(it, _)| &*it.spec)
-            .filter(|it| it.name != spec.name && is_enabled(&it.labels));
-        is_redirect(name, others.chain([spec]).map(|it| &it.labels))
+    Ok(by_url.into_values().cloned().collect())
+}
+
+/// Returns the options of a route for Traefik's service of this name, or for the only one. The service that responds to
+/// nothing has none.
+fn target(labels: &Labels, name: Option<&str>) -> Result<Option<String>, String> {
+    let services = objects(labels, "traefik.http.services.");
+    let service = match name.filter(|name| !name.is_empty()) {
+        Some("noop@internal") => return Ok(None),
+        Some(name) if name.ends_with("@internal") => {
+            return Err(format!("{name} is a part of Traefik itself"));
+        }
+        Some(name) => services.get(without_provider(name)),
+        None => services.values().next().filter(|_| services.len() == 1),
     };
-    convert(&spec.labels, &settings.entrypoints, &redirects)
-        .unwrap_or_else(|why| Reading::refused(&why))
+    let (mut port, mut protocol) = (None, "http");
+    for (option, value) in service.into_iter().flatten() {
+        match (&**option, *value) {
+            ("loadbalancer.server.port", _) => port = value.parse::<u16>().ok(),
+            ("loadbalancer.server.scheme", "http" | "h2c") => protocol = value,
+            ("loadbalancer.passhostheader", _) if flag(value) == Some(true) => {}
+            // The proxy passes on each part of a response at once.
+            ("loadbalancer.responseforwarding.flushinterval", _) => {}
+            _ => return Err(unsupported(option, value)),
+        }
+    }
+    let port = port.ok_or("these labels give it no service with a loadbalancer.server.port")?;
+    Ok(Some(format!("port={port},protocol={protocol}")))
+}
+
+fn unsupported(option: &str, value: &str) -> String {
+    format!("{option}={value} is not supported")
+}
+
+/// Parses a boolean as Go does.
+fn flag(text: &str) -> Option<bool> {
+    match &*text.to_ascii_lowercase() {
+        "true" | "t" | "1" => Some(true),
+        "false" | "f" | "0" => Some(false),
+        _ => None,
+    }
+}
+
+fn items(list: &str) -> impl Iterator<Item = &str> {
+    list.split(',')
+        .map(str::trim)
+        .filter(|item| !item.is_empty())
 }
 
 /// Returns what follows a prefix, in whichever case that is.
@@ -83,257 +390,4 @@ fn without_provider(name: &str) -> &str {
     name.trim()
         .trim_end_matches("@swarm")
         .trim_end_matches("@docker")
-}
-
-fn is_redirect<'a>(name: &str, all: impl Iterator<Item = &'a Labels>) -> bool {
-    let definitions = all
-        .filter_map(|it| objects(it, "traefik.http.middlewares.").remove(without_provider(name)));
-    let mut is_defined = false;
-    for (option, value) in definitions.flatten() {
-        match (&*option, value) {
-            ("redirectscheme.scheme", "https") => is_defined = true,
-            ("redirectscheme.permanent", _) | ("redirectscheme.port", "443") => {}
-            _ => return false,
-        }
-    }
-    is_defined
-}
-
-fn convert(
-    labels: &Labels,
-    listed: &[Vec<String>; 2],
-    is_redirect: &dyn Fn(&str) -> bool,
-) -> Result<Reading, String> {
-    for label in labels.keys().filter_map(|it| below(it, "traefik.")) {
-        let lower = label.to_ascii_lowercase();
-        if !matches!(
-            lower.split('.').collect::<Vec<_>>()[..],
-            ["enable"]
-                | ["docker" | "swarm", "network" | "lbswarm"]
-                | ["http", "routers" | "services" | "middlewares", _, _, ..]
-        ) {
-            return Err(format!("the label traefik.{label} is not supported"));
-        }
-    }
-    let (mut reading, mut redirected, mut texts) =
-        (Reading::default(), Vec::new(), BTreeSet::new());
-    for (name, router) in objects(labels, "traefik.http.routers.") {
-        let failed = |why: &str| format!("router {name}: {why}");
-        let entrypoints = router
-            .get("entrypoints")
-            .ok_or_else(|| failed("it names no entrypoints"))?;
-        let [http, https] = listed.each_ref().map(|names| {
-            entrypoints
-                .split(',')
-                .any(|it| names.iter().any(|name| name == it.trim()))
-        });
-        if !http && !https {
-            reading.warnings.push(format!("its Traefik router {name} is not served: none of its entrypoints is listed in: skep route config"));
-            continue;
-        }
-        let (mut has_tls, mut redirects) = (false, false);
-        for (option, value) in &router {
-            match (&**option, *value) {
-                ("rule" | "entrypoints" | "service", _) | ("tls", "false") => {}
-                ("tls", "true" | "") | ("tls.certresolver", _) => has_tls = true,
-                ("middlewares", names) if names.split(',').all(is_redirect) => redirects = true,
-                _ => return Err(failed(&format!("{option}={value} is not supported"))),
-            }
-        }
-        let target = target(labels, router.get("service").copied()).map_err(|why| failed(&why))?;
-        let rule = router.get("rule").ok_or_else(|| failed("it has no rule"))?;
-        for url in urls(rule).ok_or_else(|| failed(&format!("the rule {rule} is not supported")))? {
-            texts.extend(https.then(|| format!("https://{url},{target}")));
-            if has_tls || redirects {
-                redirected.push(format!("https://{url},"));
-            } else if http {
-                texts.insert(format!("http://{url},{target}"));
-            }
-        }
-    }
-    if let Some(url) = redirected
-        .iter()
-        .find(|url| !texts.iter().any(|it| it.starts_with(*url)))
-    {
-        return Err(format!(
-            "it needs {url} which no router on a listed entrypoint serves"
-        ));
-    }
-    if !texts.is_empty() {
-        reading.routes = Route::list(&Vec::from_iter(texts).join(skep_proto::option::SEPARATOR))?;
-    } else if reading.warnings.is_empty() {
-        return Err("it defines no router".to_owned());
-    }
-    Ok(reading)
-}
-
-/// Returns the options of a route for Traefik's service of this name, or for the only one.
-fn target(labels: &Labels, name: Option<&str>) -> Result<String, String> {
-    let services = objects(labels, "traefik.http.services.");
-    let service = match name {
-        Some(name) => services.get(without_provider(name)),
-        None => services.values().next().filter(|_| services.len() == 1),
-    };
-    let (mut port, mut protocol) = (None, "http");
-    for (option, value) in service.into_iter().flatten() {
-        match (&**option, *value) {
-            ("loadbalancer.server.port", _) => port = value.parse::<u16>().ok(),
-            ("loadbalancer.server.scheme", "http" | "h2c") => protocol = value,
-            ("loadbalancer.passhostheader", "true") => {}
-            _ => return Err(format!("{option}={value} is not supported")),
-        }
-    }
-    let port = port.ok_or("these labels give it no service with a loadbalancer.server.port")?;
-    Ok(format!("port={port},protocol={protocol}"))
-}
-
-/// Longer rules are refused, which bounds the recursion.
-const MAX_RULE_BYTES: usize = 2048;
-/// The host and the path prefix of each alternative of a rule.
-type Alternatives<'a> = Vec<(Option<&'a str>, Option<&'a str>)>;
-
-/// Returns the hosts and paths that a rule matches.
-fn urls(mut rule: &str) -> Option<Vec<String>> {
-    if rule.len() > MAX_RULE_BYTES || rule.matches('(').count() > 64 {
-        return None;
-    }
-    let alternatives = any_of(&mut rule)
-        .filter(|_| rule.trim().is_empty())?
-        .into_iter();
-    // Traefik's prefix need not end at a segment.
-    alternatives
-        .map(|(host, path)| Some(format!("{}{}*", host?, path.unwrap_or("/"))))
-        .collect()
-}
-
-fn take(rest: &mut &str, token: &str) -> bool {
-    rest.trim_start()
-        .strip_prefix(token)
-        .map(|it| *rest = it)
-        .is_some()
-}
-
-fn any_of<'a>(rest: &mut &'a str) -> Option<Alternatives<'a>> {
-    let mut all = matcher(rest)?;
-    while take(rest, "&&") {
-        let others = matcher(rest)?;
-        let pairs = all
-            .iter()
-            .flat_map(|one| others.iter().map(move |other| (one, other)));
-        all = pairs
-            .map(|(one, other)| Some((Some(one.0.xor(other.0)?), Some(one.1.xor(other.1)?))))
-            .collect::<Option<_>>()?;
-    }
-    if take(rest, "||") {
-        all.extend(any_of(rest)?);
-    }
-    Some(all)
-}
-
-fn matcher<'a>(rest: &mut &'a str) -> Option<Alternatives<'a>> {
-    if take(rest, "(") {
-        return any_of(rest).filter(|_| take(rest, ")"));
-    }
-    let (name, after) = rest.split_once('(')?;
-    let (arguments, after) = after.split_once(')')?;
-    *rest = after;
-    let alternative = |argument: &'a str| {
-        let value = argument
-            .trim()
-            .strip_prefix(['`', '"'])?
-            .strip_suffix(['`', '"'])?;
-        match name.trim() {
-            _ if value.contains(['*', ';']) => None,
-            "Host" if !value.contains('/') => Some((Some(value), None)),
-            "PathPrefix" if value.starts_with('/') => Some((None, Some(value))),
-            _ => None,
-        }
-    };
-    arguments.split(',').map(alternative).collect()
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    /// The URLs for a service with one HTTPS router, `a`, and more labels below `traefik.http`.
-    fn served(more: &str) -> String {
-        let base = "routers.a.rule=Host(`a.test`)\nrouters.a.entrypoints=websecure\nservices.a.loadBalancer.server.port=80\n\
-                    middlewares.up.redirectscheme.scheme=https\nmiddlewares.auth.basicauth.users=x";
-        let pairs = base
-            .lines()
-            .chain(more.lines())
-            .map(|it| it.split_once('=').unwrap());
-        let labels: Labels = pairs
-            .map(|(key, value)| (format!("traefik.http.{key}"), value.into()))
-            .collect();
-        let listed = ["web", "websecure"].map(|it| vec![it.to_owned()]);
-        let read = convert(&labels, &listed, &|name| {
-            is_redirect(name, [&labels].into_iter())
-        });
-        let read = read.unwrap_or_else(|why| Reading::refused(&why));
-        assert!(
-            !read.routes.is_empty() || !read.warnings.is_empty(),
-            "{more}"
-        );
-        Vec::from_iter(read.routes.iter().map(Route::url)).join(" ")
-    }
-
-    #[test]
-    fn hosts_prefixes_and_redirects_are_read() {
-        for (labels, urls) in [
-            ("", "https://a.test"),
-            (
-                "routers.a.entrypoints=web, websecure",
-                "http://a.test https://a.test",
-            ),
-            (
-                "routers.a.entrypoints=web,websecure\nrouters.a.tls.certResolver=le",
-                "https://a.test",
-            ),
-            (
-                "routers.a.rule=(Host(`a`) || Host(`b`)) && PathPrefix(`/x`)",
-                "https://a/x* https://b/x*",
-            ),
-            (
-                "routers.a.rule=Host(`a`,`b`) || Host(`c`) && PathPrefix(`/x/`)",
-                "https://a https://b https://c/x/*",
-            ),
-            (
-                "routers.b.rule=Host(`a.test`)\nrouters.b.entrypoints=web\nrouters.b.middlewares=up@swarm",
-                "https://a.test",
-            ),
-            (
-                "routers.b.rule=Host(`b.test`)\nrouters.b.entrypoints=vpn",
-                "https://a.test",
-            ),
-        ] {
-            assert_eq!(served(labels), urls, "{labels}");
-        }
-    }
-
-    #[test]
-    fn a_restriction_is_never_dropped() {
-        for labels in [
-            "routers.a.entrypoints=vpn",
-            "routers.a.middlewares=up,auth",
-            "routers.a.middlewares=up@file",
-            "routers.a.tls.options=mtls",
-            "routers.a.priority=1",
-            "routers.a.service=api@internal",
-            "routers.a.entrypoints=web\nrouters.a.middlewares=up",
-            "routers.a.rule=Host(`a`) && ClientIP(`10.0.0.0/8`)",
-            "routers.a.rule=Host(`a`) && !PathPrefix(`/admin`)",
-            "routers.a.rule=Host(`a`) && Host(`b`)",
-            "routers.a.rule=Host(`a`) || PathPrefix(`/b`)",
-            "routers.a.rule=Host(`a`) & Method(`GET`)",
-            "routers.a.rule=(Host(`a`)",
-            "routers.b.rule=Host(`b`)",
-            "routers.b.rule=Host(`a.test`) && PathPrefix(`/admin`)\nrouters.b.entrypoints=websecure\nrouters.b.middlewares=auth",
-            "services.a.loadbalancer.sticky.cookie=true",
-            "router.a.middlewares=auth",
-        ] {
-            assert_eq!(served(labels), "", "{labels}");
-        }
-    }
 }

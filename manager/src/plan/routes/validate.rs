@@ -3,13 +3,13 @@
 use std::collections::BTreeMap;
 
 use skep_proto::limits;
-use skep_proto::option::{ROUTE, SEPARATOR};
+use skep_proto::option::ROUTE;
 use skep_proto::route::{self, Route};
 use skep_proto::service::Service;
 use skep_proto::spec::{PortSpec, Protocol, PublishMode, ServiceSpec};
 use skep_proto::validate::Invalid;
 
-use super::{detached, requested, served, traefik};
+use super::{detached, read_traefik, requested, served, sites};
 use crate::plan::cluster_ports;
 use crate::state::State;
 use crate::state::routes::{Settings, collide, labelled};
@@ -62,6 +62,7 @@ pub(crate) fn check_service(
     if !spec.can_have_routes() && old.is_some_and(|it| !labelled(it).is_empty()) {
         ROUTE.check_in(spec)?;
     }
+    sites::check_withdrawals(state, spec, old)?;
     if !is_changed {
         return Ok(());
     }
@@ -141,7 +142,7 @@ fn check_issuers(state: &State, name: &str, own: &[Route]) -> Result<(), String>
 pub(crate) fn check_count(spec: &ServiceSpec, old: Option<&ServiceSpec>) -> Result<(), Invalid> {
     let count = |spec: &ServiceSpec| {
         let label = spec.labels.get(ROUTE.label);
-        label.map_or(0, |text| text.split(SEPARATOR).count())
+        label.map_or(0, |text| route::split_list(text).len())
     };
     if count(spec) <= old.map_or(0, count) {
         return Ok(());
@@ -164,7 +165,7 @@ pub(crate) fn invalid_users(state: &State, route: &Route) -> Option<String> {
 
 /// Warnings about the routes of a service.
 pub(crate) fn warnings(state: &State, service: &Service) -> Vec<String> {
-    let refused = traefik::read(state, &service.spec).warnings.into_iter();
+    let refused = read_traefik(state, &service.spec).warnings.into_iter();
     let mut warnings =
         Vec::from_iter(refused.map(|it| format!("service {}: {it}", service.spec.name)));
     warnings.extend(

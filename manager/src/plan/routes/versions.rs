@@ -28,9 +28,12 @@ impl Version {
     /// Its route for the same requests, if possible with the same scheme.
     fn counterpart(&self, route: &Route) -> Option<&Route> {
         let of_host = self.0.get(&route.host)?.iter();
-        of_host
-            .filter(|own| collide(own, route))
-            .max_by_key(|own| own.tls.is_some() == route.tls.is_some())
+        of_host.filter(|own| collide(own, route)).max_by_key(|own| {
+            (
+                own.exact == route.exact,
+                own.tls.is_some() == route.tls.is_some(),
+            )
+        })
     }
 }
 
@@ -109,16 +112,40 @@ fn keep(service: &Arc<Service>, earlier: &Version, served: &mut Served) {
         };
         taken.insert((&old.host, old.prefix()));
         if owner.id == service.id {
-            route.auth = route.auth.take().or_else(|| old.auth.clone());
-            if route.allow.is_empty() {
-                route.allow.clone_from(&old.allow);
-            }
+            keep_restrictions(old, route);
         }
     }
 
     let routes = earlier.0.values().flatten();
-    let left = routes.filter(|route| !taken.contains(&(&route.host, route.prefix())));
+    let left = routes
+        .filter(|route| !taken.contains(&(&route.host, route.prefix())))
+        .filter(|route| !served.hidden.contains(&route.url()));
     served
         .routes
         .extend(left.map(|route| (service.clone(), route.clone())));
+}
+
+fn keep_restrictions(old: &Route, route: &mut Route) {
+    if !route.has_users() {
+        route.auth.clone_from(&old.auth);
+        route.options.users.clone_from(&old.options.users);
+        route.options.auth_keep_header = old.options.auth_keep_header;
+        route
+            .options
+            .auth_user_header
+            .clone_from(&old.options.auth_user_header);
+    }
+    if route.allow.is_empty() {
+        route.allow.clone_from(&old.allow);
+    }
+    if route.options.forward_auth.is_none() {
+        route
+            .options
+            .forward_auth
+            .clone_from(&old.options.forward_auth);
+        route
+            .options
+            .forward_auth_headers
+            .clone_from(&old.options.forward_auth_headers);
+    }
 }

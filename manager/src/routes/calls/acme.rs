@@ -9,16 +9,20 @@ use bytes::Bytes;
 use futures_util::future::BoxFuture;
 use http_body_util::{BodyExt, Limited};
 use instant_acme::{
-    Account, AuthorizationStatus, BodyWrapper, BytesResponse, ChallengeType, Error, HttpClient,
-    Identifier, NewAccount, NewOrder, Order, OrderStatus, RetryPolicy,
+    Account, AuthorizationStatus, BodyWrapper, BytesResponse, ChallengeType, Error,
+    ExternalAccountKey, HttpClient, Identifier, NewAccount, NewOrder, Order, OrderStatus,
+    RetryPolicy,
 };
+use rcgen::{CertificateParams, DistinguishedName, KeyPair};
 use rustls::{ClientConfig, RootCertStore};
 use skep_proto::file::Content;
 use tokio::time::timeout;
 
 use super::RouteCalls;
+use super::orders::{self, OpenOrder};
 use crate::decision::OrderError;
-use crate::routes::{ProxyReport, Settings};
+use crate::raft_store::wall_time;
+use crate::routes::{ProxyReport, Settings, pem};
 use crate::state::RouteOperation;
 
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(30);
@@ -72,10 +76,81 @@ impl<'a> Acme<'a> {
 
     async fn run(&mut self, host: &str) -> Result<Content, Error> {
         let turn = self.calls.account.lock().await;
-        let mut order = self
+        let (mut order, key) = match self.resume(host).await? {
+            Some(resumed) => resumed,
+            None => self.start(host).await?,
+        };
+        drop(turn);
+
+        if matches!(
+            order.state().status,
+            OrderStatus::Pending | OrderStatus::Ready
+        ) {
+            self.authorize(&mut order).await?;
+            let mut request = CertificateParams::new([host.to_owned()]).map_err(other)?;
+            request.distinguished_name = DistinguishedName::new();
+            let request = request.serialize_request(&KeyPair::from_pem(&key).map_err(other)?);
+            order.finalize_csr(request.map_err(other)?.der()).await?;
+        }
+        let chain = order.poll_certificate(&ISSUE_POLLING).await?;
+        Ok(Content::new(format!("{chain}\n{key}").into()))
+    }
+
+    /// The name of the account's key.
+    fn account_name(&self) -> String {
+        let name = format!("{} {}", self.settings.directory, self.settings.email);
+        match self.settings.external_account() {
+            Some((id, _)) => format!("{name} {id}"),
+            None => name,
+        }
+    }
+
+    /// Returns the order of an earlier attempt with its key, if the CA can still finish that.
+    async fn resume(&self, host: &str) -> Result<Option<(Order, String)>, Error> {
+        let (state, name) = (self.calls.store.stale(), self.account_name());
+        let open = orders::open(&state, wall_time()).remove(host);
+        let (Some(open), Some((_, credentials))) = (
+            open.filter(|open| open.account == name),
+            state.route_key(&name),
+        ) else {
+            return Ok(None);
+        };
+        let account = Account::builder_with_http(Box::new(self.http.clone()))
+            .from_credentials(serde_json::from_slice(credentials.bytes())?)
+            .await?;
+        match account.order(open.url).await {
+            Ok(mut order) => {
+                Ok((order.state().status != OrderStatus::Invalid).then_some((order, open.key)))
+            }
+            // The CA is busy or broken, and may well have the order.
+            Err(Error::Api(problem)) if matches!(problem.status, Some(429 | 500..)) => {
+                Err(Error::Api(problem))
+            }
+            Err(Error::Api(_) | Error::Json(_)) => Ok(None),
+            Err(error) => Err(error),
+        }
+    }
+
+    /// Places an order, and stores it with a new key.
+    async fn start(&self, host: &str) -> Result<(Order, String), Error> {
+        let order = self
             .place(&NewOrder::new(&[Identifier::Dns(host.to_owned())]))
             .await?;
-        drop(turn);
+        let open = OpenOrder {
+            account: self.account_name(),
+            url: order.url().to_owned(),
+            key: KeyPair::generate().map_err(other)?.serialize_pem(),
+            placed: wall_time(),
+        };
+        let put = orders::put(&self.calls.store.stale(), host, &open);
+        if let Some(put) = put {
+            self.calls.store_key(put).await.map_err(other)?;
+        }
+        Ok((order, open.key))
+    }
+
+    /// Answers the challenges of an order, until it is ready.
+    async fn authorize(&mut self, order: &mut Order) -> Result<(), Error> {
         let mut authorizations = order.authorizations();
         while let Some(mut authorization) = authorizations.next().await.transpose()? {
             if authorization.status != AuthorizationStatus::Pending {
@@ -92,14 +167,25 @@ impl<'a> Acme<'a> {
         }
         let status = order.poll_ready(&POLLING).await;
         if !matches!(status, Ok(OrderStatus::Ready)) {
-            let error = challenge_error(&mut order).await.or(status.err());
+            let error = challenge_error(order).await.or(status.err());
             return Err(
                 error.unwrap_or_else(|| other("the CA rejected the order without a reason"))
             );
         }
-        let key = order.finalize().await?;
-        let chain = order.poll_certificate(&ISSUE_POLLING).await?;
-        Ok(Content::new(format!("{chain}\n{key}").into()))
+        Ok(())
+    }
+
+    fn external_account(&self) -> Result<Option<ExternalAccountKey>, Error> {
+        let Some((id, secret)) = self.settings.external_account() else {
+            return Ok(None);
+        };
+        let state = self.calls.store.stale();
+        let content = state
+            .secret_named(secret)
+            .map(|(_, content)| content.bytes());
+        let key = pem::account_key(content.unwrap_or_default())
+            .map_err(|why| other(format!("secret {secret}: {why}")))?;
+        Ok(Some(ExternalAccountKey::new(id.to_owned(), &key)))
     }
 
     /// Places the order with the stored account, or with a new one if the CA knows none.
@@ -107,7 +193,7 @@ impl<'a> Acme<'a> {
         let Settings {
             directory, email, ..
         } = &*self.settings;
-        let name = format!("{directory} {email}");
+        let name = self.account_name();
         let stored = self.calls.store.stale().route_key(&name).cloned();
         let builder = || Account::builder_with_http(Box::new(self.http.clone()));
         if let Some((_, credentials)) = &stored {
@@ -126,7 +212,10 @@ impl<'a> Acme<'a> {
             terms_of_service_agreed: true,
             only_return_existing: false,
         };
-        let (account, credentials) = builder().create(&new, directory.clone(), None).await?;
+        let binding = self.external_account()?;
+        let (account, credentials) = builder()
+            .create(&new, directory.clone(), binding.as_ref())
+            .await?;
         let credentials = Content::new(serde_json::to_vec(&credentials)?);
         let put = RouteOperation::PutKey(name, stored.map_or(0, |it| it.0), credentials);
         self.calls.store_key(put).await.map_err(other)?;

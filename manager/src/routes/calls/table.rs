@@ -6,12 +6,12 @@ use skep_proto::file::Content;
 use skep_proto::ids::TaskId;
 use skep_proto::message;
 use skep_proto::option::RoutingOptions;
-use skep_proto::route::Route;
+use skep_proto::route::{DEFAULT_CERTIFICATE, ForwardAuth, Route};
 use skep_proto::service::Service;
 use skep_proto::task::TaskState;
 use skep_proto::wire::v2;
 
-use crate::routes::{self, Backends};
+use crate::routes::{self, Backend, Backends, pem};
 use crate::state::State;
 
 #[derive(PartialEq, Default)]
@@ -31,30 +31,74 @@ impl Table {
             https_port: settings.ports[1].into(),
             trusted_proxies: settings.trusted.iter().map(ToString::to_string).collect(),
             challenges,
+            proxy_protocol: settings
+                .proxy_protocol
+                .iter()
+                .map(ToString::to_string)
+                .collect(),
+            health_path: settings.health_path().unwrap_or_default().to_owned(),
+            access_log: settings.logs_requests().then(|| {
+                message!(v2::AccessLogSettings {
+                    driver: settings
+                        .log_driver()
+                        .map(|driver| driver.name)
+                        .unwrap_or_default(),
+                    options: settings.log_options.clone(),
+                })
+            }),
         });
         let mut table = Self {
             head,
             ..Self::default()
         };
-        let mut by_service = BTreeMap::new();
-        for (service, route) in routes::served(state).routes {
+        if let Some((_, content)) = settings
+            .default_certificate()
+            .and_then(|name| state.secret_named(name))
+        {
+            let pem = Content::new(pem::normalized(content.bytes()).into());
+            table
+                .certificates
+                .insert(DEFAULT_CERTIFICATE.to_owned(), pem);
+        }
+
+        let served = routes::served(state);
+        let exact = served.routes.iter().filter(|(_, route)| route.exact);
+        let exact_hosts = BTreeSet::from_iter(exact.map(|(_, route)| &route.host));
+        let (mut by_service, mut auth_services) = (BTreeMap::new(), BTreeMap::new());
+        for (service, route) in &served.routes {
+            let auth_backends = route.options.forward_auth.as_ref().and_then(|auth| {
+                let tasks = auth_services.entry(&auth.service).or_insert_with(|| {
+                    Some(Tasks::of(state, served.auth_service(state, auth).ok()?))
+                });
+                Some(tasks.as_ref()?.of_auth(auth))
+            });
+            // An older proxy takes an exact path for a prefix, and might prefer another route of the host. With an option that
+            // it does not know, it serves none of them.
+            let mut text = route.to_string();
+            if !route.exact && exact_hosts.contains(&route.host) {
+                text.push_str(",exact=false");
+            }
             let tasks = by_service
                 .entry(service.id)
-                .or_insert_with(|| Tasks::of(state, &service));
+                .or_insert_with(|| Tasks::of(state, service));
             let users = route.auth.as_ref().and_then(|it| state.secret_named(it));
             let entry = message!(v2::ProxyRoute {
-                route: route.to_string(),
+                route: text,
+                auth_backends: auth_backends.unwrap_or_default(),
                 service: service.spec.name.clone(),
-                backends: tasks.of_route(&route),
+                backends: tasks.of_route(route),
                 users: users.map(|(_, it)| it.bytes().to_vec()).unwrap_or_default(),
                 expects_backends: tasks.expects_backends,
             });
             table.routes.insert(route.url(), entry);
             if let Some(issued) = route
                 .tls
+                .as_ref()
                 .and_then(|_| state.certificate(&route.host)?.issued.as_ref())
             {
-                table.certificates.insert(route.host, issued.pem.clone());
+                table
+                    .certificates
+                    .insert(route.host.clone(), issued.pem.clone());
             }
         }
         (!table.routes.is_empty()).then_some(table)
@@ -100,7 +144,15 @@ impl Tasks {
     }
 
     fn of_route(&self, route: &Route) -> Vec<v2::ProxyBackend> {
-        let backends = self.backends.of_route(route).map(|backend| {
+        self.written(self.backends.of_route(route))
+    }
+
+    fn of_auth(&self, auth: &ForwardAuth) -> Vec<v2::ProxyBackend> {
+        self.written(self.backends.on_port(auth.port))
+    }
+
+    fn written(&self, backends: impl Iterator<Item = Backend>) -> Vec<v2::ProxyBackend> {
+        let backends = backends.map(|backend| {
             let is_on_trial = self.on_trial.contains(&backend.task);
             message!(v2::ProxyBackend {
                 task: backend.task.to_string(),

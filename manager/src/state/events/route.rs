@@ -26,10 +26,11 @@ impl State {
                     .texts
                     .iter()
                     .filter(|(name, text)| old.get(*name) != Some(text));
-                event.attr(
-                    "route.config",
-                    Vec::from_iter(changed.map(|(name, _)| name.as_str())).join(","),
-                )
+                let removed = old
+                    .iter()
+                    .filter(|(name, _)| !new.texts.contains_key(*name));
+                let names = changed.chain(removed).map(|(name, _)| name.as_str());
+                event.attr("route.config", Vec::from_iter(names).join(","))
             }
             RouteOperation::PutCertificate(host, new) => {
                 let old = self.certificate(host).cloned().unwrap_or_default();

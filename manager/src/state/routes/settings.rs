@@ -6,8 +6,10 @@ use ipnet::IpNet;
 use rustls::pki_types::CertificateDer;
 use rustls::pki_types::pem::PemObject;
 use skep_proto::constraint::Constraint;
+use skep_proto::log::LogConfig;
 use skep_proto::option::SEPARATOR;
 use skep_proto::route;
+use skep_proto::spec::LogDriver;
 
 const DEFAULTS: [(&str, &str); 10] = [
     ("http-port", "80"),
@@ -23,6 +25,22 @@ const DEFAULTS: [(&str, &str); 10] = [
     ("acme-root", ""),
     ("traefik-http", ""),
     ("traefik-https", ""),
+];
+
+/// The settings that need `ClusterFeature::RouteOptions`. They are stored only while they are set, because an older manager
+/// cannot read a record that names one.
+const LATER: [&str; 11] = [
+    "access-log",
+    "access-log-driver",
+    "access-log-opt",
+    "acme-eab-kid",
+    "acme-eab-secret",
+    "default-certificate",
+    "health-path",
+    "proxy-protocol",
+    "traefik-default-entrypoint",
+    "traefik-middleware",
+    "traefik-selector",
 ];
 
 /// The settings for routes.
@@ -41,6 +59,15 @@ pub struct Settings {
     pub(crate) roots: Vec<CertificateDer<'static>>,
     /// Traefik's entrypoints for HTTP and for HTTPS.
     pub(crate) entrypoints: [Vec<String>; 2],
+    /// Those of a router that names none.
+    pub(crate) default_entrypoints: Vec<String>,
+    /// The labels that only select an instance of Traefik, as `KEY` or `KEY=VALUE`.
+    pub(crate) selectors: Vec<String>,
+    /// The middlewares that no service defines, as labels without their common prefix.
+    pub(crate) middlewares: BTreeMap<String, String>,
+    /// The load balancers that send the PROXY protocol.
+    pub(crate) proxy_protocol: Vec<IpNet>,
+    pub(crate) log_options: BTreeMap<String, String>,
 }
 
 impl Default for Settings {
@@ -55,6 +82,11 @@ impl Default for Settings {
             email: String::new(),
             roots: Vec::new(),
             entrypoints: Default::default(),
+            default_entrypoints: Vec::new(),
+            selectors: Vec::new(),
+            middlewares: BTreeMap::new(),
+            proxy_protocol: Vec::new(),
+            log_options: BTreeMap::new(),
         };
         for (name, text) in DEFAULTS {
             // A test shows that they are valid.
@@ -84,10 +116,78 @@ impl Settings {
                 "the entrypoint {name} cannot be for both HTTP and HTTPS"
             ));
         }
+        self.check_later()?;
         Ok(self)
     }
 
+    fn check_later(&self) -> Result<(), String> {
+        let is_listed = |name: &&String| self.entrypoints.iter().any(|names| names.contains(*name));
+        if let Some(name) = self
+            .default_entrypoints
+            .iter()
+            .find(|name| !is_listed(name))
+        {
+            return Err(format!(
+                "the default entrypoint {name} must be one of --traefik-http or --traefik-https"
+            ));
+        }
+        if self.text("acme-eab-kid").is_some() != self.text("acme-eab-secret").is_some() {
+            return Err("--acme-eab-kid and --acme-eab-secret need each other".to_owned());
+        }
+
+        let Some(driver) = self.log_driver() else {
+            if self.log_options.is_empty() {
+                return Ok(());
+            }
+            return Err("--access-log-opt needs --access-log-driver".to_owned());
+        };
+        let config =
+            LogConfig::of(Some(&driver)).map_err(|why| format!("--access-log-driver: {why}"))?;
+        if config.collector.is_none() {
+            return Err(
+                "--access-log-driver: expected syslog, journald, gelf or fluentd".to_owned(),
+            );
+        }
+        Ok(())
+    }
+
+    fn set_later(&mut self, name: &str, text: &str) -> Result<(), String> {
+        let items = text
+            .split(SEPARATOR)
+            .map(str::trim)
+            .filter(|item| !item.is_empty());
+        let is_plain = |byte: u8| byte.is_ascii_alphanumeric() || b"/-._~".contains(&byte);
+        let is_path = text.starts_with('/') && text.bytes().all(is_plain);
+        match name {
+            "access-log" if !matches!(text, "" | "on" | "off") => {
+                return Err(format!("expected on or off, not {text:?}"));
+            }
+            "health-path" if !text.is_empty() && !is_path => {
+                return Err(format!("expected a path such as /healthz, not {text:?}"));
+            }
+            "access-log-opt" => self.log_options = pairs(text)?,
+            "proxy-protocol" => {
+                self.proxy_protocol = items.map(route::range).collect::<Result<_, _>>()?
+            }
+            "traefik-default-entrypoint" => {
+                self.default_entrypoints = items.map(str::to_owned).collect()
+            }
+            "traefik-selector" => self.selectors = items.map(str::to_owned).collect(),
+            "traefik-middleware" => self.middlewares = middlewares(text)?,
+            _ => {}
+        }
+        if text.is_empty() || name == "access-log" && text == "off" {
+            self.texts.remove(name);
+        } else {
+            self.texts.insert(name.to_owned(), text.to_owned());
+        }
+        Ok(())
+    }
+
     fn set(&mut self, name: &str, text: &str) -> Result<(), String> {
+        if LATER.contains(&name) {
+            return self.set_later(name, text);
+        }
         let expected = |what| format!("expected {what}, not {text:?}");
         let port = || {
             text.parse()
@@ -136,6 +236,81 @@ impl Settings {
     pub(crate) fn reads_traefik(&self) -> bool {
         self.entrypoints.iter().any(|it| !it.is_empty())
     }
+
+    /// Whether they need `ClusterFeature::RouteOptions`.
+    pub(crate) fn are_extended(&self) -> bool {
+        LATER.iter().any(|name| self.texts.contains_key(*name))
+    }
+
+    /// All settings, with those that are not stored.
+    pub(crate) fn shown(&self) -> BTreeMap<String, String> {
+        let mut all = BTreeMap::from(LATER.map(|name| (name.to_owned(), String::new())));
+        all.insert("access-log".to_owned(), "off".to_owned());
+        all.extend(self.texts.clone());
+        all
+    }
+
+    fn text(&self, name: &str) -> Option<&str> {
+        self.texts.get(name).map(String::as_str)
+    }
+
+    pub(crate) fn logs_requests(&self) -> bool {
+        self.text("access-log").is_some()
+    }
+
+    pub(crate) fn log_driver(&self) -> Option<LogDriver> {
+        Some(LogDriver {
+            name: self.text("access-log-driver")?.to_owned(),
+            options: self.log_options.clone(),
+        })
+    }
+
+    pub(crate) fn health_path(&self) -> Option<&str> {
+        self.text("health-path")
+    }
+
+    /// The secret with the chain and the key.
+    pub(crate) fn default_certificate(&self) -> Option<&str> {
+        self.text("default-certificate")
+    }
+
+    /// The id of the CA's key for external account binding, and the secret with that key.
+    pub(crate) fn external_account(&self) -> Option<(&str, &str)> {
+        self.text("acme-eab-kid").zip(self.text("acme-eab-secret"))
+    }
+
+    /// The names of the secrets that they use.
+    pub(crate) fn secrets(&self) -> impl Iterator<Item = &str> {
+        self.default_certificate()
+            .into_iter()
+            .chain(self.text("acme-eab-secret"))
+    }
+}
+
+/// Parses one `KEY=VALUE` on each line. A value may hold the separator of other lists.
+fn pairs(text: &str) -> Result<BTreeMap<String, String>, String> {
+    let lines = text.lines().map(str::trim).filter(|line| !line.is_empty());
+    let pair = |line: &str| match line.split_once('=') {
+        Some((key, value)) => Ok((key.trim().to_owned(), value.to_owned())),
+        None => Err(format!("expected KEY=VALUE, not {line:?}")),
+    };
+    lines.map(pair).collect()
+}
+
+fn middlewares(text: &str) -> Result<BTreeMap<String, String>, String> {
+    let mut labels = BTreeMap::new();
+    for (label, value) in pairs(text)? {
+        let label = label
+            .strip_prefix("traefik.http.middlewares.")
+            .unwrap_or(&label);
+        if !label.contains('.') || label.contains('@') {
+            return Err(format!(
+                "expected NAME.TYPE.OPTION=VALUE with a name without @file, not {label:?}"
+            ));
+        }
+        labels.insert(label.to_owned(), value);
+    }
+    Ok(labels)
 }
 
 #[cfg(test)]
@@ -152,6 +327,9 @@ mod tests {
         let changed = set(default.clone(), "http-port", "8080").unwrap();
         assert_eq!(changed.ports, [8080, 443]);
         assert_eq!(set(changed, "http-port", "").unwrap(), default);
+        let logged = set(default.clone(), "access-log", "on").unwrap();
+        assert!(logged.are_extended() && !default.are_extended());
+        assert_eq!(set(logged, "access-log", "off").unwrap(), default);
         for (name, text) in [
             ("http-port", "443"),
             ("https-port", "0"),
@@ -161,6 +339,14 @@ mod tests {
             ("acme-directory", "http://ca.test"),
             ("acme-root", "text"),
             ("other", ""),
+            ("access-log", "yes"),
+            ("access-log-driver", "json-file"),
+            ("access-log-opt", "tag=a"),
+            ("acme-eab-kid", "a"),
+            ("health-path", "healthz"),
+            ("proxy-protocol", "lb"),
+            ("traefik-default-entrypoint", "web"),
+            ("traefik-middleware", "zip=true"),
         ] {
             assert!(set(default.clone(), name, text).is_err(), "{name}");
         }

@@ -1,0 +1,290 @@
+//! Turns the middlewares of a router into the options of a route. Pure.
+//!
+//! The proxy applies options in a fixed order. A chain is refused if its own order would admit fewer requests than that.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use skep_proto::route::field;
+use skep_proto::spec::ServiceSpec;
+
+use super::{
+    Labels, MIDDLEWARES, Options, flag, headers, items, objects, unsupported, without_provider,
+};
+
+/// Bounds the recursion of chains.
+const MAX_MIDDLEWARES: usize = 32;
+
+/// The middlewares of a cluster, by name.
+pub(super) struct Definitions<'a> {
+    /// Each with the name of its service.
+    in_labels: BTreeMap<&'a str, Vec<(&'a str, Options<'a>)>>,
+    in_settings: BTreeMap<&'a str, Options<'a>>,
+}
+
+impl<'a> Definitions<'a> {
+    pub fn new(specs: impl Iterator<Item = &'a ServiceSpec>, settings: &'a Labels) -> Self {
+        let mut in_labels: BTreeMap<_, Vec<_>> = BTreeMap::new();
+        for spec in specs {
+            for (name, options) in objects(&spec.labels, MIDDLEWARES) {
+                in_labels
+                    .entry(name)
+                    .or_default()
+                    .push((spec.name.as_str(), options));
+            }
+        }
+        Self {
+            in_labels,
+            in_settings: objects(settings, ""),
+        }
+    }
+
+    /// Returns the options of a middleware, and the service without which it would not exist.
+    fn find(&self, name: &str) -> Result<(&Options<'a>, Option<&'a str>), String> {
+        let plain = without_provider(name);
+        let own = plain.strip_suffix("@file").unwrap_or(plain);
+        let in_settings = self.in_settings.get(own);
+        let Some(((service, options), others)) =
+            self.in_labels.get(plain).and_then(|all| all.split_first())
+        else {
+            return in_settings.map(|options| (options, None)).ok_or_else(|| {
+                format!("no service defines it; define it with: skep route config --traefik-middleware {own}.TYPE.OPTION=VALUE")
+            });
+        };
+
+        let is_same = |other: &Options<'_>| {
+            other == options || redirects_to_https(other) && redirects_to_https(options)
+        };
+        if let Some((other, _)) = others.iter().find(|(_, other)| !is_same(other)) {
+            return Err(format!(
+                "the services {service} and {other} define it differently"
+            ));
+        }
+        Ok((
+            options,
+            (others.is_empty() && in_settings.is_none()).then_some(*service),
+        ))
+    }
+}
+
+fn redirects_to_https(options: &Options<'_>) -> bool {
+    let is_known = |(option, value): (&String, &&str)| {
+        matches!(
+            (&**option, *value),
+            ("redirectscheme.scheme" | "redirectscheme.permanent", _)
+                | ("redirectscheme.port", "443")
+        )
+    };
+    options.get("redirectscheme.scheme") == Some(&"https") && options.iter().all(is_known)
+}
+
+/// The middlewares of one router.
+#[derive(Default)]
+pub(super) struct Chain {
+    pub redirects_to_https: bool,
+    /// The services that define them.
+    pub needs: BTreeSet<String>,
+    /// For a request, in their order.
+    pub(super) request: Vec<String>,
+    /// For a response, which passes the middlewares backwards.
+    pub(super) response: Vec<String>,
+    /// Whether a header has changed that an authentication service may read.
+    pub(super) has_changed_headers: bool,
+    names: BTreeSet<String>,
+    types: BTreeSet<&'static str>,
+}
+
+impl Chain {
+    /// The options of the route.
+    pub fn fields(&self) -> impl Iterator<Item = String> {
+        self.request
+            .iter()
+            .chain(self.response.iter().rev())
+            .cloned()
+    }
+
+    pub fn add(&mut self, name: &str, definitions: &Definitions<'_>) -> Result<(), String> {
+        if !self.names.insert(without_provider(name).to_owned()) {
+            return Ok(());
+        }
+        if self.names.len() > MAX_MIDDLEWARES {
+            return Err(format!("it has more than {MAX_MIDDLEWARES} middlewares"));
+        }
+        let added = definitions.find(name).and_then(|(options, service)| {
+            self.needs.extend(service.map(str::to_owned));
+            self.add_defined(options, definitions)
+        });
+        added.map_err(|why| format!("middleware {name}: {why}"))
+    }
+
+    fn add_defined(
+        &mut self,
+        all: &Options<'_>,
+        definitions: &Definitions<'_>,
+    ) -> Result<(), String> {
+        let (mut kinds, mut options) = (BTreeSet::new(), Options::new());
+        for (key, value) in all {
+            let (kind, option) = key.split_once('.').unwrap_or((key, ""));
+            kinds.insert(kind);
+            options.insert(option.to_owned(), *value);
+        }
+        match Vec::from_iter(kinds)[..] {
+            ["redirectscheme"] if redirects_to_https(all) => {
+                self.redirects_to_https = true;
+                Ok(())
+            }
+            ["redirectscheme"] => {
+                Err("only a redirect to https on port 443 is supported".to_owned())
+            }
+            ["chain"] => list(&options, "middlewares", &[])?
+                .into_iter()
+                .try_for_each(|name| self.add(name, definitions)),
+            ["ipallowlist" | "ipwhitelist"] => {
+                self.add_list("ipallowlist", "allow", &list(&options, "sourcerange", &[])?)
+            }
+            ["stripprefix"] => {
+                let prefixes = list(&options, "prefixes", &["forceslash"])?;
+                self.add_list("stripprefix", "strip-prefix", &prefixes)
+            }
+            ["basicauth"] => self.add_basic_auth(&options),
+            ["forwardauth"] => self.add_forward_auth(&options),
+            ["redirectregex"] => self.add_redirect(&options),
+            ["compress"] => self.add_compression(&options),
+            ["headers"] => headers::add(self, &options),
+            [kind] => Err(format!("the type {kind} is not supported")),
+            _ => Err("it has several types".to_owned()),
+        }
+    }
+
+    /// Two lists of one type would admit what either admits, where Traefik asks for both.
+    fn add_list(&mut self, kind: &'static str, key: &str, values: &[&str]) -> Result<(), String> {
+        if !self.types.insert(kind) {
+            return Err(format!("a second {kind} on one router is not supported"));
+        }
+        self.request
+            .extend(values.iter().map(|value| field(key, value)));
+        Ok(())
+    }
+
+    fn add_basic_auth(&mut self, options: &Options<'_>) -> Result<(), String> {
+        let users = list(options, "users", &["realm", "removeheader", "headerfield"])?;
+        self.add_list("basicauth", "auth-user", &users)?;
+        if !is_set(options, "removeheader")? {
+            self.request.push("auth-keep-header".to_owned());
+        }
+        let header = options.get("headerfield").filter(|name| !name.is_empty());
+        self.request
+            .extend(header.map(|name| field("auth-user-header", name)));
+        Ok(())
+    }
+
+    fn add_forward_auth(&mut self, options: &Options<'_>) -> Result<(), String> {
+        check_known(
+            options,
+            &[
+                "address",
+                "authresponseheaders",
+                "trustforwardheader",
+                "maxresponsebodysize",
+                "preservelocationheader",
+            ],
+        )?;
+        if self.types.contains("stripprefix") || self.has_changed_headers {
+            return Err(
+                "it must come before stripprefix and before changes of request headers".to_owned(),
+            );
+        }
+        let address = options.get("address").ok_or("it has no address")?;
+        self.add_list("forwardauth", "forward-auth", &[address])?;
+        let names = items(
+            options
+                .get("authresponseheaders")
+                .copied()
+                .unwrap_or_default(),
+        );
+        self.request
+            .extend(names.map(|name| field("forward-auth-header", name)));
+        Ok(())
+    }
+
+    fn add_redirect(&mut self, options: &Options<'_>) -> Result<(), String> {
+        check_known(options, &["regex", "replacement", "permanent"])?;
+        if self.types.contains("stripprefix") {
+            return Err("it must come before stripprefix".to_owned());
+        }
+        let text = |option: &str| options.get(option).copied().filter(|text| !text.is_empty());
+        let (Some(regex), Some(replacement)) = (text("regex"), text("replacement")) else {
+            return Err("it needs a regex and a replacement".to_owned());
+        };
+        let key = if is_set(options, "permanent")? {
+            "permanent-redirect"
+        } else {
+            "redirect"
+        };
+        self.request.push(field(
+            key,
+            &format!("{regex} {}", replacement.replace(' ', "%20")),
+        ));
+        Ok(())
+    }
+
+    fn add_compression(&mut self, options: &Options<'_>) -> Result<(), String> {
+        check_known(
+            options,
+            &[
+                "",
+                "excludedcontenttypes",
+                "minresponsebodybytes",
+                "encodings",
+                "defaultencoding",
+            ],
+        )?;
+        if options
+            .get("")
+            .is_some_and(|value| flag(value) == Some(false))
+        {
+            return Err(unsupported("compress", "false"));
+        }
+        if self.types.insert("compress") {
+            self.request.push("compress".to_owned());
+        }
+        let types = items(
+            options
+                .get("excludedcontenttypes")
+                .copied()
+                .unwrap_or_default(),
+        );
+        self.request
+            .extend(types.map(|media| field("compress-except", media)));
+        Ok(())
+    }
+}
+
+/// The error has no value, which may be a password.
+fn check_known(options: &Options<'_>, known: &[&str]) -> Result<(), String> {
+    match options
+        .keys()
+        .find(|option| !known.contains(&option.as_str()))
+    {
+        Some(option) => Err(format!("the option {option:?} is not supported")),
+        None => Ok(()),
+    }
+}
+
+/// Returns the list that a middleware needs. It may have the `other` options too.
+fn list<'a>(options: &Options<'a>, name: &str, other: &[&str]) -> Result<Vec<&'a str>, String> {
+    check_known(options, &[other, &[name]].concat())?;
+    let values = Vec::from_iter(items(options.get(name).copied().unwrap_or_default()));
+    if values.is_empty() {
+        return Err(format!("it has no {name}"));
+    }
+    Ok(values)
+}
+
+pub(super) fn is_set(options: &Options<'_>, name: &str) -> Result<bool, String> {
+    match options.get(name).filter(|value| !value.is_empty()) {
+        Some(value) => {
+            flag(value).ok_or_else(|| format!("{name}={value} is neither true nor false"))
+        }
+        None => Ok(false),
+    }
+}

@@ -1,0 +1,317 @@
+//! Tests of what is served for Traefik's labels.
+
+use std::sync::Arc;
+
+use skep_proto::cluster::{Authority, Cluster, ClusterSpec, JoinSecrets};
+use skep_proto::ids::{ClusterId, ServiceId};
+use skep_proto::level;
+use skep_proto::spec::{ContainerSpec, TaskSpec};
+use skep_proto::time::WallTime;
+
+use super::*;
+use crate::builders;
+use crate::plan::routes::served;
+use crate::plan::routes::sites::{check_withdrawals, withdrawal_warnings};
+use crate::state::{Change, Entry, LogEntry};
+
+/// A service with one HTTPS router, `a`, and more labels below `traefik.http`. A leading slash leaves that out.
+fn spec(name: &str, more: &str) -> ServiceSpec {
+    let base = "/enable=true\nrouters.a.rule=Host(`a.test`)\nrouters.a.entrypoints=websecure\n\
+                services.a.loadBalancer.server.port=80\nmiddlewares.up.redirectscheme.scheme=https\n\
+                middlewares.lan.ipallowlist.sourcerange=10.0.0.0/8\nmiddlewares.bad.basicauth.users=x";
+    let mut spec = ServiceSpec::new(name, TaskSpec::new(ContainerSpec::new("web")));
+    for (key, value) in base
+        .lines()
+        .chain(more.lines())
+        .map(|line| line.split_once('=').unwrap())
+    {
+        let key = key
+            .strip_prefix('/')
+            .map_or_else(|| format!("http.{key}"), str::to_owned);
+        spec.labels
+            .insert(format!("traefik.{key}"), value.to_owned());
+    }
+    spec
+}
+
+fn state_at(feature_level: u32, specs: &[&ServiceSpec]) -> State {
+    let cluster = Cluster {
+        id: ClusterId::new(1),
+        version: 0,
+        created: WallTime::default(),
+        spec: ClusterSpec::default(),
+        authority: Authority {
+            certificate: Vec::new(),
+            key: Vec::new(),
+        },
+        tokens: JoinSecrets {
+            worker: [1; 16],
+            manager: [2; 16],
+        },
+        feature_level,
+        incarnation: 1,
+        unlock: None,
+        rotation: None,
+        volume_moves: Vec::new(),
+    };
+    let mut changes = vec![Change::PutCluster(Arc::new(cluster))];
+    for (id, spec) in (1..).zip(specs) {
+        let service = builders::service(ServiceId::new(id), (*spec).clone());
+        changes.push(Change::PutService(Arc::new(service)));
+    }
+    let settings = [
+        ("traefik-http", "web"),
+        ("traefik-https", "websecure"),
+        ("traefik-default-entrypoint", "websecure"),
+        ("traefik-selector", "constraint-label=public"),
+        ("traefik-middleware", "zip.compress=true"),
+    ];
+    let settings = Settings::default().with(
+        &settings
+            .map(|(name, text)| (name.into(), text.into()))
+            .into(),
+    );
+
+    let mut state = State::default();
+    let entry = Entry {
+        changes,
+        ..Entry::default()
+    };
+    let entry = LogEntry::new(entry, vec![state.put_route_settings(settings.unwrap())]);
+    assert!(state.apply_log_entry(1, &entry).is_fully_applied());
+    state
+}
+
+fn state(specs: &[&ServiceSpec]) -> State {
+    state_at(level::KNOWN, specs)
+}
+
+/// The served routes, without the options that all have.
+fn routes(more: &str) -> String {
+    let served = served(&state(&[&spec("web", more)]));
+    assert!(
+        !served.routes.is_empty() || !served.refused.is_empty(),
+        "{more}"
+    );
+    let texts = Vec::from_iter(served.routes.iter().map(|(_, route)| route.to_string()));
+    texts
+        .join(" ")
+        .replace(",port=80", "")
+        .replace(",tls=internal", "")
+}
+
+#[test]
+fn hosts_paths_and_redirects_are_read() {
+    for (labels, urls) in [
+        ("", "https://a.test"),
+        (
+            "routers.a.entrypoints=\nrouters.a.middlewares=",
+            "https://a.test",
+        ),
+        ("/constraint-label=public", "https://a.test"),
+        (
+            "routers.a.entrypoints=web, websecure",
+            "http://a.test https://a.test",
+        ),
+        (
+            "routers.a.entrypoints=web,websecure\nrouters.a.tls.certResolver=le",
+            "https://a.test",
+        ),
+        (
+            "routers.a.rule=(Host(`a`) || Host(`b`)) && PathPrefix(`/x`)",
+            "https://a/x* https://b/x*",
+        ),
+        (
+            "routers.a.rule=Host(`a`,`b`) || Host(`c`) && PathPrefix(`/x/`)",
+            "https://a https://b https://c/x/*",
+        ),
+        (
+            "routers.a.rule=Host(`a`) && Path(`/`, `/x`)",
+            "https://a/,exact https://a/x,exact",
+        ),
+        (
+            "routers.b.rule=Host(`a.test`)\nrouters.b.entrypoints=web\nrouters.b.middlewares=up@swarm",
+            "https://a.test",
+        ),
+        (
+            "routers.b.rule=Host(`a.test`)\nrouters.b.entrypoints=web\nrouters.b.middlewares=up\nrouters.b.service=noop@internal",
+            "https://a.test",
+        ),
+        (
+            "routers.b.rule=Host(`a.test`) && PathPrefix(`/.git`)\nrouters.b.service=noop@internal",
+            "https://a.test https://a.test/.git*,redirect=^$ /",
+        ),
+        (
+            "routers.b.rule=Host(`b.test`)\nrouters.b.entrypoints=vpn",
+            "https://a.test",
+        ),
+    ] {
+        assert_eq!(routes(labels), urls, "{labels}");
+    }
+}
+
+#[test]
+fn middlewares_become_options() {
+    for (definition, options) in [
+        (
+            "chain.middlewares=lan,zip@file",
+            "allow=10.0.0.0/8,compress",
+        ),
+        (
+            "ipWhiteList.sourceRange=10.0.0.1, ::1",
+            "allow=10.0.0.1/32,allow=::1/128",
+        ),
+        (
+            "stripprefix.prefixes=/a,/b",
+            "strip-prefix=/a,strip-prefix=/b",
+        ),
+        (
+            "basicauth.users=ann:$apr1$abcdefgh$FBwExRW4dCc8aL.OvjpIE1",
+            "auth-user=ann:$apr1$abcdefgh$FBwExRW4dCc8aL.OvjpIE1,auth-keep-header",
+        ),
+        (
+            "forwardauth.address=http://auth:9091/a?b\nforwardauth.authResponseHeaders=Remote-User",
+            "forward-auth=http://auth:9091/a?b,forward-auth-header=remote-user",
+        ),
+        (
+            "redirectregex.regex=^(.*)/a{1,2}$\nredirectregex.replacement=${1}/b\nredirectregex.permanent=true",
+            "permanent-redirect=\"^(.*)/a{1,2}$ ${1}/b\"",
+        ),
+        (
+            "headers.stsSeconds=60\nheaders.stsPreload=true",
+            "hsts=60,hsts-preload",
+        ),
+        (
+            "headers.frameDeny=true\nheaders.customFrameOptionsValue=SAMEORIGIN\nheaders.customRequestHeaders.Origin=",
+            "request-header=origin:,response-header=x-frame-options:DENY,response-header=x-frame-options:SAMEORIGIN",
+        ),
+        (
+            "headers.accessControlAllowOriginList=*\nheaders.accessControlAllowMethods=GET,PUT",
+            "cors-origin=*,cors-methods=\"GET,PUT\"",
+        ),
+    ] {
+        let labels = String::from_iter(
+            definition
+                .lines()
+                .map(|line| format!("middlewares.m.{line}\n")),
+        );
+        assert_eq!(
+            routes(&format!("{labels}routers.a.middlewares=m")),
+            format!("https://a.test,{options}")
+        );
+    }
+}
+
+#[test]
+fn a_restriction_is_never_dropped() {
+    for labels in [
+        "routers.a.entrypoints=vpn",
+        "/constraint-label=private",
+        "routers.a.middlewares=up,bad",
+        "routers.a.middlewares=lan@file",
+        "routers.a.middlewares=missing",
+        "routers.a.middlewares=lan,m\nmiddlewares.m.ipallowlist.sourcerange=0.0.0.0/0",
+        "routers.a.middlewares=m\nmiddlewares.m.ipallowlist.sourcerange=",
+        "routers.a.middlewares=lan\nmiddlewares.lan.ipallowlist.ipstrategy.depth=2",
+        "routers.a.middlewares=lan\nmiddlewares.lan.compress=true",
+        "routers.a.middlewares=m\nmiddlewares.m.ratelimit.average=1",
+        "routers.a.middlewares=m\nmiddlewares.m.basicauth.usersfile=/users",
+        "routers.a.middlewares=m\nmiddlewares.m.headers.allowedhosts=b.test",
+        "routers.a.middlewares=m\nmiddlewares.m.forwardauth.address=https://auth.example.com",
+        "routers.a.middlewares=h,m\nmiddlewares.m.forwardauth.address=http://auth\nmiddlewares.h.headers.customrequestheaders.x-admin=",
+        "routers.a.tls.options=mtls",
+        "routers.a.service=api@internal",
+        "routers.a.entrypoints=web\nrouters.a.middlewares=up",
+        "routers.a.rule=Host(`a`) && ClientIP(`10.0.0.0/8`)",
+        "routers.a.rule=Host(`a`) && !PathPrefix(`/admin`)",
+        "routers.a.rule=Host(`a`) && Host(`b`)",
+        "routers.a.rule=Host(`a`) || PathPrefix(`/b`)",
+        "routers.a.rule=Host(`a`) & Method(`GET`)",
+        "routers.a.rule=(Host(`a`)",
+        "routers.b.rule=Host(`a.test`)\nrouters.b.middlewares=lan",
+        "routers.b.rule=Host(`a.test`) && PathPrefix(`/admin`)\nrouters.b.middlewares=bad",
+        "services.a.loadbalancer.sticky.cookie=true",
+        "router.a.middlewares=lan",
+    ] {
+        assert_eq!(routes(labels), "", "{labels}");
+    }
+}
+
+#[test]
+fn a_higher_priority_hides_narrower_routers() {
+    let narrow = "routers.b.rule=Host(`a.test`) && PathPrefix(`/x`)";
+    let long = "routers.a.rule=Host(`a.test`) || Host(`a.test`) || Host(`a.test`)";
+    for (labels, urls) in [
+        ("routers.a.priority=1", "https://a.test https://a.test/x*"),
+        ("routers.a.priority=100", "https://a.test"),
+        (long, "https://a.test https://a.test/x*"),
+        (
+            &*format!("{long}\nrouters.a.middlewares=lan"),
+            "https://a.test,allow=10.0.0.0/8",
+        ),
+    ] {
+        assert_eq!(routes(&format!("{narrow}\n{labels}")), urls, "{labels}");
+    }
+
+    let (site, page) = (spec("site", narrow), spec("page", "routers.a.priority=100"));
+    let warnings = withdrawal_warnings(&state(&[&site]), &page, None);
+    assert!(
+        warnings.len() == 2 && warnings[1].contains("https://a.test/x* gets no requests"),
+        "{warnings:?}"
+    );
+    let owners = served(&state(&[&site, &page])).routes.into_iter();
+    assert_eq!(
+        Vec::from_iter(owners.map(|(service, _)| service.spec.name.clone())),
+        ["page"]
+    );
+}
+
+#[test]
+fn a_change_that_takes_a_site_down_is_refused_or_names_it() {
+    let edge = spec("edge", "middlewares.m.compress=true");
+    let shop = spec(
+        "shop",
+        "routers.a.rule=Host(`shop.test`)\nrouters.a.middlewares=m",
+    );
+    let state = state(&[&edge, &shop]);
+    assert_eq!(served(&state).needs["shop"], ["edge".to_owned()].into());
+
+    for (new, old) in [
+        (spec("edge", ""), Some(&edge)),
+        (spec("new", "middlewares.m.stripprefix.prefixes=/a"), None),
+        (
+            spec(
+                "shop",
+                "routers.a.rule=Host(`shop.test`)\nrouters.a.middlewares=bad",
+            ),
+            Some(&shop),
+        ),
+        (
+            spec(
+                "shop",
+                "routers.a.rule=Host(`shop.test`)\nrouters.a.entrypoints=websecur",
+            ),
+            Some(&shop),
+        ),
+    ] {
+        let error = check_withdrawals(&state, &new, old).unwrap_err();
+        assert!(
+            error.contains("withdraw https://shop.test of service shop"),
+            "{error}"
+        );
+    }
+    for labels in ["/enable=false", "routers.a.rule=Host(`b.test`)"] {
+        let new = spec("shop", labels);
+        assert_eq!(check_withdrawals(&state, &new, Some(&shop)), Ok(()));
+        assert_eq!(
+            withdrawal_warnings(&state, &new, Some(&shop)),
+            ["this change of service shop withdraws https://shop.test"]
+        );
+    }
+}
+
+#[test]
+fn middlewares_wait_for_all_managers() {
+    let served = served(&state_at(7, &[&spec("web", "routers.a.middlewares=lan")]));
+    assert!(served.routes.is_empty() && served.refused[0].1.contains("not all managers"));
+}

@@ -1,0 +1,81 @@
+//! The open ACME orders. Each is stored with its key before the CA can issue for it, so the next leader finishes it.
+
+use std::collections::BTreeMap;
+
+use prost::Message;
+use skep_proto::file::Content;
+use skep_proto::level::ClusterFeature;
+use skep_proto::time::WallTime;
+
+use crate::record::stored;
+use crate::routes::pem;
+use crate::state::{RouteOperation, State};
+
+/// The name under which they are stored among the keys.
+const NAME: &str = "orders";
+/// An order that is still open after a day is given up.
+const MAX_AGE_MS: u64 = 24 * 3600 * 1000;
+/// Keeps the record small if orders keep failing. Far fewer are open at once.
+const MAX_ORDERS: usize = 64;
+
+#[derive(Clone, PartialEq, Eq)]
+pub(super) struct OpenOrder {
+    /// The name of the account's key.
+    pub account: String,
+    pub url: String,
+    /// The key of the certificate, in PEM.
+    pub key: String,
+    pub placed: WallTime,
+}
+
+/// The stored orders whose certificate the cluster does not have yet, by host.
+pub(super) fn open(state: &State, wall: WallTime) -> BTreeMap<String, OpenOrder> {
+    let Some((_, content)) = state.route_key(NAME) else {
+        return BTreeMap::new();
+    };
+    let stored = stored::AcmeOrders::decode(content.bytes());
+    let mut orders = BTreeMap::new();
+    for (host, order) in stored.unwrap_or_default().orders {
+        let issued = state
+            .certificate(&host)
+            .and_then(|record| record.issued.as_ref());
+        let key = pem::normalized(order.key.as_bytes());
+        let is_finished =
+            issued.is_some_and(|issued| pem::normalized(issued.pem.bytes()).contains(&key));
+        if !is_finished && wall.unix_millis().saturating_sub(order.placed) < MAX_AGE_MS {
+            let order = OpenOrder {
+                account: order.account,
+                url: order.url,
+                key: order.key,
+                placed: WallTime::from_unix_millis(order.placed),
+            };
+            orders.insert(host, order);
+        }
+    }
+    orders
+}
+
+/// The operation that stores an order, and drops those that have ended. `None` while an older manager may lead.
+pub(super) fn put(state: &State, host: &str, new: &OpenOrder) -> Option<RouteOperation> {
+    ClusterFeature::AcmeOrders
+        .require(state.cluster()?.feature_level)
+        .ok()?;
+    let mut orders = Vec::from_iter(open(state, new.placed));
+    orders.sort_by_key(|(_, order)| std::cmp::Reverse(order.placed));
+    orders.truncate(MAX_ORDERS - 1);
+    orders.push((host.to_owned(), new.clone()));
+
+    let mut stored = stored::AcmeOrders::default();
+    for (host, order) in orders {
+        let order = stored::AcmeOrder {
+            account: order.account,
+            url: order.url,
+            key: order.key,
+            placed: order.placed.unix_millis(),
+        };
+        stored.orders.insert(host, order);
+    }
+    let version = state.route_key(NAME).map_or(0, |(version, _)| *version);
+    let content = Content::new(stored.encode_to_vec());
+    Some(RouteOperation::PutKey(NAME.to_owned(), version, content))
+}

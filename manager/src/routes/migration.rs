@@ -1,0 +1,135 @@
+//! Says which sites in Traefik's labels would be served with some settings, and what blocks the others. Pure.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use skep_proto::option::ROUTE;
+use skep_proto::route::{Issuer, TRAEFIK_ENABLE};
+
+use super::{Served, Settings, certificates, check_ports};
+use crate::plan::routes::sites::Sites;
+use crate::plan::routes::{has_detached_tasks, traefik};
+use crate::state::State;
+
+/// The entrypoints that Traefik's manual and most stacks use.
+const USUAL_ENTRYPOINTS: [(&str, &str); 2] = [
+    ("traefik-http", "web;http"),
+    ("traefik-https", "websecure;https"),
+];
+
+pub(crate) struct Site {
+    /// For a site that is blocked, the rule of its router.
+    pub url: String,
+    pub service: String,
+    /// Empty if it would be served.
+    pub obstacle: String,
+}
+
+#[derive(Default)]
+pub(crate) struct Plan {
+    pub sites: Vec<Site>,
+    pub warnings: Vec<String>,
+}
+
+pub(crate) fn plan(state: &State, changes: &BTreeMap<String, String>) -> Result<Plan, String> {
+    let (mut plan, mut changes) = (Plan::default(), changes.clone());
+    if !state.route_settings().reads_traefik()
+        && !USUAL_ENTRYPOINTS
+            .iter()
+            .any(|(name, _)| changes.contains_key(*name))
+    {
+        changes.extend(USUAL_ENTRYPOINTS.map(|(name, value)| (name.to_owned(), value.to_owned())));
+        plan.warnings.push("no entrypoints are set, so this assumes --traefik-http web,http --traefik-https websecure,https".to_owned());
+    }
+    let settings = Settings::clone(state.route_settings()).with(&changes)?;
+
+    let (before, after) = (
+        Sites::of(state, state.route_settings(), None),
+        Sites::of(state, &settings, None),
+    );
+    for (owner, route) in before.withdrawn_in(&after) {
+        plan.warnings.push(format!(
+            "this withdraws {} of service {}",
+            route.url(),
+            owner.spec.name
+        ));
+    }
+    plan.warnings
+        .extend(check_ports(state, &settings, "").err());
+
+    let served = Served::of(after);
+    plan.add_served(state, &settings, &served);
+    for (service, why) in &served.refused {
+        let is_blocked = !served
+            .routes
+            .iter()
+            .any(|(owner, _)| owner.id == service.id);
+        let rules = traefik::rules(&service.spec.labels)
+            .into_iter()
+            .filter(|_| is_blocked);
+        plan.sites.push(Site {
+            url: Vec::from_iter(rules).join(", "),
+            service: service.spec.name.clone(),
+            obstacle: why.clone(),
+        });
+    }
+    plan.add_unread(state);
+    plan.sites
+        .sort_by(|one, other| (&one.service, &one.url).cmp(&(&other.service, &other.url)));
+    Ok(plan)
+}
+
+impl Plan {
+    /// Traefik may be set to serve a service that does not ask for it.
+    fn add_unread(&mut self, state: &State) {
+        for service in state.services().filter(|service| service.removed.is_none()) {
+            let labels = &service.spec.labels;
+            if labels.contains_key(TRAEFIK_ENABLE) || labels.contains_key(ROUTE.label) {
+                continue;
+            }
+            self.sites
+                .extend(traefik::rules(labels).into_iter().map(|rule| Site {
+                    url: rule.to_owned(),
+                    service: service.spec.name.clone(),
+                    obstacle: format!("it needs the label {TRAEFIK_ENABLE}=true"),
+                }));
+        }
+    }
+
+    fn add_served(&mut self, state: &State, settings: &Settings, served: &Served) {
+        let wanted = certificates::wanted_with(state, settings, served);
+        let mut steps = BTreeSet::new();
+        for (service, route) in &served.routes {
+            let name = &service.spec.name;
+            let Some(needs) = served.needs.get(name) else {
+                continue;
+            };
+            let needs_acme = route.tls.is_some()
+                && wanted
+                    .get(&route.host)
+                    .is_some_and(|order| order.issuer == Issuer::Acme);
+            let certificate = (needs_acme && !settings.acme).then(|| {
+                "it needs a certificate; give --acme on or --default-certificate SECRET".to_owned()
+            });
+            self.sites.push(Site {
+                url: route.url(),
+                service: name.clone(),
+                obstacle: served
+                    .auth_warning(state, route)
+                    .or(certificate)
+                    .unwrap_or_default(),
+            });
+
+            for other in needs {
+                steps.insert(format!(
+                    "service {name} uses a middleware of service {other}; before you remove {other}, define that with --traefik-middleware"
+                ));
+            }
+            if has_detached_tasks(state, service) {
+                steps.insert(format!(
+                    "service {name} needs new tasks afterwards: skep service update --force {name}"
+                ));
+            }
+        }
+        self.warnings.extend(steps);
+    }
+}
