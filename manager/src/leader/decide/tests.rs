@@ -281,6 +281,48 @@ fn the_ca_brings_forward_the_renewal_of_the_certificate_that_it_means() {
 }
 
 #[test]
+fn the_limits_of_a_ca_count_only_its_own_orders() {
+    let mut leader = Leader::new(Vec::new());
+    leader.create(
+        Mode::Replicated { replicas: 0 },
+        &[("skep.route", "https://a.test,port=80,tls=acme")],
+    );
+    let mut orders_at = |directory: &str| {
+        let changes = [("acme", "on"), ("acme-directory", directory)]
+            .map(|(name, text)| (name.into(), text.into()));
+        let settings = crate::routes::Settings::default()
+            .with(&changes.into())
+            .unwrap();
+        let put = leader.state.put_route_settings(settings);
+        leader.apply(crate::decision::entry_with_operations(vec![put]));
+
+        let order = crate::routes::certificates::wanted(
+            &leader.state,
+            &crate::routes::served(&leader.state),
+        )["a.test"]
+            .clone();
+        let mut count = 0;
+        while let Ok(force) = order.force(&leader.state, leader.now) {
+            leader.apply(crate::decision::entry_with_operations(vec![force]));
+            leader.now = leader.now.after(std::time::Duration::from_secs(1));
+            let start = order.start(
+                &leader.state,
+                (leader.now, WallTime::from_unix_millis(START)),
+            );
+            leader.apply(crate::decision::entry_with_operations(vec![start.unwrap()]));
+            count += 1;
+        }
+        count
+    };
+    let directories = [
+        "https://staging.test",
+        "https://ca.test",
+        "https://staging.test",
+    ];
+    assert_eq!(directories.map(&mut orders_at), [5, 5, 0]);
+}
+
+#[test]
 fn a_certificate_is_requested_after_its_attempt_is_committed_and_renewed_in_time() {
     let call = Call::Certificate("a.test".to_owned(), Issuer::Internal);
     let mut leader = Leader::new(Vec::new());
