@@ -20,6 +20,7 @@ pub(crate) use balance::TargetChange;
 pub use balance::{BalanceKey, BalanceTargets, ProgrammedTable};
 use balance::{balance, drop_unbalanced, follow, maps};
 use expressions::{base, chain, equal, field, load, protocol, recreate, rule};
+pub(crate) use ingress::to_host_name;
 use ingress::{frames, ingress_switch, return_path};
 pub use node::{NodeRules, node};
 pub use partition::partition;

@@ -27,6 +27,8 @@ pub(crate) struct TaskRules {
     sampled: Backends,
     /// The interface on which a tc filter replaces the egress hook of nftables.
     pub(crate) reply_filter: Option<String>,
+    /// The subnet of the ingress network, if it is on that.
+    ingress_subnet: Option<Ipv4Net>,
 }
 
 impl TaskRules {
@@ -50,9 +52,25 @@ impl AttachedTask {
         [
             rules::container(rules, &content.backends().balanced),
             to_node.unwrap_or_default(),
+            self.to_host_name(content).unwrap_or_default(),
             own_macs,
         ]
         .concat()
+    }
+
+    /// Its host name has the address of its first network, unless it is only on the ingress network.
+    fn to_host_name(&self, content: &TaskRules) -> Option<Vec<Edit>> {
+        let first = self
+            .record
+            .plugs
+            .iter()
+            .find(|endpoint| !endpoint.ingress)?;
+        let device = &self.record.ingress()?.device;
+        Some(rules::to_host_name(
+            device,
+            content.ingress_subnet?,
+            first.address.addr(),
+        ))
     }
 }
 
@@ -129,6 +147,10 @@ impl<K: Kernel> Netd<K> {
             sampled: samples.backends(task, &large),
             scope,
             reply_filter,
+            ingress_subnet: attached.record.ingress().and_then(|endpoint| {
+                let network = view.networks.iter().find(|it| it.id == endpoint.network);
+                network.map(|network| network.subnet)
+            }),
         })
     }
 

@@ -2,11 +2,17 @@
 //!
 //! Pure. The accepting node only rewrites the destination; the whole return path is implemented here.
 
-use super::expressions::{base, chain, device, differs, equal, load, recreate, rule};
+use std::net::Ipv4Addr;
+
+use ipnet::Ipv4Net;
+
+use super::expressions::{
+    arrives_on, base, chain, device, differs, equal, load, protocol, recreate, rule, subnet,
+};
 use super::switch::allowed_frames;
-use super::{FRAMES, IP, MANGLE, NAT_SOURCE, RAW, SWITCH};
+use super::{FRAMES, IP, MANGLE, NAT_DESTINATION, NAT_SOURCE, RAW, SWITCH, TCP};
 use crate::names::{GATEWAY_MARK, GATEWAY_PORT, Mac, VXLAN};
-use crate::nft::{Ct, Edit, Expr, Header, Hook, Kind, Meta, Policy, Reg};
+use crate::nft::{Ct, Edit, Expr, Header, Hook, Kind, Meta, Policy, Reg, Side, Test};
 
 /// Returns the rules that send replies back through the node that accepted the connection. That gateway's MAC is saved
 /// as the connection mark and written into every reply frame. Its node number is also the conntrack zone, so a client
@@ -70,6 +76,31 @@ pub(super) fn return_path(name: &str) -> Vec<Edit> {
                 },
             ],
         ),
+    ]
+}
+
+/// Returns the rules that deliver the connections of the proxies to the address of the task's host name. Some programs, such
+/// as Next.js, listen only there. The proxies have addresses in `gateways`; clients of a published port keep their own.
+pub(crate) fn to_host_name(name: &str, gateways: Ipv4Net, own: Ipv4Addr) -> Vec<Edit> {
+    let translated = [
+        arrives_on(name),
+        protocol(TCP),
+        subnet(Side::Source, Test::Equal, gateways),
+        vec![
+            Expr::Immediate {
+                to: Reg(0),
+                bytes: own.octets().to_vec(),
+            },
+            Expr::Dnat {
+                address: Reg(0),
+                port: None,
+            },
+        ],
+    ];
+    let hook = base(Kind::Nat, Hook::Prerouting, NAT_DESTINATION, Policy::Accept);
+    vec![
+        chain(IP, "proxies", hook),
+        rule(IP, "proxies", translated.concat()),
     ]
 }
 
