@@ -2,6 +2,8 @@
 //!
 //! The proxy outlives the daemon. The table is only in memory, here too, to restart the proxy without a leader.
 
+mod access_log;
+
 use std::io;
 use std::path::{Path, PathBuf};
 use std::process::Stdio;
@@ -63,6 +65,7 @@ struct Supervisor {
     /// When and why the proxy last failed to start with this table.
     failure: Option<(Instant, String)>,
     is_closed: bool,
+    forwarder: Option<access_log::Forwarder>,
 }
 
 impl ProxyService {
@@ -130,6 +133,17 @@ impl NodeProxy for ProxyService {
             .map(Response::new)
             .map_err(|error| Status::unavailable(format!("the proxy does not respond: {error}")))
     }
+
+    async fn read_access_log(
+        &self,
+        request: Request<v2::AccessLogQuery>,
+    ) -> Result<Response<v2::AccessLogPage>, Status> {
+        channel::required(&request, Role::Manager)?;
+        let socket = socket(&self.supervisor.lock().await.exec_root);
+        let page = access_log::read(&socket, request.into_inner()).await;
+        page.map(Response::new)
+            .map_err(|error| Status::unavailable(format!("the proxy does not respond: {error}")))
+    }
 }
 
 impl Supervisor {
@@ -154,8 +168,21 @@ impl Supervisor {
         Ok(())
     }
 
+    fn follow_log_settings(&mut self) {
+        let settings = self
+            .table
+            .as_ref()
+            .and_then(|table| table.access_log.as_ref());
+        let wanted = settings.filter(|settings| !settings.driver.is_empty());
+        if self.forwarder.as_ref().map(|forwarder| &forwarder.settings) != wanted {
+            let start = |settings| access_log::Forwarder::start(socket(&self.exec_root), settings);
+            self.forwarder = wanted.cloned().map(start);
+        }
+    }
+
     /// Sends a command, and then does whatever else the proxy needs to serve the table.
     async fn converge(&mut self, mut command: v2::ProxyCommand) -> io::Result<v2::ProxyStatus> {
+        self.follow_log_settings();
         let (socket, stop) = (
             socket(&self.exec_root),
             message!(v2::ProxyCommand { stop: true }),

@@ -20,6 +20,7 @@ use skep_proto::file::{Content, FileKind};
 use skep_proto::ids::TaskId;
 use skep_proto::time::WallTime;
 
+pub use forward::sender::LogSender;
 pub use request::{ContainerRequest, Joined, Joins};
 pub use userns::UserRemap;
 

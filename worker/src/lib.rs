@@ -27,7 +27,7 @@ pub use cluster::info::{ClusterInfo, REMOVED};
 pub use cluster::network::NodeNetwork;
 pub use cluster::{dial, identity, images as cluster_images, report};
 pub use compat::{blobs, exec};
-pub use containers::{UserRemap, api_socket, health};
+pub use containers::{LogSender, UserRemap, api_socket, health};
 pub use node::{features, metrics, probe, resources};
 pub use rpc::{streams, volume_transfer};
 pub use skep_image::unpack::{UNPACK_SUBCOMMAND, unpack_main};

@@ -6,6 +6,7 @@
 
 mod connection;
 mod message;
+pub mod sender;
 #[cfg(test)]
 mod tests;
 mod tls;
