@@ -1,9 +1,11 @@
 //! `skep route`: HTTP routes, their certificates and their settings.
 
 pub(crate) mod args;
+mod logs;
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::process::ExitCode;
+use std::time::Duration;
 
 use anyhow::{Context, ensure};
 use serde::Serialize;
@@ -15,8 +17,12 @@ use skep_proto::wire::v2;
 use super::client::{Client, request, with_retries};
 use super::objects::for_each;
 use super::rows;
+use crate::args::objects::ListArgs;
 use crate::output::{self, Column};
 use args::{ConfigArgs, RouteCommand};
+
+/// How long a removal waits for the list of routes.
+const WARNING_TIMEOUT: Duration = Duration::from_secs(3);
 
 /// A route in a list.
 #[derive(Serialize, Debug)]
@@ -44,6 +50,25 @@ const COLUMNS: &[Column<RouteRow>] = &[
     }),
 ];
 
+/// A site in Traefik's labels.
+#[derive(Serialize, Debug)]
+struct SiteRow {
+    /// For a site that is blocked, the rule of its router.
+    url: String,
+    service: String,
+    /// `served` or `blocked`.
+    status: &'static str,
+    message: String,
+}
+
+const SITE_COLUMNS: &[Column<SiteRow>] = &[
+    ("SITE", |row, _| row.url.clone()),
+    ("SERVICE", |row, _| row.service.clone()),
+    ("STATUS", |row, _| row.status.to_owned()),
+    // It ends with the setting to change, so it is never cut.
+    ("MESSAGE", |row, _| row.message.clone()),
+];
+
 pub(super) async fn run(client: &Client, command: RouteCommand) -> anyhow::Result<ExitCode> {
     match command {
         RouteCommand::Ls(args) => {
@@ -65,6 +90,12 @@ pub(super) async fn run(client: &Client, command: RouteCommand) -> anyhow::Resul
             warn(&listed.warnings);
         }
         RouteCommand::Config(args) => configure(client, changes(*args)?).await?,
+        RouteCommand::Logs(args) => logs::print(client, args).await?,
+        RouteCommand::Migrate {
+            plan,
+            settings,
+            list,
+        } => migrate(client, changes(*settings)?, plan, &list).await?,
         RouteCommand::Renew { hosts } => {
             return for_each(&hosts, |host| async move {
                 let message = message!(v2::RenewCertificateRequest {
@@ -116,17 +147,33 @@ fn changes(args: ConfigArgs) -> anyhow::Result<BTreeMap<String, String>> {
         unread => unread,
     };
     let joined = |list: Option<Vec<String>>| list.map(|it| it.join(SEPARATOR));
+    // The values of these may hold the separator.
+    let lines = |list: Option<Vec<String>>| list.map(|it| it.join("\n"));
     let all = [
         ("http-port", args.http_port),
         ("https-port", args.https_port),
         ("constraint", joined(args.constraint)),
         ("trusted-proxy", joined(args.trusted_proxy)),
+        ("proxy-protocol", joined(args.proxy_protocol)),
+        ("health-path", args.health_path),
+        ("default-certificate", args.default_certificate),
+        ("access-log", args.access_log),
+        ("access-log-driver", args.access_log_driver),
+        ("access-log-opt", lines(args.access_log_opt)),
         ("acme", args.acme),
+        ("acme-eab-kid", args.acme_eab_kid),
+        ("acme-eab-secret", args.acme_eab_secret),
         ("acme-directory", args.acme_directory),
         ("acme-email", args.acme_email),
         ("acme-root", root),
         ("traefik-http", joined(args.traefik_http)),
         ("traefik-https", joined(args.traefik_https)),
+        (
+            "traefik-default-entrypoint",
+            joined(args.traefik_default_entrypoint),
+        ),
+        ("traefik-selector", joined(args.traefik_selector)),
+        ("traefik-middleware", lines(args.traefik_middleware)),
     ];
     Ok(all
         .into_iter()
@@ -134,25 +181,121 @@ fn changes(args: ConfigArgs) -> anyhow::Result<BTreeMap<String, String>> {
         .collect())
 }
 
+async fn update(client: &Client, settings: BTreeMap<String, String>) -> anyhow::Result<()> {
+    let message = message!(v2::UpdateRouteSettingsRequest {
+        request: request(),
+        settings
+    });
+    with_retries(|| async {
+        client
+            .routing()
+            .update_route_settings(message.clone())
+            .await
+    })
+    .await?;
+    Ok(())
+}
+
 async fn configure(client: &Client, settings: BTreeMap<String, String>) -> anyhow::Result<()> {
+    let mut listed = list(client).await?;
     if !settings.is_empty() {
-        let message = message!(v2::UpdateRouteSettingsRequest {
-            request: request(),
-            settings
-        });
-        with_retries(|| async {
-            client
-                .routing()
-                .update_route_settings(message.clone())
-                .await
-        })
-        .await?;
+        update(client, settings).await?;
+        let before = std::mem::replace(&mut listed, list(client).await?);
+        let kept = BTreeSet::from_iter(listed.routes.iter().map(|route| &route.url));
+        let withdrawn = before
+            .routes
+            .iter()
+            .filter(|route| !kept.contains(&route.url));
+        let name = |route: &v2::RouteEntry| {
+            format!("this withdraws {} of service {}", route.url, route.service)
+        };
+        warn(&Vec::from_iter(withdrawn.map(name)));
     }
-    let listed = list(client).await?;
+
     for (name, value) in &listed.settings {
-        let value = if value.contains('\n') { "(set)" } else { value };
-        output::line(format!("{name:<16}{value}").trim_end())?;
+        let is_file = name == "acme-root" && !value.is_empty();
+        for value in if is_file { "(set)" } else { value }.split('\n') {
+            output::line(format!("{name:<15} {value}").trim_end())?;
+        }
     }
     warn(&listed.warnings);
     Ok(())
+}
+
+async fn migrate(
+    client: &Client,
+    settings: BTreeMap<String, String>,
+    only_plans: bool,
+    args: &ListArgs,
+) -> anyhow::Result<()> {
+    let message = message!(v2::PlanMigrationRequest { settings });
+    let plan =
+        with_retries(|| async { client.routing().plan_migration(message.clone()).await }).await?;
+    if !only_plans {
+        let mut all = list(client).await?.settings;
+        all.extend(message.settings.clone());
+        let is_set = |name: &str| all.get(name).is_some_and(|value| !value.is_empty());
+        ensure!(
+            is_set("traefik-http") || is_set("traefik-https"),
+            "name Traefik's entrypoints with --traefik-http and --traefik-https, or first look at: skep route migrate --plan"
+        );
+        update(client, message.settings).await?;
+    }
+
+    let rows = plan.sites.into_iter().map(|site| SiteRow {
+        url: site.url,
+        service: site.service,
+        status: if site.obstacle.is_empty() {
+            "served"
+        } else {
+            "blocked"
+        },
+        message: site.obstacle,
+    });
+    output::named(&Vec::from_iter(rows), SITE_COLUMNS, |row| &row.url, args)?;
+    warn(&plan.warnings);
+    Ok(())
+}
+
+/// Names the sites that go with the services that `is_removed` selects by their id and name. It must not keep them from
+/// being removed, so an error is ignored.
+pub(super) async fn warn_of_removal(client: &Client, is_removed: impl Fn(&str, &str) -> bool) {
+    let mut routing = client.routing();
+    let listed = routing.list_routes(v2::ListRoutesRequest::default());
+    let Ok(Ok(listed)) = tokio::time::timeout(WARNING_TIMEOUT, listed).await else {
+        return;
+    };
+    let routes = listed.into_inner().routes;
+    let removed = routes
+        .iter()
+        .filter(|route| is_removed(&route.service_id, &route.service));
+    let removed = BTreeSet::from_iter(removed.map(|route| &route.service));
+    for route in &routes {
+        let (url, service) = (&route.url, &route.service);
+        let mut needs = route.needs.iter();
+        if removed.contains(service) {
+            warn(&[format!("this withdraws {url} of service {service}")]);
+        } else if let Some(other) =
+            needs.find(|other| removed.contains(other) || is_removed("", other))
+        {
+            warn(&[format!(
+                "this withdraws {url} of service {service}, which needs service {other}"
+            )]);
+        }
+    }
+}
+
+/// Like [`warn_of_removal`], for the services of a stack whose names are not `kept`.
+pub(super) async fn warn_of_stack_removal(client: &Client, stack: &str, kept: &[&str]) {
+    let listed = skep_deploy::stack::apply::services(client, Some(stack));
+    let Ok(Ok(entries)) = tokio::time::timeout(WARNING_TIMEOUT, listed).await else {
+        return;
+    };
+    let names = entries
+        .into_iter()
+        .filter_map(|entry| Some(entry.service?.spec?.name));
+    let removed = BTreeSet::from_iter(names.filter(|name| !kept.contains(&name.as_str())));
+    if !removed.is_empty() {
+        warn_of_removal(client, |_, name| removed.contains(name)).await;
+    }
 }

@@ -14,6 +14,22 @@ pub(crate) enum RouteCommand {
     ///
     /// An empty value restores the default. A repeatable flag replaces the whole list.
     Config(Box<ConfigArgs>),
+    /// Print the access log of all proxies.
+    ///
+    /// Turn it on with: skep route config --access-log on
+    Logs(LogsArgs),
+    /// Serve the sites in Traefik's labels, and list what blocks the others.
+    ///
+    /// It takes the settings of `skep route config`.
+    Migrate {
+        /// Only list the sites; change nothing.
+        #[arg(long)]
+        plan: bool,
+        #[command(flatten)]
+        settings: Box<ConfigArgs>,
+        #[command(flatten)]
+        list: ListArgs,
+    },
     /// Order a new certificate now; `skep route ls` shows the result.
     Renew {
         /// Hosts of routes.
@@ -22,6 +38,22 @@ pub(crate) enum RouteCommand {
     },
     /// Print the root certificate of the internal CA.
     Ca,
+}
+
+#[derive(Args, Debug)]
+pub(crate) struct LogsArgs {
+    /// Show only the requests for this host, or for *.DOMAIN.
+    #[arg(value_name = "HOST")]
+    pub host: Option<String>,
+    /// Keep printing new requests.
+    #[arg(long, short)]
+    pub follow: bool,
+    /// Start with the last so many requests (default all that are kept).
+    #[arg(long, short = 'n', value_name = "NUMBER")]
+    pub tail: Option<u32>,
+    /// Print a line of text, or a JSON object, for each request.
+    #[arg(long, value_name = "FORMAT", value_parser = ["text", "json"], default_value = "text")]
+    pub format: String,
 }
 
 #[derive(Args, Debug)]
@@ -38,6 +70,24 @@ pub(crate) struct ConfigArgs {
     /// Believe the X-Forwarded-* headers from this address or range.
     #[arg(long, value_name = "RANGE", value_delimiter = ',')]
     pub trusted_proxy: Option<Vec<String>>,
+    /// Expect the PROXY protocol from this address or range.
+    #[arg(long, value_name = "RANGE", value_delimiter = ',')]
+    pub proxy_protocol: Option<Vec<String>>,
+    /// Respond with 200 to this path under any address or name without a route.
+    #[arg(long, value_name = "PATH")]
+    pub health_path: Option<String>,
+    /// Secret with the chain and the key for names that have no other certificate.
+    #[arg(long, value_name = "SECRET")]
+    pub default_certificate: Option<String>,
+    /// Keep the latest requests for `skep route logs` (default off).
+    #[arg(long, value_name = "on|off")]
+    pub access_log: Option<String>,
+    /// Also send the access log to syslog, journald, gelf or fluentd.
+    #[arg(long, value_name = "DRIVER")]
+    pub access_log_driver: Option<String>,
+    /// Option of that driver, as for --log-opt.
+    #[arg(long, value_name = "KEY=VALUE")]
+    pub access_log_opt: Option<Vec<String>>,
     /// Order certificates by ACME; "on" accepts the CA's terms of service.
     #[arg(long, value_name = "on|off")]
     pub acme: Option<String>,
@@ -50,10 +100,25 @@ pub(crate) struct ConfigArgs {
     /// Trust these certificates for the directory, instead of the system's.
     #[arg(long, value_name = "FILE")]
     pub acme_root: Option<String>,
+    /// Key ID for external account binding, from the CA.
+    #[arg(long, value_name = "ID")]
+    pub acme_eab_kid: Option<String>,
+    /// Secret with the HMAC key for external account binding.
+    #[arg(long, value_name = "SECRET")]
+    pub acme_eab_secret: Option<String>,
     /// Serve the routers in Traefik's labels that use this entrypoint, over HTTP.
     #[arg(long, value_name = "ENTRYPOINT", value_delimiter = ',')]
     pub traefik_http: Option<Vec<String>>,
     /// Serve the routers in Traefik's labels that use this entrypoint, over HTTPS.
     #[arg(long, value_name = "ENTRYPOINT", value_delimiter = ',')]
     pub traefik_https: Option<Vec<String>>,
+    /// Entrypoint of the routers that name none.
+    #[arg(long, value_name = "ENTRYPOINT", value_delimiter = ',')]
+    pub traefik_default_entrypoint: Option<Vec<String>>,
+    /// Accept this label that selects an instance of Traefik, such as constraint-label=traefik-public.
+    #[arg(long, value_name = "KEY[=VALUE]")]
+    pub traefik_selector: Option<Vec<String>>,
+    /// Define a middleware that is in no service's labels, such as lan.ipallowlist.sourcerange=10.0.0.0/8 for lan@file.
+    #[arg(long, value_name = "NAME.TYPE.OPTION=VALUE")]
+    pub traefik_middleware: Option<Vec<String>>,
 }
