@@ -173,6 +173,13 @@ async fn scale(client: &Client, args: ScaleArgs) -> anyhow::Result<ExitCode> {
 }
 
 async fn rm(client: &Client, args: RemoveArgs) -> anyhow::Result<ExitCode> {
+    let is_named = |id: &str, name: &str| {
+        // A short name may be the start of another service's id.
+        let mut references = args.objects.iter();
+        references
+            .any(|reference| reference == name || reference.len() > 3 && id.starts_with(reference))
+    };
+    super::route::warn_of_removal(client, is_named).await;
     // Removing a service also removes its `--before-update` job, which may be named later in the arguments.
     let gone = RefCell::new(Vec::<(String, String)>::new());
     for_each(&args.objects, |reference| {

@@ -13,11 +13,11 @@ use super::args::{DeployArgs, DiffArgs, FileArgs, OriginArgs, ResolveArg, RmArgs
 use super::display::DeployProgress;
 use super::{build, files};
 use crate::commands::client::{Client, is_unreachable};
-use crate::commands::deadline;
 use crate::commands::objects::for_each;
 use crate::commands::service::{NetworkNames, differences};
 use crate::commands::user::current_user;
 use crate::commands::watch::args::OutputArg;
+use crate::commands::{deadline, route};
 use crate::endpoint::TargetOptions;
 use crate::{login, output};
 
@@ -55,6 +55,10 @@ pub async fn run(to: &TargetOptions, args: DeployArgs) -> anyhow::Result<ExitCod
     };
     let end = match loaded {
         Some(Ok((client, wanted))) => {
+            if args.prune {
+                let kept = Vec::from_iter(wanted.services.iter().map(|it| it.spec.name.as_str()));
+                route::warn_of_stack_removal(&client, &args.stack, &kept).await;
+            }
             let session = Session {
                 client: &client,
                 observer: &progress,
@@ -149,6 +153,7 @@ pub async fn remove(client: &Client, args: RmArgs) -> anyhow::Result<ExitCode> {
         user: &current_user(),
     };
     for_each(&args.stacks, |stack| async move {
+        route::warn_of_stack_removal(client, &stack, &[]).await;
         apply::remove(session, &stack, args.detach).await
     })
     .await
