@@ -128,6 +128,27 @@ fn rate(cluster: &Cluster, port: u16, flags: &str) -> anyhow::Result<f64> {
     rate.with_context(|| format!("no rate in: {out}"))
 }
 
+/// Compares the request rates with and without the access log, in alternating rounds.
+fn access_log(cluster: &Cluster) -> anyhow::Result<Line> {
+    let mut rates = [Vec::new(), Vec::new()];
+    for _ in 0..ROUNDS {
+        for (rates, setting) in rates.iter_mut().zip(["on", "off"]) {
+            cluster.skep_ok(NODE, &format!("route config --access-log {setting}"));
+            // The proxy has the new table before this run ends.
+            rate(cluster, 443, "--h1 -c 64")?;
+            rates.push(rate(cluster, 443, "--h1 -c 64")?);
+        }
+    }
+    let [on, off] = rates.map(|mut it| *it.select_nth_unstable_by(ROUNDS / 2, f64::total_cmp).1);
+    Ok(Line {
+        what: "proxy: HTTP/1.1 over TLS with the access log".to_owned(),
+        measured: format!("{on:.0} requests/s"),
+        floor: format!("without it: {off:.0} requests/s"),
+        ratio: on / off,
+        goal: "0.9 x",
+    })
+}
+
 /// Sets `$proxy` to the proxy's directory in `/proc`.
 const FIND: &str = "proxy=$(dirname $(grep -lsx skep-proxy /proc/[0-9]*/comm))";
 
@@ -212,5 +233,6 @@ pub fn measure() -> anyhow::Result<Vec<Line>> {
                 }),
         );
     }
+    lines.push(access_log(&cluster)?);
     Ok(lines)
 }
