@@ -1,5 +1,7 @@
 //! Decides which routes are served, by which nodes and with which tasks. Pure.
 
+#[cfg(test)]
+pub(crate) mod fixture;
 pub(crate) mod proxies;
 pub(crate) mod sites;
 pub(crate) mod traefik;

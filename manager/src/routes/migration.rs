@@ -133,3 +133,60 @@ impl Plan {
         self.warnings.extend(steps);
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use skep_proto::level;
+    use skep_proto::spec::{ContainerSpec, ServiceSpec, TaskSpec};
+
+    use super::*;
+    use crate::plan::routes::fixture::state_with;
+
+    fn spec(name: &str, labels: &[(&str, &str)]) -> ServiceSpec {
+        let mut spec = ServiceSpec::new(name, TaskSpec::new(ContainerSpec::new("web")));
+        spec.labels.extend(
+            labels
+                .iter()
+                .map(|(key, value)| ((*key).to_owned(), (*value).to_owned())),
+        );
+        spec
+    }
+
+    #[test]
+    fn each_site_is_served_or_has_its_obstacle() {
+        let site = |name, rule, more| {
+            let labels = [
+                ("traefik.http.routers.a.rule", rule),
+                ("traefik.http.routers.a.entrypoints", "websecure"),
+                ("traefik.http.services.a.loadbalancer.server.port", "80"),
+                more,
+            ];
+            spec(name, &labels)
+        };
+        let enabled = (TRAEFIK_ENABLE, "true");
+        let specs = [
+            site("a", "Host(`a.corp.example`)", enabled),
+            site("b", "Host(`b.example`)", enabled),
+            site("c", "Host(`c.test`) && Method(`GET`)", enabled),
+            site("d", "Host(`d.test`)", ("tier", "front")),
+            spec(
+                "wildcard",
+                &[(ROUTE.label, "https://*.corp.example,port=80,cert=corp")],
+            ),
+        ];
+        let state = state_with(level::KNOWN, &specs.each_ref(), &[]);
+
+        let sites = plan(&state, &BTreeMap::new()).unwrap().sites;
+        assert_eq!(sites.len(), 4);
+        assert_eq!(
+            (&*sites[0].url, &*sites[0].obstacle),
+            ("https://a.corp.example", "")
+        );
+        for (site, words) in sites[1..]
+            .iter()
+            .zip(["--acme on", "not supported", "traefik.enable"])
+        {
+            assert!(site.obstacle.contains(words), "{}", site.obstacle);
+        }
+    }
+}

@@ -151,12 +151,17 @@ impl<'a> Sites<'a> {
         }
     }
 
-    /// Its routes whose host and path `after` does not have, not even hidden.
+    /// Its routes whose host and path `after` does not have, not even hidden. Those of a removed service go anyway.
     pub fn withdrawn_in(&self, after: &Sites<'_>) -> Vec<&(Owner<'a>, Route)> {
         let served = after.routes.iter().map(|(_, route)| route);
         let kept = served.chain(after.hidden.iter().map(|(_, route, _)| route));
         let kept = BTreeSet::from_iter(kept.map(|route| (&route.host, route.prefix())));
-        let routes = self.routes.iter();
+        let is_removed = |owner: &Owner<'_>| {
+            owner
+                .service
+                .is_some_and(|service| service.removed.is_some())
+        };
+        let routes = self.routes.iter().filter(|(owner, _)| !is_removed(owner));
         routes
             .filter(|(_, route)| !kept.contains(&(&route.host, route.prefix())))
             .collect()

@@ -79,3 +79,46 @@ pub(super) fn put(state: &State, host: &str, new: &OpenOrder) -> Option<RouteOpe
     let content = Content::new(stored.encode_to_vec());
     Some(RouteOperation::PutKey(NAME.to_owned(), version, content))
 }
+
+#[cfg(test)]
+mod tests {
+    use std::sync::Arc;
+
+    use super::*;
+    use crate::plan::routes::fixture::{apply, state_with};
+    use crate::state::{Certificate, Issued};
+
+    #[test]
+    fn an_order_is_open_until_its_certificate_is_stored_or_a_day_has_passed() {
+        let [now, tomorrow] = [1, 1 + MAX_AGE_MS].map(WallTime::from_unix_millis);
+        let order = |key: &str| OpenOrder {
+            account: "account".to_owned(),
+            url: "https://ca.test/1".to_owned(),
+            key: key.to_owned(),
+            placed: now,
+        };
+        assert!(put(&state_with(7, &[], &[]), "a.test", &order("key a")).is_none());
+
+        let mut state = state_with(8, &[], &[]);
+        for (host, key) in [("a.test", "key a"), ("b.test", "key b")] {
+            let operation = put(&state, host, &order(key)).unwrap();
+            apply(&mut state, operation.into());
+            // Both get the certificate for the first key.
+            let record = Certificate {
+                issued: Some(Issued::new(
+                    Content::new("chain\nkey a".into()),
+                    now,
+                    tomorrow,
+                )),
+                ..Certificate::default()
+            };
+            assert!(open(&state, now)[host] == order(key));
+            apply(
+                &mut state,
+                RouteOperation::PutCertificate(host.to_owned(), Arc::new(record)).into(),
+            );
+        }
+        assert_eq!(Vec::from_iter(open(&state, now).into_keys()), ["b.test"]);
+        assert!(open(&state, tomorrow).is_empty());
+    }
+}

@@ -11,7 +11,7 @@ use skep_proto::service::Service;
 use skep_proto::task::TaskState;
 use skep_proto::wire::v2;
 
-use crate::routes::{self, Backend, Backends, pem};
+use crate::routes::{self, Backend, Backends, Settings, pem};
 use crate::state::State;
 
 #[derive(PartialEq, Default)]
@@ -26,29 +26,8 @@ impl Table {
     /// Returns `None` if there is no route.
     pub fn new(state: &State, challenges: BTreeMap<String, String>) -> Option<Self> {
         let settings = state.route_settings();
-        let head = message!(v2::ProxyTable {
-            http_port: settings.ports[0].into(),
-            https_port: settings.ports[1].into(),
-            trusted_proxies: settings.trusted.iter().map(ToString::to_string).collect(),
-            challenges,
-            proxy_protocol: settings
-                .proxy_protocol
-                .iter()
-                .map(ToString::to_string)
-                .collect(),
-            health_path: settings.health_path().unwrap_or_default().to_owned(),
-            access_log: settings.logs_requests().then(|| {
-                message!(v2::AccessLogSettings {
-                    driver: settings
-                        .log_driver()
-                        .map(|driver| driver.name)
-                        .unwrap_or_default(),
-                    options: settings.log_options.clone(),
-                })
-            }),
-        });
         let mut table = Self {
-            head,
+            head: head(settings, challenges),
             ..Self::default()
         };
         if let Some((_, content)) = settings
@@ -118,6 +97,30 @@ impl Table {
         }
         change
     }
+}
+
+fn head(settings: &Settings, challenges: BTreeMap<String, String>) -> v2::ProxyTable {
+    message!(v2::ProxyTable {
+        http_port: settings.ports[0].into(),
+        https_port: settings.ports[1].into(),
+        trusted_proxies: settings.trusted.iter().map(ToString::to_string).collect(),
+        challenges,
+        proxy_protocol: settings
+            .proxy_protocol
+            .iter()
+            .map(ToString::to_string)
+            .collect(),
+        health_path: settings.health_path().unwrap_or_default().to_owned(),
+        access_log: settings.logs_requests().then(|| {
+            message!(v2::AccessLogSettings {
+                driver: settings
+                    .log_driver()
+                    .map(|driver| driver.name)
+                    .unwrap_or_default(),
+                options: settings.log_options.clone(),
+            })
+        }),
+    })
 }
 
 /// What the routes of a service share.

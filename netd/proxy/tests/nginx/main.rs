@@ -70,6 +70,11 @@ fn requests() -> Vec<(&'static str, String, String, String)> {
         )
     };
     let chunks = "2\r\nhi\r\n0\r\n\r\n";
+    let chunked = "Transfer-Encoding: chunked\r\n";
+    let both = format!("Content-Length: 3\r\n{chunked}");
+    let large_length = format!("Content-Length: {}\r\n", large.len());
+    let expecting = "Expect: 100-continue\r\nContent-Length: 2\r\n";
+    let two_lengths = "Content-Length: 2\r\nContent-Length: 1\r\n";
     vec![
         get("plain", "/a/b?c=d"),
         get("encoded", "/a%20b%2Fc?d=%22"),
@@ -90,42 +95,17 @@ fn requests() -> Vec<(&'static str, String, String, String)> {
         with("webdav", "PROPFIND", "Content-Length: 2\r\n", "hi"),
         with("get-with-body", "GET", "Content-Length: 2\r\n", "hi"),
         with("empty-post", "POST", "Content-Length: 0\r\n", ""),
-        with(
-            "large-post",
-            "POST",
-            &format!("Content-Length: {}\r\n", large.len()),
-            &large,
-        ),
-        with(
-            "chunked-post",
-            "POST",
-            "Transfer-Encoding: chunked\r\n",
-            chunks,
-        ),
-        with(
-            "expect",
-            "POST",
-            "Expect: 100-continue\r\nContent-Length: 2\r\n",
-            "hi",
-        ),
+        with("large-post", "POST", &large_length, &large),
+        with("chunked-post", "POST", chunked, chunks),
+        with("expect", "POST", expecting, "hi"),
         with("long-header", "GET", &format!("X-A: {long}\r\n"), ""),
         with("utf-8-header", "GET", "X-A: ü\r\n", ""),
         with("folded-header", "GET", "X-A: b\r\n c\r\n", ""),
         with("space-before-colon", "GET", "X-A : b\r\n", ""),
         with("two-hosts", "GET", "Host: other\r\n", ""),
-        with(
-            "two-lengths",
-            "POST",
-            "Content-Length: 2\r\nContent-Length: 1\r\n",
-            "hi",
-        ),
+        with("two-lengths", "POST", two_lengths, "hi"),
         with("signed-length", "POST", "Content-Length: +2\r\n", "hi"),
-        with(
-            "length-and-chunks",
-            "POST",
-            "Content-Length: 3\r\nTransfer-Encoding: chunked\r\n",
-            chunks,
-        ),
+        with("length-and-chunks", "POST", &both, chunks),
     ]
 }
 

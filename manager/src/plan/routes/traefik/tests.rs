@@ -1,18 +1,12 @@
 //! Tests of what is served for Traefik's labels.
 
-use std::sync::Arc;
-
-use skep_proto::cluster::{Authority, Cluster, ClusterSpec, JoinSecrets};
-use skep_proto::ids::{ClusterId, ServiceId};
 use skep_proto::level;
 use skep_proto::spec::{ContainerSpec, TaskSpec};
-use skep_proto::time::WallTime;
 
 use super::*;
-use crate::builders;
+use crate::plan::routes::fixture::state_with;
 use crate::plan::routes::served;
 use crate::plan::routes::sites::{check_withdrawals, withdrawal_warnings};
-use crate::state::{Change, Entry, LogEntry};
 
 /// A service with one HTTPS router, `a`, and more labels below `traefik.http`. A leading slash leaves that out.
 fn spec(name: &str, more: &str) -> ServiceSpec {
@@ -35,30 +29,6 @@ fn spec(name: &str, more: &str) -> ServiceSpec {
 }
 
 fn state_at(feature_level: u32, specs: &[&ServiceSpec]) -> State {
-    let cluster = Cluster {
-        id: ClusterId::new(1),
-        version: 0,
-        created: WallTime::default(),
-        spec: ClusterSpec::default(),
-        authority: Authority {
-            certificate: Vec::new(),
-            key: Vec::new(),
-        },
-        tokens: JoinSecrets {
-            worker: [1; 16],
-            manager: [2; 16],
-        },
-        feature_level,
-        incarnation: 1,
-        unlock: None,
-        rotation: None,
-        volume_moves: Vec::new(),
-    };
-    let mut changes = vec![Change::PutCluster(Arc::new(cluster))];
-    for (id, spec) in (1..).zip(specs) {
-        let service = builders::service(ServiceId::new(id), (*spec).clone());
-        changes.push(Change::PutService(Arc::new(service)));
-    }
     let settings = [
         ("traefik-http", "web"),
         ("traefik-https", "websecure"),
@@ -66,20 +36,7 @@ fn state_at(feature_level: u32, specs: &[&ServiceSpec]) -> State {
         ("traefik-selector", "constraint-label=public"),
         ("traefik-middleware", "zip.compress=true"),
     ];
-    let settings = Settings::default().with(
-        &settings
-            .map(|(name, text)| (name.into(), text.into()))
-            .into(),
-    );
-
-    let mut state = State::default();
-    let entry = Entry {
-        changes,
-        ..Entry::default()
-    };
-    let entry = LogEntry::new(entry, vec![state.put_route_settings(settings.unwrap())]);
-    assert!(state.apply_log_entry(1, &entry).is_fully_applied());
-    state
+    state_with(feature_level, specs, &settings)
 }
 
 fn state(specs: &[&ServiceSpec]) -> State {
