@@ -182,6 +182,8 @@ pub const CALLS: &[(&str, Permission)] = &[
     ("/skep.v2.Notifications/TestWebhook", Permission::Admin),
     ("/skep.v2.Notifications/RemoveWebhook", Permission::Admin),
     ("/skep.v2.Routing/ListRoutes", Permission::Read),
+    ("/skep.v2.Routing/PlanMigration", Permission::Read),
+    ("/skep.v2.Routing/ReadAccessLogs", Permission::Read),
     ("/skep.v2.Routing/RenewCertificate", Permission::Admin),
     ("/skep.v2.Routing/UpdateRouteSettings", Permission::Admin),
     ("/skep.v2.Scheduling/ListJobs", Permission::Read),

@@ -14,7 +14,7 @@ mod volumes;
 mod webhooks;
 
 /// The messages of `proto/schema/records.proto`.
-mod stored {
+pub(crate) mod stored {
     tonic::include_proto!("skep.store");
 }
 
