@@ -62,9 +62,10 @@ impl RouteIndex {
         }
 
         let backends = Backends::of(state, service);
+        // A route without a port only redirects.
         let unserved = routes
             .iter()
-            .filter(|route| backends.of_route(route).next().is_none());
+            .filter(|route| route.port != 0 && backends.of_route(route).next().is_none());
         let urls = Vec::from_iter(unserved.map(Route::url));
         if urls.is_empty() {
             return;

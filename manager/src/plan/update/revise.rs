@@ -332,8 +332,14 @@ fn tries_routes(state: &State, old: &Service, spec: &ServiceSpec, direction: Dir
         return false;
     }
 
-    let [before, after] = [&*old.spec, spec]
-        .map(|spec| BTreeSet::from_iter(requested(state, spec).iter().map(|route| route.port)));
+    let [before, after] = [&*old.spec, spec].map(|spec| {
+        BTreeSet::from_iter(
+            requested(state, spec)
+                .iter()
+                .map(|route| route.port)
+                .filter(|port| *port != 0),
+        )
+    });
     !before.is_empty() && !after.is_subset(&before)
 }
 
