@@ -10,10 +10,12 @@ use skep_proto::time::ClusterTime;
 
 use super::report::Report;
 use crate::plan::attempt;
-use crate::state::{STEADY_AFTER, State};
+use crate::state::{Restarts, STEADY_AFTER, State};
 
 /// This many early exits in a row are a crash loop. Fewer are common while a stack starts.
 const LOOP_EXITS: usize = 3;
+/// That many failures within this time are one too, however long each task ran. A default health check takes 90 s to fail.
+const SLOW_LOOP: Duration = Duration::from_secs(600);
 /// The time for an image pull, a first health check, or the stop of the previous task.
 pub(super) const START_GRACE: Duration = Duration::from_secs(120);
 /// The time in which the planner reacts to a change.
@@ -98,7 +100,7 @@ impl<'a> SlotTasks<'a> {
         (!is_history).then_some((killed, at))
     }
 
-    /// Returns since when its tasks keep exiting soon after their start.
+    /// Returns since when its tasks keep exiting.
     pub(super) fn crash_loop(
         &self,
         report: &mut Report<'_>,
@@ -124,17 +126,52 @@ impl<'a> SlotTasks<'a> {
                 && restarts.times.len() >= LOOP_EXITS
                 && current.created.since(since) < STEADY_AFTER
         });
-        if failed < LOOP_EXITS && !exits_at_once || attempt::succeeded(state, service, current) {
+        let (since, steady_after) = if failed >= LOOP_EXITS || exits_at_once {
+            (since, STEADY_AFTER)
+        } else {
+            self.slow_loop(state, restarts, since)?
+        };
+        if attempt::succeeded(state, service, current) {
             return None;
         }
 
         let times = state.times(current.id);
-        let steady_at = times.running.map(|at| at.after(STEADY_AFTER));
+        let steady_at = times.running.map(|at| at.after(steady_after));
         let is_steady = steady_at.is_some_and(|at| match times.ended {
             Some(ended) => at <= ended,
             None => report.has_come(at),
         });
         (!is_steady).then_some(since)
+    }
+
+    /// Finds failures that come too late for the planner to count them. `since` is the first of the last [`LOOP_EXITS`]
+    /// restarts. Returns the start of the loop, and how long a task must run to end it.
+    fn slow_loop(
+        &self,
+        state: &State,
+        restarts: &Restarts,
+        since: ClusterTime,
+    ) -> Option<(ClusterTime, Duration)> {
+        let last = self.last_attempt();
+        let last = last.filter(|task| task.status.state == TaskState::Failed)?;
+        let times = state.times(last.id);
+        let ended = times.ended?;
+
+        // Each new task has the whole grace period again, so a slot that never gets healthy is never late.
+        let has_never_run = times.running.is_none() && ended.since(last.created) >= STEADY_AFTER;
+        if has_never_run && restarts.times.len() > 1 {
+            return Some((last.created, STEADY_AFTER));
+        }
+
+        // Periodic work is also restarted after a run that succeeded.
+        let has_completed = state
+            .tasks_in(last.service, self.slot)
+            .any(|task| task.template == last.template && task.status.state == TaskState::Complete);
+        if has_completed || restarts.times.len() < LOOP_EXITS || ended.since(since) > SLOW_LOOP {
+            return None;
+        }
+        let lifetime = times.running.map_or(Duration::ZERO, |at| ended.since(at));
+        Some((since, lifetime.saturating_mul(2).max(STEADY_AFTER)))
     }
 
     /// Returns since when the slot has lacked a running task, once that is more than the normal course of a start.

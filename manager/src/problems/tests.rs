@@ -13,6 +13,7 @@ use skep_proto::ids::{ClusterId, NodeId, RaftId, RequestId, TokenId};
 use skep_proto::image::Digest;
 use skep_proto::node::{Availability, ManagerStatus, NodeState, Role};
 use skep_proto::spec::{Mode, RestartCondition, ServiceSpec};
+use skep_proto::task::{TaskState, TaskStatus};
 use skep_proto::time::WallTime;
 use skep_proto::token::{StoredToken, Token, TokenRole, TokenSpec};
 
@@ -125,6 +126,18 @@ fn run_job(world: &mut World) {
 
 fn fix_image(world: &mut World) {
     world.set_image("app", "works");
+}
+
+/// Creates a service whose task fails after 90 s, as under a default health check, `count` times in a row.
+fn fail_slowly(world: &mut World, image: &str, count: usize) {
+    world.create(spec("app", image));
+    for _ in 0..count {
+        world.run(90);
+        let task = world.state.tasks().find(|task| !task.status.state.ended());
+        let task = task.unwrap().id;
+        let status = TaskStatus::of(TaskState::Failed, WallTime::default());
+        world.change(Change::Observed { task, status });
+    }
 }
 
 fn drain_node_of_app(world: &mut World, spec: ServiceSpec) {
@@ -290,6 +303,18 @@ const OF_SERVICES: &[Case] = &[
         fix_image,
     )
     .after(14),
+    case(
+        "crash-loop",
+        "skep service logs --tail 20 app",
+        |world| fail_slowly(world, "hangs", 3),
+        fix_image,
+    ),
+    case(
+        "crash-loop",
+        "skep service logs --tail 20 app",
+        |world| fail_slowly(world, "slow", 2),
+        fix_image,
+    ),
     case(
         "out-of-memory",
         "skep service update --limit-memory 128m app",
