@@ -252,11 +252,15 @@ fn not_running(
 }
 
 /// Returns the first command in an explanation that can be run as it is, and the advice that leads up to it.
+///
+/// A command that gives up data stays a part of the advice: it must not look like the next step after a reboot.
 fn first_command(changes: &[String]) -> Option<(String, String)> {
     let mut advice = Vec::new();
     for change in changes {
         match change.split_once(": skep ") {
-            Some((purpose, arguments)) if !arguments.ends_with(" NODE") => {
+            Some((purpose, arguments))
+                if !arguments.ends_with(" NODE") && !gives_up_data(arguments) =>
+            {
                 advice.push(purpose);
                 return Some((advice.join("; "), format!("skep {arguments}")));
             }
@@ -264,6 +268,10 @@ fn first_command(changes: &[String]) -> Option<(String, String)> {
         }
     }
     None
+}
+
+fn gives_up_data(arguments: &str) -> bool {
+    arguments.starts_with("volume use ") || arguments.contains("volume rm ")
 }
 
 /// Reports slots that get no new task, as after a drain with the restart condition `none`.

@@ -615,6 +615,22 @@ fn a_loop_that_has_ended_is_not_listed_again_when_its_task_moves() {
 }
 
 #[test]
+fn no_command_gives_up_the_volume_of_a_node_that_is_switched_off() {
+    let mut world = World::new();
+    let mut spec = spec("app", "works");
+    spec.task.container.mounts =
+        vec![skep_proto::mount::mount("source=data,target=/data").unwrap()];
+    drain_node_of_app(&mut world, spec);
+    world.run(3);
+    world.turn(1, NodeState::Down);
+    world.run(3);
+
+    let mut problems = world.problems.iter();
+    let wait = problems.find(|problem| problem.key.name == "volume-wait");
+    assert_eq!(wait.unwrap().command, "skep task why app.1");
+}
+
+#[test]
 fn a_change_concerns_only_its_service() {
     let mut world = World::new();
     (0..20).for_each(|number| world.create(spec(&format!("app-{number}"), "works")));
