@@ -366,6 +366,18 @@ const OF_SERVICES: &[Case] = &[
         |world| world.set_image("app", "works-again"),
     ),
     case(
+        "replicas-missing",
+        "skep node update --availability active node-3",
+        |world| {
+            world.edit_node(3, |node| {
+                node.spec.labels.insert("disk".to_owned(), "ssd".to_owned());
+                node.spec.availability = Availability::Drain;
+            });
+            world.create(constrained(spec("app", "works")));
+        },
+        |world| world.edit_node(3, |node| node.spec.availability = Availability::Active),
+    ),
+    case(
         "volume-wait",
         "skep node update --availability active node-1",
         |world| {
