@@ -81,6 +81,8 @@ impl<'a> Examiner<'a> {
             jobs::examine(report, service, !faults.missing.is_empty());
         } else if let Some(witness) = earliest(&faults.missing) {
             not_running(report, kind::REPLICAS_MISSING, service, witness, is_down);
+        } else if service.spec.mode.is_global() && task_counts(self.state, service).desired == 0 {
+            without_nodes(report, service);
         } else {
             empty_slots(report, service, &slots, is_down);
         }
@@ -306,6 +308,19 @@ fn first_command(changes: &[String]) -> Option<(String, String)> {
 
 fn gives_up_data(arguments: &str) -> bool {
     arguments.starts_with("volume use ") || arguments.contains("volume rm ")
+}
+
+/// Reports a global service that should run on no node. It is only a warning, because that is also how to stop one.
+fn without_nodes(report: &mut Report<'_>, service: &Service) {
+    let spec = service.templates.get(&service.template);
+    let reason = spec.and_then(|spec| plan::no_suitable_node(report.state, spec));
+    let reason = reason.unwrap_or_else(|| "no suitable node is active".to_owned());
+    let cause = format!("it runs on no node: {reason}");
+    let advice = "correct its constraints, or label or activate a node; to see the constraints";
+    let command = format!("skep service inspect --pretty {}", service.spec.name);
+    report
+        .add(kind::REPLICAS_MISSING, Subject::Service(service), &cause)
+        .advise(advice, &command);
 }
 
 /// Reports slots that get no new task, as after a drain with the restart condition `none`.

@@ -378,6 +378,16 @@ const OF_SERVICES: &[Case] = &[
         |world| world.edit_node(3, |node| node.spec.availability = Availability::Active),
     ),
     case(
+        "replicas-missing",
+        "skep service inspect --pretty app",
+        |world| {
+            let mut spec = constrained(spec("app", "works"));
+            spec.mode = Mode::Global;
+            world.create(spec);
+        },
+        label_node,
+    ),
+    case(
         "volume-wait",
         "skep node update --availability active node-1",
         |world| {
