@@ -50,14 +50,19 @@ impl RouteIndex {
     }
 
     /// Runs after the other rules for the service: a start or an update may leave a route without backends for a moment.
-    pub(super) fn examine_backends(&self, report: &mut Report<'_>, service: &Service) {
+    pub(super) fn examine_backends(
+        &self,
+        report: &mut Report<'_>,
+        service: &Service,
+        has_exited: bool,
+    ) {
         let (state, name) = (report.state, &service.spec.name);
         let Some(routes) = self.by_service.get(&service.id) else {
             return;
         };
         let is_failing = report.has_critical_problem();
         let is_settled = state.running_tasks(service.id) > 0 && service.unfinished().is_none();
-        if !is_failing && !is_settled {
+        if !is_failing && !is_settled && !has_exited {
             return;
         }
 
@@ -75,7 +80,11 @@ impl RouteIndex {
         let (advice, command) = if is_failing {
             ("fix the other problem of this service", String::new())
         } else {
-            let advice = "its tasks were started before its routes; to replace them";
+            let advice = if has_exited {
+                "its tasks have exited with code 0, and are not restarted; to start them again"
+            } else {
+                "its tasks were started before its routes; to replace them"
+            };
             (advice, format!("skep service update --force {name}"))
         };
         report

@@ -7,6 +7,7 @@ use std::time::Duration;
 use skep_proto::ids::{ServiceId, TaskId};
 use skep_proto::node::Availability;
 use skep_proto::service::{Service, UpdateState};
+use skep_proto::spec::RestartCondition;
 use skep_proto::task::{Task, TaskState};
 use skep_proto::time::ClusterTime;
 
@@ -87,7 +88,8 @@ impl<'a> Examiner<'a> {
             empty_slots(report, service, &slots, is_down);
         }
         paused_update(report, service);
-        self.routes.examine_backends(report, service);
+        self.routes
+            .examine_backends(report, service, has_exited(self.state, service, &slots));
     }
 
     fn faults(
@@ -139,6 +141,15 @@ impl<'a> Examiner<'a> {
 
 fn filled(slots: &[SlotTasks<'_>]) -> usize {
     slots.iter().filter(|slot| slot.current.is_some()).count()
+}
+
+/// Whether every task of a service that is no job has exited with code 0, and stays so under its restart condition.
+fn has_exited(state: &State, service: &Service, slots: &[SlotTasks<'_>]) -> bool {
+    let mut tasks = slots.iter().filter_map(|slot| slot.current);
+    !service.spec.mode.is_job()
+        && service.spec.task.restart.condition != RestartCondition::Any
+        && filled(slots) > 0
+        && tasks.all(|task| attempt::succeeded(state, service, task))
 }
 
 fn earliest<'a>(witnesses: &[Witness<'a>]) -> Option<Witness<'a>> {

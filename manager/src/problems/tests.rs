@@ -467,6 +467,21 @@ const OF_OTHER_OBJECTS: &[Case] = &[
         label_node,
     ),
     case(
+        "no-backends",
+        "skep service update --force app",
+        |world| {
+            let mut spec = labelled(
+                spec("app", "exits"),
+                "skep.route",
+                "http://shop.test,port=80",
+            );
+            spec.task.restart.condition = RestartCondition::OnFailure;
+            world.create(spec);
+        },
+        fix_image,
+    )
+    .after(3),
+    case(
         "proxy-failed",
         "skep route ls",
         |world| world.facts.proxy_errors.push("port 80 is taken".to_owned()),
