@@ -204,9 +204,20 @@ fn crash_loop(report: &mut Report<'_>, service: &Service, witness: Witness<'_>, 
         cause += &format!("; its last attempt {}", attempt::end_of(task));
     }
 
-    // A program that never started has no output.
+    // A task that is restarted is replaced as soon as the planner sees its end.
+    let ended = report.state.times(task.id).ended;
+    let is_given_up = task.desired <= TaskState::Running
+        && !service.spec.mode.is_job()
+        && ended.is_some_and(|at| report.has_come(at.after(slots::PLAN_GRACE)));
+
     let name = &service.spec.name;
-    let (advice, command) = if task.status.state == TaskState::Rejected {
+    let (advice, command) = if is_given_up {
+        (
+            "it is not restarted any more; fix the cause, and to start it again",
+            format!("skep service update --force {name}"),
+        )
+    } else if task.status.state == TaskState::Rejected {
+        // A program that never started has no output.
         (
             "to see each attempt",
             format!("skep service ps --no-trunc {name}"),

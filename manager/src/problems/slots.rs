@@ -19,7 +19,7 @@ const SLOW_LOOP: Duration = Duration::from_secs(600);
 /// The time for an image pull, a first health check, or the stop of the previous task.
 pub(super) const START_GRACE: Duration = Duration::from_secs(120);
 /// The time in which the planner reacts to a change.
-const PLAN_GRACE: Duration = Duration::from_secs(1);
+pub(super) const PLAN_GRACE: Duration = Duration::from_secs(1);
 /// A kill is listed for this long, although the task runs again.
 const KILL_LISTED: Duration = Duration::from_secs(600);
 

@@ -305,6 +305,17 @@ const OF_SERVICES: &[Case] = &[
     .after(14),
     case(
         "crash-loop",
+        "skep service update --force app",
+        |world| {
+            let mut spec = spec("app", "crashes");
+            spec.task.restart.max_attempts = Some(3);
+            world.create(spec);
+            world.run(90);
+        },
+        fix_image,
+    ),
+    case(
+        "crash-loop",
         "skep service logs --tail 20 app",
         |world| fail_slowly(world, "hangs", 3),
         fix_image,
