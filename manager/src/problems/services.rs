@@ -5,16 +5,18 @@ use std::collections::BTreeSet;
 use std::time::Duration;
 
 use skep_proto::ids::{ServiceId, TaskId};
+use skep_proto::node::Availability;
 use skep_proto::service::{Service, UpdateState};
+use skep_proto::spec::RestartCondition;
 use skep_proto::task::{Task, TaskState};
 use skep_proto::time::ClusterTime;
 
-use super::report::{Report, Subject};
+use super::report::{Report, Subject, node_reference};
 use super::routes::RouteIndex;
 use super::slots::{self, START_GRACE, SlotTasks};
 use super::{jobs, kind};
 use crate::plan::stop::Conditions;
-use crate::plan::{self, attempt, task_counts, volumes, why};
+use crate::plan::{self, attempt, filter, task_counts, volumes, why};
 use crate::state::State;
 
 /// A task that stands for a problem of its service, and since when.
@@ -80,11 +82,14 @@ impl<'a> Examiner<'a> {
             jobs::examine(report, service, !faults.missing.is_empty());
         } else if let Some(witness) = earliest(&faults.missing) {
             not_running(report, kind::REPLICAS_MISSING, service, witness, is_down);
+        } else if service.spec.mode.is_global() && task_counts(self.state, service).desired == 0 {
+            without_nodes(report, service);
         } else {
             empty_slots(report, service, &slots, is_down);
         }
         paused_update(report, service);
-        self.routes.examine_backends(report, service);
+        self.routes
+            .examine_backends(report, service, has_exited(self.state, service, &slots));
     }
 
     fn faults(
@@ -136,6 +141,15 @@ impl<'a> Examiner<'a> {
 
 fn filled(slots: &[SlotTasks<'_>]) -> usize {
     slots.iter().filter(|slot| slot.current.is_some()).count()
+}
+
+/// Whether every task of a service that is no job has exited with code 0, and stays so under its restart condition.
+fn has_exited(state: &State, service: &Service, slots: &[SlotTasks<'_>]) -> bool {
+    let mut tasks = slots.iter().filter_map(|slot| slot.current);
+    !service.spec.mode.is_job()
+        && service.spec.task.restart.condition != RestartCondition::Any
+        && filled(slots) > 0
+        && tasks.all(|task| attempt::succeeded(state, service, task))
 }
 
 fn earliest<'a>(witnesses: &[Witness<'a>]) -> Option<Witness<'a>> {
@@ -190,9 +204,20 @@ fn crash_loop(report: &mut Report<'_>, service: &Service, witness: Witness<'_>, 
         cause += &format!("; its last attempt {}", attempt::end_of(task));
     }
 
-    // A program that never started has no output.
+    // A task that is restarted is replaced as soon as the planner sees its end.
+    let ended = report.state.times(task.id).ended;
+    let is_given_up = task.desired <= TaskState::Running
+        && !service.spec.mode.is_job()
+        && ended.is_some_and(|at| report.has_come(at.after(slots::PLAN_GRACE)));
+
     let name = &service.spec.name;
-    let (advice, command) = if task.status.state == TaskState::Rejected {
+    let (advice, command) = if is_given_up {
+        (
+            "it is not restarted any more; fix the cause, and to start it again",
+            format!("skep service update --force {name}"),
+        )
+    } else if task.status.state == TaskState::Rejected {
+        // A program that never started has no output.
         (
             "to see each attempt",
             format!("skep service ps --no-trunc {name}"),
@@ -235,7 +260,9 @@ fn not_running(
         counts.running, counts.desired
     );
 
-    let (advice, command) = first_command(&explanation.changes).unwrap_or_else(|| {
+    let return_of_node = advise_return(state, service, task).filter(|_| kind != kind::VOLUME_WAIT);
+    let next = return_of_node.or_else(|| first_command(&explanation.changes));
+    let (advice, command) = next.unwrap_or_else(|| {
         if task.status.state.ended() {
             let command = format!("skep service update --force {}", service.spec.name);
             return ("to start it again".to_owned(), command);
@@ -251,12 +278,47 @@ fn not_running(
         .advise(&advice, &command);
 }
 
+/// Returns the advice and the command for a task whose constraints are met only by nodes that take no tasks.
+///
+/// The planner's smallest change is to label another node or to drop the constraint, which leaves bind mounts behind.
+fn advise_return(state: &State, service: &Service, task: &Task) -> Option<(String, String)> {
+    let spec = service.templates.get(&task.template)?;
+    if task.node.is_some() || spec.constraints.is_empty() {
+        return None;
+    }
+    let suitable = state
+        .nodes()
+        .filter(|node| filter::unsuitable(spec, node).is_none());
+    let suitable = Vec::from_iter(suitable);
+    if suitable.iter().any(|node| filter::takes_tasks(node)) {
+        return None;
+    }
+
+    let node = suitable
+        .into_iter()
+        .min_by_key(|node| state.is_down(node.id))?;
+    let name = &node.description.hostname;
+    if node.spec.availability == Availability::Active {
+        let advice = format!("fix the problem of {name}, which meets its constraints");
+        return Some((advice, String::new()));
+    }
+    let reference = node_reference(state, node);
+    Some((
+        format!("{name} meets its constraints; when it is ready for tasks again"),
+        format!("skep node update --availability active {reference}"),
+    ))
+}
+
 /// Returns the first command in an explanation that can be run as it is, and the advice that leads up to it.
+///
+/// A command that gives up data stays a part of the advice: it must not look like the next step after a reboot.
 fn first_command(changes: &[String]) -> Option<(String, String)> {
     let mut advice = Vec::new();
     for change in changes {
         match change.split_once(": skep ") {
-            Some((purpose, arguments)) if !arguments.ends_with(" NODE") => {
+            Some((purpose, arguments))
+                if !arguments.ends_with(" NODE") && !gives_up_data(arguments) =>
+            {
                 advice.push(purpose);
                 return Some((advice.join("; "), format!("skep {arguments}")));
             }
@@ -264,6 +326,23 @@ fn first_command(changes: &[String]) -> Option<(String, String)> {
         }
     }
     None
+}
+
+fn gives_up_data(arguments: &str) -> bool {
+    arguments.starts_with("volume use ") || arguments.contains("volume rm ")
+}
+
+/// Reports a global service that should run on no node. It is only a warning, because that is also how to stop one.
+fn without_nodes(report: &mut Report<'_>, service: &Service) {
+    let spec = service.templates.get(&service.template);
+    let reason = spec.and_then(|spec| plan::no_suitable_node(report.state, spec));
+    let reason = reason.unwrap_or_else(|| "no suitable node is active".to_owned());
+    let cause = format!("it runs on no node: {reason}");
+    let advice = "correct its constraints, or label or activate a node; to see the constraints";
+    let command = format!("skep service inspect --pretty {}", service.spec.name);
+    report
+        .add(kind::REPLICAS_MISSING, Subject::Service(service), &cause)
+        .advise(advice, &command);
 }
 
 /// Reports slots that get no new task, as after a drain with the restart condition `none`.

@@ -13,6 +13,7 @@ use skep_proto::ids::{ClusterId, NodeId, RaftId, RequestId, TokenId};
 use skep_proto::image::Digest;
 use skep_proto::node::{Availability, ManagerStatus, NodeState, Role};
 use skep_proto::spec::{Mode, RestartCondition, ServiceSpec};
+use skep_proto::task::{TaskState, TaskStatus};
 use skep_proto::time::WallTime;
 use skep_proto::token::{StoredToken, Token, TokenRole, TokenSpec};
 
@@ -125,6 +126,18 @@ fn run_job(world: &mut World) {
 
 fn fix_image(world: &mut World) {
     world.set_image("app", "works");
+}
+
+/// Creates a service whose task fails after 90 s, as under a default health check, `count` times in a row.
+fn fail_slowly(world: &mut World, image: &str, count: usize) {
+    world.create(spec("app", image));
+    for _ in 0..count {
+        world.run(90);
+        let task = world.state.tasks().find(|task| !task.status.state.ended());
+        let task = task.unwrap().id;
+        let status = TaskStatus::of(TaskState::Failed, WallTime::default());
+        world.change(Change::Observed { task, status });
+    }
 }
 
 fn drain_node_of_app(world: &mut World, spec: ServiceSpec) {
@@ -291,6 +304,29 @@ const OF_SERVICES: &[Case] = &[
     )
     .after(14),
     case(
+        "crash-loop",
+        "skep service update --force app",
+        |world| {
+            let mut spec = spec("app", "crashes");
+            spec.task.restart.max_attempts = Some(3);
+            world.create(spec);
+            world.run(90);
+        },
+        fix_image,
+    ),
+    case(
+        "crash-loop",
+        "skep service logs --tail 20 app",
+        |world| fail_slowly(world, "hangs", 3),
+        fix_image,
+    ),
+    case(
+        "crash-loop",
+        "skep service logs --tail 20 app",
+        |world| fail_slowly(world, "slow", 2),
+        fix_image,
+    ),
+    case(
         "out-of-memory",
         "skep service update --limit-memory 128m app",
         |world| {
@@ -339,6 +375,28 @@ const OF_SERVICES: &[Case] = &[
             drain_node_of_app(world, spec);
         },
         |world| world.set_image("app", "works-again"),
+    ),
+    case(
+        "replicas-missing",
+        "skep node update --availability active node-3",
+        |world| {
+            world.edit_node(3, |node| {
+                node.spec.labels.insert("disk".to_owned(), "ssd".to_owned());
+                node.spec.availability = Availability::Drain;
+            });
+            world.create(constrained(spec("app", "works")));
+        },
+        |world| world.edit_node(3, |node| node.spec.availability = Availability::Active),
+    ),
+    case(
+        "replicas-missing",
+        "skep service inspect --pretty app",
+        |world| {
+            let mut spec = constrained(spec("app", "works"));
+            spec.mode = Mode::Global;
+            world.create(spec);
+        },
+        label_node,
     ),
     case(
         "volume-wait",
@@ -419,6 +477,21 @@ const OF_OTHER_OBJECTS: &[Case] = &[
         },
         label_node,
     ),
+    case(
+        "no-backends",
+        "skep service update --force app",
+        |world| {
+            let mut spec = labelled(
+                spec("app", "exits"),
+                "skep.route",
+                "http://shop.test,port=80",
+            );
+            spec.task.restart.condition = RestartCondition::OnFailure;
+            world.create(spec);
+        },
+        fix_image,
+    )
+    .after(3),
     case(
         "proxy-failed",
         "skep route ls",
@@ -587,6 +660,22 @@ fn a_loop_that_has_ended_is_not_listed_again_when_its_task_moves() {
             assert_eq!(world.names(), ["node-down"], "{image}");
         }
     }
+}
+
+#[test]
+fn no_command_gives_up_the_volume_of_a_node_that_is_switched_off() {
+    let mut world = World::new();
+    let mut spec = spec("app", "works");
+    spec.task.container.mounts =
+        vec![skep_proto::mount::mount("source=data,target=/data").unwrap()];
+    drain_node_of_app(&mut world, spec);
+    world.run(3);
+    world.turn(1, NodeState::Down);
+    world.run(3);
+
+    let mut problems = world.problems.iter();
+    let wait = problems.find(|problem| problem.key.name == "volume-wait");
+    assert_eq!(wait.unwrap().command, "skep task why app.1");
 }
 
 #[test]
