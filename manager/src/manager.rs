@@ -218,13 +218,12 @@ impl Manager {
             peers: peers.clone(),
         };
         parts.spawn(fitness.run(leader_state.clone()));
-        let resolver = config.resolver;
         let control = Control::new(
             store.clone(),
             consensus.clone(),
             live.clone(),
             node,
-            resolver,
+            config.resolver,
         )
         .with_nodes(NodeChannels::new(relay.clone()))
         .with_monitor(monitor, peers.clone());

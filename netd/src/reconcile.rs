@@ -211,14 +211,9 @@ impl<K: Kernel> Netd<K> {
     /// # Errors
     /// Fails if the records or namespaces cannot be read.
     pub async fn open(kernel: Arc<K>, config: Config) -> Result<Self, NetError> {
-        let pinned = kernel
-            .namespaces()
-            .await
-            .map_err(|source| NetError::Adopt { source })?;
-        let seen = kernel
-            .look(&Ns::Host)
-            .await
-            .map_err(|source| NetError::Adopt { source })?;
+        let failed = |source| NetError::Adopt { source };
+        let pinned = kernel.namespaces().await.map_err(failed)?;
+        let seen = kernel.look(&Ns::Host).await.map_err(failed)?;
         let mut inner = Inner {
             egress_pool: host::current_egress_pool(&seen),
             underlay: Underlay::of(&seen),

@@ -420,6 +420,20 @@ impl LiveState {
             .collect()
     }
 
+    /// Returns the published ports that another program uses on each node, such as `80/tcp`.
+    pub(crate) fn all_taken_ports(&self) -> BTreeMap<NodeId, Vec<String>> {
+        let text = |(protocol, port): &(Protocol, u16)| match protocol {
+            Protocol::Tcp => format!("{port}/tcp"),
+            Protocol::Udp => format!("{port}/udp"),
+        };
+        let inner = self.inner();
+        let nodes = inner.nodes.iter();
+        nodes
+            .filter(|(_, entry)| !entry.taken_ports.is_empty())
+            .map(|(node, entry)| (*node, entry.taken_ports.iter().map(text).collect()))
+            .collect()
+    }
+
     /// Runs `act` if this is still the node's current session, and wakes watchers if it returns `true`.
     fn in_session(&self, session: &Session, act: impl FnOnce(&mut NodeLive) -> bool) {
         let mut inner = self.inner();

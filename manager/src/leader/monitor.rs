@@ -113,6 +113,7 @@ impl ProblemMonitor {
             voters: voters.count,
             reachable: voters.reachable,
             unresponsive: live.unresponsive(Instant::now()),
+            taken_ports: live.all_taken_ports(),
             proxy_errors,
             failing_webhooks: failing.collect(),
         }

@@ -25,7 +25,7 @@ use std::sync::Arc;
 
 use skep_proto::ids::ServiceId;
 use skep_proto::service::{Service, Update, UpdateState};
-use skep_proto::spec::{FailureAction, UpdateOrder};
+use skep_proto::spec::UpdateOrder;
 use skep_proto::task::{Slot, Task, TaskState, TaskStatus};
 use skep_proto::time::ClusterTime;
 
@@ -125,11 +125,8 @@ fn advance(draft: &mut Draft<'_>, service: &Service) -> Reversal {
     drop_removed_slots(&mut update, &slots);
     let found = failure::note(draft, service, &slots, &mut update);
     let errors = draft.too_many_errors(service);
-    if errors.is_some() && update.config.failure_action != FailureAction::Continue {
-        // The rate is that of all new tasks together.
-        let new = slots.iter().filter_map(|slot| slot.current.as_ref());
-        let running = new.filter(|task| task.status.state == TaskState::Running);
-        update.failed.extend(running.map(|task| task.slot));
+    if errors.is_some() {
+        failure::note_error_rate(&slots, &mut update);
     }
     if (failure::too_many(&update) || errors.is_some())
         && let Some(turned) =

@@ -27,6 +27,7 @@ kinds! {
     NETWORK_FAULT = "network-fault",
     PEERS_UNREACHABLE = "peers-unreachable",
     FIREWALL = "firewall",
+    PORT_TAKEN = "port-taken",
     CANNOT_RUN_CONTAINERS = "cannot-run-containers",
     OUT_OF_MEMORY = "out-of-memory",
     CRASH_LOOP = "crash-loop",

@@ -21,6 +21,7 @@ pub(super) fn examine(report: &mut Report<'_>) {
             NodeState::Up => {
                 daemon(report, node);
                 network(report, node);
+                ports(report, node);
                 machine(report, node);
             }
         }
@@ -41,8 +42,17 @@ fn down(report: &mut Report<'_>, node: &Node) {
         Role::Manager => "demote",
         Role::Worker => "rm",
     };
-    let advice =
-        format!("start {name} and its daemon, or repair its network; if it is lost for good");
+    let has_rejoined = state.nodes().any(|other| {
+        other.status.state == NodeState::Up
+            && other.address == node.address
+            && other.description.hostname == *name
+    });
+    let advice = if has_rejoined {
+        "its machine has joined again as another node; once that has its volumes, drop this one"
+            .to_owned()
+    } else {
+        format!("start {name} and its daemon, or repair its network; if it is lost for good")
+    };
     let command = format!("skep node {verb} {}", node_reference(state, node));
     report
         .add(kind::NODE_DOWN, Subject::Node(node), &cause)
@@ -85,6 +95,20 @@ fn network(report: &mut Report<'_>, node: &Node) {
             .add(kind::PEERS_UNREACHABLE, Subject::Node(node), &cause)
             .advise(advice, command);
     }
+}
+
+fn ports(report: &mut Report<'_>, node: &Node) {
+    let Some(ports) = report.facts.taken_ports.get(&node.id) else {
+        return;
+    };
+    let cause = format!("another program has the published port {}", listed(ports));
+    let advice = format!(
+        "stop that program on {}, or publish another port",
+        node.description.hostname
+    );
+    report
+        .add(kind::PORT_TAKEN, Subject::Node(node), &cause)
+        .advise(&advice, "");
 }
 
 fn machine(report: &mut Report<'_>, node: &Node) {

@@ -29,6 +29,8 @@ pub(crate) struct Facts {
     /// The voters that this manager reaches, itself included.
     pub(crate) reachable: BTreeSet<NodeId>,
     pub(crate) unresponsive: UnresponsiveNodes,
+    /// The published ports that another program has on a node.
+    pub(crate) taken_ports: BTreeMap<NodeId, Vec<String>>,
     /// Why proxies do not run, or get no updates.
     pub(crate) proxy_errors: Vec<String>,
     /// By the name of the webhook.

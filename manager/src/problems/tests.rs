@@ -241,6 +241,12 @@ const OF_NODES: &[Case] = &[
         |world| world.facts.unresponsive.clear(),
     ),
     case(
+        "port-taken",
+        "",
+        |world| world.facts.taken_ports = [(NodeId::new(1), vec!["80/tcp".to_owned()])].into(),
+        |world| world.facts.taken_ports.clear(),
+    ),
+    case(
         "disk-fault",
         "",
         |world| world.edit_node(1, |node| node.description.disk_fault.push('x')),

@@ -70,7 +70,8 @@ impl Survivor {
             changes,
             ..Entry::default()
         };
-        Some(LogEntry::new(entry, enable.into_iter().collect()))
+        let operations = enable.into_iter().chain(state.forget_announcements());
+        Some(LogEntry::new(entry, operations.collect()))
     }
 }
 

@@ -97,6 +97,19 @@ impl State {
         &self.webhooks
     }
 
+    /// Returns the operations after which each webhook is told of the present problems again. A recovered state does not
+    /// know what the receivers have heard since.
+    pub(crate) fn forget_announcements(&self) -> impl Iterator<Item = Operation> {
+        self.webhooks.iter().map(|(name, old)| {
+            let webhook = Webhook {
+                announced: BTreeMap::new(),
+                queue: Vec::new(),
+                ..Webhook::clone(old)
+            };
+            WebhookChange::operation(name, Some(webhook))
+        })
+    }
+
     /// The check of the version keeps two leaders from queuing a message twice, and from bringing a removed webhook back.
     pub(super) fn change_webhook(&mut self, change: &WebhookChange) -> Result<(), ApplyError> {
         let object = format!("webhook {:?}", change.name);

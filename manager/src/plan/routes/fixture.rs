@@ -59,7 +59,7 @@ pub(crate) fn apply(state: &mut State, operation: Operation) {
     let entry = LogEntry::new(Entry::default(), vec![operation]);
     assert!(
         state
-            .apply_log_entry(state.applied() + 1, &entry)
+            .apply_log_entry(state.applied().saturating_add(1), &entry)
             .is_fully_applied()
     );
 }

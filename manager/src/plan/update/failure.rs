@@ -42,6 +42,16 @@ pub(super) fn note(
     found
 }
 
+/// Records that the new tasks have exceeded the error rate, which is that of all of them together.
+pub(super) fn note_error_rate(slots: &[SlotTasks], update: &mut Update) {
+    if update.config.failure_action == FailureAction::Continue {
+        return;
+    }
+    let new = slots.iter().filter_map(|slot| slot.current.as_ref());
+    let running = new.filter(|task| task.status.state == TaskState::Running);
+    update.failed.extend(running.map(|task| task.slot));
+}
+
 /// Returns why a new task counts as failed, if it does.
 fn failed(
     draft: &mut Draft<'_>,

@@ -1,5 +1,7 @@
 //! Tests of what is served for Traefik's labels.
 
+#![expect(clippy::indexing_slicing, reason = "a panic fails the test")]
+
 use skep_proto::level;
 use skep_proto::spec::{ContainerSpec, TaskSpec};
 
