@@ -198,15 +198,7 @@ fn an_image_that_failed_its_error_rate_needs_a_request_whichever_change_carries_
         bench.run_with_ports(OPEN);
         assert_eq!(
             (bench.update().state, bench.running(1)),
-            (UpdateState::Updating, 3),
-            "{:?}",
-            Vec::from_iter(bench.tasks(|_| true).iter().map(|task| (
-                task.slot,
-                task.template,
-                task.desired,
-                task.status.state,
-                task.created
-            )))
+            (UpdateState::Updating, 3)
         );
     }
 

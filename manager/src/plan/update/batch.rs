@@ -11,6 +11,7 @@ use skep_proto::time::ClusterTime;
 use super::{SlotTasks, fallback, parallelism, prepare, previous_template};
 use crate::plan::PullProgress;
 use crate::plan::draft::Draft;
+use crate::plan::routes::trial::needs_request;
 use crate::plan::stop::{Purpose, Refusal};
 
 /// A slot that gets its new task now.
@@ -115,9 +116,16 @@ fn in_turn<'a>(service: &Service, slots: &'a [SlotTasks], update: &Update) -> Ve
     };
     due.sort_by_key(|slot| Reverse(on_trial(slot)));
 
-    // If such a slot has to wait, another one must not take its place in a canary.
-    if update.canary_of().is_some() && due.first().is_some_and(|slot| on_trial(slot).is_some()) {
-        due.retain(|slot| on_trial(slot).is_some() || update.replacing.contains(&slot.slot));
+    // If such a slot has to wait, another one must not take its place in a canary, or get an image that has failed.
+    let is_canary = update.canary_of().is_some();
+    if (is_canary || needs_request(service))
+        && due.first().is_some_and(|slot| on_trial(slot).is_some())
+    {
+        due.retain(|slot| {
+            on_trial(slot).is_some()
+                || update.replacing.contains(&slot.slot)
+                || !is_canary && slot.idle()
+        });
     }
     due
 }
