@@ -125,14 +125,18 @@ async fn last_output(client: &Client, service: &Service) -> Vec<String> {
 async fn failed_task(client: &Client, service: &Service) -> Result<Option<(String, Task)>, Status> {
     let (name, update) = (&service.spec.name, service.update.as_ref());
     let undone = service.undoing().filter(|it| it.failed.is_empty());
-    let version = match undone.and_then(|it| service.kept(it.from)) {
+    let failed = undone.and_then(|it| service.kept(it.from));
+    let version = match failed {
         Some(revision) => &revision.spec.task,
         None => &service.spec.task,
     };
     let mut tasks = tasks_of(client, service.id).await?;
     tasks.retain(|task| {
         let spec = service.templates.get(&task.template);
-        spec.is_some_and(|spec| **spec == *version)
+        // The same version may have failed in another way before.
+        let is_earlier = task.status.state.ended()
+            && failed.is_some_and(|revision| task.status.at < revision.at);
+        spec.is_some_and(|spec| **spec == *version) && !is_earlier
     });
 
     let is_automatic = undone

@@ -105,7 +105,8 @@ pub(super) fn first(
         return Ok(new.into());
     }
     let job = match of(state, old) {
-        Some(there) if is_running(state, there) => {
+        // To repeat the same update with another command is to correct that command.
+        Some(there) if !same && is_running(state, there) => {
             return Err(Status::failed_precondition(format!(
                 "--before-update: the job \"{0}\" of the previous update is still running, and is not interrupted; wait \
                  for it with: skep rollout status {1}, or stop it on a manager with: skep service rm {0}",

@@ -191,8 +191,9 @@ fn a_secret_rotation_does_not_rerun_a_job_that_no_update_waits_for() {
     };
     let rotated = |content: &str| {
         let ended = filed(&cluster, &["secret", "rotate", "--rolling", "key"], content);
-        assert_eq!(ended.code, 0, "{}", ended.err);
-        cluster.attempt("node-1", &["rollout", "status", "web"])
+        let status = cluster.attempt("node-1", &["rollout", "status", "web"]);
+        assert_eq!(ended.code, status.code, "{}", ended.err);
+        status
     };
 
     assert_eq!(update(&cluster, "2", "exit 0").code, 0);

@@ -123,7 +123,7 @@ fn each_bad_version_costs_one_replica_at_most_and_its_cause_is_in_the_log() {
             );
         }
         cluster.shell(ON, "sh /run/rollout.sh web localhost/web:slow");
-        let migration = "BEFORE_UPDATE='exit 4' sh /run/rollout.sh web localhost/web:moved";
-        fails(cluster, migration, "code 4");
+        let migration = r#"BEFORE_UPDATE="/bin/busybox sh -c 'echo no table; exit 4'" sh /run/rollout.sh web localhost/web:moved"#;
+        fails(cluster, migration, "  | no table");
     });
 }

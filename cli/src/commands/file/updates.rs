@@ -9,7 +9,7 @@ use skep_manager::state::uses;
 use skep_proto::file::FileId;
 use skep_proto::option::is_scheduled;
 use skep_proto::rollout::Request;
-use skep_proto::service::{Revision, Service};
+use skep_proto::service::{PreUpdateJob, Revision, Service};
 use skep_proto::wire::v1;
 
 use crate::commands::client::{Client, is_not_found};
@@ -24,7 +24,12 @@ pub(super) async fn follow(
 ) -> anyhow::Result<ExitCode> {
     let file = FileId::try_from(rotation.id.clone().context("the response has no ID")?)?;
     let (mut updated, mut results) = (Vec::new(), Vec::new());
-    for name in &rotation.services {
+    // The outcome of a job that runs before an update is part of the update's.
+    let is_job_before = |name: &str| {
+        let of = name.strip_suffix(PreUpdateJob::SUFFIX);
+        of.is_some_and(|of| rotation.services.iter().any(|other| other == of))
+    };
+    for name in rotation.services.iter().filter(|name| !is_job_before(name)) {
         match query::service(client, name).await {
             Ok(service) if rolls_out(&service, file, rotation.revision) => {
                 let is_old_news = rotation.unchanged && service.unfinished().is_none();
