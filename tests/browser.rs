@@ -137,18 +137,13 @@ const LARGE: &str = "
 #[test]
 fn the_page_follows_a_node_loss_shows_text_as_text_and_says_when_it_is_stale() {
     let cluster = Cluster::up(SKEP, 1, 2);
-    cluster.skep_ok(
-        "node-1",
-        "service create --name web --replicas 6 --publish 8080:80 skep/hello",
-    );
-    cluster.skep_ok(
-        "node-1",
-        "service create --name metrics --mode global skep/hello",
-    );
-    cluster.skep_ok(
-        "node-1",
-        "service create --name api --autoscale min=2,max=8,cpu=70 skep/hello",
-    );
+    for options in [
+        "--name web --replicas 6 --publish 8080:80",
+        "--name metrics --mode global",
+        "--name api --autoscale min=2,max=8,cpu=70",
+    ] {
+        cluster.skep_ok("node-1", &format!("service create {options} skep/hello"));
+    }
     let socket = format!("unix://{}", cluster.lab.socket("node-1").unwrap().display());
     let (_dashboard, url) = Process::start(
         Command::new(SKEP).args(["-H", &socket, "dashboard", "-p", "0"]),
