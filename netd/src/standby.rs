@@ -1,11 +1,11 @@
 //! The standby process, which looks after a node's tasks while its daemon is frozen or not running.
 //!
 //! The tasks of such a node keep their traffic, so they need DNS. The standby process answers on the sockets that their
-//! supervisors hold, with the daemon's last records. It also sends [beacons](crate::peers::beacon) for as long as all of
+//! supervisors hold, with the daemon's last records. It also sends beacons for as long as all of
 //! them run.
 //!
 //! Each daemon starts a standby process of its own, so the two are always of one release. The daemon writes lines to its
-//! input: a [`Message`], or an empty line as a heartbeat.
+//! input: a `Message`, or an empty line as a heartbeat.
 
 mod feed;
 mod process;

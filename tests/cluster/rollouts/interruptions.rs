@@ -104,7 +104,7 @@ fn a_rollout_without_quorum_fails_and_changes_nothing() {
     let refused = update(&cluster, &last, &["--env-add", "V=2", "--timeout", "5s"]);
     assert_eq!(refused.code, 16, "{refused:?}");
     assert!(
-        refused.err.contains("skep node ls") || refused.err.contains("majority"),
+        refused.err.contains("skep status") || refused.err.contains("majority"),
         "{refused:?}"
     );
     for other in [1, 2, 3].map(node).into_iter().filter(|it| *it != last) {
