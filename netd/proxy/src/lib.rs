@@ -20,6 +20,7 @@ mod password;
 mod path;
 mod process;
 mod proxy_protocol;
+mod query;
 mod request;
 mod sample;
 mod server;

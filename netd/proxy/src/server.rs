@@ -22,6 +22,7 @@ use tokio_rustls::TlsAcceptor;
 use crate::context::{BUFFER_BYTES, Context};
 use crate::headers::Peer;
 use crate::proxy_protocol;
+use crate::query::{BodyLength, Encoded};
 use crate::request::Client;
 use crate::socket::configure;
 use crate::table::Resolver;
@@ -143,8 +144,10 @@ async fn serve(
         is_excess,
     });
     let (stream, is_h2) = timeout(limit, Box::pin(negotiate(stream, tls))).await??;
-    let (io, shared) = (TokioIo::new(stream), client.clone());
+    let (body_length, shared) = (BodyLength::default(), client.clone());
+    let io = TokioIo::new(Encoded::new(stream, is_h2, body_length.clone()));
     let service = service_fn(move |request| {
+        body_length.set(&request);
         let client = shared.clone();
         // Boxed, because hyper would copy this large future several times.
         Box::pin(async move { Ok::<_, Infallible>(client.handle(request).await) })

@@ -9,5 +9,6 @@ mod limits;
 mod load_balancers;
 mod options;
 mod protocols;
+mod queries;
 mod routing;
 mod updates;
