@@ -91,14 +91,15 @@ fn shell() -> Layout {
 /// # Panics
 /// When packages cannot be had, as everything here.
 pub fn voting() -> Vec<PathBuf> {
-    let queue = "echo PING | busybox nc -w 2 queue 6379 | grep PONG";
+    let queue = "echo PING | busybox nc -w 2 redis 6379 | grep PONG";
     let db = "busybox nc -w 2 db 5432 < /dev/null";
     let apart = "! busybox nc -w 1 db 5432 < /dev/null";
     let shell = shell();
+    let image = |part: &str| format!("dockersamples/examplevotingapp_{part}:latest");
     let mut made = vec![
-        page(&shell, "example/vote:1.0", "vote", &[queue, apart]),
-        page(&shell, "example/result:1.0", "result", &[db]),
-        page(&shell, "example/worker:1.0", "worker", &[queue, db]),
+        page(&shell, &image("vote"), "vote", &[queue, apart]),
+        page(&shell, &image("result"), "result", &[db]),
+        page(&shell, &image("worker"), "worker", &[queue, db]),
     ];
     let redis = Layout::new(&["redis-server", "redis-tools"]);
     redis.add("7", |tree| write(tree, "etc/passwd", ROOT));

@@ -1,34 +1,35 @@
-# Two web pages, a queue, a worker and a database: the shape of many small applications.
+# Docker's sample application: two web pages, a queue, a worker and a database.
+# Its images expect the host names redis and db, and the password postgres.
 services:
   vote:
-    image: example/vote:1.0
+    image: dockersamples/examplevotingapp_vote
     ports: ["5000:80"]
     networks: [front]
-    depends_on: [queue]
+    depends_on: [redis]
     deploy:
       replicas: 2
       update_config: {parallelism: 2, order: start-first}
 
   result:
-    image: example/result:1.0
+    image: dockersamples/examplevotingapp_result
     ports: ["5001:80"]
     networks: [front, back]
     depends_on:
       db: {condition: service_healthy}
 
   worker:
-    image: example/worker:1.0
+    image: dockersamples/examplevotingapp_worker
     networks: [front, back]
     depends_on:
       db: {condition: service_healthy}
-      queue: {condition: service_started}
+      redis: {condition: service_started}
     deploy:
       replicas: 2
       placement:
         constraints: [node.platform.os==linux]
       restart_policy: {condition: on-failure, delay: 5s, max_attempts: 3}
 
-  queue:
+  redis:
     image: redis:7-alpine
     networks: [front]
 
