@@ -15,6 +15,9 @@ pub const LEASE: Duration = Duration::from_secs(15);
 /// or in the message of one that still runs. [`TaskStatus`] has no field for it, so the text never changes.
 pub const OUT_OF_MEMORY: &str = "killed: it reached its memory limit";
 
+/// How a node says in the message of a running task that a user has paused its container. The text never changes either.
+pub const PAUSED: &str = "its container is paused";
+
 /// A task as stored in the cluster state.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct Task {

@@ -131,7 +131,8 @@ impl<E: TaskRuntime, K: Kernel> Agent<E, K> {
                 tools.writers.send_modify(|writers| writers.recover(task));
             }
             let known = found.remove(&container.task).unwrap_or_default();
-            let note = tools.exec.note(container.task);
+            let mut note = tools.exec.note(container.task);
+            task::note_pause(&mut note, tools.exec.is_paused(container.task).await);
             // It has neither completed nor failed, so it is reported as shut down. A recorded end came before the reboot.
             let is_interrupted = !matches!(known.stage, Stage::Ended(_))
                 && tools.exec.was_interrupted(container.task);

@@ -174,8 +174,16 @@ fn no_node(
             .collect(),
     });
     let nodes: Vec<NodeRejection> = nodes.collect();
+
+    // A service is usually pinned for the files of a node. If those nodes are away, their return comes before a move.
+    let is_suitable = |node: &Node| filter::unsuitable(spec, node).is_none();
+    let awaits_node = !spec.constraints.is_empty()
+        && !found
+            .iter()
+            .any(|(node, _)| is_suitable(node) && filter::takes_tasks(node));
     let best = found.iter().min_by_key(|(node, unfit)| {
         (
+            awaits_node && !is_suitable(node),
             unfit.iter().map(cost).fold(0u32, u32::saturating_add),
             node.id,
         )

@@ -33,6 +33,7 @@ kinds! {
     CRASH_LOOP = "crash-loop",
     VOLUME_WAIT = "volume-wait",
     REPLICAS_MISSING = "replicas-missing",
+    CONTAINER_PAUSED = "container-paused",
     UPDATE_PAUSED = "update-paused",
     JOB_FAILED = "job-failed",
     JOB_STUCK = "job-stuck",

@@ -5,18 +5,17 @@ use std::collections::BTreeSet;
 use std::time::Duration;
 
 use skep_proto::ids::{ServiceId, TaskId};
-use skep_proto::node::Availability;
 use skep_proto::service::{Service, UpdateState};
 use skep_proto::spec::RestartCondition;
-use skep_proto::task::{Task, TaskState};
+use skep_proto::task::{PAUSED, Task, TaskState};
 use skep_proto::time::ClusterTime;
 
-use super::report::{Report, Subject, node_reference};
+use super::report::{Report, Subject};
 use super::routes::RouteIndex;
 use super::slots::{self, START_GRACE, SlotTasks};
 use super::{jobs, kind};
 use crate::plan::stop::Conditions;
-use crate::plan::{self, attempt, filter, task_counts, volumes, why};
+use crate::plan::{self, attempt, task_counts, volumes, why};
 use crate::state::State;
 
 /// A task that stands for a problem of its service, and since when.
@@ -87,6 +86,7 @@ impl<'a> Examiner<'a> {
         } else {
             empty_slots(report, service, &slots, is_down);
         }
+        paused_container(report, service, &slots);
         paused_update(report, service);
         self.routes
             .examine_backends(report, service, has_exited(self.state, service, &slots));
@@ -260,9 +260,7 @@ fn not_running(
         counts.running, counts.desired
     );
 
-    let return_of_node = advise_return(state, service, task).filter(|_| kind != kind::VOLUME_WAIT);
-    let next = return_of_node.or_else(|| first_command(&explanation.changes));
-    let (advice, command) = next.unwrap_or_else(|| {
+    let (advice, command) = first_command(&explanation.changes).unwrap_or_else(|| {
         if task.status.state.ended() {
             let command = format!("skep service update --force {}", service.spec.name);
             return ("to start it again".to_owned(), command);
@@ -276,37 +274,6 @@ fn not_running(
         .critical_if(is_down)
         .since(since)
         .advise(&advice, &command);
-}
-
-/// Returns the advice and the command for a task whose constraints are met only by nodes that take no tasks.
-///
-/// The planner's smallest change is to label another node or to drop the constraint, which leaves bind mounts behind.
-fn advise_return(state: &State, service: &Service, task: &Task) -> Option<(String, String)> {
-    let spec = service.templates.get(&task.template)?;
-    if task.node.is_some() || spec.constraints.is_empty() {
-        return None;
-    }
-    let suitable = state
-        .nodes()
-        .filter(|node| filter::unsuitable(spec, node).is_none());
-    let suitable = Vec::from_iter(suitable);
-    if suitable.iter().any(|node| filter::takes_tasks(node)) {
-        return None;
-    }
-
-    let node = suitable
-        .into_iter()
-        .min_by_key(|node| state.is_down(node.id))?;
-    let name = &node.description.hostname;
-    if node.spec.availability == Availability::Active {
-        let advice = format!("fix the problem of {name}, which meets its constraints");
-        return Some((advice, String::new()));
-    }
-    let reference = node_reference(state, node);
-    Some((
-        format!("{name} meets its constraints; when it is ready for tasks again"),
-        format!("skep node update --availability active {reference}"),
-    ))
 }
 
 /// Returns the first command in an explanation that can be run as it is, and the advice that leads up to it.
@@ -391,6 +358,27 @@ fn empty_slots(report: &mut Report<'_>, service: &Service, slots: &[SlotTasks<'_
         .add(kind::REPLICAS_MISSING, Subject::Service(service), &cause)
         .critical_if(is_down)
         .advise("to start them again", &command);
+}
+
+fn paused_container(report: &mut Report<'_>, service: &Service, slots: &[SlotTasks<'_>]) {
+    let state = report.state;
+    let is_paused = |task: &&Task| task.status.message.contains(PAUSED);
+    let current = slots.iter().filter_map(|slot| slot.current);
+    let running = Vec::from_iter(current.filter(|task| slots::runs(state, task)));
+    let Some(task) = running.iter().copied().find(is_paused) else {
+        return;
+    };
+
+    let name = task_name(service, task);
+    let node = task.node.map(|node| state.host(node)).unwrap_or_default();
+    let cause = format!("the container of {name} is paused, so it responds to nothing");
+    report
+        .add(kind::CONTAINER_PAUSED, Subject::Service(service), &cause)
+        .critical_if(!service.spec.mode.is_job() && running.iter().all(is_paused))
+        .advise(
+            &format!("to let it continue, run on {node}"),
+            &format!("skep unpause {name}.{}", task.id),
+        );
 }
 
 fn paused_update(report: &mut Report<'_>, service: &Service) {

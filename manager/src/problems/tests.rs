@@ -417,6 +417,12 @@ const OF_SERVICES: &[Case] = &[
     )
     .after(1),
     case(
+        "container-paused",
+        "skep unpause app.1.TASK",
+        |world| world.create(spec("app", "paused")),
+        fix_image,
+    ),
+    case(
         "update-paused",
         "skep service rollback app",
         |world| {
@@ -561,9 +567,11 @@ fn check(case: &Case) -> Result<(), String> {
         world.tick();
         world.names().contains(&case.name)
     });
+    let task = world.state.tasks().next().map(|task| task.id.to_string());
+    let command = case.command.replace("TASK", &task.unwrap_or_default());
     let mut problems = world.problems.iter();
     if !is_listed
-        || !problems.any(|problem| problem.key.name == case.name && problem.command == case.command)
+        || !problems.any(|problem| problem.key.name == case.name && problem.command == command)
     {
         return Err(format!("not listed as expected: {:?}", world.problems));
     }

@@ -13,7 +13,7 @@ use skep_proto::assignment::AssignedTask;
 use skep_proto::backoff::Backoff;
 use skep_proto::file::{Content, FileId};
 use skep_proto::ids::TaskId;
-use skep_proto::task::{OUT_OF_MEMORY, TaskState};
+use skep_proto::task::{OUT_OF_MEMORY, PAUSED, TaskState};
 use skep_proto::time::WallTime;
 use tokio::sync::watch;
 
@@ -57,6 +57,19 @@ const DRAIN_POLL_INTERVAL: Duration = Duration::from_millis(20);
 
 /// A task's desired state; `None` means that it must not be on this node.
 pub(crate) type DesiredTask = Option<Arc<TaskAssignment>>;
+
+/// How soon the managers learn that a paused container runs again, whoever has thawed it.
+const THAW_INTERVAL: Duration = Duration::from_millis(500);
+
+/// Makes the note of a running task say whether its container is paused.
+pub(super) fn note_pause(note: &mut String, is_paused: bool) {
+    let others = note.trim_end_matches(PAUSED).trim_end_matches("; ");
+    *note = match (others, is_paused) {
+        (_, false) => others.to_owned(),
+        ("", true) => PAUSED.to_owned(),
+        (_, true) => format!("{others}; {PAUSED}"),
+    };
+}
 
 /// An assigned task with the related data from its node's view.
 #[derive(Clone, PartialEq, Eq, Debug)]
@@ -351,12 +364,25 @@ impl<E: TaskRuntime, K: Kernel> Driver<E, K> {
             }
         };
         let is_unharmed = running && !self.local.note.contains(OUT_OF_MEMORY);
+        let is_paused = self.local.note.ends_with(PAUSED);
+        let pause_toggled = async {
+            if !is_paused {
+                return exec.next_pause(id).await;
+            }
+            while exec.is_paused(id).await {
+                tokio::time::sleep(THAW_INTERVAL).await;
+            }
+        };
         let exit: Option<Exit> = tokio::select! {
             biased;
             exit = exited => Some(exit),
             () = exec.oom_kill(id), if is_unharmed => {
                 // The container goes on, so only its status tells the managers.
                 self.local.note = format!("a process was {OUT_OF_MEMORY}");
+                None
+            }
+            () = pause_toggled, if running => {
+                note_pause(&mut self.local.note, !is_paused);
                 None
             }
             changed = self.wanted.changed() => {

@@ -3,12 +3,13 @@
 mod events;
 mod oom;
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use parking_lot::{Mutex, MutexGuard};
 use skep_proto::container_id;
 use skep_proto::ids::TaskId;
+use tokio::sync::watch;
 
 use skep_runtime::runtime::Container;
 
@@ -41,6 +42,8 @@ pub(crate) fn with_docker_labels(own: &BTreeMap<String, String>) -> BTreeMap<Str
 pub struct Containers {
     table: Arc<Mutex<BTreeMap<TaskId, Container>>>,
     events: Arc<events::Events>,
+    /// The IDs of the containers that a user has paused, until their task has noticed.
+    new_pauses: watch::Sender<BTreeSet<String>>,
 }
 
 /// Container counts by state.
@@ -80,6 +83,23 @@ impl NotFound {
 impl Containers {
     pub(super) fn lock(&self) -> MutexGuard<'_, BTreeMap<TaskId, Container>> {
         self.table.lock()
+    }
+
+    /// Notes that a user has paused a container.
+    pub(crate) fn note_pause(&self, container: &Container) {
+        self.new_pauses
+            .send_if_modified(|ids| ids.insert(container.id().to_owned()));
+    }
+
+    /// Waits until a user has paused a container. Cancel-safe.
+    pub(crate) async fn next_pause(&self, container: &Container) {
+        let mut pauses = self.new_pauses.subscribe();
+        // `self` keeps the channel open.
+        drop(pauses.wait_for(|ids| ids.contains(container.id())).await);
+        self.new_pauses.send_if_modified(|ids| {
+            ids.remove(container.id());
+            false
+        });
     }
 
     /// Returns all containers, ordered by task id.

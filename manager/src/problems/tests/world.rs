@@ -272,5 +272,8 @@ fn next_status(state: &State, task: &Task, is_repaired: bool) -> Option<TaskStat
     if image == "loses-a-child" && next == TaskState::Running {
         status.message = format!("a process was {OUT_OF_MEMORY}");
     }
+    if image == "paused" && next == TaskState::Running {
+        skep_proto::task::PAUSED.clone_into(&mut status.message);
+    }
     (next != task.status.state).then_some(status)
 }

@@ -113,6 +113,11 @@ pub trait TaskRuntime: Send + Sync + 'static {
         std::future::pending()
     }
 
+    /// Waits until a user has paused the container. Cancel-safe.
+    fn next_pause(&self, _task: TaskId) -> impl Future<Output = ()> + Send {
+        std::future::pending()
+    }
+
     /// Returns whether the container is paused.
     fn is_paused(&self, _task: TaskId) -> impl Future<Output = bool> + Send {
         std::future::ready(false)
@@ -253,6 +258,13 @@ impl<S: Source + 'static> TaskRuntime for ContainerManager<S> {
         keep: usize,
     ) -> impl Future<Output = Result<RunOutcome, ExecError>> + Send {
         Self::run(self, task, plan, within, keep)
+    }
+
+    async fn next_pause(&self, task: TaskId) {
+        match self.container(task) {
+            Ok(container) => self.shared().next_pause(&container).await,
+            Err(_) => std::future::pending().await,
+        }
     }
 
     async fn oom_kill(&self, task: TaskId) {

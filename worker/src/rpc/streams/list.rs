@@ -137,6 +137,9 @@ pub(super) async fn act_on_task(
     }
     act(container, what).await?;
     let is_pause = matches!(what, What::Pause(_));
+    if is_pause {
+        tasks.note_pause(container);
+    }
     tasks.publish(container, if is_pause { "pause" } else { "unpause" }, &[]);
     Ok(())
 }
