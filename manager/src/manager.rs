@@ -218,6 +218,12 @@ impl Manager {
             peers: peers.clone(),
         };
         parts.spawn(fitness.run(leader_state.clone()));
+        let announcer = leader::lost_quorum::Announcer {
+            node,
+            store: store.clone(),
+            peers: peers.clone(),
+        };
+        parts.spawn(announcer.run(leader_state.clone()));
         let control = Control::new(
             store.clone(),
             consensus.clone(),

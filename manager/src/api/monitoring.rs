@@ -1,9 +1,8 @@
 //! The `Monitoring` gRPC service.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
 use std::time::Duration;
 
-use futures_util::future::join_all;
 use skep_proto::ids::NodeId;
 use skep_proto::message;
 use skep_proto::node::NodeState;
@@ -13,10 +12,9 @@ use tokio::task::JoinError;
 use tonic::{Request, Response, Status};
 
 use super::Control;
-use crate::leader::connect_back;
-use crate::leader::hand_over::ConnectBack;
+use crate::leader::lost_quorum;
 use crate::leader::monitor::Listing;
-use crate::problems::{Facts, Tracker, kind, service_status};
+use crate::problems::service_status;
 use crate::raft_store::wall_time;
 use crate::state::Problem;
 
@@ -50,41 +48,16 @@ impl Monitoring for Control {
         request: Request<v2::GetStatusRequest>,
     ) -> RpcResult<v2::GetStatusResponse> {
         // The client's wait also ends if the leader is only slow, which must not be reported as a lost quorum.
-        let (quorum, reachable) = tokio::join!(self.store.read(), self.reachable_managers());
+        let reachable = lost_quorum::reachable_managers(&self.store, self.me, self.peers.as_ref());
+        let (quorum, reachable) = tokio::join!(self.store.read(), reachable);
         if quorum.is_ok() {
             return Err(Status::deadline_exceeded(
                 "the cluster has a leader, but it did not send the status in time; try again",
             ));
         }
 
-        let state = self.store.stale();
-        let facts = Facts {
-            now: self.store.now(),
-            wall: wall_time(),
-            lacks_quorum: true,
-            voters: self.store.voters(&state).count,
-            reachable,
-            ..Facts::default()
-        };
-        let lost = self.monitor.leaderless_since().unwrap_or(facts.wall);
-        let listing = tokio::task::spawn_blocking(move || {
-            let mut problems = Tracker::default().list(&state, &facts);
-            let of_quorum = [kind::NO_QUORUM.name, kind::MANAGER_UNREACHABLE.name];
-            for problem in &mut problems {
-                if of_quorum.contains(&&*problem.key.name) {
-                    problem.since = problem.since.min(lost);
-                } else {
-                    // Every command that changes the cluster would fail.
-                    "restore the quorum first".clone_into(&mut problem.advice);
-                    problem.command.clear();
-                }
-            }
-            Listing {
-                state,
-                facts,
-                problems,
-            }
-        });
+        let lost = self.monitor.leaderless_since().unwrap_or_else(wall_time);
+        let listing = lost_quorum::list(&self.store, reachable, lost);
         let listing = listing.await.map_err(|error| not_listed(&error))?;
         Ok(Response::new(self.show_status(&listing, request.get_ref())))
     }
@@ -114,21 +87,6 @@ fn not_listed(error: &JoinError) -> Status {
 }
 
 impl Control {
-    /// Calls the other managers. Raft tells only a leader which of them respond.
-    async fn reachable_managers(&self) -> BTreeSet<NodeId> {
-        let state = self.store.stale();
-        let others = state.nodes().filter(|node| node.id != self.me);
-        let calls = others.filter_map(|node| {
-            let (id, address) = (node.id, node.manager.as_ref()?.address);
-            let peers = self.peers.as_ref()?.unshared();
-            Some(async move { (id, connect_back::request(peers, address).await) })
-        });
-        let responses = join_all(Vec::from_iter(calls)).await.into_iter();
-        let reached =
-            responses.filter(|(_, response)| !matches!(response, ConnectBack::NoResponse));
-        reached.map(|(id, _)| id).chain([self.me]).collect()
-    }
-
     fn show_status(
         &self,
         listing: &Listing,

@@ -10,6 +10,7 @@ pub(crate) mod decide;
 pub(crate) mod fitness;
 pub mod hand_over;
 pub mod live;
+pub(crate) mod lost_quorum;
 mod members;
 pub(crate) mod monitor;
 pub(crate) mod notify;

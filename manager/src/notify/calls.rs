@@ -18,7 +18,7 @@ use crate::decision::Output;
 use crate::problems::Failure;
 use crate::raft_store::{RaftStore, wall_time};
 use crate::state::State;
-use crate::state::webhooks::Webhook;
+use crate::state::webhooks::{Message, Webhook};
 
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(10);
 const MAX_URL_BYTES: usize = 2048;
@@ -109,6 +109,13 @@ impl WebhookCalls {
                 .await?;
         }
         Ok(Output::Nothing)
+    }
+
+    /// Delivers a message that is in no queue.
+    pub(crate) async fn send_message(&self, name: &str, message: &Message) -> Result<(), Status> {
+        let (cluster, webhook) = find(&self.store.stale(), name)?;
+        self.send(name, &webhook, Event::Problems(message), &cluster)
+            .await
     }
 
     /// A ping says that the cluster works, so a leader that has lost its quorum sends none.

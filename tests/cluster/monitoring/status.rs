@@ -174,7 +174,12 @@ fn a_webhook_gets_the_start_and_the_end_of_a_crash_loop_across_the_death_of_the_
 }
 
 /// The name of a problem, what causes it, and what must be done before its advised command.
-const CASES: [(&str, &str, &str); 8] = [
+const CASES: [(&str, &str, &str); 9] = [
+    (
+        "container-paused",
+        "$create --constraint node.hostname==node-1 skep/hello; skep rollout status app; skep pause $(skep ps -q)",
+        "",
+    ),
     (
         "replicas-missing",
         "$create --constraint node.labels.a==1 skep/hello",
@@ -293,6 +298,36 @@ fn a_reader_learns_which_managers_are_missing_without_a_quorum() {
         assert!(output.out.contains(name), "{output:?}");
     }
     assert!(!output.out.contains("skep node"), "{output:?}");
+}
+
+#[test]
+#[ignore = "slow tier"]
+fn a_webhook_gets_the_loss_and_the_return_of_the_quorum() {
+    let cluster = Cluster::up(SKEP, 3, 0);
+    let mut receiver = Receiver::new(&cluster);
+    cluster.skep_ok(ON, &format!("notify add --after 3s team {}", receiver.url));
+    let mut await_message = |key: &str| {
+        cluster.until(&format!("no-quorum has {key}"), || {
+            let message = receiver.serve(200).unwrap_or_default();
+            message[key][0]["name"] == "no-quorum"
+        });
+    };
+
+    for is_leader_left in [true, false] {
+        let leader = cluster.leader(ON).unwrap();
+        let mut lost = Vec::from_iter((1..=3).map(node));
+        let left = lost
+            .iter()
+            .position(|name| (*name == leader) == is_leader_left);
+        lost.remove(left.unwrap());
+
+        lost.iter().for_each(|name| cluster.lab.kill(name).unwrap());
+        await_message("started");
+        lost.iter()
+            .for_each(|name| cluster.lab.start(name).unwrap());
+        await_message("ended");
+        cluster.until("all is well", || status(&cluster, ON).0 == 0);
+    }
 }
 
 #[test]
