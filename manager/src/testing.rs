@@ -72,3 +72,11 @@ pub fn plan_observed(scope: Scope, state: &State, observed: &Observations, ids: 
         ids,
     )
 }
+
+/// Resumes an update as the control API does.
+pub fn resumed_in(
+    state: &State,
+    service: &skep_proto::service::Service,
+) -> Option<skep_proto::service::Service> {
+    crate::plan::resumed_in(state, service, String::new())
+}

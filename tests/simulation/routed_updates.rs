@@ -8,7 +8,7 @@ use skep_harness::world::routes::enable_acme;
 use skep_manager::plan::{Scope, paused, plan_with_proxies};
 use skep_manager::routes::{ProxyReport, ProxyReports, backends, sampled_tasks, served};
 use skep_manager::state::{Entry, LogEntry};
-use skep_manager::testing::{Ports, listening, report_starvation, report_task};
+use skep_manager::testing::{Ports, listening, report_starvation, report_task, resumed_in};
 use skep_proto::ids::{NodeId, TaskId};
 use skep_proto::node::Availability;
 use skep_proto::service::UpdateState;
@@ -289,6 +289,61 @@ fn a_wrong_port_in_a_route_is_rolled_back_and_a_later_label_stays() {
             bench.service().spec.labels.contains_key("team"),
             "{replaces_tasks}"
         );
+    }
+}
+
+#[test]
+fn a_wrong_port_in_a_route_takes_no_site_down_whatever_command_follows() {
+    let with_port = |port: u16| {
+        move |spec: &mut ServiceSpec| label(spec, "route", &format!("http://a.test,port={port}"))
+    };
+    let ports = |bench: &Bench| bench.table().remove(0).1;
+    let mut bench = routed(2, ROUTE, config());
+    bench.revise(with_port(81));
+    bench.run_with_ports(closed(59));
+    assert_eq!(ports(&bench), [80, 80, 81, 81]);
+    bench.run_with_ports(closed(60));
+    assert_eq!(bench.update().state, UpdateState::Paused);
+    assert_eq!(ports(&bench), [80, 80]);
+
+    let mut corrected = bench.clone();
+    corrected.revise(with_port(82));
+    assert_eq!(ports(&corrected), [80, 80, 82, 82]);
+    corrected.run_with_ports(OPEN);
+    assert_eq!(corrected.update().state, UpdateState::Completed);
+    assert_eq!(ports(&corrected), [82, 82]);
+    assert_eq!(corrected.service().rollback_target(), None);
+
+    bench.revise(|spec| spec.task.force += 1);
+    bench.run_with_ports(closed(60));
+    assert_eq!(bench.update().state, UpdateState::Paused);
+    assert_eq!(ports(&bench), [80, 81]);
+    assert_eq!(bench.service().rollback_target().unwrap().number, 1);
+}
+
+#[test]
+fn settings_that_failed_the_error_rate_need_requests_after_a_resume_or_another_change() {
+    let mut failed = routed(3, ROUTE, config());
+    failed.revise(|spec| {
+        label(spec, "update-max-error-rate", "0.1");
+        spec.task.container.args.push("--failing".into());
+    });
+    failed.run_with(failing);
+
+    for is_resumed in [true, false] {
+        let mut bench = failed.clone();
+        if is_resumed {
+            bench.take(resumed_in(&bench.state, &bench.service()).unwrap());
+        } else {
+            bench.revise(|spec| spec.task.force += 1);
+        }
+        for (sample, old) in [((0, 0), 2), ((4, 2), 2), ((4, 0), 0)] {
+            bench.run_with(|report, task| {
+                report_task(report, task, OPEN, 0);
+                report.samples.insert(task, sample);
+            });
+            assert_eq!(bench.running(1), old, "{is_resumed} {sample:?}");
+        }
     }
 }
 

@@ -21,7 +21,7 @@ use super::{Control, MAX_ATTEMPTS, files, noop_revisions, warnings};
 use crate::plan::affinity::check_consistent;
 use crate::plan::level::reached;
 use crate::plan::{
-    Author, CanaryError, aborted, no_suitable_node, paused, promoted, resumed, revised,
+    Author, CanaryError, aborted, no_suitable_node, paused, promoted, resumed_in, revised,
     rolled_back, stop_failed_tasks, volumes, with_canary,
 };
 use crate::raft::{MAX_ENTRY_LEN, Replicated};
@@ -259,7 +259,7 @@ impl Control {
         self.change(request, makes, None, |state, old, author| {
             let (new, note) = match turn {
                 UpdateAction::Pause => (paused(old, describe_action("paused", &author)), "in progress"),
-                UpdateAction::Resume => (resumed(old, describe_action("resumed", &author)), "paused"),
+                UpdateAction::Resume => (resumed_in(state, old, describe_action("resumed", &author)), "paused"),
                 UpdateAction::Promote => {
                     let new = promoted(old, describe_action("promoted", &author)).map_err(no_canary)?;
                     return Ok(Some(new.into()));

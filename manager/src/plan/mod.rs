@@ -76,6 +76,7 @@ pub use prediction::{Prediction, predict_loss};
 pub use pulls::{Pull, PullProgress, Pulls};
 pub(crate) use summary::task_counts;
 pub use summary::{ServiceSummary, service_summary};
+pub(crate) use update::resumed_in;
 pub use update::{
     Author, BeforeError, CanaryError, RollbackError, aborted, earlier, first_revision, job_before,
     paused, promoted, resumed, revised, revoked, rolled_back, run_again, stop_failed_tasks, stuck,

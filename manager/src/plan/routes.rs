@@ -57,6 +57,8 @@ pub struct Backend {
     pub h2c: bool,
     /// Whether it expects paths without the route's prefix.
     pub(crate) strip: bool,
+    /// It is the task's former port, which serves while a new one is tried.
+    pub(crate) is_fallback: bool,
 }
 
 fn read_traefik(state: &State, spec: &ServiceSpec) -> Reading {
@@ -195,21 +197,27 @@ impl Backends {
             address: SocketAddrV4::new(task.address, port),
             h2c: false,
             strip: false,
+            is_fallback: false,
         })
     }
 
     pub(crate) fn of_route<'a>(&'a self, route: &'a Route) -> impl Iterator<Item = Backend> + 'a {
-        self.tasks.iter().filter_map(move |task| {
-            let own = self
-                .versions
-                .route_of(task.template, route)
-                .filter(|own| own.port != 0)?;
-            Some(Backend {
+        self.tasks.iter().flat_map(move |task| {
+            let own = self.versions.route_of(task.template, route);
+            let fallback = self.versions.fallback_of(route);
+            let own = own.filter(|_| fallback.is_none() || !self.versions.has_failed_trial());
+
+            let backend = move |version: &Route, is_fallback| Backend {
                 task: task.id,
-                address: SocketAddrV4::new(task.address, own.port),
-                h2c: own.h2c,
-                strip: own.strip,
-            })
+                address: SocketAddrV4::new(task.address, version.port),
+                h2c: version.h2c,
+                strip: version.strip,
+                is_fallback,
+            };
+            let own = own.filter(|own| own.port != 0);
+            let own = own.map(|own| backend(own, false));
+            own.into_iter()
+                .chain(fallback.map(|former| backend(former, true)))
         })
     }
 }

@@ -41,6 +41,7 @@ pub(super) use failure::{has_unnoticed_failure, too_many};
 pub(super) use fallback::withdraw_unprepared;
 pub use pre_update_job::{BeforeError, job_before, run_again, stuck, waits_again, waits_for};
 pub(super) use prepare::{is_prepared_beside, reserves_nothing};
+pub(crate) use revise::resumed_in;
 pub use revise::{
     Author, RollbackError, earlier, first_revision, paused, resumed, revised, rolled_back,
     stop_failed_tasks,

@@ -146,6 +146,8 @@ pub(crate) struct Backend {
     pub sample: Sample,
     /// How many requests its sample needs to decide an update; 0 if it decides none.
     pub trial_requests: AtomicU64,
+    /// It is its task's former port, and says nothing about the new one.
+    pub is_fallback: AtomicBool,
     requests: AtomicUsize,
     /// Those of `requests` whose response has begun.
     responses: AtomicUsize,
@@ -203,6 +205,7 @@ impl Backend {
             endpoint,
             sample: Sample::default(),
             trial_requests: AtomicU64::new(0),
+            is_fallback: AtomicBool::new(false),
             requests: AtomicUsize::new(0),
             responses: AtomicUsize::new(0),
             retired: AtomicBool::new(false),

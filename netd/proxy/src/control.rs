@@ -169,7 +169,7 @@ impl Proxy {
         let tasks = BTreeSet::from_iter(tasks);
         let mut samples: BTreeMap<String, v2::ResponseSample> = BTreeMap::new();
         for (endpoint, backend) in &self.backends {
-            if !tasks.contains(&endpoint.task) {
+            if !tasks.contains(&endpoint.task) || backend.is_fallback.load(Relaxed) {
                 continue;
             }
             let sum = samples.entry(endpoint.task.clone()).or_default();
@@ -325,6 +325,7 @@ impl Proxy {
                 .entry(endpoint)
                 .or_insert_with_key(|it| Arc::new(Backend::new(it.clone())));
             backend.trial_requests.store(it.trial_requests, Relaxed);
+            backend.is_fallback.store(it.is_fallback, Relaxed);
             Some(Target {
                 backend: backend.clone(),
                 strip: it.strip.unwrap_or(strip),

@@ -17,7 +17,7 @@ use crate::state::State;
 
 /// Ends the reason of a revision that keeps a version which has failed its error rate. A quiet minute must not pass it.
 pub(crate) const NEEDS_REQUEST: &str =
-    "its image has exceeded the error rate, so the update waits for a request that succeeds";
+    "its version has exceeded the error rate, so the update waits for a request that succeeds";
 
 /// What a proxy knows of a sampled task, besides the numbers of its requests and errors.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -101,6 +101,13 @@ pub(crate) fn changes_only_routes(service: &Service, update: &Update) -> bool {
         && from
             .zip(to)
             .is_some_and(|(from, to)| from.spec.same_tasks(&to.spec))
+}
+
+/// Returns the unfinished update that gives the running tasks of a service another port in a route.
+pub(crate) fn route_update(service: &Service) -> Option<&Update> {
+    service
+        .unfinished()
+        .filter(|update| !update.state.rolls_back() && changes_only_routes(service, update))
 }
 
 /// Whether a task takes over from another in a rollback, a drain or a move. It is not judged, but gets time to listen.
@@ -229,10 +236,8 @@ impl ProxyReports {
         task: TaskId,
         open_for: Duration,
     ) -> bool {
-        let has_max_rate = RoutingOptions::of(&service.spec.labels)
-            .max_error_rate
-            .is_some();
-        let Some(update) = service.updating().filter(|_| has_max_rate) else {
+        let max_rate = RoutingOptions::of(&service.spec.labels).max_error_rate;
+        let Some((update, max_rate)) = service.updating().zip(max_rate) else {
             return false;
         };
         let Some(beyond_monitor) = open_for.checked_sub(update.config.monitor) else {
@@ -240,7 +245,7 @@ impl ProxyReports {
         };
         if needs_request(service) {
             let all = self.sum(sampled_tasks(state, service));
-            if all.errors >= all.requests {
+            if all.errors >= all.requests || all.exceeds(max_rate.into()) {
                 return true;
             }
         }
@@ -275,11 +280,7 @@ impl ProxyReports {
         let max = options.max_error_rate?;
         let sum = self.sum(sampled_tasks(state, service));
         let (requests, errors) = (sum.requests, sum.errors);
-
-        // The maximum is in parts per million.
-        let is_too_high = u128::from(errors).saturating_mul(1_000_000)
-            > u128::from(requests).saturating_mul(max.into());
-        (requests >= options.min_requests && is_too_high).then(|| {
+        (requests >= options.min_requests && sum.exceeds(max.into())).then(|| {
             format!(
                 "the new tasks failed {errors} of {requests} requests with {}, above the maximum error rate of {}",
                 sum.causes(),
@@ -301,6 +302,12 @@ struct Sum {
 }
 
 impl Sum {
+    /// Whether the share of errors is above a rate in parts per million.
+    fn exceeds(&self, rate: u128) -> bool {
+        u128::from(self.errors).saturating_mul(1_000_000)
+            > u128::from(self.requests).saturating_mul(rate)
+    }
+
     fn causes(&self) -> String {
         let others = [self.refused, self.reset, self.unanswered];
         let statuses = others.into_iter().fold(self.errors, u64::saturating_sub);

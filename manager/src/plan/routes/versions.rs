@@ -4,11 +4,11 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use skep_proto::route::Route;
-use skep_proto::service::Service;
+use skep_proto::service::{Service, UpdateState};
 use skep_proto::task::{Task, TaskState};
 use skep_proto::view::EndpointState;
 
-use super::{Served, requested};
+use super::{Served, requested, trial};
 use crate::state::State;
 use crate::state::routes::{collide, have_same_routes};
 
@@ -43,6 +43,9 @@ pub(super) struct Versions {
     earlier: BTreeMap<u64, Version>,
     /// Empty if there is no earlier one.
     current: Version,
+    /// The routes from before an unfinished update that changes only routes; empty without one.
+    before_trial: Version,
+    has_failed_trial: bool,
 }
 
 impl Versions {
@@ -57,10 +60,11 @@ impl Versions {
 
         let mut earlier = BTreeMap::new();
         for template in templates {
-            // Labels change without new tasks, so the last revision with the task spec has its routes.
+            // Labels change without new tasks, so the last revision with the task spec has its routes, unless those failed.
             let revision = service.templates.get(&template).and_then(|spec| {
-                let mut history = service.history.iter();
-                history.rfind(|revision| revision.spec.task == **spec)
+                let history = service.history.iter();
+                let revisions = history.filter(|revision| revision.spec.task == **spec);
+                revisions.max_by_key(|revision| (!revision.abandoned, revision.number))
             });
             if let Some(revision) = revision
                 && !have_same_routes(&revision.spec, &service.spec)
@@ -73,7 +77,29 @@ impl Versions {
         if !earlier.is_empty() {
             current = Version::new(requested(state, &service.spec));
         }
-        Self { earlier, current }
+
+        let tried = trial::route_update(service);
+        let before = tried.and_then(|update| service.kept(update.from));
+        let before = before.map(|revision| requested(state, &revision.spec));
+        Self {
+            earlier,
+            current,
+            before_trial: Version::new(before.unwrap_or_default()),
+            has_failed_trial: tried.is_some_and(|update| {
+                update.state == UpdateState::Paused && !update.failed.is_empty()
+            }),
+        }
+    }
+
+    /// A served route as it was before an update gave it a port that is not proven yet.
+    pub(super) fn fallback_of(&self, route: &Route) -> Option<&Route> {
+        let former = self.before_trial.counterpart(route)?;
+        (former.port != route.port && former.port != 0 && route.port != 0).then_some(former)
+    }
+
+    /// Whether an update that changes only routes is paused by its failure.
+    pub(super) fn has_failed_trial(&self) -> bool {
+        self.has_failed_trial
     }
 
     /// A served route as the tasks of a task spec have it; `None` if they do not.

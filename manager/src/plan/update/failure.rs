@@ -13,6 +13,7 @@ use super::{Reversal, SlotTasks, revoked};
 use crate::plan::attempt;
 use crate::plan::draft::Draft;
 use crate::plan::orchestrate::{Claim, claim};
+use crate::plan::routes::sites::withdrawal_warnings;
 use crate::plan::routes::trial::Trial;
 use crate::state::{Change, State};
 
@@ -221,7 +222,12 @@ fn roll_back(
         return Err("there is no other version to roll back to".to_owned());
     };
     // The reason of the revision is what `service update` and `rollout history` print.
-    let warnings = revoked(&draft.state, &old, &new.spec);
+    let mut warnings = revoked(&draft.state, &old, &new.spec);
+    warnings.extend(withdrawal_warnings(
+        &draft.state,
+        &new.spec,
+        Some(&old.spec),
+    ));
     if let Some(revision) = new.history.last_mut() {
         let warnings = warnings.iter().map(|it| format!("; warning: {it}"));
         revision.why.extend(warnings);

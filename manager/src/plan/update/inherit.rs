@@ -16,11 +16,18 @@ use crate::plan::routes::trial;
 use crate::state::{State, pins, uses};
 
 /// Returns the update of `old` if it waits for a job or a promotion, and `new` still has the version that it holds back.
+pub(super) fn held_update<'a>(old: &'a Service, new: &ServiceSpec) -> Option<&'a Update> {
+    old.unfinished()
+        .filter(|update| update.holds_back() && keeps_version(old, update, new))
+}
+
+/// Whether `new` still has the version of the update of `old`.
 ///
 /// That version is the image. If an update has changed other settings without the image, it is those settings too.
-pub(super) fn held_update<'a>(old: &'a Service, new: &ServiceSpec) -> Option<&'a Update> {
-    let update = old.unfinished().filter(|update| update.holds_back())?;
-    let base = &*old.kept(update.from)?.spec;
+fn keeps_version(old: &Service, update: &Update, new: &ServiceSpec) -> bool {
+    let Some(base) = old.kept(update.from).map(|revision| &*revision.spec) else {
+        return false;
+    };
     let keeps_image = !same_image(&old.spec, base) && same_image(&old.spec, new);
 
     let changed_only_settings = old.history.iter().any(|revision| {
@@ -30,34 +37,39 @@ pub(super) fn held_update<'a>(old: &'a Service, new: &ServiceSpec) -> Option<&'a
     });
     let keeps_settings = changed_only_settings && !same_settings(new, base);
 
-    (keeps_image || keeps_settings).then_some(update)
+    keeps_image || keeps_settings
 }
 
-/// Whether `new` keeps an image that has failed the error rate of `old`, or has yet to make up for that.
-pub(super) fn keeps_failing_image(state: &State, old: &Service, new: &ServiceSpec) -> bool {
-    let Some(update) = old.unfinished().filter(|update| !update.state.rolls_back()) else {
+/// Whether `new` keeps a version that has failed the error rate of `old`, or has yet to make up for that.
+pub(super) fn keeps_failing_version(state: &State, old: &Service, new: &ServiceSpec) -> bool {
+    let is_kept = old
+        .unfinished()
+        .is_some_and(|update| keeps_version(old, update, new));
+    is_kept && has_max_rate(new) && has_failed_rate(state, old)
+}
+
+/// Whether the update of a service has failed its error rate, or has yet to make up for that.
+pub(super) fn has_failed_rate(state: &State, service: &Service) -> bool {
+    let Some(update) = service
+        .unfinished()
+        .filter(|update| !update.state.rolls_back())
+    else {
         return false;
     };
-    let has_max_rate =
-        |spec: &ServiceSpec| RoutingOptions::of(&spec.labels).max_error_rate.is_some();
-    let is_new_image = old
-        .kept(update.from)
-        .is_some_and(|base| !same_image(&base.spec, new));
     // A task that has failed in another way shows that again without any request.
     let has_failed = update.failed.iter().any(|slot| {
-        let mut tasks = state.tasks_in(old.id, *slot);
+        let mut tasks = state.tasks_in(service.id, *slot);
         tasks.any(|task| {
-            task.template == old.template
+            task.template == service.template
                 && task.status.state == TaskState::Running
                 && task.start_at.is_none()
         })
     });
+    (has_failed || trial::needs_request(service)) && has_max_rate(&service.spec)
+}
 
-    (has_failed || trial::needs_request(old))
-        && is_new_image
-        && same_image(&old.spec, new)
-        && has_max_rate(&old.spec)
-        && has_max_rate(new)
+fn has_max_rate(spec: &ServiceSpec) -> bool {
+    RoutingOptions::of(&spec.labels).max_error_rate.is_some()
 }
 
 /// Returns the secrets and configs that the last change of the tasks has rotated.

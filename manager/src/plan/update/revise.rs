@@ -135,13 +135,15 @@ fn keep_rotations(
         }
     }
     for note in inherit::keep_rotations(state, &old.spec.task, &mut spec.task, &failed) {
-        add_note(author, &note);
+        add_note(&mut author.why, &note);
     }
 }
 
-fn add_note(author: &mut Author, note: &str) {
-    let separator = if author.why.is_empty() { "" } else { "; " };
-    author.why = format!("{}{separator}{note}", author.why);
+fn add_note(reason: &mut String, note: &str) {
+    if !reason.is_empty() {
+        reason.push_str("; ");
+    }
+    reason.push_str(note);
 }
 
 /// The revision that a rollback takes up: `to`, or the last one that ran.
@@ -264,10 +266,16 @@ fn follow(
         // Removing it on upgrade alone would break clients that are connected to it or have cached it.
         new.vips.clear();
     }
+    let tried_routes = trial::route_update(old).filter(|tried| has_new_routes(state, old, tried));
     if !spec.same_tasks(&old.spec) {
         let held = inherit::held_update(old, &spec).filter(|_| direction != Direction::Back);
-        let served = held.is_none() && served(state, old) && !passed_over(old, &spec);
-        if !served && level::reached(state, Feature::RollbackTargets).is_ok() {
+        let served = held.is_none()
+            && tried_routes.is_none()
+            && served(state, old)
+            && !passed_over(old, &spec);
+        if let Some(tried) = tried_routes {
+            abandon_routes(state, &mut new, tried);
+        } else if !served && level::reached(state, Feature::RollbackTargets).is_ok() {
             let history = new.history.iter_mut().rev();
             for revision in history.take_while(|it| it.spec.same_tasks(&old.spec)) {
                 revision.abandoned = true;
@@ -286,8 +294,8 @@ fn follow(
             ..begin(state, old, &new, author.at, direction)
         });
         start_order::keep_before(&mut new);
-        if direction != Direction::Back && inherit::keeps_failing_image(state, old, &spec) {
-            add_note(&mut author, trial::NEEDS_REQUEST);
+        if direction != Direction::Back && inherit::keeps_failing_version(state, old, &spec) {
+            add_note(&mut author.why, trial::NEEDS_REQUEST);
             if let Some(update) = &mut new.update {
                 update.message = format!("{}: {}", update.message, trial::NEEDS_REQUEST);
             }
@@ -295,11 +303,11 @@ fn follow(
     } else if tries_routes(state, old, &spec, direction) {
         let before = old.update.as_ref().and_then(|update| update.before);
         let mut update = begin(state, old, &new, author.at, direction);
-        if direction != Direction::Back {
-            update.from = old
-                .unfinished()
-                .filter(|tried| !tried.state.rolls_back())
-                .map_or(update.from, |tried| tried.from);
+        if let Some(tried) = tried_routes {
+            abandon_routes(state, &mut new, tried);
+            if direction != Direction::Back {
+                update.from = tried.from;
+            }
         }
         new.update = Some(Update { before, ..update });
     } else {
@@ -319,28 +327,42 @@ fn follow(
     new
 }
 
-/// Whether a change that replaces no task is an update all the same: it gives a route a port that may be wrong, and is to be
-/// rolled back then; or it is that rollback.
+/// Whether a change that replaces no task is an update all the same: it gives a route a port that may be wrong, or it changes
+/// the routes of such an update.
 fn tries_routes(state: &State, old: &Service, spec: &ServiceSpec, direction: Direction) -> bool {
-    let is_candidate = match (old.unfinished(), direction) {
-        (Some(update), Direction::Back) => return trial::changes_only_routes(old, update),
-        (Some(update), _) => trial::changes_only_routes(old, update),
-        (None, Direction::Back) => false,
-        (None, _) => spec.update.failure_action == FailureAction::Rollback && !spec.mode.is_job(),
-    };
-    if !is_candidate || spec.labels == old.spec.labels || stale_slots(state, old) > 0 {
+    if spec.labels == old.spec.labels || spec.mode.is_job() || stale_slots(state, old) > 0 {
         return false;
+    }
+    match old.unfinished() {
+        Some(update) if !trial::changes_only_routes(old, update) => return false,
+        Some(_) if direction == Direction::Back => return true,
+        Some(_) => return requested(state, &old.spec) != requested(state, spec),
+        None if direction == Direction::Back => return false,
+        None if spec.update.failure_action == FailureAction::Continue => return false,
+        None => {}
     }
 
     let [before, after] = [&*old.spec, spec].map(|spec| {
-        BTreeSet::from_iter(
-            requested(state, spec)
-                .iter()
-                .map(|route| route.port)
-                .filter(|port| *port != 0),
-        )
+        let routes = requested(state, spec).into_iter();
+        BTreeSet::from_iter(routes.map(|route| route.port).filter(|port| *port != 0))
     });
     !before.is_empty() && !after.is_subset(&before)
+}
+
+/// Whether a service has other routes than before an update.
+fn has_new_routes(state: &State, service: &Service, update: &Update) -> bool {
+    service
+        .kept(update.from)
+        .is_some_and(|before| requested(state, &before.spec) != requested(state, &service.spec))
+}
+
+/// Marks the revisions whose routes have not passed. The revision before them has the same tasks, and has worked.
+fn abandon_routes(state: &State, service: &mut Service, tried: &Update) {
+    if level::reached(state, Feature::RollbackTargets).is_ok() {
+        for revision in &mut service.history {
+            revision.abandoned |= revision.number > tried.from;
+        }
+    }
 }
 
 /// Whether the tasks of a service may not overlap, whatever the order says. A rollback has the order of the spec that
@@ -513,6 +535,24 @@ pub fn resumed(service: &Service, message: String) -> Option<Service> {
         update: Some(update),
         ..service.clone()
     })
+}
+
+/// Like [`resumed`]. A version that has failed its error rate must not pass for lack of requests.
+pub(crate) fn resumed_in(state: &State, service: &Service, message: String) -> Option<Service> {
+    let mut new = resumed(service, message)?;
+    if !inherit::has_failed_rate(state, service) {
+        return Some(new);
+    }
+
+    let update = new.update.as_mut()?;
+    update.message = format!("{}: {}", update.message, trial::NEEDS_REQUEST);
+    let mut history = new.history.iter_mut();
+    if let Some(revision) = history.find(|revision| revision.number == update.to)
+        && !trial::needs_request(service)
+    {
+        add_note(&mut revision.why, trial::NEEDS_REQUEST);
+    }
+    Some(new)
 }
 
 /// For an update resumed at `now`, stops the new tasks that are not running and whose slot has failed or whose deadline

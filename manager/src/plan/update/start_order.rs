@@ -13,7 +13,7 @@ use skep_proto::task::{Slot, Task, TaskState};
 use super::{canary, first_batch};
 use crate::plan::draft::{Draft, SlotFilter};
 use crate::plan::routes::is_routed;
-use crate::plan::routes::trial::Trial;
+use crate::plan::routes::trial::{self, Trial};
 use crate::plan::stop::{self, Purpose};
 use crate::plan::{attempt, fence, stateful};
 use crate::state::{Change, State};
@@ -92,7 +92,8 @@ pub(super) fn can_take_over(
 pub(in crate::plan) fn is_on_hold(state: &State, service: &Service, task: &Task) -> bool {
     let paused = service
         .unfinished()
-        .filter(|update| update.state == UpdateState::Paused);
+        .filter(|update| update.state == UpdateState::Paused)
+        .filter(|update| !trial::changes_only_routes(service, update));
     paused.is_some_and(|update| {
         update.replacing.contains(&task.slot) || update.failed.contains(&task.slot)
     }) && task.template == service.template

@@ -156,13 +156,14 @@ impl Tasks {
 
     fn written(&self, backends: impl Iterator<Item = Backend>) -> Vec<v2::ProxyBackend> {
         let backends = backends.map(|backend| {
-            let is_on_trial = self.on_trial.contains(&backend.task);
+            let is_on_trial = self.on_trial.contains(&backend.task) && !backend.is_fallback;
             message!(v2::ProxyBackend {
                 task: backend.task.to_string(),
                 address: backend.address.to_string(),
                 h2c: backend.h2c,
                 strip: Some(backend.strip),
                 trial_requests: if is_on_trial { self.min_requests } else { 0 },
+                is_fallback: backend.is_fallback,
             })
         });
         backends.collect()

@@ -158,3 +158,23 @@ async fn a_task_that_closes_each_connection_unannounced_fails_no_request() {
     let sample = it.sample_when(address, |_| true).await;
     assert_eq!((sample.requests, sample.errors), (3, 0));
 }
+
+#[tokio::test]
+async fn the_former_port_of_a_task_serves_and_is_not_in_its_sample() {
+    let (mut fixture, socket) = (Fixture::new().await, TcpSocket::new_v4().unwrap());
+    socket.bind(([127, 0, 0, 1], 0).into()).unwrap();
+    let (new, former) = (socket.local_addr().unwrap(), echo("former").await);
+    fixture.edit_backend = Box::new(move |backend| {
+        backend.is_fallback = backend.address == former.to_string();
+        backend.task = new.to_string();
+    });
+    fixture.route("http://a", &[new, former]).await;
+    for _ in 0..3 {
+        has(&fixture.get("a/", "").await, "former: get");
+    }
+    let sample = fixture.sample_when(new, |_| true).await;
+    assert_eq!(
+        (sample.closed_port, sample.requests),
+        (new.port().into(), 0)
+    );
+}
