@@ -32,6 +32,7 @@ use crate::ca::{
 use crate::dispatch::relay::{RelayToLeader, Relayed};
 use crate::dispatch::{Dispatch, Notifier, reports};
 use crate::leader::connect_back::Reachability;
+use crate::leader::lost_quorum::Announcer;
 use crate::leader::monitor::ProblemMonitor;
 use crate::leader::{self, LeaderState, LiveState};
 use crate::peers::Peers;
@@ -188,11 +189,9 @@ impl Manager {
         let transport = Arc::new(GrpcTransport::new(connector));
         let consensus = Consensus::<State>::open(settings, transport).await?;
         let store = RaftStore::new(consensus.clone());
-        let (stop, live, mut parts) = (
-            CancellationToken::new(),
-            LiveState::default(),
-            JoinSet::new(),
-        );
+        let stop = CancellationToken::new();
+        let live = LiveState::default();
+        let mut parts = JoinSet::new();
         let leader_state = leader::follow_leadership(&consensus, &mut parts);
         let (report, batcher) = reports::channel();
         let changed = Notifier::default();
@@ -218,11 +217,7 @@ impl Manager {
             peers: peers.clone(),
         };
         parts.spawn(fitness.run(leader_state.clone()));
-        let announcer = leader::lost_quorum::Announcer {
-            node,
-            store: store.clone(),
-            peers: peers.clone(),
-        };
+        let announcer = Announcer::new(node, &store, &peers);
         parts.spawn(announcer.run(leader_state.clone()));
         let control = Control::new(
             store.clone(),

@@ -382,6 +382,20 @@ fn old_tasks_keep_their_routes_and_restrictions_until_they_are_replaced() {
 }
 
 #[test]
+fn old_tasks_keep_the_guards_that_a_new_version_weakens() {
+    let guards = "allow=10.0.0.0/8,request-header=x-admin:,forward-auth=http://auth:80/,forward-auth-header=user";
+    let mut bench = routed(2, &format!("{ROUTE},{guards}"), config());
+    let before = bench.table().remove(0).0;
+    bench.revise(|spec| {
+        let weaker = format!("{ROUTE},allow=0.0.0.0/0,forward-auth=http://auth:80/");
+        label(spec, "route", &weaker);
+        spec.task.force += 1;
+    });
+    bench.run_with_ports(closed(1));
+    assert_eq!(bench.table().remove(0).0, before);
+}
+
+#[test]
 fn a_rollback_leaves_out_the_routes_and_rules_that_conflict_now() {
     let update = UpdateConfig {
         failure_action: FailureAction::Rollback,

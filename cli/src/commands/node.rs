@@ -142,7 +142,13 @@ async fn ps(client: &Client, args: NodePsArgs, naming: task::Naming) -> anyhow::
 }
 
 async fn update(client: &Client, args: NodeUpdateArgs) -> anyhow::Result<ExitCode> {
-    let before = change(client, &args.node, |spec| edit(spec, &args)).await?;
+    // Labels and roles decide which nodes run a proxy.
+    let changed = change(client, &args.node, |spec| edit(spec, &args));
+    let before = if args.availability.is_none() {
+        super::route::with_new_warnings(client, changed).await?
+    } else {
+        changed.await?
+    };
     let drains = args
         .availability
         .is_some_and(|it| Availability::from(it).drains());

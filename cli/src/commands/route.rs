@@ -257,6 +257,25 @@ async fn migrate(
     Ok(())
 }
 
+/// Runs a change of a node, and prints the warnings about routes that it causes. An error in reading those is ignored.
+pub(super) async fn with_new_warnings<T>(client: &Client, change: impl Future<Output = T>) -> T {
+    let read = async || {
+        let mut routing = client.routing();
+        let listed = routing.list_routes(v2::ListRoutesRequest::default());
+        let listed = tokio::time::timeout(WARNING_TIMEOUT, listed).await;
+        Some(listed.ok()?.ok()?.into_inner().warnings)
+    };
+    let before = read().await;
+    let outcome = change.await;
+    if let Some(before) = before
+        && let Some(mut after) = read().await
+    {
+        after.retain(|warning| !before.contains(warning));
+        warn(&after);
+    }
+    outcome
+}
+
 /// Names the sites that go with the services that `is_removed` selects by their id and name. It must not keep them from
 /// being removed, so an error is ignored.
 pub(super) async fn warn_of_removal(client: &Client, is_removed: impl Fn(&str, &str) -> bool) {

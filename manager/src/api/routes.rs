@@ -17,6 +17,7 @@ use skep_proto::wire::{self, v2};
 use tonic::{Request, Response, Status};
 
 use super::{Control, retry_on_conflict};
+use crate::plan::routes::sites;
 use crate::raft_store::wall_time;
 use crate::routes::{self, Backends, Served, Settings, certificates, migration, pem};
 use crate::rpc::errors;
@@ -223,6 +224,10 @@ impl Control {
         if !served.routes.is_empty() {
             let reports = self.live.proxies().reports();
             warnings.extend(reports.errors(state, 0));
+            if !state.nodes().any(|node| routes::runs_proxy(state, node)) {
+                let urls = sites::named(served.routes.iter().map(|(_, route)| route));
+                warnings.insert(format!("no node runs a proxy, so nothing serves {urls}"));
+            }
             let unconnected = served
                 .routes
                 .iter()

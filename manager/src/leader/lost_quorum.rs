@@ -89,12 +89,20 @@ pub(crate) async fn list(
 /// Tells the webhooks of the start and the end of each loss of the quorum.
 #[derive(Clone)]
 pub(crate) struct Announcer {
-    pub(crate) node: NodeId,
-    pub(crate) store: RaftStore,
-    pub(crate) peers: Peers,
+    node: NodeId,
+    store: RaftStore,
+    peers: Peers,
 }
 
 impl Announcer {
+    pub(crate) fn new(node: NodeId, store: &RaftStore, peers: &Peers) -> Self {
+        Self {
+            node,
+            store: store.clone(),
+            peers: peers.clone(),
+        }
+    }
+
     pub(crate) async fn run(self, mut leader_state: watch::Receiver<LeaderState>) {
         let is_unknown = |state: &LeaderState| *state == LeaderState::Unknown;
         let mut announcements = JoinSet::new();

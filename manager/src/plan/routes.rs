@@ -42,6 +42,8 @@ pub struct Served {
     pub(crate) unfinished: Vec<ServiceId>,
     /// The URLs that a router with a higher priority hides.
     pub(crate) hidden: BTreeSet<String>,
+    /// The paths that respond with 503, because their router is not served and may have a restriction.
+    pub(crate) blocked: Vec<Route>,
     /// The services that define the middlewares of a service, by name.
     pub(crate) needs: BTreeMap<String, BTreeSet<String>>,
 }
@@ -90,6 +92,7 @@ impl Served {
         let refused = refused
             .filter_map(|(owner, why)| Some((owner.service?.clone(), why)))
             .collect();
+        let blocked = sites.blocked();
         let routes = sites.routes.into_iter();
         let needs = sites.needs.into_iter();
         Self {
@@ -97,6 +100,7 @@ impl Served {
                 .filter_map(|(owner, route)| Some((owner.service?.clone(), route)))
                 .collect(),
             refused,
+            blocked,
             unfinished: Vec::new(),
             hidden: sites
                 .hidden

@@ -174,21 +174,7 @@ fn no_node(
             .collect(),
     });
     let nodes: Vec<NodeRejection> = nodes.collect();
-
-    // A service is usually pinned for the files of a node. If those nodes are away, their return comes before a move.
-    let is_suitable = |node: &Node| filter::unsuitable(spec, node).is_none();
-    let awaits_node = !spec.constraints.is_empty()
-        && !found
-            .iter()
-            .any(|(node, _)| is_suitable(node) && filter::takes_tasks(node));
-    let best = found.iter().min_by_key(|(node, unfit)| {
-        (
-            awaits_node && !is_suitable(node),
-            unfit.iter().map(cost).fold(0u32, u32::saturating_add),
-            node.id,
-        )
-    });
-    let (reason, changes) = match best {
+    let (reason, changes) = match easiest_node(spec, &found) {
         None => (
             "there is no node that could run it".to_owned(),
             vec!["add a node: skep swarm join-token worker".to_owned()],
@@ -207,6 +193,24 @@ fn no_node(
         nodes,
         changes,
     }
+}
+
+/// A node with the filters that reject a task.
+type Rejected<'a> = (&'a Arc<Node>, Vec<Unfit>);
+
+/// Returns the node that needs the smallest changes to take a task.
+fn easiest_node<'a, 'b>(spec: &TaskSpec, found: &'a [Rejected<'b>]) -> Option<&'a Rejected<'b>> {
+    // A service is usually pinned for the files of a node. If those nodes are away, their return comes before a move.
+    let is_suitable = |node: &Node| filter::unsuitable(spec, node).is_none();
+    let awaits_node = !spec.constraints.is_empty()
+        && !found
+            .iter()
+            .any(|(node, _)| is_suitable(node) && filter::takes_tasks(node));
+
+    found.iter().min_by_key(|(node, unfit)| {
+        let effort = unfit.iter().map(cost).fold(0u32, u32::saturating_add);
+        (awaits_node && !is_suitable(node), effort, node.id)
+    })
 }
 
 /// Returns the effort needed to satisfy a filter; lower is easier.

@@ -31,7 +31,8 @@ pub(crate) fn readiness(
     let wanted = certificates::wanted(state, &served);
     let (mut index, mut pending) = (service.version, None);
     for (_, route) in routes.clone() {
-        if let Some(why) = validate::invalid_users(state, route) {
+        let invalid_users = validate::invalid_users(state, route);
+        if let Some(why) = invalid_users.or_else(|| served.auth_warning(state, route)) {
             return outcome(OutcomeState::Failed, why);
         }
         let Some(order) = wanted.get(&route.host).filter(|_| route.tls.is_some()) else {

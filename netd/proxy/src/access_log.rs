@@ -14,7 +14,7 @@ use http::{HeaderValue, Request, Response, Version};
 use hyper::body::Incoming;
 use parking_lot::Mutex;
 
-use crate::body::{Cause, ResponseBody};
+use crate::body::{Cause, ResponseBody, UpgradedBy};
 use crate::table::Entry;
 
 /// How often the queue is emptied.
@@ -181,7 +181,11 @@ impl Pending {
             (None, ResponseBody::Own(Some(text))) => {
                 self.record.set(Text::Cause, text.trim_ascii())
             }
-            (None, ResponseBody::Own(None)) => {}
+            (None, ResponseBody::Own(None)) => {
+                if let Some(UpgradedBy(task)) = response.extensions().get() {
+                    self.record.set(Text::Task, task.as_bytes());
+                }
+            }
             (None, ResponseBody::Relayed(body)) => {
                 self.record
                     .set(Text::Task, body.lease.backend.endpoint.task.as_bytes());

@@ -26,6 +26,10 @@ const CONTINUE_TIMEOUT: Duration = Duration::from_secs(1);
 #[derive(Clone)]
 pub(crate) struct Cause(pub String);
 
+/// The task that has accepted an upgrade. It is an extension of the response, which has no body that would name it.
+#[derive(Clone)]
+pub(crate) struct UpgradedBy(pub String);
+
 /// Whether a client's connection is in use.
 #[derive(Default)]
 pub(crate) struct Activity {

@@ -116,14 +116,7 @@ impl Proxy {
             release: skep_proto::version::full().to_owned(),
         });
         if command.probe {
-            let (device, entries) = (self.context.config.device.as_deref(), self.entries.iter());
-            status.unconnected = entries
-                .filter_map(|(url, it)| {
-                    it.balancer
-                        .probe(device)
-                        .map(|time| (url.clone(), time.as_secs()))
-                })
-                .collect();
+            status.unconnected = self.probe();
         }
         if command.metrics {
             status.metrics = metrics::encode(
@@ -133,6 +126,22 @@ impl Proxy {
             );
         }
         status
+    }
+
+    /// Returns for how many seconds no task of a route, or of its authentication service, has accepted a connection.
+    fn probe(&self) -> BTreeMap<String, u64> {
+        let device = self.context.config.device.as_deref();
+        let mut unconnected = BTreeMap::new();
+        for (url, entry) in &self.entries {
+            if let Some(time) = entry.balancer.probe(device) {
+                unconnected.insert(url.clone(), time.as_secs());
+            }
+            let auth_service = entry.auth_service.as_ref();
+            if let Some(time) = auth_service.and_then(|service| service.balancer.probe(device)) {
+                unconnected.insert(format!("{url} forward-auth"), time.as_secs());
+            }
+        }
+        unconnected
     }
 
     fn streaming_tasks(&self) -> Vec<String> {

@@ -14,7 +14,9 @@ use skep_proto::error::with_causes;
 use tokio::sync::OwnedSemaphorePermit;
 
 use crate::backend::{Backend, Connection, Lease};
-use crate::body::{Activity, Cause, ClientError, Relayed, RequestBody, ResponseBody, respond};
+use crate::body::{
+    Activity, Cause, ClientError, Relayed, RequestBody, ResponseBody, UpgradedBy, respond,
+};
 use crate::context::Context;
 use crate::headers::{PREFIX, remove_hop_by_hop};
 use crate::path::{has_dot_segment, normalized};
@@ -94,6 +96,8 @@ pub(crate) async fn forward(
     lease.backend.sample.record(None);
     lease.start_response();
     *response.version_mut() = Version::HTTP_11;
+    let upgraded_by = UpgradedBy(lease.backend.endpoint.task.clone());
+    response.extensions_mut().insert(upgraded_by);
     let task = hyper::upgrade::on(&mut response);
     context.clients.spawn(async move {
         if let Ok((client, task)) = tokio::try_join!(client, task) {

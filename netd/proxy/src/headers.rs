@@ -93,7 +93,7 @@ impl Peer {
         let takes_trailers = items(headers, TE).any(|it| it == "trailers");
         remove_hop_by_hop(headers);
         remove_if(headers, |name| {
-            name == "proxy" || is_forwarding(name) && (!origin.is_relayed || name.contains('_'))
+            name == "proxy" || is_forwarding(name) && (!origin.is_relayed || is_respelled(name))
         });
         if takes_trailers {
             headers.insert(TE, HeaderValue::from_static("trailers"));
@@ -127,20 +127,35 @@ impl Peer {
     }
 }
 
-/// CGI and its descendants do not tell `_` from `-`.
-fn is_forwarding(name: &str) -> bool {
-    if name.contains('_') {
-        return is_forwarding(&name.replace('_', "-"));
+/// CGI and its descendants read `_` as `-`, and PHP does that with `.` too.
+fn plain(byte: u8) -> u8 {
+    if byte.is_ascii_alphanumeric() {
+        byte
+    } else {
+        b'-'
     }
-    name.starts_with("x-forwarded-") || matches!(name, "forwarded" | "x-real-ip")
 }
 
-/// Removes a header whose name is given in lower case, also where `_` stands for `-`.
+fn is_respelled(name: &str) -> bool {
+    name.bytes().any(|byte| plain(byte) != byte)
+}
+
+/// Whether a task may take two names in lower case for the same.
+fn is_spelling_of(one: &str, other: &str) -> bool {
+    one.len() == other.len() && one.bytes().map(plain).eq(other.bytes().map(plain))
+}
+
+fn is_forwarding(name: &str) -> bool {
+    const FAMILY: &str = "x-forwarded-";
+    let start = name.get(..FAMILY.len());
+    start.is_some_and(|start| is_spelling_of(start, FAMILY))
+        || name == "forwarded"
+        || is_spelling_of(name, "x-real-ip")
+}
+
+/// Removes a header whose name is given in lower case, in each spelling that a task may read as that name.
 pub(crate) fn remove_spellings(headers: &mut HeaderMap, name: &str) {
-    let plain = |byte: u8| if byte == b'_' { b'-' } else { byte };
-    remove_if(headers, |other| {
-        other.bytes().map(plain).eq(name.bytes().map(plain))
-    });
+    remove_if(headers, |other| is_spelling_of(other, name));
 }
 
 fn remove_if(headers: &mut HeaderMap, is_unwanted: impl Fn(&str) -> bool) {

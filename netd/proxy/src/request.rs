@@ -245,7 +245,10 @@ fn own_response(request: &Request<Incoming>, found: &Match) -> Option<Response<R
             .host()
             .trim_end_matches('.')
             .to_ascii_lowercase();
-        let port = found.authority.port_u16().map(|port| format!(":{port}"));
+        let default_port = if found.origin.is_secure { 443 } else { 80 };
+        let port = found.authority.port_u16();
+        let port = port.filter(|port| *port != default_port);
+        let port = port.map(|port| format!(":{port}"));
         let site = format!("{scheme}://{host}{}", port.unwrap_or_default());
         if let Some(response) = prepared.redirect(route, &site, request) {
             return Some(response);

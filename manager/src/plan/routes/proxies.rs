@@ -240,10 +240,18 @@ impl ProxyReports {
         let url = route.url();
         proxy_nodes(state).find_map(|node| {
             let report = self.nodes.get(&node.id).filter(|it| it.index >= since)?;
-            let waited = Duration::from_secs(*report.unconnected.get(&url)?);
+            let own = report.unconnected.get(&url);
+            let own = own.map(|seconds| (seconds, url.clone(), route.port));
+            let (seconds, target, port) = own.or_else(|| {
+                let auth = route.options.forward_auth.as_ref()?;
+                let seconds = report.unconnected.get(&format!("{url} forward-auth"))?;
+                let target = format!("{}, the authentication service of {url},", auth.service);
+                Some((seconds, target, auth.port))
+            })?;
+            let waited = Duration::from_secs(*seconds);
             let reason = format!(
-                "no task of {url} accepts connections on port {} from node {}; {LISTEN_ADVICE}",
-                route.port, node.description.hostname
+                "no task of {target} accepts connections on port {port} from node {}; {LISTEN_ADVICE}",
+                node.description.hostname
             );
             Some(waiting_or_failed(
                 waited >= route.wait.max(MIN_WAIT),

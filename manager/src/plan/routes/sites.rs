@@ -151,20 +151,102 @@ impl<'a> Sites<'a> {
         }
     }
 
-    /// Its routes whose host and path `after` does not have, not even hidden. Those of a removed service go anyway.
+    /// Its routes whose host, path or HTTPS `after` does not have, not even hidden. Those of a removed service go anyway.
     pub fn withdrawn_in(&self, after: &Sites<'_>) -> Vec<&(Owner<'a>, Route)> {
         let served = after.routes.iter().map(|(_, route)| route);
         let kept = served.chain(after.hidden.iter().map(|(_, route, _)| route));
+        let secure = kept.clone().filter(|route| route.tls.is_some());
+        let secure_hosts = BTreeSet::from_iter(secure.map(|route| &route.host));
         let kept = BTreeSet::from_iter(kept.map(|route| (&route.host, route.prefix())));
+        let is_kept = |route: &Route| {
+            kept.contains(&(&route.host, route.prefix()))
+                && (route.tls.is_none() || secure_hosts.contains(&route.host))
+        };
         let is_removed = |owner: &Owner<'_>| {
             owner
                 .service
                 .is_some_and(|service| service.removed.is_some())
         };
         let routes = self.routes.iter().filter(|(owner, _)| !is_removed(owner));
-        routes
-            .filter(|(_, route)| !kept.contains(&(&route.host, route.prefix())))
+        routes.filter(|(_, route)| !is_kept(route)).collect()
+    }
+
+    /// Names its routes that go on in `after` with another service, without a restriction, or without their authentication service.
+    fn changes_in(&self, after: &Sites<'_>) -> Vec<String> {
+        let key = |route: &Route| {
+            (
+                route.host.clone(),
+                route.prefix().to_owned(),
+                route.tls.is_some(),
+            )
+        };
+        let successors = after.routes.iter().map(|site| (key(&site.1), site));
+        let successors = BTreeMap::from_iter(successors);
+        let is_hidden = |route: &Route| after.hidden.iter().any(|(_, hidden, _)| hidden == route);
+        let (known_before, known_after) = (self.service_names(), after.service_names());
+        let lacks_auth = |route: &Route, known: &BTreeSet<&str>| {
+            let auth = route.options.forward_auth.as_ref();
+            auth.is_some_and(|auth| !known.contains(auth.service.trim_start_matches("tasks.")))
+        };
+
+        let mut changes: BTreeMap<String, Vec<&Route>> = BTreeMap::new();
+        for (owner, old) in self.routes.iter().filter(|(_, route)| !is_hidden(route)) {
+            let (host, prefix, is_secure) = key(old);
+            let other_scheme = || successors.get(&(host, prefix, !is_secure));
+            let Some((new_owner, new)) = successors.get(&key(old)).or_else(other_scheme) else {
+                continue;
+            };
+            let mut note = |change: String| changes.entry(change).or_default().push(old);
+
+            if new_owner.spec.name != owner.spec.name {
+                let (from, to) = (&owner.spec.name, &new_owner.spec.name);
+                note(format!("gives to service {to} what service {from} serves:"));
+            }
+            if let Some(restriction) = dropped_restriction(old, new) {
+                note(format!("removes {restriction} from"));
+            }
+            if lacks_auth(new, &known_after) && !lacks_auth(old, &known_before) {
+                note(
+                    "leaves no authentication service with a route, and so admits nobody to"
+                        .to_owned(),
+                );
+            }
+        }
+        let changes = changes.into_iter();
+        changes
+            .map(|(change, routes)| format!("{change} {}", named(routes.into_iter())))
             .collect()
+    }
+
+    /// The names and network aliases of the services that have a route.
+    fn service_names(&self) -> BTreeSet<&str> {
+        let mut names = BTreeSet::new();
+        for (owner, _) in &self.routes {
+            let networks = owner.spec.task.networks.iter();
+            names.extend(networks.flat_map(|used| &used.aliases).map(String::as_str));
+            names.insert(&owner.spec.name);
+        }
+        names
+    }
+
+    /// Returns the paths of unserved routers that may be restricted, and that a wider route would serve in their place.
+    pub fn blocked(&self) -> Vec<Route> {
+        let mut blocked = Vec::new();
+        let owners = self.refused.iter().map(|(owner, _)| owner);
+        for narrow in owners.flat_map(|owner| traefik::guarded_paths(&owner.spec.labels)) {
+            let served = self.routes.iter().map(|(_, route)| route);
+            let wider =
+                served.filter(|route| route.host == narrow.host && route.matches(narrow.prefix()));
+            if wider.clone().any(|route| collide(route, &narrow)) {
+                continue;
+            }
+            for wide in wider {
+                let mut route = narrow.clone();
+                route.tls.clone_from(&wide.tls);
+                blocked.push(route);
+            }
+        }
+        blocked
     }
 
     /// Says why each hidden route gets no requests.
@@ -176,6 +258,18 @@ impl<'a> Sites<'a> {
             );
             (*owner, why)
         })
+    }
+}
+
+fn dropped_restriction(old: &Route, new: &Route) -> Option<&'static str> {
+    let has_login = |route: &Route| route.has_users() || route.options.forward_auth.is_some();
+    let drops_login = has_login(old) && !has_login(new);
+    let drops_allow = !old.allow.is_empty() && new.allow.is_empty();
+    match (drops_login, drops_allow) {
+        (true, true) => Some("the login and the allow list"),
+        (true, false) => Some("the login"),
+        (false, true) => Some("the allow list"),
+        (false, false) => None,
     }
 }
 
@@ -210,7 +304,7 @@ fn compare<'a>(
     })
 }
 
-fn named<'a>(routes: impl Iterator<Item = &'a Route>) -> String {
+pub(crate) fn named<'a>(routes: impl Iterator<Item = &'a Route>) -> String {
     let mut urls = Vec::from_iter(routes.map(Route::url));
     if urls.len() > MAX_NAMED {
         let others = urls.drain(MAX_NAMED..).count();
@@ -252,7 +346,7 @@ pub(super) fn check_withdrawals(
     Ok(())
 }
 
-/// Names the sites that a new or changed service takes down, or takes over by its priority.
+/// Names the sites that a new or changed service takes down, takes over or opens.
 pub(crate) fn withdrawal_warnings(
     state: &State,
     spec: &ServiceSpec,
@@ -278,5 +372,7 @@ pub(crate) fn withdrawal_warnings(
         (!urls.is_empty())
             .then(|| format!("this change of service {} withdraws {urls}", spec.name)),
     );
+    let changes = before.changes_in(&after).into_iter();
+    warnings.extend(changes.map(|change| format!("this change of service {} {change}", spec.name)));
     warnings
 }

@@ -97,6 +97,54 @@ pub(crate) fn rules(labels: &Labels) -> BTreeSet<&str> {
         .collect()
 }
 
+/// The hosts and paths of a service's routers that have middlewares, as routes for plain HTTP.
+pub(super) fn guarded_paths(labels: &Labels) -> Vec<Route> {
+    let routers = objects(labels, ROUTERS).into_values();
+    let guarded = routers.filter(|router| {
+        router
+            .get("middlewares")
+            .is_some_and(|names| !names.is_empty())
+    });
+    let urls = guarded
+        .filter_map(|router| rule::urls(router.get("rule")?))
+        .flatten();
+    urls.filter_map(|url| format!("http://{url},port=1").parse().ok())
+        .collect()
+}
+
+/// What a label of Traefik 1 is for. Later versions ignore such labels, so many stacks still have them beside their routers.
+enum FirstVersion {
+    Restriction,
+    Other,
+}
+
+impl FirstVersion {
+    /// `name` lacks the prefix `traefik.`, and may start with the name of a segment.
+    fn of(name: &str) -> Option<Self> {
+        let lower = name.to_ascii_lowercase();
+        let mut parts = Vec::from_iter(lower.split('.'));
+        if !matches!(parts[..], ["http" | "tcp" | "udp" | "tls", ..])
+            && matches!(
+                parts[..],
+                [_, "frontend" | "backend" | "port" | "protocol", ..]
+            )
+        {
+            parts.remove(0);
+        }
+        match parts[..] {
+            [
+                "frontend",
+                "rule" | "priority" | "entrypoints" | "passhostheader" | "redirect",
+                ..,
+            ]
+            | ["backend", ..]
+            | ["port" | "protocol" | "weight" | "domain"] => Some(Self::Other),
+            ["frontend", ..] => Some(Self::Restriction),
+            _ => None,
+        }
+    }
+}
+
 /// Reads the labels of services, which may use each other's middlewares.
 pub(super) struct Reader<'a> {
     state: &'a State,
@@ -159,9 +207,15 @@ impl<'a> Reader<'a> {
     }
 
     fn convert(&self, labels: &Labels) -> Result<Reading, String> {
+        let mut old_restriction = None;
         for (label, value) in labels {
-            if let Some(name) = below(label, "traefik.") {
-                self.check_label(name, value)?;
+            let Some(name) = below(label, "traefik.") else {
+                continue;
+            };
+            match FirstVersion::of(name) {
+                Some(FirstVersion::Restriction) => old_restriction = Some(label),
+                Some(FirstVersion::Other) => {}
+                None => self.check_label(name, value)?,
             }
         }
         let (mut reading, mut redirected) = (Reading::default(), Vec::new());
@@ -188,6 +242,14 @@ impl<'a> Reader<'a> {
             return Err("it defines no router".to_owned());
         }
         reading.routes = without_hidden(&reading.routes)?;
+
+        // The stack may still run behind Traefik 1.
+        let is_open = |ranked: &Ranked| !ranked.route.is_restricted();
+        if let Some(label) = old_restriction.filter(|_| reading.routes.iter().any(is_open)) {
+            return Err(format!(
+                "the label {label} of Traefik 1 may be a restriction, which a router lacks; remove it, or add a middleware"
+            ));
+        }
         Ok(reading)
     }
 
@@ -205,11 +267,9 @@ impl<'a> Reader<'a> {
             | ["docker" | "swarm", "network" | "lbswarm"]
             | ["http", "routers" | "services" | "middlewares", _, _, ..] => Ok(()),
             // No setting turns these into selectors: a misspelled one may hold a restriction.
-            [
-                "http" | "tcp" | "udp" | "tls" | "frontend" | "backend",
-                _,
-                ..,
-            ] => Err(format!("the label traefik.{name} is not supported")),
+            ["http" | "tcp" | "udp" | "tls", _, ..] => {
+                Err(format!("the label traefik.{name} is not supported"))
+            }
             _ if self.settings.selectors.iter().any(is_accepted) => Ok(()),
             _ => Err(format!(
                 "the label traefik.{name} is not supported; if it only selects an instance of Traefik, accept it with: \

@@ -163,15 +163,41 @@ fn keep_restrictions(old: &Route, route: &mut Route) {
     }
     if route.allow.is_empty() {
         route.allow.clone_from(&old.allow);
+    } else {
+        let pairs = route
+            .allow
+            .iter()
+            .flat_map(|new| old.allow.iter().map(move |old| (*new, *old)));
+        let narrower = pairs.filter_map(|(new, old)| {
+            (old.contains(&new).then_some(new)).or(new.contains(&old).then_some(old))
+        });
+        // An empty list would admit everyone.
+        let in_both = Vec::from_iter(narrower);
+        if !in_both.is_empty() {
+            route.allow = in_both;
+        }
     }
     if route.options.forward_auth.is_none() {
         route
             .options
             .forward_auth
             .clone_from(&old.options.forward_auth);
-        route
-            .options
-            .forward_auth_headers
-            .clone_from(&old.options.forward_auth_headers);
+    }
+
+    // The old tasks trust these headers not to come from the client.
+    let options = &mut route.options;
+    for name in &old.options.forward_auth_headers {
+        if !options.forward_auth_headers.contains(name) {
+            options.forward_auth_headers.push(name.clone());
+        }
+    }
+    for header in &old.options.request_headers {
+        if options
+            .request_headers
+            .iter()
+            .all(|own| own.name != header.name)
+        {
+            options.request_headers.push(header.clone());
+        }
     }
 }

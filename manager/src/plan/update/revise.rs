@@ -311,20 +311,30 @@ fn follow(
         }
         new.update = Some(Update { before, ..update });
     } else {
-        let stops_first = must_stop_first(state, &new);
-        if let Some(update) = new.update.as_mut().filter(|it| !it.state.finished()) {
-            if !update.state.rolls_back() {
-                update.config = spec.update.clone();
-            } else if spec.rollback != old.spec.rollback {
-                update.config = spec.rollback.clone();
-            }
-            if stops_first {
-                update.config.order = UpdateOrder::StopFirst;
-            }
-        }
+        follow_settings(state, old, &mut new);
     }
     remember(&mut new, old, author);
     new
+}
+
+/// Gives an unfinished update the settings of a revision that replaces no task.
+fn follow_settings(state: &State, old: &Service, new: &mut Service) {
+    let stops_first = must_stop_first(state, new);
+    let Some(update) = new
+        .update
+        .as_mut()
+        .filter(|update| !update.state.finished())
+    else {
+        return;
+    };
+    if !update.state.rolls_back() {
+        update.config = new.spec.update.clone();
+    } else if new.spec.rollback != old.spec.rollback {
+        update.config = new.spec.rollback.clone();
+    }
+    if stops_first {
+        update.config.order = UpdateOrder::StopFirst;
+    }
 }
 
 /// Whether a change that replaces no task is an update all the same: it gives a route a port that may be wrong, or it changes

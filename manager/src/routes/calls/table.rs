@@ -80,6 +80,17 @@ impl Table {
                     .insert(route.host.clone(), issued.pem.clone());
             }
         }
+        for route in &served.blocked {
+            let without_tasks = || {
+                message!(v2::ProxyRoute {
+                    route: route.to_string()
+                })
+            };
+            table
+                .routes
+                .entry(route.url())
+                .or_insert_with(without_tasks);
+        }
         (!table.routes.is_empty()).then_some(table)
     }
 

@@ -167,3 +167,13 @@ async fn responses_are_counted_across_changes() {
     );
     has(&status.metrics, r#"le="+Inf"} 3"#);
 }
+
+#[tokio::test]
+async fn a_guarded_header_is_removed_in_each_spelling() {
+    let mut fixture = Fixture::new().await;
+    let route = "http://a,request-header=X-Admin:";
+    fixture.route(route, &[echo("a").await]).await;
+    let spoofed = "x.admin: spoofed\r\nx_admin: spoofed\r\nx.forwarded~for: spoofed\r\nx.real.ip: spoofed\r\nx.own: kept\r\n";
+    let seen = fixture.get("a/", spoofed).await;
+    assert!(!seen.contains("spoofed") && seen.contains("kept"), "{seen}");
+}

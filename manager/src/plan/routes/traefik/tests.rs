@@ -68,6 +68,11 @@ fn hosts_paths_and_redirects_are_read() {
             "https://a.test",
         ),
         ("/constraint-label=public", "https://a.test"),
+        ("/frontend.rule=Host:a.test\n/web.port=80", "https://a.test"),
+        (
+            "/frontend.whiteList.sourceRange=10.0.0.0/8\nrouters.a.middlewares=lan",
+            "https://a.test,allow=10.0.0.0/8",
+        ),
         (
             "routers.a.entrypoints=web, websecure",
             "http://a.test https://a.test",
@@ -191,6 +196,8 @@ fn a_restriction_is_never_dropped() {
         "routers.b.rule=Host(`a.test`) && PathPrefix(`/admin`)\nrouters.b.middlewares=bad",
         "services.a.loadbalancer.sticky.cookie=true",
         "router.a.middlewares=lan",
+        "/frontend.auth.basic.users=ann:x",
+        "/web.frontend.whiteList.sourceRange=10.0.0.0/8",
     ] {
         assert_eq!(routes(labels), "", "{labels}");
     }
@@ -267,6 +274,62 @@ fn a_change_that_takes_a_site_down_is_refused_or_names_it() {
             ["this change of service shop withdraws https://shop.test"]
         );
     }
+}
+
+#[test]
+fn a_change_that_opens_moves_or_breaks_a_site_names_it() {
+    let with_route = |name: &str, route: &str| {
+        let mut spec = spec(name, "");
+        spec.labels.insert(ROUTE.label.to_owned(), route.to_owned());
+        spec
+    };
+    let site = spec("site", "routers.a.middlewares=lan");
+    let auth = with_route("auth", "https://login.test,port=80");
+    let wiki = with_route("wiki", "https://wiki.test,port=80,forward-auth=http://auth");
+    let state = state(&[&site, &auth, &wiki]);
+
+    for (new, old, words) in [
+        (
+            with_route("site", "https://a.test,port=80"),
+            Some(&site),
+            "removes the allow list from https://a.test",
+        ),
+        (
+            with_route("new", "https://a.test,port=80"),
+            None,
+            "what service site serves: https://a.test",
+        ),
+        (
+            with_route("auth", "http://login.test,port=80"),
+            Some(&auth),
+            "withdraws https://login.test",
+        ),
+        (
+            spec("auth", "/enable=false"),
+            Some(&auth),
+            "admits nobody to https://wiki.test",
+        ),
+        (
+            with_route("wiki", "https://wiki.test,port=80,forward-auth=http://auht"),
+            Some(&wiki),
+            "admits nobody to https://wiki.test",
+        ),
+    ] {
+        let warnings = withdrawal_warnings(&state, &new, old).join("\n");
+        assert!(warnings.contains(words), "{words}: {warnings}");
+    }
+    let compressed = with_route("auth", "https://login.test,port=80,compress");
+    assert!(withdrawal_warnings(&state, &compressed, Some(&auth)).is_empty());
+}
+
+#[test]
+fn a_wider_route_does_not_get_the_path_of_a_blocked_router() {
+    let rule = "routers.a.rule=Host(`a.test`) && PathPrefix(`/admin`)";
+    let admin = spec("admin", &format!("{rule}\nrouters.a.middlewares=missing"));
+    let blocked = served(&state(&[&spec("site", ""), &admin])).blocked;
+    let urls = Vec::from_iter(blocked.iter().map(Route::url));
+    assert_eq!(urls, ["https://a.test/admin*"]);
+    assert!(served(&state(&[&admin])).blocked.is_empty());
 }
 
 #[test]
