@@ -333,7 +333,8 @@ fn settings_that_failed_the_error_rate_need_requests_after_a_resume_or_another_c
     for is_resumed in [true, false] {
         let mut bench = failed.clone();
         if is_resumed {
-            bench.take(resumed_in(&bench.state, &bench.service()).unwrap());
+            let resumed = resumed_in(&bench.state, &bench.service()).unwrap();
+            bench.edit(|service| *service = resumed);
         } else {
             bench.revise(|spec| spec.task.force += 1);
         }
