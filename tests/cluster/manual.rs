@@ -2,5 +2,6 @@
 
 pub mod demo;
 pub mod examples;
+pub mod page;
 pub mod tour;
 pub mod tutorial;

@@ -42,6 +42,7 @@ for needed; do
 done
 mkdir -p /tmp/page
 echo \"$text\" > /tmp/page/index.html
+echo OK > /tmp/page/healthcheck
 exec busybox httpd -f -p ${PORT:-80} -h /tmp/page
 ";
 
@@ -108,6 +109,28 @@ pub fn voting() -> Vec<PathBuf> {
     made.push(redis.archive("7", "redis:7-alpine"));
     made.push(postgres());
     made
+}
+
+/// Of `feeds`: Debian's PostgreSQL, and two versions of a page that looks for its secrets and the database.
+///
+/// # Panics
+/// As all here.
+pub fn feeds() -> Vec<PathBuf> {
+    let needed = [
+        "grep -q ^postgres://postgres:.*@db/ $DATABASE_URL_FILE",
+        "test -s $ADMIN_PASSWORD_FILE",
+        "busybox nc -w 2 db 5432 < /dev/null",
+    ];
+    let shell = shell();
+    let mut archives = vec![postgres()];
+    for version in ["2.2.5", "2.2.6"] {
+        let name = format!("miniflux/miniflux:{version}");
+        let tag = name.replace(['/', ':'], "-");
+        page(&shell, &name, version, &needed);
+        shell.config(&tag, &["--config.env", "PORT=8080"]);
+        archives.push(shell.archive(&tag, &name));
+    }
+    archives
 }
 
 /// Of `backup`: Debian's PostgreSQL and restic.

@@ -1,0 +1,69 @@
+//! Runs `docs/production.md` on bare servers.
+//!
+//! A directory stands in for the bucket, and images from Debian's packages for those of the registry.
+
+use std::cell::Cell;
+use std::io::{Read, Write};
+use std::net::TcpListener;
+
+use skep_harness::cluster::node;
+use skep_harness::{examples, packages};
+
+use super::{CLIENT, Servers, bare_servers};
+use crate::manual::page::follow;
+
+const PAGE: &str = include_str!("../../../../docs/production.md");
+const EXAMPLE: &str = include_str!("../../../../deploy/examples/feeds/compose.yaml");
+
+/// Starts a receiver that accepts every message, and returns its URL.
+fn start_webhook(servers: &Servers) -> String {
+    let lab = &servers.0.lab;
+    let listener = lab.in_network(CLIENT, || TcpListener::bind("0.0.0.0:0"));
+    let listener = listener.unwrap().unwrap();
+    let port = listener.local_addr().unwrap().port();
+    std::thread::spawn(move || {
+        for mut stream in listener.incoming().flatten() {
+            drop(stream.read(&mut [0; 8192]));
+            drop(
+                stream.write_all(
+                    b"HTTP/1.1 200 OK\r\ncontent-length: 0\r\nconnection: close\r\n\r\n",
+                ),
+            );
+            drop(stream.read_to_end(&mut Vec::new()));
+        }
+    });
+    format!("http://{}:{port}/", lab.address(CLIENT).unwrap())
+}
+
+#[test]
+#[ignore = "slow tier"]
+fn the_second_tutorial_works_as_it_is_written() {
+    let images = examples::feeds();
+    let restic = packages::tree(&["restic"]).join("usr/bin/restic");
+    let (servers, directory) = bare_servers(3);
+    for name in (1..=3).map(node) {
+        servers.run(&name, &format!("cp {} /usr/local/bin", restic.display()));
+    }
+    let directory = directory.path();
+    std::fs::create_dir(directory.join("bucket")).unwrap();
+    let preamble = format!(
+        "exec 2>&1; cd {0}; export no_proxy='*'; A=node-1 B=node-2 C=node-3 REPOSITORY={0}/bucket KEY_ID=id SECRET_KEY=key WEBHOOK={1}",
+        directory.display(),
+        start_webhook(&servers)
+    );
+
+    let is_saved = Cell::new(false);
+    let save = |file: &str| {
+        assert_eq!(file, EXAMPLE);
+        std::fs::write(directory.join("compose.yaml"), file).unwrap();
+        for image in &images {
+            let load = format!("skep image load -q -i {}", image.display());
+            servers.run("node-1", &load);
+        }
+        is_saved.set(true);
+    };
+    follow(PAGE, save, |line| {
+        servers.attempt(CLIENT, &format!("{preamble}; {line}"))
+    });
+    assert!(is_saved.get(), "the page has no stack file");
+}
