@@ -73,7 +73,8 @@ async fn create(
     kind: Kind,
     numbers: std::ops::Range<u32>,
 ) -> anyhow::Result<Duration> {
-    let content = tempfile::NamedTempFile::new()?;
+    // A node has a /tmp of its own.
+    let content = tempfile::NamedTempFile::new_in("/var/tmp")?;
     std::fs::write(&content, "content")?;
 
     let begin = Instant::now();
