@@ -43,6 +43,11 @@ pub fn run() -> ExitCode {
         return skep_worker::thaw_main(rest);
     }
     if let Some((word, rest)) = arguments.split_first()
+        && word == skep_worker::RESTIC_SUBCOMMAND
+    {
+        return skep_worker::restic_main(rest);
+    }
+    if let Some((word, rest)) = arguments.split_first()
         && word == skep_worker::STANDBY_SUBCOMMAND
     {
         return skep_worker::standby_main(rest);

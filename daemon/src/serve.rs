@@ -20,6 +20,7 @@ use skep_proto::wire::v1::container_files_server::ContainerFilesServer;
 use skep_proto::wire::v1::containers_server::ContainersServer;
 use skep_proto::wire::v1::standalone_server::StandaloneServer;
 use skep_proto::wire::v2::container_counters_server::ContainerCountersServer;
+use skep_proto::wire::v2::local_backups_server::LocalBackupsServer;
 use skep_worker::resources::hostname;
 use skep_worker::streams::StandaloneService;
 use tokio::signal::unix::{Signal, SignalKind, signal};
@@ -127,6 +128,7 @@ fn routes(node: &Arc<Node>, builder: &Builder) -> Routes {
         .add_service(BuildsServer::new(BuildsService::new(node, builder)))
         .add_service(ImagesServer::new(ImagesService::new(node.clone())))
         .add_service(VolumesServer::new(VolumesService::new(node.clone())))
+        .add_service(LocalBackupsServer::new(node.backups.clone()))
         .add_service(StandaloneServer::new(StandaloneService(node.standalone())))
         .add_service(ContainerFilesServer::new(StandaloneService(
             node.standalone(),

@@ -14,12 +14,13 @@ use skep_proto::wire::v1::containers_server::ContainersServer;
 use skep_proto::wire::v1::streams_server::StreamsServer;
 use skep_proto::wire::v1::volume_transfer_server::VolumeTransferServer;
 use skep_proto::wire::v2::incoming_volumes_server::IncomingVolumesServer;
+use skep_proto::wire::v2::node_backups_server::NodeBackupsServer;
 use skep_proto::wire::v2::node_images_server::NodeImagesServer;
 use skep_proto::wire::v2::node_proxy_server::NodeProxyServer;
 use skep_proto::wire::v2::node_volumes_server::NodeVolumesServer;
-use skep_worker::Worker;
 use skep_worker::standalone::Standalone;
 use skep_worker::streams::StreamServer;
+use skep_worker::{Backups, Worker};
 use tonic::Status;
 use tonic::body::Body;
 use tonic::codegen::Service;
@@ -38,7 +39,12 @@ const NOT_A_MANAGER: &str = "this node is a worker; ask a manager instead, or us
 const NO_CLUSTER: &str = "this node is not part of a cluster; create one with: skep swarm init, or join one with: skep swarm join";
 
 /// Returns the gRPC routes served to other nodes.
-pub fn node_routes(worker: &Worker, proxy: ProxyService, manager: Option<&Manager>) -> Routes {
+pub fn node_routes(
+    worker: &Worker,
+    proxy: ProxyService,
+    backups: &Backups,
+    manager: Option<&Manager>,
+) -> Routes {
     let proxy =
         NodeProxyServer::new(proxy).max_decoding_message_size(skep_proxy::MAX_MESSAGE_BYTES);
     let blobs = BlobsServer::new(worker.blobs());
@@ -47,6 +53,8 @@ pub fn node_routes(worker: &Worker, proxy: ProxyService, manager: Option<&Manage
     let incoming = IncomingVolumesServer::new(worker.volume_transfer());
     let copies = NodeVolumesServer::new(worker.volume_transfer());
     let pulls = NodeImagesServer::new(worker.image_pulls());
+    let backups = NodeBackupsServer::new(worker.backup_service(backups.clone()))
+        .max_decoding_message_size(skep_proto::backup::MAX_STATE_BYTES);
     match manager {
         Some(manager) => {
             let routes =
@@ -54,6 +62,7 @@ pub fn node_routes(worker: &Worker, proxy: ProxyService, manager: Option<&Manage
             let routes = routes.add_service(manager.for_nodes(incoming));
             let routes = routes.add_service(manager.for_managers(copies));
             let routes = routes.add_service(manager.for_managers(pulls));
+            let routes = routes.add_service(manager.for_managers(backups));
             let routes = routes.add_service(manager.for_managers(proxy));
             manager.node_routes(routes.add_service(manager.for_managers(containers)))
         }
@@ -62,6 +71,7 @@ pub fn node_routes(worker: &Worker, proxy: ProxyService, manager: Option<&Manage
             .add_service(InterceptedService::new(incoming, nodes_only))
             .add_service(InterceptedService::new(copies, nodes_only))
             .add_service(InterceptedService::new(pulls, nodes_only))
+            .add_service(InterceptedService::new(backups, managers_only))
             .add_service(InterceptedService::new(proxy, managers_only))
             .add_service(InterceptedService::new(containers, nodes_only)),
     }

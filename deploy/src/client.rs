@@ -26,7 +26,9 @@ use skep_proto::wire::v1::streams_client::StreamsClient;
 use skep_proto::wire::v1::tokens_client::TokensClient;
 use skep_proto::wire::v1::volume_moves_client::VolumeMovesClient;
 use skep_proto::wire::v1::volumes_client::VolumesClient;
+use skep_proto::wire::v2::backups_client::BackupsClient;
 use skep_proto::wire::v2::cluster_volumes_client::ClusterVolumesClient;
+use skep_proto::wire::v2::local_backups_client::LocalBackupsClient;
 use skep_proto::wire::v2::monitoring_client::MonitoringClient;
 use skep_proto::wire::v2::notifications_client::NotificationsClient;
 use skep_proto::wire::v2::routing_client::RoutingClient;
@@ -126,6 +128,10 @@ pub struct Connection {
     pub monitoring: MonitoringClient<AuthTransport>,
     /// Webhooks.
     pub notifications: NotificationsClient<AuthTransport>,
+    /// Backups in the cluster's repository.
+    pub backups: BackupsClient<AuthTransport>,
+    /// Captures of this node's volumes, and the repository without a cluster.
+    pub local_backups: LocalBackupsClient<AuthTransport>,
     /// The daemon itself, with the fields that [`Client::local`] lacks.
     pub local: successor::local_client::LocalClient<AuthTransport>,
     /// Likewise for [`Client::images`].
@@ -180,6 +186,10 @@ impl Connection {
         let on_node = InterceptedService::new(transport.clone(), node.clone());
         Self {
             client: Client::over(transport, cluster, node),
+            backups: BackupsClient::new(authorized.clone())
+                .max_decoding_message_size(MAX_RESPONSE_BYTES),
+            local_backups: LocalBackupsClient::new(on_node.clone())
+                .max_decoding_message_size(skep_proto::backup::MAX_STATE_BYTES),
             local: successor::local_client::LocalClient::new(on_node.clone()),
             images: successor::images_client::ImagesClient::new(on_node.clone()),
             volumes: successor::volumes_client::VolumesClient::new(on_node),

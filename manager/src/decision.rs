@@ -3,6 +3,7 @@
 //! A step never waits and never acts. It says which entries to commit, which calls should be running, and when it wants to
 //! look again. `leader::decide` runs all steps, and `leader::runner` carries their decisions out.
 
+mod backup;
 mod call;
 mod calls;
 
@@ -18,6 +19,7 @@ use crate::plan::routes::ProxyReports;
 use crate::plan::stop::Conditions;
 use crate::plan::{Inputs, Liveness, Plan, PullProgress, Pulls, UnresponsiveNodes};
 use crate::state::{Change, Entry, LogEntry, Operation, Problem};
+pub use backup::{BackupCall, BackupOutput};
 pub use call::{
     Call, CallError, CallId, CopyReports, ErrorKind, MoveStep, OrderError, Output, VolumeRequest,
 };

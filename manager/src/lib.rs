@@ -9,6 +9,7 @@
 pub mod actor;
 mod admit;
 pub mod api;
+mod backups;
 #[cfg(test)]
 mod builders;
 pub mod ca;

@@ -3,6 +3,7 @@
 //! A kind of problem is a constant in [`kind`] and a rule that reports it. The rules for one service are in `services`,
 //! and run only for the services that may have changed. Every other rule is listed in [`RULES`].
 
+mod backups;
 mod cluster;
 mod jobs;
 pub(crate) mod kind;
@@ -28,7 +29,7 @@ use services::Examiner;
 pub(crate) use services::service_status;
 
 /// The rules that are not about one service. They run each time, so none may visit all services or tasks.
-const RULES: [fn(&mut Report<'_>); 7] = [
+const RULES: [fn(&mut Report<'_>); 8] = [
     cluster::quorum,
     cluster::versions,
     cluster::root_certificate,
@@ -36,6 +37,7 @@ const RULES: [fn(&mut Report<'_>); 7] = [
     cluster::webhooks,
     cluster::proxies,
     nodes::examine,
+    backups::examine,
 ];
 
 /// What was found for a service.

@@ -6,8 +6,8 @@ use skep_proto::ids::{NodeId, TaskId};
 
 pub use crate::api::volumes::list::own_copies;
 pub use crate::decision::{
-    Call, CallError, CallId, CopyReports, ErrorKind, MoveStep, Observations, OrderError, Output,
-    Proposal, Source, VolumeRequest,
+    BackupCall, BackupOutput, Call, CallError, CallId, CopyReports, ErrorKind, MoveStep,
+    Observations, OrderError, Output, Proposal, Source, VolumeRequest,
 };
 use crate::leader::LiveState;
 pub use crate::leader::decide::{Actions, Decider};

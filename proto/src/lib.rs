@@ -7,6 +7,7 @@
 
 pub mod assignment;
 pub mod backoff;
+pub mod backup;
 pub mod channel;
 pub mod cluster;
 mod compat;

@@ -2,6 +2,7 @@
 //!
 //! [`ALL`] gives each its flag, its stack file key, its feature level and its help.
 
+mod backup;
 mod job;
 mod placement;
 mod routing;
@@ -15,6 +16,7 @@ use std::str::FromStr;
 
 use crate::level::ClusterFeature;
 use crate::spec::ServiceSpec;
+pub use backup::{BACKUP, BACKUP_KEEP, BackupOptions, STACK_OPTIONS};
 pub use job::{JobOptions, Overlap, SCHEDULE, is_scheduled};
 pub use placement::{AFFINITY, AffinityRule, PlacementOptions};
 pub use routing::{ROUTE, RoutingOptions};
@@ -83,6 +85,12 @@ pub const ALL: &[ServiceOption] = &[
     job::OVERLAP,
     job::DEADLINE,
     job::MAX_RUN_TIME,
+    // The check of the others depends on it.
+    backup::BINDS,
+    BACKUP,
+    backup::TIME_ZONE,
+    BACKUP_KEEP,
+    backup::MAX_PAUSE,
 ];
 
 /// Returns the options that `labels` sets to another value than `old`, with their values. A label that a stored service
@@ -142,6 +150,10 @@ impl ServiceOption {
             return Ok(());
         };
         self.check(value)?;
+        if self.feature == BACKUP.feature {
+            return BackupOptions::of(spec).check(self);
+        }
+
         let is = |other: Self| self.label == other.label;
         let has = |label: &str| spec.labels.contains_key(label);
         let writes_volume = spec.task.container.written_volumes().next().is_some();

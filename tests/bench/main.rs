@@ -9,6 +9,7 @@
     reason = "a benchmark is there to print"
 )]
 
+mod backups;
 mod busy;
 mod changes;
 mod cluster;
@@ -77,6 +78,7 @@ const FIGURES: &[&str] = &[
     "builds",
     "pushes",
     "big-context",
+    "backups",
     LONG,
 ];
 /// Takes an hour.
@@ -221,6 +223,9 @@ async fn several_nodes(
     }
     if selected("watchers") {
         lines.extend(watchers::measure().await.context("watchers")?);
+    }
+    if selected("backups") {
+        lines.extend(backups::measure().context("backups")?);
     }
     if selected(LONG) {
         lines.extend(pauses::of_a_node().context("pauses of a node")?);

@@ -6,6 +6,7 @@
     reason = "a test ends where an expectation is broken"
 )]
 
+mod backups;
 mod cli;
 mod docker;
 mod drills;

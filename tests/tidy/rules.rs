@@ -72,7 +72,7 @@ const OCI_TYPES: &str = "worker/runtime/src/bundle.rs";
 const FORBIDDEN: [&str; 5] = ["util", "utils", "helper", "helpers", "common"];
 
 /// The API boundary, where generated types are converted.
-const API_BOUNDARY: [&str; 31] = [
+const API_BOUNDARY: [&str; 32] = [
     "netd/proxy/src/control.rs",
     "netd/proxy/tests/",
     "deploy/dashboard/src/",
@@ -80,6 +80,7 @@ const API_BOUNDARY: [&str; 31] = [
     "daemon/engine-api/src/",
     "proto/",
     "manager/src/api",
+    "manager/src/backups/calls",
     "manager/src/compat/",
     "manager/src/rpc/",
     "manager/src/images/calls",
@@ -320,9 +321,10 @@ fn crates_depend_one_way(path: &str, text: &str) -> Vec<String> {
 }
 
 /// The modules of `worker/src` with their layers. Each imports only itself and lower layers.
-const WORKER_LAYERS: [(&str, u8); 9] = [
+const WORKER_LAYERS: [(&str, u8); 10] = [
     ("worker", 6),
     ("standby", 5),
+    ("backups", 5),
     ("rpc", 5),
     ("agent", 4),
     ("standalone", 4),
@@ -364,10 +366,11 @@ fn worker_imports_go_down(path: &str, text: &str) -> Vec<String> {
 }
 
 /// Modules of `manager/src` with their layers. None imports a higher layer, and no feature imports another.
-const MANAGER_LAYERS: [(&str, u8); 14] = [
+const MANAGER_LAYERS: [(&str, u8); 15] = [
     ("api", 6),
     ("dispatch", 5),
     ("leader", 4),
+    ("backups", 3),
     ("cron", 3),
     ("drills", 3),
     ("images", 3),

@@ -1,10 +1,11 @@
 //! The worker: runs the tasks that managers assign to this node.
 //!
 //! It carries out its assignment and reports status; it creates no work of its own. Imports go down this list: `worker`,
-//! which wires the rest; `standby` and `rpc`; `agent` and `standalone`, the two owners of containers; `cluster`; `containers`;
+//! which wires the rest; `standby`, `backups` and `rpc`; `agent` and `standalone`, the two owners of containers; `cluster`; `containers`;
 //! `volumes`; `node`.
 
 mod agent;
+mod backups;
 mod cluster;
 mod compat;
 mod containers;
@@ -23,6 +24,7 @@ pub use agent::drill::{RestartFn, THAW_SUBCOMMAND, thaw_main};
 pub use agent::session::address::{OwnAddress, interface_of};
 pub use agent::task::TaskRuntime;
 pub use agent::{AgentError, AssignmentError, db, step};
+pub use backups::{Backups, RESTIC_SUBCOMMAND, restic_main};
 pub use cluster::dial::{CurrentRoots, Dial};
 pub use cluster::info::{ClusterInfo, REMOVED};
 pub use cluster::network::NodeNetwork;

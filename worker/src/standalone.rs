@@ -265,6 +265,12 @@ impl Standalone {
         self.shared.entries.lock().values().cloned().collect()
     }
 
+    /// Returns the runs of the containers that are running, and the containers of the node's tasks.
+    pub(crate) fn with_tasks(&self) -> Vec<Container> {
+        let tasks = self.shared.tasks.lock().clone();
+        [self.running(), tasks.all_with_hidden()].concat()
+    }
+
     pub(crate) fn set_tasks(&self, tasks: Containers) {
         *self.shared.tasks.lock() = tasks;
     }

@@ -1,5 +1,6 @@
 //! The worker's public interface: assembles its components and shuts them down.
 
+mod backups;
 mod disk_maintenance;
 mod disk_probe;
 mod error;

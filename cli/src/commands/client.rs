@@ -15,7 +15,9 @@ use skep_deploy::rollout::RolloutResult;
 use skep_proto::channel::NoManager;
 pub use skep_proto::channel::repeats;
 use skep_proto::wire::successor::Warnings;
+use skep_proto::wire::v2::backups_client::BackupsClient;
 use skep_proto::wire::v2::cluster_volumes_client::ClusterVolumesClient;
+use skep_proto::wire::v2::local_backups_client::LocalBackupsClient;
 use skep_proto::wire::v2::notifications_client::NotificationsClient;
 use skep_proto::wire::v2::routing_client::RoutingClient;
 use skep_proto::wire::v2::scheduling_client::SchedulingClient;
@@ -82,6 +84,14 @@ impl Client {
 
     pub(crate) fn connection(&self) -> &Connection {
         &self.0
+    }
+
+    pub(crate) fn backups(&self) -> BackupsClient<AuthTransport> {
+        self.0.backups.clone()
+    }
+
+    pub(crate) fn local_backups(&self) -> LocalBackupsClient<AuthTransport> {
+        self.0.local_backups.clone()
     }
 
     pub(crate) fn cluster_volumes(&self) -> ClusterVolumesClient<AuthTransport> {

@@ -12,6 +12,7 @@ use skep_daemon::config::read_settings;
 use skep_deploy::rollout::{RolloutResult, result_of_error};
 use skep_proto::file::FileKind;
 
+use super::backup::args::BackupCommand;
 use super::build::args::BuilderSubcommand;
 use super::client::{Client, Scope, is_unreachable};
 use super::container::args::ContainerSubcommand;
@@ -23,9 +24,9 @@ use super::standalone::args::StandaloneSubcommand;
 use super::swarm::args::SwarmRequest;
 use super::watch::args::WaitArgs;
 use super::{
-    build, container, context, dashboard, deadline, drill, events, file, image, import, install,
-    job, login, network, node, notify, rollout, route, servers, service, shell, stack, standalone,
-    status, swarm, system, task, token, volume, watch,
+    backup, build, container, context, dashboard, deadline, drill, events, file, image, import,
+    install, job, login, network, node, notify, rollout, route, servers, service, shell, stack,
+    standalone, status, swarm, system, task, token, volume, watch,
 };
 use crate::endpoint::TargetOptions;
 use crate::{check, demo, lab, output};
@@ -73,6 +74,7 @@ fn scope(command: &RootCommand) -> Scope {
         Swarm(SwarmSubcommand::Request(Init(_) | Join(_) | Leave(_) | Restore(_) | Unlock)) => {
             Scope::Node
         }
+        RootCommand::Backup(BackupCommand::RestoreCluster(_)) => Scope::Node,
         _ => Scope::Cluster,
     }
 }
@@ -153,6 +155,7 @@ pub(crate) fn handler(command: RootCommand, options: &TargetOptions) -> Handler<
         Root::Route(command) => policy.call(route::run, command),
         Root::Status(args) => policy.call(status::run, args),
         Root::Notify(command) => policy.call(notify::run, command),
+        Root::Backup(command) => policy.call(backup::run, command),
     }
 }
 

@@ -47,9 +47,14 @@ pub(crate) async fn execute(
         VolumeSubcommand::Backup {
             args,
             allow_outdated,
+            consistent,
+            max_pause,
         } => {
-            if allow_outdated {
-                backup::back_up_any_copy(client, args).await
+            if !allow_outdated {
+                backup::require_current(client, &args.name).await?;
+            }
+            if consistent {
+                backup::capture(client, args, max_pause).await
             } else {
                 backup::back_up(client, args).await
             }

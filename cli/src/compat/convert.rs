@@ -243,6 +243,8 @@ impl From<VolumeCommand> for VolumeSubcommand {
             VolumeCommand::Backup(args) => Self::Backup {
                 args,
                 allow_outdated: false,
+                consistent: false,
+                max_pause: None,
             },
             VolumeCommand::Restore(args) => Self::Restore(args),
         }
@@ -264,8 +266,14 @@ impl From<BuilderCommand> for BuilderSubcommand {
 impl From<StackCommand> for StackSubcommand {
     fn from(command: StackCommand) -> Self {
         match command {
-            StackCommand::Deploy(args) => Self::Deploy(args),
-            StackCommand::Diff(args) => Self::Diff(args),
+            StackCommand::Deploy(args) => Self::Deploy {
+                args,
+                backups: Default::default(),
+            },
+            StackCommand::Diff(args) => Self::Diff {
+                args,
+                backups: Default::default(),
+            },
             StackCommand::Ls(args) => Self::Ls(args),
             StackCommand::Ps(args) => Self::Ps {
                 args,

@@ -102,6 +102,7 @@ impl Node {
             problem_gauge(manager, take);
             service_gauges(&manager.state(), take);
             certificate_gauges(&manager.state(), take);
+            backup_gauges(&manager.state(), take);
         }
     }
 }
@@ -223,5 +224,17 @@ fn service_gauges(state: &State, take: &mut GaugeSink<'_>) {
         "job_next_run_timestamp_seconds",
         "When the scheduled job runs next; absent while it is suspended",
         times(|it| it.next),
+    );
+}
+
+fn backup_gauges(state: &State, take: &mut GaugeSink<'_>) {
+    let samples = state.last_backups().map(|(service, time)| {
+        let seconds = time.unwrap_or_default().unix_millis() / 1000;
+        (vec![("service", service.to_owned())], number(seconds))
+    });
+    take(
+        "backup_last_success_timestamp_seconds",
+        "When the last successful backup of the service started, or that of the cluster's state; 0 if there is none",
+        samples.collect(),
     );
 }

@@ -84,6 +84,7 @@ impl Node {
                 manager.hand_over().await;
                 manager.stop().await;
             }
+            self.backups.clear().await;
         }
         self.sweep()
     }

@@ -66,6 +66,7 @@ impl Node {
             user_service: RwLock::new(None),
             streams: Streams::new(standalone.clone()),
             network,
+            backups: skep_worker::Backups::new(standalone.clone()),
             standalone,
             fatal: watch::Sender::new(None),
             reboot_drill: watch::Sender::new(None),

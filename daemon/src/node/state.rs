@@ -16,7 +16,7 @@ use skep_proto::unlock::UnlockKey;
 use skep_worker::identity::IdentityStore;
 use skep_worker::standalone::Standalone;
 use skep_worker::volumes::Volumes;
-use skep_worker::{NodeNetwork, Worker};
+use skep_worker::{Backups, NodeNetwork, Worker};
 use tokio::sync::{Mutex, watch};
 use tokio_util::sync::CancellationToken;
 
@@ -46,6 +46,7 @@ pub struct Node {
     pub(super) unreported_removals: std::sync::atomic::AtomicUsize,
     pub(super) network: NodeNetwork,
     pub(super) standalone: Standalone,
+    pub(crate) backups: Backups,
     pub(super) phase: Mutex<Phase>,
     /// The client API of this node's manager; readable while `phase` is locked.
     pub(super) user_service: RwLock<Option<UserService>>,

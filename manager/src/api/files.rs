@@ -99,6 +99,15 @@ impl Control {
             return Ok(id);
         }
         let file = resolve::file(&state, kind, reference)?;
+        let backups = state.backup_settings().filter(|_| kind == FileKind::Secret);
+        if backups.is_some_and(|settings| {
+            [&settings.password_secret, &settings.env_secret].contains(&&file.spec.name)
+        }) {
+            return Err(Status::failed_precondition(format!(
+                "secret {} is used for backups; choose another, or turn them off, with: skep backup config",
+                file.spec.name
+            )));
+        }
         let change = Change::DeleteFile {
             file: file.id,
             version: file.version,

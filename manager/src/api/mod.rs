@@ -4,6 +4,7 @@
 //! The leader handles all calls (`forward`). A command carries a request id, and a repeat gets the first response. A
 //! command that changes nothing returns immediately, without a log entry.
 
+mod backups;
 mod drain;
 mod drills;
 mod drills_rpc;
@@ -96,6 +97,7 @@ user_services! {
     v1::drills_server::DrillsServer,
     successor::tokens_server::TokensServer,
     v1::volume_moves_server::VolumeMovesServer,
+    v2::backups_server::BackupsServer,
     v2::cluster_volumes_server::ClusterVolumesServer,
     v2::monitoring_server::MonitoringServer,
     v2::notifications_server::NotificationsServer,
@@ -169,6 +171,14 @@ pub const CALLS: &[(&str, Permission)] = &[
     ("/skep.v1.VolumeMoves/MoveVolume", Permission::Admin),
     ("/skep.v1.VolumeMoves/GetVolumeMove", Permission::Read),
     ("/skep.v1.VolumeMoves/CancelVolumeMove", Permission::Admin),
+    ("/skep.v2.Backups/ConfigureBackups", Permission::Admin),
+    ("/skep.v2.Backups/StartBackup", Permission::Admin),
+    ("/skep.v2.Backups/GetBackupRun", Permission::Read),
+    ("/skep.v2.Backups/ListBackups", Permission::Read),
+    ("/skep.v2.Backups/RemoveBackups", Permission::Admin),
+    ("/skep.v2.Backups/StartRestore", Permission::Admin),
+    ("/skep.v2.Backups/GetRestore", Permission::Read),
+    ("/skep.v2.Backups/CancelRestore", Permission::Admin),
     ("/skep.v2.ClusterVolumes/ListCopies", Permission::Read),
     ("/skep.v2.ClusterVolumes/UseCopy", Permission::Admin),
     ("/skep.v2.ClusterVolumes/RemoveCopy", Permission::Admin),

@@ -9,6 +9,7 @@ use skep_proto::host_problem::HostProblem;
 use skep_proto::ids::{NetworkId, ServiceId};
 use skep_proto::log::LogConfig;
 use skep_proto::login::Logins;
+use skep_proto::option::BackupOptions;
 use skep_proto::service::Service;
 use skep_proto::spec::{Mode, ServiceSpec};
 
@@ -33,6 +34,7 @@ pub(super) fn of_new(state: &State, spec: &ServiceSpec) -> Vec<String> {
     let mut warnings = labels::warnings(spec, None);
     warnings.extend(of_spec(state, &service));
     warnings.extend(volumes::left_behind(state, &service));
+    warnings.extend(of_backups(state, &service));
     warnings.extend(crate::routes::warnings(state, &service));
     warnings.extend(crate::routes::withdrawal_warnings(state, spec, None));
     warnings.extend(of_hosts(state));
@@ -51,6 +53,13 @@ fn of_spec(state: &State, service: &Service) -> Vec<String> {
         warnings.extend(unpinned(spec));
     }
     warnings
+}
+
+fn of_backups(state: &State, service: &Service) -> Vec<String> {
+    let schedule = BackupOptions::of(&service.spec).schedule();
+    schedule.map_or_else(Vec::new, |_| {
+        crate::backups::sources::warnings(state, service)
+    })
 }
 
 /// Warns of a service that may be started on a node without its data, below feature level 7.
@@ -94,6 +103,16 @@ pub(super) fn of_change(state: &State, old: &Service, new: &Service) -> Vec<Stri
     }
     warnings.extend(volumes::left_behind(state, new));
     warnings.extend(volumes::bind_mount_forgotten(state, old, new));
+    if replaces || old.spec.labels != new.spec.labels {
+        warnings.extend(of_backups(state, new));
+    }
+    let is_backed_up = |service: &Service| BackupOptions::of(&service.spec).schedule().is_some();
+    if is_backed_up(old) && !is_backed_up(new) {
+        warnings.push(format!(
+            "{} is no longer backed up; the backups that exist are kept",
+            new.spec.name
+        ));
+    }
     warnings.extend(crate::routes::warnings(state, new));
     warnings.extend(crate::routes::withdrawal_warnings(
         state,

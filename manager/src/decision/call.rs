@@ -14,6 +14,7 @@ use skep_proto::service::TaskMove;
 use skep_proto::time::{ClusterTime, WallTime};
 use skep_proto::volume_move::VolumeMove;
 
+use super::{BackupCall, BackupOutput};
 use crate::plan::Pull;
 use crate::state::{CopyReport, Issued};
 
@@ -58,6 +59,13 @@ pub enum Call {
     Notify(String, u64),
     /// Tells a webhook at this interval that the cluster has a quorum.
     Ping(String, Duration),
+    /// Carries out one step of a backup or a restore.
+    Backup {
+        /// The step.
+        call: BackupCall,
+        /// An earlier attempt has failed, perhaps for a lock that a killed run has left.
+        is_retry: bool,
+    },
 }
 
 /// Identifies a call. A running call is not cancelled when only its other arguments change.
@@ -77,6 +85,7 @@ pub enum CallId {
     FindImageVolumes(ServiceId),
     Notify(String, u64),
     Ping(String, Duration),
+    Backup(BackupCall),
 }
 
 /// A request to a node about its volumes.
@@ -140,6 +149,8 @@ pub enum Output {
     TaskMoves(BTreeMap<ServiceId, Vec<TaskMove>>),
     /// Whether tasks may have volumes of their image. That is assumed if no node responds.
     ImageVolumes(bool),
+    /// The end of a step of a backup or a restore.
+    Backup(BackupOutput),
 }
 
 /// What a node says about its volumes.
@@ -220,6 +231,7 @@ impl Call {
             Self::FindImageVolumes(service) => CallId::FindImageVolumes(*service),
             Self::Notify(webhook, number) => CallId::Notify(webhook.clone(), *number),
             Self::Ping(webhook, interval) => CallId::Ping(webhook.clone(), *interval),
+            Self::Backup { call, .. } => CallId::Backup(call.clone()),
         }
     }
 
@@ -230,6 +242,11 @@ impl Call {
             Self::CopyImage(..) => Some(8),
             // After a restore, all nodes send their whole lists.
             Self::Volumes(..) => Some(16),
+            // Many services have the same schedule, and all nodes the same repository.
+            Self::Backup {
+                call: BackupCall::Save { .. },
+                ..
+            } => Some(8),
             _ => None,
         }
     }
@@ -243,6 +260,7 @@ impl Call {
             Self::Move(_, MoveStep::Retire) => CLEAN_UP_INTERVAL,
             Self::Move(..) => SECOND * 2,
             Self::SyncProxy(_) => SECOND / 2,
+            Self::Backup { call, .. } => call.retry_after(failures),
             Self::Notify(..) => WEBHOOK_RETRIES.doubled(failures.saturating_sub(1)),
             Self::Ping(_, interval) => WEBHOOK_RETRIES
                 .doubled(failures.saturating_sub(1))
@@ -267,7 +285,7 @@ impl Call {
                 _ => Some(Duration::ZERO),
             },
             Self::Volumes(..) => Some(Duration::ZERO),
-            Self::Notify(..) => None,
+            Self::Notify(..) | Self::Backup { .. } => None,
             Self::Ping(_, interval) => Some(*interval),
             Self::CheckRenewals => Some(SECOND),
             Self::SampleCpu => Some(SAMPLE_PAUSE),
@@ -298,6 +316,7 @@ impl fmt::Display for Call {
             Self::FindImageVolumes(service) => write!(f, "list the volumes of service {service}"),
             Self::Notify(webhook, _) => write!(f, "notify webhook {webhook}"),
             Self::Ping(webhook, _) => write!(f, "ping webhook {webhook}"),
+            Self::Backup { call, .. } => call.fmt(f),
         }
     }
 }

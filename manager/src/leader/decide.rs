@@ -12,7 +12,7 @@ use crate::decision::{
 };
 use crate::plan::{self, Ids, Liveness, Plan, Scope};
 use crate::state::{ApplyError, Outcome, State};
-use crate::{cron, images, notify, routes, scaling, volumes};
+use crate::{backups, cron, images, notify, routes, scaling, volumes};
 
 /// Steps that have to visit all services do so at most this often.
 const SCAN_INTERVAL: Duration = Duration::from_secs(1);
@@ -45,6 +45,7 @@ fn decide(state: &State, observed: &Observations, memory: &mut Memory) -> Decisi
     plan_tasks(state, observed, memory, &mut decisions);
     super::serving::decide(state, observed, &mut decisions);
     cron::decide(state, observed, &mut decisions);
+    backups::decide(state, observed, may_scan, &mut decisions);
     volumes::decide(state, observed, &mut memory.volumes, &mut decisions);
     routes::decide(state, observed, &mut memory.routes, &mut decisions);
     notify::decide(state, observed, &mut memory.notify, &mut decisions);

@@ -15,6 +15,7 @@ use tonic::{Code, Status};
 use super::LiveState;
 use super::decide::{Actions, Decider};
 use super::monitor::ProblemMonitor;
+use crate::backups::calls::BackupCalls;
 use crate::decision::{Call, CallError, CallId, ErrorKind, Output, Proposal};
 use crate::images::calls::ImageCalls;
 use crate::metrics::{metrics, seconds_since};
@@ -205,6 +206,7 @@ fn call_error(status: &Status) -> CallError {
 
 /// The code of each feature that makes its calls, with what those calls share during one term.
 struct Callers {
+    backups: BackupCalls,
     images: ImageCalls,
     volumes: VolumeCalls,
     moves: MoveCalls,
@@ -222,6 +224,7 @@ impl Callers {
     ) -> Self {
         let (store, nodes) = (|| store.clone(), || nodes.clone());
         Self {
+            backups: BackupCalls::new(store(), nodes()),
             images: ImageCalls::new(store(), nodes(), live.image_copies().clone()),
             volumes: VolumeCalls::new(store(), nodes()),
             moves: MoveCalls::new(store(), nodes(), live.transfers().clone()),
@@ -244,6 +247,9 @@ impl Callers {
             Call::CheckRenewals => Box::pin(self.routes.check_renewals()).await,
             Call::Notify(webhook, number) => Box::pin(self.webhooks.notify(webhook, *number)).await,
             Call::Ping(webhook, _) => Box::pin(self.webhooks.ping(webhook)).await,
+            Call::Backup { call, is_retry } => {
+                Box::pin(self.backups.perform(call, *is_retry)).await
+            }
             Call::SampleCpu => Box::pin(self.scaling.sample_cpu()).await,
             Call::PlanRebalance => Box::pin(self.scaling.plan_rebalance()).await,
             Call::FindImageVolumes(service) => {

@@ -6,6 +6,7 @@ pub(crate) mod placement;
 
 use std::sync::Arc;
 
+use skep_proto::cluster::Cluster;
 use skep_proto::ids::NodeId;
 use skep_proto::option::is_scheduled;
 use skep_proto::task::{Task, TaskState};
@@ -14,7 +15,7 @@ use skep_proto::volume_move::{MovePhase, VolumeMove};
 use super::draft::Draft;
 use super::orchestrate;
 use super::stop::{Conditions, Guard, Purpose};
-use crate::state::{State, slot_volumes};
+use crate::state::{Change, State, slot_volumes};
 
 #[doc(hidden)]
 pub use crate::compat::in_plan_volume_move::*;
@@ -30,6 +31,38 @@ pub fn all(state: &State) -> &[VolumeMove] {
 /// Returns the record of a move.
 pub fn find(state: &State, id: u64) -> Option<&VolumeMove> {
     all(state).iter().find(|it| it.id == id)
+}
+
+/// Returns the change that edits the records of moves.
+pub(crate) fn edited(state: &State, edit: impl FnOnce(&mut Vec<VolumeMove>)) -> Option<Change> {
+    let mut cluster = Cluster::clone(state.cluster()?);
+    edit(&mut cluster.volume_moves);
+    Some(Change::PutCluster(Arc::new(cluster)))
+}
+
+/// Returns the change that makes the old copies of finished moves ordinary volumes again, if there are any.
+pub(crate) fn forget_old_copies(state: &State, node: NodeId, names: &[String]) -> Option<Change> {
+    all(state).iter().find(|record| {
+        record.phase == MovePhase::Done
+            && record.from == node
+            && names.iter().any(|name| record.has(name))
+    })?;
+    edited(state, |moves| {
+        forget_left_on(moves, node, |name| names.contains(name))
+    })
+}
+
+/// Drops volumes from the records of the moves that left them on a node, which has no old copy of them any more.
+pub(crate) fn forget_left_on(
+    moves: &mut Vec<VolumeMove>,
+    node: NodeId,
+    is_gone: impl Fn(&String) -> bool,
+) {
+    let left = |it: &&mut VolumeMove| it.phase == MovePhase::Done && it.from == node;
+    for old in moves.iter_mut().filter(left) {
+        old.volumes.retain(|name| !is_gone(name));
+    }
+    moves.retain(|it| !it.volumes.is_empty());
 }
 
 /// Returns the host name of a node, or its id once it has been removed.

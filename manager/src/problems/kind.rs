@@ -43,6 +43,8 @@ kinds! {
     ROOT_CA_EXPIRY = "root-ca-expiry",
     TOKEN_EXPIRY = "token-expiry",
     MIXED_VERSIONS = "mixed-versions",
+    BACKUP_FAILED = "backup-failed",
+    BACKUP_OVERDUE = "backup-overdue",
     WEBHOOK_FAILING = "webhook-failing",
 }
 

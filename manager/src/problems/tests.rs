@@ -18,6 +18,7 @@ use skep_proto::time::WallTime;
 use skep_proto::token::{StoredToken, Token, TokenRole, TokenSpec};
 
 use super::{Failure, kind};
+use crate::backups::tests as backups;
 use crate::plan::{self, Unresponsive};
 use crate::state::webhooks::{Webhook, WebhookFormat};
 use crate::state::{Certificate, Change, Issued, RouteOperation, WebhookChange};
@@ -547,6 +548,24 @@ const OF_OTHER_OBJECTS: &[Case] = &[
                 .insert("team".to_owned(), Failure { since, error });
         },
         |world| world.operate(WebhookChange::operation("team", None)),
+    ),
+    case(
+        "backup-failed",
+        "skep backup now app",
+        |world| {
+            backups::set_up(world);
+            backups::fail_next_backup(world);
+        },
+        backups::back_up_now,
+    ),
+    case(
+        "backup-overdue",
+        "skep backup now app",
+        |world| {
+            backups::set_up(world);
+            backups::skip_hours(world, 26);
+        },
+        backups::back_up_now,
     ),
 ];
 

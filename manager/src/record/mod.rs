@@ -3,6 +3,7 @@
 //! A record carries the version of its encoding. An unknown record, change or object is an error that stops the
 //! manager; it is never skipped, because replicas would diverge.
 
+pub(crate) mod backups;
 mod entry;
 mod jobs;
 mod object;
@@ -149,6 +150,10 @@ pub fn encode_log_entry(entry: &LogEntry) -> Vec<u8> {
             webhook: Some(webhooks::write(change)),
             ..stored::Operation::default()
         },
+        Operation::Backup(change) => stored::Operation {
+            backup: Some(backups::write(change)),
+            ..stored::Operation::default()
+        },
         Operation::SetServing(node, since) => stored::Operation {
             serving_node: Some(write_serving(*node, *since)),
             ..stored::Operation::default()
@@ -190,6 +195,10 @@ pub fn decode_log_entry(bytes: &[u8]) -> Result<LogEntry, RecordError> {
             operations.push(Operation::Webhook(webhooks::read(record)?));
             continue;
         }
+        if let Some(record) = stored.backup {
+            operations.push(Operation::Backup(backups::read(record)?));
+            continue;
+        }
         if let Some(record) = stored.serving_node {
             let since = record.since_ms.map(ClusterTime::from_millis);
             operations.push(Operation::SetServing(
@@ -213,6 +222,7 @@ pub(crate) fn encode_snapshot_object(object: &SnapshotObject) -> Vec<u8> {
         SnapshotObject::FailureLogToken(id) => Content::FailureLogToken(id.to_bytes()),
         SnapshotObject::Route(it) => Content::Route(routes::write(it)),
         SnapshotObject::Webhook(record) => Content::Webhook(webhooks::write(record)),
+        SnapshotObject::Backup(record) => Content::Backup(backups::write(record)),
         SnapshotObject::ServingNode(node, since) => {
             Content::ServingNode(write_serving(*node, Some(*since)))
         }
@@ -239,6 +249,7 @@ pub(crate) fn decode_snapshot_object(bytes: &[u8]) -> Result<SnapshotObject, Rec
         }
         Some(Content::Route(it)) => SnapshotObject::Route(routes::read(it)?),
         Some(Content::Webhook(record)) => SnapshotObject::Webhook(webhooks::read(record)?),
+        Some(Content::Backup(record)) => SnapshotObject::Backup(backups::read(record)?),
         Some(Content::ServingNode(record)) => {
             let since = ClusterTime::from_millis(record.since_ms());
             SnapshotObject::ServingNode(wire::id(&record.node, "node")?, since)

@@ -75,6 +75,23 @@ pub(super) fn write_operation(operation: &VolumeOperation) -> stored::VolumeOper
             users: users.iter().map(write_user).collect(),
             empty: *empty,
         }),
+        VolumeOperation::Restore {
+            name,
+            node,
+            users,
+            number,
+        } => Kind::Restore(stored::RestoredCopy {
+            name: name.clone(),
+            node: node.to_bytes(),
+            users: users.iter().map(write_user).collect(),
+            number: *number,
+        }),
+        VolumeOperation::Restored { name, node, number } => Kind::Restored(stored::RestoredCopy {
+            name: name.clone(),
+            node: node.to_bytes(),
+            users: Vec::new(),
+            number: *number,
+        }),
     };
     stored::VolumeOperation { kind: Some(kind) }
 }
@@ -111,6 +128,18 @@ pub(super) fn read_operation(from: stored::VolumeOperation) -> Result<VolumeOper
                     .map(read_user)
                     .collect::<Result<_, _>>()?,
                 empty: it.empty,
+            },
+            Kind::Restore(copy) => VolumeOperation::Restore {
+                node: id(&copy.node, "restore.node")?,
+                name: copy.name,
+                users: (copy.users.into_iter().map(Some).map(read_user))
+                    .collect::<Result<_, _>>()?,
+                number: copy.number,
+            },
+            Kind::Restored(copy) => VolumeOperation::Restored {
+                node: id(&copy.node, "restored.node")?,
+                name: copy.name,
+                number: copy.number,
             },
         },
     )

@@ -71,6 +71,7 @@ impl Survivor {
             ..Entry::default()
         };
         let operations = enable.into_iter().chain(state.forget_announcements());
+        let operations = operations.chain(state.cancel_restores());
         Some(LogEntry::new(entry, operations.collect()))
     }
 }

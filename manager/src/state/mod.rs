@@ -10,6 +10,7 @@
 
 mod affected;
 mod apply;
+pub(crate) mod backups;
 mod change;
 mod changed;
 mod containers;
@@ -59,6 +60,7 @@ use skep_proto::token::StoredToken;
 #[doc(hidden)]
 pub use crate::compat::in_state::*;
 pub use affected::AffectedNodes;
+pub use backups::BackupChange;
 pub use change::{Answer, ApplyError, Change, Dropped, Entry, Outcome};
 pub use drills::DRILLS_KEPT;
 pub use endpoint::local_endpoint;
@@ -123,6 +125,7 @@ pub struct State {
     jobs: jobs::JobTables,
     routes: routes::RouteTables,
     webhooks: webhooks::Webhooks,
+    backups: backups::BackupTables,
     journal: events::Journal,
     index: Index,
 }
@@ -143,6 +146,8 @@ pub enum Operation {
     SetServing(NodeId, Option<ClusterTime>),
     /// The new record of a webhook, or its removal.
     Webhook(WebhookChange),
+    /// A change to the records of backups and restores.
+    Backup(BackupChange),
 }
 
 /// A log entry of any feature level. [`Entry`] is a released type that cannot grow.
@@ -184,6 +189,7 @@ impl State {
             Operation::Route(operation) => self.apply_route_operation(operation, entry),
             Operation::SetServing(node, since) => self.set_serving(*node, *since),
             Operation::Webhook(change) => self.change_webhook(change),
+            Operation::Backup(change) => self.change_backups(change),
         }
     }
 }
@@ -198,6 +204,7 @@ pub(crate) enum SnapshotObject {
     Route(RouteOperation),
     ServingNode(NodeId, ClusterTime),
     Webhook(WebhookChange),
+    Backup(BackupChange),
 }
 
 impl State {
@@ -211,6 +218,7 @@ impl State {
             .chain(failure_log_tokens.map(SnapshotObject::FailureLogToken))
             .chain(self.route_records().map(SnapshotObject::Route))
             .chain(self.webhook_records().map(SnapshotObject::Webhook))
+            .chain(self.backup_snapshot().map(SnapshotObject::Backup))
             .chain(
                 self.serving_nodes()
                     .map(|(node, since)| SnapshotObject::ServingNode(node, since)),
@@ -236,6 +244,7 @@ impl State {
                 }
                 SnapshotObject::Route(record) => state.load_route_record(record),
                 SnapshotObject::Webhook(record) => state.load_webhook(record),
+                SnapshotObject::Backup(record) => state.load_backup_record(record),
                 SnapshotObject::ServingNode(node, since) => {
                     state.serving.insert(node, since);
                 }

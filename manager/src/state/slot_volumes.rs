@@ -69,6 +69,10 @@ struct Subject<'a> {
 impl Subject<'_> {
     /// Expands the name of a mount as the worker does. Without a node, placeholders stand for it.
     fn expand(&self, mount: &Mount, node: Option<&Node>, task: TaskId) -> Option<String> {
+        name_in(&self.expand_mount(mount, node, task)?).cloned()
+    }
+
+    fn expand_mount(&self, mount: &Mount, node: Option<&Node>, task: TaskId) -> Option<Mount> {
         let text = |of: fn(&Node) -> &String| node.map_or("none", |it| of(it)).to_owned();
         let inputs = TemplateInputs {
             node: node.map_or(NodeId::new(0), |it| it.id),
@@ -93,7 +97,7 @@ impl Subject<'_> {
             surroundings: Some(Arc::new(inputs)),
         };
         let expanded = TemplateContext::of(&assigned)?.container(&assigned.spec.container);
-        name_in(expanded.ok()?.mounts.first()?).cloned()
+        expanded.ok()?.mounts.first().cloned()
     }
 
     /// Expands the usual names without the template engine, which would take most of the time of a placement.
@@ -172,6 +176,31 @@ pub(crate) fn of_slot(service: &Service, slot: Slot, node: &Node) -> Vec<SlotVol
         slot,
     };
     subject.movable(Some(node), TaskId::new(0))
+}
+
+/// Returns the name of the volume, or the path of the bind mount, that a mount would give the next task of a slot on a node.
+pub(crate) fn source_of(
+    service: &Service,
+    slot: Slot,
+    node: &Node,
+    mount: &Mount,
+) -> Option<String> {
+    let source = |mount: &Mount| match &mount.source {
+        MountSource::Bind { path, .. } => Some(path.clone()),
+        _ => name_in(mount).cloned(),
+    };
+    let written = source(mount)?;
+    if !written.contains("{{") {
+        return Some(written);
+    }
+
+    let subject = Subject {
+        service,
+        template: service.template,
+        spec: &service.spec.task,
+        slot,
+    };
+    source(&subject.expand_mount(mount, Some(node), TaskId::new(0))?)
 }
 
 /// Returns the volumes of a slot that managers keep a record of, each once. A name with a node or task template binds no slot.

@@ -6,11 +6,8 @@ pub(crate) mod calls;
 mod decide;
 mod prepare;
 
-use std::sync::Arc;
 use std::time::Duration;
 
-use skep_proto::cluster::Cluster;
-use skep_proto::ids::NodeId;
 use skep_proto::node::NodeState;
 use skep_proto::task::{Slot, Task, TaskState};
 use skep_proto::time::ClusterTime;
@@ -19,8 +16,10 @@ use skep_proto::volume_move::{MovePhase, VolumeMove};
 use crate::plan::attempt;
 use crate::plan::stop::Conditions;
 use crate::plan::volume_move::placement::{claims, lists, place};
-pub(crate) use crate::plan::volume_move::{all, find, holders, host, stop_delay};
-use crate::plan::volume_move::{live_users, uses, waiting};
+pub(crate) use crate::plan::volume_move::{
+    all, find, forget_old_copies, holders, host, stop_delay,
+};
+use crate::plan::volume_move::{edited, forget_left_on, live_users, uses, waiting};
 use crate::state::{Change, State, slot_volumes};
 pub(super) use decide::decide;
 pub use prepare::{MoveRequest, next_to_drain, start};
@@ -140,33 +139,6 @@ pub(crate) fn next(state: &State, record: &VolumeMove, conditions: Conditions<'_
         MovePhase::Done => Step::Retire,
         MovePhase::Failed => Step::CleanUp,
     }
-}
-
-fn edited(state: &State, edit: impl FnOnce(&mut Vec<VolumeMove>)) -> Option<Change> {
-    let mut cluster = Cluster::clone(state.cluster()?);
-    edit(&mut cluster.volume_moves);
-    Some(Change::PutCluster(Arc::new(cluster)))
-}
-
-/// Returns the change that makes the old copies of finished moves ordinary volumes again, if there are any.
-pub(crate) fn forget_old_copies(state: &State, node: NodeId, names: &[String]) -> Option<Change> {
-    all(state).iter().find(|record| {
-        record.phase == MovePhase::Done
-            && record.from == node
-            && names.iter().any(|name| record.has(name))
-    })?;
-    edited(state, |moves| {
-        forget_left_on(moves, node, |name| names.contains(name))
-    })
-}
-
-/// Drops volumes from the records of the moves that left them on a node, which has no old copy of them any more.
-fn forget_left_on(moves: &mut Vec<VolumeMove>, node: NodeId, is_gone: impl Fn(&String) -> bool) {
-    let left = |it: &&mut VolumeMove| it.phase == MovePhase::Done && it.from == node;
-    for old in moves.iter_mut().filter(left) {
-        old.volumes.retain(|name| !is_gone(name));
-    }
-    moves.retain(|it| !it.volumes.is_empty());
 }
 
 /// Returns the change that takes a move into `phase`, unless it has left the phase that `seen` has. No move stops tasks

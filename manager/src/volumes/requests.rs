@@ -47,8 +47,12 @@ pub fn requests(state: &State) -> BTreeMap<NodeId, VolumeRequest> {
         let node = state.node(*id);
         node.is_some_and(|it| it.status.state == NodeState::Up && reports_volumes(it))
     };
+    // A restore from a backup renames its copy itself, and what the node says until then is about the former one.
+    let is_due = |(node, name): &&(NodeId, String)| {
+        responds(node) && state.restore_into(*node, name).is_none()
+    };
     let mut found = BTreeMap::new();
-    for (node, name) in state.copies_to_set_aside().filter(|it| responds(&it.0)) {
+    for (node, name) in state.copies_to_set_aside().filter(is_due) {
         let copy = state.volume(name).and_then(|it| it.copies.get(node));
         if let Some(number) = copy.and_then(|it| it.set_aside) {
             let (name, new_name) = (name.clone(), aside_name(name, number));
@@ -60,7 +64,7 @@ pub fn requests(state: &State) -> BTreeMap<NodeId, VolumeRequest> {
         }
     }
     let mut names: BTreeMap<NodeId, BTreeSet<String>> = BTreeMap::new();
-    for (node, name) in state.unchecked_copies().filter(|it| responds(&it.0)) {
+    for (node, name) in state.unchecked_copies().filter(is_due) {
         names.entry(*node).or_default().insert(name.clone());
     }
     for node in state.nodes().filter(|node| responds(&node.id)) {

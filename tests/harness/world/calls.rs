@@ -33,7 +33,8 @@ impl World {
                 Call::FindImageVolumes(_) => Some(Ok(Output::ImageVolumes(false))),
                 Call::SyncProxy(node) => self.sync_proxy(number, leader, *node),
                 Call::Certificate(..) => self.issue_certificate(number),
-                Call::CopyImage(..)
+                Call::Backup { .. }
+                | Call::CopyImage(..)
                 | Call::SampleCpu
                 | Call::PlanRebalance
                 | Call::Notify(..)

@@ -14,6 +14,7 @@ mod held;
 mod launch;
 mod namespaces;
 mod paths;
+mod pause;
 mod process;
 mod records;
 mod run;
@@ -27,6 +28,7 @@ pub use ended::Ended;
 pub use error::RuntimeError;
 pub use held::Supervisor;
 pub use launch::PlanError;
+pub use pause::Pause;
 pub use process::{
     ExecPlan, Privileges, Process, ProcessControl, ProcessExit, Reader, Streams, TerminalSize,
     Writer,

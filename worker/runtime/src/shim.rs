@@ -13,7 +13,7 @@ use rustix::net::{
 };
 use rustix::process::{Pid, PidfdFlags, WaitId, WaitIdOptions};
 use skep_shim::plan::APPARMOR_VARIABLE;
-use skep_shim::protocol::{self, FrameError, Reply, Request};
+use skep_shim::protocol::{self, FrameError, LATER_REQUEST, LaterRequest, Reply, Request};
 use std::ffi::{CStr, CString};
 use std::fs::File;
 use std::io::{self, IoSlice, IoSliceMut, Read, Write};
@@ -275,7 +275,24 @@ impl Connection {
         request: &Request,
         descriptors: &[BorrowedFd<'_>],
     ) -> Result<(), ShimError> {
-        let frame = frame(request)?;
+        self.send_frame(frame(request)?, descriptors).await
+    }
+
+    /// Like [`Self::send_with`], for a request that earlier supervisors refuse.
+    pub(crate) async fn send_later(
+        &mut self,
+        request: &LaterRequest,
+        descriptors: &[BorrowedFd<'_>],
+    ) -> Result<(), ShimError> {
+        self.send_frame(frame(&(LATER_REQUEST, request))?, descriptors)
+            .await
+    }
+
+    async fn send_frame(
+        &mut self,
+        frame: Vec<u8>,
+        descriptors: &[BorrowedFd<'_>],
+    ) -> Result<(), ShimError> {
         let first = || {
             let mut space = [MaybeUninit::uninit(); DESCRIPTOR_SPACE];
             let mut control = SendAncillaryBuffer::new(&mut space);
@@ -324,7 +341,7 @@ impl Connection {
     }
 }
 
-fn frame(request: &Request) -> Result<Vec<u8>, ShimError> {
+fn frame(request: &impl serde::Serialize) -> Result<Vec<u8>, ShimError> {
     let mut frame = Vec::new();
     if protocol::encode(request, &mut frame) {
         return Ok(frame);

@@ -22,6 +22,7 @@ mod state_file;
 mod steps;
 mod streams;
 mod sweep;
+mod thaw;
 mod users;
 
 use skep_shim::protocol::{self, Reply, Request, StateRecord};

@@ -48,6 +48,23 @@ pub enum Request {
     Resize(u16, u16),
 }
 
+/// A request that [`Request`] has no variant for. Its frame holds [`LATER_REQUEST`] and then this value.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[non_exhaustive]
+pub enum LaterRequest {
+    /// Thaw the container at a deadline. Two descriptors are passed with the frame: the freezer's file, and a pipe. A byte
+    /// in the pipe cancels the request, and the pipe's closing brings the deadline forward.
+    Thaw {
+        /// What to write to the file.
+        value: Vec<u8>,
+        /// The time until the deadline, in milliseconds.
+        after_ms: u32,
+    },
+}
+
+/// The number of the variant after the last one of [`Request`], which every earlier supervisor refuses.
+pub const LATER_REQUEST: u32 = 13;
+
 /// An exec process. It gets the container's rlimits, capabilities and seccomp filter.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Exec {

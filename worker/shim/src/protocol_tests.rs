@@ -39,6 +39,13 @@ fn released_bytes_never_change() {
     assert_eq!(bytes(&Request::Signal(15)), [2, 0, 0, 0, 6, 30]);
     assert_eq!(bytes(&Request::Hold), [1, 0, 0, 0, 7]);
     assert_eq!(bytes(&Request::Lease(5)), [2, 0, 0, 0, 9, 5]);
+    let thaw = LaterRequest::Thaw {
+        value: vec![b'0'],
+        after_ms: 5,
+    };
+    let thaw = bytes(&(LATER_REQUEST, thaw));
+    assert_eq!(thaw, [5, 0, 0, 0, 13, 0, 1, b'0', 5]);
+    assert!(decode::<Request>(&thaw).is_err());
     assert_eq!(bytes(&Request::Held), [1, 0, 0, 0, 8]);
     assert_eq!(bytes(&Request::Attach), [1, 0, 0, 0, 10]);
     assert_eq!(bytes(&Request::CloseInput), [1, 0, 0, 0, 11]);

@@ -14,9 +14,11 @@ use crate::launch::Container;
 use crate::lease::Lease;
 use crate::log::Stream;
 use crate::report::{self, Report};
-use crate::send;
+use crate::{send, thaw};
 use clients::Clients;
-use skep_shim::protocol::{self, Exec, Failure, FrameError, Reply, Request, Stage};
+use skep_shim::protocol::{
+    self, Exec, Failure, FrameError, LATER_REQUEST, LaterRequest, Reply, Request, Stage,
+};
 use std::io;
 use std::os::fd::{AsFd, OwnedFd};
 use std::os::unix::net::UnixStream;
@@ -57,6 +59,8 @@ struct Supervisor {
     /// The daemon's descriptors that must outlive it.
     held: Vec<OwnedFd>,
     lease: Option<Lease>,
+    /// The pidfds of the processes that would thaw the container.
+    watchdogs: Vec<OwnedFd>,
     clients: Clients,
     chunk: Vec<u8>,
 }
@@ -89,6 +93,7 @@ pub fn serve(container: Container, mut first: UnixStream) -> ExitCode {
         killed: false,
         held: Vec::new(),
         lease: None,
+        watchdogs: Vec::new(),
         clients: Clients::default(),
         chunk: vec![0; CHUNK],
     };
@@ -162,6 +167,8 @@ impl Supervisor {
         watches.extend(self.execs.iter().flat_map(ExecProcess::watches));
         let clients = watches.len();
         watches.extend(self.clients.watches());
+        let watchdogs = watches.len();
+        watches.extend((self.watchdogs.iter()).map(|pidfd| wait::watch(pidfd.as_fd())));
         wait::poll(
             &mut watches,
             if container.log.is_compressing() {
@@ -170,7 +177,15 @@ impl Supervisor {
                 -1
             },
         )?;
-        self.clients.serve(&watches[clients..]);
+        self.clients.serve(&watches[clients..watchdogs]);
+        let mut exits = watches[watchdogs..].iter().map(|watch| watch.revents != 0);
+        self.watchdogs.retain(|pidfd| {
+            let has_exited = exits.next() == Some(true);
+            if has_exited {
+                let _ = wait::reap(pidfd.as_fd());
+            }
+            !has_exited
+        });
         let woken = |index: usize| watches.get(index).is_some_and(|watch| watch.revents != 0);
         let execs = (programs..clients).step_by(2);
         Ok(Ready {
@@ -270,10 +285,7 @@ impl Supervisor {
             let (reply, length) = match protocol::decode::<Request>(&unread) {
                 Ok(None) => break,
                 Ok(Some((request, length))) => (self.answer(index, &request), length),
-                Err(FrameError::Unknown { length }) => {
-                    let text = "this supervisor does not support the request";
-                    (Some(Reply::Refused(text.into())), length)
-                }
+                Err(FrameError::Unknown { length }) => (self.answer_later(index, &unread), length),
                 Err(FrameError::TooLong(_)) => return false,
             };
             unread.drain(..length.min(unread.len()));
@@ -321,6 +333,21 @@ impl Supervisor {
                 None
             }
         }
+    }
+
+    /// Handles a frame that holds no [`Request`].
+    fn answer_later(&mut self, index: usize, frame: &[u8]) -> Option<Reply> {
+        let passed = std::mem::take(&mut self.connections.get_mut(index)?.descriptors);
+        let request = protocol::decode::<(u32, LaterRequest)>(frame)
+            .ok()
+            .flatten();
+        Some(match (request.map(|(request, _)| request), &passed[..]) {
+            (Some((LATER_REQUEST, LaterRequest::Thaw { value, after_ms })), [freezer, pipe]) => {
+                let started = thaw::begin(freezer.as_fd(), pipe.as_fd(), &value, after_ms);
+                reply_to(started.map(|pidfd| self.watchdogs.push(pidfd)))
+            }
+            _ => Reply::Refused("this supervisor does not support the request".into()),
+        })
     }
 
     /// Starts an exec process for a connection; the reply is sent once it runs.

@@ -21,6 +21,7 @@ use tokio::task::JoinHandle;
 use tokio_util::sync::CancellationToken;
 
 use self::filler::{Filled, Filler};
+pub(crate) use self::pause::ThawGuard;
 pub use self::pause::{THAW_SUBCOMMAND, thaw_main};
 use crate::agent::Agent;
 use crate::agent::db::{Db, DbError, DrillRecord, UndoneRecord};

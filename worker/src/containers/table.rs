@@ -91,6 +91,11 @@ impl Containers {
             .collect()
     }
 
+    /// Like [`Self::all`], with those that users do not see.
+    pub(crate) fn all_with_hidden(&self) -> Vec<Container> {
+        self.lock().values().cloned().collect()
+    }
+
     /// Counts the containers by state.
     ///
     /// It reads cgroup files, so call it on a blocking thread.

@@ -10,6 +10,7 @@
 //! ROOT/NAME/uses.json     when each slot of a service last started on it
 //! ROOT/NAME/users/TASK    a file for each task that uses it
 //! ROOT/.disks/HASH.json   the disk that a host directory was on when a task last wrote to it
+//! ROOT/.backups/          staging copies, and restored copies that are not installed yet
 //! ```
 //!
 //! A user keeps the volume from being removed until its task is removed, and keeps it mounted until its task has stopped.
@@ -19,6 +20,7 @@
 //! never removes content that was not asked to be removed, save that of a nameless volume, which goes with its task.
 
 mod anonymous;
+mod backups;
 mod content;
 mod copies;
 mod damage;

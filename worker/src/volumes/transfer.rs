@@ -15,6 +15,7 @@ mod backup_tests;
 pub(crate) mod blocks;
 pub(crate) mod hashes;
 mod lease;
+pub(crate) mod mirror;
 mod old_copy;
 pub(crate) mod read;
 mod restore;
@@ -30,6 +31,7 @@ use skep_fs::walk::{Node, Visit, Visitor};
 
 use super::fill::MAX_DEPTH;
 pub use backup::BackupSummary;
+pub(crate) use backup::write_archive;
 
 /// Files are compared and sent in blocks of this size.
 const BLOCK: u64 = 256 << 10;

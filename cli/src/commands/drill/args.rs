@@ -76,6 +76,10 @@ pub(crate) enum DrillSubcommand {
     ///
     /// Exits with 1 if a loss costs the quorum, leaves a task without a place, or takes the only copy of a volume or an image.
     Capacity(CapacityArgs),
+    /// Restore a service's newest backup beside it, start one task on the copy, check it, and remove it all.
+    ///
+    /// The task has no network, no ports and no other writable mounts. The service keeps running.
+    Restore(crate::commands::backup::args::DrillArgs),
 }
 
 /// Arguments of `skep drill capacity`.

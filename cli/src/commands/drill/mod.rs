@@ -46,6 +46,7 @@ pub(crate) async fn execute(client: &Client, command: DrillSubcommand) -> anyhow
         }
         DrillSubcommand::Pause(args) => return absence(client, DrillKind::Task, args).await,
         DrillSubcommand::Capacity(args) => return capacity::run(client, args).await,
+        DrillSubcommand::Restore(args) => return super::backup::restore::drill(client, args).await,
     };
     measure_drill(client, kind, target, (lasts, fill), measure).await
 }

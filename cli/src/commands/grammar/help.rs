@@ -11,7 +11,7 @@ const GROUPS: [(&str, &str); 6] = [
     ("Common commands", "status service stack node swarm"),
     (
         "Services",
-        "rollout task job route secret config network volume",
+        "rollout task job route secret config network volume backup",
     ),
     ("Monitoring", "dashboard events notify drill"),
     ("Images", "build image builder login logout"),

@@ -1,7 +1,7 @@
 use super::*;
 
 /// For each command, one of these is enough to make a valid line.
-const ARGUMENTS: [&str; 15] = [
+const ARGUMENTS: [&str; 16] = [
     "",
     "a",
     "a a",
@@ -14,6 +14,7 @@ const ARGUMENTS: [&str; 15] = [
     "--token a a",
     "a --to a",
     "a --empty",
+    "--repository a --password-file a",
     "a -- a",
     "a --host tcp://a --token a",
     "127.0.0.1:1 127.0.0.1:1",

@@ -17,9 +17,19 @@ pub use crate::compat::grammar::StackCommand;
 pub(crate) enum StackSubcommand {
     /// Create or update a stack and wait until it runs.
     #[command(alias = "up")]
-    Deploy(DeployArgs),
+    Deploy {
+        #[command(flatten)]
+        args: DeployArgs,
+        #[command(flatten)]
+        backups: BackupArgs,
+    },
     /// Show what a deploy would change; exits with 2 if there are changes.
-    Diff(DiffArgs),
+    Diff {
+        #[command(flatten)]
+        args: DiffArgs,
+        #[command(flatten)]
+        backups: BackupArgs,
+    },
     /// List stacks.
     #[command(alias = "list")]
     Ls(ListArgs),
@@ -46,6 +56,17 @@ pub(crate) enum StackSubcommand {
         #[arg(long, conflicts_with_all = ["env_files", "profiles"])]
         skip_interpolation: bool,
     },
+}
+
+/// Flags in place of the keys of the top-level `x-skep`.
+#[derive(Args, Debug, Default)]
+pub(crate) struct BackupArgs {
+    /// Back up each service with data at these times, unless it has a schedule of its own. Give it at each deploy.
+    #[arg(long, value_name = "CRON")]
+    pub(crate) backup: Option<String>,
+    /// Which backups of those services to keep, such as last=3,daily=7.
+    #[arg(long, value_name = "RULES")]
+    pub(crate) backup_keep: Option<String>,
 }
 
 /// Selects the Compose files of a stack.

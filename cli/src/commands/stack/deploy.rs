@@ -6,10 +6,11 @@ use skep_deploy::rollout::RolloutResult;
 use skep_deploy::stack::apply::{
     self, DeployOptions, ImageOptions, ResolveImage, Session, result_of_failure,
 };
-use skep_deploy::stack::{DesiredStack, Plan};
+use skep_deploy::stack::{DesiredStack, Plan, Project};
+use skep_proto::option::{BACKUP, BACKUP_KEEP};
 use skep_proto::spec::ServiceSpec;
 
-use super::args::{DeployArgs, DiffArgs, FileArgs, OriginArgs, ResolveArg, RmArgs};
+use super::args::{BackupArgs, DeployArgs, DiffArgs, OriginArgs, ResolveArg, RmArgs};
 use super::display::DeployProgress;
 use super::{build, files};
 use crate::commands::client::{Client, is_unreachable};
@@ -28,21 +29,32 @@ const WOULD_CHANGE: u8 = 2;
 ///
 /// # Errors
 /// Fails if the output cannot be written.
-pub async fn run(to: &TargetOptions, args: DeployArgs) -> anyhow::Result<ExitCode> {
+pub async fn run(
+    to: &TargetOptions,
+    args: DeployArgs,
+    backups: &BackupArgs,
+) -> anyhow::Result<ExitCode> {
     if args.plan {
         let diff_args = DiffArgs {
             stack: args.stack,
             files: args.files,
             prune: args.prune,
         };
-        return show_plan(to, diff_args, Some(image_options(&args.origin)), args.build).await;
+        return show_plan(
+            to,
+            diff_args,
+            backups,
+            Some(image_options(&args.origin)),
+            args.build,
+        )
+        .await;
     }
     let deadline = deadline::after(args.timeout);
     let loading = async {
         if args.build {
-            load_and_build(to, &args).await
+            load_and_build(to, &args, backups).await
         } else {
-            load(to, &args.stack, &args.files).await
+            load(to, &args, backups).await
         }
     };
     let loaded = deadline::limit(deadline, loading).await;
@@ -76,22 +88,24 @@ pub async fn run(to: &TargetOptions, args: DeployArgs) -> anyhow::Result<ExitCod
     Ok(ExitCode::from(end.code()))
 }
 
-/// Prints what would change; with `images`, also the image tags that now resolve to another digest.
+/// Prints what would change.
 ///
 /// # Errors
 /// Fails if the output cannot be written.
 pub async fn diff(
     to: &TargetOptions,
     args: DiffArgs,
-    images: Option<ImageOptions<'_>>,
+    backups: &BackupArgs,
 ) -> anyhow::Result<ExitCode> {
-    show_plan(to, args, images, false).await
+    show_plan(to, args, backups, None, false).await
 }
 
-/// A service without `image` can only be built. With `builds`, every service with a `build` section is.
+/// With `images`, also prints the image tags that now resolve to another digest. A service without `image` can only be
+/// built. With `builds`, every service with a `build` section is.
 async fn show_plan(
     to: &TargetOptions,
     args: DiffArgs,
+    backups: &BackupArgs,
     images: Option<ImageOptions<'_>>,
     builds: bool,
 ) -> anyhow::Result<ExitCode> {
@@ -102,7 +116,7 @@ async fn show_plan(
     };
     let differing = async {
         let preview = files::preview(&args.files, &args.stack)?;
-        let mut wanted = files::wanted(&args.stack, &preview.project)?;
+        let mut wanted = desired(&args.stack, preview.project, backups)?;
         let built = preview
             .built
             .iter()
@@ -173,13 +187,30 @@ fn image_options(args: &OriginArgs) -> ImageOptions<'static> {
     }
 }
 
+/// Converts a project, with the flags in place of its own keys.
+fn desired(
+    stack: &str,
+    mut project: Project,
+    backups: &BackupArgs,
+) -> anyhow::Result<DesiredStack> {
+    for (option, value) in [
+        (BACKUP, &backups.backup),
+        (BACKUP_KEEP, &backups.backup_keep),
+    ] {
+        if let Some(value) = value {
+            project.set_option(&option, value);
+        }
+    }
+    files::wanted(stack, &project)
+}
+
 /// Reads the files, then connects: an invalid stack is rejected without a cluster.
 async fn load(
     to: &TargetOptions,
-    stack: &str,
-    files: &FileArgs,
+    args: &DeployArgs,
+    backups: &BackupArgs,
 ) -> anyhow::Result<(Client, DesiredStack)> {
-    let wanted = files::wanted(stack, &files::read(files)?)?;
+    let wanted = desired(&args.stack, files::read(&args.files)?, backups)?;
     Ok((connect(to).await?, wanted))
 }
 
@@ -187,9 +218,10 @@ async fn load(
 async fn load_and_build(
     to: &TargetOptions,
     args: &DeployArgs,
+    backups: &BackupArgs,
 ) -> anyhow::Result<(Client, DesiredStack)> {
     let (project, builds) = files::read_for(&args.files, Some(&args.stack))?;
-    let mut wanted = files::wanted(&args.stack, &project)?;
+    let mut wanted = desired(&args.stack, project, backups)?;
     let client = connect(to).await?;
     let built = build::all(&client, builds, &mut wanted, args.quiet).await;
     built.map_err(|error| RolloutResult::Refused(format!("{error:#}")))?;

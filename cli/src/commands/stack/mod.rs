@@ -30,8 +30,8 @@ pub(crate) async fn execute(
     command: StackSubcommand,
 ) -> anyhow::Result<ExitCode> {
     match command {
-        StackSubcommand::Deploy(args) => deploy::run(options, args).await,
-        StackSubcommand::Diff(args) => deploy::diff(options, args, None).await,
+        StackSubcommand::Deploy { args, backups } => deploy::run(options, args, &backups).await,
+        StackSubcommand::Diff { args, backups } => deploy::diff(options, args, &backups).await,
         StackSubcommand::Ls(args) => ls(&Client::connect(options).await?, args).await,
         StackSubcommand::Ps { args, naming } => {
             ps(&Client::connect(options).await?, args, naming.into()).await

@@ -14,6 +14,7 @@ use skep_proto::wire::{self, v1};
 
 use super::addresses::Addresses;
 use super::args::{BackupArgs, RestoreArgs};
+use super::listen_args::AddressArgs;
 use crate::commands::client::{Client, rpc_error};
 use crate::output;
 
@@ -126,16 +127,39 @@ impl Drop for PartialFile {
 /// Verifies a backup and sends it to the daemon.
 pub async fn restore(client: &Client, args: &RestoreArgs) -> anyhow::Result<ExitCode> {
     let addresses = Addresses::read(client, &args.door)?;
+    let backup = read(&args.file)?;
+    let file =
+        File::open(&args.file).with_context(|| format!("cannot open {}", args.file.display()))?;
+    send(client, &addresses, backup, file).await
+}
+
+/// Like [`restore`], for a backup in memory.
+pub(in crate::commands) async fn restore_bytes(
+    client: &Client,
+    addresses: &AddressArgs,
+    bytes: Vec<u8>,
+) -> anyhow::Result<ExitCode> {
+    let addresses = Addresses::read(client, addresses)?;
+    let backup = Backup::read(&mut bytes.as_slice()).context("cannot verify the backup")?;
+    send(client, &addresses, backup, std::io::Cursor::new(bytes)).await
+}
+
+async fn send(
+    client: &Client,
+    addresses: &Addresses,
+    backup: Backup,
+    file: impl Read + Send + 'static,
+) -> anyhow::Result<ExitCode> {
     let (advertise, listen) = (addresses.advertise, addresses.listen);
-    let (ports, port) = (read(&args.file)?.control_ports(), listen.port());
+    let (ports, port) = (backup.control_ports(), listen.port());
+    let tokens = tokens_warning(&backup);
+    drop(backup);
     if let Some(former) = ports.first().filter(|_| !ports.contains(&port)) {
         output::notice(&format!(
             "Warning: this manager will listen on port {port}, but the cluster's nodes look for it on port {former}; \
              they reconnect by themselves only after a restore with --control-port {former}"
         ));
     }
-    let file =
-        File::open(&args.file).with_context(|| format!("cannot open {}", args.file.display()))?;
     let first = v1::RestoreChunk {
         bytes: Vec::new(),
         advertise: advertise.map(v1::Address::from),
@@ -148,12 +172,32 @@ pub async fn restore(client: &Client, args: &RestoreArgs) -> anyhow::Result<Exit
         .restore(tokio_stream::iter(chunks))
         .await;
     let response = response.map_err(|status| rpc_error(&status))?;
+    output::notice(&tokens);
     addresses.finish(client).await?;
     report_recovered(&response.into_inner())
 }
 
+/// A backup knows nothing of the tokens that were removed or rotated after it.
+fn tokens_warning(backup: &Backup) -> String {
+    let tokens = backup
+        .tokens()
+        .map(|token| format!("{} ({})", token.spec.name, token.spec.role.word()));
+    let mut text = "Warning: the join tokens of the backup are valid again. If they were rotated since, do so again: skep \
+                    swarm join-token --rotate worker|manager"
+        .to_owned();
+    let tokens = Vec::from_iter(tokens);
+    if !tokens.is_empty() {
+        text += &format!(
+            "\nWarning: these access tokens are valid again, even if they were revoked since: {}. Revoke one with: skep \
+             token rm NAME",
+            tokens.join(", ")
+        );
+    }
+    text
+}
+
 /// Returns the file in chunks. A read error ends them early, and the daemon rejects the truncated backup.
-fn chunks(mut file: File) -> impl Iterator<Item = v1::RestoreChunk> {
+fn chunks(mut file: impl Read) -> impl Iterator<Item = v1::RestoreChunk> {
     std::iter::from_fn(move || {
         let mut bytes = vec![0; CHUNK];
         let read = file.read(&mut bytes).ok().filter(|read| *read > 0)?;

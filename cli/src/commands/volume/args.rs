@@ -3,6 +3,7 @@
 use std::path::PathBuf;
 
 use clap::{Args, Subcommand};
+use skep_proto::option::BackupOptions;
 
 use crate::args::objects::{InspectArgs, ListArgs};
 pub use crate::compat::grammar::VolumeCommand;
@@ -42,7 +43,7 @@ pub(crate) enum VolumeSubcommand {
     Move(MoveArgs),
     /// Write the content of a volume of this node to a tar archive.
     ///
-    /// Tasks keep running, and the archive is no snapshot: stop the tasks that write to the volume first.
+    /// Tasks keep running. Without --consistent, the archive is no snapshot.
     #[command(after_help = "Example:\n  skep volume backup shop_rows -o rows.tar")]
     Backup {
         #[command(flatten)]
@@ -50,6 +51,12 @@ pub(crate) enum VolumeSubcommand {
         /// Save this node's copy even if another node has newer data.
         #[arg(long)]
         allow_outdated: bool,
+        /// Freeze the containers that write to it for a moment, and save it as it was at that instant.
+        #[arg(long)]
+        consistent: bool,
+        /// Fail rather than freeze them for longer than this [default: 2s].
+        #[arg(long, value_name = "DURATION", requires = "consistent", value_parser = BackupOptions::parse_max_pause)]
+        max_pause: Option<std::time::Duration>,
     },
     /// Fill a new or empty volume of this node from a tar archive.
     #[command(after_help = "Example:\n  skep volume restore shop_rows rows.tar")]

@@ -2,9 +2,13 @@
 
 use std::io::IsTerminal;
 use std::process::ExitCode;
+use std::time::Duration;
 
 use anyhow::{Context, bail};
-use skep_proto::wire::v1;
+use skep_proto::message;
+use skep_proto::option::BackupOptions;
+use skep_proto::unit::duration_text;
+use skep_proto::wire::{v1, v2};
 use tokio_stream::StreamExt;
 
 use super::args::{BackupArgs, RestoreArgs};
@@ -12,10 +16,14 @@ use crate::commands::archive::{Input, Output, file_path};
 use crate::commands::client::{Client, rpc_error};
 use crate::output;
 
-/// Backs a volume up, unless another node has its current data: a nightly job would save old data unnoticed.
-pub(super) async fn back_up(client: &Client, args: BackupArgs) -> anyhow::Result<ExitCode> {
-    let name = &args.name;
-    let message = v1::GetVolumeRequest { name: name.clone() };
+/// An archive holds files that only their owners may read.
+const MODE: u32 = 0o600;
+
+/// Fails if another node has a volume's current data: a nightly job would save old data unnoticed.
+pub(super) async fn require_current(client: &Client, name: &str) -> anyhow::Result<()> {
+    let message = v1::GetVolumeRequest {
+        name: name.to_owned(),
+    };
     let volume = client.volumes.clone().get_volume(message).await;
     let status = volume
         .map_err(|status| rpc_error(&status))?
@@ -27,15 +35,45 @@ pub(super) async fn back_up(client: &Client, args: BackupArgs) -> anyhow::Result
              save this one with --allow-outdated"
         );
     }
-    back_up_any_copy(client, args).await
+    Ok(())
 }
 
-pub(super) async fn back_up_any_copy(
+/// Saves a volume as it was at one instant.
+pub(super) async fn capture(
     client: &Client,
     args: BackupArgs,
+    max_pause: Option<Duration>,
 ) -> anyhow::Result<ExitCode> {
-    // The archive holds files that only their owners may read.
-    let mut archive = Output::create(args.output.as_deref(), 0o600)?;
+    let mut archive = Output::create(args.output.as_deref(), MODE)?;
+    let max_pause = max_pause.unwrap_or(BackupOptions::DEFAULT_MAX_PAUSE);
+    let message = message!(v2::CaptureVolumeRequest {
+        name: args.name,
+        max_pause_ms: u64::try_from(max_pause.as_millis()).unwrap_or(u64::MAX),
+    });
+    let response = client.local_backups().capture_volume(message).await;
+    let mut chunks = response.map_err(|status| rpc_error(&status))?.into_inner();
+    let pause_ms = loop {
+        let chunk = chunks
+            .message()
+            .await
+            .map_err(|status| rpc_error(&status))?;
+        let chunk = chunk.context("the daemon ended the backup before it finished")?;
+        archive.write(&chunk.bytes)?;
+        if let Some(pause_ms) = chunk.pause_ms {
+            break pause_ms;
+        }
+    };
+
+    archive.finish()?;
+    output::notice(&format!(
+        "Its writers were paused for {}.",
+        duration_text(Duration::from_millis(pause_ms))
+    ));
+    Ok(ExitCode::SUCCESS)
+}
+
+pub(super) async fn back_up(client: &Client, args: BackupArgs) -> anyhow::Result<ExitCode> {
+    let mut archive = Output::create(args.output.as_deref(), MODE)?;
     let name = args.name;
     let message = v1::BackUpVolumeRequest { name: name.clone() };
     let response = client.volumes.clone().back_up_volume(message).await;
@@ -54,7 +92,7 @@ pub(super) async fn back_up_any_copy(
     archive.finish()?;
     if !summary.users.is_empty() {
         output::notice(&format!(
-            "Warning: volume {name} is in use by {}, so the backup may be inconsistent",
+            "Warning: volume {name} is in use by {}, so the backup may be inconsistent; use --consistent",
             summary.users.join(", ")
         ));
     }

@@ -10,7 +10,7 @@ use skep_proto::limits::{INCLUDE_DEPTH, STACK_READS};
 use super::budget::Budget;
 use super::canonical::{self, PathBase};
 use super::interpolate::{Findings, interpolate};
-use super::tree::{Map, Node, Value};
+use super::tree::{Entry, Map, Node, Value};
 use super::variables::EnvFile;
 use super::{extend, keys, merge, parse, project, uninterpolated};
 use crate::stack::location::{ComposeError, SourceLocation};
@@ -53,6 +53,26 @@ pub struct Project {
     pub(in crate::stack) variables: Variables,
     /// Warnings for the user.
     pub warnings: Vec<String>,
+}
+
+impl Project {
+    /// Sets a key of the top-level `x-skep`, for a flag that stands for it.
+    pub fn set_option(&mut self, option: &skep_proto::option::ServiceOption, value: &str) {
+        let at = SourceLocation::whole(&format!("--{}", option.flag));
+        let Value::Map(root) = &mut self.root.value else {
+            return;
+        };
+        let mut keys = root
+            .get("x-skep")
+            .and_then(|entry| entry.node.as_map())
+            .cloned()
+            .unwrap_or_default();
+        keys.insert(option.key.to_owned(), Entry::new(Node::text(&at, value)));
+        root.insert(
+            "x-skep".to_owned(),
+            Entry::new(Node::new(&at, Value::Map(keys))),
+        );
+    }
 }
 
 /// Variables by name. Their values may be secrets and are never shown.

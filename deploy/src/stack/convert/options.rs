@@ -3,7 +3,9 @@
 use std::collections::BTreeMap;
 
 use skep_proto::file::FileKind;
-use skep_proto::option::{self, AFFINITY, AffinityRule, SEPARATOR, ServiceOption, secret_env};
+use skep_proto::option::{
+    self, AFFINITY, AffinityRule, BackupOptions, SEPARATOR, ServiceOption, secret_env,
+};
 use skep_proto::route::Route;
 use skep_proto::spec::ServiceSpec;
 
@@ -43,6 +45,36 @@ pub(super) fn apply(
             option
                 .check_in(spec)
                 .map_err(|reason| fields.wrong_at(option.key, reason))?;
+        }
+    }
+    Ok(())
+}
+
+/// Gives a service with data those backup options of the stack that its `own` keys and its labels do not set.
+pub(super) fn inherit(
+    stack: &Fields<'_>,
+    own: Option<&Node>,
+    spec: &mut ServiceSpec,
+) -> Result<(), ComposeError> {
+    let has_data = BackupOptions::of(spec).included().next().is_some();
+    for option in &option::STACK_OPTIONS {
+        let value = stack.read(option.key, |text| match text.trim() {
+            text if text.eq_ignore_ascii_case(option::AUTO) => Ok(None),
+            text => option.check(text).map(|()| Some(text.to_owned())),
+        })?;
+        let is_set = own.is_some_and(|own| own.get(option.key).is_some())
+            || spec.labels.contains_key(option.label);
+        let Some(value) = value.flatten().filter(|_| !is_set) else {
+            continue;
+        };
+
+        if has_data {
+            spec.labels.insert(option.label.to_owned(), value);
+        } else if option.label == option::BACKUP.label
+            && let Some(warning) = BackupOptions::of(spec).left_out()
+        {
+            // The manager warns only of the services that have a schedule.
+            stack.warn(option.key, warning);
         }
     }
     Ok(())

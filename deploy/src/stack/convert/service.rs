@@ -46,6 +46,9 @@ pub fn all(root: &Fields<'_>, names: &Names<'_>) -> Result<Vec<DesiredService>, 
             super::options::apply(&extension, &mut service.spec, &names.secrets, full_name)?;
             super::options::secret_variables(&extension, &mut service)?;
         }
+        if let Some(extension) = root.below("x-skep")? {
+            super::options::inherit(&extension, fields.get("x-skep"), &mut service.spec)?;
+        }
         if jobs.contains(key) {
             convert_to_job(&mut service.spec);
         }

@@ -328,7 +328,16 @@ impl Subject<'_> {
             format!("to use the {kind} on {host}: {command} --node {node}")
         });
         let empty = format!("to start with an empty volume: {command} --empty");
-        spares.chain([empty]).collect()
+        let restore = self.state.backup_settings().map(|_| {
+            let is_alone = self.service.spec.mode.replicas() == Some(1);
+            let subject = if is_alone {
+                self.user.service.to_string()
+            } else {
+                self.user.to_string()
+            };
+            format!("to restore a backup: skep backup restore {subject} --node NODE")
+        });
+        spares.chain(restore).chain([empty]).collect()
     }
 
     /// Returns the newest copy that no user has, other than the one on `except`. If the records do not tell which that is,

@@ -26,6 +26,8 @@ const INSIDE: &[&str] = &[
     "/skep.v1.Volumes/",
     "/skep.v2.ContainerCounters/",
     "/skep.v2.IncomingVolumes/",
+    "/skep.v2.LocalBackups/",
+    "/skep.v2.NodeBackups/",
     "/skep.v2.NodeImages/",
     "/skep.v2.NodeProxy/",
     "/skep.v2.NodeVolumes/",

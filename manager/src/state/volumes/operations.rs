@@ -51,6 +51,26 @@ pub enum VolumeOperation {
         /// They get a new volume there.
         empty: bool,
     },
+    /// A backup is about to replace a copy. That copy becomes current, its tasks stop, and none starts until [`Self::Restored`].
+    Restore {
+        /// The volume.
+        name: String,
+        /// The node.
+        node: NodeId,
+        /// Those for which it becomes current.
+        users: Vec<VolumeUser>,
+        /// The number of the restore.
+        number: u64,
+    },
+    /// A node has put a restored copy in place.
+    Restored {
+        /// The volume.
+        name: String,
+        /// The node.
+        node: NodeId,
+        /// The number of the restore.
+        number: u64,
+    },
 }
 
 /// What a node says about one copy.
@@ -88,21 +108,7 @@ impl State {
     ) -> Result<(), ApplyError> {
         match operation {
             VolumeOperation::Enable(_) if self.records_volumes() => {}
-            VolumeOperation::Enable(on_loss) => {
-                self.load_volume_settings(VolumeSettings {
-                    on_loss: *on_loss,
-                    ..VolumeSettings::default()
-                });
-                if self.supports(ClusterFeature::VolumeWriters) {
-                    self.note_start_first_services();
-                }
-                self.adopt_copies();
-                self.adopt_tasks();
-                // The cluster may just have been restored from a backup that has no records.
-                if self.cluster().is_some_and(|it| it.incarnation > 1) {
-                    self.begin_restore(true);
-                }
-            }
+            VolumeOperation::Enable(on_loss) => self.start_volume_records(*on_loss),
             _ if !self.records_volumes() => {
                 let object = "the record of volumes".to_owned();
                 return Err(ApplyError::Missing { object });
@@ -144,8 +150,40 @@ impl State {
                 self.check_choice(name, *node, users, *empty)?;
                 self.edit_volume(name, |edit| edit.choose(*node, users, *empty));
             }
+            VolumeOperation::Restore {
+                name,
+                node,
+                users,
+                number,
+            } => {
+                let object = format!("node {node}");
+                self.node(*node).ok_or(ApplyError::Missing { object })?;
+                self.edit_volume(name, |edit| edit.hold_for_backup(*node, users, *number));
+            }
+            VolumeOperation::Restored { name, node, number } => {
+                self.edit_volume(name, |edit| edit.release_from_backup(*node, *number));
+            }
         }
         Ok(())
+    }
+
+    fn start_volume_records(&mut self, on_loss: Option<VolumeLoss>) {
+        self.load_volume_settings(VolumeSettings {
+            on_loss,
+            ..VolumeSettings::default()
+        });
+        if self.supports(ClusterFeature::VolumeWriters) {
+            self.note_start_first_services();
+        }
+        self.adopt_copies();
+        self.adopt_tasks();
+        // The cluster may just have been restored from a backup that has no records.
+        if self
+            .cluster()
+            .is_some_and(|cluster| cluster.incarnation > 1)
+        {
+            self.begin_restore(true);
+        }
     }
 
     fn report_copies(&mut self, node: NodeId, asked: ClusterTime, reports: &[CopyReport]) {
@@ -237,6 +275,31 @@ impl VolumeEdit<'_> {
                 &[("name.new", aside_name(self.name, number))],
             );
         }
+    }
+
+    fn hold_for_backup(&mut self, node: NodeId, users: &[VolumeUser], number: u64) {
+        // Each task of a global service has its own copy, so no other becomes outdated.
+        if !users.is_empty() {
+            self.choose(node, users, false);
+        }
+        let copy = self.volume.copies.entry(node).or_default();
+        (copy.set_aside, copy.outdated, copy.closed) = (Some(number), false, false);
+        self.stop
+            .extend(self.volume.mounts_on(node).map(|(_, task)| *task));
+    }
+
+    fn release_from_backup(&mut self, node: NodeId, number: u64) {
+        let copy = self.volume.copies.get_mut(&node);
+        let Some(copy) = copy.filter(|copy| copy.set_aside == Some(number)) else {
+            return;
+        };
+        // All that is known of it was about the former copy, and its node is asked again.
+        *copy = VolumeCopy {
+            presence: copy.presence,
+            outdated: copy.outdated && !copy.closed,
+            ..VolumeCopy::default()
+        };
+        self.event(node, "restored", &[]);
     }
 
     pub(super) fn choose(&mut self, node: NodeId, users: &[VolumeUser], empty: bool) {

@@ -360,6 +360,26 @@ impl Group {
         )
     }
 
+    /// Returns the file that thaws its processes, and what to write to it.
+    pub(crate) fn thaw_file(&self) -> Option<(PathBuf, &'static str)> {
+        match self.legacy("freezer") {
+            Some(freezer) => Some((freezer.join("freezer.state"), "THAWED")),
+            None => Some((self.unified.as_ref()?.join("cgroup.freeze"), "0")),
+        }
+    }
+
+    /// True once the last of its processes has stopped running.
+    #[must_use]
+    pub fn is_fully_frozen(&self) -> bool {
+        let (file, line) = match (self.legacy("freezer"), &self.unified) {
+            (Some(freezer), _) => (freezer.join("freezer.state"), "FROZEN"),
+            (None, Some(unified)) => (unified.join("cgroup.events"), "frozen 1"),
+            (None, None) => return false,
+        };
+        let text = std::fs::read_to_string(file).unwrap_or_default();
+        self.is_frozen() && text.lines().any(|found| found == line)
+    }
+
     /// True if its processes are frozen, or about to be.
     #[must_use]
     pub fn is_frozen(&self) -> bool {

@@ -40,6 +40,8 @@ pub struct Container {
     pub(super) place: Arc<ContainerPaths>,
     pid: Option<i32>,
     ended: watch::Receiver<Option<Ended>>,
+    /// Counts the starts and the ends of short pauses, so it is odd during one.
+    pub(super) pauses: watch::Sender<u64>,
 }
 
 /// The background task that waits for a container to exit.
@@ -71,6 +73,7 @@ impl Container {
             place,
             pid: Some(pid),
             ended,
+            pauses: watch::Sender::new(0),
         }
     }
 
@@ -82,6 +85,7 @@ impl Container {
             place,
             pid: None,
             ended,
+            pauses: watch::Sender::new(0),
         }
     }
 

@@ -34,6 +34,7 @@ impl Container {
     /// [`RuntimeError::Exec`] if the container is not running or is paused, or the plan is invalid;
     /// [`RuntimeError::Start`] if the program cannot be run, with Docker's exit code.
     pub async fn exec(&self, plan: &ExecPlan) -> Result<Process, RuntimeError> {
+        self.after_pause().await;
         let request = self.request(plan).await?;
         let begun = async {
             let mut connection = Connection::open(&self.place.socket()).await?;

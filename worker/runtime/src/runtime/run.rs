@@ -18,11 +18,26 @@ pub struct RunOutcome {
 
 impl Container {
     /// Runs an exec process to completion and keeps the last `keep` bytes of its output. A process that takes longer
-    /// than `within` is killed with its descendants.
+    /// than `within` is killed with its descendants. One that fails during a [`super::Pause`] is run once more.
     ///
     /// # Errors
     /// As [`Self::exec`].
     pub async fn run(
+        &self,
+        plan: &ExecPlan,
+        within: Duration,
+        keep: usize,
+    ) -> Result<RunOutcome, RuntimeError> {
+        let before = self.after_pause().await;
+        let outcome = self.run_once(plan, within, keep).await;
+        let has_succeeded = matches!(outcome, Ok(RunOutcome { code: Some(0), .. }));
+        if has_succeeded || self.after_pause().await == before {
+            return outcome;
+        }
+        self.run_once(plan, within, keep).await
+    }
+
+    async fn run_once(
         &self,
         plan: &ExecPlan,
         within: Duration,

@@ -48,8 +48,7 @@ fn list_in(data_root: &Path) -> PathBuf {
 fn freeze(list: &Path, groups: &[Group], duration: Duration) -> io::Result<()> {
     // A container that a user has paused stays so.
     let groups = Vec::from_iter(groups.iter().filter(|group| !group.is_frozen()));
-    skep_fs::atomic::replace(list, &serde_json::to_vec(&groups)?, 0o600)?;
-    let _guard = Guard::start(list, duration)?;
+    let _guard = ThawGuard::of(list, &groups, duration)?;
 
     for group in groups {
         // The cgroup of a container that has just exited is gone.
@@ -119,10 +118,12 @@ fn thaw(list: &Path) {
 }
 
 /// The guard process. Dropping this closes its input, so that it thaws the containers and exits.
-struct Guard(Child);
+pub(crate) struct ThawGuard(Child);
 
-impl Guard {
-    fn start(list: &Path, duration: Duration) -> io::Result<Self> {
+impl ThawGuard {
+    /// Writes `groups` to the file `list`, and starts the process that thaws them after `duration`.
+    pub(crate) fn of(list: &Path, groups: &[&Group], duration: Duration) -> io::Result<Self> {
+        skep_fs::atomic::replace(list, &serde_json::to_vec(groups)?, 0o600)?;
         let child = Command::new("/proc/self/exe")
             .arg0("skep")
             .arg(THAW_SUBCOMMAND)
@@ -139,7 +140,7 @@ impl Guard {
     }
 }
 
-impl Drop for Guard {
+impl Drop for ThawGuard {
     fn drop(&mut self) {
         // This closes the input first. The daemon thaws the containers too, so the result does not matter.
         let _ = self.0.wait();

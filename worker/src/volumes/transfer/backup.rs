@@ -73,6 +73,15 @@ impl Volumes {
     }
 }
 
+/// Writes a directory that nothing changes as the archive of a volume.
+pub(crate) fn write_archive(directory: &Path, out: &mut dyn Write) -> io::Result<()> {
+    let mut archive = Writer::new(out, Format::Gnu);
+    super::visit(Node::directory(directory)?, &mut |node, visit| {
+        append(&mut archive, node, visit).map(drop)
+    })?;
+    archive.finish()
+}
+
 /// Adds a node as `tar -C VOLUME .` names it. Returns whether it is a file that changed while it was read.
 fn append(archive: &mut Writer<'_>, node: &Node, visit: Visit<'_>) -> io::Result<bool> {
     let Some(mut entry) = Entry::of(node, visit, Path::new("."))? else {

@@ -14,8 +14,24 @@ pub const FILE: MapSchema = MapSchema {
         ("volumes", Named(&VOLUME)),
         ("secrets", Named(&SECRET_OR_CONFIG)),
         ("configs", Named(&SECRET_OR_CONFIG)),
+        ("x-skep", Map(&STACK_EXTENSION)),
     ],
     ignored: &["models"],
+};
+
+/// The options that apply to all services with data.
+const STACK_EXTENSION: MapSchema = MapSchema {
+    applies: &{
+        use skep_proto::option::STACK_OPTIONS;
+        let mut keys = [const { ("", Value) }; STACK_OPTIONS.len()];
+        let mut at = 0;
+        while at < keys.len() {
+            keys[at].0 = STACK_OPTIONS[at].key;
+            at += 1;
+        }
+        keys
+    },
+    ignored: &[],
 };
 
 const INCLUDE: MapSchema = MapSchema {

@@ -1,0 +1,286 @@
+//! `skep backup`. The leader carries out backups and restores; these commands start and watch them.
+
+pub(crate) mod args;
+pub(super) mod restore;
+
+use std::process::ExitCode;
+use std::time::Duration;
+
+use anyhow::{Context, bail, ensure};
+use indicatif::HumanBytes;
+use serde::Serialize;
+use skep_deploy::stack::apply;
+use skep_proto::message;
+use skep_proto::option::BackupOptions;
+use skep_proto::service::Service;
+use skep_proto::time::WallTime;
+use skep_proto::unit::{bytes_text, duration_text};
+use skep_proto::wire::{self, v2};
+use tonic::Code;
+
+use super::client::{Client, RpcError, code_of, request, with_retries};
+use super::rows::{self, ago};
+use crate::output::{self, Column};
+use args::{BackupCommand, ConfigArgs, LsArgs, NowArgs, RmArgs};
+
+const POLL_INTERVAL: Duration = Duration::from_millis(100);
+/// `rm` needs the repository for itself, so it waits this often for the backups that run.
+const LOCK_ATTEMPTS: u32 = 12;
+const LOCK_PAUSE: Duration = Duration::from_secs(2);
+/// As restic shows them.
+const ID_DIGITS: usize = 8;
+
+/// A backup in a list.
+#[derive(Serialize, Debug)]
+struct BackupRow {
+    /// The first digits of the ID of restic's snapshot.
+    id: String,
+    /// Empty for the cluster's own state.
+    service: String,
+    slots: Vec<String>,
+    node: String,
+    /// In RFC 3339.
+    created: String,
+    bytes: u64,
+    /// The names of volumes, and the paths of bind mounts.
+    sources: Vec<String>,
+    cluster: String,
+}
+
+const COLUMNS: &[Column<BackupRow>] = &[
+    ("ID", |row, _| row.id.clone()),
+    ("SERVICE", |row, _| match row.service.as_str() {
+        "" => "(cluster)".to_owned(),
+        service => service.to_owned(),
+    }),
+    ("SLOTS", |row, _| row.slots.join(",")),
+    ("NODE", |row, _| row.node.clone()),
+    ("CREATED", |row, _| ago(&row.created)),
+    ("SIZE", |row, _| HumanBytes(row.bytes).to_string()),
+    ("SOURCES", |row, width| {
+        width.reason(&row.sources.join(", "))
+    }),
+];
+
+pub(super) async fn run(client: &Client, command: BackupCommand) -> anyhow::Result<ExitCode> {
+    match command {
+        BackupCommand::Config(args) => configure(client, args).await,
+        BackupCommand::Now(args) => back_up(client, args).await,
+        BackupCommand::Ls(args) => list(client, args).await,
+        BackupCommand::Rm(args) => remove(client, args).await,
+        BackupCommand::Restore(args) => restore::service(client, args).await,
+        BackupCommand::RestoreCluster(args) => restore::cluster(client, args).await,
+    }
+}
+
+fn short(id: &str) -> &str {
+    id.get(..ID_DIGITS).unwrap_or(id)
+}
+
+fn warn(warnings: &[String]) {
+    for warning in warnings {
+        output::notice(&format!("Warning: {warning}"));
+    }
+}
+
+async fn configure(client: &Client, args: ConfigArgs) -> anyhow::Result<ExitCode> {
+    let message = message!(v2::ConfigureBackupsRequest {
+        request: request(),
+        disable: args.disable,
+        settings: Some(message!(v2::BackupSettings {
+            repository: args.repository,
+            password_secret: args.password_secret,
+            env_secret: args.env_secret,
+            cluster_schedule: args.cluster_schedule,
+            cluster_keep: args.cluster_keep,
+            memory_bytes: args.limit_memory,
+            io_bytes_per_second: args.limit_io,
+        })),
+    });
+    let response =
+        with_retries(|| async { client.backups().configure_backups(message.clone()).await })
+            .await?;
+    let Some(settings) = response.settings else {
+        output::line(
+            "The cluster has no repository for backups. Set one with: skep backup config --repository LOCATION --password-secret SECRET",
+        )?;
+        return Ok(ExitCode::SUCCESS);
+    };
+
+    let env_secret = Some(settings.env_secret()).filter(|name| !name.is_empty());
+    for (name, value) in [
+        ("Repository", settings.repository()),
+        ("Password secret", settings.password_secret()),
+        ("Env secret", env_secret.unwrap_or("none")),
+        ("Cluster schedule", settings.cluster_schedule()),
+        ("Cluster keep", settings.cluster_keep()),
+        ("Memory limit", &bytes_text(settings.memory_bytes())),
+        (
+            "I/O limit",
+            &format!("{}/s", bytes_text(settings.io_bytes_per_second())),
+        ),
+    ] {
+        output::line(&format!("{:18}{value}", format!("{name}:")))?;
+    }
+    warn(&response.warnings);
+    if response.created {
+        output::notice(
+            "Created the repository. Keep its password outside the cluster: nothing can be restored without it.",
+        );
+    }
+
+    if let Some(run) = response.run {
+        let saved = await_run(client, "", run).await;
+        saved.context("the settings are stored, but the first backup failed")?;
+    }
+    Ok(ExitCode::SUCCESS)
+}
+
+/// Returns the services of a stack that have something to back up.
+async fn services_with_data(client: &Client, stack: &str) -> anyhow::Result<Vec<String>> {
+    let entries = apply::services(client, Some(stack)).await?;
+    ensure!(
+        !entries.is_empty(),
+        "there is no stack \"{stack}\"; list the stacks with: skep stack ls"
+    );
+
+    let mut names = Vec::new();
+    for entry in entries {
+        let service: Service = wire::message(entry.service, "service")?;
+        let options = BackupOptions::of(&service.spec);
+        if options.included().next().is_some() {
+            names.push(service.spec.name.clone());
+        } else {
+            warn(options.left_out().as_slice());
+        }
+    }
+    ensure!(
+        !names.is_empty(),
+        "no service of stack {stack} writes to a named local volume or a listed bind mount"
+    );
+    Ok(names)
+}
+
+async fn back_up(client: &Client, args: NowArgs) -> anyhow::Result<ExitCode> {
+    let mut services = args.services;
+    if let Some(stack) = &args.stack {
+        services.extend(services_with_data(client, stack).await?);
+    }
+    services.extend(args.cluster.then(String::new));
+
+    // All are started first, so that their nodes work at the same time.
+    let mut started = Vec::new();
+    for service in services {
+        let message = message!(v2::StartBackupRequest {
+            request: request(),
+            service
+        });
+        started.push(
+            with_retries(|| async { client.backups().start_backup(message.clone()).await }).await,
+        );
+    }
+
+    let mut code = ExitCode::SUCCESS;
+    for response in started {
+        let ended = async {
+            let response = response?;
+            warn(&response.warnings);
+            await_run(client, &response.service, response.run).await
+        };
+        if let Err(error) = ended.await {
+            output::error(&error);
+            code = code_of(&error);
+        }
+    }
+    Ok(code)
+}
+
+/// Waits until a run has ended, and prints what it has saved.
+async fn await_run(client: &Client, service: &str, run: u64) -> anyhow::Result<()> {
+    let message = message!(v2::GetBackupRunRequest {
+        service: service.to_owned(),
+        run
+    });
+    let result = loop {
+        let result =
+            with_retries(|| async { client.backups().get_backup_run(message.clone()).await })
+                .await?;
+        if result.ended {
+            break result;
+        }
+        tokio::time::sleep(POLL_INTERVAL).await;
+    };
+
+    let subject = if service.is_empty() {
+        "the cluster's state"
+    } else {
+        service
+    };
+    for saved in &result.saved {
+        let (id, size, added) = (
+            short(&saved.id),
+            HumanBytes(saved.bytes),
+            HumanBytes(saved.added_bytes),
+        );
+        let pause = duration_text(Duration::from_millis(saved.pause_ms));
+        output::line(&match service {
+            "" => format!("{id}: saved {subject}, {size}"),
+            _ => format!(
+                "{id}: saved {subject} on {}, {size} ({added} new), paused for {pause}",
+                saved.node
+            ),
+        })?;
+    }
+    if !result.error.is_empty() {
+        bail!("cannot back up {subject}: {}", result.error);
+    }
+    Ok(())
+}
+
+async fn list(client: &Client, args: LsArgs) -> anyhow::Result<ExitCode> {
+    let message = message!(v2::ListBackupsRequest {
+        service: args.service.unwrap_or_default()
+    });
+    let listed =
+        with_retries(|| async { client.backups().list_backups(message.clone()).await }).await?;
+    let rows = listed.backups.into_iter().map(|entry| BackupRow {
+        id: short(&entry.id).to_owned(),
+        created: rows::time(WallTime::from_unix_millis(entry.time_ms)),
+        bytes: entry.sources.values().sum(),
+        sources: entry.sources.into_keys().collect(),
+        service: entry.service,
+        slots: entry.slots,
+        node: entry.node,
+        cluster: entry.cluster,
+    });
+    output::named(&Vec::from_iter(rows), COLUMNS, |row| &row.id, &args.list)?;
+    Ok(ExitCode::SUCCESS)
+}
+
+async fn remove(client: &Client, args: RmArgs) -> anyhow::Result<ExitCode> {
+    let message = message!(v2::RemoveBackupsRequest {
+        ids: args.ids,
+        force: args.force
+    });
+    let is_locked = |error: &anyhow::Error| {
+        error
+            .downcast_ref::<RpcError>()
+            .is_some_and(|error| error.code == Code::Aborted)
+    };
+    for attempt in 1.. {
+        match with_retries(|| async { client.backups().remove_backups(message.clone()).await })
+            .await
+        {
+            Ok(_) => break,
+            Err(error) if attempt < LOCK_ATTEMPTS && is_locked(&error) => {
+                tokio::time::sleep(LOCK_PAUSE).await
+            }
+            Err(error) => return Err(error),
+        }
+    }
+
+    for id in &message.ids {
+        output::line(id)?;
+    }
+    Ok(ExitCode::SUCCESS)
+}

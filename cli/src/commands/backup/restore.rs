@@ -1,0 +1,246 @@
+//! `skep backup restore`, `skep backup restore-cluster` and `skep drill restore`.
+
+use std::io;
+use std::path::Path;
+use std::process::ExitCode;
+use std::time::Duration;
+
+use anyhow::{Context, bail, ensure};
+use indicatif::HumanBytes;
+use skep_deploy::rollout::result_of_error;
+use skep_proto::time::WallTime;
+use skep_proto::unit::duration_text;
+use skep_proto::wire::v2::{self, RestorePhase};
+use skep_proto::{backup, limits, message};
+
+use super::args::{DrillArgs, RestoreArgs, RestoreClusterArgs, TargetArgs};
+use super::{POLL_INTERVAL, short};
+use crate::commands::client::{Client, request, rpc_error, with_retries};
+use crate::commands::{node_lookup, rows, swarm};
+use crate::output;
+
+/// Rounds down to seconds, or to tenths below a minute.
+fn rounded(millis: u64) -> String {
+    let unit = if millis < 60_000 { 100 } else { 1000 };
+    duration_text(Duration::from_millis(millis - millis % unit))
+}
+
+fn describe(entry: &v2::BackupEntry, age_ms: u64) -> String {
+    let time = rows::stamp(&rows::time(WallTime::from_unix_millis(entry.time_ms)));
+    format!(
+        "Backup {} is {} old: it was made at {time}",
+        short(&entry.id),
+        rounded(age_ms)
+    )
+}
+
+/// A restore or a drill that the leader has accepted, but not started.
+struct Plan {
+    request: v2::StartRestoreRequest,
+    node: String,
+    age_ms: u64,
+}
+
+impl Plan {
+    /// Has the leader choose the backup and the node, and prints them. A drill has a command, which may be empty.
+    async fn new(
+        client: &Client,
+        args: TargetArgs,
+        command: Option<Vec<String>>,
+    ) -> anyhow::Result<Self> {
+        let mut request = message!(v2::StartRestoreRequest {
+            request: request(),
+            service: args.service,
+            node: node_lookup::reference(client, &args.node.unwrap_or_default()).await?,
+            backup: args.backup.unwrap_or_default(),
+            dry_run: true,
+            drill: command.is_some(),
+            command: command.unwrap_or_default(),
+            start_timeout_ms: u64::try_from(args.start_timeout.as_millis()).unwrap_or(u64::MAX),
+        });
+        let planned =
+            with_retries(|| async { client.backups().start_restore(request.clone()).await })
+                .await?;
+        let entry = planned.backup.context("the manager named no backup")?;
+        let sources = Vec::from_iter(entry.sources.keys().map(String::as_str)).join(", ");
+        output::line(&format!(
+            "{} on {}.\nIt has {sources} ({}), to be restored on {}.",
+            describe(&entry, planned.age_ms),
+            entry.node,
+            HumanBytes(entry.sources.values().sum()),
+            planned.node
+        ))?;
+
+        // A newer backup may appear meanwhile, and this is the one whose age was stated.
+        (request.backup, request.dry_run) = (entry.id, false);
+        Ok(Self {
+            request,
+            node: planned.node,
+            age_ms: planned.age_ms,
+        })
+    }
+
+    async fn start(&self, client: &Client) -> anyhow::Result<()> {
+        with_retries(|| async { client.backups().start_restore(self.request.clone()).await })
+            .await?;
+        Ok(())
+    }
+
+    /// Shows the progress until the end. Fails if it cannot go on by itself.
+    async fn watch(&self, client: &Client) -> anyhow::Result<v2::GetRestoreResponse> {
+        let (service, node) = (&self.request.service, &self.node);
+        let message = message!(v2::GetRestoreRequest {
+            id: self.request.request.clone()
+        });
+        let mut shown = String::new();
+        loop {
+            let status =
+                with_retries(|| async { client.backups().get_restore(message.clone()).await })
+                    .await?;
+            let is_stuck = status.node_down || !status.obstacle.is_empty();
+            let activity = match status.phase() {
+                RestorePhase::Ended => return Ok(status),
+                RestorePhase::CleaningUp if is_stuck => {
+                    output::notice(&format!(
+                        "Warning: {node} has not removed its temporary copies yet; it does so as soon as it can"
+                    ));
+                    return Ok(status);
+                }
+                RestorePhase::CleaningUp => shown.clone(),
+                RestorePhase::Switching if status.node_down => bail!(
+                    "{node} went down during the switch, which goes on when it returns; to use another node: skep backup \
+                     restore {service} --node NODE"
+                ),
+                RestorePhase::Switching if is_stuck => {
+                    format!("Waiting for {node}: {}", status.obstacle)
+                }
+                RestorePhase::Switching => {
+                    format!("Stopping the tasks, and switching {service} to the new copy")
+                }
+                RestorePhase::Starting if self.request.drill => {
+                    "Starting a task on the copy, and checking it".to_owned()
+                }
+                RestorePhase::Starting => format!("Starting and monitoring the tasks on {node}"),
+                _ => format!("Downloading and verifying the backup on {node}"),
+            };
+            if shown != activity {
+                output::notice(&activity);
+            }
+            shown = activity;
+            tokio::time::sleep(POLL_INTERVAL).await;
+        }
+    }
+}
+
+pub(super) async fn service(client: &Client, args: RestoreArgs) -> anyhow::Result<ExitCode> {
+    let service = args.target.service.clone();
+    if args.cancel {
+        let message = message!(v2::CancelRestoreRequest { service });
+        with_retries(|| async { client.backups().cancel_restore(message.clone()).await }).await?;
+        output::line(&message.service)?;
+        return Ok(ExitCode::SUCCESS);
+    }
+
+    let plan = Plan::new(client, args.target, None).await?;
+    if args.dry_run {
+        return Ok(ExitCode::SUCCESS);
+    }
+    plan.start(client).await?;
+    let (status, node) = (plan.watch(client).await?, &plan.node);
+    for name in &status.renamed {
+        output::notice(&match backup::is_bind(name) {
+            true => format!("The former data on {node} is kept in {name}"),
+            false => format!(
+                "The former copy on {node} is kept; remove it with: skep volume rm {name} --node {node}"
+            ),
+        });
+    }
+
+    ensure!(
+        status.error.is_empty(),
+        "the restore of {service} failed: {}",
+        status.error
+    );
+    output::line(&format!("Restored {service} on {node}."))?;
+    Ok(ExitCode::SUCCESS)
+}
+
+/// Runs `skep drill restore`, with the exit codes of the other drills.
+pub(in crate::commands) async fn drill(
+    client: &Client,
+    args: DrillArgs,
+) -> anyhow::Result<ExitCode> {
+    let started = async {
+        let plan = Plan::new(client, args.target, Some(args.command)).await?;
+        plan.start(client).await.map(|()| plan)
+    };
+    let plan = match started.await {
+        Ok(plan) => plan,
+        Err(error) => {
+            output::error(&error);
+            return Ok(ExitCode::from(result_of_error(&error).code()));
+        }
+    };
+
+    let status = plan.watch(client).await?;
+    let (service, id) = (&plan.request.service, short(&plan.request.backup));
+    if !status.error.is_empty() {
+        output::line(&format!(
+            "FAILED: backup {id} of {service} did not pass: {}",
+            status.error
+        ))?;
+        return Ok(ExitCode::FAILURE);
+    }
+    output::line(&format!(
+        "PASSED: backup {id} of {service}, {} old, was restored and healthy in {} (download {}, start {}).",
+        rounded(plan.age_ms),
+        rounded(status.fetch_ms + status.start_ms),
+        rounded(status.fetch_ms),
+        rounded(status.start_ms)
+    ))?;
+    Ok(ExitCode::SUCCESS)
+}
+
+fn read_input(path: &Path) -> anyhow::Result<Vec<u8>> {
+    let read = match path == Path::new("-") {
+        true => skep_fs::input::read(io::stdin().lock(), limits::SECRET),
+        false => skep_fs::input::file(path, limits::SECRET),
+    };
+    read.with_context(|| format!("cannot read {}", path.display()))
+}
+
+/// The state holds the cluster's keys, so it passes through memory only.
+pub(super) async fn cluster(client: &Client, args: RestoreClusterArgs) -> anyhow::Result<ExitCode> {
+    let password = read_input(&args.password_file)?;
+    let environment = args.env_file.as_deref().map(read_input).transpose()?;
+    let environment =
+        String::from_utf8(environment.unwrap_or_default()).context("--env-file: it is not text")?;
+    let message = message!(v2::ReadClusterStateRequest {
+        backup: args.backup.unwrap_or_default(),
+        repository: Some(message!(v2::BackupRepository {
+            location: args.repository,
+            password: backup::password(&password)
+                .map_err(anyhow::Error::msg)?
+                .to_owned(),
+            environment,
+            memory_bytes: backup::DEFAULT_MEMORY_BYTES,
+            io_bytes_per_second: backup::DEFAULT_IO_BYTES_PER_SECOND,
+        })),
+    });
+    let response = client.local_backups().read_cluster_state(message).await;
+    let response = response.map_err(|status| rpc_error(&status))?.into_inner();
+
+    let entry = response.backup.context("the daemon named no backup")?;
+    let now_ms = jiff::Timestamp::now().as_millisecond().unsigned_abs();
+    output::line(&format!(
+        "{}.",
+        describe(&entry, now_ms.saturating_sub(entry.time_ms))
+    ))?;
+    let code =
+        swarm::backup::restore_bytes(client, &args.addresses, response.cluster_state).await?;
+    output::line(
+        "\nVolumes are not restored yet. List their backups with: skep backup ls\nRestore each service with: skep backup \
+         restore SERVICE --node NODE",
+    )?;
+    Ok(code)
+}

@@ -1,0 +1,185 @@
+//! Decides when services are backed up and restored, and which calls may use the repository at the same time. Pure.
+//!
+//! `runs` follows the schedules, `restores` takes a restore or a drill through its phases, and `catalog` chooses among the
+//! backups that the repository lists.
+
+pub(crate) mod calls;
+pub(crate) mod catalog;
+mod drill;
+pub(crate) mod restores;
+pub(crate) mod runs;
+pub(crate) mod sources;
+pub(crate) mod switch;
+#[cfg(test)]
+pub(crate) mod tests;
+
+use std::collections::BTreeSet;
+use std::sync::Arc;
+
+use skep_proto::ids::NodeId;
+use skep_proto::level::ClusterFeature;
+
+use crate::decision::{
+    BackupCall, BackupOutput, Call, CallId, Decisions, ErrorKind, Observations, Output, Progress,
+    entry_with_operations,
+};
+use crate::state::State;
+use crate::state::backups::{Edit, Maintenance, Phase};
+
+/// The name of this step in its proposals.
+const STEP: &str = "backups";
+/// Failures of a call, other than refusals, after which it is given up.
+const MAX_FAILURES: u32 = 3;
+/// The same while the repository is locked: a few minutes, which outlasts the lock of a node that is lost.
+const MAX_WAITS: u32 = 24;
+/// A record holds an error for each node.
+const MAX_ERROR_BYTES: usize = 600;
+
+/// What has become of a call.
+enum Outcome<'a> {
+    Pending,
+    Returned(&'a BackupOutput),
+    /// It is given up, for this reason.
+    Failed(String),
+}
+
+/// A call that writes to the repository, and its node. It starts when its turn comes.
+struct Save {
+    node: Option<NodeId>,
+    call: BackupCall,
+}
+
+pub(crate) fn decide(
+    state: &State,
+    observed: &Observations,
+    may_scan: bool,
+    decisions: &mut Decisions,
+) {
+    if !state.supports(ClusterFeature::Backups) {
+        return;
+    }
+    restores::decide(state, observed, decisions);
+    let saves = runs::decide(state, observed, may_scan, decisions);
+
+    // Maintenance locks the whole repository. It starts when nothing else runs, and gives way only to a restore.
+    let maintenance = observed.calls.get(&CallId::Backup(BackupCall::Maintain));
+    let has_started = maintenance.is_some_and(|call| !matches!(call.progress, Progress::Due(_)));
+    let is_fetching = state
+        .restores()
+        .values()
+        .any(|restore| restore.phase == Phase::Fetching);
+    let is_maintaining =
+        !is_fetching && (has_started || saves.is_empty()) && maintain(state, observed, decisions);
+    if !is_maintaining {
+        take_turns(state, observed, saves, decisions);
+    }
+}
+
+/// Runs one backup on each node at a time.
+fn take_turns(
+    state: &State,
+    observed: &Observations,
+    mut saves: Vec<Save>,
+    decisions: &mut Decisions,
+) {
+    saves.sort_by_cached_key(|save| {
+        observed
+            .calls
+            .get(&CallId::Backup(save.call.clone()))
+            .is_none()
+    });
+
+    // A capture during a switch could mix restored volumes with former ones.
+    let switching = state
+        .restores()
+        .values()
+        .filter(|restore| restore.phase == Phase::Switching);
+    let switching =
+        BTreeSet::from_iter(switching.map(|restore| (Some(restore.node), &restore.service)));
+    let mut busy = BTreeSet::new();
+    for Save { node, call } in saves {
+        let is_switching = matches!(&call, BackupCall::Save { service, .. } if switching.contains(&(node, service)));
+        if !is_switching && busy.insert(node) {
+            run(observed, call, decisions);
+        }
+    }
+}
+
+/// Has old backups removed after each new one. Returns whether that is under way.
+fn maintain(state: &State, observed: &Observations, decisions: &mut Decisions) -> bool {
+    let runs = state
+        .backup_records()
+        .values()
+        .filter_map(|record| record.last.as_ref());
+    let newest = runs
+        .filter(|run| run.error.is_empty())
+        .map(|run| run.index)
+        .max();
+    let last = state.backup_maintenance();
+    let Some(through) =
+        newest.filter(|index| *index > last.through && state.backup_settings().is_some())
+    else {
+        return false;
+    };
+
+    run(observed, BackupCall::Maintain, decisions);
+    let (pruned, error) = match outcome(observed, &BackupCall::Maintain) {
+        Outcome::Pending => return true,
+        Outcome::Returned(BackupOutput::Maintained(true)) => (observed.wall, String::new()),
+        Outcome::Returned(_) => (last.pruned, String::new()),
+        Outcome::Failed(error) => (last.pruned, error),
+    };
+    let done = Edit::Maintenance(Arc::new(Maintenance {
+        through,
+        pruned,
+        error,
+    }));
+    decisions.propose(STEP, entry_with_operations(vec![done.into()]));
+    true
+}
+
+fn run(observed: &Observations, call: BackupCall, decisions: &mut Decisions) {
+    let known = observed.calls.get(&CallId::Backup(call.clone()));
+    let is_retry = known.is_some_and(|record| record.failures > 0);
+    decisions.run(Call::Backup { call, is_retry });
+}
+
+fn outcome<'a>(observed: &'a Observations, call: &BackupCall) -> Outcome<'a> {
+    let id = CallId::Backup(call.clone());
+    if let Some((_, Output::Backup(output))) = observed.calls.returned(&id) {
+        return Outcome::Returned(output);
+    }
+
+    let failed = observed.calls.get(&id).and_then(|record| {
+        let error = record.error.as_ref()?;
+        let limit = match error.kind {
+            ErrorKind::Refused | ErrorKind::NotFound => 1,
+            ErrorKind::NotYet => MAX_WAITS,
+            ErrorKind::TimedOut | ErrorKind::Other => MAX_FAILURES,
+        };
+        (record.failures >= limit).then(|| shortened(&error.message))
+    });
+    failed.map_or(Outcome::Pending, Outcome::Failed)
+}
+
+fn shortened(error: &str) -> String {
+    let start = error.get(..error.floor_char_boundary(MAX_ERROR_BYTES));
+    // An empty error would stand for success.
+    start
+        .filter(|text| !text.is_empty())
+        .unwrap_or("unknown error")
+        .to_owned()
+}
+
+/// Returns why a node cannot be called for a backup or a restore.
+fn unavailable(state: &State, id: NodeId) -> Option<String> {
+    let Some(node) = state.node(id) else {
+        return Some(format!("node {id} has been removed"));
+    };
+    let host = &node.description.hostname;
+    if state.is_down(id) {
+        return Some(format!("node {host} is down"));
+    }
+    (node.description.level < ClusterFeature::Backups.level())
+        .then(|| format!("node {host} runs an older release; upgrade it"))
+}

@@ -1,0 +1,207 @@
+//! Chooses among the backups that the repository lists: which to restore, and which have expired. Pure.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use skep_proto::backup::Retention;
+use skep_proto::option::BackupOptions;
+use skep_proto::service::Service;
+use skep_proto::time::WallTime;
+
+use crate::state::State;
+use crate::state::backups::CLUSTER;
+
+/// What a service had on one node at one instant.
+#[derive(Clone, PartialEq, Eq, Debug, Default)]
+pub(crate) struct Snapshot {
+    pub(crate) id: String,
+    /// The ID of the cluster that made it.
+    pub(crate) cluster: String,
+    pub(crate) service: String,
+    /// The host name.
+    pub(crate) node: String,
+    /// Slot numbers, or the host name for a global service.
+    pub(crate) slots: Vec<String>,
+    pub(crate) time: WallTime,
+    /// The names of volumes and the paths of bind mounts, each with its size in bytes.
+    pub(crate) sources: BTreeMap<String, u64>,
+}
+
+impl Snapshot {
+    fn is_own(&self, state: &State) -> bool {
+        state
+            .cluster()
+            .is_some_and(|cluster| cluster.id.to_string() == self.cluster)
+    }
+
+    /// Whether restic could not read all its files.
+    pub(crate) fn is_incomplete(&self, state: &State) -> bool {
+        let record = state.backup_records().get(&self.service);
+        record.is_some_and(|record| record.incomplete.iter().any(|id| self.id.starts_with(id)))
+    }
+
+    /// Whether the last run of its service has made it. It is then the newest, whatever the clocks said.
+    fn is_of_last_run(&self, state: &State) -> bool {
+        let record = state.backup_records().get(&self.service);
+        let parts = record
+            .into_iter()
+            .flat_map(|record| &record.last)
+            .flat_map(|run| &run.parts);
+        let mut saved = parts.filter_map(|part| part.result.as_ref()?.as_ref().ok());
+        saved.any(|saved| self.id.starts_with(&saved.id))
+    }
+
+    /// The cluster's own state counts as one slot.
+    fn series(&self) -> impl Iterator<Item = &str> {
+        let none = self.slots.is_empty().then_some("");
+        self.slots.iter().map(String::as_str).chain(none)
+    }
+}
+
+/// Returns the only backup whose ID starts with `prefix`.
+pub(crate) fn find<'a>(snapshots: &'a [Snapshot], prefix: &str) -> Result<&'a Snapshot, String> {
+    let mut found = snapshots
+        .iter()
+        .filter(|snapshot| snapshot.id.starts_with(prefix));
+    match (found.next(), found.next()) {
+        (Some(only), None) if !prefix.is_empty() => Ok(only),
+        (Some(_), _) => Err(format!(
+            "more than one backup's ID begins with {prefix:?}; use a longer prefix"
+        )),
+        (None, _) => Err(format!(
+            "there is no backup {prefix:?}; list them with: skep backup ls"
+        )),
+    }
+}
+
+/// Returns the newest backup of each slot of a service. Those of other clusters count only if this one has none.
+pub(crate) fn newest<'a>(
+    state: &State,
+    snapshots: &'a [Snapshot],
+    service: &str,
+) -> BTreeMap<&'a str, &'a Snapshot> {
+    let of_service = snapshots
+        .iter()
+        .filter(|snapshot| snapshot.service == service && !snapshot.is_incomplete(state));
+    let mut candidates = Vec::from_iter(of_service);
+    if candidates.iter().any(|snapshot| snapshot.is_own(state)) {
+        candidates.retain(|snapshot| snapshot.is_own(state));
+    }
+    // A recovered state's last run is not the last, so only the times count here.
+    candidates.sort_by_key(|snapshot| snapshot.time);
+
+    let mut newest = BTreeMap::new();
+    for snapshot in candidates {
+        newest.extend(snapshot.series().map(|slot| (slot, snapshot)));
+    }
+    newest
+}
+
+/// What a user wants restored.
+pub(crate) struct Wanted<'a> {
+    pub(crate) service: &'a Service,
+    /// A slot number, or the host name for a global service.
+    pub(crate) slot: Option<&'a str>,
+    /// The start of an ID; empty for the newest backup.
+    pub(crate) backup: &'a str,
+    /// One slot will do, as for a drill.
+    pub(crate) any_slot: bool,
+}
+
+/// Returns the backup to restore, and the slots to restore from it.
+pub(crate) fn select<'a>(
+    state: &State,
+    snapshots: &'a [Snapshot],
+    wanted: &Wanted<'_>,
+) -> Result<(&'a Snapshot, Vec<&'a str>), String> {
+    let name = &wanted.service.spec.name;
+    let mut slots = if wanted.backup.is_empty() {
+        newest(state, snapshots, name)
+    } else {
+        let snapshot = find(snapshots, wanted.backup)?;
+        if snapshot.service != *name || snapshot.is_incomplete(state) {
+            return Err(format!(
+                "{} is not a backup of {name}; list those with: skep backup ls {name}",
+                wanted.backup
+            ));
+        }
+        snapshot.series().map(|slot| (slot, snapshot)).collect()
+    };
+
+    let replicas = wanted
+        .service
+        .spec
+        .mode
+        .replicas()
+        .filter(|count| *count > 0);
+    let is_surplus = |slot: &str| {
+        slot.parse::<u32>()
+            .ok()
+            .zip(replicas)
+            .is_some_and(|(number, count)| number > count)
+    };
+    slots.retain(|slot, _| {
+        wanted
+            .slot
+            .map_or_else(|| !is_surplus(slot), |named| named == *slot)
+    });
+    let Some(snapshot) = slots.values().copied().max_by_key(|snapshot| snapshot.time) else {
+        return Err(format!(
+            "the repository has no such backup; list its backups with: skep backup ls {name}"
+        ));
+    };
+
+    if !wanted.any_slot && slots.values().any(|other| other.id != snapshot.id) {
+        let names = Vec::from_iter(slots.keys().take(5).map(|slot| format!("{name}.{slot}")));
+        return Err(format!(
+            "its slots have separate backups; restore one at a time, such as {}",
+            names.join(" or ")
+        ));
+    }
+    slots.retain(|_, other| other.id == snapshot.id);
+    let count = if wanted.any_slot { 1 } else { usize::MAX };
+    Ok((snapshot, slots.into_keys().take(count).collect()))
+}
+
+/// Returns the IDs of the backups that no rule keeps. Those of other clusters and of removed services never expire.
+pub(crate) fn expired(state: &State, snapshots: &[Snapshot]) -> Vec<String> {
+    let own = snapshots.iter().filter(|snapshot| snapshot.is_own(state));
+    let (incomplete, good): (Vec<_>, Vec<_>) =
+        own.partition(|snapshot| snapshot.is_incomplete(state));
+
+    // Each slot has its own rules, so one whose backups fail keeps its last good one.
+    let mut times: BTreeMap<(&str, &str), BTreeSet<WallTime>> = BTreeMap::new();
+    for snapshot in &good {
+        for slot in snapshot.series() {
+            times
+                .entry((&snapshot.service, slot))
+                .or_default()
+                .insert(snapshot.time);
+        }
+    }
+    for ((service, _), times) in &mut times {
+        if let Some(retention) = retention(state, service) {
+            *times = retention.kept(times);
+        }
+    }
+
+    let is_kept = |snapshot: &Snapshot| {
+        let keeps = |slot| {
+            times
+                .get(&(&*snapshot.service, slot))
+                .is_some_and(|kept| kept.contains(&snapshot.time))
+        };
+        snapshot.series().any(keeps) || snapshot.is_of_last_run(state)
+    };
+    let expired = good.iter().filter(|snapshot| !is_kept(snapshot));
+    expired
+        .chain(&incomplete)
+        .map(|snapshot| snapshot.id.clone())
+        .collect()
+}
+
+fn retention(state: &State, service: &str) -> Option<Retention> {
+    if service == CLUSTER {
+        return state.backup_settings()?.cluster_keep.parse().ok();
+    }
+    BackupOptions::of(&state.service_named(service)?.spec).retention()
+}

@@ -1,0 +1,177 @@
+//! The service that a restore drill runs on its copies. Pure.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::path::Path;
+use std::sync::Arc;
+use std::time::Duration;
+
+use skep_proto::backup::is_bind;
+use skep_proto::constraint::{Constraint, Key, Operator};
+use skep_proto::ids::{RequestId, ServiceId};
+use skep_proto::network::Predefined;
+use skep_proto::node::Node;
+use skep_proto::service::Service;
+use skep_proto::spec::{
+    HealthCheck, HealthTest, Mount, MountSource, NetworkUse, RestartCondition, ServiceSpec,
+    TaskSpec, VolumeUse,
+};
+use skep_proto::task::Slot;
+use skep_proto::time::WallTime;
+
+use super::sources::is_shared;
+use crate::plan::{Author, first_revision};
+use crate::state::backups::Restore;
+use crate::state::{State, slot_volumes};
+
+pub(super) const NO_CHECK: &str = "it has no health check, so nothing would test the data; give a command that does: skep drill restore SERVICE -- COMMAND";
+/// Between two checks, so that the reported time is that of the start.
+const CHECK_INTERVAL: Duration = Duration::from_millis(500);
+/// Bytes of the service's name that start the name of the drill's. The rest of the 63 is for the suffix.
+const MAX_STEM: usize = 36;
+
+pub(super) fn service_id(restore: RequestId) -> ServiceId {
+    ServiceId::new(restore.bits())
+}
+
+/// Returns a service with one task like those of `live`, but on `copies` and cut off from everything else.
+pub(super) fn service(
+    state: &State,
+    (id, restore): (RequestId, &Restore),
+    (live, node): (&Service, &Node),
+    copies: &BTreeMap<String, String>,
+    wall: WallTime,
+) -> Service {
+    let slot = restore.slots().first().copied().unwrap_or(Slot::Replica(1));
+    let mut container = live.spec.task.container.clone();
+    let mounts = container.mounts.iter().filter_map(|mount| {
+        let source = slot_volumes::source_of(live, slot, node, mount);
+        match source.as_ref().and_then(|source| copies.get(source)) {
+            Some(copy) => Some(on_copy(mount, copy)),
+            None => harmless(state, node, mount, source),
+        }
+    });
+    container.mounts = mounts.collect();
+    container.health = Some(health_check(container.health.take(), restore));
+    container.namespaces.pid = Default::default();
+    container.namespaces.ipc = Default::default();
+    container.privileges.devices.clear();
+    // Its data is about to be removed.
+    container.stop_grace = Duration::ZERO;
+
+    let mut task = TaskSpec::new(container);
+    task.limits = live.spec.task.limits;
+    task.platforms.clone_from(&live.spec.task.platforms);
+    task.restart.condition = RestartCondition::None;
+    task.networks.push(NetworkUse {
+        network: Predefined::None.id(),
+        aliases: Vec::new(),
+    });
+    task.constraints.push(Constraint {
+        key: Key::Id,
+        operator: Operator::Equal,
+        value: node.id.to_string(),
+        or: Vec::new(),
+    });
+
+    let stem = live.spec.name.get(..MAX_STEM).unwrap_or(&live.spec.name);
+    let spec = Arc::new(ServiceSpec::new(
+        format!("{stem}.drill-{}", restore.number),
+        task,
+    ));
+    let author = Author {
+        by: "skep drill restore".to_owned(),
+        why: String::new(),
+        at: wall,
+    };
+    Service {
+        id: service_id(id),
+        version: 0,
+        created: wall,
+        updated: wall,
+        revision: 1,
+        template: 1,
+        templates: BTreeMap::from([(1, Arc::new(spec.task.clone()))]),
+        vips: BTreeMap::new(),
+        ports: Vec::new(),
+        removed: None,
+        logins: live.logins.clone(),
+        history: vec![first_revision(&spec, author)],
+        update: None,
+        moving: BTreeSet::new(),
+        rebalance: None,
+        scale_reason: String::new(),
+        spec,
+    }
+}
+
+fn on_copy(mount: &Mount, copy: &str) -> Mount {
+    let mut mount = mount.clone();
+    match &mut mount.source {
+        MountSource::Bind {
+            path, propagation, ..
+        } => (*path, *propagation) = (copy.to_owned(), Default::default()),
+        MountSource::Volume(volume) => {
+            *volume = VolumeUse {
+                name: Some(copy.to_owned()),
+                subpath: volume.subpath.take(),
+                // An empty backup must not pass for a good one with the image's files.
+                no_copy: true,
+                ..VolumeUse::default()
+            };
+        }
+        MountSource::Tmpfs { .. } => {}
+    }
+    mount
+}
+
+/// Returns a mount that the backup lacks as the task may have it, or `None` if it could affect the live service.
+fn harmless(state: &State, node: &Node, mount: &Mount, source: Option<String>) -> Option<Mount> {
+    let mut mount = mount.clone();
+    match (&mut mount.source, source) {
+        (MountSource::Tmpfs { .. }, _) => return Some(mount),
+        (MountSource::Volume(volume), _) if volume.name.is_none() => {
+            return volume.is_local().then_some(mount);
+        }
+        (MountSource::Volume(volume), Some(name)) => {
+            let is_here = state
+                .volume(&name)?
+                .usable(node.id)
+                .is_some_and(|copy| !copy.outdated);
+            if !(is_here && volume.is_local()) || is_shared(state, &name, node.id) {
+                return None;
+            }
+            (volume.name, volume.sticky) = (Some(name), false);
+        }
+        (MountSource::Bind { path, .. }, Some(source)) if is_bind(&source) => {
+            // A socket works through a read-only mount too.
+            let may_have_sockets = |path: &Path| {
+                path.starts_with("/run")
+                    || path.starts_with("/var/run")
+                    || path.extension().is_some_and(|end| end == "sock")
+            };
+            if may_have_sockets(Path::new(&source)) || Path::new(&source).starts_with("/dev") {
+                return None;
+            }
+            *path = source;
+        }
+        _ => return None,
+    }
+    mount.read_only = true;
+    Some(mount)
+}
+
+/// Returns a check that is repeated until it succeeds or the time is over. Without a test, the image's applies.
+fn health_check(own: Option<HealthCheck>, restore: &Restore) -> HealthCheck {
+    let mut check = own.unwrap_or_default();
+    if !restore.command.is_empty() {
+        check.test = Some(HealthTest::Command(restore.command.clone()));
+        check.timeout = Some(restore.start_timeout);
+    }
+    HealthCheck {
+        interval: Some(CHECK_INTERVAL),
+        start_interval: Some(CHECK_INTERVAL),
+        start_period: Some(restore.start_timeout),
+        retries: Some(1),
+        ..check
+    }
+}

@@ -1,0 +1,378 @@
+//! Takes each restore and each restore drill through its phases. Pure.
+//!
+//! A phase changes in one entry with whatever it does to volumes and services, so a new leader goes on from the record alone.
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+use std::time::Duration;
+
+use skep_proto::ids::RequestId;
+use skep_proto::service::Service;
+use skep_proto::spec::Mode;
+use skep_proto::task::{Slot, Task, TaskState};
+
+use super::{Outcome, STEP, drill, outcome, run, shortened, switch, unavailable};
+use crate::decision::{
+    BackupCall, BackupOutput, CallId, Decisions, Observations, entry_with_operations,
+};
+use crate::plan::attempt;
+use crate::plan::volumes::is_live;
+use crate::state::backups::{Edit, Phase, Restore};
+use crate::state::{Change, Entry, LogEntry, Operation, State, VolumeOperation, VolumeUser};
+
+/// Records of restores that have ended, for the clients that still wait for them.
+const ENDED_KEPT: usize = 32;
+/// On top of a drill's time limit, which starts with its container: the time to pull the image.
+const PULL_ALLOWANCE: Duration = Duration::from_secs(300);
+
+pub(super) fn decide(state: &State, observed: &Observations, decisions: &mut Decisions) {
+    let mut ended = Vec::new();
+    for (id, restore) in state.restores() {
+        let mut step = Step {
+            state,
+            observed,
+            id: *id,
+            restore,
+            decisions: &mut *decisions,
+            changes: Vec::new(),
+            operations: Vec::new(),
+        };
+        let next = match restore.phase {
+            Phase::Fetching => step.fetch(),
+            Phase::Switching => step.install(),
+            Phase::Starting if restore.is_drill => step.check_drill(),
+            Phase::Starting => step.await_tasks(),
+            Phase::CleaningUp => step.clean_up(),
+            Phase::Ended => {
+                ended.push((restore.version, *id));
+                None
+            }
+        };
+        if let Some(next) = next {
+            step.commit(next);
+        }
+    }
+
+    if let Some((_, oldest)) = ended.iter().min().filter(|_| ended.len() > ENDED_KEPT) {
+        decisions.propose(
+            STEP,
+            entry_with_operations(vec![Edit::Restore(*oldest, None).into()]),
+        );
+    }
+}
+
+/// Returns the operations that stop a service's drills, and its restores that have not touched it yet.
+pub(crate) fn cancel(state: &State, service: &str) -> Vec<Operation> {
+    let restores = state.restores().iter();
+    let restores =
+        restores.filter(|(_, restore)| restore.service == service && restore.can_be_cancelled());
+    let cancelled =
+        restores.map(|(id, restore)| (*id, restore.failed("it was cancelled".to_owned())));
+    cancelled
+        .map(|(id, restore)| Edit::Restore(id, Some(Arc::new(restore))).into())
+        .collect()
+}
+
+/// One look at one restore. Its methods return the new record, if that changes.
+struct Step<'a> {
+    state: &'a State,
+    observed: &'a Observations,
+    id: RequestId,
+    restore: &'a Restore,
+    decisions: &'a mut Decisions,
+    /// What is committed with the new record.
+    changes: Vec<Change>,
+    operations: Vec<Operation>,
+}
+
+impl<'a> Step<'a> {
+    fn commit(mut self, next: Restore) {
+        self.operations
+            .push(Edit::Restore(self.id, Some(Arc::new(next))).into());
+        let entry = Entry {
+            atomic: true,
+            changes: self.changes,
+            ..Entry::default()
+        };
+        self.decisions
+            .propose(STEP, LogEntry::new(entry, self.operations));
+    }
+
+    fn call(&mut self, call: BackupCall) -> Outcome<'a> {
+        let outcome = outcome(self.observed, &call);
+        run(self.observed, call, self.decisions);
+        outcome
+    }
+
+    fn enter(&self, phase: Phase) -> Restore {
+        Restore {
+            phase,
+            since: self.observed.now,
+            obstacle: String::new(),
+            ..self.restore.clone()
+        }
+    }
+
+    fn fail(&self, reason: &str) -> Option<Restore> {
+        Some(self.restore.failed(shortened(reason)))
+    }
+
+    /// Notes why a call that is never given up has failed last.
+    fn note_obstacle(&self, call: BackupCall) -> Option<Restore> {
+        let error = self
+            .observed
+            .calls
+            .get(&CallId::Backup(call))?
+            .error
+            .as_ref()?;
+        let obstacle = shortened(&error.message);
+        (obstacle != self.restore.obstacle).then(|| Restore {
+            obstacle,
+            ..self.restore.clone()
+        })
+    }
+
+    fn fetch(&mut self) -> Option<Restore> {
+        if let Some(reason) = unavailable(self.state, self.restore.node) {
+            return self.fail(&reason);
+        }
+        let next = match self.call(BackupCall::Fetch(self.id)) {
+            Outcome::Returned(BackupOutput::Fetched(copies)) if self.restore.is_drill => {
+                self.start_drill(copies)
+            }
+            Outcome::Returned(_) => {
+                switch::switch(self.state, self.restore).map(|(changes, operations)| {
+                    (self.changes, self.operations) = (changes, operations);
+                    Phase::Switching
+                })
+            }
+            Outcome::Failed(error) => Err(error),
+            Outcome::Pending => return None,
+        };
+        match next {
+            Ok(phase) => Some(Restore {
+                fetch_time: self.observed.now.since(self.restore.since),
+                ..self.enter(phase)
+            }),
+            Err(reason) => self.fail(&reason),
+        }
+    }
+
+    fn start_drill(&mut self, copies: &BTreeMap<String, String>) -> Result<Phase, String> {
+        let (state, restore) = (self.state, self.restore);
+        let live = state
+            .service_named(&restore.service)
+            .ok_or("the service has been removed")?;
+        let node = state
+            .node(restore.node)
+            .ok_or("its node has been removed")?;
+        let service = drill::service(
+            state,
+            (self.id, restore),
+            (live, node),
+            copies,
+            self.observed.wall,
+        );
+        if state.service_named(&service.spec.name).is_some() {
+            return Err(format!(
+                "another service has the name {}",
+                service.spec.name
+            ));
+        }
+        self.changes.push(Change::PutService(Arc::new(service)));
+        Ok(Phase::Starting)
+    }
+
+    /// It is never given up while its node exists: the tasks would start on whatever the node has.
+    fn install(&mut self) -> Option<Restore> {
+        let (state, restore) = (self.state, self.restore);
+        let is_held = |name: &&String| {
+            state
+                .restore_into(restore.node, name)
+                .is_some_and(|holder| holder == restore)
+        };
+        let held = Vec::from_iter(restore.volumes().filter(is_held));
+        if state.node(restore.node).is_none() {
+            return self.fail("its node has been removed");
+        }
+        if held.is_empty() && restore.volumes().next().is_some() {
+            return self.fail("another restore has taken its place");
+        }
+
+        let volumes = held.iter().filter_map(|name| state.volume(name));
+        let mut tasks = volumes
+            .flat_map(|volume| volume.mounts_on(restore.node))
+            .filter_map(|(_, task)| state.task(*task));
+        if state.is_down(restore.node) || tasks.any(|task| task.desired > TaskState::Running) {
+            return None;
+        }
+
+        let Outcome::Returned(BackupOutput::Installed(renamed)) =
+            self.call(BackupCall::Install(self.id))
+        else {
+            return self.note_obstacle(BackupCall::Install(self.id));
+        };
+        self.operations.extend(held.into_iter().map(|name| {
+            Operation::from(VolumeOperation::Restored {
+                name: name.clone(),
+                node: restore.node,
+                number: restore.number,
+            })
+        }));
+        Some(Restore {
+            renamed: renamed.clone(),
+            ..self.enter(Phase::Starting)
+        })
+    }
+
+    /// Waits until each restored slot has run on its copies for the monitor time of its service.
+    fn await_tasks(&mut self) -> Option<Restore> {
+        let (state, restore, now) = (self.state, self.restore, self.observed.now);
+        let mut start_time = Duration::ZERO;
+        for slot in restore.slots() {
+            let Some(service) = state
+                .service_named(&restore.service)
+                .filter(|service| should_run(state, service, slot))
+            else {
+                continue;
+            };
+            let user = VolumeUser::new(&restore.service, slot);
+            let tasks = || state.tasks_in(service.id, slot);
+            let here = || tasks().filter(|task| task.node == Some(restore.node));
+
+            let has_failed = |task: &&Arc<Task>| {
+                matches!(task.status.state, TaskState::Failed | TaskState::Rejected)
+                    && state.times(task.id).ended > Some(restore.since)
+            };
+            if let Some(task) = here().find(has_failed) {
+                return self.fail(&format!(
+                    "the data is restored, but {user} {}",
+                    attempt::end_of(task)
+                ));
+            }
+
+            let started = here()
+                .filter_map(|task| state.times(task.id).running)
+                .filter(|at| *at >= restore.since)
+                .min();
+            let ready = started.map(|at| at.after(service.spec.update.monitor));
+            let deadline = ready.unwrap_or(restore.since.after(restore.start_timeout));
+            if now < deadline {
+                self.decisions.wake(deadline);
+                return None;
+            }
+            let Some(started) = started else {
+                let status = tasks()
+                    .find(|task| is_live(task))
+                    .map(|task| status_of(task));
+                return self.fail(&format!(
+                    "the data is restored, but {user} does not run on it: {}",
+                    status.unwrap_or_default()
+                ));
+            };
+            start_time = start_time.max(started.since(restore.since));
+        }
+        Some(Restore {
+            start_time,
+            ..self.enter(Phase::CleaningUp)
+        })
+    }
+
+    fn check_drill(&mut self) -> Option<Restore> {
+        let (state, restore) = (self.state, self.restore);
+        if let Some(reason) = unavailable(state, restore.node) {
+            return self.fail(&reason);
+        }
+        let Some(service) = state
+            .service(drill::service_id(self.id))
+            .filter(|service| service.removed.is_none())
+        else {
+            return self.fail("the drill's service has been removed");
+        };
+        if let Some(task) = state
+            .tasks_of(service.id)
+            .find(|task| task.status.state.ended())
+        {
+            return self.fail(&format!("its task {}", attempt::end_of(task)));
+        }
+
+        // A task with a health check is running only once that has succeeded.
+        let task = state.tasks_of(service.id).next();
+        if let Some(task) = task.filter(|task| task.status.state == TaskState::Running) {
+            return match self.call(BackupCall::InspectCheck(self.id, task.id)) {
+                Outcome::Pending => None,
+                Outcome::Returned(BackupOutput::HasCheck(true)) => Some(Restore {
+                    start_time: state
+                        .times(task.id)
+                        .running
+                        .unwrap_or(self.observed.now)
+                        .since(restore.since),
+                    ..self.enter(Phase::CleaningUp)
+                }),
+                Outcome::Returned(_) => self.fail(drill::NO_CHECK),
+                Outcome::Failed(error) => self.fail(&error),
+            };
+        }
+
+        let deadline = restore
+            .since
+            .after(restore.start_timeout.saturating_add(PULL_ALLOWANCE));
+        if self.observed.now < deadline {
+            self.decisions.wake(deadline);
+            return None;
+        }
+        let status = task.map(|task| status_of(task)).unwrap_or_default();
+        self.fail(&format!(
+            "its task did not become healthy in time: {status}"
+        ))
+    }
+
+    fn clean_up(&mut self) -> Option<Restore> {
+        let (state, restore) = (self.state, self.restore);
+        if let Some(service) = state
+            .service(drill::service_id(self.id))
+            .filter(|_| restore.is_drill)
+        {
+            // The planner deletes it once its task is gone.
+            service.removed.is_none().then_some(())?;
+            self.changes.push(Change::PutService(Arc::new(Service {
+                removed: Some(self.observed.now),
+                ..Service::clone(service)
+            })));
+            return Some(restore.clone());
+        }
+
+        if state.node(restore.node).is_none() {
+            return Some(self.enter(Phase::Ended));
+        }
+        if state.is_down(restore.node) {
+            return None;
+        }
+        match self.call(BackupCall::DiscardRestore(self.id)) {
+            Outcome::Returned(_) => Some(self.enter(Phase::Ended)),
+            Outcome::Pending | Outcome::Failed(_) => {
+                self.note_obstacle(BackupCall::DiscardRestore(self.id))
+            }
+        }
+    }
+}
+
+/// A job, and a service that is scaled to 0, start on the copies whenever they next run.
+fn should_run(state: &State, service: &Service, slot: Slot) -> bool {
+    match slot {
+        Slot::Replica(_) => VolumeUser::new(&service.spec.name, slot).runs(state),
+        Slot::Node(_) => {
+            service.spec.mode == Mode::Global && state.tasks_in(service.id, slot).next().is_some()
+        }
+    }
+}
+
+fn status_of(task: &Task) -> String {
+    let details = [&task.status.error, &task.status.message];
+    let details = details.into_iter().find(|text| !text.is_empty());
+    format!(
+        "it is {}{}",
+        task.status.state,
+        details.map(|text| format!(", {text}")).unwrap_or_default()
+    )
+}

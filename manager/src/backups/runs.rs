@@ -1,0 +1,290 @@
+//! Starts the backups that are due, and records their results. Pure.
+
+use std::sync::Arc;
+
+use skep_proto::ids::NodeId;
+use skep_proto::option::{BackupOptions, Schedule};
+
+use super::{Outcome, STEP, Save, outcome, run, shortened, sources, unavailable};
+use crate::decision::{BackupCall, BackupOutput, Decisions, Observations, entry_with_operations};
+use crate::state::backups::{CLUSTER, Edit, Part, Record, Run};
+use crate::state::{Operation, State};
+
+/// Records that one pass changes. Another pass follows.
+const MAX_CHANGES: usize = 64;
+/// The next maintenance removes such a snapshot from the repository.
+const INCOMPLETE_KEPT: usize = 32;
+
+pub(crate) const NO_REPOSITORY: &str =
+    "the cluster has no repository for backups; set one with: skep backup config";
+
+/// Returns the cron expression and the time zone for a service's backups.
+fn schedule_of<'a>(state: &'a State, service: &str) -> Option<(&'a str, Option<&'a str>)> {
+    if service == CLUSTER {
+        return Some((&state.backup_settings()?.cluster_schedule, None));
+    }
+    let options = BackupOptions::of(&state.service_named(service)?.spec);
+    Some((options.schedule()?, options.time_zone()))
+}
+
+/// Returns the operation after which a run starts. Requests that wait for the same active run share the next one.
+pub(crate) fn request(state: &State, service: &str) -> Operation {
+    let old = state.backup_records().get(service);
+    let record = Record {
+        queued: true,
+        ..old.map(|old| Record::clone(old)).unwrap_or_default()
+    };
+    Edit::Record(service.to_owned(), Some(Arc::new(record))).into()
+}
+
+/// Returns the number of the run that starts, or has started, after all requests so far.
+pub(crate) fn requested_run(state: &State, service: &str) -> u64 {
+    let record = state.backup_records().get(service);
+    record.map_or(1, |record| record.count + u64::from(record.queued))
+}
+
+/// Returns the calls that the active runs still need.
+pub(super) fn decide(
+    state: &State,
+    observed: &Observations,
+    may_scan: bool,
+    decisions: &mut Decisions,
+) -> Vec<Save> {
+    let records = state.backup_records();
+    let scanned = state.services().take_while(|_| may_scan);
+    let scheduled = scanned.filter(|service| {
+        service.removed.is_none() && BackupOptions::of(&service.spec).schedule().is_some()
+    });
+    let new = scheduled
+        .map(|service| &service.spec.name)
+        .filter(|name| !records.contains_key(*name));
+    let empty = Arc::<Record>::default();
+
+    let (mut saves, mut changes) = (Vec::new(), Vec::new());
+    for (service, old) in records.iter().chain(new.map(|name| (name, &empty))) {
+        let mut edit = RecordEdit {
+            state,
+            observed,
+            service,
+            record: old.clone(),
+        };
+        edit.follow_schedule();
+        edit.collect_results(&mut saves, decisions);
+        edit.start_queued();
+        edit.discard_staging(decisions);
+
+        let record = edit.record;
+        if let Some(next) = record.next {
+            decisions.wake_at_wall(next, observed);
+        }
+        let is_orphaned = service != CLUSTER && state.service_named(service).is_none();
+        if is_orphaned && old.active.is_none() && !old.queued && old.staged_on.is_empty() {
+            changes.push(Edit::Record(service.clone(), None));
+        } else if !Arc::ptr_eq(&record, old) {
+            changes.push(Edit::Record(service.clone(), Some(record)));
+        }
+    }
+
+    for change in changes.into_iter().take(MAX_CHANGES) {
+        decisions.propose(STEP, entry_with_operations(vec![change.into()]));
+    }
+    saves
+}
+
+/// A record that is copied when it is first changed.
+struct RecordEdit<'a> {
+    state: &'a State,
+    observed: &'a Observations,
+    service: &'a str,
+    record: Arc<Record>,
+}
+
+impl RecordEdit<'_> {
+    fn edit(&mut self) -> &mut Record {
+        Arc::make_mut(&mut self.record)
+    }
+
+    fn follow_schedule(&mut self) {
+        let (schedule, wall) = (schedule_of(self.state, self.service), self.observed.wall);
+        let text =
+            schedule.map(|(expression, zone)| format!("{expression} ({})", zone.unwrap_or("UTC")));
+        let text = text.unwrap_or_default();
+        let is_current = self.record.schedule == text && self.record.computed <= wall;
+        let due = self.record.next.filter(|next| is_current && *next <= wall);
+        if is_current && due.is_none() {
+            return;
+        }
+
+        let parsed = schedule.and_then(|(expression, zone)| Schedule::new(expression, zone).ok());
+        let record = self.edit();
+        record.next = parsed.and_then(|schedule| schedule.next_after(wall));
+        record.due = record.due.or(due).filter(|_| schedule.is_some());
+        // Times that were missed, or that pass during a run, are not made up for.
+        record.queued |= due.is_some() && record.active.is_none();
+        (record.schedule, record.computed) = (text, wall);
+    }
+
+    /// Whether a service has been backed up that the last backup of the cluster's state has not, or not as it is now. A
+    /// cluster that is rebuilt from the repository needs both.
+    fn lacks_a_service(&self) -> bool {
+        let newest = self.record.active.as_ref().or(self.record.last.as_ref());
+        let index = newest.map_or(0, |run| run.index);
+        self.state.backup_records().iter().any(|(name, record)| {
+            let is_newer = record
+                .last
+                .as_ref()
+                .is_some_and(|run| run.error.is_empty() && run.index > index);
+            is_newer
+                && self
+                    .state
+                    .service_named(name)
+                    .is_some_and(|service| service.version > index)
+        })
+    }
+
+    fn start_queued(&mut self) {
+        let (state, is_cluster) = (self.state, self.service == CLUSTER);
+        let has_repository = state.backup_settings().is_some();
+        if self.record.active.is_some()
+            || !(self.record.queued || is_cluster && has_repository && self.lacks_a_service())
+        {
+            return;
+        }
+
+        let parts = match state.service_named(self.service) {
+            _ if !has_repository => Err(NO_REPOSITORY),
+            _ if is_cluster => Ok(vec![Part::default()]),
+            None => Err("the service has been removed"),
+            Some(service) => Some(sources::parts(state, service))
+                .filter(|parts| !parts.is_empty())
+                .ok_or("it has no data to save: no task has written to a named local volume or a listed bind mount"),
+        };
+        let started = self.observed.wall;
+        let record = self.edit();
+        (record.queued, record.count) = (false, record.count + 1);
+        let run = Run {
+            number: record.count,
+            index: state.applied(),
+            started,
+            error: parts.as_ref().err().copied().unwrap_or_default().to_owned(),
+            parts: parts.unwrap_or_default(),
+            ..Run::default()
+        };
+        record
+            .staged_on
+            .extend(run.parts.iter().filter_map(|part| part.node));
+        record.active = Some(run);
+    }
+
+    fn collect_results(&mut self, saves: &mut Vec<Save>, decisions: &mut Decisions) {
+        let before = self.record.clone();
+        let Some(active) = &before.active else {
+            return;
+        };
+
+        for (position, part) in active
+            .parts
+            .iter()
+            .enumerate()
+            .filter(|(_, part)| part.result.is_none())
+        {
+            let call = BackupCall::Save {
+                service: self.service.to_owned(),
+                run: active.number,
+                part: position,
+            };
+            let result = match outcome(self.observed, &call) {
+                Outcome::Returned(BackupOutput::Saved(saved, None)) => Ok(saved.clone()),
+                Outcome::Returned(BackupOutput::Saved(saved, Some(reason))) => {
+                    let incomplete = &mut self.edit().incomplete;
+                    incomplete.drain(..incomplete.len().saturating_sub(INCOMPLETE_KEPT - 1));
+                    incomplete.push(saved.id.clone());
+                    Err(shortened(reason))
+                }
+                Outcome::Failed(error) => Err(error),
+                Outcome::Pending | Outcome::Returned(_) => {
+                    match part.node.and_then(|node| unavailable(self.state, node)) {
+                        Some(reason) => Err(reason),
+                        None => {
+                            saves.push(Save {
+                                node: part.node,
+                                call,
+                            });
+                            continue;
+                        }
+                    }
+                }
+            };
+
+            // Its output is kept until the result is committed.
+            if matches!(outcome(self.observed, &call), Outcome::Returned(_)) {
+                run(self.observed, call, decisions);
+            }
+            let active = self.edit().active.as_mut();
+            if let Some(part) = active.and_then(|run| run.parts.get_mut(position)) {
+                part.result = Some(result);
+            }
+        }
+        self.end_if_complete();
+    }
+
+    fn end_if_complete(&mut self) {
+        let mut parts = self.record.active.iter().flat_map(|run| &run.parts);
+        if parts.any(|part| part.result.is_none()) {
+            return;
+        }
+
+        let wall = self.observed.wall;
+        let record = self.edit();
+        let Some(mut run) = record.active.take() else {
+            return;
+        };
+        let errors = Vec::from_iter(
+            run.parts
+                .iter()
+                .filter_map(|part| part.result.as_ref()?.as_ref().err()),
+        );
+        match errors[..] {
+            [] => {}
+            [error] => run.error = error.clone(),
+            [error, ..] => run.error = format!("on {} nodes; the first: {error}", errors.len()),
+        }
+        if run.error.is_empty() {
+            (record.due, record.last_success) = (None, Some(run.started));
+        }
+        run.ended = wall;
+        record.last = Some(run);
+    }
+
+    /// Has the staging copies removed that no later run is expected to use.
+    fn discard_staging(&mut self, decisions: &mut Decisions) {
+        let (state, record) = (self.state, &self.record);
+        if record.active.is_some() {
+            return;
+        }
+        let is_needed = |node: NodeId| {
+            let mut parts = record.last.iter().flat_map(|run| &run.parts);
+            !record.schedule.is_empty() && parts.any(|part| part.node == Some(node))
+        };
+
+        let mut gone = Vec::new();
+        for node in record
+            .staged_on
+            .iter()
+            .copied()
+            .filter(|node| !is_needed(*node))
+        {
+            let call = BackupCall::DiscardStaging(self.service.to_owned(), node);
+            if state.node(node).is_none()
+                || matches!(outcome(self.observed, &call), Outcome::Returned(_))
+            {
+                gone.push(node);
+            } else if unavailable(state, node).is_none() {
+                run(self.observed, call, decisions);
+            }
+        }
+        for node in gone {
+            self.edit().staged_on.remove(&node);
+        }
+    }
+}

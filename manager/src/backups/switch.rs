@@ -1,0 +1,327 @@
+//! Plans a restore, and switches a service over to the restored copies. Pure.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::time::Duration;
+
+use skep_proto::backup::is_bind;
+use skep_proto::ids::NodeId;
+use skep_proto::node::Node;
+use skep_proto::service::Service;
+use skep_proto::spec::HealthTest;
+use skep_proto::task::Slot;
+use skep_proto::time::ClusterTime;
+
+use super::catalog::Snapshot;
+use super::{sources, unavailable};
+use crate::plan::volumes::{Subject, is_live};
+use crate::plan::{filter, volume_move};
+use crate::state::backups::{Phase, Restore};
+use crate::state::volumes::Volume;
+use crate::state::{Change, Operation, State, VolumeOperation, VolumeUser, slot_volumes};
+
+/// A user's request for a restore or a drill.
+pub(crate) struct Request<'a> {
+    pub(crate) service: &'a Service,
+    pub(crate) snapshot: &'a Snapshot,
+    /// Those of the snapshot that are restored.
+    pub(crate) slots: Vec<&'a str>,
+    pub(crate) node: Option<NodeId>,
+    pub(crate) is_drill: bool,
+    pub(crate) command: Vec<String>,
+    pub(crate) start_timeout: Duration,
+}
+
+/// Returns the record of a new restore.
+///
+/// # Errors
+/// Fails with the reason why it could not succeed, and the remedy.
+pub(crate) fn plan(
+    state: &State,
+    request: Request<'_>,
+    now: ClusterTime,
+) -> Result<Restore, String> {
+    let (service, snapshot) = (request.service, request.snapshot);
+    let mut replicas = Vec::from_iter(
+        request
+            .slots
+            .iter()
+            .filter_map(|slot| slot.parse::<u32>().ok()),
+    );
+    if service.spec.mode.is_global() {
+        replicas.clear();
+    } else if replicas.is_empty() {
+        replicas.push(1);
+    }
+
+    let present = replicas
+        .first()
+        .and_then(|slot| sources::node_of(state, service, Slot::Replica(*slot)));
+    let named = || {
+        state
+            .nodes()
+            .find(|node| node.description.hostname == snapshot.node)
+            .map(|node| node.id)
+    };
+    let id = request.node.or(present).or_else(named);
+    let id = id.ok_or("no node has its data; choose one with --node")?;
+    if let Some(reason) = unavailable(state, id) {
+        return Err(format!("{reason}; choose another with --node"));
+    }
+    let node = state.node(id).ok_or("the node is unknown")?;
+
+    let mut restore = Restore {
+        version: 0,
+        number: state.applied(),
+        service: service.spec.name.clone(),
+        replicas,
+        node: id,
+        backup: snapshot.id.clone(),
+        sources: BTreeMap::new(),
+        is_drill: request.is_drill,
+        command: request.command,
+        start_timeout: request.start_timeout,
+        phase: Phase::Fetching,
+        since: now,
+        fetch_time: Duration::ZERO,
+        start_time: Duration::ZERO,
+        error: String::new(),
+        renamed: Vec::new(),
+        obstacle: String::new(),
+    };
+    let mounted = BTreeSet::from_iter(
+        restore
+            .slots()
+            .into_iter()
+            .flat_map(|slot| written(service, slot, node)),
+    );
+    restore.sources = snapshot.sources.clone();
+    restore.sources.retain(|source, _| mounted.contains(source));
+    if restore.sources.is_empty() {
+        let sources = Vec::from_iter(snapshot.sources.keys().map(String::as_str)).join(", ");
+        return Err(format!(
+            "it mounts nothing of what the backup has ({sources}); mount that again, or use restic itself"
+        ));
+    }
+
+    check_alone(state, &restore)?;
+    if restore.is_drill {
+        check_drill(service, &restore, node)?;
+    } else {
+        switch(state, &restore)?;
+    }
+    Ok(restore)
+}
+
+/// Returns the volumes and the paths that a slot would write to on a node.
+fn written(service: &Service, slot: Slot, node: &Node) -> Vec<String> {
+    let mounts = service
+        .spec
+        .task
+        .container
+        .mounts
+        .iter()
+        .filter(|mount| !mount.read_only);
+    mounts
+        .filter_map(|mount| slot_volumes::source_of(service, slot, node, mount))
+        .collect()
+}
+
+/// A restore that is stuck in its switch is in the way of no other, which may be the only way to end it.
+fn check_alone(state: &State, new: &Restore) -> Result<(), String> {
+    let mut others = state
+        .restores()
+        .values()
+        .filter(|other| other.can_be_cancelled() && other.is_drill == new.is_drill);
+    match others.find(|other| {
+        other
+            .sources
+            .keys()
+            .any(|source| new.sources.contains_key(source))
+    }) {
+        Some(other) => Err(format!(
+            "that is already under way on {}; wait for it, or stop it with: skep backup restore --cancel {}",
+            state.host(other.node),
+            other.service
+        )),
+        None => Ok(()),
+    }
+}
+
+fn check_drill(service: &Service, restore: &Restore, node: &Node) -> Result<(), String> {
+    let health = service.spec.task.container.health.as_ref();
+    if restore.command.is_empty()
+        && health.is_some_and(|check| check.test == Some(HealthTest::None))
+    {
+        return Err(super::drill::NO_CHECK.to_owned());
+    }
+    check_takes_tasks(node)
+}
+
+fn check_takes_tasks(node: &Node) -> Result<(), String> {
+    if filter::takes_tasks(node) {
+        return Ok(());
+    }
+    let host = &node.description.hostname;
+    Err(format!(
+        "node {host} takes no tasks; see why with: skep node ls, or choose another with --node"
+    ))
+}
+
+/// Returns what makes the copies on the restore's node current, stops their tasks, and holds the next ones back.
+///
+/// # Errors
+/// Fails if that would take data away from another service, or stop a task for good.
+pub(super) fn switch(
+    state: &State,
+    restore: &Restore,
+) -> Result<(Vec<Change>, Vec<Operation>), String> {
+    let service = state
+        .service_named(&restore.service)
+        .ok_or("the service has been removed")?;
+    let node = state
+        .node(restore.node)
+        .ok_or("its node has been removed")?;
+    check_takes_tasks(node)?;
+    check_binds(state, restore, service)?;
+
+    let mut operations = Vec::new();
+    for name in restore.volumes() {
+        if volume_move::all(state)
+            .iter()
+            .any(|record| record.phase.is_active() && record.has(name))
+        {
+            return Err(format!(
+                "volume {name} is being moved; wait for that, or cancel it"
+            ));
+        }
+        if sources::is_shared(state, name, node.id) {
+            return Err(format!(
+                "volume {name} has a driver or options on {}",
+                state.host(node.id)
+            ));
+        }
+
+        let users = users(state, restore, service, name, node)?;
+        for user in &users {
+            check_user(state, restore, user, node)?;
+        }
+        operations.push(Operation::from(VolumeOperation::Restore {
+            name: name.clone(),
+            node: node.id,
+            users: users.into_iter().collect(),
+            number: restore.number,
+        }));
+    }
+
+    let names = Vec::from_iter(restore.volumes().cloned());
+    Ok((
+        Vec::from_iter(volume_move::forget_old_copies(state, node.id, &names)),
+        operations,
+    ))
+}
+
+/// Returns the restored slots that mount a volume, and all that share their present copy.
+fn users(
+    state: &State,
+    restore: &Restore,
+    service: &Service,
+    name: &String,
+    node: &Node,
+) -> Result<BTreeSet<VolumeUser>, String> {
+    let slots = restore.replicas.iter().copied().map(Slot::Replica);
+    let slots = slots.filter(|slot| written(service, *slot, node).contains(name));
+    let mut users =
+        BTreeSet::from_iter(slots.map(|slot| VolumeUser::new(&service.spec.name, slot)));
+
+    let empty = Volume::default();
+    let volume = state.volume(name).unwrap_or(&empty);
+    let mut present = BTreeSet::from_iter(
+        users
+            .iter()
+            .filter_map(|user| Some(volume.users.get(user)?.node)),
+    );
+    // The data of a global task is that of its node.
+    present.extend(restore.replicas.is_empty().then_some(node.id));
+    users.extend(
+        present
+            .iter()
+            .flat_map(|node| volume.users_on(*node))
+            .map(|(user, _)| user.clone()),
+    );
+
+    let bound = volume
+        .users_on(node.id)
+        .map(|(user, _)| user)
+        .filter(|user| user.runs(state));
+    let mut others = bound.chain(volume.mounts_on(node.id).map(|(user, _)| user));
+    match others.find(|other| !users.contains(other) && !present.contains(&node.id)) {
+        Some(other) => Err(format!(
+            "{other} has its own copy of volume {name} on {}; choose another node",
+            state.host(node.id)
+        )),
+        None => Ok(users),
+    }
+}
+
+fn check_user(
+    state: &State,
+    restore: &Restore,
+    user: &VolumeUser,
+    node: &Node,
+) -> Result<(), String> {
+    let service = state
+        .service_named(&user.service)
+        .filter(|_| user.runs(state));
+    let Some(subject) = service.and_then(|service| Subject::of_slot(state, service, user.slot))
+    else {
+        return Ok(());
+    };
+    let host = &node.description.hostname;
+    if let Some(unfit) = filter::unsuitable(subject.spec, node) {
+        return Err(format!(
+            "{user} cannot run on {host}: {}; change its constraints, or scale it to 0 first",
+            unfit.text()
+        ));
+    }
+
+    let is_left_behind = |name: &String, at: NodeId| {
+        at != node.id && !restore.sources.contains_key(name) && unavailable(state, at).is_none()
+    };
+    let mut bindings = subject.own_bindings();
+    match bindings.find(|(name, _, binding)| is_left_behind(name, binding.node)) {
+        Some((name, _, binding)) => Err(format!(
+            "{user} also mounts volume {name}, which is on {} and not in the backup; restore on that node",
+            state.host(binding.node)
+        )),
+        None => Ok(()),
+    }
+}
+
+/// Only a volume can hold a task back, so the tasks that write to a bind mount and to none of the volumes must not run.
+fn check_binds(state: &State, restore: &Restore, service: &Service) -> Result<(), String> {
+    let own = restore
+        .slots()
+        .into_iter()
+        .flat_map(|slot| state.tasks_in(service.id, slot));
+    let own = own.filter(|_| restore.volumes().next().is_none());
+    let writers = state.tasks_on(restore.node).filter(|task| {
+        let spec = state.template(task.service, task.template);
+        let mut paths = spec
+            .into_iter()
+            .flat_map(|spec| spec.container.written_paths());
+        let is_held = state
+            .volumes_of(task.id)
+            .iter()
+            .any(|name| restore.sources.contains_key(name));
+        !is_held && paths.any(|path| is_bind(path) && restore.sources.contains_key(path))
+    });
+
+    let running = own.chain(writers).find(|task| is_live(task));
+    match running.and_then(|task| state.service(task.service)) {
+        Some(writer) => Err(format!(
+            "{0} writes to a bind mount of the backup; stop it for the restore with: skep service scale {0}=0",
+            writer.spec.name
+        )),
+        None => Ok(()),
+    }
+}

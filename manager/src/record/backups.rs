@@ -1,0 +1,256 @@
+//! The stored form of the records of backups. Some of its messages are also those of the API.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use skep_proto::message;
+use skep_proto::time::{ClusterTime, WallTime};
+use skep_proto::wire::{self, WireError, WireId, v2};
+
+use super::stored::backup_change::Kind;
+use super::stored::backup_part::Result as PartResult;
+use super::{stored, unknown_kind};
+use crate::state::BackupChange;
+use crate::state::backups::{
+    Edit, Maintenance, Part, Phase, Record, Restore, Run, Saved, Settings,
+};
+
+const PHASES: [(Phase, v2::RestorePhase); 5] = [
+    (Phase::Fetching, v2::RestorePhase::Fetching),
+    (Phase::Switching, v2::RestorePhase::Switching),
+    (Phase::Starting, v2::RestorePhase::Starting),
+    (Phase::CleaningUp, v2::RestorePhase::CleaningUp),
+    (Phase::Ended, v2::RestorePhase::Ended),
+];
+
+pub(crate) fn millis(duration: Duration) -> u64 {
+    u64::try_from(duration.as_millis()).unwrap_or(u64::MAX)
+}
+
+pub(crate) fn write_phase(phase: Phase) -> i32 {
+    let found = PHASES.iter().find(|(known, _)| *known == phase);
+    found.map_or(0, |(_, number)| (*number).into())
+}
+
+pub(crate) fn write_settings(settings: &Settings) -> v2::BackupSettings {
+    message!(v2::BackupSettings {
+        repository: Some(settings.repository.clone()),
+        password_secret: Some(settings.password_secret.clone()),
+        env_secret: Some(settings.env_secret.clone()),
+        cluster_schedule: Some(settings.cluster_schedule.clone()),
+        cluster_keep: Some(settings.cluster_keep.clone()),
+        memory_bytes: Some(settings.memory_bytes),
+        io_bytes_per_second: Some(settings.io_bytes_per_second),
+    })
+}
+
+/// Takes the fields that `from` lacks from `old`.
+pub(crate) fn read_settings(from: v2::BackupSettings, old: Settings) -> Settings {
+    Settings {
+        repository: from.repository.unwrap_or(old.repository),
+        password_secret: from.password_secret.unwrap_or(old.password_secret),
+        env_secret: from.env_secret.unwrap_or(old.env_secret),
+        cluster_schedule: from.cluster_schedule.unwrap_or(old.cluster_schedule),
+        cluster_keep: from.cluster_keep.unwrap_or(old.cluster_keep),
+        memory_bytes: from.memory_bytes.unwrap_or(old.memory_bytes),
+        io_bytes_per_second: from.io_bytes_per_second.unwrap_or(old.io_bytes_per_second),
+    }
+}
+
+pub(crate) fn write_saved(saved: &Saved) -> v2::SavedBackup {
+    message!(v2::SavedBackup {
+        id: saved.id.clone(),
+        node: saved.node.clone(),
+        bytes: saved.bytes,
+        added_bytes: saved.added_bytes,
+        pause_ms: millis(saved.pause),
+    })
+}
+
+pub(crate) fn read_saved(from: v2::SavedBackup) -> Saved {
+    Saved {
+        id: from.id,
+        node: from.node,
+        bytes: from.bytes,
+        added_bytes: from.added_bytes,
+        pause: Duration::from_millis(from.pause_ms),
+    }
+}
+
+pub(super) fn write(change: &BackupChange) -> stored::BackupChange {
+    let kind = match &change.0 {
+        Edit::Settings(settings) => {
+            Kind::Settings(settings.as_deref().map(write_settings).unwrap_or_default())
+        }
+        Edit::Maintenance(maintenance) => Kind::Maintenance(stored::BackupMaintenance {
+            through: maintenance.through,
+            pruned: maintenance.pruned.unix_millis(),
+            error: maintenance.error.clone(),
+        }),
+        Edit::Record(service, record) => Kind::Record(stored::NamedBackupRecord {
+            service: service.clone(),
+            record: record.as_deref().map(write_record),
+        }),
+        Edit::Restore(id, restore) => Kind::Restore(stored::NamedRestore {
+            id: id.to_bytes(),
+            restore: restore.as_deref().map(write_restore),
+        }),
+    };
+    stored::BackupChange { kind: Some(kind) }
+}
+
+pub(super) fn read(from: stored::BackupChange) -> Result<BackupChange, WireError> {
+    let edit = match from.kind.ok_or_else(|| unknown_kind("backup"))? {
+        Kind::Settings(settings) => {
+            let settings = Some(settings).filter(|settings| settings.repository.is_some());
+            Edit::Settings(
+                settings.map(|settings| Arc::new(read_settings(settings, Settings::default()))),
+            )
+        }
+        Kind::Maintenance(maintenance) => Edit::Maintenance(Arc::new(Maintenance {
+            through: maintenance.through,
+            pruned: WallTime::from_unix_millis(maintenance.pruned),
+            error: maintenance.error,
+        })),
+        Kind::Record(named) => {
+            let record = named.record.map(read_record).transpose()?;
+            Edit::Record(named.service, record.map(Arc::new))
+        }
+        Kind::Restore(named) => {
+            let restore = named.restore.map(read_restore).transpose()?;
+            Edit::Restore(wire::request_id(&named.id)?, restore.map(Arc::new))
+        }
+    };
+    Ok(BackupChange(edit))
+}
+
+fn write_record(record: &Record) -> stored::BackupRecord {
+    stored::BackupRecord {
+        version: record.version,
+        schedule: record.schedule.clone(),
+        computed: record.computed.unix_millis(),
+        next: record.next.map(WallTime::unix_millis),
+        due: record.due.map(WallTime::unix_millis),
+        queued: record.queued,
+        count: record.count,
+        active: record.active.as_ref().map(write_run),
+        last: record.last.as_ref().map(write_run),
+        last_success: record.last_success.map(WallTime::unix_millis),
+        staged_on: record
+            .staged_on
+            .iter()
+            .map(|node| node.to_bytes())
+            .collect(),
+        incomplete: record.incomplete.clone(),
+    }
+}
+
+fn read_record(from: stored::BackupRecord) -> Result<Record, WireError> {
+    let staged_on = from
+        .staged_on
+        .iter()
+        .map(|node| wire::id(node, "staged_on"));
+    Ok(Record {
+        version: from.version,
+        schedule: from.schedule,
+        computed: WallTime::from_unix_millis(from.computed),
+        next: from.next.map(WallTime::from_unix_millis),
+        due: from.due.map(WallTime::from_unix_millis),
+        queued: from.queued,
+        count: from.count,
+        active: from.active.map(read_run).transpose()?,
+        last: from.last.map(read_run).transpose()?,
+        last_success: from.last_success.map(WallTime::from_unix_millis),
+        staged_on: staged_on.collect::<Result<_, _>>()?,
+        incomplete: from.incomplete,
+    })
+}
+
+fn write_run(run: &Run) -> stored::BackupRun {
+    let parts = run.parts.iter().map(|part| stored::BackupPart {
+        node: part.node.map(WireId::to_bytes),
+        slots: part.slots.clone(),
+        sources: part.sources.clone(),
+        result: part.result.as_ref().map(|result| match result {
+            Ok(saved) => PartResult::Saved(write_saved(saved)),
+            Err(error) => PartResult::Error(error.clone()),
+        }),
+    });
+    stored::BackupRun {
+        number: run.number,
+        index: run.index,
+        started: run.started.unix_millis(),
+        ended: run.ended.unix_millis(),
+        error: run.error.clone(),
+        parts: parts.collect(),
+    }
+}
+
+fn read_run(from: stored::BackupRun) -> Result<Run, WireError> {
+    let parts = from.parts.into_iter().map(|part| {
+        Ok(Part {
+            node: part.node.map(|node| wire::id(&node, "node")).transpose()?,
+            slots: part.slots,
+            sources: part.sources,
+            result: part.result.map(|result| match result {
+                PartResult::Saved(saved) => Ok(read_saved(saved)),
+                PartResult::Error(error) => Err(error),
+            }),
+        })
+    });
+    Ok(Run {
+        number: from.number,
+        index: from.index,
+        started: WallTime::from_unix_millis(from.started),
+        ended: WallTime::from_unix_millis(from.ended),
+        error: from.error,
+        parts: parts.collect::<Result<_, WireError>>()?,
+    })
+}
+
+fn write_restore(restore: &Restore) -> stored::BackupRestore {
+    stored::BackupRestore {
+        version: restore.version,
+        number: restore.number,
+        service: restore.service.clone(),
+        slots: restore.replicas.clone(),
+        node: restore.node.to_bytes(),
+        backup: restore.backup.clone(),
+        sources: restore.sources.clone(),
+        drill: restore.is_drill,
+        command: restore.command.clone(),
+        start_timeout_ms: millis(restore.start_timeout),
+        phase: write_phase(restore.phase),
+        since_ms: restore.since.millis(),
+        fetch_ms: millis(restore.fetch_time),
+        start_ms: millis(restore.start_time),
+        error: restore.error.clone(),
+        renamed: restore.renamed.clone(),
+        obstacle: restore.obstacle.clone(),
+    }
+}
+
+fn read_restore(from: stored::BackupRestore) -> Result<Restore, WireError> {
+    let phase = PHASES
+        .iter()
+        .find(|(_, number)| i32::from(*number) == from.phase);
+    Ok(Restore {
+        version: from.version,
+        number: from.number,
+        service: from.service,
+        replicas: from.slots,
+        node: wire::id(&from.node, "node")?,
+        backup: from.backup,
+        sources: from.sources,
+        is_drill: from.drill,
+        command: from.command,
+        start_timeout: Duration::from_millis(from.start_timeout_ms),
+        phase: phase.ok_or_else(|| unknown_kind("phase"))?.0,
+        since: ClusterTime::from_millis(from.since_ms),
+        fetch_time: Duration::from_millis(from.fetch_ms),
+        start_time: Duration::from_millis(from.start_ms),
+        error: from.error,
+        renamed: from.renamed,
+        obstacle: from.obstacle,
+    })
+}

@@ -1,0 +1,248 @@
+//! What managers, nodes and clients agree on about backups: the repository's address, its environment, and retention. Pure.
+
+use std::collections::BTreeSet;
+use std::str::FromStr;
+
+use jiff::Timestamp;
+use jiff::tz::TimeZone;
+
+use crate::time::WallTime;
+
+/// The retention of a service that sets none.
+pub const DEFAULT_KEEP: &str = "last=5,hourly=24,daily=7,weekly=4,monthly=6";
+/// The memory of all restic processes of a node. It holds the index of a repository of about a terabyte.
+pub const DEFAULT_MEMORY_BYTES: u64 = 1 << 30;
+/// About a gigabit link, and a fraction of what an SSD can do.
+pub const DEFAULT_IO_BYTES_PER_SECOND: u64 = 100 << 20;
+/// The largest message with a cluster's state. That of 100,000 tasks has about 40 MB.
+pub const MAX_STATE_BYTES: usize = 512 << 20;
+
+const MAX_LOCATION_BYTES: usize = 1024;
+const HOUR_MS: u64 = 3_600_000;
+const DAY_MS: u64 = 24 * HOUR_MS;
+
+/// Whether a source of a backup is the path of a bind mount, and not the name of a volume.
+pub fn is_bind(source: &str) -> bool {
+    source.starts_with('/')
+}
+
+/// Returns what a restore calls the copy of a source that it replaces. No prune removes a volume with such a name.
+pub fn former_name(source: &str, number: u64) -> String {
+    // The rest of the 255 bytes of a volume's name is for the suffix.
+    let stem = source.get(..220).filter(|_| !is_bind(source));
+    format!(
+        "{}.outdated-{number}",
+        stem.unwrap_or(source).trim_end_matches('/')
+    )
+}
+
+/// Checks the address of a repository, which every reader of the settings may see.
+///
+/// # Errors
+/// Says what is wrong, without repeating the address.
+pub fn check_location(location: &str) -> Result<(), String> {
+    if location.len() > MAX_LOCATION_BYTES || location.contains(char::is_control) {
+        return Err("it is too long, or has a control character".to_owned());
+    }
+    if location.starts_with('/') {
+        return Ok(());
+    }
+
+    let Some(("s3" | "sftp" | "rest", rest)) = location.split_once(':') else {
+        return Err(
+            "expected s3:URL, sftp:HOST:PATH, rest:URL or the absolute path of a directory"
+                .to_owned(),
+        );
+    };
+    let address = rest.split_once("//").map_or(rest, |(_, address)| address);
+    let user = address.split_once('@').map(|(user, _)| user);
+    if user.is_some_and(|user| user.contains(':') && !user.contains(":/")) {
+        return Err(
+            "it must not hold a password; put the credentials into the environment secret"
+                .to_owned(),
+        );
+    }
+    Ok(())
+}
+
+/// Returns the password in the content of a secret or a file. As in restic, white space around it does not count.
+///
+/// # Errors
+/// Says what is wrong, without quoting it.
+pub fn password(content: &[u8]) -> Result<&str, String> {
+    let text = std::str::from_utf8(content).ok().map(str::trim);
+    text.filter(|text| !text.is_empty() && !text.contains('\0'))
+        .ok_or_else(|| "the password must be text, and not empty".to_owned())
+}
+
+/// Parses the variables for restic: lines of `NAME=VALUE`, and comments.
+///
+/// # Errors
+/// Names the line that is wrong, without quoting it.
+pub fn environment(text: &str) -> Result<Vec<(&str, &str)>, String> {
+    let mut variables = Vec::new();
+    for (number, line) in (1_u64..).zip(text.lines().map(str::trim)) {
+        if line.is_empty() || line.starts_with('#') {
+            continue;
+        }
+
+        let is_name = |name: &str| {
+            !name.is_empty() && name.chars().all(|c| c.is_ascii_alphanumeric() || c == '_')
+        };
+        let pair = line.trim_start_matches("export ").split_once('=');
+        let (name, value) = pair
+            .filter(|(name, value)| is_name(name) && !value.contains('\0'))
+            .ok_or_else(|| format!("line {number} is not NAME=VALUE"))?;
+        if name.starts_with("RESTIC_PASSWORD") || name.starts_with("RESTIC_REPOSITORY") {
+            return Err(format!("line {number} sets {name}, which skep sets itself"));
+        }
+
+        let unquoted = ['"', '\'']
+            .into_iter()
+            .find_map(|quote| value.strip_prefix(quote)?.strip_suffix(quote));
+        variables.push((name, unquoted.unwrap_or(value)));
+    }
+    Ok(variables)
+}
+
+/// A rule of retention: it keeps the newest backup of each of the last periods that have one. Periods are in UTC.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+enum Period {
+    /// Each backup is a period of its own.
+    Last,
+    Hourly,
+    Daily,
+    Weekly,
+    Monthly,
+    Yearly,
+}
+
+impl Period {
+    const NAMES: [(&str, Self); 6] = [
+        ("last", Self::Last),
+        ("hourly", Self::Hourly),
+        ("daily", Self::Daily),
+        ("weekly", Self::Weekly),
+        ("monthly", Self::Monthly),
+        ("yearly", Self::Yearly),
+    ];
+
+    /// Returns a number that two times have in common if they are in the same period.
+    fn of(self, time: WallTime) -> u64 {
+        let millis = time.unix_millis();
+        let month = || {
+            let time = Timestamp::from_millisecond(millis.cast_signed()).unwrap_or_default();
+            let date = time.to_zoned(TimeZone::UTC).date();
+            u64::from(date.year().unsigned_abs()) * 12 + u64::from(date.month().unsigned_abs()) - 1
+        };
+        match self {
+            Self::Last => millis,
+            Self::Hourly => millis / HOUR_MS,
+            Self::Daily => millis / DAY_MS,
+            // 1970 began on a Thursday, and a week begins on Monday.
+            Self::Weekly => (millis / DAY_MS + 3) / 7,
+            Self::Monthly => month(),
+            Self::Yearly => month() / 12,
+        }
+    }
+}
+
+/// Which backups are kept, such as `last=3,daily=7`.
+#[derive(Clone, PartialEq, Eq, Debug)]
+pub struct Retention(Vec<(Period, usize)>);
+
+impl FromStr for Retention {
+    type Err = String;
+
+    fn from_str(text: &str) -> Result<Self, String> {
+        let rule = |item: &str| {
+            let (name, count) = item.trim().split_once('=').unwrap_or(("last", item.trim()));
+            let (_, period) = Period::NAMES.iter().find(|(known, _)| *known == name)?;
+            Some((*period, count.parse().ok()?))
+        };
+        let rules: Option<Vec<_>> = text.split(',').map(rule).collect();
+        rules.map(Self).ok_or_else(|| {
+            format!(
+                "{text:?}: expected counts such as last=3,daily=7; the names are last, hourly, daily, weekly, monthly and yearly"
+            )
+        })
+    }
+}
+
+impl Retention {
+    /// Returns the times among `times` whose backups are kept. The newest always is.
+    pub fn kept(&self, times: &BTreeSet<WallTime>) -> BTreeSet<WallTime> {
+        let mut kept = BTreeSet::from_iter(times.last().copied());
+        for (period, count) in &self.0 {
+            let mut newest = Vec::from_iter(times.iter().rev().copied());
+            newest.dedup_by_key(|time| period.of(*time));
+            kept.extend(newest.into_iter().take(*count));
+        }
+        kept
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn time(text: &str) -> WallTime {
+        let time: Timestamp = format!("{text}Z").parse().unwrap();
+        WallTime::from_unix_millis(time.as_millisecond().unsigned_abs())
+    }
+
+    #[test]
+    fn retention_keeps_the_newest_of_each_period_and_always_the_newest_of_all() {
+        // 2027-01-04 is a Monday.
+        let times = [
+            "2026-11-30T10:00",
+            "2026-12-31T23:00",
+            "2027-01-03T23:59",
+            "2027-01-04T00:00",
+            "2027-01-04T09:10",
+            "2027-01-04T09:20",
+        ]
+        .map(time);
+        for (rules, expected) in [
+            ("last=0", &[5][..]),
+            ("2", &[4, 5]),
+            ("hourly=2", &[3, 5]),
+            ("daily=3", &[1, 2, 5]),
+            ("weekly=3", &[0, 2, 5]),
+            ("monthly=2", &[1, 5]),
+            ("last=2, yearly=9", &[1, 4, 5]),
+        ] {
+            let kept = rules.parse::<Retention>().unwrap().kept(&times.into());
+            let expected = expected.iter().map(|index| times[*index]).collect();
+            assert_eq!(kept, expected, "{rules}");
+        }
+        for wrong in ["", "days=3", "daily", "daily=-1", "last=1,"] {
+            assert!(wrong.parse::<Retention>().is_err(), "{wrong}");
+        }
+    }
+
+    #[test]
+    fn an_address_with_a_password_is_refused() {
+        for (location, is_valid) in [
+            ("s3:https://s3.example.com:9000/backups", true),
+            ("sftp:anna@host:/srv/a@b", true),
+            ("sftp:host:/srv/a@b", true),
+            ("sftp://anna@host:22//srv", true),
+            ("/mnt/backups", true),
+            ("rest:https://anna:sesame@host/", false),
+            ("backups", false),
+            ("rclone:remote:", false),
+        ] {
+            assert_eq!(check_location(location).is_ok(), is_valid, "{location}");
+        }
+    }
+
+    #[test]
+    fn errors_in_the_environment_quote_no_value() {
+        let parsed = environment("# keys\nexport A=1=2\n\nB=\"x y\"\r\n");
+        assert_eq!(parsed, Ok(vec![("A", "1=2"), ("B", "x y")]));
+        for wrong in ["sesame", "A B=sesame", "RESTIC_PASSWORD=sesame"] {
+            assert!(!environment(wrong).unwrap_err().contains("sesame"));
+        }
+    }
+}

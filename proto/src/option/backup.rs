@@ -1,0 +1,233 @@
+//! The options for the backups of a service. Pure.
+
+use std::time::Duration;
+
+use super::{SEPARATOR, Schedule, ServiceOption, schedule};
+use crate::backup::{DEFAULT_KEEP, Retention};
+use crate::level::ClusterFeature;
+use crate::spec::{Mount, MountSource, ServiceSpec};
+use crate::unit;
+
+/// The cron expression for a service's backups.
+pub const BACKUP: ServiceOption = ServiceOption {
+    label: "skep.backup",
+    flag: "backup",
+    key: "backup",
+    value_name: "CRON",
+    values: &[],
+    validate: |text| Schedule::new(text, None).map(drop),
+    is_list: false,
+    feature: ClusterFeature::Backups,
+    heading: "Backups",
+    help: "Back up its named volumes at these times, such as \"0 * * * *\" or @daily",
+};
+
+pub(super) const TIME_ZONE: ServiceOption = ServiceOption {
+    label: "skep.backup-timezone",
+    flag: "backup-timezone",
+    key: "backup_timezone",
+    value_name: "ZONE",
+    validate: |name| schedule::time_zone(name).map(drop),
+    help: "Time zone of the backup schedule, such as Europe/Berlin [default: UTC]",
+    ..BACKUP
+};
+
+/// The option whose value is a [`Retention`].
+pub const BACKUP_KEEP: ServiceOption = ServiceOption {
+    label: "skep.backup-keep",
+    flag: "backup-keep",
+    key: "backup_keep",
+    value_name: "RULES",
+    validate: |text| text.parse::<Retention>().map(drop),
+    help: "Which backups to keep [default: last=5,hourly=24,daily=7,weekly=4,monthly=6]",
+    ..BACKUP
+};
+
+pub(super) const BINDS: ServiceOption = ServiceOption {
+    label: "skep.backup-bind",
+    flag: "backup-bind",
+    key: "backup_bind",
+    value_name: "PATH",
+    validate: |_| Ok(()),
+    is_list: true,
+    help: "Also back up the bind mount with this source or target",
+    ..BACKUP
+};
+
+pub(super) const MAX_PAUSE: ServiceOption = ServiceOption {
+    label: "skep.backup-max-pause",
+    flag: "backup-max-pause",
+    key: "backup_max_pause",
+    value_name: "DURATION",
+    validate: |text| BackupOptions::parse_max_pause(text).map(drop),
+    help: "Fail a backup that would freeze the tasks for longer than this [default: 2s]",
+    ..BACKUP
+};
+
+/// The options that a whole stack can have.
+pub const STACK_OPTIONS: [ServiceOption; 4] = [BACKUP, TIME_ZONE, BACKUP_KEEP, MAX_PAUSE];
+
+/// The backup options of a service. An invalid value counts as none.
+#[derive(Clone, Copy, Debug)]
+pub struct BackupOptions<'a>(&'a ServiceSpec);
+
+impl<'a> BackupOptions<'a> {
+    /// Shorter than the timeouts of most clients.
+    pub const DEFAULT_MAX_PAUSE: Duration = Duration::from_secs(2);
+
+    /// Reads them from the labels of a spec.
+    pub fn of(spec: &'a ServiceSpec) -> Self {
+        Self(spec)
+    }
+
+    /// Parses a limit for the pause.
+    ///
+    /// # Errors
+    /// Fails unless it is a duration between 1 ms and a minute.
+    pub fn parse_max_pause(text: &str) -> Result<Duration, String> {
+        let limit = unit::duration(text)?;
+        if !(Duration::from_millis(1)..=Duration::from_secs(60)).contains(&limit) {
+            return Err(format!("{text} is not between 1ms and 1m"));
+        }
+        Ok(limit)
+    }
+
+    /// The cron expression.
+    pub fn schedule(self) -> Option<&'a str> {
+        BACKUP.value(&self.0.labels)
+    }
+
+    /// The name of the schedule's time zone; UTC if there is none.
+    pub fn time_zone(self) -> Option<&'a str> {
+        TIME_ZONE.value(&self.0.labels)
+    }
+
+    /// Returns `None` if all backups are kept, because the service has neither a schedule nor valid rules.
+    pub fn retention(self) -> Option<Retention> {
+        let default = self.schedule().map(|_| DEFAULT_KEEP);
+        BACKUP_KEEP.value(&self.0.labels).or(default)?.parse().ok()
+    }
+
+    /// For how long its tasks may be frozen.
+    pub fn max_pause(self) -> Duration {
+        let limit = MAX_PAUSE.value(&self.0.labels);
+        let limit = limit.and_then(|text| Self::parse_max_pause(text).ok());
+        limit.unwrap_or(Self::DEFAULT_MAX_PAUSE)
+    }
+
+    fn listed(self) -> impl Iterator<Item = &'a str> {
+        let list = BINDS.value(&self.0.labels).into_iter();
+        list.flat_map(|list| list.split(SEPARATOR)).map(str::trim)
+    }
+
+    /// Whether backups have the data of a mount.
+    pub fn includes(self, mount: &Mount) -> bool {
+        match &mount.source {
+            _ if mount.read_only => false,
+            MountSource::Volume(volume) => {
+                volume.name.is_some() && volume.is_local() && volume.options.is_empty()
+            }
+            MountSource::Bind { .. } => self.listed().any(|path| is_bind_at(mount, path)),
+            MountSource::Tmpfs { .. } => false,
+        }
+    }
+
+    /// The mounts whose data backups have.
+    pub fn included(self) -> impl Iterator<Item = &'a Mount> {
+        let mounts = self.0.task.container.mounts.iter();
+        mounts.filter(move |mount| self.includes(mount))
+    }
+
+    /// Returns a warning that names the writable mounts whose data backups lack, if there are any.
+    pub fn left_out(self) -> Option<String> {
+        let container = &self.0.task.container;
+        let mounts = container.mounts.iter();
+        let mounts = mounts.filter(|mount| !mount.read_only && !self.includes(mount));
+        let names = mounts.filter_map(|mount| match &mount.source {
+            MountSource::Volume(volume) => Some(match &volume.name {
+                Some(name) => format!("volume {name}, which has a driver or options"),
+                None => format!("the anonymous volume at {}", mount.target),
+            }),
+            MountSource::Bind { path, .. } => {
+                let holds_data = container.written_paths().any(|written| written == path);
+                holds_data.then(|| {
+                    format!(
+                        "the bind mount {path} (add it with --{}, or x-skep.{} in a stack)",
+                        BINDS.flag, BINDS.key
+                    )
+                })
+            }
+            MountSource::Tmpfs { .. } => None,
+        });
+
+        let names = Vec::from_iter(names);
+        let service = &self.0.name;
+        (!names.is_empty())
+            .then(|| format!("the backups of {service} leave out {}", names.join("; ")))
+    }
+
+    /// Returns why one of these options would have no effect.
+    pub(super) fn check(self, option: &ServiceOption) -> Result<(), String> {
+        let mounts = &self.0.task.container.mounts;
+        let is_mounted = |path: &&str| mounts.iter().any(|mount| is_bind_at(mount, path));
+        if option.label == BINDS.label
+            && let Some(path) = self.listed().find(|path| !is_mounted(path))
+        {
+            return Err(format!(
+                "{path:?} is not the source or target of a writable bind mount"
+            ));
+        }
+
+        if self.included().next().is_none() {
+            return Err(format!(
+                "the service writes to no named local volume; to back up a bind mount, list it with --{} (x-skep.{} in a stack)",
+                BINDS.flag, BINDS.key
+            ));
+        }
+        Ok(())
+    }
+}
+
+fn is_bind_at(mount: &Mount, listed: &str) -> bool {
+    let is_same = |path: &str| path.trim_end_matches('/') == listed.trim_end_matches('/');
+    matches!(&mount.source, MountSource::Bind { path, .. }
+        if !mount.read_only && (is_same(path) || is_same(&mount.target)))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::spec::{ContainerSpec, TaskSpec};
+
+    #[test]
+    fn named_local_volumes_and_listed_binds_are_included_and_the_other_writable_mounts_named() {
+        let mut spec = ServiceSpec::new("db", TaskSpec::new(ContainerSpec::new("image")));
+        spec.labels.insert(BINDS.label.into(), "/wal/".into());
+        let mounts = [
+            "source=rows,target=/rows",
+            "type=bind,source=/srv/wal,target=/wal",
+            "type=bind,source=/srv/logs,target=/logs",
+            "type=bind,source=/run/docker.sock,target=/sock",
+            "source=seed,target=/seed,readonly",
+            "source=share,target=/share,volume-opt=type=nfs,volume-opt=device=:/srv",
+            "target=/cache",
+            "type=tmpfs,target=/run",
+        ];
+        spec.task.container.mounts = mounts.map(|text| crate::mount::mount(text).unwrap()).into();
+
+        let options = BackupOptions::of(&spec);
+        let included = Vec::from_iter(options.included().map(|mount| &*mount.target));
+        assert_eq!(included, ["/rows", "/wal"]);
+        let warning = options.left_out().unwrap();
+        let named = ["/srv/logs", "volume share", "/cache", "sock", "seed", "wal"];
+        assert_eq!(
+            named.map(|name| warning.contains(name)),
+            [true, true, true, false, false, false]
+        );
+        assert_eq!(BINDS.check_in(&spec), Ok(()));
+
+        spec.labels.insert(BINDS.label.into(), "/rows".into());
+        assert!(BINDS.check_in(&spec).is_err());
+        assert!(BACKUP_KEEP.help.contains(DEFAULT_KEEP));
+    }
+}

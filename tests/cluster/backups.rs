@@ -1,0 +1,6 @@
+//! Backups with the real restic: the commands, the proofs with databases, and faults at each step.
+
+mod databases;
+mod faults;
+mod site;
+mod workflow;

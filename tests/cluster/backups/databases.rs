@@ -1,0 +1,271 @@
+//! Backs real databases up under writes, and restores every backup. `SKEP_BACKUPS` sets their number.
+//!
+//! Each database moves money between accounts, and notes in `/out/acked` the number of each write that it has acknowledged.
+//! A restored copy must start, have sums that add up, and have all writes that were noted before its backup began.
+
+use std::fs;
+
+use serde_json::json;
+use skep_harness::cluster::Cluster;
+use skep_harness::{packages, programs};
+
+use super::site::{ON, Site, conda_restic, debian_restic};
+use crate::SKEP;
+
+/// Where the database runs.
+const NODE: &str = "node-2";
+
+struct Database {
+    image: &'static str,
+    archive: fn() -> Vec<u8>,
+    /// Runs the server. It writes only if `/out` is writable, which it is not in a drill.
+    start: &'static str,
+    /// Succeeds if the data is whole and has the writes up to `$0`.
+    check: &'static str,
+}
+
+/// Defines `transfers`, which prints transactions without end. Each is followed by a query for its number.
+const TRANSFERS: &str = r#"transfers() {
+  n=0
+  while n=$((n + 1)); do
+    echo "begin; update accounts set balance = balance - $n where id = $((n * 7919 % 20000 + 1));
+      update accounts set balance = balance + $n where id = $((n * 104729 % 20000 + 1));
+      insert into acked values ($n); commit; select $n;"
+    [ $((n % 10)) != 0 ] || sleep 0.03
+  done
+}
+"#;
+
+const POSTGRES: Database = Database {
+    image: "postgres:15",
+    archive: || fs::read(programs::postgres()).unwrap(),
+    start: r#"export PATH=/usr/lib/postgresql/15/bin:$PATH PGDATA=/rows
+test -s /rows/PG_VERSION || initdb --auth=trust --no-locale --no-sync --wal-segsize=1
+test -w /out && (
+  until pg_isready -q -h /tmp; do sleep 0.1; done
+  pgbench -h /tmp -i -q; psql -h /tmp -c 'create table acked (id int primary key)'
+  pgbench -h /tmp -n -c 2 -R 200 -T 100000 &
+  while psql -h /tmp -qc checkpoint; do sleep 0.5; done &
+  n=0; while n=$((n + 1)); do echo "insert into acked values ($n) returning id;"; sleep 0.02; done | psql -h /tmp -Atq >>/out/acked
+) &
+exec postgres -c listen_addresses= -c unix_socket_directories=/tmp -c jit=off -c shared_buffers=8MB -c max_wal_size=16MB -c min_wal_size=2MB"#,
+    check: r#"test t = "$(/usr/lib/postgresql/15/bin/psql -h /tmp -Atc "select (select count(*) from acked where id <= $0) = $0
+  and (select sum(delta) from pgbench_history) = all (array[(select sum(abalance) from pgbench_accounts),
+    (select sum(tbalance) from pgbench_tellers), (select sum(bbalance) from pgbench_branches)])")""#,
+};
+
+const MARIADB: Database = Database {
+    image: "localhost/mariadb:1",
+    archive: || {
+        image(
+            MARIADB.image,
+            &[
+                "mariadb-server-core",
+                "mariadb-client-core",
+                "dash",
+                "coreutils",
+            ],
+        )
+    },
+    start: r#"sql="mariadb -S /rows/socket -Nn"
+test -w /out && (
+  until $sql -e 'create database bank'; do sleep 0.1; done
+  $sql bank -e "create table acked (id int primary key); create table accounts (id int primary key, balance bigint, filler text);
+    insert into accounts select seq, 0, repeat('x', 300) from seq_1_to_20000"
+  transfers | $sql bank >>/out/acked
+) &
+exec mariadbd --no-defaults --user=root --datadir=/rows --socket=/rows/socket --tmpdir=/dev/shm --skip-networking --skip-grant-tables \
+  --innodb-log-file-size=8M --innodb-buffer-pool-size=8M --innodb-use-native-aio=0"#,
+    check: r#"test 1 = "$(mariadb -S /rows/socket -N bank -e "select (select count(*) from acked where id <= $0) = $0
+  and sum(balance) = 0 and count(*) = 20000 from accounts")""#,
+};
+
+const SQLITE: Database = Database {
+    image: "localhost/sqlite:1",
+    archive: || image(SQLITE.image, &["sqlite3", "dash", "coreutils"]),
+    start: r#"test -w /out || exec sleep 100000
+sqlite3 /rows/bank "pragma journal_mode = wal; create table acked (id integer primary key);
+  create table accounts (id integer primary key, balance, filler); insert into accounts select value, 0, randomblob(300) from generate_series(1, 20000)"
+transfers | sqlite3 /rows/bank >>/out/acked"#,
+    check: r#"test 1 = "$(sqlite3 /rows/bank "select (select count(*) from acked where id <= $0) = $0 and sum(balance) = 0
+  and count(*) = 20000 and (select * from pragma_integrity_check) = 'ok' and (select * from pragma_journal_mode) = 'wal' from accounts")""#,
+};
+
+fn image(name: &str, packages: &[&str]) -> Vec<u8> {
+    packages::image(
+        name,
+        &packages::tree(packages),
+        json!({"Env": ["PATH=/usr/sbin:/usr/bin:/bin"]}),
+    )
+}
+
+impl Database {
+    fn load(&self, site: &Site) {
+        site.write("database.tar", (self.archive)());
+        site.load(NODE, "database.tar");
+    }
+
+    /// Creates a service on the volume of the same name.
+    fn create(&self, site: &Site, name: &str, flags: &str) {
+        let line = format!(
+            "service create -q --name {name} --constraint node.hostname=={NODE} --stop-grace-period 0s \
+             --mount source={name},target=/rows {flags} {} sh -c",
+            self.image
+        );
+        let script = format!("{TRANSFERS}{}", self.start);
+        site.cluster.skep(
+            ON,
+            &Vec::from_iter(line.split_whitespace().chain([&*script])),
+        );
+    }
+
+    fn start_writing(&self, site: &Site) {
+        self.load(site);
+        self.create(
+            site,
+            "db",
+            &format!("--mount type=bind,source={},target=/out", site.path("out")),
+        );
+    }
+}
+
+/// Waits for some more writes, and returns the number of the last.
+fn acknowledged(site: &Site) -> String {
+    let count = || {
+        fs::read_to_string(site.path("out/acked"))
+            .unwrap_or_default()
+            .matches('\n')
+            .count()
+    };
+    let before = count();
+    site.cluster
+        .until("the database writes", || count() > before + 20);
+    count().to_string()
+}
+
+fn every_backup_restores(database: &Database, file_system: &str) {
+    let restic = if file_system == "xfs" {
+        conda_restic()
+    } else {
+        debian_restic()
+    };
+    let mut site = Site::new(Cluster::up(SKEP, 1, 1), &restic);
+    site.mount_disk(NODE, file_system, "2G");
+    database.start_writing(&site);
+    site.start_s3();
+    site.configure("");
+    let task = site.task("db");
+
+    let count = std::env::var("SKEP_BACKUPS").map_or(2, |count| count.parse().unwrap());
+    let backups = Vec::from_iter((0..count).map(|_| (acknowledged(&site), site.back_up("db"))));
+    assert_eq!(site.task("db")["id"], task["id"]);
+    site.cluster.skep(
+        ON,
+        &[
+            "service",
+            "exec",
+            "db",
+            "sh",
+            "-c",
+            database.check,
+            &acknowledged(&site),
+        ],
+    );
+
+    for (acknowledged, id) in backups {
+        let drill = [
+            "drill",
+            "restore",
+            "db",
+            "--backup",
+            &id,
+            "--start-timeout",
+            "1m",
+        ];
+        site.cluster.skep(
+            ON,
+            &[
+                &drill[..],
+                &["--", "sh", "-c", database.check, &acknowledged],
+            ]
+            .concat(),
+        );
+    }
+}
+
+#[test]
+#[ignore = "slow tier"]
+fn postgres_on_ext4() {
+    every_backup_restores(&POSTGRES, "ext4");
+}
+
+#[test]
+#[ignore = "slow tier"]
+fn postgres_on_xfs() {
+    every_backup_restores(&POSTGRES, "xfs");
+}
+
+#[test]
+#[ignore = "slow tier"]
+fn mariadb_on_ext4() {
+    every_backup_restores(&MARIADB, "ext4");
+}
+
+#[test]
+#[ignore = "slow tier"]
+fn mariadb_on_xfs() {
+    every_backup_restores(&MARIADB, "xfs");
+}
+
+#[test]
+#[ignore = "slow tier"]
+fn sqlite_on_ext4() {
+    every_backup_restores(&SQLITE, "ext4");
+}
+
+#[test]
+#[ignore = "slow tier"]
+fn sqlite_on_xfs() {
+    every_backup_restores(&SQLITE, "xfs");
+}
+
+/// Saves the database's volume to a destination that takes a few seconds, starts a copy, and returns whether that is whole.
+fn archive_is_whole(site: &Site, name: &str, flags: &str) -> bool {
+    let acknowledged = acknowledged(site);
+    let slowly = "while [ $(head -c 4M | tee -a /tmp/db.tar | wc -c) != 0 ]; do sleep 0.2; done";
+    let skep = site.cluster.lab.program().unwrap().display().to_string();
+    let script = format!(
+        "rm -f /tmp/db.tar; {skep} volume backup {flags} db | {slowly}; {skep} volume restore {name} /tmp/db.tar"
+    );
+    site.cluster.shell(NODE, &script);
+
+    POSTGRES.create(site, name, "--detach --restart-condition none");
+    let run = |script| {
+        site.cluster
+            .attempt(
+                ON,
+                &["service", "exec", name, "sh", "-c", script, &acknowledged],
+            )
+            .code
+            == 0
+    };
+    site.cluster
+        .until("the copy accepts connections, or gives up", || {
+            let tasks = site.cluster.list(ON, &["service", "ps", name]);
+            tasks.iter().any(|task| task["state"] == "failed")
+                || run("/usr/lib/postgresql/15/bin/pg_isready -h /tmp")
+        });
+    let is_whole = run(POSTGRES.check);
+    site.ok(&format!("service rm {name}"));
+    is_whole
+}
+
+#[test]
+#[ignore = "slow tier"]
+fn the_same_check_fails_without_the_freeze() {
+    let site = Site::new(Cluster::up(SKEP, 1, 1), &debian_restic());
+    POSTGRES.start_writing(&site);
+
+    assert!(archive_is_whole(&site, "frozen", "--consistent"));
+    assert!((0..5).any(|number| !archive_is_whole(&site, &format!("live-{number}"), "")));
+}

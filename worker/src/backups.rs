@@ -1,0 +1,263 @@
+//! This node's part in backups: it captures volumes at one instant, and has restic save and restore them.
+//!
+//! ```text
+//! VOLUMES/.backups/staging/SERVICE/volumes/NAME   the last capture of a volume
+//! VOLUMES/.backups/staging/SERVICE/binds/PATH     that of a bind mount, with its path percent-encoded
+//! VOLUMES/.backups/restores/ID/                   the new copies of a restore, until they are installed
+//! VOLUMES/.backups/restic/                        restic's cache and temporary files
+//! ```
+//!
+//! The leader decides what is saved and when. A node keeps nothing that it could not capture or download again.
+
+mod capture;
+mod local;
+mod repository;
+mod restic;
+mod restore;
+mod sandbox;
+mod snapshot;
+
+use std::collections::BTreeMap;
+use std::fs;
+use std::io;
+use std::os::unix::fs::DirBuilderExt;
+use std::path::{Path, PathBuf};
+use std::sync::Arc;
+use std::time::Duration;
+
+use skep_fs::disk_space::{self, HumanBytes};
+use skep_fs::tree;
+use skep_proto::wire::v2;
+use skep_proto::{backup, message, validate};
+use tokio::sync::{Mutex, RwLock};
+use tokio_util::sync::CancellationToken;
+use tonic::Status;
+
+use crate::standalone::Standalone;
+use crate::volumes::{VolumeError, Volumes};
+use capture::Staging;
+pub(crate) use repository::Repository;
+pub(crate) use restore::Restore;
+pub use sandbox::{RESTIC_SUBCOMMAND, restic_main};
+
+/// A copy leaves a twentieth of its file system free for the services, but no more than this.
+const MAX_RESERVE_BYTES: u64 = 1 << 30;
+
+/// Why a step of a backup or restore has failed.
+#[derive(Debug, thiserror::Error)]
+pub(crate) enum BackupError {
+    /// Another attempt would end the same way.
+    #[error("{0}")]
+    Refused(String),
+    /// Something is in the way for a moment.
+    #[error("{0}")]
+    Busy(String),
+    /// Another attempt may succeed.
+    #[error("{0}")]
+    Failed(String),
+}
+
+impl BackupError {
+    fn files(act: &str, path: &Path, error: &io::Error) -> Self {
+        let text = format!("cannot {act} {}: {error}", path.display());
+        if disk_space::is_full(error.kind()) {
+            Self::Refused(text)
+        } else {
+            Self::Failed(text)
+        }
+    }
+}
+
+impl From<VolumeError> for BackupError {
+    fn from(error: VolumeError) -> Self {
+        match error {
+            VolumeError::InUse { name, users } => {
+                Self::Busy(format!("volume {name} is still used by {users}"))
+            }
+            _ => Self::Refused(error.to_string()),
+        }
+    }
+}
+
+impl From<BackupError> for Status {
+    fn from(error: BackupError) -> Self {
+        let text = format!("node {}: {error}", crate::node::resources::hostname());
+        match error {
+            BackupError::Refused(_) => Self::failed_precondition(text),
+            BackupError::Busy(_) => Self::aborted(text),
+            BackupError::Failed(_) => Self::internal(text),
+        }
+    }
+}
+
+/// The backups of this node. Clones share the state.
+#[derive(Clone)]
+pub struct Backups(Arc<Inner>);
+
+struct Inner {
+    volumes: Volumes,
+    /// It also knows the containers of the tasks.
+    standalone: Standalone,
+    /// By service. It is locked from a capture until restic has saved that.
+    stagings: Arc<Mutex<BTreeMap<String, Staging>>>,
+    /// Held while containers are frozen, so that no capture thaws those of another.
+    freezing: parking_lot::Mutex<()>,
+    /// One lock for each restore that a call works on.
+    restores: parking_lot::Mutex<BTreeMap<String, Arc<Mutex<()>>>>,
+    /// Read-locked while restic may hold a lock of the repository in this node's name.
+    locking: RwLock<()>,
+}
+
+impl Backups {
+    /// Creates the backups of the node that has these containers.
+    pub fn new(standalone: Standalone) -> Self {
+        Self(Arc::new(Inner {
+            volumes: standalone.config().volumes.clone(),
+            standalone,
+            stagings: Arc::default(),
+            freezing: parking_lot::Mutex::default(),
+            restores: parking_lot::Mutex::default(),
+            locking: RwLock::default(),
+        }))
+    }
+
+    /// Removes the staging copies and restic's cache, when the node has left its cluster.
+    pub async fn clear(&self) {
+        self.0.stagings.lock().await.clear();
+        let (directory, gone) = (self.directory(), self.0.volumes.temporary_path());
+        // A node that has made no backup has no such directory.
+        if fs::rename(directory, &gone).is_ok() {
+            let removal = move || skep_fs::cleanup::start(vec![gone], tree::remove);
+            drop(tokio::task::spawn_blocking(removal));
+        }
+    }
+
+    fn directory(&self) -> PathBuf {
+        self.0.volumes.backup_directory()
+    }
+
+    fn staging_directory(&self, service: &str) -> Result<PathBuf, BackupError> {
+        validate::name("service", service)
+            .map_err(|error| BackupError::Refused(error.to_string()))?;
+        Ok(self.directory().join("staging").join(service))
+    }
+
+    /// Captures the sources of a backup, and saves them in the repository.
+    pub(crate) async fn save(
+        &self,
+        request: v2::SaveSnapshotRequest,
+    ) -> Result<v2::SaveSnapshotResponse, BackupError> {
+        let repository = Repository::new(self, request.repository)?;
+        let mut entry = request.backup.unwrap_or_default();
+        if entry.service.is_empty() {
+            return repository.save_state(entry, request.cluster_state).await;
+        }
+
+        let directory = self.staging_directory(&entry.service)?;
+        let mut stagings = self.0.stagings.clone().lock_owned().await;
+        let cancelled = CancellationToken::new();
+        let _ends_the_capture = cancelled.clone().drop_guard();
+        let (backups, service, staged) = (self.clone(), entry.service.clone(), directory.clone());
+        let names = Vec::from_iter(entry.sources.keys().cloned());
+        let max_pause = Duration::from_millis(request.max_pause_ms);
+        let (captured, _stagings) = blocking(move || {
+            backups.check_current(&names)?;
+            let staging = stagings
+                .entry(service)
+                .or_insert_with(|| Staging::at(staged));
+            let captured = staging.capture(&backups, &names, max_pause, &cancelled)?;
+            Ok((captured, stagings))
+        })
+        .await?;
+
+        entry.sources = captured.sizes;
+        let mut response = repository.save(&entry, &directory).await?;
+        response.saved.get_or_insert_default().pause_ms = millis(captured.pause);
+        Ok(response)
+    }
+
+    /// Fails if a volume has been moved away or is outdated, so that old data never becomes the newest backup.
+    fn check_current(&self, sources: &[String]) -> Result<(), BackupError> {
+        for name in sources.iter().filter(|source| !backup::is_bind(source)) {
+            let status = self.0.volumes.inspect(name)?.status;
+            if !status.is_empty() {
+                return Err(BackupError::Refused(format!("volume {name} is {status}")));
+            }
+        }
+        Ok(())
+    }
+
+    pub(crate) async fn volume_names(&self) -> Result<Vec<String>, BackupError> {
+        let volumes = self.0.volumes.clone();
+        blocking(move || Ok(volumes.names()?)).await
+    }
+
+    /// Removes the staging copy of a service.
+    pub(crate) async fn discard_staging(&self, service: &str) -> Result<(), BackupError> {
+        let directory = self.staging_directory(service)?;
+        let mut stagings = self.0.stagings.clone().lock_owned().await;
+        stagings.remove(service);
+        blocking(move || {
+            let _stagings = stagings;
+            remove(&directory)
+        })
+        .await
+    }
+
+    /// Says whether this node can run restic, and whether it sees the repository in `directory`.
+    pub(crate) async fn inspect(
+        &self,
+        directory: String,
+    ) -> Result<v2::InspectResticResponse, BackupError> {
+        let checked = async { Repository::new(self, None)?.check_version().await };
+        let problem = checked.await.err().map(|error| error.to_string());
+        let lacks =
+            move || Ok(!directory.is_empty() && !Path::new(&directory).join("config").exists());
+        Ok(message!(v2::InspectResticResponse {
+            problem: problem.unwrap_or_default(),
+            lacks_directory: blocking(lacks).await?,
+        }))
+    }
+}
+
+async fn blocking<T: Send + 'static>(
+    work: impl FnOnce() -> Result<T, BackupError> + Send + 'static,
+) -> Result<T, BackupError> {
+    let done = tokio::task::spawn_blocking(work).await;
+    done.map_err(|error| BackupError::Failed(format!("the step was interrupted: {error}")))?
+}
+
+fn millis(duration: Duration) -> u64 {
+    u64::try_from(duration.as_millis()).unwrap_or(u64::MAX)
+}
+
+/// Creates a directory that only root may enter: a copy has the modes of its source, with set-user-ID programs and devices.
+fn create_private(path: &Path) -> Result<(), BackupError> {
+    let created = fs::DirBuilder::new()
+        .recursive(true)
+        .mode(0o700)
+        .create(path);
+    created.map_err(|error| BackupError::files("create", path, &error))
+}
+
+fn remove(path: &Path) -> Result<(), BackupError> {
+    tree::remove(path).map_err(|error| BackupError::files("remove", path, &error))
+}
+
+/// Fails unless `bytes` more fit into the file system of `directory`, with some left for the services.
+fn check_space(directory: &Path, bytes: u64, purpose: &str) -> Result<(), BackupError> {
+    let about = rustix::fs::statvfs(directory)
+        .map_err(|errno| BackupError::files("examine", directory, &errno.into()))?;
+    let [free, total] =
+        [about.f_bavail, about.f_blocks].map(|blocks| blocks.saturating_mul(about.f_frsize));
+    let needed = bytes.saturating_add((total / 20).min(MAX_RESERVE_BYTES));
+    if free >= needed {
+        return Ok(());
+    }
+    Err(BackupError::Refused(format!(
+        "not enough space for {purpose} in {}: it needs {}, with a reserve for the services; free disk space, for example \
+         with: skep image prune",
+        disk_space::path_with_free_space(directory),
+        HumanBytes(needed)
+    )))
+}

@@ -1,0 +1,371 @@
+//! Runs restic once: in its sandbox and its cgroups, and for no longer than its caller waits.
+
+use std::ffi::OsStr;
+use std::os::unix::ffi::OsStrExt;
+use std::os::unix::fs::MetadataExt;
+use std::path::{Path, PathBuf};
+use std::process::Stdio;
+use std::time::Duration;
+
+use skep_proto::backup;
+use skep_proto::spec::IoControl;
+use skep_proto::unit::{bytes_text, duration_text};
+use skep_proto::wire::v2::BackupRepository;
+use skep_runtime::cgroup::{CgroupError, Cgroups, Limits};
+use tokio::io::{AsyncReadExt, AsyncWriteExt};
+use tokio::process::{ChildStderr, ChildStdin, Command};
+
+use super::sandbox::{self, Bind, Plan, RESTIC_SUBCOMMAND};
+use super::{BackupError, Backups, blocking, create_private, snapshot};
+
+/// Where a repository that is a directory appears in the sandbox.
+const REPOSITORY: &str = "/repository";
+/// What ssh reads for an SFTP repository.
+const SSH_FILES: [&str; 4] = [
+    "/root/.ssh",
+    "/etc/ssh/ssh_config",
+    "/etc/ssh/ssh_config.d",
+    "/etc/ssh/ssh_known_hosts",
+];
+/// restic's buffers grow with the number of its threads.
+const MAX_THREADS: usize = 4;
+/// A quarter of a container's default.
+const CPU_SHARES: u64 = 256;
+/// Bytes that are kept of the end of restic's error output, which may have a line for each file.
+const MAX_ERRORS: usize = 16 << 10;
+/// A shorter value, such as a region or a count, is no credential, and hiding it would garble the message.
+const MIN_SECRET: usize = 4;
+
+/// One command of restic.
+#[derive(Default)]
+pub(super) struct Job {
+    pub(super) args: Vec<String>,
+    pub(super) timeout: Duration,
+    /// Its working directory. Only a restore may write to it.
+    pub(super) data: Option<PathBuf>,
+    /// The cluster's state, to be saved.
+    pub(super) state: Option<Vec<u8>>,
+    pub(super) restores: bool,
+    /// It removes the locks that were taken under this host name.
+    pub(super) unlocks: Option<String>,
+}
+
+/// How restic has ended.
+pub(super) struct Ended {
+    pub(super) code: Option<i32>,
+    pub(super) output: Vec<u8>,
+    /// The cause of a failure, without credentials.
+    pub(super) reason: String,
+}
+
+/// Returns the path of restic in the daemon's `PATH`.
+pub(super) fn find_program() -> Result<PathBuf, BackupError> {
+    let path = std::env::var_os("PATH").unwrap_or_else(|| "/usr/local/bin:/usr/bin".into());
+    let mut programs = std::env::split_paths(&path).map(|directory| directory.join("restic"));
+    programs.find(|program| program.is_file()).ok_or_else(|| {
+        BackupError::Refused(
+            "restic is not installed; install the package restic, for example with: apt install restic".to_owned(),
+        )
+    })
+}
+
+/// Returns the host name under which a node's restic takes locks.
+pub(super) fn lock_host(node: Option<skep_proto::ids::NodeId>) -> String {
+    node.map_or_else(|| "skep".to_owned(), |node| format!("skep-{node}"))
+}
+
+pub(super) async fn run(
+    backups: &Backups,
+    repository: &BackupRepository,
+    mut job: Job,
+) -> Result<Ended, BackupError> {
+    let failed =
+        |error: &dyn std::error::Error| BackupError::Failed(format!("cannot run restic: {error}"));
+    let (timeout, command) = (job.timeout, job.args.first().cloned().unwrap_or_default());
+    let (node, settings) = (backups.clone(), repository.clone());
+    let (plan, state) =
+        blocking(move || Ok((plan(&node, &settings, &job)?, job.state.take()))).await?;
+    let mut input = serde_json::to_vec(&plan).map_err(|error| failed(&error))?;
+    input.push(b'\n');
+    input.extend(state.unwrap_or_default());
+
+    let mut child = Command::new("/proc/self/exe");
+    child.arg0("skep").arg(RESTIC_SUBCOMMAND).env_clear();
+    child
+        .stdin(Stdio::piped())
+        .stdout(Stdio::piped())
+        .stderr(Stdio::piped());
+    let mut child = child.spawn().map_err(|error| failed(&error))?;
+    let pipes = child
+        .stdin
+        .take()
+        .zip(child.stdout.take())
+        .zip(child.stderr.take());
+    let ((stdin, stdout), stderr) =
+        pipes.ok_or_else(|| BackupError::Failed("restic has no pipes".to_owned()))?;
+
+    let (mut output, mut errors) = (Vec::new(), Vec::new());
+    let mut stdout = stdout.take(backup::MAX_STATE_BYTES as u64);
+    let work = async {
+        let (read, ()) = tokio::join!(
+            stdout.read_to_end(&mut output),
+            read_tail(stderr, &mut errors)
+        );
+        read.and(child.wait().await)
+    };
+    // Dropping the input ends the sandbox, also when this future is dropped.
+    let status = tokio::select! {
+        status = work => Some(status.map_err(|error| failed(&error))?),
+        () = feed(stdin, input) => None,
+        () = tokio::time::sleep(timeout) => None,
+    };
+
+    let code = status.and_then(|status| status.code());
+    let cause = cause(&String::from_utf8_lossy(&errors), repository);
+    let reason = match code {
+        None if status.is_none() => format!(
+            "restic {command} did not end within {}: {cause}",
+            duration_text(timeout)
+        ),
+        None | Some(137) => format!(
+            "restic {command} was killed; if it reached its memory limit of {}, raise that with: skep backup config --limit-memory",
+            bytes_text(repository.memory_bytes)
+        ),
+        Some(code) => format!("restic {command} failed with exit code {code}: {cause}"),
+    };
+    Ok(Ended {
+        code,
+        output,
+        reason,
+    })
+}
+
+/// Sends the plan, and then a sign of life every second. Never returns.
+async fn feed(mut stdin: ChildStdin, input: Vec<u8>) {
+    // A sandbox that has exited says why.
+    let _ = stdin.write_all(&input).await;
+    drop(input);
+    loop {
+        tokio::time::sleep(Duration::from_secs(1)).await;
+        let _ = stdin.write_all(b".").await;
+    }
+}
+
+async fn read_tail(mut stderr: ChildStderr, tail: &mut Vec<u8>) {
+    while stderr.read_buf(tail).await.is_ok_and(|count| count > 0) {
+        tail.drain(..tail.len().saturating_sub(MAX_ERRORS));
+    }
+}
+
+/// Returns the lines of restic's error output that say most, on one line and without credentials.
+fn cause(errors: &str, repository: &BackupRepository) -> String {
+    let mut errors = errors.to_owned();
+    let variables = backup::environment(&repository.environment).unwrap_or_default();
+    let values = variables.into_iter().map(|(_, value)| value);
+    for secret in values
+        .chain([&*repository.password])
+        .filter(|value| value.len() >= MIN_SECRET)
+    {
+        errors = errors
+            .replace(secret, "********")
+            .replace(&snapshot::encode(secret), "********");
+    }
+    if repository.location.starts_with('/') {
+        errors = errors.replace(REPOSITORY, &repository.location);
+    }
+
+    // With --json, restic 0.18 wraps its last message in an object.
+    let unwrapped = |line: &str| {
+        let object: serde_json::Value = serde_json::from_str(line).ok()?;
+        Some(object.get("message")?.as_str()?.replace('\n', " "))
+    };
+    let lines = errors
+        .lines()
+        .map(str::trim)
+        .filter(|line| !line.is_empty());
+    let lines =
+        Vec::from_iter(lines.map(|line| unwrapped(line).unwrap_or_else(|| line.to_owned())));
+    // restic 0.14 follows some errors with a stack trace.
+    let is_frame = |line: &String| line.starts_with("github.com/") || line.starts_with("main.");
+    let lines = &lines[..lines.iter().position(is_frame).unwrap_or(lines.len())];
+    lines[lines.len().saturating_sub(4)..].join("; ")
+}
+
+fn plan(backups: &Backups, repository: &BackupRepository, job: &Job) -> Result<Plan, BackupError> {
+    let own = backups.directory().join("restic");
+    let [root, cache, temporary] = ["root", "cache", "tmp"].map(|name| own.join(name));
+    for directory in [&root, &cache, &temporary] {
+        create_private(directory)?;
+    }
+
+    let bind = |source: &Path, target: &str, is_writable| Bind {
+        source: source.to_owned(),
+        target: target.into(),
+        is_writable,
+    };
+    let mut binds = vec![
+        bind(&find_program()?, sandbox::PROGRAM, false),
+        bind(&cache, "/cache", true),
+        bind(&temporary, "/tmp", true),
+    ];
+    binds.extend(
+        job.data
+            .iter()
+            .map(|data| bind(data, sandbox::DATA, job.restores)),
+    );
+    let location = &repository.location;
+    if location.starts_with('/') {
+        if !Path::new(location).is_dir() {
+            return Err(BackupError::Refused(format!(
+                "the repository {location} does not exist on this node; mount it there"
+            )));
+        }
+        binds.push(bind(Path::new(location), REPOSITORY, true));
+    } else if location.starts_with("sftp:") {
+        let files = SSH_FILES
+            .into_iter()
+            .filter(|file| Path::new(file).exists());
+        binds.extend(files.map(|file| bind(Path::new(file), file, false)));
+    }
+
+    let rate = (repository.io_bytes_per_second >> 10).max(1);
+    let limits = ["upload", "download"].map(|direction| format!("--limit-{direction}={rate}"));
+    let cgroups = cgroups(backups, repository, &own).map_err(|error| {
+        BackupError::Failed(format!(
+            "cannot limit restic: {}",
+            skep_proto::error::with_causes(&error)
+        ))
+    })?;
+    Ok(Plan {
+        args: limits.into_iter().chain(job.args.iter().cloned()).collect(),
+        env: environment(repository)?,
+        hostname: (job.unlocks.clone()).unwrap_or_else(|| lock_host(backups.0.volumes.node())),
+        cgroups,
+        root,
+        binds,
+        file: (job.state.as_ref())
+            .map(|state| (snapshot::STATE_FILE.to_owned(), state.len() as u64)),
+        restores: job.restores,
+        unlocks: job.unlocks.is_some(),
+    })
+}
+
+fn environment(repository: &BackupRepository) -> Result<Vec<(String, String)>, BackupError> {
+    let given = backup::environment(&repository.environment)
+        .map_err(|reason| BackupError::Refused(format!("restic's environment: {reason}")))?;
+    let value = |name: &str| {
+        given
+            .iter()
+            .find(|(key, _)| *key == name)
+            .map(|(_, value)| snapshot::encode(value))
+    };
+
+    let mut location = repository.location.clone();
+    if location.starts_with('/') {
+        REPOSITORY.clone_into(&mut location);
+    } else if location.starts_with("rest:")
+        && let Some((user, password)) =
+            value("RESTIC_REST_USERNAME").zip(value("RESTIC_REST_PASSWORD"))
+    {
+        // restic 0.14 reads them only from the address.
+        location = location.replacen("://", &format!("://{user}:{password}@"), 1);
+    }
+
+    let threads = std::thread::available_parallelism()
+        .map_or(1, usize::from)
+        .min(MAX_THREADS);
+    let (threads, heap) = (
+        threads.to_string(),
+        (repository.memory_bytes / 4 * 3).to_string(),
+    );
+    let defaults = [
+        ("PATH", "/usr/local/bin:/usr/bin:/bin"),
+        ("HOME", "/root"),
+        ("GOMAXPROCS", &*threads),
+        // The garbage collector then works harder before the cgroup's limit is reached.
+        ("GOMEMLIMIT", &*heap),
+        ("RESTIC_CACHE_DIR", "/cache"),
+        ("RESTIC_REPOSITORY", &*location),
+        ("RESTIC_PASSWORD", &*repository.password),
+    ];
+    let all = defaults.into_iter().chain(given.iter().copied());
+    Ok(all
+        .map(|(name, value)| (name.to_owned(), value.to_owned()))
+        .collect())
+}
+
+/// Creates the cgroups that all restic processes with these limits share, and returns the files by which to enter them.
+fn cgroups(
+    backups: &Backups,
+    repository: &BackupRepository,
+    directory: &Path,
+) -> Result<Vec<PathBuf>, CgroupError> {
+    let (memory, rate) = (repository.memory_bytes, repository.io_bytes_per_second);
+    let cgroups = Cgroups::open(&backups.0.standalone.config().cgroup_parent)?;
+    let mut limits = Limits {
+        memory_bytes: Some(memory),
+        cpu_shares: Some(CPU_SHARES),
+        ..Limits::default()
+    };
+    let throttled = disk_of(directory).and_then(|(major, minor)| {
+        let rates = [IoControl::ReadBps, IoControl::WriteBps]
+            .map(|control| ((control, major, minor), rate));
+        limits.disks = rates.into();
+        cgroups
+            .make(&format!("_restic-{memory}-{rate}"), &limits)
+            .ok()
+    });
+    // Btrfs and ZFS name no disk, and a kernel may lack the controller. restic's own limits remain.
+    limits.disks.clear();
+    let group =
+        throttled.map_or_else(|| cgroups.make(&format!("_restic-{memory}"), &limits), Ok)?;
+
+    let plan = group.plan();
+    let path = |text: &std::ffi::CString| PathBuf::from(OsStr::from_bytes(text.as_bytes()));
+    let unified = plan
+        .unified
+        .as_ref()
+        .map(|group| path(group).join("cgroup.procs"));
+    Ok(plan.tasks.iter().map(path).chain(unified).collect())
+}
+
+/// Returns the numbers of the whole disk that a path is on.
+fn disk_of(path: &Path) -> Option<(i64, i64)> {
+    let device = path.metadata().ok()?.dev();
+    let (major, minor) = (rustix::fs::major(device), rustix::fs::minor(device));
+    let mut directory = PathBuf::from(format!("/sys/dev/block/{major}:{minor}"));
+    if directory.join("partition").exists() {
+        directory.push("..");
+    }
+    let numbers = std::fs::read_to_string(directory.join("dev")).ok()?;
+    let (major, minor) = numbers.trim().split_once(':')?;
+    major.parse().ok().zip(minor.parse().ok())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_cause_of_a_failure_has_no_credential_and_no_stack_trace() {
+        let repository = skep_proto::message!(BackupRepository {
+            location: "rest:https://host/".to_owned(),
+            password: "sesame".to_owned(),
+            environment: "RESTIC_REST_USERNAME=anna\nRESTIC_REST_PASSWORD=a/b@c".to_owned(),
+        });
+        let variables = environment(&repository).unwrap();
+        let (_, location) = variables
+            .iter()
+            .find(|(name, _)| name == "RESTIC_REPOSITORY")
+            .unwrap();
+        assert_eq!(location, "rest:https://anna:a%2Fb%40c@host/");
+
+        let errors = format!(
+            "sesame a/b@c\n\n{{\"message\":\"Fatal: {location}\"}}\nmain.main\n\tmain.go:1\n"
+        );
+        assert_eq!(
+            cause(&errors, &repository),
+            "******** ********; Fatal: rest:https://********:********@host/"
+        );
+    }
+}

@@ -1,0 +1,356 @@
+//! Downloads new copies beside the present ones, and puts them in their place by renames.
+//!
+//! The empty file `fetched` says that all copies are verified and durable. From then on, a copy that is missing has been
+//! installed. The file is renamed to `installed` after the last one, and stays.
+
+use std::collections::BTreeMap;
+use std::fs::{self, File};
+use std::os::unix::fs::MetadataExt;
+use std::path::{Path, PathBuf};
+use std::sync::Arc;
+
+use skep_proto::backup::{former_name, is_bind};
+use skep_proto::ids::RequestId;
+use skep_proto::validate;
+use skep_proto::wire::{self, v2};
+use tokio::sync::OwnedMutexGuard;
+
+use super::{
+    BackupError, Backups, Repository, blocking, check_space, create_private, remove, snapshot,
+};
+use crate::volumes::VolumeError;
+
+const FETCHED: &str = "fetched";
+const INSTALLED: &str = "installed";
+/// restic's target, for all but the bind mounts of a restore.
+const DOWNLOAD: &str = "download";
+/// The volumes, complete with their records.
+const STAGED: &str = "staged";
+
+/// One restore or drill on this node. No other call works on it while a clone exists.
+#[derive(Clone)]
+pub(crate) struct Restore {
+    backups: Backups,
+    id: RequestId,
+    number: u64,
+    sources: BTreeMap<String, u64>,
+    is_drill: bool,
+    directory: PathBuf,
+    _turn: Arc<OwnedMutexGuard<()>>,
+}
+
+fn sync(directory: &Path) -> Result<(), BackupError> {
+    let synced = File::open(directory).and_then(|open| Ok(rustix::fs::syncfs(open)?));
+    synced.map_err(|error| BackupError::files("sync", directory, &error))
+}
+
+fn rename(from: &Path, to: &Path) -> Result<(), BackupError> {
+    let (here, flags) = (rustix::fs::CWD, rustix::fs::RenameFlags::NOREPLACE);
+    let renamed = match rustix::fs::renameat_with(here, from, here, to, flags) {
+        // NFS does not have the flag.
+        Err(rustix::io::Errno::INVAL) if !exists(to) => fs::rename(from, to),
+        renamed => renamed.map_err(Into::into),
+    };
+    renamed.map_err(|error| BackupError::files("create", to, &error))
+}
+
+fn exists(path: &Path) -> bool {
+    path.symlink_metadata().is_ok()
+}
+
+impl Restore {
+    pub(crate) async fn open(
+        backups: &Backups,
+        message: v2::NodeRestore,
+    ) -> Result<Self, BackupError> {
+        let invalid = |error: &dyn ToString| BackupError::Refused(error.to_string());
+        let id = wire::request_id(&message.id).map_err(|error| invalid(&error))?;
+        for name in message.sources.keys().filter(|source| !is_bind(source)) {
+            validate::volume_name("sources", name).map_err(|error| invalid(&error))?;
+        }
+
+        let lock = {
+            let mut locks = backups.0.restores.lock();
+            locks.retain(|_, lock| Arc::strong_count(lock) > 1);
+            locks.entry(id.to_string()).or_default().clone()
+        };
+        Ok(Self {
+            backups: backups.clone(),
+            id,
+            number: message.number,
+            sources: message.sources,
+            is_drill: message.drill,
+            directory: backups.directory().join("restores").join(id.to_string()),
+            _turn: Arc::new(lock.lock_owned().await),
+        })
+    }
+
+    async fn step<T: Send + 'static>(
+        &self,
+        step: fn(&Self) -> Result<T, BackupError>,
+    ) -> Result<T, BackupError> {
+        let restore = self.clone();
+        blocking(move || step(&restore)).await
+    }
+
+    fn volumes(&self) -> impl Iterator<Item = &String> {
+        self.sources.keys().filter(|source| !is_bind(source))
+    }
+
+    /// The bind mounts that are replaced.
+    fn binds(&self) -> impl Iterator<Item = &String> {
+        self.sources
+            .keys()
+            .filter(|source| is_bind(source) && !self.is_drill)
+    }
+
+    /// Returns restic's target for a source. It is on the file system where the copy is to be.
+    fn target_of(&self, source: &str) -> PathBuf {
+        let beside = Path::new(source)
+            .parent()
+            .filter(|_| is_bind(source) && !self.is_drill);
+        beside.map_or_else(
+            || self.directory.join(DOWNLOAD),
+            |parent| parent.join(format!(".skep-restore-{}", self.id)),
+        )
+    }
+
+    /// Returns restic's targets, each with its sources.
+    fn targets(&self) -> BTreeMap<PathBuf, Vec<&String>> {
+        let mut targets: BTreeMap<PathBuf, Vec<&String>> = BTreeMap::new();
+        for source in self.sources.keys() {
+            targets
+                .entry(self.target_of(source))
+                .or_default()
+                .push(source);
+        }
+        targets
+    }
+
+    fn downloaded(&self, source: &str) -> PathBuf {
+        self.target_of(source).join(snapshot::path_of(source))
+    }
+
+    fn staged(&self, volume: &str) -> PathBuf {
+        self.directory.join(STAGED).join(volume)
+    }
+
+    /// Returns each volume with the name of its copy in a drill.
+    fn drill_volumes(&self) -> impl Iterator<Item = (&String, String)> {
+        let volumes = self.volumes().filter(|_| self.is_drill).enumerate();
+        volumes.map(|(index, name)| (name, format!("drill-{}-{index}", self.id)))
+    }
+
+    /// Downloads and verifies the copies. For a drill, it returns the source that stands in for each.
+    pub(crate) async fn fetch(
+        &self,
+        repository: &Repository<'_>,
+        id: &str,
+    ) -> Result<BTreeMap<String, String>, BackupError> {
+        if self.step(Self::prepare).await? {
+            for (target, sources) in self.targets() {
+                repository.restore(id, &sources, &target).await?;
+            }
+            self.step(Self::stage).await?;
+        }
+        if self.is_drill {
+            return self.step(Self::install_for_drill).await;
+        }
+        // The tasks are stopped next, and much may have changed during the download.
+        self.step(Self::check_replaceable)
+            .await
+            .map(|()| BTreeMap::new())
+    }
+
+    /// Returns whether the copies have yet to be downloaded.
+    fn prepare(&self) -> Result<bool, BackupError> {
+        if [FETCHED, INSTALLED]
+            .iter()
+            .any(|file| exists(&self.directory.join(file)))
+        {
+            return Ok(false);
+        }
+        if !self.is_drill {
+            self.check_replaceable()?;
+        }
+
+        remove(&self.directory)?;
+        create_private(&self.directory.join(STAGED))?;
+        for (target, sources) in self.targets() {
+            remove(&target)?;
+            create_private(&target)?;
+            let bytes = sources
+                .iter()
+                .filter_map(|source| self.sources.get(*source))
+                .sum();
+            check_space(&target, bytes, "the restored copy")?;
+        }
+        Ok(true)
+    }
+
+    fn check_replaceable(&self) -> Result<(), BackupError> {
+        for name in self.volumes() {
+            self.backups.0.volumes.check_replaceable(name)?;
+        }
+
+        for path in self.binds().map(Path::new) {
+            let device = |path: &Path| path.metadata().ok().map(|about| about.dev());
+            let is_mounted = exists(path) && device(path) != path.parent().and_then(device);
+            let standalone = self.backups.0.standalone.running();
+            let reason = if path.is_symlink() || is_mounted {
+                "it is a link or a mount point, so a new copy cannot take its place; choose another node, or use restic itself"
+            } else if standalone.iter().any(|container| mounts(container, path)) {
+                "a standalone container uses it; stop that first"
+            } else {
+                continue;
+            };
+            return Err(BackupError::Refused(format!(
+                "cannot restore {}: {reason}",
+                path.display()
+            )));
+        }
+        Ok(())
+    }
+
+    fn stage(&self) -> Result<(), BackupError> {
+        // restic succeeds even if a pattern matches nothing.
+        if let Some(missing) = self
+            .sources
+            .keys()
+            .find(|source| !exists(&self.downloaded(source)))
+        {
+            return Err(BackupError::Refused(format!(
+                "the backup does not have {missing}"
+            )));
+        }
+        for name in self.volumes() {
+            self.backups
+                .0
+                .volumes
+                .stage(name, &self.downloaded(name), &self.staged(name))?;
+        }
+
+        for target in self.targets().keys() {
+            sync(target)?;
+        }
+        let marker = self.directory.join(FETCHED);
+        File::create(&marker).map_err(|error| BackupError::files("create", &marker, &error))?;
+        sync(&self.directory)
+    }
+
+    fn install_for_drill(&self) -> Result<BTreeMap<String, String>, BackupError> {
+        let binds = self.sources.keys().filter(|source| is_bind(source));
+        let path = |source: &String| self.downloaded(source).to_string_lossy().into_owned();
+        let mut copies = BTreeMap::from_iter(binds.map(|source| (source.clone(), path(source))));
+        for (name, copy) in self.drill_volumes() {
+            if exists(&self.staged(name)) {
+                let former = former_name(&copy, self.number);
+                self.backups
+                    .0
+                    .volumes
+                    .install_staged(&self.staged(name), &copy, &former)?;
+            }
+            copies.insert(name.clone(), copy);
+        }
+        Ok(copies)
+    }
+
+    /// Puts the copies in place, once no container uses the present ones. Returns the new names of those.
+    pub(crate) async fn install(&self) -> Result<Vec<String>, BackupError> {
+        self.step(|restore| {
+            if !exists(&restore.directory.join(INSTALLED)) {
+                restore.replace_all()?;
+            }
+            let names = restore
+                .sources
+                .keys()
+                .map(|source| former_name(source, restore.number));
+            let volumes = &restore.backups.0.volumes;
+            let was_renamed = |name: &String| {
+                if is_bind(name) {
+                    exists(Path::new(name))
+                } else {
+                    volumes.inspect(name).is_ok()
+                }
+            };
+            Ok(names.filter(was_renamed).collect())
+        })
+        .await
+    }
+
+    fn replace_all(&self) -> Result<(), BackupError> {
+        if !exists(&self.directory.join(FETCHED)) {
+            return Err(BackupError::Refused(
+                "the restored copy is gone; start the restore again".to_owned(),
+            ));
+        }
+        let volumes = &self.backups.0.volumes;
+        let names = Vec::from_iter(self.volumes().filter(|name| exists(&self.staged(name))));
+        let binds = Vec::from_iter(self.binds().filter(|path| exists(&self.downloaded(path))));
+
+        for name in &names {
+            volumes.check_stopped(name)?;
+        }
+        let containers = self.backups.0.standalone.with_tasks();
+        if let Some(path) = binds.iter().find(|path| {
+            containers
+                .iter()
+                .any(|container| mounts(container, Path::new(path)))
+        }) {
+            return Err(BackupError::Busy(format!("a container still uses {path}")));
+        }
+
+        for source in binds {
+            let path = Path::new(source);
+            if exists(path) {
+                rename(path, Path::new(&former_name(source, self.number)))?;
+            }
+            rename(&self.downloaded(source), path)?;
+            sync(&self.target_of(source))?;
+        }
+        for name in names {
+            volumes.install_staged(&self.staged(name), name, &former_name(name, self.number))?;
+        }
+        rename(
+            &self.directory.join(FETCHED),
+            &self.directory.join(INSTALLED),
+        )
+    }
+
+    /// Removes the copies that were not installed, and those of a drill.
+    pub(crate) async fn discard(&self) -> Result<(), BackupError> {
+        self.step(|restore| {
+            for (_, copy) in restore.drill_volumes() {
+                match restore.backups.0.volumes.remove_copy(&copy) {
+                    Ok(()) | Err(VolumeError::Unknown(_)) => {}
+                    Err(error) => return Err(error.into()),
+                }
+            }
+
+            // The marker goes first, because it says that a missing copy has been installed.
+            remove(&restore.directory.join(FETCHED))?;
+            for target in restore.targets().keys() {
+                remove(target)?;
+            }
+            // Managers that are restored from a backup may ask for the installation again.
+            if exists(&restore.directory.join(INSTALLED)) {
+                return remove(&restore.directory.join(STAGED));
+            }
+            remove(&restore.directory)
+        })
+        .await
+    }
+}
+
+/// Whether a container runs and has a writable mount at or below `path`.
+fn mounts(container: &skep_runtime::runtime::Container, path: &Path) -> bool {
+    let mounts = container.mounts().iter();
+    let mut writable = mounts.filter(|mount| !mount.options.iter().any(|option| option == "ro"));
+    container.ended().is_none()
+        && writable.any(|mount| {
+            mount
+                .source
+                .as_ref()
+                .is_some_and(|source| source.starts_with(path))
+        })
+}

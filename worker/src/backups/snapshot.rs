@@ -1,0 +1,146 @@
+//! How a backup appears in the repository: the paths of its sources, and the tags that describe it.
+
+use std::collections::BTreeMap;
+
+use serde::Deserialize;
+use skep_proto::backup::is_bind;
+use skep_proto::wire::v2;
+
+/// The tag that all of skep's snapshots have.
+pub(super) const TAG: &str = "skep";
+/// The file with the cluster's own state.
+pub(super) const STATE_FILE: &str = "cluster.backup";
+/// The directories for volumes and for bind mounts.
+pub(super) const DIRECTORIES: [&str; 2] = ["volumes", "binds"];
+
+/// A snapshot as `restic snapshots --json` prints it.
+#[derive(Deserialize)]
+pub(super) struct Snapshot {
+    id: String,
+    #[serde(default)]
+    tags: Vec<String>,
+}
+
+/// Percent-encodes whatever has a meaning in a path, in a list of tags or in a pattern.
+pub(super) fn encode(text: &str) -> String {
+    let encoded = text.bytes().map(|byte| {
+        if byte.is_ascii_alphanumeric() || b"-_.".contains(&byte) {
+            char::from(byte).to_string()
+        } else {
+            format!("%{byte:02X}")
+        }
+    });
+    encoded.collect()
+}
+
+fn decode(text: &str) -> Option<String> {
+    let mut parts = text.split('%');
+    let mut bytes = parts.next()?.as_bytes().to_vec();
+    for part in parts {
+        let (digits, rest) = part.split_at_checked(2)?;
+        bytes.push(u8::from_str_radix(digits, 16).ok()?);
+        bytes.extend(rest.as_bytes());
+    }
+    String::from_utf8(bytes).ok()
+}
+
+/// Returns the relative path of a source in a snapshot.
+pub(super) fn path_of(source: &str) -> String {
+    let directory = DIRECTORIES[usize::from(is_bind(source))];
+    format!("{directory}/{}", encode(source))
+}
+
+/// Returns the arguments of `restic backup` that describe a backup.
+pub(super) fn arguments(entry: &v2::BackupEntry) -> Vec<String> {
+    let mut tags = vec![
+        TAG.to_owned(),
+        format!("cluster={}", encode(&entry.cluster)),
+        format!("node={}", encode(&entry.node)),
+        format!("time={}", entry.time_ms),
+    ];
+    tags.extend(
+        entry
+            .slots
+            .iter()
+            .map(|slot| format!("slot={}", encode(slot))),
+    );
+    let sources = entry.sources.iter();
+    tags.extend(sources.map(|(source, bytes)| format!("source={}:{bytes}", encode(source))));
+
+    // restic reads only the files that differ from the last snapshot with the same host and paths.
+    let host = if entry.service.is_empty() {
+        tags.push("state".to_owned());
+        "cluster".to_owned()
+    } else {
+        tags.push(format!("service={}", entry.service));
+        let slot = entry.slots.first().map(|slot| encode(slot));
+        format!("{}.{}", entry.service, slot.unwrap_or_default())
+    };
+    let tags = tags.into_iter().map(|tag| format!("--tag={tag}"));
+    tags.chain([format!("--host={host}")]).collect()
+}
+
+impl Snapshot {
+    /// Returns `None` if skep did not write it.
+    pub(super) fn entry(self) -> Option<v2::BackupEntry> {
+        let values = |name: &'static str| {
+            let tags = self.tags.iter();
+            tags.filter_map(move |tag| tag.strip_prefix(name)?.strip_prefix('='))
+        };
+        let source = |text: &str| {
+            let (source, bytes) = text.split_once(':')?;
+            Some((decode(source)?, bytes.parse().ok()?))
+        };
+        let is_state = self.tags.iter().any(|tag| tag == "state");
+
+        Some(skep_proto::message!(v2::BackupEntry {
+            cluster: decode(values("cluster").next()?)?,
+            service: values("service")
+                .next()
+                .or(is_state.then_some(""))?
+                .to_owned(),
+            node: decode(values("node").next()?)?,
+            slots: values("slot").map(decode).collect::<Option<_>>()?,
+            time_ms: values("time").next()?.parse().ok()?,
+            sources: values("source")
+                .map(source)
+                .collect::<Option<BTreeMap<_, _>>>()?,
+            id: self.id.clone(),
+        }))
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn tags_describe_a_backup_whatever_its_paths_contain() {
+        let path = "/srv/a,b:c%20[ü]*";
+        let entry = skep_proto::message!(v2::BackupEntry {
+            id: "abc".to_owned(),
+            cluster: "c".to_owned(),
+            service: "db".to_owned(),
+            node: "a,b".to_owned(),
+            slots: vec!["1".to_owned(), "2".to_owned()],
+            time_ms: 7,
+            sources: [("rows".to_owned(), 1), (path.to_owned(), 2)].into(),
+        });
+        let arguments = arguments(&entry);
+        let tags = arguments
+            .iter()
+            .filter_map(|word| word.strip_prefix("--tag="));
+        let snapshot = |tags| Snapshot {
+            id: "abc".to_owned(),
+            tags,
+        };
+
+        assert!(!arguments.concat().contains(','));
+        assert_eq!(
+            snapshot(tags.map(str::to_owned).collect()).entry(),
+            Some(entry)
+        );
+        assert_eq!(snapshot(vec![TAG.to_owned()]).entry(), None);
+        assert_eq!(path_of("/srv/db"), "binds/%2Fsrv%2Fdb");
+    }
+}

@@ -1,0 +1,310 @@
+//! Keeps a local copy of a tree equal to its source, in passes that touch only what may have changed.
+//!
+//! A file is skipped only with the proof that [`super::hashes`] describes. An unchanged file of the copy keeps its inode
+//! and its change time, so a program that saves the copy need not read it again.
+
+#[cfg(test)]
+mod tests;
+
+use std::collections::HashMap;
+use std::ffi::{OsStr, OsString};
+use std::fs::{self, File};
+use std::io;
+use std::os::unix::fs::{FileExt, FileTypeExt, MetadataExt};
+use std::path::{Path, PathBuf};
+
+use rustix::fs::{FileType, Mode, OFlags, SeekFrom};
+use rustix::io::Errno;
+use skep_fs::attributes::{Attributes, Unsupported};
+use skep_fs::create::{self, Special};
+use skep_fs::tree;
+use skep_fs::walk::{Node, Visit, by_descriptor};
+
+use super::hashes::{self, Stamp};
+use super::{is_copied, lease};
+
+/// Files are compared in blocks of this size, which fit into a processor's cache.
+const BLOCK: usize = 128 << 10;
+/// Replaced clones that stay open. The limit keeps descriptors free for the rest of the daemon.
+const MAX_REPLACED: usize = 256;
+
+/// Ends a pass with an error when it must not go on.
+pub(crate) type Interrupt<'a> = dyn Fn() -> io::Result<()> + 'a;
+
+/// What is known about one copy. Without that knowledge, a pass compares or clones every file.
+#[derive(Debug, Default)]
+pub(crate) struct Mirror {
+    /// The entries whose copy is current for as long as the source has this stamp.
+    stamps: HashMap<PathBuf, Stamp>,
+    /// The kernel frees a file's extents when it is closed, which can wait until the containers run again.
+    replaced: Vec<File>,
+    /// Whether the copy can share extents with the source.
+    pub(crate) clones: bool,
+}
+
+/// Whether a file in `directory` can be a reflink of one in `source`.
+pub(crate) fn can_clone(source: &Path, directory: &Path) -> bool {
+    let probe = || {
+        let flags = OFlags::TMPFILE | OFlags::RDWR | OFlags::CLOEXEC;
+        let open = || rustix::fs::open(directory, flags, Mode::RUSR | Mode::WUSR);
+        rustix::fs::ioctl_ficlone(open()?, open()?)?;
+        io::Result::Ok(source.metadata()?.dev() == directory.metadata()?.dev())
+    };
+    probe().unwrap_or(false)
+}
+
+/// Opens a directory or a single file as the top of a tree.
+pub(crate) fn open_tree(path: &Path) -> io::Result<Node> {
+    match path.parent().zip(path.file_name()) {
+        Some((parent, name)) if !path.is_dir() => Node::at(File::open(parent)?, name),
+        _ => Node::directory(path),
+    }
+}
+
+impl Mirror {
+    /// Makes the entry `name` of `directory` equal to `source`. Returns the size of all files.
+    pub(crate) fn update(
+        &mut self,
+        source: &Path,
+        directory: &Path,
+        name: &OsStr,
+        interrupt: &Interrupt<'_>,
+    ) -> io::Result<u64> {
+        let mut pass = Pass {
+            stamps: HashMap::with_capacity(self.stamps.len()),
+            mirror: self,
+            top: name,
+            levels: vec![Level::open(File::open(directory)?)?],
+            buffers: [vec![0; BLOCK], vec![0; BLOCK]],
+            bytes: 0,
+            interrupt,
+        };
+        let result = super::visit(open_tree(source)?, &mut |node, visit| {
+            pass.visit(node, visit)
+        });
+
+        let Pass { stamps, bytes, .. } = pass;
+        if result.is_ok() {
+            self.stamps = stamps;
+        } else {
+            self.stamps.extend(stamps);
+        }
+        result.map(|()| bytes)
+    }
+
+    /// Frees the clones that the passes have replaced.
+    pub(crate) fn release(&mut self) {
+        self.replaced.clear();
+    }
+}
+
+/// A directory of the copy.
+struct Level {
+    directory: File,
+    /// The entries that the source has not shown yet.
+    unvisited: HashMap<OsString, fs::FileType>,
+}
+
+impl Level {
+    fn open(directory: File) -> io::Result<Self> {
+        let mut unvisited = HashMap::new();
+        for entry in fs::read_dir(by_descriptor(&directory))? {
+            let entry = entry?;
+            unvisited.insert(entry.file_name(), entry.file_type()?);
+        }
+        Ok(Self {
+            directory,
+            unvisited,
+        })
+    }
+
+    fn open_entry(&self, name: &OsStr, flags: OFlags) -> io::Result<File> {
+        let flags = flags | OFlags::NOFOLLOW | OFlags::CLOEXEC;
+        Ok(rustix::fs::openat(&self.directory, name, flags, Mode::RUSR | Mode::WUSR)?.into())
+    }
+}
+
+struct Pass<'a> {
+    mirror: &'a mut Mirror,
+    /// The stamps of the entries that this pass has visited.
+    stamps: HashMap<PathBuf, Stamp>,
+    top: &'a OsStr,
+    /// The first is the directory that holds the copy.
+    levels: Vec<Level>,
+    buffers: [Vec<u8>; 2],
+    bytes: u64,
+    interrupt: &'a Interrupt<'a>,
+}
+
+impl Pass<'_> {
+    fn visit(&mut self, node: &Node, visit: Visit<'_>) -> io::Result<()> {
+        (self.interrupt)()?;
+        // It means nothing without the process that listens on it.
+        if node.about.file_type().is_socket() {
+            return Ok(());
+        }
+
+        let mut level = self.levels.pop().ok_or(io::ErrorKind::InvalidData)?;
+        if visit == Visit::Leave {
+            for name in level.unvisited.keys() {
+                tree::remove_at(&level.directory, name)?;
+            }
+            return copy_attributes(&node.open()?, &level.directory);
+        }
+
+        let entered = self.update_entry(&mut level, node, visit)?;
+        self.levels.push(level);
+        self.levels.extend(entered);
+        Ok(())
+    }
+
+    /// Returns the copy of a directory that is entered.
+    fn update_entry(
+        &mut self,
+        level: &mut Level,
+        node: &Node,
+        visit: Visit<'_>,
+    ) -> io::Result<Option<Level>> {
+        let name = node.path.file_name().unwrap_or(self.top);
+        let known = self.mirror.stamps.remove_entry(&node.path);
+        let existing = level.unvisited.remove(name);
+        let has_same_type = existing == Some(node.about.file_type());
+        if existing.is_some() && !has_same_type {
+            tree::remove_at(&level.directory, name)?;
+        }
+
+        match visit {
+            Visit::Enter | Visit::Leave => {
+                if !has_same_type {
+                    rustix::fs::mkdirat(&level.directory, name, Mode::RWXU)?;
+                }
+                return Level::open(level.open_entry(name, OFlags::DIRECTORY)?).map(Some);
+            }
+            Visit::Link(first) => self.link(level, name, first)?,
+            Visit::File | Visit::Special => {
+                self.bytes += node.about.len();
+                let stamp = Stamp::of(&node.about);
+                if let Some((path, _)) = known.filter(|(_, old)| has_same_type && *old == stamp) {
+                    self.stamps.insert(path, stamp);
+                    return Ok(None);
+                }
+
+                let is_proven = if visit == Visit::File {
+                    self.copy_file(level, name, node)?
+                } else {
+                    copy_special(level, name, node)?
+                };
+                if is_proven {
+                    self.stamps.insert(node.path.clone(), stamp);
+                }
+            }
+        }
+        Ok(None)
+    }
+
+    fn link(&self, level: &Level, name: &OsStr, first: &Path) -> io::Result<()> {
+        let root = self.levels.first().ok_or(io::ErrorKind::InvalidData)?;
+        let first = Path::new(self.top).join(first);
+        let inode =
+            |directory: &File, path: &OsStr| Node::at(directory, path).map(|node| node.about.ino());
+        if inode(&level.directory, name).ok() == Some(inode(&root.directory, first.as_os_str())?) {
+            return Ok(());
+        }
+        tree::remove_at(&level.directory, name)?;
+        create::hard_link(&root.directory, &first, &level.directory, name)
+    }
+
+    /// Returns whether a later change of the file will change its stamp.
+    fn copy_file(&mut self, level: &Level, name: &OsStr, node: &Node) -> io::Result<bool> {
+        let source = node.open()?;
+        // The clock comes first: a writer that opens the file after the lease must get a later time.
+        let is_proven = hashes::is_settled(&node.about)
+            && hashes::is_supported(&source)
+            && lease::has_no_writer(&source);
+
+        let open = || level.open_entry(name, OFlags::RDWR | OFlags::CREATE);
+        let mut copy = open()?;
+        let about = copy.metadata()?;
+        // Its other names may stand for other files by now.
+        if about.nlink() > 1 || self.mirror.clones && about.len() > 0 {
+            tree::remove_at(&level.directory, name)?;
+            let old = std::mem::replace(&mut copy, open()?);
+            if self.mirror.replaced.len() < MAX_REPLACED {
+                self.mirror.replaced.push(old);
+            }
+        }
+
+        // Btrfs, for one, refuses files that are excluded from copy-on-write.
+        self.mirror.clones =
+            self.mirror.clones && rustix::fs::ioctl_ficlone(&copy, &source).is_ok();
+        if !self.mirror.clones {
+            self.copy_differences(&source, &copy)?;
+        }
+        copy_attributes(&source, &copy)?;
+        Ok(is_proven)
+    }
+
+    /// Writes the blocks that differ. A hole that both files have is not read.
+    fn copy_differences(&mut self, source: &File, copy: &File) -> io::Result<()> {
+        let size = source.metadata()?.len();
+        if copy.metadata()?.len() != size {
+            copy.set_len(size)?;
+        }
+        let next_data = |file: &File, offset| match rustix::fs::seek(file, SeekFrom::Data(offset)) {
+            Err(Errno::NXIO) => Ok(size),
+            found => found,
+        };
+
+        let [wanted, present] = &mut self.buffers;
+        let mut offset = 0;
+        while offset < size {
+            (self.interrupt)()?;
+            let data = next_data(source, offset)?;
+            if data > offset {
+                offset = data.min(next_data(copy, offset)?);
+            }
+
+            let left = usize::try_from(size.saturating_sub(offset)).unwrap_or(BLOCK);
+            let length = source.read_at(&mut wanted[..left.min(BLOCK)], offset)?;
+            if length == 0 {
+                // The rest is a hole, or the file has shrunk and the next pass copies it again.
+                break;
+            }
+            copy.read_exact_at(&mut present[..length], offset)?;
+            if wanted[..length] != present[..length] {
+                copy.write_all_at(&wanted[..length], offset)?;
+            }
+            offset += length as u64;
+        }
+        Ok(())
+    }
+}
+
+/// Returns whether a later change of the entry will change its stamp.
+fn copy_special(level: &Level, name: &OsStr, node: &Node) -> io::Result<bool> {
+    let is_proven = hashes::is_settled(&node.about);
+    let mut attributes = Attributes::of(&node.about);
+    attributes.xattrs = node.xattrs(is_copied)?;
+    let (kind, target) = (
+        FileType::from_raw_mode(node.about.mode()),
+        node.link_target()?,
+    );
+
+    tree::remove_at(&level.directory, name)?;
+    let special = Special::new(kind, &target, node.about.rdev());
+    special.create(&level.directory, name, &attributes, Unsupported::Fail)?;
+    Ok(is_proven)
+}
+
+fn copy_attributes(source: &File, copy: &File) -> io::Result<()> {
+    let read = |file: &File| Attributes::of(&file.metadata()?).with_xattrs(file, is_copied);
+    let (wanted, present) = (read(source)?, read(copy)?);
+    if wanted == present {
+        return Ok(());
+    }
+
+    for (name, _) in &present.xattrs {
+        rustix::fs::fremovexattr(copy, name.as_slice())?;
+    }
+    wanted.set(copy, Unsupported::Fail).map(drop)
+}

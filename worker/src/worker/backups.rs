@@ -1,0 +1,182 @@
+//! The `NodeBackups` gRPC service: carries out the leader's calls for backups and restores.
+
+use std::sync::Arc;
+
+use skep_proto::message;
+use skep_proto::wire::v2::node_backups_server::NodeBackups;
+use skep_proto::wire::{self, v2};
+use tonic::{Request, Response, Status};
+
+use super::Worker;
+use crate::backups::{Backups, Repository, Restore};
+use crate::cluster::report::Outbox;
+use crate::containers::health::log::HealthLog;
+use crate::rpc::volume_transfer::TransferServer;
+
+type RpcResult<T> = Result<Response<T>, Status>;
+
+#[derive(Clone)]
+struct BackupServer {
+    backups: Backups,
+    /// Knows who the managers are.
+    transfer: TransferServer,
+    outbox: Arc<Outbox>,
+    healths: HealthLog,
+}
+
+impl Worker {
+    /// Returns the service that makes and restores backups for managers, to be served with the node's other services.
+    pub fn backup_service(&self, backups: Backups) -> impl NodeBackups + Clone + use<> {
+        BackupServer {
+            backups,
+            transfer: self.transfer.clone(),
+            outbox: Arc::clone(&self.outbox),
+            healths: self.agent.healths(),
+        }
+    }
+}
+
+impl BackupServer {
+    fn admit<T>(&self, request: Request<T>) -> Result<T, Status> {
+        self.transfer.admit_manager(&request)?;
+        Ok(request.into_inner())
+    }
+
+    fn repository(&self, settings: Option<v2::BackupRepository>) -> Result<Repository<'_>, Status> {
+        Ok(Repository::new(&self.backups, settings)?)
+    }
+
+    async fn report_volumes(&self) -> Result<(), Status> {
+        self.outbox.volumes(self.backups.volume_names().await?);
+        Ok(())
+    }
+}
+
+fn malformed(error: wire::WireError) -> Status {
+    Status::invalid_argument(error.to_string())
+}
+
+#[tonic::async_trait]
+impl NodeBackups for BackupServer {
+    async fn inspect_restic(
+        &self,
+        request: Request<v2::InspectResticRequest>,
+    ) -> RpcResult<v2::InspectResticResponse> {
+        let directory = self.admit(request)?.directory;
+        Ok(Response::new(self.backups.inspect(directory).await?))
+    }
+
+    async fn open_repository(
+        &self,
+        request: Request<v2::RepositoryRequest>,
+    ) -> RpcResult<v2::OpenRepositoryResponse> {
+        let repository = self.repository(self.admit(request)?.repository)?;
+        let created = repository.open_or_create().await?;
+        Ok(Response::new(message!(v2::OpenRepositoryResponse {
+            created
+        })))
+    }
+
+    async fn list_locks(
+        &self,
+        request: Request<v2::RepositoryRequest>,
+    ) -> RpcResult<v2::ListLocksResponse> {
+        let repository = self.repository(self.admit(request)?.repository)?;
+        let locks = repository.locks().await?;
+        Ok(Response::new(message!(v2::ListLocksResponse { locks })))
+    }
+
+    async fn remove_locks(
+        &self,
+        request: Request<v2::RemoveLocksRequest>,
+    ) -> RpcResult<v2::NodeBackupResponse> {
+        let message = self.admit(request)?;
+        let holder = message.node.map(|id| wire::id(&id, "node")).transpose();
+        let repository = self.repository(message.repository)?;
+        repository.unlock(holder.map_err(malformed)?).await?;
+        Ok(Response::new(v2::NodeBackupResponse::default()))
+    }
+
+    async fn list_snapshots(
+        &self,
+        request: Request<v2::RepositoryRequest>,
+    ) -> RpcResult<v2::ListBackupsResponse> {
+        let repository = self.repository(self.admit(request)?.repository)?;
+        let backups = repository.list().await?;
+        Ok(Response::new(message!(v2::ListBackupsResponse { backups })))
+    }
+
+    async fn forget_snapshots(
+        &self,
+        request: Request<v2::ForgetSnapshotsRequest>,
+    ) -> RpcResult<v2::NodeBackupResponse> {
+        let message = self.admit(request)?;
+        let repository = self.repository(message.repository)?;
+        repository.forget(&message.ids, message.prune).await?;
+        Ok(Response::new(v2::NodeBackupResponse::default()))
+    }
+
+    async fn save_snapshot(
+        &self,
+        request: Request<v2::SaveSnapshotRequest>,
+    ) -> RpcResult<v2::SaveSnapshotResponse> {
+        let message = self.admit(request)?;
+        Ok(Response::new(self.backups.save(message).await?))
+    }
+
+    async fn discard_staging(
+        &self,
+        request: Request<v2::DiscardStagingRequest>,
+    ) -> RpcResult<v2::NodeBackupResponse> {
+        let service = self.admit(request)?.service;
+        self.backups.discard_staging(&service).await?;
+        Ok(Response::new(v2::NodeBackupResponse::default()))
+    }
+
+    async fn fetch_snapshot(
+        &self,
+        request: Request<v2::FetchSnapshotRequest>,
+    ) -> RpcResult<v2::FetchSnapshotResponse> {
+        let message = self.admit(request)?;
+        let repository = self.repository(message.repository)?;
+        let restore = Restore::open(&self.backups, message.restore.unwrap_or_default()).await?;
+        let copies = restore.fetch(&repository, &message.snapshot).await?;
+        self.report_volumes().await?;
+        Ok(Response::new(message!(v2::FetchSnapshotResponse {
+            copies
+        })))
+    }
+
+    async fn install_restore(
+        &self,
+        request: Request<v2::NodeRestore>,
+    ) -> RpcResult<v2::InstallRestoreResponse> {
+        let restore = Restore::open(&self.backups, self.admit(request)?).await?;
+        let renamed = restore.install().await?;
+        self.report_volumes().await?;
+        Ok(Response::new(message!(v2::InstallRestoreResponse {
+            renamed
+        })))
+    }
+
+    async fn discard_restore(
+        &self,
+        request: Request<v2::NodeRestore>,
+    ) -> RpcResult<v2::NodeBackupResponse> {
+        let restore = Restore::open(&self.backups, self.admit(request)?).await?;
+        restore.discard().await?;
+        self.report_volumes().await?;
+        Ok(Response::new(v2::NodeBackupResponse::default()))
+    }
+
+    async fn inspect_health_check(
+        &self,
+        request: Request<v2::InspectHealthCheckRequest>,
+    ) -> RpcResult<v2::InspectHealthCheckResponse> {
+        let task = wire::id(&self.admit(request)?.task, "task").map_err(malformed)?;
+        let has_check = self.healths.of(task).is_some();
+        Ok(Response::new(message!(v2::InspectHealthCheckResponse {
+            has_check
+        })))
+    }
+}
