@@ -4,6 +4,8 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
 
+use rand::rngs::StdRng;
+use rand::{RngExt, SeedableRng};
 use skep_proto::ids::{ClusterId, NodeId, RequestId};
 use skep_proto::mount::mount;
 use skep_proto::network::Predefined;
@@ -398,7 +400,7 @@ fn a_restore_that_ends_before_the_switch_leaves_the_service_alone() {
             |world| {
                 world.turn(2, NodeState::Down);
                 world.tick();
-                world.turn(2, NodeState::Ready);
+                world.turn(2, NodeState::Up);
             },
             "node node-2 is down",
         ),
@@ -481,4 +483,85 @@ fn a_drill_runs_cut_off_passes_only_with_a_health_check_and_leaves_nothing() {
         assert!(world.state.service(id).is_none());
         assert_eq!(running(&world), before);
     }
+}
+
+/// Answers a call as a node that is up may, and checks what must hold when it is carried out.
+fn answer(world: &mut World, call: BackupCall, fails: bool) {
+    let output = match &call {
+        _ if fails => return end(world, call, Err(ErrorKind::Other)),
+        BackupCall::Save { service, run, .. } => saved(&format!("{service}{run}"), None),
+        BackupCall::Install(id) => {
+            let node = Some(world.state.restores()[id].node);
+            let mut tasks = running(world).into_iter();
+            assert!(
+                !tasks.any(|task| task.node == node),
+                "a task runs on the copy that is replaced"
+            );
+            BackupOutput::Installed(Vec::new())
+        }
+        _ => BackupOutput::Done,
+    };
+    end(world, call, Ok(output));
+}
+
+#[test]
+fn random_faults_and_commands_leave_one_task_and_nothing_under_way() {
+    let mut installed = 0;
+    for seed in 0..40 {
+        let (mut world, mut rng) = (new_world(), StdRng::seed_from_u64(seed));
+        for step in 0..150 {
+            let (node, open) = (rng.random_range(1..=3), calls(&world));
+            match rng.random_range(0..16) {
+                0 => elect_from_snapshot(&mut world),
+                1 => world.turn(node, NodeState::Down),
+                2..=4 => world.turn(node, NodeState::Up),
+                5 => world.operate(runs::request(&world.state, "app")),
+                6 => restores::cancel(&world.state, "app")
+                    .into_iter()
+                    .for_each(|operation| world.operate(operation)),
+                7 | 8 => {
+                    if let Ok(restore) = plan(&world, node, false) {
+                        world.operate(
+                            Edit::Restore(RequestId::new(step), Some(Arc::new(restore))).into(),
+                        );
+                    }
+                }
+                _ if open.is_empty() => {}
+                _ => {
+                    let call = open[rng.random_range(0..open.len())].clone();
+                    installed += u32::from(matches!(call, BackupCall::Install(_)));
+                    answer(&mut world, call, rng.random_bool(0.2));
+                }
+            }
+            world.tick();
+            let open = calls(&world);
+            let is_saving = open
+                .iter()
+                .any(|call| matches!(call, BackupCall::Save { .. }));
+            assert!(
+                !(is_saving && open.contains(&BackupCall::Maintain)),
+                "seed {seed}"
+            );
+        }
+
+        (1..=3).for_each(|node| world.turn(node, NodeState::Up));
+        for _ in 0..150 {
+            world.tick();
+            if let Some(call) = calls(&world).pop() {
+                answer(&mut world, call, false);
+            }
+        }
+        let mut restores = world.state.restores().values();
+        assert!(
+            restores.all(|restore| restore.phase == Phase::Ended),
+            "seed {seed}: {:?}",
+            world.state.restores()
+        );
+        assert_eq!(
+            (running(&world).len(), calls(&world)),
+            (1, vec![]),
+            "seed {seed}"
+        );
+    }
+    assert!(installed > 40, "{installed}");
 }
