@@ -11,7 +11,7 @@ use crate::cluster;
 use crate::report::{Line, Times};
 
 const NODE: &str = "node-1";
-const VOLUMES: &str = "/var/lib/skep/volumes";
+const VOLUMES: &str = "/run/lab/store/data/volumes";
 const IMAGE: &str = "localhost/holder:1";
 const HOLD: &str = "cd /rows; exec sleep 100000 3<>1 4<>2 5<>3 6<>4 7<>5";
 

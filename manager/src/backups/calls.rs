@@ -189,6 +189,19 @@ impl BackupCalls {
         call: &BackupCall,
         is_retry: bool,
     ) -> Result<Output, Status> {
+        self.call(call, is_retry).await.map_err(|status| {
+            // Only an error of the transport has a source, and its own text names neither side.
+            if std::error::Error::source(&status).is_none() {
+                return status;
+            }
+            Status::internal(format!(
+                "the connection to the node was lost: {}",
+                status.message()
+            ))
+        })
+    }
+
+    async fn call(&self, call: &BackupCall, is_retry: bool) -> Result<Output, Status> {
         // A deposed leader must not replace a copy, or remove a backup, by what it knew.
         let state = self
             .store

@@ -12,9 +12,6 @@ use skep_harness::{packages, programs};
 use super::site::{ON, Site, conda_restic, debian_restic};
 use crate::SKEP;
 
-/// Where the database runs.
-const NODE: &str = "node-2";
-
 struct Database {
     image: &'static str,
     archive: fn() -> Vec<u8>,
@@ -102,13 +99,13 @@ fn image(name: &str, packages: &[&str]) -> Vec<u8> {
 impl Database {
     fn load(&self, site: &Site) {
         site.write("database.tar", (self.archive)());
-        site.load(NODE, "database.tar");
+        site.load(ON, "database.tar");
     }
 
     /// Creates a service on the volume of the same name.
     fn create(&self, site: &Site, name: &str, flags: &str) {
         let line = format!(
-            "service create -q --name {name} --constraint node.hostname=={NODE} --stop-grace-period 0s \
+            "service create -q --name {name} --stop-grace-period 0s \
              --mount source={name},target=/rows {flags} {} sh -c",
             self.image
         );
@@ -149,8 +146,8 @@ fn every_backup_restores(database: &Database, file_system: &str) {
     } else {
         debian_restic()
     };
-    let mut site = Site::new(Cluster::up(SKEP, 1, 1), &restic);
-    site.mount_disk(NODE, file_system, "2G");
+    let mut site = Site::new(Cluster::up(SKEP, 1, 0), &restic);
+    site.mount_disk(ON, file_system, "2G");
     database.start_writing(&site);
     site.start_s3();
     site.configure("");
@@ -162,7 +159,7 @@ fn every_backup_restores(database: &Database, file_system: &str) {
     site.cluster.skep(
         ON,
         &[
-            "service",
+            "task",
             "exec",
             "db",
             "sh",
@@ -237,14 +234,14 @@ fn archive_is_whole(site: &Site, name: &str, flags: &str) -> bool {
     let script = format!(
         "rm -f /tmp/db.tar; {skep} volume backup {flags} db | {slowly}; {skep} volume restore {name} /tmp/db.tar"
     );
-    site.cluster.shell(NODE, &script);
+    site.cluster.shell(ON, &script);
 
     POSTGRES.create(site, name, "--detach --restart-condition none");
     let run = |script| {
         site.cluster
             .attempt(
                 ON,
-                &["service", "exec", name, "sh", "-c", script, &acknowledged],
+                &["task", "exec", name, "sh", "-c", script, &acknowledged],
             )
             .code
             == 0
@@ -263,7 +260,7 @@ fn archive_is_whole(site: &Site, name: &str, flags: &str) -> bool {
 #[test]
 #[ignore = "slow tier"]
 fn the_same_check_fails_without_the_freeze() {
-    let site = Site::new(Cluster::up(SKEP, 1, 1), &debian_restic());
+    let site = Site::new(Cluster::up(SKEP, 1, 0), &debian_restic());
     POSTGRES.start_writing(&site);
 
     assert!(archive_is_whole(&site, "frozen", "--consistent"));

@@ -14,7 +14,7 @@ pub(super) const ON: &str = "node-1";
 pub(super) const BOX: &str = "localhost/box:1";
 pub(super) const PASSWORD: &str = "open-sesame";
 pub(super) const S3_SECRET: &str = "s3-sesame";
-pub(super) const VOLUMES: &str = "/var/lib/skep/volumes";
+pub(super) const VOLUMES: &str = "/run/lab/store/data/volumes";
 const S3_PORT: u16 = 8333;
 
 /// Appends to `/rows/count` for as long as it runs. It ignores SIGTERM.
@@ -171,15 +171,7 @@ impl Site {
     pub(super) fn exec(&self, on: &str, service: &str, script: &str) -> String {
         let output = self.cluster.skep(
             on,
-            &[
-                "service",
-                "exec",
-                service,
-                "/bin/busybox",
-                "sh",
-                "-ec",
-                script,
-            ],
+            &["task", "exec", service, "/bin/busybox", "sh", "-ec", script],
         );
         output.trim().to_owned()
     }
@@ -191,15 +183,7 @@ impl Site {
         });
         let script = "before=$(wc -l </rows/count); until [ $(wc -l </rows/count) != $before ]; do usleep 20000; done";
         self.cluster.until("the service counts", || {
-            let line = [
-                "service",
-                "exec",
-                service,
-                "/bin/busybox",
-                "sh",
-                "-ec",
-                script,
-            ];
+            let line = ["task", "exec", service, "/bin/busybox", "sh", "-ec", script];
             self.cluster.attempt(ON, &line).code == 0
         });
     }
@@ -252,11 +236,12 @@ impl Site {
                 .success()
         );
 
-        self.cluster.keeping_up(node, || {
-            self.cluster.lab.kill_daemon(node).unwrap();
-            self.cluster.shell(node, &format!("mkdir -p {VOLUMES}; mount -o loop {disk} {VOLUMES}; rm -rf {VOLUMES}/lost+found"));
-            self.cluster.start(node);
-        });
+        self.cluster.lab.stop_daemon(node).unwrap();
+        self.cluster.shell(
+            node,
+            &format!("mkdir -p {VOLUMES}; mount -o loop {disk} {VOLUMES}"),
+        );
+        self.cluster.start(node);
     }
 }
 

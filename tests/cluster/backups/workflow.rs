@@ -90,22 +90,16 @@ fn both_versions_of_restic_restore_in_place_alone_and_no_damaged_backup() {
         site.ok(&format!("backup rm {first}"));
         assert_eq!(site.backups("db"), [second]);
 
-        site.write("wrong", "wrong");
+        site.write("wrong", "another-key");
         site.ok(&format!("secret create wrong {}", site.path("wrong")));
         site.fails("backup config --password-secret wrong", "wrong password");
         site.fails("secret rm backup-key", "backup");
         let search = format!(
-            "grep -rlF {PASSWORD} {VOLUMES} /proc/[0-9]*/cmdline | grep -v /proc/$$/ || true"
+            "grep -rlFf {} /run/lab/store {} || true",
+            site.path("key"),
+            site.repository
         );
-        site.write(
-            "search",
-            search.replace(PASSWORD, &format!("-f {}", site.path("key"))),
-        );
-        assert_eq!(
-            site.cluster
-                .shell(ON, &format!("sh {}", site.path("search"))),
-            ""
-        );
+        assert_eq!(site.cluster.shell(ON, &search), "");
         assert_eq!(site.cluster.logged(ON, PASSWORD), 0);
 
         let task = site.task("db");

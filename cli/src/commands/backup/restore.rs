@@ -21,8 +21,10 @@ use crate::output;
 
 /// Rounds down to seconds, or to tenths below a minute.
 fn rounded(millis: u64) -> String {
-    let unit = if millis < 60_000 { 100 } else { 1000 };
-    duration_text(Duration::from_millis(millis - millis % unit))
+    if millis < 60_000 {
+        return format!("{}.{}s", millis / 1000, millis % 1000 / 100);
+    }
+    duration_text(Duration::from_secs(millis / 1000))
 }
 
 fn describe(entry: &v2::BackupEntry, age_ms: u64) -> String {
