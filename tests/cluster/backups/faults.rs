@@ -290,6 +290,8 @@ fn full_disks_and_a_long_pause_fail_the_backup_and_not_the_service() {
     site.fails("drill restore db -- /bin/busybox true", "space");
     site.cluster.shell(ON, &format!("rm {VOLUMES}/.ballast"));
 
+    site.fails("backup now db", "no space left on device");
+
     site.exec(ON, "db", MANY_FILES);
     site.fails(
         "volume backup --consistent --max-pause 1ms -o /tmp/db.tar db-rows",

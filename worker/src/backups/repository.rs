@@ -125,20 +125,26 @@ impl<'a> Repository<'a> {
             blocking(move || create_private(Path::new(&location))).await?;
         }
 
+        // `init` never replaces a repository. It comes first, because restic 0.18 keeps trying to read a missing bucket.
+        let created = restic::run(self.backups, &self.settings, job("init", QUERY_TIMEOUT)).await?;
+        match created.code {
+            Some(0) => return Ok(true),
+            Some(_) => {}
+            None => return Err(BackupError::Refused(created.reason)),
+        }
+
         let read = job("cat config --no-lock", QUERY_TIMEOUT);
         let opened = restic::run(self.backups, &self.settings, read).await?;
+        let exists = ["already exists", "already initialized"]
+            .iter()
+            .any(|words| created.reason.contains(words));
         match opened.code {
             Some(0) => Ok(false),
-            // 10 means that there is none. restic 0.14 has only the code 1, and `init` never replaces a repository.
-            Some(code @ (1 | 10)) => match self.output(job("init", QUERY_TIMEOUT)).await {
-                Ok(_) => Ok(true),
-                Err(error) if code == 10 => Err(error),
-                Err(error) => Err(BackupError::Refused(format!(
-                    "{}; then {error}",
-                    opened.reason
-                ))),
-            },
-            _ => Err(BackupError::Refused(opened.reason)),
+            _ if exists => Err(BackupError::Refused(opened.reason)),
+            _ => Err(BackupError::Refused(format!(
+                "{}; then {}",
+                created.reason, opened.reason
+            ))),
         }
     }
 
