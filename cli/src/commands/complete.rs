@@ -136,9 +136,10 @@ fn read(words: &[String]) -> Request {
 fn names_of(path: &[&str]) -> Option<Names> {
     match path {
         [_, "create" | "add"] => None,
-        ["service" | "rollout" | "job", _] | ["task", "exec"] | ["drill", "task"] => {
-            Some(Names::Services)
-        }
+        ["service" | "rollout" | "job", _]
+        | ["task", "exec"]
+        | ["drill", "task" | "restore"]
+        | ["backup", "now" | "ls" | "restore"] => Some(Names::Services),
         ["node", _] | ["drill", "node"] => Some(Names::Nodes),
         ["stack", _] => Some(Names::Stacks),
         ["volume", _] => Some(Names::Volumes),

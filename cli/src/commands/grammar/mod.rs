@@ -164,7 +164,7 @@ pub(crate) enum RootCommand {
     /// Manage the webhooks that are told of problems.
     #[command(subcommand)]
     Notify(super::notify::args::NotifyCommand),
-    /// Back up volumes and the cluster's state to a restic repository, and restore them.
+    /// Back up services and the cluster's state, and restore them.
     ///
     /// Schedule a service's backups with: skep service update --backup "0 * * * *" SERVICE
     #[command(subcommand)]
