@@ -61,13 +61,17 @@ const GROWN: &[&str] = &[
     "DrillKind.DRILL_KIND_PAUSE",
     "DrillKind.DRILL_KIND_REBOOT",
     "DrillOrder.freeze",
+    "EncryptionPolicy",
+    "EncryptionReport",
     "Hello.host",
     "Hello.shutting_down",
     "HostReport",
+    "JoinRequest.wireguard",
     "ListNodeImagesAnswer.warnings",
     "ListTokensAnswer.failure_log_tokens",
     "ListVolumesAnswer.warnings",
     "LoadImageAnswer.warnings",
+    "ManagerMessage.encryption",
     "PruneImagesAnswer.warnings",
     "ReachedNodes",
     "RemoveImageAnswer.warnings",
@@ -75,6 +79,7 @@ const GROWN: &[&str] = &[
     "Volume.driver",
     "Volume.scope",
     "Welcome.shutdown_accepted",
+    "WorkerMessage.encryption",
     "WorkerMessage.reached",
 ];
 const V1: &str = "skep.v1";
@@ -140,6 +145,7 @@ fn generate_successors(mut schema: FileDescriptorSet, out: &Path) -> std::io::Re
     let mut builder = tonic_prost_build::configure()
         .out_dir(out)
         .btree_map(".")
+        .skip_debug([".skep.v1.JoinRequest"])
         .type_attribute(".", "#[non_exhaustive]")
         .generate_default_stubs(true);
 

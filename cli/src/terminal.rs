@@ -1,7 +1,7 @@
 //! The user's terminal: raw mode while attached to a remote process, restored afterwards.
 
 use std::io::{self, IsTerminal, Read};
-use std::os::fd::AsFd;
+use std::os::fd::{AsFd, OwnedFd};
 
 use anyhow::{Context, bail};
 use nix::sys::termios::{self, LocalFlags, SetArg, Termios};
@@ -45,7 +45,7 @@ impl Drop for RawMode {
 }
 
 /// Keeps terminal echo off until it is dropped.
-pub struct NoEcho(Termios);
+pub struct NoEcho(Termios, OwnedFd);
 
 impl NoEcho {
     /// Turns off echo on the terminal of the standard input.
@@ -53,18 +53,22 @@ impl NoEcho {
     /// # Errors
     /// Fails if the standard input is not a terminal.
     pub fn begin() -> anyhow::Result<Self> {
-        let before = termios::tcgetattr(io::stdin()).context("cannot turn off terminal echo")?;
+        Self::on(io::stdin().as_fd().try_clone_to_owned()?)
+    }
+
+    pub(crate) fn on(terminal: OwnedFd) -> anyhow::Result<Self> {
+        let before = termios::tcgetattr(&terminal).context("cannot turn off terminal echo")?;
         let mut silent = before.clone();
         silent.local_flags.remove(LocalFlags::ECHO);
-        termios::tcsetattr(io::stdin(), SetArg::TCSAFLUSH, &silent)
+        termios::tcsetattr(&terminal, SetArg::TCSAFLUSH, &silent)
             .context("cannot turn off terminal echo")?;
-        Ok(Self(before))
+        Ok(Self(before, terminal))
     }
 }
 
 impl Drop for NoEcho {
     fn drop(&mut self) {
-        if termios::tcsetattr(io::stdin(), SetArg::TCSAFLUSH, &self.0).is_err() {
+        if termios::tcsetattr(&self.1, SetArg::TCSAFLUSH, &self.0).is_err() {
             output::notice("cannot turn terminal echo back on; run: stty echo");
         }
     }

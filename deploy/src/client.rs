@@ -27,6 +27,7 @@ use skep_proto::wire::v1::tokens_client::TokensClient;
 use skep_proto::wire::v1::volume_moves_client::VolumeMovesClient;
 use skep_proto::wire::v1::volumes_client::VolumesClient;
 use skep_proto::wire::v2::cluster_volumes_client::ClusterVolumesClient;
+use skep_proto::wire::v2::encryption_client::EncryptionClient;
 use skep_proto::wire::v2::monitoring_client::MonitoringClient;
 use skep_proto::wire::v2::notifications_client::NotificationsClient;
 use skep_proto::wire::v2::routing_client::RoutingClient;
@@ -124,6 +125,8 @@ pub struct Connection {
     pub routing: RoutingClient<AuthTransport>,
     /// The cluster's problems.
     pub monitoring: MonitoringClient<AuthTransport>,
+    /// The encryption of all traffic between nodes.
+    pub encryption: EncryptionClient<AuthTransport>,
     /// Webhooks.
     pub notifications: NotificationsClient<AuthTransport>,
     /// The daemon itself, with the fields that [`Client::local`] lacks.
@@ -186,6 +189,7 @@ impl Connection {
             tokens: successor::tokens_client::TokensClient::new(authorized.clone()),
             monitoring: MonitoringClient::new(authorized.clone())
                 .max_decoding_message_size(MAX_RESPONSE_BYTES),
+            encryption: EncryptionClient::new(authorized.clone()),
             notifications: NotificationsClient::new(authorized.clone()),
             routing: RoutingClient::new(authorized.clone())
                 .max_decoding_message_size(MAX_RESPONSE_BYTES),

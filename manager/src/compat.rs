@@ -1,5 +1,6 @@
 //! Names of earlier releases, forwarded to what replaces them.
 
+mod ca_service;
 mod dispatch_service;
 mod tokens_service;
 

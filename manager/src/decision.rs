@@ -14,6 +14,7 @@ use skep_proto::ids::NodeId;
 use skep_proto::image::Digest;
 use skep_proto::time::{ClusterTime, WallTime};
 
+use crate::plan::encryption::EncryptionReports;
 use crate::plan::routes::ProxyReports;
 use crate::plan::stop::Conditions;
 use crate::plan::{Inputs, Liveness, Plan, PullProgress, Pulls, UnresponsiveNodes};
@@ -41,6 +42,7 @@ pub struct Observations {
     pub(crate) reached: BTreeSet<NodeId>,
     /// Those of them where a task has exited or all processes hang.
     pub(crate) stalled: BTreeSet<NodeId>,
+    pub(crate) encryption: EncryptionReports,
     pub(crate) image_copies: Arc<RecentCopies>,
     /// `None` until this leader has listed them.
     pub(crate) problems: Option<Arc<[Problem]>>,

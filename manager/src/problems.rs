@@ -4,6 +4,7 @@
 //! and run only for the services that may have changed. Every other rule is listed in [`RULES`].
 
 mod cluster;
+mod encryption;
 mod jobs;
 pub(crate) mod kind;
 mod nodes;
@@ -28,13 +29,14 @@ use services::Examiner;
 pub(crate) use services::service_status;
 
 /// The rules that are not about one service. They run each time, so none may visit all services or tasks.
-const RULES: [fn(&mut Report<'_>); 7] = [
+const RULES: [fn(&mut Report<'_>); 8] = [
     cluster::quorum,
     cluster::versions,
     cluster::root_certificate,
     cluster::tokens,
     cluster::webhooks,
     cluster::proxies,
+    encryption::examine,
     nodes::examine,
 ];
 

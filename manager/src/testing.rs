@@ -2,6 +2,7 @@
 
 use std::time::{Duration, Instant};
 
+use skep_proto::encryption::{EncryptionPolicy, EncryptionReport};
 use skep_proto::ids::{NodeId, TaskId};
 
 pub use crate::api::volumes::list::own_copies;
@@ -9,13 +10,13 @@ pub use crate::decision::{
     Call, CallError, CallId, CopyReports, ErrorKind, MoveStep, Observations, OrderError, Output,
     Proposal, Source, VolumeRequest,
 };
-use crate::leader::LiveState;
 pub use crate::leader::decide::{Actions, Decider};
+use crate::leader::{LiveState, Session};
 pub use crate::plan::routes::trial::Ports;
 use crate::plan::routes::trial::TaskReport;
 use crate::plan::{self, Ids, Plan, Scope};
 use crate::routes::ProxyReport;
-use crate::state::State;
+use crate::state::{Operation, State};
 pub use crate::volumes::calls::inspect_request;
 
 /// Returns `report` as from a proxy that has its ports.
@@ -49,6 +50,22 @@ pub fn observe_unresponsive(observed: &mut Observations, live: &LiveState, now: 
     observed.unresponsive = live.unresponsive(now);
     observed.reached = live.reached_nodes(now);
     observed.stalled = live.stalled_nodes();
+    observed.encryption = live.encryption_reports();
+}
+
+/// Returns the operation of `swarm update --encrypt`, unless that changes nothing or is refused.
+pub fn request_encryption(state: &State, enabled: bool) -> Option<Operation> {
+    plan::encryption::request(state, enabled).ok()?
+}
+
+/// Returns what nodes are told about the encryption of all traffic.
+pub fn encryption_policy(state: &State) -> EncryptionPolicy {
+    state.encryption_policy()
+}
+
+/// Records a node's confirmation of a stage of that encryption.
+pub fn report_encryption(live: &LiveState, session: &Session, report: EncryptionReport) {
+    live.set_encryption_report(session, report);
 }
 
 /// Chooses the nodes that peers are asked about, as the runner does. Returns their number.

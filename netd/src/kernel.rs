@@ -21,6 +21,7 @@ mod nft_dump;
 mod nft_expr;
 mod packet;
 mod partition;
+mod path;
 mod reply_filter;
 mod route;
 mod socket;
@@ -31,7 +32,7 @@ mod wireguard;
 use std::collections::{BTreeMap, BTreeSet};
 use std::future::{Future, ready};
 use std::io;
-use std::net::{Ipv4Addr, SocketAddr, TcpListener, TcpStream, UdpSocket};
+use std::net::{IpAddr, Ipv4Addr, SocketAddr, TcpListener, TcpStream, UdpSocket};
 use std::os::fd::OwnedFd;
 use std::path::PathBuf;
 use std::time::Duration;
@@ -72,6 +73,12 @@ impl KernelError {
     pub fn is_exists(&self) -> bool {
         self.source.raw_os_error() == Some(libc::EEXIST)
     }
+}
+
+/// Returns whether this machine's kernel has WireGuard. Loads its module if necessary.
+#[must_use]
+pub fn has_wireguard() -> bool {
+    wireguard::family().is_ok()
 }
 
 /// The namespaces whose network state may have changed.
@@ -122,6 +129,16 @@ pub trait Kernel: Send + Sync + 'static {
     /// Returns whether the kernel has WireGuard. Loads its module if necessary.
     fn has_wireguard(&self) -> impl Future<Output = bool> + Send {
         ready(false)
+    }
+
+    /// Returns the smallest MTU of the node's device that has the address `source`, and of its routes from there to
+    /// `peers`. An unspecified `source` lets the routes choose. By default it is unknown.
+    fn path_mtu(
+        &self,
+        _source: IpAddr,
+        _peers: &[IpAddr],
+    ) -> impl Future<Output = Result<Option<u32>, KernelError>> + Send {
+        ready(Ok(None))
     }
 
     /// Returns the content of netd's nftables tables in a namespace. By default none, so a check rewrites them.

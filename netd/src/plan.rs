@@ -14,11 +14,11 @@ use skep_proto::ids::NodeId;
 use skep_proto::network::WIREGUARD_OVERHEAD;
 use skep_proto::view::{NetworkView, NodeView, View};
 
-use crate::names::{BRIDGE, Mac, Ns, VXLAN, wireguard_ns};
+use crate::names::{BRIDGE, Mac, Ns, TUNNELS, VXLAN, wireguard_ns};
 use crate::step::{
     Forwarding, LinkKind, LinkState, NamespaceSnapshot, Neighbour, Port, PortOptions, Step, Tunnel,
 };
-pub use underlay::Underlay;
+pub use underlay::{Underlay, sampled_peers};
 pub use veth::Wire;
 
 /// The desired state of a network's namespace.
@@ -27,8 +27,11 @@ pub struct NetworkGoal {
     pub tunnel: Tunnel,
     /// The namespace in which the tunnel sends and receives: the node's, or that of WireGuard.
     pub underlay: Ns,
+    /// The other kind of tunnel, which only receives, while the cluster's encryption is turned on or off.
+    standby: Option<(Tunnel, Ns)>,
     pub mtu: u32,
     pub bridge_mac: Mac,
+    /// The entries name the first tunnel device. They go to the one that sends.
     pub forwarding: BTreeSet<Forwarding>,
     pub neighbours: BTreeSet<Neighbour>,
 }
@@ -43,43 +46,29 @@ pub fn own_node(view: &View, me: NodeId) -> Option<&NodeView> {
 #[must_use]
 pub fn network_goal(view: &View, network: &NetworkView, me: NodeId) -> Option<NetworkGoal> {
     let own = own_node(view, me)?;
-    let (underlay, port) = match network.encrypted {
-        true => (wireguard_ns(), wireguard::VXLAN_PORT),
-        false => (Ns::Host, view.data_path_port),
-    };
-    let host_of = |node: &NodeView| match network.encrypted {
-        true => wireguard::node_address(node.number).into(),
-        false => node.address,
-    };
-    let mut goal = NetworkGoal {
-        tunnel: Tunnel {
+    let mut goal = NetworkGoal::new(
+        Tunnel {
             vni: network.vni,
-            port,
+            port: view.data_path_port,
             local: own.address,
         },
-        underlay,
-        mtu: u32::from(network.mtu),
-        bridge_mac: Mac::of_address(network.gateway),
-        forwarding: BTreeSet::new(),
-        neighbours: BTreeSet::new(),
-    };
+        network.encrypted,
+        u32::from(network.mtu),
+        Mac::of_address(network.gateway),
+    );
     for endpoint in network
         .endpoints
         .iter()
         .filter(|endpoint| endpoint.node != me)
     {
         if let Some(node) = view.nodes.iter().find(|node| node.id == endpoint.node) {
-            goal.far(
-                endpoint.address,
-                Mac::of_address(endpoint.address),
-                host_of(node),
-            );
+            goal.far(endpoint.address, Mac::of_address(endpoint.address), node);
         }
     }
     if network.ingress {
         for node in view.nodes.iter().filter(|node| node.id != me) {
             if let Some(address) = node.ingress {
-                goal.far(address, Mac::of_gateway(node.number), host_of(node));
+                goal.far(address, Mac::of_gateway(node.number), node);
             }
         }
     }
@@ -93,28 +82,81 @@ fn limited_mtu(mtu: u32, is_encrypted: bool, underlay: &Underlay, own: IpAddr) -
     mtu.min(limit.saturating_sub(overhead.into()))
 }
 
+/// Returns the cleartext tunnel `plain` or its encrypted counterpart, with the namespace of its socket.
+fn tunnel_of_kind(plain: Tunnel, is_encrypted: bool) -> (Tunnel, Ns) {
+    if is_encrypted {
+        let port = wireguard::VXLAN_PORT;
+        (Tunnel { port, ..plain }, wireguard_ns())
+    } else {
+        (plain, Ns::Host)
+    }
+}
+
 impl NetworkGoal {
+    /// Returns a network without remote addresses. `plain` is the tunnel that it has unless it is encrypted.
+    #[must_use]
+    pub fn new(plain: Tunnel, is_encrypted: bool, mtu: u32, bridge_mac: Mac) -> Self {
+        let (tunnel, underlay) = tunnel_of_kind(plain, is_encrypted);
+        Self {
+            tunnel,
+            underlay,
+            standby: None,
+            mtu,
+            bridge_mac,
+            forwarding: BTreeSet::new(),
+            neighbours: BTreeSet::new(),
+        }
+    }
+
+    /// Makes it also accept the kind of traffic that it does not send.
+    #[must_use]
+    pub fn with_standby(mut self, data_path_port: u16) -> Self {
+        let plain = Tunnel {
+            port: data_path_port,
+            ..self.tunnel
+        };
+        self.standby = Some(tunnel_of_kind(plain, !self.is_encrypted()));
+        self
+    }
+
     /// Adapts it to the node's interfaces.
     #[must_use]
     pub fn over(mut self, underlay: &Underlay) -> Self {
         let own = self.tunnel.local;
-        self.mtu = limited_mtu(self.mtu, self.is_encrypted(), underlay, own);
-        self.tunnel.local = match self.is_encrypted() {
+        let uses_wireguard = self.is_encrypted() || self.standby.is_some();
+        self.mtu = limited_mtu(self.mtu, uses_wireguard, underlay, own);
+
+        let source = |ns: &Ns| match ns {
+            Ns::Host => underlay.tunnel_source(own),
             // The route selects the address of the WireGuard device in use.
-            true => Ipv4Addr::UNSPECIFIED.into(),
-            false => underlay.tunnel_source(own),
+            Ns::Named(_) => Ipv4Addr::UNSPECIFIED.into(),
         };
+        self.tunnel.local = source(&self.underlay);
+        if let Some((tunnel, ns)) = &mut self.standby {
+            tunnel.local = source(ns);
+        }
         self
     }
 
-    /// Returns whether its tunnel goes through WireGuard.
+    /// Returns whether it sends through WireGuard.
     #[must_use]
     pub fn is_encrypted(&self) -> bool {
         self.underlay != Ns::Host
     }
 
-    /// Adds an address that is behind the tunnel address `host`.
-    pub fn far(&mut self, address: Ipv4Addr, mac: Mac, host: IpAddr) {
+    /// Returns whether one of its tunnels does not go through WireGuard.
+    #[must_use]
+    pub fn accepts_cleartext(&self) -> bool {
+        !self.is_encrypted() || self.standby.is_some()
+    }
+
+    /// Adds an address that is on another node.
+    pub fn far(&mut self, address: Ipv4Addr, mac: Mac, node: &NodeView) {
+        let host = if self.is_encrypted() {
+            wireguard::node_address(node.number).into()
+        } else {
+            node.address
+        };
         self.forwarding.insert(Forwarding {
             dev: VXLAN.to_owned(),
             mac,
@@ -133,45 +175,88 @@ impl NetworkGoal {
 pub fn network_steps(goal: &NetworkGoal, seen: &NamespaceSnapshot) -> Vec<Step> {
     let mut steps = Vec::new();
     let bridge_stays = keep_bridge(&mut steps, goal.bridge_mac, goal.mtu, seen);
-    let vxlan_stays = match seen.links.get(VXLAN) {
-        // A device that is down was only partly set up.
-        Some(link)
-            if bridge_stays
-                && link.up
-                && link.kind == LinkKind::Vxlan(goal.tunnel)
-                && link.bridge.as_deref() == Some(BRIDGE) =>
-        {
-            keep_link(&mut steps, VXLAN, link, goal.mtu);
-            if seen
-                .ports
-                .get(VXLAN)
-                .is_some_and(|options| *options != PortOptions::default())
-            {
-                steps.push(Step::JoinBridge {
-                    name: VXLAN.to_owned(),
-                    port: overlay_port(),
-                });
-            }
-            true
-        }
-        other => {
-            if other.is_some() {
-                steps.push(Step::DeleteLink {
-                    name: VXLAN.to_owned(),
-                });
-            }
+
+    let standby = goal.standby.as_ref().map(|(tunnel, ns)| (*tunnel, ns));
+    let wanted = std::iter::once((goal.tunnel, &goal.underlay)).chain(standby);
+    let existing = |tunnel| intact_tunnel(seen, tunnel).filter(|_| bridge_stays);
+    let kept = Vec::from_iter(wanted.clone().filter_map(|(tunnel, _)| existing(tunnel)));
+    let mut free = TUNNELS.into_iter().filter(|name| !kept.contains(name));
+    let obsolete = free.clone().filter(|name| seen.links.contains_key(*name));
+    steps.extend(obsolete.map(delete_link));
+
+    let mut names = Vec::new();
+    for (tunnel, underlay) in wanted {
+        if let Some(name) = existing(tunnel) {
+            keep_tunnel(&mut steps, name, goal.mtu, seen);
+            names.push(name);
+        } else if let Some(name) = free.next() {
             steps.push(Step::AddVxlan {
-                name: VXLAN.to_owned(),
+                name: name.to_owned(),
                 bridge: BRIDGE.to_owned(),
-                underlay: goal.underlay.clone(),
-                tunnel: goal.tunnel,
+                underlay: underlay.clone(),
+                tunnel,
                 mtu: goal.mtu,
             });
-            false
+            names.push(name);
         }
-    };
-    entries(&mut steps, goal, seen, vxlan_stays);
+    }
+
+    // The sender's entries take the traffic over before those of the standby tunnel go.
+    let empty = NamespaceSnapshot::default();
+    if let [sender, standby @ ..] = names.as_slice() {
+        let current = if kept.contains(sender) { seen } else { &empty };
+        entries(&mut steps, goal, sender, current);
+        for name in standby.iter().filter(|name| kept.contains(name)) {
+            drop_entries(&mut steps, name, seen, &BTreeSet::new(), &BTreeSet::new());
+        }
+    }
     steps
+}
+
+/// Returns the name of the device of a tunnel, unless it is missing or was only partly set up.
+fn intact_tunnel(seen: &NamespaceSnapshot, tunnel: Tunnel) -> Option<&'static str> {
+    TUNNELS.into_iter().find(|name| {
+        seen.links.get(*name).is_some_and(|link| {
+            link.up
+                && link.kind == LinkKind::Vxlan(tunnel)
+                && link.bridge.as_deref() == Some(BRIDGE)
+        })
+    })
+}
+
+fn keep_tunnel(steps: &mut Vec<Step>, name: &str, mtu: u32, seen: &NamespaceSnapshot) {
+    if let Some(link) = seen.links.get(name) {
+        keep_link(steps, name, link, mtu);
+    }
+    let options = seen.ports.get(name);
+    if options.is_some_and(|options| *options != PortOptions::default()) {
+        steps.push(Step::JoinBridge {
+            name: name.to_owned(),
+            port: overlay_port(),
+        });
+    }
+}
+
+/// Returns the steps that delete those tunnels in a network's namespace that `selects` chooses.
+pub fn delete_tunnels(seen: &NamespaceSnapshot, selects: impl Fn(Tunnel) -> bool) -> Vec<Step> {
+    let is_selected = |name: &&str| {
+        let kind = seen.links.get(*name).map(|link| link.kind);
+        matches!(kind, Some(LinkKind::Vxlan(tunnel)) if selects(tunnel))
+    };
+    let names = TUNNELS.into_iter().filter(is_selected);
+    names.map(delete_link).collect()
+}
+
+/// Returns the steps after which a network neither sends nor accepts cleartext.
+#[must_use]
+pub fn without_cleartext(seen: &NamespaceSnapshot) -> Vec<Step> {
+    delete_tunnels(seen, |tunnel| tunnel.port != wireguard::VXLAN_PORT)
+}
+
+pub(crate) fn delete_link(name: &str) -> Step {
+    Step::DeleteLink {
+        name: name.to_owned(),
+    }
 }
 
 /// The steps that give a user-defined bridge its device.
@@ -230,26 +315,39 @@ fn keep_link(steps: &mut Vec<Step>, name: &str, link: &LinkState, mtu: u32) {
     }
 }
 
-fn entries(steps: &mut Vec<Step>, goal: &NetworkGoal, seen: &NamespaceSnapshot, stays: bool) {
-    let none = NamespaceSnapshot::default();
-    let seen = if stays { seen } else { &none };
+/// Gives the tunnel device `dev` the goal's entries.
+fn entries(steps: &mut Vec<Step>, goal: &NetworkGoal, dev: &str, seen: &NamespaceSnapshot) {
+    let forwarding = BTreeSet::from_iter(goal.forwarding.iter().map(|entry| Forwarding {
+        dev: dev.to_owned(),
+        ..*entry
+    }));
+    let neighbours = BTreeSet::from_iter(goal.neighbours.iter().map(|entry| Neighbour {
+        dev: dev.to_owned(),
+        ..*entry
+    }));
+
     // Removals first: if an address moved to another node, the old and new entries have the same key.
-    let old = seen.forwarding.iter().filter(|entry| entry.dev == VXLAN);
-    for entry in old.filter(|entry| !goal.forwarding.contains(entry)) {
-        steps.push(Step::DropForwarding(entry.clone()));
-    }
-    let old = seen.neighbours.iter().filter(|entry| entry.dev == VXLAN);
-    for entry in old.filter(|entry| !goal.neighbours.contains(entry)) {
-        steps.push(Step::DropNeighbour(entry.clone()));
-    }
-    let wanted = goal.forwarding.iter().cloned().map(Step::PutForwarding);
+    drop_entries(steps, dev, seen, &forwarding, &neighbours);
+    // A forwarding entry also brings the ARP requests for its address to this device.
+    let wanted = neighbours.into_iter().map(Step::PutNeighbour);
+    let wanted = wanted.chain(forwarding.into_iter().map(Step::PutForwarding));
     steps.extend(wanted.filter(|step| !seen.has(step)));
-    steps.extend(
-        goal.neighbours
-            .difference(&seen.neighbours)
-            .cloned()
-            .map(Step::PutNeighbour),
-    );
+}
+
+/// Removes the entries of the device `dev`, except the given ones.
+fn drop_entries(
+    steps: &mut Vec<Step>,
+    dev: &str,
+    seen: &NamespaceSnapshot,
+    forwarding: &BTreeSet<Forwarding>,
+    neighbours: &BTreeSet<Neighbour>,
+) {
+    let old = seen.forwarding.difference(forwarding);
+    let old = old.filter(|entry| entry.dev == dev);
+    steps.extend(old.cloned().map(Step::DropForwarding));
+    let old = seen.neighbours.difference(neighbours);
+    let old = old.filter(|entry| entry.dev == dev);
+    steps.extend(old.cloned().map(Step::DropNeighbour));
 }
 
 /// Returns the sysctls of a network's namespace.
@@ -308,4 +406,4 @@ pub fn half_closed_timeout() -> Step {
 }
 
 #[cfg(test)]
-mod tests;
+pub(crate) mod tests;

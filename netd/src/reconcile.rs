@@ -10,6 +10,8 @@ use std::sync::Arc;
 use std::time::Instant;
 
 use ipnet::Ipv4Net;
+use skep_proto::encryption::EncryptionPolicy;
+use skep_proto::error::with_causes;
 use skep_proto::ids::{NetworkId, NodeId, TaskId};
 use skep_proto::view::{NetworkView, NodeView, View};
 use tokio::sync::{Mutex, watch};
@@ -27,7 +29,7 @@ use crate::load_balancing::backends::{Backends, SharedBackends};
 use crate::load_balancing::exclusion::{Excluded, PeerPath};
 use crate::metrics::metrics;
 use crate::names::{EGRESS_BRIDGE, GATEWAY, Ns, network_ns, network_of_ns};
-use crate::network::encryption::{Encryption, EncryptionStatus};
+use crate::network::encryption::{AppliedPolicy, Encryption, EncryptionStatus};
 use crate::plan::host::{self, Gateway};
 use crate::plan::{self, NetworkGoal, Underlay};
 use crate::ports::publish::{NodePort, PortFailures};
@@ -156,10 +158,13 @@ pub(crate) struct Inner {
     pub(crate) underlay: Underlay,
     /// The node's tunnel address in the last view that had it.
     pub(crate) address: Option<IpAddr>,
+    /// The addresses of some other nodes, from the last view that had any.
+    pub(crate) peers: Vec<IpAddr>,
     /// Who enabled IP forwarding; `None` until the node needs it.
     pub(crate) forwarding: Option<EnabledBy>,
     pub(crate) checks: Checks,
     pub(crate) encryption: Encryption,
+    pub(crate) applied: AppliedPolicy,
     /// The last fully programmed revision of each network.
     revisions: BTreeMap<NetworkId, u64>,
     /// The node's ingress gateway, once it is programmed.
@@ -259,8 +264,8 @@ impl<K: Kernel> Netd<K> {
                 view.subscribe(),
             ),
             kernel,
+            encryption: inner.encryption.status(&config),
             config,
-            encryption: inner.encryption.status(),
             inner: Mutex::new(inner),
             directory: watch::channel(Arc::default()).0,
             view,
@@ -300,6 +305,7 @@ impl<K: Kernel> Netd<K> {
 
     /// Releases all published ports and all networks without tasks, when the node leaves its cluster.
     pub async fn withdraw(&self) -> Acks {
+        self.set_encryption_policy(EncryptionPolicy::default());
         // The node id is irrelevant for a view without networks.
         self.apply(NodeId::new(0), Arc::default()).await
     }
@@ -319,13 +325,8 @@ impl<K: Kernel> Netd<K> {
     async fn match_view(&self, me: NodeId, view: Arc<View>, own: Option<NodeView>) -> Acks {
         let mut acks = Acks::default();
         let mut inner = self.inner.lock().await;
-        inner.address = own.as_ref().map(|own| own.address).or(inner.address);
-        if inner.networks.is_empty() && !view.networks.is_empty() {
-            // Afterwards `repair` keeps it current.
-            match self.kernel.look(&Ns::Host).await {
-                Ok(seen) => inner.set_underlay(Underlay::of(&seen)),
-                Err(source) => acks.failures.push(NetError::NodeRules { source }),
-            }
+        if let Err(source) = self.note_nodes(&mut inner, &view, own.as_ref()).await {
+            acks.failures.push(NetError::NodeRules { source });
         }
         let mut failed = self
             .program_networks(&mut inner, &view, me, &mut acks)
@@ -339,6 +340,8 @@ impl<K: Kernel> Netd<K> {
             acks.failures.push(error);
         }
         self.remove_unused(&mut inner, &view, &mut acks).await;
+        self.close_cleartext_tunnels(&mut inner, &failed, &mut acks)
+            .await;
         let wanted = crate::ports::publish::wanted(&view, &inner.tasks);
         let PortFailures {
             failures: taken,
@@ -374,10 +377,52 @@ impl<K: Kernel> Netd<K> {
             .revisions
             .extend(whole.map(|network| (network.id, network.revision)));
         acks.revisions = inner.revisions.clone();
+        self.update_encryption_report(&inner, &view, me);
         self.view.send_replace(Some(selection.current));
         self.published.follow_tasks().await;
         self.forget_attempts(&mut inner, selection.excluded).await;
         acks
+    }
+
+    /// Takes the addresses of the nodes from a view, and inspects the underlay before the first network is programmed.
+    async fn note_nodes(
+        &self,
+        inner: &mut Inner,
+        view: &View,
+        own: Option<&NodeView>,
+    ) -> Result<(), KernelError> {
+        if let Some(own) = own {
+            inner.address = Some(own.address);
+            // The MTU of all networks would otherwise change whenever this node's last task goes.
+            let peers = plan::sampled_peers(&view.nodes, own.address);
+            if !peers.is_empty() {
+                inner.peers = peers;
+            }
+        }
+
+        // Afterwards `repair` keeps it current.
+        if inner.networks.is_empty() && !view.networks.is_empty() {
+            let underlay = Underlay::of(&self.kernel.look(&Ns::Host).await?);
+            let underlay = self
+                .with_path(underlay, inner.address, &inner.peers)
+                .await?;
+            inner.set_underlay(underlay);
+        }
+        Ok(())
+    }
+
+    /// Adds the MTU of the paths from the node's address `own` to `peers`.
+    pub(crate) async fn with_path(
+        &self,
+        mut underlay: Underlay,
+        own: Option<IpAddr>,
+        peers: &[IpAddr],
+    ) -> Result<Underlay, KernelError> {
+        if let Some(own) = own {
+            let source = underlay.tunnel_source(own);
+            underlay.path_mtu = self.kernel.path_mtu(source, peers).await?;
+        }
+        Ok(underlay)
     }
 
     /// Programs all networks of a view, and returns those that failed.
@@ -388,7 +433,8 @@ impl<K: Kernel> Netd<K> {
         me: NodeId,
         acks: &mut Acks,
     ) -> BTreeSet<NetworkId> {
-        let mut failed = BTreeSet::new();
+        let (mut failed, earlier_failures) = (BTreeSet::new(), acks.failures.len());
+        inner.applied.policy = self.encryption_policy();
         acks.failures
             .extend(self.program_encryption(inner, view, me).await.err());
         let own = plan::own_node(view, me);
@@ -400,6 +446,8 @@ impl<K: Kernel> Netd<K> {
                 acks.failures.push(error);
             }
         }
+        let first_failure = acks.failures.get(earlier_failures);
+        inner.applied.error = first_failure.map(|error| with_causes(error));
         failed
     }
 
@@ -418,10 +466,9 @@ impl<K: Kernel> Netd<K> {
         let Some(own) = own else {
             return Err(NetError::UnknownNode { node: me });
         };
-        let Some(goal) = plan::network_goal(view, network, me) else {
+        let Some(goal) = inner.network_goal(view, network, me) else {
             return Err(NetError::UnknownNode { node: me });
         };
-        let goal = goal.over(&inner.underlay);
         let gateway = Gateway::of(own, network, goal.mtu);
         if inner.networks.get(&network.id) != Some(&goal) {
             let ns = network_ns(&network.id.to_string());

@@ -157,6 +157,7 @@ impl<K: Kernel> Netd<K> {
         let mut repairs = Pass::new(self, &mut inner, &current, &limits)
             .run(changes)
             .await;
+        self.update_encryption_report(&inner, &current.view, current.me);
         inner.checks.pause = begin.elapsed().saturating_mul(19).min(INTERVAL);
         repairs.fault.clone_from(&inner.checks.fault);
         repairs.mtu = inner

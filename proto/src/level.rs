@@ -222,6 +222,8 @@ pub enum ClusterFeature {
     RouteOptions,
     /// Open ACME orders are stored, and each order names its CA.
     AcmeOrders,
+    /// The encryption of all traffic between nodes.
+    Encryption,
 }
 
 impl ClusterFeature {
@@ -240,6 +242,7 @@ impl ClusterFeature {
             Self::ScheduledJobs | Self::PlacementOptions | Self::SecretVariables => 7,
             Self::FailureLogTokens => 8,
             Self::Webhooks => 8,
+            Self::Encryption => 8,
             Self::VolumeWriters | Self::RejoinedCopies => 8,
             Self::ReturningTasks | Self::ServingNodes | Self::PauseDrills => 8,
         }
@@ -273,6 +276,7 @@ impl fmt::Display for ClusterFeature {
             Self::RebootDrills => "reboot drills",
             Self::PauseDrills => "pause drills",
             Self::Webhooks => "notifications",
+            Self::Encryption => "the encryption of all traffic between nodes",
             Self::FailureLogTokens => "deploy tokens that read the logs of failed tasks",
             Self::Routes => "routes",
             Self::RouteTrials => "checks of new tasks by the proxies",

@@ -14,6 +14,7 @@ pub mod constraint;
 pub mod container_id;
 pub mod difference;
 pub mod drill;
+pub mod encryption;
 pub mod endpoint;
 pub mod engine_api;
 pub mod error;

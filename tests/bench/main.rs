@@ -72,6 +72,7 @@ const FIGURES: &[&str] = &[
     "swarm",
     "large",
     "traffic",
+    "encryption",
     "routes",
     "run-rm",
     "builds",
@@ -150,6 +151,9 @@ fn run(words: &[String]) -> anyhow::Result<()> {
         }
         if selected("traffic") {
             lines.extend(traffic::measure().context("traffic")?);
+        }
+        if selected("encryption") {
+            lines.extend(traffic::measure_encryption().context("encryption")?);
         }
         if selected("routes") {
             lines.extend(routes::measure().context("routes")?);

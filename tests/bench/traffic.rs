@@ -7,7 +7,7 @@ use skep_harness::packages;
 
 use crate::report::Line;
 
-const PACKAGES: [&str; 7] = [
+const PACKAGES: [&str; 8] = [
     "iperf3",
     "sockperf",
     "wrk",
@@ -15,6 +15,7 @@ const PACKAGES: [&str; 7] = [
     "dnsperf",
     "dnsmasq-base",
     "iproute2",
+    "wireguard-tools",
 ];
 /// Runs of one second on each side. Many short runs in turn see the same noise.
 const ROUNDS: usize = 9;
@@ -94,6 +95,27 @@ impl<'a> Endpoint<'a> {
         })
     }
 
+    /// Connects the node itself to `peer` through a WireGuard device, as `wg-quick` would. Both have a key already.
+    fn by_wireguard(cluster: &'a Cluster, node: &'static str, peer: &str) -> anyhow::Result<Self> {
+        let (local, remote) = (cluster.lab.address(node)?, cluster.lab.address(peer)?);
+        let address = format!("10.98.0.{}", local.octets()[3]);
+        let key = shell(cluster, peer, "wg pubkey </tmp/key");
+        let script = format!(
+            "ip link add wg0 mtu 1420 type wireguard
+             wg set wg0 private-key /tmp/key listen-port 51820 peer {} endpoint {remote}:51820 allowed-ips 10.98.0.0/24
+             ip address add {address}/24 dev wg0
+             ip link set wg0 up",
+            key.trim()
+        );
+        shell(cluster, node, &script);
+        Ok(Self {
+            cluster,
+            node,
+            namespace: "/proc/self/ns/net".to_owned(),
+            address,
+        })
+    }
+
     fn run(&self, command: &str) -> String {
         let script = format!("nsenter --net={} {command}", self.namespace);
         shell(self.cluster, self.node, &script)
@@ -157,6 +179,7 @@ struct Comparison {
 #[derive(Clone, Copy, PartialEq)]
 enum Unit {
     Gigabits,
+    Megabits,
     Microseconds,
     PerSecond,
 }
@@ -179,13 +202,14 @@ impl Comparison {
         let [ours, theirs] = results;
         let speed = |(ours, theirs): (&f64, &f64)| match self.unit {
             Unit::Microseconds => theirs / ours,
-            Unit::Gigabits | Unit::PerSecond => ours / theirs,
+            Unit::Gigabits | Unit::Megabits | Unit::PerSecond => ours / theirs,
         };
         let [_, ratio, _] = spread(ours.iter().zip(&theirs).map(speed).collect());
         let shown = |values| {
             let [least, median, most] = spread(values);
             let (unit, digits) = match self.unit {
                 Unit::Gigabits => (" Gbit/s", 2),
+                Unit::Megabits => (" Mbit/s", 0),
                 Unit::Microseconds => (" µs", 1),
                 Unit::PerSecond => ("/s", 0),
             };
@@ -216,6 +240,41 @@ pub fn measure() -> anyhow::Result<Vec<Line>> {
     let mut lines = overlay(&client, &server)?;
     lines.extend(discovery(&client, &server)?);
     Ok(lines)
+}
+
+/// Compares an overlay in a cluster that encrypts all traffic with WireGuard alone. Needs a kernel with WireGuard.
+pub fn measure_encryption() -> anyhow::Result<Vec<Line>> {
+    if !skep_netd::kernel::has_wireguard() {
+        eprintln!("encryption: skipped, because this kernel lacks WireGuard");
+        return Ok(Vec::new());
+    }
+    eprintln!("an encrypted overlay between two nodes, and plain WireGuard between two others …");
+    let cluster = Cluster::bare(&crate::cluster::program()?, 4).founded(1, 1);
+    cluster.skep_ok("node-1", "swarm update --encrypt");
+    cluster.skep_ok("node-1", "network create data");
+    let client = Endpoint::of_task(&cluster, "node-1", "client")?;
+    let server = Endpoint::of_task(&cluster, "node-2", "server")?;
+
+    for node in ["node-3", "node-4"] {
+        shell(&cluster, node, "umask 077; wg genkey >/tmp/key");
+    }
+    let plain_client = Endpoint::by_wireguard(&cluster, "node-3", "node-4")?;
+    let plain_server = Endpoint::by_wireguard(&cluster, "node-4", "node-3")?;
+    for server in [&server, &plain_server] {
+        server.serve(5201, "iperf3 -s --logfile /dev/null");
+    }
+
+    let throughput = Comparison {
+        what: "encrypted overlay throughput, one TCP stream",
+        unit: Unit::Megabits,
+        baseline: "plain WireGuard",
+        goal: "≥ 0.85 × its speed",
+    };
+    let (ours, theirs) = (
+        || Ok(client.throughput(&server)? * 1e3),
+        || Ok(plain_client.throughput(&plain_server)? * 1e3),
+    );
+    Ok(vec![throughput.run(ROUNDS, [&ours, &theirs])?])
 }
 
 fn overlay(client: &Endpoint, server: &Endpoint) -> anyhow::Result<Vec<Line>> {

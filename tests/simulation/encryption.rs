@@ -1,6 +1,9 @@
-//! Encrypted networks: which nodes get their tasks, and what the views of those nodes contain.
+//! Encrypted networks: which nodes get their tasks, and what the views of those nodes contain. Also the encryption of all
+//! traffic, in worlds with faults.
 
 use skep_harness::builders;
+use skep_harness::check::Invariant;
+use skep_harness::world::encryption::{EncryptionBug, simulate_with_encryption};
 use skep_manager::dispatch::assign::view;
 use skep_manager::state::Change;
 use skep_proto::ids::NodeId;
@@ -8,8 +11,11 @@ use skep_proto::network::{KeySlot, NetworkSpec, WireguardKey};
 use skep_proto::spec::Mode;
 
 use crate::fixture::{Bench, WEB, attached};
+use crate::seeds::Seeds;
 
 const FIRST: NodeId = NodeId::new(1);
+/// The worlds of the quick tier.
+pub const SEEDS: u64 = 8;
 
 /// A global service on an encrypted network. Nodes 1 and 2 have WireGuard, 3 lacks it, and 4 runs an older release.
 fn bench() -> Bench {
@@ -74,4 +80,33 @@ fn a_node_that_returns_to_an_older_release_loses_the_network() {
     let mut bench = bench();
     bench.edit_node(1, |node| node.description.level = 5);
     assert_eq!(view(&bench.state, FIRST).networks, []);
+}
+
+#[test]
+fn invariants_hold_while_encryption_is_turned_on_and_off() {
+    check_encryption(&Seeds::first(SEEDS));
+}
+
+pub fn check_encryption(seeds: &Seeds) {
+    let (mut turned_on, mut turned_off, mut mixed) = (0, 0, 0);
+    for seed in seeds.iter() {
+        let summary = simulate_with_encryption(seed, None)
+            .unwrap_or_else(|broken| panic!("seed {seed}: {broken:?}"));
+        turned_on += summary.turned_on;
+        turned_off += summary.turned_off;
+        mixed += summary.mixed;
+    }
+    println!(
+        "turned on {turned_on} times and off {turned_off} times; {mixed} ticks with mixed stages"
+    );
+    assert!(seeds.is_replay() || ![turned_on, turned_off, mixed].contains(&0));
+}
+
+#[test]
+fn a_stage_that_is_confirmed_too_early_is_caught() {
+    let bug = Some(EncryptionBug::ConfirmsEarly);
+    let mut broken = (1..30)
+        .filter_map(|seed| simulate_with_encryption(seed, bug).err())
+        .flatten();
+    assert!(broken.any(|violation| violation.invariant == Invariant(32)));
 }

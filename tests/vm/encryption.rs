@@ -2,6 +2,8 @@
 //!
 //! Every node has a task on the networks `plain` and `secret`. The plain one shows that each check can see cleartext.
 
+mod all_traffic;
+
 use std::cell::OnceCell;
 use std::net::Ipv4Addr;
 
@@ -44,13 +46,7 @@ struct Lab(Machine, [OnceCell<String>; 3]);
 #[test]
 fn an_encrypted_network_never_uses_cleartext() {
     let _turn = crate::take_turn();
-    let mut machine = Machine::new(1, &disk::debian(), &package::binary());
-    machine.memory = 2048;
-    machine.power_on();
-    machine.run("tar -xf /dev/vdb -C /usr/bin");
-    machine.run(&format!("cat >/root/functions <<'END'\n{FUNCTIONS}\nEND"));
-    machine.run("skep lab up --managers 1 --workers 2");
-    let lab = Lab(machine, Default::default());
+    let lab = Lab::start();
     deploy(&lab);
     only_the_plain_network_is_readable(&lab);
     without_daemon_and_firewall_cleartext_is_dropped(&lab);
@@ -256,6 +252,16 @@ fn in_node(node: u8, command: &str) -> String {
 }
 
 impl Lab {
+    fn start() -> Self {
+        let mut machine = Machine::new(1, &disk::debian(), &package::binary());
+        machine.memory = 2048;
+        machine.power_on();
+        machine.run("tar -xf /dev/vdb -C /usr/bin");
+        machine.run(&format!("cat >/root/functions <<'END'\n{FUNCTIONS}\nEND"));
+        machine.run("skep lab up --managers 1 --workers 2");
+        Self(machine, Default::default())
+    }
+
     fn run(&self, node: u8, command: &str) -> String {
         self.0.run(&in_node(node, command))
     }

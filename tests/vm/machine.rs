@@ -29,6 +29,8 @@ pub struct Machine {
     number: usize,
     /// Its memory in MiB, from the next power-on.
     pub memory: u32,
+    /// Whether its address is in a range for documentation, which counts as public.
+    is_public: bool,
     /// Where the machines of this test hear each other.
     port: u16,
     directory: tempfile::TempDir,
@@ -58,6 +60,7 @@ impl Machine {
         Self {
             number,
             memory: MEMORY,
+            is_public: false,
             port: 20_000 + u16::try_from(std::process::id() % 20_000).unwrap_or_default(),
             directory,
             kernel: base.kernel.clone(),
@@ -68,9 +71,32 @@ impl Machine {
         }
     }
 
+    /// The same machine with a public address instead of its private one.
+    pub fn with_public_address(mut self) -> Self {
+        self.is_public = true;
+        self
+    }
+
     /// Its address among the machines.
     pub fn address(&self) -> String {
-        disk::address(self.number)
+        if self.is_public {
+            format!("203.0.113.{}", self.number)
+        } else {
+            disk::address(self.number)
+        }
+    }
+
+    /// Replaces the address that the disk has, also for later boots.
+    fn take_public_address(&self) {
+        let (private, public) = (disk::address(self.number), self.address());
+        self.run(&format!(
+            "sed -i s,={private}/,={public}/, /etc/systemd/network/*.network && ip address flush scope global && \
+             systemctl restart systemd-networkd"
+        ));
+        self.until(
+            "it has its address",
+            &format!("ip address | grep -F ' {public}/'"),
+        );
     }
 
     fn path(&self, name: &str) -> PathBuf {
@@ -141,6 +167,21 @@ impl Machine {
         *self.power() = Some(child);
         self.until_it_is_back();
         assert_eq!(self.ask("(exit 7)", |_| ()), Some(7), "a failure is seen");
+        if self.is_public {
+            self.take_public_address();
+        }
+    }
+
+    /// Shuts it down, and waits until it is off.
+    pub fn power_off(&self) {
+        // It may go before it responds.
+        self.ask("systemctl poweroff", |_| ());
+        let begin = Instant::now();
+        let runs = |qemu: &mut Child| qemu.try_wait().is_ok_and(|status| status.is_none());
+        while self.power().as_mut().is_some_and(runs) {
+            assert!(begin.elapsed() < DEADLINE, "node-{} stays on", self.number);
+            thread::park_timeout(POLL_INTERVAL);
+        }
     }
 
     /// Takes its power away, whatever it does.

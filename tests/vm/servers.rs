@@ -1,5 +1,7 @@
 //! Sets up and upgrades three machines over SSH, from a fourth.
 
+mod rented;
+
 use std::thread;
 
 use skep_proto::level::KNOWN;
@@ -22,7 +24,11 @@ impl Site {
     /// Starts servers that have only sshd and sudo, and a client that has the binary.
     fn start() -> Self {
         let (base, archive) = (disk::debian(), package::with_last_release());
-        let machine = |number| Machine::new(number, &base, &archive);
+        Self::of(&|number| Machine::new(number, &base, &archive))
+    }
+
+    /// Like [`Self::start`], with the machines that `machine` returns for their numbers.
+    fn of(machine: &dyn Fn(usize) -> Machine) -> Self {
         let (client, servers) = (
             machine(MACHINES + 1),
             Vec::from_iter((1..=MACHINES).map(machine)),
@@ -33,22 +39,26 @@ impl Site {
             }
         });
         client.run("tar -xf /dev/vdb -C /usr/bin skep && ssh-keygen -q -t ed25519 -N '' -f ~/.ssh/id_ed25519");
-        let key = client.run("cat ~/.ssh/id_ed25519.pub");
-        for server in &servers {
-            server.run(&format!(
-                "for user in admin guest; do useradd -m $user && mkdir /home/$user/.ssh && \
-                 echo {} >/home/$user/.ssh/authorized_keys; done && echo 127.0.1.1 $(hostname) >>/etc/hosts && \
-                 echo 'admin ALL=NOPASSWD: ALL' >/etc/sudoers.d/admin",
-                key.trim()
-            ));
-            let host_key = server.run("cat /etc/ssh/ssh_host_ed25519_key.pub");
-            client.run(&format!(
-                "echo {} {} >>~/.ssh/known_hosts",
-                server.address(),
-                host_key.trim()
-            ));
-        }
-        Self { client, servers }
+        let site = Self { client, servers };
+        site.servers.iter().for_each(|server| site.admit(server));
+        site
+    }
+
+    /// Lets the client log in to a new server.
+    fn admit(&self, server: &Machine) {
+        let key = self.client.run("cat ~/.ssh/id_ed25519.pub");
+        server.run(&format!(
+            "for user in admin guest; do useradd -m $user && mkdir /home/$user/.ssh && \
+             echo {} >/home/$user/.ssh/authorized_keys; done && echo 127.0.1.1 $(hostname) >>/etc/hosts && \
+             echo 'admin ALL=NOPASSWD: ALL' >/etc/sudoers.d/admin",
+            key.trim()
+        ));
+        let host_key = server.run("cat /etc/ssh/ssh_host_ed25519_key.pub");
+        self.client.run(&format!(
+            "echo {} {} >>~/.ssh/known_hosts",
+            server.address(),
+            host_key.trim()
+        ));
     }
 
     fn hosts(&self) -> String {

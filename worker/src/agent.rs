@@ -9,6 +9,7 @@ use std::time::Duration;
 use skep_netd::{HostPort, Kernel, Netd};
 use skep_proto::assignment::{AssignedTask, Assignment, Generation};
 use skep_proto::difference::{Difference, apply_difference};
+use skep_proto::encryption::{EncryptionPolicy, EncryptionReport};
 use skep_proto::file::{Content, FileId};
 use skep_proto::ids::{NodeId, TaskId};
 use skep_proto::spec::PublishMode;
@@ -212,6 +213,18 @@ impl<E: TaskRuntime, K: Kernel> Agent<E, K> {
     /// Returns whether this node can run encrypted networks.
     pub(crate) async fn has_wireguard(&self) -> bool {
         self.tools.netd.has_wireguard().await
+    }
+
+    /// Applies a stage of the encryption of all traffic to the current view.
+    pub(crate) fn set_encryption_policy(&self, policy: EncryptionPolicy) {
+        if self.tools.netd.set_encryption_policy(policy) {
+            self.view.send_modify(|_| ());
+        }
+    }
+
+    /// Returns the confirmation of that stage, if the leader waits for one.
+    pub(crate) fn encryption_report(&self) -> Option<EncryptionReport> {
+        self.tools.netd.encryption_report()
     }
 
     /// Returns what it reports to the managers.

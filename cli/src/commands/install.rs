@@ -12,6 +12,7 @@ use std::process::ExitCode;
 
 use anyhow::ensure;
 
+use crate::endpoint::sudo::{NEEDS_PASSWORD, NeedsPassword};
 use crate::output;
 use args::MachineCommand;
 use report::Verdict;
@@ -21,7 +22,13 @@ pub(crate) async fn run(command: MachineCommand) -> anyhow::Result<ExitCode> {
     match command {
         MachineCommand::Install => install()?,
         MachineCommand::Uninstall(args) => return uninstall::run(&args).await,
-        MachineCommand::Provision(command) => provision::run(command).await?,
+        MachineCommand::Provision(command) => match provision::run(command).await {
+            Err(error) if error.is::<NeedsPassword>() => {
+                output::error(&error);
+                return Ok(ExitCode::from(NEEDS_PASSWORD));
+            }
+            result => result?,
+        },
     }
     Ok(ExitCode::SUCCESS)
 }

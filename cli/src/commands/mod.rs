@@ -11,6 +11,7 @@ mod deadline;
 pub(crate) mod dispatch;
 pub mod docker;
 pub mod drill;
+mod encryption;
 pub mod events;
 pub mod exec;
 pub mod file;

@@ -3,6 +3,7 @@
 mod admit;
 pub(crate) mod args;
 mod binary;
+mod clones;
 mod cluster;
 mod host;
 mod join;

@@ -46,6 +46,8 @@ struct ClusterStatus {
     managers: Count,
     nodes: Count,
     services: Count,
+    /// Whether all traffic between nodes is encrypted.
+    encrypted: bool,
     problems: Vec<ProblemRow>,
 }
 
@@ -121,6 +123,7 @@ impl From<v2::GetStatusResponse> for ClusterStatus {
             managers: count(response.managers),
             nodes: count(response.nodes),
             services: count(response.services),
+            encrypted: response.encrypted,
             problems: problems.collect(),
         }
     }
@@ -176,6 +179,9 @@ impl ClusterStatus {
             "Services:  {} without a problem",
             of(&self.services)
         ));
+        if self.encrypted {
+            lines.push("Traffic:   encrypted between nodes".to_owned());
+        }
         lines.join("\n")
     }
 }

@@ -24,6 +24,7 @@ use skep_proto::wire::v2;
 use skep_proto::wire::{self, v1};
 
 use super::client::{Client, request, rpc_error, with_retries};
+use super::encryption;
 use super::objects::labels;
 use crate::check::warning;
 pub use crate::compat::commands::run_swarm as run;
@@ -52,7 +53,12 @@ pub(crate) async fn execute(client: &Client, command: SwarmRequest) -> anyhow::R
         SwarmRequest::Update {
             args,
             on_volume_loss,
+            encrypt,
         } => {
+            // First, so that a refusal changes nothing else.
+            if let Some(enabled) = encrypt {
+                encryption::set(client, enabled).await?;
+            }
             // `auto` is no `VolumeLoss`, and restores the default.
             let on_loss = on_volume_loss.map(|value| value.parse::<VolumeLoss>().ok().into());
             update(client, args, on_loss).await

@@ -79,6 +79,7 @@ impl From<SwarmCommand> for SwarmRequest {
             SwarmCommand::Update(args) => Self::Update {
                 args,
                 on_volume_loss: None,
+                encrypt: None,
             },
             SwarmCommand::Backup(args) => Self::Backup(args),
             SwarmCommand::Restore(args) => Self::Restore(args),

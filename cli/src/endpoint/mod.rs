@@ -7,6 +7,7 @@ pub(crate) mod access;
 pub(crate) mod failover;
 pub(crate) mod ssh;
 mod store;
+pub(crate) mod sudo;
 
 use std::path::PathBuf;
 

@@ -3,16 +3,18 @@
 use std::fmt;
 use std::net::IpAddr;
 use std::path::PathBuf;
-use std::process::Stdio;
+use std::process::{Output, Stdio};
 use std::str::FromStr;
 use std::time::Duration;
 
 use anyhow::{Context, bail};
 use hyper_util::rt::TokioIo;
 use skep_proto::channel::{ConnectError, innermost};
-use tokio::io::{AsyncBufReadExt, AsyncReadExt, BufReader, Join};
-use tokio::process::{ChildStdin, ChildStdout, Command};
+use tokio::io::{AsyncBufRead, AsyncBufReadExt, AsyncReadExt, AsyncWriteExt, BufReader, Join};
+use tokio::process::{Child, ChildStdin, ChildStdout, Command};
 use tonic::transport::{Channel, Endpoint};
+
+use super::sudo::{self, NEEDS_PASSWORD, NeedsPassword, Password, Sudo};
 
 pub(crate) const SCHEME: &str = "ssh://";
 /// The line after which a remote command's output begins. Login scripts may print before it.
@@ -21,6 +23,15 @@ pub(crate) const GREETING: &str = "skep: ready\n";
 const MAX_PREAMBLE: u64 = 1 << 20;
 /// How long a machine may take to respond, unless another can be tried.
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(30);
+/// As often as sudo itself asks.
+const PASSWORD_ATTEMPTS: usize = 3;
+/// The exit code of sudo if it refuses.
+const SUDO_REFUSED: i32 = 1;
+/// A command that tests whether sudo runs a shell.
+const NOTHING: [&str; 3] = ["sh", "-c", "true"];
+
+/// The data for the standard input of a remote command.
+pub(crate) type Input<'a> = &'a mut (dyn AsyncBufRead + Unpin + Send);
 
 /// The standard output and input of a remote command, which exits when they are dropped.
 pub(crate) type Pipe = Join<BufReader<ChildStdout>, ChildStdin>;
@@ -115,8 +126,10 @@ pub(crate) const PROVISION: [&str; 4] = [
 pub(crate) struct Ssh {
     pub(crate) destination: Destination,
     /// The socket through which all commands share one login.
-    pub(crate) control: Option<PathBuf>,
-    pub(crate) connect_timeout: Duration,
+    control: Option<PathBuf>,
+    connect_timeout: Duration,
+    /// Set if commands run through sudo.
+    sudo: Option<Sudo>,
 }
 
 impl From<Destination> for Ssh {
@@ -131,7 +144,55 @@ impl Ssh {
             destination,
             control: None,
             connect_timeout,
+            sudo: None,
         }
+    }
+
+    /// Lets all commands share one login, through a socket at this path.
+    pub(crate) fn shared(mut self, control: PathBuf) -> Self {
+        self.control = Some(control);
+        self
+    }
+
+    /// Returns the same login with sudo before each command. If sudo needs a password, the user is asked in a terminal,
+    /// unless the one that they have entered before works here too.
+    pub(crate) async fn through_sudo(&self) -> anyhow::Result<Self> {
+        let with = |sudo| Self {
+            sudo: Some(sudo),
+            ..self.clone()
+        };
+        let plain = with(Sudo::WithoutPassword);
+        let mut refused = plain.output(&NOTHING, &mut tokio::io::empty()).await?;
+        if refused.status.success() {
+            return Ok(plain);
+        }
+        if refused.status.code() != Some(SUDO_REFUSED) || !sudo::has_terminal() {
+            return Err(failure(&refused).context(
+                "cannot become root; log in as root, allow this user sudo without a password, or run the command in a \
+                 terminal to enter one",
+            ));
+        }
+
+        let name = self.destination.to_string();
+        let mut known = Password::known(&name);
+        for _ in 0..PASSWORD_ATTEMPTS + usize::from(known.is_some()) {
+            let password = match known.take() {
+                Some(password) => password,
+                None => Password::ask(&name).await?,
+            };
+            // The input ends after the password, so that a wrong one counts as one attempt.
+            let words = [&sudo::WITH_PASSWORD[..], &NOTHING].concat();
+            refused = self.output(&words, &mut password.line()).await?;
+            if refused.status.success() {
+                password.remember(&name);
+                return Ok(with(Sudo::With(password)));
+            }
+        }
+        Err(failure(&refused).context("cannot become root with sudo"))
+    }
+
+    pub(crate) fn uses_password(&self) -> bool {
+        matches!(self.sudo, Some(Sudo::With(_)))
     }
 
     /// Returns the addresses at which `ssh` reaches the machine, with the aliases of the user's configuration resolved.
@@ -168,8 +229,8 @@ impl Ssh {
         ssh
     }
 
-    /// Returns the command that runs `words` on the machine.
-    pub(crate) fn command(&self, words: &[&str]) -> Command {
+    /// Starts `words` on the machine, and returns the process with its standard input.
+    async fn start(&self, words: &[&str]) -> anyhow::Result<(Child, ChildStdin)> {
         let mut ssh = self.with_options(&[
             "-T",
             &format!("-oConnectTimeout={}", self.connect_timeout.as_secs()),
@@ -177,8 +238,30 @@ impl Ssh {
             "-oClearAllForwardings=yes",
             "-oRemoteCommand=none",
         ]);
-        ssh.arg(quote(words));
-        ssh
+        let prefix = self.sudo.as_ref().map(Sudo::prefix).unwrap_or_default();
+        ssh.arg(quote(&[&prefix[..], words].concat()));
+
+        let mut child = ssh.stdin(Stdio::piped()).spawn().context(NO_CLIENT)?;
+        let mut stdin = child.stdin.take().context("ssh has no pipes")?;
+        if let Some(sudo) = &self.sudo {
+            // If ssh has exited, its status says why.
+            drop(stdin.write_all(&sudo.preamble()).await);
+        }
+        Ok((child, stdin))
+    }
+
+    /// Runs a remote command to its end.
+    pub(crate) async fn output(&self, words: &[&str], input: Input<'_>) -> anyhow::Result<Output> {
+        let (child, mut stdin) = self.start(words).await?;
+        let feed = async move { tokio::io::copy_buf(input, &mut stdin).await };
+        let (fed, output) = tokio::join!(feed, child.wait_with_output());
+        // A command need not read its input.
+        if let Err(error) = fed
+            && error.kind() != std::io::ErrorKind::BrokenPipe
+        {
+            return Err(error).context("cannot send the input of the remote command");
+        }
+        Ok(output?)
     }
 
     /// Ends the shared login.
@@ -189,16 +272,8 @@ impl Ssh {
 
     /// Starts a remote command, and waits for its [`GREETING`].
     pub(crate) async fn open(&self, words: &[&str]) -> anyhow::Result<Pipe> {
-        let mut child = self
-            .command(words)
-            .stdin(Stdio::piped())
-            .spawn()
-            .context(NO_CLIENT)?;
-        let (stdin, stdout) = child
-            .stdin
-            .take()
-            .zip(child.stdout.take())
-            .context("ssh has no pipes")?;
+        let (mut child, stdin) = self.start(words).await?;
+        let stdout = child.stdout.take().context("ssh has no pipes")?;
         let exit = tokio::spawn(child.wait_with_output());
         let (mut stdout, mut text) = (BufReader::new(stdout).take(MAX_PREAMBLE), Vec::new());
         while stdout.read_until(b'\n', &mut text).await? > 0 {
@@ -208,6 +283,16 @@ impl Ssh {
         }
         drop((stdin, stdout));
         Err(failure(&exit.await??))
+    }
+
+    /// Like [`Self::open`], and through sudo if the command says that it needs the password.
+    async fn open_relay(&self, words: &[&str]) -> anyhow::Result<Pipe> {
+        match self.open(words).await {
+            Err(error) if error.is::<NeedsPassword>() && sudo::has_terminal() => {
+                self.through_sudo().await?.open(words).await
+            }
+            opened => opened,
+        }
     }
 
     /// Connects to the daemon through `relay`, a remote `skep provision relay`. The channel reconnects by itself.
@@ -220,7 +305,7 @@ impl Ssh {
             let (ssh, relay) = (ssh.clone(), relay.clone());
             async move {
                 let pipe = ssh
-                    .open(&Vec::from_iter(relay.iter().map(String::as_str)))
+                    .open_relay(&Vec::from_iter(relay.iter().map(String::as_str)))
                     .await;
                 pipe.map(TokioIo::new)
                     .map_err(|error| std::io::Error::other(format!("{error:#}")))
@@ -236,10 +321,10 @@ impl Ssh {
     }
 }
 
-pub(crate) const NO_CLIENT: &str = "cannot run ssh; install the OpenSSH client";
+const NO_CLIENT: &str = "cannot run ssh; install the OpenSSH client";
 
 /// Returns the error of a remote command that failed.
-pub(crate) fn failure(output: &std::process::Output) -> anyhow::Error {
+pub(crate) fn failure(output: &Output) -> anyhow::Error {
     let text = String::from_utf8_lossy(&output.stderr).replace('\r', "");
     let text = text.trim().trim_start_matches("Error: ");
     match output.status.code() {
@@ -247,6 +332,7 @@ pub(crate) fn failure(output: &std::process::Output) -> anyhow::Error {
         Some(code) if code == i32::from(crate::USAGE_ERROR) => {
             anyhow::anyhow!("that skep binary is too old to be used over SSH, which needs 0.2.0")
         }
+        Some(code) if code == i32::from(NEEDS_PASSWORD) => NeedsPassword(text.to_owned()).into(),
         _ if text.is_empty() => anyhow::anyhow!("the remote command ended with {}", output.status),
         _ => anyhow::anyhow!("{text}"),
     }

@@ -8,6 +8,7 @@ mod drain;
 mod drills;
 mod drills_rpc;
 mod dry_run;
+mod encryption;
 mod event_filter;
 mod events;
 mod files;
@@ -97,6 +98,7 @@ user_services! {
     successor::tokens_server::TokensServer,
     v1::volume_moves_server::VolumeMovesServer,
     v2::cluster_volumes_server::ClusterVolumesServer,
+    v2::encryption_server::EncryptionServer,
     v2::monitoring_server::MonitoringServer,
     v2::notifications_server::NotificationsServer,
     v2::routing_server::RoutingServer,
@@ -173,6 +175,8 @@ pub const CALLS: &[(&str, Permission)] = &[
     ("/skep.v2.ClusterVolumes/UseCopy", Permission::Admin),
     ("/skep.v2.ClusterVolumes/RemoveCopy", Permission::Admin),
     ("/skep.v2.ClusterVolumes/SetVolumeLoss", Permission::Admin),
+    ("/skep.v2.Encryption/GetEncryption", Permission::Read),
+    ("/skep.v2.Encryption/SetEncryption", Permission::Admin),
     ("/skep.v2.Monitoring/GetStatus", Permission::Read),
     ("/skep.v2.Monitoring/GetLocalStatus", Permission::Read),
     ("/skep.v2.Monitoring/GetUsage", Permission::Read),

@@ -4,6 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use futures_util::future::join_all;
+use skep_proto::encryption::EncryptionStage;
 use skep_proto::ids::NodeId;
 use skep_proto::message;
 use skep_proto::node::NodeState;
@@ -162,6 +163,7 @@ impl Control {
             problems: listing.problems.iter().map(show_problem).collect(),
             manager: state.host(self.me),
             has_quorum: !facts.lacks_quorum,
+            encrypted: state.encryption().stage == EncryptionStage::On,
             managers: count(facts.reachable.len(), facts.voters),
             nodes: count(up.count(), state.nodes().count()),
             services: count(total.saturating_sub(worst.len()), total),

@@ -14,12 +14,13 @@ use skep_proto::node::{
     Availability, ManagerStatus, Node, NodeDescription, NodeSpec, NodeState, NodeStatus, Role,
 };
 use skep_proto::unlock::Autolock;
-use skep_proto::wire::v1::ca_server::Ca;
-use skep_proto::wire::{self, WireError, WireId, v1};
+use skep_proto::wire::successor::ca_server::Ca;
+use skep_proto::wire::{self, WireError, WireId, successor, v1};
 use tonic::{Request, Response, Status};
 
 use super::issue::issue;
 use super::{authorize_rejoin, grant};
+use crate::plan::encryption::CannotEncrypt;
 use crate::plan::level;
 use crate::raft_store::{RaftStore, wall_time};
 use crate::rpc::forward::{FORWARDED, FORWARDED_FOR, FORWARDED_NODE};
@@ -116,7 +117,7 @@ impl CaService {
     /// Returns the node created by this request, now or in an earlier attempt.
     async fn joined(
         &self,
-        message: &v1::JoinRequest,
+        message: &successor::JoinRequest,
         from: Option<IpAddr>,
     ) -> Result<(Arc<Node>, State), Status> {
         let malformed = |error: WireError| Status::invalid_argument(error.to_string());
@@ -129,6 +130,12 @@ impl CaService {
             let refused = level::too_old_to_manage(&cluster, message.level);
             if let Some(why) = refused.filter(|_| granted.role == Role::Manager) {
                 return Err(Status::failed_precondition(why));
+            }
+            let unable = CannotEncrypt::of(message.level, message.wireguard);
+            if let Some(reason) = unable.filter(|_| state.encryption().is_required()) {
+                return Err(Status::failed_precondition(format!(
+                    "the cluster encrypts all traffic between nodes, and this machine cannot: {reason}"
+                )));
             }
             let claimed = message.address.as_deref();
             let claimed = claimed
@@ -166,7 +173,7 @@ fn cluster(state: &State) -> Result<Arc<Cluster>, Status> {
     cluster.ok_or_else(|| Status::unavailable("the cluster is being created; try again"))
 }
 
-fn new_node(id: NodeId, role: Role, message: &v1::JoinRequest, at: SocketAddr) -> Node {
+fn new_node(id: NodeId, role: Role, message: &successor::JoinRequest, at: SocketAddr) -> Node {
     let raft = RaftId(rand::random());
     Node {
         id,
@@ -231,7 +238,7 @@ impl Ca for CaService {
 
     async fn join(
         &self,
-        request: Request<v1::JoinRequest>,
+        request: Request<successor::JoinRequest>,
     ) -> Result<Response<v1::JoinAnswer>, Status> {
         let (_, from) = self.origin(&request);
         let message = request.into_inner();

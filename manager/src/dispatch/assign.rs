@@ -15,7 +15,7 @@ use skep_proto::assignment::{
 use skep_proto::endpoint::ContainerEndpoint;
 use skep_proto::expand::{TemplateContext, TemplateInputs, has_templates};
 use skep_proto::ids::{NetworkId, NodeId, ServiceId};
-use skep_proto::level::Feature;
+use skep_proto::level::{ClusterFeature, Feature};
 use skep_proto::network::Network;
 use skep_proto::node::{Node, NodeState};
 use skep_proto::option::{VOLUME_WRITERS, VolumeWriters};
@@ -196,6 +196,11 @@ fn view_by(
     if !state.node(node).is_some_and(knows) {
         networks.retain(|id| !state.is_encrypted(*id));
     }
+    let encrypts_all =
+        |node: &Arc<Node>| node.description.level >= ClusterFeature::Encryption.level();
+    if state.encryption().stage.sends_encrypted() && !state.node(node).is_some_and(encrypts_all) {
+        networks.clear();
+    }
     let up = is_up(state, node);
     let networks = networks.into_iter().filter_map(|id| state.network(id));
     let networks: Vec<NetworkView> = networks
@@ -276,7 +281,7 @@ fn network_view(state: &State, network: &Network, viewer: Option<NodeId>) -> Net
         mtu: state.mtu_of(network),
         internal: network.spec.internal,
         ingress: network.spec.ingress,
-        encrypted: network.spec.encrypted,
+        encrypted: state.sends_encrypted(network),
         services,
         endpoints,
     }
@@ -388,11 +393,12 @@ fn services(state: &State, network: &Network, there: &[EndpointView]) -> Vec<Ser
     views.collect()
 }
 
-/// Returns the nodes that have an endpoint; with the ingress network, all nodes.
+/// Returns the nodes that have an endpoint; with the ingress network or the encryption of all traffic, all nodes.
 fn nodes(state: &State, networks: &[NetworkView]) -> Vec<NodeView> {
     let carrying = networks.iter().flat_map(|network| network.endpoints.iter());
     let mut found: BTreeSet<NodeId> = carrying.map(|endpoint| endpoint.node).collect();
-    if networks.iter().any(|network| network.ingress) {
+    let has_full_mesh = state.encryption().stage.has_full_mesh();
+    if has_full_mesh || networks.iter().any(|network| network.ingress) {
         found.extend(state.nodes().map(|node| node.id));
     }
     let found = found.into_iter().filter_map(|id| state.node(id));
@@ -401,7 +407,7 @@ fn nodes(state: &State, networks: &[NetworkView]) -> Vec<NodeView> {
     let peers: BTreeSet<NodeId> = endpoints.map(|endpoint| endpoint.node).collect();
     let views = found.map(|node| {
         let mut view = node_view(state, node);
-        if peers.contains(&node.id) {
+        if has_full_mesh || peers.contains(&node.id) {
             view.keys.clone_from(&node.description.network.keys);
         }
         view

@@ -102,8 +102,8 @@ async fn attach(
         let has_key = state
             .node(request.node)
             .is_some_and(|it| !it.description.network.keys.is_empty());
-        wanted =
-            wanted.or((has_key || !network.spec.encrypted).then(|| state.revision(network.id)));
+        wanted = wanted
+            .or((has_key || !state.sends_encrypted(network)).then(|| state.revision(network.id)));
         let seen = dispatch.live.seen(Instant::now(), 0);
         let is_known = |revision| containers::is_programmed(&state, &seen, network.id, revision);
         if wanted.is_some_and(is_known) || started.elapsed() >= PROGRAMMED_TIMEOUT {

@@ -439,6 +439,7 @@ fn decode_message(message: successor::WorkerMessage) -> Result<Option<FromWorker
                 ids(&reached.confirmed)?,
             ))
         }
+        Some(Message::Encryption(report)) => Some(FromWorker::Encryption(report.try_into()?)),
         Some(Message::Stopping(_)) => Some(FromWorker::Stopping),
         Some(Message::Roots(roots)) => {
             Some(FromWorker::Described(Described::Roots(roots.try_into()?)))
@@ -480,6 +481,7 @@ fn message(outgoing: ToWorker) -> successor::ManagerMessage {
         ToWorker::Managers(known) => Message::Managers(managers(&known)),
         ToWorker::Place(place) => Message::Place(v1::Place::from(place)),
         ToWorker::Roots(roots) => Message::Roots(v1::Roots::from(roots)),
+        ToWorker::Encryption(policy) => Message::Encryption((&policy).into()),
         ToWorker::BeatAck(silent) => Message::BeatAck(message!(successor::BeatAck {
             silent_nodes: silent.iter().map(|node| node.to_bytes()).collect()
         })),

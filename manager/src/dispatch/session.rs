@@ -11,6 +11,7 @@ use std::time::{Duration, Instant};
 use skep_proto::assignment::{Assignment, Report};
 use skep_proto::difference::{Difference, difference};
 use skep_proto::drill::{Fault, UndoReport};
+use skep_proto::encryption::{EncryptionPolicy, EncryptionReport};
 use skep_proto::file::{Content, FileId};
 use skep_proto::ids::{DrillId, NodeId};
 use skep_proto::node::{NodeMembership, Roots};
@@ -47,6 +48,8 @@ pub enum FromWorker {
     Drill(DrillId, Option<UndoReport>),
     /// A part of the node's description has changed.
     Described(Described),
+    /// The worker has applied a stage of the encryption of all traffic.
+    Encryption(EncryptionReport),
     /// The worker's daemon is stopping for a restart.
     Stopping,
 }
@@ -71,6 +74,8 @@ pub enum ToWorker {
     Place(NodeMembership),
     /// The root CAs that the worker should use.
     Roots(Roots),
+    /// The stage of the encryption of all traffic.
+    Encryption(EncryptionPolicy),
 }
 
 /// The managers of the cluster.
@@ -161,6 +166,7 @@ async fn session_loop(
                         }
                     }
                     FromWorker::Reached(nodes, confirmed) => dispatch.live.reached(&nodes, &confirmed, Instant::now(), full),
+                    FromWorker::Encryption(report) => dispatch.live.set_encryption_report(&session, report),
                     FromWorker::Stopping => { stopping = true; break "the worker's daemon is stopping" }
                     FromWorker::Acknowledged(sequence, refused) => {
                         teller.acknowledged(sequence, refused.is_some());
@@ -235,6 +241,8 @@ struct SessionSender<'a> {
     cluster: Option<u64>,
     /// The root CAs last sent to the worker.
     roots: Option<Roots>,
+    /// The policy last sent to the worker, which assumes the default without one.
+    encryption: EncryptionPolicy,
     /// The drill that the worker knows of.
     drill: Option<DrillId>,
     guard: drills::Guard,
@@ -267,6 +275,7 @@ impl<'a> SessionSender<'a> {
             place: None,
             cluster: None,
             roots: None,
+            encryption: EncryptionPolicy::default(),
             drill: None,
             refused: (0, Instant::now()),
             is_disk_sound: false,
@@ -343,6 +352,7 @@ impl<'a> SessionSender<'a> {
             result.map_err(|_| "the connection closed")?;
         }
         self.send_drill(state, now).await?;
+        self.send_encryption(state).await?;
         if self.sent.as_ref().is_some_and(|sent| !sent.acknowledged) || self.waits() {
             return Ok(());
         }
@@ -380,6 +390,17 @@ impl<'a> SessionSender<'a> {
             .send(message)
             .await
             .map_err(|_| "the connection closed")
+    }
+
+    /// Sends the policy if it has changed. It goes ahead of the assignment, so that no view is newer than it.
+    async fn send_encryption(&mut self, state: &State) -> Result<(), &'static str> {
+        let policy = state.encryption_policy();
+        if policy == self.encryption {
+            return Ok(());
+        }
+        self.encryption.clone_from(&policy);
+        let sent = self.sender.send(ToWorker::Encryption(policy)).await;
+        sent.map_err(|_| "the connection closed")
     }
 
     /// Sends the node's current fault, if it differs from the one last sent.

@@ -9,6 +9,7 @@ use skep_proto::time::{ClusterTime, WallTime};
 
 use crate::decision::{
     Call, CallError, CallId, Calls, Decisions, ErrorKind, Observations, Output, Proposal, Source,
+    entry_with_operations,
 };
 use crate::plan::{self, Ids, Liveness, Plan, Scope};
 use crate::state::{ApplyError, Outcome, State};
@@ -44,6 +45,9 @@ fn decide(state: &State, observed: &Observations, memory: &mut Memory) -> Decisi
 
     plan_tasks(state, observed, memory, &mut decisions);
     super::serving::decide(state, observed, &mut decisions);
+    if let Some(operation) = plan::encryption::advance(state, &observed.encryption) {
+        decisions.propose("encryption", entry_with_operations(vec![operation]));
+    }
     cron::decide(state, observed, &mut decisions);
     volumes::decide(state, observed, &mut memory.volumes, &mut decisions);
     routes::decide(state, observed, &mut memory.routes, &mut decisions);

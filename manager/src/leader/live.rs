@@ -7,6 +7,7 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use parking_lot::{Mutex, MutexGuard};
+use skep_proto::encryption::EncryptionReport;
 use skep_proto::ids::{NetworkId, NodeId};
 use skep_proto::image::Digest;
 use skep_proto::node::NodeState;
@@ -19,6 +20,7 @@ use tokio_util::sync::CancellationToken;
 pub use crate::compat::in_leader_live::*;
 use crate::decision::LeaderView;
 use crate::images::calls::ImageCopies;
+use crate::plan::encryption::EncryptionReports;
 use crate::plan::{self, Liveness, NodeLiveness, Pulls, Unresponsive, UnresponsiveNodes};
 use crate::routes::calls::Proxies;
 use crate::state::State;
@@ -37,6 +39,9 @@ pub const RESTART_GRACE: Duration = plan::RESTART_GRACE;
 const CLAIM_TIMEOUT: Duration = Duration::from_secs(15);
 /// Maximum number of machines with a pending claim to one node.
 const MAX_CLAIMS: usize = 64;
+
+/// Limits the text of a node's error, which messages to users repeat.
+const MAX_ERROR_BYTES: usize = 300;
 
 /// A delay longer than this, beyond the manager's own sleep, counts as a stall.
 const STALL_THRESHOLD: Duration = Duration::from_millis(500);
@@ -103,6 +108,8 @@ struct NodeLive {
     images: Arc<BTreeSet<Digest>>,
     /// Published ports in use by another program on the node.
     taken_ports: BTreeSet<(Protocol, u16)>,
+    /// The last stage of the encryption of all traffic that it has confirmed.
+    encryption: Option<EncryptionReport>,
     /// Machines that claim to be this node while another one holds its session.
     claims: BTreeMap<IpAddr, Claim>,
 }
@@ -434,6 +441,24 @@ impl LiveState {
             .collect()
     }
 
+    pub(crate) fn set_encryption_report(&self, session: &Session, mut report: EncryptionReport) {
+        let error = &mut report.error;
+        error.truncate(error.floor_char_boundary(MAX_ERROR_BYTES));
+        self.in_session(session, |entry| {
+            let is_news = entry.encryption.as_ref() != Some(&report);
+            entry.encryption = Some(report);
+            is_news
+        });
+    }
+
+    pub(crate) fn encryption_reports(&self) -> EncryptionReports {
+        let inner = self.inner();
+        let nodes = inner.nodes.iter();
+        nodes
+            .filter_map(|(node, entry)| Some((*node, entry.encryption.clone()?)))
+            .collect()
+    }
+
     /// Runs `act` if this is still the node's current session, and wakes watchers if it returns `true`.
     fn in_session(&self, session: &Session, act: impl FnOnce(&mut NodeLive) -> bool) {
         let mut inner = self.inner();
@@ -678,6 +703,7 @@ impl NodeLive {
             networks: BTreeMap::new(),
             images: Arc::default(),
             taken_ports: BTreeSet::new(),
+            encryption: None,
             claims: BTreeMap::new(),
         }
     }

@@ -96,6 +96,9 @@ impl Runner {
         observed.unresponsive = self.live.unresponsive(instant);
         observed.reached = self.live.reached_nodes(instant);
         observed.stalled = self.live.stalled_nodes();
+        if state.encryption().next_stage().is_some() {
+            observed.encryption = self.live.encryption_reports();
+        }
         observed.proxies = self.live.proxies().reports();
         observed.image_copies = self.live.image_copies().recent(now);
         observed.problems = self.monitor.latest();

@@ -89,7 +89,7 @@ pub fn attach(
     let encrypts = state
         .node(request.node)
         .is_some_and(|it| it.description.network.wireguard);
-    if network.spec.encrypted && !encrypts {
+    if state.sends_encrypted(network) && !encrypts {
         return Err(AttachError::NoWireguard(name()));
     }
     let own = find(state, network.id, request.node, request.container);

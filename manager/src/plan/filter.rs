@@ -19,6 +19,7 @@ use skep_proto::spec::{Mount, MountSource, Platform, PublishMode, TaskSpec};
 use skep_proto::task::{Task, TaskState};
 
 use super::affinity::{self, Rules};
+use super::encryption::CannotEncrypt;
 use super::{volume_move, volumes};
 use crate::state::{State, slot_volumes, uses};
 
@@ -251,6 +252,12 @@ fn too_old(state: &State, spec: &TaskSpec, node: &Node) -> Option<Unfit> {
 }
 
 fn cannot_encrypt(state: &State, spec: &TaskSpec, node: &Node) -> Option<Unfit> {
+    if state.encryption().stage.sends_encrypted() {
+        return CannotEncrypt::of_node(node).map(|reason| match reason {
+            CannotEncrypt::Release => Unfit::Lacks(ClusterFeature::Encryption),
+            CannotEncrypt::Kernel => Unfit::NoWireguard,
+        });
+    }
     let mut networks = spec.networks.iter();
     lacks_encryption(node).filter(|_| networks.any(|used| state.is_encrypted(used.network)))
 }

@@ -17,6 +17,7 @@ pub(crate) mod deallocate;
 mod difference;
 mod draft;
 pub mod drain;
+pub(crate) mod encryption;
 pub mod fence;
 mod files;
 pub(crate) mod filter;

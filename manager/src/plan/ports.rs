@@ -68,7 +68,10 @@ pub fn cluster_ports(state: &State) -> PartitionPorts {
         .filter_map(|node| Some(node.listen_addr()?.port()));
     let addrs: BTreeSet<u16> = addrs.collect();
     let overlay = state.cluster().map(|cluster| cluster.spec.data_path_port);
-    let encrypts = state.networks().any(|network| network.spec.encrypted);
+    let setting = state.encryption();
+    let encrypts = setting.enabled
+        || setting.stage.has_full_mesh()
+        || state.networks().any(|network| network.spec.encrypted);
     let wireguard = overlay
         .filter(|_| encrypts)
         .map(|port| KeySlot::ALL.map(|slot| slot.port(port)));

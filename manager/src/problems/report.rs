@@ -10,6 +10,7 @@ use skep_proto::time::{ClusterTime, WallTime};
 
 use super::kind::Kind;
 use crate::plan::UnresponsiveNodes;
+use crate::plan::encryption::EncryptionReports;
 use crate::state::{Problem, ProblemKey, Severity, State};
 
 /// Texts hold the output of containers and registries, and a log entry holds many problems.
@@ -31,6 +32,7 @@ pub(crate) struct Facts {
     pub(crate) unresponsive: UnresponsiveNodes,
     /// The published ports that another program has on a node.
     pub(crate) taken_ports: BTreeMap<NodeId, Vec<String>>,
+    pub(crate) encryption: EncryptionReports,
     /// Why proxies do not run, or get no updates.
     pub(crate) proxy_errors: Vec<String>,
     /// By the name of the webhook.

@@ -550,8 +550,37 @@ const OF_OTHER_OBJECTS: &[Case] = &[
     ),
 ];
 
+const OF_ENCRYPTION: &[Case] = &[
+    case(
+        "traffic-unencrypted",
+        "skep swarm update --encrypt",
+        |world| world.edit_node(2, |node| node.address = [203, 0, 113, 2].into()),
+        |world| world.set_encryption(true),
+    ),
+    case(
+        "encryption-pending",
+        "skep network doctor",
+        |world| {
+            world.confirms_encryption = false;
+            world.set_encryption(true);
+        },
+        |world| world.confirms_encryption = true,
+    )
+    .after(30),
+    case(
+        "cannot-encrypt",
+        "",
+        |world| {
+            world.set_encryption(true);
+            world.describe_kernel(2, false);
+        },
+        |world| world.describe_kernel(2, true),
+    ),
+];
+
 fn cases() -> impl Iterator<Item = &'static Case> {
-    OF_NODES.iter().chain(OF_SERVICES).chain(OF_OTHER_OBJECTS)
+    let cases = OF_NODES.iter().chain(OF_SERVICES).chain(OF_OTHER_OBJECTS);
+    cases.chain(OF_ENCRYPTION)
 }
 
 fn check(case: &Case) -> Result<(), String> {

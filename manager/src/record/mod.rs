@@ -3,6 +3,7 @@
 //! A record carries the version of its encoding. An unknown record, change or object is an error that stops the
 //! manager; it is never skipped, because replicas would diverge.
 
+mod encryption;
 mod entry;
 mod jobs;
 mod object;
@@ -145,6 +146,10 @@ pub fn encode_log_entry(entry: &LogEntry) -> Vec<u8> {
             route: Some(routes::write(it)),
             ..stored::Operation::default()
         },
+        Operation::SetEncryption(setting) => stored::Operation {
+            encryption: Some(encryption::write(*setting)),
+            ..stored::Operation::default()
+        },
         Operation::Webhook(change) => stored::Operation {
             webhook: Some(webhooks::write(change)),
             ..stored::Operation::default()
@@ -186,6 +191,10 @@ pub fn decode_log_entry(bytes: &[u8]) -> Result<LogEntry, RecordError> {
             operations.push(routes::read(record)?.into());
             continue;
         }
+        if let Some(record) = stored.encryption {
+            operations.push(Operation::SetEncryption(encryption::read(record)));
+            continue;
+        }
         if let Some(record) = stored.webhook {
             operations.push(Operation::Webhook(webhooks::read(record)?));
             continue;
@@ -212,6 +221,7 @@ pub(crate) fn encode_snapshot_object(object: &SnapshotObject) -> Vec<u8> {
         SnapshotObject::Job(id, it) => Content::Job(jobs::write(*id, it)),
         SnapshotObject::FailureLogToken(id) => Content::FailureLogToken(id.to_bytes()),
         SnapshotObject::Route(it) => Content::Route(routes::write(it)),
+        SnapshotObject::Encryption(setting) => Content::Encryption(encryption::write(*setting)),
         SnapshotObject::Webhook(record) => Content::Webhook(webhooks::write(record)),
         SnapshotObject::ServingNode(node, since) => {
             Content::ServingNode(write_serving(*node, Some(*since)))
@@ -238,6 +248,7 @@ pub(crate) fn decode_snapshot_object(bytes: &[u8]) -> Result<SnapshotObject, Rec
             SnapshotObject::FailureLogToken(wire::id(&id, "token")?)
         }
         Some(Content::Route(it)) => SnapshotObject::Route(routes::read(it)?),
+        Some(Content::Encryption(record)) => SnapshotObject::Encryption(encryption::read(record)),
         Some(Content::Webhook(record)) => SnapshotObject::Webhook(webhooks::read(record)?),
         Some(Content::ServingNode(record)) => {
             let since = ClusterTime::from_millis(record.since_ms());

@@ -41,6 +41,7 @@ impl State {
     pub fn concerned_since(&self, before: &Self) -> AffectedNodes {
         let mut nodes = BTreeSet::new();
         let few = self.settings_alike(before)
+            && self.mesh_alike(before)
             && self.volumes.concern_few(&before.volumes, &mut nodes)
             && self.nodes_concern_few(before, &mut nodes)
             && self.services_concern_few(before, &mut nodes)
@@ -73,6 +74,29 @@ impl State {
             && self.files.ptr_eq(&before.files)
             && self.contents.ptr_eq(&before.contents)
             && (held_alike || self.uses_ingress() == before.uses_ingress())
+    }
+
+    /// Returns whether the encryption of all traffic is unchanged. With it, every view has every node and its keys.
+    fn mesh_alike(&self, before: &Self) -> bool {
+        if self.encryption != before.encryption {
+            return false;
+        }
+        if !self.encryption.stage.has_full_mesh() {
+            return true;
+        }
+
+        let mut changes = before.nodes.diff(&self.nodes);
+        let nodes_alike = changes.all(|change| match change {
+            DiffItem::Add(..) | DiffItem::Remove(..) => false,
+            DiffItem::Update {
+                old: (_, old),
+                new: (_, new),
+            } => {
+                (old.number, old.data_path_addr()) == (new.number, new.data_path_addr())
+                    && old.description.network.keys == new.description.network.keys
+            }
+        });
+        nodes_alike && before.gateways.diff(&self.gateways).next().is_none()
     }
 
     /// A node change affects that node. It affects all nodes if it changes the managers, or the values in the hostname

@@ -15,6 +15,7 @@ mod changed;
 mod containers;
 mod counts;
 mod drills;
+mod encryption;
 mod endpoint;
 mod events;
 mod files;
@@ -61,6 +62,7 @@ pub use crate::compat::in_state::*;
 pub use affected::AffectedNodes;
 pub use change::{Answer, ApplyError, Change, Dropped, Entry, Outcome};
 pub use drills::DRILLS_KEPT;
+pub use encryption::EncryptionSetting;
 pub use endpoint::local_endpoint;
 pub use events::{EVENTS_AGE, EVENTS_BYTES, EVENTS_KEPT, EventPosition};
 pub(crate) use files::pins;
@@ -119,6 +121,7 @@ pub struct State {
     marks: OrdMap<Mark, u64>,
     /// The silent nodes whose containers answer their peers, with the time since when.
     serving: OrdMap<NodeId, ClusterTime>,
+    encryption: EncryptionSetting,
     volumes: volumes::VolumeTables,
     jobs: jobs::JobTables,
     routes: routes::RouteTables,
@@ -141,6 +144,8 @@ pub enum Operation {
     Route(RouteOperation),
     /// Since when a silent node's containers answer its peers, or `None` if that has ended.
     SetServing(NodeId, Option<ClusterTime>),
+    /// The setting that encrypts all traffic between nodes, or its next stage.
+    SetEncryption(EncryptionSetting),
     /// The new record of a webhook, or its removal.
     Webhook(WebhookChange),
 }
@@ -183,6 +188,7 @@ impl State {
             Operation::AllowFailureLogs(token) => self.allow_failure_logs(*token),
             Operation::Route(operation) => self.apply_route_operation(operation, entry),
             Operation::SetServing(node, since) => self.set_serving(*node, *since),
+            Operation::SetEncryption(setting) => self.set_encryption(*setting),
             Operation::Webhook(change) => self.change_webhook(change),
         }
     }
@@ -197,6 +203,7 @@ pub(crate) enum SnapshotObject {
     FailureLogToken(TokenId),
     Route(RouteOperation),
     ServingNode(NodeId, ClusterTime),
+    Encryption(EncryptionSetting),
     Webhook(WebhookChange),
 }
 
@@ -206,9 +213,11 @@ impl State {
         let settings = self.volume_settings().cloned();
         let volumes = self.all_volumes();
         let failure_log_tokens = self.failure_log_tokens.iter().copied();
+        let encryption = Some(self.encryption).filter(|setting| setting.version > 0);
         self.objects()
             .map(SnapshotObject::Object)
             .chain(failure_log_tokens.map(SnapshotObject::FailureLogToken))
+            .chain(encryption.map(SnapshotObject::Encryption))
             .chain(self.route_records().map(SnapshotObject::Route))
             .chain(self.webhook_records().map(SnapshotObject::Webhook))
             .chain(
@@ -234,6 +243,7 @@ impl State {
                 SnapshotObject::FailureLogToken(id) => {
                     state.failure_log_tokens.insert(id);
                 }
+                SnapshotObject::Encryption(setting) => state.encryption = setting,
                 SnapshotObject::Route(record) => state.load_route_record(record),
                 SnapshotObject::Webhook(record) => state.load_webhook(record),
                 SnapshotObject::ServingNode(node, since) => {

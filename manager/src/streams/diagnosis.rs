@@ -25,13 +25,14 @@ impl Relay {
             ));
         }
         if request.phase() == v1::DiagnosisPhase::Listen {
-            // Probes are not encrypted, so they are larger by what encryption adds.
-            let mtus = state
-                .networks()
-                .map(|network| match network.spec.encrypted {
-                    true => state.mtu_of(network).saturating_add(WIREGUARD_OVERHEAD),
-                    false => state.mtu_of(network),
-                });
+            // The size of a cleartext probe. A node that encrypts all traffic subtracts what encryption adds.
+            let mtus =
+                state
+                    .networks()
+                    .map(|network| match state.has_wireguard_overhead(network) {
+                        true => state.mtu_of(network).saturating_add(WIREGUARD_OVERHEAD),
+                        false => state.mtu_of(network),
+                    });
             request.mtu = mtus.max().unwrap_or(OVERLAY_MTU).into();
             request.nodes = state
                 .nodes()

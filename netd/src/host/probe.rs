@@ -2,7 +2,8 @@
 //!
 //! Every node joins a temporary overlay network, sends datagrams of several sizes to each other node, and records the
 //! largest that arrives from each. So the result names a direction, and no node depends on a response. Nodes
-//! that share an encrypted network also send each other a datagram through WireGuard.
+//! that share an encrypted network also send each other a datagram through WireGuard. If the cluster encrypts all traffic,
+//! the temporary network is encrypted too.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::io;
@@ -13,6 +14,7 @@ use std::time::{Duration, Instant};
 use ipnet::Ipv4Net;
 use skep_proto::error::with_causes;
 use skep_proto::ids::NodeId;
+use skep_proto::network::WIREGUARD_OVERHEAD;
 use skep_proto::view::NodeView;
 use tokio::net::UdpSocket;
 use tokio::sync::watch;
@@ -22,7 +24,7 @@ use crate::error::NetError;
 use crate::kernel::{Kernel, KernelError};
 use crate::names::{BRIDGE, Mac, Ns, wireguard_ns};
 use crate::nft::{Edit, Family, Table};
-use crate::plan::{NetworkGoal, Underlay, wireguard};
+use crate::plan::{NetworkGoal, Underlay, sampled_peers, wireguard};
 use crate::reconcile::Netd;
 use crate::rules;
 use crate::step::{Neighbour, Step, Tunnel};
@@ -165,21 +167,41 @@ impl<K: Kernel> Netd<K> {
         Ok(())
     }
 
+    /// Returns the temporary network without its peers. It takes the path that the cluster's networks take.
+    async fn probe_network(
+        &self,
+        own: &NodeView,
+        plan: &ProbePlan,
+    ) -> Result<NetworkGoal, KernelError> {
+        let is_encrypted = self.encryption_policy().stage.sends_encrypted();
+        let mut mtu = plan.mtu;
+        if is_encrypted {
+            let inner = self.inner.lock().await;
+            let Some(mesh) = inner.encryption.mesh() else {
+                let reason = inner.encryption.failure().unwrap_or("it is not set up yet");
+                let reason = io::Error::other(reason.to_owned());
+                return Err(KernelError::new("use WireGuard", reason));
+            };
+            mtu = mtu
+                .saturating_sub(WIREGUARD_OVERHEAD.into())
+                .min(mesh.overlay_mtu());
+        }
+
+        let tunnel = Tunnel {
+            vni: VNI,
+            port: plan.port,
+            local: own.address,
+        };
+        let goal = NetworkGoal::new(tunnel, is_encrypted, mtu, Mac::of_address(address_of(own)));
+        let underlay = Underlay::of(&self.kernel.look(&Ns::Host).await?);
+        let peers = sampled_peers(&plan.nodes, own.address);
+        let underlay = self.with_path(underlay, Some(own.address), &peers).await?;
+        Ok(goal.over(&underlay))
+    }
+
     async fn open_probe(&self, own: &NodeView, plan: &ProbePlan) -> Result<Probe, KernelError> {
         let (ns, address) = (namespace(), address_of(own));
-        let goal = NetworkGoal {
-            tunnel: Tunnel {
-                vni: VNI,
-                port: plan.port,
-                local: own.address,
-            },
-            underlay: Ns::Host,
-            mtu: plan.mtu,
-            bridge_mac: Mac::of_address(address),
-            forwarding: Default::default(),
-            neighbours: Default::default(),
-        };
-        let mut goal = goal.over(&Underlay::of(&self.kernel.look(&Ns::Host).await?));
+        let mut goal = self.probe_network(own, plan).await?;
         let others = plan
             .nodes
             .iter()
@@ -191,7 +213,7 @@ impl<K: Kernel> Netd<K> {
         }];
         for node in &others {
             let peer = address_of(node);
-            goal.far(peer, Mac::of_address(peer), node.address);
+            goal.far(peer, Mac::of_address(peer), node);
             steps.push(Step::PutNeighbour(Neighbour::container(BRIDGE, peer)));
         }
         self.kernel.make_namespace(&ns).await?;

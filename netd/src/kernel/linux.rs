@@ -3,7 +3,7 @@
 use std::collections::{BTreeSet, HashMap};
 use std::fs;
 use std::io;
-use std::net::{Ipv4Addr, SocketAddr, TcpListener, TcpStream, UdpSocket};
+use std::net::{IpAddr, Ipv4Addr, SocketAddr, TcpListener, TcpStream, UdpSocket};
 use std::os::fd::{AsRawFd, OwnedFd};
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
@@ -18,7 +18,7 @@ use super::handle::{NetlinkHandle, other_step};
 use super::watch::{self, Watcher};
 use super::{
     Changes, Contacts, Kernel, KernelError, conntrack, contacted, link, neighbour, netns, nft_dump,
-    packet, reply_filter, route, sysctl, wireguard,
+    packet, path, reply_filter, route, sysctl, wireguard,
 };
 use crate::names::{Ns, wireguard_ns};
 use crate::ruleset::Ruleset;
@@ -306,6 +306,13 @@ impl Kernel for LinuxKernel {
         netns::inside(Arc::clone(&self.host), wireguard::family)
             .await
             .is_ok()
+    }
+
+    async fn path_mtu(&self, source: IpAddr, peers: &[IpAddr]) -> Result<Option<u32>, KernelError> {
+        let host = self.handle(&Ns::Host)?;
+        let read = async { path::mtu(host.route().await?, source, peers).await };
+        read.await
+            .map_err(|error| KernelError::new("look up the routes to other nodes", error))
     }
 
     async fn rules(&self, ns: &Ns) -> Result<Ruleset, KernelError> {

@@ -13,6 +13,11 @@ use skep_proto::network::KeySlot;
 pub const BRIDGE: &str = "br0";
 /// The VXLAN port in a network's namespace.
 pub const VXLAN: &str = "vxlan0";
+/// The names of a network's VXLAN ports. It has two while the cluster's encryption is turned on or off, and the one that
+/// stays keeps its name.
+pub(crate) const TUNNELS: [&str; 2] = [VXLAN, "vxlan1"];
+/// What both names start with.
+pub(crate) const TUNNEL_PREFIX: &str = "vxlan";
 /// The gateway's end of the ingress network, in that network's namespace.
 pub const GATEWAY_PORT: &str = "gw0";
 /// The node's end of the ingress network, in the node's namespace.

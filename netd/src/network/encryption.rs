@@ -4,14 +4,16 @@
 //! neither leave nor arrive, whatever happens to the devices or to the node's firewall.
 
 mod keys;
+mod policy;
 
 use std::collections::BTreeSet;
 use std::time::{Duration, Instant};
 
+use skep_proto::encryption::{EncryptionPolicy, EncryptionReport};
 use skep_proto::error::with_causes;
 use skep_proto::ids::NodeId;
 use skep_proto::network::{KeySlot, WireguardKey};
-use skep_proto::view::View;
+use skep_proto::view::{NodeView, View};
 use tokio::sync::{Mutex, watch};
 
 use crate::error::NetError;
@@ -21,6 +23,7 @@ use crate::plan::wireguard::{self, Goal, Mesh};
 use crate::reconcile::{Config, Inner, Netd};
 use crate::step::Step;
 use keys::Key;
+pub(crate) use policy::AppliedPolicy;
 
 /// The age at which a key is replaced, as in Swarm.
 const KEY_LIFETIME: Duration = Duration::from_secs(12 * 3600);
@@ -53,6 +56,9 @@ pub(crate) struct EncryptionStatus {
     keys: watch::Sender<Vec<WireguardKey>>,
     /// Whether the kernel has WireGuard, and when that was checked.
     support: Mutex<Option<(bool, Instant)>>,
+    /// What the leader last said about the encryption of all traffic.
+    policy: parking_lot::Mutex<EncryptionPolicy>,
+    report: parking_lot::Mutex<Option<EncryptionReport>>,
 }
 
 impl Encryption {
@@ -67,10 +73,12 @@ impl Encryption {
         }
     }
 
-    pub(crate) fn status(&self) -> EncryptionStatus {
+    pub(crate) fn status(&self, config: &Config) -> EncryptionStatus {
         EncryptionStatus {
             keys: watch::Sender::new(self.keys.iter().map(Key::public).collect()),
             support: Mutex::default(),
+            policy: policy::load(&config.records).into(),
+            report: parking_lot::Mutex::default(),
         }
     }
 
@@ -81,6 +89,12 @@ impl Encryption {
     /// Returns why encrypted networks cannot be used, if so.
     pub(crate) fn failure(&self) -> Option<&str> {
         self.failure.as_deref()
+    }
+
+    /// Returns whether the newest key has had a handshake with every key of a node.
+    fn has_handshake(&self, node: &NodeView) -> bool {
+        let goal = self.programmed.as_ref().map(|(_, goal)| goal);
+        !node.keys.is_empty() && goal.is_some_and(|goal| !goal.awaited.contains(&node.number))
     }
 
     /// Returns the numbers of the nodes for which a rotation has waited too long.
@@ -146,7 +160,7 @@ impl<K: Kernel> Netd<K> {
         view: &View,
         me: NodeId,
     ) -> Result<(), NetError> {
-        let Some(mesh) = Mesh::of(view, me, &inner.underlay) else {
+        let Some(mesh) = Mesh::of(view, me, &inner.underlay, &inner.applied.policy) else {
             let removed = self.remove_wireguard(inner).await;
             return removed.map_err(|source| NetError::RemoveWireguard { source });
         };
@@ -272,6 +286,8 @@ impl<K: Kernel> Netd<K> {
         self.kernel.remove_namespace(&ns).await?;
         self.keep_keys(state, Vec::new())?;
         *state = Encryption::default();
+        // A network that goes on in cleartext has a larger MTU.
+        inner.expect_new_mtu();
         Ok(())
     }
 }

@@ -9,10 +9,10 @@ use super::{network_goal, network_steps};
 use crate::names::{BRIDGE, Mac, VXLAN};
 use crate::step::{Forwarding, LinkKind, LinkState, NamespaceSnapshot, Step};
 
-const ME: NodeId = NodeId::new(1);
-const OTHER: NodeId = NodeId::new(2);
+pub(crate) const ME: NodeId = NodeId::new(1);
+pub(crate) const OTHER: NodeId = NodeId::new(2);
 
-fn view() -> View {
+pub(crate) fn view() -> View {
     let node = |id, last| NodeView {
         id,
         address: IpAddr::V4(Ipv4Addr::new(192, 0, 2, last)),
@@ -167,6 +167,34 @@ fn a_mismatched_or_incomplete_tunnel_is_recreated() {
     assert!(plan(&other, &done).contains(&Step::DeleteLink {
         name: VXLAN.to_owned()
     }));
+}
+
+#[test]
+fn traffic_moves_to_the_other_tunnel_without_a_gap() {
+    let mut view = view();
+    let with_both = |view: &View, seen: &NamespaceSnapshot| {
+        let goal = network_goal(view, &view.networks[0], ME).unwrap();
+        network_steps(&goal.with_standby(view.data_path_port), seen)
+    };
+    let empty = NamespaceSnapshot::default();
+    let receiving = after(with_both(&view, &empty), empty);
+
+    view.networks[0].encrypted = true;
+    let steps = with_both(&view, &receiving);
+    let [
+        Step::PutNeighbour(_),
+        Step::PutForwarding(new),
+        Step::DropForwarding(old),
+        Step::DropNeighbour(_),
+    ] = &steps[..]
+    else {
+        panic!("{steps:?}");
+    };
+    assert_eq!((&*old.dev, &*new.dev), ("vxlan0", "vxlan1"));
+
+    let sending = after(steps, receiving);
+    assert_eq!(with_both(&view, &sending), []);
+    assert_eq!(plan(&view, &sending), [super::delete_link(VXLAN)]);
 }
 
 #[test]

@@ -5,6 +5,8 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::{IpAddr, Ipv4Addr};
 
+use skep_proto::view::NodeView;
+
 use crate::rules::NodeRules;
 use crate::step::{LinkKind, NamespaceSnapshot};
 
@@ -12,6 +14,18 @@ use crate::step::{LinkKind, NamespaceSnapshot};
 const EGRESS_MTU_RANGE: (u32, u32) = (1280, 1500);
 /// The bytes that VXLAN adds to a packet over IPv4 and over IPv6.
 const OVERHEAD: (u32, u32) = (50, 70);
+/// The routes are looked up at each check of the node, and few nodes reach their peers in many ways.
+const MAX_SAMPLED_PEERS: usize = 64;
+
+/// Returns the addresses of the other nodes whose routes decide the MTU of a node with the address `own`.
+#[must_use]
+pub fn sampled_peers(nodes: &[NodeView], own: IpAddr) -> Vec<IpAddr> {
+    let addresses = nodes.iter().map(|node| node.address);
+    addresses
+        .filter(|peer| *peer != own && peer.is_ipv4() == own.is_ipv4())
+        .take(MAX_SAMPLED_PEERS)
+        .collect()
+}
 
 /// A summary of the node's interfaces.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -21,6 +35,8 @@ pub struct Underlay {
     /// The smallest MTU of the devices of default routes.
     uplink_mtu: Option<u32>,
     uplink_address: Option<Ipv4Addr>,
+    /// The smallest MTU of the tunnels' device and of the routes to other nodes, if the kernel knows any.
+    pub path_mtu: Option<u32>,
     /// The bridges of other programs that the forwarding rules name.
     pub bridges: BTreeSet<String>,
 }
@@ -51,6 +67,7 @@ impl Underlay {
                 .collect(),
             uplink_mtu: seen.uplinks.iter().filter_map(mtu).min(),
             uplink_address: on_uplinks.next().map(|(_, net)| net.addr()),
+            path_mtu: None,
             bridges: bridges
                 .map(|(name, _)| name.clone())
                 .filter(|name| NodeRules::names_bridge(name))
@@ -86,7 +103,8 @@ impl Underlay {
             IpAddr::V4(own) => (self.addresses.get(&own).copied().flatten(), OVERHEAD.0),
             IpAddr::V6(_) => (None, OVERHEAD.1),
         };
-        device.or(self.uplink_mtu)?.checked_sub(overhead)
+        let path = device.into_iter().chain(self.path_mtu).min();
+        path.or(self.uplink_mtu)?.checked_sub(overhead)
     }
 
     /// Returns the egress MTU: that of the node's uplinks. Containers advertise it to their peers. Otherwise peers
@@ -95,5 +113,33 @@ impl Underlay {
     pub fn egress_mtu(&self) -> u32 {
         let (smallest, largest) = EGRESS_MTU_RANGE;
         self.uplink_mtu.unwrap_or(largest).clamp(smallest, largest)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_path_to_the_peers_counts_before_the_default_route() {
+        let local = Ipv4Addr::new(192, 0, 2, 1);
+        for (own, uplink_mtu, path_mtu, expected) in [
+            ("192.0.2.1", Some(1300), None, Some(1450)),
+            ("192.0.2.1", Some(1500), Some(1420), Some(1370)),
+            ("203.0.113.1", None, Some(1400), Some(1350)),
+            ("203.0.113.1", Some(1400), None, Some(1350)),
+            ("fd00::1", Some(1500), Some(1280), Some(1210)),
+            ("fd00::1", Some(1280), Some(1500), Some(1430)),
+            ("fd00::1", None, None, None),
+        ] {
+            let underlay = Underlay {
+                addresses: [(local, Some(1500))].into(),
+                uplink_mtu,
+                path_mtu,
+                ..Underlay::default()
+            };
+            let mtu = underlay.overlay_mtu(own.parse().unwrap());
+            assert_eq!(mtu, expected, "{own} {underlay:?}");
+        }
     }
 }

@@ -14,7 +14,7 @@ use crate::container::record::{EndpointRecord, Record};
 use crate::names::{
     BRIDGE, EGRESS_BRIDGE, Mac, Ns, SHARED_PARENT, SHARED_PORT, interface, network_ns, task_ns,
 };
-use crate::step::{Forwarding, Neighbour, Peer, Port, Route, Step};
+use crate::step::{Forwarding, NamespaceSnapshot, Neighbour, Peer, Port, Route, Step};
 
 /// One interface of a container.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -170,6 +170,20 @@ impl Wire {
             },
         ];
         [link, self.configure()].concat()
+    }
+
+    /// Returns the step for a container that configures its own interfaces, if the bridge's end is about to get another
+    /// MTU. The container's larger packets would be dropped without an error.
+    #[must_use]
+    pub fn new_mtu(&self, outer: &NamespaceSnapshot) -> Vec<Step> {
+        let port = outer.links.get(&self.port);
+        let step = port
+            .filter(|link| link.mtu != self.mtu)
+            .map(|_| Step::SetMtu {
+                name: self.peer.name.clone(),
+                mtu: self.mtu,
+            });
+        step.into_iter().collect()
     }
 
     /// Returns the steps in the container's namespace that follow [`Self::create`].

@@ -8,9 +8,10 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::net::{IpAddr, Ipv4Addr, SocketAddr};
 
 use ipnet::{IpNet, Ipv4Net};
+use skep_proto::encryption::EncryptionPolicy;
 use skep_proto::ids::NodeId;
-use skep_proto::network::KeySlot;
-use skep_proto::view::{NodeView, View};
+use skep_proto::network::{KeySlot, OVERLAY_MTU, WIREGUARD_OVERHEAD};
+use skep_proto::view::{NetworkView, NodeView, View};
 
 use super::{Underlay, limited_mtu, network_settings, own_node, set};
 use crate::names::wireguard_device;
@@ -48,7 +49,7 @@ pub fn settings() -> Vec<Step> {
     network_settings().into_iter().chain(filters).collect()
 }
 
-/// The nodes with which this one shares an encrypted network.
+/// The nodes with which this one shares an encrypted network, or all if the cluster encrypts all traffic.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Mesh {
     /// This node's number.
@@ -83,16 +84,28 @@ struct Device {
 }
 
 impl Mesh {
-    /// Returns the mesh of a view, or `None` if the node is on no encrypted network.
+    /// Returns the mesh of a view, or `None` if the node needs no WireGuard.
     #[must_use]
-    pub fn of(view: &View, me: NodeId, underlay: &Underlay) -> Option<Self> {
+    pub fn of(
+        view: &View,
+        me: NodeId,
+        underlay: &Underlay,
+        policy: &EncryptionPolicy,
+    ) -> Option<Self> {
         let own = own_node(view, me)?;
-        let encrypted = || view.networks.iter().filter(|network| network.encrypted);
-        let mtu = encrypted().map(|network| network.mtu).max()?;
+        let uses_wireguard =
+            |network: &&NetworkView| network.encrypted || policy.changing.contains(&network.id);
+        let encrypted = || view.networks.iter().filter(uses_wireguard);
+        // Every node is on the ingress network, also without an endpoint.
+        let is_full = policy.stage.has_full_mesh() || encrypted().any(|network| network.ingress);
+        let mtu = encrypted().map(|network| network.mtu).max();
+        let mtu = mtu.or(is_full.then_some(OVERLAY_MTU - WIREGUARD_OVERHEAD))?;
+
         let endpoints = encrypted().flat_map(|network| &network.endpoints);
         let members: BTreeSet<NodeId> = endpoints.map(|endpoint| endpoint.node).collect();
-        let is_peer =
-            |node: &&NodeView| node.id != me && members.contains(&node.id) && !node.keys.is_empty();
+        let is_peer = |node: &&NodeView| {
+            node.id != me && (is_full || members.contains(&node.id)) && !node.keys.is_empty()
+        };
         Some(Self {
             number: own.number,
             data_path_port: view.data_path_port,
@@ -100,6 +113,12 @@ impl Mesh {
                 .saturating_add(VXLAN_OVERHEAD),
             peers: view.nodes.iter().filter(is_peer).cloned().collect(),
         })
+    }
+
+    /// Returns the largest overlay MTU that the devices carry.
+    #[must_use]
+    pub fn overlay_mtu(&self) -> u32 {
+        self.mtu.saturating_sub(VXLAN_OVERHEAD)
     }
 
     /// Returns the devices for these keys, oldest first. The newest sends once all peers have had a handshake with it.

@@ -220,7 +220,7 @@ impl<'a, K: Kernel> Pass<'a, K> {
     /// Runs in every pass, because the kernel does not notify of changes to WireGuard peers or of handshakes.
     async fn check_encryption(&mut self) -> Result<(), NetError> {
         let CurrentView { me, view, .. } = self.current;
-        let mesh = Mesh::of(view, *me, &self.inner.underlay);
+        let mesh = Mesh::of(view, *me, &self.inner.underlay, &self.inner.applied.policy);
         // Devices that were never programmed are left to `apply`, which retries them.
         let Some(mesh) = mesh.filter(|_| self.inner.encryption.mesh().is_some()) else {
             return Ok(());
@@ -264,6 +264,8 @@ impl<'a, K: Kernel> Pass<'a, K> {
         let failed = |source| NetError::Repair { source };
         let (netd, current) = (self.netd, self.current);
         let underlay = Underlay::of(self.look(&Ns::Host).await.map_err(failed)?);
+        let underlay = netd.with_path(underlay, self.inner.address, &self.inner.peers);
+        let underlay = underlay.await.map_err(failed)?;
         self.inner.checks.underlay_changed |= underlay != self.inner.underlay;
         if self.inner.checks.underlay_changed {
             self.inner.set_underlay(underlay);
@@ -453,6 +455,7 @@ impl<'a, K: Kernel> Pass<'a, K> {
         inside: Option<&NamespaceSnapshot>,
     ) -> Result<bool, KernelError> {
         let (kernel, ns) = (&self.netd.kernel, &wire.peer.ns);
+        let has_new_goal = self.inner.checks.outdated.contains(ns);
         let outer = self.look(&wire.outer).await?;
         let has_peer = inside.is_none_or(|seen| seen.links.contains_key(&wire.peer.name));
         let is_missing = !has_peer || !outer.links.contains_key(&wire.port);
@@ -460,10 +463,11 @@ impl<'a, K: Kernel> Pass<'a, K> {
             true => [(&wire.outer, wire.create()), (ns, wire.configure())],
             false => [
                 (&wire.outer, outer.remaining(wire.outside())),
-                (
-                    ns,
-                    inside.map_or_else(Vec::new, |seen| seen.remaining(wire.inside())),
-                ),
+                match inside {
+                    Some(seen) => (ns, seen.remaining(wire.inside())),
+                    None if has_new_goal => (ns, wire.new_mtu(outer)),
+                    None => (ns, Vec::new()),
+                },
             ],
         };
         if is_missing {

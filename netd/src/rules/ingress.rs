@@ -7,11 +7,11 @@ use std::net::Ipv4Addr;
 use ipnet::Ipv4Net;
 
 use super::expressions::{
-    arrives_on, base, chain, device, differs, equal, load, protocol, recreate, rule, subnet,
+    arrives_on, base, chain, device, differs, equal, load, meta, protocol, recreate, rule, subnet,
 };
 use super::switch::allowed_frames;
 use super::{FRAMES, IP, MANGLE, NAT_DESTINATION, NAT_SOURCE, RAW, SWITCH, TCP};
-use crate::names::{GATEWAY_MARK, GATEWAY_PORT, Mac, VXLAN};
+use crate::names::{GATEWAY_MARK, GATEWAY_PORT, Mac, TUNNEL_PREFIX};
 use crate::nft::{Ct, Edit, Expr, Header, Hook, Kind, Meta, Policy, Reg, Side, Test};
 
 /// Returns the rules that send replies back through the node that accepted the connection. That gateway's MAC is saved
@@ -148,18 +148,9 @@ pub(super) fn frames(name: &str) -> Vec<Edit> {
 #[must_use]
 pub fn ingress_switch() -> Vec<Edit> {
     let gateway = Mac::gateway_prefix();
-    let from_port = |name: &str| {
-        vec![
-            Expr::Meta {
-                what: Meta::InterfaceIn,
-                to: Reg(4),
-            },
-            equal(Reg(4), &device(name)),
-        ]
-    };
-    let mut own = from_port(GATEWAY_PORT);
+    let mut own = arrives_on(GATEWAY_PORT);
     own.push(Expr::Accept);
-    let mut far = from_port(VXLAN);
+    let mut far = meta(Meta::InterfaceIn, Test::Equal, TUNNEL_PREFIX.as_bytes());
     far.extend([
         load(Header::Link, 6, 4, Reg(0)),
         equal(Reg(0), &gateway),

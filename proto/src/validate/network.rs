@@ -62,8 +62,8 @@ pub fn network(spec: &NetworkSpec) -> Result<(), Invalid> {
     if spec.ingress && spec.encrypted {
         return Err(invalid(
             "--ingress",
-            "the ingress network cannot be encrypted; publish a proxy with mode=host, and connect it to the services \
-             over an encrypted network",
+            "the ingress network cannot be encrypted by itself; encrypt all traffic between nodes with: skep swarm \
+             update --encrypt",
         ));
     }
     match spec.mtu {

@@ -9,6 +9,7 @@ mod cluster;
 mod container;
 mod difference;
 mod drill;
+mod encryption;
 mod endpoint;
 mod enumeration;
 mod event;

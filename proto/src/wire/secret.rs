@@ -2,7 +2,7 @@
 
 use std::fmt;
 
-use super::v1;
+use super::{successor, v1};
 
 impl fmt::Debug for v1::Authority {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
@@ -25,6 +25,15 @@ impl fmt::Debug for v1::JoinSecrets {
 }
 
 impl fmt::Debug for v1::JoinRequest {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_struct("JoinRequest")
+            .field("hostname", &self.hostname)
+            .field("secret", &"(not shown)")
+            .finish_non_exhaustive()
+    }
+}
+
+impl fmt::Debug for successor::JoinRequest {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.debug_struct("JoinRequest")
             .field("hostname", &self.hostname)

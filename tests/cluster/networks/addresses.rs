@@ -4,7 +4,7 @@ use std::collections::BTreeSet;
 use std::net::{Ipv4Addr, SocketAddr};
 
 use skep_cli::demo::client;
-use skep_harness::cluster::Cluster;
+use skep_harness::cluster::{Cluster, node};
 use skep_harness::packages;
 
 use crate::SKEP;
@@ -136,4 +136,64 @@ fn nodes_are_reached_behind_nat_on_their_data_path_and_after_an_address_change()
     cluster.until("a change is accepted", || {
         cluster.skep_output("node-3", "network create after").code == 0
     });
+}
+
+/// Forms a cluster of two nodes without a default route. `prepare` gives node N its address, and returns that.
+fn overlay_mtu_over(prepare: fn(&Cluster, usize) -> String, expected: u32) {
+    let cluster = Cluster::bare(SKEP, 2);
+    let [first, second] = [1, 2].map(|number| {
+        configure(&cluster, &node(number), "ip route flush default");
+        prepare(&cluster, number)
+    });
+    cluster.skep_ok("node-1", &format!("swarm init --advertise-addr {first}"));
+    let token = cluster.skep_ok("node-1", "swarm join-token -q worker");
+    let join = format!(
+        "swarm join --token {} --advertise-addr {second} {first}",
+        token.trim()
+    );
+    cluster.skep_ok("node-2", &join);
+    cluster.until("both are ready", || cluster.ready() == 2);
+
+    let create = "service create -q --name web --mode global -p 8080:80 skep/hello";
+    cluster.skep_ok("node-1", create);
+    for name in ["node-1", "node-2"] {
+        cluster.until("the ingress network follows the path", || {
+            let link = configure(&cluster, name, "ip link show skep-in0");
+            link.contains(&format!("mtu {expected} "))
+        });
+    }
+    let doctor = cluster.skep_ok("node-1", "network doctor");
+    let arrived = format!("{expected} bytes arrive from 1 of 1");
+    assert_eq!(doctor.matches(&arrived).count(), 2, "{doctor}");
+}
+
+#[test]
+#[ignore = "slow tier"]
+fn the_mtu_follows_an_ipv6_tunnel_device() {
+    let prepare = |cluster: &Cluster, number: usize| {
+        let peer = cluster.lab.address(&node(3 - number)).unwrap();
+        let script = format!(
+            "ip link add tunnel0 mtu 1400 up type vxlan id 9 remote {peer} dstport 999; \
+             ip address add fd00::{number}/64 dev tunnel0 nodad"
+        );
+        configure(cluster, &node(number), &script);
+        format!("[fd00::{number}]:2377")
+    };
+    overlay_mtu_over(prepare, 1330);
+}
+
+#[test]
+#[ignore = "slow tier"]
+fn the_mtu_follows_the_route_to_a_peer() {
+    let prepare = |cluster: &Cluster, number: usize| {
+        let (other, limit) = (3 - number, ["mtu 1300", ""][number - 1]);
+        let peer = cluster.lab.address(&node(other)).unwrap();
+        let script = format!(
+            "ip address add 172.29.0.{number}/32 dev lo; \
+             ip route add 172.29.0.{other} via {peer} src 172.29.0.{number} {limit}"
+        );
+        configure(cluster, &node(number), &script);
+        format!("172.29.0.{number}:2377")
+    };
+    overlay_mtu_over(prepare, 1250);
 }

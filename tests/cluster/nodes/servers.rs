@@ -1,5 +1,7 @@
 //! Installs, joins, upgrades and uninstalls machines that have only sshd, sudo and systemd.
 
+mod providers;
+
 use std::collections::BTreeSet;
 use std::net::SocketAddr;
 

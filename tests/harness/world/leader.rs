@@ -9,10 +9,12 @@ use skep_manager::leader::hand_over::HandOver;
 use skep_manager::leader::{LiveState, Session};
 use skep_manager::routes::ProxyReports;
 use skep_manager::state::{Change, Entry, State};
-use skep_manager::testing::{Decider, Observations, Source};
+use skep_manager::testing::{Decider, Observations, Source, encryption_policy, report_encryption};
 use skep_proto::assignment::Assignment;
 use skep_proto::difference::difference;
+use skep_proto::encryption::EncryptionReport;
 use skep_proto::ids::{NodeId, RequestId, TaskId};
+use skep_proto::message;
 use skep_proto::node::Node;
 use skep_proto::task::TaskStatus;
 use skep_proto::time::{ClusterTime, WallTime};
@@ -92,6 +94,8 @@ pub enum Kind {
     Volumes,
     /// The user's suspension of the scheduled jobs.
     Jobs,
+    /// The user's change of the encryption setting.
+    Encryption,
     /// A command.
     Command(RequestId),
 }
@@ -233,6 +237,16 @@ impl Leader {
         }
     }
 
+    /// Confirms a version of the encryption policy for the nodes that have it, or for all.
+    pub(super) fn confirm_encryption(&self, version: u64, for_all: bool) {
+        for worker in self.sessions.values() {
+            if for_all || worker.acknowledged >= version {
+                let report = message!(EncryptionReport { version });
+                report_encryption(&self.live, &worker.session, report);
+            }
+        }
+    }
+
     /// Ends the sessions whose connection does not `stand`, and those of nodes that were removed.
     pub fn close(&mut self, state: &State, now: u64, stands: impl Fn(NodeId, u64) -> bool) {
         let at = self.moments.at(now);
@@ -284,6 +298,9 @@ impl Leader {
                 .sent
                 .as_ref()
                 .is_some_and(|(sent, _)| sent.tasks == new.tasks && sent.view == new.view);
+            // An assignment also stands for the policy that goes ahead of it.
+            let version = |state: &State| encryption_policy(state).version;
+            let same = same && version(&session.looked) == version(state);
             let alike = session.sent.is_some() && !state.concerned_since(&session.looked).has(*id);
             assert!(
                 same || !alike,

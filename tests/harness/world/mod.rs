@@ -10,6 +10,7 @@ pub mod bug;
 mod calls;
 mod chaos;
 mod clock;
+pub mod encryption;
 pub mod fault;
 pub mod files;
 mod group;
@@ -158,6 +159,8 @@ struct World {
     stops: Option<stops::Stops>,
     /// `None` unless the user sends further commands during updates.
     versions: Option<versions::Oracle>,
+    /// `None` unless the user turns the encryption of all traffic on and off.
+    encryption: Option<encryption::Oracle>,
     scheduling: scheduling::Oracle,
     routing: routes::Routing,
     summary: Summary,
@@ -292,6 +295,7 @@ impl World {
             identities: None,
             stops: None,
             versions: None,
+            encryption: None,
             scheduling: scheduling::Oracle::default(),
             routing: routes::Routing::default(),
             summary: Summary::default(),
@@ -345,6 +349,7 @@ impl World {
         self.change_identities();
         self.route_requests();
         self.watch_containers();
+        self.check_encryption();
     }
 
     fn state(&self, number: u64) -> State {
@@ -397,6 +402,9 @@ impl World {
         self.note(7, check::a_removed_service_leaves_nothing(after));
         self.note(13, check::acknowledged_is_kept(after, &self.user.certain()));
         self.writers.observe(before, after);
+        if let Some(oracle) = &mut self.encryption {
+            oracle.observe(after);
+        }
         let chosen = self
             .disks
             .as_mut()

@@ -13,6 +13,7 @@ use skep_proto::assignment::Assignment;
 use skep_proto::backoff::Backoff;
 use skep_proto::channel;
 use skep_proto::difference::Difference;
+use skep_proto::encryption::EncryptionPolicy;
 use skep_proto::node::{NodeDescription, NodeMembership, Roots};
 use skep_proto::wire::{self, WireError, successor, v1};
 use tokio::sync::{mpsc, watch};
@@ -335,7 +336,8 @@ impl<E: TaskRuntime, K: Kernel> Session<E, K> {
         let mut drills = self.drills.subscribe();
         let first = drills.borrow_and_update().clone();
         send_drill_status(sender, first)?;
-        let mut sent_roots = None;
+        let (mut sent_roots, mut sent_encryption) = (None, None);
+        let mut has_policy = false;
         let (acks, acked) = watch::channel(());
         let mut better_route = std::pin::pin!(route.wait_for_better(acked));
         loop {
@@ -357,6 +359,7 @@ impl<E: TaskRuntime, K: Kernel> Session<E, K> {
                         acks.send_replace(());
                         self.report_silent_nodes(sender, &ack.silent_nodes)?;
                     }
+                    self.follow_encryption(&message, &mut has_policy)?;
                     let applied = self.apply(message, number, sender);
                     with_heartbeats(&mut ticker, sender, &outbox, applied).await??;
                 }
@@ -368,6 +371,7 @@ impl<E: TaskRuntime, K: Kernel> Session<E, K> {
                     send_beat(sender, &outbox)?;
                     sent_roots = send_roots(sender, (self.worn)(), sent_roots)?;
                     outgoing::send_labels(sender, outbox.labels(&self.labels), &mut sent_labels)?;
+                    outgoing::send_encryption(sender, self.agent.encryption_report(), &mut sent_encryption)?;
                     // Managers learn the name when a session opens.
                     if resources::hostname() != hostname {
                         return Err(SessionError::Renamed);
@@ -382,6 +386,24 @@ impl<E: TaskRuntime, K: Kernel> Session<E, K> {
                 }
             }
         }
+    }
+
+    /// Passes on the policy for the encryption of all traffic. `has_policy` says whether this session has brought one.
+    fn follow_encryption(
+        &self,
+        message: &successor::ManagerMessage,
+        has_policy: &mut bool,
+    ) -> Result<(), SessionError> {
+        use successor::manager_message::Message;
+        let policy = match &message.message {
+            Some(Message::Encryption(policy)) => policy.clone().try_into()?,
+            // A cluster that never had the setting sends none, as after the restore of an earlier backup.
+            Some(Message::Whole(_)) if !*has_policy => EncryptionPolicy::default(),
+            _ => return Ok(()),
+        };
+        *has_policy = true;
+        self.agent.set_encryption_policy(policy);
+        Ok(())
     }
 
     fn report_silent_nodes(&self, sender: &Sender, silent: &[Vec<u8>]) -> Result<(), SessionError> {

@@ -9,10 +9,10 @@ use std::time::{Duration, SystemTime};
 use futures_util::future::BoxFuture;
 use skep_proto::channel::{self, Credentials, Identity, JoinToken, csr};
 use skep_proto::ids::{ClusterId, NodeId, RaftId};
-use skep_proto::level;
 use skep_proto::node::{Availability, Role};
 use skep_proto::unlock::Autolock;
-use skep_proto::wire::{self, v1};
+use skep_proto::wire::{self, successor, v1};
+use skep_proto::{level, message};
 use tokio::sync::watch;
 
 use crate::cluster::dial::Dial;
@@ -77,6 +77,11 @@ pub struct Joined {
     pub availability: Option<Availability>,
 }
 
+/// Whether this machine can join a cluster that encrypts all traffic between nodes.
+pub fn can_encrypt() -> bool {
+    skep_netd::kernel::has_wireguard()
+}
+
 /// Joins the cluster of `token` through `manager`. Saves nothing.
 ///
 /// # Errors
@@ -87,7 +92,7 @@ pub async fn join(
     node: &JoinOptions,
 ) -> Result<Joined, IdentityFault> {
     let request = csr::request()?;
-    let message = v1::JoinRequest {
+    let message = message!(successor::JoinRequest {
         secret: token.secret.to_vec(),
         csr: request.csr,
         hostname: node.hostname.clone(),
@@ -96,9 +101,9 @@ pub async fn join(
         labels: node.labels.clone(),
         level: level::KNOWN,
         request: wire::WireId::to_bytes(node.request),
-        former: Vec::new(),
         availability: v1::Availability::from(node.availability).into(),
-    };
+        wireguard: can_encrypt(),
+    });
     ask(manager, token, (message, request.key)).await
 }
 
@@ -113,13 +118,12 @@ pub async fn rejoin(
     credentials: &Credentials,
 ) -> Result<Joined, IdentityFault> {
     let request = csr::request_with(&credentials.key)?;
-    let message = v1::JoinRequest {
+    let message = message!(successor::JoinRequest {
         secret: token.secret.to_vec(),
         csr: request.csr,
         level: level::KNOWN,
         former: credentials.chain.first().cloned().unwrap_or_default(),
-        ..Default::default()
-    };
+    });
     // A release without rejoin support treats this as a new node's join, and rejects it because the request has no id.
     ask(manager, token, (message, request.key)).await
 }
@@ -127,10 +131,10 @@ pub async fn rejoin(
 async fn ask(
     manager: SocketAddr,
     token: &JoinToken,
-    (message, key): (v1::JoinRequest, Vec<u8>),
+    (message, key): (successor::JoinRequest, Vec<u8>),
 ) -> Result<Joined, IdentityFault> {
     let channel = channel::connect_pinned(manager, token).await?;
-    let mut client = v1::ca_client::CaClient::new(channel);
+    let mut client = successor::ca_client::CaClient::new(channel);
     let result = client.join(message);
     let response = tokio::time::timeout(REQUEST_TIMEOUT, result).await;
     let response = response

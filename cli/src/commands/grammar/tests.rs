@@ -197,6 +197,7 @@ fn flags_beside_released_arguments_are_read() {
         ),
         ("skep context create a --host ssh://a", "token: None"),
         ("skep check --fix", "fix: true"),
+        ("skep swarm update --encrypt", "encrypt: Some(true)"),
         (
             "skep swarm update --on-volume-loss empty",
             r#"on_volume_loss: Some("empty")"#,

@@ -37,7 +37,11 @@ pub(crate) enum ProvisionCommand {
         ports: Vec<u16>,
     },
     /// Respond on these addresses until standard input ends.
-    Listen { tcp: SocketAddr, udp: SocketAddr },
+    Listen {
+        tcp: SocketAddr,
+        #[arg(required = true)]
+        udp: Vec<SocketAddr>,
+    },
     /// List the ports that do not respond, of those in a JSON array.
     Reach { ports: String },
     /// Install this binary without the checks.

@@ -40,34 +40,46 @@ pub(crate) fn unspecified(like: SocketAddr) -> IpAddr {
     }
 }
 
-/// Binds both ports, and returns the future that responds on them.
+/// Binds all ports, and returns the future that responds on them.
 pub(super) async fn listen(
     tcp: SocketAddr,
-    udp: SocketAddr,
-) -> anyhow::Result<impl Future<Output = ()>> {
+    udp: &[SocketAddr],
+) -> anyhow::Result<impl Future<Output = ()> + use<>> {
     let failed = |port: Port| format!("cannot listen on {port}");
     let listener = TcpListener::bind(tcp)
         .await
         .with_context(|| failed(Port::Tcp(tcp)))?;
-    let socket = UdpSocket::bind(udp)
-        .await
-        .with_context(|| failed(Port::Udp(udp)))?;
-    Ok(async move {
-        let mut buffer = [0; 16];
+    let mut responders = Vec::new();
+    for address in udp {
+        let socket = UdpSocket::bind(address).await;
+        responders.push(respond(
+            socket.with_context(|| failed(Port::Udp(*address)))?,
+        ));
+    }
+
+    let accept = async move {
         loop {
-            tokio::select! {
-                _ = listener.accept() => {}
-                received = socket.recv_from(&mut buffer) => {
-                    if let Ok((count, peer)) = received
-                        && buffer[..count] == *PING
-                    {
-                        // The peer repeats its request.
-                        drop(socket.send_to(PONG, peer).await);
-                    }
-                }
-            }
+            drop(listener.accept().await);
+        }
+    };
+    Ok(async move {
+        tokio::select! {
+            () = accept => {}
+            _ = join_all(responders) => {}
         }
     })
+}
+
+async fn respond(socket: UdpSocket) {
+    let mut buffer = [0; 16];
+    loop {
+        if let Ok((count, peer)) = socket.recv_from(&mut buffer).await
+            && buffer[..count] == *PING
+        {
+            // The peer repeats its request.
+            drop(socket.send_to(PONG, peer).await);
+        }
+    }
 }
 
 /// Returns each of `ports` that does not respond, with the cause.

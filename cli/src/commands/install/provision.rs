@@ -6,7 +6,7 @@ use std::os::unix::process::CommandExt;
 use std::path::PathBuf;
 use std::process::Command;
 
-use anyhow::{Context, ensure};
+use anyhow::Context;
 use serde::Serialize;
 use skep_daemon::config::{self, DaemonArgs};
 
@@ -18,6 +18,7 @@ use crate::args::DEFAULT_HOST;
 use crate::commands::system::dial_stdio;
 use crate::endpoint::access;
 use crate::endpoint::ssh::GREETING;
+use crate::endpoint::sudo::NeedsPassword;
 use crate::output;
 
 pub(super) async fn run(command: ProvisionCommand) -> anyhow::Result<()> {
@@ -27,7 +28,7 @@ pub(super) async fn run(command: ProvisionCommand) -> anyhow::Result<()> {
             <[u16; 2]>::try_from(ports).ok().map(Into::into),
         )?),
         ProvisionCommand::Listen { tcp, udp } => {
-            let responder = ports::listen(tcp, udp).await?;
+            let responder = ports::listen(tcp, &udp).await?;
             greet()?;
             let closed =
                 tokio::task::spawn_blocking(|| io::copy(&mut io::stdin(), &mut io::sink()));
@@ -85,12 +86,13 @@ async fn relay(socket: Option<PathBuf>) -> anyhow::Result<()> {
                 && !rustix::process::geteuid().is_root() =>
         {
             let program = std::env::current_exe()?;
-            ensure!(
-                service::run("sudo", &["-n", &program.to_string_lossy(), "--version"]).is_ok(),
-                "this user may neither open {} nor use sudo without a password; on that machine, {}",
-                path.display(),
-                access::advice(&path)
-            );
+            if service::run("sudo", &["-n", &program.to_string_lossy(), "--version"]).is_err() {
+                anyhow::bail!(NeedsPassword(format!(
+                    "this user may neither open {} nor use sudo without a password; on that machine, {}",
+                    path.display(),
+                    access::advice(&path)
+                )));
+            }
             let error = Command::new("sudo")
                 .arg("-n")
                 .arg(program)

@@ -34,6 +34,14 @@ pub(crate) struct Report {
     /// Whether `skep check --fix` knows its firewall.
     #[serde(default)]
     pub(crate) can_fix_firewall: bool,
+    /// Whether its kernel has WireGuard.
+    #[serde(default)]
+    pub(crate) can_encrypt: bool,
+    #[serde(default)]
+    pub(crate) hostname: String,
+    /// The content of `/etc/machine-id`; empty without that file.
+    #[serde(default)]
+    pub(crate) machine_id: String,
 }
 
 #[derive(Serialize, Deserialize, Debug)]
@@ -61,6 +69,7 @@ impl Report {
             .then(|| service::run(&service.program.to_string_lossy(), &["--version"]));
         let candidates = address::candidates()?;
         let addresses = address::preferred(&candidates).into_iter();
+        let machine_id = std::fs::read_to_string("/etc/machine-id").unwrap_or_default();
         Ok(Self {
             version: skep_proto::version::full().to_owned(),
             level: skep_proto::level::KNOWN,
@@ -76,6 +85,9 @@ impl Report {
             time: jiff::Timestamp::now().as_second(),
             verdict: Verdict::of_machine(config, ports),
             can_fix_firewall: fix::steps().is_ok_and(|it| !it.is_empty()),
+            can_encrypt: skep_worker::identity::can_encrypt(),
+            hostname: nix::unistd::gethostname()?.to_string_lossy().into_owned(),
+            machine_id: machine_id.trim().to_owned(),
         })
     }
 }

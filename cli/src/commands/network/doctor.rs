@@ -8,7 +8,7 @@ use futures_util::future::join_all;
 use serde::Serialize;
 use skep_proto::cluster::ClusterSpec;
 use skep_proto::ids::NodeId;
-use skep_proto::network::KeySlot;
+use skep_proto::network::{KeySlot, WIREGUARD_OVERHEAD};
 use skep_proto::node::{Node, NodeState};
 use skep_proto::wire::{self, WireId, v1};
 use tonic::{Code, Status};
@@ -17,10 +17,12 @@ use super::args::DoctorArgs;
 use super::members;
 use crate::args::objects::ListArgs;
 use crate::commands::client::{Client, with_retries};
+use crate::commands::encryption;
 use crate::output::{self, Column, Format};
 
 /// How long a node may take for one phase.
 const PHASE_TIMEOUT: Duration = Duration::from_secs(15);
+const VXLAN_OVERHEAD: u32 = 50;
 
 /// One result. A node without problems has one that is ok.
 #[derive(Serialize, Debug, PartialEq, Eq)]
@@ -42,14 +44,44 @@ const COLUMNS: &[Column<Finding>] = &[
 
 type Outcome = (Node, Result<v1::DiagnoseNetworkAnswer, Status>);
 
-/// Returns the response of each node, and the data path port.
-async fn diagnose(client: &Client, nodes: Vec<Node>) -> anyhow::Result<(Vec<Outcome>, u16)> {
+/// How the traffic of containers gets from node to node.
+#[derive(Clone, Copy)]
+struct DataPath {
+    port: u16,
+    /// All of it goes through WireGuard, and so do the probes.
+    is_encrypted: bool,
+}
+
+impl DataPath {
+    /// Returns the UDP ports that it needs, for a message.
+    fn ports(self) -> String {
+        let [first, second] = KeySlot::ALL.map(|slot| slot.port(self.port));
+        if self.is_encrypted {
+            format!("{first}/udp and {second}/udp")
+        } else {
+            format!("{}/udp", self.port)
+        }
+    }
+
+    /// Returns the bytes that it adds to a packet over IPv4.
+    fn overhead(self) -> u32 {
+        let wireguard = self.is_encrypted.then_some(WIREGUARD_OVERHEAD);
+        VXLAN_OVERHEAD + u32::from(wireguard.unwrap_or(0))
+    }
+}
+
+/// Returns the response of each node, and the path that was tested.
+async fn diagnose(client: &Client, nodes: Vec<Node>) -> anyhow::Result<(Vec<Outcome>, DataPath)> {
     let cluster = with_retries(|| {
         let mut control = client.control.clone();
         async move { control.get_cluster(v1::GetClusterRequest::default()).await }
     });
     let spec: ClusterSpec =
         wire::message(cluster.await?.spec, "spec").context("invalid response")?;
+    let data_path = DataPath {
+        port: spec.data_path_port,
+        is_encrypted: encryption::get(client).await?.sends_encrypted,
+    };
     let nodes = nodes.into_iter();
     let mut outcomes: Vec<Outcome> = nodes.map(|node| (node, Ok(Default::default()))).collect();
     let run = rand::random();
@@ -76,14 +108,14 @@ async fn diagnose(client: &Client, nodes: Vec<Node>) -> anyhow::Result<(Vec<Outc
         }))
         .await;
     }
-    Ok((outcomes, spec.data_path_port))
+    Ok((outcomes, data_path))
 }
 
 /// Fails with the problems of the nodes in `tested`, and of their paths to and from every node that responds.
 pub(crate) async fn verify(client: &Client, tested: &[NodeId]) -> anyhow::Result<()> {
     let mut nodes = members::nodes(client).await?;
     nodes.retain(|it| it.status.state != NodeState::Down || tested.contains(&it.id));
-    let (all, port) = diagnose(client, nodes).await?;
+    let (all, data_path) = diagnose(client, nodes).await?;
     let (own, mut others): (Vec<_>, Vec<_>) =
         all.into_iter().partition(|it| tested.contains(&it.0.id));
     others.retain_mut(|(_, result)| match result {
@@ -95,8 +127,12 @@ pub(crate) async fn verify(client: &Client, tested: &[NodeId]) -> anyhow::Result
         Err(status) => status.code() == Code::FailedPrecondition,
     });
     let all = [&own[..], &others].concat();
-    let inbound = own.iter().flat_map(|it| findings(it, &all, port));
-    let outbound = others.iter().flat_map(|it| findings(it, &own, port));
+    let inbound = own
+        .iter()
+        .flat_map(|outcome| findings(outcome, &all, data_path));
+    let outbound = others
+        .iter()
+        .flat_map(|outcome| findings(outcome, &own, data_path));
     let failed = inbound.chain(outbound).filter(|it| it.state == FAILED);
     let lines: String = failed
         .map(|it| format!("\n  {}: {}", it.node, it.found))
@@ -106,8 +142,11 @@ pub(crate) async fn verify(client: &Client, tested: &[NodeId]) -> anyhow::Result
 }
 
 pub(super) async fn run(client: &Client, args: DoctorArgs) -> anyhow::Result<ExitCode> {
-    let (all, port) = diagnose(client, members::nodes(client).await?).await?;
-    let findings = Vec::from_iter(all.iter().flat_map(|it| findings(it, &all, port)));
+    let (all, data_path) = diagnose(client, members::nodes(client).await?).await?;
+    let findings = Vec::from_iter(
+        all.iter()
+            .flat_map(|outcome| findings(outcome, &all, data_path)),
+    );
     let checked = all.iter().any(|(_, result)| result.is_ok());
     let is_table = args.format == Format::Table;
     let form = ListArgs {
@@ -131,7 +170,7 @@ pub(super) async fn run(client: &Client, args: DoctorArgs) -> anyhow::Result<Exi
 }
 
 /// Returns the findings for one node: its own problems, and those of the paths that lead to it.
-fn findings((node, result): &Outcome, all: &[Outcome], port: u16) -> Vec<Finding> {
+fn findings((node, result): &Outcome, all: &[Outcome], data_path: DataPath) -> Vec<Finding> {
     let finding = |state, found, fix| Finding {
         node: node.description.hostname.clone(),
         state,
@@ -167,29 +206,25 @@ fn findings((node, result): &Outcome, all: &[Outcome], port: u16) -> Vec<Finding
         sent: (*sent).min(own.sent),
         received: own.received.get(&u32::from(peer.number)).copied(),
     });
-    problems.extend(path_problems(&paths.collect::<Vec<_>>(), port));
-    let blocked = peers
-        .iter()
-        .filter(|(peer, _)| own.wireguard_blocked.contains(&peer.number.into()));
+    problems.extend(path_problems(&paths.collect::<Vec<_>>(), data_path));
+    let blocked = peers.iter().filter(|(peer, _)| {
+        let number = u32::from(peer.number);
+        own.wireguard_blocked.contains(&number)
+            || (data_path.is_encrypted && !own.received.contains_key(&number))
+    });
     let blocked: Vec<_> = blocked
         .map(|(peer, _)| peer.description.hostname.as_str())
         .collect();
-    problems.extend(wireguard_problem(&blocked, port));
+    problems.extend(wireguard_problem(&blocked, data_path.port));
     let avoided = all
         .iter()
         .filter(|(peer, _)| own.unreachable.contains(&peer.id.to_bytes()));
     let avoided: Vec<_> = avoided
         .map(|(peer, _)| peer.description.hostname.as_str())
         .collect();
-    problems.extend(unreachable_problem(&avoided, port));
+    problems.extend(unreachable_problem(&avoided, data_path));
     if problems.is_empty() {
-        let found = match peers.len() {
-            0 => "no other node to probe".to_owned(),
-            count => format!(
-                "overlay packets of {} bytes arrive from {count} of {count} nodes",
-                own.sent
-            ),
-        };
+        let found = all_arrive(peers.len(), own.sent, data_path);
         return vec![finding("ok", found, None)];
     }
     problems
@@ -198,13 +233,26 @@ fn findings((node, result): &Outcome, all: &[Outcome], port: u16) -> Vec<Finding
         .collect()
 }
 
+/// Describes a node that gets packets of `size` bytes from all its peers.
+fn all_arrive(peers: usize, size: u32, data_path: DataPath) -> String {
+    if peers == 0 {
+        return "no other node to probe".to_owned();
+    }
+    let kind = if data_path.is_encrypted {
+        "encrypted overlay"
+    } else {
+        "overlay"
+    };
+    format!("{kind} packets of {size} bytes arrive from {peers} of {peers} nodes")
+}
+
 /// Returns the cause and the fix if a node avoids the tasks of others.
-fn unreachable_problem(peers: &[&str], port: u16) -> Option<(String, String)> {
-    let names = peers.join(", ");
+fn unreachable_problem(peers: &[&str], data_path: DataPath) -> Option<(String, String)> {
+    let (names, ports) = (peers.join(", "), data_path.ports());
     (!peers.is_empty()).then(|| {
         (
             format!("cannot reach the tasks on {names}; new connections go to other replicas"),
-            format!("check the state of {names}, and the routes and firewalls for {port}/udp in both directions"),
+            format!("check the state of {names}, and the routes and firewalls for {ports} in both directions"),
         )
     })
 }
@@ -227,8 +275,9 @@ struct Path<'a> {
     received: Option<u32>,
 }
 
-/// Returns the cause and the fix of each kind of broken path.
-fn path_problems(paths: &[Path<'_>], port: u16) -> Vec<(String, String)> {
+/// Returns the cause and the fix of each kind of broken path, except blocked WireGuard ports.
+fn path_problems(paths: &[Path<'_>], data_path: DataPath) -> Vec<(String, String)> {
+    let port = data_path.port;
     let names = |paths: &[&Path<'_>]| {
         paths
             .iter()
@@ -239,7 +288,7 @@ fn path_problems(paths: &[Path<'_>], port: u16) -> Vec<(String, String)> {
     let broken = paths.iter().filter(|path| path.received < Some(path.sent));
     let (narrow, blocked): (Vec<_>, Vec<_>) = broken.partition(|path| path.received.is_some());
     let mut problems = Vec::new();
-    if !blocked.is_empty() {
+    if !blocked.is_empty() && !data_path.is_encrypted {
         problems.push((
             format!("{port}/udp is blocked: no tunnel packet arrives from {}", names(&blocked)),
             format!("allow {port}/udp from the other nodes in its firewall (see skep check), in theirs, and in any between them; a router must not change the source address of these packets"),
@@ -254,7 +303,7 @@ fn path_problems(paths: &[Path<'_>], port: u16) -> Vec<(String, String)> {
             format!("the path MTU from {} is too small: overlay packets of {fits} bytes arrive, but networks use {sent}", names(&narrow)),
             format!(
                 "raise the MTU of the path, or lower that of a node's interface to {}; networks without an MTU option follow it",
-                fits.saturating_add(50)
+                fits.saturating_add(data_path.overhead())
             ),
         ));
     }
@@ -272,16 +321,27 @@ mod tests {
             sent: 1450,
             received,
         };
-        assert_eq!(path_problems(&[path("a", Some(1450))], 4789), []);
+        let plain = DataPath {
+            port: 4789,
+            is_encrypted: false,
+        };
+        assert_eq!(path_problems(&[path("a", Some(1450))], plain), []);
         let paths = [
             path("a", None),
             path("b", Some(1350)),
             path("c", Some(1450)),
             path("d", None),
         ];
-        let problems = path_problems(&paths, 4789);
+        let problems = path_problems(&paths, plain);
         assert_eq!(problems.len(), 2);
         assert!(problems[0].0.starts_with("4789/udp") && problems[0].0.ends_with("from a, d"));
         assert!(problems[1].0.contains("from b is") && problems[1].1.contains("1400"));
+
+        let encrypted = DataPath {
+            is_encrypted: true,
+            ..plain
+        };
+        let problems = path_problems(&paths, encrypted);
+        assert!(matches!(&problems[..], [(_, fix)] if fix.contains("1460")));
     }
 }

@@ -37,6 +37,9 @@ pub(crate) struct BootstrapArgs {
     /// UDP port of the overlay networks.
     #[arg(long, value_name = "PORT", default_value_t = 4789, value_parser = value_parser!(u16).range(1..))]
     pub(super) data_path_port: u16,
+    /// Encrypt all traffic between the nodes with WireGuard [default: if a node has a public address].
+    #[arg(long, value_name = "BOOL", num_args = 0..=1, require_equals = true, default_missing_value = "true")]
+    pub(super) encrypt: Option<bool>,
 }
 
 /// Arguments of `skep node add`.
@@ -51,7 +54,7 @@ pub(crate) struct AddArgs {
 
 #[derive(Args, Debug)]
 pub(super) struct MachineArgs {
-    /// SSH destinations. The user is root, or may use sudo without a password.
+    /// SSH destinations. The user is root, or may use sudo.
     #[arg(value_name = "[USER@]HOST[:PORT]", required = true)]
     pub(super) hosts: Vec<Destination>,
     /// Interface or subnet through which the nodes reach each other; behind a NAT, `ssh` for the address of each SSH destination [default: each machine's only address].

@@ -2,11 +2,10 @@
 
 use std::collections::BTreeMap;
 use std::fmt;
-use std::fs::{self, File, Permissions};
+use std::fs::{self, Permissions};
 use std::net::IpAddr;
 use std::os::unix::fs::PermissionsExt;
 use std::path::Path;
-use std::process::Stdio;
 use std::time::Duration;
 
 use anyhow::{Context, bail, ensure};
@@ -14,13 +13,15 @@ use futures_util::future::join_all;
 use jiff::Timestamp;
 use skep_proto::wire::v1;
 use tempfile::TempDir;
+use tokio::fs::File;
+use tokio::io::{BufReader, empty};
 
 use super::binary::Binaries;
 use super::cluster;
 use crate::commands::client::Client;
 use crate::commands::install::report::Report;
 use crate::commands::install::service::STAGED;
-use crate::endpoint::ssh::{self, Destination, GREETING, PROVISION, Pipe, Ssh};
+use crate::endpoint::ssh::{self, Destination, GREETING, Input, PROVISION, Pipe, Ssh};
 use crate::output;
 
 /// The clock difference, in seconds, beyond which a machine is refused.
@@ -47,15 +48,16 @@ const LOCK: &str = "/run/skep-ssh.lock";
 const HOLD: &str = r#"umask 077 && exec 9>"$0" && flock -n 9 && echo "$1" && exec cat"#;
 /// How long a daemon that has just started may take to reach a manager.
 const SESSION_TIMEOUT: Duration = Duration::from_secs(30);
+/// The size of one read of the binary.
+const COPY_BUFFER: usize = 1 << 20;
 
 /// Runs a remote command, and returns its output after any greeting.
-pub(super) async fn run(ssh: &Ssh, words: &[&str], input: Stdio) -> anyhow::Result<String> {
-    let output = ssh
-        .command(words)
-        .stdin(input)
-        .output()
-        .await
-        .context(ssh::NO_CLIENT)?;
+pub(super) async fn run(ssh: &Ssh, words: &[&str]) -> anyhow::Result<String> {
+    run_with_input(ssh, words, &mut empty()).await
+}
+
+async fn run_with_input(ssh: &Ssh, words: &[&str], input: Input<'_>) -> anyhow::Result<String> {
+    let output = ssh.output(words, input).await?;
     if !output.status.success() {
         return Err(ssh::failure(&output));
     }
@@ -70,7 +72,8 @@ pub(super) async fn run(ssh: &Ssh, words: &[&str], input: Stdio) -> anyhow::Resu
 #[derive(Clone)]
 pub(super) struct Login {
     ssh: Ssh,
-    needs_sudo: bool,
+    /// The same login, through sudo unless the user is root.
+    root: Ssh,
     architecture: String,
     /// It differs between any two machines, also cloned ones.
     identity: String,
@@ -82,32 +85,27 @@ impl fmt::Display for Login {
     }
 }
 
+fn step_words<'a>(args: &[&'a str]) -> Vec<&'a str> {
+    [&[STAGED, "provision"], args].concat()
+}
+
 impl Login {
-    fn as_root<'a>(&self, words: &[&'a str]) -> Vec<&'a str> {
-        let sudo: &[&str] = if self.needs_sudo {
-            &["sudo", "-n"]
-        } else {
-            &[]
-        };
-        [sudo, words].concat()
-    }
-
-    fn step_words<'a>(&self, args: &[&'a str]) -> Vec<&'a str> {
-        self.as_root(&[&[STAGED, "provision"], args].concat())
-    }
-
     pub(super) async fn run(&self, words: &[&str]) -> anyhow::Result<String> {
-        run(&self.ssh, &self.as_root(words), Stdio::null()).await
+        run(&self.root, words).await
     }
 
     /// Runs `skep provision ARGS` with the copied binary.
     pub(super) async fn step(&self, args: &[&str]) -> anyhow::Result<String> {
-        run(&self.ssh, &self.step_words(args), Stdio::null()).await
+        self.run(&step_words(args)).await
     }
 
     /// Like [`Self::step`], for one that runs until its input ends.
     pub(super) async fn start(&self, args: &[&str]) -> anyhow::Result<Pipe> {
-        self.ssh.open(&self.step_words(args)).await
+        self.root.open(&step_words(args)).await
+    }
+
+    pub(super) fn uses_password(&self) -> bool {
+        self.root.uses_password()
     }
 
     pub(super) async fn run_installed(&self, args: &[&str]) -> anyhow::Result<String> {
@@ -115,8 +113,8 @@ impl Login {
     }
 
     pub(super) async fn connect_installed(&self) -> anyhow::Result<Client> {
-        let relay = self.as_root(&[&PROVISION[..], &["relay"]].concat());
-        Client::over_ssh(&self.ssh, &relay).await
+        let relay = [&PROVISION[..], &["relay"]].concat();
+        Client::over_ssh(&self.root, &relay).await
     }
 
     pub(super) fn destination(&self) -> &Destination {
@@ -130,14 +128,14 @@ impl Login {
     }
 
     pub(super) async fn boot_id(&self) -> anyhow::Result<String> {
-        let text = run(&self.ssh, &["cat", BOOT_ID], Stdio::null()).await?;
+        let text = run(&self.ssh, &["cat", BOOT_ID]).await?;
         Ok(text.lines().last().unwrap_or_default().to_owned())
     }
 
     /// Starts a reboot, which may end the connection before the command does.
     pub(super) async fn reboot(&self) -> anyhow::Result<()> {
-        let mut command = self.ssh.command(&self.as_root(&["systemctl", "reboot"]));
-        let output = command.output().await.context(ssh::NO_CLIENT)?;
+        let words = ["systemctl", "reboot"];
+        let output = self.root.output(&words, &mut empty()).await?;
         if !matches!(output.status.code(), Some(0 | SSH_FAILED)) {
             return Err(ssh::failure(&output));
         }
@@ -147,8 +145,8 @@ impl Login {
     }
 
     async fn lock(&self) -> anyhow::Result<Pipe> {
-        let words = self.as_root(&["sh", "-c", HOLD, LOCK, GREETING.trim_end()]);
-        self.ssh.open(&words).await.with_context(|| {
+        let words = ["sh", "-c", HOLD, LOCK, GREETING.trim_end()];
+        self.root.open(&words).await.with_context(|| {
             format!("cannot lock {LOCK}; wait for the other command that is changing this machine, or remove that file if there is none")
         })
     }
@@ -159,15 +157,12 @@ impl Login {
 
     async fn inspect(self, binary: &Path, ports: &[u16]) -> anyhow::Result<Host> {
         self.say("copying the binary");
-        let file =
-            File::open(binary).with_context(|| format!("cannot open {}", binary.display()))?;
-        let size = file.metadata()?.len().to_string();
-        let copied = run(
-            &self.ssh,
-            &self.as_root(&["sh", "-c", RECEIVE, STAGED, &size]),
-            file.into(),
-        )
-        .await;
+        let file = File::open(binary).await;
+        let file = file.with_context(|| format!("cannot open {}", binary.display()))?;
+        let size = file.metadata().await?.len().to_string();
+        let mut input = BufReader::with_capacity(COPY_BUFFER, file);
+        let words = ["sh", "-c", RECEIVE, STAGED, &size];
+        let copied = run_with_input(&self.root, &words, &mut input).await;
         copied.with_context(|| format!("cannot copy the binary to {STAGED}"))?;
         let version = self.run(&[STAGED, "--version"]).await;
         version.context("the binary does not run there; name a static one with --binary")?;
@@ -250,7 +245,7 @@ impl Host {
     /// Connects to its daemon, which may be of a release without a relay.
     pub(super) async fn connect(&self) -> anyhow::Result<Client> {
         let socket = self.report.socket.to_string_lossy();
-        Client::over_ssh(&self.login.ssh, &self.login.step_words(&["relay", &socket])).await
+        Client::over_ssh(&self.login.root, &step_words(&["relay", &socket])).await
     }
 }
 
@@ -328,29 +323,26 @@ impl Logins {
     /// Logs in to a machine, and checks that commands can run there as root.
     pub(super) async fn log_in(&mut self, destination: &Destination) -> anyhow::Result<Login> {
         output::notice(&format!("{destination}: connecting"));
-        let control = Some(self.sockets.path().join(self.opened.len().to_string()));
-        let ssh = Ssh {
-            control,
-            ..Ssh::from(destination.clone())
-        };
+        let control = self.sockets.path().join(self.opened.len().to_string());
+        let ssh = Ssh::from(destination.clone()).shared(control);
         self.opened.push(ssh.clone());
-        let facts = run(&ssh, &["sh", "-c", FACTS], Stdio::null()).await?;
+        let facts = run(&ssh, &["sh", "-c", FACTS]).await?;
         let facts = facts.lines().last().unwrap_or_default();
         let [user, "Linux", architecture, identity] = facts.split(' ').collect::<Vec<_>>()[..]
         else {
             bail!("expected a shell on Linux, but got {facts:?}");
         };
-        let login = Login {
+        let root = if user == "0" {
+            ssh.clone()
+        } else {
+            ssh.through_sudo().await?
+        };
+        Ok(Login {
             ssh,
-            needs_sudo: user != "0",
+            root,
             architecture: architecture.to_owned(),
             identity: identity.to_owned(),
-        };
-        let allowed = login.run(&["sh", "-c", "true"]).await;
-        allowed.context(
-            "cannot become root; log in as root, or allow this user sudo without a password",
-        )?;
-        Ok(login)
+        })
     }
 
     /// Removes the copied binaries and the locks, and logs out.

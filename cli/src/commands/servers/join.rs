@@ -6,6 +6,7 @@ use anyhow::{Context, bail, ensure};
 use futures_util::future::join_all;
 use skep_deploy::query;
 use skep_proto::cluster::ClusterSpec;
+use skep_proto::encryption::is_public;
 use skep_proto::ids::ClusterId;
 use skep_proto::node::{Node, NodeState, Role};
 use skep_proto::wire::{self, v1};
@@ -14,12 +15,12 @@ use super::args::{AddArgs, BootstrapArgs};
 use super::binary::Binaries;
 use super::host::{Host, Logins};
 use super::machines::Machines;
-use super::preflight::{self, Target};
+use super::preflight::{self, Layout, Target};
 use super::{admit, cluster};
 use crate::commands::client::{Client, rpc_error, ssh, text_of};
 use crate::commands::install::service::STAGED;
 use crate::commands::swarm::args::RoleArg;
-use crate::commands::{context, node};
+use crate::commands::{context, encryption, node};
 use crate::endpoint::ssh::SCHEME;
 use crate::endpoint::{Store, TargetOptions};
 use crate::output;
@@ -54,7 +55,7 @@ pub(super) async fn bootstrap(
         .inspect(&machines.hosts, &Binaries::read(&machines.binary)?, &ports)
         .await?;
     let first = &hosts[0];
-    let target = match first.report.member {
+    let mut target = match first.report.member {
         Some(_) => resume(&hosts, ports)
             .await
             .with_context(|| format!("{first} is already in a cluster"))?,
@@ -63,9 +64,14 @@ pub(super) async fn bootstrap(
             control_port: args.control_port,
             data_path_port: args.data_path_port,
             nodes: Vec::new(),
+            node_names: Vec::new(),
+            encrypts: None,
         },
     };
-    let addresses = preflight::check(&hosts, &target, machines, None).await?;
+    // An earlier run may have stopped before it turned encryption on.
+    target.encrypts = args.encrypt.or(target.encrypts.filter(|is_on| *is_on));
+    let layout = preflight::check(&hosts, &target, machines, None).await?;
+    let addresses = &layout.addresses;
     install(&hosts).await?;
     let manager = first.connect().await?;
     if target.id.is_none() {
@@ -77,11 +83,35 @@ pub(super) async fn bootstrap(
     if !has_context {
         store.create_ssh(name, "Created by skep swarm bootstrap", &endpoint)?;
     }
-    let nodes = admit::all(&manager, &hosts, &addresses, managers, machines.timeout).await?;
+    let encrypted = set_encryption(first, &manager, &layout).await;
+    encrypted.with_context(|| first.stopped())?;
+    let nodes = admit::all(&manager, &hosts, addresses, managers, machines.timeout).await?;
     for (host, node) in hosts.iter().zip(nodes) {
         store.record_machine(name, node.to_string(), host.to_string())?;
     }
+    if first.login.uses_password() {
+        first.say("each command through the context asks for the password, unless the user is in the group skep");
+    }
     select_context(&store, name, options).await
+}
+
+/// Runs before the other machines join, so that the overlay test takes the path of later traffic.
+async fn set_encryption(first: &Host, manager: &Client, layout: &Layout) -> anyhow::Result<()> {
+    if layout.encrypts {
+        first.say("turning on the encryption of all traffic between nodes");
+    }
+    warn_of_cleartext(layout);
+    encryption::set(manager, layout.encrypts).await
+}
+
+fn warn_of_cleartext(layout: &Layout) {
+    let mut addresses = layout.addresses.iter();
+    if !layout.encrypts && addresses.any(|address| is_public(address.ip())) {
+        output::notice(
+            "Warning: traffic between nodes is not encrypted, although they use public addresses; to encrypt it: skep \
+             swarm update --encrypt",
+        );
+    }
 }
 
 async fn select_context(store: &Store, name: &str, options: &TargetOptions) -> anyhow::Result<()> {
@@ -151,7 +181,9 @@ pub(super) async fn add(
             "Warning: this installs skep {version}, but manager {name} runs {theirs}"
         ));
     }
-    let addresses = preflight::check(&hosts, &target, machines, Some(&manager)).await?;
+    let layout = preflight::check(&hosts, &target, machines, Some(&manager)).await?;
+    warn_of_cleartext(&layout);
+    let addresses = layout.addresses;
     install(&hosts).await?;
     take_votes_of_predecessors(&manager, &hosts, &addresses).await?;
     let managers = if args.role == RoleArg::Manager {
@@ -219,11 +251,15 @@ async fn describe(manager: &Client) -> anyhow::Result<(Target, Vec<Node>)> {
     let up = nodes.iter().zip(reachable).filter(|(it, reachable)| {
         it.status.state == NodeState::Up && (*reachable || !it.manages())
     });
+    let up = Vec::from_iter(up.map(|(node, _)| node));
+    let setting = encryption::get(manager).await?;
     let target = Target {
         id: Some(wire::id::<ClusterId>(&entry.id, "id")?.to_string()),
         control_port: control.address.port(),
         data_path_port: spec.data_path_port,
-        nodes: up.filter_map(|it| it.0.listen_addr()).collect(),
+        nodes: up.iter().filter_map(|node| node.listen_addr()).collect(),
+        node_names: Vec::from_iter(up.iter().map(|node| node.description.hostname.clone())),
+        encrypts: Some(setting.enabled || setting.sends_encrypted),
     };
     Ok((target, nodes))
 }

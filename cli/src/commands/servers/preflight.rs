@@ -1,19 +1,21 @@
 //! Checks that machines can be nodes of one cluster: their membership, their addresses, and the ports between them.
 
 use std::net::{IpAddr, SocketAddr};
-use std::process::Stdio;
 
 use anyhow::{Context, bail, ensure};
 use futures_util::future::join_all;
 use ipnet::IpNet;
+use skep_proto::encryption::is_public;
+use skep_proto::network::KeySlot;
 use tokio::io::AsyncReadExt;
 
 use super::args::MachineArgs;
+use super::clones::{self, Finding};
 use super::cluster;
 use super::host::{self, Host, all_pass};
 use crate::commands::client::Client;
 use crate::commands::install::ports::{self, Port};
-use crate::endpoint::ssh::PROVISION;
+use crate::endpoint::ssh::{PROVISION, Pipe};
 
 /// The value of `--advertise-addr` that selects the address of each SSH destination.
 const AS_FOR_SSH: &str = "ssh";
@@ -26,21 +28,39 @@ pub(super) struct Target {
     pub(super) data_path_port: u16,
     /// The control addresses of its nodes that are up.
     pub(super) nodes: Vec<SocketAddr>,
+    /// The host names of those nodes.
+    pub(super) node_names: Vec<String>,
+    /// Whether it encrypts all traffic between nodes; `None` lets the addresses decide.
+    pub(super) encrypts: Option<bool>,
 }
 
-/// Returns the advertise address of each host. `manager` is a node of the cluster that is not among them.
+/// What the checks have settled.
+pub(super) struct Layout {
+    /// The advertise address of each host.
+    pub(super) addresses: Vec<SocketAddr>,
+    /// Whether all traffic between nodes is encrypted.
+    pub(super) encrypts: bool,
+}
+
+/// Checks the hosts, and changes nothing. `manager` is a node of the cluster that is not among them.
 pub(super) async fn check(
     hosts: &[Host],
     target: &Target,
     args: &MachineArgs,
     manager: Option<&Client>,
-) -> anyhow::Result<Vec<SocketAddr>> {
+) -> anyhow::Result<Layout> {
+    check_clones(hosts, target)?;
     let addresses = check_each(hosts, target, args).await?;
-    let Err(error) = check_ports(hosts, &addresses, target, manager).await else {
-        return Ok(addresses);
+    let encrypts = check_encryption(hosts, &addresses, target)?;
+    let layout = Layout {
+        addresses,
+        encrypts,
+    };
+    let Err(error) = check_ports(hosts, &layout, target, manager).await else {
+        return Ok(layout);
     };
 
-    let mut chosen = hosts.iter().zip(&addresses);
+    let mut chosen = hosts.iter().zip(&layout.addresses);
     match chosen.find(|(host, address)| is_behind_nat(host) && has_address(host, address.ip())) {
         Some((host, _)) => bail!(
             "{error:#}\n{host} seems to be behind a NAT; if the nodes cannot reach its private address, add: \
@@ -48,6 +68,53 @@ pub(super) async fn check(
         ),
         None => Err(error),
     }
+}
+
+fn check_clones(hosts: &[Host], target: &Target) -> anyhow::Result<()> {
+    let (mut earlier, mut results) = (Vec::new(), Vec::new());
+    for host in hosts {
+        let mut result = Ok(());
+        for finding in clones::compare(&host.report, &earlier, &target.node_names) {
+            match finding {
+                Finding::Refusal(text) => result = Err(anyhow::Error::msg(text)),
+                Finding::Warning(text) => host.say(&format!("warning: {text}")),
+            }
+        }
+        results.push(result);
+        earlier.push((host.to_string(), &host.report));
+    }
+    all_pass(hosts, results).map(drop)
+}
+
+/// Returns whether the cluster is to encrypt all traffic between nodes. If so, every host must be able to.
+fn check_encryption(
+    hosts: &[Host],
+    addresses: &[SocketAddr],
+    target: &Target,
+) -> anyhow::Result<bool> {
+    let is_exposed = addresses.iter().any(|address| is_public(address.ip()));
+    // A single machine sends nothing to another yet, so it is not refused for that.
+    let is_excused = matches!(hosts, [only] if !only.report.can_encrypt);
+    let encrypts = target.encrypts.unwrap_or(is_exposed && !is_excused);
+    if !encrypts {
+        return Ok(false);
+    }
+
+    let (reason, way_out) = match target.encrypts {
+        Some(_) => ("the cluster encrypts all traffic between nodes", ""),
+        None => (
+            "traffic between nodes with public addresses is encrypted",
+            ", or allow cleartext with --encrypt=false",
+        ),
+    };
+    let results = hosts.iter().map(|host| {
+        ensure!(
+            host.report.can_encrypt,
+            "{reason}, but its kernel lacks WireGuard; install the module wireguard{way_out}"
+        );
+        Ok(())
+    });
+    all_pass(hosts, results).map(|_| true)
 }
 
 fn has_address(host: &Host, address: IpAddr) -> bool {
@@ -62,31 +129,29 @@ fn is_behind_nat(host: &Host) -> bool {
 /// Checks that all machines reach the ports of the new ones and of the cluster's nodes.
 async fn check_ports(
     hosts: &[Host],
-    addresses: &[SocketAddr],
+    layout: &Layout,
     target: &Target,
     manager: Option<&Client>,
 ) -> anyhow::Result<()> {
+    let addresses = &layout.addresses;
+    let udp_ports = if layout.encrypts {
+        Vec::from(KeySlot::ALL.map(|slot| slot.port(target.data_path_port)))
+    } else {
+        vec![target.data_path_port]
+    };
+    let ports_at = |tcp: SocketAddr| {
+        let udp = udp_ports.iter();
+        let udp = udp.map(|port| Port::Udp(SocketAddr::new(tcp.ip(), *port)));
+        Vec::from_iter(std::iter::once(Port::Tcp(tcp)).chain(udp))
+    };
     let new = hosts
         .iter()
         .zip(addresses.iter().copied())
         .filter(|(host, _)| host.report.member.is_none());
-    let new: Vec<_> = new
-        .map(|(host, tcp)| (host, tcp, SocketAddr::new(tcp.ip(), target.data_path_port)))
-        .collect();
-    let listeners = join_all(new.iter().map(|(host, tcp, udp)| async move {
-        host.say("testing the ports");
-        let [tcp, udp] = [*tcp, *udp].map(|address| {
-            let local = Some(address.ip()).filter(|ip| has_address(host, *ip));
-            SocketAddr::new(local.unwrap_or(ports::unspecified(address)), address.port())
-                .to_string()
-        });
-        host.login.start(&["listen", &tcp, &udp]).await
-    }));
+    let new = Vec::from_iter(new.map(|(host, tcp)| (host, ports_at(tcp))));
+    let listeners = join_all(new.iter().map(|(host, ports)| listen(host, ports)));
     let listeners = all_pass(&Vec::from_iter(new.iter().map(|it| it.0)), listeners.await)?;
-    let opened: Vec<Port> = new
-        .iter()
-        .flat_map(|(_, tcp, udp)| [Port::Tcp(*tcp), Port::Udp(*udp)])
-        .collect();
+    let opened = Vec::from_iter(new.iter().flat_map(|(_, ports)| ports).copied());
     // The kernel holds the UDP port of a member, so only the overlay test can reach that.
     let all = target
         .nodes
@@ -116,6 +181,22 @@ async fn check_ports(
         output.read_to_end(&mut Vec::new()).await?;
     }
     Ok(())
+}
+
+/// Lets a host respond on its TCP port, which comes first, and on its UDP ports.
+async fn listen(host: &Host, ports: &[Port]) -> anyhow::Result<Pipe> {
+    host.say("testing the ports");
+    let local = ports
+        .iter()
+        .map(|(Port::Tcp(address) | Port::Udp(address))| {
+            let own = Some(address.ip()).filter(|ip| has_address(host, *ip));
+            SocketAddr::new(own.unwrap_or(ports::unspecified(*address)), address.port()).to_string()
+        });
+    let local = Vec::from_iter(local);
+    let words = ["listen"]
+        .into_iter()
+        .chain(local.iter().map(String::as_str));
+    host.login.start(&Vec::from_iter(words)).await
 }
 
 /// Returns the advertise address of each host, if each may join by itself.
@@ -168,9 +249,7 @@ async fn reach_from(manager: &Client, ports: &[Port]) -> anyhow::Result<()> {
     if let Some(ssh) = manager.ssh() {
         let ports = serde_json::to_string(ports)?;
         let words = [&PROVISION[..], &["reach", &ports]].concat();
-        all_open(serde_json::from_str(
-            &host::run(ssh, &words, Stdio::null()).await?,
-        )?)
+        all_open(serde_json::from_str(&host::run(ssh, &words).await?)?)
     } else if cluster::status(manager).await.is_ok() {
         all_open(ports::unreachable(ports).await)
     } else {
@@ -219,7 +298,7 @@ fn admit(host: &Host, target: &Target, selector: Option<&str>) -> anyhow::Result
     Ok(SocketAddr::new(chosen, target.control_port))
 }
 
-/// Does not guess between networks: the overlay's traffic is not encrypted.
+/// Does not guess between networks: the user may want the traffic on a private one.
 fn address(all: &[(String, IpAddr)], selector: Option<&str>) -> anyhow::Result<IpAddr> {
     let matches = |(interface, address): &&(String, IpAddr)| {
         selector.is_none_or(|it| {

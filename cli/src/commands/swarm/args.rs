@@ -47,6 +47,9 @@ pub(crate) enum SwarmRequest {
         /// The default for services: wait for a lost volume, or start with an empty one.
         #[arg(long, value_name = "VALUE", group = "ClusterArgs", value_parser = option_parser(&ON_VOLUME_LOSS))]
         on_volume_loss: Option<String>,
+        /// Encrypt all traffic between nodes with WireGuard: routes, published ports and overlay networks. No task restarts.
+        #[arg(long, value_name = "BOOL", group = "ClusterArgs", num_args = 0..=1, require_equals = true, default_missing_value = "true")]
+        encrypt: Option<bool>,
     },
     /// Write a backup of the cluster state and keys. Run it on a manager.
     Backup(BackupArgs),

@@ -5,17 +5,19 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use skep_proto::cluster::{Authority, Cluster, ClusterSpec, JoinSecrets};
+use skep_proto::encryption::EncryptionReport;
 use skep_proto::ids::{ClusterId, NodeId, ServiceId};
-use skep_proto::level;
 use skep_proto::node::{Node, NodeState, NodeStatus};
 use skep_proto::service::Service;
 use skep_proto::spec::{ContainerSpec, ServiceSpec, TaskSpec};
 use skep_proto::task::{OUT_OF_MEMORY, Task, TaskState, TaskStatus};
 use skep_proto::time::{ClusterTime, WallTime};
+use skep_proto::{level, message};
 
 use crate::builders;
 use crate::decision::{Call, CallId, Output, entry_with_change, entry_with_operations};
 use crate::leader::decide::Decider;
+use crate::plan::encryption::{self, EncryptionReports};
 use crate::plan::{self, Author, Ids, Liveness};
 use crate::problems::{Facts, Tracker};
 use crate::record::{decode_log_entry, encode_log_entry};
@@ -32,6 +34,8 @@ pub(crate) struct World {
     pub(crate) problems: Arc<[Problem]>,
     /// Every program works, as when the database that it needs is back.
     pub(crate) is_repaired: bool,
+    /// Whether the nodes confirm each stage of encryption.
+    pub(crate) confirms_encryption: bool,
     /// The size of the largest entry so far.
     pub(crate) largest_entry: usize,
     tracker: Tracker,
@@ -54,6 +58,7 @@ impl World {
             calls: BTreeMap::new(),
             problems: Arc::default(),
             is_repaired: false,
+            confirms_encryption: true,
             largest_entry: 0,
             tracker: Tracker::default(),
         };
@@ -147,6 +152,27 @@ impl World {
         self.change(Change::PutNode(Arc::new(node)));
     }
 
+    pub(crate) fn describe_kernel(&mut self, number: u128, has_wireguard: bool) {
+        self.edit_node(number, |node| {
+            node.description.os = "linux".to_owned();
+            node.description.network.wireguard = has_wireguard;
+        });
+    }
+
+    pub(crate) fn set_encryption(&mut self, enabled: bool) {
+        let operation = encryption::request(&self.state, enabled);
+        self.operate(operation.unwrap().unwrap());
+    }
+
+    /// Returns the reports with which all nodes confirm the current stage of encryption.
+    pub(crate) fn confirmations(&self) -> EncryptionReports {
+        let version = self.state.encryption().version;
+        let nodes = self.state.nodes();
+        nodes
+            .map(|node| (node.id, message!(EncryptionReport { version })))
+            .collect()
+    }
+
     pub(crate) fn turn(&mut self, number: u128, state: NodeState) {
         let status = NodeStatus {
             state,
@@ -217,6 +243,9 @@ impl World {
         for _ in 0..50 {
             let mut observed = self.decider.observe(Liveness::default(), now, wall);
             observed.problems = Some(self.problems.clone());
+            if self.confirms_encryption {
+                observed.encryption = self.confirmations();
+            }
             let actions = self.decider.pass(&self.state, &observed);
             self.calls.retain(|id, _| !actions.cancel.contains(id));
             for call in actions.start {

@@ -11,7 +11,7 @@ use skep_proto::node::NodeState;
 use skep_proto::service::Service;
 
 use super::check_version;
-use crate::state::{ApplyError, Holder, Mark, State};
+use crate::state::{ApplyError, EncryptionSetting, Holder, Mark, State};
 
 impl State {
     /// Returns the MTU of a network: its own, or else the largest that the underlay of every node allows.
@@ -20,7 +20,7 @@ impl State {
             .nodes
             .values()
             .filter_map(|node| node.description.network.mtu);
-        let overhead = if network.spec.encrypted {
+        let overhead = if self.has_wireguard_overhead(network) {
             WIREGUARD_OVERHEAD
         } else {
             0
@@ -35,7 +35,34 @@ impl State {
             .is_some_and(|network| network.spec.encrypted)
     }
 
-    /// Bumps the revision of every network, because a node's limit on their MTU changed.
+    /// The check of the version keeps a former leader from skipping a stage.
+    pub(in crate::state) fn set_encryption(
+        &mut self,
+        setting: EncryptionSetting,
+    ) -> Result<(), ApplyError> {
+        let old = self.encryption;
+        if setting.version != old.version {
+            return Err(ApplyError::Stale {
+                object: "the encryption setting".to_owned(),
+                made_from: setting.version,
+                current: old.version,
+            });
+        }
+
+        self.encryption = EncryptionSetting {
+            version: self.meta.index,
+            since: self.meta.time,
+            ..setting
+        };
+        if setting.stage != old.stage {
+            self.touch_all_networks();
+            // Tasks may be waiting for a node that cannot encrypt.
+            self.mark(Mark::Cluster);
+        }
+        Ok(())
+    }
+
+    /// Bumps the revision of every network, because their MTU or their encryption changed.
     pub(super) fn touch_all_networks(&mut self) {
         for network in self.networks.keys().copied().collect::<Vec<_>>() {
             self.touch(network);

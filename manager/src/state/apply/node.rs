@@ -74,6 +74,9 @@ impl State {
                     self.touch(network);
                 }
             }
+            if self.encryption.stage.has_full_mesh() {
+                self.touch_networks_of(id);
+            }
         }
         let lists_others =
             old.is_none_or(|old| old.description.volumes != node.description.volumes);

@@ -2,6 +2,7 @@
 
 use std::collections::BTreeMap;
 
+use skep_proto::encryption::EncryptionReport;
 use skep_proto::ids::NodeId;
 use skep_proto::node::Roots;
 use skep_proto::wire::{self, successor, v1};
@@ -96,6 +97,20 @@ pub(super) fn send_roots(
         )?;
     }
     Ok(roots)
+}
+
+/// Sends the confirmation of a stage of the encryption of all traffic, if it differs from `sent`.
+pub(super) fn send_encryption(
+    sender: &Sender,
+    report: Option<EncryptionReport>,
+    sent: &mut Option<EncryptionReport>,
+) -> Result<(), SessionError> {
+    let Some(report) = report.filter(|report| sent.as_ref() != Some(report)) else {
+        return Ok(());
+    };
+    let message = successor::worker_message::Message::Encryption((&report).into());
+    *sent = Some(report);
+    send(sender, message)
 }
 
 /// Sends the engine labels if they differ from `sent`. They go in a repeated hello, which older managers ignore. A new

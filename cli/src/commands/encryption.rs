@@ -1,0 +1,81 @@
+//! Reads and changes the cluster setting that encrypts all traffic between nodes.
+
+use std::time::{Duration, Instant};
+
+use anyhow::{bail, ensure};
+use skep_deploy::client::feature_level;
+use skep_proto::level::ClusterFeature;
+use skep_proto::message;
+use skep_proto::wire::v2;
+
+use super::client::{Client, request, with_retries};
+use crate::output;
+
+/// A change takes two heartbeats and a handshake, and a node that restarts meanwhile half a minute.
+const TIMEOUT: Duration = Duration::from_secs(60);
+/// After this time, the user is told what the change waits for.
+const NOTICE_AFTER: Duration = Duration::from_secs(10);
+const POLL_INTERVAL: Duration = Duration::from_millis(200);
+
+/// Returns the setting. It is off in a cluster whose managers do not have it.
+pub(super) async fn get(client: &Client) -> anyhow::Result<v2::GetEncryptionResponse> {
+    if feature_level(client).await? < ClusterFeature::Encryption.level() {
+        return Ok(message!(v2::GetEncryptionResponse { complete: true }));
+    }
+    with_retries(|| {
+        let mut service = client.connection().encryption.clone();
+        async move {
+            let message = v2::GetEncryptionRequest::default();
+            service.get_encryption(message).await
+        }
+    })
+    .await
+}
+
+/// Changes the setting, and waits until all nodes that are up follow it.
+pub(super) async fn set(client: &Client, enabled: bool) -> anyhow::Result<()> {
+    if get(client).await?.enabled != enabled {
+        ClusterFeature::Encryption
+            .require(feature_level(client).await?)
+            .map_err(anyhow::Error::msg)?;
+        let message = message!(v2::SetEncryptionRequest {
+            request: request(),
+            enabled
+        });
+        with_retries(|| {
+            let (mut service, message) = (client.connection().encryption.clone(), message.clone());
+            async move { service.set_encryption(message).await }
+        })
+        .await?;
+    }
+    wait(client, enabled).await
+}
+
+async fn wait(client: &Client, enabled: bool) -> anyhow::Result<()> {
+    let (start, mut shown) = (Instant::now(), String::new());
+    loop {
+        let status = get(client).await?;
+        ensure!(
+            status.enabled == enabled,
+            "another command has changed the encryption setting meanwhile"
+        );
+        if status.complete {
+            return Ok(());
+        }
+
+        let obstacles = status.waits_for.join("\n  ");
+        if start.elapsed() >= TIMEOUT && !obstacles.is_empty() {
+            let direction = if enabled { "on" } else { "off" };
+            bail!(
+                "encryption is not {direction} yet; the change waits for:\n  {obstacles}\nIt continues by itself \
+                 once that is repaired. To take it back: skep swarm update --encrypt={}",
+                !enabled
+            );
+        }
+        if start.elapsed() >= NOTICE_AFTER && !obstacles.is_empty() && obstacles != shown {
+            output::notice(&format!("Waiting for:\n  {obstacles}"));
+            shown = obstacles;
+        }
+        tokio::time::sleep(POLL_INTERVAL).await;
+    }
+}

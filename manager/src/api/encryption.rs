@@ -1,0 +1,56 @@
+//! The `Encryption` gRPC service.
+
+use skep_proto::ids::RequestId;
+use skep_proto::message;
+use skep_proto::wire::v2::encryption_server::Encryption;
+use skep_proto::wire::{self, v2};
+use tonic::{Request, Response, Status};
+
+use super::{Control, retry_on_conflict};
+use crate::plan::encryption;
+use crate::rpc::errors;
+use crate::state::Answer;
+
+#[tonic::async_trait]
+impl Encryption for Control {
+    async fn get_encryption(
+        &self,
+        _: Request<v2::GetEncryptionRequest>,
+    ) -> Result<Response<v2::GetEncryptionResponse>, Status> {
+        let state = self.read().await?;
+        let setting = state.encryption();
+        Ok(Response::new(message!(v2::GetEncryptionResponse {
+            enabled: setting.enabled,
+            complete: setting.next_stage().is_none(),
+            sends_encrypted: setting.stage.sends_encrypted(),
+            waits_for: encryption::waits_for(&state, &self.live.encryption_reports()),
+        })))
+    }
+
+    async fn set_encryption(
+        &self,
+        request: Request<v2::SetEncryptionRequest>,
+    ) -> Result<Response<v2::SetEncryptionResponse>, Status> {
+        let message = request.into_inner();
+        let id = wire::request_id(&message.request).map_err(|error| errors::malformed(&error))?;
+        retry_on_conflict(|| self.store_encryption(id, message.enabled)).await?;
+        Ok(Response::new(v2::SetEncryptionResponse::default()))
+    }
+}
+
+impl Control {
+    async fn store_encryption(&self, request: RequestId, enabled: bool) -> Result<(), Status> {
+        let state = self.read().await?;
+        if state.answered(request).is_some() {
+            return Ok(());
+        }
+
+        let operation = encryption::request(&state, enabled)
+            .map_err(|refusal| Status::failed_precondition(refusal.to_string()))?;
+        if let Some(operation) = operation {
+            self.commit_with(request, Answer::Done, Vec::new(), vec![operation])
+                .await?;
+        }
+        Ok(())
+    }
+}

@@ -1,0 +1,52 @@
+//! Who may join a cluster that encrypts all traffic between nodes.
+
+use skep_harness::in_process::{SingleManager, request};
+use skep_proto::channel::{self, JoinToken, csr};
+use skep_proto::level::KNOWN;
+use skep_proto::message;
+use skep_proto::wire::successor::ca_client::CaClient;
+use skep_proto::wire::v2::encryption_client::EncryptionClient;
+use skep_proto::wire::{successor, v1, v2};
+use tonic::Status;
+
+async fn join(manager: &SingleManager, level: u32, wireguard: bool) -> Result<(), Status> {
+    let message = v1::JoinTokensRequest {
+        request: request(),
+        rotate: Vec::new(),
+    };
+    let tokens = manager.user().join_tokens(message).await?.into_inner();
+    let token: JoinToken = tokens.worker.parse().expect("a token");
+    let channel = channel::connect_pinned(manager.address, &token).await;
+    let message = message!(successor::JoinRequest {
+        secret: token.secret.to_vec(),
+        csr: csr::request().expect("a request").csr,
+        hostname: "new".into(),
+        port: 2377,
+        request: request(),
+        level,
+        wireguard,
+    });
+    let mut ca = CaClient::new(channel.expect("a connection"));
+    ca.join(message).await.map(drop)
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_machine_that_cannot_encrypt_is_refused_with_the_reason() {
+    let manager = SingleManager::found().await;
+    let message = message!(v2::SetEncryptionRequest {
+        request: request(),
+        enabled: true
+    });
+    let mut service = EncryptionClient::new(manager.manager.user_service());
+    service.set_encryption(message).await.expect("the setting");
+
+    for (level, wireguard, reason) in [
+        (KNOWN, false, "its kernel lacks WireGuard"),
+        (7, true, "its release is too old"),
+    ] {
+        let refused = join(&manager, level, wireguard).await.expect_err(reason);
+        assert!(refused.message().contains(reason), "{refused}");
+    }
+    assert_eq!(manager.manager.state().nodes().count(), 1);
+    join(&manager, KNOWN, true).await.expect("a new node");
+}
