@@ -5,6 +5,7 @@
 
 mod backups;
 mod cluster;
+mod encryption;
 mod jobs;
 pub(crate) mod kind;
 mod nodes;
@@ -36,6 +37,7 @@ const RULES: [fn(&mut Report<'_>); 8] = [
     cluster::tokens,
     cluster::webhooks,
     cluster::proxies,
+    encryption::examine,
     nodes::examine,
     backups::examine,
 ];

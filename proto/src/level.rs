@@ -224,6 +224,8 @@ pub enum ClusterFeature {
     AcmeOrders,
     /// Backups in a restic repository, and restores from it.
     Backups,
+    /// The encryption of all traffic between nodes.
+    Encryption,
 }
 
 impl ClusterFeature {
@@ -243,6 +245,7 @@ impl ClusterFeature {
             Self::FailureLogTokens => 8,
             Self::Webhooks => 8,
             Self::Backups => 8,
+            Self::Encryption => 8,
             Self::VolumeWriters | Self::RejoinedCopies => 8,
             Self::ReturningTasks | Self::ServingNodes | Self::PauseDrills => 8,
         }
@@ -277,6 +280,7 @@ impl fmt::Display for ClusterFeature {
             Self::PauseDrills => "pause drills",
             Self::Webhooks => "notifications",
             Self::Backups => "backups",
+            Self::Encryption => "the encryption of all traffic between nodes",
             Self::FailureLogTokens => "deploy tokens that read the logs of failed tasks",
             Self::Routes => "routes",
             Self::RouteTrials => "checks of new tasks by the proxies",

@@ -3,6 +3,7 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
+use skep_proto::encryption::EncryptionStage;
 use skep_proto::ids::NodeId;
 use skep_proto::message;
 use skep_proto::node::NodeState;
@@ -120,6 +121,7 @@ impl Control {
             problems: listing.problems.iter().map(show_problem).collect(),
             manager: state.host(self.me),
             has_quorum: !facts.lacks_quorum,
+            encrypted: state.encryption().stage == EncryptionStage::On,
             managers: count(facts.reachable.len(), facts.voters),
             nodes: count(up.count(), state.nodes().count()),
             services: count(total.saturating_sub(worst.len()), total),

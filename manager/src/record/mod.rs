@@ -4,6 +4,7 @@
 //! manager; it is never skipped, because replicas would diverge.
 
 pub(crate) mod backups;
+mod encryption;
 mod entry;
 mod jobs;
 mod object;
@@ -146,6 +147,10 @@ pub fn encode_log_entry(entry: &LogEntry) -> Vec<u8> {
             route: Some(routes::write(it)),
             ..stored::Operation::default()
         },
+        Operation::SetEncryption(setting) => stored::Operation {
+            encryption: Some(encryption::write(*setting)),
+            ..stored::Operation::default()
+        },
         Operation::Webhook(change) => stored::Operation {
             webhook: Some(webhooks::write(change)),
             ..stored::Operation::default()
@@ -191,6 +196,10 @@ pub fn decode_log_entry(bytes: &[u8]) -> Result<LogEntry, RecordError> {
             operations.push(routes::read(record)?.into());
             continue;
         }
+        if let Some(record) = stored.encryption {
+            operations.push(Operation::SetEncryption(encryption::read(record)));
+            continue;
+        }
         if let Some(record) = stored.webhook {
             operations.push(Operation::Webhook(webhooks::read(record)?));
             continue;
@@ -221,6 +230,7 @@ pub(crate) fn encode_snapshot_object(object: &SnapshotObject) -> Vec<u8> {
         SnapshotObject::Job(id, it) => Content::Job(jobs::write(*id, it)),
         SnapshotObject::FailureLogToken(id) => Content::FailureLogToken(id.to_bytes()),
         SnapshotObject::Route(it) => Content::Route(routes::write(it)),
+        SnapshotObject::Encryption(setting) => Content::Encryption(encryption::write(*setting)),
         SnapshotObject::Webhook(record) => Content::Webhook(webhooks::write(record)),
         SnapshotObject::Backup(record) => Content::Backup(backups::write(record)),
         SnapshotObject::ServingNode(node, since) => {
@@ -248,6 +258,7 @@ pub(crate) fn decode_snapshot_object(bytes: &[u8]) -> Result<SnapshotObject, Rec
             SnapshotObject::FailureLogToken(wire::id(&id, "token")?)
         }
         Some(Content::Route(it)) => SnapshotObject::Route(routes::read(it)?),
+        Some(Content::Encryption(record)) => SnapshotObject::Encryption(encryption::read(record)),
         Some(Content::Webhook(record)) => SnapshotObject::Webhook(webhooks::read(record)?),
         Some(Content::Backup(record)) => SnapshotObject::Backup(backups::read(record)?),
         Some(Content::ServingNode(record)) => {

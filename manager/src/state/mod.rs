@@ -16,6 +16,7 @@ mod changed;
 mod containers;
 mod counts;
 mod drills;
+mod encryption;
 mod endpoint;
 mod events;
 mod files;
@@ -63,6 +64,7 @@ pub use affected::AffectedNodes;
 pub use backups::BackupChange;
 pub use change::{Answer, ApplyError, Change, Dropped, Entry, Outcome};
 pub use drills::DRILLS_KEPT;
+pub use encryption::EncryptionSetting;
 pub use endpoint::local_endpoint;
 pub use events::{EVENTS_AGE, EVENTS_BYTES, EVENTS_KEPT, EventPosition};
 pub(crate) use files::pins;
@@ -121,6 +123,7 @@ pub struct State {
     marks: OrdMap<Mark, u64>,
     /// The silent nodes whose containers answer their peers, with the time since when.
     serving: OrdMap<NodeId, ClusterTime>,
+    encryption: EncryptionSetting,
     volumes: volumes::VolumeTables,
     jobs: jobs::JobTables,
     routes: routes::RouteTables,
@@ -144,6 +147,8 @@ pub enum Operation {
     Route(RouteOperation),
     /// Since when a silent node's containers answer its peers, or `None` if that has ended.
     SetServing(NodeId, Option<ClusterTime>),
+    /// The setting that encrypts all traffic between nodes, or its next stage.
+    SetEncryption(EncryptionSetting),
     /// The new record of a webhook, or its removal.
     Webhook(WebhookChange),
     /// A change to the records of backups and restores.
@@ -188,6 +193,7 @@ impl State {
             Operation::AllowFailureLogs(token) => self.allow_failure_logs(*token),
             Operation::Route(operation) => self.apply_route_operation(operation, entry),
             Operation::SetServing(node, since) => self.set_serving(*node, *since),
+            Operation::SetEncryption(setting) => self.set_encryption(*setting),
             Operation::Webhook(change) => self.change_webhook(change),
             Operation::Backup(change) => self.change_backups(change),
         }
@@ -203,6 +209,7 @@ pub(crate) enum SnapshotObject {
     FailureLogToken(TokenId),
     Route(RouteOperation),
     ServingNode(NodeId, ClusterTime),
+    Encryption(EncryptionSetting),
     Webhook(WebhookChange),
     Backup(BackupChange),
 }
@@ -213,9 +220,11 @@ impl State {
         let settings = self.volume_settings().cloned();
         let volumes = self.all_volumes();
         let failure_log_tokens = self.failure_log_tokens.iter().copied();
+        let encryption = Some(self.encryption).filter(|setting| setting.version > 0);
         self.objects()
             .map(SnapshotObject::Object)
             .chain(failure_log_tokens.map(SnapshotObject::FailureLogToken))
+            .chain(encryption.map(SnapshotObject::Encryption))
             .chain(self.route_records().map(SnapshotObject::Route))
             .chain(self.webhook_records().map(SnapshotObject::Webhook))
             .chain(self.backup_snapshot().map(SnapshotObject::Backup))
@@ -242,6 +251,7 @@ impl State {
                 SnapshotObject::FailureLogToken(id) => {
                     state.failure_log_tokens.insert(id);
                 }
+                SnapshotObject::Encryption(setting) => state.encryption = setting,
                 SnapshotObject::Route(record) => state.load_route_record(record),
                 SnapshotObject::Webhook(record) => state.load_webhook(record),
                 SnapshotObject::Backup(record) => state.load_backup_record(record),
