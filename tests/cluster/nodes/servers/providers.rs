@@ -1,6 +1,10 @@
 //! Machines as providers deliver them: behind a one-to-one NAT, from one image, and with a password for sudo.
 
+use std::collections::BTreeSet;
+use std::net::SocketAddr;
 use std::path::Path;
+
+use skep_cli::demo::client;
 
 use super::{CLIENT, Servers, bare_servers};
 
@@ -90,15 +94,12 @@ fn cloned_machines_behind_one_to_one_nat_become_a_cluster() {
         "skep service create --name web --mode global -p 8080:80 --update-monitor 1ms skep/hello; skep network doctor",
     );
     for number in 1..=3 {
-        let ask = format!(
-            "for _ in $(seq 40); do busybox wget -T 5 -qO- http://203.0.113.{number}:8080/ || echo hostname: lost; done \
-             | grep ^hostname: | sort -u"
-        );
-        let hosts = servers.run(CLIENT, &ask);
-        assert!(
-            hosts.lines().count() == 3 && !hosts.contains("lost"),
-            "{hosts}"
-        );
+        let port = SocketAddr::from(([203, 0, 113, number], 8080));
+        let ask = || Vec::from_iter((0..40).map(|_| client::get(port).unwrap()));
+        let bodies = servers.0.lab.in_network(CLIENT, ask).unwrap();
+        let lines = bodies.iter().flat_map(|body| body.lines());
+        let hosts = BTreeSet::from_iter(lines.filter(|line| line.starts_with("hostname: ")));
+        assert_eq!(hosts.len(), 3, "{port}: {hosts:?}");
     }
     let status = servers.attempt(CLIENT, "skep status").out;
     assert_eq!(
