@@ -9,7 +9,7 @@ use skep_harness::packages;
 /// Machines that have an address.
 const MACHINES: usize = 4;
 const PACKAGES: &str = "linux-image-cloud-amd64,systemd-sysv,udev,iproute2,procps,ca-certificates,nfs-kernel-server,\
-    nftables,tcpdump,wireguard-tools,iputils-ping,ufw,busybox-static,openssh-server,sudo";
+    nftables,tcpdump,wireguard-tools,iputils-ping,ufw,busybox-static,openssh-server,sudo,wget";
 
 /// The unit for a root shell on the serial port `commands`. The shell exits whenever no client is connected.
 const COMMANDS: &str = "[Unit]
@@ -49,7 +49,7 @@ pub fn mac(number: usize) -> String {
 
 /// The disk, made where it is not there yet.
 pub fn debian() -> Base {
-    let place = packages::cache().join("machine-5");
+    let place = packages::cache().join("machine-6");
     let base = |place: &Path| Base {
         disk: place.join("disk"),
         kernel: place.join("kernel"),

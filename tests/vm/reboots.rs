@@ -71,7 +71,7 @@ fn all_run(machines: &[Machine]) {
 /// A command that sends one request.
 pub fn request(to: &Machine) -> String {
     format!(
-        "timeout 20 busybox wget -qO /dev/null http://{}:{PORT}/",
+        "timeout 20 wget -t 1 -qO /dev/null http://{}:{PORT}/",
         to.address()
     )
 }

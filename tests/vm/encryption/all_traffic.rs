@@ -83,7 +83,7 @@ fn outside(command: &str) -> String {
 }
 
 fn outside_requests() -> [String; 2] {
-    let get = "timeout 30 busybox wget -qO-";
+    let get = "timeout 30 wget -t 1 -qO-";
     [
         format!("{get} --header Host:web.test http://{ENTRY}/{}", MARKERS[0]),
         format!("{get} http://{ENTRY}:8080/{}", MARKERS[1]),
@@ -97,7 +97,7 @@ fn readable_payloads(lab: &Lab, server: Ipv4Addr) -> Vec<&'static str> {
     assert!(routed.contains(MARKERS[0]), "{routed}");
     assert!(published.contains("client: 192.168.200.254"), "{published}");
     let get = format!(
-        "task timeout 30 busybox wget -qO- http://{server}/{0} | grep {0}",
+        "task timeout 30 wget -t 1 -qO- http://{server}/{0} | grep {0}",
         MARKERS[2]
     );
     lab.run(2, &get);

@@ -54,7 +54,7 @@ fn deploy(site: &Site) {
 
 fn routed(to: &Machine, path: &str) -> String {
     let address = to.address();
-    format!("timeout 20 busybox wget -qO- --header Host:web.test http://{address}/{path}")
+    format!("timeout 20 wget -t 1 -qO- --header Host:web.test http://{address}/{path}")
 }
 
 fn all_serve(site: &Site) {
@@ -91,7 +91,7 @@ fn readable_payloads(site: &Site) -> Vec<&'static str> {
             routed(server, through_route)
         )));
         site.client.run(&repeated(&format!(
-            "timeout 20 busybox wget -qO- http://{address}:{PORT}/{published} | grep -qx 'client: {client}'"
+            "timeout 20 wget -t 1 -qO- http://{address}:{PORT}/{published} | grep -qx 'client: {client}'"
         )));
         server.run(&repeated(&format!(
             "skep exec $(skep ps -q) /hello get http://web/{overlay} | grep -q {overlay}"
