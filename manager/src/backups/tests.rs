@@ -42,6 +42,8 @@ pub(crate) fn set_up(world: &mut World) {
         ..Settings::default()
     };
     world.operate(Edit::Settings(Some(Arc::new(settings))).into());
+    world.operate(runs::request(&world.state, CLUSTER));
+    serve(world);
     world.create(database("app"));
     world.run(2);
 }
@@ -154,8 +156,8 @@ fn a_scheduled_backup_runs_once_across_leaders_and_is_followed_by_the_state_and_
     assert_eq!(calls(&world), [save("app", 1)]);
     elect_from_snapshot(&mut world);
     end(&mut world, save("app", 1), Ok(saved("a", None)));
-    assert_eq!(calls(&world), [save(CLUSTER, 1)]);
-    end(&mut world, save(CLUSTER, 1), Ok(saved("c", None)));
+    assert_eq!(calls(&world), [save(CLUSTER, 2)]);
+    end(&mut world, save(CLUSTER, 2), Ok(saved("c", None)));
     end(
         &mut world,
         BackupCall::Maintain,

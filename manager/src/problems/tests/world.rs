@@ -259,6 +259,10 @@ fn next_status(state: &State, task: &Task, is_repaired: bool) -> Option<TaskStat
     let (next, error) = match (task.desired, task.status.state, image.as_str()) {
         (desired, ..) if desired > TaskState::Running => (TaskState::Shutdown, ""),
         (TaskState::Ready, ..) => (TaskState::Ready, ""),
+        // As the dispatcher tells its node.
+        (_, present, _) if present < TaskState::Starting && state.volume_delay(task).is_some() => {
+            (TaskState::Ready, "")
+        }
         _ if is_repaired => (TaskState::Running, ""),
         (_, _, "slow") => (TaskState::Starting, ""),
         (_, TaskState::Running, "crashes") => (TaskState::Failed, "exited with code 3"),
