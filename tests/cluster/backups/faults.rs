@@ -123,7 +123,7 @@ fn reach(site: &Site, step: Step, backup: &str) -> (Child, (String, String)) {
             (command, here)
         }
         Step::Upload => {
-            site.exec(ON, "db", "head -c 8000000 /dev/urandom >/rows/new");
+            site.exec(ON, "db", "head -c 20000000 /dev/urandom >/rows/new");
             let locks = || site.restic("list locks --no-lock --quiet");
             let command = spawn(site, "backup now db");
             let process = restic_process(site, "backup");
