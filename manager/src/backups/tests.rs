@@ -389,7 +389,8 @@ fn no_task_runs_between_the_switch_and_the_installation_of_the_new_copy() {
 
 #[test]
 fn a_restore_that_ends_before_the_switch_leaves_the_service_alone() {
-    let causes: [(fn(&mut World), &str); 3] = [
+    type Cause = fn(&mut World);
+    let causes: [(Cause, &str); 3] = [
         (
             |world| end(world, BackupCall::Fetch(RESTORE), Err(ErrorKind::Refused)),
             "no luck",
