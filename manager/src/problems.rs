@@ -30,7 +30,7 @@ use services::Examiner;
 pub(crate) use services::service_status;
 
 /// The rules that are not about one service. They run each time, so none may visit all services or tasks.
-const RULES: [fn(&mut Report<'_>); 8] = [
+const RULES: [fn(&mut Report<'_>); 9] = [
     cluster::quorum,
     cluster::versions,
     cluster::root_certificate,
