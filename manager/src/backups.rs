@@ -68,8 +68,9 @@ pub(crate) fn decide(
         .restores()
         .values()
         .any(|restore| restore.phase == Phase::Fetching);
+    let is_idle = saves.is_empty() && !runs::is_state_due(state);
     let is_maintaining =
-        !is_fetching && (has_started || saves.is_empty()) && maintain(state, observed, decisions);
+        !is_fetching && (has_started || is_idle) && maintain(state, observed, decisions);
     if !is_maintaining {
         take_turns(state, observed, saves, decisions);
     }

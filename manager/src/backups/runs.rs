@@ -43,6 +43,25 @@ pub(crate) fn requested_run(state: &State, service: &str) -> u64 {
     record.map_or(1, |record| record.count + u64::from(record.queued))
 }
 
+/// Whether a service has been backed up that the last backup of the cluster's state has not, or not as it is now. A
+/// cluster that is rebuilt from the repository needs both.
+fn lacks_a_service(state: &State, cluster: &Record) -> bool {
+    let newest = cluster.active.as_ref().or(cluster.last.as_ref());
+    let index = newest.map_or(0, |run| run.index);
+    state.backup_records().iter().any(|(name, record)| {
+        let last = record.last.as_ref();
+        let is_newer = last.is_some_and(|run| run.error.is_empty() && run.index > index);
+        let service = state.service_named(name);
+        is_newer && service.is_some_and(|service| service.version > index)
+    })
+}
+
+/// Whether a backup of the cluster's state is about to start.
+pub(super) fn is_state_due(state: &State) -> bool {
+    let cluster = state.backup_records().get(CLUSTER);
+    cluster.is_some_and(|record| record.active.is_none() && lacks_a_service(state, record))
+}
+
 /// Returns the calls that the active runs still need.
 pub(super) fn decide(
     state: &State,
@@ -124,29 +143,12 @@ impl RecordEdit<'_> {
         (record.schedule, record.computed) = (text, wall);
     }
 
-    /// Whether a service has been backed up that the last backup of the cluster's state has not, or not as it is now. A
-    /// cluster that is rebuilt from the repository needs both.
-    fn lacks_a_service(&self) -> bool {
-        let newest = self.record.active.as_ref().or(self.record.last.as_ref());
-        let index = newest.map_or(0, |run| run.index);
-        self.state.backup_records().iter().any(|(name, record)| {
-            let is_newer = record
-                .last
-                .as_ref()
-                .is_some_and(|run| run.error.is_empty() && run.index > index);
-            is_newer
-                && self
-                    .state
-                    .service_named(name)
-                    .is_some_and(|service| service.version > index)
-        })
-    }
-
     fn start_queued(&mut self) {
         let (state, is_cluster) = (self.state, self.service == CLUSTER);
         let has_repository = state.backup_settings().is_some();
         if self.record.active.is_some()
-            || !(self.record.queued || is_cluster && has_repository && self.lacks_a_service())
+            || !(self.record.queued
+                || is_cluster && has_repository && lacks_a_service(state, &self.record))
         {
             return;
         }

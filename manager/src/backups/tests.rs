@@ -352,7 +352,8 @@ fn no_task_runs_between_the_switch_and_the_installation_of_the_new_copy() {
         let mut world = new_world();
         if is_lost {
             world.turn(1, NodeState::Down);
-            world.run(5);
+            let wait = world.state.cluster().unwrap().spec.stateful_lost_after;
+            world.run(wait.unwrap().as_secs() + 2);
             let mut tasks = world.state.tasks();
             assert!(tasks.any(|task| {
                 format!("{:?}", task.status).contains("skep backup restore app --node")

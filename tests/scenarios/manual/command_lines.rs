@@ -51,12 +51,14 @@ fn code_lines(page: &str) -> Vec<String> {
     lines
 }
 
-/// Whether an error is only about a placeholder, such as `ADDRESS` or `...`.
+/// Whether an error is only about a placeholder, such as `ADDRESS`, `...` or a variable of the shell.
 fn is_about_placeholder(error: &clap::Error) -> bool {
     let value = error.get(ContextKind::InvalidValue);
     value.is_some_and(|value| {
         let text = value.to_string();
-        text == "..." || !text.is_empty() && text.chars().all(|letter| letter.is_ascii_uppercase())
+        text == "..."
+            || text.contains('$')
+            || !text.is_empty() && text.chars().all(|letter| letter.is_ascii_uppercase())
     })
 }
 
