@@ -204,9 +204,15 @@ impl ProxyReports {
                 if !is_judged {
                     return Trial::Passed;
                 }
-                Trial::Failed(format!(
+                let mut reason = format!(
                     "accepts no connection on port {port} of its route after {limit:?}; {LISTEN_ADVICE}"
-                ))
+                );
+                if route_update(service).is_some() {
+                    reason += &format!(
+                        "; a route keeps its former port unless each task accepts connections on port {port}"
+                    );
+                }
+                Trial::Failed(reason)
             }
             (None, None) if self.will_report(state, task.version.max(service.version)) => {
                 Trial::Unreached
