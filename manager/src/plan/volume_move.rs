@@ -62,7 +62,7 @@ pub(crate) fn forget_left_on(
     for old in moves.iter_mut().filter(left) {
         old.volumes.retain(|name| !is_gone(name));
     }
-    moves.retain(|it| !it.volumes.is_empty());
+    moves.retain(|pending| !pending.volumes.is_empty());
 }
 
 /// Returns the host name of a node, or its id once it has been removed.
