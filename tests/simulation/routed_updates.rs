@@ -5,7 +5,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use skep_harness::world::routes::enable_acme;
-use skep_manager::plan::{Scope, paused, plan_with_proxies};
+use skep_manager::plan::{Author, Scope, paused, plan_with_proxies, rolled_back};
 use skep_manager::routes::{ProxyReport, ProxyReports, backends, sampled_tasks, served};
 use skep_manager::state::{Entry, LogEntry};
 use skep_manager::testing::{Ports, listening, report_starvation, report_task, resumed_in};
@@ -319,6 +319,59 @@ fn a_wrong_port_in_a_route_takes_no_site_down_whatever_command_follows() {
     assert_eq!(bench.update().state, UpdateState::Paused);
     assert_eq!(ports(&bench), [80, 81]);
     assert_eq!(bench.service().rollback_target().unwrap().number, 1);
+}
+
+#[test]
+fn a_wrong_port_during_an_unfinished_update_takes_no_site_down() {
+    let wrong_port = |spec: &mut ServiceSpec| label(spec, "route", "http://a.test,port=81");
+    let ports = |bench: &Bench| bench.table().remove(0).1;
+
+    // The only task is of the new version, and is still being monitored.
+    let mut updating = routed(1, ROUTE, config());
+    updating.revise(|spec| {
+        spec.task.force += 1;
+        spec.update.monitor = Duration::from_secs(150);
+    });
+    updating.run_with_ports(OPEN);
+    assert_eq!(updating.update().state, UpdateState::Updating);
+    assert_eq!(updating.running(1), 0);
+
+    let mut paused = updating.clone();
+    paused.revise(wrong_port);
+    assert_eq!(ports(&paused), [80, 81]);
+    paused.run_with_ports(closed(60));
+    assert_eq!(paused.update().state, UpdateState::Paused);
+    assert_eq!(ports(&paused), [80, 81]);
+    paused.revise(|spec| spec.task.force += 1);
+    assert_eq!(ports(&paused), [80, 81]);
+
+    let mut undone = updating.clone();
+    undone.revise(|spec| {
+        wrong_port(spec);
+        spec.update.failure_action = FailureAction::Rollback;
+    });
+    undone.run_with_ports(closed(60));
+    assert!(undone.update().state.rolls_back());
+    assert_eq!(undone.service().spec.labels["skep.route"], ROUTE);
+
+    updating.revise(wrong_port);
+    updating.run_with_ports(OPEN);
+    assert_eq!(updating.update().state, UpdateState::Completed);
+    assert_eq!(ports(&updating), [81]);
+}
+
+#[test]
+fn a_port_that_is_given_during_a_rollback_is_tried() {
+    let mut bench = routed(1, ROUTE, config());
+    bench.revise(|spec| spec.task.force += 1);
+    bench.run_with_ports(OPEN);
+    let back = rolled_back(&bench.state, &bench.service(), None, Author::default()).unwrap();
+    bench.edit(|service| *service = back);
+
+    bench.revise(|spec| label(spec, "route", "http://a.test,port=81"));
+    bench.run_with_ports(closed(60));
+    assert_eq!(bench.update().state, UpdateState::Paused);
+    assert_eq!(bench.table().remove(0).1, [80, 81]);
 }
 
 #[test]

@@ -59,7 +59,7 @@ pub struct Backend {
     pub h2c: bool,
     /// Whether it expects paths without the route's prefix.
     pub(crate) strip: bool,
-    /// It is the task's former port, which serves while a new one is tried.
+    /// It is a former port of the task, which serves if the task refuses the new one.
     pub(crate) is_fallback: bool,
 }
 
@@ -208,8 +208,9 @@ impl Backends {
     pub(crate) fn of_route<'a>(&'a self, route: &'a Route) -> impl Iterator<Item = Backend> + 'a {
         self.tasks.iter().flat_map(move |task| {
             let own = self.versions.route_of(task.template, route);
-            let fallback = self.versions.fallback_of(route);
-            let own = own.filter(|_| fallback.is_none() || !self.versions.has_failed_trial());
+            let fallbacks = own.map(|own| self.versions.fallbacks_of(task.template, own));
+            let fallbacks = fallbacks.unwrap_or_default();
+            let own = own.filter(|_| fallbacks.is_empty() || !self.versions.has_failed_trial());
 
             let backend = move |version: &Route, is_fallback| Backend {
                 task: task.id,
@@ -220,8 +221,11 @@ impl Backends {
             };
             let own = own.filter(|own| own.port != 0);
             let own = own.map(|own| backend(own, false));
-            own.into_iter()
-                .chain(fallback.map(|former| backend(former, true)))
+            own.into_iter().chain(
+                fallbacks
+                    .into_iter()
+                    .map(move |former| backend(former, true)),
+            )
         })
     }
 }

@@ -137,6 +137,11 @@ pub(crate) fn have_same_routes(one: &ServiceSpec, other: &ServiceSpec) -> bool {
         || one.labels == other.labels && one.can_have_routes() == other.can_have_routes()
 }
 
+/// Whether a service label can describe a route.
+pub(crate) fn is_route_label(name: &str) -> bool {
+    name == ROUTE.label || name.starts_with("traefik.")
+}
+
 /// Whether two routes cannot belong to different services.
 pub(crate) fn collide(one: &Route, other: &Route) -> bool {
     one.host == other.host && one.prefix() == other.prefix()

@@ -42,6 +42,17 @@ pub(crate) struct Target {
     pub backend: Arc<Backend>,
     /// Whether the route's prefix is removed for this task's version.
     pub strip: bool,
+    /// If this is a former port of a task, the task's backend on its new port.
+    pub new_port: Option<Arc<Backend>>,
+}
+
+impl Target {
+    /// A former port may be the wrong one, so it serves only while the new port has done nothing but refuse.
+    fn is_superseded(&self) -> bool {
+        self.new_port
+            .as_ref()
+            .is_some_and(|new| new.open_for().is_some() || new.penalty.load(Relaxed) == 0)
+    }
 }
 
 #[derive(Default)]
@@ -75,17 +86,20 @@ impl Balancer {
             return None;
         };
         let (before, after) = targets.split_at(turn);
-        let working = after
-            .iter()
-            .chain(before)
-            .filter(|target| target.backend.penalty.load(Relaxed) == 0);
+        let in_turn = || {
+            after
+                .iter()
+                .chain(before)
+                .filter(|target| !target.is_superseded())
+        };
+        let working = in_turn().filter(|target| target.backend.penalty.load(Relaxed) == 0);
         let least_busy = working
             .take(CHOICES)
             .min_by_key(|target| target.backend.requests.load(Relaxed));
         let on_trial = after
             .first()
             .filter(|target| !is_retry && target.backend.needs_requests());
-        let Target { backend, strip } = on_trial.or(least_busy).or(after.first())?;
+        let Target { backend, strip, .. } = on_trial.or(least_busy).or_else(|| in_turn().next())?;
 
         // Counted first: either `is_busy` sees this request, or this sees the retirement.
         backend.requests.fetch_add(1, SeqCst);

@@ -323,6 +323,8 @@ impl Proxy {
     }
 
     fn targets(&mut self, backends: Vec<v2::ProxyBackend>, strip: bool) -> Vec<Target> {
+        // A task's former ports follow its own.
+        let mut own: Option<Arc<Backend>> = None;
         let targets = backends.into_iter().filter_map(|it| {
             let endpoint = Endpoint {
                 task: it.task,
@@ -335,9 +337,16 @@ impl Proxy {
                 .or_insert_with_key(|it| Arc::new(Backend::new(it.clone())));
             backend.trial_requests.store(it.trial_requests, Relaxed);
             backend.is_fallback.store(it.is_fallback, Relaxed);
+            if !it.is_fallback {
+                own = Some(backend.clone());
+            }
+            let new_port = own
+                .as_ref()
+                .filter(|own| it.is_fallback && own.endpoint.task == backend.endpoint.task);
             Some(Target {
                 backend: backend.clone(),
                 strip: it.strip.unwrap_or(strip),
+                new_port: new_port.cloned(),
             })
         });
         targets.collect()

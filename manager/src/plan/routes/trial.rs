@@ -7,13 +7,15 @@ use std::time::Duration;
 use skep_proto::ids::{ServiceId, TaskId};
 use skep_proto::level::ClusterFeature;
 use skep_proto::option::RoutingOptions;
-use skep_proto::service::{Service, Update};
+use skep_proto::service::{Revision, Service, Update};
+use skep_proto::spec::ServiceSpec;
 use skep_proto::task::{Slot, Task, TaskState};
 use skep_proto::unit;
 
 use super::proxies::{LISTEN_ADVICE, MIN_WAIT, proxy_nodes};
 use super::{ProxyReport, ProxyReports, is_routed, requested};
 use crate::state::State;
+use crate::state::routes::is_route_label;
 
 /// Ends the reason of a revision that keeps a version which has failed its error rate. A quiet minute must not pass it.
 pub(crate) const NEEDS_REQUEST: &str =
@@ -65,7 +67,7 @@ impl Trial {
 }
 
 /// The new tasks of an update that the proxies judge: those that are replacing a task, or all if it has a maximum error rate or
-/// changes only routes.
+/// their routes have changed.
 pub fn sampled_tasks<'a>(
     state: &'a State,
     service: &'a Service,
@@ -91,7 +93,35 @@ fn is_sampled(state: &State, service: &Service, task: &Task) -> bool {
         && is_routed(state, task)
         && (update.replacing.contains(&task.slot)
             || has_max_rate()
-            || changes_only_routes(service, update))
+            || changes_only_routes(service, update)
+            || former_routes(service, update).next().is_some())
+}
+
+/// The revisions since an update began that have the current task spec and other routes.
+fn former_routes<'a>(service: &'a Service, update: &Update) -> impl Iterator<Item = &'a Revision> {
+    fn route_labels(spec: &ServiceSpec) -> impl Iterator<Item = (&String, &String)> {
+        spec.labels.iter().filter(|(name, _)| is_route_label(name))
+    }
+    let since = update.to;
+    service.history.iter().filter(move |revision| {
+        (since..service.revision).contains(&revision.number)
+            && route_labels(&revision.spec).ne(route_labels(&service.spec))
+            && revision.spec.same_tasks(&service.spec)
+    })
+}
+
+/// Whether a route has got a new port after an update began.
+pub(crate) fn has_later_port(state: &State, service: &Service, update: &Update) -> bool {
+    former_routes(service, update).any(|former| adds_port(state, &former.spec, &service.spec))
+}
+
+/// Whether `new` sends requests to a port that the routes of `old` do not use. The first route is no such change.
+pub(crate) fn adds_port(state: &State, old: &ServiceSpec, new: &ServiceSpec) -> bool {
+    let [before, after] = [old, new].map(|spec| {
+        let routes = requested(state, spec).into_iter();
+        BTreeSet::from_iter(routes.map(|route| route.port).filter(|port| *port != 0))
+    });
+    !before.is_empty() && !after.is_subset(&before)
 }
 
 /// Whether an update replaces no task, and gives the tasks that run another port in a route.

@@ -4,7 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use skep_proto::route::Route;
-use skep_proto::service::{Service, UpdateState};
+use skep_proto::service::{Revision, Service, UpdateState};
 use skep_proto::task::{Task, TaskState};
 use skep_proto::view::EndpointState;
 
@@ -43,8 +43,8 @@ pub(super) struct Versions {
     earlier: BTreeMap<u64, Version>,
     /// Empty if there is no earlier one.
     current: Version,
-    /// The routes from before an unfinished update that changes only routes; empty without one.
-    before_trial: Version,
+    /// The routes that a task spec had earlier in an unfinished update, by task spec.
+    former: BTreeMap<u64, Vec<Version>>,
     has_failed_trial: bool,
 }
 
@@ -58,43 +58,47 @@ impl Versions {
         let tasks = state.tasks_of(service.id).filter(may_serve);
         let templates = BTreeSet::from_iter(tasks.map(|task| task.template));
 
-        let mut earlier = BTreeMap::new();
+        let (mut earlier, mut former) = (BTreeMap::new(), BTreeMap::new());
         for template in templates {
             // Labels change without new tasks, so the last revision with the task spec has its routes, unless those failed.
-            let revision = service.templates.get(&template).and_then(|spec| {
-                let history = service.history.iter();
-                let revisions = history.filter(|revision| revision.spec.task == **spec);
-                revisions.max_by_key(|revision| (!revision.abandoned, revision.number))
-            });
-            if let Some(revision) = revision
-                && !have_same_routes(&revision.spec, &service.spec)
-            {
-                earlier.insert(template, Version::new(requested(state, &revision.spec)));
+            let revisions = revisions_of(service, template);
+            let Some(own) = revisions.max_by_key(|revision| (!revision.abandoned, revision.number))
+            else {
+                continue;
+            };
+            if !have_same_routes(&own.spec, &service.spec) {
+                earlier.insert(template, Version::new(requested(state, &own.spec)));
             }
+            former.insert(template, former_versions(state, service, template, own));
         }
 
         let mut current = Version::default();
         if !earlier.is_empty() {
             current = Version::new(requested(state, &service.spec));
         }
+        if let Some(own) = service.unfinished().and(service.kept(service.revision)) {
+            let versions = former_versions(state, service, service.template, own);
+            former.insert(service.template, versions);
+        }
 
-        let tried = trial::route_update(service);
-        let before = tried.and_then(|update| service.kept(update.from));
-        let before = before.map(|revision| requested(state, &revision.spec));
         Self {
             earlier,
             current,
-            before_trial: Version::new(before.unwrap_or_default()),
-            has_failed_trial: tried.is_some_and(|update| {
+            former,
+            has_failed_trial: trial::route_update(service).is_some_and(|update| {
                 update.state == UpdateState::Paused && !update.failed.is_empty()
             }),
         }
     }
 
-    /// A served route as it was before an update gave it a port that is not proven yet.
-    pub(super) fn fallback_of(&self, route: &Route) -> Option<&Route> {
-        let former = self.before_trial.counterpart(route)?;
-        (former.port != route.port && former.port != 0 && route.port != 0).then_some(former)
+    /// The former ports of a task's route, each as the route that had it. They serve if the task refuses its port.
+    pub(super) fn fallbacks_of(&self, template: u64, own: &Route) -> Vec<&Route> {
+        let mut ports = BTreeSet::from([0, own.port]);
+        let versions = self.former.get(&template).into_iter().flatten();
+        versions
+            .filter_map(|version| version.counterpart(own))
+            .filter(|former| own.port != 0 && ports.insert(former.port))
+            .collect()
     }
 
     /// Whether an update that changes only routes is paused by its failure.
@@ -110,6 +114,32 @@ impl Versions {
         let version = self.earlier.get(&template).unwrap_or(&self.current);
         version.counterpart(route)
     }
+}
+
+fn revisions_of(service: &Service, template: u64) -> impl Iterator<Item = &Revision> {
+    let spec = service.templates.get(&template);
+    let history = service.history.iter();
+    history.filter(move |revision| spec.is_some_and(|spec| revision.spec.task == **spec))
+}
+
+/// The routes that a task spec had before its revision `own`, as far as an unfinished update has not proven those of `own`.
+fn former_versions(
+    state: &State,
+    service: &Service,
+    template: u64,
+    own: &Revision,
+) -> Vec<Version> {
+    let since = match service.unfinished() {
+        Some(update) if !update.state.rolls_back() => update.from,
+        Some(_) if template != service.template => template,
+        _ => return Vec::new(),
+    };
+    revisions_of(service, template)
+        .filter(|revision| (since..own.number).contains(&revision.number))
+        .filter(|revision| own.abandoned || !revision.abandoned)
+        .filter(|revision| !have_same_routes(&revision.spec, &own.spec))
+        .map(|revision| Version::new(requested(state, &revision.spec)))
+        .collect()
 }
 
 /// While the old tasks of an update remain, they keep the routes that no service has now, and the restrictions that the new

@@ -189,7 +189,7 @@ fn new_slots<'a>(state: &'a State, service: &'a Service) -> impl Iterator<Item =
     new.map(|task| task.slot)
 }
 
-/// Resumes a holding canary that lost a slot and starts on another.
+/// Resumes a holding canary that has something new to prove: it starts on another slot, or has another port.
 pub(super) fn begins(update: &mut Update) {
     if update.state == UpdateState::Canary {
         update.state = UpdateState::Updating;

@@ -13,10 +13,11 @@ use skep_proto::task::{Slot, Task, TaskState};
 use skep_proto::time::{ClusterTime, WallTime};
 
 use super::rollback_target::{passed_over, served};
-use super::{conflicts, inherit, pre_update_job, start_order};
+use super::{canary, conflicts, inherit, pre_update_job, start_order};
 use crate::plan::routes::{requested, trial};
 use crate::plan::{MAX_ENTRY_BYTES, MAX_PASS_OBJECTS, level, volumes};
 use crate::record::encode_entry;
+use crate::state::routes::is_route_label;
 use crate::state::{ApplyError, Change, Entry, State};
 
 /// Maximum size in bytes of a service that is rolled back automatically. The rest of the entry is left for its update,
@@ -203,6 +204,13 @@ pub(super) fn undone(
         lost_after: merged(&now.lost_after, &to.lost_after, &from.lost_after),
         echoes: merged(&now.echoes, &to.echoes, &from.echoes),
     };
+    if trial::has_later_port(state, old, update) {
+        // The port was meant for the version that is taken back, or it is what failed.
+        spec.labels.retain(|name, _| !is_route_label(name));
+        let routes = from.labels.iter().filter(|(name, _)| is_route_label(name));
+        spec.labels
+            .extend(routes.map(|(name, value)| (name.clone(), value.clone())));
+    }
     for conflict in conflicts::leave_out(state, old, &mut spec) {
         author
             .why
@@ -335,28 +343,31 @@ fn follow_settings(state: &State, old: &Service, new: &mut Service) {
     if stops_first {
         update.config.order = UpdateOrder::StopFirst;
     }
+    if new.spec.labels != old.spec.labels && trial::adds_port(state, &old.spec, &new.spec) {
+        // A canary is not ready until it accepts connections there.
+        canary::begins(update);
+    }
 }
 
 /// Whether a change that replaces no task is an update all the same: it gives a route a port that may be wrong, or it changes
-/// the routes of such an update.
+/// the routes of such an update. An unfinished update that replaces tasks tries the port itself; a rollback judges nothing.
 fn tries_routes(state: &State, old: &Service, spec: &ServiceSpec, direction: Direction) -> bool {
-    if spec.labels == old.spec.labels || spec.mode.is_job() || stale_slots(state, old) > 0 {
+    if spec.labels == old.spec.labels || spec.mode.is_job() {
         return false;
     }
-    match old.unfinished() {
-        Some(update) if !trial::changes_only_routes(old, update) => return false,
-        Some(_) if direction == Direction::Back => return true,
-        Some(_) => return requested(state, &old.spec) != requested(state, spec),
-        None if direction == Direction::Back => return false,
-        None if spec.update.failure_action == FailureAction::Continue => return false,
-        None => {}
-    }
-
-    let [before, after] = [&*old.spec, spec].map(|spec| {
-        let routes = requested(state, spec).into_iter();
-        BTreeSet::from_iter(routes.map(|route| route.port).filter(|port| *port != 0))
-    });
-    !before.is_empty() && !after.is_subset(&before)
+    let is_current = || stale_slots(state, old) == 0;
+    let may_try = match old.unfinished() {
+        Some(update) if trial::changes_only_routes(old, update) && is_current() => {
+            return direction == Direction::Back
+                || requested(state, &old.spec) != requested(state, spec);
+        }
+        Some(update) => update.state.rolls_back(),
+        None => is_current(),
+    };
+    may_try
+        && direction != Direction::Back
+        && spec.update.failure_action != FailureAction::Continue
+        && trial::adds_port(state, &old.spec, spec)
 }
 
 /// Whether a service has other routes than before an update.

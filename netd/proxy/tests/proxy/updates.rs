@@ -178,3 +178,17 @@ async fn the_former_port_of_a_task_serves_and_is_not_in_its_sample() {
         (new.port().into(), 0)
     );
 }
+
+#[tokio::test]
+async fn the_former_port_of_a_task_gets_no_request_if_the_new_one_works() {
+    let mut fixture = Fixture::new().await;
+    let (new, former) = (echo("new").await, echo("former").await);
+    fixture.edit_backend = Box::new(move |backend| {
+        backend.is_fallback = backend.address == former.to_string();
+        backend.task = new.to_string();
+    });
+    fixture.route("http://a", &[new, former]).await;
+    for _ in 0..4 {
+        has(&fixture.get("a/", "").await, "new: get");
+    }
+}
