@@ -166,7 +166,10 @@ impl ServiceOption {
             "a job, or a service on the network host or none, cannot have routes"
         } else if self.feature == ROUTE.feature
             && !has(ROUTE.label)
-            && !has(crate::route::TRAEFIK_ENABLE)
+            && !spec
+                .labels
+                .keys()
+                .any(|label| label.starts_with("traefik."))
         {
             "it applies only to a service with a route"
         } else if is(VOLUME_WRITERS) && !writes_volume && !writes_path {

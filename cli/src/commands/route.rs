@@ -172,6 +172,10 @@ fn changes(args: ConfigArgs) -> anyhow::Result<BTreeMap<String, String>> {
             "traefik-default-entrypoint",
             joined(args.traefik_default_entrypoint),
         ),
+        (
+            "traefik-exposed-by-default",
+            args.traefik_exposed_by_default,
+        ),
         ("traefik-selector", joined(args.traefik_selector)),
         ("traefik-middleware", lines(args.traefik_middleware)),
     ];

@@ -72,7 +72,7 @@ pub(crate) fn plan(state: &State, changes: &BTreeMap<String, String>) -> Result<
             obstacle: why.clone(),
         });
     }
-    plan.add_unread(state);
+    plan.add_unread(state, &settings);
     plan.sites
         .sort_by(|one, other| (&one.service, &one.url).cmp(&(&other.service, &other.url)));
     Ok(plan)
@@ -80,17 +80,20 @@ pub(crate) fn plan(state: &State, changes: &BTreeMap<String, String>) -> Result<
 
 impl Plan {
     /// Traefik may be set to serve a service that does not ask for it.
-    fn add_unread(&mut self, state: &State) {
+    fn add_unread(&mut self, state: &State, settings: &Settings) {
         for service in state.services().filter(|service| service.removed.is_none()) {
             let labels = &service.spec.labels;
-            if labels.contains_key(TRAEFIK_ENABLE) || labels.contains_key(ROUTE.label) {
+            if labels.contains_key(TRAEFIK_ENABLE)
+                || labels.contains_key(ROUTE.label)
+                || traefik::is_enabled(settings, labels)
+            {
                 continue;
             }
             self.sites
                 .extend(traefik::rules(labels).into_iter().map(|rule| Site {
                     url: rule.to_owned(),
                     service: service.spec.name.clone(),
-                    obstacle: format!("it needs the label {TRAEFIK_ENABLE}=true"),
+                    obstacle: format!("it needs the label {TRAEFIK_ENABLE}=true, or the setting --traefik-exposed-by-default on"),
                 }));
         }
     }
@@ -188,5 +191,13 @@ mod tests {
         {
             assert!(site.obstacle.contains(words), "{}", site.obstacle);
         }
+
+        let exposed = [("traefik-exposed-by-default".to_owned(), "on".to_owned())];
+        let sites = plan(&state, &exposed.into()).unwrap().sites;
+        assert_eq!(sites.len(), 4);
+        assert_eq!(
+            (&*sites[3].url, &*sites[3].obstacle),
+            ("https://d.test", "")
+        );
     }
 }

@@ -10,7 +10,7 @@ use skep_proto::file::{Content, File, FileId, FileKind};
 use skep_proto::ids::ServiceId;
 use skep_proto::level::ClusterFeature;
 use skep_proto::option::ROUTE;
-use skep_proto::route::{Route, TRAEFIK_ENABLE};
+use skep_proto::route::Route;
 use skep_proto::service::Service;
 use skep_proto::spec::ServiceSpec;
 use skep_proto::time::{ClusterTime, WallTime};
@@ -233,13 +233,10 @@ impl State {
 
     /// It runs before the service is stored. Most changes of a service, such as each step of an update, leave the index alone.
     pub(super) fn index_routes(&mut self, id: ServiceId, service: Option<&Service>) {
-        let has_label = |labels: &BTreeMap<String, String>| {
-            [ROUTE.label, TRAEFIK_ENABLE]
-                .iter()
-                .any(|it| labels.contains_key(*it))
-        };
+        let has_label =
+            |service: &&Service| service.spec.labels.keys().any(|name| is_route_label(name));
         let is_indexed = self.routes.services.contains_key(&id);
-        let Some(service) = service.filter(|service| has_label(&service.spec.labels)) else {
+        let Some(service) = service.filter(has_label) else {
             if is_indexed {
                 self.routes.services.remove(&id);
             }

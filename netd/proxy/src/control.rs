@@ -25,6 +25,7 @@ use crate::auth::Users;
 use crate::backend::{Backend, Endpoint, Target};
 use crate::context::{Config, Context};
 use crate::options::Prepared;
+use crate::rate_limit::RateLimit;
 use crate::table::{Certificate, Entry, Table};
 use crate::{forward_auth, metrics, server};
 
@@ -308,7 +309,13 @@ impl Proxy {
             service.balancer.expects_backends.store(true, Relaxed);
             service
         });
+        let rate_limit = route.options.rate_limit().map(|limit| {
+            let old = old.filter(|old| old.route.options.rate_limit() == Some(limit));
+            old.and_then(|old| old.rate_limit.clone())
+                .unwrap_or_else(|| Arc::new(RateLimit::new(limit)))
+        });
         Some(Entry {
+            rate_limit,
             url: url.to_owned(),
             users: route
                 .has_users()

@@ -21,6 +21,7 @@ mod path;
 mod process;
 mod proxy_protocol;
 mod query;
+mod rate_limit;
 mod request;
 mod sample;
 mod server;

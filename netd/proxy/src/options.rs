@@ -18,6 +18,7 @@ pub(crate) struct Prepared {
     /// One for each redirect.
     patterns: Vec<Option<Regex>>,
     hsts: Option<HeaderValue>,
+    cors_origins: Vec<Regex>,
 }
 
 /// What the options need to know of a request when its response comes.
@@ -29,7 +30,12 @@ pub(crate) struct Asked {
 }
 
 impl Asked {
-    pub fn of(route: &Route, request: &Request<Incoming>, is_secure: bool) -> Self {
+    pub fn of(
+        route: &Route,
+        prepared: &Prepared,
+        request: &Request<Incoming>,
+        is_secure: bool,
+    ) -> Self {
         let (options, headers) = (&route.options, request.headers());
         let compresses = options.compress && request.method() != Method::HEAD;
         let allowed_origin = options.cors_origins.iter().find_map(|allowed| {
@@ -40,6 +46,14 @@ impl Asked {
                 .get(ORIGIN)
                 .filter(|origin| *origin == allowed.as_str())
                 .cloned()
+        });
+        let allowed_origin = allowed_origin.or_else(|| {
+            prepared.cors_origins.iter().find_map(|pattern| {
+                let origin = headers.get(ORIGIN)?;
+                pattern
+                    .is_match(origin.to_str().ok()?)
+                    .then(|| origin.clone())
+            })
         });
         Self {
             is_secure,
@@ -54,6 +68,7 @@ impl Prepared {
         let patterns = route.options.redirects.iter().map(Redirect::regex);
         Some(Self {
             patterns: patterns.collect::<Result<_, _>>().ok()?,
+            cors_origins: route.options.cors_origin_regexes().ok()?,
             hsts: route.options.hsts().and_then(|text| text.try_into().ok()),
         })
     }
@@ -116,7 +131,7 @@ impl Prepared {
             headers.insert(ACCESS_CONTROL_ALLOW_ORIGIN, origin);
         }
         edit(headers, &options.response_headers);
-        if !options.cors_origins.is_empty() {
+        if options.has_cors() {
             compress::vary(headers, "Origin");
         }
 
@@ -158,7 +173,7 @@ pub(crate) fn preflight(
     request: &Request<Incoming>,
 ) -> Option<Response<ResponseBody>> {
     let headers = request.headers();
-    let is_preflight = !route.options.cors_origins.is_empty()
+    let is_preflight = route.options.has_cors()
         && request.method() == Method::OPTIONS
         && headers.contains_key(ORIGIN)
         && headers.contains_key(ACCESS_CONTROL_REQUEST_METHOD);

@@ -1,9 +1,11 @@
 //! Decides what a request gets: a challenge response, a redirect, a refusal or a task.
 
 use std::sync::Arc;
-use std::time::Instant;
+use std::time::{Duration, Instant};
 
-use http::header::{AUTHORIZATION, CONNECTION, HOST, LOCATION, UPGRADE, WWW_AUTHENTICATE};
+use http::header::{
+    AUTHORIZATION, CONNECTION, HOST, LOCATION, RETRY_AFTER, UPGRADE, WWW_AUTHENTICATE,
+};
 use http::uri::Authority;
 use http::{HeaderName, HeaderValue, Method, Request, Response, StatusCode, Uri};
 use hyper::body::Incoming;
@@ -17,6 +19,7 @@ use crate::headers::{self, Origin, Peer};
 use crate::options::{self, Asked};
 use crate::outgoing::Outgoing;
 use crate::path::{has_dot_segment, normalized};
+use crate::rate_limit::Admission;
 use crate::table::{Entry, Table};
 
 const CHALLENGES: &str = "/.well-known/acme-challenge/";
@@ -55,7 +58,12 @@ impl Client {
                 if let Some(log) = &mut log {
                     log.note_route(entry);
                 }
-                let asked = Asked::of(&entry.route, &request, found.origin.is_secure);
+                let asked = Asked::of(
+                    &entry.route,
+                    &entry.prepared,
+                    &request,
+                    found.origin.is_secure,
+                );
                 let mut response = self.serve(request, &found).await;
                 entry.metrics.record(response.status(), start.elapsed());
                 let encoder = entry.prepared.finish(&entry.route, asked, &mut response);
@@ -142,6 +150,13 @@ impl Client {
                 self.context.table.load().https_port,
                 request.uri(),
             );
+        }
+        if let Some(limit) = &found.entry.rate_limit {
+            match limit.admit(origin.address, Instant::now()) {
+                Admission::After(Duration::ZERO) => {}
+                Admission::After(delay) => Box::pin(tokio::time::sleep(delay)).await,
+                Admission::Refused { retry_after } => return too_many_requests(retry_after),
+            }
         }
         if let Some(response) = own_response(&request, found) {
             return response;
@@ -258,6 +273,16 @@ fn own_response(request: &Request<Incoming>, found: &Match) -> Option<Response<R
         return Some(respond(StatusCode::NOT_FOUND, NO_ROUTE));
     }
     options::preflight(route, request)
+}
+
+fn too_many_requests(retry_after: Duration) -> Response<ResponseBody> {
+    let mut response = respond(
+        StatusCode::TOO_MANY_REQUESTS,
+        "the route's rate limit is exceeded\n",
+    );
+    let seconds = retry_after.as_secs() + u64::from(retry_after.subsec_nanos() > 0);
+    response.headers_mut().insert(RETRY_AFTER, seconds.into());
+    response
 }
 
 fn authority(request: &Request<Incoming>) -> Option<Authority> {

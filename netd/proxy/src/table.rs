@@ -18,6 +18,7 @@ use crate::auth::Users;
 use crate::backend::Balancer;
 use crate::metrics::RouteMetrics;
 use crate::options::Prepared;
+use crate::rate_limit::RateLimit;
 
 #[derive(Default)]
 pub(crate) struct Table {
@@ -45,6 +46,8 @@ pub(crate) struct Entry {
     /// Shared with earlier versions of the entry, whose requests may be waiting.
     pub balancer: Arc<Balancer>,
     pub metrics: Arc<RouteMetrics>,
+    /// Shared with earlier versions that had the same limit, so that a new task resets no count.
+    pub rate_limit: Option<Arc<RateLimit>>,
 }
 
 fn wildcard(host: &str) -> Option<String> {

@@ -1,5 +1,8 @@
 //! The options of a route for headers, redirects, authentication and compression, and the quoting of their values. Pure.
 
+use std::num::NonZeroU32;
+use std::time::Duration;
+
 use http::uri::{PathAndQuery, Uri};
 use http::{HeaderName, HeaderValue};
 use regex::{Regex, RegexBuilder};
@@ -7,11 +10,12 @@ use regex::{Regex, RegexBuilder};
 use super::Route;
 
 /// The options that may be given several times.
-pub(super) const REPEATABLE: [&str; 10] = [
+pub(super) const REPEATABLE: [&str; 11] = [
     "allow",
     "auth-user",
     "compress-except",
     "cors-origin",
+    "cors-origin-regex",
     "forward-auth-header",
     "permanent-redirect",
     "redirect",
@@ -33,6 +37,7 @@ const RESERVED_HEADERS: [&str; 7] = [
 const DEFAULT_HSTS_SECONDS: u64 = 365 * 24 * 3600;
 /// Every proxy keeps each pattern compiled.
 const MAX_PATTERN_BYTES: usize = 1 << 20;
+const MAX_RATE_PERIOD: Duration = Duration::from_secs(24 * 3600);
 
 /// What the proxy does with the requests and responses of a route.
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
@@ -66,8 +71,14 @@ pub struct RouteOptions {
     pub strip_prefixes: Vec<String>,
     /// The origins that may read responses, or `*`. With any, the proxy answers preflight requests.
     pub cors_origins: Vec<String>,
+    /// Regular expressions for more such origins.
+    cors_origin_patterns: Vec<String>,
     /// The headers of the response to a preflight request.
     pub preflight_headers: Vec<Header>,
+    /// How many requests a client may send in how much time, on average.
+    rate: Option<(NonZeroU32, Duration)>,
+    /// How many it may send at once.
+    burst: Option<NonZeroU32>,
 }
 
 /// A header to set, or to remove.
@@ -111,6 +122,31 @@ impl RouteOptions {
         parts.extend(self.hsts_subdomains.then(|| "includeSubDomains".to_owned()));
         parts.extend(self.hsts_preload.then(|| "preload".to_owned()));
         Some(parts.join("; "))
+    }
+
+    /// The average time that a client must leave between two requests, and how many it may send at once.
+    pub fn rate_limit(&self) -> Option<(Duration, NonZeroU32)> {
+        let (requests, period) = self.rate?;
+        Some((
+            period.checked_div(requests.get())?,
+            self.burst.unwrap_or(requests),
+        ))
+    }
+
+    /// Whether some other origins may read responses.
+    pub fn has_cors(&self) -> bool {
+        !self.cors_origins.is_empty() || !self.cors_origin_patterns.is_empty()
+    }
+
+    /// Compiles the patterns of `cors-origin-regex`.
+    ///
+    /// # Errors
+    /// Fails if one is invalid or too large.
+    pub fn cors_origin_regexes(&self) -> Result<Vec<Regex>, String> {
+        self.cors_origin_patterns
+            .iter()
+            .map(|pattern| compile(pattern))
+            .collect()
     }
 
     pub(super) fn set(&mut self, key: &str, value: &str) -> Result<(), String> {
@@ -162,6 +198,16 @@ impl RouteOptions {
             ("cors-origin", _) => {
                 return Err("expected * or an origin, such as https://example.com".into());
             }
+            ("cors-origin-regex", "") => return Err("expected a regular expression".into()),
+            ("cors-origin-regex", _) => {
+                compile(value)?;
+                self.cors_origin_patterns.push(value.to_owned());
+            }
+            ("rate-limit", _) => self.rate = Some(rate(value)?),
+            ("rate-burst", _) => {
+                let expected = |_| format!("expected a number of requests above 0, not {value:?}");
+                self.burst = Some(value.parse().map_err(expected)?);
+            }
             ("cors-methods", _) => self.add_preflight("allow-methods", value)?,
             ("cors-headers", _) => self.add_preflight("allow-headers", value)?,
             ("cors-max-age", _) => self.add_preflight("max-age", &seconds(value)?.to_string())?,
@@ -191,8 +237,10 @@ impl RouteOptions {
                 "auth-keep-header and auth-user-header need auth"
             } else if !self.compress_except.is_empty() && !self.compress {
                 "compress-except needs compress"
-            } else if !self.preflight_headers.is_empty() && self.cors_origins.is_empty() {
+            } else if !self.preflight_headers.is_empty() && !self.has_cors() {
                 "cors-methods, cors-headers and cors-max-age need cors-origin"
+            } else if self.burst.is_some() && self.rate.is_none() {
+                "rate-burst needs rate-limit"
             } else if !self.strip_prefixes.is_empty() && route.strip {
                 "give either strip or strip-prefix"
             } else if self.request_headers.iter().any(removes_host) {
@@ -215,6 +263,13 @@ impl RouteOptions {
             fields.extend(headers.iter().map(|header| field(key, &text(header))));
         }
         fields.extend(self.hsts_seconds.map(|seconds| format!("hsts={seconds}")));
+        fields.extend(self.rate.map(|(requests, period)| {
+            format!(
+                "rate-limit={requests}/{}",
+                crate::unit::duration_text(period)
+            )
+        }));
+        fields.extend(self.burst.map(|burst| format!("rate-burst={burst}")));
         fields.extend(self.redirects.iter().map(Redirect::field));
         fields.extend(self.forward_auth.iter().map(|auth| {
             let url = format!("http://{}:{}{}", auth.service, auth.port, auth.target);
@@ -227,6 +282,7 @@ impl RouteOptions {
             ("compress-except", &self.compress_except[..]),
             ("strip-prefix", &self.strip_prefixes[..]),
             ("cors-origin", &self.cors_origins[..]),
+            ("cors-origin-regex", &self.cors_origin_patterns[..]),
         ] {
             fields.extend(values.iter().map(|value| field(key, value)));
         }
@@ -311,6 +367,36 @@ fn seconds(text: &str) -> Result<u64, String> {
     seconds.ok_or_else(|| format!("expected seconds, or a time such as 12h or 180d, not {text:?}"))
 }
 
+/// Parses `100/s`, `5/10m`, or a number of requests per second.
+fn rate(text: &str) -> Result<(NonZeroU32, Duration), String> {
+    let (requests, period) = text.split_once('/').unwrap_or((text, "s"));
+    let period = match period {
+        "s" | "m" | "h" => crate::unit::duration(&format!("1{period}")),
+        _ => crate::unit::duration(period),
+    };
+    let period = period
+        .ok()
+        .filter(|period| !period.is_zero() && *period <= MAX_RATE_PERIOD);
+    requests.parse().ok().zip(period).ok_or_else(|| {
+        format!("expected requests per time of at most 24h, such as 100/s or 5/10m, not {text:?}")
+    })
+}
+
+fn compile(pattern: &str) -> Result<Regex, String> {
+    let built = RegexBuilder::new(pattern)
+        .size_limit(MAX_PATTERN_BYTES)
+        .build();
+    built.map_err(|error| {
+        let error = error.to_string();
+        let cause = error
+            .lines()
+            .last()
+            .unwrap_or_default()
+            .trim_start_matches("error: ");
+        format!("{pattern:?} is not a regular expression: {cause}")
+    })
+}
+
 impl Redirect {
     fn parse(text: &str, permanent: bool) -> Result<Self, String> {
         let (pattern, target) = match text.trim().rsplit_once(' ') {
@@ -341,21 +427,7 @@ impl Redirect {
     /// # Errors
     /// Fails if that is invalid or too large.
     pub fn regex(&self) -> Result<Option<Regex>, String> {
-        let compile = |pattern: &String| {
-            let built = RegexBuilder::new(pattern)
-                .size_limit(MAX_PATTERN_BYTES)
-                .build();
-            built.map_err(|error| {
-                let error = error.to_string();
-                let cause = error
-                    .lines()
-                    .last()
-                    .unwrap_or_default()
-                    .trim_start_matches("error: ");
-                format!("{pattern:?} is not a regular expression: {cause}")
-            })
-        };
-        self.pattern.as_ref().map(compile).transpose()
+        self.pattern.as_deref().map(compile).transpose()
     }
 
     fn field(&self) -> String {

@@ -15,6 +15,9 @@ fn options_survive_their_text_form() {
         "auth=staff,auth-keep-header,auth-user-header=X-User",
         "compress,compress-except=text/html,strip-prefix=/a,exact",
         r#"cors-origin=*,cors-methods="GET,PUT",cors-headers=x-a,cors-max-age=1h"#,
+        "cors-origin-regex=^https://a$,cors-methods=PUT",
+        "rate-limit=5/10m,rate-burst=2",
+        "rate-limit=100",
     ] {
         let text = format!("https://a.test,port=1,{options};http://b.test,port=2");
         let routes = Route::list(&text).unwrap();
@@ -38,6 +41,10 @@ fn invalid_options_are_refused_with_their_reason() {
         ("request-header=Host:", "needs its Host"),
         ("request-header=X-A", "NAME:VALUE"),
         ("hsts-preload", "need hsts"),
+        ("rate-limit=0/s", "such as 100/s"),
+        ("rate-limit=1/0s", "such as 100/s"),
+        ("rate-burst=5", "needs rate-limit"),
+        ("cors-origin-regex=(", "regular expression"),
         ("redirect=example.com", "expected a URL"),
         ("redirect=( /a", "regular expression"),
         ("redirect=/a,redirect=/b", "must be the last"),

@@ -115,6 +115,9 @@ pub(crate) struct ConfigArgs {
     /// Entrypoint of the routers that name none.
     #[arg(long, value_name = "ENTRYPOINT", value_delimiter = ',')]
     pub traefik_default_entrypoint: Option<Vec<String>>,
+    /// Also serve the routers of services without the label traefik.enable (default off).
+    #[arg(long, value_name = "on|off")]
+    pub traefik_exposed_by_default: Option<String>,
     /// Accept this label that selects an instance of Traefik, such as constraint-label=traefik-public.
     #[arg(long, value_name = "KEY[=VALUE]")]
     pub traefik_selector: Option<Vec<String>>,

@@ -15,7 +15,7 @@ use skep_proto::task::Task;
 use skep_proto::time::ClusterTime;
 
 use super::trial::TaskReport;
-use super::{Served, ingress_address};
+use super::{Served, ingress_address, traefik};
 use crate::state::State;
 
 /// How long the address of a task is kept from reuse for a proxy that does not confirm its removal.
@@ -108,8 +108,11 @@ pub(crate) fn outdated_proxies(state: &State, served: &Served) -> Vec<String> {
 /// Whether a proxy may know a task. Its route may have been removed just now.
 pub(crate) fn is_routed(state: &State, task: &Task) -> bool {
     let has_routes = |spec: &ServiceSpec| {
+        let settings = state.route_settings();
         spec.labels.contains_key(ROUTE.label)
-            || state.route_settings().reads_traefik() && spec.labels.contains_key(TRAEFIK_ENABLE)
+            || settings.reads_traefik()
+                && (spec.labels.contains_key(TRAEFIK_ENABLE)
+                    || traefik::is_enabled(settings, &spec.labels))
     };
     state.uses_routes()
         && ingress_address(state, task).is_some()

@@ -286,8 +286,9 @@ fn compare<'a>(
             .keys()
             .any(|label| label.to_ascii_lowercase().ends_with(".priority"))
     };
-    let is_read =
-        |spec: &ServiceSpec| settings.reads_traefik() && traefik::is_enabled(&spec.labels);
+    let is_read = |spec: &ServiceSpec| {
+        settings.reads_traefik() && traefik::is_enabled(settings, &spec.labels)
+    };
     let matters = match old {
         Some(old) => {
             !have_same_routes(old, spec)

@@ -77,10 +77,21 @@ impl Reading {
     }
 }
 
-pub(crate) fn is_enabled(labels: &Labels) -> bool {
-    labels
-        .get(TRAEFIK_ENABLE)
-        .is_some_and(|it| it.eq_ignore_ascii_case("true"))
+/// Whether Traefik would read the labels of a service.
+pub(crate) fn is_enabled(settings: &Settings, labels: &Labels) -> bool {
+    match labels.get(TRAEFIK_ENABLE) {
+        Some(value) => value.eq_ignore_ascii_case("true"),
+        // A label such as `traefik.Enable=false` must not expose its service.
+        None => {
+            settings.exposes_by_default()
+                && labels
+                    .keys()
+                    .any(|label| label.starts_with("traefik.http."))
+                && !labels
+                    .keys()
+                    .any(|label| label.eq_ignore_ascii_case(TRAEFIK_ENABLE))
+        }
+    }
 }
 
 pub(super) fn defines_middleware(labels: &Labels) -> bool {
@@ -166,7 +177,7 @@ impl<'a> Reader<'a> {
 
     pub fn read(&self, spec: &ServiceSpec) -> Reading {
         if !self.settings.reads_traefik()
-            || !is_enabled(&spec.labels)
+            || !is_enabled(self.settings, &spec.labels)
             || spec.labels.contains_key(ROUTE.label)
         {
             return Reading::default();
@@ -201,7 +212,7 @@ impl<'a> Reader<'a> {
                 stored.filter(|spec| self.changed.is_none_or(|changed| changed.name != spec.name));
             let specs = others
                 .chain(self.changed)
-                .filter(|spec| is_enabled(&spec.labels));
+                .filter(|spec| is_enabled(self.settings, &spec.labels));
             Definitions::new(specs, &self.settings.middlewares)
         })
     }

@@ -9,7 +9,7 @@ use skep_proto::service::Service;
 use skep_proto::spec::{PortSpec, PublishMode, ServiceSpec};
 
 use crate::plan::affinity::check_consistent;
-use crate::plan::routes::{requested, validate};
+use crate::plan::routes::{requested, traefik, validate};
 use crate::state::State;
 
 /// The result is stored in the reason of a revision.
@@ -70,6 +70,10 @@ fn leave_out_routes(
     {
         spec.labels.remove(ROUTE.label);
         spec.labels.remove(TRAEFIK_ENABLE);
+        if traefik::is_enabled(state.route_settings(), &spec.labels) {
+            spec.labels
+                .insert(TRAEFIK_ENABLE.to_owned(), "false".to_owned());
+        }
         found.push(format!("its routes: {why}"));
     }
 

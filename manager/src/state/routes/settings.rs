@@ -29,7 +29,7 @@ const DEFAULTS: [(&str, &str); 10] = [
 
 /// The settings that need `ClusterFeature::RouteOptions`. They are stored only while they are set, because an older manager
 /// cannot read a record that names one.
-const LATER: [&str; 11] = [
+const LATER: [&str; 12] = [
     "access-log",
     "access-log-driver",
     "access-log-opt",
@@ -39,9 +39,13 @@ const LATER: [&str; 11] = [
     "health-path",
     "proxy-protocol",
     "traefik-default-entrypoint",
+    "traefik-exposed-by-default",
     "traefik-middleware",
     "traefik-selector",
 ];
+
+/// Those of `LATER` that are `on` or `off`. They are stored only while they are on.
+const SWITCHES: [&str; 2] = ["access-log", "traefik-exposed-by-default"];
 
 /// The settings for routes.
 #[derive(Clone, PartialEq, Eq, Debug)]
@@ -159,7 +163,7 @@ impl Settings {
         let is_plain = |byte: u8| byte.is_ascii_alphanumeric() || b"/-._~".contains(&byte);
         let is_path = text.starts_with('/') && text.bytes().all(is_plain);
         match name {
-            "access-log" if !matches!(text, "" | "on" | "off") => {
+            _ if SWITCHES.contains(&name) && !matches!(text, "" | "on" | "off") => {
                 return Err(format!("expected on or off, not {text:?}"));
             }
             "health-path" if !text.is_empty() && !is_path => {
@@ -176,7 +180,7 @@ impl Settings {
             "traefik-middleware" => self.middlewares = middlewares(text)?,
             _ => {}
         }
-        if text.is_empty() || name == "access-log" && text == "off" {
+        if text.is_empty() || SWITCHES.contains(&name) && text == "off" {
             self.texts.remove(name);
         } else {
             self.texts.insert(name.to_owned(), text.to_owned());
@@ -237,6 +241,11 @@ impl Settings {
         self.entrypoints.iter().any(|it| !it.is_empty())
     }
 
+    /// Whether Traefik's labels are read of a service without `traefik.enable`.
+    pub(crate) fn exposes_by_default(&self) -> bool {
+        self.text("traefik-exposed-by-default").is_some()
+    }
+
     /// Whether they need `ClusterFeature::RouteOptions`.
     pub(crate) fn are_extended(&self) -> bool {
         LATER.iter().any(|name| self.texts.contains_key(*name))
@@ -245,7 +254,7 @@ impl Settings {
     /// All settings, with those that are not stored.
     pub(crate) fn shown(&self) -> BTreeMap<String, String> {
         let mut all = BTreeMap::from(LATER.map(|name| (name.to_owned(), String::new())));
-        all.insert("access-log".to_owned(), "off".to_owned());
+        all.extend(SWITCHES.map(|name| (name.to_owned(), "off".to_owned())));
         all.extend(self.texts.clone());
         all
     }
@@ -346,6 +355,7 @@ mod tests {
             ("health-path", "healthz"),
             ("proxy-protocol", "lb"),
             ("traefik-default-entrypoint", "web"),
+            ("traefik-exposed-by-default", "yes"),
             ("traefik-middleware", "zip=true"),
         ] {
             assert!(set(default.clone(), name, text).is_err(), "{name}");

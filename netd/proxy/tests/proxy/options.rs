@@ -31,6 +31,43 @@ async fn headers_are_set_and_removed() {
 }
 
 #[tokio::test]
+async fn a_rate_limit_counts_each_client_and_outlasts_a_change_of_tasks() {
+    let (mut fixture, route) = (Fixture::new().await, "http://a,rate-limit=1/h,rate-burst=2");
+    fixture.next.trusted_proxies = vec!["127.0.0.1".into()];
+    for task in ["first", "second"] {
+        fixture.route(route, &[echo(task).await]).await;
+        has(&fixture.get("a/", "").await, task);
+    }
+    let refused = fixture.get("a/", "").await;
+    has(&refused, " 429 ");
+    has(&refused, "retry-after: 3");
+    has(
+        &fixture.get("a/", "x-forwarded-for: 192.0.2.1\r\n").await,
+        "second",
+    );
+}
+
+#[tokio::test]
+async fn an_origin_that_matches_a_pattern_may_read_responses() {
+    let mut fixture = Fixture::new().await;
+    let route = r"http://a,cors-origin-regex=^https://\w+\.b\.test$";
+    fixture.route(route, &[echo("a").await]).await;
+    let allowed = fixture.get("a/", "origin: https://x.b.test\r\n").await;
+    has(
+        &allowed,
+        "access-control-allow-origin: https://x.b.test\r\n",
+    );
+    let other = fixture
+        .get("a/", "origin: https://x.b.test.c.test\r\n")
+        .await;
+    lacks(&other, "access-control-allow-origin");
+
+    let headers = "origin: https://x.b.test\r\naccess-control-request-method: PUT\r\n";
+    let mut preflight = fixture.start("OPTIONS", "a/", headers).await;
+    lacks(&preflight.until("\r\n\r\n").await, "a: options");
+}
+
+#[tokio::test]
 async fn redirects_keep_the_rest_of_the_url_and_their_host() {
     let (mut it, task) = (Fixture::new().await, echo("a").await);
     for route in [

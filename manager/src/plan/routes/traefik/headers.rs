@@ -73,6 +73,9 @@ fn add_other(chain: &mut Chain, option: &str, value: &str) -> Result<(), String>
         "accesscontrolalloworiginlist" => chain
             .request
             .extend(items(value).map(|origin| field("cors-origin", origin))),
+        "accesscontrolalloworiginlistregex" => chain
+            .request
+            .extend(items(value).map(|pattern| field("cors-origin-regex", pattern))),
         "accesscontrolallowmethods" => chain.request.push(field("cors-methods", value)),
         "accesscontrolallowheaders" => chain.request.push(field("cors-headers", value)),
         "accesscontrolmaxage" => chain.request.push(field("cors-max-age", value)),

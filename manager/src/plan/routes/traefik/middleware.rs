@@ -148,6 +148,7 @@ impl Chain {
             ["basicauth"] => self.add_basic_auth(&options),
             ["forwardauth"] => self.add_forward_auth(&options),
             ["redirectregex"] => self.add_redirect(&options),
+            ["ratelimit"] => self.add_rate_limit(&options),
             ["compress"] => self.add_compression(&options),
             ["headers"] => headers::add(self, &options),
             [kind] => Err(format!("the type {kind} is not supported")),
@@ -224,6 +225,33 @@ impl Chain {
             key,
             &format!("{regex} {}", replacement.replace(' ', "%20")),
         ));
+        Ok(())
+    }
+
+    fn add_rate_limit(&mut self, options: &Options<'_>) -> Result<(), String> {
+        check_known(options, &["average", "period", "burst"])?;
+        let text = |option: &str| {
+            options
+                .get(option)
+                .copied()
+                .filter(|text| !matches!(*text, "" | "0"))
+        };
+        let Some(average) = text("average") else {
+            return Ok(());
+        };
+        let period = text("period").unwrap_or("1");
+        let unit = if period.parse::<u32>().is_ok() {
+            "s"
+        } else {
+            ""
+        };
+        self.add_list(
+            "ratelimit",
+            "rate-limit",
+            &[&format!("{average}/{period}{unit}")],
+        )?;
+        self.request
+            .push(field("rate-burst", text("burst").unwrap_or("1")));
         Ok(())
     }
 

@@ -60,6 +60,54 @@ fn routes(more: &str) -> String {
 }
 
 #[test]
+fn a_service_without_the_enable_label_is_served_only_if_that_is_the_default() {
+    let mut unlabelled = spec("web", "");
+    unlabelled.labels.remove(TRAEFIK_ENABLE);
+    let (disabled, mut misspelled) = (spec("web", "/enable=false"), unlabelled.clone());
+    misspelled
+        .labels
+        .insert("traefik.Enable".into(), "false".into());
+
+    for (spec, default, routes) in [
+        (&unlabelled, "off", 0),
+        (&unlabelled, "on", 1),
+        (&disabled, "on", 0),
+        (&misspelled, "on", 0),
+    ] {
+        let settings = [
+            ("traefik-https", "websecure"),
+            ("traefik-exposed-by-default", default),
+        ];
+        let state = state_with(level::KNOWN, &[spec], &settings);
+        assert_eq!(
+            served(&state).routes.len(),
+            routes,
+            "{default} {:?}",
+            spec.labels
+        );
+    }
+}
+
+#[test]
+fn rate_limits_and_patterns_of_origins_are_read() {
+    for (options, fields) in [
+        ("ratelimit.average=100", ",rate-limit=100/1s,rate-burst=1"),
+        (
+            "ratelimit.average=6\nmiddlewares.m.ratelimit.period=30\nmiddlewares.m.ratelimit.burst=3",
+            ",rate-limit=6/30s,rate-burst=3",
+        ),
+        ("ratelimit.average=0", ""),
+        (
+            "headers.accessControlAllowOriginListRegex=^a$,^b$",
+            ",cors-origin-regex=^a$,cors-origin-regex=^b$",
+        ),
+    ] {
+        let labels = format!("routers.a.middlewares=m\nmiddlewares.m.{options}");
+        assert_eq!(routes(&labels), format!("https://a.test{fields}"));
+    }
+}
+
+#[test]
 fn hosts_paths_and_redirects_are_read() {
     for (labels, urls) in [
         ("", "https://a.test"),
@@ -178,7 +226,7 @@ fn a_restriction_is_never_dropped() {
         "routers.a.middlewares=m\nmiddlewares.m.ipallowlist.sourcerange=",
         "routers.a.middlewares=lan\nmiddlewares.lan.ipallowlist.ipstrategy.depth=2",
         "routers.a.middlewares=lan\nmiddlewares.lan.compress=true",
-        "routers.a.middlewares=m\nmiddlewares.m.ratelimit.average=1",
+        "routers.a.middlewares=m\nmiddlewares.m.ratelimit.sourcecriterion.requesthost=true",
         "routers.a.middlewares=m\nmiddlewares.m.basicauth.usersfile=/users",
         "routers.a.middlewares=m\nmiddlewares.m.headers.allowedhosts=b.test",
         "routers.a.middlewares=m\nmiddlewares.m.forwardauth.address=https://auth.example.com",
