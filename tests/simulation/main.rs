@@ -23,6 +23,7 @@ mod affinity;
 mod allocation;
 mod attachments;
 mod autoscaling;
+mod backups;
 mod before;
 mod canary;
 mod contents;

@@ -1,6 +1,7 @@
 //! The seeds of the slow tier, which follow those of the quick tier. They are split into short tests, so that no share of
 //! the slow tier takes much longer than the others.
 
+use crate::backups::{self, check_backups};
 use crate::encryption::{self, check_encryption};
 use crate::identities::{self, check_identities};
 use crate::partial::{self, check_partial_failures};
@@ -43,6 +44,7 @@ slow_tests! {
     // From the first seed, because its coverage needs that many.
     stops_up_to_24: check_stops(1..=2 * stops::SEEDS);
     encryption_up_to_60: check_encryption(encryption::SEEDS + 1..=60);
+    backups_up_to_60: check_backups(backups::SEEDS + 1..=60);
     pauses_up_to_60: check_pauses(pauses::SEEDS + 1..=60);
     rollouts_up_to_300: check_outcomes(rollouts::SEEDS + 1..=300);
 }

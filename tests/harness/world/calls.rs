@@ -33,8 +33,8 @@ impl World {
                 Call::FindImageVolumes(_) => Some(Ok(Output::ImageVolumes(false))),
                 Call::SyncProxy(node) => self.sync_proxy(number, leader, *node),
                 Call::Certificate(..) => self.issue_certificate(number),
-                Call::Backup { .. }
-                | Call::CopyImage(..)
+                Call::Backup { call, .. } => self.serve_backup(number, call),
+                Call::CopyImage(..)
                 | Call::SampleCpu
                 | Call::PlanRebalance
                 | Call::Notify(..)

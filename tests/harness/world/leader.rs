@@ -96,6 +96,8 @@ pub enum Kind {
     Jobs,
     /// The user's change of the encryption setting.
     Encryption,
+    /// The user's backup or restore.
+    Backups,
     /// A command.
     Command(RequestId),
 }

@@ -91,6 +91,7 @@ impl World {
             self.report_new_volume(number, leader);
             self.suspend_jobs(number, leader);
             self.change_encryption(number, leader);
+            self.use_backups(number, leader);
             self.serve_calls(number, leader);
         }
         self.decide(number, leader);

@@ -6,6 +6,7 @@
 //! faults stop, and the world must converge in bounded time. All checks run after each entry. The seed is the only
 //! source of randomness, and no real clock affects the result.
 
+pub mod backups;
 pub mod bug;
 mod calls;
 mod chaos;
@@ -161,6 +162,8 @@ struct World {
     versions: Option<versions::Oracle>,
     /// `None` unless the user turns the encryption of all traffic on and off.
     encryption: Option<encryption::Oracle>,
+    /// `None` unless the user makes backups and restores them.
+    backups: Option<backups::Oracle>,
     scheduling: scheduling::Oracle,
     routing: routes::Routing,
     summary: Summary,
@@ -296,6 +299,7 @@ impl World {
             stops: None,
             versions: None,
             encryption: None,
+            backups: None,
             scheduling: scheduling::Oracle::default(),
             routing: routes::Routing::default(),
             summary: Summary::default(),
@@ -409,8 +413,10 @@ impl World {
             .disks
             .as_mut()
             .is_some_and(|it| it.observe(before, after, entry));
-        // A user's choice of another copy stops tasks, whatever an update has promised.
-        if !chosen && !self.stops_beside_updates(before) {
+        let backups = self.backups.as_ref().zip(self.disks.as_mut());
+        let restored = backups.is_some_and(|(oracle, disks)| oracle.observe(after, entry, disks));
+        // A user's choice of another copy, or of a backup, stops tasks, whatever an update has promised.
+        if !chosen && !restored && !self.stops_beside_updates(before) {
             self.note(14, check::updates_keep_what_they_promise(before, after));
         }
         self.check_versions(before, after);

@@ -64,7 +64,7 @@ pub(super) struct Disks {
     /// Volumes of which the user has chosen a copy.
     pub(super) chosen: BTreeSet<String>,
     /// Volumes for which the user, or a policy together with a fault, has allowed a loss.
-    excused: BTreeSet<String>,
+    pub(super) excused: BTreeSet<String>,
     /// Those that a task then did not get.
     emptied: BTreeSet<String>,
     pub(super) summary: VolumeSummary,

@@ -1,0 +1,142 @@
+//! The commands for backups, and what the calls of a leader would tell a node.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use skep_proto::ids::{NodeId, RequestId};
+use skep_proto::service::Service;
+use skep_proto::time::ClusterTime;
+
+use crate::backups::catalog::Snapshot;
+use crate::backups::{restores, runs, switch};
+use crate::decision::BackupOutput;
+use crate::state::backups::{Edit, Phase, Saved, Settings};
+use crate::state::{Operation, State, VolumeUser};
+
+/// What a node is asked to save.
+#[derive(Clone, Debug)]
+pub struct Capture {
+    /// The name of the service.
+    pub service: String,
+    /// `None` for the cluster's state.
+    pub node: Option<NodeId>,
+    /// Slot numbers, or the host name for a global service.
+    pub slots: Vec<String>,
+    /// The names of the volumes.
+    pub volumes: Vec<String>,
+}
+
+/// What a node is asked to restore.
+#[derive(Clone, Debug)]
+pub struct NodeRestore {
+    /// The node.
+    pub node: NodeId,
+    /// The ID of the backup.
+    pub backup: String,
+    /// The number of the restore.
+    pub number: u64,
+    /// Whether its copies are current, and not in place yet.
+    pub is_switching: bool,
+    /// The names of the volumes.
+    pub volumes: Vec<String>,
+}
+
+/// Returns the operation of `backup config`.
+pub fn configure() -> Operation {
+    let settings = Settings {
+        repository: "/backups".to_owned(),
+        password_secret: "key".to_owned(),
+        ..Settings::default()
+    };
+    Edit::Settings(Some(Arc::new(settings))).into()
+}
+
+/// Returns the operation of `backup now`.
+pub fn request(state: &State, service: &str) -> Operation {
+    runs::request(state, service)
+}
+
+/// Returns the operation of `backup restore`, unless that is refused.
+pub fn start_restore(
+    state: &State,
+    (id, now): (RequestId, ClusterTime),
+    service: &Service,
+    (backup, capture): (String, &Capture),
+    node: NodeId,
+) -> Option<Operation> {
+    let snapshot = Snapshot {
+        id: backup,
+        sources: capture
+            .volumes
+            .iter()
+            .map(|name| (name.clone(), 1))
+            .collect(),
+        ..Snapshot::default()
+    };
+    let request = switch::Request {
+        service,
+        snapshot: &snapshot,
+        slots: capture.slots.iter().map(String::as_str).collect(),
+        node: Some(node),
+        is_drill: false,
+        command: Vec::new(),
+        start_timeout: Duration::from_secs(10),
+    };
+    let restore = switch::plan(state, request, now).ok()?;
+    Some(Edit::Restore(id, Some(Arc::new(restore))).into())
+}
+
+/// Returns the operations of `backup restore --cancel`.
+pub fn cancel_restore(state: &State, service: &str) -> Vec<Operation> {
+    restores::cancel(state, service)
+}
+
+/// Returns a part of an active run.
+pub fn capture(state: &State, service: &str, run: u64, part: usize) -> Option<Capture> {
+    let active = state.backup_records().get(service)?.active.as_ref()?;
+    let part = active.parts.get(part).filter(|_| active.number == run)?;
+    Some(Capture {
+        service: service.to_owned(),
+        node: part.node,
+        slots: part.slots.clone(),
+        volumes: part.sources.clone(),
+    })
+}
+
+/// Returns the node with the copy of a volume that is current for a slot.
+pub fn current_node(state: &State, volume: &str, user: &VolumeUser) -> Option<NodeId> {
+    Some(state.volume(volume)?.users.get(user)?.node)
+}
+
+/// Returns the output of a call that has saved a backup.
+pub fn saved(id: String) -> BackupOutput {
+    let saved = Saved {
+        id,
+        ..Saved::default()
+    };
+    BackupOutput::Saved(saved, None)
+}
+
+/// Returns all restores.
+pub fn restores(state: &State) -> impl Iterator<Item = (RequestId, NodeRestore)> {
+    state.restores().iter().map(|(id, restore)| {
+        let restore = NodeRestore {
+            node: restore.node,
+            backup: restore.backup.clone(),
+            number: restore.number,
+            is_switching: restore.phase == Phase::Switching,
+            volumes: restore.volumes().cloned().collect(),
+        };
+        (*id, restore)
+    })
+}
+
+/// Describes a backup or a restore that has not ended.
+pub fn unfinished(state: &State) -> Option<String> {
+    let mut records = state.backup_records().iter();
+    let run = records.find(|(_, record)| record.queued || record.active.is_some());
+    let mut restores = state.restores().values();
+    let restore = restores.find(|restore| restore.phase != Phase::Ended);
+    run.map(|run| format!("{run:?}"))
+        .or(restore.map(|restore| format!("{restore:?}")))
+}

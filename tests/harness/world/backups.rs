@@ -1,0 +1,309 @@
+//! Worlds with local volumes in which the user makes backups and restores them while everything fails, and invariant 33.
+//!
+//! A backup is the set of writes in a copy. From the switch of a restore on, invariant 20 expects those writes of its slots.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use skep_manager::state::{Entry, LogEntry, Operation, State, VolumeOperation, VolumeUser};
+use skep_manager::testing::backups::{self, Capture, NodeRestore};
+use skep_manager::testing::{BackupCall, BackupOutput, ErrorKind, Output};
+use skep_proto::ids::{NodeId, RequestId, TaskId};
+use skep_proto::task::Slot;
+
+use super::calls::{Response, failure};
+use super::leader::{Kind, Leader};
+use super::volumes::Disks;
+use super::{MACHINES, World};
+use crate::check::{Check, InvariantViolation};
+
+/// Ticks after the world has healed in which all backups and restores must end.
+const LAST_STEPS: u64 = 900;
+
+/// A planted bug.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+#[non_exhaustive]
+pub enum BackupBug {
+    /// A node reports the copies of a restore as installed, and keeps the former ones.
+    InstallsNothing,
+}
+
+/// What happened in such a world, so that a test can tell that something did.
+#[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
+#[non_exhaustive]
+pub struct BackupSummary {
+    /// Backups with at least one write.
+    pub saved: u64,
+    /// Restores whose copies were put in place.
+    pub installed: u64,
+}
+
+type Writes = BTreeSet<TaskId>;
+
+#[derive(Default)]
+pub(super) struct Oracle {
+    bug: Option<BackupBug>,
+    /// The backups, whose IDs are their positions, with the writes in each volume.
+    repository: Vec<(Capture, BTreeMap<String, Writes>)>,
+    /// The restores that their node has downloaded, and those that it has installed.
+    fetched: BTreeSet<RequestId>,
+    installed: BTreeSet<RequestId>,
+    summary: BackupSummary,
+}
+
+/// Simulates one such world.
+///
+/// # Errors
+/// The invariants that broke first.
+pub fn simulate_with_backups(
+    seed: u64,
+    bug: Option<BackupBug>,
+) -> Result<BackupSummary, Vec<InvariantViolation>> {
+    let mut world = World::with_volumes(seed, true);
+    world.backups = Some(Oracle {
+        bug,
+        ..Oracle::default()
+    });
+    world.begin_with_entry(LogEntry::new(Entry::default(), vec![backups::configure()]));
+    world.simulate()?;
+
+    for _ in 0..LAST_STEPS {
+        if backups::unfinished(&world.newest).is_none() {
+            break;
+        }
+        world.tick();
+        world.verdict()?;
+    }
+    let unfinished = backups::unfinished(&world.newest);
+    world.note(
+        33,
+        unfinished.map_or(Ok(()), |work| Err(format!("this does not end: {work}"))),
+    );
+    world.verdict()?;
+    Ok(world.backups.unwrap_or_default().summary)
+}
+
+impl Oracle {
+    fn writes(&self, restore: &NodeRestore, volume: &str) -> Writes {
+        let backup = restore
+            .backup
+            .parse()
+            .ok()
+            .and_then(|at: usize| self.repository.get(at));
+        let writes = backup.and_then(|(_, volumes)| volumes.get(volume));
+        writes.cloned().unwrap_or_default()
+    }
+
+    /// Follows a committed entry. Returns whether it switches a service to a backup.
+    pub(super) fn observe(&self, state: &State, entry: &LogEntry, disks: &mut Disks) -> bool {
+        let mut has_switched = false;
+        for operation in &entry.operations {
+            let Operation::Volume(VolumeOperation::Restore {
+                name,
+                users,
+                number,
+                ..
+            }) = operation
+            else {
+                continue;
+            };
+            let found = backups::restores(state).find(|(_, restore)| restore.number == *number);
+            let Some((_, restore)) = found.filter(|(_, restore)| restore.is_switching) else {
+                continue;
+            };
+
+            has_switched = true;
+            for user in users {
+                disks
+                    .expected
+                    .insert((name.clone(), user.clone()), self.writes(&restore, name));
+            }
+        }
+        has_switched
+    }
+
+    fn save(&mut self, capture: Capture, disks: &Disks) -> BackupOutput {
+        let copy = |name: &String| {
+            Some((
+                name.clone(),
+                disks.copies.get(&(capture.node?, name.clone()))?.clone(),
+            ))
+        };
+        let volumes = BTreeMap::from_iter(capture.volumes.iter().filter_map(copy));
+        self.summary.saved += u64::from(volumes.values().any(|writes| !writes.is_empty()));
+
+        let id = self.repository.len().to_string();
+        self.repository.push((capture, volumes));
+        backups::saved(id)
+    }
+
+    fn install(
+        &mut self,
+        id: RequestId,
+        restore: &NodeRestore,
+        disks: &mut Disks,
+        running: &[TaskId],
+    ) -> Response {
+        let done = Some(Ok(Output::Backup(BackupOutput::Installed(Vec::new()))));
+        if self.installed.contains(&id) || self.bug == Some(BackupBug::InstallsNothing) {
+            return done;
+        }
+        if !self.fetched.contains(&id) {
+            return failure(ErrorKind::Refused, "the restored copy is gone");
+        }
+        let uses_one = |task| {
+            disks
+                .started
+                .get(task)
+                .is_some_and(|(name, _)| restore.volumes.contains(name))
+        };
+        if running.iter().any(uses_one) {
+            return failure(ErrorKind::NotYet, "the volume is in use");
+        }
+
+        for name in &restore.volumes {
+            let key = (restore.node, name.clone());
+            disks.uses.remove(&key);
+            if let Some(former) = disks.copies.insert(key, self.writes(restore, name)) {
+                let former_name = format!("{name}.before-{}", restore.number);
+                disks.copies.insert((restore.node, former_name), former);
+            }
+        }
+        self.installed.insert(id);
+        self.summary.installed += 1;
+        done
+    }
+}
+
+/// 33: a backup is taken from the copy that has the writes of its slots. Once a slot has moved on, its capture is of a
+/// past instant, which is as good.
+fn captures_current_copies(state: &State, capture: &Capture, disks: &Disks) -> Check {
+    let slots = capture.slots.iter().filter_map(|slot| slot.parse().ok());
+    for user in slots.map(|slot| VolumeUser::new(&capture.service, Slot::Replica(slot))) {
+        for name in capture
+            .volumes
+            .iter()
+            .filter(|name| !disks.excused.contains(*name))
+        {
+            let node = backups::current_node(state, name, &user);
+            let Some(node) = node.filter(|node| Some(*node) == capture.node) else {
+                continue;
+            };
+            let copy = disks
+                .copies
+                .get(&(node, name.clone()))
+                .cloned()
+                .unwrap_or_default();
+            let expected = disks.expected.get(&(name.clone(), user.clone()));
+            if expected.is_some_and(|expected| !expected.is_subset(&copy)) {
+                return Err(format!(
+                    "a backup of {user} on {node} lacks writes to {name}"
+                ));
+            }
+        }
+    }
+    Ok(())
+}
+
+impl World {
+    /// Perhaps starts a backup or a restore, or cancels a restore.
+    pub(super) fn use_backups(&mut self, number: u64, leader: &mut Leader) {
+        if self.backups.is_none() || !self.faults || leader.proposed(Kind::Backups) {
+            return;
+        }
+        let (state, (time, wall)) = (self.state(number), self.time(number));
+        let (Some(oracle), rng) = (&self.backups, &mut self.rng) else {
+            return;
+        };
+        let services = Vec::from_iter(state.services().filter(|service| service.removed.is_none()));
+        let Some(service) = rng.pick(&services) else {
+            return;
+        };
+
+        let name = &service.spec.name;
+        let operations = match rng.below(20) {
+            0 | 1 => vec![backups::request(&state, name)],
+            2 | 3 => {
+                let all = oracle.repository.iter().enumerate();
+                let own = Vec::from_iter(all.filter(|(_, (capture, _))| capture.service == *name));
+                let (id, node) = (
+                    RequestId::new(rng.id()),
+                    NodeId::new(u128::from(1 + rng.below(MACHINES.into()))),
+                );
+                let start = rng.pick(&own).and_then(|(backup, (capture, _))| {
+                    backups::start_restore(
+                        &state,
+                        (id, time),
+                        service,
+                        (backup.to_string(), capture),
+                        node,
+                    )
+                });
+                Vec::from_iter(start)
+            }
+            4 => backups::cancel_restore(&state, name),
+            _ => Vec::new(),
+        };
+        if !operations.is_empty() {
+            let entry = Entry {
+                time,
+                wall,
+                ..Entry::default()
+            };
+            self.propose(
+                number,
+                leader,
+                LogEntry::new(entry, operations),
+                Kind::Backups,
+            );
+        }
+    }
+
+    /// Has a machine serve a call for a backup or a restore. A response may be lost after the work is done.
+    pub(super) fn serve_backup(&mut self, number: u64, call: &BackupCall) -> Response {
+        if self.rng.in_thousand(600) {
+            return None;
+        }
+        let response = self.backup_response(number, call);
+        if self.faults && self.rng.in_thousand(100) {
+            return failure(ErrorKind::Other, "the connection was lost");
+        }
+        response
+    }
+
+    fn backup_response(&mut self, number: u64, call: &BackupCall) -> Response {
+        let state = self.state(number);
+        let unreached = failure(ErrorKind::Other, "the node cannot be reached");
+        let output = match call {
+            BackupCall::Save { service, run, part } => {
+                let capture = backups::capture(&state, service, *run, *part)?;
+                if capture.node.is_some_and(|node| !self.reaches(number, node)) {
+                    return unreached;
+                }
+                // A leader that has been replaced saves a past instant too.
+                if state.applied() == self.newest.applied() {
+                    let check = captures_current_copies(&state, &capture, self.disks.as_ref()?);
+                    self.note(33, check);
+                }
+                self.backups.as_mut()?.save(capture, self.disks.as_ref()?)
+            }
+            BackupCall::Fetch(id) | BackupCall::Install(id) | BackupCall::DiscardRestore(id) => {
+                let (_, restore) = backups::restores(&state).find(|(other, _)| other == id)?;
+                if !self.reaches(number, restore.node) {
+                    return unreached;
+                }
+                let (oracle, disks) = (self.backups.as_mut()?, self.disks.as_mut()?);
+                match call {
+                    BackupCall::Fetch(_) => oracle.fetched.insert(*id),
+                    BackupCall::DiscardRestore(_) => oracle.fetched.remove(id),
+                    _ => {
+                        let running = Vec::from_iter(self.machines.get(&restore.node)?.running());
+                        return oracle.install(*id, &restore, disks, &running);
+                    }
+                };
+                BackupOutput::Done
+            }
+            _ => BackupOutput::Done,
+        };
+        Some(Ok(Output::Backup(output)))
+    }
+}

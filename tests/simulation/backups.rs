@@ -1,0 +1,35 @@
+//! Backups and restores in worlds with faults.
+
+use skep_harness::check::Invariant;
+use skep_harness::world::backups::{BackupBug, simulate_with_backups};
+
+use crate::seeds::Seeds;
+
+/// The worlds of the quick tier.
+pub const SEEDS: u64 = 4;
+
+#[test]
+fn invariants_hold_with_backups_and_restores() {
+    check_backups(&Seeds::first(SEEDS));
+}
+
+pub fn check_backups(seeds: &Seeds) {
+    let (mut saved, mut installed) = (0, 0);
+    for seed in seeds.iter() {
+        let summary = simulate_with_backups(seed, None)
+            .unwrap_or_else(|broken| panic!("seed {seed}: {broken:?}"));
+        saved += summary.saved;
+        installed += summary.installed;
+    }
+    println!("{saved} backups, {installed} restores");
+    assert!(seeds.is_replay() || saved > 0 && installed > 0);
+}
+
+#[test]
+fn a_restore_that_installs_nothing_is_caught() {
+    let bug = Some(BackupBug::InstallsNothing);
+    let mut broken = (1..30)
+        .filter_map(|seed| simulate_with_backups(seed, bug).err())
+        .flatten();
+    assert!(broken.any(|violation| matches!(violation.invariant, Invariant(20 | 33))));
+}
