@@ -79,7 +79,7 @@ mod tests {
     const AT_ONCE: Admission = Admission::After(Duration::ZERO);
 
     fn client(number: usize) -> Option<IpAddr> {
-        Some(IpAddr::from((number as u32).to_be_bytes()))
+        Some(IpAddr::from(u32::try_from(number).unwrap().to_be_bytes()))
     }
 
     #[test]
