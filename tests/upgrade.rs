@@ -6,11 +6,13 @@
 )]
 
 use std::collections::BTreeSet;
+use std::io::{Read, Write};
+use std::net::TcpStream;
 use std::path::Path;
 
 use skep_harness::cluster::{Cluster, node};
 use skep_harness::releases::{self, LAST};
-use skep_proto::level::KNOWN;
+use skep_proto::level::{ClusterFeature, KNOWN};
 
 const SKEP: &str = env!("CARGO_BIN_EXE_skep-tested");
 /// Daemon and command line of a node.
@@ -69,6 +71,27 @@ fn works(cluster: &Cluster) {
     assert_eq!([view(2), view(3)], [view(1), view(1)]);
 }
 
+/// Requests the service `site` through the proxy of each node.
+fn routes_are_served(cluster: &Cluster) {
+    for on in (1..=NODES).map(node) {
+        let address = cluster.lab.address(&on).unwrap();
+        let get = || {
+            let (mut stream, mut response) =
+                (TcpStream::connect((address, 80)).ok()?, String::new());
+            stream
+                .write_all(b"GET / HTTP/1.0\r\nhost: site.test\r\n\r\n")
+                .ok()?;
+            stream.read_to_string(&mut response).ok()?;
+            Some(response)
+        };
+        let response = cluster.lab.in_network("outside", get).unwrap();
+        assert!(
+            response.as_ref().is_some_and(|text| text.contains(" 200 ")),
+            "{on}: {response:?}"
+        );
+    }
+}
+
 #[test]
 fn two_releases_run_side_by_side_and_no_container_stops() {
     upgrade_from(LAST, 7);
@@ -98,6 +121,19 @@ fn upgrade_from(release: &str, level: u32) {
     for own in [&format!("--name stays {mount}"), "--name changes"] {
         cluster.skep_ok("node-1", &format!("service create {own} {how}"));
     }
+    let has_routes = level >= ClusterFeature::Routes.level();
+    if has_routes {
+        let site =
+            "--name site --replicas 2 --update-monitor 100ms --route http://site.test,port=80";
+        cluster.skep_ok("node-1", &format!("service create {site} skep/hello"));
+    }
+    let site_works = || {
+        if has_routes {
+            routes_are_served(&cluster);
+            cluster.skep_ok("node-1", "service update --force site");
+            routes_are_served(&cluster);
+        }
+    };
     let containers = || -> BTreeSet<String> {
         let tasks = cluster.running("node-1", "stays");
         tasks
@@ -121,6 +157,7 @@ fn upgrade_from(release: &str, level: u32) {
         install(&cluster, on, program);
         lead(&cluster, leader);
         works(&cluster);
+        site_works();
         assert!(!risen());
     }
     for on in ["node-3", "node-4"] {
@@ -129,6 +166,7 @@ fn upgrade_from(release: &str, level: u32) {
             level == KNOWN || risen()
         });
         works(&cluster);
+        site_works();
     }
     assert_eq!(containers(), before);
     stops_cleanly(&cluster, "node-4");

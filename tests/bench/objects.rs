@@ -5,6 +5,7 @@ use std::time::{Duration, Instant};
 use skep_harness::cluster::Cluster;
 use skep_harness::in_process::request;
 use skep_proto::image::BUILT_IN;
+use skep_proto::mount::mount;
 use skep_proto::spec::{ContainerSpec, Mode, ServiceSpec, TaskSpec};
 use skep_proto::wire::v1;
 
@@ -24,10 +25,11 @@ enum Kind {
     RoutedService,
     ScheduledJob,
     AffinityRule,
+    BackedUpService,
 }
 
 /// Each kind with its name and its usual number.
-const KINDS: [(Kind, &str, u32); 7] = [
+const KINDS: [(Kind, &str, u32); 8] = [
     (Kind::Service, "services", 50),
     (Kind::Network, "networks", 10),
     (Kind::Secret, "secrets", 30),
@@ -35,6 +37,7 @@ const KINDS: [(Kind, &str, u32); 7] = [
     (Kind::RoutedService, "services with 10 routes", 30),
     (Kind::ScheduledJob, "scheduled jobs", 20),
     (Kind::AffinityRule, "affinity rules in a chain", 30),
+    (Kind::BackedUpService, "services with backups", 20),
 ];
 
 pub async fn measure() -> anyhow::Result<Vec<Line>> {
@@ -118,6 +121,12 @@ fn service(kind: Kind, name: String, number: u32) -> ServiceSpec {
             };
             spec.labels
                 .insert("skep.schedule".into(), "0 0 29 2 *".into());
+        }
+        Kind::BackedUpService => {
+            let rows = mount(&format!("source=rows-{number},target=/rows"));
+            spec.task.container.mounts.extend(rows);
+            spec.labels
+                .insert("skep.backup".into(), "0 0 29 2 *".into());
         }
         Kind::AffinityRule if number > 0 => {
             let rules = format!("with=object-{};away=small", number - 1);
