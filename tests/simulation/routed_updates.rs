@@ -342,6 +342,23 @@ fn a_wrong_port_during_an_unfinished_update_takes_no_site_down() {
     paused.run_with_ports(closed(60));
     assert_eq!(paused.update().state, UpdateState::Paused);
     assert_eq!(ports(&paused), [80, 81]);
+
+    let mut corrected = paused.clone();
+    corrected.revise(|spec| label(spec, "route", "http://a.test,port=82"));
+    corrected.now += 200_000;
+    corrected.settle_with(&|bench, report| {
+        report.index = 1;
+        sampled_tasks(&bench.state, &bench.service())
+            .for_each(|task| report_task(report, task, OPEN, 0));
+    });
+    assert_eq!(
+        corrected.update().state,
+        UpdateState::Updating,
+        "the report is of a former port"
+    );
+    corrected.run_with_ports(OPEN);
+    assert_eq!(corrected.update().state, UpdateState::Completed);
+
     paused.revise(|spec| spec.task.force += 1);
     assert_eq!(ports(&paused), [80, 81]);
 

@@ -176,6 +176,7 @@ fn changes(args: ConfigArgs) -> anyhow::Result<BTreeMap<String, String>> {
             "traefik-exposed-by-default",
             args.traefik_exposed_by_default,
         ),
+        ("traefik-skip-error-pages", args.traefik_skip_error_pages),
         ("traefik-selector", joined(args.traefik_selector)),
         ("traefik-middleware", lines(args.traefik_middleware)),
     ];

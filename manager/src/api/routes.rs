@@ -53,10 +53,7 @@ impl Routing for Control {
                 url: route.url(),
                 service: service.spec.name.clone(),
                 service_id: service.id.to_string(),
-                backends: backends
-                    .of_route(route)
-                    .map(|it| it.address.to_string())
-                    .collect(),
+                backends: addresses(&backends, route),
                 issuer: order.map_or("", |it| it.issuer.word()).to_owned(),
                 expires_ms: issued.map(|it| it.not_after.unix_millis()),
                 message: message.unwrap_or_default(),
@@ -273,4 +270,14 @@ impl Control {
         }
         (outcome, wake_at)
     }
+}
+
+/// One address for each task. A former port follows the task's own, if that is still tried.
+fn addresses(backends: &Backends, route: &Route) -> Vec<String> {
+    let mut backends = Vec::from_iter(backends.of_route(route));
+    backends.dedup_by_key(|backend| backend.task);
+    backends
+        .iter()
+        .map(|backend| backend.address.to_string())
+        .collect()
 }

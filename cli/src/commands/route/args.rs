@@ -118,6 +118,9 @@ pub(crate) struct ConfigArgs {
     /// Also serve the routers of services without the label traefik.enable (default off).
     #[arg(long, value_name = "on|off")]
     pub traefik_exposed_by_default: Option<String>,
+    /// Serve routers without their middleware errors, so that clients see the tasks' own errors (default off).
+    #[arg(long, value_name = "on|off")]
+    pub traefik_skip_error_pages: Option<String>,
     /// Accept this label that selects an instance of Traefik, such as constraint-label=traefik-public.
     #[arg(long, value_name = "KEY[=VALUE]")]
     pub traefik_selector: Option<Vec<String>>,

@@ -213,7 +213,7 @@ impl<'a> Reader<'a> {
             let specs = others
                 .chain(self.changed)
                 .filter(|spec| is_enabled(self.settings, &spec.labels));
-            Definitions::new(specs, &self.settings.middlewares)
+            Definitions::new(specs, self.settings)
         })
     }
 

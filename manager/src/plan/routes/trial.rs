@@ -21,6 +21,9 @@ use crate::state::routes::is_route_label;
 pub(crate) const NEEDS_REQUEST: &str =
     "its version has exceeded the error rate, so the update waits for a request that succeeds";
 
+/// Is in the message of an update that has failed for a route's port.
+pub(crate) const PORT_CLOSED: &str = "accepts no connection on port";
+
 /// What a proxy knows of a sampled task, besides the numbers of its requests and errors.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(crate) struct TaskReport {
@@ -93,8 +96,12 @@ fn is_sampled(state: &State, service: &Service, task: &Task) -> bool {
         && is_routed(state, task)
         && (update.replacing.contains(&task.slot)
             || has_max_rate()
-            || changes_only_routes(service, update)
-            || former_routes(service, update).next().is_some())
+            || changes_routes_of_tasks(service, update))
+}
+
+/// Whether an update has given other routes to tasks that may have run before.
+fn changes_routes_of_tasks(service: &Service, update: &Update) -> bool {
+    changes_only_routes(service, update) || former_routes(service, update).next().is_some()
 }
 
 /// The revisions since an update began that have the current task spec and other routes.
@@ -209,7 +216,12 @@ impl ProxyReports {
 
         // One proxy that connects is enough: if another cannot, that is no fault of the version.
         let (mut open_for, mut closed) = (None, None);
-        for report in self.nodes.values() {
+        // A report from before a change of the routes is about the former ports.
+        let has_changed = service
+            .updating()
+            .is_some_and(|update| changes_routes_of_tasks(service, update));
+        let since = if has_changed { service.version } else { 0 };
+        for report in self.nodes.values().filter(|report| report.index >= since) {
             match report.tasks.get(&task.id).map(|task| task.ports) {
                 Some(Ports::Open(time)) => open_for = open_for.max(Some(time)),
                 Some(Ports::Closed { port, probed_for }) => {
@@ -234,9 +246,8 @@ impl ProxyReports {
                 if !is_judged {
                     return Trial::Passed;
                 }
-                let mut reason = format!(
-                    "accepts no connection on port {port} of its route after {limit:?}; {LISTEN_ADVICE}"
-                );
+                let mut reason =
+                    format!("{PORT_CLOSED} {port} of its route after {limit:?}; {LISTEN_ADVICE}");
                 if route_update(service).is_some() {
                     reason += &format!(
                         "; a route keeps its former port unless each task accepts connections on port {port}"

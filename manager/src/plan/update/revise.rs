@@ -344,6 +344,12 @@ fn follow_settings(state: &State, old: &Service, new: &mut Service) {
         update.config.order = UpdateOrder::StopFirst;
     }
     if new.spec.labels != old.spec.labels && trial::adds_port(state, &old.spec, &new.spec) {
+        if update.state == UpdateState::Paused && update.message.contains(trial::PORT_CLOSED) {
+            // Another port is the correction that the update has waited for.
+            update.state = UpdateState::Updating;
+            "update in progress".clone_into(&mut update.message);
+            update.failed.clear();
+        }
         // A canary is not ready until it accepts connections there.
         canary::begins(update);
     }

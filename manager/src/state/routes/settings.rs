@@ -29,7 +29,7 @@ const DEFAULTS: [(&str, &str); 10] = [
 
 /// The settings that need `ClusterFeature::RouteOptions`. They are stored only while they are set, because an older manager
 /// cannot read a record that names one.
-const LATER: [&str; 12] = [
+const LATER: [&str; 13] = [
     "access-log",
     "access-log-driver",
     "access-log-opt",
@@ -42,10 +42,15 @@ const LATER: [&str; 12] = [
     "traefik-exposed-by-default",
     "traefik-middleware",
     "traefik-selector",
+    "traefik-skip-error-pages",
 ];
 
 /// Those of `LATER` that are `on` or `off`. They are stored only while they are on.
-const SWITCHES: [&str; 2] = ["access-log", "traefik-exposed-by-default"];
+const SWITCHES: [&str; 3] = [
+    "access-log",
+    "traefik-exposed-by-default",
+    "traefik-skip-error-pages",
+];
 
 /// The settings for routes.
 #[derive(Clone, PartialEq, Eq, Debug)]
@@ -244,6 +249,11 @@ impl Settings {
     /// Whether Traefik's labels are read of a service without `traefik.enable`.
     pub(crate) fn exposes_by_default(&self) -> bool {
         self.text("traefik-exposed-by-default").is_some()
+    }
+
+    /// Whether a router is served without its middleware `errors`.
+    pub(crate) fn skips_error_pages(&self) -> bool {
+        self.text("traefik-skip-error-pages").is_some()
     }
 
     /// Whether they need `ClusterFeature::RouteOptions`.

@@ -7,9 +7,8 @@ use std::collections::{BTreeMap, BTreeSet};
 use skep_proto::route::field;
 use skep_proto::spec::ServiceSpec;
 
-use super::{
-    Labels, MIDDLEWARES, Options, flag, headers, items, objects, unsupported, without_provider,
-};
+use super::{MIDDLEWARES, Options, flag, headers, items, objects, unsupported, without_provider};
+use crate::state::routes::Settings;
 
 /// Bounds the recursion of chains.
 const MAX_MIDDLEWARES: usize = 32;
@@ -19,10 +18,11 @@ pub(super) struct Definitions<'a> {
     /// Each with the name of its service.
     in_labels: BTreeMap<&'a str, Vec<(&'a str, Options<'a>)>>,
     in_settings: BTreeMap<&'a str, Options<'a>>,
+    skips_error_pages: bool,
 }
 
 impl<'a> Definitions<'a> {
-    pub fn new(specs: impl Iterator<Item = &'a ServiceSpec>, settings: &'a Labels) -> Self {
+    pub fn new(specs: impl Iterator<Item = &'a ServiceSpec>, settings: &'a Settings) -> Self {
         let mut in_labels: BTreeMap<_, Vec<_>> = BTreeMap::new();
         for spec in specs {
             for (name, options) in objects(&spec.labels, MIDDLEWARES) {
@@ -34,7 +34,8 @@ impl<'a> Definitions<'a> {
         }
         Self {
             in_labels,
-            in_settings: objects(settings, ""),
+            in_settings: objects(&settings.middlewares, ""),
+            skips_error_pages: settings.skips_error_pages(),
         }
     }
 
@@ -149,6 +150,10 @@ impl Chain {
             ["forwardauth"] => self.add_forward_auth(&options),
             ["redirectregex"] => self.add_redirect(&options),
             ["ratelimit"] => self.add_rate_limit(&options),
+            ["errors"] if definitions.skips_error_pages => Ok(()),
+            // Its pages may hide what a task reveals in an error, so only the administrator may leave them out.
+            ["errors"] => Err("error pages are not supported; to let clients see the responses of the tasks, run: \
+                               skep route config --traefik-skip-error-pages on".to_owned()),
             ["compress"] => self.add_compression(&options),
             ["headers"] => headers::add(self, &options),
             [kind] => Err(format!("the type {kind} is not supported")),

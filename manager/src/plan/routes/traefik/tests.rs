@@ -89,6 +89,22 @@ fn a_service_without_the_enable_label_is_served_only_if_that_is_the_default() {
 }
 
 #[test]
+fn error_pages_are_left_out_only_on_request() {
+    let spec = spec(
+        "web",
+        "routers.a.middlewares=m\nmiddlewares.m.errors.status=500",
+    );
+    for (skips, routes) in [("off", 0), ("on", 1)] {
+        let settings = [
+            ("traefik-https", "websecure"),
+            ("traefik-skip-error-pages", skips),
+        ];
+        let state = state_with(level::KNOWN, &[&spec], &settings);
+        assert_eq!(served(&state).routes.len(), routes, "{skips}");
+    }
+}
+
+#[test]
 fn rate_limits_and_patterns_of_origins_are_read() {
     for (options, fields) in [
         ("ratelimit.average=100", ",rate-limit=100/1s,rate-burst=1"),
