@@ -93,6 +93,12 @@ impl Control {
             )));
         }
         if node.status.state == NodeState::Up && !force {
+            if !self.live.present(node.id) {
+                // It may have just left, and then counts as down in a moment.
+                return Err(Status::unavailable(format!(
+                    "node {name} is not connected, but does not count as down yet; try again, or use --force"
+                )));
+            }
             return Err(Status::failed_precondition(format!(
                 "node {name} is up; run skep swarm leave on that node first, or use --force"
             )));
