@@ -26,6 +26,7 @@ pub fn check_backups(seeds: &Seeds) {
 }
 
 #[test]
+#[ignore = "slow tier"]
 fn a_restore_that_installs_nothing_is_caught() {
     let bug = Some(BackupBug::InstallsNothing);
     let mut broken = (1..30)

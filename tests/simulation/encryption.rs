@@ -15,7 +15,7 @@ use crate::seeds::Seeds;
 
 const FIRST: NodeId = NodeId::new(1);
 /// The worlds of the quick tier.
-pub const SEEDS: u64 = 8;
+pub const SEEDS: u64 = 4;
 
 /// A global service on an encrypted network. Nodes 1 and 2 have WireGuard, 3 lacks it, and 4 runs an older release.
 fn bench() -> Bench {

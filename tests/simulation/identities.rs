@@ -8,7 +8,7 @@ use crate::CAUGHT_WITHIN;
 use crate::seeds::Seeds;
 
 /// Seeds in the quick tier.
-pub const SEEDS: u64 = 10;
+pub const SEEDS: u64 = 5;
 
 #[test]
 fn a_copy_has_one_writer_and_keeps_its_writes() {
@@ -46,6 +46,7 @@ pub fn check_identities(seeds: &Seeds) {
 }
 
 #[test]
+#[ignore = "slow tier"]
 fn every_planted_bug_of_volumes_is_caught() {
     for (bug, number) in Bug::OF_VOLUMES {
         let caught = (1..=CAUGHT_WITHIN).find(|seed| {

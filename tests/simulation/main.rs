@@ -75,7 +75,7 @@ mod volume_moves;
 mod writers;
 
 /// Seeds of the basic worlds in the quick tier.
-const SEEDS: u64 = 30;
+const SEEDS: u64 = 15;
 /// Seeds of worlds with secrets and configs in the quick tier.
 const SEEDS_WITH_FILES: u64 = 8;
 /// Seeds of worlds with local volumes in the quick tier.
@@ -201,6 +201,7 @@ fn without_records_of_volumes_writes_are_lost() {
 }
 
 #[test]
+#[ignore = "slow tier"]
 fn every_planted_bug_is_caught_by_the_check_of_its_invariant() {
     for (bug, number) in Bug::ALL {
         let run = match number {

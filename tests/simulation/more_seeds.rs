@@ -9,7 +9,7 @@ use crate::pauses::{self, check_pauses};
 use crate::rollouts::{self, check_outcomes};
 use crate::schedules::{self, check_schedules};
 use crate::seeds::Seeds;
-use crate::stops::{self, check_stops};
+use crate::stops::check_stops;
 use crate::{
     ALL_SEEDS_WITH_VOLUMES, SEEDS, SEEDS_WITH_FILES, check_worlds, check_worlds_with_files,
     check_worlds_with_volumes,
@@ -26,7 +26,8 @@ macro_rules! slow_tests {
 }
 
 slow_tests! {
-    worlds_up_to_100: check_worlds(SEEDS + 1..=100);
+    worlds_up_to_50: check_worlds(SEEDS + 1..=50);
+    worlds_up_to_100: check_worlds(51..=100);
     worlds_up_to_150: check_worlds(101..=150);
     worlds_up_to_200: check_worlds(151..=200);
     worlds_up_to_250: check_worlds(201..=250);
@@ -41,8 +42,7 @@ slow_tests! {
     identities_up_to_60: check_identities(identities::SEEDS + 1..=60);
     partial_failures_up_to_6: check_partial_failures(partial::SEEDS + 1..=partial::ALL_SEEDS);
     schedules_up_to_20: check_schedules(schedules::SEEDS + 1..=20);
-    // From the first seed, because its coverage needs that many.
-    stops_up_to_24: check_stops(1..=2 * stops::SEEDS);
+    planned_stops_up_to_24: check_stops(1..=24);
     encryption_up_to_60: check_encryption(encryption::SEEDS + 1..=60);
     backups_up_to_60: check_backups(backups::SEEDS + 1..=60);
     pauses_up_to_60: check_pauses(pauses::SEEDS + 1..=60);

@@ -232,7 +232,7 @@ fn a_suspended_job_runs_only_by_hand_and_makes_nothing_up() {
 }
 
 /// Seeds in the quick tier.
-pub const SEEDS: u64 = 10;
+pub const SEEDS: u64 = 5;
 
 #[test]
 fn invariants_hold_with_schedules_affinity_and_priorities() {

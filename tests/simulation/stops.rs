@@ -15,14 +15,6 @@ use crate::fixture::{Bench, only_on, plain, running};
 use crate::seeds::Seeds;
 use crate::stateful::with_volume;
 
-/// Seeds in the quick tier.
-pub const SEEDS: u64 = 12;
-
-#[test]
-fn planned_stops_keep_enough_healthy_tasks() {
-    check_stops(&Seeds::first(SEEDS));
-}
-
 pub fn check_stops(seeds: &Seeds) {
     let (mut sum, mut failed) = (StopCounts::new(), Vec::new());
     for seed in seeds.iter() {
