@@ -30,7 +30,8 @@ use crate::state::backups::{Edit, Maintenance, Phase};
 const STEP: &str = "backups";
 /// Failures of a call, other than refusals, after which it is given up.
 const MAX_FAILURES: u32 = 3;
-/// The same while the repository is locked: a few minutes, which outlasts the lock of a node that is lost.
+/// The same while the repository is locked or out of reach: a few minutes, which outlasts the lock of a node that is lost,
+/// and the restart of a server.
 const MAX_WAITS: u32 = 24;
 /// A record holds an error for each node.
 const MAX_ERROR_BYTES: usize = 600;

@@ -132,6 +132,14 @@ async fn in_time<T>(call: impl Future<Output = Result<T, Status>>) -> Result<T, 
     })
 }
 
+/// Turns the failure to reach a node or the repository into a wait, which may be repeated more often than a transfer.
+fn as_wait(status: Status) -> Status {
+    if status.code() == Code::FailedPrecondition {
+        return status;
+    }
+    Status::aborted(status.message())
+}
+
 fn outdated() -> Status {
     Status::aborted("the step is no longer due")
 }
@@ -213,7 +221,7 @@ impl BackupCalls {
                 self.save(state, service, (*run, *part), is_retry).await?
             }
             BackupCall::Maintain => self.maintain(state, is_retry).await?,
-            BackupCall::Fetch(id) => self.fetch(state, *id).await?,
+            BackupCall::Fetch(id) => self.fetch(state, *id, is_retry).await?,
             BackupCall::DiscardStaging(service, node) => {
                 drop(state);
                 let request = message!(v2::DiscardStagingRequest {
@@ -286,6 +294,22 @@ impl BackupCalls {
             client,
             repository,
         })
+    }
+
+    /// Returns the session for a transfer. Before a repeated one, it checks that the node can read the repository. So an
+    /// outage is waited out, and costs the service no further pause.
+    async fn transfer_session(
+        &self,
+        state: &State,
+        node: Option<NodeId>,
+        is_retry: bool,
+    ) -> Result<Session, Status> {
+        let session = self.session(state, settings(state)?, node).await;
+        let mut session = session.map_err(as_wait)?;
+        if is_retry {
+            session.locks_against(Lock::Shared).await.map_err(as_wait)?;
+        }
+        Ok(session)
     }
 
     async fn manager_with_restic(&self, state: &State, location: &str) -> Result<NodeId, Status> {
@@ -365,8 +389,7 @@ impl BackupCalls {
             .filter(|active| active.number == run)
             .and_then(|active| active.parts.get(part));
         let part = part.ok_or_else(outdated)?;
-        let mut session = self.session(&state, settings(&state)?, part.node).await?;
-        // This also keeps a repository that is down from costing the service another pause.
+        let mut session = self.transfer_session(&state, part.node, is_retry).await?;
         if is_retry {
             self.clear_locks(&mut session, Lock::Shared).await?;
         }
@@ -430,7 +453,7 @@ impl BackupCalls {
     }
 
     async fn maintain(&self, state: State, is_retry: bool) -> Result<BackupOutput, Status> {
-        let mut session = self.session(&state, settings(&state)?, None).await?;
+        let mut session = self.transfer_session(&state, None, is_retry).await?;
         if is_retry {
             self.clear_locks(&mut session, Lock::Exclusive).await?;
         }
@@ -447,9 +470,14 @@ impl BackupCalls {
         Ok(BackupOutput::Maintained(prune))
     }
 
-    async fn fetch(&self, state: State, id: RequestId) -> Result<BackupOutput, Status> {
+    async fn fetch(
+        &self,
+        state: State,
+        id: RequestId,
+        is_retry: bool,
+    ) -> Result<BackupOutput, Status> {
         let (node, restore) = node_restore(&state, id, Phase::Fetching)?;
-        let mut session = self.session(&state, settings(&state)?, Some(node)).await?;
+        let mut session = self.transfer_session(&state, Some(node), is_retry).await?;
         let request = message!(v2::FetchSnapshotRequest {
             repository: session.repository,
             restore: Some(restore),

@@ -117,7 +117,7 @@ impl<'a> Step<'a> {
         Some(self.restore.failed(shortened(reason)))
     }
 
-    /// Notes why a call that is never given up has failed last.
+    /// Notes why a call that is being repeated has failed last.
     fn note_obstacle(&self, call: BackupCall) -> Option<Restore> {
         let error = self
             .observed
@@ -147,7 +147,7 @@ impl<'a> Step<'a> {
                 })
             }
             Outcome::Failed(error) => Err(error),
-            Outcome::Pending => return None,
+            Outcome::Pending => return self.note_obstacle(BackupCall::Fetch(self.id)),
         };
         match next {
             Ok(phase) => Some(Restore {

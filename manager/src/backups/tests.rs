@@ -426,6 +426,25 @@ fn a_restore_that_ends_before_the_switch_leaves_the_service_alone() {
 }
 
 #[test]
+fn a_download_waits_for_the_repository_and_says_why() {
+    let mut world = new_world();
+    start(&mut world, 2, false);
+    for _ in 0..20 {
+        end(
+            &mut world,
+            BackupCall::Fetch(RESTORE),
+            Err(ErrorKind::NotYet),
+        );
+        world.run(6);
+    }
+    assert_eq!(world.state.restores()[&RESTORE].obstacle, "no luck");
+
+    fetched(&mut world);
+    let restore = &world.state.restores()[&RESTORE];
+    assert_eq!((restore.phase, &*restore.obstacle), (Phase::Switching, ""));
+}
+
+#[test]
 fn a_restore_is_refused_on_a_node_where_the_service_cannot_run() {
     let mut world = new_world();
     world.update("app", |spec| {

@@ -154,6 +154,10 @@ fn kill(site: &mut Site, victim: Victim, step: Step, (at, pid): (String, String)
         Victim::Restic => return drop(site.cluster.shell(&at, &format!("kill -KILL {pid}"))),
         Victim::Server => {
             site.kill_s3();
+            // Longer than three attempts that fail at once.
+            if step == Step::Download {
+                pause(Duration::from_secs(30));
+            }
             return site.start_s3();
         }
     };

@@ -91,10 +91,12 @@ impl<'a> Repository<'a> {
     /// Returns the output of a command that has to succeed.
     async fn output(&self, job: Job) -> Result<Vec<u8>, BackupError> {
         let ended = restic::run(self.backups, &self.settings, job).await?;
-        if ended.code != Some(0) {
-            return Err(BackupError::Failed(ended.reason));
+        match ended.code {
+            Some(0) => Ok(ended.output),
+            // restic 0.14 has no exit code for this.
+            _ if ended.reason.contains("wrong password") => Err(BackupError::Refused(ended.reason)),
+            _ => Err(BackupError::Failed(ended.reason)),
         }
-        Ok(ended.output)
     }
 
     async fn version(&self) -> Result<(u32, u32), BackupError> {

@@ -123,6 +123,9 @@ impl Plan {
                     "Starting a task on the copy, and checking it".to_owned()
                 }
                 RestorePhase::Starting => format!("Starting and monitoring the tasks on {node}"),
+                _ if !status.obstacle.is_empty() => {
+                    format!("Repeating the download: {}", status.obstacle)
+                }
                 _ => format!("Downloading and verifying the backup on {node}"),
             };
             if shown != activity {
