@@ -15,6 +15,7 @@ pub(crate) mod tests;
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
+use std::time::Duration;
 
 use skep_proto::ids::NodeId;
 use skep_proto::level::ClusterFeature;
@@ -33,6 +34,8 @@ const MAX_FAILURES: u32 = 3;
 /// The same while the repository is locked or out of reach: a few minutes, which outlasts the lock of a node that is lost,
 /// and the restart of a server.
 const MAX_WAITS: u32 = 24;
+/// For how long a node may be down before its work is given up. It outlasts a hypervisor's pause and a daemon's restart.
+const MAX_ABSENCE: Duration = Duration::from_secs(60);
 /// A record holds an error for each node.
 const MAX_ERROR_BYTES: usize = 600;
 
@@ -171,6 +174,23 @@ fn shortened(error: &str) -> String {
         .filter(|text| !text.is_empty())
         .unwrap_or("unknown error")
         .to_owned()
+}
+
+/// Whether a node is down, but may still return in time. If so, there is another pass when that time ends.
+fn may_return(
+    state: &State,
+    observed: &Observations,
+    id: NodeId,
+    decisions: &mut Decisions,
+) -> bool {
+    let Some(node) = state.node(id).filter(|_| state.is_down(id)) else {
+        return false;
+    };
+    let deadline = node.status.since.after(MAX_ABSENCE);
+    if observed.now < deadline {
+        decisions.wake(deadline);
+    }
+    observed.now < deadline
 }
 
 /// Returns why a node cannot be called for a backup or a restore.

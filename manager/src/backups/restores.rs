@@ -11,7 +11,7 @@ use skep_proto::service::Service;
 use skep_proto::spec::Mode;
 use skep_proto::task::{Slot, Task, TaskState};
 
-use super::{Outcome, STEP, drill, outcome, run, shortened, switch, unavailable};
+use super::{Outcome, STEP, drill, may_return, outcome, run, shortened, switch, unavailable};
 use crate::decision::{
     BackupCall, BackupOutput, CallId, Decisions, Observations, entry_with_operations,
 };
@@ -133,6 +133,11 @@ impl<'a> Step<'a> {
     }
 
     fn fetch(&mut self) -> Option<Restore> {
+        if may_return(self.state, self.observed, self.restore.node, self.decisions) {
+            // The download goes on after a pause of the node.
+            run(self.observed, BackupCall::Fetch(self.id), self.decisions);
+            return None;
+        }
         if let Some(reason) = unavailable(self.state, self.restore.node) {
             return self.fail(&reason);
         }

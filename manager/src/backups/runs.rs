@@ -5,7 +5,7 @@ use std::sync::Arc;
 use skep_proto::ids::NodeId;
 use skep_proto::option::{BackupOptions, Schedule};
 
-use super::{Outcome, STEP, Save, outcome, run, shortened, sources, unavailable};
+use super::{Outcome, STEP, Save, may_return, outcome, run, shortened, sources, unavailable};
 use crate::decision::{BackupCall, BackupOutput, Decisions, Observations, entry_with_operations};
 use crate::state::backups::{CLUSTER, Edit, Part, Record, Run};
 use crate::state::{Operation, State};
@@ -205,7 +205,10 @@ impl RecordEdit<'_> {
                 }
                 Outcome::Failed(error) => Err(error),
                 Outcome::Pending | Outcome::Returned(_) => {
-                    match part.node.and_then(|node| unavailable(self.state, node)) {
+                    match part
+                        .node
+                        .and_then(|node| self.why_given_up(node, part, decisions))
+                    {
                         Some(reason) => Err(reason),
                         None => {
                             saves.push(Save {
@@ -228,6 +231,23 @@ impl RecordEdit<'_> {
             }
         }
         self.end_if_complete();
+    }
+
+    /// Returns why the node of a part is no longer waited for.
+    fn why_given_up(&self, node: NodeId, part: &Part, decisions: &mut Decisions) -> Option<String> {
+        let state = self.state;
+        let reason = unavailable(state, node)?;
+
+        // Once a slot has gone on elsewhere, its former copy must not become its newest backup.
+        let service = state.service_named(self.service);
+        let waits = may_return(state, self.observed, node, decisions)
+            && service.is_some_and(|service| {
+                let parts = sources::parts(state, service);
+                parts
+                    .iter()
+                    .any(|now| now.node == part.node && now.slots == part.slots)
+            });
+        (!waits).then_some(reason)
     }
 
     fn end_if_complete(&mut self) {

@@ -210,7 +210,7 @@ fn a_backup_fails_after_three_attempts_with_missing_files_or_without_its_node() 
 
     skip_hours(&mut world, 24);
     world.turn(1, NodeState::Down);
-    world.tick();
+    world.run(61);
     assert_eq!(
         record(&world).last.as_ref().unwrap().error,
         "node node-1 is down"
@@ -403,7 +403,7 @@ fn a_restore_that_ends_before_the_switch_leaves_the_service_alone() {
         (
             |world| {
                 world.turn(2, NodeState::Down);
-                world.tick();
+                world.run(61);
                 world.turn(2, NodeState::Up);
             },
             "node node-2 is down",
@@ -423,6 +423,36 @@ fn a_restore_that_ends_before_the_switch_leaves_the_service_alone() {
         assert_eq!(finish(&mut world), error);
         assert_eq!(running(&world), before);
     }
+}
+
+#[test]
+fn transfers_outlast_a_pause_of_their_node() {
+    let mut world = new_world();
+    skip_hours(&mut world, 24);
+    start(&mut world, 1, false);
+
+    world.turn(1, NodeState::Down);
+    world.run(10);
+    world.turn(1, NodeState::Up);
+    world.run(2);
+
+    end(&mut world, save("app", 1), Ok(saved("a", None)));
+    assert!(record(&world).last_success.is_some());
+    assert!(calls(&world).contains(&BackupCall::Fetch(RESTORE)));
+}
+
+#[test]
+fn a_backup_does_not_wait_for_a_node_whose_copy_a_restore_has_replaced() {
+    let mut world = new_world();
+    skip_hours(&mut world, 24);
+    world.turn(1, NodeState::Down);
+    start(&mut world, 2, false);
+    fetched(&mut world);
+
+    assert_eq!(
+        record(&world).last.as_ref().unwrap().error,
+        "node node-1 is down"
+    );
 }
 
 #[test]

@@ -123,6 +123,7 @@ impl Plan {
                     "Starting a task on the copy, and checking it".to_owned()
                 }
                 RestorePhase::Starting => format!("Starting and monitoring the tasks on {node}"),
+                _ if status.node_down => format!("Waiting for {node}, which is down"),
                 _ if !status.obstacle.is_empty() => {
                     format!("Repeating the download: {}", status.obstacle)
                 }
