@@ -7,8 +7,8 @@ use skep_proto::ids::NodeId;
 use skep_proto::node::Node;
 use skep_proto::option::BackupOptions;
 use skep_proto::service::Service;
-use skep_proto::spec::Mode;
-use skep_proto::task::Slot;
+use skep_proto::spec::{Mode, Mount, ServiceSpec, TaskSpec};
+use skep_proto::task::{Slot, TaskState};
 
 use crate::state::backups::Part;
 use crate::state::{State, VolumeUser, slot_volumes};
@@ -57,7 +57,35 @@ fn slots(state: &State, service: &Service) -> Vec<Slot> {
     }
 }
 
-/// Returns what a slot has on a node. A volume that no task has created yet has no data to save.
+/// Returns the mounts that a backup of a slot has. During an update, and after a failed one, the tasks that run may write
+/// to others than the service's spec names.
+fn mounts(state: &State, service: &Service, slot: Slot, node: NodeId) -> Vec<Mount> {
+    let included = |spec: &ServiceSpec| Vec::from_iter(BackupOptions::of(spec).included().cloned());
+    let tasks = state.tasks_in(service.id, slot);
+    let running =
+        tasks.filter(|task| task.node == Some(node) && task.status.state == TaskState::Running);
+    let templates = BTreeSet::from_iter(running.map(|task| task.template));
+
+    let mut mounts = Vec::new();
+    if templates.is_empty() || templates.contains(&service.template) {
+        mounts = included(&service.spec);
+    }
+    for (template, task) in &service.templates {
+        if *template == service.template || !templates.contains(template) {
+            continue;
+        }
+        let mut spec = ServiceSpec::clone(&service.spec);
+        spec.task = TaskSpec::clone(task);
+        // The list of bind mounts may have changed with the mounts, or since.
+        mounts.extend(included(&spec));
+        spec.labels
+            .clone_from(slot_volumes::template_labels(service, *template, task));
+        mounts.extend(included(&spec));
+    }
+    mounts
+}
+
+/// Returns what a slot has on a node, perhaps more than once. A volume that no task has created yet has no data to save.
 fn sources(state: &State, service: &Service, slot: Slot, node: &Node) -> Vec<String> {
     let user = VolumeUser::new(&service.spec.name, slot);
     let has_data = |name: &String| {
@@ -66,8 +94,10 @@ fn sources(state: &State, service: &Service, slot: Slot, node: &Node) -> Vec<Str
             .is_some_and(|volume| volume.users.contains_key(&user));
         (is_bound || node.description.volumes.contains(name)) && !is_shared(state, name, node.id)
     };
-    let mounts = BackupOptions::of(&service.spec).included();
-    let sources = mounts.filter_map(|mount| slot_volumes::source_of(service, slot, node, mount));
+    let mounts = mounts(state, service, slot, node.id);
+    let sources = mounts
+        .iter()
+        .filter_map(|mount| slot_volumes::source_of(service, slot, node, mount));
     sources
         .filter(|source| is_bind(source) || has_data(source))
         .collect()

@@ -219,6 +219,20 @@ fn a_backup_fails_after_three_attempts_with_missing_files_or_without_its_node() 
 }
 
 #[test]
+fn a_backup_has_the_volumes_of_the_running_task_while_an_update_is_stuck() {
+    let mut world = new_world();
+    world.update("app", |spec| {
+        spec.task.container.mounts = vec![mount("source=other,target=/rows").unwrap()];
+        spec.task.constraints = vec!["node.hostname==none".parse().unwrap()];
+    });
+    world.operate(runs::request(&world.state, "app"));
+    world.tick();
+
+    let run = record(&world).active.clone().unwrap();
+    assert_eq!(run.parts[0].sources, ["app-rows"]);
+}
+
+#[test]
 fn a_removed_service_leaves_no_staging_copy_and_no_record() {
     let mut world = new_world();
     back_up_now(&mut world);
