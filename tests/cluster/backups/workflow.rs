@@ -112,6 +112,19 @@ fn both_versions_of_restic_restore_in_place_alone_and_no_damaged_backup() {
     }
 }
 
+#[test]
+#[ignore = "slow tier"]
+fn unusual_files_are_restored() {
+    let site = Site::new(Cluster::up(SKEP, 1, 0), &conda_restic());
+    site.configure("");
+    site.create_counter("db", ON, "--stop-grace-period 0s");
+    site.exec(ON, "db", "truncate -s 64M /rows/sparse");
+
+    site.back_up("db");
+    site.ok("backup restore db");
+    site.exec(ON, "db", "test $(stat -c %b /rows/sparse) -lt 8192");
+}
+
 const STACK: &str = "x-skep:
   backup: '* * * * *'
   backup_keep: last=1

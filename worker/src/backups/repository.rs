@@ -1,4 +1,4 @@
-//! The commands of restic that skep uses. Each works the same with restic 0.14 and 0.18.
+//! The commands of restic that skep uses. Each works with restic 0.14 and 0.18.
 //!
 //! Those that only read take no lock, so that neither a lock that a lost machine left nor a read-only repository stops a restore.
 
@@ -23,6 +23,8 @@ const LIST_TIMEOUT: Duration = Duration::from_secs(300);
 const TRANSFER_TIMEOUT: Duration = Duration::from_secs(24 * 3600);
 /// The first version with compression.
 const MIN_VERSION: (u32, u32) = (0, 14);
+/// Flags of `restic restore`, each with the first version that has it.
+const RESTORE_FLAGS: [((u32, u32), &str); 1] = [((0, 15), "--sparse")];
 /// The exit code of a backup that has made a snapshot without some files.
 const INCOMPLETE: i32 = 3;
 /// To read a lock takes a run of restic. The others are read once these are gone.
@@ -239,6 +241,9 @@ impl<'a> Repository<'a> {
             sandbox::DATA
         );
         let mut job = job(&line, TRANSFER_TIMEOUT);
+        let version = self.version().await?;
+        let flags = RESTORE_FLAGS.iter().filter(|(since, _)| *since <= version);
+        job.args.extend(flags.map(|(_, flag)| (*flag).to_owned()));
         let paths = sources.iter().map(|source| snapshot::path_of(source));
         job.args
             .extend(paths.map(|path| format!("--include=/{path}")));
