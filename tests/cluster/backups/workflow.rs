@@ -2,7 +2,9 @@
 
 use std::io::{Read, Write};
 use std::net::TcpStream;
+use std::path::Path;
 
+use rustix::fs::XattrFlags;
 use skep_harness::cluster::Cluster;
 
 use super::site::{BOX, ON, PASSWORD, Site, VOLUMES, conda_restic, debian_restic};
@@ -119,10 +121,19 @@ fn unusual_files_are_restored() {
     site.configure("");
     site.create_counter("db", ON, "--stop-grace-period 0s");
     site.exec(ON, "db", "truncate -s 64M /rows/sparse");
+    let path = format!("{VOLUMES}/db-rows/_data/sparse");
+    let file = site.cluster.lab.file(ON, Path::new(&path)).unwrap();
+    for name in ["security.NTACL", "user.kept"] {
+        rustix::fs::setxattr(&file, name, b"x", XattrFlags::empty()).unwrap();
+    }
 
     site.back_up("db");
     site.ok("backup restore db");
     site.exec(ON, "db", "test $(stat -c %b /rows/sparse) -lt 8192");
+    assert_eq!(
+        rustix::fs::getxattr(&file, "user.kept", &mut [0_u8; 8][..]),
+        Ok(1)
+    );
 }
 
 const STACK: &str = "x-skep:

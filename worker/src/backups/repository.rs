@@ -24,7 +24,13 @@ const TRANSFER_TIMEOUT: Duration = Duration::from_secs(24 * 3600);
 /// The first version with compression.
 const MIN_VERSION: (u32, u32) = (0, 14);
 /// Flags of `restic restore`, each with the first version that has it.
-const RESTORE_FLAGS: [((u32, u32), &str); 1] = [((0, 15), "--sparse")];
+const RESTORE_FLAGS: [((u32, u32), &str); 4] = [
+    ((0, 15), "--sparse"),
+    // Other attributes need CAP_SYS_ADMIN, which the sandbox withholds. restic would fail the whole restore for one of them.
+    ((0, 18), "--include-xattr=user.*"),
+    ((0, 18), "--include-xattr=system.*"),
+    ((0, 18), "--include-xattr=security.capability"),
+];
 /// The exit code of a backup that has made a snapshot without some files.
 const INCOMPLETE: i32 = 3;
 /// To read a lock takes a run of restic. The others are read once these are gone.
