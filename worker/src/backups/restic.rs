@@ -74,6 +74,12 @@ pub(super) fn lock_host(node: Option<skep_proto::ids::NodeId>) -> String {
     node.map_or_else(|| "skep".to_owned(), |node| format!("skep-{node}"))
 }
 
+/// Returns the password as restic reads it from a file: without the byte order mark that editors on Windows add.
+fn password(repository: &BackupRepository) -> &str {
+    let text = &repository.password;
+    text.strip_prefix('\u{feff}').unwrap_or(text).trim()
+}
+
 pub(super) async fn run(
     backups: &Backups,
     repository: &BackupRepository,
@@ -163,7 +169,7 @@ fn cause(errors: &str, repository: &BackupRepository) -> String {
     let variables = backup::environment(&repository.environment).unwrap_or_default();
     let values = variables.into_iter().map(|(_, value)| value);
     for secret in values
-        .chain([&*repository.password])
+        .chain([password(repository)])
         .filter(|value| value.len() >= MIN_SECRET)
     {
         errors = errors
@@ -286,7 +292,7 @@ fn environment(repository: &BackupRepository) -> Result<Vec<(String, String)>, B
         ("GOMEMLIMIT", &*heap),
         ("RESTIC_CACHE_DIR", "/cache"),
         ("RESTIC_REPOSITORY", &*location),
-        ("RESTIC_PASSWORD", &*repository.password),
+        ("RESTIC_PASSWORD", password(repository)),
     ];
     let all = defaults.into_iter().chain(given.iter().copied());
     Ok(all
@@ -345,6 +351,15 @@ fn disk_of(path: &Path) -> Option<(i64, i64)> {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn a_byte_order_mark_is_no_part_of_the_password() {
+        let repository = skep_proto::message!(BackupRepository {
+            password: "\u{feff}sesame".to_owned(),
+        });
+        let variables = environment(&repository).unwrap();
+        assert!(variables.contains(&("RESTIC_PASSWORD".to_owned(), "sesame".to_owned())));
+    }
 
     #[test]
     fn the_cause_of_a_failure_has_no_credential_and_no_stack_trace() {
