@@ -8,7 +8,7 @@ use skep_proto::ids::NodeId;
 use skep_proto::node::Node;
 use skep_proto::service::Service;
 use skep_proto::spec::HealthTest;
-use skep_proto::task::Slot;
+use skep_proto::task::{Slot, TaskState};
 use skep_proto::time::ClusterTime;
 
 use super::catalog::Snapshot;
@@ -106,6 +106,7 @@ pub(crate) fn plan(
     check_alone(state, &restore)?;
     if restore.is_drill {
         check_drill(service, &restore, node)?;
+        check_updated(state, service, &restore.slots())?;
     } else {
         switch(state, &restore)?;
     }
@@ -155,6 +156,24 @@ fn check_drill(service: &Service, restore: &Restore, node: &Node) -> Result<(), 
         return Err(super::drill::NO_CHECK.to_owned());
     }
     check_takes_tasks(node)
+}
+
+/// Fails if a slot still runs a former version. Its next task may have the new one, which is not known to start.
+fn check_updated(state: &State, service: &Service, slots: &[Slot]) -> Result<(), String> {
+    let mut tasks = slots
+        .iter()
+        .flat_map(|slot| state.tasks_in(service.id, *slot));
+    let runs_former = tasks.any(|task| {
+        let is_up = task.node.is_some_and(|node| !state.is_down(node));
+        is_up && task.status.state == TaskState::Running && task.template != service.template
+    });
+    if service.unfinished().is_none() || !runs_former {
+        return Ok(());
+    }
+    Err(format!(
+        "an update of {0} has not finished; wait for it, or undo it with: skep service rollback {0}",
+        service.spec.name
+    ))
 }
 
 fn check_takes_tasks(node: &Node) -> Result<(), String> {
@@ -212,6 +231,8 @@ pub(super) fn switch(
             number: restore.number,
         }));
     }
+
+    check_updated(state, service, &restore.slots())?;
 
     let names = Vec::from_iter(restore.volumes().cloned());
     Ok((
@@ -283,6 +304,7 @@ fn check_user(
             unfit.text()
         ));
     }
+    check_updated(state, subject.service, &[user.slot])?;
 
     let is_left_behind = |name: &String, at: NodeId| {
         at != node.id && !restore.sources.contains_key(name) && unavailable(state, at).is_none()

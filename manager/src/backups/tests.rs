@@ -509,6 +509,20 @@ fn a_restore_is_refused_on_a_node_where_the_service_cannot_run() {
 }
 
 #[test]
+fn a_restore_stops_no_task_that_an_unfinished_update_has_left_running() {
+    let mut world = new_world();
+    world.set_image("app", "slow");
+    for is_drill in [false, true] {
+        let refusal = plan(&world, 1, is_drill).unwrap_err();
+        assert!(refusal.contains("skep service rollback app"), "{refusal}");
+    }
+
+    // Nothing runs that could be lost.
+    world.turn(1, NodeState::Down);
+    plan(&world, 2, false).unwrap();
+}
+
+#[test]
 fn a_drill_runs_cut_off_passes_only_with_a_health_check_and_leaves_nothing() {
     for (has_check, error) in [(true, ""), (false, drill::NO_CHECK)] {
         let mut world = new_world();
