@@ -184,13 +184,19 @@ pub(crate) fn expired(state: &State, snapshots: &[Snapshot]) -> Vec<String> {
         }
     }
 
+    // A service may have started again on empty volumes, whose backups must not displace those of the data that is lost.
+    let down = state.nodes().filter(|node| state.is_down(node.id));
+    let down = BTreeSet::from_iter(down.map(|node| &node.description.hostname));
+
     let is_kept = |snapshot: &Snapshot| {
         let keeps = |slot| {
             times
                 .get(&(&*snapshot.service, slot))
                 .is_some_and(|kept| kept.contains(&snapshot.time))
         };
-        snapshot.series().any(keeps) || snapshot.is_of_last_run(state)
+        snapshot.series().any(keeps)
+            || snapshot.is_of_last_run(state)
+            || down.contains(&snapshot.node)
     };
     let expired = good.iter().filter(|snapshot| !is_kept(snapshot));
     expired

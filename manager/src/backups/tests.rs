@@ -295,6 +295,9 @@ fn retention_keeps_the_newest_of_each_slot_and_all_that_is_not_its_own() {
         },
     ];
     assert_eq!(catalog::expired(&world.state, &snapshots), ["old"]);
+
+    world.turn(1, NodeState::Down);
+    assert!(catalog::expired(&world.state, &snapshots).is_empty());
 }
 
 fn plan(world: &World, node: u128, is_drill: bool) -> Result<Restore, String> {
