@@ -11,7 +11,7 @@ use skep_proto::service::Service;
 use skep_proto::spec::Mode;
 use skep_proto::task::{Slot, Task, TaskState};
 
-use super::{Outcome, STEP, drill, outcome, run, shortened, switch, unavailable};
+use super::{Outcome, STEP, drill, may_return, outcome, run, shortened, switch, unavailable};
 use crate::decision::{
     BackupCall, BackupOutput, CallId, Decisions, Observations, entry_with_operations,
 };
@@ -117,7 +117,7 @@ impl<'a> Step<'a> {
         Some(self.restore.failed(shortened(reason)))
     }
 
-    /// Notes why a call that is never given up has failed last.
+    /// Notes why a call that is being repeated has failed last.
     fn note_obstacle(&self, call: BackupCall) -> Option<Restore> {
         let error = self
             .observed
@@ -133,6 +133,11 @@ impl<'a> Step<'a> {
     }
 
     fn fetch(&mut self) -> Option<Restore> {
+        if may_return(self.state, self.observed, self.restore.node, self.decisions) {
+            // The download goes on after a pause of the node.
+            run(self.observed, BackupCall::Fetch(self.id), self.decisions);
+            return None;
+        }
         if let Some(reason) = unavailable(self.state, self.restore.node) {
             return self.fail(&reason);
         }
@@ -147,7 +152,7 @@ impl<'a> Step<'a> {
                 })
             }
             Outcome::Failed(error) => Err(error),
-            Outcome::Pending => return None,
+            Outcome::Pending => return self.note_obstacle(BackupCall::Fetch(self.id)),
         };
         match next {
             Ok(phase) => Some(Restore {

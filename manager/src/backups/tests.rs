@@ -210,12 +210,26 @@ fn a_backup_fails_after_three_attempts_with_missing_files_or_without_its_node() 
 
     skip_hours(&mut world, 24);
     world.turn(1, NodeState::Down);
-    world.tick();
+    world.run(61);
     assert_eq!(
         record(&world).last.as_ref().unwrap().error,
         "node node-1 is down"
     );
     assert_eq!((record(&world).last_success, calls(&world)), (None, vec![]));
+}
+
+#[test]
+fn a_backup_has_the_volumes_of_the_running_task_while_an_update_is_stuck() {
+    let mut world = new_world();
+    world.update("app", |spec| {
+        spec.task.container.mounts = vec![mount("source=other,target=/rows").unwrap()];
+        spec.task.constraints = vec!["node.hostname==none".parse().unwrap()];
+    });
+    world.operate(runs::request(&world.state, "app"));
+    world.tick();
+
+    let run = record(&world).active.clone().unwrap();
+    assert_eq!(run.parts[0].sources, ["app-rows"]);
 }
 
 #[test]
@@ -281,6 +295,9 @@ fn retention_keeps_the_newest_of_each_slot_and_all_that_is_not_its_own() {
         },
     ];
     assert_eq!(catalog::expired(&world.state, &snapshots), ["old"]);
+
+    world.turn(1, NodeState::Down);
+    assert!(catalog::expired(&world.state, &snapshots).is_empty());
 }
 
 fn plan(world: &World, node: u128, is_drill: bool) -> Result<Restore, String> {
@@ -403,7 +420,7 @@ fn a_restore_that_ends_before_the_switch_leaves_the_service_alone() {
         (
             |world| {
                 world.turn(2, NodeState::Down);
-                world.tick();
+                world.run(61);
                 world.turn(2, NodeState::Up);
             },
             "node node-2 is down",
@@ -426,6 +443,55 @@ fn a_restore_that_ends_before_the_switch_leaves_the_service_alone() {
 }
 
 #[test]
+fn transfers_outlast_a_pause_of_their_node() {
+    let mut world = new_world();
+    skip_hours(&mut world, 24);
+    start(&mut world, 1, false);
+
+    world.turn(1, NodeState::Down);
+    world.run(10);
+    world.turn(1, NodeState::Up);
+    world.run(2);
+
+    end(&mut world, save("app", 1), Ok(saved("a", None)));
+    assert!(record(&world).last_success.is_some());
+    assert!(calls(&world).contains(&BackupCall::Fetch(RESTORE)));
+}
+
+#[test]
+fn a_backup_does_not_wait_for_a_node_whose_copy_a_restore_has_replaced() {
+    let mut world = new_world();
+    skip_hours(&mut world, 24);
+    world.turn(1, NodeState::Down);
+    start(&mut world, 2, false);
+    fetched(&mut world);
+
+    assert_eq!(
+        record(&world).last.as_ref().unwrap().error,
+        "node node-1 is down"
+    );
+}
+
+#[test]
+fn a_download_waits_for_the_repository_and_says_why() {
+    let mut world = new_world();
+    start(&mut world, 2, false);
+    for _ in 0..20 {
+        end(
+            &mut world,
+            BackupCall::Fetch(RESTORE),
+            Err(ErrorKind::NotYet),
+        );
+        world.run(6);
+    }
+    assert_eq!(world.state.restores()[&RESTORE].obstacle, "no luck");
+
+    fetched(&mut world);
+    let restore = &world.state.restores()[&RESTORE];
+    assert_eq!((restore.phase, &*restore.obstacle), (Phase::Switching, ""));
+}
+
+#[test]
 fn a_restore_is_refused_on_a_node_where_the_service_cannot_run() {
     let mut world = new_world();
     world.update("app", |spec| {
@@ -443,6 +509,20 @@ fn a_restore_is_refused_on_a_node_where_the_service_cannot_run() {
             .unwrap_err()
             .contains("older release")
     );
+}
+
+#[test]
+fn a_restore_stops_no_task_that_an_unfinished_update_has_left_running() {
+    let mut world = new_world();
+    world.set_image("app", "slow");
+    for is_drill in [false, true] {
+        let refusal = plan(&world, 1, is_drill).unwrap_err();
+        assert!(refusal.contains("skep service rollback app"), "{refusal}");
+    }
+
+    // Nothing runs that could be lost.
+    world.turn(1, NodeState::Down);
+    plan(&world, 2, false).unwrap();
 }
 
 #[test]

@@ -1,4 +1,4 @@
-//! The commands of restic that skep uses. Each works the same with restic 0.14 and 0.18.
+//! The commands of restic that skep uses. Each works with restic 0.14 and 0.18.
 //!
 //! Those that only read take no lock, so that neither a lock that a lost machine left nor a read-only repository stops a restore.
 
@@ -23,6 +23,14 @@ const LIST_TIMEOUT: Duration = Duration::from_secs(300);
 const TRANSFER_TIMEOUT: Duration = Duration::from_secs(24 * 3600);
 /// The first version with compression.
 const MIN_VERSION: (u32, u32) = (0, 14);
+/// Flags of `restic restore`, each with the first version that has it.
+const RESTORE_FLAGS: [((u32, u32), &str); 4] = [
+    ((0, 15), "--sparse"),
+    // Other attributes need CAP_SYS_ADMIN, which the sandbox withholds. restic would fail the whole restore for one of them.
+    ((0, 18), "--include-xattr=user.*"),
+    ((0, 18), "--include-xattr=system.*"),
+    ((0, 18), "--include-xattr=security.capability"),
+];
 /// The exit code of a backup that has made a snapshot without some files.
 const INCOMPLETE: i32 = 3;
 /// To read a lock takes a run of restic. The others are read once these are gone.
@@ -91,10 +99,12 @@ impl<'a> Repository<'a> {
     /// Returns the output of a command that has to succeed.
     async fn output(&self, job: Job) -> Result<Vec<u8>, BackupError> {
         let ended = restic::run(self.backups, &self.settings, job).await?;
-        if ended.code != Some(0) {
-            return Err(BackupError::Failed(ended.reason));
+        match ended.code {
+            Some(0) => Ok(ended.output),
+            // restic 0.14 has no exit code for this.
+            _ if ended.reason.contains("wrong password") => Err(BackupError::Refused(ended.reason)),
+            _ => Err(BackupError::Failed(ended.reason)),
         }
-        Ok(ended.output)
     }
 
     async fn version(&self) -> Result<(u32, u32), BackupError> {
@@ -237,6 +247,9 @@ impl<'a> Repository<'a> {
             sandbox::DATA
         );
         let mut job = job(&line, TRANSFER_TIMEOUT);
+        let version = self.version().await?;
+        let flags = RESTORE_FLAGS.iter().filter(|(since, _)| *since <= version);
+        job.args.extend(flags.map(|(_, flag)| (*flag).to_owned()));
         let paths = sources.iter().map(|source| snapshot::path_of(source));
         job.args
             .extend(paths.map(|path| format!("--include=/{path}")));
