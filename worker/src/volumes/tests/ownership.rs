@@ -98,5 +98,6 @@ fn a_copy_is_renamed_once_and_only_when_nothing_uses_it() {
     let texts = ["rows", "rows.old"]
         .map(|it| fs::read_to_string(volumes.path_of(it).join("file")).unwrap());
     assert_eq!(texts, ["new", "old"]);
+    assert!(volumes.copy_details("rows.old").unwrap().uses.is_empty());
     volumes.remove("rows.old").unwrap();
 }
