@@ -157,9 +157,54 @@ pub(crate) fn select<'a>(
             names.join(" or ")
         ));
     }
+    if wanted.backup.is_empty() && !wanted.any_slot {
+        check_no_loss(state, snapshots, snapshot)?;
+    }
     slots.retain(|_, other| other.id == snapshot.id);
     let count = if wanted.any_slot { 1 } else { usize::MAX };
     Ok((snapshot, slots.into_keys().take(count).collect()))
+}
+
+/// Fails if the newest backup may be of volumes that started empty: a node that is up has made it, and one that is down has
+/// made an earlier one of the same slot.
+fn check_no_loss(state: &State, snapshots: &[Snapshot], newest: &Snapshot) -> Result<(), String> {
+    let named = |host: &str| {
+        Vec::from_iter(
+            state
+                .nodes()
+                .filter(|node| node.description.hostname == host),
+        )
+    };
+    // A new machine may have the host name of the lost one.
+    let maker = |snapshot: &Snapshot| {
+        let existing = named(&snapshot.node)
+            .into_iter()
+            .filter(|node| node.created <= snapshot.time);
+        existing.max_by_key(|node| node.created).map(|node| node.id)
+    };
+    if maker(newest).is_none_or(|node| state.is_down(node)) {
+        return Ok(());
+    }
+
+    let lost = snapshots.iter().filter(|snapshot| {
+        (&snapshot.service, &snapshot.cluster) == (&newest.service, &newest.cluster)
+            && snapshot
+                .slots
+                .iter()
+                .any(|slot| newest.slots.contains(slot))
+            && !snapshot.is_incomplete(state)
+            && maker(snapshot).is_some_and(|node| state.is_down(node))
+    });
+    let Some(lost) = lost.max_by_key(|snapshot| snapshot.time) else {
+        return Ok(());
+    };
+    let [newest_id, lost_id] =
+        [newest, lost].map(|snapshot| snapshot.id.get(..8).unwrap_or(&snapshot.id));
+    Err(format!(
+        "its newest backup, {newest_id} from {}, may lack the data of {}, which is down and whose last backup is {lost_id}; \
+         compare them with: skep backup ls {}, and choose one with --backup",
+        newest.node, lost.node, newest.service
+    ))
 }
 
 /// Returns the IDs of the backups that no rule keeps. Those of other clusters and of removed services never expire.

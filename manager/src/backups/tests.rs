@@ -300,6 +300,34 @@ fn retention_keeps_the_newest_of_each_slot_and_all_that_is_not_its_own() {
     assert!(catalog::expired(&world.state, &snapshots).is_empty());
 }
 
+#[test]
+fn the_newest_backup_is_not_chosen_while_the_node_of_an_earlier_one_is_down() {
+    let mut world = new_world();
+    let moved = Snapshot {
+        node: "node-2".to_owned(),
+        ..snapshot("empty", 1)
+    };
+    let (service, snapshots) = (world.service("app"), [snapshot("full", 0), moved]);
+    let select = |world: &World, backup| {
+        let wanted = Wanted {
+            service: &service,
+            slot: None,
+            backup,
+            any_slot: false,
+        };
+        catalog::select(&world.state, &snapshots, &wanted).map(|(snapshot, _)| snapshot.id.clone())
+    };
+    assert_eq!(select(&world, "").unwrap(), "empty");
+
+    world.turn(1, NodeState::Down);
+    assert!(
+        select(&world, "")
+            .unwrap_err()
+            .contains("last backup is full")
+    );
+    assert_eq!(select(&world, "empty").unwrap(), "empty");
+}
+
 fn plan(world: &World, node: u128, is_drill: bool) -> Result<Restore, String> {
     let (service, snapshots) = (
         world.service("app"),
