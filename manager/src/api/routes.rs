@@ -53,7 +53,7 @@ impl Routing for Control {
                 url: route.url(),
                 service: service.spec.name.clone(),
                 service_id: service.id.to_string(),
-                backends: addresses(&backends, route),
+                backends: addresses(backends, route),
                 issuer: order.map_or("", |it| it.issuer.word()).to_owned(),
                 expires_ms: issued.map(|it| it.not_after.unix_millis()),
                 message: message.unwrap_or_default(),
