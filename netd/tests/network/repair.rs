@@ -149,7 +149,6 @@ async fn while_repairing(world: &World, test: impl AsyncFnOnce(&RefCell<Vec<Stri
 
 /// `SKEP_SEED` chooses another order.
 #[test]
-#[ignore = "slow tier"]
 fn randomly_damaged_objects_are_restored_under_traffic() {
     run(|place| async {
         let world = busy_node(place).await;

@@ -325,7 +325,6 @@ async fn unknown_entry_stops_the_manager() {
 /// Leadership is handed over, the old leader is taken out, and the rest goes on writing: again and again,
 /// since what went wrong here once was a race.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-#[ignore = "slow tier"]
 async fn leader_that_leaves_never_blocks_the_rest() {
     for round in 0..60 {
         let mut world = World::new(3, plain).await;
@@ -358,7 +357,6 @@ async fn leader_that_leaves_never_blocks_the_rest() {
 
 /// Answers that come too late are as good as lost, and replication begins again.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-#[ignore = "slow tier"]
 async fn late_answers_never_block_replication() {
     let world = World::new(3, long_timeouts).await;
     for round in 0..40 {

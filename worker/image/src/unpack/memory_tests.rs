@@ -59,14 +59,12 @@ fn check_file(compress: impl Fn(&[u8]) -> Vec<u8>) {
 }
 
 #[test]
-#[ignore = "slow tier"]
 fn memory_use_is_independent_of_layer_size() {
     check_file(gzip);
     check_file(zstd);
 }
 
 #[test]
-#[ignore = "slow tier"]
 fn memory_use_is_independent_of_directory_count() {
     let of = |number: usize| {
         let mut tar = Tar::new();
