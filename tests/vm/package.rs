@@ -42,11 +42,12 @@ pub fn archive() -> PathBuf {
     archive
 }
 
-/// Returns an archive that holds only the binary, stripped, as `skep`.
+/// Returns an archive that holds only the package's binary, as `skep`. Unoptimised daemons are too slow to form a lab there.
 pub fn binary() -> PathBuf {
-    let script = "strip -o skep \"$0\" && tar -cf binary.tar --remove-files skep";
+    let script = "dpkg-deb --fsys-tarfile \"$0\" | tar -x --strip-components=3 ./usr/bin/skep && \
+                  tar -cf binary.tar --remove-files skep";
     let ended = Command::new("sh")
-        .args(["-c", script, env!("CARGO_BIN_EXE_skep-tested")])
+        .args(["-c", script, &path()])
         .current_dir(packages::cache())
         .status();
     assert!(
