@@ -141,12 +141,13 @@ fn acknowledged(site: &Site) -> String {
 }
 
 fn every_backup_restores(database: &Database, file_system: &str) {
-    let restic = if file_system == "xfs" {
-        conda_restic()
+    let (restic, cluster) = if file_system == "xfs" {
+        (conda_restic(), Cluster::up(SKEP, 1, 0))
     } else {
-        debian_restic()
+        // Without reflinks, the open files are copied within the default pause, which needs a quiet machine.
+        (debian_restic(), Cluster::alone(SKEP, 1, 0))
     };
-    let mut site = Site::new(Cluster::up(SKEP, 1, 0), &restic);
+    let mut site = Site::new(cluster, &restic);
     site.mount_disk(ON, file_system, "2G");
     database.start_writing(&site);
     site.start_s3();
