@@ -256,7 +256,7 @@ pub(super) fn unfit_for_task(state: &State, task: &Task, node: &Node) -> Option<
 /// Moves tasks that break a required rule and can run elsewhere, or else the task that one with local data follows. It moves
 /// one for each service in a pass, because two might count on the same free place.
 pub(super) fn enforce(draft: &mut Draft<'_>) {
-    for service in Vec::from_iter(draft.state.with_affinity().cloned()) {
+    for service in Vec::from_iter(draft.state.placed_with_affinity().cloned()) {
         if draft.full() {
             return;
         }

@@ -48,6 +48,14 @@ impl State {
             .filter_map(|(id, _)| self.service(*id))
     }
 
+    /// Those of them that have a required rule, and a task on a node.
+    pub(crate) fn placed_with_affinity(&self) -> impl Iterator<Item = &Arc<Service>> {
+        let all = self.index.placement.options.iter();
+        all.filter(|(_, options)| options.affinity.iter().any(|rule| !rule.preferred))
+            .filter(|(id, _)| self.hosts_of(**id).next().is_some())
+            .filter_map(|(id, _)| self.service(*id))
+    }
+
     /// The services with an affinity rule that has this name.
     pub(crate) fn with_affinity_to(&self, name: &str) -> Vec<&Arc<Service>> {
         let named = &self.index.placement.named;

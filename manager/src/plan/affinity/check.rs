@@ -67,14 +67,15 @@ pub(crate) fn check_consistent(
         .map(|it| (&*it.spec.name, super::rules_of(state, it.id)));
     let mut all: AllRules<'_> = others.collect();
     all.insert(&spec.name, &own);
-    if followed(&all, &spec.name, |_| true).contains(&*spec.name) {
+    let followers = followers(state, &spec.name);
+    if required(&all, &spec.name, false).any(|rule| followers.contains(&*rule.service)) {
         return Err(format!(
             "{} would follow a service that follows it, so neither could start",
             spec.name
         ));
     }
     // Only a service that has to run with the changed one can have got a contradiction.
-    followers(&all, &spec.name)
+    followers
         .into_iter()
         .find_map(|name| contradiction(&all, name, &spec.name))
         .map_or(Ok(()), Err)
@@ -108,17 +109,14 @@ fn followed<'a>(
 }
 
 /// `name` and the services that have to run with it, directly or through others.
-fn followers<'a>(all: &AllRules<'a>, name: &'a str) -> BTreeSet<&'a str> {
-    let mut direct: BTreeMap<&str, Vec<&str>> = BTreeMap::new();
-    for follower in all.keys() {
-        for rule in required(all, follower, false) {
-            direct.entry(&rule.service).or_default().push(follower);
-        }
-    }
-
+fn followers<'a>(state: &'a State, name: &'a str) -> BTreeSet<&'a str> {
     let (mut found, mut next) = (BTreeSet::from([name]), vec![name]);
     while let Some(name) = next.pop() {
-        let followers = direct.get(name).into_iter().flatten().copied();
+        let follows = |rule: &AffinityRule| !rule.preferred && !rule.away && rule.service == name;
+        let naming = state.with_affinity_to(name).into_iter();
+        let followers = naming
+            .filter(|service| super::rules_of(state, service.id).iter().any(follows))
+            .map(|service| &*service.spec.name);
         next.extend(followers.filter(|follower| found.insert(follower)));
     }
     found
@@ -129,8 +127,11 @@ fn contradiction<'a>(all: &AllRules<'a>, name: &'a str, changed: &str) -> Option
     // The services in the same place as `name`, for each meaning of "place". Few keys are in use.
     let mut places: Vec<(&Option<Key>, BTreeSet<&str>)> = Vec::new();
 
-    for owner in followed(all, name, |_| true).into_iter().chain([name]) {
-        for away in required(all, owner, true).filter(|away| away.service != owner) {
+    let anywhere = followed(all, name, |_| true);
+    let is_followed = |service: &str| service == name || anywhere.contains(service);
+    for owner in anywhere.iter().copied().chain([name]) {
+        let rules = required(all, owner, true);
+        for away in rules.filter(|away| away.service != owner && is_followed(&away.service)) {
             if places.iter().all(|(by, _)| **by != away.by) {
                 let mut together =
                     followed(all, name, |with| with.by.is_none() || with.by == away.by);
