@@ -166,7 +166,7 @@ pub(crate) fn select<'a>(
 }
 
 /// Fails if the newest backup may be of volumes that started empty: a node that is up has made it, and one that is down has
-/// made an earlier one of the same slot.
+/// made a larger one of the same slot.
 fn check_no_loss(state: &State, snapshots: &[Snapshot], newest: &Snapshot) -> Result<(), String> {
     let named = |host: &str| {
         Vec::from_iter(
@@ -195,13 +195,21 @@ fn check_no_loss(state: &State, snapshots: &[Snapshot], newest: &Snapshot) -> Re
             && !snapshot.is_incomplete(state)
             && maker(snapshot).is_some_and(|node| state.is_down(node))
     });
-    let Some(lost) = lost.max_by_key(|snapshot| snapshot.time) else {
+    let bytes = |snapshot: &Snapshot| {
+        snapshot
+            .sources
+            .values()
+            .copied()
+            .fold(0, u64::saturating_add)
+    };
+    let last = lost.max_by_key(|snapshot| snapshot.time);
+    let Some(lost) = last.filter(|lost| bytes(lost) > bytes(newest)) else {
         return Ok(());
     };
     let [newest_id, lost_id] =
         [newest, lost].map(|snapshot| snapshot.id.get(..8).unwrap_or(&snapshot.id));
     Err(format!(
-        "its newest backup, {newest_id} from {}, may lack the data of {}, which is down and whose last backup is {lost_id}; \
+        "its newest backup, {newest_id} from {}, may lack the data of {}, which is down and whose last backup is {lost_id} and larger; \
          compare them with: skep backup ls {}, and choose one with --backup",
         newest.node, lost.node, newest.service
     ))

@@ -305,6 +305,7 @@ fn the_newest_backup_is_not_chosen_while_the_node_of_an_earlier_one_is_down() {
     let mut world = new_world();
     let moved = Snapshot {
         node: "node-2".to_owned(),
+        sources: BTreeMap::from([("app-rows".to_owned(), 0)]),
         ..snapshot("empty", 1)
     };
     let (service, snapshots) = (world.service("app"), [snapshot("full", 0), moved]);
