@@ -6,6 +6,7 @@ use std::path::{Path, PathBuf};
 use std::process::{Child, Command};
 use std::time::{Duration, Instant};
 
+use rustix::process::{Signal, pidfd_send_signal};
 use skep_harness::cluster::{Cluster, DEADLINE, node, pause};
 
 use super::site::{ON, S3_SECRET, Site, VOLUMES, conda_restic, debian_restic};
@@ -50,9 +51,17 @@ fn catch<T>(site: &Site, what: &str, mut look: impl FnMut() -> Option<T>) -> T {
     }
 }
 
-/// Waits for a command of restic, and returns its node and its PID there.
+/// Returns whether the process still exists.
+fn signal(site: &Site, (node, pid): &(String, String), signal: Signal) -> bool {
+    let path = site.cluster.lab.file(node, &Path::new("/proc").join(pid));
+    fs::File::open(path.unwrap()).is_ok_and(|process| pidfd_send_signal(process, signal).is_ok())
+}
+
+/// Waits for a command of restic, and returns its node and its PID there. It is stopped, so that it cannot end before the fault.
 fn restic_process(site: &Site, command: &str) -> (String, String) {
-    let nodes = (1..=4).map(node).map(|name| {
+    // A manager's short backup of the cluster's state is not the one that is meant.
+    let first = if command == "backup" { 4 } else { 1 };
+    let nodes = (first..=4).map(node).map(|name| {
         (
             site.cluster.lab.file(&name, Path::new("/proc")).unwrap(),
             name,
@@ -69,7 +78,8 @@ fn restic_process(site: &Site, command: &str) -> (String, String) {
                     assert!(!line.contains(S3_SECRET), "{line}");
                     let is_wanted =
                         line.starts_with("/restic\0") && line.contains(&format!("\0{command}\0"));
-                    is_wanted.then(|| (name.clone(), process.file_name().into_string().unwrap()))
+                    let found = (name.clone(), process.file_name().into_string().unwrap());
+                    (is_wanted && signal(site, &found, Signal::STOP)).then_some(found)
                 })
         })
     })
@@ -127,7 +137,12 @@ fn reach(site: &Site, step: Step, backup: &str) -> (Child, (String, String)) {
             let locks = || site.restic("list locks --no-lock --quiet");
             let command = spawn(site, "backup now db");
             let process = restic_process(site, "backup");
-            catch(site, "the lock", || (!locks().is_empty()).then_some(()));
+            catch(site, "the lock", || {
+                signal(site, &process, Signal::CONT);
+                pause(Duration::from_millis(100));
+                signal(site, &process, Signal::STOP);
+                (!locks().is_empty()).then_some(())
+            });
             (command, process)
         }
         Step::Retention => (
@@ -148,6 +163,9 @@ fn reach(site: &Site, step: Step, backup: &str) -> (Child, (String, String)) {
 }
 
 fn kill(site: &mut Site, victim: Victim, step: Step, (at, pid): (String, String), leader: String) {
+    if victim != Victim::Restic && !pid.is_empty() {
+        signal(site, &(at.clone(), pid.clone()), Signal::CONT);
+    }
     let daemon = match victim {
         Victim::Daemon => at,
         Victim::Leader => leader,
