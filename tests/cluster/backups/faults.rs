@@ -53,8 +53,9 @@ fn catch<T>(site: &Site, what: &str, mut look: impl FnMut() -> Option<T>) -> T {
 
 /// Returns whether the process still exists.
 fn signal(site: &Site, (node, pid): &(String, String), signal: Signal) -> bool {
-    let path = site.cluster.lab.file(node, &Path::new("/proc").join(pid));
-    fs::File::open(path.unwrap()).is_ok_and(|process| pidfd_send_signal(process, signal).is_ok())
+    let processes = site.cluster.lab.file(node, Path::new("/proc")).unwrap();
+    fs::File::open(processes.join(pid))
+        .is_ok_and(|process| pidfd_send_signal(process, signal).is_ok())
 }
 
 /// Waits for a command of restic, and returns its node and its PID there. It is stopped, so that it cannot end before the fault.
