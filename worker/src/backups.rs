@@ -3,6 +3,7 @@
 //! ```text
 //! VOLUMES/.backups/staging/SERVICE/volumes/NAME   the last capture of a volume
 //! VOLUMES/.backups/staging/SERVICE/binds/PATH     that of a bind mount, with its path percent-encoded
+//! VOLUMES/.backups/staging/SERVICE/metadata/      for each of them, what restic would lose
 //! VOLUMES/.backups/restores/ID/                   the new copies of a restore, until they are installed
 //! VOLUMES/.backups/restic/                        restic's cache and temporary files
 //! ```
@@ -11,6 +12,8 @@
 
 mod capture;
 mod local;
+mod metadata;
+mod origin;
 mod repository;
 mod restic;
 mod restore;
@@ -158,22 +161,35 @@ impl Backups {
         let cancelled = CancellationToken::new();
         let _ends_the_capture = cancelled.clone().drop_guard();
         let (backups, service, staged) = (self.clone(), entry.service.clone(), directory.clone());
-        let names = Vec::from_iter(entry.sources.keys().cloned());
+        let (names, time_ms) = (Vec::from_iter(entry.sources.keys().cloned()), entry.time_ms);
         let max_pause = Duration::from_millis(request.max_pause_ms);
-        let (captured, _stagings) = blocking(move || {
+        let (captured, origins, _stagings) = blocking(move || {
             backups.check_current(&names)?;
+            for name in &names {
+                origin::mark(&backups.path_of(name)?, time_ms);
+            }
+
             let staging = stagings
                 .entry(service)
                 .or_insert_with(|| Staging::at(staged));
             let captured = staging.capture(&backups, &names, max_pause, &cancelled)?;
-            Ok((captured, stagings))
+            let origins = staging.describe()?;
+            Ok((captured, origins, stagings))
         })
         .await?;
 
-        entry.sources = captured.sizes;
+        (entry.sources, entry.origins) = (captured.sizes, origins);
         let mut response = repository.save(&entry, &directory).await?;
         response.saved.get_or_insert_default().pause_ms = millis(captured.pause);
         Ok(response)
+    }
+
+    /// Returns the path at which containers mount a source. Blocks.
+    fn path_of(&self, source: &str) -> Result<PathBuf, BackupError> {
+        if backup::is_bind(source) {
+            return Ok(source.into());
+        }
+        Ok(self.0.volumes.content_to_save(source)?)
     }
 
     /// Fails if a volume has been moved away or is outdated, so that old data never becomes the newest backup.

@@ -250,6 +250,7 @@ impl Backups for Control {
             node: state.host(restore.node),
             age_ms: wall_time().unix_millis().saturating_sub(entry.time_ms),
             backup: Some(entry),
+            missing: switch::missing(&state, &restore),
         })))
     }
 

@@ -108,6 +108,7 @@ pub(crate) fn write_entry(snapshot: &Snapshot) -> v2::BackupEntry {
         slots: snapshot.slots.clone(),
         time_ms: snapshot.time.unix_millis(),
         sources: snapshot.sources.clone(),
+        origins: snapshot.origins.clone(),
     })
 }
 
@@ -120,6 +121,7 @@ fn read_entry(entry: v2::BackupEntry) -> Snapshot {
         slots: entry.slots,
         time: WallTime::from_unix_millis(entry.time_ms),
         sources: entry.sources,
+        origins: entry.origins,
     }
 }
 
@@ -396,7 +398,6 @@ impl BackupCalls {
 
         let host = state.host(session.node);
         let entry = write_entry(&Snapshot {
-            id: String::new(),
             cluster: state
                 .cluster()
                 .map(|cluster| cluster.id.to_string())
@@ -410,6 +411,7 @@ impl BackupCalls {
                 .iter()
                 .map(|source| (source.clone(), 0))
                 .collect(),
+            ..Snapshot::default()
         });
         let max_pause = state
             .service_named(service)

@@ -24,6 +24,17 @@ pub(crate) struct Snapshot {
     pub(crate) time: WallTime,
     /// The names of volumes and the paths of bind mounts, each with its size in bytes.
     pub(crate) sources: BTreeMap<String, u64>,
+    /// By source: when its data was first backed up, in milliseconds since 1970.
+    pub(crate) origins: BTreeMap<String, u64>,
+}
+
+/// The data of one source of a slot, from its creation through all moves and restores.
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+struct Lineage<'a> {
+    service: &'a str,
+    slot: &'a str,
+    source: &'a str,
+    origin: u64,
 }
 
 impl Snapshot {
@@ -55,6 +66,31 @@ impl Snapshot {
         let none = self.slots.is_empty().then_some("");
         self.slots.iter().map(String::as_str).chain(none)
     }
+
+    fn lineages(&self) -> impl Iterator<Item = Lineage<'_>> {
+        self.series().flat_map(move |slot| {
+            self.origins.iter().map(move |(source, origin)| Lineage {
+                service: &self.service,
+                slot,
+                source,
+                origin: *origin,
+            })
+        })
+    }
+}
+
+/// Returns the newest backup of each lineage.
+fn last_of_lineages<'a>(
+    snapshots: impl Iterator<Item = &'a Snapshot>,
+) -> BTreeMap<Lineage<'a>, &'a Snapshot> {
+    let mut snapshots = Vec::from_iter(snapshots);
+    snapshots.sort_by_key(|snapshot| snapshot.time);
+
+    let mut last = BTreeMap::new();
+    for snapshot in snapshots {
+        last.extend(snapshot.lineages().map(|lineage| (lineage, snapshot)));
+    }
+    last
 }
 
 /// Returns the only backup whose ID starts with `prefix`.
@@ -165,53 +201,31 @@ pub(crate) fn select<'a>(
     Ok((snapshot, slots.into_keys().take(count).collect()))
 }
 
-/// Fails if the newest backup may be of volumes that started empty: a node that is up has made it, and one that is down has
-/// made a larger one of the same slot.
+/// Fails if the newest backup has a volume that started again empty: the backups of other data under that name had ended
+/// before its first. Clusters that share a repository make theirs side by side, so they do not count.
 fn check_no_loss(state: &State, snapshots: &[Snapshot], newest: &Snapshot) -> Result<(), String> {
-    let named = |host: &str| {
-        Vec::from_iter(
-            state
-                .nodes()
-                .filter(|node| node.description.hostname == host),
-        )
-    };
-    // A new machine may have the host name of the lost one.
-    let maker = |snapshot: &Snapshot| {
-        let existing = named(&snapshot.node)
-            .into_iter()
-            .filter(|node| node.created <= snapshot.time);
-        existing.max_by_key(|node| node.created).map(|node| node.id)
-    };
-    if maker(newest).is_none_or(|node| state.is_down(node)) {
+    let good = snapshots
+        .iter()
+        .filter(|snapshot| snapshot.service == newest.service && !snapshot.is_incomplete(state));
+    let ended = last_of_lineages(good)
+        .into_iter()
+        .filter(|(lineage, last)| {
+            let origin = newest.origins.get(lineage.source);
+            newest.series().any(|slot| slot == lineage.slot)
+                && origin.is_some_and(|origin| {
+                    *origin != lineage.origin && last.time.unix_millis() < *origin
+                })
+        });
+    let Some((lineage, lost)) = ended.max_by_key(|(_, last)| last.time) else {
         return Ok(());
-    }
+    };
 
-    let lost = snapshots.iter().filter(|snapshot| {
-        (&snapshot.service, &snapshot.cluster) == (&newest.service, &newest.cluster)
-            && snapshot
-                .slots
-                .iter()
-                .any(|slot| newest.slots.contains(slot))
-            && !snapshot.is_incomplete(state)
-            && maker(snapshot).is_some_and(|node| state.is_down(node))
-    });
-    let bytes = |snapshot: &Snapshot| {
-        snapshot
-            .sources
-            .values()
-            .copied()
-            .fold(0, u64::saturating_add)
-    };
-    let last = lost.max_by_key(|snapshot| snapshot.time);
-    let Some(lost) = last.filter(|lost| bytes(lost) > bytes(newest)) else {
-        return Ok(());
-    };
     let [newest_id, lost_id] =
         [newest, lost].map(|snapshot| snapshot.id.get(..8).unwrap_or(&snapshot.id));
     Err(format!(
-        "its newest backup, {newest_id} from {}, may lack the data of {}, which is down and whose last backup is {lost_id} and larger; \
-         compare them with: skep backup ls {}, and choose one with --backup",
-        newest.node, lost.node, newest.service
+        "{} was created anew before the newest backup, {newest_id} from {}; the last backup of its earlier data is {lost_id} \
+         from {}; compare them with: skep backup ls {}, and choose one with --backup",
+        lineage.source, newest.node, lost.node, newest.service
     ))
 }
 
@@ -238,6 +252,8 @@ pub(crate) fn expired(state: &State, snapshots: &[Snapshot]) -> Vec<String> {
     }
 
     // A service may have started again on empty volumes, whose backups must not displace those of the data that is lost.
+    let last = last_of_lineages(good.iter().copied());
+    let last = BTreeSet::from_iter(last.values().map(|snapshot| &snapshot.id));
     let down = state.nodes().filter(|node| state.is_down(node.id));
     let down = BTreeSet::from_iter(down.map(|node| &node.description.hostname));
 
@@ -249,6 +265,7 @@ pub(crate) fn expired(state: &State, snapshots: &[Snapshot]) -> Vec<String> {
         };
         snapshot.series().any(keeps)
             || snapshot.is_of_last_run(state)
+            || last.contains(&snapshot.id)
             || down.contains(&snapshot.node)
     };
     let expired = good.iter().filter(|snapshot| !is_kept(snapshot));

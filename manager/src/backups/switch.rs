@@ -6,6 +6,7 @@ use std::time::Duration;
 use skep_proto::backup::is_bind;
 use skep_proto::ids::NodeId;
 use skep_proto::node::Node;
+use skep_proto::option::BackupOptions;
 use skep_proto::service::Service;
 use skep_proto::spec::HealthTest;
 use skep_proto::task::{Slot, TaskState};
@@ -125,6 +126,24 @@ fn written(service: &Service, slot: Slot, node: &Node) -> Vec<String> {
     mounts
         .filter_map(|mount| slot_volumes::source_of(service, slot, node, mount))
         .collect()
+}
+
+/// Returns the sources that a new backup of the restored slots would have, and that the restored one lacks.
+pub(crate) fn missing(state: &State, restore: &Restore) -> Vec<String> {
+    let found = state.service_named(&restore.service);
+    let Some((service, node)) = found.zip(state.node(restore.node)) else {
+        return Vec::new();
+    };
+
+    let mut wanted = BTreeSet::new();
+    for mount in BackupOptions::of(&service.spec).included() {
+        let slots = restore.slots().into_iter();
+        wanted.extend(slots.filter_map(|slot| slot_volumes::source_of(service, slot, node, mount)));
+    }
+    wanted.retain(|source| {
+        !restore.sources.contains_key(source) && !sources::is_shared(state, source, node.id)
+    });
+    wanted.into_iter().collect()
 }
 
 /// A restore that is stuck in its switch is in the way of no other, which may be the only way to end it.

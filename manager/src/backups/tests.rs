@@ -258,6 +258,15 @@ fn snapshot(id: &str, hour: u64) -> Snapshot {
         slots: vec!["1".to_owned()],
         time: WallTime::from_unix_millis(START_MS + hour * HOUR_MS),
         sources: BTreeMap::from([("app-rows".to_owned(), 1000)]),
+        origins: BTreeMap::from([("app-rows".to_owned(), START_MS)]),
+    }
+}
+
+/// A backup of data that was first backed up at the hour `origin`.
+fn snapshot_since(origin: u64, id: &str, hour: u64) -> Snapshot {
+    Snapshot {
+        origins: BTreeMap::from([("app-rows".to_owned(), START_MS + origin * HOUR_MS)]),
+        ..snapshot(id, hour)
     }
 }
 
@@ -296,37 +305,71 @@ fn retention_keeps_the_newest_of_each_slot_and_all_that_is_not_its_own() {
     ];
     assert_eq!(catalog::expired(&world.state, &snapshots), ["old"]);
 
+    let after_loss = [
+        snapshot("old", 1),
+        snapshot("last-before-the-loss", 2),
+        snapshot_since(3, "empty", 3),
+        snapshot_since(3, "newest", 4),
+    ];
+    assert_eq!(
+        catalog::expired(&world.state, &after_loss),
+        ["old", "empty"]
+    );
+
     world.turn(1, NodeState::Down);
     assert!(catalog::expired(&world.state, &snapshots).is_empty());
 }
 
 #[test]
-fn the_newest_backup_is_not_chosen_while_the_node_of_an_earlier_one_is_down() {
-    let mut world = new_world();
-    let moved = Snapshot {
-        node: "node-2".to_owned(),
-        sources: BTreeMap::from([("app-rows".to_owned(), 0)]),
-        ..snapshot("empty", 1)
-    };
-    let (service, snapshots) = (world.service("app"), [snapshot("full", 0), moved]);
-    let select = |world: &World, backup| {
+fn the_backup_of_a_volume_that_started_again_empty_is_restored_only_by_name() {
+    let world = new_world();
+    let service = world.service("app");
+    let select = |snapshots: &[Snapshot], backup| {
         let wanted = Wanted {
             service: &service,
             slot: None,
             backup,
             any_slot: false,
         };
-        catalog::select(&world.state, &snapshots, &wanted).map(|(snapshot, _)| snapshot.id.clone())
+        catalog::select(&world.state, snapshots, &wanted).map(|(snapshot, _)| snapshot.id.clone())
     };
-    assert_eq!(select(&world, "").unwrap(), "empty");
+    let foreign = |hour| Snapshot {
+        cluster: "another".to_owned(),
+        ..snapshot("full", hour)
+    };
 
-    world.turn(1, NodeState::Down);
-    assert!(
-        select(&world, "")
-            .unwrap_err()
-            .contains("last backup is full")
-    );
-    assert_eq!(select(&world, "empty").unwrap(), "empty");
+    for lost in [snapshot("full", 1), foreign(1)] {
+        let snapshots = [snapshot("old", 0), lost, snapshot_since(2, "empty", 3)];
+        let refused = select(&snapshots, "").unwrap_err();
+        assert!(refused.contains("earlier data is full"), "{refused}");
+        assert_eq!(select(&snapshots, "empty").unwrap(), "empty");
+    }
+
+    let restored = [
+        snapshot("full", 1),
+        snapshot_since(2, "empty", 2),
+        snapshot("again", 3),
+    ];
+    assert_eq!(select(&restored, "").unwrap(), "again");
+    let side_by_side = [foreign(4), snapshot_since(2, "own", 3)];
+    assert_eq!(select(&side_by_side, "").unwrap(), "own");
+}
+
+#[test]
+fn a_restore_names_the_volumes_that_its_backup_lacks() {
+    let mut world = new_world();
+    let restore = plan(&world, 1, false).unwrap();
+    assert!(switch::missing(&world.state, &restore).is_empty());
+
+    world.update("app", |spec| {
+        let added = [
+            "source=logs,target=/logs",
+            "source=keys,target=/keys,readonly",
+        ];
+        let added = added.map(|text| skep_proto::mount::mount(text).unwrap());
+        spec.task.container.mounts.extend(added);
+    });
+    assert_eq!(switch::missing(&world.state, &restore), ["logs"]);
 }
 
 fn plan(world: &World, node: u128, is_drill: bool) -> Result<Restore, String> {

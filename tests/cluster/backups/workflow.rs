@@ -117,23 +117,71 @@ fn both_versions_of_restic_restore_in_place_alone_and_no_damaged_backup() {
 #[test]
 #[ignore = "slow tier"]
 fn unusual_files_are_restored() {
-    let site = Site::new(Cluster::up(SKEP, 1, 0), &conda_restic());
-    site.configure("");
-    site.create_counter("db", ON, "--stop-grace-period 0s");
-    site.exec(ON, "db", "truncate -s 64M /rows/sparse");
-    let path = format!("{VOLUMES}/db-rows/_data/sparse");
-    let file = site.cluster.lab.file(ON, Path::new(&path)).unwrap();
-    for name in ["security.NTACL", "user.kept"] {
-        rustix::fs::setxattr(&file, name, b"x", XattrFlags::empty()).unwrap();
-    }
+    const ATTRIBUTES: [&str; 3] = ["security.NTACL", "trusted.overlay.opaque", "user.kept"];
+    const LINKS: &str = "cd /rows; readlink latin1 | od -c; stat -c %h pipe";
 
+    for (restic, keeps_holes) in [(debian_restic(), false), (conda_restic(), true)] {
+        let site = Site::new(Cluster::up(SKEP, 1, 0), &restic);
+        site.configure("");
+        site.create_counter("db", ON, "--stop-grace-period 0s");
+        let fill = r"cd /rows; truncate -s 64M sparse; ln -s $(printf 'caf\351') latin1; mkfifo pipe; ln pipe same";
+        site.exec(ON, "db", fill);
+        let links = site.exec(ON, "db", LINKS);
+        let path = format!("{VOLUMES}/db-rows/_data/sparse");
+        let file = site.cluster.lab.file(ON, Path::new(&path)).unwrap();
+        for name in ATTRIBUTES {
+            rustix::fs::setxattr(&file, name, b"x", XattrFlags::empty()).unwrap();
+        }
+
+        site.back_up("db");
+        site.ok("service update -q --mount-add source=later,target=/later db");
+        let restored = site.ok("backup restore db");
+        assert!(restored.contains("except for later"), "{restored}");
+        assert_eq!(site.exec(ON, "db", LINKS), links);
+        for name in ATTRIBUTES {
+            let length = rustix::fs::getxattr(&file, name, &mut [0_u8; 8][..]);
+            assert_eq!(length, Ok(1), "{name}");
+        }
+        if keeps_holes {
+            site.exec(ON, "db", "test $(stat -c %b /rows/sparse) -lt 8192");
+        }
+    }
+}
+
+#[test]
+#[ignore = "slow tier"]
+fn the_backups_of_a_new_volume_do_not_displace_those_of_a_lost_one() {
+    const FLAGS: &str = "--stop-grace-period 0s --backup-keep last=1";
+
+    let site = Site::new(Cluster::up(SKEP, 1, 1), &debian_restic());
+    site.configure("");
+    site.create_counter("db", ON, FLAGS);
+    site.exec(ON, "db", "echo first >/rows/mark");
+    site.back_up("db");
+
+    // Moved data is the same data.
+    site.ok("volume move db-rows --to node-2");
+    let last = site.back_up("db");
+    site.ok("backup restore db --dry-run");
+
+    site.ok("service rm db");
+    site.cluster.until("the volume is removed", || {
+        let removal = "volume rm db-rows --node node-2";
+        site.cluster.skep_output(ON, removal).code == 0
+    });
+    site.create_counter("db", "node-2", FLAGS);
+    site.back_up("db");
+    let newest = site.back_up("db");
+    site.cluster.until("the others have expired", || {
+        site.backups("db") == [last.clone(), newest.clone()]
+    });
+    site.fails("backup restore db", &format!("earlier data is {last}"));
+
+    // So is restored data.
+    site.ok(&format!("backup restore db --backup {last}"));
     site.back_up("db");
     site.ok("backup restore db");
-    site.exec(ON, "db", "test $(stat -c %b /rows/sparse) -lt 8192");
-    assert_eq!(
-        rustix::fs::getxattr(&file, "user.kept", &mut [0_u8; 8][..]),
-        Ok(1)
-    );
+    assert_eq!(site.exec(ON, "db", "cat /rows/mark"), "first");
 }
 
 const STACK: &str = "x-skep:

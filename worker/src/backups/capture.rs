@@ -17,7 +17,9 @@ use skep_runtime::runtime::{Container, Pause};
 use tokio::runtime::Handle;
 use tokio_util::sync::CancellationToken;
 
-use super::{BackupError, Backups, check_space, create_private, remove, snapshot};
+use super::{
+    BackupError, Backups, check_space, create_private, metadata, origin, remove, snapshot,
+};
 use crate::agent::drill::ThawGuard;
 use crate::volumes::transfer::mirror::{self, Interrupt, Mirror};
 
@@ -55,12 +57,11 @@ struct Source {
 
 impl Source {
     fn find(backups: &Backups, name: &str) -> Result<Self, BackupError> {
-        let volumes = &backups.0.volumes;
-        let (mounted, users) = if is_bind(name) {
-            (PathBuf::from(name), BTreeSet::new())
+        let mounted = backups.path_of(name)?;
+        let users = if is_bind(name) {
+            BTreeSet::new()
         } else {
-            let content = volumes.content_to_save(name)?;
-            (content, volumes.active_users(name)?.into_keys().collect())
+            backups.0.volumes.active_users(name)?.into_keys().collect()
         };
 
         let unreadable =
@@ -152,6 +153,22 @@ impl Staging {
             ));
         }
         Ok(Captured { sizes, pause })
+    }
+
+    /// Writes the metadata of the last capture beside it, and returns the origin of each source that has one. Blocks.
+    pub(super) fn describe(&self) -> Result<BTreeMap<String, u64>, BackupError> {
+        let directory = self.directory.join(snapshot::METADATA);
+        remove(&directory)?;
+        create_private(&directory)?;
+
+        let mut origins = BTreeMap::new();
+        for source in self.mirrors.keys() {
+            metadata::save(&self.directory, source)
+                .map_err(|error| BackupError::files("write to", &directory, &error))?;
+            let origin = origin::read(&self.directory.join(snapshot::path_of(source)));
+            origins.extend(origin.map(|time_ms| (source.clone(), time_ms)));
+        }
+        Ok(origins)
     }
 
     /// Removes the copies of other sources, and checks that those of these fit.

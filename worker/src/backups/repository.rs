@@ -24,12 +24,10 @@ const TRANSFER_TIMEOUT: Duration = Duration::from_secs(24 * 3600);
 /// The first version with compression.
 const MIN_VERSION: (u32, u32) = (0, 14);
 /// Flags of `restic restore`, each with the first version that has it.
-const RESTORE_FLAGS: [((u32, u32), &str); 4] = [
+const RESTORE_FLAGS: [((u32, u32), &str); 2] = [
     ((0, 15), "--sparse"),
-    // Other attributes need CAP_SYS_ADMIN, which the sandbox withholds. restic would fail the whole restore for one of them.
+    // Some attributes need CAP_SYS_ADMIN, which the sandbox withholds, and restic would fail. `metadata` sets them all.
     ((0, 18), "--include-xattr=user.*"),
-    ((0, 18), "--include-xattr=system.*"),
-    ((0, 18), "--include-xattr=security.capability"),
 ];
 /// The exit code of a backup that has made a snapshot without some files.
 const INCOMPLETE: i32 = 3;
@@ -175,7 +173,10 @@ impl<'a> Repository<'a> {
         entry: &v2::BackupEntry,
         staging: &Path,
     ) -> Result<v2::SaveSnapshotResponse, BackupError> {
-        let paths = entry.sources.keys().map(|source| snapshot::path_of(source));
+        let paths = entry
+            .sources
+            .keys()
+            .flat_map(|source| snapshot::paths_of(source));
         let job = Job {
             args: paths.collect(),
             data: Some(staging.to_owned()),
@@ -250,7 +251,7 @@ impl<'a> Repository<'a> {
         let version = self.version().await?;
         let flags = RESTORE_FLAGS.iter().filter(|(since, _)| *since <= version);
         job.args.extend(flags.map(|(_, flag)| (*flag).to_owned()));
-        let paths = sources.iter().map(|source| snapshot::path_of(source));
+        let paths = sources.iter().flat_map(|source| snapshot::paths_of(source));
         job.args
             .extend(paths.map(|path| format!("--include=/{path}")));
         (job.data, job.restores) = (Some(directory.to_owned()), true);

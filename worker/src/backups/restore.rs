@@ -16,7 +16,8 @@ use skep_proto::wire::{self, v2};
 use tokio::sync::OwnedMutexGuard;
 
 use super::{
-    BackupError, Backups, Repository, blocking, check_space, create_private, remove, snapshot,
+    BackupError, Backups, Repository, blocking, check_space, create_private, metadata, remove,
+    snapshot,
 };
 use crate::volumes::VolumeError;
 
@@ -222,6 +223,13 @@ impl Restore {
             return Err(BackupError::Refused(format!(
                 "the backup does not have {missing}"
             )));
+        }
+        for source in self.sources.keys() {
+            metadata::restore(&self.target_of(source), source).map_err(|error| {
+                BackupError::Refused(format!(
+                    "cannot restore all attributes and links of {source}: {error}; choose another node, or use restic itself"
+                ))
+            })?;
         }
         for name in self.volumes() {
             self.backups

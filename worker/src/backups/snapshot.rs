@@ -12,6 +12,8 @@ pub(super) const TAG: &str = "skep";
 pub(super) const STATE_FILE: &str = "cluster.backup";
 /// The directories for volumes and for bind mounts.
 pub(super) const DIRECTORIES: [&str; 2] = ["volumes", "binds"];
+/// The directory with a file for each source; see [`super::metadata`].
+pub(super) const METADATA: &str = "metadata";
 
 /// A snapshot as `restic snapshots --json` prints it.
 #[derive(Deserialize)]
@@ -22,8 +24,8 @@ pub(super) struct Snapshot {
 }
 
 /// Percent-encodes whatever has a meaning in a path, in a list of tags or in a pattern.
-pub(super) fn encode(text: &str) -> String {
-    let encoded = text.bytes().map(|byte| {
+pub(super) fn encode(text: impl AsRef<[u8]>) -> String {
+    let encoded = text.as_ref().iter().map(|&byte| {
         if byte.is_ascii_alphanumeric() || b"-_.".contains(&byte) {
             char::from(byte).to_string()
         } else {
@@ -34,6 +36,10 @@ pub(super) fn encode(text: &str) -> String {
 }
 
 fn decode(text: &str) -> Option<String> {
+    String::from_utf8(decode_bytes(text)?).ok()
+}
+
+pub(super) fn decode_bytes(text: &str) -> Option<Vec<u8>> {
     let mut parts = text.split('%');
     let mut bytes = parts.next()?.as_bytes().to_vec();
     for part in parts {
@@ -41,13 +47,23 @@ fn decode(text: &str) -> Option<String> {
         bytes.push(u8::from_str_radix(digits, 16).ok()?);
         bytes.extend(rest.as_bytes());
     }
-    String::from_utf8(bytes).ok()
+    Some(bytes)
 }
 
 /// Returns the relative path of a source in a snapshot.
 pub(super) fn path_of(source: &str) -> String {
     let directory = DIRECTORIES[usize::from(is_bind(source))];
     format!("{directory}/{}", encode(source))
+}
+
+/// Returns the relative path of the file with a source's metadata.
+pub(super) fn metadata_of(source: &str) -> String {
+    format!("{METADATA}/{}", encode(source))
+}
+
+/// Returns the relative paths of all that a snapshot has of a source.
+pub(super) fn paths_of(source: &str) -> [String; 2] {
+    [path_of(source), metadata_of(source)]
 }
 
 /// Returns the arguments of `restic backup` that describe a backup.
@@ -64,8 +80,10 @@ pub(super) fn arguments(entry: &v2::BackupEntry) -> Vec<String> {
             .iter()
             .map(|slot| format!("slot={}", encode(slot))),
     );
-    let sources = entry.sources.iter();
-    tags.extend(sources.map(|(source, bytes)| format!("source={}:{bytes}", encode(source))));
+    for (tag, numbers) in [("source", &entry.sources), ("origin", &entry.origins)] {
+        let numbers = numbers.iter();
+        tags.extend(numbers.map(|(source, number)| format!("{tag}={}:{number}", encode(source))));
+    }
 
     // restic reads only the files that differ from the last snapshot with the same host and paths.
     let host = if entry.service.is_empty() {
@@ -73,7 +91,7 @@ pub(super) fn arguments(entry: &v2::BackupEntry) -> Vec<String> {
         "cluster".to_owned()
     } else {
         tags.push(format!("service={}", entry.service));
-        let slot = entry.slots.first().map(|slot| encode(slot));
+        let slot = entry.slots.first().map(encode);
         format!("{}.{}", entry.service, slot.unwrap_or_default())
     };
     let tags = tags.into_iter().map(|tag| format!("--tag={tag}"));
@@ -87,9 +105,12 @@ impl Snapshot {
             let tags = self.tags.iter();
             tags.filter_map(move |tag| tag.strip_prefix(name)?.strip_prefix('='))
         };
-        let source = |text: &str| {
-            let (source, bytes) = text.split_once(':')?;
-            Some((decode(source)?, bytes.parse().ok()?))
+        let by_source = |name: &'static str| {
+            let pairs = values(name).map(|text| {
+                let (source, number) = text.split_once(':')?;
+                Some((decode(source)?, number.parse().ok()?))
+            });
+            pairs.collect::<Option<BTreeMap<String, u64>>>()
         };
         let is_state = self.tags.iter().any(|tag| tag == "state");
 
@@ -102,9 +123,8 @@ impl Snapshot {
             node: decode(values("node").next()?)?,
             slots: values("slot").map(decode).collect::<Option<_>>()?,
             time_ms: values("time").next()?.parse().ok()?,
-            sources: values("source")
-                .map(source)
-                .collect::<Option<BTreeMap<_, _>>>()?,
+            sources: by_source("source")?,
+            origins: by_source("origin")?,
             id: self.id.clone(),
         }))
     }
@@ -125,6 +145,7 @@ mod tests {
             slots: vec!["1".to_owned(), "2".to_owned()],
             time_ms: 7,
             sources: [("rows".to_owned(), 1), (path.to_owned(), 2)].into(),
+            origins: [(path.to_owned(), 5)].into(),
         });
         let arguments = arguments(&entry);
         let tags = arguments

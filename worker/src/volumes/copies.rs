@@ -56,8 +56,14 @@ impl VolumeDir {
     pub(super) fn stored_uses(&self) -> Uses {
         let stored = fs::read(self.root.join(FILE)).ok();
         stored
-            .and_then(|it| serde_json::from_slice(&it).ok())
+            .and_then(|bytes| serde_json::from_slice::<Uses>(&bytes).ok())
+            .filter(|uses| uses.volume.as_ref().is_none_or(|name| *name == self.name))
             .unwrap_or_default()
+    }
+
+    fn store_uses(&self, mut uses: Uses) -> Result<(), VolumeError> {
+        uses.volume = Some(self.name.clone());
+        self.write_json(FILE, &uses)
     }
 
     /// Whether managers have said that its users went on with another copy.
@@ -122,7 +128,7 @@ impl Volumes {
         };
         let mut stored = dir.stored_uses();
         stored.note_start(node, service, slot, task, assignment.generation.index);
-        if let Err(error) = dir.write_json(FILE, &stored) {
+        if let Err(error) = dir.store_uses(stored) {
             tracing::warn!(volume = dir.name, %error, "cannot note the use of a volume");
         }
     }
@@ -136,7 +142,7 @@ impl Volumes {
         let noted = self.locked(name, |dir| {
             let mut uses = dir.stored_uses();
             uses.note_outdated(node, index);
-            dir.write_json(FILE, &uses)
+            dir.store_uses(uses)
         });
         if let Err(error) = noted {
             tracing::warn!(volume = name, %error, "cannot note that a copy is outdated");
@@ -151,7 +157,7 @@ impl Volumes {
         let noted = self.locked(&current.name, |dir| {
             let mut uses = dir.stored_uses();
             uses.note_current(node, &current.service, current.slot, current.index);
-            dir.write_json(FILE, &uses)
+            dir.store_uses(uses)
         });
         if let Err(error) = noted {
             tracing::warn!(volume = current.name, %error, "cannot note that a copy is current");
@@ -238,12 +244,6 @@ impl Volumes {
     pub(super) fn rename(&self, dir: &VolumeDir, target: &VolumeDir) -> Result<(), VolumeError> {
         fs::rename(&dir.root, &target.root).doing("rename the volume", &dir.root)?;
         record::sync_directory(&self.0.root)?;
-        // No slot has used it under this name, so restored managers must not take it for current data.
-        if let Err(error) = fs::remove_file(target.root.join(FILE))
-            && error.kind() != std::io::ErrorKind::NotFound
-        {
-            tracing::warn!(volume = %target.name, %error, "cannot remove the uses of a renamed copy");
-        }
         // Stopped tasks mount the old name, so they do not keep this one from being removed.
         let mut users = target.used_by()?.into_keys();
         users.try_for_each(|task| target.forget_user(&task))
@@ -260,7 +260,7 @@ impl Volumes {
 
             let mut stored = dir.stored_uses();
             if stored.outdated_at.take().is_some()
-                && let Err(error) = dir.write_json(FILE, &stored)
+                && let Err(error) = dir.store_uses(stored)
             {
                 tracing::warn!(volume = name, %error, "cannot note that a copy is current");
             }

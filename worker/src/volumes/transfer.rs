@@ -56,7 +56,7 @@ pub(crate) fn interrupted() -> io::Error {
 }
 
 /// Returns whether an extended attribute is part of a volume. The node's security policy sets the SELinux label.
-fn is_copied(xattr: &[u8]) -> bool {
+pub(crate) fn is_copied(xattr: &[u8]) -> bool {
     xattr != b"security.selinux"
 }
 

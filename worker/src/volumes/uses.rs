@@ -12,6 +12,9 @@ const MAX_USES: usize = 1024;
 pub struct Uses {
     /// Log indexes mean nothing in another cluster, in which this machine is another node.
     node: String,
+    /// The volume's name at that time. The uses of a copy end when it is renamed.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub(super) volume: Option<String>,
     pub(super) uses: Vec<LastUse>,
     /// The log index at which managers said that the copy is outdated.
     #[serde(default, skip_serializing_if = "Option::is_none")]

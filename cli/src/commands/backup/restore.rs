@@ -41,6 +41,8 @@ struct Plan {
     request: v2::StartRestoreRequest,
     node: String,
     age_ms: u64,
+    /// The sources that the backup lacks.
+    missing: Vec<String>,
 }
 
 impl Plan {
@@ -73,13 +75,29 @@ impl Plan {
             planned.node
         ))?;
 
+        for source in &planned.missing {
+            output::notice(&format!(
+                "Warning: the backup does not have {source}, which {} writes to; it is not restored",
+                request.service
+            ));
+        }
+
         // A newer backup may appear meanwhile, and this is the one whose age was stated.
         (request.backup, request.dry_run) = (entry.id, false);
         Ok(Self {
             request,
             node: planned.node,
             age_ms: planned.age_ms,
+            missing: planned.missing,
         })
+    }
+
+    /// Returns the end of the sentence that reports success.
+    fn exceptions(&self) -> String {
+        if self.missing.is_empty() {
+            return String::new();
+        }
+        format!(", except for {}", self.missing.join(", "))
     }
 
     async fn start(&self, client: &Client) -> anyhow::Result<()> {
@@ -167,7 +185,10 @@ pub(super) async fn service(client: &Client, args: RestoreArgs) -> anyhow::Resul
         "the restore of {service} failed: {}",
         status.error
     );
-    output::line(&format!("Restored {service} on {node}."))?;
+    output::line(&format!(
+        "Restored {service} on {node}{}.",
+        plan.exceptions()
+    ))?;
     Ok(ExitCode::SUCCESS)
 }
 
@@ -198,11 +219,12 @@ pub(in crate::commands) async fn drill(
         return Ok(ExitCode::FAILURE);
     }
     output::line(&format!(
-        "PASSED: backup {id} of {service}, {} old, was restored and healthy in {} (download {}, start {}).",
+        "PASSED: backup {id} of {service}, {} old, was restored and healthy in {} (download {}, start {}){}.",
         rounded(plan.age_ms),
         rounded(status.fetch_ms + status.start_ms),
         rounded(status.fetch_ms),
-        rounded(status.start_ms)
+        rounded(status.start_ms),
+        plan.exceptions()
     ))?;
     Ok(ExitCode::SUCCESS)
 }
