@@ -300,14 +300,12 @@ fn move_away(draft: &mut Draft<'_>, task: &Task) {
 /// Returns the services that have a rule or are named by one, and have tasks that are being moved. A change of another
 /// service may take the reason for those moves away.
 pub(super) fn moving_services(state: &State) -> impl Iterator<Item = ServiceId> {
-    let bound = state.with_affinity().flat_map(move |owner| {
-        let rules = rules_of(state, owner.id).iter();
-        let named = rules.filter_map(move |rule| state.service_named(&rule.service));
-        named.chain([owner])
-    });
-    bound
-        .filter(|service| !service.moving.is_empty())
-        .map(|service| service.id)
+    let is_bound = move |service: &&Arc<Service>| {
+        !rules_of(state, service.id).is_empty()
+            || !state.with_affinity_to(&service.spec.name).is_empty()
+    };
+    let bound = state.with_moving_tasks().filter(is_bound);
+    bound.map(|service| service.id)
 }
 
 /// Whether a rule still needs the move of `task`. Called off, it would only be started again.

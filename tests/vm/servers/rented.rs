@@ -15,7 +15,7 @@ const REQUESTS: usize = 20;
 #[test]
 fn rented_servers_encrypt_their_traffic_and_outlive_their_first_manager() {
     let _turn = crate::take_turn();
-    let (base, archive) = (disk::debian(), package::with_last_release());
+    let (base, archive) = (disk::debian(), package::binary());
     let machine = |number| Machine::new(number, &base, &archive).with_public_address();
     let mut site = Site::of(&machine);
     for server in &site.servers {

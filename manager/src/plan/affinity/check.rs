@@ -62,11 +62,7 @@ pub(crate) fn check_consistent(
     if own.iter().all(|it| before.contains(it)) {
         return Ok(());
     }
-    let others = state
-        .with_affinity()
-        .map(|it| (&*it.spec.name, super::rules_of(state, it.id)));
-    let mut all: AllRules<'_> = others.collect();
-    all.insert(&spec.name, &own);
+    let mut all = AllRules::from([(&*spec.name, &*own)]);
     let followers = followers(state, &spec.name);
     if required(&all, &spec.name, false).any(|rule| followers.contains(&*rule.service)) {
         return Err(format!(
@@ -74,7 +70,23 @@ pub(crate) fn check_consistent(
             spec.name
         ));
     }
-    // Only a service that has to run with the changed one can have got a contradiction.
+
+    // Only a service that has to run with the changed one can have got a contradiction. That needs a rule to stay away from
+    // such a service, or from one that is followed.
+    let is_needed = |name: &str| {
+        followers.contains(name)
+            || state.is_followed(name)
+            || required(&all, &spec.name, false).any(|rule| rule.service == name)
+    };
+    let own_avoided = required(&all, &spec.name, true).map(|rule| &*rule.service);
+    if !own_avoided.chain(state.avoided_names()).any(is_needed) {
+        return Ok(());
+    }
+
+    for other in state.with_affinity() {
+        let rules = super::rules_of(state, other.id);
+        all.entry(&other.spec.name).or_insert(rules);
+    }
     followers
         .into_iter()
         .find_map(|name| contradiction(&all, name, &spec.name))
