@@ -230,6 +230,8 @@ async fn start(exec_root: &Path, ports: [u32; 2]) -> io::Result<()> {
         .arg(skep_netd::names::GATEWAY)
         .args(ports.map(|it| it.to_string()))
         .env_clear()
+        // Requests come in batches, whose blocks overflow the seven of each size that glibc keeps for a thread.
+        .env("GLIBC_TUNABLES", "glibc.malloc.tcache_count=128")
         .stdin(Stdio::null())
         .stdout(Stdio::piped())
         .stderr(Stdio::null())

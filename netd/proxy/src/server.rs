@@ -15,6 +15,7 @@ use rustls::crypto::aws_lc_rs;
 use socket2::SockRef;
 use tokio::io::{AsyncRead, AsyncWrite, AsyncWriteExt, copy, sink};
 use tokio::net::{TcpListener, TcpStream};
+use tokio::runtime::Handle;
 use tokio::sync::Semaphore;
 use tokio::time::{sleep, timeout};
 use tokio_rustls::TlsAcceptor;
@@ -62,6 +63,7 @@ pub(crate) async fn accept(
 ) {
     let [regular, excess] = [context.config.max_connections, MAX_EXCESS_CONNECTIONS]
         .map(|it| Arc::new(Semaphore::new(it)));
+    let workers = Vec::from_iter(context.config.workers.iter().cloned().map(Arc::new));
     loop {
         let (accepted, tls) = tokio::select! {
             accepted = http.accept() => (accepted, None),
@@ -78,21 +80,29 @@ pub(crate) async fn accept(
         let Ok(permit) = permit.or_else(|_| excess.clone().try_acquire_owned()) else {
             continue;
         };
-        let shared = context.clone();
+        let (shared, worker) = (context.clone(), least_busy(&workers).cloned());
+        let runtime = worker.as_deref().cloned();
         let connection = async move {
             tokio::select! {
                 // A failed connection concerns only its client.
                 _ = serve(shared, stream, address.ip(), tls, is_excess) => {}
                 () = sleep(HANDSHAKE_TIMEOUT), if is_excess => {}
             }
-            drop(permit);
+            drop((permit, worker));
         };
-        let workers = context.config.workers.iter();
-        match workers.min_by_key(|it| it.metrics().num_alive_tasks()) {
-            Some(worker) => context.clients.spawn_on(connection, worker),
+        match runtime {
+            Some(runtime) => context.clients.spawn_on(connection, &runtime),
             None => context.clients.spawn(connection),
         };
     }
+}
+
+/// Returns the worker with the fewest clients, each of which holds a reference to it. The number of its tasks would mislead:
+/// each idle connection to a backend is one.
+fn least_busy(workers: &[Arc<Handle>]) -> Option<&Arc<Handle>> {
+    workers
+        .iter()
+        .min_by_key(|worker| Arc::strong_count(worker))
 }
 
 /// Returns the client's address. A listed load balancer must send it: if that were optional, a client behind one that
