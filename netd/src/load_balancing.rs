@@ -29,6 +29,9 @@ use backends::{BackendChange, Backends, SharedBackends};
 
 /// Number of containers whose rules are changed concurrently; each waits briefly for the kernel.
 pub(crate) const CONCURRENCY: usize = 4;
+/// Number of containers whose changes are queued for the threads that make them. A thread that finds the next change
+/// waiting need not sleep and be woken, which takes as long as a small change.
+const QUEUED_CHANGES: usize = 32;
 
 impl<K: Kernel> Netd<K> {
     /// Programs DNS and rules for all containers. Returns the failures, each with the affected networks.
@@ -42,7 +45,7 @@ impl<K: Kernel> Netd<K> {
             served.push(self.serve_one(*task, attached, view));
         }
         let done: Vec<_> = stream::iter(served)
-            .buffer_unordered(CONCURRENCY)
+            .buffer_unordered(QUEUED_CHANGES)
             .collect()
             .await;
         self.shared_backends().retain(view);

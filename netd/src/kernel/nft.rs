@@ -2,6 +2,7 @@
 //!
 //! The kernel responds synchronously during the send, so nothing here waits.
 
+use std::cell::RefCell;
 use std::io;
 
 use netlink_packet_core::{
@@ -43,27 +44,36 @@ const DROP: u32 = 0;
 const ACCEPT: u32 = 1;
 /// Map elements in one message, whose list of them is limited to 64 KiB.
 const MAX_ELEMENTS: usize = 256;
+/// The encoding of a batch with more edits than this is not kept.
+const MAX_REMEMBERED: usize = 32;
+/// The sequence number of the first message in a datagram. All responses to earlier ones have been read.
+const FIRST_NUMBER: u32 = 1;
+
+thread_local! {
+    /// The last small batch and its encoding. All containers on a network get the same one for a change of backends.
+    static LAST_BATCH: RefCell<(Vec<Edit>, Vec<u8>)> = const { RefCell::new((Vec::new(), Vec::new())) };
+}
 
 /// Applies all edits atomically.
 pub(super) fn commit(socket: &Socket, edits: &[Edit]) -> io::Result<()> {
     if edits.is_empty() {
         return Ok(());
     }
-    let mut batch = vec![control(ControlMessage::BatchBegin)];
     let runs = edits.chunk_by(|one, other| {
         elements_of(one).is_some() && elements_of(one) == elements_of(other)
     });
     let runs: Vec<&[Edit]> = runs.flat_map(|run| run.chunks(MAX_ELEMENTS)).collect();
-    batch.extend(
-        (1u32..)
-            .zip(&runs)
-            .filter_map(|(set_id, run)| Some(message(run.first()?, run, set_id))),
-    );
-    if let Some(last) = batch.last_mut() {
-        last.header.flags |= NLM_F_ACK;
+    if edits.len() > MAX_REMEMBERED {
+        send_datagram(socket, &encode_batch(&runs))?;
+    } else {
+        LAST_BATCH.with_borrow_mut(|(last, bytes)| {
+            if last != edits {
+                (*last, *bytes) = (edits.to_vec(), encode_batch(&runs));
+            }
+            send_datagram(socket, bytes)
+        })?;
     }
-    batch.push(control(ControlMessage::BatchEnd));
-    let first = send(socket, &mut batch)?;
+
     let mut acknowledged = false;
     for response in receive(socket)? {
         let NetlinkPayload::Error(error) = response.payload else {
@@ -76,7 +86,7 @@ pub(super) fn commit(socket: &Socket, edits: &[Edit]) -> io::Result<()> {
         let place = response
             .header
             .sequence_number
-            .wrapping_sub(first)
+            .wrapping_sub(FIRST_NUMBER)
             .wrapping_sub(1);
         let which = usize::try_from(place)
             .ok()
@@ -98,6 +108,21 @@ pub(super) fn commit(socket: &Socket, edits: &[Edit]) -> io::Result<()> {
     } else {
         Err(io::Error::from(io::ErrorKind::UnexpectedEof))
     }
+}
+
+/// Encodes a transaction with one message for each run of edits.
+fn encode_batch(runs: &[&[Edit]]) -> Vec<u8> {
+    let mut batch = vec![control(ControlMessage::BatchBegin)];
+    batch.extend(
+        (1u32..)
+            .zip(runs)
+            .filter_map(|(set_id, run)| Some(message(run.first()?, run, set_id))),
+    );
+    if let Some(last) = batch.last_mut() {
+        last.header.flags |= NLM_F_ACK;
+    }
+    batch.push(control(ControlMessage::BatchEnd));
+    serialize(&mut batch)
 }
 
 /// Returns the map whose elements an edit changes, and whether it adds one. Neighbours that agree share a message.
@@ -134,9 +159,12 @@ fn describe(edit: &Edit) -> String {
 
 /// Numbers the messages, sends them in one datagram, and returns the first sequence number.
 pub(super) fn send(socket: &Socket, messages: &mut [Message]) -> io::Result<u32> {
+    send_datagram(socket, &serialize(messages)).map(|()| FIRST_NUMBER)
+}
+
+fn serialize(messages: &mut [Message]) -> Vec<u8> {
     let mut bytes = Vec::new();
-    // All responses to earlier batches have been read, so sequence numbers can restart.
-    for (number, message) in (1u32..).zip(messages.iter_mut()) {
+    for (number, message) in (FIRST_NUMBER..).zip(messages.iter_mut()) {
         message.header.sequence_number = number;
         message.finalize();
         let start = bytes.len();
@@ -147,13 +175,17 @@ pub(super) fn send(socket: &Socket, messages: &mut [Message]) -> io::Result<u32>
         let aligned = bytes.len().next_multiple_of(4);
         bytes.resize(aligned, 0);
     }
+    bytes
+}
+
+fn send_datagram(socket: &Socket, bytes: &[u8]) -> io::Result<()> {
     if bytes.len() > NETFILTER_BUFFER {
         // A transaction is one datagram, and the kernel takes none that is larger than the buffer.
         setsockopt(socket, sockopt::SndBufForce, &bytes.len())?;
     }
-    let sent = socket.send(&bytes, 0)?;
+    let sent = socket.send(bytes, 0)?;
     if sent == bytes.len() {
-        Ok(1)
+        Ok(())
     } else {
         Err(io::Error::from(io::ErrorKind::WriteZero))
     }

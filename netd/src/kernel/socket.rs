@@ -4,6 +4,7 @@
 //! send, and the next part of a dump during a receive, so a socket needs no task or buffer of its own. The connection
 //! of the `rtnetlink` crate has both, and costs 72 KiB for each container.
 
+use std::cell::Cell;
 use std::io;
 use std::os::fd::OwnedFd;
 use std::sync::Arc;
@@ -72,12 +73,21 @@ pub(super) fn open(protocol: isize) -> io::Result<Socket> {
 
 /// Reads all pending responses, and passes the bytes of each message to `each`.
 pub(super) fn receive_each(socket: &Socket, each: &mut dyn FnMut(&[u8])) -> io::Result<()> {
-    let mut buffer = Vec::with_capacity(MAX_RESPONSE_LEN);
+    thread_local! {
+        /// Allocating a block of this size costs more than a short response.
+        static BUFFER: Cell<Vec<u8>> = const { Cell::new(Vec::new()) };
+    }
+
+    let mut buffer = BUFFER.take();
     loop {
         buffer.clear();
+        buffer.reserve(MAX_RESPONSE_LEN);
         match socket.recv(&mut buffer, 0) {
             Ok(_) => {}
-            Err(error) if error.kind() == io::ErrorKind::WouldBlock => return Ok(()),
+            Err(error) if error.kind() == io::ErrorKind::WouldBlock => {
+                BUFFER.set(buffer);
+                return Ok(());
+            }
             Err(error) => return Err(error),
         }
         let mut rest: &[u8] = &buffer;
