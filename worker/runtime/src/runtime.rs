@@ -239,7 +239,47 @@ impl Inner {
         })
     }
 
+    /// The supervisor starts first, so that it loads while the cgroups are created.
     fn fill(&self, bundle: &Bundle, paths: ContainerPaths) -> Result<Prepared, RuntimeError> {
+        let failed = |source| shim_error(&bundle.id, source);
+        let own = std::fs::read_to_string("/proc/self/cgroup").unwrap_or_default();
+        let files = self.cgroups.supervisor_files(&own);
+        let starting = self.launcher.spawn_for(&files, bundle.apparmor_profile());
+        let starting = starting.map_err(failed)?;
+
+        match (self.set_up(bundle, &paths, files), starting.wait()) {
+            (Ok((record, mut plan)), Ok(started)) => {
+                if started.is_in_cgroup {
+                    plan.supervisor_groups.pop();
+                }
+                Ok(Prepared {
+                    record,
+                    place: paths,
+                    plan,
+                    supervisor: started.pid,
+                    stream: started.stream,
+                })
+            }
+            (Ok((record, _)), Err(source)) => {
+                record.group.discard();
+                Err(failed(source))
+            }
+            (Err(error), started) => {
+                if let Ok(started) = started {
+                    super::shim::discard(started.pid);
+                }
+                Err(error)
+            }
+        }
+    }
+
+    /// Creates a container's cgroups and its record. A failure leaves no cgroup.
+    fn set_up(
+        &self,
+        bundle: &Bundle,
+        paths: &ContainerPaths,
+        supervisor_files: Vec<PathBuf>,
+    ) -> Result<(Record, LaunchPlan), RuntimeError> {
         let id = &bundle.id;
         let limits = launch::limits(bundle);
         let group = self
@@ -272,29 +312,16 @@ impl Inner {
                 .filter_map(|path| Anchor::of(path))
                 .collect(),
         };
-        let started = paths
+        let plan = paths
             .write(&record)
             .map_err(|source| RuntimeError::Files {
                 act: "write the record of",
                 id: id.clone(),
                 source,
             })
-            .and_then(|()| self.plan(bundle, &paths, &record))
-            .and_then(|mut plan| {
-                let spawned = self
-                    .launcher
-                    .spawn_for(&mut plan.supervisor_groups, bundle.apparmor_profile())
-                    .map_err(|source| shim_error(id, source));
-                spawned.map(|(supervisor, stream)| (plan, supervisor, stream))
-            });
-        match started {
-            Ok((plan, supervisor, stream)) => Ok(Prepared {
-                record,
-                place: paths,
-                plan,
-                supervisor,
-                stream,
-            }),
+            .and_then(|()| self.plan(bundle, paths, &record, supervisor_files));
+        match plan {
+            Ok(plan) => Ok((record, plan)),
             Err(error) => {
                 group.discard();
                 Err(error)
@@ -307,16 +334,16 @@ impl Inner {
         bundle: &Bundle,
         paths: &ContainerPaths,
         record: &Record,
+        supervisor_files: Vec<PathBuf>,
     ) -> Result<LaunchPlan, RuntimeError> {
         let filter = self.filter(bundle).map_err(|source| RuntimeError::Plan {
             id: bundle.id.clone(),
             source: source.into(),
         })?;
-        let own = std::fs::read_to_string("/proc/self/cgroup").unwrap_or_default();
         let around = launch::PlanInputs {
             place: paths,
             group: &record.group,
-            supervisor_files: self.cgroups.supervisor_files(&own),
+            supervisor_files,
             visible_hierarchies: &self.cgroups.visible(),
             filter,
         };

@@ -19,7 +19,8 @@ use std::fs::File;
 use std::io::{self, IoSlice, IoSliceMut, Read, Write};
 use std::mem::MaybeUninit;
 use std::os::fd::{AsFd, AsRawFd, BorrowedFd, OwnedFd};
-use std::path::Path;
+use std::os::unix::ffi::OsStrExt;
+use std::path::{Path, PathBuf};
 use std::time::{Duration, Instant};
 use thiserror::Error;
 use tokio::io::unix::AsyncFd;
@@ -116,31 +117,23 @@ impl Launcher {
         self.try_spawn(&[NAME], None).map_err(ShimError::Spawn)
     }
 
-    /// Like [`Self::spawn`] for a supervisor that joins the cgroups of these `files`. If it starts in the v2 cgroup
-    /// among them, that file is removed. The programs of its container run under the profile `apparmor`.
+    /// Like [`Self::spawn`] for a supervisor that joins the cgroups of these `files`, but does not wait for it. The programs
+    /// of its container run under the profile `apparmor`.
     pub(crate) fn spawn_for(
         &self,
-        files: &mut Vec<CString>,
+        files: &[PathBuf],
         apparmor: Option<&str>,
-    ) -> Result<(Pid, std::os::unix::net::UnixStream), ShimError> {
-        let last = files.last();
-        let cgroup = last.and_then(|file| file.as_bytes().strip_suffix(b"/cgroup.procs"));
-        let Some(cgroup) = cgroup.and_then(|path| CString::new(path).ok()) else {
-            return self.try_spawn(&[NAME], apparmor).map_err(ShimError::Spawn);
-        };
-        let spawned = self.try_spawn(&[NAME, &cgroup], apparmor);
-        let (first, stream) = spawned.map_err(ShimError::Spawn)?;
-        let (supervisor, other) = read_process_ids(&stream).map_err(|error| {
-            discard(first);
-            ShimError::Spawn(error)
-        })?;
-        if let Some(other) = other {
-            discard(other);
-        }
-        if supervisor != first {
-            files.pop();
-        }
-        Ok((supervisor, stream))
+    ) -> Result<Starting, ShimError> {
+        let last = files.last().map(|file| file.as_os_str().as_bytes());
+        let cgroup = last.and_then(|file| file.strip_suffix(b"/cgroup.procs"));
+        let cgroup = cgroup.and_then(|path| CString::new(path).ok());
+        let args = Vec::from_iter([NAME].into_iter().chain(cgroup.as_deref()));
+        let (first, stream) = self.try_spawn(&args, apparmor).map_err(ShimError::Spawn)?;
+        Ok(Starting {
+            first,
+            stream,
+            has_cgroup: cgroup.is_some(),
+        })
     }
 
     fn try_spawn(
@@ -180,6 +173,43 @@ impl Launcher {
     }
 }
 
+/// A supervisor that may still be moving to its cgroup.
+#[must_use]
+pub(crate) struct Starting {
+    first: Pid,
+    stream: std::os::unix::net::UnixStream,
+    has_cgroup: bool,
+}
+
+/// A supervisor that waits for its first request.
+pub(crate) struct Started {
+    pub(crate) pid: Pid,
+    pub(crate) stream: std::os::unix::net::UnixStream,
+    /// It is in the v2 cgroup of the last file already.
+    pub(crate) is_in_cgroup: bool,
+}
+
+impl Starting {
+    /// Blocks.
+    pub(crate) fn wait(self) -> Result<Started, ShimError> {
+        let (mut pid, mut other) = (self.first, None);
+        if self.has_cgroup {
+            (pid, other) = read_process_ids(&self.stream).map_err(|error| {
+                discard(self.first);
+                ShimError::Spawn(error)
+            })?;
+        }
+        if let Some(other) = other {
+            discard(other);
+        }
+        Ok(Started {
+            pid,
+            stream: self.stream,
+            is_in_cgroup: pid != self.first,
+        })
+    }
+}
+
 /// Reads what a supervisor with a cgroup argument sends first: its own id, and that of a child that is not needed.
 fn read_process_ids(mut stream: &std::os::unix::net::UnixStream) -> io::Result<(Pid, Option<Pid>)> {
     let mut ids = [[0; 4]; 2];
@@ -192,7 +222,7 @@ fn read_process_ids(mut stream: &std::os::unix::net::UnixStream) -> io::Result<(
 }
 
 /// Kills and reaps a child.
-fn discard(child: Pid) {
+pub(crate) fn discard(child: Pid) {
     let _ = rustix::process::kill_process(child, rustix::process::Signal::KILL);
     let wait = || rustix::process::waitid(WaitId::Pid(child), WaitIdOptions::EXITED);
     let _ = rustix::io::retry_on_intr(wait);

@@ -97,6 +97,13 @@ impl Cgroups {
         for root in self.hierarchies.legacy.values() {
             make(&root.join(&self.parent).join(SUPERVISORS))?;
         }
+        if let Some(cpuset) = self.hierarchies.legacy.get("cpuset") {
+            // A new cpuset then has its parent's CPUs. To write them takes five times as long, which is the fallback.
+            let _ = write(
+                &cpuset.join(&self.parent).join("cgroup.clone_children"),
+                "1",
+            );
+        }
         if let Some(unified) = &self.hierarchies.unified {
             let mut path = unified.clone();
             self.hand_down(&path);

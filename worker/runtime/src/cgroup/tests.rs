@@ -345,10 +345,11 @@ async fn a_supervisor_starts_in_its_cgroup_or_is_left_to_move_there() {
     let cgroup = unified.join(&real.parent).join(SUPERVISORS);
     let procs = cgroup.join("cgroup.procs");
     for was_killed in [false, true] {
-        let mut files = vec![CString::new(procs.as_os_str().as_bytes()).unwrap()];
-        let (pid, connection) = launcher.spawn_for(&mut files, None).unwrap();
+        let starting = launcher.spawn_for(std::slice::from_ref(&procs), None);
+        let started = starting.unwrap().wait().unwrap();
+        let (pid, connection) = (started.pid, started.stream);
         let members = std::fs::read_to_string(&procs).unwrap();
-        match files.is_empty() {
+        match started.is_in_cgroup {
             true => assert_eq!(members.trim(), pid.as_raw_nonzero().to_string()),
             false => assert!(was_killed && members.is_empty(), "{members}"),
         }

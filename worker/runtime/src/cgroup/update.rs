@@ -110,7 +110,7 @@ impl Group {
     /// Creates the v1 cpuset with all CPUs, unless it exists, and moves the container's processes into it.
     pub(super) fn enter_cpuset(&self, path: &Path) -> Result<(), CgroupError> {
         make(path)?;
-        // A new one is empty, and so are the parents that skep has created.
+        // A new one may be empty, and so may the parents that skep has created.
         let chain: Vec<&Path> = path
             .ancestors()
             .take_while(|it| it.join("cpuset.cpus").exists())
