@@ -252,8 +252,8 @@ fn place_group(draft: &mut Draft<'_>, service: &Service, spec: &TaskSpec, tasks:
                     let tasks = draft.state.spread_of(service.id, node.id);
                     let kept = kept_there(tasks, node.id, &leaving);
                     let rank = rank(
-                        (&draft.state, draft.now),
-                        (service.id, &rules),
+                        draft,
+                        (service, &rules),
                         node,
                         (draft.state.load_of(node.id), kept),
                     );
@@ -321,12 +321,7 @@ fn candidates(
         let unfit = unfit.or_else(|| rules.unfit(&draft.state, node));
         match unfit.or_else(|| is_claimed(draft, spec, node.id).then_some(Unfit::Claimed)) {
             None => {
-                let rank = rank(
-                    (&draft.state, draft.now),
-                    (service.id, rules),
-                    node,
-                    (load, kept),
-                );
+                let rank = rank(draft, (service, rules), node, (load, kept));
                 found.offer(leaf, rank);
             }
             Some(unfit) => count(&mut turned_away, unfit),
@@ -389,14 +384,26 @@ fn next_node(
     chosen.ok_or(own)
 }
 
+/// Returns the age up to which failures count against a node. Those from before an update or a rollback were of another version.
+fn failure_window(draft: &Draft<'_>, service: &Service) -> Duration {
+    let started = service
+        .update
+        .as_ref()
+        .map(|update| update.started.unix_millis());
+    let age = started.and_then(|at| draft.wall.unix_millis().checked_sub(at));
+    age.map_or(FAILURE_WINDOW, Duration::from_millis)
+        .min(FAILURE_WINDOW)
+}
+
 fn rank(
-    (state, now): (&State, ClusterTime),
-    (service, rules): (ServiceId, &Rules<'_>),
+    draft: &Draft<'_>,
+    (service, rules): (&Service, &Rules<'_>),
     node: &Node,
     (load, of_service): (Load, u32),
 ) -> Rank {
-    let recent = state.failures(service, node.id).iter();
-    let recent = recent.filter(|at| now.since(**at) < FAILURE_WINDOW).count();
+    let (state, window) = (&draft.state, failure_window(draft, service));
+    let recent = state.failures(service.id, node.id).iter();
+    let recent = recent.filter(|at| draft.now.since(**at) <= window).count();
     let has = node.description.resources;
     let share = |taken: u64, of: u64| {
         u128::from(taken)
@@ -414,7 +421,7 @@ fn rank(
         tasks: load.tasks,
         node: node.id,
     };
-    if state.placement(service).is_some_and(|it| it.binpack) {
+    if state.placement(service.id).is_some_and(|it| it.binpack) {
         // The complement reverses the order.
         return Rank {
             of_service: 0,
@@ -467,4 +474,39 @@ fn set_pending_reason(draft: &mut Draft<'_>, task: &Task, reason: &str) {
         task: task.id,
         status,
     });
+}
+
+#[cfg(test)]
+mod tests {
+    use skep_proto::spec::Mode;
+
+    use super::*;
+    use crate::plan::rolled_back;
+    use crate::problems::tests::world::{World, spec};
+
+    #[test]
+    fn the_failures_of_a_version_that_was_rolled_back_count_against_no_node() {
+        let (mut world, mut web) = (World::new(), spec("web", "works"));
+        web.mode = Mode::Replicated { replicas: 3 };
+        web.task.restart.delay = Duration::from_millis(100);
+        world.create(web);
+        world.run(10);
+        world.set_image("web", "crashes");
+        world.run(60);
+        let service = world.service("web");
+        let failures = |node: &Arc<Node>| world.state.failures(service.id, node.id).len();
+        assert_eq!(world.state.nodes().map(failures).max(), Some(FAILURES_KEPT));
+
+        let back = rolled_back(&world.state, &service, None, world.author());
+        world.change(Change::PutService(Arc::new(back.unwrap())));
+        world.run(30);
+        world.update("web", |spec| spec.mode = Mode::Replicated { replicas: 6 });
+        world.run(10);
+
+        let counts = world
+            .state
+            .nodes()
+            .map(|node| world.state.spread_of(service.id, node.id));
+        assert_eq!(Vec::from_iter(counts), [2, 2, 2]);
+    }
 }
