@@ -22,6 +22,7 @@ use super::servers::args::ServersCommand;
 use super::service::args::ServiceSubcommand;
 use super::standalone::args::StandaloneSubcommand;
 use super::swarm::args::SwarmRequest;
+use super::volume::args::VolumeSubcommand;
 use super::watch::args::WaitArgs;
 use super::{
     backup, build, container, context, dashboard, deadline, drill, events, file, image, import,
@@ -70,6 +71,11 @@ fn scope(command: &RootCommand) -> Scope {
     use RootCommand::{Build, Builder, Container, Image, Swarm, System, Volume};
     use SwarmRequest::{Init, Join, Leave, Restore, Unlock};
     match command {
+        Volume(
+            VolumeSubcommand::Ls { cluster: true, .. }
+            | VolumeSubcommand::Rm { node: Some(_), .. }
+            | VolumeSubcommand::Move(_),
+        ) => Scope::Cluster,
         Build(_) | Builder(_) | Container(_) | Image(_) | System(_) | Volume(_) => Scope::Node,
         Swarm(SwarmSubcommand::Request(Init(_) | Join(_) | Leave(_) | Restore(_) | Unlock)) => {
             Scope::Node

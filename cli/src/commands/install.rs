@@ -6,7 +6,7 @@ pub(super) mod provision;
 mod proxy;
 pub(super) mod report;
 pub(super) mod service;
-mod uninstall;
+pub(crate) mod uninstall;
 
 use std::process::ExitCode;
 

@@ -409,6 +409,33 @@ chmod +x /usr/local/bin/systemctl"#;
 
 #[test]
 #[ignore = "slow tier"]
+fn a_reboot_spreads_replicas_first_and_stops_at_a_blocked_overlay() {
+    let (servers, _keys) = bare_servers(2);
+    servers.run(CLIENT, "skep swarm bootstrap node-1 node-2");
+    servers.run("node-2", FAKE_REBOOT);
+    servers.run(
+        CLIENT,
+        "skep node update --availability pause node-1 && \
+         skep service create --name web --replicas 2 --update-monitor 1ms skep/hello && \
+         skep service create --name single --update-monitor 1ms skep/hello && \
+         skep node update --availability active node-1",
+    );
+
+    servers.run("node-2", "ip rule add ipproto udp dport 4789 blackhole");
+    let ended = servers.attempt(CLIENT, "skep node reboot --timeout 20s node-2");
+    assert_ne!(ended.code, 0, "{ended:?}");
+    for text in [
+        "rebalancing web",
+        "warning: single runs only here",
+        "the overlay network fails its test",
+    ] {
+        assert!(ended.err.contains(text), "{text}: {ended:?}");
+    }
+    assert!(!ended.err.contains("warning: web"), "{ended:?}");
+}
+
+#[test]
+#[ignore = "slow tier"]
 fn one_context_replaces_reboots_and_uninstalls_its_machines() {
     let (servers, _keys) = bare_servers(3);
     servers.run(CLIENT, BOOTSTRAP);
@@ -427,6 +454,7 @@ fn one_context_replaces_reboots_and_uninstalls_its_machines() {
         servers.attempt(CLIENT, "skep node ls").out.contains("Down")
     });
     servers.says(CLIENT, "skep node ls", "using the manager root@node-2");
+    servers.says(CLIENT, "skep volume ls --cluster", "using the manager");
     servers.fails(CLIENT, "skep ps", "does not switch");
     servers.says(
         CLIENT,
@@ -467,6 +495,10 @@ fn one_context_replaces_reboots_and_uninstalls_its_machines() {
         nodes.matches(" Ready ").count() == 3 && !nodes.contains("Unreachable")
     });
 
+    servers.run("node-3", "skep run -d --name agent skep/hello");
+    let advice = "skep -H ssh://root@node-3 stop agent";
+    servers.fails(CLIENT, "skep node uninstall node-3", advice);
+    servers.run(CLIENT, &format!("! skep node ls | grep Drain && {advice}"));
     servers.says(CLIENT, "skep node uninstall node-3", "Removed skep");
     servers.run("node-3", "test ! -e /usr/local/bin/skep");
     assert_eq!(servers.run(CLIENT, "skep node ls -q").lines().count(), 2);

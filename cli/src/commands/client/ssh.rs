@@ -39,7 +39,7 @@ pub(super) async fn connect(
             return relay(&host.into()).await.with_context(|| {
                 format!(
                     "this command acts on one node, so it does not switch to another manager; choose a node, for \
-                     example with: skep -H ssh://{other}"
+                     example with `skep -H ssh://{other}`"
                 )
             });
         }

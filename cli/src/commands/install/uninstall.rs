@@ -58,10 +58,30 @@ async fn check_idle(config: &Config) -> anyhow::Result<()> {
         "this node is in a cluster; drain it on a manager with skep node drain, then run here: skep swarm leave"
     );
     // Without a daemon, the teardown finds containers by their cgroups.
-    let Ok(mut client) = Client::local(&config.socket).await else {
+    let Ok(client) = Client::local(&config.socket).await else {
         return Ok(());
     };
-    let listed = client.containers.list(v1::ListContainersRequest {}).await;
+    let names = Vec::from_iter(
+        running(&client)
+            .await?
+            .into_iter()
+            .map(|container| container.name),
+    );
+    ensure!(
+        names.is_empty(),
+        "containers are still running; stop them with: skep stop {}",
+        names.join(" ")
+    );
+    Ok(())
+}
+
+/// Returns the containers that keep skep from being uninstalled.
+pub(crate) async fn running(client: &Client) -> anyhow::Result<Vec<v1::ContainerEntry>> {
+    let listed = client
+        .containers
+        .clone()
+        .list(v1::ListContainersRequest {})
+        .await;
     let mut running = listed
         .map_err(|status| rpc_error(&status))?
         .into_inner()
@@ -72,11 +92,5 @@ async fn check_idle(config: &Config) -> anyhow::Result<()> {
             ContainerState::Running | ContainerState::Paused | ContainerState::Restarting
         )
     });
-    let names: Vec<String> = running.into_iter().map(|it| it.name).collect();
-    ensure!(
-        names.is_empty(),
-        "containers are still running; stop them with: skep stop {}",
-        names.join(" ")
-    );
-    Ok(())
+    Ok(running)
 }

@@ -62,7 +62,11 @@ pub(super) async fn all(
 }
 
 /// Lets the last attempt finish: an abandoned one holds the data path port, and blocks the next for a minute.
-async fn test_overlay(manager: &Client, nodes: &[NodeId], timeout: Duration) -> anyhow::Result<()> {
+pub(super) async fn test_overlay(
+    manager: &Client,
+    nodes: &[NodeId],
+    timeout: Duration,
+) -> anyhow::Result<()> {
     output::notice("Testing the overlay network");
     let begin = Instant::now();
     loop {

@@ -115,6 +115,9 @@ pub(crate) struct UninstallNodeArgs {
     /// First move the local volumes of replicated services to other nodes.
     #[arg(long)]
     pub(super) move_volumes: bool,
+    /// Also stop the tasks that cannot run on another node.
+    #[arg(long)]
+    pub(super) force: bool,
     /// How long the drain may take; 0s is no timeout.
     #[arg(long, value_name = "DURATION", default_value = "0s", value_parser = read::duration)]
     pub(super) timeout: Duration,

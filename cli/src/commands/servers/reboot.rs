@@ -1,27 +1,30 @@
 //! `skep node reboot`.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use anyhow::{Context, ensure};
 use skep_deploy::query;
 use skep_proto::ids::{NodeId, ServiceId};
 use skep_proto::node::{Node, Role};
-use skep_proto::task::TaskState;
+use skep_proto::task::{Task, TaskState};
 use skep_proto::wire::{WireId, v1};
 use zeroize::Zeroizing;
 
 use super::args::RebootArgs;
-use super::cluster;
 use super::host::{Login, Logins, all_pass};
 use super::machines::Machines;
+use super::{admit, cluster};
 use crate::commands::client::{Client, rpc_error};
+use crate::commands::service::rebalance;
 use crate::commands::swarm::unlock;
 use crate::endpoint::TargetOptions;
 use crate::output;
 
 /// How long a node and the services must stay healthy. A task that fails just after its start must not let the next node go.
 const STABLE: Duration = Duration::from_secs(3);
+/// How long the overlay test is repeated. The node has had its time to become healthy by then.
+const OVERLAY_TIMEOUT: Duration = Duration::from_secs(60);
 
 struct Reboot {
     manager: Client,
@@ -112,6 +115,10 @@ async fn log_in(
     Ok(login)
 }
 
+fn is_running(task: &Task) -> bool {
+    task.desired == TaskState::Running && task.status.state == TaskState::Running
+}
+
 impl Reboot {
     async fn one(&self, node: NodeId, login: &Login) -> anyhow::Result<()> {
         // A reboot beside a manager that is down could cost the quorum.
@@ -125,6 +132,8 @@ impl Reboot {
         ready
             .await
             .context("it was not rebooted, because of the managers")?;
+        let spread = self.spread_services(node, login).await;
+        spread.context("it was not rebooted, because it has all tasks of a service")?;
         let (before, boot) = (self.running_tasks().await?, login.boot_id().await?);
 
         login.say("rebooting");
@@ -140,7 +149,42 @@ impl Reboot {
             cluster::healthy_node(&self.manager, node).await?;
             self.check_services(&before).await
         });
-        works.await
+        works.await?;
+
+        // A firewall rule or a route that was never saved is gone now, and the next node would lose it too.
+        let tested =
+            admit::test_overlay(&self.manager, &[node], self.timeout.min(OVERLAY_TIMEOUT)).await;
+        tested.context("the overlay network fails its test after the reboot")
+    }
+
+    /// Rebalances the services that run only on `node`, as an earlier reboot may have left them. Warns of those that stay so.
+    async fn spread_services(&self, node: NodeId, login: &Login) -> anyhow::Result<()> {
+        let mut hosts: BTreeMap<ServiceId, BTreeSet<NodeId>> = BTreeMap::new();
+        for task in query::tasks(&self.manager)
+            .await?
+            .iter()
+            .filter(|task| is_running(task))
+        {
+            hosts.entry(task.service).or_default().extend(task.node);
+        }
+
+        let only_here = BTreeSet::from([node]);
+        for service in query::services(&self.manager).await? {
+            let (name, mode) = (&service.spec.name, service.spec.mode);
+            if mode.is_job() || hosts.get(&service.id) != Some(&only_here) {
+                continue;
+            }
+            if mode.replicas() > Some(1) {
+                login.say(&format!("rebalancing {name}, which runs only here"));
+                if rebalance::without_output(&self.manager, service.id).await? {
+                    continue;
+                }
+            }
+            login.say(&format!(
+                "warning: {name} runs only here, so it is down until it has started again"
+            ));
+        }
+        Ok(())
     }
 
     /// Unlocks the daemon if needed, and checks that it has a session.
@@ -159,7 +203,7 @@ impl Reboot {
     async fn running_tasks(&self) -> anyhow::Result<BTreeMap<ServiceId, u32>> {
         let mut counts = BTreeMap::new();
         for task in query::tasks(&self.manager).await? {
-            if task.desired == TaskState::Running && task.status.state == TaskState::Running {
+            if is_running(&task) {
                 *counts.entry(task.service).or_default() += 1;
             }
         }

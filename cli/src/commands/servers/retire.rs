@@ -14,6 +14,7 @@ use super::cluster;
 use super::host::{Login, Logins};
 use super::machines::Machines;
 use crate::commands::client::{Client, rpc_error, ssh};
+use crate::commands::install::uninstall;
 use crate::commands::node;
 use crate::commands::swarm::args::DrainArgs;
 use crate::commands::volume::cluster::removal_warnings;
@@ -55,6 +56,9 @@ pub(super) async fn run(
         "{login} is another machine than node {name}"
     );
 
+    check_quorum(&manager, &node).await?;
+    check_no_standalone(&daemon, &login).await?;
+
     let steps = async {
         if member.is_some() {
             drain(&manager, &login, &node, &args).await?;
@@ -94,6 +98,35 @@ pub(super) async fn run(
     Ok(output::line(&args.node)?)
 }
 
+/// The demotion would be refused too, but only after the drain.
+async fn check_quorum(manager: &Client, leaving: &Node) -> anyhow::Result<()> {
+    let mut others = query::nodes(manager).await?;
+    others.retain(|(node, _)| node.manages() && node.id != leaving.id);
+    let reachable = others
+        .iter()
+        .filter(|(_, is_reachable)| *is_reachable)
+        .count();
+    ensure!(
+        !leaving.manages() || 2 * reachable > others.len(),
+        "only {reachable} of the {} other managers can be reached, which is no quorum; repair or demote the rest first",
+        others.len()
+    );
+    Ok(())
+}
+
+/// No drain stops them, and they would keep skep from being uninstalled.
+async fn check_no_standalone(daemon: &Client, login: &Login) -> anyhow::Result<()> {
+    let mut running = uninstall::running(daemon).await?;
+    running.retain(|container| container.standalone.is_some());
+    let names = Vec::from_iter(running.into_iter().map(|container| container.name));
+    ensure!(
+        names.is_empty(),
+        "{login} runs standalone containers; stop them with: skep -H ssh://{login} stop {}",
+        names.join(" ")
+    );
+    Ok(())
+}
+
 /// Connects to a manager that stays.
 async fn other_manager(
     client: &Client,
@@ -129,7 +162,7 @@ async fn drain(
         wait: true,
         timeout: args.timeout,
         move_volumes: args.move_volumes,
-        force: false,
+        force: args.force,
     };
     let code = node::drain::without_output(manager, drain).await?;
     ensure!(code == ExitCode::SUCCESS, "it is not drained yet");

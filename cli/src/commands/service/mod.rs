@@ -14,7 +14,7 @@ mod grammar_tests;
 pub(super) mod list;
 mod networks;
 mod options;
-mod rebalance;
+pub(crate) mod rebalance;
 pub(super) mod shared;
 mod update;
 mod values;

@@ -17,15 +17,7 @@ use crate::output;
 const POLL_INTERVAL: Duration = Duration::from_millis(250);
 
 pub(super) async fn run(client: &Client, args: RebalanceArgs) -> anyhow::Result<ExitCode> {
-    let message = v1::RebalanceServicesRequest {
-        references: args.services,
-        only_try: args.plan,
-    };
-    let response = with_retries(|| {
-        let (mut control, message) = (client.control.clone(), message.clone());
-        async move { control.rebalance_services(message).await }
-    })
-    .await?;
+    let response = start(client, args.services, args.plan).await?;
     for skipped in &response.skipped {
         output::notice(&format!(
             "{} is not rebalanced: {}",
@@ -64,6 +56,29 @@ pub(super) async fn run(client: &Client, args: RebalanceArgs) -> anyhow::Result<
         () if args.plan && !response.moves.is_empty() => ExitCode::from(WOULD_CHANGE),
         () => ExitCode::SUCCESS,
     })
+}
+
+/// Rebalances one service, and prints nothing. Returns whether a task has moved.
+pub(crate) async fn without_output(client: &Client, service: ServiceId) -> anyhow::Result<bool> {
+    let moves = start(client, vec![service.to_string()], false).await?.moves;
+    wait(client, service, &Vec::from_iter(&moves)).await?;
+    Ok(!moves.is_empty())
+}
+
+async fn start(
+    client: &Client,
+    references: Vec<String>,
+    only_try: bool,
+) -> anyhow::Result<v1::RebalanceServicesAnswer> {
+    let message = v1::RebalanceServicesRequest {
+        references,
+        only_try,
+    };
+    with_retries(|| {
+        let (mut control, message) = (client.control.clone(), message.clone());
+        async move { control.rebalance_services(message).await }
+    })
+    .await
 }
 
 /// Waits until the rebalance of a service has ended, and checks that each slot runs on its new node.

@@ -16,6 +16,7 @@ use super::addresses::Addresses;
 use super::args::{BackupArgs, RestoreArgs};
 use super::listen_args::AddressArgs;
 use crate::commands::client::{Client, rpc_error};
+use crate::commands::encryption;
 use crate::output;
 
 /// The chunk size in bytes.
@@ -174,6 +175,16 @@ async fn send(
     let response = response.map_err(|status| rpc_error(&status))?;
     output::notice(&tokens);
     addresses.finish(client).await?;
+    // The restore has succeeded, whatever this query does.
+    if !encryption::get(client)
+        .await
+        .is_ok_and(|setting| setting.enabled)
+    {
+        output::notice(
+            "Warning: the backup does not encrypt the traffic between nodes. If that was turned on since, do so again: skep \
+             swarm update --encrypt",
+        );
+    }
     report_recovered(&response.into_inner())
 }
 
