@@ -403,7 +403,7 @@ fn rank(
 ) -> Rank {
     let (state, window) = (&draft.state, failure_window(draft, service));
     let recent = state.failures(service.id, node.id).iter();
-    let recent = recent.filter(|at| draft.now.since(**at) <= window).count();
+    let recent = recent.filter(|at| draft.now.since(**at) < window).count();
     let has = node.description.resources;
     let share = |taken: u64, of: u64| {
         u128::from(taken)
