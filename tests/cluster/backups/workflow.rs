@@ -165,10 +165,12 @@ fn the_backups_of_a_new_volume_do_not_displace_those_of_a_lost_one() {
     site.ok("backup restore db --dry-run");
 
     site.ok("service rm db");
-    site.cluster.until("the volume is removed", || {
-        let removal = "volume rm db-rows --node node-2";
-        site.cluster.skep_output(ON, removal).code == 0
-    });
+    for node in [ON, "node-2"] {
+        let removal = format!("volume rm db-rows --node {node}");
+        site.cluster.until("the copy is removed", || {
+            site.cluster.skep_output(ON, &removal).code == 0
+        });
+    }
     site.create_counter("db", "node-2", FLAGS);
     site.back_up("db");
     let newest = site.back_up("db");

@@ -123,7 +123,9 @@ async fn cluster_of_manager(client: &Client) -> anyhow::Result<String> {
 pub(crate) async fn learn_managers(client: &Client, context: &str) -> anyhow::Result<()> {
     let (store, cluster) = (Store::open()?, cluster_of_manager(client).await?);
     let own = status(client).await?.node;
-    let nodes = query::nodes(client).await?;
+    let mut nodes = query::nodes(client).await?;
+    // They are tried in the order in which they joined, and not in that of their random IDs.
+    nodes.sort_by_key(|(node, _)| node.number);
 
     let mut file = store.describe(context)?;
     let host: Destination = file.host.parse()?;
