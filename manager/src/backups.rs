@@ -72,7 +72,9 @@ pub(crate) fn decide(
         .restores()
         .values()
         .any(|restore| restore.phase == Phase::Fetching);
-    let is_idle = saves.is_empty() && !runs::is_state_due(state);
+    // A run whose calls have ended still counts, because what expires depends on its result.
+    let mut records = state.backup_records().values();
+    let is_idle = records.all(|record| record.active.is_none()) && !runs::is_state_due(state);
     let is_maintaining =
         !is_fetching && (has_started || is_idle) && maintain(state, observed, decisions);
     if !is_maintaining {

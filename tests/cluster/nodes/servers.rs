@@ -496,7 +496,7 @@ fn one_context_replaces_reboots_and_uninstalls_its_machines() {
     });
 
     servers.run("node-3", "skep run -d --name agent skep/hello");
-    let advice = "skep -H ssh://root@node-3 stop agent";
+    let advice = "skep -H ssh://admin@node-3:22 stop agent";
     servers.fails(CLIENT, "skep node uninstall node-3", advice);
     servers.run(CLIENT, &format!("! skep node ls | grep Drain && {advice}"));
     servers.says(CLIENT, "skep node uninstall node-3", "Removed skep");
