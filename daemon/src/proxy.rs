@@ -113,7 +113,7 @@ impl NodeProxy for ProxyService {
     ) -> Result<Response<v2::ProxyStatus>, Status> {
         channel::required(&request, Role::Manager)?;
         let request = request.into_inner();
-        let mut supervisor = self.supervisor.lock().await;
+        let mut supervisor = self.supervisor.clone().lock_owned().await;
         if request.node != self.node.to_string() || supervisor.is_closed {
             return Err(Status::not_found("the node is no longer at this address"));
         }
@@ -128,8 +128,11 @@ impl NodeProxy for ProxyService {
             sampled: request.sampled,
             probe: true,
         });
-        let status = supervisor.converge(command).await;
+        // The leader may give up while a proxy starts. Its next call would then start a second, and report the port as taken.
+        let status = tokio::spawn(async move { supervisor.converge(command).await });
         status
+            .await
+            .unwrap_or_else(|error| Err(error.into()))
             .map(Response::new)
             .map_err(|error| Status::unavailable(format!("the proxy does not respond: {error}")))
     }
