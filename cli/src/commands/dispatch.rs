@@ -71,11 +71,8 @@ fn scope(command: &RootCommand) -> Scope {
     use RootCommand::{Build, Builder, Container, Image, Swarm, System, Volume};
     use SwarmRequest::{Init, Join, Leave, Restore, Unlock};
     match command {
-        Volume(
-            VolumeSubcommand::Ls { cluster: true, .. }
-            | VolumeSubcommand::Rm { node: Some(_), .. }
-            | VolumeSubcommand::Move(_),
-        ) => Scope::Cluster,
+        // Not those that change a named node: on another manager, `self` would be another node.
+        Volume(VolumeSubcommand::Ls { cluster: true, .. }) => Scope::Cluster,
         Build(_) | Builder(_) | Container(_) | Image(_) | System(_) | Volume(_) => Scope::Node,
         Swarm(SwarmSubcommand::Request(Init(_) | Join(_) | Leave(_) | Restore(_) | Unlock)) => {
             Scope::Node

@@ -421,7 +421,10 @@ fn rank(
         tasks: load.tasks,
         node: node.id,
     };
-    if state.placement(service.id).is_some_and(|it| it.binpack) {
+    if state
+        .placement(service.id)
+        .is_some_and(|options| options.binpack)
+    {
         // The complement reverses the order.
         return Rank {
             of_service: 0,

@@ -24,10 +24,12 @@ const TRANSFER_TIMEOUT: Duration = Duration::from_secs(24 * 3600);
 /// The first version with compression.
 const MIN_VERSION: (u32, u32) = (0, 14);
 /// Flags of `restic restore`, each with the first version that has it.
-const RESTORE_FLAGS: [((u32, u32), &str); 2] = [
+const RESTORE_FLAGS: [((u32, u32), &str); 4] = [
     ((0, 15), "--sparse"),
-    // Some attributes need CAP_SYS_ADMIN, which the sandbox withholds, and restic would fail. `metadata` sets them all.
+    // Some attributes need CAP_SYS_ADMIN, which the sandbox withholds, and restic would fail. `metadata` sets those.
     ((0, 18), "--include-xattr=user.*"),
+    ((0, 18), "--include-xattr=system.*"),
+    ((0, 18), "--include-xattr=security.capability"),
 ];
 /// The exit code of a backup that has made a snapshot without some files.
 const INCOMPLETE: i32 = 3;

@@ -244,6 +244,12 @@ impl Volumes {
     pub(super) fn rename(&self, dir: &VolumeDir, target: &VolumeDir) -> Result<(), VolumeError> {
         fs::rename(&dir.root, &target.root).doing("rename the volume", &dir.root)?;
         record::sync_directory(&self.0.root)?;
+        // The uses count under no other name, but would again if the copy got its former name back.
+        if let Err(error) = fs::remove_file(target.root.join(FILE))
+            && error.kind() != std::io::ErrorKind::NotFound
+        {
+            tracing::warn!(volume = %target.name, %error, "cannot remove the uses of a renamed copy");
+        }
         // Stopped tasks mount the old name, so they do not keep this one from being removed.
         let mut users = target.used_by()?.into_keys();
         users.try_for_each(|task| target.forget_user(&task))

@@ -176,14 +176,15 @@ async fn send(
     output::notice(&tokens);
     addresses.finish(client).await?;
     // The restore has succeeded, whatever this query does.
-    if !encryption::get(client)
-        .await
-        .is_ok_and(|setting| setting.enabled)
-    {
-        output::notice(
-            "Warning: the backup does not encrypt the traffic between nodes. If that was turned on since, do so again: skep \
-             swarm update --encrypt",
-        );
+    match encryption::get(client).await {
+        Ok(setting) if setting.enabled => {}
+        Ok(_) => output::notice(
+            "Warning: traffic between nodes is not encrypted, because that was off when the backup was made. To turn it on: \
+             skep swarm update --encrypt",
+        ),
+        Err(error) => output::notice(&format!(
+            "Warning: cannot tell whether traffic between nodes is encrypted: {error:#}; see: skep status"
+        )),
     }
     report_recovered(&response.into_inner())
 }
