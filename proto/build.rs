@@ -75,12 +75,14 @@ const GROWN: &[&str] = &[
     "PruneImagesAnswer.warnings",
     "ReachedNodes",
     "RemoveImageAnswer.warnings",
+    "SilentTasks",
     "TagImageAnswer.warnings",
     "Volume.driver",
     "Volume.scope",
     "Welcome.shutdown_accepted",
     "WorkerMessage.encryption",
     "WorkerMessage.reached",
+    "WorkerMessage.silent_tasks",
 ];
 const V1: &str = "skep.v1";
 

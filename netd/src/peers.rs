@@ -15,7 +15,7 @@ use std::time::{Duration, Instant};
 
 use futures_util::{StreamExt, stream};
 use skep_proto::error::with_causes;
-use skep_proto::ids::{NetworkId, NodeId};
+use skep_proto::ids::{NetworkId, NodeId, TaskId};
 use skep_proto::view::View;
 
 use crate::kernel::Kernel;
@@ -69,6 +69,12 @@ impl<K: Kernel> Netd<K> {
         self.reachable.borrow().contains(&peer)
     }
 
+    /// Returns tasks on other nodes that have never answered a probe, and neither has any other task there. Either they
+    /// ignore pings, or their node is unreachable.
+    pub fn silent_tasks(&self) -> BTreeSet<TaskId> {
+        self.silent_tasks.borrow().clone()
+    }
+
     /// Whether the standby process of another node has just confirmed that all backends there run.
     pub fn has_beacon(&self, peer: NodeId) -> bool {
         let received = self.beacons.lock().get(&peer).copied();
@@ -109,6 +115,7 @@ impl<K: Kernel> Netd<K> {
             }
             self.publish_unreachable(monitor.unreachable(), &current.assigned);
             self.reachable.send_replace(monitor.reachable());
+            self.silent_tasks.send_replace(monitor.silent_tasks());
             if !monitor.is_idle() {
                 tokio::time::sleep(pause).await;
             } else if sockets.is_incomplete() {
@@ -158,7 +165,7 @@ impl<K: Kernel> Netd<K> {
     ) -> Selection {
         let leaving = self.leaving();
         let is_attached = |task| inner.tasks.contains_key(&task) && !leaving.contains(&task);
-        let is_task = |id: skep_proto::ids::TaskId| {
+        let is_task = |id: TaskId| {
             id.is_standalone()
                 && inner
                     .tasks

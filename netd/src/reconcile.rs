@@ -119,6 +119,8 @@ pub struct Netd<K> {
     pub(crate) unreachable: watch::Sender<BTreeSet<PeerPath>>,
     /// The nodes whose tasks answer probes.
     pub(crate) reachable: watch::Sender<BTreeSet<NodeId>>,
+    /// See [`Self::silent_tasks`].
+    pub(crate) silent_tasks: watch::Sender<BTreeSet<TaskId>>,
     /// When the last beacon of each node arrived.
     pub(crate) beacons: parking_lot::Mutex<BTreeMap<NodeId, Instant>>,
 }
@@ -280,6 +282,7 @@ impl<K: Kernel> Netd<K> {
             probe: Mutex::default(),
             unreachable: watch::Sender::default(),
             reachable: watch::Sender::default(),
+            silent_tasks: watch::Sender::default(),
             beacons: parking_lot::Mutex::default(),
         })
     }

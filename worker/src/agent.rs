@@ -201,6 +201,11 @@ impl<E: TaskRuntime, K: Kernel> Agent<E, K> {
         self.tools.netd.reaches(peer)
     }
 
+    /// Returns the tasks on other nodes that either ignore pings or cannot be reached.
+    pub(crate) fn silent_tasks(&self) -> BTreeSet<TaskId> {
+        self.tools.netd.silent_tasks()
+    }
+
     /// Whether the standby process of another node confirms that its backends run.
     pub(crate) fn has_beacon(&self, peer: NodeId) -> bool {
         self.tools.netd.has_beacon(peer)

@@ -39,6 +39,8 @@ const DUPLICATE_CHECK_TIMEOUT: Duration = Duration::from_secs(2);
 const POLL_INTERVAL: Duration = Duration::from_millis(50);
 /// Channel capacity in each direction.
 const CHANNEL_CAPACITY: usize = 16;
+/// Limits the leader's memory. An isolated node reports tasks on all others.
+const MAX_SILENT_TASKS: usize = 256;
 
 type ManagerMessages =
     Pin<Box<dyn Stream<Item = Result<successor::ManagerMessage, Status>> + Send>>;
@@ -440,6 +442,11 @@ fn decode_message(message: successor::WorkerMessage) -> Result<Option<FromWorker
             ))
         }
         Some(Message::Encryption(report)) => Some(FromWorker::Encryption(report.try_into()?)),
+        Some(Message::SilentTasks(silent)) => {
+            let tasks = silent.tasks.iter().take(MAX_SILENT_TASKS);
+            let tasks = tasks.map(|task| wire::id(task, "silent_tasks"));
+            Some(FromWorker::SilentTasks(tasks.collect::<Result<_, _>>()?))
+        }
         Some(Message::Stopping(_)) => Some(FromWorker::Stopping),
         Some(Message::Roots(roots)) => {
             Some(FromWorker::Described(Described::Roots(roots.try_into()?)))

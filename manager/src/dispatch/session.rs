@@ -13,7 +13,7 @@ use skep_proto::difference::{Difference, difference};
 use skep_proto::drill::{Fault, UndoReport};
 use skep_proto::encryption::{EncryptionPolicy, EncryptionReport};
 use skep_proto::file::{Content, FileId};
-use skep_proto::ids::{DrillId, NodeId};
+use skep_proto::ids::{DrillId, NodeId, TaskId};
 use skep_proto::node::{NodeMembership, Roots};
 use skep_proto::time::ClusterTime;
 use tokio::sync::mpsc;
@@ -40,6 +40,8 @@ pub enum FromWorker {
     Beat(String),
     /// The silent nodes whose containers answer the worker's probes, and those of them that confirm that their backends run.
     Reached(Vec<NodeId>, Vec<NodeId>),
+    /// Tasks on other nodes that have never answered the worker's probes.
+    SilentTasks(Vec<TaskId>),
     /// A report, with its number.
     Report(u64, Report),
     /// The worker stored the message with this sequence number, or rejected it for the given reason.
@@ -166,6 +168,7 @@ async fn session_loop(
                         }
                     }
                     FromWorker::Reached(nodes, confirmed) => dispatch.live.reached(&nodes, &confirmed, Instant::now(), full),
+                    FromWorker::SilentTasks(tasks) => dispatch.live.set_silent_tasks(&session, tasks),
                     FromWorker::Encryption(report) => dispatch.live.set_encryption_report(&session, report),
                     FromWorker::Stopping => { stopping = true; break "the worker's daemon is stopping" }
                     FromWorker::Acknowledged(sequence, refused) => {

@@ -8,7 +8,7 @@ use std::time::{Duration, Instant};
 
 use parking_lot::{Mutex, MutexGuard};
 use skep_proto::encryption::EncryptionReport;
-use skep_proto::ids::{NetworkId, NodeId};
+use skep_proto::ids::{NetworkId, NodeId, TaskId};
 use skep_proto::image::Digest;
 use skep_proto::node::NodeState;
 use skep_proto::spec::Protocol;
@@ -108,6 +108,8 @@ struct NodeLive {
     images: Arc<BTreeSet<Digest>>,
     /// Published ports in use by another program on the node.
     taken_ports: BTreeSet<(Protocol, u16)>,
+    /// Tasks on other nodes that have never answered its probes.
+    silent_tasks: Vec<TaskId>,
     /// The last stage of the encryption of all traffic that it has confirmed.
     encryption: Option<EncryptionReport>,
     /// Machines that claim to be this node while another one holds its session.
@@ -441,6 +443,24 @@ impl LiveState {
             .collect()
     }
 
+    pub(crate) fn set_silent_tasks(&self, session: &Session, tasks: Vec<TaskId>) {
+        self.in_session(session, |entry| {
+            entry.silent_tasks = tasks;
+            // No decision depends on them.
+            false
+        });
+    }
+
+    /// Returns the tasks that have never answered the probes of each node.
+    pub(crate) fn silent_tasks(&self) -> BTreeMap<NodeId, Vec<TaskId>> {
+        let inner = self.inner();
+        let nodes = inner.nodes.iter();
+        nodes
+            .filter(|(_, entry)| !entry.silent_tasks.is_empty())
+            .map(|(node, entry)| (*node, entry.silent_tasks.clone()))
+            .collect()
+    }
+
     pub(crate) fn set_encryption_report(&self, session: &Session, mut report: EncryptionReport) {
         let error = &mut report.error;
         error.truncate(error.floor_char_boundary(MAX_ERROR_BYTES));
@@ -703,6 +723,7 @@ impl NodeLive {
             networks: BTreeMap::new(),
             images: Arc::default(),
             taken_ports: BTreeSet::new(),
+            silent_tasks: Vec::new(),
             encryption: None,
             claims: BTreeMap::new(),
         }

@@ -114,6 +114,7 @@ impl ProblemMonitor {
             reachable: voters.reachable,
             unresponsive: live.unresponsive(Instant::now()),
             taken_ports: live.all_taken_ports(),
+            silent_tasks: live.silent_tasks(),
             encryption: live.encryption_reports(),
             proxy_errors,
             failing_webhooks: failing.collect(),

@@ -1,11 +1,16 @@
 //! The rules for nodes and their machines. Pure.
 
+use std::collections::BTreeSet;
+
 use skep_proto::host_problem::HostProblem;
+use skep_proto::ids::{NodeId, TaskId};
 use skep_proto::node::{Node, NodeState, Role};
+use skep_proto::task::TaskState;
 
 use super::kind;
 use super::report::{Report, Subject, listed, node_reference};
 use crate::plan::Unresponsive;
+use crate::state::State;
 
 /// The time that a node has from joining to its first session.
 const JOIN_GRACE_MS: u64 = 60_000;
@@ -85,8 +90,18 @@ fn network(report: &mut Report<'_>, node: &Node) {
             .advise(advice, command);
     }
 
+    let silent = report
+        .facts
+        .silent_tasks
+        .get(&node.id)
+        .into_iter()
+        .flatten();
+    let mut unreachable =
+        BTreeSet::from_iter(silent.filter_map(|task| node_if_it_answers(state, *task)));
+    unreachable.extend(&health.unreachable);
+
     // A peer that is down has a problem of its own.
-    let peers = health.unreachable.iter().filter_map(|id| state.node(*id));
+    let peers = unreachable.iter().filter_map(|id| state.node(*id));
     let peers = peers.filter(|peer| peer.status.state == NodeState::Up);
     let peers = Vec::from_iter(peers.map(|peer| peer.description.hostname.clone()));
     if !peers.is_empty() {
@@ -95,6 +110,18 @@ fn network(report: &mut Report<'_>, node: &Node) {
             .add(kind::PEERS_UNREACHABLE, Subject::Node(node), &cause)
             .advise(advice, command);
     }
+}
+
+/// Returns the node of a running task that cannot ignore pings.
+fn node_if_it_answers(state: &State, id: TaskId) -> Option<NodeId> {
+    let task = state.task(id)?;
+    let container = &state.template(task.service, task.template)?.container;
+    let may_ignore = container.privileges.may_configure_network()
+        || container
+            .sysctls
+            .contains_key("net.ipv4.icmp_echo_ignore_all");
+    let runs = (task.status.state, task.desired) == (TaskState::Running, TaskState::Running);
+    task.node.filter(|_| runs && !may_ignore)
 }
 
 fn ports(report: &mut Report<'_>, node: &Node) {

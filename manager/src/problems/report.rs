@@ -3,7 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
-use skep_proto::ids::NodeId;
+use skep_proto::ids::{NodeId, TaskId};
 use skep_proto::node::Node;
 use skep_proto::service::Service;
 use skep_proto::time::{ClusterTime, WallTime};
@@ -32,6 +32,8 @@ pub(crate) struct Facts {
     pub(crate) unresponsive: UnresponsiveNodes,
     /// The published ports that another program has on a node.
     pub(crate) taken_ports: BTreeMap<NodeId, Vec<String>>,
+    /// The tasks that have never answered the probes of a node.
+    pub(crate) silent_tasks: BTreeMap<NodeId, Vec<TaskId>>,
     pub(crate) encryption: EncryptionReports,
     /// Why proxies do not run, or get no updates.
     pub(crate) proxy_errors: Vec<String>,

@@ -3,7 +3,8 @@
 //! Pure. Time is counted in ticks that the caller has waited, and the replies are read before each decision. So a
 //! daemon that was frozen or starved misses no reply.
 //!
-//! A container may ignore pings. Its silence therefore counts only if a task of its service has answered.
+//! A container may ignore pings. Its silence therefore counts only if a task of its service has answered. Other
+//! silent tasks are left to the leader, which knows their specs.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::Ipv4Addr;
@@ -33,6 +34,10 @@ const RETRY_PROBES: usize = 2;
 const MAX_LATENCY: u64 = 10;
 /// The number of paths that one round probes. More paths take turns.
 const PATHS_PER_ROUND: usize = 128;
+/// Ticks for which a task must be silent before the leader is told. Its node may not know the probe's source at first.
+const REPORT_AFTER: u64 = 60;
+/// The number of silent tasks that are reported for one path.
+const MAX_REPORTED: usize = 8;
 
 /// An address on a network.
 type Endpoint = (NetworkId, Ipv4Addr);
@@ -94,6 +99,8 @@ struct Path {
     latency: u64,
     /// It has only draining tasks. Their silence is expected, and is not reported.
     is_unused: bool,
+    /// When each task was first probed since the last reply. Kept only while the status is unknown.
+    unanswered: BTreeMap<TaskId, u64>,
     status: Status,
 }
 
@@ -102,6 +109,7 @@ impl Path {
         let ticks = u64::from(sequence(now).wrapping_sub(echo.sequence));
         self.latency = (ticks.min(MAX_LATENCY).max(self.latency)).saturating_sub(1);
         self.preferred = Some((target, echo.source));
+        self.unanswered.clear();
         (self.attempts, self.waiting_since) = (0, None);
         (self.expects_reply, self.is_silent) = (false, false);
         self.status = match self.status {
@@ -221,6 +229,11 @@ impl Targets {
         }
         for (target, source, turn) in probes {
             requests.extend(self.request(target, source, turn, now));
+            if path.status == Status::Unknown
+                && let Some(probed) = self.tasks.get(&target)
+            {
+                path.unanswered.entry(probed.task).or_insert(now);
+            }
             if self.answers_pings(target) {
                 path.expects_reply = true;
                 path.is_silent &= path.status != Status::Unknown;
@@ -373,6 +386,11 @@ impl Monitor {
                 // Its silence was that of a task that has exited.
                 (path.waiting_since, path.expects_reply) = (None, false);
             }
+            if !path.unanswered.is_empty() {
+                let current = targets.iter().filter_map(|key| self.targets.tasks.get(key));
+                let current = BTreeSet::from_iter(current.map(|target| target.task));
+                path.unanswered.retain(|task, _| current.contains(task));
+            }
             (path.targets, path.is_unused) = (targets, is_unused);
             self.paths.insert(peer, path);
         }
@@ -427,6 +445,19 @@ impl Monitor {
         let paths = self.paths.iter();
         let paths = paths.filter(|(_, path)| path.status == Status::Reachable);
         paths.map(|(peer, _)| peer.node).collect()
+    }
+
+    /// Returns tasks on the paths that are in use, but have not answered for a while and may just ignore pings.
+    pub fn silent_tasks(&self) -> BTreeSet<TaskId> {
+        let mut tasks = BTreeSet::new();
+        for path in self.paths.values() {
+            if path.status == Status::Unknown && !path.is_unused {
+                let overdue = path.unanswered.iter();
+                let overdue = overdue.filter(|(_, since)| self.now >= *since + REPORT_AFTER);
+                tasks.extend(overdue.map(|(task, _)| *task).take(MAX_REPORTED));
+            }
+        }
+        tasks
     }
 
     /// Returns the paths that are not to be used.

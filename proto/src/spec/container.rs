@@ -7,6 +7,7 @@ use std::time::Duration;
 use super::{CgroupOptions, HealthCheck, Mount, Namespaces};
 use crate::ids::{ConfigId, SecretId};
 use crate::image::ImageRef;
+use crate::validate;
 
 /// The default of [`ContainerSpec::stop_grace`].
 pub const STOP_GRACE: Duration = Duration::from_secs(10);
@@ -154,6 +155,15 @@ pub struct Privileges {
     pub seccomp: Seccomp,
     /// Host devices exposed to the container.
     pub devices: Vec<Device>,
+}
+
+impl Privileges {
+    /// Whether the container can change the addresses, routes and firewall of its network namespace.
+    pub fn may_configure_network(&self) -> bool {
+        let allows =
+            |name: &String| matches!(validate::capability(name), Some("NET_ADMIN" | "ALL"));
+        self.privileged || self.cap_add.iter().any(allows)
+    }
 }
 
 /// Which system calls a container may make.

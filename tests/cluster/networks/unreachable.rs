@@ -112,3 +112,26 @@ fn new_connections_avoid_unreachable_and_exited_tasks() {
     });
     assert_eq!(answering(), 1);
 }
+
+#[test]
+#[ignore = "slow tier"]
+fn status_names_a_blocked_tunnel_whose_tasks_have_never_answered() {
+    let cluster = Cluster::up(SKEP, 1, 1);
+    let chain = "add table ip cut; add chain ip cut in { type filter hook input priority 0; }";
+    cluster.shell(
+        "node-2",
+        &format!("nft '{chain}; add rule ip cut in udp dport 4789 drop'"),
+    );
+    cluster.skep_ok(
+        "node-1",
+        "service create --update-monitor 1ms --name web --constraint node.hostname==node-2 -p 8080:80 skep/hello",
+    );
+
+    let is_named = || {
+        let status = cluster.skep_output("node-1", "status").out;
+        status.contains("cannot reach those on node-2")
+    };
+    cluster.until("the problem is listed", is_named);
+    cluster.shell("node-2", "nft delete table ip cut");
+    cluster.until("the problem has ended", || !is_named());
+}

@@ -10,8 +10,7 @@ use skep_proto::backoff::Backoff;
 use skep_proto::error::with_causes;
 use skep_proto::ids::{NodeId, TaskId};
 use skep_proto::network::{NetworkHealth, OVERLAY_MTU};
-use skep_proto::spec::{Privileges, Protocol};
-use skep_proto::validate;
+use skep_proto::spec::Protocol;
 use skep_proto::view::View;
 use tokio::sync::watch;
 use tokio::time::Instant;
@@ -125,16 +124,11 @@ pub(super) async fn program_views<E: TaskRuntime, K: Kernel>(
 /// Returns what netd must leave as it is under this assignment.
 pub(super) fn limits(assignment: &Assignment, db: &Db) -> Limits {
     let tasks = assignment.tasks.values();
-    let self_managed = tasks.filter(|task| may_configure_network(&task.spec.container.privileges));
+    let self_managed = tasks.filter(|task| task.spec.container.privileges.may_configure_network());
     Limits {
         keep_main_routes: !db.is_migrated(),
         self_managed: self_managed.map(|task| task.id).collect(),
     }
-}
-
-fn may_configure_network(privileges: &Privileges) -> bool {
-    let allows = |name: &String| matches!(validate::capability(name), Some("NET_ADMIN" | "ALL"));
-    privileges.privileged || privileges.cap_add.iter().any(allows)
 }
 
 /// Keeps new connections away from the nodes that this one cannot reach.

@@ -337,6 +337,7 @@ impl<E: TaskRuntime, K: Kernel> Session<E, K> {
         let first = drills.borrow_and_update().clone();
         send_drill_status(sender, first)?;
         let (mut sent_roots, mut sent_encryption) = (None, None);
+        let mut sent_silent_tasks = None;
         let mut has_policy = false;
         let (acks, acked) = watch::channel(());
         let mut better_route = std::pin::pin!(route.wait_for_better(acked));
@@ -372,6 +373,7 @@ impl<E: TaskRuntime, K: Kernel> Session<E, K> {
                     sent_roots = send_roots(sender, (self.worn)(), sent_roots)?;
                     outgoing::send_labels(sender, outbox.labels(&self.labels), &mut sent_labels)?;
                     outgoing::send_encryption(sender, self.agent.encryption_report(), &mut sent_encryption)?;
+                    outgoing::send_silent_tasks(sender, self.agent.silent_tasks(), &mut sent_silent_tasks)?;
                     // Managers learn the name when a session opens.
                     if resources::hostname() != hostname {
                         return Err(SessionError::Renamed);

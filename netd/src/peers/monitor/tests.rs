@@ -164,6 +164,26 @@ fn a_service_that_ignores_pings_makes_no_peer_unreachable() {
 }
 
 #[test]
+fn the_only_task_of_a_service_is_reported_while_its_node_never_answers() {
+    let mut bench = Bench::of(&[(2, WEB, 2), (3, VPN, 3)]);
+    bench.run(2000, &[3]);
+    assert_eq!(bench.monitor.silent_tasks(), [].into());
+    bench.run(2000, &[3]);
+    assert_eq!(bench.monitor.silent_tasks(), [TaskId::new(3)].into());
+
+    // Its successor gets its own time to answer.
+    bench.set(vec![network(&[(2, WEB, 2), (4, VPN, 3)])]);
+    bench.run(1000, &[4]);
+    assert_eq!(bench.monitor.silent_tasks(), [].into());
+    bench.run(3000, &[4]);
+    assert_eq!(bench.monitor.silent_tasks(), [TaskId::new(4)].into());
+
+    bench.set(vec![network(&[(2, WEB, 2), (4, VPN, 3), (5, WEB, 3)])]);
+    bench.run(5000, &[4]);
+    assert_eq!(bench.monitor.silent_tasks(), [].into());
+}
+
+#[test]
 fn an_encrypted_path_fails_by_itself() {
     let mut bench = Bench::default();
     let mut secret = network(&[(3, WEB, 2)]);

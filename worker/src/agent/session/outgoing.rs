@@ -1,11 +1,11 @@
 //! Queues a session's messages to the manager.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use skep_proto::encryption::EncryptionReport;
-use skep_proto::ids::NodeId;
+use skep_proto::ids::{NodeId, TaskId};
 use skep_proto::node::Roots;
-use skep_proto::wire::{self, successor, v1};
+use skep_proto::wire::{self, WireId, successor, v1};
 use tokio::sync::mpsc;
 use tokio::time::Interval;
 
@@ -111,6 +111,24 @@ pub(super) fn send_encryption(
     let message = successor::worker_message::Message::Encryption((&report).into());
     *sent = Some(report);
     send(sender, message)
+}
+
+/// Sends the tasks that have never answered a probe, if they differ from `sent`.
+pub(super) fn send_silent_tasks(
+    sender: &Sender,
+    silent: BTreeSet<TaskId>,
+    sent: &mut Option<BTreeSet<TaskId>>,
+) -> Result<(), SessionError> {
+    if sent.as_ref() == Some(&silent) {
+        return Ok(());
+    }
+    let tasks = silent.iter().map(|task| task.to_bytes()).collect();
+    *sent = Some(silent);
+    let message = skep_proto::message!(successor::SilentTasks { tasks });
+    send(
+        sender,
+        successor::worker_message::Message::SilentTasks(message),
+    )
 }
 
 /// Sends the engine labels if they differ from `sent`. They go in a repeated hello, which older managers ignore. A new
