@@ -11,6 +11,7 @@ mod contacted;
 mod contacts;
 mod describe;
 mod fake;
+mod gro;
 mod handle;
 mod link;
 mod linux;

@@ -17,8 +17,8 @@ use super::describe::describe;
 use super::handle::{NetlinkHandle, other_step};
 use super::watch::{self, Watcher};
 use super::{
-    Changes, Contacts, Kernel, KernelError, conntrack, contacted, link, neighbour, netns, nft_dump,
-    packet, path, reply_filter, route, sysctl, wireguard,
+    Changes, Contacts, Kernel, KernelError, conntrack, contacted, gro, link, neighbour, netns,
+    nft_dump, packet, path, reply_filter, route, sysctl, wireguard,
 };
 use crate::names::{Ns, wireguard_ns};
 use crate::ruleset::Ruleset;
@@ -169,7 +169,13 @@ impl LinuxKernel {
                         .await?;
                     handle.configure_wireguard(step).await
                 };
-                made.await.map_err(failed)
+                made.await.map_err(failed)?;
+
+                let (ns, device) = (Arc::clone(&handle.ns), name.clone());
+                if let Err(error) = netns::inside(ns, move || gro::delay_flush(&device)).await {
+                    tracing::warn!(%error, "cannot tune the WireGuard device, so bulk transfers are slower");
+                }
+                Ok(())
             }
             other => other_step(&handle, route, other).await.map_err(failed),
         }

@@ -38,6 +38,10 @@ fn all_traffic_is_encrypted_without_a_restart_or_a_lost_request() {
             "task ip link | grep 'mtu 1390' && ! task ip link | grep 'mtu 1450'",
         );
     }
+    lab.run(
+        3,
+        "tunnel unshare --mount sh -c 'mount -t sysfs sysfs /sys && grep -x 50000 /sys/class/net/wg0/gro_flush_timeout'",
+    );
     cleartext_is_dropped(&lab);
     lab.until(
         1,
