@@ -122,9 +122,10 @@ impl Machine {
             .arg(&self.kernel)
             .arg("-initrd")
             .arg(&self.initrd)
+            // If the kernel distrusts its emulated TSC, each reading of the clock goes to a slow device.
             .arg("-append")
             .arg(format!(
-                "root=/dev/vda rw quiet mitigations=off console=ttyS0 systemd.hostname=node-{}",
+                "root=/dev/vda rw quiet mitigations=off tsc=reliable console=ttyS0 systemd.hostname=node-{}",
                 self.number
             ))
             .arg("-drive")

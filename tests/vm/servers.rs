@@ -39,6 +39,8 @@ impl Site {
             }
         });
         client.run("tar -xf /dev/vdb -C /usr/bin skep && ssh-keygen -q -t ed25519 -N '' -f ~/.ssh/id_ed25519");
+        // The default key exchange takes seconds on an emulated processor.
+        client.run("echo KexAlgorithms curve25519-sha256 >~/.ssh/config");
         let site = Self { client, servers };
         site.servers.iter().for_each(|server| site.admit(server));
         site

@@ -150,7 +150,7 @@ fn start_own_load(server: &Machine) {
     server.run(&format!(
         "cat >/root/load.sh <<'END'
 until [ -n \"$(skep ps -q)\" ] && {request}; do sleep 1; done
-while true; do if {request}; then echo ok; else echo lost; date; fi; sleep 0.1; done >>/root/load 2>&1
+while true; do if {request}; then echo ok; else echo lost; date; fi; sleep 1; done >>/root/load 2>&1
 END
 cat >/etc/systemd/system/own-load.service <<'END'
 [Unit]
