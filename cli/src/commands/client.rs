@@ -40,7 +40,12 @@ pub(crate) enum Scope {
 
 /// The API client for the target that the flags and the environment select.
 #[derive(Clone)]
-pub struct Client(Connection, Option<Ssh>);
+pub struct Client {
+    connection: Connection,
+    ssh: Option<Ssh>,
+    /// It reaches another manager than the host of its context.
+    is_substitute: bool,
+}
 
 impl Client {
     /// Connects to the target that `options` selects.
@@ -68,46 +73,59 @@ impl Client {
             }
             Target::Outside(managers, token) => Connection::remote(managers, token).await?,
         };
-        Ok(Self(connection, None))
+        Ok(Self {
+            connection,
+            ssh: None,
+            is_substitute: false,
+        })
     }
 
     /// Connects through the remote command `relay`.
     pub(crate) async fn over_ssh(ssh: &Ssh, relay: &[&str]) -> anyhow::Result<Self> {
         let channel = Box::pin(ssh.channel(relay)).await?;
-        Ok(Self(Connection::to_daemon(channel), Some(ssh.clone())))
+        Ok(Self {
+            connection: Connection::to_daemon(channel),
+            ssh: Some(ssh.clone()),
+            is_substitute: false,
+        })
     }
 
     /// Returns the way to the daemon's machine, if that is reached over SSH.
     pub(crate) fn ssh(&self) -> Option<&Ssh> {
-        self.1.as_ref()
+        self.ssh.as_ref()
+    }
+
+    /// Whether it reaches another manager than the host of its context.
+    pub(crate) fn is_substitute(&self) -> bool {
+        self.is_substitute
     }
 
     pub(crate) fn connection(&self) -> &Connection {
-        &self.0
+        &self.connection
     }
 
     pub(crate) fn backups(&self) -> BackupsClient<AuthTransport> {
-        self.0.backups.clone()
+        self.connection.backups.clone()
     }
 
     pub(crate) fn local_backups(&self) -> LocalBackupsClient<AuthTransport> {
-        self.0.local_backups.clone()
+        self.connection.local_backups.clone()
     }
 
     pub(crate) fn cluster_volumes(&self) -> ClusterVolumesClient<AuthTransport> {
-        self.0.cluster_volumes.clone()
+        self.connection.cluster_volumes.clone()
     }
 
     pub(crate) fn notifications(&self) -> NotificationsClient<AuthTransport> {
-        self.0.notifications.clone()
+        self.connection.notifications.clone()
     }
 
     pub(crate) fn routing(&self) -> RoutingClient<AuthTransport> {
-        self.0.routing.clone()
+        self.connection.routing.clone()
     }
 
     pub(crate) fn scheduling(&self) -> SchedulingClient<AuthTransport> {
-        self.0.scheduling.clone()
+        self.connection.scheduling.clone()
     }
 }
 
@@ -115,13 +133,13 @@ impl Deref for Client {
     type Target = ApiClient;
 
     fn deref(&self) -> &ApiClient {
-        &self.0.client
+        &self.connection.client
     }
 }
 
 impl DerefMut for Client {
     fn deref_mut(&mut self) -> &mut ApiClient {
-        &mut self.0.client
+        &mut self.connection.client
     }
 }
 

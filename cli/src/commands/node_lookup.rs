@@ -1,6 +1,6 @@
 //! Finds the node that an argument names.
 
-use anyhow::Context;
+use anyhow::{Context, ensure};
 use skep_proto::ids::NodeId;
 use skep_proto::wire::{self, v1};
 
@@ -11,6 +11,10 @@ pub(super) async fn reference(client: &Client, text: &str) -> anyhow::Result<Str
     if text != "self" {
         return Ok(text.to_owned());
     }
+    ensure!(
+        !client.is_substitute(),
+        "\"self\" is the host of the context, which is not in use; give the name of the node"
+    );
     let status = client.local.clone().status(v1::StatusRequest {}).await;
     let node = status
         .map_err(|status| rpc_error(&status))?

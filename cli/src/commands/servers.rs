@@ -5,6 +5,7 @@ pub(crate) mod args;
 mod binary;
 mod clones;
 mod cluster;
+mod evacuate;
 mod host;
 mod join;
 mod machines;

@@ -81,6 +81,16 @@ impl Scheduling for Control {
         Ok(Response::new(v2::SuspendJobResponse::default()))
     }
 
+    async fn move_task(
+        &self,
+        request: Request<v2::MoveTaskRequest>,
+    ) -> RpcResult<v2::MoveTaskResponse> {
+        let message = request.get_ref();
+        let obstacle = retry_on_conflict(|| self.move_off(&message.service, &message.node)).await?;
+        let obstacle = obstacle.unwrap_or_default();
+        Ok(Response::new(message!(v2::MoveTaskResponse { obstacle })))
+    }
+
     async fn predict_losses(
         &self,
         request: Request<v2::PredictLossesRequest>,

@@ -21,6 +21,7 @@ use crate::state::{Change, State};
 #[doc(hidden)]
 pub use crate::compat::in_plan_rebalance::*;
 pub use moves::{MAX_MOVES, RebalanceScope, blocked, moves, obstacle};
+pub(crate) use moves::{NoMove, move_off};
 
 /// How long a batch may take if the service has no progress deadline.
 const BATCH_DEADLINE: Duration = Duration::from_secs(10 * 60);
@@ -184,3 +185,6 @@ pub(crate) fn available(state: &State) -> impl Iterator<Item = &Node> {
     let nodes = state.nodes().map(AsRef::as_ref);
     nodes.filter(move |node| filter::takes_tasks(node) && !separated.contains(&node.id))
 }
+
+#[cfg(test)]
+mod tests;

@@ -416,10 +416,8 @@ pub(super) fn stops_first(state: &State, task: &Task) -> bool {
     filter::writes(state, task) || attempt::runs_once(state, task)
 }
 
-/// Returns why the tasks of a service are never moved just to spread them, if so.
-pub(super) fn why_immovable(spec: &ServiceSpec) -> Option<&'static str> {
-    let on_host = spec.ports.iter().any(|it| it.mode == PublishMode::Host)
-        || Predefined::of_task(&spec.task) == Some(Predefined::Host);
+/// Returns why a task of a service never runs beside its replacement on another node, if so.
+pub(super) fn why_no_overlap(spec: &ServiceSpec) -> Option<&'static str> {
     Some(match () {
         () if spec.mode.replicas().is_none() => "it is not a replicated service",
         () if has_local_data(&spec.task) => "its tasks have a volume or a writable bind mount",
@@ -427,9 +425,20 @@ pub(super) fn why_immovable(spec: &ServiceSpec) -> Option<&'static str> {
         () if spec.task.restart.condition == RestartCondition::None => {
             "its tasks are never started again"
         }
-        () if PlacementOptions::of(&spec.labels).binpack => "its placement strategy is binpack",
-        () if on_host => "clients reach its tasks at the addresses of their nodes",
         () => return None,
+    })
+}
+
+/// Returns why the tasks of a service are never moved just to spread them, if so.
+pub(super) fn why_immovable(spec: &ServiceSpec) -> Option<&'static str> {
+    let on_host = spec.ports.iter().any(|it| it.mode == PublishMode::Host)
+        || Predefined::of_task(&spec.task) == Some(Predefined::Host);
+    why_no_overlap(spec).or(match () {
+        () if PlacementOptions::of(&spec.labels).binpack => {
+            Some("its placement strategy is binpack")
+        }
+        () if on_host => Some("clients reach its tasks at the addresses of their nodes"),
+        () => None,
     })
 }
 

@@ -383,7 +383,9 @@ fn a_rollback_leaves_the_proxy_its_port_and_a_restore_stops_it() {
     });
     cluster.start("node-2");
     cluster.skep_ok(ON, "swarm leave --force");
-    cluster.skep_ok(ON, "swarm restore /run/before");
+    let restored = cluster.skep_output(ON, "swarm restore /run/before");
+    assert_eq!(restored.code, 0, "{restored:?}");
+    assert!(restored.err.contains("is not encrypted"), "{restored:?}");
     cluster.until("the proxy has stopped", || {
         connect(&cluster, "node-2", 443).is_err()
     });

@@ -409,29 +409,39 @@ chmod +x /usr/local/bin/systemctl"#;
 
 #[test]
 #[ignore = "slow tier"]
-fn a_reboot_spreads_replicas_first_and_stops_at_a_blocked_overlay() {
+fn a_reboot_moves_services_first_and_stops_at_a_blocked_overlay() {
     let (servers, _keys) = bare_servers(2);
     servers.run(CLIENT, "skep swarm bootstrap node-1 node-2");
     servers.run("node-2", FAKE_REBOOT);
+    let create = "skep service create --update-monitor 1ms";
     servers.run(
         CLIENT,
-        "skep node update --availability pause node-1 && \
-         skep service create --name web --replicas 2 --update-monitor 1ms skep/hello && \
-         skep service create --name single --update-monitor 1ms skep/hello && \
-         skep node update --availability active node-1",
+        &format!(
+            "skep node update --availability pause node-1 && {create} --name single skep/hello && \
+             {create} --name db --mount source=data,target=/data skep/hello && \
+             {create} --name stuck --update-order start-first skep/hello && \
+             skep service update --detach --constraint-add node.labels.no==where stuck && \
+             skep node update --availability active node-1"
+        ),
     );
 
-    servers.run("node-2", "ip rule add ipproto udp dport 4789 blackhole");
-    let ended = servers.attempt(CLIENT, "skep node reboot --timeout 20s node-2");
-    assert_ne!(ended.code, 0, "{ended:?}");
+    let before = servers.daemon("node-2");
+    let refused = servers.attempt(CLIENT, "skep node reboot node-2");
+    assert_eq!(refused.code, 1, "{refused:?}");
     for text in [
-        "rebalancing web",
-        "warning: single runs only here",
-        "the overlay network fails its test",
+        "moving a task of single",
+        "warning: db runs only here",
+        "stuck runs only on this node, and cannot move now: an update is not finished",
     ] {
-        assert!(ended.err.contains(text), "{text}: {ended:?}");
+        assert!(refused.err.contains(text), "{text}: {refused:?}");
     }
-    assert!(!ended.err.contains("warning: web"), "{ended:?}");
+    assert_eq!(servers.daemon("node-2"), before);
+    assert_eq!(servers.0.running("node-1", "single")[0]["node"], "node-1");
+
+    servers.run("node-2", "ip rule add ipproto udp dport 4789 blackhole");
+    let forced = "skep node reboot --force --timeout 20s node-2";
+    servers.fails(CLIENT, forced, "the overlay network fails its test");
+    assert_ne!(servers.daemon("node-2"), before);
 }
 
 #[test]
@@ -456,6 +466,7 @@ fn one_context_replaces_reboots_and_uninstalls_its_machines() {
     servers.says(CLIENT, "skep node ls", "using the manager root@node-2");
     servers.says(CLIENT, "skep volume ls --cluster", "using the manager");
     servers.fails(CLIENT, "skep ps", "does not switch");
+    servers.fails(CLIENT, "skep node drain self", "give the name of the node");
     servers.says(
         CLIENT,
         "skep node add --role manager node-1",
@@ -481,6 +492,11 @@ fn one_context_replaces_reboots_and_uninstalls_its_machines() {
     assert_ne!(servers.daemon("node-1"), before[0]);
     assert_eq!(servers.daemon("node-3"), before[2]);
     servers.fails(CLIENT, "skep node reboot --all", "nothing was changed");
+    servers.0.until("the leader misses node-2", || {
+        let nodes = servers.attempt(CLIENT, "skep node ls").out;
+        nodes.contains("Unreachable")
+    });
+    servers.fails(CLIENT, "skep node uninstall node-3", "which is no quorum");
     servers.start_only_if("node-2", "true");
     servers.run(
         "node-2",
@@ -499,7 +515,13 @@ fn one_context_replaces_reboots_and_uninstalls_its_machines() {
     let advice = "skep -H ssh://admin@node-3:22 stop agent";
     servers.fails(CLIENT, "skep node uninstall node-3", advice);
     servers.run(CLIENT, &format!("! skep node ls | grep Drain && {advice}"));
-    servers.says(CLIENT, "skep node uninstall node-3", "Removed skep");
+    servers.run(
+        CLIENT,
+        "skep service create --name pinned --constraint node.hostname==node-3 --update-monitor 1ms skep/hello",
+    );
+    servers.fails(CLIENT, "skep node uninstall node-3", "--force");
+    servers.says(CLIENT, "skep node uninstall --force node-3", "Removed skep");
+    servers.run(CLIENT, "skep service rm pinned");
     servers.run("node-3", "test ! -e /usr/local/bin/skep");
     assert_eq!(servers.run(CLIENT, "skep node ls -q").lines().count(), 2);
     servers.says(

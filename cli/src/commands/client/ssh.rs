@@ -74,9 +74,10 @@ async fn any_manager(
         Err(error) => format!("{error:#}"),
     };
 
-    let Some(client) = first_manager(others, cluster).await else {
+    let Some(mut client) = first_manager(others, cluster).await else {
         return own;
     };
+    client.is_substitute = true;
     if let Some(ssh) = client.ssh() {
         let other = &ssh.destination;
         output::notice(&format!(

@@ -135,7 +135,10 @@ pub(crate) async fn verify(client: &Client, tested: &[NodeId]) -> anyhow::Result
         .flat_map(|outcome| findings(outcome, &own, data_path));
     let failed = inbound.chain(outbound).filter(|it| it.state == FAILED);
     let lines: String = failed
-        .map(|it| format!("\n  {}: {}", it.node, it.found))
+        .map(|finding| match finding.fix {
+            Some(fix) => format!("\n  {}: {}; {fix}", finding.node, finding.found),
+            None => format!("\n  {}: {}", finding.node, finding.found),
+        })
         .collect();
     anyhow::ensure!(lines.is_empty(), "{lines}");
     Ok(())

@@ -102,6 +102,9 @@ pub(crate) struct RebootArgs {
     /// Reboot all nodes: the workers first, and the leader last.
     #[arg(long, short, conflicts_with = "nodes")]
     pub(super) all: bool,
+    /// Also reboot a node if a service that runs only there cannot be moved first.
+    #[arg(long)]
+    pub(super) force: bool,
     /// How long each node may take to return, and then its tasks.
     #[arg(long, value_name = "DURATION", default_value = "10m", value_parser = timeout)]
     pub(super) timeout: Duration,

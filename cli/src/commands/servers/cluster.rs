@@ -7,6 +7,7 @@ use skep_deploy::query;
 use skep_proto::host_problem::HostProblem;
 use skep_proto::ids::NodeId;
 use skep_proto::node::{Node, NodeState, Role};
+use skep_proto::task::{Task, TaskState};
 use skep_proto::wire::{self, v1};
 use tokio::time::Instant;
 
@@ -97,4 +98,9 @@ pub(super) async fn wait<T>(
             humantime::format_duration(timeout)
         ))
     })
+}
+
+/// Whether a task runs, and is to go on running.
+pub(super) fn is_running(task: &Task) -> bool {
+    task.desired == TaskState::Running && task.status.state == TaskState::Running
 }

@@ -228,8 +228,8 @@ impl Host {
             let status = cluster::status(&client).await?;
             ensure!(
                 status.connected || status.state() != v1::LocalState::Active,
-                "its daemon has no session with a manager (its log: journalctl -u skep); on a clone of another node, \
-                 run: skep swarm leave --force"
+                "its daemon has no session with a manager (its log: journalctl -u skep); if it is a clone of another \
+                 node, or joined after the backup that the cluster was restored from, run there: skep swarm leave --force"
             );
             Ok(status)
         })

@@ -1,22 +1,20 @@
 //! `skep node reboot`.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
 use std::time::Duration;
 
 use anyhow::{Context, ensure};
 use skep_deploy::query;
 use skep_proto::ids::{NodeId, ServiceId};
 use skep_proto::node::{Node, Role};
-use skep_proto::task::{Task, TaskState};
 use skep_proto::wire::{WireId, v1};
 use zeroize::Zeroizing;
 
 use super::args::RebootArgs;
 use super::host::{Login, Logins, all_pass};
 use super::machines::Machines;
-use super::{admit, cluster};
+use super::{admit, cluster, evacuate};
 use crate::commands::client::{Client, rpc_error};
-use crate::commands::service::rebalance;
 use crate::commands::swarm::unlock;
 use crate::endpoint::TargetOptions;
 use crate::output;
@@ -31,6 +29,7 @@ struct Reboot {
     /// Empty without autolock.
     unlock_key: Zeroizing<String>,
     timeout: Duration,
+    force: bool,
 }
 
 pub(super) async fn run(
@@ -53,6 +52,7 @@ pub(super) async fn run(
         unlock_key: Zeroizing::new(unlock::fetch_key(&manager, false).await?.key),
         manager,
         timeout: args.timeout,
+        force: args.force,
     };
     let count = nodes.len();
     for (done, (node, login)) in nodes.iter().zip(&checked).enumerate() {
@@ -115,10 +115,6 @@ async fn log_in(
     Ok(login)
 }
 
-fn is_running(task: &Task) -> bool {
-    task.desired == TaskState::Running && task.status.state == TaskState::Running
-}
-
 impl Reboot {
     async fn one(&self, node: NodeId, login: &Login) -> anyhow::Result<()> {
         // A reboot beside a manager that is down could cost the quorum.
@@ -132,8 +128,16 @@ impl Reboot {
         ready
             .await
             .context("it was not rebooted, because of the managers")?;
-        let spread = self.spread_services(node, login).await;
-        spread.context("it was not rebooted, because it has all tasks of a service")?;
+
+        let failures = evacuate::run(&self.manager, node, login, self.timeout).await?;
+        ensure!(
+            failures.is_empty() || self.force,
+            "it was not rebooted, because services would be down; to accept that, add --force:\n  {}",
+            failures.join("\n  ")
+        );
+        for failure in failures {
+            login.say(&format!("warning: {failure}"));
+        }
         let (before, boot) = (self.running_tasks().await?, login.boot_id().await?);
 
         login.say("rebooting");
@@ -157,36 +161,6 @@ impl Reboot {
         tested.context("the overlay network fails its test after the reboot")
     }
 
-    /// Rebalances the services that run only on `node`, as an earlier reboot may have left them. Warns of those that stay so.
-    async fn spread_services(&self, node: NodeId, login: &Login) -> anyhow::Result<()> {
-        let mut hosts: BTreeMap<ServiceId, BTreeSet<NodeId>> = BTreeMap::new();
-        for task in query::tasks(&self.manager)
-            .await?
-            .iter()
-            .filter(|task| is_running(task))
-        {
-            hosts.entry(task.service).or_default().extend(task.node);
-        }
-
-        let only_here = BTreeSet::from([node]);
-        for service in query::services(&self.manager).await? {
-            let (name, mode) = (&service.spec.name, service.spec.mode);
-            if mode.is_job() || hosts.get(&service.id) != Some(&only_here) {
-                continue;
-            }
-            if mode.replicas() > Some(1) {
-                login.say(&format!("rebalancing {name}, which runs only here"));
-                if rebalance::without_output(&self.manager, service.id).await? {
-                    continue;
-                }
-            }
-            login.say(&format!(
-                "warning: {name} runs only here, so it is down until it has started again"
-            ));
-        }
-        Ok(())
-    }
-
     /// Unlocks the daemon if needed, and checks that it has a session.
     async fn check_daemon(&self, login: &Login) -> anyhow::Result<()> {
         let client = login.connect_installed().await?;
@@ -203,7 +177,7 @@ impl Reboot {
     async fn running_tasks(&self) -> anyhow::Result<BTreeMap<ServiceId, u32>> {
         let mut counts = BTreeMap::new();
         for task in query::tasks(&self.manager).await? {
-            if is_running(&task) {
+            if cluster::is_running(&task) {
                 *counts.entry(task.service).or_default() += 1;
             }
         }

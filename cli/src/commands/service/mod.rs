@@ -14,7 +14,7 @@ mod grammar_tests;
 pub(super) mod list;
 mod networks;
 mod options;
-pub(crate) mod rebalance;
+mod rebalance;
 pub(super) mod shared;
 mod update;
 mod values;

@@ -58,13 +58,6 @@ pub(super) async fn run(client: &Client, args: RebalanceArgs) -> anyhow::Result<
     })
 }
 
-/// Rebalances one service, and prints nothing. Returns whether a task has moved.
-pub(crate) async fn without_output(client: &Client, service: ServiceId) -> anyhow::Result<bool> {
-    let moves = start(client, vec![service.to_string()], false).await?.moves;
-    wait(client, service, &Vec::from_iter(&moves)).await?;
-    Ok(!moves.is_empty())
-}
-
 async fn start(
     client: &Client,
     references: Vec<String>,

@@ -29,9 +29,10 @@ pub enum RebalanceScope {
 
 /// Returns why the tasks of a service are not moved, if so.
 pub fn obstacle(service: &Service) -> Option<&'static str> {
-    if let Some(reason) = stop::why_immovable(&service.spec) {
-        return Some(reason);
-    }
+    stop::why_immovable(&service.spec).or_else(|| why_busy(service))
+}
+
+fn why_busy(service: &Service) -> Option<&'static str> {
     Some(match () {
         () if service.removed.is_some() => "it is being removed",
         () if service.unfinished().is_some() => "an update is not finished",
@@ -60,6 +61,53 @@ pub fn blocked(state: &State, services: &[&Service], reach: RebalanceScope) -> V
     let nodes = nodes.filter(|node| filter::takes_tasks(node)).collect();
     let moves = moves_between(state, services, reach, nodes);
     moves.into_keys().collect()
+}
+
+/// Why no task can be moved off a node.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub(crate) enum NoMove {
+    /// The spec of the service does not allow it in this cluster.
+    Never(&'static str),
+    /// It needs a change to finish, or a repair.
+    NotNow(&'static str),
+}
+
+/// Returns the move of one running task of `service`, which must have no rebalance in progress, from a node to another.
+pub(crate) fn move_off(state: &State, service: &Service, from: &Node) -> Result<TaskMove, NoMove> {
+    if let Some(reason) = stop::why_no_overlap(&service.spec) {
+        return Err(NoMove::Never(reason));
+    }
+
+    let (load, spread) = (Load::of(state), Spread::of(state, service));
+    let keys = &service.spec.task.spread;
+    let best_of = |mut nodes: Vec<&Node>| {
+        nodes.retain(|node| node.id != from.id);
+        let inner = keys.get(1..).unwrap_or_default();
+        load.target(&spread, &grouped(&nodes, keys), inner)
+    };
+    let active = state.nodes().map(AsRef::as_ref);
+    let active = active.filter(|node| filter::takes_tasks(node));
+    // The spec of an unfinished update may be one that fits nowhere, while the task's own does.
+    if service.unfinished().is_none() && best_of(active.collect()).is_none() {
+        return Err(NoMove::Never("no other node can take it"));
+    }
+
+    if let Some(reason) = why_busy(service) {
+        return Err(NoMove::NotNow(reason));
+    }
+    if from.spec.availability.drains() {
+        return Err(NoMove::NotNow("the drain of its node is not finished"));
+    }
+    let Some((_, to)) = best_of(available(state).collect()) else {
+        return Err(NoMove::NotNow(
+            "the nodes cannot reach each other; see: skep network doctor",
+        ));
+    };
+    match spread.movable.get(&from.id).map(|tasks| tasks.last()) {
+        Some(Some(task)) => Ok(TaskMove { task: *task, to }),
+        Some(None) => Err(NoMove::Never("other tasks there have an affinity to it")),
+        None => Err(NoMove::NotNow("no task of its current version runs there")),
+    }
 }
 
 fn moves_between(

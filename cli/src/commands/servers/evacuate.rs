@@ -1,0 +1,98 @@
+//! Keeps the services that run only on one node available through its reboot.
+//!
+//! A drain would not do: it is refused as a whole if one task has data on the node.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::time::Duration;
+
+use anyhow::ensure;
+use skep_deploy::query;
+use skep_proto::ids::{NodeId, ServiceId};
+use skep_proto::message;
+use skep_proto::wire::v2;
+
+use super::cluster;
+use super::host::Login;
+use crate::commands::client::{Client, with_retries};
+
+/// Moves one task of each such service to another node, and warns of the services that can never be moved. Returns a line for
+/// each service that could be moved, but was not.
+pub(super) async fn run(
+    manager: &Client,
+    node: NodeId,
+    login: &Login,
+    timeout: Duration,
+) -> anyhow::Result<Vec<String>> {
+    let (before, only_here) = (hosts(manager).await?, BTreeSet::from([node]));
+    let (mut moving, mut failures) = (BTreeSet::new(), Vec::new());
+    for service in query::services(manager).await? {
+        if service.spec.mode.is_job() || before.get(&service.id) != Some(&only_here) {
+            continue;
+        }
+        let name = &service.spec.name;
+        match start_move(manager, service.id, node).await {
+            Ok(None) => {
+                login.say(&format!("moving a task of {name}, which runs only here"));
+                moving.insert(service.id);
+            }
+            Ok(Some(obstacle)) => login.say(&format!(
+                "warning: {name} runs only here, so it is down until it has started again; it cannot move, because {obstacle}"
+            )),
+            Err(error) => failures.push(format!(
+                "{name} runs only on this node, and cannot move now: {error:#}"
+            )),
+        }
+    }
+
+    // What counts is where the tasks run in the end, also after a timeout.
+    let _ = cluster::wait(timeout, Duration::ZERO, async || {
+        let services = query::services(manager).await?;
+        let mut rebalancing = services
+            .iter()
+            .filter(|service| service.rebalance.is_some());
+        ensure!(
+            rebalancing.all(|service| !moving.contains(&service.id)),
+            "a task is still moving"
+        );
+        Ok(())
+    })
+    .await;
+
+    let after = hosts(manager).await?;
+    for service in query::services(manager).await? {
+        let mut nodes = after.get(&service.id).into_iter().flatten();
+        if moving.contains(&service.id) && nodes.all(|host| *host == node) {
+            let name = &service.spec.name;
+            failures.push(format!(
+                "no task of {name} has started on another node; see: skep service ps {name}"
+            ));
+        }
+    }
+    Ok(failures)
+}
+
+/// Returns the nodes on which each service runs.
+async fn hosts(manager: &Client) -> anyhow::Result<BTreeMap<ServiceId, BTreeSet<NodeId>>> {
+    let mut hosts: BTreeMap<_, BTreeSet<_>> = BTreeMap::new();
+    for task in query::tasks(manager).await? {
+        if cluster::is_running(&task) {
+            hosts.entry(task.service).or_default().extend(task.node);
+        }
+    }
+    Ok(hosts)
+}
+
+/// Returns the reason if the service can never move.
+async fn start_move(
+    manager: &Client,
+    service: ServiceId,
+    node: NodeId,
+) -> anyhow::Result<Option<String>> {
+    let message = message!(v2::MoveTaskRequest {
+        service: service.to_string(),
+        node: node.to_string(),
+    });
+    let call = || async { manager.scheduling().move_task(message.clone()).await };
+    let obstacle = with_retries(call).await?.obstacle;
+    Ok(Some(obstacle).filter(|reason| !reason.is_empty()))
+}
