@@ -240,8 +240,13 @@ async fn start(exec_root: &Path, ports: [u32; 2]) -> io::Result<()> {
         .stderr(Stdio::null())
         .spawn()?;
     let mut lines = BufReader::new(child.stdout.take().ok_or(io::ErrorKind::BrokenPipe)?).lines();
-    // A proxy that is too late exits, because it cannot write its line.
-    let line = tokio::time::timeout(START_TIMEOUT, lines.next_line()).await??;
+    let Ok(line) = tokio::time::timeout(START_TIMEOUT, lines.next_line()).await else {
+        // It has the ports already, and would keep them from the next attempt.
+        child.kill().await?;
+        let message = format!("it was not ready after {START_TIMEOUT:?}");
+        return Err(io::Error::new(io::ErrorKind::TimedOut, message));
+    };
+    let line = line?;
     if line.as_deref() != Some(skep_proxy::READY) {
         let status = child.wait().await?;
         return Err(io::Error::other(line.unwrap_or_else(|| status.to_string())));
