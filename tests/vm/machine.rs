@@ -23,6 +23,9 @@ const POLL_INTERVAL: Duration = Duration::from_millis(500);
 const BOOT: &str = "cat /proc/sys/kernel/random/boot_id";
 /// The default memory of a machine, in MiB.
 const MEMORY: u32 = 768;
+/// Tells the kernel that its TSC has 8 GHz, and hides the timers that would correct that. On a host with 2 GHz, its time then
+/// passes at a quarter of the real speed.
+const SLOW_CLOCK: &str = "tsc_early_khz=8000000 pmtmr=0 hpet=disable";
 
 /// A machine. Its power and its disk go with this value.
 pub struct Machine {
@@ -31,6 +34,7 @@ pub struct Machine {
     pub memory: u32,
     /// Whether its address is in a range for documentation, which counts as public.
     is_public: bool,
+    has_slow_clock: bool,
     /// Where the machines of this test hear each other.
     port: u16,
     directory: tempfile::TempDir,
@@ -61,6 +65,7 @@ impl Machine {
             number,
             memory: MEMORY,
             is_public: false,
+            has_slow_clock: false,
             port: 20_000 + u16::try_from(std::process::id() % 20_000).unwrap_or_default(),
             directory,
             kernel: base.kernel.clone(),
@@ -74,6 +79,13 @@ impl Machine {
     /// The same machine with a public address instead of its private one.
     pub fn with_public_address(mut self) -> Self {
         self.is_public = true;
+        self
+    }
+
+    /// The same machine with a clock that runs several times too slowly. To its programs, the processor is that much faster.
+    /// Otherwise the heartbeats of three emulated managers alone keep two cores busy.
+    pub fn with_slow_clock(mut self) -> Self {
+        self.has_slow_clock = true;
         self
     }
 
@@ -125,8 +137,9 @@ impl Machine {
             // If the kernel distrusts its emulated TSC, each reading of the clock goes to a slow device.
             .arg("-append")
             .arg(format!(
-                "root=/dev/vda rw quiet mitigations=off tsc=reliable console=ttyS0 systemd.hostname=node-{}",
-                self.number
+                "root=/dev/vda rw quiet mitigations=off tsc=reliable console=ttyS0 systemd.hostname=node-{} {}",
+                self.number,
+                if self.has_slow_clock { SLOW_CLOCK } else { "" }
             ))
             .arg("-drive")
             .arg(format!(

@@ -16,7 +16,11 @@ const REQUESTS: usize = 20;
 fn rented_servers_encrypt_their_traffic_and_outlive_their_first_manager() {
     let _turn = crate::take_turn();
     let (base, archive) = (disk::debian(), package::binary());
-    let machine = |number| Machine::new(number, &base, &archive).with_public_address();
+    let machine = |number| {
+        Machine::new(number, &base, &archive)
+            .with_public_address()
+            .with_slow_clock()
+    };
     let mut site = Site::of(&machine);
     for server in &site.servers {
         server.run(SETTINGS);
