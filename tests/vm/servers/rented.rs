@@ -130,6 +130,8 @@ fn replace_first_manager(site: &mut Site, fresh: Machine) {
     first.power_on();
     site.admit(first);
     first.run(SETTINGS);
+    // The slow clocks of the others are behind the real time, with which it has started.
+    first.run(&format!("date -s @{}", site.client.run("date +%s").trim()));
     site.client.until(
         "the context uses another manager",
         "skep node ls | grep 'node-1 .*Down.*Unreachable'",
@@ -182,7 +184,8 @@ fn reboot_all(site: &Site) {
     let state = "systemctl show -P SubState reboot-all";
     for count in 1..=MACHINES {
         let done = "journalctl -u reboot-all -o cat | grep -cx 'node-[0-9]'";
-        let reached = format!("[ $({done}) -ge {count} ] || [ $({state}) = failed ]");
+        // Without a pause, these queries would take a core from the servers.
+        let reached = format!("sleep 3; [ $({done}) -ge {count} ] || [ $({state}) = failed ]");
         site.client.until("the next node is back", &reached);
     }
     site.client.until(
