@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-use anyhow::{Context, ensure};
+use anyhow::{Context, bail, ensure};
 use skep_deploy::query;
 use skep_proto::ids::{NodeId, ServiceId};
 use skep_proto::node::{Node, Role};
@@ -101,12 +101,17 @@ async fn log_in(
     manager: &Client,
     node: &Node,
 ) -> anyhow::Result<Login> {
-    cluster::healthy_node(manager, node.id).await?;
+    let id = node.id;
+    let if_stale =
+        format!("if its machine has joined again, remove this entry with: skep node rm {id}");
+    if let Err(error) = cluster::healthy_node(manager, id).await {
+        bail!("{error:#}; {if_stale}");
+    }
     let login = logins.log_in(&machines.destination(node)?).await?;
     let status = cluster::status(&login.connect_installed().await?).await?;
     ensure!(
         status.node == Some(node.id.to_bytes()),
-        "{login} is another machine than this node"
+        "{login} does not run this node; {if_stale}"
     );
     ensure!(
         !login.is_this_machine(),

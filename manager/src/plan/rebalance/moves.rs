@@ -5,14 +5,15 @@ use std::collections::BTreeMap;
 
 use skep_proto::constraint::Key;
 use skep_proto::ids::{NodeId, ServiceId, TaskId};
-use skep_proto::node::Node;
+use skep_proto::node::{Availability, Node};
 use skep_proto::resources::Resources;
 use skep_proto::service::{Service, TaskMove};
 use skep_proto::task::TaskState;
 
 use super::{available, separated};
 use crate::plan::affinity::Rules;
-use crate::plan::{filter, stop};
+use crate::plan::filter::{self, Unfit};
+use crate::plan::stop;
 use crate::state::State;
 
 /// Maximum number of moves of one service in one rebalance. They are stored with the service.
@@ -89,7 +90,17 @@ pub(crate) fn move_off(state: &State, service: &Service, from: &Node) -> Result<
     let active = active.filter(|node| filter::takes_tasks(node));
     // The spec of an unfinished update may be one that fits nowhere, while the task's own does.
     if service.unfinished().is_none() && best_of(active.collect()).is_none() {
-        return Err(NoMove::Never("no other node can take it"));
+        let is_only_paused = |node: &Node| {
+            let unfit = filter::all_unfit(state, service, &service.spec.task, node);
+            node.id != from.id
+                && node.spec.availability == Availability::Pause
+                && matches!(unfit[..], [Unfit::NotActive])
+        };
+        return Err(if state.nodes().any(|node| is_only_paused(node)) {
+            NoMove::NotNow("the nodes that could take it are paused")
+        } else {
+            NoMove::Never("no other node can take it")
+        });
     }
 
     if let Some(reason) = why_busy(service) {

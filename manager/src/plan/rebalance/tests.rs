@@ -68,8 +68,10 @@ fn a_lasting_obstacle_differs_from_one_that_can_be_repaired() {
     })));
 
     let mut alone = with_task(|_| {});
-    set_others(&mut alone, Availability::Pause);
+    set_others(&mut alone, Availability::Drain);
     assert!(is_lasting(&alone));
+    set_others(&mut alone, Availability::Pause);
+    assert!(!is_lasting(&alone));
 
     let mut updating = with_task(|_| {});
     updating.set_image("app", "slow");
