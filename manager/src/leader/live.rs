@@ -344,6 +344,7 @@ impl LiveState {
             entry.claims.remove(&from);
         }
         (entry.ready, entry.left, entry.stopped) = (false, false, false);
+        entry.silent_tasks.clear();
         drop(inner);
         self.wake();
         Some(Session {

@@ -431,7 +431,7 @@ pub(super) fn why_no_overlap(spec: &ServiceSpec) -> Option<&'static str> {
 
 /// Returns why the tasks of a service are never moved just to spread them, if so.
 pub(super) fn why_immovable(spec: &ServiceSpec) -> Option<&'static str> {
-    let on_host = spec.ports.iter().any(|it| it.mode == PublishMode::Host)
+    let on_host = spec.ports.iter().any(|port| port.mode == PublishMode::Host)
         || Predefined::of_task(&spec.task) == Some(Predefined::Host);
     why_no_overlap(spec).or(match () {
         () if PlacementOptions::of(&spec.labels).binpack => {

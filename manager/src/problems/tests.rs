@@ -1,5 +1,6 @@
 //! Causes each kind of problem under the real planner, and ends it as its advice says.
 
+mod silent_tasks;
 pub(crate) mod world;
 
 use std::collections::BTreeSet;
@@ -12,7 +13,7 @@ use skep_proto::host_problem::HostProblem;
 use skep_proto::ids::{ClusterId, NodeId, RaftId, RequestId, TokenId};
 use skep_proto::image::Digest;
 use skep_proto::node::{Availability, ManagerStatus, NodeState, Role};
-use skep_proto::spec::{ContainerSpec, Mode, RestartCondition, ServiceSpec};
+use skep_proto::spec::{Mode, RestartCondition, ServiceSpec};
 use skep_proto::task::{TaskState, TaskStatus};
 use skep_proto::time::WallTime;
 use skep_proto::token::{StoredToken, Token, TokenRole, TokenSpec};
@@ -763,43 +764,4 @@ fn an_unusual_host_name_stays_out_of_commands() {
         world.problems[0].command,
         format!("skep node rm {}", NodeId::new(3))
     );
-}
-
-#[test]
-fn a_task_that_has_never_answered_counts_unless_it_can_ignore_pings() {
-    type Edit = fn(&mut ContainerSpec);
-    let cases: [(Edit, bool); 4] = [
-        (|_| {}, true),
-        (|spec| spec.privileges.privileged = true, false),
-        (
-            |spec| spec.privileges.cap_add.push("NET_ADMIN".to_owned()),
-            false,
-        ),
-        (
-            |spec| {
-                spec.sysctls = [("net.ipv4.icmp_echo_ignore_all".to_owned(), "1".to_owned())].into()
-            },
-            false,
-        ),
-    ];
-    for (index, (edit, counts)) in cases.into_iter().enumerate() {
-        let (mut world, mut spec) = (World::new(), spec("app", "works"));
-        edit(&mut spec.task.container);
-        world.create(spec);
-        world.run(3);
-        let task = world.state.tasks().next().unwrap().clone();
-        let host = task.node.unwrap().bits();
-
-        world.facts.silent_tasks = [(NodeId::new(host % 3 + 1), vec![task.id])].into();
-        world.tick();
-        assert_eq!(
-            world.names() == ["peers-unreachable"],
-            counts,
-            "case {index}"
-        );
-
-        world.turn(host, NodeState::Down);
-        world.tick();
-        assert_eq!(world.names(), ["node-down"], "case {index}");
-    }
 }

@@ -3,7 +3,7 @@
 //! It tries the managers in turn, forever. A broken session loses nothing: the assignment is on disk, and reports are
 //! kept until they are committed.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::net::SocketAddr;
 use std::sync::Arc;
 use std::time::Duration;
@@ -337,7 +337,7 @@ impl<E: TaskRuntime, K: Kernel> Session<E, K> {
         let first = drills.borrow_and_update().clone();
         send_drill_status(sender, first)?;
         let (mut sent_roots, mut sent_encryption) = (None, None);
-        let mut sent_silent_tasks = None;
+        let mut sent_silent_tasks = BTreeSet::new();
         let mut has_policy = false;
         let (acks, acked) = watch::channel(());
         let mut better_route = std::pin::pin!(route.wait_for_better(acked));

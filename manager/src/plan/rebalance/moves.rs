@@ -90,14 +90,15 @@ pub(crate) fn move_off(state: &State, service: &Service, from: &Node) -> Result<
     let active = active.filter(|node| filter::takes_tasks(node));
     // The spec of an unfinished update may be one that fits nowhere, while the task's own does.
     if service.unfinished().is_none() && best_of(active.collect()).is_none() {
-        let is_only_paused = |node: &Node| {
+        let may_return = |node: &Node| {
             let unfit = filter::all_unfit(state, service, &service.spec.task, node);
+            let is_paused = node.spec.availability == Availability::Pause;
+            let is_down = matches!(unfit[..], [Unfit::NotUp]);
             node.id != from.id
-                && node.spec.availability == Availability::Pause
-                && matches!(unfit[..], [Unfit::NotActive])
+                && (is_down || (is_paused && matches!(unfit[..], [Unfit::NotActive])))
         };
-        return Err(if state.nodes().any(|node| is_only_paused(node)) {
-            NoMove::NotNow("the nodes that could take it are paused")
+        return Err(if state.nodes().any(|node| may_return(node)) {
+            NoMove::NotNow("the nodes that could take it are paused or down")
         } else {
             NoMove::Never("no other node can take it")
         });

@@ -117,13 +117,13 @@ pub(super) fn send_encryption(
 pub(super) fn send_silent_tasks(
     sender: &Sender,
     silent: BTreeSet<TaskId>,
-    sent: &mut Option<BTreeSet<TaskId>>,
+    sent: &mut BTreeSet<TaskId>,
 ) -> Result<(), SessionError> {
-    if sent.as_ref() == Some(&silent) {
+    if *sent == silent {
         return Ok(());
     }
     let tasks = silent.iter().map(|task| task.to_bytes()).collect();
-    *sent = Some(silent);
+    *sent = silent;
     let message = skep_proto::message!(successor::SilentTasks { tasks });
     send(
         sender,
