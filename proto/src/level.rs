@@ -8,7 +8,7 @@ use std::fmt;
 /// The level that every release supports.
 pub const FIRST: u32 = 1;
 /// The level that this release supports.
-pub const KNOWN: u32 = 8;
+pub const KNOWN: u32 = 9;
 
 /// A feature of the levels 2 to 6. Later ones are in [`ClusterFeature`].
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
@@ -226,6 +226,14 @@ pub enum ClusterFeature {
     Backups,
     /// The encryption of all traffic between nodes.
     Encryption,
+    /// The evidence about whether tasks serve, and the conditions of tasks and updates.
+    Conditions,
+    /// Authentication services that are bound to their sites, and the options of routes that came with them.
+    SiteOptions,
+    /// Further formats of webhooks, and the responses of their receivers.
+    WebhookDelivery,
+    /// Corrected rules for the records of volumes.
+    VolumeRecordRepairs,
 }
 
 impl ClusterFeature {
@@ -248,6 +256,9 @@ impl ClusterFeature {
             Self::Encryption => 8,
             Self::VolumeWriters | Self::RejoinedCopies => 8,
             Self::ReturningTasks | Self::ServingNodes | Self::PauseDrills => 8,
+            Self::Conditions => 9,
+            Self::SiteOptions | Self::WebhookDelivery => 9,
+            Self::VolumeRecordRepairs => 9,
         }
     }
 
@@ -291,6 +302,10 @@ impl fmt::Display for ClusterFeature {
             Self::SecretVariables => "secrets as variables",
             Self::ScheduledJobs => "scheduled jobs",
             Self::PlacementOptions => "affinity, priority and placement strategies",
+            Self::Conditions => "conditions of tasks and updates",
+            Self::SiteOptions => "these options of routes",
+            Self::WebhookDelivery => "these settings of webhooks",
+            Self::VolumeRecordRepairs => "corrected records of volumes",
         })
     }
 }
