@@ -1,0 +1,154 @@
+//! What an operator does while the fault lasts.
+
+use std::fs;
+
+use skep_harness::cluster::Cluster;
+use skep_harness::packages;
+use skep_lab::DaemonStatus;
+
+use crate::site::{self, BYSTANDER, MANAGER, Site, VICTIM};
+use crate::timeline::{Command, Goal, Recorder};
+
+/// Starts the daemon under a stand-in for systemd, so that SIGTERM means a shutdown of the machine.
+const START_UNDER_SYSTEMD: &str = r#"
+    mkdir /tmp/bin; printf '#!/bin/sh\necho stopping\n' >/tmp/bin/systemctl; chmod +x /tmp/bin/systemctl
+    PATH=/tmp/bin:$PATH NOTIFY_SOCKET=/tmp/notify setsid -f xargs -0 -a /tmp/cmdline \
+        sh -c 'echo $$ >/tmp/pid; exec "$@"' sh >/tmp/log 2>&1"#;
+
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub enum Operation {
+    Nothing,
+    GoodUpdate,
+    BadUpdate,
+    UpdateBehind,
+    Rollback,
+    Scaling,
+    Drain,
+    Shutdown,
+    Rename,
+    Backup,
+}
+
+impl Operation {
+    pub const ALL: [Self; 10] = [
+        Self::Nothing,
+        Self::GoodUpdate,
+        Self::BadUpdate,
+        Self::UpdateBehind,
+        Self::Rollback,
+        Self::Scaling,
+        Self::Drain,
+        Self::Shutdown,
+        Self::Rename,
+        Self::Backup,
+    ];
+
+    pub fn name(self) -> &'static str {
+        match self {
+            Self::Nothing => "nothing",
+            Self::GoodUpdate => "good-update",
+            Self::BadUpdate => "bad-update",
+            Self::UpdateBehind => "update-behind",
+            Self::Rollback => "rollback",
+            Self::Scaling => "scaling",
+            Self::Drain => "drain",
+            Self::Shutdown => "shutdown",
+            Self::Rename => "rename",
+            Self::Backup => "backup",
+        }
+    }
+
+    /// The healthy nodes, through which clients connect.
+    pub fn entry_nodes(self) -> &'static [&'static str] {
+        if self == Self::Shutdown {
+            &[MANAGER]
+        } else {
+            &[MANAGER, BYSTANDER]
+        }
+    }
+
+    pub fn prepare_machines(self, cluster: &Cluster) {
+        for node in cluster.lab.nodes().unwrap() {
+            match (self, node.daemon) {
+                (Self::Backup, _) => {
+                    let restic = packages::tree(&["restic"]).join("usr/bin/restic");
+                    cluster.shell(
+                        &node.name,
+                        &format!("ln -s {} /run/lab/bin", restic.display()),
+                    );
+                }
+                (Self::Shutdown, DaemonStatus::Running(pid)) if node.name == BYSTANDER => {
+                    cluster.shell(BYSTANDER, &format!("cat /proc/{pid}/cmdline >/tmp/cmdline"));
+                    cluster.lab.stop_daemon(BYSTANDER).unwrap();
+                    cluster.shell(BYSTANDER, START_UNDER_SYSTEMD);
+                    cluster.until("the daemon listens", || cluster.listens(BYSTANDER));
+                }
+                _ => {}
+            }
+        }
+    }
+
+    pub fn prepare(self, site: &Site) {
+        let files = site.files.path().display();
+        match self {
+            Self::Rollback => site.require("service update --env-add VERSION=2 web"),
+            Self::Backup => {
+                fs::write(format!("{files}/key"), "open-sesame").unwrap();
+                site.require(&format!("secret create key {files}/key"));
+                site.require(&format!(
+                    "backup config --repository {files}/repository --password-secret key"
+                ));
+            }
+            _ => {}
+        }
+    }
+
+    pub fn run(self, site: &Site, recorder: &Recorder) {
+        let run = |line: &str, goal: Goal| {
+            let started = recorder.now();
+            let output = site.skep(line);
+            recorder.edit().commands.push(Command {
+                line: line.to_owned(),
+                goal,
+                started,
+                ended: recorder.now(),
+                code: output.code,
+                output: output.out + &output.err,
+            });
+        };
+        match self {
+            Self::Nothing => {}
+            Self::GoodUpdate => run("service update --env-add VERSION=2 web", Goal::Version("2")),
+            Self::BadUpdate => run(
+                "service update --env-add VERSION=bad web",
+                Goal::Version("bad"),
+            ),
+            Self::UpdateBehind => run("service update --force cache", Goal::Serve("cache")),
+            Self::Rollback => run("service rollback web", Goal::Version("1")),
+            Self::Scaling => {
+                run("service scale web=5", Goal::Other);
+                run("service scale web=1", Goal::Other);
+            }
+            Self::Drain => run(&format!("node drain --wait {VICTIM}"), Goal::Other),
+            Self::Shutdown => {
+                let script = "kill $(cat /tmp/pid); tail --pid $(cat /tmp/pid) -f /dev/null";
+                site.cluster.shell(BYSTANDER, script);
+                site.cluster.lab.kill(BYSTANDER).unwrap();
+            }
+            Self::Rename => {
+                run("service rm db", Goal::Stop("db"));
+                run(&site::database("db-renamed", ""), Goal::Serve("db"));
+            }
+            Self::Backup => run("backup now db", Goal::Other),
+        }
+    }
+
+    /// Gives the cluster its nodes back.
+    pub fn undo(self, site: &Site) {
+        match self {
+            Self::Drain => site.require(&format!("node update --availability active {VICTIM}")),
+            Self::Shutdown => site.cluster.start(BYSTANDER),
+            _ => {}
+        }
+    }
+}

@@ -1,0 +1,203 @@
+//! The cluster under test: gunicorn behind a route, with PostgreSQL, Redis, a global service and a scheduled job.
+
+use std::fs;
+use std::net::SocketAddr;
+use std::path::PathBuf;
+use std::process::Command;
+use std::sync::LazyLock;
+
+use serde_json::json;
+use skep_harness::cluster::{Cluster, CommandOutput};
+use skep_harness::{packages, programs};
+
+/// The manager. Nothing happens to it.
+pub const MANAGER: &str = "node-1";
+pub const BYSTANDER: &str = "node-2";
+/// The worker that has the fault.
+pub const VICTIM: &str = "node-3";
+
+pub const HOST: &str = "shop.test";
+pub const WEB_PORT: u16 = 8080;
+pub const AGENT_PORT: u16 = 8081;
+pub const CACHE_PORT: u16 = 6379;
+
+/// A command that takes longer has no verdict.
+const COMMAND_SECONDS: &str = "150";
+/// The exit code of `timeout`.
+pub const NO_VERDICT: i32 = 124;
+
+const APP: &str = "localhost/shop:1";
+const SHARED_FLAGS: &str =
+    "--restart-delay 1s --update-monitor 2s --rollback-monitor 1s --stop-grace-period 3s";
+const HEALTH_FLAGS: &str = "--health-interval 2s --health-timeout 2s --health-retries 2 --health-start-period 60s \
+                            --health-start-interval 500ms";
+const START_DATABASE: &str = "bin=$(echo /usr/lib/postgresql/*/bin); \
+    test -s /rows/PG_VERSION || $bin/initdb -D /rows --no-sync --auth=trust --no-locale -E UTF8; \
+    echo 'host all all all trust' >/rows/pg_hba.conf; exec /start";
+
+/// The archives of the application, Redis and PostgreSQL.
+static IMAGES: LazyLock<[PathBuf; 3]> =
+    LazyLock::new(|| [application(), programs::redis(), programs::postgres()]);
+
+/// What the seed chooses.
+#[derive(Clone, Copy, Debug)]
+pub struct Layout {
+    /// The service whose only task is on the victim: `db` or `cache`. The other is on the bystander.
+    pub exposed: &'static str,
+    pub starts_first: bool,
+}
+
+pub struct Site {
+    pub cluster: Cluster,
+    pub layout: Layout,
+    /// All machines see it.
+    pub files: tempfile::TempDir,
+}
+
+fn application() -> PathBuf {
+    let tree = packages::tree(&[
+        "python3-gunicorn",
+        "python3-psycopg2",
+        "python3-pkg-resources",
+        "python3.11-minimal",
+        "libpython3.11-stdlib",
+        "busybox-static",
+        "dash",
+    ]);
+    programs::write(&tree, "app.py", include_str!("app.py"));
+    fs::create_dir_all(tree.join("tmp")).unwrap();
+
+    // Without its bytecode, each task would spend seconds on compiling.
+    let imports =
+        "import gunicorn.app.wsgiapp, gunicorn.glogging, gunicorn.workers.gthread, psycopg2";
+    let mut python = Command::new("chroot");
+    python
+        .arg(&tree)
+        .args(["/usr/bin/python3.11", "-E", "-c", imports]);
+    assert!(python.status().unwrap().success());
+
+    let command = "/usr/bin/python3.11 -m gunicorn --preload --bind :80 --threads 32 app";
+    let config = json!({"Cmd": Vec::from_iter(command.split(' ')), "Env": ["PATH=/usr/bin:/bin"]});
+    let archive = packages::cache().join("shop.tar");
+    fs::write(&archive, packages::image(APP, &tree, config)).unwrap();
+    archive
+}
+
+impl Site {
+    /// `prepare` runs before any task does.
+    pub fn deploy(layout: Layout, prepare: impl FnOnce(&Cluster)) -> Self {
+        let images = &*IMAGES;
+        let program = std::env::var("SKEP_BENCH_PROGRAM");
+        let program = program
+            .as_deref()
+            .unwrap_or(env!("CARGO_BIN_EXE_skep-tested"));
+        let site = Self {
+            cluster: Cluster::up(program, 1, 2),
+            layout,
+            files: tempfile::tempdir_in(packages::cache()).unwrap(),
+        };
+        prepare(&site.cluster);
+        site.cluster.until("the cluster has no problem", || {
+            site.skep("status").code == 0
+        });
+
+        for archive in images {
+            site.require(&format!("image load -q -i {}", archive.display()));
+        }
+        site.require("network create back");
+        site.create_services();
+        site
+    }
+
+    fn create_services(&self) {
+        let order = if self.layout.starts_first {
+            "start-first"
+        } else {
+            "stop-first"
+        };
+        let create = |line: &str| {
+            self.require(&format!(
+                "service create -d {SHARED_FLAGS} --network back {line}"
+            ))
+        };
+
+        self.place("db", || self.require(&database("db", "-d")));
+        self.place("cache", || {
+            create(&format!(
+                "--name cache --publish {CACHE_PORT}:{CACHE_PORT} --update-order {order} redis:7"
+            ));
+        });
+        create(&format!(
+            "--name agent --mode global --publish {AGENT_PORT}:80 skep/hello"
+        ));
+        create(&format!(
+            "--name web --replicas 3 --publish {WEB_PORT}:80 --route http://{HOST},port=80 --env VERSION=1 \
+             --env NODE={{{{.Node.Hostname}}}} --update-order {order} --update-failure-action rollback \
+             {HEALTH_FLAGS} --health-cmd 'busybox wget -qO- http://127.0.0.1/health' {APP}"
+        ));
+        for service in ["db", "cache", "agent", "web"] {
+            self.require(&format!("rollout status {service}"));
+        }
+        self.require(
+            "service create -d --name report --network back --mode replicated-job --schedule '* * * * *' \
+             skep/hello get http://agent/",
+        );
+    }
+
+    /// Gives a service its node without a constraint, so that it may move later.
+    fn place(&self, service: &str, create: impl FnOnce()) {
+        let avoided = if service == self.layout.exposed {
+            BYSTANDER
+        } else {
+            VICTIM
+        };
+        let set = |availability: &str| {
+            for node in [MANAGER, avoided] {
+                self.require(&format!("node update --availability {availability} {node}"));
+            }
+        };
+
+        set("pause");
+        create();
+        self.cluster.until("the task has a node", || {
+            let listed = self.skep(&format!("service ps --format {{{{.Node}}}} {service}"));
+            listed.out.starts_with("node-")
+        });
+        set("active");
+    }
+
+    /// Runs `skep` on the manager. The shell splits the arguments.
+    pub fn skep(&self, arguments: &str) -> CommandOutput {
+        let program = self.cluster.lab.program().unwrap();
+        let line = format!(
+            "exec timeout {COMMAND_SECONDS} {} {arguments}",
+            program.display()
+        );
+        self.cluster.run(MANAGER, &["sh", "-c", &line])
+    }
+
+    pub fn require(&self, arguments: &str) {
+        let output = self.skep(arguments);
+        assert_eq!(output.code, 0, "{arguments}: {output:?}");
+    }
+
+    pub fn address(&self, node: &str, port: u16) -> SocketAddr {
+        (self.cluster.lab.address(node).unwrap(), port).into()
+    }
+
+    /// Returns the process of a service's task, as its node numbers it.
+    pub fn pid(&self, service: &str, node: &str) -> u32 {
+        let tasks = self.cluster.running(MANAGER, service);
+        let task = tasks.iter().find(|task| task["node"] == node).unwrap();
+        task["pid"].as_u64().unwrap().try_into().unwrap()
+    }
+}
+
+/// Returns the command that creates the database.
+pub fn database(name: &str, flags: &str) -> String {
+    let script = START_DATABASE.replace('\'', "\"");
+    format!(
+        "service create {flags} --name {name} {SHARED_FLAGS} --network name=back,alias=db \
+         --mount source=rows,target=/rows postgres:15 /bin/sh -c '{script}'"
+    )
+}
