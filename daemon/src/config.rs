@@ -102,6 +102,8 @@ pub struct Settings {
     pub engine_api: EngineApiArgs,
     /// The name or ID of the group that may use the sockets. Empty is none, and `None` is [`DEFAULT_GROUP`].
     pub group: Option<String>,
+    /// The name of the credential helper of each registry.
+    pub(crate) credential_helpers: BTreeMap<String, String>,
 }
 
 /// The daemon's settings.
@@ -154,6 +156,8 @@ struct File {
     insecure_registries: Vec<String>,
     #[serde(default)]
     registry_mirrors: Mirrors,
+    #[serde(default)]
+    credential_helpers: BTreeMap<String, String>,
     engine_api_addr: Option<SocketAddr>,
     #[serde(default)]
     engine_api_names: Vec<String>,
@@ -205,11 +209,13 @@ pub fn read_settings(
         }
     }
     let group = file.group.take();
+    let credential_helpers = std::mem::take(&mut file.credential_helpers);
     let config = merge(file, args, host)?;
     Ok(Settings {
         config,
         engine_api,
         group,
+        credential_helpers,
     })
 }
 

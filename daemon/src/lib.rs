@@ -58,6 +58,7 @@ pub fn run(config: Config) -> anyhow::Result<ExitCode> {
         config,
         engine_api: Default::default(),
         group: None,
+        credential_helpers: Default::default(),
     })
 }
 

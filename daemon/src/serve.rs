@@ -66,7 +66,7 @@ pub async fn serve(settings: Settings) -> anyhow::Result<()> {
     }
     let watched = config.metrics;
     let builder_paths = builds::paths(&config);
-    let node = Node::open(config).await?;
+    let node = Node::open(config, &settings.credential_helpers).await?;
     tokio::spawn(node.keep_standby());
     let builder = Builder::open(node.store().clone(), builder_paths).await;
     let stop = CancellationToken::new();

@@ -10,7 +10,8 @@ use skep_image::registry::normal;
 use skep_proto::image::RegistryAuth;
 use skep_proto::limits::INPUT_FILE;
 
-use super::credential_helper::CredentialHelper;
+use skep_image::registry::CredentialHelper;
+
 use skep_fs::input;
 
 /// The key under which Docker stores credentials for docker.io.
@@ -127,7 +128,7 @@ impl Logins {
                 "" => (auth.username.as_str(), auth.password.as_str()),
                 token => (TOKEN, token),
             };
-            return program.store(key(registry), name, secret);
+            return Ok(program.store(key(registry), name, secret)?);
         }
         let mut entry = Map::new();
         let secret = match auth.identity_token.as_str() {

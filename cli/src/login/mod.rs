@@ -1,7 +1,6 @@
 //! Registry credentials, stored in Docker's configuration file or its credential helpers so that skep and Docker share
 //! them.
 
-mod credential_helper;
 mod file;
 
 use skep_image::registry::Reference;

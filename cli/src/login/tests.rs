@@ -3,7 +3,8 @@
 use std::os::unix::fs::PermissionsExt;
 use std::time::Duration;
 
-use super::credential_helper::CredentialHelper;
+use skep_image::registry::CredentialHelper;
+
 use super::*;
 
 /// Longer than any script of these tests takes.

@@ -1,12 +1,13 @@
 //! Opens the node, creates or joins a cluster, and starts the components of a member.
 
+use std::collections::BTreeMap;
 use std::net::SocketAddr;
 use std::sync::Arc;
 use std::time::SystemTime;
 
 use anyhow::{Context, bail};
 use parking_lot::RwLock;
-use skep_image::registry::Registries;
+use skep_image::registry::{CredentialHelper, Registries};
 use skep_manager::{Manager, UserService, Vault};
 use skep_proto::channel::{Credentials, Identity};
 use skep_proto::host_problem::HostProblem;
@@ -38,7 +39,14 @@ impl Node {
     ///
     /// # Errors
     /// Fails if any state cannot be opened; nothing is deleted.
-    pub async fn open(config: Config) -> anyhow::Result<Arc<Self>> {
+    pub async fn open(
+        config: Config,
+        credential_helpers: &BTreeMap<String, String>,
+    ) -> anyhow::Result<Arc<Self>> {
+        let helpers = credential_helpers
+            .iter()
+            .map(|(registry, name)| (registry.clone(), CredentialHelper::new(name)));
+        let registries = Registries::with_helpers(config.registries.clone(), helpers.collect());
         let store = Worker::open_store(&config.data_root).context("cannot open the image store")?;
         store.set_threshold(config.image_gc_threshold);
         let volumes = Worker::open_volumes(&config.data_root)?;
@@ -59,7 +67,7 @@ impl Node {
         let node = Arc::new(Self {
             home: IdentityStore::new(&config.data_root),
             store,
-            registries: Registries::new(config.registries.clone()),
+            registries,
             volumes,
             unreported_removals: Default::default(),
             phase: Mutex::new(Phase::Inactive),

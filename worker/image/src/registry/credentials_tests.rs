@@ -145,3 +145,41 @@ async fn a_self_signed_certificate_is_trusted_only_if_it_is_listed_valid_and_for
         assert!(refused.contains("invalid peer certificate"), "{refused}");
     }
 }
+
+#[tokio::test]
+async fn a_refused_pull_uses_the_login_of_the_nodes_helper() {
+    let sample = sample();
+    let content = honest(&sample);
+    let expected = format!("Basic {}", data_encoding::BASE64.encode(b"node:fresh"));
+    let registry = Fake::start(move |request| {
+        if request.headers.get("authorization") == Some(&expected) {
+            return content(request);
+        }
+        challenge("Basic realm=\"x\"")
+    })
+    .await;
+    let directory = tempfile::tempdir().unwrap();
+    let program = directory.path().join("helper");
+    let helper = CredentialHelper::at(program.display().to_string(), Duration::from_secs(60));
+    let helpers = [(registry.address.to_string(), helper)].into();
+    let registries = Registries::with_helpers(RegistrySettings::default(), helpers);
+
+    let error = registries
+        .resolve(&image(&registry), None)
+        .await
+        .unwrap_err()
+        .to_string();
+    assert!(error.contains("credential helper"), "{error}");
+
+    // A file that this process has written may still be open in the child of another test, and then cannot be run.
+    let script = "#!/bin/sh\necho '{\"Username\": \"node\", \"Secret\": \"fresh\"}'";
+    let mut write = std::process::Command::new("sh");
+    write
+        .args(["-c", r#"echo "$0" >"$1" && chmod +x "$1""#, script])
+        .arg(&program);
+    assert!(write.status().unwrap().success());
+    for expired in [None, Some(&login())] {
+        let found = registries.resolve(&image(&registry), expired).await;
+        assert_eq!(found.unwrap().digest, sample.digest());
+    }
+}

@@ -6,10 +6,12 @@
 mod auth;
 mod certificates;
 mod client;
+mod credential_helper;
 mod error;
 mod failures;
 mod known;
 mod login;
+mod node_logins;
 mod push;
 mod redirect;
 mod reference;
@@ -28,6 +30,7 @@ use std::time::{Duration, Instant};
 
 pub use auth::RegistryAuth;
 pub use certificates::{client_identity, server_verifier};
+pub use credential_helper::CredentialHelper;
 pub use error::RegistryError;
 pub(super) use error::is_final;
 pub use login::LoggedIn;
@@ -41,6 +44,7 @@ pub use upload::{UploadState, Uploads};
 use auth::Tokens;
 use client::Clients;
 use known::KnownManifests;
+use node_logins::NodeLogins;
 use parking_lot::Mutex;
 use settings::Endpoint;
 
@@ -57,6 +61,7 @@ struct Inner {
     settings: RegistrySettings,
     clients: Clients,
     tokens: Tokens,
+    node_logins: NodeLogins,
     known: KnownManifests,
     /// Base URLs that were unreachable, and until when they are tried last.
     shunned: Mutex<BTreeMap<String, Instant>>,
@@ -79,6 +84,14 @@ impl Default for Registries {
 impl Registries {
     /// Creates a client from `settings`. Does not connect yet.
     pub fn new(settings: RegistrySettings) -> Self {
+        Self::with_helpers(settings, BTreeMap::new())
+    }
+
+    /// Like [`Self::new`]. A pull that a registry refuses is repeated with the login from that registry's helper.
+    pub fn with_helpers(
+        settings: RegistrySettings,
+        helpers: BTreeMap<String, CredentialHelper>,
+    ) -> Self {
         // The HTTP client uses the process-wide crypto provider and panics if none is installed.
         skep_proto::channel::install_provider();
         Self {
@@ -86,6 +99,7 @@ impl Registries {
                 settings,
                 clients: Clients::default(),
                 tokens: Tokens::default(),
+                node_logins: NodeLogins::new(helpers),
                 known: KnownManifests::default(),
                 shunned: Mutex::default(),
             }),

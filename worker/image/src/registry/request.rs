@@ -99,6 +99,28 @@ impl Registries {
         ask: &RegistryRequest<'_>,
     ) -> Result<Response, RegistryError> {
         let auth = ask.auth.filter(|_| !endpoint.mirror);
+        let mut result = self.ask_with(endpoint, ask, auth).await;
+
+        // A request without a repository tests a user's login.
+        if let Err(RegistryError::Refused { way_out, .. }) = &mut result
+            && !endpoint.mirror
+            && !ask.image.repository.is_empty()
+        {
+            match self.inner.node_logins.get(&ask.image.registry).await {
+                Ok(Some(own)) => return self.ask_with(endpoint, ask, Some(&own)).await,
+                Ok(None) => {}
+                Err(error) => *way_out = format!("repair this node's credential helper: {error}"),
+            }
+        }
+        result
+    }
+
+    async fn ask_with(
+        &self,
+        endpoint: &Endpoint,
+        ask: &RegistryRequest<'_>,
+        auth: Option<&RegistryAuth>,
+    ) -> Result<Response, RegistryError> {
         let key = TokenKey {
             base: endpoint.base.clone(),
             repository: ask.image.repository.clone(),

@@ -2,13 +2,12 @@
 //! Secrets are passed on the standard input, never on the command line. Every call has a timeout.
 
 use std::collections::BTreeMap;
-use std::io::{Read, Write};
+use std::io::{self, Read, Write};
 use std::process::{Child, ChildStderr, ChildStdin, ChildStdout, Command, ExitStatus, Stdio};
 use std::sync::mpsc;
 use std::thread;
 use std::time::{Duration, Instant};
 
-use anyhow::{Context, bail};
 use serde::Deserialize;
 use serde_json::json;
 
@@ -24,7 +23,7 @@ const MAX_OUTPUT_BYTES: u64 = 1 << 20;
 const MAX_ERROR_CHARS: usize = 500;
 
 /// A credential helper, identified by the name after `docker-credential-`.
-pub(super) struct CredentialHelper {
+pub struct CredentialHelper {
     name: String,
     timeout: Duration,
 }
@@ -38,28 +37,33 @@ struct StoredCredentials {
 }
 
 impl CredentialHelper {
-    pub(super) fn new(name: &str) -> Self {
+    /// The program `docker-credential-NAME` in `PATH`.
+    pub fn new(name: &str) -> Self {
         Self::at(format!("docker-credential-{name}"), TIMEOUT)
     }
 
-    pub(super) fn at(name: String, timeout: Duration) -> Self {
+    /// The program with this name or path.
+    pub fn at(name: String, timeout: Duration) -> Self {
         Self { name, timeout }
     }
 
     /// Returns the name of the executable.
-    pub(super) fn name(&self) -> &str {
+    pub fn name(&self) -> &str {
         &self.name
     }
 
     /// Returns the user name and secret for a server.
-    pub(super) fn get(&self, server: &str) -> anyhow::Result<Option<(String, String)>> {
+    pub fn get(&self, server: &str) -> io::Result<Option<(String, String)>> {
         let Some(out) = self.call("get", server)? else {
             return Ok(None);
         };
-        let found: StoredCredentials = serde_json::from_slice(&out).with_context(|| {
-            format!(
-                "{} returned output that is not valid credentials",
-                self.name
+        let found: StoredCredentials = serde_json::from_slice(&out).map_err(|error| {
+            failed(
+                &format!(
+                    "{} returned output that is not valid credentials",
+                    self.name
+                ),
+                &error,
             )
         })?;
         let some = !found.username.is_empty() || !found.secret.is_empty();
@@ -67,34 +71,37 @@ impl CredentialHelper {
     }
 
     /// Stores a user name and secret for a server.
-    pub(super) fn store(&self, server: &str, name: &str, secret: &str) -> anyhow::Result<()> {
+    pub fn store(&self, server: &str, name: &str, secret: &str) -> io::Result<()> {
         let message = json!({"ServerURL": server, "Username": name, "Secret": secret});
         self.call("store", &message.to_string()).map(|_| ())
     }
 
     /// Removes a server's credentials, and returns whether there were any.
-    pub(super) fn erase(&self, server: &str) -> anyhow::Result<bool> {
+    pub fn erase(&self, server: &str) -> io::Result<bool> {
         Ok(self.call("erase", server)?.is_some())
     }
 
     /// Lists the servers that have credentials, spelled as they were stored.
-    pub(super) fn list(&self) -> anyhow::Result<Vec<String>> {
+    pub fn list(&self) -> io::Result<Vec<String>> {
         let out = self.call("list", "")?.unwrap_or_default();
         if out.trim_ascii().is_empty() {
             return Ok(Vec::new());
         }
         let names: Option<BTreeMap<String, String>> =
-            serde_json::from_slice(&out).with_context(|| {
-                format!(
-                    "{} returned output that is not a valid server list",
-                    self.name
+            serde_json::from_slice(&out).map_err(|error| {
+                failed(
+                    &format!(
+                        "{} returned output that is not a valid server list",
+                        self.name
+                    ),
+                    &error,
                 )
             })?;
         Ok(names.unwrap_or_default().into_keys().collect())
     }
 
     /// Runs the helper and returns its output, or `None` if it has no credentials.
-    fn call(&self, verb: &str, input: &str) -> anyhow::Result<Option<Vec<u8>>> {
+    fn call(&self, verb: &str, input: &str) -> io::Result<Option<Vec<u8>>> {
         let name = &self.name;
         let child = Command::new(name)
             .arg(verb)
@@ -102,14 +109,17 @@ impl CredentialHelper {
             .stdout(Stdio::piped())
             .stderr(Stdio::piped())
             .spawn()
-            .with_context(|| {
-                format!(
-                    "cannot start {name}, the credential helper named in Docker's configuration"
+            .map_err(|error| {
+                failed(
+                    &format!(
+                        "cannot start {name}, the credential helper named in the configuration"
+                    ),
+                    &error,
                 )
             })?;
         let (status, (out, err)) = self
             .until_ended(child, input)
-            .with_context(|| format!("{name} {verb}"))?;
+            .map_err(|error| failed(&format!("{name} {verb}"), &error))?;
         if status.success() {
             return Ok(Some(out));
         }
@@ -118,21 +128,19 @@ impl CredentialHelper {
         if message.contains(NOT_FOUND) {
             return Ok(None);
         }
-        let printable = |it: &char| !it.is_control() || *it == '\n';
+        let printable = |letter: &char| !letter.is_control() || *letter == '\n';
         let message: String = message
             .trim()
             .chars()
             .filter(printable)
             .take(MAX_ERROR_CHARS)
             .collect();
-        bail!(
-            "{name} {verb}: {}",
-            if message.is_empty() {
-                status.to_string()
-            } else {
-                message
-            }
-        )
+        let cause = if message.is_empty() {
+            status.to_string()
+        } else {
+            message
+        };
+        Err(failed(&format!("{name} {verb}"), &cause))
     }
 
     /// Waits for the helper's exit status and both output streams, and kills it on timeout.
@@ -140,13 +148,18 @@ impl CredentialHelper {
         &self,
         mut child: Child,
         input: &str,
-    ) -> anyhow::Result<(ExitStatus, ProcessOutput)> {
+    ) -> io::Result<(ExitStatus, ProcessOutput)> {
         let begin = Instant::now();
         let (sender, output) = mpsc::channel();
         let streams = (child.stdin.take(), child.stdout.take(), child.stderr.take());
         let input = input.to_owned();
         thread::spawn(move || sender.send(communicate(streams, &input)));
-        let late = || anyhow::anyhow!("it did not exit within {:?} and was killed", self.timeout);
+        let late = || {
+            io::Error::other(format!(
+                "it did not exit within {:?} and was killed",
+                self.timeout
+            ))
+        };
         let output = output
             .recv_timeout(self.timeout)
             .unwrap_or_else(|_| Err(late()));
@@ -170,31 +183,37 @@ impl CredentialHelper {
     }
 }
 
+fn failed(what: &str, cause: &dyn std::fmt::Display) -> io::Error {
+    io::Error::other(format!("{what}: {cause}"))
+}
+
 /// A helper's standard output and standard error.
 type ProcessOutput = (Vec<u8>, Vec<u8>);
 type Streams = (Option<ChildStdin>, Option<ChildStdout>, Option<ChildStderr>);
 
-fn communicate((stdin, out, err): Streams, input: &str) -> anyhow::Result<ProcessOutput> {
+fn communicate((stdin, out, err): Streams, input: &str) -> io::Result<ProcessOutput> {
     let err = thread::spawn(move || read_limited(err));
     let out = thread::spawn(move || read_limited(out));
     if let Some(mut stdin) = stdin {
         // If the helper does not read its input, its exit code decides.
         drop(stdin.write_all(input.as_bytes()));
     }
-    let ended = || anyhow::anyhow!("cannot read its output");
+    let ended = || io::Error::other("cannot read its output");
     let out = out.join().map_err(|_| ended())??;
     let err = err.join().map_err(|_| ended())??;
     Ok((out, err))
 }
 
-fn read_limited(stream: Option<impl Read>) -> anyhow::Result<Vec<u8>> {
+fn read_limited(stream: Option<impl Read>) -> io::Result<Vec<u8>> {
     let mut bytes = Vec::new();
     let Some(stream) = stream else {
         return Ok(bytes);
     };
     stream.take(MAX_OUTPUT_BYTES).read_to_end(&mut bytes)?;
     if u64::try_from(bytes.len()).is_ok_and(|length| length >= MAX_OUTPUT_BYTES) {
-        bail!("it wrote more than {MAX_OUTPUT_BYTES} bytes and was killed");
+        return Err(io::Error::other(format!(
+            "it wrote more than {MAX_OUTPUT_BYTES} bytes and was killed"
+        )));
     }
     Ok(bytes)
 }
