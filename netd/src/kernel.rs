@@ -24,6 +24,7 @@ mod packet;
 mod partition;
 mod path;
 mod reply_filter;
+mod reset;
 mod route;
 mod socket;
 mod sysctl;

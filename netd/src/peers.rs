@@ -4,7 +4,8 @@
 //! sent from the network's bridge, where a rule also takes the reply, so no host firewall sees more than a tunnel packet.
 
 pub(crate) mod beacon;
-mod frame;
+pub(crate) mod frame;
+mod loss;
 mod monitor;
 mod sockets;
 
@@ -26,6 +27,7 @@ use crate::names::{Ns, task_ns};
 use crate::plan;
 use crate::reconcile::{CurrentView, Inner, Netd};
 use crate::step::ConntrackFilter;
+use beacon::Beacon;
 use monitor::Monitor;
 use sockets::Sockets;
 
@@ -81,6 +83,18 @@ impl<K: Kernel> Netd<K> {
         received.is_some_and(|at| at.elapsed() < beacon::LIFETIME)
     }
 
+    /// Returns the backends on other nodes whose standby process has just said that they have exited.
+    pub fn exited_peer_tasks(&self) -> BTreeSet<TaskId> {
+        let mut notices = self.exit_notices.lock();
+        notices.retain(|_, at| at.elapsed() < beacon::NOTICE_LIFETIME);
+        notices.keys().copied().collect()
+    }
+
+    /// Returns the nodes that answer probes, but keep missing some.
+    pub fn lossy_peers(&self) -> BTreeSet<NodeId> {
+        self.lossy.borrow().clone()
+    }
+
     /// Uses all backends again. Call it once [`Self::watch_peers`] has stopped: nothing would notice a peer's return.
     pub async fn lift_exclusions(&self) {
         metrics().unreachable.clear();
@@ -94,8 +108,13 @@ impl<K: Kernel> Netd<K> {
         let (mut current, mut opened) = (CurrentView::default(), Instant::now());
         loop {
             sockets.receive(
-                |network, echo| match beacon::sender(echo, &current.assigned) {
-                    Some(peer) => drop(self.beacons.lock().insert(peer, Instant::now())),
+                |network, echo| match beacon::read(echo, &current.assigned) {
+                    Some(Beacon::AllRun(peer)) => {
+                        drop(self.beacons.lock().insert(peer, Instant::now()))
+                    }
+                    Some(Beacon::Exited(task)) => {
+                        drop(self.exit_notices.lock().insert(task, Instant::now()))
+                    }
                     None => monitor.note_reply(network, echo),
                 },
             );
@@ -116,6 +135,7 @@ impl<K: Kernel> Netd<K> {
             self.publish_unreachable(monitor.unreachable(), &current.assigned);
             self.reachable.send_replace(monitor.reachable());
             self.silent_tasks.send_replace(monitor.silent_tasks());
+            self.lossy.send_replace(monitor.lossy());
             if !monitor.is_idle() {
                 tokio::time::sleep(pause).await;
             } else if sockets.is_incomplete() {

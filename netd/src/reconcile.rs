@@ -123,6 +123,10 @@ pub struct Netd<K> {
     pub(crate) silent_tasks: watch::Sender<BTreeSet<TaskId>>,
     /// When the last beacon of each node arrived.
     pub(crate) beacons: parking_lot::Mutex<BTreeMap<NodeId, Instant>>,
+    /// When the last exit notice of each task arrived.
+    pub(crate) exit_notices: parking_lot::Mutex<BTreeMap<TaskId, Instant>>,
+    /// See [`Self::lossy_peers`].
+    pub(crate) lossy: watch::Sender<BTreeSet<NodeId>>,
 }
 
 /// A view and the id of this node.
@@ -284,6 +288,8 @@ impl<K: Kernel> Netd<K> {
             reachable: watch::Sender::default(),
             silent_tasks: watch::Sender::default(),
             beacons: parking_lot::Mutex::default(),
+            exit_notices: parking_lot::Mutex::default(),
+            lossy: watch::Sender::default(),
         })
     }
 

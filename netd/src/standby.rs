@@ -2,7 +2,7 @@
 //!
 //! The tasks of such a node keep their traffic, so they need DNS. The standby process answers on the sockets that their
 //! supervisors hold, with the daemon's last records. It also sends beacons for as long as all of
-//! them run.
+//! them run, and then names those that have exited.
 //!
 //! Each daemon starts a standby process of its own, so the two are always of one release. The daemon writes lines to its
 //! input: a `Message`, or an empty line as a heartbeat.

@@ -111,16 +111,19 @@ impl Balancer {
         (!backend.retired.load(SeqCst)).then_some(lease)
     }
 
-    /// Starts a connection to the next backend, unless one has ever accepted any. Returns for how long all were probed.
+    /// Starts a connection to the next backend, unless one accepts connections. Returns for how long none has.
     pub fn probe(&self, device: Option<&str>) -> Option<Duration> {
         let targets = self.targets.load();
         let backends = || targets.iter().map(|target| &target.backend);
-        if backends().any(|backend| backend.open_for().is_some()) {
+        if backends().any(|backend| backend.open_for().is_some() && backend.closed_for().is_none())
+        {
             return None;
         }
         let next = self.next.fetch_add(1, Relaxed).checked_rem(targets.len())?;
         targets[next].backend.probe(device);
-        backends().map(|backend| backend.probed_for()).min()
+        backends()
+            .map(|backend| backend.closed_for().unwrap_or_else(|| backend.probed_for()))
+            .min()
     }
 }
 
@@ -170,6 +173,8 @@ pub(crate) struct Backend {
     retirement: CancellationToken,
     penalty: AtomicU8,
     first_accepted: OnceLock<Instant>,
+    /// Since when its connections fail, after it had accepted one.
+    closed_since: Mutex<Option<Instant>>,
     is_probing: AtomicBool,
     first_probe: OnceLock<Instant>,
     /// Whether the last reuse of a connection worked.
@@ -226,6 +231,7 @@ impl Backend {
             retirement: CancellationToken::new(),
             penalty: AtomicU8::new(0),
             first_accepted: OnceLock::new(),
+            closed_since: Mutex::default(),
             is_probing: AtomicBool::new(false),
             first_probe: OnceLock::new(),
             keeps_connections: AtomicBool::new(false),
@@ -261,6 +267,10 @@ impl Backend {
     /// The time since it first accepted a connection.
     pub fn open_for(&self) -> Option<Duration> {
         self.first_accepted.get().map(Instant::elapsed)
+    }
+
+    fn closed_for(&self) -> Option<Duration> {
+        self.closed_since.lock().as_ref().map(Instant::elapsed)
     }
 
     /// The time since the first call of this.
@@ -342,10 +352,16 @@ impl Backend {
         if let Some(device) = device {
             socket.bind_device(Some(device.as_bytes()))?;
         }
-        let stream =
-            tokio::time::timeout(CONNECT_TIMEOUT, socket.connect(self.endpoint.address)).await??;
-        self.first_accepted.get_or_init(Instant::now);
-        Ok(stream)
+        let connected =
+            tokio::time::timeout(CONNECT_TIMEOUT, socket.connect(self.endpoint.address)).await;
+        let connected = connected.map_err(io::Error::from).flatten();
+        if connected.is_ok() {
+            self.first_accepted.get_or_init(Instant::now);
+            *self.closed_since.lock() = None;
+        } else if self.open_for().is_some() {
+            self.closed_since.lock().get_or_insert_with(Instant::now);
+        }
+        connected
     }
 
     pub async fn connect(&self, device: Option<&str>, streams: bool) -> io::Result<Connection> {
@@ -381,5 +397,38 @@ impl Backend {
             thread: thread::current().id(),
             idled: None,
         })
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[tokio::test]
+    async fn a_backend_that_has_stopped_listening_is_probed_again() {
+        // A socket that is only bound keeps the port, and refuses connections.
+        let socket = TcpSocket::new_v4().unwrap();
+        socket.bind(([127, 0, 0, 1], 0).into()).unwrap();
+        let endpoint = Endpoint {
+            task: "web".to_owned(),
+            address: socket.local_addr().unwrap(),
+            h2c: false,
+        };
+        let backend = Arc::new(Backend::new(endpoint));
+        backend.first_accepted.set(Instant::now()).unwrap();
+        let balancer = Balancer::default();
+        balancer.set_targets(vec![Target {
+            backend: backend.clone(),
+            strip: false,
+            new_port: None,
+        }]);
+        assert_eq!(balancer.probe(None), None);
+
+        backend.open(None).await.unwrap_err();
+        assert!(balancer.probe(None).is_some());
+
+        let _listener = socket.listen(8).unwrap();
+        backend.open(None).await.unwrap();
+        assert_eq!(balancer.probe(None), None);
     }
 }

@@ -10,11 +10,11 @@ use netlink_sys::protocols::NETLINK_SOCK_DIAG;
 
 use super::{blocking, netns, socket};
 
-const SOCK_DIAG_BY_FAMILY: u16 = 20;
+pub(super) const SOCK_DIAG_BY_FAMILY: u16 = 20;
 const TCP_SYN_RECV: u8 = 3;
 const TCP_LISTEN: u8 = 10;
 /// A netlink header and `struct inet_diag_req_v2`.
-const REQUEST_LEN: u16 = 72;
+pub(super) const REQUEST_LEN: u16 = 72;
 /// The offset of `idiag_rqueue` in `struct inet_diag_msg`. For a listener it counts connections.
 const QUEUE_OFFSET: usize = 56;
 

@@ -2,14 +2,15 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::io;
-use std::net::{IpAddr, Ipv4Addr};
+use std::net::{IpAddr, Ipv4Addr, SocketAddrV4};
 
 use netlink_packet_core::{
     DefaultNla, NLM_F_ACK, NLM_F_DUMP, NLM_F_REQUEST, NetlinkBuffer, NetlinkMessage,
     NetlinkPayload, Nla, NlasIterator,
 };
 use netlink_packet_netfilter::conntrack::{
-    ConntrackAttribute, ConntrackMessage, IPTuple, ProtoTuple, Protocol, Status, Tuple,
+    ConntrackAttribute, ConntrackMessage, IPTuple, ProtoInfo, ProtoInfoTCP, ProtoTuple, Protocol,
+    Status, Tuple,
 };
 use netlink_packet_netfilter::{
     NetfilterHeader, NetfilterMessage, NetfilterMessageInner, NetfilterProtoFamily,
@@ -17,6 +18,7 @@ use netlink_packet_netfilter::{
 use netlink_sys::Socket;
 
 use super::nft::{receive, receive_where, send};
+use super::reset::Connection;
 use crate::step::ConntrackFilter;
 
 /// CTA_ZONE: distinguishes connections with the same tuple.
@@ -34,16 +36,26 @@ const HEADERS: usize = 20;
 const TCP_STATE: [u16; 3] = [4, 1, 1];
 /// TCP_CONNTRACK_LAST_ACK, _TIME_WAIT and _CLOSE: no more packets are sent that could be misrouted.
 const CLOSED: std::ops::RangeInclusive<u8> = 6..=8;
+/// TCP_CONNTRACK_ESTABLISHED: neither side has closed it.
+const ESTABLISHED: u8 = 3;
 
-/// Deletes the matching connections that are not closed, and returns their number.
+/// The connections that were deleted.
+#[derive(Default)]
+pub(super) struct Forgotten {
+    pub(super) count: usize,
+    /// Those whose backend has gone without closing them.
+    pub(super) abandoned: Vec<Connection>,
+}
+
+/// Deletes the matching connections that are not closed.
 ///
 /// Closed ones are left to expire. Between the dump and the delete, the client may reopen the same tuple, and the
 /// kernel may reuse the old entry's memory and therefore its id, so the new connection would be deleted.
-pub(super) fn forget(socket: &Socket, which: &[ConntrackFilter]) -> io::Result<usize> {
-    match is_empty(socket)? {
-        true => Ok(0),
-        false => Ok(scan(socket, which)?.0),
+pub(super) fn forget(socket: &Socket, which: &[ConntrackFilter]) -> io::Result<Forgotten> {
+    if is_empty(socket)? {
+        return Ok(Forgotten::default());
     }
+    Ok(scan(socket, which)?.0)
 }
 
 /// Does the work of [`forget`], and also returns the destinations of the remaining connections after NAT. It walks the
@@ -51,8 +63,9 @@ pub(super) fn forget(socket: &Socket, which: &[ConntrackFilter]) -> io::Result<u
 pub(super) fn scan(
     socket: &Socket,
     which: &[ConntrackFilter],
-) -> io::Result<(usize, BTreeSet<Ipv4Addr>)> {
-    let (mut gone, mut remaining) = (0usize, BTreeSet::new());
+) -> io::Result<(Forgotten, BTreeSet<Ipv4Addr>)> {
+    let mut gone = Forgotten::default();
+    let mut remaining = BTreeSet::new();
     // A range of ports names thousands, of which only one can match a connection.
     let (mut by_port, mut others) = (BTreeMap::new(), Vec::new());
     for one in which {
@@ -72,11 +85,37 @@ pub(super) fn scan(
                 ConntrackAttribute::CtaTupleReply(tuple) => address(tuple, Side::Source),
                 _ => None,
             }));
-        } else if delete(socket, attributes)? {
-            gone = gone.saturating_add(1);
+            continue;
+        }
+
+        let connection = established(&attributes);
+        if delete(socket, attributes)? {
+            gone.count = gone.count.saturating_add(1);
+            gone.abandoned.extend(connection);
         }
     }
     Ok((gone, remaining))
+}
+
+/// Returns the addresses of an established TCP connection. Only the filters for backends that are gone match one.
+fn established(attributes: &[ConntrackAttribute]) -> Option<Connection> {
+    let is_open = |info: &ProtoInfo| matches!(info, ProtoInfo::TCP(tcp) if tcp.contains(&ProtoInfoTCP::State(ESTABLISHED)));
+    let mut is_established = false;
+    let mut sent: &[Tuple] = &[];
+    for attribute in attributes {
+        match attribute {
+            ConntrackAttribute::CtaTupleOrig(tuple) => sent = tuple,
+            ConntrackAttribute::CtaProtoInfo(infos) => is_established = infos.iter().any(is_open),
+            _ => {}
+        }
+    }
+
+    let end = |side| Some(SocketAddrV4::new(address(sent, side)?, port(sent, side)?));
+    let connection = Connection {
+        client: end(Side::Source)?,
+        server: end(Side::Destination)?,
+    };
+    (is_established && is_answered(attributes)).then_some(connection)
 }
 
 /// Returns whether the socket's namespace has no connections, not even one that is being set up.
@@ -164,7 +203,10 @@ fn matches(which: &ConntrackFilter, attributes: &[ConntrackAttribute]) -> bool {
         ConntrackFilter::Led {
             to: wanted,
             from: task,
-        } => from == Some(*task) && (wanted.is_none() || *wanted == to),
+        } => {
+            // A client may also have the address of the task itself, from `tasks.NAME`.
+            from == Some(*task) && (wanted.is_none() || *wanted == to || to == from)
+        }
         // Skip source-NATed flows: deleting them would break a container's egress.
         ConntrackFilter::Unled { port } => {
             let kept = address(sent, Side::Source) == address(back, Side::Destination);
@@ -202,12 +244,17 @@ fn destination_port(attributes: &[ConntrackAttribute]) -> Option<u16> {
         ConntrackAttribute::CtaTupleOrig(tuple) => Some(tuple),
         _ => None,
     })?;
-    let parts = sent.iter().find_map(|part| match part {
+    port(sent, Side::Destination)
+}
+
+fn port(tuple: &[Tuple], side: Side) -> Option<u16> {
+    let parts = tuple.iter().find_map(|part| match part {
         Tuple::Proto(parts) => Some(parts),
         _ => None,
     })?;
-    parts.iter().find_map(|part| match part {
-        ProtoTuple::DestinationPort(port) => Some(*port),
+    parts.iter().find_map(|part| match (part, side) {
+        (ProtoTuple::SourcePort(port), Side::Source)
+        | (ProtoTuple::DestinationPort(port), Side::Destination) => Some(*port),
         _ => None,
     })
 }
@@ -268,8 +315,6 @@ fn message(inner: ConntrackMessage) -> NetlinkMessage<NetfilterMessage> {
 
 #[cfg(test)]
 mod tests {
-    use netlink_packet_netfilter::conntrack::{ProtoInfo, ProtoInfoTCP};
-
     use super::*;
 
     #[test]

@@ -10,7 +10,8 @@ use std::net::Ipv4Addr;
 
 use netlink_sys::Socket;
 
-use super::{conntrack, nft, nft_dump};
+use super::conntrack::{self, Forgotten};
+use super::{nft, nft_dump};
 use crate::nft::{Datum, Edit, Expr, Family, Header, Hook, Key, Kind, Policy, Reg, Table, Value};
 use crate::rules::expressions::{base, chain, load, recreate, rule};
 use crate::step::ConntrackFilter;
@@ -28,18 +29,18 @@ const COMPLETE: Ipv4Addr = Ipv4Addr::BROADCAST;
 const PRIORITY: i32 = -150;
 
 /// Like [`conntrack::forget`], but scans only if the container has connected to one of the addresses.
-pub(super) fn forget(socket: &Socket, which: &[ConntrackFilter]) -> io::Result<usize> {
+pub(super) fn forget(socket: &Socket, which: &[ConntrackFilter]) -> io::Result<Forgotten> {
     let Some(wanted) = keys_of(which) else {
         return conntrack::forget(socket, which);
     };
     if conntrack::is_empty(socket)? {
-        return Ok(0);
+        return Ok(Forgotten::default());
     }
     // If the index fails, it is not marked as complete, and every call scans.
     let mut known = read(socket).unwrap_or_default();
     let prepare = if known.remove(&COMPLETE) {
         if known.is_disjoint(&wanted) {
-            return Ok(0);
+            return Ok(Forgotten::default());
         }
         // The scan shows which of these are still in use.
         let stale = known.extract_if(.., |key| wanted.contains(key));

@@ -425,10 +425,21 @@ impl Kernel for LinuxKernel {
             Ns::Host => conntrack::forget,
             Ns::Named(_) => contacted::forget,
         };
-        self.handle(ns)?
+        let handle = self.handle(ns)?;
+        let conntrack::Forgotten { count, abandoned } = handle
             .netfilter(move |socket| forget(socket, &which))
             .await
-            .map_err(|error| KernelError::new(format!("delete conntrack entries in {ns}"), error))
+            .map_err(|error| {
+                KernelError::new(format!("delete conntrack entries in {ns}"), error)
+            })?;
+
+        if !abandoned.is_empty() {
+            let reset = move || super::reset::reset_all(&abandoned);
+            if let Err(error) = netns::inside(Arc::clone(&handle.ns), reset).await {
+                tracing::warn!(%ns, %error, "cannot reset the connections to a task that is gone; idle clients will not notice");
+            }
+        }
+        Ok(count)
     }
 
     async fn udp(&self, ns: &Ns, at: SocketAddr) -> Result<Option<UdpSocket>, KernelError> {

@@ -94,13 +94,23 @@ impl Backends {
         gone
     }
 
-    /// Returns whether balanced connections stay valid: only the VIP was removed, and conntrack keeps translating them
-    /// while their task exists.
+    /// Returns whether connections stay valid: their task has only lost or gained a VIP, and conntrack keeps translating
+    /// them while it exists.
     fn goes_on(&self, one: &ConntrackFilter) -> bool {
-        let ConntrackFilter::Led { to: Some(_), from } = *one else {
-            return false;
-        };
-        self.kept.contains(&ConntrackFilter::Led { to: None, from })
+        match *one {
+            ConntrackFilter::Led { to: Some(_), from } => {
+                self.kept.contains(&ConntrackFilter::Led { to: None, from })
+            }
+            ConntrackFilter::Led { to: None, from } => {
+                let first_with_vip = ConntrackFilter::Led {
+                    to: Some(Ipv4Addr::UNSPECIFIED),
+                    from,
+                };
+                let mut with_vip = self.kept.range(first_with_vip..);
+                with_vip.any(|other| matches!(other, ConntrackFilter::Led { from: task, .. } if *task == from))
+            }
+            _ => false,
+        }
     }
 }
 
@@ -409,6 +419,18 @@ mod tests {
             ..Scope::default()
         };
         of_networks(&view, &scope)
+    }
+
+    #[test]
+    fn connections_to_a_task_outlast_its_first_vip() {
+        let gone = backing(Some(9), &[3]).gone_since(&backing(None, &[2, 3]));
+        let is_gone = |task| {
+            gone.contains(&ConntrackFilter::Led {
+                to: None,
+                from: at(task),
+            })
+        };
+        assert!(is_gone(2) && !is_gone(3), "{gone:?}");
     }
 
     #[test]

@@ -70,7 +70,7 @@ impl Echo {
 }
 
 /// The Internet checksum of an even number of bytes.
-fn checksum(bytes: &[u8]) -> [u8; 2] {
+pub fn checksum(bytes: &[u8]) -> [u8; 2] {
     let words = bytes.as_chunks().0.iter().copied().map(u16::from_be_bytes);
     let sum = words.fold(0u16, |sum, word| {
         let (sum, carry) = sum.overflowing_add(word);

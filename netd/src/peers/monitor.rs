@@ -14,6 +14,7 @@ use skep_proto::ids::{NetworkId, NodeId, ServiceId, TaskId};
 use skep_proto::view::{EndpointState, EndpointView, NetworkView, NodeView, View};
 
 use super::frame::Echo;
+use super::loss::Loss;
 use crate::load_balancing::exclusion::PeerPath;
 use crate::names::Mac;
 
@@ -102,6 +103,7 @@ struct Path {
     /// When each task was first probed since the last reply. Kept only while the status is unknown.
     unanswered: BTreeMap<TaskId, u64>,
     status: Status,
+    loss: Loss,
 }
 
 impl Path {
@@ -110,6 +112,7 @@ impl Path {
         self.latency = (ticks.min(MAX_LATENCY).max(self.latency)).saturating_sub(1);
         self.preferred = Some((target, echo.source));
         self.unanswered.clear();
+        self.loss.note_reply(echo.sequence);
         (self.attempts, self.waiting_since) = (0, None);
         (self.expects_reply, self.is_silent) = (false, false);
         self.status = match self.status {
@@ -221,6 +224,9 @@ impl Targets {
     /// Adds the probes of one path in this tick.
     fn probe(&mut self, path: &mut Path, now: u64, is_due: bool, requests: &mut Vec<Request>) {
         let preferred = path.preferred.filter(|_| is_due);
+        if preferred.is_some() && path.status == Status::Reachable && !path.is_unused {
+            path.loss.note_probe(sequence(now));
+        }
         let mut probes =
             Vec::from_iter(preferred.map(|(target, source)| (target, Some(source), 0)));
         for turn in (path.attempts..).take(path.other_targets(now, is_due)) {
@@ -444,6 +450,12 @@ impl Monitor {
     pub fn reachable(&self) -> BTreeSet<NodeId> {
         let paths = self.paths.iter();
         let paths = paths.filter(|(_, path)| path.status == Status::Reachable);
+        paths.map(|(peer, _)| peer.node).collect()
+    }
+
+    /// Returns the nodes whose paths keep losing probes.
+    pub fn lossy(&self) -> BTreeSet<NodeId> {
+        let paths = self.paths.iter().filter(|(_, path)| path.loss.is_lasting());
         paths.map(|(peer, _)| peer.node).collect()
     }
 

@@ -10,7 +10,7 @@ use skep_proto::spec::Protocol;
 
 use super::balance::{balance, drop_unbalanced, follow, load_key, maps, port_key};
 use super::expressions::{
-    address, arrives_on, base, chain, device, differs, load, local, meta, recreate, rule,
+    address, arrives_on, base, chain, device, differs, load, local, meta, recreate, reply, rule,
     verdict_map,
 };
 use super::{BalanceKey, BalanceTargets, IP, NAT_DESTINATION, guard, routing};
@@ -135,6 +135,8 @@ fn published_ports() -> Vec<Edit> {
             base(Kind::Filter, Hook::Input, 0, Policy::Accept),
         ),
         rule(IP, "own", restricted),
+        // The kernel has to see what a client responds to the SYN of `kernel::reset`.
+        rule(IP, "own", [reply(), vec![Expr::Accept]].concat()),
         rule(
             IP,
             "own",

@@ -46,7 +46,11 @@ impl Feed {
         }
         if self.view.has_changed().ok()? {
             let current = self.view.borrow_and_update().clone().unwrap_or_default();
-            messages.push(Message::Beacons(Beacons::of(&current.view, current.me)));
+            messages.push(Message::Beacons(Beacons::of(
+                &current.assigned,
+                &current.view,
+                current.me,
+            )));
         }
 
         let mut lines = Vec::new();

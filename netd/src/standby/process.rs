@@ -91,10 +91,10 @@ pub async fn run(
             }
             () = sleep_until(takeover_at), if takeover.is_none() => takeover = Some(Takeover::start(&node)),
             _ = ticks.tick() => {
-                if takeover.as_ref().is_none_or(|takeover| takeover.runs_all(sender.beacons.backends())) {
-                    sender.send(&node.kernel).await;
-                }
+                // Read first, so that the last exit is sent before this process ends.
                 let is_idle = takeover.as_mut().is_some_and(Takeover::is_idle);
+                let exited = takeover.as_ref().map(|takeover| takeover.exited.lock().clone());
+                sender.send(&node.kernel, &exited.unwrap_or_default()).await;
                 if !has_daemon && (is_idle || succession.has_happened().await) {
                     break;
                 }
@@ -146,11 +146,6 @@ impl Takeover {
         takeover
     }
 
-    fn runs_all(&self, mut tasks: impl Iterator<Item = TaskId>) -> bool {
-        let exited = self.exited.lock();
-        !tasks.any(|task| exited.contains(&task))
-    }
-
     /// Whether no container runs.
     fn is_idle(&mut self) -> bool {
         while self.resolvers.try_join_next().is_some() {}
@@ -190,20 +185,19 @@ struct BeaconSender {
 impl BeaconSender {
     fn set(&mut self, beacons: Beacons) {
         // A socket keeps the namespace of a removed network alive.
-        let used: BTreeSet<NetworkId> = beacons.frames().map(|(network, _)| network).collect();
+        let used = beacons.networks();
         self.sockets.retain(|network, _| used.contains(network));
         self.beacons = beacons;
     }
 
     /// A beacon that cannot be sent is left out. Its socket is opened again for the next.
-    async fn send(&mut self, kernel: &LinuxKernel) {
-        let frames = Vec::from_iter(self.beacons.frames());
-        for (network, frame) in frames {
+    async fn send(&mut self, kernel: &LinuxKernel, exited: &BTreeSet<TaskId>) {
+        for (network, frame) in self.beacons.frames(exited) {
             let socket = match self.sockets.remove(&network) {
                 Some(socket) => Some(socket),
                 None => open_socket(kernel, network).await,
             };
-            let works = |socket: &Socket| match socket.send(frame) {
+            let works = |socket: &Socket| match socket.send(&frame) {
                 Ok(_) => true,
                 Err(error) => error.kind() == io::ErrorKind::WouldBlock,
             };

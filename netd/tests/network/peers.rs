@@ -223,3 +223,52 @@ fn a_hundred_peers_are_probed() {
         probing(&world, scenario).await;
     });
 }
+
+#[test]
+fn clients_that_only_wait_are_reset_when_their_backend_is_gone() {
+    run(async |place| {
+        let mut world = cluster(place).await;
+        world.lose(2).await;
+        world.apply().await;
+
+        let container = skep_netd::names::task_ns(&task_id(ASKING).to_string());
+        let endpoints = &world.network().endpoints;
+        let direct = endpoints
+            .iter()
+            .find(|endpoint| endpoint.task == task_id(3))
+            .unwrap()
+            .address;
+        let kernel = world.kernel_of(ASKING);
+        let mut clients = [
+            ("VIP", open_from(kernel, &container, (VIP, 80).into()).await),
+            (
+                "task",
+                open_from(kernel, &container, (direct, 80).into()).await,
+            ),
+            (
+                "node",
+                open_from(kernel, &Ns::Host, port_of(&world, 0)).await,
+            ),
+            (
+                "outside",
+                open_from(&world.router, &client_ns(), port_of(&world, 0)).await,
+            ),
+        ]
+        .map(|(name, stream)| (name, stream.unwrap()));
+        for (name, stream) in &mut clients {
+            line(stream).expect(name);
+        }
+
+        cut(&world, 2).await;
+        world.lose(3).await;
+        world.apply().await;
+        for (name, stream) in &mut clients {
+            use std::io::ErrorKind::{ConnectionAborted, ConnectionReset};
+            let error = line(stream).unwrap_err();
+            assert!(
+                matches!(error.kind(), ConnectionAborted | ConnectionReset),
+                "{name}: {error}"
+            );
+        }
+    });
+}

@@ -230,3 +230,51 @@ fn a_node_with_only_draining_tasks_is_reached_again_but_never_unreachable() {
     assert_eq!(bench.run(3000, &[]), []);
     assert_eq!(bench.monitor.reachable(), [node(2).id].into());
 }
+
+#[test]
+fn only_lasting_loss_makes_a_peer_lossy() {
+    let mut bench = Bench::of(&[(2, WEB, 2), (3, WEB, 3)]);
+    bench.run(2000, &[]);
+    bench.run(20_000, &[2]);
+    bench.run(5000, &[]);
+    assert_eq!(bench.monitor.lossy(), [].into(), "an outage is no loss");
+
+    for _ in 0..20 {
+        bench.run(50, &[3]);
+        bench.run(1450, &[]);
+    }
+    assert_eq!(bench.monitor.lossy(), [NodeId::new(3)].into());
+
+    bench.round_trip = 400;
+    bench.run(40_000, &[]);
+    assert_eq!(bench.monitor.lossy(), [].into(), "a delay is no loss");
+}
+
+#[test]
+fn beacons_name_the_backends_that_have_exited() {
+    use crate::peers::beacon::{self, Beacon, Beacons};
+
+    let view = |tasks: &[(u32, u128, u16)]| View {
+        nodes: vec![node(1), node(2)],
+        networks: vec![network(tasks)],
+        ..View::default()
+    };
+    let assigned = view(&[(2, WEB, 2), (3, WEB, 2)]);
+    let said = |running: &View, exited: u128| {
+        let frames =
+            Beacons::of(&assigned, running, node(2).id).frames(&[TaskId::new(exited)].into());
+        Vec::from_iter(
+            frames
+                .iter()
+                .filter_map(|(_, frame)| beacon::read(Echo::of_reply(frame)?, &assigned)),
+        )
+    };
+
+    let no_backend = 7;
+    assert_eq!(said(&assigned, no_backend), [Beacon::AllRun(node(2).id)]);
+    assert_eq!(said(&assigned, 3), [Beacon::Exited(TaskId::new(3))]);
+    assert_eq!(
+        said(&view(&[(3, WEB, 2)]), no_backend),
+        [Beacon::Exited(TaskId::new(2))]
+    );
+}
