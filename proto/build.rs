@@ -72,6 +72,7 @@ const GROWN: &[&str] = &[
     "ListVolumesAnswer.warnings",
     "LoadImageAnswer.warnings",
     "ManagerMessage.encryption",
+    "ProbeReport",
     "PruneImagesAnswer.warnings",
     "ReachedNodes",
     "RemoveImageAnswer.warnings",
@@ -81,6 +82,7 @@ const GROWN: &[&str] = &[
     "Volume.scope",
     "Welcome.shutdown_accepted",
     "WorkerMessage.encryption",
+    "WorkerMessage.probes",
     "WorkerMessage.reached",
     "WorkerMessage.silent_tasks",
 ];

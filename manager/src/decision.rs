@@ -16,6 +16,7 @@ use skep_proto::image::Digest;
 use skep_proto::time::{ClusterTime, WallTime};
 
 use crate::plan::encryption::EncryptionReports;
+use crate::plan::probes::ProbeReports;
 use crate::plan::routes::ProxyReports;
 use crate::plan::stop::Conditions;
 use crate::plan::{Inputs, Liveness, Plan, PullProgress, Pulls, UnresponsiveNodes};
@@ -44,6 +45,7 @@ pub struct Observations {
     pub(crate) reached: BTreeSet<NodeId>,
     /// Those of them where a task has exited or all processes hang.
     pub(crate) stalled: BTreeSet<NodeId>,
+    pub(crate) probes: ProbeReports,
     pub(crate) encryption: EncryptionReports,
     pub(crate) image_copies: Arc<RecentCopies>,
     /// `None` until this leader has listed them.

@@ -3,7 +3,9 @@
 //! A kind of problem is a constant in [`kind`] and a rule that reports it. The rules for one service are in `services`,
 //! and run only for the services that may have changed. Every other rule is listed in [`RULES`].
 
+mod availability;
 mod backups;
+mod causes;
 mod cluster;
 mod encryption;
 mod jobs;
@@ -12,6 +14,7 @@ mod nodes;
 mod report;
 mod routes;
 mod services;
+mod sites;
 mod slots;
 #[cfg(test)]
 pub(crate) mod tests;
@@ -23,6 +26,7 @@ use skep_proto::ids::ServiceId;
 use skep_proto::time::{ClusterTime, WallTime};
 
 use crate::state::{Problem, ProblemKey, State};
+pub(crate) use causes::causes;
 use report::Report;
 pub(crate) use report::{Facts, Failure};
 use routes::RouteIndex;
@@ -84,6 +88,7 @@ impl Tracker {
             rule(&mut report);
         }
         self.routes.examine_certificates(&mut report);
+        self.routes.sites.examine(&mut report);
 
         let (mut problems, _) = report.finish();
         let findings = self.findings.values();

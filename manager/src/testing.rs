@@ -55,6 +55,14 @@ pub fn observe_unresponsive(observed: &mut Observations, live: &LiveState, now: 
     observed.encryption = live.encryption_reports();
 }
 
+/// Whether a task's silent node routes its connections to a backend that is gone.
+pub fn is_outdated(state: &State, task: &skep_proto::task::Task) -> bool {
+    state
+        .serving(task)
+        .impaired_by(crate::state::Cause::Outdated)
+        .is_some()
+}
+
 /// Returns the operation of `swarm update --encrypt`, unless that changes nothing or is refused.
 pub fn request_encryption(state: &State, enabled: bool) -> Option<Operation> {
     plan::encryption::request(state, enabled).ok()?

@@ -18,7 +18,7 @@ use crate::level::ClusterFeature;
 use crate::spec::ServiceSpec;
 pub use backup::{BACKUP, BACKUP_KEEP, BackupOptions, STACK_OPTIONS};
 pub use job::{JobOptions, Overlap, SCHEDULE, is_scheduled};
-pub use placement::{AFFINITY, AffinityRule, PlacementOptions};
+pub use placement::{AFFINITY, AffinityRule, PlacementOptions, wants_spare_image};
 pub use routing::{ROUTE, RoutingOptions};
 pub use schedule::Schedule;
 pub use writers::{VOLUME_WRITERS, VolumeWriters};
@@ -76,6 +76,7 @@ pub const ALL: &[ServiceOption] = &[
     placement::PRIORITY,
     placement::PREEMPT,
     placement::STRATEGY,
+    placement::SPARE_IMAGE,
     ROUTE,
     routing::DRAIN,
     routing::MAX_ERROR_RATE,

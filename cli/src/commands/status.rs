@@ -69,6 +69,8 @@ struct ProblemRow {
     cause: String,
     advice: String,
     command: String,
+    /// The position in the list of the problem that causes this one.
+    caused_by: Option<u32>,
 }
 
 pub(super) async fn run(client: &Client, args: StatusArgs) -> anyhow::Result<ExitCode> {
@@ -115,6 +117,7 @@ impl From<v2::GetStatusResponse> for ClusterStatus {
             cause: problem.cause,
             advice: problem.advice,
             command: problem.command,
+            caused_by: problem.caused_by,
         });
         Self {
             status,
@@ -138,21 +141,35 @@ impl ClusterStatus {
         }
     }
 
-    fn text(&self, columns: usize, max_of_kind: usize) -> String {
+    /// Returns the lines of the problems with this cause. Those without one are followed by their effects.
+    fn problem_lines(&self, cause: Option<u32>, columns: usize, max_of_kind: usize) -> Vec<String> {
+        let indent = if cause.is_some() { "    " } else { "" };
+        let numbered = (0..).zip(&self.problems);
+        let problems = Vec::from_iter(numbered.filter(|(_, problem)| problem.caused_by == cause));
+
         let mut lines = Vec::new();
-        for kind in self.problems.chunk_by(|one, other| one.name == other.name) {
-            for problem in kind.iter().take(max_of_kind) {
-                lines.extend(problem.lines(columns));
+        for kind in problems.chunk_by(|(_, one), (_, other)| one.name == other.name) {
+            for (position, problem) in kind.iter().take(max_of_kind) {
+                let own = problem.lines(columns.saturating_sub(indent.len()));
+                lines.extend(own.iter().map(|line| format!("{indent}{line}")));
                 lines.push(String::new());
+                if cause.is_none() {
+                    lines.extend(self.problem_lines(Some(*position), columns, max_of_kind));
+                }
             }
-            if let Some(next) = kind.get(max_of_kind) {
-                let (more, name) = (kind.len() - max_of_kind, escape::inline(&next.name));
+            if let Some((_, next)) = kind.get(max_of_kind) {
                 lines.push(format!(
-                    "{more} more of the kind {name}; list them with: skep status --all\n"
+                    "{indent}{} more of the kind {}; list them with: skep status --all\n",
+                    kind.len() - max_of_kind,
+                    escape::inline(&next.name)
                 ));
             }
         }
+        lines
+    }
 
+    fn text(&self, columns: usize, max_of_kind: usize) -> String {
+        let mut lines = self.problem_lines(None, columns, max_of_kind);
         let manager = escape::inline(&self.manager);
         lines.push(match self.problems.len() {
             0 => "No problems.".to_owned(),
@@ -243,6 +260,17 @@ mod tests {
         ] {
             assert_eq!(status(severities).exit_code(), code, "{severities:?}");
         }
+    }
+
+    #[test]
+    fn a_problem_is_shown_beneath_its_cause() {
+        let mut status = status(&["critical", "warning"]);
+        status.problems[0].caused_by = Some(1);
+        let text = status.text(80, 10);
+        assert!(
+            text.starts_with("WARNING") && text.contains("\n    CRITICAL"),
+            "{text}"
+        );
     }
 
     #[test]

@@ -15,7 +15,7 @@ use tonic::{Request, Response, Status};
 use super::Control;
 use crate::leader::lost_quorum;
 use crate::leader::monitor::Listing;
-use crate::problems::service_status;
+use crate::problems::{causes, service_status};
 use crate::raft_store::wall_time;
 use crate::state::Problem;
 
@@ -116,9 +116,15 @@ impl Control {
         let up = state
             .nodes()
             .filter(|node| node.status.state == NodeState::Up);
+        let problems = listing
+            .problems
+            .iter()
+            .zip(causes(state, &listing.problems));
         let total = services().count();
         message!(v2::GetStatusResponse {
-            problems: listing.problems.iter().map(show_problem).collect(),
+            problems: problems
+                .map(|(problem, cause)| show_problem(problem, cause))
+                .collect(),
             manager: state.host(self.me),
             has_quorum: !facts.lacks_quorum,
             encrypted: state.encryption().stage == EncryptionStage::On,
@@ -137,7 +143,7 @@ fn count(healthy: usize, total: usize) -> Option<v2::HealthyCount> {
     }))
 }
 
-fn show_problem(problem: &Problem) -> v2::Problem {
+fn show_problem(problem: &Problem, cause: Option<usize>) -> v2::Problem {
     message!(v2::Problem {
         name: problem.key.name.clone(),
         severity: problem.severity.word().to_owned(),
@@ -148,5 +154,6 @@ fn show_problem(problem: &Problem) -> v2::Problem {
         cause: problem.cause.clone(),
         advice: problem.advice.clone(),
         command: problem.command.clone(),
+        caused_by: cause.and_then(|position| position.try_into().ok()),
     })
 }

@@ -16,7 +16,7 @@ use tonic::{Request, Response, Status};
 use super::{Control, retry_on_conflict, services};
 use crate::cron;
 use crate::drills::displacement_refusals;
-use crate::images::placement::cluster_only;
+use crate::images::placement::for_failover;
 use crate::plan::{self, Liveness, predict_loss};
 use crate::raft_store::wall_time;
 use crate::rpc::{errors, resolve};
@@ -129,9 +129,9 @@ impl Scheduling for Control {
     }
 }
 
-/// The images of services that no registry and no other node has.
+/// The images of services that no other node has. A registry may not have them either by then.
 fn lost_images(state: &State, seen: &Liveness, lost: &BTreeSet<NodeId>) -> BTreeSet<String> {
-    let images = cluster_only(state).into_iter().filter(|(digest, _)| {
+    let images = for_failover(state).into_iter().filter(|(digest, _)| {
         let mut holders = seen
             .nodes
             .iter()

@@ -27,6 +27,7 @@ use crate::images::placement::{Placement, cluster_only};
 use crate::leader::live::ClaimVerdict;
 use crate::leader::{LeaderState, Session};
 use crate::plan::fence;
+use crate::plan::probes::ProbeReport;
 use crate::state::State;
 
 /// The protocol version that this manager supports.
@@ -40,7 +41,7 @@ const POLL_INTERVAL: Duration = Duration::from_millis(50);
 /// Channel capacity in each direction.
 const CHANNEL_CAPACITY: usize = 16;
 /// Limits the leader's memory. An isolated node reports tasks on all others.
-const MAX_SILENT_TASKS: usize = 256;
+const MAX_PROBED: usize = 256;
 
 type ManagerMessages =
     Pin<Box<dyn Stream<Item = Result<successor::ManagerMessage, Status>> + Send>>;
@@ -423,6 +424,13 @@ async fn listen(mut messages: WorkerMessages, sender: mpsc::Sender<FromWorker>) 
     }
 }
 
+fn probed_ids<T: wire::WireId>(ids: &[Vec<u8>], field: &'static str) -> Result<Vec<T>, WireError> {
+    ids.iter()
+        .take(MAX_PROBED)
+        .map(|id| wire::id(id, field))
+        .collect()
+}
+
 /// Decodes a message. Returns `None` for a kind that only a newer worker knows.
 fn decode_message(message: successor::WorkerMessage) -> Result<Option<FromWorker>, WireError> {
     use successor::worker_message::Message;
@@ -432,21 +440,22 @@ fn decode_message(message: successor::WorkerMessage) -> Result<Option<FromWorker
             .take_description()
             .map(|description| FromWorker::Described(Described::Labels(description.labels))),
         Some(Message::Beat(it)) => Some(FromWorker::Beat(it.disk_fault)),
-        Some(Message::Reached(reached)) => {
-            let ids = |nodes: &[Vec<u8>]| -> Result<Vec<NodeId>, _> {
-                nodes.iter().map(|node| wire::id(node, "reached")).collect()
-            };
-            Some(FromWorker::Reached(
-                ids(&reached.nodes)?,
-                ids(&reached.confirmed)?,
-            ))
-        }
+        Some(Message::Reached(reached)) => Some(FromWorker::Reached(
+            probed_ids(&reached.nodes, "reached")?,
+            probed_ids(&reached.confirmed, "reached")?,
+        )),
         Some(Message::Encryption(report)) => Some(FromWorker::Encryption(report.try_into()?)),
-        Some(Message::SilentTasks(silent)) => {
-            let tasks = silent.tasks.iter().take(MAX_SILENT_TASKS);
-            let tasks = tasks.map(|task| wire::id(task, "silent_tasks"));
-            Some(FromWorker::SilentTasks(tasks.collect::<Result<_, _>>()?))
-        }
+        Some(Message::SilentTasks(silent)) => Some(FromWorker::SilentTasks(probed_ids(
+            &silent.tasks,
+            "silent_tasks",
+        )?)),
+        Some(Message::Probes(report)) => Some(FromWorker::Probes(ProbeReport {
+            unreachable: probed_ids(&report.unreachable, "probes.unreachable")?,
+            lossy: probed_ids(&report.lossy, "probes.lossy")?,
+            exited: probed_ids(&report.exited, "probes.exited")?,
+            silent_tasks: Vec::new(),
+            has_slow_disk: report.slow_disk,
+        })),
         Some(Message::Stopping(_)) => Some(FromWorker::Stopping),
         Some(Message::Roots(roots)) => {
             Some(FromWorker::Described(Described::Roots(roots.try_into()?)))

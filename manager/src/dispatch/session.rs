@@ -25,6 +25,7 @@ use super::pacer::Pacer;
 use super::views::Views;
 use super::{Dispatch, assign, drills};
 use crate::leader::{RESTART_GRACE, Session};
+use crate::plan::probes::ProbeReport;
 use crate::state::State;
 
 /// Minimum interval between differences, so that a burst of changes is sent as one.
@@ -42,6 +43,7 @@ pub enum FromWorker {
     Reached(Vec<NodeId>, Vec<NodeId>),
     /// Tasks on other nodes that have never answered the worker's probes.
     SilentTasks(Vec<TaskId>),
+    Probes(ProbeReport),
     /// A report, with its number.
     Report(u64, Report),
     /// The worker stored the message with this sequence number, or rejected it for the given reason.
@@ -169,6 +171,7 @@ async fn session_loop(
                     }
                     FromWorker::Reached(nodes, confirmed) => dispatch.live.reached(&nodes, &confirmed, Instant::now(), full),
                     FromWorker::SilentTasks(tasks) => dispatch.live.set_silent_tasks(&session, tasks),
+                    FromWorker::Probes(report) => dispatch.live.set_probes(&session, report),
                     FromWorker::Encryption(report) => dispatch.live.set_encryption_report(&session, report),
                     FromWorker::Stopping => { stopping = true; break "the worker's daemon is stopping" }
                     FromWorker::Acknowledged(sequence, refused) => {

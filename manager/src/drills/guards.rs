@@ -55,7 +55,7 @@ pub fn recheck(state: &State, voters: &Voters, drill: &Drill) -> Vec<String> {
         let up = |task: &Task| task.node.is_some_and(|id| !state.is_down(id));
         let left = state
             .tasks_of(service.id)
-            .filter(|it| runs(it) && spared(it) && up(it));
+            .filter(|it| runs(it) && spared(it) && up(it) && state.serving(it).is_reachable());
         let left = u32::try_from(left.count()).unwrap_or(u32::MAX);
         found.extend(below_minimum(
             service,

@@ -1,9 +1,9 @@
-//! Decides which nodes fetch the images that only the cluster has, until each is on two of them. Pure.
+//! Decides which nodes fetch the images that a failover needs, until each is on two of them. Pure.
 
 use std::sync::Arc;
 use std::time::Duration;
 
-use super::placement::{Attempt, Placement, cluster_only};
+use super::placement::{Attempt, Placement, cluster_only, for_failover};
 use crate::decision::{Call, CallId, Decisions, Observations, RecentCopies};
 use crate::state::State;
 
@@ -52,7 +52,8 @@ pub(crate) fn decide(
 
 fn wanted_copies(state: &State, observed: &Observations) -> Vec<Call> {
     let recent = &observed.image_copies;
-    let mut images = cluster_only(state);
+    let own = cluster_only(state);
+    let mut images = for_failover(state);
     for image in recent.requests.keys() {
         images.entry(*image).or_default();
     }
@@ -71,7 +72,15 @@ fn wanted_copies(state: &State, observed: &Observations) -> Vec<Call> {
                 .get(&CallId::CopyImage(image, node))
                 .is_some()
         };
+        let has_registry = !own.contains_key(&image) && !recent.requests.contains_key(&image);
+        let is_useless = |node| {
+            has_registry
+                && !state
+                    .node(node)
+                    .is_some_and(|node| placement.is_useful_on(node))
+        };
         let attempt = |node| match recent.failures.get(&(image, node)) {
+            _ if is_useless(node) => Some(Attempt::Failed),
             Some(failure) if observed.now.since(failure.at) < RETRY_AFTER => Some(Attempt::Failed),
             _ if is_running(node) => Some(Attempt::Running),
             failure => failure.map(|_| Attempt::Due),

@@ -1,14 +1,16 @@
-//! Decides which nodes keep the images that only the cluster has. Pure.
+//! Decides which nodes keep the images that a failover needs. Pure.
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use skep_proto::host_problem::HostProblem;
 use skep_proto::ids::{NodeId, ServiceId};
 use skep_proto::image::{BUILT_IN, Digest};
 use skep_proto::level::Feature;
 use skep_proto::node::{Availability, Node, NodeState};
+use skep_proto::option::wants_spare_image;
 use skep_proto::task::TaskState;
 
-use crate::plan::{Liveness, SessionState};
+use crate::plan::{Liveness, SessionState, filter};
 use crate::state::State;
 
 /// The copies that the cluster keeps of such an image.
@@ -35,6 +37,28 @@ pub fn cluster_only(state: &State) -> BTreeMap<Digest, Vec<ServiceId>> {
                 && (digests.contains(&digest) || state.image(&image.name).is_some())
             {
                 found.entry(digest).or_default().push(service.id);
+            }
+        }
+    }
+    found
+}
+
+/// Returns the images that get a second copy, each with its services. Those from a registry get one too, because the
+/// registry may be down or the login may have expired when a node fails.
+pub(crate) fn for_failover(state: &State) -> BTreeMap<Digest, Vec<ServiceId>> {
+    let mut found = cluster_only(state);
+    for service in state.services().filter(|service| service.removed.is_none()) {
+        let container = &service.spec.task.container;
+        let fails_over =
+            service.spec.mode.replicas() > Some(0) && wants_spare_image(&service.spec.labels);
+        if let Some(digest) = container
+            .image
+            .digest
+            .filter(|_| fails_over && container.image.name != BUILT_IN)
+        {
+            let users = found.entry(digest).or_default();
+            if !users.contains(&service.id) {
+                users.push(service.id);
             }
         }
     }
@@ -127,6 +151,20 @@ impl Placement<'_> {
         self.up().all(|it| self.image_count(it) > 0)
     }
 
+    /// Whether a node could run one of the services, and has the disk space for a copy that a registry could replace.
+    pub(crate) fn is_useful_on(&self, node: &Node) -> bool {
+        let mut services = self
+            .services
+            .iter()
+            .filter_map(|id| self.state.service(*id));
+        !is_drained(node)
+            && !node
+                .description
+                .labels
+                .contains_key(HostProblem::DiskSpace.label())
+            && services.any(|service| filter::unsuitable(&service.spec.task, node).is_none())
+    }
+
     /// Returns the nodes that are to fetch the image.
     pub fn targets(&self, attempt: &dyn Fn(NodeId) -> Option<Attempt>) -> Vec<NodeId> {
         let mut lasting = self.up().filter(|it| self.holds(it) && !is_drained(it));
@@ -147,6 +185,7 @@ impl Placement<'_> {
                 attempt(it.id) != Some(Attempt::Running),
                 attempt(it.id) == Some(Attempt::Due),
                 !busy.contains(&it.id),
+                !self.is_useful_on(it),
             );
             (is_drained(it), effort, self.image_count(it), it.id)
         });
@@ -241,6 +280,25 @@ mod tests {
         ];
         for (nodes, targets, kept) in cases {
             assert_eq!(decide(nodes), (targets.to_vec(), kept.to_vec()), "{nodes}");
+        }
+    }
+
+    #[test]
+    fn an_image_from_a_registry_gets_a_spare_copy_unless_its_service_declines() {
+        for (value, expected) in [(None, true), (Some("keep"), true), (Some("none"), false)] {
+            let mut container = ContainerSpec::new("localhost/web:1");
+            container.image.digest = Some(IMAGE);
+            let mut spec = ServiceSpec::new("web", TaskSpec::new(container));
+            spec.labels
+                .extend(value.map(|value| ("skep.spare-image".to_owned(), value.to_owned())));
+            let service = builders::service(ServiceId::new(1), spec);
+
+            let state = state_of(vec![Change::PutService(Arc::new(service))]);
+            assert_eq!(
+                for_failover(&state).contains_key(&IMAGE),
+                expected,
+                "{value:?}"
+            );
         }
     }
 

@@ -7,6 +7,7 @@ use std::time::Duration;
 
 use skep_proto::time::{ClusterTime, WallTime};
 
+use super::conditions;
 use crate::decision::{
     Call, CallError, CallId, Calls, Decisions, ErrorKind, Observations, Output, Proposal, Source,
     entry_with_operations,
@@ -28,6 +29,7 @@ struct Memory {
     ids: Ids,
     scope: Scope,
     scanned: Option<ClusterTime>,
+    conditions: conditions::Memory,
     volumes: volumes::Memory,
     routes: routes::Memory,
     images: images::Memory,
@@ -45,6 +47,13 @@ fn decide(state: &State, observed: &Observations, memory: &mut Memory) -> Decisi
 
     plan_tasks(state, observed, memory, &mut decisions);
     super::serving::decide(state, observed, &mut decisions);
+    conditions::decide(
+        state,
+        observed,
+        may_scan,
+        &mut memory.conditions,
+        &mut decisions,
+    );
     if let Some(operation) = plan::encryption::advance(state, &observed.encryption) {
         decisions.propose("encryption", entry_with_operations(vec![operation]));
     }
@@ -157,6 +166,7 @@ impl Decider {
             ids,
             scope: Scope::Full,
             scanned: None,
+            conditions: conditions::Memory::default(),
             volumes: volumes::Memory::default(),
             routes: routes::Memory::default(),
             images: images::Memory::default(),

@@ -21,6 +21,7 @@ pub use crate::compat::in_leader_live::*;
 use crate::decision::LeaderView;
 use crate::images::calls::ImageCopies;
 use crate::plan::encryption::EncryptionReports;
+use crate::plan::probes::{ProbeReport, ProbeReports};
 use crate::plan::{self, Liveness, NodeLiveness, Pulls, Unresponsive, UnresponsiveNodes};
 use crate::routes::calls::Proxies;
 use crate::state::State;
@@ -108,8 +109,7 @@ struct NodeLive {
     images: Arc<BTreeSet<Digest>>,
     /// Published ports in use by another program on the node.
     taken_ports: BTreeSet<(Protocol, u16)>,
-    /// Tasks on other nodes that have never answered its probes.
-    silent_tasks: Vec<TaskId>,
+    probes: ProbeReport,
     /// The last stage of the encryption of all traffic that it has confirmed.
     encryption: Option<EncryptionReport>,
     /// Machines that claim to be this node while another one holds its session.
@@ -344,7 +344,7 @@ impl LiveState {
             entry.claims.remove(&from);
         }
         (entry.ready, entry.left, entry.stopped) = (false, false, false);
-        entry.silent_tasks.clear();
+        entry.probes = ProbeReport::default();
         drop(inner);
         self.wake();
         Some(Session {
@@ -446,19 +446,26 @@ impl LiveState {
 
     pub(crate) fn set_silent_tasks(&self, session: &Session, tasks: Vec<TaskId>) {
         self.in_session(session, |entry| {
-            entry.silent_tasks = tasks;
-            // No decision depends on them.
-            false
+            entry.probes.silent_tasks = tasks;
+            true
         });
     }
 
-    /// Returns the tasks that have never answered the probes of each node.
-    pub(crate) fn silent_tasks(&self) -> BTreeMap<NodeId, Vec<TaskId>> {
+    /// Keeps the silent tasks, which have a message of their own.
+    pub(crate) fn set_probes(&self, session: &Session, mut report: ProbeReport) {
+        self.in_session(session, |entry| {
+            report.silent_tasks = std::mem::take(&mut entry.probes.silent_tasks);
+            entry.probes = report;
+            true
+        });
+    }
+
+    pub(crate) fn probes(&self) -> ProbeReports {
         let inner = self.inner();
         let nodes = inner.nodes.iter();
         nodes
-            .filter(|(_, entry)| !entry.silent_tasks.is_empty())
-            .map(|(node, entry)| (*node, entry.silent_tasks.clone()))
+            .filter(|(_, entry)| entry.probes != ProbeReport::default())
+            .map(|(node, entry)| (*node, entry.probes.clone()))
             .collect()
     }
 
@@ -724,7 +731,7 @@ impl NodeLive {
             networks: BTreeMap::new(),
             images: Arc::default(),
             taken_ports: BTreeSet::new(),
-            silent_tasks: Vec::new(),
+            probes: ProbeReport::default(),
             encryption: None,
             claims: BTreeMap::new(),
         }

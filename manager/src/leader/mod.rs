@@ -4,6 +4,7 @@
 //! is lost, all of them stop immediately; each proposal is either committed or not, and the next leader starts from the
 //! committed state.
 
+mod conditions;
 pub(crate) mod connect_back;
 pub(crate) mod deadline;
 pub(crate) mod decide;

@@ -114,8 +114,9 @@ impl ProblemMonitor {
             reachable: voters.reachable,
             unresponsive: live.unresponsive(Instant::now()),
             taken_ports: live.all_taken_ports(),
-            silent_tasks: live.silent_tasks(),
+            probes: live.probes(),
             encryption: live.encryption_reports(),
+            proxies: live.proxies().reports(),
             proxy_errors,
             failing_webhooks: failing.collect(),
         }

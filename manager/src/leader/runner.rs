@@ -97,6 +97,7 @@ impl Runner {
         observed.unresponsive = self.live.unresponsive(instant);
         observed.reached = self.live.reached_nodes(instant);
         observed.stalled = self.live.stalled_nodes();
+        observed.probes = self.live.probes();
         if state.encryption().next_stage().is_some() {
             observed.encryption = self.live.encryption_reports();
         }

@@ -27,7 +27,7 @@ pub(super) fn lifetime(state: &State, task: &Task) -> Option<Duration> {
 }
 
 /// Whether a task is meant to keep running. With the condition `any`, a restart delay above the default marks periodic work.
-pub(super) fn is_server(service: &Service, task: &Task) -> bool {
+pub(crate) fn is_server(service: &Service, task: &Task) -> bool {
     let policy = service.templates.get(&task.template).map(|it| &it.restart);
     !service.spec.mode.is_job()
         && policy.is_some_and(|it| {

@@ -35,6 +35,7 @@ pub(crate) mod ports;
 mod predecessors;
 mod prediction;
 pub(crate) mod preempt;
+pub(crate) mod probes;
 mod pulls;
 mod reap;
 pub mod rebalance;

@@ -20,6 +20,8 @@ use crate::state::{Change, State};
 /// A task that is never restarted stays wanted for this long on a node that is down. Nothing takes its place, so giving it
 /// up earlier would only stop its work when the node returns from a short cut.
 const RUN_ONCE_GRACE: Duration = Duration::from_secs(20);
+/// The time that a restarting daemon has while one of its tasks has to stop.
+const QUICK_RESTART: Duration = Duration::from_secs(6);
 
 pub(super) fn update_and_evict(draft: &mut Draft<'_>) {
     update_statuses(draft);
@@ -106,6 +108,45 @@ fn update_statuses(draft: &mut Draft<'_>) {
     for (node, status) in status_changes(draft) {
         draft.change(Change::Turned { node, status });
     }
+
+    let stopped = draft
+        .unresponsive
+        .iter()
+        .filter(|(_, why)| **why == Unresponsive::Stopped);
+    for (&node, _) in stopped {
+        give_up_waiting_for_daemon(draft, node);
+    }
+}
+
+/// Marks a node as down before the grace of a daemon restart ends, if a task there has to stop. Its successor would wait
+/// for that while nothing serves. The node's other tasks keep their traffic and their grace.
+fn give_up_waiting_for_daemon(draft: &mut Draft<'_>, node: NodeId) {
+    let state = &draft.state;
+    let Some(silent_since) = state.serving_since(node).filter(|_| !state.is_down(node)) else {
+        return;
+    };
+    let live = live_on(draft, node);
+    let Some(stopping) = live
+        .iter()
+        .filter_map(|task| state.times(task.id).stopping)
+        .min()
+    else {
+        return;
+    };
+
+    let at = stopping
+        .max(silent_since)
+        .after(node_loss::period(state).max(QUICK_RESTART));
+    if at > draft.now {
+        return draft.wake(at);
+    }
+    let status = NodeStatus {
+        state: NodeState::Down,
+        since: draft.now,
+        message: "its daemon is stopped".to_owned(),
+        paced: false,
+    };
+    draft.change(Change::Turned { node, status });
 }
 
 /// Returns the nodes whose session state contradicts their stored state, with the new status.

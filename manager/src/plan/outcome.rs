@@ -14,8 +14,8 @@ use skep_proto::time::ClusterTime;
 
 use super::orchestrate::{self, Claim, claim};
 use super::{attempt, fence, filter, restart, update};
-use crate::state::State;
 use crate::state::slot_volumes::written_names;
+use crate::state::{Cause, State};
 
 /// A task without a node gets this long for one to join, return or be labelled.
 const PLACEMENT_GRACE: Duration = Duration::from_secs(10);
@@ -119,13 +119,20 @@ impl Survey<'_> {
                 || claim(state, service, task.slot) == Claim::Empty;
             unwanted && !task.status.state.ended() && task.node.is_some_and(|id| !state.is_down(id))
         };
+        // A task that is kept for a replacement without a node is not about to stop.
+        let mut kept = service
+            .moving
+            .iter()
+            .map(|id| state.task(*id).and_then(|task| slots.get(&task.slot)));
+        let moves = kept.any(|slot| !slot.is_some_and(lacks_node));
+
         let mut slots: Vec<SlotState> = slots.into_values().collect();
         if slots.is_empty() {
             slots.extend(no_node_takes_part(state, service).map(SlotState::Unschedulable));
         }
         Tasks {
             slots,
-            stopping: !service.moving.is_empty() || state.tasks_of(service.id).any(stops),
+            stopping: moves || state.tasks_of(service.id).any(stops),
             update_advances,
         }
     }
@@ -183,6 +190,9 @@ impl Survey<'_> {
         if task.node.is_some_and(|id| state.is_down(id)) {
             return SlotState::Preparing;
         }
+        if let Some(slot) = self.unreachable(service, task) {
+            return slot;
+        }
         if let Some(at) = attempt::stable_at(state, service, task) {
             return match self.reached(at) {
                 true => SlotState::Running,
@@ -200,6 +210,38 @@ impl Survey<'_> {
             None if status.state == TaskState::Starting => SlotState::Starting,
             None => SlotState::Preparing,
         }
+    }
+
+    /// Judges a task that is reported as running, if it does not serve the other nodes.
+    fn unreachable(&mut self, service: &Service, task: &Task) -> Option<SlotState> {
+        let state = self.state;
+        if state.unreported_exit(task).is_some() {
+            return Some(SlotState::Preparing);
+        }
+        let isolation = state.serving(task).impaired_by(Cause::Isolated)?;
+        if service.spec.mode.is_job()
+            || state
+                .tasks_of(service.id)
+                .any(|other| state.serving(other).is_reachable())
+        {
+            return None;
+        }
+
+        let is_replacement = |other: &&Arc<Task>| {
+            other.created > task.created && other.desired <= TaskState::Running
+        };
+        if let Some(replacement) = state.tasks_in(service.id, task.slot).find(is_replacement) {
+            return Some(self.task(service, replacement));
+        }
+        let since = isolation.lasting_at().max(state.times(task.id).running?);
+        if !self.reached(since.after(PLACEMENT_GRACE)) {
+            return Some(SlotState::Preparing);
+        }
+        Some(SlotState::Failed(format!(
+            "task {} {}; to find the cause: skep network doctor",
+            name(service, task.slot),
+            isolation.describe(&state.host(task.node?))
+        )))
     }
 
     fn without_node(&mut self, service: &Service, task: &Task) -> SlotState {

@@ -3,7 +3,7 @@
 //! Spread preferences select a group of nodes. Within it, nodes with five failures of the service in five minutes rank
 //! last; then nodes rank by affinity preferences, fewest tasks of the service, least reserved resources, fewest tasks, and
 //! id. `binpack` ranks by the most reserved resources and tasks instead. A slot avoids the nodes that have just rejected
-//! its tasks.
+//! its tasks, and those on which its task would not serve.
 
 use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet};
@@ -353,11 +353,17 @@ fn next_node(
 ) -> Result<(Leaf, NodeId), Vec<Unfit>> {
     let (mut aside, mut own) = (Vec::new(), Vec::new());
     let (mut chosen, mut last_resort) = (None, None);
+    let replaces_impaired = || {
+        state
+            .tasks_in(task.service, task.slot)
+            .any(|other| state.is_evacuated(other))
+    };
     while let Some((leaf, best)) = found.take() {
         let Some(node) = state.node(best.node) else {
             continue;
         };
         let unmet = rules.unmet(state, node);
+        let is_impaired = state.impairment_on(node.id, task).is_some();
         if let Some(unfit) = unfit(node).or_else(|| rules.unfit(state, node)) {
             count(turned_away, unfit);
         } else if unmet != best.unmet {
@@ -366,7 +372,10 @@ fn next_node(
         } else if let Some(unfit) = filter::unfit_for_task(state, task, node) {
             aside.push((leaf, best));
             own.push(unfit);
-        } else if avoided.contains(&node.id) {
+        } else if is_impaired && replaces_impaired() {
+            aside.push((leaf, best));
+            own.push(Unfit::NetworkFault);
+        } else if is_impaired || avoided.contains(&node.id) {
             last_resort.get_or_insert((leaf, best.node));
             aside.push((leaf, best));
         } else {

@@ -73,10 +73,17 @@ fn replacements(state: &State, lost: &Task) -> Option<Vec<Arc<Task>>> {
 
     // One that has a node may have begun to write without having reported it yet.
     let writes = filter::writes(state, lost);
+    let is_impaired = |task: &Task| {
+        task.node
+            .is_none_or(|node| state.impairment_on(node, task).is_some())
+    };
     let can_be_withdrawn = |task: &Arc<Task>| {
+        // A replacement that is starting on a better node goes on.
+        let is_better = is_impaired(lost) && !is_impaired(task) && task.start_at.is_none();
         task.template == lost.template
             && state.times(task.id).running.is_none()
             && !(writes && task.node.is_some())
+            && !is_better
     };
     (!wanted.is_empty() && wanted.iter().all(can_be_withdrawn)).then_some(wanted)
 }

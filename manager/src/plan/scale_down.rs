@@ -19,7 +19,7 @@ use skep_proto::task::{Slot, Task, TaskState};
 use super::draft::Draft;
 use super::stop::{self, Purpose};
 use super::{affinity, attempt, level, orchestrate, update, volumes};
-use crate::state::{Change, State};
+use crate::state::{Cause, Change, Serving, State};
 
 /// Runs before the surplus slots are emptied.
 pub(super) fn prepare(draft: &mut Draft<'_>) {
@@ -156,13 +156,20 @@ fn keep_running(draft: &mut Draft<'_>, service: &Service, replicas: u32, surplus
         return;
     }
     let local = stop::has_local_data(&service.spec.task);
+    let serves_well = |task: &Task| {
+        let serving = state.serving(task);
+        serving.is_reachable() && serving.impaired_by(Cause::Outdated).is_none()
+    };
+    let has_sound_surplus = surplus.iter().all(|task| serves_well(task));
     let stays = |task: &&Arc<Task>| {
         // A new task in a failed slot may run for a moment between two crashes.
         let failed = service
             .unfinished()
             .is_some_and(|it| it.failed.contains(&task.slot));
         let crashes = failed && is_paused(service) && task.template == service.template;
-        task.status.state == TaskState::Running && !crashes
+        let is_worse =
+            has_sound_surplus && state.serving(task) != Serving::No && !serves_well(task);
+        task.status.state == TaskState::Running && !crashes && !is_worse
             || attempt::has_done_its_work(state, service, task)
             || local && task.node.is_some()
     };

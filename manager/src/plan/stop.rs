@@ -24,7 +24,7 @@ use skep_proto::time::ClusterTime;
 
 use super::orchestrate::{Claim, claim};
 use super::{Pulls, UnresponsiveNodes, attempt, filter, restart, update, volumes};
-use crate::state::State;
+use crate::state::{Serving, State};
 use census::Census;
 pub(super) use displace::moves_start_first;
 pub(crate) use reasons::{Purpose, Refusal};
@@ -114,7 +114,8 @@ impl<'a> Guard<'a> {
 
     /// Whether a task serves and is to go on serving. A worker reports it as running only once its health check passes.
     pub(super) fn is_healthy(&self, task: &Task) -> bool {
-        (task.status.state, task.desired) == (TaskState::Running, TaskState::Running)
+        task.desired == TaskState::Running
+            && self.state.serving(task) != Serving::No
             && task.node.is_some_and(|id| self.stays_up(id))
     }
 
@@ -412,12 +413,12 @@ fn max_unavailable(service: &Service) -> usize {
 }
 
 /// Whether no replacement may be started while this task runs.
-pub(super) fn stops_first(state: &State, task: &Task) -> bool {
+pub(crate) fn stops_first(state: &State, task: &Task) -> bool {
     filter::writes(state, task) || attempt::runs_once(state, task)
 }
 
 /// Returns why a task of a service never runs beside its replacement on another node, if so.
-pub(super) fn why_no_overlap(spec: &ServiceSpec) -> Option<&'static str> {
+pub(crate) fn why_no_overlap(spec: &ServiceSpec) -> Option<&'static str> {
     Some(match () {
         () if spec.mode.replicas().is_none() => "it is not a replicated service",
         () if has_local_data(&spec.task) => "its tasks have a volume or a writable bind mount",

@@ -3,14 +3,12 @@
 use std::collections::BTreeSet;
 
 use skep_proto::host_problem::HostProblem;
-use skep_proto::ids::{NodeId, TaskId};
 use skep_proto::node::{Node, NodeState, Role};
-use skep_proto::task::TaskState;
 
 use super::kind;
 use super::report::{Report, Subject, listed, node_reference};
 use crate::plan::Unresponsive;
-use crate::state::State;
+use crate::plan::probes::FaultyPaths;
 
 /// The time that a node has from joining to its first session.
 const JOIN_GRACE_MS: u64 = 60_000;
@@ -28,9 +26,12 @@ pub(super) fn examine(report: &mut Report<'_>) {
                 network(report, node);
                 ports(report, node);
                 machine(report, node);
+                steadiness(report, node);
+                slow_disk(report, node);
             }
         }
     }
+    packet_loss(report);
 }
 
 fn down(report: &mut Report<'_>, node: &Node) {
@@ -90,14 +91,9 @@ fn network(report: &mut Report<'_>, node: &Node) {
             .advise(advice, command);
     }
 
-    let silent = report
-        .facts
-        .silent_tasks
-        .get(&node.id)
-        .into_iter()
-        .flatten();
+    let probes = report.facts.probes.get(&node.id).into_iter();
     let mut unreachable =
-        BTreeSet::from_iter(silent.filter_map(|task| node_if_it_answers(state, *task)));
+        BTreeSet::from_iter(probes.flat_map(|probes| probes.never_reached(state)));
     unreachable.extend(&health.unreachable);
 
     // A peer that is down has a problem of its own.
@@ -112,16 +108,67 @@ fn network(report: &mut Report<'_>, node: &Node) {
     }
 }
 
-/// Returns the node of a running task that cannot ignore pings.
-fn node_if_it_answers(state: &State, id: TaskId) -> Option<NodeId> {
-    let task = state.task(id)?;
-    let container = &state.template(task.service, task.template)?.container;
-    let may_ignore = container.privileges.may_configure_network()
-        || container
-            .sysctls
-            .contains_key("net.ipv4.icmp_echo_ignore_all");
-    let runs = (task.status.state, task.desired) == (TaskState::Running, TaskState::Running);
-    task.node.filter(|_| runs && !may_ignore)
+/// Reports the end of each lossy path that has more of them, or both.
+fn packet_loss(report: &mut Report<'_>) {
+    let state = report.state;
+    let paths = FaultyPaths::of(
+        &report.facts.probes,
+        &|probes| probes.lossy.clone(),
+        &|node| !state.is_down(node),
+    );
+    for node in paths.nodes().filter_map(|id| state.node(id)) {
+        if paths
+            .peers(node.id)
+            .all(|peer| paths.count(peer) > paths.count(node.id))
+        {
+            continue;
+        }
+        let peers = Vec::from_iter(paths.peers(node.id).map(|peer| state.host(peer)));
+        let cause = format!(
+            "packets between it and {} keep getting lost",
+            listed(&peers)
+        );
+        let advice = format!(
+            "to look for errors and drops, run on {}",
+            node.description.hostname
+        );
+        report
+            .add(kind::PACKET_LOSS, Subject::Node(node), &cause)
+            .advise(&advice, "ip -s link");
+    }
+}
+
+fn steadiness(report: &mut Report<'_>, node: &Node) {
+    let Some(since) = report
+        .state
+        .condition(node.id)
+        .and_then(|condition| condition.unsteady)
+    else {
+        return;
+    };
+    let cause = "it keeps going down, so new tasks go to other nodes";
+    let command = format!("skep node drain {}", node_reference(report.state, node));
+    report
+        .add(kind::NODE_UNSTEADY, Subject::Node(node), cause)
+        .since(since)
+        .advise(
+            "repair its network or its power supply; until then",
+            &command,
+        );
+}
+
+fn slow_disk(report: &mut Report<'_>, node: &Node) {
+    let probes = report.facts.probes.get(&node.id);
+    if node.spec.role == Role::Manager && probes.is_some_and(|probes| probes.has_slow_disk) {
+        let cause =
+            "writes to its data root keep taking over 100 ms, which delays changes of the cluster";
+        report
+            .add(kind::SLOW_DISK, Subject::Node(node), cause)
+            .advise(
+                "move busy services off this manager, or give it a faster disk",
+                "",
+            );
+    }
 }
 
 fn ports(report: &mut Report<'_>, node: &Node) {

@@ -3,7 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
-use skep_proto::ids::{NodeId, TaskId};
+use skep_proto::ids::NodeId;
 use skep_proto::node::Node;
 use skep_proto::service::Service;
 use skep_proto::time::{ClusterTime, WallTime};
@@ -11,6 +11,8 @@ use skep_proto::time::{ClusterTime, WallTime};
 use super::kind::Kind;
 use crate::plan::UnresponsiveNodes;
 use crate::plan::encryption::EncryptionReports;
+use crate::plan::probes::ProbeReports;
+use crate::plan::routes::ProxyReports;
 use crate::state::{Problem, ProblemKey, Severity, State};
 
 /// Texts hold the output of containers and registries, and a log entry holds many problems.
@@ -32,13 +34,20 @@ pub(crate) struct Facts {
     pub(crate) unresponsive: UnresponsiveNodes,
     /// The published ports that another program has on a node.
     pub(crate) taken_ports: BTreeMap<NodeId, Vec<String>>,
-    /// The tasks that have never answered the probes of a node.
-    pub(crate) silent_tasks: BTreeMap<NodeId, Vec<TaskId>>,
+    pub(crate) probes: ProbeReports,
     pub(crate) encryption: EncryptionReports,
+    pub(crate) proxies: ProxyReports,
     /// Why proxies do not run, or get no updates.
     pub(crate) proxy_errors: Vec<String>,
     /// By the name of the webhook.
     pub(crate) failing_webhooks: BTreeMap<String, Failure>,
+}
+
+impl Facts {
+    fn wall_at(&self, at: ClusterTime) -> WallTime {
+        let age = self.now.millis().saturating_sub(at.millis());
+        WallTime::from_unix_millis(self.wall.unix_millis().saturating_sub(age))
+    }
 }
 
 /// Attempts that have failed in a row.
@@ -123,6 +132,17 @@ impl<'a> Report<'a> {
         problems.any(|problem| problem.severity == Severity::Critical)
     }
 
+    /// Lets the critical problems so far start no later than the outage that they describe.
+    pub(super) fn backdate(&mut self, outage: ClusterTime) {
+        for problem in self
+            .problems
+            .iter_mut()
+            .filter(|problem| problem.severity == Severity::Critical)
+        {
+            problem.since = problem.since.min(self.facts.wall_at(outage));
+        }
+    }
+
     /// Returns the problems, and when time alone may change them.
     pub(super) fn finish(self) -> (Vec<Problem>, Option<ClusterTime>) {
         (self.problems, self.expires)
@@ -138,9 +158,7 @@ impl Reported<'_> {
     }
 
     pub(super) fn since(&mut self, at: ClusterTime) -> &mut Self {
-        let age = self.facts.now.millis().saturating_sub(at.millis());
-        let wall = self.facts.wall.unix_millis().saturating_sub(age);
-        self.since_wall(WallTime::from_unix_millis(wall))
+        self.since_wall(self.facts.wall_at(at))
     }
 
     pub(super) fn since_wall(&mut self, at: WallTime) -> &mut Self {
@@ -158,12 +176,13 @@ impl Reported<'_> {
     }
 }
 
-/// Returns a text of limited length without control characters.
+/// Returns a text of limited length without control characters. It keeps its end, where a trace has its error.
 fn one_line(text: &str) -> String {
     let mut line = text.replace(char::is_control, " ");
     if line.len() > MAX_TEXT_BYTES {
-        line.truncate(line.floor_char_boundary(MAX_TEXT_BYTES));
-        line.push('…');
+        let half = MAX_TEXT_BYTES / 2;
+        let middle = line.floor_char_boundary(half)..line.ceil_char_boundary(line.len() - half);
+        line.replace_range(middle, "…");
     }
     line
 }

@@ -9,6 +9,7 @@ use skep_proto::service::Service;
 use super::cluster::{ahead_of, expiry_text};
 use super::kind;
 use super::report::{Report, Subject, listed};
+use super::sites::Sites;
 use crate::plan::routes::{Backends, served};
 use crate::state::State;
 use crate::state::routes::RouteSources;
@@ -20,6 +21,7 @@ pub(super) struct RouteIndex {
     sources: Option<RouteSources>,
     by_service: BTreeMap<ServiceId, Vec<Route>>,
     issuers: BTreeMap<String, Issuer>,
+    pub(super) sites: Sites,
 }
 
 impl RouteIndex {
@@ -35,6 +37,7 @@ impl RouteIndex {
         let served = served(state);
         self.sources = served.unfinished.is_empty().then(|| state.route_sources());
 
+        self.sites = Sites::of(state, &served);
         let before = std::mem::take(&mut self.by_service);
         self.issuers.clear();
         for (service, route) in served.routes {

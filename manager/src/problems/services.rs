@@ -10,13 +10,13 @@ use skep_proto::spec::RestartCondition;
 use skep_proto::task::{PAUSED, Task, TaskState};
 use skep_proto::time::ClusterTime;
 
-use super::report::{Report, Subject};
+use super::report::{Report, Subject, node_reference};
 use super::routes::RouteIndex;
 use super::slots::{self, START_GRACE, SlotTasks};
-use super::{jobs, kind};
+use super::{availability, jobs, kind};
 use crate::plan::stop::Conditions;
 use crate::plan::{self, attempt, task_counts, volumes, why};
-use crate::state::State;
+use crate::state::{State, VolumeUser};
 
 /// A task that stands for a problem of its service, and since when.
 type Witness<'a> = (&'a Task, ClusterTime);
@@ -56,13 +56,8 @@ impl<'a> Examiner<'a> {
         let faults = self.faults(report, service, &slots);
         let is_job = service.spec.mode.is_job();
 
-        let serves = |slot: &SlotTasks<'_>| {
-            slot.current
-                .is_some_and(|task| slots::runs(self.state, task))
-        };
-        // The tasks of a crash loop run for moments, which must not change its severity each time.
-        let is_down = !is_job
-            && (!slots.iter().any(serves) || faults.crashing.len() >= filled(&slots).max(1));
+        let all_crash = faults.crashing.len() >= filled(&slots).max(1);
+        let is_down = !is_job && availability::is_down(report, service, all_crash);
 
         if let Some(witness) = earliest(&faults.killed) {
             out_of_memory(report, service, witness, is_down);
@@ -88,6 +83,10 @@ impl<'a> Examiner<'a> {
         }
         paused_container(report, service, &slots);
         paused_update(report, service);
+        if !is_job {
+            availability::examine(report, service, &slots);
+        }
+        left_data(report, service, &slots);
         self.routes
             .examine_backends(report, service, has_exited(self.state, service, &slots));
     }
@@ -156,7 +155,7 @@ fn earliest<'a>(witnesses: &[Witness<'a>]) -> Option<Witness<'a>> {
     witnesses.iter().copied().min_by_key(|(_, since)| *since)
 }
 
-fn task_name(service: &Service, task: &Task) -> String {
+pub(super) fn task_name(service: &Service, task: &Task) -> String {
     format!("{}.{}", service.spec.name, task.slot)
 }
 
@@ -379,6 +378,53 @@ fn paused_container(report: &mut Report<'_>, service: &Service, slots: &[SlotTas
             &format!("to let it continue, run on {node}"),
             &format!("skep unpause {name}.{}", task.id),
         );
+}
+
+/// Reports a slot that went on with an empty volume. Both remedies give up data, so neither is the problem's command.
+fn left_data(report: &mut Report<'_>, service: &Service, slots: &[SlotTasks<'_>]) {
+    let state = report.state;
+    let tasks = slots.iter().filter_map(|slot| slot.current);
+    let mut mounted = tasks.flat_map(|task| {
+        state
+            .volumes_of(task.id)
+            .iter()
+            .map(move |name| (task.slot, name))
+    });
+    let found = mounted.find_map(|(slot, name)| {
+        let user = VolumeUser::new(&service.spec.name, slot);
+        let binding = state
+            .volume(name)?
+            .users
+            .get(&user)
+            .filter(|binding| binding.lacks_data)?;
+        Some((user, name, binding))
+    });
+    let Some((user, volume, binding)) = found else {
+        return;
+    };
+
+    let choose = |node| {
+        let node = node_reference(state, state.node(node)?);
+        Some(format!(
+            "skep volume use {volume} --service {user} --node {node}"
+        ))
+    };
+    let mut cause = format!("{user} went on without the data of its volume {volume}");
+    let mut advice = Vec::new();
+    if let Some(host) = state.data_left_by(&user, volume) {
+        cause += &format!(", which is on {host}");
+        advice.extend(
+            binding
+                .previous
+                .and_then(choose)
+                .map(|command| format!("to return to that data: {command}")),
+        );
+    }
+    advice.extend(choose(binding.node).map(|command| format!("to accept the loss: {command}")));
+    advice.push("to see the copies".to_owned());
+    report
+        .add(kind::DATA_LEFT_BEHIND, Subject::Service(service), &cause)
+        .advise(&advice.join("; "), "skep volume ls --cluster");
 }
 
 fn paused_update(report: &mut Report<'_>, service: &Service) {

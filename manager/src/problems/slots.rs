@@ -10,7 +10,7 @@ use skep_proto::time::ClusterTime;
 
 use super::report::Report;
 use crate::plan::attempt;
-use crate::state::{Restarts, STEADY_AFTER, State};
+use crate::state::{Restarts, STEADY_AFTER, Serving, State};
 
 /// This many early exits in a row are a crash loop. Fewer are common while a stack starts.
 const LOOP_EXITS: usize = 3;
@@ -50,8 +50,7 @@ pub(super) fn of<'a>(state: &'a State, service: &Service) -> Vec<SlotTasks<'a>> 
 }
 
 pub(super) fn runs(state: &State, task: &Task) -> bool {
-    let is_lost = |node| state.is_down(node) && state.serving_since(node).is_none();
-    task.status.state == TaskState::Running && !task.node.is_some_and(is_lost)
+    state.serving(task) != Serving::No
 }
 
 /// Whether a planned stop is under way that a pending task may be waiting for.
@@ -189,6 +188,8 @@ impl<'a> SlotTasks<'a> {
         let node = current.node.and_then(|id| state.node(id));
         let (since, grace) = if let Some(ended) = state.times(current.id).ended {
             (ended, PLAN_GRACE)
+        } else if let Some(exited) = state.unreported_exit(current) {
+            (exited, PLAN_GRACE)
         } else if let Some(node) = node.filter(|node| state.is_down(node.id)) {
             (node.status.since, PLAN_GRACE)
         } else if node.is_none() && !current.status.error.is_empty() && !is_changing {

@@ -1,5 +1,6 @@
 //! Causes each kind of problem under the real planner, and ends it as its advice says.
 
+mod availability;
 mod silent_tasks;
 pub(crate) mod world;
 
@@ -605,7 +606,11 @@ const OF_ENCRYPTION: &[Case] = &[
 ];
 
 fn cases() -> impl Iterator<Item = &'static Case> {
-    let cases = OF_NODES.iter().chain(OF_SERVICES).chain(OF_OTHER_OBJECTS);
+    let cases = OF_NODES
+        .iter()
+        .chain(OF_SERVICES)
+        .chain(availability::CASES)
+        .chain(OF_OTHER_OBJECTS);
     cases.chain(OF_ENCRYPTION)
 }
 

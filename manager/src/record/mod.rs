@@ -4,6 +4,7 @@
 //! manager; it is never skipped, because replicas would diverge.
 
 pub(crate) mod backups;
+mod conditions;
 mod encryption;
 mod entry;
 mod jobs;
@@ -159,6 +160,10 @@ pub fn encode_log_entry(entry: &LogEntry) -> Vec<u8> {
             backup: Some(backups::write(change)),
             ..stored::Operation::default()
         },
+        Operation::SetCondition(node, condition) => stored::Operation {
+            node_condition: Some(conditions::write(*node, condition)),
+            ..stored::Operation::default()
+        },
         Operation::SetServing(node, since) => stored::Operation {
             serving_node: Some(write_serving(*node, *since)),
             ..stored::Operation::default()
@@ -208,6 +213,11 @@ pub fn decode_log_entry(bytes: &[u8]) -> Result<LogEntry, RecordError> {
             operations.push(Operation::Backup(backups::read(record)?));
             continue;
         }
+        if let Some(record) = stored.node_condition {
+            let (node, condition) = conditions::read(&record)?;
+            operations.push(Operation::SetCondition(node, condition));
+            continue;
+        }
         if let Some(record) = stored.serving_node {
             let since = record.since_ms.map(ClusterTime::from_millis);
             operations.push(Operation::SetServing(
@@ -233,6 +243,9 @@ pub(crate) fn encode_snapshot_object(object: &SnapshotObject) -> Vec<u8> {
         SnapshotObject::Encryption(setting) => Content::Encryption(encryption::write(*setting)),
         SnapshotObject::Webhook(record) => Content::Webhook(webhooks::write(record)),
         SnapshotObject::Backup(record) => Content::Backup(backups::write(record)),
+        SnapshotObject::NodeCondition(node, condition) => {
+            Content::NodeCondition(conditions::write(*node, condition))
+        }
         SnapshotObject::ServingNode(node, since) => {
             Content::ServingNode(write_serving(*node, Some(*since)))
         }
@@ -261,6 +274,10 @@ pub(crate) fn decode_snapshot_object(bytes: &[u8]) -> Result<SnapshotObject, Rec
         Some(Content::Encryption(record)) => SnapshotObject::Encryption(encryption::read(record)),
         Some(Content::Webhook(record)) => SnapshotObject::Webhook(webhooks::read(record)?),
         Some(Content::Backup(record)) => SnapshotObject::Backup(backups::read(record)?),
+        Some(Content::NodeCondition(record)) => {
+            let (node, condition) = conditions::read(&record)?;
+            SnapshotObject::NodeCondition(node, condition)
+        }
         Some(Content::ServingNode(record)) => {
             let since = ClusterTime::from_millis(record.since_ms());
             SnapshotObject::ServingNode(wire::id(&record.node, "node")?, since)

@@ -315,6 +315,7 @@ fn write_binding(user: &VolumeUser, binding: &Binding) -> stored::VolumeBinding 
         generation: binding.generation,
         writable: binding.writable,
         exclusive: binding.exclusive,
+        lacks_data: binding.lacks_data,
         previous: binding.previous.map(WireId::to_bytes),
     }
 }
@@ -326,6 +327,7 @@ fn read_binding(from: stored::VolumeBinding) -> Result<(VolumeUser, Binding), Wi
         generation: from.generation,
         writable: from.writable,
         exclusive: from.exclusive,
+        lacks_data: from.lacks_data,
         previous: from
             .previous
             .map(|it| id(&it, "binding.previous"))

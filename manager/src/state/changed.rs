@@ -27,6 +27,8 @@ impl State {
 
         let nodes = before.nodes.diff(&self.nodes).map(|item| *entry(item).0);
         let serving = before.serving.diff(&self.serving);
+        let conditions = before.conditions.diff(&self.conditions);
+        let nodes = nodes.chain(conditions.map(|item| *entry(item).0));
         let nodes = Vec::from_iter(nodes.chain(serving.map(|item| *entry(item).0)));
         if !nodes.is_empty() {
             changed.extend(self.index.global.iter().copied());

@@ -37,7 +37,7 @@ impl State {
     }
 
     /// Whether a drill killed this task, which `ended` then. Such an end says nothing about the service.
-    pub(super) fn killed_by_drill(&self, task: &Task, ended: Option<ClusterTime>) -> bool {
+    pub(crate) fn killed_by_drill(&self, task: &Task, ended: Option<ClusterTime>) -> bool {
         // Managers below that level count it, and all must reach the same state.
         let level = self.cluster().map_or(FIRST, |it| it.feature_level);
         let (Some(ended), Some(running)) = (ended, self.times(task.id).running) else {

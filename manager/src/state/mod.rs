@@ -31,6 +31,7 @@ mod problem;
 mod read;
 mod removals;
 pub(crate) mod routes;
+mod serving;
 pub(crate) mod slot_volumes;
 mod tasks;
 #[cfg(test)]
@@ -76,6 +77,8 @@ pub(crate) use problem::{Problem, ProblemKey, Severity};
 pub use removals::REMOVALS_KEPT;
 pub(crate) use routes::Expiry;
 pub use routes::{Certificate, Issued, RouteOperation};
+pub use serving::NodeCondition;
+pub(crate) use serving::{Cause, Serving};
 use tasks::{TaskEntry, TaskKey};
 pub use volumes::{CopyReport, VolumeOperation, VolumeUser};
 pub use webhooks::WebhookChange;
@@ -123,6 +126,8 @@ pub struct State {
     marks: OrdMap<Mark, u64>,
     /// The silent nodes whose containers answer their peers, with the time since when.
     serving: OrdMap<NodeId, ClusterTime>,
+    /// Only the nodes against which there is evidence.
+    conditions: OrdMap<NodeId, Arc<NodeCondition>>,
     encryption: EncryptionSetting,
     volumes: volumes::VolumeTables,
     jobs: jobs::JobTables,
@@ -153,6 +158,8 @@ pub enum Operation {
     Webhook(WebhookChange),
     /// A change to the records of backups and restores.
     Backup(BackupChange),
+    /// The evidence against a node and its tasks.
+    SetCondition(NodeId, Arc<NodeCondition>),
 }
 
 /// A log entry of any feature level. [`Entry`] is a released type that cannot grow.
@@ -193,6 +200,7 @@ impl State {
             Operation::AllowFailureLogs(token) => self.allow_failure_logs(*token),
             Operation::Route(operation) => self.apply_route_operation(operation, entry),
             Operation::SetServing(node, since) => self.set_serving(*node, *since),
+            Operation::SetCondition(node, condition) => self.set_condition(*node, condition),
             Operation::SetEncryption(setting) => self.set_encryption(*setting),
             Operation::Webhook(change) => self.change_webhook(change),
             Operation::Backup(change) => self.change_backups(change),
@@ -209,6 +217,7 @@ pub(crate) enum SnapshotObject {
     FailureLogToken(TokenId),
     Route(RouteOperation),
     ServingNode(NodeId, ClusterTime),
+    NodeCondition(NodeId, Arc<NodeCondition>),
     Encryption(EncryptionSetting),
     Webhook(WebhookChange),
     Backup(BackupChange),
@@ -231,6 +240,11 @@ impl State {
             .chain(
                 self.serving_nodes()
                     .map(|(node, since)| SnapshotObject::ServingNode(node, since)),
+            )
+            .chain(
+                self.conditions().map(|(node, condition)| {
+                    SnapshotObject::NodeCondition(node, condition.clone())
+                }),
             )
             .chain(settings.map(SnapshotObject::VolumeSettings))
             .chain(volumes.map(|(name, it)| SnapshotObject::Volume(name.clone(), it.clone())))
@@ -255,6 +269,9 @@ impl State {
                 SnapshotObject::Route(record) => state.load_route_record(record),
                 SnapshotObject::Webhook(record) => state.load_webhook(record),
                 SnapshotObject::Backup(record) => state.load_backup_record(record),
+                SnapshotObject::NodeCondition(node, condition) => {
+                    state.conditions.insert(node, condition);
+                }
                 SnapshotObject::ServingNode(node, since) => {
                     state.serving.insert(node, since);
                 }

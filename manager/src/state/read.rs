@@ -66,7 +66,9 @@ impl State {
         task.status.state == TaskState::Running
             && self.services.get(&task.service).is_some_and(|service| {
                 matches!(service.spec.mode, Mode::Replicated { .. })
-                    && (service.moving.contains(&task.id) || task.node.is_some_and(surges))
+                    && (service.moving.contains(&task.id)
+                        || task.node.is_some_and(surges)
+                        || self.is_evacuated(task))
             })
     }
 
@@ -293,7 +295,11 @@ impl State {
             .get(&service)
             .into_iter()
             .flat_map(|it| &it.moving);
-        let moving = moving.filter_map(|id| self.task(*id));
+        let evacuated = self
+            .conditions
+            .values()
+            .flat_map(|condition| &condition.moving);
+        let moving = moving.chain(evacuated).filter_map(|id| self.task(*id));
         there.chain(moving).filter(gives).map(|task| task.slot)
     }
 

@@ -134,6 +134,8 @@ pub(crate) struct Binding {
     pub(crate) exclusive: bool,
     /// The node on which it left its earlier data.
     pub(crate) previous: Option<NodeId>,
+    /// It went on without its earlier data, and nobody has chosen a copy since.
+    pub(crate) lacks_data: bool,
 }
 
 /// A task's use of a volume.

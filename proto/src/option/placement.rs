@@ -61,6 +61,23 @@ pub(super) const STRATEGY: ServiceOption = ServiceOption {
     ..PREEMPT
 };
 
+pub(super) const SPARE_IMAGE: ServiceOption = ServiceOption {
+    label: "skep.spare-image",
+    flag: "spare-image",
+    key: "spare_image",
+    values: &["keep", "none"],
+    feature: ClusterFeature::SpareImages,
+    help: "Whether a second node keeps an image from a registry, so that a failover needs no pull [default: keep]",
+    ..PREEMPT
+};
+
+/// Whether a service with these labels has its image kept on a second node.
+pub fn wants_spare_image(labels: &BTreeMap<String, String>) -> bool {
+    labels
+        .get(SPARE_IMAGE.label)
+        .is_none_or(|value| value != "none")
+}
+
 /// Where the tasks of a service run, relative to those of a service.
 #[derive(Clone, PartialEq, Eq, Debug)]
 #[non_exhaustive]

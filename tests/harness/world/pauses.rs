@@ -238,7 +238,7 @@ impl World {
         Ok(())
     }
 
-    /// 30: a wanted task that answers stays a backend, whatever its daemon does.
+    /// 30: a wanted task that answers stays a backend, unless its own backends are outdated and another replica serves.
     fn answering_tasks_are_backends(&self, pauses: &mut Pauses) -> Check {
         let state = &self.newest;
         for node in self.answering(pauses) {
@@ -250,7 +250,10 @@ impl World {
                     && !task.attachments.is_empty()
             });
             for task in wanted.filter(|_| is_down) {
-                if state.endpoint(task) != Some(EndpointState::Live) {
+                let is_backend = |task: &Task| state.endpoint(task) == Some(EndpointState::Live);
+                let yields = skep_manager::testing::is_outdated(state, task)
+                    && state.tasks_of(task.service).any(|other| is_backend(other));
+                if !is_backend(task) && !yields {
                     return Err(format!("{} answers on {node}, and is no backend", task.id));
                 }
                 pauses.summary.served += 1;

@@ -338,6 +338,7 @@ impl<E: TaskRuntime, K: Kernel> Session<E, K> {
         send_drill_status(sender, first)?;
         let (mut sent_roots, mut sent_encryption) = (None, None);
         let mut sent_silent_tasks = BTreeSet::new();
+        let mut sent_probes = successor::ProbeReport::default();
         let mut has_policy = false;
         let (acks, acked) = watch::channel(());
         let mut better_route = std::pin::pin!(route.wait_for_better(acked));
@@ -374,6 +375,7 @@ impl<E: TaskRuntime, K: Kernel> Session<E, K> {
                     outgoing::send_labels(sender, outbox.labels(&self.labels), &mut sent_labels)?;
                     outgoing::send_encryption(sender, self.agent.encryption_report(), &mut sent_encryption)?;
                     outgoing::send_silent_tasks(sender, self.agent.silent_tasks(), &mut sent_silent_tasks)?;
+                    outgoing::send_probes(sender, &self.agent.tools.netd, &outbox, &mut sent_probes)?;
                     // Managers learn the name when a session opens.
                     if resources::hostname() != hostname {
                         return Err(SessionError::Renamed);

@@ -45,6 +45,7 @@ struct Inner {
     health_sent: Option<NetworkHealth>,
     /// Sent with every heartbeat: reports wait while an assignment is being saved.
     disk_fault: String,
+    has_slow_disk: bool,
     /// `None` until they have changed since the worker started.
     problems: Option<HostProblems>,
     in_flight: Option<Report>,
@@ -88,6 +89,14 @@ impl<K: Ord + Copy, V: PartialEq + Clone> Tracked<K, V> {
 }
 
 impl Outbox {
+    pub(crate) fn set_slow_disk(&self, is_slow: bool) {
+        self.inner.lock().has_slow_disk = is_slow;
+    }
+
+    pub(crate) fn has_slow_disk(&self) -> bool {
+        self.inner.lock().has_slow_disk
+    }
+
     fn inner(&self) -> MutexGuard<'_, Inner> {
         self.inner.lock()
     }

@@ -1,11 +1,11 @@
-//! Detects that the disk of the data root hangs or fails, by writing to it.
+//! Detects that the disk of the data root is slow, hangs or fails, by writing to it.
 
 use std::fs::{File, OpenOptions};
 use std::io;
 use std::os::unix::fs::{FileExt, OpenOptionsExt};
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use crate::cluster::report::Outbox;
 
@@ -13,15 +13,37 @@ use crate::cluster::report::Outbox;
 const INTERVAL: Duration = Duration::from_secs(5);
 /// A busy disk takes seconds for a write, but not this long.
 const TIMEOUT: Duration = Duration::from_secs(15);
+/// A manager whose writes take this long delays every change of the cluster.
+const SLOW: Duration = Duration::from_millis(100);
+
+/// The last eight writes, with a bit set for each slow one.
+#[derive(Default)]
+struct Writes {
+    slow: u8,
+    is_slow: bool,
+}
+
+impl Writes {
+    /// Returns whether the disk is slow: from when all of the writes were, until most were not.
+    fn note(&mut self, took: Duration) -> bool {
+        self.slow = self.slow << 1 | u8::from(took >= SLOW);
+        self.is_slow = self.slow == u8::MAX
+            || self.is_slow && self.slow.count_ones() >= self.slow.count_zeros();
+        self.is_slow
+    }
+}
 
 /// Keeps the disk fault in `outbox` current. Never returns.
 pub(crate) async fn run(data_root: PathBuf, outbox: Arc<Outbox>) {
     let mut file = None;
+    let mut writes = Writes::default();
     loop {
+        let started = Instant::now();
         let root = data_root.clone();
         let written = tokio::task::spawn_blocking(move || write(&root, file));
         let written = async { written.await.map_err(io::Error::other).flatten() };
         file = judge(written, TIMEOUT, &outbox).await;
+        outbox.set_slow_disk(writes.note(started.elapsed()));
         tokio::time::sleep(INTERVAL).await;
     }
 }
@@ -106,6 +128,16 @@ mod tests {
             judge(written, TIMEOUT, &outbox).await;
             assert_eq!(!outbox.disk_fault().is_empty(), is_fault, "{code}");
         }
+    }
+
+    #[test]
+    fn only_lasting_slowness_counts() {
+        let mut writes = Writes::default();
+        let mut after = |count, took| (0..count).fold(false, |_, _| writes.note(took));
+        assert!(!after(7, SLOW));
+        assert!(after(1, SLOW));
+        assert!(after(4, Duration::ZERO));
+        assert!(!after(1, Duration::ZERO));
     }
 
     #[test]

@@ -26,6 +26,8 @@ pub(super) const MIN_WAIT: Duration = Duration::from_secs(10);
 const STARVED_DRAIN: Duration = Duration::from_secs(10);
 /// The same if only streams are left, which may never end.
 const STARVED_STREAM_DRAIN: Duration = Duration::from_secs(2);
+/// The failures of a route that are further apart are unrelated.
+const MAX_FAILURE_GAP: Duration = Duration::from_secs(4);
 /// Some programs listen only on loopback.
 pub(super) const LISTEN_ADVICE: &str = "the program must listen there on all addresses (0.0.0.0)";
 
@@ -47,6 +49,8 @@ pub struct ProxyReport {
     pub(crate) starved: BTreeSet<String>,
     /// The last 502 or 503 that it has made up, by URL.
     pub(crate) failures: BTreeMap<String, RouteFailure>,
+    /// Since when there has been one such failure after another, by URL.
+    pub(crate) failing_since: BTreeMap<String, ClusterTime>,
     pub(crate) listens: bool,
     /// The HTTP-01 challenges that it answers.
     pub(crate) tokens: Vec<String>,
@@ -56,6 +60,21 @@ pub struct ProxyReport {
     pub(crate) unreachable: Option<(ClusterTime, String)>,
     /// For how many seconds no task of these routes has accepted a connection, by URL.
     pub(crate) unconnected: BTreeMap<String, u64>,
+}
+
+impl ProxyReport {
+    /// Replaces it with the next report of its proxy.
+    pub(crate) fn renew(&mut self, mut next: Self, now: ClusterTime) {
+        for (url, _) in next
+            .failures
+            .iter()
+            .filter(|(_, failure)| failure.age <= MAX_FAILURE_GAP)
+        {
+            let since = self.failing_since.get(url).copied().unwrap_or(now);
+            next.failing_since.insert(url.clone(), since);
+        }
+        *self = next;
+    }
 }
 
 /// A response with 5xx that a proxy has made up.
@@ -251,15 +270,16 @@ impl ProxyReports {
                 let target = format!("{}, the authentication service of {url},", auth.service);
                 Some((seconds, target, auth.port))
             })?;
-            let waited = Duration::from_secs(*seconds);
-            let reason = format!(
-                "no task of {target} accepts connections on port {port} from node {}; {LISTEN_ADVICE}",
-                node.description.hostname
-            );
-            Some(waiting_or_failed(
-                waited >= route.wait.max(MIN_WAIT),
-                reason,
-            ))
+            let is_overdue = Duration::from_secs(*seconds) >= route.wait.max(MIN_WAIT);
+            let reason = if is_overdue {
+                format!(
+                    "no task of {target} accepts connections on port {port} from node {}; {LISTEN_ADVICE}",
+                    node.description.hostname
+                )
+            } else {
+                format!("waiting for a task of {target} to accept connections on port {port}")
+            };
+            Some(waiting_or_failed(is_overdue, reason))
         })
     }
 }

@@ -17,6 +17,9 @@ use crate::plan::routes::sites::withdrawal_warnings;
 use crate::plan::routes::trial::Trial;
 use crate::state::{Change, State};
 
+/// Crashes that are further apart are unrelated, as in a canary that is held for days.
+const CRASH_WINDOW: Duration = Duration::from_secs(600);
+
 /// Records the slots whose new task failed. Returns the reason for the last one.
 pub(super) fn note(
     draft: &mut Draft<'_>,
@@ -66,6 +69,12 @@ fn failed(
     if interrupted || ended_while_watched(&draft.state, service, task, update) {
         return Some(attempt::end_of(task));
     }
+    if keeps_crashing(draft, service, task, update) {
+        return Some(format!(
+            "{}, after another new task had crashed",
+            attempt::end_of(task)
+        ));
+    }
     if let Trial::Failed(why) = draft.route_trial(service, task) {
         return Some(why);
     }
@@ -104,6 +113,38 @@ fn ended_while_watched(state: &State, service: &Service, task: &Task, update: &U
     };
     by_itself
         && attempt::lifetime(state, task).is_none_or(|lifetime| lifetime < watched_for(update))
+}
+
+/// Whether a task has crashed after its monitor time, and is not the first of its update to do so.
+///
+/// A rollback goes on, because there is no better version to stop at.
+fn keeps_crashing(draft: &Draft<'_>, service: &Service, task: &Task, update: &Update) -> bool {
+    let state = &draft.state;
+    let age = Duration::from_millis(
+        draft
+            .wall
+            .unix_millis()
+            .saturating_sub(update.started.unix_millis()),
+    );
+    let has_crashed = |task: &Task| {
+        let times = state.times(task.id);
+        task.template == service.template
+            && task.status.state == TaskState::Failed
+            && task.status.exit_code.is_some()
+            && times.stopping.is_none_or(|at| Some(at) >= times.ended)
+            && times
+                .ended
+                .is_some_and(|at| draft.now.since(at) <= age.min(CRASH_WINDOW))
+            && !state.killed_by_drill(task, times.ended)
+    };
+    // Resuming an update forgives the failures within the monitor time.
+    let is_late =
+        |task: &Task| has_crashed(task) && !ended_while_watched(state, service, task, update);
+    !update.state.rolls_back()
+        && is_late(task)
+        && state
+            .tasks_of(service.id)
+            .any(|other| other.id != task.id && is_late(other))
 }
 
 /// Whether the next plan will find a failure that the update does not list yet.

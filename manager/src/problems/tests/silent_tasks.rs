@@ -1,6 +1,5 @@
 //! Tasks that have never answered the probes of another node.
 
-use skep_proto::ids::NodeId;
 use skep_proto::node::NodeState;
 use skep_proto::spec::ContainerSpec;
 
@@ -31,7 +30,7 @@ fn a_task_that_has_never_answered_counts_unless_it_can_ignore_pings() {
         let task = world.state.tasks().next().unwrap().clone();
         let host = task.node.unwrap().bits();
 
-        world.facts.silent_tasks = [(NodeId::new(host % 3 + 1), vec![task.id])].into();
+        world.probes(host % 3 + 1).silent_tasks = vec![task.id];
         world.tick();
         assert_eq!(
             world.names() == ["peers-unreachable"],

@@ -18,6 +18,7 @@ use crate::builders;
 use crate::decision::{Call, CallId, Output, entry_with_change, entry_with_operations};
 use crate::leader::decide::Decider;
 use crate::plan::encryption::{self, EncryptionReports};
+use crate::plan::probes::ProbeReport;
 use crate::plan::{self, Author, Ids, Liveness};
 use crate::problems::{Facts, Tracker};
 use crate::record::{decode_log_entry, encode_log_entry};
@@ -36,6 +37,7 @@ pub(crate) struct World {
     pub(crate) is_repaired: bool,
     /// Whether the nodes confirm each stage of encryption.
     pub(crate) confirms_encryption: bool,
+    pub(crate) images_have_volumes: bool,
     /// The size of the largest entry so far.
     pub(crate) largest_entry: usize,
     tracker: Tracker,
@@ -59,6 +61,7 @@ impl World {
             problems: Arc::default(),
             is_repaired: false,
             confirms_encryption: true,
+            images_have_volumes: false,
             largest_entry: 0,
             tracker: Tracker::default(),
         };
@@ -184,6 +187,19 @@ impl World {
         self.change(Change::Turned { node, status });
     }
 
+    /// Returns the report of a node's probes, for editing.
+    pub(crate) fn probes(&mut self, number: u128) -> &mut ProbeReport {
+        self.facts.probes.entry(NodeId::new(number)).or_default()
+    }
+
+    /// Takes a node down twice, and leaves it up.
+    pub(crate) fn flap(&mut self, number: u128) {
+        for state in [NodeState::Down, NodeState::Up].repeat(2) {
+            self.turn(number, state);
+            self.run(2);
+        }
+    }
+
     /// Loses all that the leader has in memory.
     pub(crate) fn elect(&mut self) {
         self.decider = Decider::new(Ids::new(self.state.applied().into()), self.facts.now);
@@ -208,7 +224,11 @@ impl World {
         self.facts.now = self.facts.now.after(TICK);
         self.facts.wall = WallTime::from_unix_millis(self.facts.wall.unix_millis() + 500);
 
-        let tasks = self.state.tasks();
+        let is_silent = |node| self.facts.unresponsive.contains_key(&node);
+        let tasks = self
+            .state
+            .tasks()
+            .filter(|task| !task.node.is_some_and(is_silent));
         let reports =
             Vec::from_iter(tasks.filter_map(|task| {
                 Some((task.id, next_status(&self.state, task, self.is_repaired)?))
@@ -242,6 +262,9 @@ impl World {
         let (now, wall) = (self.facts.now, self.facts.wall);
         for _ in 0..50 {
             let mut observed = self.decider.observe(Liveness::default(), now, wall);
+            observed.unresponsive.clone_from(&self.facts.unresponsive);
+            observed.probes.clone_from(&self.facts.probes);
+            observed.reached.extend(self.facts.unresponsive.keys());
             observed.problems = Some(self.problems.clone());
             if self.confirms_encryption {
                 observed.encryption = self.confirmations();
@@ -251,7 +274,7 @@ impl World {
             for call in actions.start {
                 let output = match call {
                     Call::Pull(_) => Output::Nothing,
-                    Call::FindImageVolumes(_) => Output::ImageVolumes(false),
+                    Call::FindImageVolumes(_) => Output::ImageVolumes(self.images_have_volumes),
                     _ => {
                         self.calls.insert(call.id(), call);
                         continue;
@@ -280,6 +303,10 @@ impl World {
 fn next_status(state: &State, task: &Task, is_repaired: bool) -> Option<TaskStatus> {
     task.node
         .filter(|node| !state.is_down(*node) && !task.status.state.ended())?;
+    let times = state.times(task.id);
+    if times.lost && !times.drained {
+        return None;
+    }
     let image = &state
         .template(task.service, task.template)?
         .container

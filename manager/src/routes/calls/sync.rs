@@ -175,7 +175,9 @@ impl RouteCalls {
                 desired.interval()
             };
             let is_awaited = desired.interval() < IDLE_INTERVAL;
-            self.proxies.note(node, is_awaited, |old| *old = report);
+            let now = self.store.now();
+            self.proxies
+                .note(node, is_awaited, |old| old.renew(report, now));
 
             let is_urgent =
                 |new: &Arc<Desired>| new.version_of(node) != version || new.interval() < interval;
@@ -243,6 +245,7 @@ impl RouteCalls {
             samples: samples.collect(),
             tasks: tasks.collect(),
             failures: failures.collect(),
+            failing_since: BTreeMap::new(),
             listens: !status.ports.is_empty(),
             tokens: link.sent.head.challenges.keys().cloned().collect(),
             error: Some(status.error).filter(|it| !it.is_empty()),

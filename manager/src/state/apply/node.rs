@@ -9,7 +9,7 @@ use skep_proto::node::{Node, NodeState, NodeStatus};
 use skep_proto::time::ClusterTime;
 
 use super::check_version;
-use crate::state::{ApplyError, Mark, State};
+use crate::state::{ApplyError, Mark, NodeCondition, State};
 
 impl State {
     pub(super) fn put_node(&mut self, node: &Arc<Node>) -> Result<(), ApplyError> {
@@ -110,6 +110,25 @@ impl State {
         Ok(())
     }
 
+    pub(in crate::state) fn set_condition(
+        &mut self,
+        id: NodeId,
+        condition: &Arc<NodeCondition>,
+    ) -> Result<(), ApplyError> {
+        if !self.nodes.contains_key(&id) {
+            return Err(ApplyError::Missing { object: name(id) });
+        }
+        if **condition == NodeCondition::default() {
+            self.conditions.remove(&id);
+        } else {
+            self.conditions.insert(id, condition.clone());
+        }
+
+        self.mark(Mark::Node(id));
+        self.touch_networks_of(id);
+        Ok(())
+    }
+
     pub(super) fn delete_node(&mut self, id: NodeId, version: u64) -> Result<(), ApplyError> {
         let current = self.nodes.get(&id).cloned();
         let current = current.ok_or_else(|| ApplyError::Missing { object: name(id) })?;
@@ -122,6 +141,7 @@ impl State {
             self.touch_all_networks();
         }
         self.serving.remove(&id);
+        self.conditions.remove(&id);
         self.end_containers_of(id);
         self.track_node_removal(id);
         self.index_gateway(id, None);

@@ -322,6 +322,7 @@ impl VolumeEdit<'_> {
                 writable: known.is_none_or(|it| it.writable),
                 exclusive: false,
                 previous: None,
+                lacks_data: false,
             };
             self.bind(user, new);
             self.stop_tasks_of(user, Some(node).filter(|_| !empty));

@@ -228,6 +228,7 @@ impl VolumeEdit<'_> {
                     writable: true,
                     exclusive: false,
                     previous: None,
+                    lacks_data: false,
                 };
                 self.bind(user, new);
                 self.stop_tasks_of(user, Some(node));

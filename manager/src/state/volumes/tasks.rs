@@ -3,6 +3,7 @@
 use std::collections::BTreeSet;
 
 use skep_proto::ids::{NodeId, TaskId};
+use skep_proto::level::ClusterFeature;
 use skep_proto::service::Service;
 use skep_proto::task::{Slot, Task, TaskState};
 use skep_proto::volume_plugin::{Scope, scope_on};
@@ -183,6 +184,7 @@ fn mount(
             writable: volume.writable,
             exclusive: volume.exclusive,
             previous: None,
+            lacks_data: false,
         },
         binds: matches!(task.slot, Slot::Replica(_)) && !in_batch,
         started: false,
@@ -283,7 +285,10 @@ impl VolumeEdit<'_> {
                     self.outdate(new.node);
                 }
             }
-            Some(_) => self.bind(user, new),
+            Some(known) => {
+                let lacks_data = known.lacks_data || self.leaves_data(known, new);
+                self.bind(user, Binding { lacks_data, ..new });
+            }
             None => {
                 self.bind(user, new);
                 if new.exclusive {
@@ -291,6 +296,22 @@ impl VolumeEdit<'_> {
                 }
             }
         }
+    }
+
+    /// Whether a task that starts with the binding `new` lacks what its predecessor wrote.
+    fn leaves_data(&self, known: Binding, new: Binding) -> bool {
+        let is_shared = |node| {
+            self.volume
+                .copies
+                .get(&node)
+                .is_some_and(|copy| copy.shared)
+        };
+        // A new service goes to another node than one that is up only because a user has sent it there.
+        let is_chosen = known.service != new.service && !self.state.is_down(known.node);
+        self.state.supports(ClusterFeature::Conditions)
+            && known.writable
+            && self.state.host(known.node) != self.state.host(new.node)
+            && !(is_chosen || is_shared(known.node) || is_shared(new.node))
     }
 
     /// Forgets the users of removed services, except the `kept` that were used last. Each replica that shared the name

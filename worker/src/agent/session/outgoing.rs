@@ -2,6 +2,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use skep_netd::{Kernel, Netd};
 use skep_proto::encryption::EncryptionReport;
 use skep_proto::ids::{NodeId, TaskId};
 use skep_proto::node::Roots;
@@ -129,6 +130,38 @@ pub(super) fn send_silent_tasks(
         sender,
         successor::worker_message::Message::SilentTasks(message),
     )
+}
+
+/// Sends what the probes of the peers and of the disk have found, if it differs from `sent`.
+pub(super) fn send_probes<K: Kernel>(
+    sender: &Sender,
+    netd: &Netd<K>,
+    outbox: &Outbox,
+    sent: &mut successor::ProbeReport,
+) -> Result<(), SessionError> {
+    let report = skep_proto::message!(successor::ProbeReport {
+        unreachable: netd
+            .unreachable_peers()
+            .into_iter()
+            .map(WireId::to_bytes)
+            .collect(),
+        lossy: netd
+            .lossy_peers()
+            .into_iter()
+            .map(WireId::to_bytes)
+            .collect(),
+        exited: netd
+            .exited_peer_tasks()
+            .into_iter()
+            .map(WireId::to_bytes)
+            .collect(),
+        slow_disk: outbox.has_slow_disk(),
+    });
+    if *sent == report {
+        return Ok(());
+    }
+    sent.clone_from(&report);
+    send(sender, successor::worker_message::Message::Probes(report))
 }
 
 /// Sends the engine labels if they differ from `sent`. They go in a repeated hello, which older managers ignore. A new

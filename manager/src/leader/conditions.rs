@@ -1,0 +1,192 @@
+//! Records the evidence against nodes and their tasks, and moves the stateless tasks that would serve better elsewhere. Pure.
+//!
+//! The evidence is stored, because the networks' views follow from the state alone, and so that a new leader continues.
+
+mod reachability;
+mod silence;
+mod steadiness;
+#[cfg(test)]
+mod tests;
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
+use std::time::Duration;
+
+use skep_proto::ids::{NodeId, ServiceId, TaskId};
+use skep_proto::level::ClusterFeature;
+use skep_proto::node::{Node, NodeState};
+use skep_proto::task::{Slot, Task, TaskState};
+use skep_proto::time::ClusterTime;
+
+use crate::decision::{Call, Decisions, Observations, entry_with_operations};
+use crate::plan::{filter, node_loss, stop};
+use crate::state::{Cause, NodeCondition, Operation, State};
+
+/// The probes have found by then whether a move has helped.
+const MOVE_TRIAL: Duration = Duration::from_secs(30);
+
+/// The records that the nodes should have.
+type Conditions = BTreeMap<NodeId, NodeCondition>;
+
+#[derive(Default)]
+pub(super) struct Memory {
+    reachability: reachability::Memory,
+    silence: silence::Memory,
+    steadiness: steadiness::Memory,
+    /// The services whose tasks move unless their image has a volume.
+    inspected: BTreeSet<ServiceId>,
+    /// The last task of each slot that was moved, and when.
+    moved: BTreeMap<(ServiceId, Slot), (TaskId, ClusterTime)>,
+}
+
+pub(super) fn decide(
+    state: &State,
+    observed: &Observations,
+    may_scan: bool,
+    memory: &mut Memory,
+    decisions: &mut Decisions,
+) {
+    if may_scan && state.supports(ClusterFeature::Conditions) {
+        scan(state, observed, memory, decisions);
+    }
+    for service in &memory.inspected {
+        decisions.run(Call::FindImageVolumes(*service));
+    }
+}
+
+fn scan(state: &State, observed: &Observations, memory: &mut Memory, decisions: &mut Decisions) {
+    // A new leader has yet to hear from the nodes, and would drop what its predecessor knew.
+    let informed_at = observed
+        .liveness
+        .leading_since
+        .after(node_loss::period(state));
+    if observed.now < informed_at && state.conditions().next().is_some() {
+        return decisions.wake(informed_at);
+    }
+
+    let mut conditions = Conditions::new();
+    memory
+        .reachability
+        .examine(state, observed, &mut conditions, decisions);
+    memory
+        .steadiness
+        .examine(state, observed, &mut conditions, decisions);
+    memory.silence.examine(state, observed, &mut conditions);
+
+    memory.inspected.clear();
+    if conditions.is_empty() {
+        memory
+            .moved
+            .retain(|_, (_, at)| observed.now.since(*at) < MOVE_TRIAL);
+    }
+    for (node, _) in state.conditions() {
+        let condition = conditions.entry(node).or_default();
+        if *condition == NodeCondition::default() {
+            continue;
+        }
+        for task in state.tasks_on(node) {
+            if should_move(state, observed, task, decisions)
+                && !has_moved_in_vain(state, task, memory)
+                && leaves_no_data(state, observed, task, memory)
+            {
+                condition.moving.insert(task.id);
+                memory
+                    .moved
+                    .insert((task.service, task.slot), (task.id, observed.now));
+            }
+        }
+    }
+
+    // One entry for each node, because the records of many would not fit into one.
+    for (node, condition) in conditions {
+        if state.condition(node) != Some(&condition) {
+            let operation = Operation::SetCondition(node, Arc::new(condition));
+            decisions.propose("conditions", entry_with_operations(vec![operation]));
+        }
+    }
+}
+
+/// Whether a node's daemon is in contact, so that its reports are current.
+fn responds(state: &State, observed: &Observations, node: NodeId) -> bool {
+    !observed.unresponsive.contains_key(&node)
+        && !observed.shutting_down.contains(&node)
+        && state
+            .node(node)
+            .is_some_and(|node| node.status.state == NodeState::Up)
+}
+
+/// A node that keeps disappearing needs no move: it loses its tasks whenever it is down, and does not get them back.
+fn should_move(
+    state: &State,
+    observed: &Observations,
+    task: &Task,
+    decisions: &mut Decisions,
+) -> bool {
+    let serving = state.serving(task);
+    let impairment = serving
+        .impaired_by(Cause::Isolated)
+        .or(serving.impaired_by(Cause::Outdated));
+    let due = state
+        .unreported_exit(task)
+        .or(impairment.map(|impairment| impairment.lasting_at()));
+    let (Some(due), Some(service), Some(spec)) = (
+        due,
+        state.service(task.service),
+        state.template(task.service, task.template),
+    ) else {
+        return false;
+    };
+    if task.desired != TaskState::Running
+        || service.spec.lost_after.is_some()
+        || stop::why_no_overlap(&service.spec).is_some()
+        || stop::stops_first(state, task)
+    {
+        return false;
+    }
+    if due > observed.now {
+        decisions.wake(due);
+        return false;
+    }
+
+    // The replacement may have taken the last place.
+    let is_replacement = |other: &Arc<Task>| {
+        other.id != task.id && other.desired <= TaskState::Running && other.node.is_some()
+    };
+    let takes_it = |node: &Arc<Node>| {
+        responds(state, observed, node.id)
+            && state.impairment_on(node.id, task).is_none()
+            && filter::unfit(state, service, spec, node).is_none()
+    };
+    state.is_evacuated(task) && state.tasks_in(task.service, task.slot).any(is_replacement)
+        || state.nodes().any(takes_it)
+}
+
+/// If all tunnels are blocked, whichever node has the tasks looks isolated. A slot must not wander from one to the next.
+fn has_moved_in_vain(state: &State, task: &Task, memory: &Memory) -> bool {
+    let isolation = state.serving(task).impaired_by(Cause::Isolated);
+    let last = memory.moved.get(&(task.service, task.slot));
+    isolation.zip(last).is_some_and(|(isolation, (moved, at))| {
+        *moved != task.id && isolation.since < at.after(MOVE_TRIAL)
+    })
+}
+
+/// Whether a move leaves nothing behind in a volume of the image. The tasks of a silent node fail over in any case.
+fn leaves_no_data(
+    state: &State,
+    observed: &Observations,
+    task: &Task,
+    memory: &mut Memory,
+) -> bool {
+    if state.is_evacuated(task)
+        || task
+            .node
+            .is_some_and(|node| state.serving_since(node).is_some())
+    {
+        return true;
+    }
+    memory.inspected.insert(task.service);
+    observed
+        .calls
+        .image_volumes()
+        .any(|found| found == (task.service, Some(false)))
+}

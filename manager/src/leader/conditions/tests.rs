@@ -1,0 +1,296 @@
+//! What the evidence does to routing, placement and verdicts, under the real planner.
+
+use skep_proto::ids::NetworkId;
+use skep_proto::network::NetworkSpec;
+use skep_proto::rollout::{OutcomeState, Request};
+use skep_proto::spec::{FailureAction, Mode, NetworkUse, ServiceSpec, UpdateOrder};
+use skep_proto::task::TaskStatus;
+use skep_proto::view::EndpointState;
+
+use super::*;
+use crate::plan::{self, Unresponsive};
+use crate::problems::tests::world::{World, spec};
+use crate::state::{Change, Severity};
+
+const BACK: NetworkId = NetworkId::new(1);
+const FIRST: NodeId = NodeId::new(1);
+
+/// Creates a service on a network. The first one's first task is on the first node.
+fn create(world: &mut World, name: &str, edit: impl FnOnce(&mut ServiceSpec)) {
+    if world.state.network(BACK).is_none() {
+        let spec = NetworkSpec {
+            name: "back".to_owned(),
+            labels: BTreeMap::new(),
+            internal: false,
+            attachable: false,
+            ingress: false,
+            subnet: None,
+            gateway: None,
+            mtu: None,
+            ip_range: None,
+            encrypted: false,
+        };
+        let network = plan::new_network(&world.state, BACK, spec, world.facts.wall);
+        world.change(Change::PutNetwork(Arc::new(network.unwrap())));
+    }
+
+    let mut spec = spec(name, "works");
+    spec.task.networks = vec![NetworkUse {
+        network: BACK,
+        aliases: Vec::new(),
+    }];
+    edit(&mut spec);
+    world.create(spec);
+    world.run(10);
+}
+
+fn with_web(edit: impl FnOnce(&mut ServiceSpec)) -> World {
+    let mut world = World::new();
+    create(&mut world, "web", edit);
+    world
+}
+
+fn pin(spec: &mut ServiceSpec, host: &str) {
+    spec.task.constraints = vec![format!("node.hostname=={host}").parse().unwrap()];
+}
+
+/// The nodes with a task of `web` that gets connections.
+fn backends(world: &World) -> Vec<u128> {
+    let tasks = world.state.tasks_of(world.service("web").id);
+    let live = tasks.filter(|task| world.state.endpoint(task) == Some(EndpointState::Live));
+    let mut nodes = Vec::from_iter(live.map(|task| task.node.unwrap().bits()));
+    nodes.sort_unstable();
+    nodes
+}
+
+fn verdict(world: &World) -> OutcomeState {
+    plan::outcome(
+        &world.state,
+        &world.service("web"),
+        Request::NEWEST,
+        world.facts.now,
+    )
+    .0
+    .state
+}
+
+fn isolate(world: &mut World) {
+    for peer in [2, 3] {
+        world.probes(peer).unreachable = vec![FIRST];
+    }
+}
+
+fn freeze(world: &mut World) {
+    world
+        .facts
+        .unresponsive
+        .insert(FIRST, Unresponsive::Overdue);
+    world.run(2);
+    world.turn(1, NodeState::Down);
+    world.run(2);
+}
+
+#[test]
+fn an_isolated_node_loses_its_stateless_task_and_gets_no_new_one() {
+    let mut world = with_web(|_| {});
+    isolate(&mut world);
+    world.run(4);
+    assert_eq!(backends(&world), [1]);
+    assert_eq!(verdict(&world), OutcomeState::InProgress);
+    assert_eq!(world.state.reloaded(), world.state);
+
+    world.elect();
+    world.run(10);
+    assert_eq!(backends(&world), [2]);
+
+    // Nothing probes it any more.
+    world.facts.probes.clear();
+    world.update("web", |spec| spec.mode = Mode::Replicated { replicas: 4 });
+    world.run(10);
+    assert_eq!(backends(&world), [2, 2, 3, 3]);
+    world.run(300);
+    assert_eq!(world.state.conditions().count(), 0);
+}
+
+#[test]
+fn a_task_moves_only_once_if_all_tunnels_are_blocked() {
+    let mut world = with_web(|_| {});
+    for _ in 0..400 {
+        let host = backends(&world)[0];
+        world.facts.probes.clear();
+        for peer in (1..=3).filter(|peer| *peer != host) {
+            world.probes(peer).unreachable = vec![NodeId::new(host)];
+        }
+        world.run(1);
+    }
+    assert_eq!(world.state.tasks().count(), 2);
+    assert_eq!(verdict(&world), OutcomeState::Failed);
+}
+
+#[test]
+fn neither_a_short_isolation_nor_a_cut_between_two_nodes_moves_a_task() {
+    let mut world = with_web(|_| {});
+    isolate(&mut world);
+    world.run(4);
+    world.facts.probes.clear();
+    world.run(4);
+    world.probes(2).unreachable = vec![FIRST];
+    world.run(30);
+    assert_eq!(world.state.tasks().count(), 1);
+    assert_eq!(world.names(), ["service-impaired"]);
+}
+
+#[test]
+fn a_service_that_cannot_leave_an_isolated_node_is_down() {
+    for has_volume in [false, true] {
+        let mut world = with_web(|spec| {
+            if !has_volume {
+                pin(spec, "node-1")
+            }
+        });
+        world.images_have_volumes = has_volume;
+        isolate(&mut world);
+        world.run(20);
+
+        assert_eq!(world.state.tasks().count(), 1);
+        assert_eq!(verdict(&world), OutcomeState::Failed);
+        assert_eq!(world.problems[0].severity, Severity::Critical);
+    }
+}
+
+#[test]
+fn a_scale_down_keeps_a_task_that_peers_reach() {
+    let mut world = with_web(|spec| spec.mode = Mode::Replicated { replicas: 2 });
+    isolate(&mut world);
+    world.run(2);
+    world.update("web", |spec| spec.mode = Mode::Replicated { replicas: 1 });
+    world.run(2);
+    assert_eq!(backends(&world), [2]);
+}
+
+#[test]
+fn a_task_that_exits_on_a_silent_node_loses_its_traffic() {
+    let mut world = with_web(|spec| spec.mode = Mode::Global);
+    let task = world.state.tasks_on(FIRST).next().unwrap().id;
+    world.probes(2).exited = vec![task];
+    world.run(3);
+    assert_eq!(
+        backends(&world),
+        [1, 2, 3],
+        "a daemon that responds knows better"
+    );
+
+    freeze(&mut world);
+    world.facts.probes.clear();
+    world.run(3);
+    assert_eq!(backends(&world), [2, 3]);
+}
+
+#[test]
+fn a_task_with_outdated_backends_serves_only_while_no_other_does() {
+    for (mode, at_once, later) in [
+        (Mode::Global, vec![2, 3], vec![2, 3]),
+        (Mode::Replicated { replicas: 1 }, vec![1], vec![2]),
+    ] {
+        let mut world = with_web(|spec| spec.mode = mode);
+        create(&mut world, "api", |spec| pin(spec, "node-3"));
+        freeze(&mut world);
+        world.run(10);
+        assert!(backends(&world).contains(&1));
+
+        world.set_image("api", "works-too");
+        world.run(4);
+        assert_eq!(backends(&world), at_once);
+        world.run(10);
+        assert_eq!(backends(&world), later);
+    }
+}
+
+#[test]
+fn a_node_that_disappears_again_does_not_get_its_task_back() {
+    let mut world = World::new();
+    world.is_repaired = true;
+    create(&mut world, "web", |spec| {
+        "slow".clone_into(&mut spec.task.container.image.name)
+    });
+    world.is_repaired = false;
+
+    world.flap(1);
+    assert_eq!(
+        backends(&world),
+        [1],
+        "it serves until its replacement does"
+    );
+    world.is_repaired = true;
+    world.run(2);
+    assert_eq!(backends(&world), [2]);
+}
+
+#[test]
+fn a_removed_task_on_a_dead_node_has_no_endpoint() {
+    let mut world = with_web(|spec| pin(spec, "node-1"));
+    world.turn(1, NodeState::Down);
+    world.update("web", |spec| spec.mode = Mode::Replicated { replicas: 0 });
+    world.run(2);
+    assert_eq!(
+        world
+            .state
+            .endpoint(world.state.tasks_on(FIRST).next().unwrap()),
+        None
+    );
+}
+
+#[test]
+fn a_stop_first_update_does_not_wait_a_minute_for_a_stopped_daemon() {
+    let mut world = with_web(|_| {});
+    world
+        .facts
+        .unresponsive
+        .insert(FIRST, Unresponsive::Stopped);
+    world.run(10);
+    assert!(!world.state.is_down(FIRST));
+
+    world.set_image("web", "works-too");
+    world.run(10);
+    assert_eq!(backends(&world), [2]);
+}
+
+#[test]
+fn an_update_that_fits_no_node_is_unschedulable_in_either_order() {
+    for order in [UpdateOrder::StopFirst, UpdateOrder::StartFirst] {
+        let mut world = with_web(|spec| {
+            spec.mode = Mode::Replicated { replicas: 2 };
+            spec.update.order = order;
+        });
+        world.update("web", |spec| pin(spec, "mistyped"));
+        world.run(12);
+        assert_eq!(verdict(&world), OutcomeState::Unschedulable, "{order:?}");
+        assert_eq!(backends(&world), [1, 2]);
+    }
+}
+
+#[test]
+fn the_second_crash_after_the_monitor_time_fails_a_running_update() {
+    let mut world = with_web(|spec| {
+        spec.mode = Mode::Replicated { replicas: 30 };
+        spec.task.restart.delay = Duration::from_secs(1);
+        spec.update.failure_action = FailureAction::Pause;
+    });
+    world.set_image("web", "works-too");
+
+    for expected in [OutcomeState::InProgress, OutcomeState::Paused] {
+        world.run(10);
+        let service = world.service("web");
+        let mut tasks = world.state.tasks_of(service.id);
+        let task = tasks.find(|task| {
+            task.template == service.template && task.status.state == TaskState::Running
+        });
+        let mut status = TaskStatus::of(TaskState::Failed, world.facts.wall);
+        status.exit_code = Some(1);
+        let task = task.unwrap().id;
+        drop(tasks);
+        world.change(Change::Observed { task, status });
+        world.tick();
+        assert_eq!(verdict(&world), expected);
+    }
+}

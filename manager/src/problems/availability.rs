@@ -1,0 +1,111 @@
+//! Whether a service serves its clients, whatever grace its single tasks have. Pure.
+
+use std::time::Duration;
+
+use skep_proto::service::Service;
+use skep_proto::task::{Task, TaskState};
+use skep_proto::time::ClusterTime;
+
+use super::kind;
+use super::report::{Report, Subject};
+use super::services::task_name;
+use super::slots::SlotTasks;
+use crate::plan::stop::Conditions;
+use crate::plan::{attempt, why};
+use crate::state::{Cause, Serving, State};
+
+/// Longer than a restart with the default delay. With the time to notice a lost node, it stays below 15 s.
+const OUTAGE_GRACE: Duration = Duration::from_secs(8);
+/// A task in a crash loop that has run for this long serves again.
+const SERVES_AFTER: Duration = Duration::from_secs(10);
+
+/// The tasks of a crash loop run for moments, which must not change its severity each time.
+pub(super) fn is_down(report: &mut Report<'_>, service: &Service, all_crash: bool) -> bool {
+    let state = report.state;
+    let mut serving = state
+        .tasks_of(service.id)
+        .filter(|task| state.serving(task) != Serving::No);
+    !serving.any(|task| {
+        let since = state.times(task.id).running;
+        !all_crash || since.is_some_and(|at| report.has_come(at.after(SERVES_AFTER)))
+    })
+}
+
+/// Runs after the rules that know a more specific cause.
+pub(super) fn examine(report: &mut Report<'_>, service: &Service, slots: &[SlotTasks<'_>]) {
+    let state = report.state;
+    let mut impaired = None;
+    for task in state.tasks_of(service.id) {
+        match state.serving(task) {
+            Serving::Yes => return,
+            Serving::Impaired(impairment) => impaired = Some((task, impairment)),
+            Serving::No => {}
+        }
+    }
+    let Some((task, impairment)) = impaired else {
+        return outage(report, service, slots);
+    };
+
+    if impairment.cause == Cause::Unsteady || report.has_come(impairment.lasting_at()) {
+        let host = task.node.map(|node| state.host(node)).unwrap_or_default();
+        let cause = format!(
+            "requests may fail: {} {}",
+            task_name(service, task),
+            impairment.describe(&host)
+        );
+        let is_reachable = state
+            .tasks_of(service.id)
+            .any(|task| state.serving(task).is_reachable());
+        report
+            .add(kind::SERVICE_IMPAIRED, Subject::Service(service), &cause)
+            .critical_if(!is_reachable)
+            .since(impairment.since)
+            .advise(
+                &format!("repair {host}, or let the service run on another node"),
+                "",
+            );
+    }
+}
+
+/// Reports a service that has served, and has no task that does now.
+fn outage(report: &mut Report<'_>, service: &Service, slots: &[SlotTasks<'_>]) {
+    let state = report.state;
+    let last = state
+        .tasks_of(service.id)
+        .filter_map(|task| Some((served_until(state, task)?, task)));
+    let Some((since, last)) = last.max_by_key(|(until, _)| *until) else {
+        return;
+    };
+    let Some(next) = slots.iter().find_map(|slot| slot.current) else {
+        return;
+    };
+    // Periodic work pauses between its runs.
+    if attempt::succeeded(state, service, last) && !attempt::is_server(service, last) {
+        return;
+    }
+
+    if !report.has_critical_problem() && report.has_come(since.after(OUTAGE_GRACE)) {
+        let name = task_name(service, next);
+        let explanation = why::explain(state, next, Conditions::without_leader(report.facts.now));
+        let cause = format!("none of its tasks serves; {name}: {}", explanation.reason);
+        report
+            .add(kind::SERVICE_DOWN, Subject::Service(service), &cause)
+            .critical_if(true)
+            .advise("for details", &format!("skep task why {name}"));
+    }
+    report.backdate(since);
+}
+
+/// Returns when a task that does not serve stopped doing so, unless it never ran or was scaled away.
+fn served_until(state: &State, task: &Task) -> Option<ClusterTime> {
+    let times = state.times(task.id);
+    times.running.filter(|_| task.desired < TaskState::Remove)?;
+    let node = state.node(task.node?).filter(|node| state.is_down(node.id));
+    let ends = [
+        times.stopping,
+        times.ended,
+        state.unreported_exit(task),
+        node.map(|node| node.status.since),
+    ];
+    ends.into_iter().flatten().min()
+}

@@ -1,0 +1,63 @@
+//! The stored form of the evidence against a node.
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+
+use skep_proto::ids::{NodeId, TaskId};
+use skep_proto::time::ClusterTime;
+use skep_proto::wire::{self, WireError, WireId};
+
+use super::stored;
+use crate::state::NodeCondition;
+
+pub(super) fn write(node: NodeId, condition: &NodeCondition) -> stored::NodeCondition {
+    let task_since = |(task, since): (&TaskId, &ClusterTime)| stored::TaskSince {
+        task: task.to_bytes(),
+        since_ms: since.millis(),
+    };
+    stored::NodeCondition {
+        node: node.to_bytes(),
+        isolated_ms: condition.isolated.map(ClusterTime::millis),
+        separated_ms: condition.separated.map(ClusterTime::millis),
+        unsteady_ms: condition.unsteady.map(ClusterTime::millis),
+        exited: condition.exited.iter().map(task_since).collect(),
+        outdated: condition.outdated.iter().map(task_since).collect(),
+        moving: condition
+            .moving
+            .iter()
+            .map(|task| task.to_bytes())
+            .collect(),
+    }
+}
+
+pub(super) fn read(
+    record: &stored::NodeCondition,
+) -> Result<(NodeId, Arc<NodeCondition>), WireError> {
+    let moving = record
+        .moving
+        .iter()
+        .map(|task| wire::id(task, "condition.moving"));
+    let condition = NodeCondition {
+        isolated: record.isolated_ms.map(ClusterTime::from_millis),
+        separated: record.separated_ms.map(ClusterTime::from_millis),
+        unsteady: record.unsteady_ms.map(ClusterTime::from_millis),
+        exited: read_tasks(&record.exited)?,
+        outdated: read_tasks(&record.outdated)?,
+        moving: moving.collect::<Result<_, _>>()?,
+    };
+    Ok((
+        wire::id(&record.node, "condition.node")?,
+        Arc::new(condition),
+    ))
+}
+
+fn read_tasks(records: &[stored::TaskSince]) -> Result<BTreeMap<TaskId, ClusterTime>, WireError> {
+    let mut tasks = BTreeMap::new();
+    for record in records {
+        tasks.insert(
+            wire::id(&record.task, "condition.task")?,
+            ClusterTime::from_millis(record.since_ms),
+        );
+    }
+    Ok(tasks)
+}
