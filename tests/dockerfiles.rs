@@ -173,7 +173,7 @@ fn describe(cluster: &Cluster, docker: &Docker, image: &str) -> BTreeSet<String>
 
 /// Pulls an image with skopeo, which unpacks its layers as Podman does.
 fn pull_with_skopeo(cluster: &Cluster, image: &str) {
-    let tree = packages::tree(&["skopeo"]);
+    let tree = packages::tools(&["skopeo"]);
     let (tree, machine) = (tree.display(), std::env::consts::ARCH);
     let script = format!(
         "LD_LIBRARY_PATH={tree}/lib/{machine}-linux-gnu:{tree}/usr/lib/{machine}-linux-gnu {tree}/usr/bin/skopeo \

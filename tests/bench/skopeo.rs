@@ -35,7 +35,7 @@ pub fn copy(cluster: &Cluster, node: &str, name: &str) -> anyhow::Result<Duratio
 
 /// Where it and its libraries are, as words for `env`.
 fn environment() -> [String; 2] {
-    let tree = packages::tree(&["skopeo"]);
+    let tree = packages::tools(&["skopeo"]);
     let tree = tree.display();
     let machine = format!("{}-linux-gnu", std::env::consts::ARCH);
     [

@@ -46,7 +46,7 @@ fn shell(cluster: &Cluster, node: &str, script: &str) -> String {
 
 /// Like [`shell`], with other packages.
 pub fn shell_with(packages: &[&str], cluster: &Cluster, node: &str, script: &str) -> String {
-    let tree = packages::tree(packages);
+    let tree = packages::tools(packages);
     let (tree, machine) = (tree.display(), std::env::consts::ARCH);
     let paths = format!(
         "export PATH='{tree}/usr/bin:{tree}/usr/sbin:{tree}/bin':$PATH \

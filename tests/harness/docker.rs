@@ -152,7 +152,7 @@ pub fn newest_tree() -> PathBuf {
 }
 
 fn with_iptables() -> std::io::Result<PathBuf> {
-    let tree = packages::tree(&["docker.io", "containerd", "runc", "iptables"]);
+    let tree = packages::tools(&["docker.io", "containerd", "runc", "iptables"]);
     // Installing would have made this name.
     match std::os::unix::fs::symlink("xtables-nft-multi", tree.join("usr/sbin/iptables")) {
         Err(error) if error.kind() != std::io::ErrorKind::AlreadyExists => Err(error),
@@ -168,7 +168,7 @@ fn environment() -> Vec<String> {
     {
         return Vec::new();
     }
-    paths_in(&packages::tree(&["docker.io", "containerd", "runc"]))
+    paths_in(&packages::tools(&["docker.io", "containerd", "runc"]))
 }
 
 fn paths_in(tree: &Path) -> Vec<String> {

@@ -11,9 +11,11 @@ use serde_json::Value;
 
 use crate::images::OciImage;
 
+/// Debian 12. The tests name its paths and versions, such as `/bin/busybox` and PostgreSQL 15, whatever the machine runs.
+const SUITE: &str = "bookworm";
 /// What a test that misses a package ends with.
-const HELP: &str = "this test needs packages of Debian: run it where `apt-get download` works (a Debian machine \
-                    with access to its mirrors)";
+const HELP: &str = "this test needs packages of Debian: run it on Debian with access to its mirrors, or install apt and \
+                    debian-archive-keyring, and set DEBIAN_MIRROR to the URL of a mirror";
 /// Mirrors drop what was replaced, so older lists may name what is gone.
 const LISTS_LAST: Duration = Duration::from_secs(6 * 3600);
 /// In a cache, it replaces the machine's sources.
@@ -29,26 +31,37 @@ pub fn cache() -> PathBuf {
     cache.canonicalize().expect("the directory of packages")
 }
 
-/// The named packages and the libraries that they need, unpacked into one directory. Made once for each set;
-/// other packages that they depend on are to be named.
+/// The named packages of the pinned release and the libraries that they need, unpacked into one directory: the root of an
+/// image. Made once for each set; other packages that they depend on are to be named.
 ///
 /// # Panics
 /// When they cannot be had, with the sentence that helps.
 pub fn tree(packages: &[&str]) -> PathBuf {
-    let cache = cache();
-    let tree = cache.join(format!("tree-{}", packages.join("+")));
-    // A tree appears by a rename, so a test whose tree exists need not wait for the download of another.
-    if tree.exists() {
-        return tree;
-    }
-    let lock = fs::File::create(cache.join("lock")).expect("a lock file");
-    let _guard = Flock::lock(lock, FlockArg::LockExclusive).expect("the packages' lock");
-    if tree.exists() {
-        return tree;
-    }
-    list(&cache);
-    unpack(&cache, &with_libraries(&cache, packages), &tree);
-    tree
+    cached_tree(Some(SUITE), "tree", packages, &|cache| {
+        with_libraries(cache, packages)
+    })
+}
+
+/// Like [`tree`], for programs that run outside a container. It lacks the C library, which has to match the machine's loader.
+///
+/// # Panics
+/// As [`tree`].
+pub fn tools(packages: &[&str]) -> PathBuf {
+    cached_tree(Some(SUITE), "tools", packages, &|cache| {
+        let mut all = with_libraries(cache, packages);
+        all.remove("libc6");
+        all
+    })
+}
+
+/// Like [`tree`], from the machine's own release: for packages that are laid over its `/usr`.
+///
+/// # Panics
+/// As [`tree`].
+pub fn host_tree(packages: &[&str]) -> PathBuf {
+    cached_tree(None, "tree", packages, &|cache| {
+        with_libraries(cache, packages)
+    })
 }
 
 /// The named packages of another Debian release, without their libraries, unpacked into one directory.
@@ -56,25 +69,52 @@ pub fn tree(packages: &[&str]) -> PathBuf {
 /// # Panics
 /// As [`tree`].
 pub fn tree_from(suite: &str, packages: &[&str]) -> PathBuf {
-    let own = cache().join(suite);
-    let tree = own.join(format!("tree-{}", packages.join("+")));
+    cached_tree(Some(suite), "only", packages, &|_| {
+        packages.iter().map(ToString::to_string).collect()
+    })
+}
+
+/// Unpacks the packages that `select` returns for a cache, unless that was done. Without a suite, the machine's sources apply.
+fn cached_tree(
+    suite: Option<&str>,
+    kind: &str,
+    packages: &[&str],
+    select: &dyn Fn(&Path) -> BTreeSet<String>,
+) -> PathBuf {
+    let own = suite.map_or_else(cache, |suite| cache().join(suite));
+    let tree = own.join(format!("{kind}-{}", packages.join("+")));
+    // A tree appears by a rename, so a test whose tree exists need not wait for the download of another.
     if tree.exists() {
         return tree;
     }
-    list(&cache());
-    let mirrors = ["indextargets", "--format", "$(REPO_URI)", "Label: Debian"];
-    let mirrors = run(apt(&cache(), "apt-get").args(mirrors));
-    let mirror = mirrors.lines().next().expect("a Debian mirror");
-    let source = format!("deb [signed-by={KEYRING}] {mirror} {suite} main\n");
-    fs::create_dir_all(&own).expect("a directory for packages");
-    fs::write(own.join(SOURCES), source).expect("a list of sources");
+    let lock = fs::File::create(cache().join("lock")).expect("a lock file");
+    let _guard = Flock::lock(lock, FlockArg::LockExclusive).expect("the packages' lock");
+    if tree.exists() {
+        return tree;
+    }
+
+    if let Some(suite) = suite {
+        let source = format!("deb [signed-by={KEYRING}] {} {suite} main\n", mirror());
+        fs::create_dir_all(&own).expect("a directory for packages");
+        // Writing it again would make apt parse the lists again.
+        if !fs::read_to_string(own.join(SOURCES)).is_ok_and(|known| known == source) {
+            fs::write(own.join(SOURCES), source).expect("a list of sources");
+        }
+    }
     list(&own);
-    unpack(
-        &own,
-        &packages.iter().map(ToString::to_string).collect(),
-        &tree,
-    );
+    unpack(&own, &select(&own), &tree);
     tree
+}
+
+/// The URL in `DEBIAN_MIRROR`, or else that of the machine's own mirror.
+fn mirror() -> String {
+    if let Ok(mirror) = std::env::var("DEBIAN_MIRROR") {
+        return mirror;
+    }
+    list(&cache());
+    let query = ["indextargets", "--format", "$(REPO_URI)", "Label: Debian"];
+    let mirrors = run(apt(&cache(), "apt-get").args(query));
+    mirrors.lines().next().expect(HELP).to_owned()
 }
 
 fn unpack(cache: &Path, packages: &BTreeSet<String>, tree: &Path) {

@@ -218,7 +218,7 @@ impl Site {
 
     /// Puts the volumes of a node that has none on a new file system, which goes with the node.
     pub(super) fn mount_disk(&self, node: &str, kind: &str, size: &str) {
-        let tools = packages::tree(&["xfsprogs"]);
+        let tools = packages::tools(&["xfsprogs"]);
         let make = match kind {
             "xfs" => format!(
                 "LD_LIBRARY_PATH={0}/usr/lib/$(uname -m)-linux-gnu {0}/sbin/mkfs.xfs -m reflink=1",

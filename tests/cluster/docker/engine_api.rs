@@ -31,7 +31,7 @@ impl Swarm {
 
     fn with_nodes(nodes: usize) -> Self {
         let program = std::env::var("SKEP_DOCKER").unwrap_or_else(|_| {
-            let tree = packages::tree(&["docker.io", "containerd", "runc"]);
+            let tree = packages::tools(&["docker.io", "containerd", "runc"]);
             tree.join("usr/bin/docker").display().to_string()
         });
         let client = format!("DOCKER_CONFIG=/tmp/docker {program} -H unix:///run/skep");

@@ -15,7 +15,7 @@ struct Remote {
 
 impl Remote {
     fn new() -> Self {
-        let tree = packages::tree(&["docker.io", "containerd", "runc"]);
+        let tree = packages::tools(&["docker.io", "containerd", "runc"]);
         let cluster = Cluster::up_with(SKEP, 1, 1, &["--engine-api-addr=0.0.0.0:2376"]);
         let [host, worker] = ["node-1", "node-2"].map(|it| cluster.lab.address(it).unwrap());
         let prelude = format!(

@@ -11,7 +11,7 @@ const CONFIGS: usize = 220;
 #[test]
 #[ignore = "slow tier"]
 fn a_large_snapshot_reaches_a_slow_manager_while_the_leader_accepts_writes() {
-    let tools = packages::tree(&["iproute2"]);
+    let tools = packages::tools(&["iproute2"]);
     let cluster = Cluster::alone(SKEP, 2, 1);
     for number in 0..CONFIGS {
         let fill =

@@ -14,7 +14,7 @@ const PUBLIC: &str = "203.0.113.1";
 
 /// Runs a script with `ip` and `nft` in a node.
 pub fn configure(cluster: &Cluster, node: &str, script: &str) -> String {
-    let tools = packages::tree(&["iproute2", "nftables"]);
+    let tools = packages::tools(&["iproute2", "nftables"]);
     let script = format!(
         "cd '{}'; export LD_LIBRARY_PATH=$(echo $PWD/usr/lib/*-linux-* $PWD/lib/*-linux-* | tr ' ' :) \
          PATH=$PWD/bin:$PWD/usr/bin:$PWD/usr/sbin:$PATH; {script}",

@@ -80,7 +80,7 @@ impl Servers {
 
 /// Starts machines with sshd, sudo and systemd, and a client that has skep. Also returns the directory of their SSH keys.
 fn bare_servers(count: usize) -> (Servers, TempDir) {
-    let tree = packages::tree(&["openssh-client", "openssh-server", "sudo", "systemd"]);
+    let tree = packages::host_tree(&["openssh-client", "openssh-server", "sudo", "systemd"]);
     let key_directory = tempfile::tempdir_in(packages::cache()).unwrap();
     let (tree, keys) = (tree.display(), key_directory.path().display());
     let servers = Servers(Cluster::bare(SKEP, count));

@@ -35,7 +35,7 @@ fn the_driver_is_shown(cluster: &Cluster) {
 
 #[test]
 fn a_volume_of_rclone_follows_its_task_to_another_node() {
-    let tree = packages::tree(&["rclone", "fuse3"]);
+    let tree = packages::tools(&["rclone", "fuse3"]);
     let backend = tempfile::tempdir_in(packages::cache()).unwrap();
     let cluster = Cluster::up_with(SKEP, 1, 1, &["--label", "skep.volume-driver.rclone=global"]);
     let start_plugin = |node| {
