@@ -1,5 +1,8 @@
 //! Operations on the containers of tasks that the differential test does not have.
 
+use std::time::Duration;
+
+use skep_harness::cluster::pause;
 use skep_harness::packages;
 
 use super::Swarm;
@@ -60,6 +63,23 @@ pub fn containers(swarm: &Swarm) {
     for id in [first, second] {
         swarm.until(&format!("docker events --since 0 --until 0s -f container={id} --format '{{{{.Action}}}}' | grep -v -e commit -e attach | xargs"), "create start health_status: healthy kill die stop destroy");
     }
+}
+
+#[test]
+fn a_task_container_that_is_started_again_runs_until_its_task_is_removed() {
+    let swarm = Swarm::with_nodes(1);
+    swarm.run(
+        "skep swarm init; skep service create -q --name web --restart-condition none --update-monitor 1ms skep/hello",
+    );
+    let id = swarm.run("docker ps -q");
+
+    swarm.run(&format!("docker kill {id}; docker start {id}"));
+    // The node looks for the leftovers of removed tasks every second.
+    pause(Duration::from_secs(3));
+    assert_eq!(swarm.run("docker ps -q"), id);
+
+    swarm.run("docker service rm web");
+    swarm.until("docker ps -aq | wc -l", "0");
 }
 
 /// The task runs on the worker `node-2`.

@@ -217,7 +217,9 @@ impl StandaloneRunner {
             let (id, text) = (entry.id, entry.id.to_string());
             set_run(&entry, self.shared.tasks.lock().find(&text).ok());
             let is_member = self.shared.bridges.lock().members.contains_key(&id);
-            if self.shared.config.store.used_by(&text).is_none() {
+            // A task whose container was started again has freed its image. Its directories stay until the agent removes it.
+            let store = &self.shared.config.store;
+            if store.used_by(&text).is_none() && !store.was_mounted(id) {
                 warn(
                     id,
                     "cannot clean up after a task; retrying",
