@@ -50,6 +50,8 @@ enum Outcome<'a> {
 /// A call that writes to the repository, and its node. It starts when its turn comes.
 struct Save {
     node: Option<NodeId>,
+    /// The volumes and paths that it reads there.
+    sources: Vec<String>,
     call: BackupCall,
 }
 
@@ -96,20 +98,25 @@ fn take_turns(
             .is_none()
     });
 
-    // A capture during a switch could mix restored volumes with former ones.
-    let switching = state
-        .restores()
-        .values()
-        .filter(|restore| restore.phase == Phase::Switching);
-    let switching =
-        BTreeSet::from_iter(switching.map(|restore| (Some(restore.node), &restore.service)));
     let mut busy = BTreeSet::new();
-    for Save { node, call } in saves {
-        let is_switching = matches!(&call, BackupCall::Save { service, .. } if switching.contains(&(node, service)));
-        if !is_switching && busy.insert(node) {
-            run(observed, call, decisions);
+    for save in saves {
+        if !is_switching(state, &save) && busy.insert(save.node) {
+            run(observed, save.call, decisions);
         }
     }
+}
+
+/// Whether a restore is replacing data that a backup would read, also for another service that shares it. The backup could
+/// mix restored volumes with former ones, and would make the replaced data the newest backup.
+fn is_switching(state: &State, save: &Save) -> bool {
+    state.restores().values().any(|restore| {
+        let is_own =
+            matches!(&save.call, BackupCall::Save { service, .. } if *service == restore.service);
+        let is_restored = |source: &String| restore.sources.contains_key(source);
+        restore.phase == Phase::Switching
+            && save.node == Some(restore.node)
+            && (is_own || save.sources.iter().any(is_restored))
+    })
 }
 
 /// Has old backups removed after each new one. Returns whether that is under way.

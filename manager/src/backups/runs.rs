@@ -213,6 +213,7 @@ impl RecordEdit<'_> {
                         None => {
                             saves.push(Save {
                                 node: part.node,
+                                sources: part.sources.clone(),
                                 call,
                             });
                             continue;

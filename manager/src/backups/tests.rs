@@ -478,6 +478,28 @@ fn no_task_runs_between_the_switch_and_the_installation_of_the_new_copy() {
 }
 
 #[test]
+fn a_backup_waits_while_the_restore_of_another_service_replaces_its_volume() {
+    for (volume_of, waits) in [("app", true), ("other", false)] {
+        let mut world = new_world();
+        let mut other = database("other");
+        other.task.container.mounts = database(volume_of).task.container.mounts;
+        other.task.constraints = vec!["node.hostname==node-1".parse().unwrap()];
+        world.create(other);
+        world.run(2);
+        start(&mut world, 1, false);
+        fetched(&mut world);
+
+        world.operate(runs::request(&world.state, "other"));
+        world.run(2);
+        assert_eq!(calls(&world).contains(&save("other", 1)), !waits);
+
+        let installed = BackupOutput::Installed(Vec::new());
+        end(&mut world, BackupCall::Install(RESTORE), Ok(installed));
+        assert!(calls(&world).contains(&save("other", 1)), "{volume_of}");
+    }
+}
+
+#[test]
 fn a_restore_that_ends_before_the_switch_leaves_the_service_alone() {
     type Cause = fn(&mut World);
     let causes: [(Cause, &str); 3] = [
