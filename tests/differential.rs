@@ -28,8 +28,6 @@ const KNOWN: [&str; 3] = [
     "Compose would take the comment as the value",
     "Compose reads a backslash in this value differently",
 ];
-/// The error for a `$` in a default, where the tools give different values.
-const AMBIGUOUS: &str = "which Compose interpolates and docker stack does not";
 
 static DOCKER: LazyLock<PathBuf> =
     LazyLock::new(|| packages::conda("docker-cli", "docker").join("docker"));
@@ -124,9 +122,6 @@ fn compare(generate: fn(&mut Generator) -> Case) {
             continue;
         }
         compared += 1;
-        if messages.contains(AMBIGUOUS) && readings.first() != readings.last() {
-            continue;
-        }
         if !ours.as_ref().is_some_and(|it| readings.contains(it)) {
             differences.push(format!(
                 "{line} {env:?}\n  skep: {ours:?} {messages}\n  Docker: {readings:?}"

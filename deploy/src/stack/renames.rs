@@ -3,6 +3,7 @@
 //! Without `--prune`, a service that is renamed in the files keeps running under its old name. The node cannot tell that
 //! from two services that share a volume on purpose.
 
+use skep_proto::constraint::{Constraint, Key, Operator};
 use skep_proto::expand::may_name_slot;
 use skep_proto::option::{VOLUME_WRITERS, VolumeWriters};
 use skep_proto::spec::{ContainerSpec, Mode, ServiceSpec};
@@ -59,11 +60,45 @@ fn overlap(new: &ServiceSpec, old: &ServiceSpec) -> Option<Overlap> {
     let data = own_data(new)
         .into_iter()
         .find(|data| old_data.contains(data))?;
-    if is_same_program(&new.task.container, &old.task.container) {
+    if is_same_program(&new.task.container, &old.task.container) && !have_separate_copies(new, old)
+    {
         Some(Overlap::Renamed(data))
     } else {
         Some(Overlap::Shared(data))
     }
+}
+
+/// Whether two services write only to local volumes, and their constraints keep them on different nodes.
+fn have_separate_copies(one: &ServiceSpec, other: &ServiceSpec) -> bool {
+    // A bind mount, or a volume with a driver or options, may be a share.
+    let is_local = |spec: &ServiceSpec| {
+        let container = &spec.task.container;
+        let mut volumes = container.written_volumes();
+        container.written_paths().next().is_none()
+            && volumes.all(|(_, volume)| volume.plugin().is_none() && volume.options.is_empty())
+    };
+    let excludes_other = |own: &Constraint| {
+        let mut constraints = other.task.constraints.iter();
+        constraints.any(|constraint| contradict(own, constraint))
+    };
+    is_local(one) && is_local(other) && one.task.constraints.iter().any(excludes_other)
+}
+
+/// Whether two constraints require different values of one attribute.
+fn contradict(one: &Constraint, other: &Constraint) -> bool {
+    // Platforms have aliases, and an address may be in two ranges.
+    let is_exact = |constraint: &Constraint| {
+        matches!(
+            constraint.key,
+            Key::Id | Key::Hostname | Key::Role | Key::Label(_)
+        ) && constraint.operator == Operator::Equal
+            && constraint.or.is_empty()
+            && !constraint.value.contains('*')
+    };
+    is_exact(one)
+        && is_exact(other)
+        && one.key == other.key
+        && one.value.to_lowercase() != other.value.to_lowercase()
 }
 
 /// Describes the volumes and directories that each task of a service has to itself.
@@ -122,6 +157,38 @@ mod tests {
         let mut spec = ServiceSpec::new("db", TaskSpec::new(container));
         spec.mode = Mode::Replicated { replicas };
         spec
+    }
+
+    #[test]
+    fn a_renamed_service_with_its_own_copy_on_another_node_gets_a_warning() {
+        let pinned = |constraint: &str, is_share: bool| {
+            let mut spec = service("postgres:15", "rows", 1);
+            spec.task.constraints.push(constraint.parse().unwrap());
+            if is_share
+                && let MountSource::Volume(volume) = &mut spec.task.container.mounts[0].source
+            {
+                volume.options.insert("type".to_owned(), "nfs".to_owned());
+            }
+            spec
+        };
+
+        for (constraint, is_share, is_refused) in [
+            ("node.hostname==b", false, false),
+            ("node.hostname==b", true, true),
+            ("node.hostname==A", false, true),
+            ("node.hostname==a*", false, true),
+            ("node.hostname!=b", false, true),
+            ("node.hostname==b || node.role==worker", false, true),
+            ("node.labels.zone==b", false, true),
+        ] {
+            let old = pinned("node.hostname==a", is_share);
+            let found = overlap(&pinned(constraint, is_share), &old).unwrap();
+            assert_eq!(
+                matches!(found, Overlap::Renamed(_)),
+                is_refused,
+                "{constraint} {is_share}"
+            );
+        }
     }
 
     #[test]

@@ -170,6 +170,11 @@ const SAME: &[(&str, &str, &str)] = &[
         "",
     ),
     ("command: [cat, -]", "command: cat -", ""),
+    (
+        "environment: {A: '${B:-${C:-c}}'}",
+        "environment: {A: c}",
+        "docker stack gives another value",
+    ),
 ];
 
 #[test]

@@ -2,13 +2,16 @@
 
 use crate::fixture::Fixture;
 
-fn value(text: &str) -> Result<String, String> {
+fn with_user(text: &str) -> Fixture {
     let compose = format!("services: {{a: {{user: '{text}', image: x}}}}");
-    let fixture = Fixture::new(&compose)
+    Fixture::new(&compose)
         .variable("SET", "v")
         .variable("EMPTY", "")
-        .variable("OTHER", "o");
-    let desired = fixture.wanted()?;
+        .variable("OTHER", "o")
+}
+
+fn value(text: &str) -> Result<String, String> {
+    let desired = with_user(text).wanted()?;
     Ok(desired.services[0]
         .spec
         .task
@@ -56,20 +59,24 @@ fn every_operator() {
 }
 
 #[test]
-fn a_default_that_the_two_tools_read_differently_is_refused() {
-    for (text, name) in [
-        ("${ABSENT:-a$SET}", "ABSENT"),
-        ("${ABSENT-$$2y$$abc}", "ABSENT"),
-        ("${EMPTY:-${ABSENT:-x}}", "EMPTY"),
-        ("${SET:-${OTHER}}", "SET"),
-        ("$SET/${ABSENT-${EMPTY:-$apr1$SET}}", "ABSENT"),
+fn a_default_that_the_two_tools_read_differently_is_read_as_in_compose_with_a_warning() {
+    for (text, expected) in [
+        ("${ABSENT:-https://${SET}/app}", "https://v/app"),
+        ("${ABSENT:-a$SET}", "av"),
+        ("${ABSENT-$$2y$$abc}", "$2y$abc"),
+        ("${EMPTY:-${ABSENT:-x}}", "x"),
+        ("${SET:-${OTHER}}", "v"),
     ] {
-        let error = value(text).unwrap_err();
-        let expected = format!("compose.yaml:1:22: the default of variable {name} has a");
-        assert!(error.contains(&expected), "{text}: {error}");
-    }
+        assert_eq!(value(text), Ok(expected.to_owned()), "{text}");
 
-    // What the error advises.
+        let warnings = with_user(text).warnings();
+        let warning = "compose.yaml:1:22: variables are interpolated as in Compose; docker stack gives another value";
+        assert!(warnings.contains(warning), "{text}: {warnings}");
+    }
+}
+
+#[test]
+fn defaults_in_an_env_file_may_be_nested() {
     let fixture = Fixture::new("services: {a: {image: '${A}'}}").file(".env", "A=${A:-${B:-x}}\n");
     let desired = fixture.wanted().unwrap();
     assert_eq!(desired.services[0].spec.task.container.image.name, "x");

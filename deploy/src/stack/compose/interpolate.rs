@@ -63,21 +63,15 @@ fn value(
     budget: &Budget,
     at: &SourceLocation,
 ) -> Result<String, ComposeError> {
-    let (own, notes) = scan(text, known, findings, budget, at, Origin::ComposeFile);
-    if own.is_err() && !notes.is_malformed {
+    let (own, is_malformed) = scan(text, known, findings, budget, at, Origin::ComposeFile);
+    if own.is_err() && !is_malformed {
         return own;
     }
     let (difference, value) = match (own, docker_stack::substitute(text, known)) {
-        (Ok(own), Some(other)) if !docker_stack::joins_to(&other.parts, &own) => {
-            // Either reading would silently change a password for the users of the other tool.
-            if let Some(name) = notes.interpolated_default {
-                return Err(ambiguous_default(&name, at));
-            }
-            (
-                "variables are interpolated as in Compose; docker stack gives another value",
-                own,
-            )
-        }
+        (Ok(own), Some(other)) if !docker_stack::joins_to(&other.parts, &own) => (
+            "variables are interpolated as in Compose; docker stack gives another value",
+            own,
+        ),
         // It drops an invalid `${` in silence if a valid variable follows.
         (Err(_), Some(other)) if !other.dropped => {
             budget.charge(at, other.parts.iter().map(|part| part.len()).sum())?;
@@ -90,14 +84,6 @@ fn value(
     };
     findings.differences.insert(format!("{at}: {difference}"));
     Ok(value)
-}
-
-fn ambiguous_default(name: &str, at: &SourceLocation) -> ComposeError {
-    let reason = format!(
-        "the default of variable {name} has a \"$\", which Compose interpolates and docker stack does not; write \
-         ${{{name}}} here, and give it the default in .env, where {name}=${{{name}:-DEFAULT}} is read as in Compose"
-    );
-    ComposeError::new(at, reason)
 }
 
 /// Returns `text` with its variables interpolated as Compose does.
@@ -121,15 +107,7 @@ enum Origin {
     EnvFile,
 }
 
-/// What a scan has found out about its text.
-#[derive(Default)]
-struct Notes {
-    /// Its error is one of syntax.
-    is_malformed: bool,
-    /// The first variable with a `$` in its default that was not taken literally.
-    interpolated_default: Option<String>,
-}
-
+/// Also returns whether an error is one of syntax.
 fn scan(
     text: &str,
     known: Lookup<'_>,
@@ -137,7 +115,7 @@ fn scan(
     budget: &Budget,
     at: &SourceLocation,
     origin: Origin,
-) -> (Result<String, ComposeError>, Notes) {
+) -> (Result<String, ComposeError>, bool) {
     let mut scan = Scan {
         rest: text,
         whole: text,
@@ -145,10 +123,10 @@ fn scan(
         findings,
         budget,
         at,
-        notes: Notes::default(),
+        is_malformed: false,
         origin,
     };
-    (scan.until_end(0), scan.notes)
+    (scan.until_end(0), scan.is_malformed)
 }
 
 struct Scan<'a, 'k> {
@@ -156,7 +134,7 @@ struct Scan<'a, 'k> {
     whole: &'a str,
     known: Lookup<'k>,
     findings: &'a mut Findings,
-    notes: Notes,
+    is_malformed: bool,
     origin: Origin,
     budget: &'a Budget,
     at: &'a SourceLocation,
@@ -172,7 +150,7 @@ enum Operator {
 
 impl<'k> Scan<'_, 'k> {
     fn wrong(&mut self, reason: impl Into<String>) -> ComposeError {
-        self.notes.is_malformed = true;
+        self.is_malformed = true;
         let reason: String = reason.into();
         ComposeError::new(
             self.at,
@@ -299,21 +277,16 @@ impl<'k> Scan<'_, 'k> {
                 "{at}: the operand of variable {name} ends at its first \"}}\", as in docker stack; Compose pairs the braces"
             ));
         }
-        if let (Operator::Default, Some((default, after))) = (operator, operand) {
-            if needed && self.would_lose_text(default) {
-                self.findings.differences.insert(format!(
-                    "{}: the default of variable {name} is taken literally, as in docker stack; Compose gives another value",
-                    self.at
-                ));
-                self.rest = after;
-                return Ok(default.to_owned());
-            }
-            // A nested variable moves the closing brace, even in a default that is not used.
-            if default.contains(if needed { "$" } else { "${" }) {
-                self.notes
-                    .interpolated_default
-                    .get_or_insert_with(|| name.clone());
-            }
+        if let (Operator::Default, Some((default, after))) = (operator, operand)
+            && needed
+            && self.would_lose_text(default)
+        {
+            self.findings.differences.insert(format!(
+                "{}: the default of variable {name} is taken literally, as in docker stack; Compose gives another value",
+                self.at
+            ));
+            self.rest = after;
+            return Ok(default.to_owned());
         }
         let word = self.word(depth, needed.then_some(()))?;
         match (operator, value) {
