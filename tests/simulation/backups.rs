@@ -15,12 +15,18 @@ fn invariants_hold_with_backups_and_restores() {
 
 pub fn check_backups(seeds: &Seeds) {
     let (mut saved, mut installed) = (0, 0);
+    let mut failed = Vec::new();
     for seed in seeds.iter() {
-        let summary = simulate_with_backups(seed, None)
-            .unwrap_or_else(|broken| panic!("seed {seed}: {broken:?}"));
-        saved += summary.saved;
-        installed += summary.installed;
+        match simulate_with_backups(seed, None) {
+            Ok(summary) => {
+                saved += summary.saved;
+                installed += summary.installed;
+            }
+            Err(broken) => failed.push(format!("seed {seed}: {broken:?}")),
+        }
     }
+    assert!(failed.is_empty(), "{}", failed.join("\n"));
+
     println!("{saved} backups, {installed} restores");
     assert!(seeds.is_replay() || saved > 0 && installed > 0);
 }

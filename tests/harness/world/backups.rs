@@ -8,7 +8,7 @@ use skep_manager::state::{Entry, LogEntry, Operation, State, VolumeOperation, Vo
 use skep_manager::testing::backups::{self, Capture, NodeRestore};
 use skep_manager::testing::{BackupCall, BackupOutput, ErrorKind, Output};
 use skep_proto::ids::{NodeId, RequestId, TaskId};
-use skep_proto::task::Slot;
+use skep_proto::task::{Slot, TaskState};
 
 use super::calls::{Response, failure};
 use super::leader::{Kind, Leader};
@@ -58,12 +58,7 @@ pub fn simulate_with_backups(
     seed: u64,
     bug: Option<BackupBug>,
 ) -> Result<BackupSummary, Vec<InvariantViolation>> {
-    let mut world = World::with_volumes(seed, true);
-    world.backups = Some(Oracle {
-        bug,
-        ..Oracle::default()
-    });
-    world.begin_with_entry(LogEntry::new(Entry::default(), vec![backups::configure()]));
+    let mut world = World::with_backups(seed, bug);
     world.simulate()?;
 
     for _ in 0..LAST_STEPS {
@@ -194,7 +189,14 @@ fn captures_current_copies(state: &State, capture: &Capture, disks: &Disks) -> C
                 .cloned()
                 .unwrap_or_default();
             let expected = disks.expected.get(&(name.clone(), user.clone()));
-            if expected.is_some_and(|expected| !expected.is_subset(&copy)) {
+            // The managers learn that a slot has moved on when its new task reports its start.
+            let has_moved_on = |write: &TaskId| {
+                let task = state
+                    .task(*write)
+                    .filter(|_| disks.failed_over.contains(write));
+                task.is_some_and(|task| task.status.state < TaskState::Starting)
+            };
+            if expected.is_some_and(|expected| !expected.difference(&copy).all(has_moved_on)) {
                 return Err(format!(
                     "a backup of {user} on {node} lacks writes to {name}"
                 ));
@@ -205,6 +207,16 @@ fn captures_current_copies(state: &State, capture: &Capture, disks: &Disks) -> C
 }
 
 impl World {
+    pub(super) fn with_backups(seed: u64, bug: Option<BackupBug>) -> Self {
+        let mut world = Self::with_volumes(seed, true);
+        world.backups = Some(Oracle {
+            bug,
+            ..Oracle::default()
+        });
+        world.begin_with_entry(LogEntry::new(Entry::default(), vec![backups::configure()]));
+        world
+    }
+
     /// Perhaps starts a backup or a restore, or cancels a restore.
     pub(super) fn use_backups(&mut self, number: u64, leader: &mut Leader) {
         if self.backups.is_none() || !self.faults || leader.proposed(Kind::Backups) {

@@ -56,11 +56,7 @@ pub fn simulate_with_encryption(
     seed: u64,
     bug: Option<EncryptionBug>,
 ) -> Result<EncryptionSummary, Vec<InvariantViolation>> {
-    let mut world = World::new(seed, None);
-    world.encryption = Some(Oracle {
-        bug,
-        ..Oracle::default()
-    });
+    let mut world = World::with_encryption(seed, bug);
     world.simulate()?;
 
     for _ in 0..LAST_CHANGE {
@@ -107,6 +103,15 @@ fn describe_kernels(state: &State) -> Vec<Change> {
 }
 
 impl World {
+    pub(super) fn with_encryption(seed: u64, bug: Option<EncryptionBug>) -> Self {
+        let mut world = Self::new(seed, None);
+        world.encryption = Some(Oracle {
+            bug,
+            ..Oracle::default()
+        });
+        world
+    }
+
     /// Passes on what the nodes have confirmed, and perhaps changes the setting, also in the middle of a change.
     pub(super) fn change_encryption(&mut self, number: u64, leader: &mut Leader) {
         let Some(oracle) = &self.encryption else {

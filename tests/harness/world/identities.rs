@@ -59,14 +59,7 @@ pub fn simulate_with_identities(
     seed: u64,
     bug: Option<Bug>,
 ) -> Result<IdentitySummary, Vec<InvariantViolation>> {
-    let mut world = World::with_volumes(seed, true);
-    world.identities = Some(Identities {
-        last_node: MACHINES,
-        ..Identities::default()
-    });
-    for machine in world.machines.values_mut() {
-        (machine.bug, machine.has_slow_exits) = (bug, true);
-    }
+    let mut world = World::with_identities(seed, bug);
     world.simulate()?;
 
     let summary = world.identities.map(|identities| identities.summary);
@@ -158,6 +151,18 @@ impl Disks {
 }
 
 impl World {
+    pub(super) fn with_identities(seed: u64, bug: Option<Bug>) -> Self {
+        let mut world = Self::with_volumes(seed, true);
+        world.identities = Some(Identities {
+            last_node: MACHINES,
+            ..Identities::default()
+        });
+        for machine in world.machines.values_mut() {
+            (machine.bug, machine.has_slow_exits) = (bug, true);
+        }
+        world
+    }
+
     /// Takes the user's changes of identity one tick further.
     pub(super) fn change_identities(&mut self) {
         if self.identities.is_none() {
@@ -202,7 +207,8 @@ impl World {
             .retain(|new, _| state.node(*new).is_none() && !state.was_removed(*new));
         let (new, former) = identities.leaving.first_key_value()?;
         if let Some(node) = state.node(*former) {
-            return (node.status.state == NodeState::Down).then_some(Command::RemoveNode(*former));
+            // A node that has left before its first session is neither up nor down.
+            return (node.status.state != NodeState::Up).then_some(Command::RemoveNode(*former));
         }
         let mut node = builders::node(u8::try_from(new.bits()).ok()?);
         node.description.volumes = self.disks.as_ref()?.names(*new);
@@ -296,7 +302,7 @@ impl World {
     }
 
     /// `swarm leave`: the containers of a machine are removed, its volumes stay, and it will be another node.
-    fn leave(&mut self, former: NodeId) {
+    pub(super) fn leave(&mut self, former: NodeId) {
         let (Some(identities), Some(disks)) = (&mut self.identities, &mut self.disks) else {
             return;
         };

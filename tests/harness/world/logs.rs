@@ -16,7 +16,7 @@ use skep_proto::task::Slot;
 
 use super::manager::Payload;
 use super::rng::Rng;
-use super::{MACHINES, World, volumes};
+use super::{MACHINES, World, pauses, volumes};
 
 /// Entries with their log indexes.
 pub type Log = Vec<(u64, LogEntry)>;
@@ -34,7 +34,15 @@ pub fn committed(seed: u64) -> Vec<(&'static str, Log)> {
     // Without records of volumes, tasks may lose their data. The log up to that point serves as well.
     let mut below_level_7 = World::with_volumes(seed, false);
     drop(below_level_7.simulate());
+    let mut with_pauses = World::new(seed, None);
+    pauses::run(&mut with_pauses).expect("the invariants hold");
+    let with_backups = run(World::with_backups(seed, None));
     vec![
+        ("disturbed-backups", disturb(with_backups.clone(), seed)),
+        ("backups", with_backups),
+        ("encryption", run(World::with_encryption(seed, None))),
+        ("identities", run(World::with_identities(seed, None))),
+        ("pauses", with_pauses.entries()),
         ("basic", run(World::new(seed, None))),
         ("files", run(World::with_files(seed, None))),
         ("routes", run(World::with_routes(seed, None))),

@@ -15,6 +15,8 @@ pub mod encryption;
 pub mod fault;
 pub mod files;
 mod group;
+#[cfg(test)]
+mod histories;
 mod identities;
 mod leader;
 mod leadership;

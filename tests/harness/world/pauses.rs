@@ -69,7 +69,10 @@ pub fn simulate_with_pauses(
     seed: u64,
     level: u32,
 ) -> Result<PauseSummary, Vec<InvariantViolation>> {
-    let mut world = World::at_level(seed, None, level);
+    run(&mut World::at_level(seed, None, level))
+}
+
+pub(super) fn run(world: &mut World) -> Result<PauseSummary, Vec<InvariantViolation>> {
     world.faults = false;
     let mut pauses = Pauses::default();
 

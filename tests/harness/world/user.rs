@@ -471,11 +471,11 @@ pub fn entry(
     Some(entry)
 }
 
-/// The removal of a node that is down.
+/// The removal of a node that is not up, as `node rm` allows without `--force`.
 fn removed_node(state: &State, node: NodeId) -> Option<(Change, Answer)> {
     let found = state.node(node);
     let version = found
-        .filter(|it| it.status.state == NodeState::Down)?
+        .filter(|node| node.status.state != NodeState::Up)?
         .version;
     Some((Change::DeleteNode { node, version }, Answer::Done))
 }

@@ -32,8 +32,10 @@ use super::rng::Rng;
 use crate::builders;
 use crate::check::Check;
 
+/// A service that is created with one replica and this volume has no label, so the default policy applies.
+const UNLABELLED: &str = "rows";
 /// Services with these volumes wait for their data, by their label or by default.
-const WAITING: [&str; 3] = ["rows", "labelled", "own-{{.Task.Slot}}"];
+const WAITING: [&str; 3] = [UNLABELLED, "labelled", "own-{{.Task.Slot}}"];
 /// Services with this volume have `--lost-after`, so they may start empty when its node is lost or drained.
 pub(super) const DISPOSABLE: &str = "cache";
 
@@ -67,6 +69,12 @@ pub(super) struct Disks {
     pub(super) excused: BTreeSet<String>,
     /// Those that a task then did not get.
     emptied: BTreeSet<String>,
+    /// For each placed task, whether its service had several replicas at that time.
+    placed_among_replicas: BTreeMap<TaskId, bool>,
+    /// Writes that the default policy of replicas, together with a fault, allows their slot to leave behind.
+    dispensable: BTreeSet<TaskId>,
+    /// The tasks that have started without the earlier writes of their slot.
+    pub(super) failed_over: BTreeSet<TaskId>,
     pub(super) summary: VolumeSummary,
 }
 
@@ -76,7 +84,7 @@ pub(super) fn give(service: &Service, rng: &mut Rng) -> Arc<Service> {
     let name = WAITING.get(rng.index(4)).copied().unwrap_or(DISPOSABLE);
     spec.lost_after = (name == DISPOSABLE).then_some(Duration::from_secs(3));
     // Replicas that share a name do not wait by default.
-    if name == "labelled" || name == "rows" && spec.mode.replicas() != Some(1) {
+    if name == "labelled" || name == UNLABELLED && spec.mode.replicas() != Some(1) {
         spec.labels
             .insert(ON_VOLUME_LOSS.label.into(), "wait".into());
     }
@@ -121,6 +129,10 @@ pub(super) fn volume_of(task: &AssignedTask) -> Option<(String, bool)> {
     Some((name, !mount.read_only))
 }
 
+fn has_replicas(service: &Service) -> bool {
+    service.spec.mode.replicas() > Some(1)
+}
+
 impl Disks {
     pub(super) fn names(&self, node: NodeId) -> Vec<String> {
         let here = self.copies.keys().filter(|it| it.0 == node);
@@ -130,7 +142,15 @@ impl Disks {
     /// Notes the faults and commands that allow a loss, and the tasks that have taken another slot. Returns whether the
     /// entry is a user's choice of a copy.
     pub(super) fn observe(&mut self, before: &State, state: &State, entry: &LogEntry) -> bool {
-        for (id, name) in self.copies.keys() {
+        for task in state.tasks().filter(|task| task.node.is_some()) {
+            let entry = self.placed_among_replicas.entry(task.id);
+            entry.or_insert_with(|| {
+                state
+                    .service(task.service)
+                    .is_some_and(|service| has_replicas(service))
+            });
+        }
+        for ((id, name), copy) in &self.copies {
             let is_away = |node: &Arc<Node>| {
                 node.status.state == NodeState::Down
                     || node.spec.availability.drains()
@@ -143,6 +163,10 @@ impl Disks {
                 .is_none_or(|it| name == DISPOSABLE && is_away(it))
             {
                 self.excused.insert(name.clone());
+            }
+            if name == UNLABELLED && state.node(*id).is_some_and(is_away) {
+                let writes = self.writes_of_added_replicas(state);
+                self.dispensable.extend(writes.intersection(copy));
             }
         }
         for (id, (name, user)) in &mut self.started {
@@ -176,6 +200,26 @@ impl Disks {
         self.excused.insert(name.clone());
         self.chosen.insert(name.clone());
         true
+    }
+
+    /// Returns the writes of the slots that share [`UNLABELLED`] after a scale-up, and have no policy of their own.
+    /// A slot that has written as the only replica keeps waiting.
+    fn writes_of_added_replicas(&self, state: &State) -> BTreeSet<TaskId> {
+        let mut found = BTreeSet::new();
+        for ((name, user), writes) in &self.expected {
+            let has_default = state.service_named(&user.service).is_some_and(|service| {
+                has_replicas(service) && !service.spec.labels.contains_key(ON_VOLUME_LOSS.label)
+            });
+            // After a restore, a slot also has the writes of others that shared its copy.
+            let was_alone = |write: &TaskId| {
+                self.started[write].1 == *user
+                    && self.placed_among_replicas.get(write) == Some(&false)
+            };
+            if name == UNLABELLED && has_default && !writes.iter().any(was_alone) {
+                found.extend(writes);
+            }
+        }
+        found
     }
 
     /// 20: a task sees all earlier writes to its slot's volume.
@@ -215,7 +259,12 @@ impl Disks {
             .or_default();
         if expected.is_subset(copy) {
             self.summary.kept += u64::from(!expected.is_empty());
-        } else if self.excused.contains(&name) {
+        } else if self.excused.contains(&name)
+            || expected
+                .difference(copy)
+                .all(|write| self.dispensable.contains(write))
+        {
+            self.failed_over.insert(task.id);
             self.summary.emptied += 1;
             self.emptied.insert(name);
             expected.clear();
