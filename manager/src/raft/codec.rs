@@ -8,6 +8,7 @@ use openraft::EntryPayload;
 use openraft::vote::RaftLeaderId;
 use prost::Message;
 
+use super::schema::{EntryBytes, LogIdBytes, MembershipBytes, PeerBytes, VoteBytes, VotersBytes};
 use super::types::{Command, LogEntry, LogId, Membership, Peer, StoredMembership, Vote};
 
 /// Why decoding failed.
@@ -26,59 +27,6 @@ pub(crate) enum CodecError {
 const KIND_BLANK: u32 = 1;
 const KIND_COMMAND: u32 = 2;
 const KIND_MEMBERSHIP: u32 = 3;
-
-#[derive(Clone, Copy, PartialEq, Eq, prost::Message)]
-pub(crate) struct LogIdBytes {
-    #[prost(uint64, tag = "1")]
-    pub term: u64,
-    #[prost(uint64, tag = "2")]
-    pub index: u64,
-}
-
-#[derive(Clone, Copy, PartialEq, Eq, prost::Message)]
-pub(crate) struct VoteBytes {
-    #[prost(uint64, tag = "1")]
-    pub term: u64,
-    #[prost(uint64, tag = "2")]
-    pub node: u64,
-    #[prost(bool, tag = "3")]
-    pub committed: bool,
-}
-
-#[derive(Clone, PartialEq, Eq, prost::Message)]
-pub(crate) struct VotersBytes {
-    #[prost(uint64, repeated, tag = "1")]
-    pub ids: Vec<u64>,
-}
-
-#[derive(Clone, PartialEq, Eq, prost::Message)]
-pub(crate) struct PeerBytes {
-    #[prost(uint64, tag = "1")]
-    pub id: u64,
-    #[prost(string, tag = "2")]
-    pub address: String,
-}
-
-#[derive(Clone, PartialEq, Eq, prost::Message)]
-pub(crate) struct MembershipBytes {
-    #[prost(message, repeated, tag = "1")]
-    pub configs: Vec<VotersBytes>,
-    #[prost(message, repeated, tag = "2")]
-    pub peers: Vec<PeerBytes>,
-    /// The log id of the membership; absent inside an entry.
-    #[prost(message, optional, tag = "3")]
-    pub at: Option<LogIdBytes>,
-}
-
-#[derive(Clone, PartialEq, Eq, prost::Message)]
-pub(crate) struct EntryBytes {
-    #[prost(message, optional, tag = "1")]
-    pub id: Option<LogIdBytes>,
-    #[prost(uint32, tag = "2")]
-    pub kind: u32,
-    #[prost(bytes = "bytes", tag = "3")]
-    pub body: Bytes,
-}
 
 impl From<LogId> for LogIdBytes {
     fn from(id: LogId) -> Self {

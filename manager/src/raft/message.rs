@@ -8,39 +8,15 @@ use openraft::raft::{
 };
 use prost::Message;
 
-use super::codec::{CodecError, EntryBytes, LogIdBytes, VoteBytes, entry_of};
-use super::snapshot::MetaBytes;
+use super::codec::{CodecError, entry_of};
+use super::schema::{
+    Append, EntryBytes, LogIdBytes, RelayedBytes, ReplyBytes, TransferRequestBytes, VoteBytes,
+    VoteRequestBytes,
+};
 use super::types::{LogId, Types, Vote};
 
 /// Version of every body in this file.
 pub(crate) const VERSION: u32 = 1;
-
-#[derive(Clone, PartialEq, prost::Message)]
-struct Append {
-    #[prost(message, optional, tag = "1")]
-    vote: Option<VoteBytes>,
-    #[prost(message, optional, tag = "2")]
-    before: Option<LogIdBytes>,
-    #[prost(message, repeated, tag = "3")]
-    entries: Vec<EntryBytes>,
-    #[prost(message, optional, tag = "4")]
-    committed: Option<LogIdBytes>,
-}
-
-/// A response: its kind, and the fields that this kind uses.
-#[derive(Clone, PartialEq, prost::Message)]
-struct ReplyBytes {
-    #[prost(uint32, tag = "1")]
-    kind: u32,
-    #[prost(message, optional, tag = "2")]
-    vote: Option<VoteBytes>,
-    #[prost(message, optional, tag = "3")]
-    id: Option<LogIdBytes>,
-    #[prost(message, optional, tag = "4")]
-    other_vote: Option<VoteBytes>,
-    #[prost(message, optional, tag = "5")]
-    other_id: Option<LogIdBytes>,
-}
 
 const SUCCESS: u32 = 1;
 const PARTIAL: u32 = 2;
@@ -51,48 +27,6 @@ const DENIED: u32 = 6;
 const VOTE_CHANGED: u32 = 7;
 const NOT_FLUSHED: u32 = 8;
 const NOT_LEADER: u32 = 9;
-
-#[derive(Clone, PartialEq, prost::Message)]
-struct VoteRequestBytes {
-    #[prost(message, optional, tag = "1")]
-    vote: Option<VoteBytes>,
-    #[prost(message, optional, tag = "2")]
-    last: Option<LogIdBytes>,
-    #[prost(bool, tag = "3")]
-    transfer: bool,
-}
-
-/// Its tags follow those of `VoteRequestBytes`. A release that cannot relay finds no vote in it and rejects it, so its
-/// own vote is never counted as that of another manager.
-#[derive(Clone, PartialEq, prost::Message)]
-struct RelayedBytes {
-    #[prost(uint64, optional, tag = "4")]
-    to: Option<u64>,
-    #[prost(bytes = "bytes", tag = "5")]
-    request: Bytes,
-}
-
-#[derive(Clone, PartialEq, prost::Message)]
-struct TransferRequestBytes {
-    #[prost(message, optional, tag = "1")]
-    from: Option<VoteBytes>,
-    #[prost(uint64, tag = "2")]
-    to: u64,
-    #[prost(message, optional, tag = "3")]
-    last: Option<LogIdBytes>,
-}
-
-/// The header that precedes a snapshot's chunks.
-#[derive(Clone, PartialEq, prost::Message)]
-pub(crate) struct SnapshotHead {
-    #[prost(message, optional, tag = "1")]
-    pub vote: Option<VoteBytes>,
-    #[prost(message, optional, tag = "2")]
-    pub meta: Option<MetaBytes>,
-    /// The snapshot's size on the sender's disk; 0 from a release that does not send it.
-    #[prost(uint64, tag = "3")]
-    pub len: u64,
-}
 
 fn ids(id: Option<LogId>) -> Option<LogIdBytes> {
     id.map(LogIdBytes::from)

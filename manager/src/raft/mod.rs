@@ -24,6 +24,7 @@ mod network;
 mod open;
 mod propose;
 mod read;
+pub(crate) mod schema;
 mod seal;
 mod seed;
 mod sending;

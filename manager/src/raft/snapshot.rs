@@ -9,8 +9,8 @@ use bytes::Bytes;
 use parking_lot::{Mutex, MutexGuard};
 use prost::Message;
 
-use super::codec::{LogIdBytes, MembershipBytes};
 use super::disk::{Disk, DiskFile};
+use super::schema::{LogIdBytes, MembershipBytes, MetaBytes};
 use super::seal::{Key, Keys, SaltBytes, Sealer, random};
 use super::types::{LogId, SnapshotMeta, StoredMembership};
 
@@ -26,14 +26,6 @@ const CHUNK_HEADER_LEN: usize = 12;
 const CHUNK: usize = 256 << 10;
 const LAST: u8 = 1;
 const PURPOSE: &[u8] = b"skep raft snapshot";
-
-#[derive(Clone, PartialEq, prost::Message)]
-pub(crate) struct MetaBytes {
-    #[prost(message, optional, tag = "1")]
-    last: Option<LogIdBytes>,
-    #[prost(message, optional, tag = "2")]
-    membership: Option<MembershipBytes>,
-}
 
 impl From<&SnapshotMeta> for MetaBytes {
     fn from(meta: &SnapshotMeta) -> Self {

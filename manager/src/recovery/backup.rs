@@ -9,6 +9,7 @@ use prost::Message;
 use sha2::{Digest, Sha256};
 use skep_proto::cluster::Cluster;
 
+use crate::raft::schema::BackupHeader;
 use crate::raft::{Published, Replicated};
 use crate::state::State;
 
@@ -46,16 +47,6 @@ impl From<io::Error> for BackupError {
             _ => Self::Io(error),
         }
     }
-}
-
-#[derive(Clone, PartialEq, prost::Message)]
-struct Header {
-    /// Log index of the last entry in the state.
-    #[prost(uint64, tag = "1")]
-    applied: u64,
-    /// Version of skep that wrote it.
-    #[prost(string, tag = "2")]
-    program: String,
 }
 
 /// A cluster's state at one moment.
@@ -125,7 +116,7 @@ impl Backup {
     /// Fails if writing fails.
     pub fn write(&self, out: &mut dyn Write) -> io::Result<()> {
         let mut out = Checksummed::new(out);
-        let head = Header {
+        let head = BackupHeader {
             applied: self.published.applied,
             program: env!("CARGO_PKG_VERSION").to_owned(),
         };
@@ -163,7 +154,7 @@ impl Backup {
         }
         let mut head = vec![0; usize::try_from(len).unwrap_or_default()];
         input.read_exact(&mut head)?;
-        let head = Header::decode(head.as_slice())
+        let head = BackupHeader::decode(head.as_slice())
             .map_err(|error| BackupError::Damaged(format!("invalid header: {error}")))?;
         let state = State::decode_snapshot(&mut input)?;
         let (input, sum) = input.finish();

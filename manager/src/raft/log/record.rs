@@ -6,7 +6,8 @@ use std::collections::VecDeque;
 use bytes::{Buf, Bytes};
 use prost::Message;
 
-use crate::raft::codec::{CodecError, EntryBytes, LogIdBytes, VoteBytes, entry_of};
+use crate::raft::codec::{CodecError, entry_of};
+use crate::raft::schema::{EntryBytes, LogIdBytes, MaybeLogId, TipBytes, VoteBytes};
 use crate::raft::types::{LogEntry, LogId, Vote};
 
 const VERSION: u8 = 1;
@@ -63,24 +64,6 @@ pub(crate) enum RecordError {
     Missing { upto: u64, purged: Option<u64> },
     #[error("a run starts at {said:?} but the previous run ended at {found:?}")]
     Checkpoint { said: Box<Tip>, found: Box<Tip> },
-}
-
-#[derive(Clone, PartialEq, prost::Message)]
-struct TipBytes {
-    #[prost(message, optional, tag = "1")]
-    vote: Option<VoteBytes>,
-    #[prost(message, optional, tag = "2")]
-    committed: Option<LogIdBytes>,
-    #[prost(message, optional, tag = "3")]
-    purged: Option<LogIdBytes>,
-    #[prost(message, optional, tag = "4")]
-    last: Option<LogIdBytes>,
-}
-
-#[derive(Clone, PartialEq, prost::Message)]
-struct MaybeLogId {
-    #[prost(message, optional, tag = "1")]
-    id: Option<LogIdBytes>,
 }
 
 impl Tip {
