@@ -1,14 +1,14 @@
 # The releases, for the scripts that compare the workspace with them. Source it in the root of the repository.
 
 # The last release.
-release=f2da1717
-# The releases whose Rust API the workspace keeps.
-api_releases=(8efa3663 f2da1717)
+release=d12057bd
+# The releases before it whose Rust API the workspace keeps.
+earlier_releases=(8efa3663 f2da1717)
 target=$(realpath -m "${CARGO_TARGET_DIR:-target}")
 
 require_releases() {
   local commit
-  for commit in "${api_releases[@]}"; do
+  for commit in "${earlier_releases[@]}" "$release"; do
     git cat-file -e "$commit^{commit}" 2>/dev/null && continue
     echo "$0: release $commit is not in the git history. Use a full clone, or run: git fetch --unshallow" >&2
     exit 1

@@ -13,6 +13,9 @@ jobs:
       - uses: actions/checkout@v4
         with:
           persist-credentials: false
+          fetch-depth: 0
+      - name: Require a pass of each release check
+        run: .ci/full --gate
       - name: Install the build tools
         run: |
           sudo apt-get update -qq && sudo apt-get install -y -qq rpm

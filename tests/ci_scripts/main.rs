@@ -38,6 +38,9 @@ impl Repository {
         repository.run(&format!(
             "git init -q && cp -r '{scripts}' . && : >.ci/passed && echo 1 >source"
         ));
+        // The real script needs the history of the releases.
+        let stub = "#!/bin/sh\ncargo released-tests \"$@\"\n";
+        fs::write(repository.path("clone/.ci/released-tests"), stub).unwrap();
         repository.commit();
         repository
     }
@@ -121,7 +124,7 @@ fn a_failure_withdraws_the_pass_and_stops_no_other_part() {
     let repository = Repository::new();
     repository.run(".ci/full slow");
 
-    // The first of the two commands of `slow` fails.
+    // The first of the commands of `slow` fails.
     let output = repository.try_run("FAILING=--ignored .ci/full slow soak");
 
     assert_eq!(output.status.code(), Some(1), "{output:?}");
@@ -181,6 +184,7 @@ fn consecutive_commits_run_each_slow_test_once() {
         assert_eq!(count(&format!("slow_{number}")), 1, "{number}: {calls}");
     }
     assert_eq!(count("doc"), 1, "{calls}");
+    assert_eq!(count("--earlier"), 1, "{calls}");
 }
 
 #[test]
@@ -191,9 +195,46 @@ fn a_share_that_fails_or_selects_nothing_is_an_error() {
         (".ci/slow-share 1", 1),
         (".ci/slow-share 0", 2),
         (".ci/slow-share 99", 2),
+        ("SLOW_TESTS=2 .ci/full seeds", 1),
         (".ci/full no-such-part", 2),
     ] {
         let output = repository.try_run(command);
         assert_eq!(output.status.code(), Some(code), "{command}: {output:?}");
+    }
+}
+
+#[test]
+fn the_gate_needs_a_pass_of_each_part_since_the_last_release() {
+    let repository = Repository::new();
+    repository.run("git tag before");
+    repository.commit();
+    repository.run("git tag released");
+    repository.commit();
+    repository.run("git tag unmerged; git reset -q --hard released");
+    repository.run("echo 'release=released earlier_releases=()' >>.ci/release.sh");
+    repository.commit();
+    repository.run("git tag after; echo 2 >source");
+    repository.commit();
+    repository.run(
+        r#".ci/full --list | awk -v head=$(git rev-parse HEAD) '$1 != "soak" { print $1, head, 1 }' >../others"#,
+    );
+
+    for (tag, passes) in [
+        ("after", true),
+        ("released", false),
+        ("before", false),
+        ("unmerged", false),
+        ("never", false),
+    ] {
+        let output = repository.try_run(&format!(
+            "git tag --list {tag} --format 'soak %(objectname:short=12) 1' | cat - ../others >.ci/passed; .ci/full --gate"
+        ));
+
+        assert_eq!(output.status.success(), passes, "{tag}: {output:?}");
+        assert_eq!(
+            output.stderr.ends_with(b".ci/full soak\n"),
+            !passes,
+            "{tag}"
+        );
     }
 }
