@@ -94,7 +94,12 @@ fn routes_are_served(cluster: &Cluster) {
 
 #[test]
 fn two_releases_run_side_by_side_and_no_container_stops() {
-    upgrade_from(LAST, 7);
+    upgrade_from(LAST, 8);
+}
+
+#[test]
+fn a_cluster_of_the_third_release_is_upgraded_directly() {
+    upgrade_from("f2da1717", 7);
 }
 
 #[test]

@@ -11,13 +11,22 @@ use std::path::{Path, PathBuf};
 use protox::prost_reflect::{DescriptorPool, Kind, MessageDescriptor};
 
 /// The schema and the feature level of each release.
-const RELEASES: [(&str, u32); 3] = [
+const RELEASES: [(&str, u32); 4] = [
     ("../tests/fixtures/08d0bc4/schema", 5),
     ("../tests/fixtures/8efa3663/schema", 6),
     ("../tests/fixtures/f2da1717/schema", 7),
+    ("../tests/fixtures/d12057bd/schema", 8),
 ];
 /// Everything in the Raft log, in snapshots and in backups is inside one of these messages.
-const STORED: [&str; 2] = ["skep.v1.Record", "skep.store.Record"];
+const STORED: [&str; 7] = [
+    "skep.v1.Record",
+    "skep.store.Record",
+    "skep.consensus.BackupHeader",
+    "skep.consensus.EntryBytes",
+    "skep.consensus.MaybeLogId",
+    "skep.consensus.MetaBytes",
+    "skep.consensus.TipBytes",
+];
 /// Values of a stored enum that only requests have. The domain type that is stored has no variant for them.
 const ONLY_IN_REQUESTS: [&str; 2] = ["skep.v1.DRILL_KIND_PAUSE", "skep.v1.DRILL_KIND_REBOOT"];
 /// Is followed by `Feature::NAME` or `ClusterFeature::NAME`.

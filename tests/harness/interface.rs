@@ -12,6 +12,7 @@ use std::net::TcpStream;
 use serde_json::Value;
 
 use crate::cluster::Cluster;
+use crate::packages;
 
 /// One of everything that can be listed.
 const SET_UP: &str = "
@@ -27,7 +28,10 @@ const SET_UP: &str = "
     network create -d bridge app
     run -d --name solo --network app -p 8081:80 skep/hello
     token create ci
-    drill task web --max-recovery 100s";
+    drill task web --max-recovery 100s
+    notify add --after 1h pager http://127.0.0.1:1/
+    backup config --repository /tmp/repository --password-secret key
+    service create --detach --name unplaced --constraint node.labels.disk==none skep/hello";
 
 /// Commands that print JSON with `--format json` and with `--format array`. A name in capitals stands for an id.
 const LISTS: &str = "service ls, service ps web, service inspect web, node ls, node ps self, node inspect self, \
@@ -36,10 +40,9 @@ const LISTS: &str = "service ls, service ps web, service inspect web, node ls, n
     container inspect TASK, container stats --no-stream, stack ls, stack ps shop, stack services shop, token ls, \
     context ls, rollout history web, drill ls, drill inspect DRILL, system info, system df, \
     container inspect solo, network inspect app, image history skep/hello, route ls, job ls, \
-    job history nightly, volume ls --cluster";
+    job history nightly, volume ls --cluster, backup ls, notify ls";
 /// Commands that print JSON as they are.
-const OTHERS: &str =
-    "events --since rev:0 --until 0s --format json, drill plan task web --output json";
+const OTHERS: &str = "events --since rev:0 --until 0s --format json, drill plan task web --output json, status --format json";
 
 /// Every command, alias, flag and enumerated value of this build.
 pub fn commands() -> BTreeSet<String> {
@@ -86,6 +89,7 @@ pub fn outputs(program: &str) -> BTreeSet<String> {
         "node-1",
         "echo sesame >/tmp/text; echo 'unknown = 1' >/tmp/skep.toml",
     );
+    install_restic(&cluster, "node-1");
     let files = [
         "secret create key /tmp/text",
         "config create motd /tmp/text",
@@ -96,6 +100,10 @@ pub fn outputs(program: &str) -> BTreeSet<String> {
     {
         cluster.skep_ok("node-1", line);
     }
+    cluster.until("the status has a problem to show", || {
+        let status = cluster.skep_output("node-1", "status --format json");
+        status.out.contains("unplaced")
+    });
     let mut lines = json_keys(&cluster);
     // The refusal lists the keys that the file may have.
     let refused = cluster
@@ -123,6 +131,13 @@ pub fn outputs(program: &str) -> BTreeSet<String> {
     lines.extend(engine_api::keys(&cluster));
     lines.extend(engine_api::routes(&cluster));
     lines
+}
+
+/// Puts Debian's restic into the `PATH` of a node.
+pub fn install_restic(cluster: &Cluster, node: &str) {
+    let restic = packages::tree(&["restic"]).join("usr/bin/restic");
+    let link = format!("ln -s '{}' /run/lab/bin/restic", restic.display());
+    cluster.shell(node, &link);
 }
 
 fn json_keys(cluster: &Cluster) -> BTreeSet<String> {

@@ -27,5 +27,7 @@ pub mod programs;
 pub mod recorded_log;
 pub mod registry;
 pub mod releases;
+pub mod skip;
+pub mod stacks;
 pub mod turn;
 pub mod world;

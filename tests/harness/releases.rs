@@ -4,7 +4,7 @@ use std::path::PathBuf;
 use std::process::Command;
 
 /// The last release.
-pub const LAST: &str = "f2da1717";
+pub const LAST: &str = "d12057bd";
 
 /// The binary of a release, built once from the git history. `SKEP_RELEASED` may name that of the last release.
 pub fn binary(release: &str) -> PathBuf {

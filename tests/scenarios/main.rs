@@ -17,6 +17,7 @@ mod releases;
 mod reports;
 mod roles;
 mod roots;
+mod stored_sentences;
 mod tokens;
 mod updates;
 

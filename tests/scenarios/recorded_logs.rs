@@ -78,7 +78,8 @@ fn recorded_entries_are_written_with_the_same_bytes() {
         }
     }
 
-    let expected = "DeleteCertificate Enable PutCertificate PutJob PutKey PutSettings Report Reported Resume SetAside SetOnLoss Use";
+    let expected = "Backup DeleteCertificate Enable PutCertificate PutJob PutKey PutSettings Report Reported \
+                    Restore Resume SetAside SetEncryption SetOnLoss SetServing Use";
     for kind in expected.split(' ') {
         assert!(kinds.contains(kind), "no log has the operation {kind}");
     }

@@ -8,17 +8,20 @@ use rustls::pki_types::CertificateDer;
 use rustls::pki_types::pem::PemObject;
 use skep_daemon::membership::Membership;
 use skep_harness::in_process::{request, until};
+use skep_harness::stacks;
 use skep_manager::api::NoRegistry;
 use skep_manager::recovery::Backup;
 use skep_manager::state::{RunStatus, State};
 use skep_manager::{Config, ElectionTimeout, Manager, Vault};
 use skep_proto::channel::{self, Identity};
 use skep_proto::file::{FileId, FileKind};
+use skep_proto::service::UpdateState;
 use skep_proto::token::secret_digest;
 use skep_proto::unlock::Autolock;
 use skep_proto::volume_move::MovePhase;
 use skep_proto::wire::v1::control_client::ControlClient;
 use skep_proto::wire::v2::cluster_volumes_client::ClusterVolumesClient;
+use skep_proto::wire::v2::notifications_client::NotificationsClient;
 use skep_proto::wire::{v1, v2};
 use skep_worker::db::Db;
 use skep_worker::identity::IdentityStore;
@@ -42,6 +45,11 @@ fn has_volume_move(release: &Path) -> bool {
 /// Whether the fixture has a route, a scheduled job, the records of volumes and a client certificate.
 fn has_level_7(release: &Path) -> bool {
     release.join("client-certificate.pem").exists()
+}
+
+/// Whether the fixture has backups, webhooks and a paused rollout.
+fn has_level_8(release: &Path) -> bool {
+    release.join("repository.tar.zst").exists()
 }
 
 /// A node's data root of that release.
@@ -140,6 +148,7 @@ async fn lists_records_of_level_7(manager: &Manager) {
     let copies = listed
         .copies
         .iter()
+        .filter(|copy| copy.name != "notes")
         .map(|copy| (copy.name.as_str(), copy.node.as_str(), copy.status()));
     assert_eq!(
         copies.collect::<Vec<_>>(),
@@ -147,6 +156,34 @@ async fn lists_records_of_level_7(manager: &Manager) {
             ("pages", "node-1", v2::CopyStatus::Current),
             ("rows", "node-1", v2::CopyStatus::Outdated),
             ("rows", "node-2", v2::CopyStatus::Current),
+        ]
+    );
+}
+
+async fn holds_records_of_level_8(manager: &Manager) {
+    let state = manager.state();
+    let mut backups = state.last_backups();
+    assert!(backups.any(|(service, saved)| service == "notes" && saved.is_some()));
+
+    let stuck = state.service_named("stuck").expect("a service");
+    let update = stuck.update.as_ref().expect("its update");
+    assert_eq!(update.state, UpdateState::Paused, "{update:?}");
+    assert!(
+        update.message.contains("accepts no connection on port 81"),
+        "{update:?}"
+    );
+
+    let mut notifications = NotificationsClient::new(manager.user_service());
+    let listed = notifications.list_webhooks(v2::ListWebhooksRequest::default());
+    let webhooks = listed.await.expect("the webhooks").into_inner().webhooks;
+    let webhooks = webhooks
+        .iter()
+        .map(|hook| (hook.name.as_str(), hook.format(), hook.period_ms));
+    assert_eq!(
+        Vec::from_iter(webhooks),
+        [
+            ("pager", v2::WebhookFormat::Json, 1000),
+            ("phone", v2::WebhookFormat::Ntfy, 3_600_000),
         ]
     );
 }
@@ -193,6 +230,9 @@ async fn a_manager_opens_the_data_of_each_release() {
             holds_records_of_level_7(&manager.state(), &release);
             lists_records_of_level_7(&manager).await;
         }
+        if has_level_8(&release) {
+            holds_records_of_level_8(&manager).await;
+        }
         manager.stop().await;
     }
 }
@@ -238,8 +278,10 @@ fn a_backup_of_each_release_is_read() {
     for release in releases() {
         let mut file = File::open(release.join("backup")).expect("a backup");
         let content = Backup::read(&mut file).expect("it is understood").content();
-        let services =
-            3 + usize::from(has_volume_move(&release)) + 2 * usize::from(has_level_7(&release));
+        let services = 3
+            + usize::from(has_volume_move(&release))
+            + 2 * usize::from(has_level_7(&release))
+            + 2 * usize::from(has_level_8(&release));
         assert_eq!(
             (content.nodes, content.services, content.networks),
             (2, services, 2)
@@ -291,4 +333,32 @@ fn both_copies_of_a_moved_volume_of_each_release_are_read() {
             );
         }
     }
+}
+
+#[test]
+fn stack_files_are_read_as_by_each_release() {
+    let mut compared = 0;
+    for name in stacks::names() {
+        let config = stacks::config(env!("CARGO_BIN_EXE_skep-tested"), &name);
+        assert!(config.text.is_some(), "{name}: {}", config.messages);
+
+        // A release that refused the file has no output.
+        for release in releases() {
+            let path = release.join("stacks").join(&name);
+            if let Ok(released) = fs::read_to_string(&path) {
+                assert_eq!(config.text, Some(released), "{}", path.display());
+                compared += 1;
+            }
+        }
+    }
+
+    let directories = releases()
+        .into_iter()
+        .filter_map(|release| release.join("stacks").read_dir().ok());
+    assert_eq!(
+        compared,
+        directories.flatten().count(),
+        "a stack file is gone"
+    );
+    assert!(compared > 0);
 }

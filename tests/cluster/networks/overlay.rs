@@ -6,6 +6,7 @@ use std::net::{Ipv4Addr, SocketAddr};
 use serde_json::Value;
 use skep_cli::demo::client;
 use skep_harness::cluster::Cluster;
+use skep_harness::skip;
 
 use crate::SKEP;
 
@@ -180,15 +181,6 @@ fn a_network_has_the_requested_mtu() {
         "{}",
         ingress.err
     );
-    let encrypted = create(&["--opt", "encrypted"]);
-    // A lab has the kernel of its machine. `tests/vm` has one with WireGuard.
-    if std::path::Path::new("/sys/module/wireguard").exists() {
-        assert_eq!(encrypted.code, 0, "{}", encrypted.err);
-        cluster.skep("node-1", &["network", "rm", "small"]);
-    } else {
-        let reason = "no node can run an encrypted network: node-1 (kernel lacks WireGuard";
-        assert!(encrypted.err.contains(reason), "{}", encrypted.err);
-    }
     let six = create(&["--ipv6"]);
     assert!(six.err.contains("only IPv4"), "{}", six.err);
     let mtu = "com.docker.network.driver.mtu";
@@ -199,6 +191,34 @@ fn a_network_has_the_requested_mtu() {
     assert_eq!(shown, "1400\n");
     let gone = ["network", "rm", "--force", "none-such", "small"];
     assert_eq!(cluster.skep("node-1", &gone), "small\n");
+}
+
+#[test]
+#[ignore = "slow tier"]
+fn an_encrypted_network_is_created_with_wireguard() {
+    if !skip::has_wireguard() {
+        return skip::because("the kernel lacks WireGuard");
+    }
+    let cluster = Cluster::up(SKEP, 1, 0);
+
+    cluster.skep_ok("node-1", "network create --opt encrypted back");
+
+    let options = cluster.skep_ok("node-1", "network inspect -f {{.Options}} back");
+    assert!(options.contains("encrypted"), "{options}");
+}
+
+#[test]
+#[ignore = "slow tier"]
+fn an_encrypted_network_is_refused_without_wireguard() {
+    if skip::has_wireguard() {
+        return skip::because("the kernel has WireGuard");
+    }
+    let cluster = Cluster::up(SKEP, 1, 0);
+
+    let refused = cluster.skep_output("node-1", "network create --opt encrypted back");
+
+    let reason = "no node can run an encrypted network: node-1 (kernel lacks WireGuard";
+    assert!(refused.err.contains(reason), "{}", refused.err);
 }
 
 #[test]

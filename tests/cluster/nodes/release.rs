@@ -45,13 +45,18 @@ fn every_released_command_flag_key_metric_and_route_still_exists() {
     assert_eq!(gone, [""; 0]);
 }
 
+/// Decompresses an archive to `/tmp/root.tar` on the node.
+fn upload(cluster: &Cluster, packed: &Path) {
+    let archive = cluster.lab.file(NODE, "/tmp/root.tar".as_ref()).unwrap();
+    let archive = File::create(archive).unwrap();
+    zstd::stream::copy_decode(File::open(packed).unwrap(), archive).unwrap();
+}
+
 /// Boots a node with the data root that `tests/fixture/main.rs` recorded.
 fn boot_with(data_root: &Path) -> Cluster {
     let cluster = Cluster::bare(SKEP, 1);
     cluster.lab.stop_daemon(NODE).unwrap();
-    let archive = cluster.lab.file(NODE, "/tmp/root.tar".as_ref()).unwrap();
-    let (packed, archive) = (File::open(data_root), File::create(archive));
-    zstd::stream::copy_decode(packed.unwrap(), archive.unwrap()).unwrap();
+    upload(&cluster, data_root);
     cluster.shell(
         NODE,
         "cd /run/lab/store; rm -r data; mkdir data; tar --xattrs --xattrs-include='*' -C data -xf /tmp/root.tar",
@@ -105,5 +110,38 @@ fn a_daemon_takes_over_the_containers_bridges_and_build_cache_of_each_release() 
             r#"printf 'FROM base:1\nRUN --mount=type=cache,target=/cache ["/hello", "print", "1"]' | skep build - 2>&1"#,
         );
         assert!(built.contains("CACHED"), "{built}");
+    }
+}
+
+#[test]
+#[ignore = "slow tier"]
+fn a_cluster_and_its_data_are_restored_from_the_repository_of_each_release() {
+    for repository in fixtures("repository.tar.zst") {
+        let cluster = Cluster::bare(SKEP, 1);
+        interface::install_restic(&cluster, NODE);
+        upload(&cluster, &repository);
+        cluster.shell(
+            NODE,
+            "cd /tmp; mkdir repository; tar -C repository -xf root.tar; printf 'open sesame' >key",
+        );
+
+        cluster.skep_ok(
+            NODE,
+            "backup restore-cluster --repository /tmp/repository --password-file /tmp/key",
+        );
+        cluster.skep_ok(NODE, "backup restore notes --node self");
+
+        assert_eq!(cluster.running(NODE, "notes").len(), 1);
+        let found = cluster.shell(
+            NODE,
+            "cd /run/lab/store/data/volumes/notes/_data
+             cat soft /tmp/uploads/file; readlink soft; stat -c '%a %u:%g %h %Y' hard; stat -c %A private fifo",
+        );
+        assert_eq!(
+            found,
+            "saved\nuploaded\nprivate/note\n640 100:101 2 1000000000\ndrwxr-x---\nprw-------\n",
+            "{}",
+            repository.display()
+        );
     }
 }

@@ -2,9 +2,9 @@
 
 use std::collections::BTreeSet;
 use std::net::SocketAddr;
-use std::path::Path;
 
 use skep_cli::demo::client;
+use skep_harness::skip;
 
 use super::{CLIENT, Servers, bare_servers};
 
@@ -53,7 +53,23 @@ fn put_behind_nat(servers: &Servers, count: usize) {
 
 #[test]
 #[ignore = "slow tier"]
-fn cloned_machines_behind_one_to_one_nat_become_a_cluster() {
+fn cloned_machines_behind_one_to_one_nat_become_an_encrypted_cluster() {
+    if !skip::has_wireguard() {
+        return skip::because("the kernel lacks WireGuard");
+    }
+    bootstrap_behind_nat(true);
+}
+
+#[test]
+#[ignore = "slow tier"]
+fn cloned_machines_behind_one_to_one_nat_need_consent_to_cleartext_without_wireguard() {
+    if skip::has_wireguard() {
+        return skip::because("the kernel has WireGuard");
+    }
+    bootstrap_behind_nat(false);
+}
+
+fn bootstrap_behind_nat(encrypts: bool) {
     let (servers, _keys) = bare_servers(3);
     put_behind_nat(&servers, 3);
     for name in ["node-1", "node-2"] {
@@ -65,8 +81,6 @@ fn cloned_machines_behind_one_to_one_nat_become_a_cluster() {
     let bootstrap = "skep swarm bootstrap --managers 2 203.0.113.1 203.0.113.2";
     servers.fails(CLIENT, bootstrap, "seems to be behind a NAT");
     let mut bootstrap = format!("{bootstrap} --advertise-addr ssh");
-    // A lab has the kernel of its machine.
-    let encrypts = Path::new("/sys/module/wireguard").exists();
     if !encrypts {
         let reason = "its kernel lacks WireGuard; install the module wireguard, or allow cleartext";
         servers.fails(CLIENT, &bootstrap, reason);

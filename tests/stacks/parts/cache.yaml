@@ -1,0 +1,4 @@
+services:
+  cache:
+    image: redis:7
+    environment: {SIZE: small, POLICY: lru}
