@@ -2,6 +2,8 @@
 
 mod access;
 mod options;
+mod pattern;
+mod site;
 #[cfg(test)]
 mod tests;
 
@@ -16,6 +18,8 @@ use ipnet::IpNet;
 use crate::unit;
 pub use access::AccessRecord;
 pub use options::{ForwardAuth, Header, Redirect, RouteOptions, field, split_list};
+pub use pattern::pattern_from_go;
+pub use site::{Cookies, ErrorPage};
 
 /// The label with which a service asks Traefik for routes.
 pub const TRAEFIK_ENABLE: &str = "traefik.enable";

@@ -58,6 +58,15 @@ pub(super) const MIN_REQUESTS: ServiceOption = ServiceOption {
 
 fn check_routes(text: &str) -> Result<(), String> {
     let routes = Route::list(text)?;
+    let mut addresses = routes
+        .iter()
+        .filter_map(|route| route.options.forward_auth.as_ref());
+    if let Some(address) = addresses.find(|address| address.is_site) {
+        return Err(format!(
+            "forward-auth: expected http://SERVICE:PORT/PATH with a service of this cluster, not https://{}",
+            address.service
+        ));
+    }
     match routes.iter().find(|route| !route.options.users.is_empty()) {
         Some(route) => Err(format!(
             "{}: labels are public, so put the users into a secret and name it with auth=SECRET",
@@ -69,10 +78,12 @@ fn check_routes(text: &str) -> Result<(), String> {
 
 /// The feature that a value of [`ROUTE`] needs.
 pub(super) fn feature_of(text: &str) -> ClusterFeature {
+    let routes = Route::list(text).unwrap_or_default();
     // An older manager cannot read quotes either.
-    let is_extended = text.contains('"')
-        || Route::list(text).is_ok_and(|routes| routes.iter().any(Route::is_extended));
-    if is_extended {
+    let is_extended = text.contains('"') || routes.iter().any(Route::is_extended);
+    if routes.iter().any(|route| route.options.need_site_options()) {
+        ClusterFeature::SiteOptions
+    } else if is_extended {
         ClusterFeature::RouteOptions
     } else {
         ROUTE.feature

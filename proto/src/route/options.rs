@@ -5,17 +5,22 @@ use std::time::Duration;
 
 use http::uri::{PathAndQuery, Uri};
 use http::{HeaderName, HeaderValue};
-use regex::{Regex, RegexBuilder};
+use regex::Regex;
 
 use super::Route;
+use super::pattern::Pattern;
+use super::site::{Cookies, ErrorPage};
 
 /// The options that may be given several times.
-pub(super) const REPEATABLE: [&str; 11] = [
+pub(super) const REPEATABLE: [&str; 14] = [
     "allow",
     "auth-user",
     "compress-except",
     "cors-origin",
     "cors-origin-regex",
+    "error-rewrite",
+    "error-status",
+    "forward-auth-cookie",
     "forward-auth-header",
     "permanent-redirect",
     "redirect",
@@ -35,8 +40,6 @@ const RESERVED_HEADERS: [&str; 7] = [
 ];
 /// One year, which the browsers' preload list asks for.
 const DEFAULT_HSTS_SECONDS: u64 = 365 * 24 * 3600;
-/// Every proxy keeps each pattern compiled.
-const MAX_PATTERN_BYTES: usize = 1 << 20;
 const MAX_RATE_PERIOD: Duration = Duration::from_secs(24 * 3600);
 
 /// What the proxy does with the requests and responses of a route.
@@ -72,13 +75,17 @@ pub struct RouteOptions {
     /// The origins that may read responses, or `*`. With any, the proxy answers preflight requests.
     pub cors_origins: Vec<String>,
     /// Regular expressions for more such origins.
-    cors_origin_patterns: Vec<String>,
+    cors_origin_patterns: Vec<Pattern>,
     /// The headers of the response to a preflight request.
     pub preflight_headers: Vec<Header>,
     /// How many requests a client may send in how much time, on average.
     rate: Option<(NonZeroU32, Duration)>,
     /// How many it may send at once.
     burst: Option<NonZeroU32>,
+    /// The page that replaces errors.
+    pub error_page: ErrorPage,
+    /// The cookies that the proxy sets.
+    pub cookies: Cookies,
 }
 
 /// A header to set, or to remove.
@@ -96,14 +103,14 @@ pub struct Header {
 #[non_exhaustive]
 pub struct Redirect {
     /// A regular expression for the whole URL. Without it, all requests are redirected, and keep what follows the prefix.
-    pattern: Option<String>,
+    pattern: Option<Pattern>,
     /// A URL or a path. With a pattern, it replaces each match and may name groups.
     pub target: String,
     /// Whether clients may remember it.
     pub permanent: bool,
 }
 
-/// The address of an authentication service.
+/// The address of an authentication service, or of an error page.
 #[derive(Clone, PartialEq, Eq, Debug)]
 #[non_exhaustive]
 pub struct ForwardAuth {
@@ -113,6 +120,8 @@ pub struct ForwardAuth {
     pub port: u16,
     /// The path and query to ask for.
     pub target: PathAndQuery,
+    /// `service` is the host of an `https://` route, which has the port. Only Traefik's labels name a service in this way.
+    pub is_site: bool,
 }
 
 impl RouteOptions {
@@ -138,15 +147,30 @@ impl RouteOptions {
         !self.cors_origins.is_empty() || !self.cors_origin_patterns.is_empty()
     }
 
-    /// Compiles the patterns of `cors-origin-regex`.
+    /// The patterns of `cors-origin-regex`.
     ///
     /// # Errors
-    /// Fails if one is invalid or too large.
+    /// Never fails: they were compiled with the route.
     pub fn cors_origin_regexes(&self) -> Result<Vec<Regex>, String> {
-        self.cors_origin_patterns
+        Ok(self
+            .cors_origin_patterns
             .iter()
-            .map(|pattern| compile(pattern))
-            .collect()
+            .map(Pattern::regex)
+            .collect())
+    }
+
+    /// Whether they need [`crate::level::ClusterFeature::SiteOptions`].
+    pub fn need_site_options(&self) -> bool {
+        let patterns = self
+            .redirects
+            .iter()
+            .filter_map(|redirect| redirect.pattern.as_ref());
+        self.error_page != ErrorPage::default()
+            || self.cookies != Cookies::default()
+            || self.forward_auth.as_ref().is_some_and(|auth| auth.is_site)
+            || patterns
+                .chain(&self.cors_origin_patterns)
+                .any(Pattern::is_narrowed)
     }
 
     pub(super) fn set(&mut self, key: &str, value: &str) -> Result<(), String> {
@@ -200,8 +224,8 @@ impl RouteOptions {
             }
             ("cors-origin-regex", "") => return Err("expected a regular expression".into()),
             ("cors-origin-regex", _) => {
-                compile(value)?;
-                self.cors_origin_patterns.push(value.to_owned());
+                let pattern = Pattern::new(value).map_err(|error| error.to_string())?;
+                self.cors_origin_patterns.push(pattern);
             }
             ("rate-limit", _) => self.rate = Some(rate(value)?),
             ("rate-burst", _) => {
@@ -211,7 +235,7 @@ impl RouteOptions {
             ("cors-methods", _) => self.add_preflight("allow-methods", value)?,
             ("cors-headers", _) => self.add_preflight("allow-headers", value)?,
             ("cors-max-age", _) => self.add_preflight("max-age", &seconds(value)?.to_string())?,
-            _ => return Ok(false),
+            _ => return Ok(self.error_page.set(key, value)? || self.cookies.set(key, value)?),
         }
         Ok(true)
     }
@@ -231,6 +255,12 @@ impl RouteOptions {
                 "hsts-subdomains and hsts-preload need hsts"
             } else if !self.forward_auth_headers.is_empty() && self.forward_auth.is_none() {
                 "forward-auth-header needs forward-auth"
+            } else if !self.cookies.from_auth.is_empty() && self.forward_auth.is_none() {
+                "forward-auth-cookie needs forward-auth"
+            } else if self.cookies.sticky_attributes.is_some() && self.cookies.sticky.is_none() {
+                "sticky-attributes needs sticky"
+            } else if self.error_page.is_incomplete() {
+                "an error page needs both error-page and error-status"
             } else if (self.auth_keep_header || self.auth_user_header.is_some())
                 && !route.has_users()
             {
@@ -271,10 +301,11 @@ impl RouteOptions {
         }));
         fields.extend(self.burst.map(|burst| format!("rate-burst={burst}")));
         fields.extend(self.redirects.iter().map(Redirect::field));
-        fields.extend(self.forward_auth.iter().map(|auth| {
-            let url = format!("http://{}:{}{}", auth.service, auth.port, auth.target);
-            field("forward-auth", &url)
-        }));
+        fields.extend(
+            self.forward_auth
+                .iter()
+                .map(|auth| field("forward-auth", &auth.url())),
+        );
         for (key, values) in [
             ("forward-auth-header", &self.forward_auth_headers[..]),
             ("auth-user", &self.users[..]),
@@ -282,9 +313,11 @@ impl RouteOptions {
             ("compress-except", &self.compress_except[..]),
             ("strip-prefix", &self.strip_prefixes[..]),
             ("cors-origin", &self.cors_origins[..]),
-            ("cors-origin-regex", &self.cors_origin_patterns[..]),
         ] {
             fields.extend(values.iter().map(|value| field(key, value)));
+        }
+        for pattern in &self.cors_origin_patterns {
+            fields.push(field("cors-origin-regex", &pattern.text));
         }
         for header in &self.preflight_headers {
             let name = header.name.as_str().trim_start_matches("access-control-");
@@ -299,6 +332,8 @@ impl RouteOptions {
         ] {
             fields.extend(is_on.then(|| key.to_owned()));
         }
+        self.error_page.add_fields(&mut fields);
+        self.cookies.add_fields(&mut fields);
         fields
     }
 }
@@ -382,25 +417,10 @@ fn rate(text: &str) -> Result<(NonZeroU32, Duration), String> {
     })
 }
 
-fn compile(pattern: &str) -> Result<Regex, String> {
-    let built = RegexBuilder::new(pattern)
-        .size_limit(MAX_PATTERN_BYTES)
-        .build();
-    built.map_err(|error| {
-        let error = error.to_string();
-        let cause = error
-            .lines()
-            .last()
-            .unwrap_or_default()
-            .trim_start_matches("error: ");
-        format!("{pattern:?} is not a regular expression: {cause}")
-    })
-}
-
 impl Redirect {
     fn parse(text: &str, permanent: bool) -> Result<Self, String> {
         let (pattern, target) = match text.trim().rsplit_once(' ') {
-            Some((pattern, target)) => (Some(pattern.trim().to_owned()), target),
+            Some((pattern, target)) => (Some(pattern.trim()), target),
             None => (None, text.trim()),
         };
         let is_url = ["https://", "http://", "/"]
@@ -413,21 +433,20 @@ impl Redirect {
                 "expected a URL or a path in ASCII, such as https://example.com or /new, not {target:?}"
             ));
         }
-        let redirect = Self {
-            pattern,
+        let pattern = pattern.map(Pattern::new).transpose();
+        Ok(Self {
+            pattern: pattern.map_err(|error| error.to_string())?,
             target: target.to_owned(),
             permanent,
-        };
-        redirect.regex()?;
-        Ok(redirect)
+        })
     }
 
-    /// Compiles its pattern, if it has one.
+    /// Its pattern, if it has one.
     ///
     /// # Errors
-    /// Fails if that is invalid or too large.
+    /// Never fails: that was compiled with the route.
     pub fn regex(&self) -> Result<Option<Regex>, String> {
-        self.pattern.as_deref().map(compile).transpose()
+        Ok(self.pattern.as_ref().map(Pattern::regex))
     }
 
     fn field(&self) -> String {
@@ -437,21 +456,29 @@ impl Redirect {
             "redirect"
         };
         match &self.pattern {
-            Some(pattern) => field(key, &format!("{pattern} {}", self.target)),
+            Some(pattern) => field(key, &format!("{} {}", pattern.text, self.target)),
             None => field(key, &self.target),
         }
     }
 }
 
 impl ForwardAuth {
-    fn parse(text: &str) -> Result<Self, String> {
+    pub(super) fn url(&self) -> String {
+        let scheme = if self.is_site { "https" } else { "http" };
+        format!("{scheme}://{}:{}{}", self.service, self.port, self.target)
+    }
+
+    pub(super) fn parse(text: &str) -> Result<Self, String> {
         let parse = || {
             let url: Uri = text.parse().ok()?;
+            let is_site = url.scheme_str() == Some("https");
             let authority = url
                 .authority()
-                .filter(|_| url.scheme_str() == Some("http"))?;
+                .filter(|_| is_site || url.scheme_str() == Some("http"))?;
             let service = authority.host();
             let port = match authority.as_str().strip_prefix(service)? {
+                "" | ":443" if is_site => 443,
+                _ if is_site => return None,
                 "" => 80,
                 _ => authority.port_u16().filter(|port| *port > 0)?,
             };
@@ -462,11 +489,15 @@ impl ForwardAuth {
             let is_name = !service.starts_with('[') && service.parse::<std::net::IpAddr>().is_err();
             is_name.then_some(Self {
                 service: service.to_owned(),
+                is_site,
                 port,
                 target: format!("{}{query}", url.path()).parse().ok()?,
             })
         };
         parse().ok_or_else(|| {
+            // The user and the query may hold a password.
+            let text = text.rsplit('@').next().unwrap_or_default();
+            let text = text.split('?').next().unwrap_or_default();
             format!(
                 "expected http://SERVICE:PORT/PATH with a service of this cluster, not {text:?}"
             )

@@ -18,6 +18,12 @@ fn options_survive_their_text_form() {
         "cors-origin-regex=^https://a$,cors-methods=PUT",
         "rate-limit=5/10m,rate-burst=2",
         "rate-limit=100",
+        "sticky",
+        r#"sticky=node,sticky-attributes="Path=/a; Secure""#,
+        "forward-auth=http://auth,forward-auth-cookie=a,forward-auth-cookie=B",
+        "error-page=http://pages/{status}?rd={url},error-status=401,error-status=500-599",
+        "error-page=http://pages,error-status=401,error-rewrite=401:302,error-after-login",
+        r#"redirect="^https://(\w{1,32})\.test/ /$1""#,
     ] {
         let text = format!("https://a.test,port=1,{options};http://b.test,port=2");
         let routes = Route::list(&text).unwrap();
@@ -41,6 +47,14 @@ fn invalid_options_are_refused_with_their_reason() {
         ("request-header=Host:", "needs its Host"),
         ("request-header=X-A", "NAME:VALUE"),
         ("hsts-preload", "need hsts"),
+        ("sticky=a b", "name of a cookie"),
+        ("sticky-attributes=Secure", "needs sticky"),
+        ("forward-auth-cookie=a", "needs forward-auth"),
+        ("error-page=http://pages", "needs both"),
+        ("error-status=404", "needs both"),
+        ("error-status=599-500", "such as 500-599"),
+        ("error-rewrite=401:101", "such as 401:302"),
+        ("redirect=(a{999}){999} /", "too large"),
         ("rate-limit=0/s", "such as 100/s"),
         ("rate-limit=1/0s", "such as 100/s"),
         ("rate-burst=5", "needs rate-limit"),
@@ -87,5 +101,23 @@ fn an_exact_route_matches_one_path() {
         let route: Route = format!("http://a.test{url},port=1,exact").parse().unwrap();
         let paths = ["/", "/a", "/a/", "/a/b", "/ab"].into_iter();
         assert_eq!(Vec::from_iter(paths.filter(|it| route.matches(it))), [path]);
+    }
+}
+
+#[test]
+fn a_pattern_of_go_keeps_its_meaning() {
+    for (pattern, matching, other) in [
+        (r"^\w{1,32}\W\d$", "a_/1", "é/1"),
+        (r"^[\w-.]+$", "a-b.c", "a/b"),
+        (r"^[^\d[:upper:]]\\w$", r"a\w", r"A\w"),
+        (r"^[][&&~]+\d$", "[&]~1", "a1"),
+        (r"^/{id}/a{,2}$", "/{id}/a{,2}", "/id/aa"),
+        (r"^\Qa.b\E\<\/\p{Greek}é$", "a.b</αé", "axb</αé"),
+    ] {
+        let regex = regex::Regex::new(&pattern_from_go(pattern)).unwrap();
+        assert!(
+            regex.is_match(matching) && !regex.is_match(other),
+            "{regex}"
+        );
     }
 }

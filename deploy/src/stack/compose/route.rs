@@ -5,8 +5,11 @@ use skep_proto::route::field;
 use super::tree::{Node, Value};
 
 /// The keys that hold several values, each with its option.
-const PLURALS: [(&str, &str); 7] = [
+const PLURALS: [(&str, &str); 10] = [
     ("cors_origins", "cors-origin"),
+    ("error_rewrites", "error-rewrite"),
+    ("error_statuses", "error-status"),
+    ("forward_auth_cookies", "forward-auth-cookie"),
     ("forward_auth_headers", "forward-auth-header"),
     ("permanent_redirects", "permanent-redirect"),
     ("redirects", "redirect"),
