@@ -19,6 +19,7 @@ use tokio_util::sync::CancellationToken;
 
 use crate::body::RequestBody;
 use crate::context::BUFFER_BYTES;
+use crate::cookies::TaskKey;
 use crate::sample::Sample;
 use crate::socket::TaskSocket;
 
@@ -47,6 +48,17 @@ pub(crate) struct Target {
 }
 
 impl Target {
+    fn lease(&self) -> Option<Lease> {
+        // Counted first: either `is_busy` sees this request, or this sees the retirement.
+        self.backend.requests.fetch_add(1, SeqCst);
+        let lease = Lease {
+            backend: self.backend.clone(),
+            strip: self.strip,
+            has_response: false,
+        };
+        (!self.backend.retired.load(SeqCst)).then_some(lease)
+    }
+
     /// A former port may be the wrong one, so it serves only while the new port has done nothing but refuse.
     fn is_superseded(&self) -> bool {
         self.new_port
@@ -99,16 +111,20 @@ impl Balancer {
         let on_trial = after
             .first()
             .filter(|target| !is_retry && target.backend.needs_requests());
-        let Target { backend, strip, .. } = on_trial.or(least_busy).or_else(|| in_turn().next())?;
+        on_trial
+            .or(least_busy)
+            .or_else(|| in_turn().next())?
+            .lease()
+    }
 
-        // Counted first: either `is_busy` sees this request, or this sees the retirement.
-        backend.requests.fetch_add(1, SeqCst);
-        let lease = Lease {
-            backend: backend.clone(),
-            strip: *strip,
-            has_response: false,
-        };
-        (!backend.retired.load(SeqCst)).then_some(lease)
+    /// Picks the task of a sticky cookie. The failure of another client's request is no reason to lose a session.
+    pub fn pick_task(&self, task: TaskKey) -> Option<Lease> {
+        let targets = self.targets.load();
+        // A former port follows the task's own, and is in use unless it is superseded.
+        targets
+            .iter()
+            .rfind(|target| target.backend.key == task && !target.is_superseded())?
+            .lease()
     }
 
     /// Starts a connection to the next backend, unless one has ever accepted any. Returns for how long all were probed.
@@ -157,6 +173,7 @@ pub(crate) struct Endpoint {
 
 pub(crate) struct Backend {
     pub endpoint: Endpoint,
+    pub key: TaskKey,
     pub sample: Sample,
     /// How many requests its sample needs to decide an update; 0 if it decides none.
     pub trial_requests: AtomicU64,
@@ -216,6 +233,7 @@ impl Connection {
 impl Backend {
     pub fn new(endpoint: Endpoint) -> Self {
         Self {
+            key: TaskKey::of(&endpoint.task),
             endpoint,
             sample: Sample::default(),
             trial_requests: AtomicU64::new(0),

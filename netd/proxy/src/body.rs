@@ -173,7 +173,7 @@ pub(crate) struct Relayed {
     pub activity: Arc<Activity>,
     pub waiting: Option<Waiting>,
     /// `None` for the response of an authentication service.
-    pub _permit: Option<OwnedSemaphorePermit>,
+    pub permit: Option<OwnedSemaphorePermit>,
 }
 
 impl Drop for Relayed {

@@ -24,6 +24,7 @@ use crate::access_log::{AccessLog, Queue, Text};
 use crate::auth::Users;
 use crate::backend::{Backend, Endpoint, Target};
 use crate::context::{Config, Context};
+use crate::cookies::Sticky;
 use crate::options::Prepared;
 use crate::rate_limit::RateLimit;
 use crate::table::{Certificate, Entry, Table};
@@ -309,6 +310,14 @@ impl Proxy {
             service.balancer.expects_backends.store(true, Relaxed);
             service
         });
+        // An error does not wait for a task that has its page.
+        let page_service = route.options.error_page.address.as_ref().map(|_| {
+            let service = Box::<Entry>::default();
+            service
+                .balancer
+                .set_targets(self.targets(new.page_backends, false));
+            service
+        });
         let rate_limit = route.options.rate_limit().map(|limit| {
             let old = old.filter(|old| old.route.options.rate_limit() == Some(limit));
             old.and_then(|old| old.rate_limit.clone())
@@ -322,6 +331,9 @@ impl Proxy {
                 .then(|| Users::new(&new.users, &route.options.users)),
             prepared: Prepared::new(&route)?,
             auth_service,
+            page_service,
+            sticky: Sticky::of(&route, &new.service),
+            is_http_only: new.is_http_only,
             route,
             service: new.service,
             balancer,

@@ -18,6 +18,7 @@ use crate::body::{
     Activity, Cause, ClientError, Relayed, RequestBody, ResponseBody, UpgradedBy, respond,
 };
 use crate::context::Context;
+use crate::cookies::TaskKey;
 use crate::headers::{PREFIX, remove_hop_by_hop};
 use crate::path::{has_dot_segment, normalized};
 use crate::sample::{Fault, Watch};
@@ -81,10 +82,16 @@ pub(crate) async fn forward(
     let timeout = (!entry.route.h2c).then_some(context.config.client_timeout);
     let mut request = request.map(|body| RequestBody::new(body, timeout));
     pass_expectation(&mut request, entry);
-    let (mut response, connection, mut lease) = match exchange(context, entry, request).await {
-        Ok(exchanged) => exchanged,
-        Err(failure) => return failure.respond(entry),
-    };
+    let sticky = entry.sticky.as_ref();
+    let preferred = sticky.and_then(|sticky| sticky.read(request.headers()));
+    let (mut response, connection, mut lease) =
+        match exchange(context, entry, request, preferred).await {
+            Ok(exchanged) => exchanged,
+            Err(failure) => return failure.respond(entry),
+        };
+    if let Some(sticky) = sticky.filter(|_| preferred != Some(lease.backend.key)) {
+        sticky.write(lease.backend.key, response.headers_mut());
+    }
     if response.status() != StatusCode::SWITCHING_PROTOCOLS {
         return relay(response, connection, lease, activity, Some(permit));
     }
@@ -152,7 +159,7 @@ pub(crate) fn relay(
             is_error,
             activity: activity.clone(),
             waiting: None,
-            _permit: permit,
+            permit,
         })
     })
 }
@@ -161,9 +168,11 @@ pub(crate) async fn exchange(
     context: &Context,
     entry: &Entry,
     mut request: Request<RequestBody>,
+    preferred: Option<TaskKey>,
 ) -> Result<(Response<Incoming>, Connection, Lease), Failure> {
     let address = Address::of(&request).ok_or(INVALID_URL)?;
-    let (mut attempts, mut repeats) = (Attempts::new(context, entry, &request), 0);
+    let mut attempts = Attempts::new(context, entry, &request, preferred);
+    let mut repeats = 0;
     loop {
         let (mut connection, lease) = attempts.connect().await?;
         let backend = &lease.backend;
@@ -204,6 +213,7 @@ pub(crate) async fn exchange(
             (!was_idle || !can_retry).then_some(Fault::Reset),
             &cause,
         );
+        attempts.preferred.take_if(|_| !was_idle);
         let failed_before = !was_idle && backend.penalize();
         request = match (unsent, copy) {
             (Some(unsent), _) => {
@@ -232,10 +242,17 @@ struct Attempts<'a> {
     /// The tasks whose error the request is already.
     blamed: Vec<Arc<Backend>>,
     last_failure: Option<String>,
+    /// The task of the sticky cookie, until it fails.
+    preferred: Option<TaskKey>,
 }
 
 impl<'a> Attempts<'a> {
-    fn new(context: &'a Context, entry: &'a Entry, request: &Request<RequestBody>) -> Self {
+    fn new(
+        context: &'a Context,
+        entry: &'a Entry,
+        request: &Request<RequestBody>,
+        preferred: Option<TaskKey>,
+    ) -> Self {
         let length = request.body().size_hint().upper();
         Self {
             context,
@@ -246,6 +263,7 @@ impl<'a> Attempts<'a> {
                 || length.is_none_or(|length| length > SMALL_BODY_BYTES),
             blamed: Vec::new(),
             last_failure: None,
+            preferred,
         }
     }
 
@@ -263,7 +281,9 @@ impl<'a> Attempts<'a> {
         let (may_reuse, mut attempts) = (self.last_failure.is_none(), 0);
         let device = self.context.config.device.as_deref();
         loop {
-            if let Some(lease) = self.entry.balancer.pick(self.last_failure.is_some()) {
+            let balancer = &self.entry.balancer;
+            let own = self.preferred.and_then(|task| balancer.pick_task(task));
+            if let Some(lease) = own.or_else(|| balancer.pick(self.last_failure.is_some())) {
                 let backend = &lease.backend;
                 if may_reuse && let Some(connection) = backend.reuse(self.streams, self.is_safe) {
                     return Ok((connection, lease));
@@ -283,6 +303,7 @@ impl<'a> Attempts<'a> {
                     &error.to_string(),
                 );
                 backend.penalize();
+                self.preferred = None;
             }
             attempts += 1;
             // Even a route that does not wait tries other tasks.

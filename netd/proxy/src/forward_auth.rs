@@ -5,23 +5,23 @@ use std::pin::Pin;
 use std::sync::Arc;
 use std::time::Duration;
 
-use http::header::{CONNECTION, CONTENT_LENGTH, EXPECT, HOST, TE, UPGRADE};
-use http::{HeaderMap, HeaderName, HeaderValue, Request, Response, StatusCode};
+use http::header::{HOST, PROXY_AUTHORIZATION};
+use http::{HeaderMap, HeaderName, HeaderValue, Request, Response};
 use hyper::body::{Body, Incoming};
 use skep_proto::route::ForwardAuth;
 use tokio::time::timeout;
 
 use crate::body::{Activity, Cause, RequestBody, ResponseBody};
 use crate::context::Context;
-use crate::forward::{Failure, exchange, relay};
+use crate::forward::Failure;
 use crate::headers::{FORWARDED_HOST, remove_spellings};
+use crate::subrequest;
 use crate::table::Entry;
 
 const METHOD: HeaderName = HeaderName::from_static("x-forwarded-method");
 const URI: HeaderName = HeaderName::from_static("x-forwarded-uri");
-/// For how long a request waits for a task of the service, and for its response.
+/// For how long a request waits for a task of the service.
 pub(crate) const WAIT: Duration = Duration::from_secs(10);
-const TIMEOUT: Duration = Duration::from_secs(30);
 /// Reading the body of a permission only serves to reuse the connection.
 const BODY_TIMEOUT: Duration = Duration::from_millis(20);
 
@@ -32,38 +32,15 @@ pub(crate) async fn check(
     query: Option<Request<RequestBody>>,
     activity: &Arc<Activity>,
 ) -> Result<HeaderMap, Box<Response<ResponseBody>>> {
-    let failed = |status, cause: &str| {
+    let sent = subrequest::send(context, entry.auth_service.as_deref(), query, activity).await;
+    let mut response = sent.map_err(|error| {
         let failure = Failure {
-            status,
+            status: error.status,
             text: "the authentication service is not available\n",
-            cause: Some(format!("forward-auth: {cause}")),
+            cause: Some(format!("forward-auth: {}", error.cause)),
         };
         Box::new(failure.respond(entry))
-    };
-    let (Some(service), Some(query)) = (&entry.auth_service, query) else {
-        return Err(failed(
-            StatusCode::BAD_GATEWAY,
-            "the request cannot be described",
-        ));
-    };
-
-    let exchanged = timeout(TIMEOUT, exchange(context, service, query)).await;
-    let exchanged =
-        exchanged.map_err(|_| failed(StatusCode::GATEWAY_TIMEOUT, "no response in 30s"))?;
-    let (response, connection, lease) = exchanged.map_err(|failure| {
-        failed(
-            failure.status,
-            failure.cause.as_deref().unwrap_or(failure.text),
-        )
     })?;
-    if response.status().is_informational() {
-        return Err(failed(
-            StatusCode::BAD_GATEWAY,
-            "it switched protocols unasked",
-        ));
-    }
-
-    let mut response = relay(response, connection, lease, activity, None);
     if !response.status().is_success() {
         response
             .extensions_mut()
@@ -81,19 +58,22 @@ pub(crate) async fn check(
 pub(crate) fn query(
     auth: &ForwardAuth,
     request: &Request<Incoming>,
+    proxy_authorization: Option<HeaderValue>,
 ) -> Option<Request<RequestBody>> {
-    let mut headers = request.headers().clone();
-    for name in [CONNECTION, CONTENT_LENGTH, EXPECT, TE, UPGRADE] {
-        headers.remove(name);
-    }
+    let mut headers = subrequest::headers_of(request);
+    headers.extend(proxy_authorization.map(|value| (PROXY_AUTHORIZATION, value)));
     // Some services prefer these to the headers below, so a client could name another page than the one that it gets.
     for name in ["x-original-url", "x-original-uri", "x-original-method"] {
         remove_spellings(&mut headers, name);
     }
 
     // These decide which rule applies, so not even a trusted proxy chooses them.
-    let own = HeaderValue::try_from(format!("{}:{}", auth.service, auth.port)).ok()?;
-    let host = headers.insert(HOST, own)?;
+    let own = if auth.is_site {
+        auth.service.clone()
+    } else {
+        format!("{}:{}", auth.service, auth.port)
+    };
+    let host = headers.insert(HOST, own.try_into().ok()?)?;
     headers.insert(FORWARDED_HOST, host);
     headers.insert(METHOD, request.method().as_str().parse().ok()?);
     headers.insert(URI, request.uri().path_and_query()?.as_str().parse().ok()?);

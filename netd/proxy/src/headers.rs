@@ -26,6 +26,8 @@ pub(crate) struct Origin {
     /// `None` if a trusted proxy gave something that is no address.
     pub address: Option<IpAddr>,
     pub is_secure: bool,
+    /// Whether the connection to this proxy has TLS.
+    pub is_tls: bool,
     is_relayed: bool,
 }
 
@@ -62,6 +64,7 @@ impl Peer {
         let mut origin = Origin {
             address: Some(self.address),
             is_secure: self.is_tls,
+            is_tls: self.is_tls,
             is_relayed: is_trusted(self.address),
         };
         if origin.is_relayed {

@@ -10,6 +10,8 @@ mod body;
 mod compress;
 mod context;
 mod control;
+mod cookies;
+mod error_page;
 mod forward;
 mod forward_auth;
 mod headers;
@@ -26,6 +28,7 @@ mod request;
 mod sample;
 mod server;
 mod socket;
+mod subrequest;
 mod table;
 
 pub use context::Config;

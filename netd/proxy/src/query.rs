@@ -6,6 +6,8 @@
 mod http1;
 mod http2;
 mod huffman;
+#[cfg(test)]
+mod tests;
 
 use std::io::{self, IoSlice};
 use std::pin::Pin;

@@ -4,15 +4,19 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use http::header::{
-    AUTHORIZATION, CONNECTION, HOST, LOCATION, RETRY_AFTER, UPGRADE, WWW_AUTHENTICATE,
+    AUTHORIZATION, CONNECTION, HOST, LOCATION, PROXY_AUTHORIZATION, RETRY_AFTER, UPGRADE,
+    WWW_AUTHENTICATE,
 };
 use http::uri::Authority;
-use http::{HeaderName, HeaderValue, Method, Request, Response, StatusCode, Uri};
+use http::{HeaderMap, HeaderName, HeaderValue, Method, Request, Response, StatusCode, Uri};
 use hyper::body::Incoming;
+use tokio::sync::OwnedSemaphorePermit;
 
 use crate::access_log::Pending;
 use crate::body::{Activity, Cause, ResponseBody, respond};
 use crate::context::Context;
+use crate::cookies;
+use crate::error_page::PageQuery;
 use crate::forward::forward;
 use crate::forward_auth;
 use crate::headers::{self, Origin, Peer};
@@ -116,14 +120,14 @@ impl Client {
         let authority =
             authority(request).ok_or_else(|| unrouted(bad("the request needs one valid host")))?;
         let host = authority.host().trim_end_matches('.').to_ascii_lowercase();
-        let find = |path| table.find(&host, path, origin.is_secure);
+        let find = |path| table.find(&host, path, &origin);
         let entry =
             find(path).ok_or_else(|| unrouted((StatusCode::NOT_FOUND, NO_ROUTE.to_owned())))?;
         // A task might read the path as one that another route restricts.
         if let Some(normal) = &normalized(path)
             && (has_dot_segment(normal)
                 || table
-                    .find(&host, normal, origin.is_secure)
+                    .find(&host, normal, &origin)
                     .is_none_or(|it| !Arc::ptr_eq(it, entry)))
         {
             return Err(bad("the path is ambiguous"));
@@ -166,26 +170,68 @@ impl Client {
             found.entry.metrics.note_failure(status, cause.to_owned());
             return respond(status, format!("{cause}\n"));
         };
+        // It is for the authentication service, and no task gets it.
+        let auth = route.options.forward_auth.as_ref();
+        let proxy_authorization =
+            auth.and_then(|_| request.headers().get(PROXY_AUTHORIZATION).cloned());
         if self.rewrite(&mut request, found).is_none() {
             return respond(StatusCode::BAD_REQUEST, "the URL is invalid\n");
         }
-        let asks_client = found.entry.users.is_some() || route.options.forward_auth.is_some();
-        // Boxed, because most requests do not need this large future.
-        if asks_client
-            && let Err(refusal) = Box::pin(self.authenticate(&mut request, &found.entry)).await
-        {
-            return *refusal;
+        if found.entry.users.is_some() || auth.is_some() || found.entry.page_service.is_some() {
+            // Boxed, because most requests do not need this large future.
+            return Box::pin(self.serve_guarded(request, found, proxy_authorization, permit)).await;
         }
         options::edit(request.headers_mut(), &route.options.request_headers);
         forward(&self.context, &found.entry, request, &self.activity, permit).await
     }
 
-    /// Puts the user's identity into the headers, or returns the refusal.
+    /// Serves a route that has a login or an error page.
+    async fn serve_guarded(
+        &self,
+        mut request: Request<Incoming>,
+        found: &Match,
+        proxy_authorization: Option<HeaderValue>,
+        permit: OwnedSemaphorePermit,
+    ) -> Response<ResponseBody> {
+        let entry = &*found.entry;
+        let options = &entry.route.options;
+        let page = PageQuery::of(entry, &request, found.origin.is_secure);
+
+        let mut permission = HeaderMap::new();
+        let mut response = match self
+            .authenticate(&mut request, entry, proxy_authorization)
+            .await
+        {
+            Ok(headers) => {
+                permission = headers;
+                options::edit(request.headers_mut(), &options.request_headers);
+                forward(&self.context, entry, request, &self.activity, permit).await
+            }
+            Err(refusal) if options.error_page.after_login => return *refusal,
+            Err(refusal) => *refusal,
+        };
+
+        if let Some(page) = page {
+            response = page
+                .replace(&self.context, entry, response, &self.activity)
+                .await;
+        }
+        // Also with an error: the service may have revoked the old cookie.
+        cookies::renew(
+            &options.cookies.from_auth,
+            &permission,
+            response.headers_mut(),
+        );
+        response
+    }
+
+    /// Puts the user's identity into the request. Returns the headers of the authentication service, or the refusal.
     async fn authenticate(
         &self,
         request: &mut Request<Incoming>,
         entry: &Entry,
-    ) -> Result<(), Box<Response<ResponseBody>>> {
+        proxy_authorization: Option<HeaderValue>,
+    ) -> Result<HeaderMap, Box<Response<ResponseBody>>> {
         let options = &entry.route.options;
         if let Some(users) = &entry.users {
             let headers = request.headers_mut();
@@ -212,17 +258,17 @@ impl Client {
             }
         }
 
-        if let Some(auth) = &options.forward_auth {
-            let query = forward_auth::query(auth, request);
-            let permission =
-                forward_auth::check(&self.context, entry, query, &self.activity).await?;
-            forward_auth::copy_identity(
-                &options.forward_auth_headers,
-                &permission,
-                request.headers_mut(),
-            );
-        }
-        Ok(())
+        let Some(auth) = &options.forward_auth else {
+            return Ok(HeaderMap::new());
+        };
+        let query = forward_auth::query(auth, request, proxy_authorization);
+        let permission = forward_auth::check(&self.context, entry, query, &self.activity).await?;
+        forward_auth::copy_identity(
+            &options.forward_auth_headers,
+            &permission,
+            request.headers_mut(),
+        );
+        Ok(permission)
     }
 
     fn rewrite(&self, request: &mut Request<Incoming>, found: &Match) -> Option<()> {

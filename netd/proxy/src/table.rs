@@ -16,6 +16,8 @@ use skep_proto::route::{DEFAULT_CERTIFICATE, Route};
 use crate::access_log::Queue;
 use crate::auth::Users;
 use crate::backend::Balancer;
+use crate::cookies::Sticky;
+use crate::headers::Origin;
 use crate::metrics::RouteMetrics;
 use crate::options::Prepared;
 use crate::rate_limit::RateLimit;
@@ -41,6 +43,11 @@ pub(crate) struct Entry {
     pub prepared: Prepared,
     /// The tasks that `forward-auth` names.
     pub auth_service: Option<Box<Entry>>,
+    /// The tasks that `error-page` names.
+    pub page_service: Option<Box<Entry>>,
+    pub sticky: Option<Sticky>,
+    /// It is a router on Traefik's entrypoint for HTTP.
+    pub is_http_only: bool,
     pub service: String,
     pub users: Option<Users>,
     /// Shared with earlier versions of the entry, whose requests may be waiting.
@@ -55,24 +62,56 @@ fn wildcard(host: &str) -> Option<String> {
 }
 
 impl Entry {
-    /// The backends to which it sends requests, with those for authentication.
+    /// The backends to which it sends requests, with those for authentication and error pages.
     pub fn balancers(&self) -> impl Iterator<Item = &Arc<Balancer>> {
-        let auth = self.auth_service.iter().map(|service| &service.balancer);
-        auth.chain([&self.balancer])
+        let others = self.auth_service.iter().chain(&self.page_service);
+        others
+            .map(|service| &service.balancer)
+            .chain([&self.balancer])
+    }
+
+    /// Whether this `http://` route answers a request over HTTPS ahead of `secure`, the best `https://` route for it.
+    fn precedes(&self, secure: Option<&Arc<Self>>, origin: &Origin) -> bool {
+        let is_protected = secure.is_some_and(|entry| entry.route.is_restricted());
+        if self.is_http_only && (origin.is_tls || secure.is_some() && self.route.port == 0) {
+            // It may still add a restriction to an open site.
+            return self.route.is_restricted()
+                && secure.is_some_and(|entry| entry.route.port != 0)
+                && !is_protected;
+        }
+        self.route.is_restricted() || !is_protected
     }
 }
 
 impl Table {
+    /// Finds the route of a request. One for HTTP never opens what one for HTTPS protects.
+    pub fn find(&self, host: &str, path: &str, origin: &Origin) -> Option<&Arc<Entry>> {
+        let best = self.best(host, path, origin.is_secure, |_| true)?;
+        if !origin.is_secure || best.route.tls.is_some() {
+            return Some(best);
+        }
+        let secure = self.best(host, path, true, |entry| entry.route.tls.is_some());
+        self.best(host, path, true, |entry| {
+            entry.route.tls.is_some() || entry.precedes(secure, origin)
+        })
+    }
+
     /// Prefers the exact host, then the longest prefix, then the scheme of the request.
-    pub fn find(&self, host: &str, path: &str, is_secure: bool) -> Option<&Arc<Entry>> {
+    fn best(
+        &self,
+        host: &str,
+        path: &str,
+        is_secure: bool,
+        is_eligible: impl Fn(&Entry) -> bool,
+    ) -> Option<&Arc<Entry>> {
         let of = |host: &str| {
             let entries = self
                 .hosts
                 .get(host)?
                 .iter()
-                .filter(|it| it.route.matches(path));
-            entries.max_by_key(|it| {
-                let route = &it.route;
+                .filter(|entry| entry.route.matches(path) && is_eligible(entry));
+            entries.max_by_key(|entry| {
+                let route = &entry.route;
                 (
                     route.prefix().len(),
                     !route.path.ends_with('*'),

@@ -162,7 +162,7 @@ impl<'a> Fields<'a> {
 }
 
 /// Writes the length of a string without Huffman coding.
-fn write_length(block: &mut Vec<u8>, length: usize) {
+pub(super) fn write_length(block: &mut Vec<u8>, length: usize) {
     let low_bits = |number: usize| number.to_le_bytes()[0] & 0x7f;
     let Some(mut rest) = length.checked_sub(0x7f) else {
         block.push(low_bits(length));

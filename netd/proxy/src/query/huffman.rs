@@ -2,7 +2,7 @@
 
 /// The bytes whose codes have 1, 2, 3 bits and so on. The code is canonical, so this order defines it. The longest codes are
 /// left out: they stand for line ends, which no path has.
-const BY_LENGTH: [&[u8]; 28] = [
+pub(super) const BY_LENGTH: [&[u8]; 28] = [
     b"",
     b"",
     b"",

@@ -33,6 +33,8 @@ pub struct Fixture {
     pub users: String,
     /// The task of the authentication service of the next routes.
     pub auth_task: Option<SocketAddr>,
+    /// The task that has their error page.
+    pub page_task: Option<SocketAddr>,
     /// Changes each backend of the next routes.
     pub edit_backend: Box<dyn Fn(&mut v2::ProxyBackend)>,
 }
@@ -52,6 +54,7 @@ impl Fixture {
             next: message!(v2::ProxyTable { https_port: 8443 }),
             users: String::new(),
             auth_task: None,
+            page_task: None,
             edit_backend: Box::new(|_| {}),
         }
     }
@@ -71,17 +74,19 @@ impl Fixture {
         let url = text.split(',').next().unwrap().to_owned();
         // As a manager writes it.
         let route = text.parse::<Route>().map_or(text, |it| it.to_string());
+        let backend = |task: SocketAddr| {
+            message!(v2::ProxyBackend {
+                task: task.to_string(),
+                address: task.to_string()
+            })
+        };
         let route = message!(v2::ProxyRoute {
             route,
             service: "web".into(),
             backends: backends.collect(),
             users: self.users.clone().into(),
-            auth_backends: Vec::from_iter(self.auth_task.map(|task| {
-                message!(v2::ProxyBackend {
-                    task: task.to_string(),
-                    address: task.to_string()
-                })
-            })),
+            auth_backends: Vec::from_iter(self.auth_task.map(backend)),
+            page_backends: Vec::from_iter(self.page_task.map(backend)),
             expects_backends: true
         });
         self.next.routes = [(url, route)].into();

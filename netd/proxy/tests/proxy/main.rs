@@ -11,4 +11,5 @@ mod options;
 mod protocols;
 mod queries;
 mod routing;
+mod sessions;
 mod updates;
