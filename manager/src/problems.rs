@@ -10,6 +10,7 @@ mod jobs;
 pub(crate) mod kind;
 mod nodes;
 mod report;
+mod rollbacks;
 mod routes;
 mod services;
 mod slots;

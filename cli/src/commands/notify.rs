@@ -27,7 +27,7 @@ const MAX_INPUT_BYTES: u64 = 8192;
 #[derive(Serialize, Debug)]
 struct WebhookRow {
     name: String,
-    /// `json`, `slack`, `ntfy` or `ping`.
+    /// `json`, `slack`, `ntfy`, `discord` or `ping`.
     format: String,
     /// The scheme, host and port of its URL.
     receiver: String,
@@ -37,6 +37,8 @@ struct WebhookRow {
     /// In RFC 3339; empty if the present leader has delivered nothing.
     delivered: String,
     error: String,
+    /// The last message that was shortened or skipped, and why.
+    refusal: String,
 }
 
 const COLUMNS: &[Column<WebhookRow>] = &[
@@ -70,6 +72,7 @@ async fn add(client: &Client, args: AddArgs) -> anyhow::Result<ExitCode> {
         FormatArg::Json => v2::WebhookFormat::Json,
         FormatArg::Slack => v2::WebhookFormat::Slack,
         FormatArg::Ntfy => v2::WebhookFormat::Ntfy,
+        FormatArg::Discord => v2::WebhookFormat::Discord,
     };
     let period = args.ping.unwrap_or(args.after);
 
@@ -103,9 +106,14 @@ async fn list(client: &Client, args: &ListArgs) -> anyhow::Result<ExitCode> {
             queued: webhook.queued,
             delivered: delivered.map(rows::time).unwrap_or_default(),
             error: webhook.error,
+            refusal: webhook.refusal,
         }
     });
-    output::named(&Vec::from_iter(rows), COLUMNS, |row| &row.name, args)?;
+    let rows = Vec::from_iter(rows);
+    output::named(&rows, COLUMNS, |row| &row.name, args)?;
+    for row in rows.iter().filter(|row| !row.refusal.is_empty()) {
+        output::notice(&format!("Warning: webhook {}: {}", row.name, row.refusal));
+    }
     Ok(ExitCode::SUCCESS)
 }
 

@@ -33,6 +33,11 @@ impl Notifications for Control {
         let (message, name) = (request.get_ref(), &request.get_ref().name);
         let webhook = new_webhook(message)?;
         let add = |state: &State| {
+            if webhook.format == WebhookFormat::Discord {
+                ClusterFeature::WebhookDelivery
+                    .require(self.cluster(state)?.feature_level)
+                    .map_err(Status::failed_precondition)?;
+            }
             if state.webhooks().contains_key(name) {
                 return Err(Status::already_exists(format!(
                     "webhook {name:?} exists already; to change it, first run: skep notify rm {name}"
@@ -65,6 +70,7 @@ impl Notifications for Control {
                 period_ms: u64::try_from(webhook.period.as_millis()).unwrap_or(u64::MAX),
                 queued: webhook.queue.len() as u64,
                 delivered_ms: attempts.last_success.map(WallTime::unix_millis),
+                refusal: attempts.refusal,
                 error: attempts
                     .failure
                     .map(|failure| failure.error)

@@ -7,6 +7,7 @@ use std::time::Duration;
 use skep_proto::time::ClusterTime;
 
 use crate::decision::{Call, CallId, Decisions, Observations, entry_with_operations};
+use crate::problems::kind;
 use crate::state::webhooks::{Announcement, Message, Webhook, WebhookFormat, Webhooks};
 use crate::state::{Problem, ProblemKey, Severity, State, WebhookChange};
 
@@ -18,7 +19,7 @@ const MAX_ANNOUNCED: usize = 1000;
 pub(super) const MAX_LISTED: usize = 50;
 /// While the queue names this many problems, further changes wait, and are sent as one message afterwards.
 const MAX_QUEUED: usize = 100;
-/// A receiver may refuse one message for good, which must not block the later ones for ever.
+/// A receiver that returns after a long time has no use for older messages.
 const MAX_AGE_MS: u64 = 24 * 3_600_000;
 
 /// How long this leader has seen a problem.
@@ -214,7 +215,14 @@ impl Memory {
                 }
                 _ => None,
             };
-            let due = since.map(|since| since.max(self.drill_ended).after(webhook.period));
+            // A rollback has happened, however soon the next deploy follows.
+            let is_event = problem.key.name == kind::UPDATE_ROLLED_BACK.name;
+            let delay = if is_event {
+                Duration::ZERO
+            } else {
+                webhook.period
+            };
+            let due = since.map(|since| since.max(self.drill_ended).after(delay));
             changes.starts.extend(due.map(|due| (due, problem)));
         }
 

@@ -11,6 +11,13 @@ use crate::state::{Problem, Severity};
 
 /// ntfy turns a message of more than 4,096 bytes into an attachment, and Slack splits one of more than 4,000 characters.
 const MAX_TEXT_BYTES: usize = 3500;
+/// Discord takes 2,000 characters, also in Slack's format.
+const SHORT_TEXT_BYTES: usize = 1900;
+const NAMES_TEXT_BYTES: usize = 400;
+/// The problems of each list in a shortened document.
+const SHORT_LIST: usize = 5;
+/// Discord's flag that turns the previews of links off.
+const SUPPRESS_EMBEDS: u32 = 1 << 2;
 const JSON: (&str, &str) = ("content-type", "application/json");
 
 /// What a request says.
@@ -21,7 +28,19 @@ pub(super) enum Event<'a> {
     Ping,
 }
 
+/// How much of a message is sent. A receiver that refuses one form gets the next.
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+pub(super) enum Detail {
+    Full,
+    Short,
+    /// Without the causes, which hold the output of containers.
+    Names,
+    /// Without any text of a user.
+    Counts,
+}
+
 /// The headers and the body of a POST request.
+#[derive(Clone, PartialEq, Eq)]
 pub(super) struct Payload {
     pub(super) headers: Vec<(&'static str, &'static str)>,
     pub(super) body: String,
@@ -63,28 +82,56 @@ struct SlackMessage {
     unfurl_media: bool,
 }
 
+#[derive(Serialize)]
+struct DiscordMessage {
+    content: String,
+    allowed_mentions: AllowedMentions,
+    flags: u32,
+}
+
+#[derive(Serialize)]
+struct AllowedMentions {
+    /// The kinds of mention that notify somebody.
+    parse: [&'static str; 0],
+}
+
 /// Returns the request that tells a receiver of `event` in the cluster with the ID `cluster`.
 pub(super) fn render(
     format: WebhookFormat,
     event: Event<'_>,
     cluster: &str,
     now: WallTime,
+    detail: Detail,
 ) -> serde_json::Result<Payload> {
     let (headers, body) = match format {
         WebhookFormat::Json | WebhookFormat::Ping => (
             vec![JSON],
-            serde_json::to_string(&document(event, cluster, now))?,
+            serde_json::to_string(&document(event, cluster, now).shortened(detail))?,
         ),
         WebhookFormat::Slack => {
             let message = SlackMessage {
-                text: text(event, cluster, escape_for_slack),
+                text: text(event, cluster, detail, escape_for_slack),
                 mrkdwn: false,
                 unfurl_links: false,
                 unfurl_media: false,
             };
             (vec![JSON], serde_json::to_string(&message)?)
         }
-        WebhookFormat::Ntfy => (ntfy_headers(event), text(event, cluster, str::to_owned)),
+        WebhookFormat::Ntfy => (
+            ntfy_headers(event),
+            text(event, cluster, detail, str::to_owned),
+        ),
+        WebhookFormat::Discord => {
+            // Discord reads no markup in a code block, which only backticks can end.
+            let escape = |text: &str| without_mentions(text).replace('`', "'");
+            let text = text(event, cluster, detail.max(Detail::Short), escape);
+            let message = DiscordMessage {
+                content: format!("```\n{text}\n```"),
+                allowed_mentions: AllowedMentions { parse: [] },
+                flags: SUPPRESS_EMBEDS,
+            };
+            (vec![JSON], serde_json::to_string(&message)?)
+        }
     };
     Ok(Payload { headers, body })
 }
@@ -110,6 +157,31 @@ fn document<'a>(event: Event<'a>, cluster: &'a str, now: WallTime) -> Document<'
     }
 }
 
+impl Document<'_> {
+    fn shortened(mut self, detail: Detail) -> Self {
+        let max = match detail {
+            Detail::Full => return self,
+            Detail::Short => usize::MAX,
+            Detail::Names => SHORT_LIST,
+            Detail::Counts => 0,
+        };
+        // A program matches ends with starts, so the texts go before any problem does.
+        for (problems, more) in [
+            (&mut self.started, &mut self.more_started),
+            (&mut self.ended, &mut self.more_ended),
+        ] {
+            *more += problems.len().saturating_sub(max);
+            problems.truncate(max);
+            for problem in problems {
+                problem.cause = "";
+                problem.advice = "";
+                problem.command = "";
+            }
+        }
+        self
+    }
+}
+
 fn problem_document(problem: &Problem) -> ProblemDocument<'_> {
     ProblemDocument {
         name: &problem.key.name,
@@ -125,7 +197,7 @@ fn problem_document(problem: &Problem) -> ProblemDocument<'_> {
 }
 
 /// Formats a time as in RFC 3339.
-fn timestamp(at: WallTime) -> String {
+pub(super) fn timestamp(at: WallTime) -> String {
     let seconds = i64::try_from(at.unix_millis() / 1000).unwrap_or_default();
     let at = OffsetDateTime::from_unix_timestamp(seconds).unwrap_or(OffsetDateTime::UNIX_EPOCH);
     let (year, month, day) = (at.year(), u8::from(at.month()), at.day());
@@ -156,24 +228,50 @@ fn summary(event: Event<'_>) -> String {
 }
 
 /// Returns a message for people, with as many problems as fit.
-fn text(event: Event<'_>, cluster: &str, escape: fn(&str) -> String) -> String {
+fn text(event: Event<'_>, cluster: &str, detail: Detail, escape: fn(&str) -> String) -> String {
     let cluster = cluster.get(..12).unwrap_or(cluster);
     let mut text = format!("skep cluster {cluster}: {}", summary(event));
     let Event::Problems(message) = event else {
         return text;
     };
 
-    let started = message.started.iter().map(start_text);
+    let max = match detail {
+        Detail::Full => MAX_TEXT_BYTES,
+        Detail::Short => SHORT_TEXT_BYTES,
+        Detail::Names => NAMES_TEXT_BYTES,
+        Detail::Counts => 0,
+    };
+    let started = message.started.iter().map(|problem| {
+        (
+            problem.severity.word().to_uppercase(),
+            problem,
+            explanation(problem),
+        )
+    });
     let ended = message
         .ended
         .iter()
-        .map(|problem| format!("ENDED {}", title(problem)));
+        .map(|problem| ("ENDED".to_owned(), problem, String::new()));
+    let paragraphs = Vec::from_iter(started.chain(ended).map(|(word, problem, explanation)| {
+        (
+            escape(&format!("\n\n{word} {}", title(problem))),
+            escape(&explanation),
+        )
+    }));
+
+    // The explanations leave space for the titles, but the worst problems keep theirs.
+    let titles: usize = paragraphs.iter().map(|(title, _)| title.len()).sum();
+    let mut free = max.saturating_sub(text.len() + titles).max(max * 2 / 3);
     let mut omitted = message.more_started + message.more_ended;
-    for paragraph in started.chain(ended).map(|paragraph| escape(&paragraph)) {
-        if text.len() + paragraph.len() > MAX_TEXT_BYTES {
+    for (title, explanation) in paragraphs {
+        if text.len() + title.len() > max {
             omitted += 1;
-        } else {
-            text += &format!("\n\n{paragraph}");
+            continue;
+        }
+        text += &title;
+        if detail < Detail::Names && explanation.len() <= free.min(max - text.len()) {
+            free -= explanation.len();
+            text += &explanation;
         }
     }
     if omitted > 0 {
@@ -188,23 +286,27 @@ fn title(problem: &Problem) -> String {
     title.trim_end().to_owned()
 }
 
-fn start_text(problem: &Problem) -> String {
-    let severity = problem.severity.word().to_uppercase();
-    let mut text = format!(
-        "{severity} {}\n{}\nNext: {}",
-        title(problem),
-        problem.cause,
-        problem.advice
-    );
+fn explanation(problem: &Problem) -> String {
+    let mut text = format!("\n{}\nNext: {}", problem.cause, problem.advice);
     if !problem.command.is_empty() {
         text += &format!(": {}", problem.command);
     }
     text
 }
 
+/// Discord and Mattermost take Slack's format, and find these mentions in plain text. A space without width breaks them.
+fn without_mentions(text: &str) -> String {
+    let mut text = text.to_owned();
+    for group in ["everyone", "here", "channel", "all"] {
+        text = text.replace(&format!("@{group}"), &format!("@\u{200b}{group}"));
+    }
+    text
+}
+
 /// Slack reads mentions and links between `<` and `>`, also where its other markup is off.
 fn escape_for_slack(text: &str) -> String {
-    text.replace('&', "&amp;")
+    without_mentions(text)
+        .replace('&', "&amp;")
         .replace('<', "&lt;")
         .replace('>', "&gt;")
 }

@@ -6,10 +6,11 @@ use std::time::Duration;
 use skep_proto::drill::{Drill, DrillKind};
 use skep_proto::ids::{DrillId, NodeId};
 use skep_proto::node::NodeState;
+use skep_proto::spec::FailureAction;
 use skep_proto::time::WallTime;
 
 use super::decide::MAX_LISTED;
-use super::payload::{Event, render};
+use super::payload::{Detail, Event, render};
 use crate::decision::{CallError, CallId, ErrorKind, Output};
 use crate::problems::tests::add_webhook;
 use crate::problems::tests::world::{START_MS, World, spec};
@@ -199,7 +200,7 @@ fn text_stays_text_and_fits_each_receiver() {
         },
         severity: Severity::Critical,
         since: now,
-        cause: "<!channel> \"a\" & <https://example.test|b>".repeat(8),
+        cause: "@everyone ``` <!channel> \"a\" & <https://example.test|b>".repeat(8),
         advice: String::new(),
         command: String::new(),
     };
@@ -207,7 +208,8 @@ fn text_stays_text_and_fits_each_receiver() {
         started: vec![problem.clone(); MAX_LISTED],
         ..Message::default()
     };
-    let payload = |format| render(format, Event::Problems(&message), "c", now).unwrap();
+    let payload =
+        |format| render(format, Event::Problems(&message), "c", now, Detail::Full).unwrap();
     let json = |format| serde_json::from_str::<serde_json::Value>(&payload(format).body).unwrap();
 
     let plain = json(WebhookFormat::Json);
@@ -219,7 +221,42 @@ fn text_stays_text_and_fits_each_receiver() {
     assert!(!text.contains(['<', '>']) && text.contains("&lt;!channel&gt;") && text.len() < 4000);
     assert_eq!(slack["mrkdwn"], false);
 
+    let discord = json(WebhookFormat::Discord);
+    let content = discord["content"].as_str().unwrap();
+    assert!(
+        content.len() <= 2000 && content.matches("```").count() == 2,
+        "{content}"
+    );
+    assert_eq!(discord["allowed_mentions"].to_string(), r#"{"parse":[]}"#);
+    for text in [text, content] {
+        assert!(text.contains("everyone") && !text.contains("@everyone"));
+    }
+
     let ntfy = payload(WebhookFormat::Ntfy);
     assert!(ntfy.body.len() < 4096 && ntfy.body.ends_with("more; see: skep status"));
     assert!(ntfy.headers.contains(&("priority", "high")));
+}
+
+/// Starts an update that will be rolled back.
+pub(crate) fn fail_update(world: &mut World) {
+    let mut app = spec("app", "works");
+    app.update.failure_action = FailureAction::Rollback;
+    world.create(app);
+    world.run(10);
+    world.set_image("app", "crashes");
+}
+
+#[test]
+fn an_automatic_rollback_is_sent_at_once_and_ends_by_itself() {
+    let mut world = with_webhook();
+    fail_update(&mut world);
+    assert_eq!(
+        outline(&attempts(&mut world, 20, true)),
+        ["+update-rolled-back"]
+    );
+    world.elect();
+    assert_eq!(
+        outline(&attempts(&mut world, 16 * 60, true)),
+        ["-update-rolled-back"]
+    );
 }

@@ -36,6 +36,7 @@ kinds! {
     REPLICAS_MISSING = "replicas-missing",
     CONTAINER_PAUSED = "container-paused",
     UPDATE_PAUSED = "update-paused",
+    UPDATE_ROLLED_BACK = "update-rolled-back",
     JOB_FAILED = "job-failed",
     JOB_STUCK = "job-stuck",
     PROXY_FAILED = "proxy-failed",

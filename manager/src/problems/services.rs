@@ -88,6 +88,7 @@ impl<'a> Examiner<'a> {
         }
         paused_container(report, service, &slots);
         paused_update(report, service);
+        super::rollbacks::examine(report, service);
         self.routes
             .examine_backends(report, service, has_exited(self.state, service, &slots));
     }

@@ -439,6 +439,13 @@ const OF_SERVICES: &[Case] = &[
     )
     .after(3),
     case(
+        "update-rolled-back",
+        "skep rollout history app",
+        crate::notify::tests::fail_update,
+        |world| world.set_image("app", "v2"),
+    )
+    .after(3),
+    case(
         "job-failed",
         "skep service update --force app",
         |world| world.create(job("crashes")),

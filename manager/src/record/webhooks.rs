@@ -17,6 +17,7 @@ impl From<WebhookFormat> for v2::WebhookFormat {
             WebhookFormat::Json => Self::Json,
             WebhookFormat::Slack => Self::Slack,
             WebhookFormat::Ntfy => Self::Ntfy,
+            WebhookFormat::Discord => Self::Discord,
             WebhookFormat::Ping => Self::Ping,
         }
     }
@@ -30,6 +31,7 @@ impl TryFrom<v2::WebhookFormat> for WebhookFormat {
             v2::WebhookFormat::Json => Ok(Self::Json),
             v2::WebhookFormat::Slack => Ok(Self::Slack),
             v2::WebhookFormat::Ntfy => Ok(Self::Ntfy),
+            v2::WebhookFormat::Discord => Ok(Self::Discord),
             v2::WebhookFormat::Ping => Ok(Self::Ping),
             _ => Err(unknown_kind("format")),
         }

@@ -35,6 +35,7 @@ pub(crate) enum WebhookFormat {
     Json,
     Slack,
     Ntfy,
+    Discord,
     /// A regular request, and no problems.
     Ping,
 }

@@ -45,6 +45,7 @@ pub(crate) enum FormatArg {
     Json,
     Slack,
     Ntfy,
+    Discord,
 }
 
 #[derive(Args, Debug)]
