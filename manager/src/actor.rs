@@ -40,6 +40,11 @@ pub(crate) fn of_token(name: &str, from: &str) -> String {
     format!("{TOKEN}{name}@{from}")
 }
 
+/// Returns the name of the token, if the actor is one.
+pub(crate) fn token_name(actor: &str) -> Option<&str> {
+    actor.strip_prefix(TOKEN)?.split('@').next()
+}
+
 /// Returns the author to record: the current actor, or the client's claim only if there is none.
 pub(crate) fn author(claimed: String) -> String {
     let actor = current_actor();

@@ -21,6 +21,7 @@ mod drills;
 mod images;
 pub mod leader;
 mod manager;
+mod memo;
 pub mod metrics;
 mod notify;
 mod peers;

@@ -6,6 +6,8 @@ mod decide;
 pub(crate) mod migration;
 pub(crate) mod pem;
 mod readiness;
+#[cfg(test)]
+mod tests;
 
 pub(crate) use crate::plan::routes::proxies::{outdated_proxies, proxy_nodes};
 pub(crate) use crate::plan::routes::sites::withdrawal_warnings;

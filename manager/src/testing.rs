@@ -18,6 +18,7 @@ pub use crate::plan::routes::trial::Ports;
 use crate::plan::routes::trial::TaskReport;
 use crate::plan::{self, Ids, Plan, Scope};
 use crate::routes::ProxyReport;
+pub use crate::routes::calls::table::proxy_table;
 use crate::state::{Operation, State};
 pub use crate::volumes::calls::inspect_request;
 

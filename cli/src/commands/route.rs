@@ -255,10 +255,17 @@ async fn migrate(
         } else {
             "blocked"
         },
-        message: site.obstacle,
+        message: if site.obstacle.is_empty() {
+            site.note
+        } else {
+            site.obstacle
+        },
     });
-    output::named(&Vec::from_iter(rows), SITE_COLUMNS, |row| &row.url, args)?;
-    warn(&plan.warnings);
+    let rows = Vec::from_iter(rows);
+    output::named(&rows, SITE_COLUMNS, |row| &row.url, args)?;
+    let mut warnings = plan.warnings;
+    warnings.retain(|warning| args.quiet || rows.iter().all(|row| row.message != *warning));
+    warn(&warnings);
     Ok(())
 }
 

@@ -12,11 +12,14 @@ use skep_proto::rollout::{self, Outcome, OutcomeState, RequestKind, Until};
 use skep_proto::route::Route;
 use skep_proto::service::Service;
 use skep_proto::time::ClusterTime;
+use skep_proto::token::TokenRole;
 use skep_proto::wire::v2::routing_server::Routing;
 use skep_proto::wire::{self, v2};
+use tonic::metadata::MetadataMap;
 use tonic::{Request, Response, Status};
 
 use super::{Control, retry_on_conflict};
+use crate::actor;
 use crate::plan::routes::sites;
 use crate::raft_store::wall_time;
 use crate::routes::{self, Backends, Served, Settings, certificates, migration, pem};
@@ -32,7 +35,7 @@ type RpcResult<T> = Result<Response<T>, Status>;
 impl Routing for Control {
     async fn list_routes(
         &self,
-        _: Request<v2::ListRoutesRequest>,
+        request: Request<v2::ListRoutesRequest>,
     ) -> RpcResult<v2::ListRoutesResponse> {
         let state = self.read().await?;
         let served = routes::served(&state);
@@ -60,7 +63,7 @@ impl Routing for Control {
                 failure: reports
                     .last_failure(&state, &route.url())
                     .unwrap_or_default(),
-                needs: needs(&state, &served, service, route),
+                needs: needs(&served, service, route),
             })
         });
         let mut routes = Vec::from_iter(entries);
@@ -71,7 +74,9 @@ impl Routing for Control {
         Ok(Response::new(message!(v2::ListRoutesResponse {
             routes,
             warnings: self.route_warnings(&state, &served),
-            settings: state.route_settings().shown(),
+            settings: state
+                .route_settings()
+                .shown(is_administrator(&state, request.metadata())),
             internal_ca: root.map_or("", |(certificate, _)| certificate).to_owned(),
         })))
     }
@@ -124,6 +129,7 @@ impl Routing for Control {
                 url: site.url,
                 service: site.service,
                 obstacle: site.obstacle,
+                note: site.note,
             })
         });
         Ok(Response::new(message!(v2::PlanMigrationResponse {
@@ -166,16 +172,37 @@ impl Routing for Control {
     }
 }
 
+/// Whether a call has come over the daemon's socket, or with an administrator's token.
+fn is_administrator(state: &State, metadata: &MetadataMap) -> bool {
+    let caller = metadata
+        .get(actor::HEADER)
+        .and_then(|value| value.to_str().ok());
+    caller.and_then(actor::token_name).is_none_or(|name| {
+        state
+            .token_named(name)
+            .is_some_and(|stored| stored.token.spec.role == TokenRole::Admin)
+    })
+}
+
+/// Warns of the nodes whose proxies respond with 503 for the options of `ClusterFeature::SiteOptions`.
+fn proxies_without_site_options(state: &State, served: &Served) -> Vec<String> {
+    let all = served.routes.iter().map(|(_, route)| route);
+    let urls = sites::named(all.filter(|route| route.options.need_site_options()));
+    let mut warnings = Vec::new();
+    for node in routes::proxy_nodes(state) {
+        if !urls.is_empty() && node.description.level < ClusterFeature::SiteOptions.level() {
+            let host = &node.description.hostname;
+            warnings.push(format!("node {host} has an older release: its proxy lacks the options of {urls}, and may respond with 503"));
+        }
+    }
+    warnings
+}
+
 /// The other services without which a route is not served.
-fn needs(state: &State, served: &Served, service: &Service, route: &Route) -> Vec<String> {
-    let auth = route
-        .options
-        .forward_auth
-        .as_ref()
-        .and_then(|auth| served.auth_service(state, auth).ok());
+fn needs(served: &Served, service: &Service, route: &Route) -> Vec<String> {
     let definers = served.needs.get(&service.spec.name).into_iter().flatten();
     definers
-        .chain(auth.map(|auth| &auth.spec.name))
+        .chain(served.login(route).map(|login| &login.service.spec.name))
         .cloned()
         .collect()
 }
@@ -216,6 +243,14 @@ impl Control {
                 .iter()
                 .filter_map(|(_, route)| served.auth_warning(state, route)),
         );
+        warnings.extend(
+            served
+                .routes
+                .iter()
+                .filter_map(|(_, route)| served.page_warning(route)),
+        );
+        warnings.extend(served.notes.values().cloned());
+        warnings.extend(proxies_without_site_options(state, served));
         warnings.extend(routes::outdated_proxies(state, served));
         warnings.extend(certificates::from_other_directories(state, served));
         if !served.routes.is_empty() {
@@ -280,4 +315,30 @@ fn addresses(backends: &Backends, route: &Route) -> Vec<String> {
         .iter()
         .map(|backend| backend.address.to_string())
         .collect()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::plan::routes::fixture::state_with;
+
+    #[test]
+    fn only_an_administrator_sees_hashes_and_header_values() {
+        let middlewares = "a.basicAuth.users=ann:SECRET\nb.headers.customRequestHeaders.X-Key=SECRET\n\
+                           c.forwardauth.address=http://a?SECRET\nlan.ipallowlist.sourcerange=10.0.0.0/8";
+        let state = state_with(8, &[], &[("traefik-middleware", middlewares)]);
+        for (caller, secrets) in [("root@node-1", 3), ("token:reader@10.0.0.9", 0)] {
+            let mut metadata = MetadataMap::new();
+            metadata.insert(actor::HEADER, caller.parse().unwrap());
+            let shown = state
+                .route_settings()
+                .shown(is_administrator(&state, &metadata));
+            let text = &shown["traefik-middleware"];
+            assert_eq!(text.matches("SECRET").count(), secrets, "{text}");
+            assert!(
+                text.contains("X-Key=") && text.contains("10.0.0.0/8"),
+                "{text}"
+            );
+        }
+    }
 }

@@ -171,6 +171,8 @@ pub struct OrderError {
     pub reason: String,
     /// The pause that the CA asked for.
     pub retry_after: Duration,
+    /// Whether a new order may have reached the CA. Only that counts against its limits.
+    pub has_ordered: bool,
 }
 
 impl From<String> for OrderError {
@@ -178,6 +180,7 @@ impl From<String> for OrderError {
         Self {
             reason,
             retry_after: Duration::ZERO,
+            has_ordered: true,
         }
     }
 }

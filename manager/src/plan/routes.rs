@@ -1,8 +1,11 @@
 //! Decides which routes are served, by which nodes and with which tasks. Pure.
 
+pub(crate) mod dependencies;
 #[cfg(test)]
 pub(crate) mod fixture;
+mod protection;
 pub(crate) mod proxies;
+mod readings;
 pub(crate) mod sites;
 pub(crate) mod traefik;
 pub(crate) mod trial;
@@ -14,18 +17,20 @@ use std::net::{Ipv4Addr, SocketAddrV4};
 use std::sync::Arc;
 
 use skep_proto::ids::{ServiceId, TaskId};
-use skep_proto::route::{ForwardAuth, Route};
+use skep_proto::route::Route;
 use skep_proto::service::Service;
 use skep_proto::spec::ServiceSpec;
 use skep_proto::task::{Task, TaskState};
 use skep_proto::view::EndpointState;
 
 use crate::state::State;
-use crate::state::routes::labelled;
+use crate::state::routes::RouteSources;
+use dependencies::{Resolver, Unresolved};
 pub use proxies::{ProxyReport, ProxyReports};
 pub(crate) use proxies::{is_routed, runs_proxy};
+use readings::Readings;
 use sites::Sites;
-use traefik::{Reader, Reading};
+use traefik::Reading;
 pub use trial::sampled_tasks;
 pub(crate) use validate::{check_ports, check_service, warnings};
 use versions::Versions;
@@ -46,6 +51,23 @@ pub struct Served {
     pub(crate) blocked: Vec<Route>,
     /// The services that define the middlewares of a service, by name.
     pub(crate) needs: BTreeMap<String, BTreeSet<String>>,
+    /// What to know about the protection of a route, by URL.
+    pub(crate) notes: BTreeMap<String, String>,
+    /// What `forward-auth` and `error-page` stand for, by URL.
+    pub(crate) logins: BTreeMap<String, Result<Dependency, Unresolved>>,
+    pub(crate) pages: BTreeMap<String, Result<Dependency, Unresolved>>,
+}
+
+/// A service that a route names.
+pub(crate) struct Dependency {
+    pub service: Arc<Service>,
+    pub port: u16,
+}
+
+/// The routes that the labels give. Their services are as they were then.
+struct Resolved {
+    sources: RouteSources,
+    served: Served,
 }
 
 /// A task that gets the requests of a route.
@@ -63,26 +85,37 @@ pub struct Backend {
     pub(crate) is_fallback: bool,
 }
 
-fn read_traefik(state: &State, spec: &ServiceSpec) -> Reading {
-    Reader::new(state, state.route_settings(), Some(spec)).read(spec)
+fn read_traefik(state: &State, spec: &ServiceSpec) -> Option<Arc<Reading>> {
+    let settings = state.route_settings();
+    (settings.reads_traefik() && traefik::is_enabled(settings, &spec.labels))
+        .then(|| Readings::new(state, settings, Some(spec)).of(spec))
 }
 
 /// The routes that a spec asks for, in either way.
 pub(crate) fn requested(state: &State, spec: &ServiceSpec) -> Vec<Route> {
-    let mut routes = labelled(spec);
-    routes.extend(
-        read_traefik(state, spec)
-            .routes
-            .into_iter()
-            .map(|ranked| ranked.route),
-    );
+    let mut routes = state.labelled_routes(spec);
+    if let Some(reading) = read_traefik(state, spec) {
+        routes.extend(reading.routes.iter().map(|ranked| ranked.route.clone()));
+    }
     routes
 }
 
 /// Returns the routes to serve. Traefik's labels give way to `--route`, and to those of an older service.
 pub fn served(state: &State) -> Served {
-    let mut served = Served::of(Sites::of(state, state.route_settings(), None));
+    let memo = &state.route_memos().served;
+    let last = memo
+        .last::<Resolved>()
+        .filter(|last| last.sources.are_current(state));
+    let resolved = last.unwrap_or_else(|| {
+        memo.keep(Resolved {
+            sources: state.route_sources(),
+            served: Served::of(Sites::of(state, state.route_settings(), None)),
+        })
+    });
+
+    let mut served = resolved.served.with_services_of(state);
     versions::keep_earlier_routes(state, &mut served);
+    served.find_dependencies(state);
     served
 }
 
@@ -102,6 +135,9 @@ impl Served {
             refused,
             blocked,
             unfinished: Vec::new(),
+            notes: sites.notes,
+            logins: BTreeMap::new(),
+            pages: BTreeMap::new(),
             hidden: sites
                 .hidden
                 .iter()
@@ -113,49 +149,87 @@ impl Served {
         }
     }
 
-    /// Finds the service that `forward-auth` names. It needs a route of its own: only then are the addresses of its tasks kept
-    /// from other programs until every proxy has dropped them.
-    pub(crate) fn auth_service<'a>(
-        &self,
-        state: &'a State,
-        auth: &ForwardAuth,
-    ) -> Result<&'a Arc<Service>, String> {
-        let name = auth.service.strip_prefix("tasks.").unwrap_or(&auth.service);
-        let has_alias = |service: &&Arc<Service>| {
-            let mut aliases = service
-                .spec
-                .task
-                .networks
-                .iter()
-                .flat_map(|used| &used.aliases);
-            service.removed.is_none() && aliases.any(|alias| alias == name)
-        };
-        let found = match state.service_named(name) {
-            Some(service) => vec![service],
-            None => state.services().filter(has_alias).collect(),
-        };
-        match found[..] {
-            [] => Err(format!("no service has the name or alias {name}")),
-            [service] if self.routes.iter().any(|(owner, _)| owner.id == service.id) => Ok(service),
-            [service] => Err(format!(
-                "service {} needs a route of its own",
-                service.spec.name
-            )),
-            _ => Err(format!(
-                "several services have the alias {name}; give the full name of one"
-            )),
+    fn with_services_of(&self, state: &State) -> Self {
+        let current = |service: &Arc<Service>| state.service(service.id).unwrap_or(service).clone();
+        let routes = self
+            .routes
+            .iter()
+            .map(|(service, route)| (current(service), route.clone()));
+        let refused = self
+            .refused
+            .iter()
+            .map(|(service, why)| (current(service), why.clone()));
+        Self {
+            routes: routes.collect(),
+            refused: refused.collect(),
+            hidden: self.hidden.clone(),
+            blocked: self.blocked.clone(),
+            needs: self.needs.clone(),
+            notes: self.notes.clone(),
+            ..Self::default()
         }
     }
 
+    fn resolver<'a>(&'a self, state: &'a State) -> Resolver<'a> {
+        let routes = self.routes.iter();
+        Resolver::new(
+            state,
+            None,
+            routes.map(|(service, route)| (&*service.spec, route)),
+        )
+    }
+
+    /// Looks up the bindings of the routes.
+    pub(crate) fn find_dependencies(&mut self, state: &State) {
+        let mut logins = BTreeMap::new();
+        let mut pages = BTreeMap::new();
+        let mut resolver = None;
+        for (site, route) in &self.routes {
+            for (address, found) in [
+                (&route.options.forward_auth, &mut logins),
+                (&route.options.error_page.address, &mut pages),
+            ] {
+                let Some(address) = address else { continue };
+                let resolver = resolver.get_or_insert_with(|| self.resolver(state));
+                let dependency = resolver.resolve(&site.spec, address).and_then(|target| {
+                    let name = &target.spec.name;
+                    let service = state
+                        .service_named(name)
+                        .ok_or_else(|| Unresolved::Unknown(name.clone()))?;
+                    Ok(Dependency {
+                        service: service.clone(),
+                        port: target.port,
+                    })
+                });
+                found.insert(route.url(), dependency);
+            }
+        }
+        self.logins = logins;
+        self.pages = pages;
+    }
+
+    /// The authentication service of a route.
+    pub(crate) fn login(&self, route: &Route) -> Option<&Dependency> {
+        self.logins.get(&route.url())?.as_ref().ok()
+    }
+
+    /// The service that has the error page of a route.
+    pub(crate) fn page(&self, route: &Route) -> Option<&Dependency> {
+        self.pages.get(&route.url())?.as_ref().ok()
+    }
+
     /// Warns of a route whose authentication service is missing.
-    pub(crate) fn auth_warning(&self, state: &State, route: &Route) -> Option<String> {
-        let why = self
-            .auth_service(state, route.options.forward_auth.as_ref()?)
-            .err()?;
-        Some(format!(
-            "{} admits nobody: forward-auth: {why}",
-            route.url()
-        ))
+    pub(crate) fn auth_warning(&self, _: &State, route: &Route) -> Option<String> {
+        let url = route.url();
+        let why = self.logins.get(&url)?.as_ref().err()?;
+        Some(format!("{url} admits nobody: forward-auth: {why}"))
+    }
+
+    /// Warns of a route whose error page is missing.
+    pub(crate) fn page_warning(&self, route: &Route) -> Option<String> {
+        let url = route.url();
+        let why = self.pages.get(&url)?.as_ref().err()?;
+        Some(format!("{url} has no error page: {why}"))
     }
 }
 

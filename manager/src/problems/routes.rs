@@ -100,41 +100,75 @@ impl RouteIndex {
     }
 }
 
+/// One failure may be the CA's bad moment.
+const FAILED_RENEWALS: u32 = 2;
+/// A CA usually takes seconds, but an attempt waits up to an hour for it.
+const SLOW_ORDER: std::time::Duration = std::time::Duration::from_secs(120);
+
+/// Whether the first attempt for a host is under way, and nobody has been told that its certificate is missing.
+fn is_first_order(report: &Report<'_>, host: &str) -> bool {
+    let key = crate::state::ProblemKey {
+        name: kind::CERTIFICATE_MISSING.name.to_owned(),
+        object_type: "certificate".to_owned(),
+        object: host.to_owned(),
+        object_id: String::new(),
+    };
+    let is_announced = report
+        .state
+        .webhooks()
+        .values()
+        .any(|webhook| webhook.announced.contains_key(&key));
+    !is_announced
+        && report.state.certificate(host).is_none_or(|record| {
+            record.attempts == 0
+                || record.attempts == 1 && report.facts.now < record.retry_at.after(SLOW_ORDER)
+        })
+}
+
 fn certificate(report: &mut Report<'_>, host: &str, issuer: &Issuer) {
     let (state, wall) = (report.state, report.facts.wall);
     let record = state.certificate(host);
     let is_off = *issuer == Issuer::Acme && !state.route_settings().acme;
     let error = match record {
         _ if is_off => "ACME is off",
+        Some(record) if record.error.is_empty() => record.last_failure.as_str(),
         Some(record) => record.error.as_str(),
         None => "",
     };
 
-    let (kind, mut cause, since) = match record.and_then(|record| record.issued.as_ref()) {
-        // The first order is under way.
-        None if error.is_empty() => return,
-        None => (
-            kind::CERTIFICATE_MISSING,
-            "it was not issued".to_owned(),
-            wall,
-        ),
-        Some(issued) => {
-            // Renewal starts when a third is left, so it has been failing for a while by then.
-            let (start, end) = (issued.not_before, issued.not_after);
-            let since = ahead_of(
-                end,
-                end.unix_millis().saturating_sub(start.unix_millis()) / 6,
-            );
-            if since > wall {
-                return;
+    let (kind, mut cause, since) =
+        match record.and_then(|record| Some((record, record.issued.as_ref()?))) {
+            None if error.is_empty() && is_first_order(report, host) => return,
+            None => (
+                kind::CERTIFICATE_MISSING,
+                "it was not issued".to_owned(),
+                wall,
+            ),
+            Some((record, issued)) => {
+                let end = issued.not_after;
+                let lifetime = end
+                    .unix_millis()
+                    .saturating_sub(issued.not_before.unix_millis());
+                let since = ahead_of(end, lifetime / 6);
+                // Below feature level 9, only the attempts are counted, of which the last may be under way.
+                let is_due = record.is_forced || ahead_of(end, lifetime / 3) <= wall;
+                let keeps_failing = record.failures >= FAILED_RENEWALS
+                    || is_due && record.attempts > FAILED_RENEWALS;
+                if since > wall && !keeps_failing {
+                    return;
+                }
+                let renewal = if keeps_failing {
+                    ", and its renewal keeps failing"
+                } else {
+                    ""
+                };
+                (
+                    kind::CERTIFICATE_EXPIRY,
+                    format!("it {}{renewal}", expiry_text(end, wall)),
+                    since,
+                )
             }
-            (
-                kind::CERTIFICATE_EXPIRY,
-                format!("it {}", expiry_text(end, wall)),
-                since,
-            )
-        }
-    };
+        };
     if !error.is_empty() {
         cause += &format!(": {error}");
     }

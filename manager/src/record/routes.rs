@@ -1,5 +1,6 @@
 //! The stored form of the settings, certificates and keys for routes.
 
+use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use skep_proto::file::Content;
@@ -8,10 +9,20 @@ use skep_proto::time::{ClusterTime, WallTime};
 use super::stored::route_record::Kind;
 use super::{RecordError, stored, unknown_kind};
 use crate::state::routes::Settings;
+use crate::state::routes::bindings::{Binding, Bindings, BoundService, Scope};
 use crate::state::{Certificate, Expiry, Issued, RouteOperation};
 
 pub(super) fn write(record: &RouteOperation) -> stored::RouteRecord {
+    let site;
     let (name, version, kind) = match record {
+        RouteOperation::PutBindings(id, bindings) => {
+            site = id.to_string();
+            (
+                site.as_str(),
+                bindings.version,
+                Kind::Bindings(write_bindings(bindings)),
+            )
+        }
         RouteOperation::PutSettings(version, it) => (
             "",
             *version,
@@ -44,6 +55,8 @@ pub(super) fn write(record: &RouteOperation) -> stored::RouteRecord {
                 attempts: it.attempts,
                 retry_at: it.retry_at.millis(),
                 error: it.error.clone(),
+                failures: it.failures,
+                last_failure: it.last_failure.clone(),
                 orders: it.orders.iter().map(|it| it.millis()).collect(),
                 order_directories: it
                     .order_directories
@@ -75,6 +88,9 @@ pub(super) fn read(
                 .map_err(RecordError::Malformed)?;
             RouteOperation::PutSettings(version, Arc::new(settings))
         }
+        Kind::Bindings(bindings) => read_bindings(&name, version, bindings).ok_or_else(|| {
+            RecordError::Malformed(format!("the bindings of service {name} have an invalid ID"))
+        })?,
         Kind::DeletedCertificate(_) => RouteOperation::DeleteCertificate(name, version),
         Kind::Key(key) => RouteOperation::PutKey(name, version, Content::new(key)),
         Kind::Certificate(it) => {
@@ -97,6 +113,8 @@ pub(super) fn read(
                 attempts: it.attempts,
                 retry_at: ClusterTime::from_millis(it.retry_at),
                 error: it.error,
+                failures: it.failures,
+                last_failure: it.last_failure,
                 order_directories: it
                     .order_directories
                     .into_iter()
@@ -111,4 +129,47 @@ pub(super) fn read(
             RouteOperation::PutCertificate(name, Arc::new(record))
         }
     })
+}
+
+fn write_bindings(bindings: &Bindings) -> stored::SiteBindings {
+    let mut written = stored::SiteBindings::default();
+    for (name, Binding { scope, service }) in &bindings.by_name {
+        let binding = stored::SiteBinding {
+            networks: scope.networks.iter().map(ToString::to_string).collect(),
+            forced: scope.forced,
+            service: service.clone().map(|service| stored::BoundService {
+                id: service.id.to_string(),
+                name: service.name,
+                stack: service.stack,
+                host: service.host,
+                is_near: service.is_near,
+            }),
+        };
+        written.by_name.insert(name.clone(), binding);
+    }
+    written
+}
+
+fn read_bindings(site: &str, version: u64, from: stored::SiteBindings) -> Option<RouteOperation> {
+    let mut by_name = BTreeMap::new();
+    for (name, binding) in from.by_name {
+        let networks = binding.networks.iter().map(|id| id.parse().ok());
+        let scope = Scope {
+            networks: networks.collect::<Option<_>>()?,
+            forced: binding.forced,
+        };
+        let service = match binding.service {
+            Some(service) => Some(BoundService {
+                id: service.id.parse().ok()?,
+                name: service.name,
+                stack: service.stack,
+                host: service.host,
+                is_near: service.is_near,
+            }),
+            None => None,
+        };
+        by_name.insert(name, Binding { scope, service });
+    }
+    let bindings = Arc::new(Bindings { version, by_name });
+    Some(RouteOperation::PutBindings(site.parse().ok()?, bindings))
 }

@@ -5,7 +5,7 @@ mod issue;
 mod orders;
 mod renewal;
 mod sync;
-mod table;
+pub(crate) mod table;
 
 use std::collections::BTreeMap;
 use std::sync::Arc;

@@ -356,6 +356,8 @@ impl Order {
                 source: self.source.clone(),
                 expiry: Expiry::Valid,
                 is_forced: false,
+                failures: 0,
+                last_failure: String::new(),
                 ..record
             },
         )
@@ -363,10 +365,32 @@ impl Order {
 
     /// Records why an attempt failed, and the earliest time for the next.
     pub fn fail(&self, state: &State, error: &str, earliest: ClusterTime) -> Operation {
+        put(&self.host, self.failed(state, error, earliest))
+    }
+
+    /// Like [`Self::fail`], and takes back the order that the attempt was counted as.
+    pub(crate) fn fail_before_order(
+        &self,
+        state: &State,
+        error: &str,
+        earliest: ClusterTime,
+    ) -> Operation {
+        let mut record = self.failed(state, error, earliest);
+        if let Some(at) = record.orders.pop() {
+            record.order_directories.remove(&at);
+        }
+        put(&self.host, record)
+    }
+
+    fn failed(&self, state: &State, error: &str, earliest: ClusterTime) -> Certificate {
         let mut record = self.record(state);
         record.error = error.chars().take(MAX_ERROR_CHARS).collect();
         record.retry_at = record.retry_at.max(earliest);
-        put(&self.host, record)
+        if state.has_site_options() {
+            record.failures = record.failures.saturating_add(1);
+            record.last_failure.clone_from(&record.error);
+        }
+        record
     }
 
     /// Makes it due because the CA says so, unless the certificate that expires at `not_after` was replaced meanwhile.
@@ -407,7 +431,16 @@ pub fn upkeep(
 ) -> Vec<Operation> {
     let operations = state.certificates().filter_map(|(host, record)| {
         let expiry = record.issued.as_ref().map(|it| it.expiry(wall));
-        if wanted.contains_key(host) {
+        if let Some(order) = wanted.get(host) {
+            // The route has returned to the source of its certificate.
+            if record.failures > 0 && !order.is_due(state, wall) {
+                let cleared = Certificate {
+                    failures: 0,
+                    last_failure: String::new(),
+                    ..Certificate::clone(record)
+                };
+                return Some(put(host, cleared));
+            }
             let expiry = expiry.filter(|it| *it > record.expiry)?;
             return Some(put(
                 host,
@@ -418,10 +451,11 @@ pub fn upkeep(
             ));
         }
         let is_valid = expiry.is_some_and(|it| it != Expiry::Expired);
-        let is_kept = record
-            .orders
-            .iter()
-            .any(|at| is_valid || now.since(*at) < ACCOUNT_LIMIT.1);
+        let is_kept = is_valid && record.source.starts_with("https://")
+            || record
+                .orders
+                .iter()
+                .any(|at| is_valid || now.since(*at) < ACCOUNT_LIMIT.1);
         (!is_kept).then(|| RouteOperation::DeleteCertificate(host.clone(), record.version).into())
     });
     operations.take(MAX_UPKEEP).collect()

@@ -13,6 +13,8 @@ use skep_proto::time::{ClusterTime, WallTime};
 use super::certificates::{self, Order};
 use super::{Settings, served};
 use crate::decision::{Call, CallId, Decisions, Observations, Output, entry_with_operations};
+use crate::plan::routes::dependencies;
+use crate::state::routes::bindings::DnsNames;
 use crate::state::routes::{CertificateRecords, RouteSources};
 use crate::state::{Operation, RouteOperation, State};
 
@@ -21,6 +23,9 @@ const STEP: &str = "routes";
 const MAX_ATTEMPTS: usize = 8;
 /// An attempt may outlast its back-off, and its error must be seen before the next one clears it.
 const MIN_RETRY_DELAY: Duration = Duration::from_secs(10);
+
+/// The sites that one pass binds.
+const MAX_BINDINGS: usize = 16;
 
 #[derive(Default)]
 pub(crate) struct Memory {
@@ -33,6 +38,14 @@ pub(crate) struct Memory {
     attempts: BTreeMap<String, Attempt>,
     /// `None` if the next pass has to examine all certificates.
     idle: Option<Idle>,
+    /// `None` if the next pass has to examine the bindings.
+    bound: Option<Bound>,
+}
+
+/// The bindings need nothing until routes change.
+struct Bound {
+    /// Set while a name is unresolved, which a service without routes can change.
+    names: Option<DnsNames>,
 }
 
 /// An attempt of this leader.
@@ -79,6 +92,7 @@ pub(crate) fn decide(
 
     if state.uses_routes() {
         memory.follow_routes(state);
+        memory.bind_sites(state, decisions);
         memory.follow_attempts(state, observed, decisions);
         memory.follow_renewal_information(state, observed, decisions);
         memory.examine_certificates(state, observed, decisions);
@@ -114,7 +128,34 @@ impl Memory {
             self.wanted = certificates::wanted(state, &served);
             self.wants_acme = state.route_settings().acme && self.wanted.values().any(is_acme);
             self.unfinished = served.unfinished;
+            self.bound = (served.logins.is_empty() && served.pages.is_empty())
+                .then_some(Bound { names: None });
             self.idle = None;
+        }
+    }
+
+    fn bind_sites(&mut self, state: &State, decisions: &mut Decisions) {
+        if let Some(Bound { names }) = &self.bound
+            && names
+                .as_ref()
+                .is_none_or(|names| names.ptr_eq(state.dns_names()))
+        {
+            return;
+        }
+
+        let served = served(state);
+        let operations = dependencies::bind(state, &served);
+        let is_unresolved = served
+            .logins
+            .values()
+            .chain(served.pages.values())
+            .any(Result::is_err);
+        self.bound = operations.is_empty().then(|| Bound {
+            names: is_unresolved.then(|| state.dns_names().clone()),
+        });
+        // A site that is removed meanwhile must not hold up the others.
+        for operation in operations.into_iter().take(MAX_BINDINGS) {
+            decisions.propose(STEP, entry_with_operations(vec![operation]));
         }
     }
 
@@ -145,7 +186,11 @@ impl Memory {
                     Ok(issued) => order.succeed(state, issued.clone(), observed.wall),
                     Err(error) => {
                         let earliest = observed.now.after(error.retry_after.max(MIN_RETRY_DELAY));
-                        order.fail(state, &error.reason, earliest)
+                        if error.has_ordered {
+                            order.fail(state, &error.reason, earliest)
+                        } else {
+                            order.fail_before_order(state, &error.reason, earliest)
+                        }
                     }
                 };
                 decisions.record(id, vec![entry_with_operations(vec![operation])]);

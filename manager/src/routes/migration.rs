@@ -22,6 +22,8 @@ pub(crate) struct Site {
     pub service: String,
     /// Empty if it would be served.
     pub obstacle: String,
+    /// What to know about its protection.
+    pub note: String,
 }
 
 #[derive(Default)]
@@ -56,7 +58,12 @@ pub(crate) fn plan(state: &State, changes: &BTreeMap<String, String>) -> Result<
     plan.warnings
         .extend(check_ports(state, &settings, "").err());
 
-    let served = Served::of(after);
+    let changes = before.changes_in(state, &after).into_iter();
+    plan.warnings
+        .extend(changes.map(|change| format!("this {change}")));
+
+    let mut served = Served::of(after);
+    served.find_dependencies(state);
     plan.add_served(state, &settings, &served);
     for (service, why) in &served.refused {
         let is_blocked = !served
@@ -70,6 +77,7 @@ pub(crate) fn plan(state: &State, changes: &BTreeMap<String, String>) -> Result<
             url: Vec::from_iter(rules).join(", "),
             service: service.spec.name.clone(),
             obstacle: why.clone(),
+            note: String::new(),
         });
     }
     plan.add_unread(state, &settings);
@@ -92,6 +100,7 @@ impl Plan {
             self.sites
                 .extend(traefik::rules(labels).into_iter().map(|rule| Site {
                     url: rule.to_owned(),
+                    note: String::new(),
                     service: service.spec.name.clone(),
                     obstacle: format!("it needs the label {TRAEFIK_ENABLE}=true, or the setting --traefik-exposed-by-default on"),
                 }));
@@ -113,8 +122,16 @@ impl Plan {
             let certificate = (needs_acme && !settings.acme).then(|| {
                 "it needs a certificate; give --acme on or --default-certificate SECRET".to_owned()
             });
+            let note = served
+                .notes
+                .get(&route.url())
+                .cloned()
+                .or_else(|| served.page_warning(route));
+            // An older client shows only the warnings.
+            steps.extend(note.clone());
             self.sites.push(Site {
                 url: route.url(),
+                note: note.unwrap_or_default(),
                 service: name.clone(),
                 obstacle: served
                     .auth_warning(state, route)

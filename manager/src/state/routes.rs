@@ -1,5 +1,6 @@
 //! The settings, certificates and keys for routes, and the index of the services that have routes. Pure.
 
+pub(crate) mod bindings;
 mod settings;
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -16,6 +17,8 @@ use skep_proto::spec::ServiceSpec;
 use skep_proto::time::{ClusterTime, WallTime};
 
 use super::{ApplyError, Entry, Operation, State};
+use crate::memo::Memo;
+use bindings::{Bindings, DnsNames, have_same_names};
 pub use settings::Settings;
 
 /// A change to the records for routes. Each is based on a version, which is 0 for a new record.
@@ -30,6 +33,8 @@ pub enum RouteOperation {
     DeleteCertificate(String, u64),
     /// The key of the internal CA or of an ACME account, by name.
     PutKey(String, u64, Content),
+    /// The services that the routes of a service name. The record goes with that service.
+    PutBindings(ServiceId, Arc<Bindings>),
 }
 
 impl From<RouteOperation> for Operation {
@@ -61,6 +66,9 @@ pub struct Certificate {
     pub orders: Vec<ClusterTime>,
     /// The CA of each. An order without one counts for every CA.
     pub(crate) order_directories: BTreeMap<ClusterTime, String>,
+    /// How many attempts have failed since it became due, and why the last did. Unlike `error`, they outlast the next attempt.
+    pub(crate) failures: u32,
+    pub(crate) last_failure: String,
 }
 
 impl Certificate {
@@ -118,6 +126,16 @@ pub(super) struct RouteTables {
     keys: OrdMap<String, (u64, Content)>,
     /// The routes in the label of each service. A service with only Traefik's labels has an empty list.
     services: OrdMap<ServiceId, Arc<[Route]>>,
+    bindings: OrdMap<ServiceId, Arc<Bindings>>,
+    dns_names: DnsNames,
+    memos: RouteMemos,
+}
+
+/// What `plan::routes` has last derived from [`RouteSources`].
+#[derive(Clone, PartialEq, Eq, Debug, Default)]
+pub(crate) struct RouteMemos {
+    pub readings: Memo,
+    pub served: Memo,
 }
 
 /// The routes in a spec's own label. An invalid label has none.
@@ -150,15 +168,20 @@ pub(crate) fn collide(one: &Route, other: &Route) -> bool {
 /// All that the served routes and their certificates are derived from. A comparison with a state takes constant time.
 pub(crate) struct RouteSources {
     feature_level: Option<u32>,
-    settings_version: u64,
+    settings: Arc<Settings>,
     services: OrdMap<ServiceId, Arc<[Route]>>,
     files: OrdMap<FileId, Arc<File>>,
 }
 
 impl RouteSources {
-    pub(crate) fn are_current(&self, state: &State) -> bool {
+    /// Whether the same labels still mean the same.
+    pub(crate) fn have_current_settings(&self, state: &State) -> bool {
         self.feature_level == state.cluster().map(|cluster| cluster.feature_level)
-            && self.settings_version == state.routes.settings_version
+            && Arc::ptr_eq(&self.settings, &state.routes.settings)
+    }
+
+    pub(crate) fn are_current(&self, state: &State) -> bool {
+        self.have_current_settings(state)
             && self.services.ptr_eq(&state.routes.services)
             && self.files.ptr_eq(&state.files)
     }
@@ -177,10 +200,29 @@ impl State {
     pub(crate) fn route_sources(&self) -> RouteSources {
         RouteSources {
             feature_level: self.cluster().map(|cluster| cluster.feature_level),
-            settings_version: self.routes.settings_version,
+            settings: self.routes.settings.clone(),
             services: self.routes.services.clone(),
             files: self.files.clone(),
         }
+    }
+
+    pub(crate) fn route_memos(&self) -> &RouteMemos {
+        &self.routes.memos
+    }
+
+    /// Whether all managers know `ClusterFeature::SiteOptions`.
+    pub(crate) fn has_site_options(&self) -> bool {
+        self.cluster()
+            .is_some_and(|cluster| cluster.feature_level >= ClusterFeature::SiteOptions.level())
+    }
+
+    /// Like [`labelled`], but the label of a stored service is not parsed again.
+    pub(crate) fn labelled_routes(&self, spec: &ServiceSpec) -> Vec<Route> {
+        let stored = self
+            .service_named(&spec.name)
+            .filter(|stored| have_same_routes(&stored.spec, spec));
+        let indexed = stored.and_then(|stored| self.routes.services.get(&stored.id));
+        indexed.map_or_else(|| labelled(spec), |routes| routes.to_vec())
     }
 
     pub(crate) fn certificate_records(&self) -> CertificateRecords {
@@ -233,6 +275,7 @@ impl State {
 
     /// It runs before the service is stored. Most changes of a service, such as each step of an update, leave the index alone.
     pub(super) fn index_routes(&mut self, id: ServiceId, service: Option<&Service>) {
+        self.index_names(id, service);
         let has_label =
             |service: &&Service| service.spec.labels.keys().any(|name| is_route_label(name));
         let is_indexed = self.routes.services.contains_key(&id);
@@ -243,10 +286,11 @@ impl State {
             return;
         };
 
-        let is_unchanged = self
-            .services
-            .get(&id)
-            .is_some_and(|old| have_same_routes(&old.spec, &service.spec));
+        let is_unchanged = self.services.get(&id).is_some_and(|old| {
+            have_same_routes(&old.spec, &service.spec)
+                && have_same_names(&old.spec, &service.spec)
+                && old.spec.task.force == service.spec.task.force
+        });
         if !(is_indexed && is_unchanged) {
             self.routes
                 .services
@@ -332,6 +376,18 @@ impl State {
             RouteOperation::DeleteCertificate(host, version) => {
                 ("the certificate", version, of_host(host))
             }
+            RouteOperation::PutBindings(id, bindings) => {
+                if self.service(*id).is_none_or(|site| site.removed.is_some()) {
+                    return Err(ApplyError::Missing {
+                        object: format!("service {id}"),
+                    });
+                }
+                (
+                    "the bindings",
+                    &mut Arc::make_mut(bindings).version,
+                    self.bindings(*id).map_or(0, |old| old.version),
+                )
+            }
             RouteOperation::PutKey(name, version, _) => (
                 "the key",
                 version,
@@ -358,6 +414,7 @@ impl State {
                 (tables.settings_version, tables.settings) = (version, it)
             }
             RouteOperation::PutCertificate(host, it) => drop(tables.certificates.insert(host, it)),
+            RouteOperation::PutBindings(id, bindings) => drop(tables.bindings.insert(id, bindings)),
             RouteOperation::DeleteCertificate(host, _) => drop(tables.certificates.remove(&host)),
             RouteOperation::PutKey(name, version, it) => {
                 drop(tables.keys.insert(name, (version, it)))
@@ -374,9 +431,13 @@ impl State {
         let keys = tables.keys.iter().map(|(name, (version, it))| {
             RouteOperation::PutKey(name.clone(), *version, it.clone())
         });
+        let bindings = tables.bindings.iter();
         self.certificates()
             .map(|(host, it)| RouteOperation::PutCertificate(host.clone(), it.clone()))
             .chain(keys)
+            .chain(
+                bindings.map(|(id, bindings)| RouteOperation::PutBindings(*id, bindings.clone())),
+            )
             .chain(settings)
     }
 }

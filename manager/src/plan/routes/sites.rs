@@ -8,9 +8,12 @@ use skep_proto::route::Route;
 use skep_proto::service::Service;
 use skep_proto::spec::ServiceSpec;
 
-use super::traefik::{self, Ranked, Reader, Reading};
+use super::dependencies::{self, Resolver};
+use super::protection;
+use super::readings::Readings;
+use super::traefik::{self, Ranked, Reading};
 use crate::state::State;
-use crate::state::routes::{Settings, collide, have_same_routes, labelled};
+use crate::state::routes::{Settings, collide, have_same_routes};
 
 /// The number of sites that one message names.
 const MAX_NAMED: usize = 10;
@@ -32,6 +35,11 @@ pub(crate) struct Sites<'a> {
     pub hidden: Vec<(Owner<'a>, Route, &'a str)>,
     /// The services that define the middlewares of a service, by name.
     pub needs: BTreeMap<&'a str, BTreeSet<String>>,
+    /// What to know about the protection of a route, by URL.
+    pub notes: BTreeMap<String, String>,
+    /// By the name of the service.
+    readings: BTreeMap<&'a str, Arc<Reading>>,
+    changed: Option<&'a ServiceSpec>,
 }
 
 /// A route of one host. It has no rank unless it is from Traefik's labels.
@@ -56,7 +64,11 @@ impl Claim<'_> {
 impl<'a> Sites<'a> {
     /// `changed` stands in for the service of its name. Traefik's labels give way to `--route`, and to those of an older service.
     pub fn of(state: &'a State, settings: &'a Settings, changed: Option<&'a ServiceSpec>) -> Self {
-        let (mut sites, mut others) = (Self::default(), Vec::new());
+        let mut sites = Self {
+            changed,
+            ..Self::default()
+        };
+        let mut others = Vec::new();
         let is_kept = |service: &Service| changed.is_none_or(|spec| spec.name != service.spec.name);
         for (service, routes) in state.routed().filter(|(service, _)| is_kept(service)) {
             let owner = Owner {
@@ -73,9 +85,12 @@ impl<'a> Sites<'a> {
                 spec,
                 service: None,
             };
-            sites
-                .routes
-                .extend(labelled(spec).into_iter().map(|route| (owner, route)));
+            sites.routes.extend(
+                state
+                    .labelled_routes(spec)
+                    .into_iter()
+                    .map(|route| (owner, route)),
+            );
             others.push((owner, state.service_named(&spec.name)));
         }
 
@@ -83,13 +98,30 @@ impl<'a> Sites<'a> {
             others.sort_by_key(|(_, stored)| {
                 (stored.is_none(), stored.map(|it| (it.created, it.id)))
             });
-            let owners = others.into_iter().map(|(owner, _)| owner);
-            sites.add_traefik(&Reader::new(state, settings, changed), owners);
+            let readings = Readings::new(state, settings, changed);
+            let read = others
+                .into_iter()
+                .map(|(owner, _)| (owner, readings.of(owner.spec)));
+            sites.add_traefik(&Vec::from_iter(read));
         }
+        let notes = protection::weaker_over_http(sites.routes.iter().map(|(_, route)| route));
+        sites.notes.extend(notes);
         sites
     }
 
-    fn add_traefik(&mut self, reader: &Reader<'_>, owners: impl Iterator<Item = Owner<'a>>) {
+    fn add_traefik(&mut self, read: &[(Owner<'a>, Arc<Reading>)]) {
+        let asked = read
+            .iter()
+            .flat_map(|(_, reading)| &reading.routes)
+            .map(|ranked| &ranked.route);
+        let asked = asked.chain(self.routes.iter().map(|(_, route)| route));
+        let secure_hosts = BTreeSet::from_iter(
+            asked
+                .filter(|route| route.tls.is_some())
+                .map(|route| route.host.clone()),
+        );
+
+        let mut redirects: BTreeMap<String, Vec<(Owner<'a>, Ranked)>> = BTreeMap::new();
         let mut by_host: BTreeMap<String, Vec<Claim<'a>>> = BTreeMap::new();
         for (owner, route) in &self.routes {
             by_host.entry(route.host.clone()).or_default().push(Claim {
@@ -99,8 +131,7 @@ impl<'a> Sites<'a> {
             });
         }
 
-        for owner in owners {
-            let mut reading = reader.read(owner.spec);
+        for (owner, mut reading) in read.iter().cloned() {
             let rival = reading.routes.iter().find_map(|new| {
                 by_host
                     .get(&new.route.host)?
@@ -108,45 +139,89 @@ impl<'a> Sites<'a> {
                     .find(|claim| claim.excludes(new))
             });
             if let Some(Claim { owner, route, .. }) = rival {
-                reading = Reading::refused(&format!(
-                    "{} belongs to service {}",
-                    route.url(),
-                    owner.spec.name
-                ));
+                let why = format!("{} belongs to service {}", route.url(), owner.spec.name);
+                reading = Arc::new(Reading::refused(&why));
+            } else if let Some(host) = outside_login(&reading, &secure_hosts) {
+                let why = format!("forward-auth: no service of this cluster serves https://{host}");
+                reading = Arc::new(Reading::refused(&why));
             }
-            for ranked in reading.routes {
-                by_host
+
+            for ranked in &reading.routes {
+                let claims = by_host.entry(ranked.route.host.clone()).or_default();
+                claims.push(Claim {
+                    owner,
+                    route: ranked.route.clone(),
+                    ranked: Some(ranked.clone()),
+                });
+            }
+            for ranked in &reading.redirects {
+                redirects
                     .entry(ranked.route.host.clone())
                     .or_default()
-                    .push(Claim {
-                        owner,
-                        route: ranked.route.clone(),
-                        ranked: Some(ranked),
-                    });
+                    .push((owner, ranked.clone()));
             }
             self.refused
-                .extend(reading.warnings.into_iter().map(|why| (owner, why)));
-            self.needs.insert(&owner.spec.name, reading.needs);
+                .extend(reading.warnings.iter().map(|why| (owner, why.clone())));
+            self.notes.extend(reading.notes.clone());
+            self.needs.insert(&owner.spec.name, reading.needs.clone());
+            self.readings.insert(&owner.spec.name, reading);
         }
 
-        for claims in by_host.values() {
-            for claim in claims {
-                let Some(ranked) = &claim.ranked else {
-                    continue;
-                };
-                let hides = |other: &&Claim<'a>| {
-                    other
-                        .ranked
-                        .as_ref()
-                        .is_some_and(|other| other.hides(ranked))
-                };
-                match claims.iter().find(hides) {
-                    Some(other) => {
-                        self.hidden
-                            .push((claim.owner, claim.route.clone(), &other.owner.spec.name))
-                    }
-                    None => self.routes.push((claim.owner, claim.route.clone())),
+        for (host, claims) in &by_host {
+            self.add_host(claims, &redirects.remove(host).unwrap_or_default());
+        }
+    }
+
+    /// Adds the routers of one host that no other hides.
+    fn add_host(&mut self, claims: &[Claim<'a>], redirects: &[(Owner<'a>, Ranked)]) {
+        let routers = claims
+            .iter()
+            .filter_map(|claim| Some((claim.owner, claim.ranked.as_ref()?)));
+        let all = routers
+            .clone()
+            .chain(redirects.iter().map(|(owner, ranked)| (*owner, ranked)));
+        let hider = |ranked: &Ranked| all.clone().find(|(_, other)| other.hides(ranked));
+
+        let mut served = Vec::from_iter(
+            claims
+                .iter()
+                .filter(|claim| claim.ranked.is_none())
+                .map(|claim| &claim.route),
+        );
+        for (owner, ranked) in routers {
+            if let Some((other, _)) = hider(ranked) {
+                self.hidden
+                    .push((owner, ranked.route.clone(), &other.spec.name));
+            } else {
+                served.push(&ranked.route);
+                // What the router that Traefik would choose redirects must not reach a task.
+                let wider = all
+                    .clone()
+                    .map(|(_, other)| other)
+                    .filter(|other| other.outranks(ranked));
+                let mut route = ranked.route.clone();
+                if let Some(wide) = wider.max_by_key(|other| other.priority) {
+                    let first = &wide.route.options.redirects;
+                    route.options.redirects.retain(|own| !first.contains(own));
+                    route.options.redirects.splice(..0, first.iter().cloned());
                 }
+                self.routes.push((owner, route));
+            }
+        }
+
+        // A route for HTTPS redirects by itself. If that one is hidden, a wider route for HTTP must not get the requests.
+        for (owner, ranked) in redirects
+            .iter()
+            .filter(|(_, ranked)| hider(ranked).is_none())
+        {
+            let own = &ranked.route;
+            if served.iter().all(|route| route.path != own.path)
+                && served
+                    .iter()
+                    .any(|route| route.tls.is_none() && route.matches(own.prefix()))
+            {
+                served.push(own);
+                self.routes.push((*owner, own.clone()));
             }
         }
     }
@@ -172,7 +247,7 @@ impl<'a> Sites<'a> {
     }
 
     /// Names its routes that go on in `after` with another service, without a restriction, or without their authentication service.
-    fn changes_in(&self, after: &Sites<'_>) -> Vec<String> {
+    pub fn changes_in(&self, state: &State, after: &Sites<'_>) -> Vec<String> {
         let key = |route: &Route| {
             (
                 route.host.clone(),
@@ -183,11 +258,8 @@ impl<'a> Sites<'a> {
         let successors = after.routes.iter().map(|site| (key(&site.1), site));
         let successors = BTreeMap::from_iter(successors);
         let is_hidden = |route: &Route| after.hidden.iter().any(|(_, hidden, _)| hidden == route);
-        let (known_before, known_after) = (self.service_names(), after.service_names());
-        let lacks_auth = |route: &Route, known: &BTreeSet<&str>| {
-            let auth = route.options.forward_auth.as_ref();
-            auth.is_some_and(|auth| !known.contains(auth.service.trim_start_matches("tasks.")))
-        };
+        let resolver_before = self.resolver(state);
+        let resolver_after = after.resolver(state);
 
         let mut changes: BTreeMap<String, Vec<&Route>> = BTreeMap::new();
         for (owner, old) in self.routes.iter().filter(|(_, route)| !is_hidden(route)) {
@@ -202,14 +274,33 @@ impl<'a> Sites<'a> {
                 let (from, to) = (&owner.spec.name, &new_owner.spec.name);
                 note(format!("gives to service {to} what service {from} serves:"));
             }
-            if let Some(restriction) = dropped_restriction(old, new) {
+            if let Some(restriction) = protection::dropped(old, new) {
                 note(format!("removes {restriction} from"));
             }
-            if lacks_auth(new, &known_after) && !lacks_auth(old, &known_before) {
-                note(
+            let login_before = old
+                .options
+                .forward_auth
+                .as_ref()
+                .map(|auth| resolver_before.resolve(owner.spec, auth));
+            let login_after = new
+                .options
+                .forward_auth
+                .as_ref()
+                .map(|auth| resolver_after.resolve(new_owner.spec, auth));
+            match (login_before, login_after) {
+                (None | Some(Ok(_)), Some(Err(_))) => note(
                     "leaves no authentication service with a route, and so admits nobody to"
                         .to_owned(),
-                );
+                ),
+                (Some(Ok(from)), Some(Ok(to))) if from.spec.name != to.spec.name => note(format!(
+                    "lets service {} decide in place of {} who gets into",
+                    to.spec.name, from.spec.name
+                )),
+                (Some(Err(_)), Some(Ok(to))) if !to.is_near => note(format!(
+                    "lets service {} decide who gets into",
+                    to.spec.name
+                )),
+                _ => {}
             }
         }
         let changes = changes.into_iter();
@@ -218,15 +309,33 @@ impl<'a> Sites<'a> {
             .collect()
     }
 
-    /// The names and network aliases of the services that have a route.
-    fn service_names(&self) -> BTreeSet<&str> {
-        let mut names = BTreeSet::new();
-        for (owner, _) in &self.routes {
-            let networks = owner.spec.task.networks.iter();
-            names.extend(networks.flat_map(|used| &used.aliases).map(String::as_str));
-            names.insert(&owner.spec.name);
-        }
-        names
+    fn resolver<'s>(&'s self, state: &'s State) -> Resolver<'s> {
+        Resolver::new(
+            state,
+            self.changed,
+            self.routes.iter().map(|(owner, route)| (owner.spec, route)),
+        )
+    }
+
+    /// Finds a restriction of another service that `spec` replaces, only because it gives a middleware of its own the same name.
+    fn shadowed_in(
+        &self,
+        after: &Sites<'_>,
+        spec: &ServiceSpec,
+        old: Option<&ServiceSpec>,
+    ) -> Option<String> {
+        let known = old
+            .map(|old| traefik::middleware_names(&old.labels))
+            .unwrap_or_default();
+        let added = &traefik::middleware_names(&spec.labels) - &known;
+        let mut others = self.readings.iter().filter(|(name, _)| **name != spec.name);
+        others.find_map(|(service, before)| {
+let name = before.uses.intersection(&added).next()?;
+let successors = &after.readings.get(service)?.routes;
+let mut routes = before.routes.iter().map(|ranked| &ranked.route);
+let weakened = routes.find(|old| successors.iter().any(|new| new.route.url() == old.url() && !protection::is_kept(old, &new.route)))?;
+Some(format!("the middleware {name} would replace the one that protects {} of service {service}; give it another name, or first change that one with: skep route config --traefik-middleware", weakened.url()))
+})
     }
 
     /// Returns the paths of unserved routers that may be restricted, and that a wider route would serve in their place.
@@ -261,16 +370,16 @@ impl<'a> Sites<'a> {
     }
 }
 
-fn dropped_restriction(old: &Route, new: &Route) -> Option<&'static str> {
-    let has_login = |route: &Route| route.has_users() || route.options.forward_auth.is_some();
-    let drops_login = has_login(old) && !has_login(new);
-    let drops_allow = !old.allow.is_empty() && new.allow.is_empty();
-    match (drops_login, drops_allow) {
-        (true, true) => Some("the login and the allow list"),
-        (true, false) => Some("the login"),
-        (false, true) => Some("the allow list"),
-        (false, false) => None,
-    }
+/// The host of an `https://` address that no route has.
+fn outside_login(reading: &Reading, secure_hosts: &BTreeSet<String>) -> Option<String> {
+    let addresses = reading
+        .routes
+        .iter()
+        .flat_map(|ranked| dependencies::addresses(&ranked.route));
+    let mut hosts = addresses
+        .filter(|address| address.is_site)
+        .map(|address| address.service.to_ascii_lowercase());
+    hosts.find(|host| !secure_hosts.contains(host))
 }
 
 /// The sites before and after a service is created or changed, if that can take one from any service.
@@ -281,22 +390,19 @@ fn compare<'a>(
 ) -> Option<(Sites<'a>, Sites<'a>)> {
     let settings = state.route_settings();
     let has_own = |spec: &ServiceSpec| spec.labels.contains_key(ROUTE.label);
-    let has_priority = || {
-        spec.labels
-            .keys()
-            .any(|label| label.to_ascii_lowercase().ends_with(".priority"))
-    };
     let is_read = |spec: &ServiceSpec| {
         settings.reads_traefik() && traefik::is_enabled(settings, &spec.labels)
     };
-    let matters = match old {
-        Some(old) => {
-            !have_same_routes(old, spec)
-                && [old, spec].into_iter().any(|it| has_own(it) || is_read(it))
-        }
-        None if has_own(spec) => settings.reads_traefik(),
-        None => is_read(spec) && (traefik::defines_middleware(&spec.labels) || has_priority()),
-    };
+    let is_changed = old.is_none_or(|old| {
+        !have_same_routes(old, spec)
+            || old.task.networks != spec.task.networks
+            || old.task.force != spec.task.force
+    });
+    let matters = is_changed
+        && old
+            .into_iter()
+            .chain([spec])
+            .any(|version| has_own(version) || is_read(version));
     matters.then(|| {
         (
             Sites::of(state, settings, old),
@@ -326,6 +432,9 @@ pub(super) fn check_withdrawals(
     let Some((before, after)) = compare(state, spec, old) else {
         return Ok(());
     };
+    if let Some(why) = before.shadowed_in(&after, spec, old) {
+        return Err(why);
+    }
     let withdrawn = before.withdrawn_in(&after);
     for (owner, why) in &after.refused {
         let name = &owner.spec.name;
@@ -373,7 +482,12 @@ pub(crate) fn withdrawal_warnings(
         (!urls.is_empty())
             .then(|| format!("this change of service {} withdraws {urls}", spec.name)),
     );
-    let changes = before.changes_in(&after).into_iter();
+    let notes = after
+        .notes
+        .iter()
+        .filter(|(url, note)| before.notes.get(*url) != Some(note));
+    warnings.extend(notes.map(|(_, note)| note.clone()));
+    let changes = before.changes_in(state, &after).into_iter();
     warnings.extend(changes.map(|change| format!("this change of service {} {change}", spec.name)));
     warnings
 }

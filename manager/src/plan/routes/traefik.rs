@@ -2,9 +2,11 @@
 //!
 //! A service is served whole or not at all: without its router for `/admin`, the one for `/` would get those requests.
 
+mod error_page;
 mod headers;
 mod middleware;
 mod rule;
+mod sticky;
 #[cfg(test)]
 mod tests;
 
@@ -26,6 +28,8 @@ type Options<'a> = BTreeMap<String, &'a str>;
 
 const ROUTERS: &str = "traefik.http.routers.";
 const MIDDLEWARES: &str = "traefik.http.middlewares.";
+const SERVICES: &str = "traefik.http.services.";
+const TO_HTTPS: &str = "permanent-redirect=^http://([^/:]+)[^/]* https://${1}";
 /// A route needs a port or a redirect. This one matches no URL, so the requests get 404 and no wider route has them.
 const NO_TASKS: &str = "redirect=^$ /";
 
@@ -39,24 +43,30 @@ pub(super) struct Ranked {
 }
 
 impl Ranked {
-    /// Whether it takes all requests of `other`. Otherwise the narrower route gets them, which is what the proxy does.
-    pub fn hides(&self, other: &Self) -> bool {
-        let (wide, narrow) = (&self.route, &other.route);
+    /// Whether Traefik gives it all requests of `other`.
+    pub fn outranks(&self, other: &Self) -> bool {
+        let wide = &self.route;
+        let narrow = &other.route;
         let covers = if wide.exact {
             narrow.exact && narrow.path == wide.path
         } else {
             narrow.prefix().starts_with(wide.prefix())
         };
-        // A rule that is merely longer hides a narrower one only where that keeps a restriction.
-        let is_meant = self.has_priority_label
-            || other.has_priority_label
-            || wide.is_restricted()
-            || wide.path == narrow.path;
         self.priority > other.priority
             && wide.host == narrow.host
             && wide.tls.is_some() == narrow.tls.is_some()
             && covers
-            && is_meant
+    }
+
+    /// Whether it takes all requests of `other`. Otherwise the narrower route gets them, which is what the proxy does.
+    pub fn hides(&self, other: &Self) -> bool {
+        // A rule that is merely longer hides a narrower one only where that keeps requests from a task.
+        let is_meant = self.has_priority_label
+            || other.has_priority_label
+            || self.route.is_restricted()
+            || self.route.port == 0
+            || self.route.path == other.route.path;
+        is_meant && self.outranks(other)
     }
 }
 
@@ -66,9 +76,34 @@ pub(super) struct Reading {
     pub warnings: Vec<String>,
     /// The services that define its middlewares.
     pub needs: BTreeSet<String>,
+    /// The names of the middlewares, and of Traefik's services, that were looked up for it.
+    pub uses: BTreeSet<String>,
+    /// The routers that redirect HTTP to HTTPS. They hide others by their priority.
+    pub redirects: Vec<Ranked>,
+    /// Where it is served otherwise than its labels say, by URL.
+    pub notes: BTreeMap<String, String>,
 }
 
 impl Reading {
+    /// Traefik's entrypoint for HTTP usually redirects everything, so that only the router for HTTPS has the login. No label
+    /// shows that setting.
+    fn close_open_http(&mut self) {
+        let routes = self.routes.iter().map(|ranked| &ranked.route);
+        let protected = routes.filter(|route| route.tls.is_some() && route.is_restricted());
+        let protected = BTreeSet::from_iter(protected.map(Route::url));
+        self.routes.retain(|ranked| { let route = &ranked.route;
+let secure = route.url().replacen("http:", "https:", 1);
+let is_bypass = route.port != 0 && !route.is_restricted() && protected.contains(&secure);
+if is_bypass {
+let note = format!("{} redirects to HTTPS, because only the router for HTTPS has a login or an allow list", route.url());
+self.notes.insert(secure, note);
+let redirect = format!("{},exact={},{TO_HTTPS}", route.url(), route.exact);
+self.redirects.extend(redirect.parse().map(|route| Ranked { route, ..*ranked }));
+}
+!is_bypass
+});
+    }
+
     pub fn refused(why: &str) -> Self {
         Self {
             warnings: vec![format!("its Traefik routers are not served: {why}")],
@@ -94,10 +129,22 @@ pub(crate) fn is_enabled(settings: &Settings, labels: &Labels) -> bool {
     }
 }
 
-pub(super) fn defines_middleware(labels: &Labels) -> bool {
-    labels
-        .keys()
-        .any(|label| below(label, MIDDLEWARES).is_some())
+pub(super) fn middleware_names(labels: &Labels) -> BTreeSet<String> {
+    objects(labels, MIDDLEWARES)
+        .into_keys()
+        .map(str::to_owned)
+        .collect()
+}
+
+/// What the labels of other services may refer to; see [`Reading::uses`].
+pub(super) fn defined_names(labels: &Labels) -> BTreeSet<String> {
+    let mut names = middleware_names(labels);
+    names.extend(
+        objects(labels, SERVICES)
+            .into_keys()
+            .map(|name| format!("{SERVICES}{name}")),
+    );
+    names
 }
 
 /// The rules of a service's routers.
@@ -199,10 +246,28 @@ impl<'a> Reader<'a> {
             let route = &ranked.route;
             route.is_extended() || route.is_restricted() || route.strip || ranked.has_priority_label
         };
-        match ClusterFeature::RouteOptions.require(level) {
-            Err(why) if reading.routes.iter().any(is_new) => Reading::refused(&why),
-            _ => reading,
+        let is_newer = |ranked: &Ranked| ranked.route.options.need_site_options();
+        for (feature, is_needed) in [
+            (
+                ClusterFeature::RouteOptions,
+                reading.routes.iter().any(is_new),
+            ),
+            (
+                ClusterFeature::SiteOptions,
+                reading.routes.iter().any(is_newer),
+            ),
+        ] {
+            if is_needed && let Err(why) = feature.require(level) {
+                reading = Reading::refused(&why);
+            }
         }
+
+        reading.uses = self
+            .definitions
+            .get()
+            .map(Definitions::take_lookups)
+            .unwrap_or_default();
+        reading
     }
 
     fn definitions(&self) -> &Definitions<'a> {
@@ -213,7 +278,7 @@ impl<'a> Reader<'a> {
             let specs = others
                 .chain(self.changed)
                 .filter(|spec| is_enabled(self.settings, &spec.labels));
-            Definitions::new(specs, self.settings)
+            Definitions::new(specs, self.settings, self.state.has_site_options())
         })
     }
 
@@ -253,6 +318,7 @@ impl<'a> Reader<'a> {
             return Err("it defines no router".to_owned());
         }
         reading.routes = without_hidden(&reading.routes)?;
+        reading.close_open_http();
 
         // The stack may still run behind Traefik 1.
         let is_open = |ranked: &Ranked| !ranked.route.is_restricted();
@@ -345,14 +411,21 @@ impl<'a> Reader<'a> {
         let target = target.unwrap_or_else(|| NO_TASKS.to_owned());
         let fields = Vec::from_iter([target].into_iter().chain(chain.fields())).join(",");
         let mut redirected = Vec::new();
+        let ranked = |route| Ranked {
+            route,
+            priority: priority.unwrap_or(rule.len() as i64),
+            has_priority_label: priority.is_some(),
+        };
         for url in urls {
             for (scheme, _) in schemes.iter().filter(|(_, is_served)| *is_served) {
-                let text = format!("{scheme}://{url},{fields}");
-                reading.routes.push(Ranked {
-                    route: with_plain_strip(text.parse()?),
-                    priority: priority.unwrap_or(rule.len() as i64),
-                    has_priority_label: priority.is_some(),
-                });
+                let route = with_plain_strip(format!("{scheme}://{url},{fields}").parse()?);
+                reading.notes.extend(chain.note(&route));
+                reading.routes.push(ranked(route));
+            }
+            if http && chain.redirects_to_https && !has_tls {
+                reading
+                    .redirects
+                    .push(ranked(format!("http://{url},{TO_HTTPS}").parse()?));
             }
             if redirects {
                 redirected.push(format!("https://{url},port=1").parse::<Route>()?.url());
@@ -393,7 +466,7 @@ fn without_hidden(all: &[Ranked]) -> Result<Vec<Ranked>, String> {
 /// Returns the options of a route for Traefik's service of this name, or for the only one. The service that responds to
 /// nothing has none.
 fn target(labels: &Labels, name: Option<&str>) -> Result<Option<String>, String> {
-    let services = objects(labels, "traefik.http.services.");
+    let services = objects(labels, SERVICES);
     let service = match name.filter(|name| !name.is_empty()) {
         Some("noop@internal") => return Ok(None),
         Some(name) if name.ends_with("@internal") => {
@@ -402,7 +475,9 @@ fn target(labels: &Labels, name: Option<&str>) -> Result<Option<String>, String>
         Some(name) => services.get(without_provider(name)),
         None => services.values().next().filter(|_| services.len() == 1),
     };
-    let (mut port, mut protocol) = (None, "http");
+    let mut port = None;
+    let mut protocol = "http";
+    let mut sticky = sticky::Cookie::default();
     for (option, value) in service.into_iter().flatten() {
         match (&**option, *value) {
             ("loadbalancer.server.port", _) => port = value.parse::<u16>().ok(),
@@ -410,11 +485,15 @@ fn target(labels: &Labels, name: Option<&str>) -> Result<Option<String>, String>
             ("loadbalancer.passhostheader", _) if flag(value) == Some(true) => {}
             // The proxy passes on each part of a response at once.
             ("loadbalancer.responseforwarding.flushinterval", _) => {}
+            _ if sticky.set(option, value) => {}
             _ => return Err(unsupported(option, value)),
         }
     }
     let port = port.ok_or("these labels give it no service with a loadbalancer.server.port")?;
-    Ok(Some(format!("port={port},protocol={protocol}")))
+    Ok(Some(format!(
+        "port={port},protocol={protocol}{}",
+        sticky.fields()
+    )))
 }
 
 fn unsupported(option: &str, value: &str) -> String {

@@ -165,11 +165,13 @@ pub(crate) fn invalid_users(state: &State, route: &Route) -> Option<String> {
 
 /// Warnings about the routes of a service.
 pub(crate) fn warnings(state: &State, service: &Service) -> Vec<String> {
-    let refused = read_traefik(state, &service.spec).warnings.into_iter();
+    let reading = read_traefik(state, &service.spec);
+    let refused = reading.iter().flat_map(|reading| &reading.warnings);
     let mut warnings =
-        Vec::from_iter(refused.map(|it| format!("service {}: {it}", service.spec.name)));
+        Vec::from_iter(refused.map(|why| format!("service {}: {why}", service.spec.name)));
     warnings.extend(
-        labelled(&service.spec)
+        state
+            .labelled_routes(&service.spec)
             .iter()
             .filter_map(|it| invalid_users(state, it)),
     );

@@ -212,6 +212,15 @@ fn keep_restrictions(old: &Route, route: &mut Route) {
             .options
             .forward_auth
             .clone_from(&old.options.forward_auth);
+        route
+            .options
+            .cookies
+            .from_auth
+            .clone_from(&old.options.cookies.from_auth);
+        // It may be the sign-in page.
+        if old.options.forward_auth.is_some() && route.options.error_page.address.is_none() {
+            route.options.error_page.clone_from(&old.options.error_page);
+        }
     }
 
     // The old tasks trust these headers not to come from the client.

@@ -1,16 +1,19 @@
 //! Orders a certificate from an ACME directory, with the HTTP-01 challenge.
 
+#[cfg(test)]
+mod tests;
+
 use std::error::Error as StdError;
 use std::sync::Arc;
-use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::time::{Duration, SystemTime};
 
 use bytes::Bytes;
 use futures_util::future::BoxFuture;
 use http_body_util::{BodyExt, Limited};
 use instant_acme::{
-    Account, AuthorizationStatus, BodyWrapper, BytesResponse, ChallengeType, Error,
-    ExternalAccountKey, HttpClient, Identifier, NewAccount, NewOrder, Order, OrderStatus,
+    Account, AuthorizationStatus, BodyWrapper, BytesResponse, CertificateIdentifier, ChallengeType,
+    Error, ExternalAccountKey, HttpClient, Identifier, NewAccount, NewOrder, Order, OrderStatus,
     RetryPolicy,
 };
 use rcgen::{CertificateParams, DistinguishedName, KeyPair};
@@ -20,6 +23,7 @@ use tokio::time::timeout;
 
 use super::RouteCalls;
 use super::orders::{self, OpenOrder};
+use super::renewal::certificate_id;
 use crate::decision::OrderError;
 use crate::raft_store::wall_time;
 use crate::routes::{ProxyReport, Settings, pem};
@@ -58,7 +62,10 @@ impl<'a> Acme<'a> {
     /// Returns the chain and the key in PEM.
     pub async fn order(calls: &'a RouteCalls, host: &str) -> Result<Content, OrderError> {
         let settings = calls.store.stale().route_settings().clone();
-        let http = Http::new(&settings).map_err(|it| reason(&it))?;
+        let http = Http::new(&settings).map_err(|error| OrderError {
+            has_ordered: false,
+            ..reason(&error).into()
+        })?;
         let mut acme = Self {
             calls,
             settings,
@@ -70,6 +77,7 @@ impl<'a> Acme<'a> {
             Duration::from_secs(acme.http.retry_after.load(Ordering::Relaxed)).min(MAX_RETRY_AFTER);
         result.map_err(|error| OrderError {
             reason: reason(&error),
+            has_ordered: acme.http.has_ordered.load(Ordering::Relaxed),
             retry_after,
         })
     }
@@ -133,9 +141,7 @@ impl<'a> Acme<'a> {
 
     /// Places an order, and stores it with a new key.
     async fn start(&self, host: &str) -> Result<(Order, String), Error> {
-        let order = self
-            .place(&NewOrder::new(&[Identifier::Dns(host.to_owned())]))
-            .await?;
+        let order = self.place(host).await?;
         let open = OpenOrder {
             account: self.account_name(),
             url: order.url().to_owned(),
@@ -189,7 +195,7 @@ impl<'a> Acme<'a> {
     }
 
     /// Places the order with the stored account, or with a new one if the CA knows none.
-    async fn place(&self, order: &NewOrder<'_>) -> Result<Order, Error> {
+    async fn place(&self, host: &str) -> Result<Order, Error> {
         let Settings {
             directory, email, ..
         } = &*self.settings;
@@ -200,7 +206,7 @@ impl<'a> Acme<'a> {
             let account = builder()
                 .from_credentials(serde_json::from_slice(credentials.bytes())?)
                 .await?;
-            match account.new_order(order).await {
+            match self.new_order(&account, host).await {
                 Err(Error::Api(problem)) if problem.r#type.as_deref() == Some(UNKNOWN_ACCOUNT) => {}
                 placed => return placed,
             }
@@ -219,7 +225,19 @@ impl<'a> Acme<'a> {
         let credentials = Content::new(serde_json::to_vec(&credentials)?);
         let put = RouteOperation::PutKey(name, stored.map_or(0, |it| it.0), credentials);
         self.calls.store_key(put).await.map_err(other)?;
-        account.new_order(order).await
+        self.new_order(&account, host).await
+    }
+
+    async fn new_order(&self, account: &Account, host: &str) -> Result<Order, Error> {
+        let state = self.calls.store.stale();
+        let record = state
+            .certificate(host)
+            .filter(|record| record.source == self.settings.directory);
+        let replaced = record.and_then(|record| certificate_id(record.issued.as_ref()?));
+        self.http.is_ordering.store(true, Ordering::Relaxed);
+        let order = order_replacing(account, host, replaced).await;
+        self.http.is_ordering.store(false, Ordering::Relaxed);
+        order
     }
 
     /// Has all proxies answer a challenge: the CA may reach any of them.
@@ -237,6 +255,35 @@ impl<'a> Acme<'a> {
             {}
         };
         let _ = timeout(PUBLISH_TIMEOUT, confirmed).await;
+    }
+}
+
+/// A renewal names the certificate that it replaces (RFC 9773, section 5), which can exempt it from the CA's limits.
+async fn order_replacing(
+    account: &Account,
+    host: &str,
+    replaced: Option<CertificateIdentifier<'static>>,
+) -> Result<Order, Error> {
+    let names = [Identifier::Dns(host.to_owned())];
+    if let Some(replaced) = replaced {
+        match account
+            .new_order(&NewOrder::new(&names).replaces(replaced))
+            .await
+        {
+            // The CA lacks the extension, another account has the certificate, or an earlier order has replaced it.
+            Err(error) if !is_temporary(&error) => {}
+            placed => return placed,
+        }
+    }
+    account.new_order(&NewOrder::new(&names)).await
+}
+
+fn is_temporary(error: &Error) -> bool {
+    match error {
+        Error::Api(problem) => matches!(problem.status, Some(429 | 503)),
+        Error::Other(cause) => cause.is::<reqwest::Error>(),
+        Error::Unsupported(_) => false,
+        _ => true,
     }
 }
 
@@ -269,6 +316,9 @@ pub(super) struct Http {
     client: reqwest::Client,
     /// The longest `Retry-After` of an error, in seconds.
     retry_after: Arc<AtomicU64>,
+    /// Whether the next POST is a new order, and whether one may have arrived.
+    is_ordering: Arc<AtomicBool>,
+    has_ordered: Arc<AtomicBool>,
 }
 
 impl Http {
@@ -289,10 +339,14 @@ impl Http {
         let client = reqwest::Client::builder()
             .tls_backend_preconfigured(tls)
             .https_only(true)
+            // RFC 8555, section 6.1, asks for the names of the program and of its HTTP library.
+            .user_agent(concat!("skep/", env!("CARGO_PKG_VERSION"), " reqwest"))
             .timeout(REQUEST_TIMEOUT);
         Ok(Self {
             client: client.build().map_err(other)?,
             retry_after: Arc::default(),
+            is_ordering: Arc::default(),
+            has_ordered: Arc::default(),
         })
     }
 
@@ -315,12 +369,19 @@ impl HttpClient for Http {
     ) -> BoxFuture<'static, Result<BytesResponse, Error>> {
         let http = self.clone();
         Box::pin(async move {
-            let (head, body) = request.into_parts();
+            let (mut head, body) = request.into_parts();
+            head.headers.remove(http::header::USER_AGENT);
+            let is_order =
+                head.method == http::Method::POST && http.is_ordering.load(Ordering::Relaxed);
             let Ok(body) = body.collect().await;
             let request = http::Request::from_parts(head, body.to_bytes())
                 .try_into()
                 .map_err(other)?;
-            let response = http.client.execute(request).await.map_err(other)?;
+            let response = http.client.execute(request).await;
+            if is_order && !response.as_ref().is_err_and(reqwest::Error::is_connect) {
+                http.has_ordered.store(true, Ordering::Relaxed);
+            }
+            let response = response.map_err(other)?;
             if let Some(seconds) =
                 retry_after(response.headers()).filter(|_| !response.status().is_success())
             {

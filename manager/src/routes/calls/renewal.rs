@@ -3,6 +3,7 @@
 use std::time::{Duration, Instant};
 
 use data_encoding::BASE64URL_NOPAD;
+use instant_acme::CertificateIdentifier;
 use serde_json::Value;
 use skep_proto::time::WallTime;
 use time::OffsetDateTime;
@@ -51,6 +52,7 @@ impl RouteCalls {
             for (host, record) in state.certificates() {
                 if let Some(issued) = &record.issued
                     && record.source == settings.directory
+                    && issued.not_after > wall_time()
                     && is_due(host)
                 {
                     due.push((host.clone(), issued.clone()));
@@ -118,7 +120,7 @@ async fn ask(settings: &Settings, certificates: Vec<(String, Issued)>) -> Vec<(S
 }
 
 /// The key identifier of its issuer, and its serial number.
-fn certificate_id(issued: &Issued) -> Option<String> {
+pub(super) fn certificate_id(issued: &Issued) -> Option<CertificateIdentifier<'static>> {
     let chain = pem::certificates(issued.pem.bytes()).ok()?;
     let (_, leaf) = x509_parser::parse_x509_certificate(chain.first()?).ok()?;
     let issuer =
@@ -131,7 +133,10 @@ fn certificate_id(issued: &Issued) -> Option<String> {
                 _ => None,
             })?;
     let [issuer, serial] = [issuer.0, leaf.raw_serial()].map(|bytes| BASE64URL_NOPAD.encode(bytes));
-    Some(format!("{issuer}.{serial}"))
+    Some(CertificateIdentifier {
+        authority_key_identifier: issuer.into(),
+        serial: serial.into(),
+    })
 }
 
 /// A random time in the suggested window, so that the CA's clients do not all come at its start.

@@ -4,14 +4,16 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use skep_proto::file::Content;
 use skep_proto::ids::TaskId;
+use skep_proto::level::ClusterFeature;
 use skep_proto::message;
-use skep_proto::option::RoutingOptions;
-use skep_proto::route::{DEFAULT_CERTIFICATE, ForwardAuth, Route};
+use skep_proto::option::{ROUTE, RoutingOptions};
+use skep_proto::route::{DEFAULT_CERTIFICATE, ErrorPage, Route};
 use skep_proto::service::Service;
 use skep_proto::task::TaskState;
 use skep_proto::wire::v2;
 
-use crate::routes::{self, Backend, Backends, Settings, pem};
+use crate::plan::routes::Dependency;
+use crate::routes::{self, Backend, Backends, Served, Settings, pem};
 use crate::state::State;
 
 #[derive(PartialEq, Default)]
@@ -40,20 +42,35 @@ impl Table {
                 .insert(DEFAULT_CERTIFICATE.to_owned(), pem);
         }
 
-        let served = routes::served(state);
+        table.add_routes(state, &routes::served(state));
+        (!table.routes.is_empty()).then_some(table)
+    }
+
+    fn add_routes(&mut self, state: &State, served: &Served) {
+        // An older proxy would stop serving a site that it has served without its sign-in page.
+        let skips_pages = state.route_settings().skips_error_pages()
+            && routes::proxy_nodes(state)
+                .any(|node| node.description.level < ClusterFeature::SiteOptions.level());
         let exact = served.routes.iter().filter(|(_, route)| route.exact);
         let exact_hosts = BTreeSet::from_iter(exact.map(|(_, route)| &route.host));
-        let (mut by_service, mut auth_services) = (BTreeMap::new(), BTreeMap::new());
+        let mut by_service = BTreeMap::new();
         for (service, route) in &served.routes {
-            let auth_backends = route.options.forward_auth.as_ref().and_then(|auth| {
-                let tasks = auth_services.entry(&auth.service).or_insert_with(|| {
-                    Some(Tasks::of(state, served.auth_service(state, auth).ok()?))
+            let [auth_backends, page_backends] =
+                [served.login(route), served.page(route)].map(|found| {
+                    let Dependency { service, port } = found?;
+                    let tasks = by_service
+                        .entry(service.id)
+                        .or_insert_with(|| Tasks::of(state, service));
+                    Some(tasks.on_port(*port))
                 });
-                Some(tasks.as_ref()?.of_auth(auth))
-            });
+            let is_router = !service.spec.labels.contains_key(ROUTE.label);
+            let mut text = if skips_pages && is_router {
+                without_page(route)
+            } else {
+                route.to_string()
+            };
             // An older proxy takes an exact path for a prefix, and might prefer another route of the host. With an option that
             // it does not know, it serves none of them.
-            let mut text = route.to_string();
             if !route.exact && exact_hosts.contains(&route.host) {
                 text.push_str(",exact=false");
             }
@@ -64,19 +81,20 @@ impl Table {
             let entry = message!(v2::ProxyRoute {
                 route: text,
                 auth_backends: auth_backends.unwrap_or_default(),
+                page_backends: page_backends.unwrap_or_default(),
+                is_http_only: is_router && route.tls.is_none(),
                 service: service.spec.name.clone(),
                 backends: tasks.of_route(route),
                 users: users.map(|(_, it)| it.bytes().to_vec()).unwrap_or_default(),
                 expects_backends: tasks.expects_backends,
             });
-            table.routes.insert(route.url(), entry);
+            self.routes.insert(route.url(), entry);
             if let Some(issued) = route
                 .tls
                 .as_ref()
                 .and_then(|_| state.certificate(&route.host)?.issued.as_ref())
             {
-                table
-                    .certificates
+                self.certificates
                     .insert(route.host.clone(), issued.pem.clone());
             }
         }
@@ -86,12 +104,8 @@ impl Table {
                     route: route.to_string()
                 })
             };
-            table
-                .routes
-                .entry(route.url())
-                .or_insert_with(without_tasks);
+            self.routes.entry(route.url()).or_insert_with(without_tasks);
         }
-        (!table.routes.is_empty()).then_some(table)
     }
 
     /// The message for a proxy that has `old`.
@@ -108,6 +122,20 @@ impl Table {
         }
         change
     }
+}
+
+/// Returns the whole table that the proxies get for a state.
+#[cfg(feature = "testing")]
+pub fn proxy_table(state: &State) -> v2::ProxyTable {
+    let mut table = Table::new(state, BTreeMap::new()).unwrap_or_default();
+    table.head.version = 1;
+    table.since(&Table::default())
+}
+
+fn without_page(route: &Route) -> String {
+    let mut route = route.clone();
+    route.options.error_page = ErrorPage::default();
+    route.to_string()
 }
 
 fn head(settings: &Settings, challenges: BTreeMap<String, String>) -> v2::ProxyTable {
@@ -161,8 +189,8 @@ impl Tasks {
         self.written(self.backends.of_route(route))
     }
 
-    fn of_auth(&self, auth: &ForwardAuth) -> Vec<v2::ProxyBackend> {
-        self.written(self.backends.on_port(auth.port))
+    fn on_port(&self, port: u16) -> Vec<v2::ProxyBackend> {
+        self.written(self.backends.on_port(port))
     }
 
     fn written(&self, backends: impl Iterator<Item = Backend>) -> Vec<v2::ProxyBackend> {

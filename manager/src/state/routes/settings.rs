@@ -52,6 +52,19 @@ const SWITCHES: [&str; 3] = [
     "traefik-skip-error-pages",
 ];
 
+/// The types of middleware whose options hold no password, hash or header value.
+const PUBLIC_MIDDLEWARES: [&str; 9] = [
+    "chain",
+    "compress",
+    "errors",
+    "ipallowlist",
+    "ipwhitelist",
+    "ratelimit",
+    "redirectregex",
+    "redirectscheme",
+    "stripprefix",
+];
+
 /// The settings for routes.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct Settings {
@@ -262,10 +275,25 @@ impl Settings {
     }
 
     /// All settings, with those that are not stored.
-    pub(crate) fn shown(&self) -> BTreeMap<String, String> {
+    pub(crate) fn shown(&self, with_secrets: bool) -> BTreeMap<String, String> {
         let mut all = BTreeMap::from(LATER.map(|name| (name.to_owned(), String::new())));
         all.extend(SWITCHES.map(|name| (name.to_owned(), "off".to_owned())));
         all.extend(self.texts.clone());
+        if !with_secrets {
+            let lines = self.middlewares.iter().map(|(label, value)| {
+                let kind = label
+                    .split('.')
+                    .nth(1)
+                    .unwrap_or_default()
+                    .to_ascii_lowercase();
+                let is_public = PUBLIC_MIDDLEWARES.contains(&kind.as_str());
+                format!("{label}={}", if is_public { value } else { "(hidden)" })
+            });
+            all.insert(
+                "traefik-middleware".to_owned(),
+                Vec::from_iter(lines).join("\n"),
+            );
+        }
         all
     }
 

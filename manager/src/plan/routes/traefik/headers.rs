@@ -1,9 +1,9 @@
 //! Turns the middleware `headers` into the options of a route. Pure.
 
-use skep_proto::route::field;
+use skep_proto::route::{field, pattern_from_go};
 
 use super::middleware::{Chain, is_set};
-use super::{Options, flag, items, unsupported};
+use super::{Options, flag, items};
 
 /// The options whose value is that of a response header.
 const VALUES: [(&str, &str); 9] = [
@@ -73,9 +73,9 @@ fn add_other(chain: &mut Chain, option: &str, value: &str) -> Result<(), String>
         "accesscontrolalloworiginlist" => chain
             .request
             .extend(items(value).map(|origin| field("cors-origin", origin))),
-        "accesscontrolalloworiginlistregex" => chain
-            .request
-            .extend(items(value).map(|pattern| field("cors-origin-regex", pattern))),
+        "accesscontrolalloworiginlistregex" => chain.request.extend(
+            items(value).map(|pattern| field("cors-origin-regex", &pattern_from_go(pattern))),
+        ),
         "accesscontrolallowmethods" => chain.request.push(field("cors-methods", value)),
         "accesscontrolallowheaders" => chain.request.push(field("cors-headers", value)),
         "accesscontrolmaxage" => chain.request.push(field("cors-max-age", value)),
@@ -87,7 +87,10 @@ fn add_other(chain: &mut Chain, option: &str, value: &str) -> Result<(), String>
         // The proxy adds `Vary` by itself, and believes only the headers of `--trusted-proxy`.
         "addvaryheader" | "hostsproxyheaders" => {}
         _ if option.starts_with("sslproxyheaders.") => {}
-        _ => return Err(unsupported(option, value)),
+        // The redirect to HTTPS keeps the host.
+        "sslhost" => {}
+        // Every reader sees the error, and the value may be that of a header.
+        _ => return Err(format!("the option {option:?} is not supported")),
     }
     Ok(())
 }

@@ -2,16 +2,21 @@
 //!
 //! The proxy applies options in a fixed order. A chain is refused if its own order would admit fewer requests than that.
 
+use std::cell::RefCell;
 use std::collections::{BTreeMap, BTreeSet};
 
-use skep_proto::route::field;
+use skep_proto::route::{Route, field, pattern_from_go};
 use skep_proto::spec::ServiceSpec;
 
-use super::{MIDDLEWARES, Options, flag, headers, items, objects, unsupported, without_provider};
+use super::error_page::{self, Page, Unsupported};
+use super::{
+    MIDDLEWARES, Options, SERVICES, flag, headers, items, objects, unsupported, without_provider,
+};
 use crate::state::routes::Settings;
 
 /// Bounds the recursion of chains.
 const MAX_MIDDLEWARES: usize = 32;
+const SKIP_ADVICE: &str = "to let clients see the responses of the tasks, run: skep route config --traefik-skip-error-pages on";
 
 /// The middlewares of a cluster, by name.
 pub(super) struct Definitions<'a> {
@@ -19,12 +24,28 @@ pub(super) struct Definitions<'a> {
     in_labels: BTreeMap<&'a str, Vec<(&'a str, Options<'a>)>>,
     in_settings: BTreeMap<&'a str, Options<'a>>,
     skips_error_pages: bool,
+    pub has_error_pages: bool,
+    /// Traefik's services, each with the name of the service that defines it.
+    services: BTreeMap<&'a str, Vec<(&'a str, Options<'a>)>>,
+    /// The names that were looked up, also in vain.
+    lookups: RefCell<BTreeSet<String>>,
 }
 
 impl<'a> Definitions<'a> {
-    pub fn new(specs: impl Iterator<Item = &'a ServiceSpec>, settings: &'a Settings) -> Self {
+    pub fn new(
+        specs: impl Iterator<Item = &'a ServiceSpec>,
+        settings: &'a Settings,
+        has_error_pages: bool,
+    ) -> Self {
+        let mut services: BTreeMap<_, Vec<_>> = BTreeMap::new();
         let mut in_labels: BTreeMap<_, Vec<_>> = BTreeMap::new();
         for spec in specs {
+            for (name, options) in objects(&spec.labels, SERVICES) {
+                services
+                    .entry(name)
+                    .or_default()
+                    .push((spec.name.as_str(), options));
+            }
             for (name, options) in objects(&spec.labels, MIDDLEWARES) {
                 in_labels
                     .entry(name)
@@ -36,12 +57,36 @@ impl<'a> Definitions<'a> {
             in_labels,
             in_settings: objects(&settings.middlewares, ""),
             skips_error_pages: settings.skips_error_pages(),
+            has_error_pages,
+            services,
+            lookups: RefCell::default(),
         }
+    }
+
+    pub fn take_lookups(&self) -> BTreeSet<String> {
+        self.lookups.take()
+    }
+
+    /// Returns the service that defines one of Traefik's services, and its port.
+    pub fn find_service(&self, name: &str) -> Option<(&'a str, u16)> {
+        let name = without_provider(name);
+        self.lookups
+            .borrow_mut()
+            .insert(format!("{SERVICES}{name}"));
+        let [(service, options)] = self.services.get(name)?.as_slice() else {
+            return None;
+        };
+        let port = options.get("loadbalancer.server.port")?.parse().ok()?;
+        let scheme = options.get("loadbalancer.server.scheme");
+        scheme
+            .is_none_or(|scheme| *scheme == "http")
+            .then_some((*service, port))
     }
 
     /// Returns the options of a middleware, and the service without which it would not exist.
     fn find(&self, name: &str) -> Result<(&Options<'a>, Option<&'a str>), String> {
         let plain = without_provider(name);
+        self.lookups.borrow_mut().insert(plain.to_owned());
         let own = plain.strip_suffix("@file").unwrap_or(plain);
         let in_settings = self.in_settings.get(own);
         let Some(((service, options), others)) =
@@ -92,15 +137,65 @@ pub(super) struct Chain {
     pub(super) has_changed_headers: bool,
     names: BTreeSet<String>,
     types: BTreeSet<&'static str>,
+    page: Option<Page>,
+    /// The settings skip error pages, so that only a sign-in page is served.
+    skips_pages: bool,
+    /// Why a page for 401 is skipped.
+    skipped_sign_in: Option<Unsupported>,
+    /// Whether a login follows the page, so that its refusals pass through that.
+    page_covers_login: bool,
 }
 
 impl Chain {
     /// The options of the route.
     pub fn fields(&self) -> impl Iterator<Item = String> {
-        self.request
-            .iter()
-            .chain(self.response.iter().rev())
+        let is_sign_in = self.page_covers_login && self.types.contains("forwardauth");
+        let page = self
+            .page
+            .as_ref()
+            .filter(|_| is_sign_in || !self.skips_pages);
+        let after_login = page
+            .filter(|_| !self.page_covers_login)
+            .map(|_| "error-after-login".to_owned());
+        let fields = self.request.iter().chain(self.response.iter().rev());
+        fields
+            .chain(page.into_iter().flat_map(|page| &page.fields))
             .cloned()
+            .chain(after_login)
+    }
+
+    /// Returns the URL of a route that loses its sign-in page, and why.
+    pub fn note(&self, route: &Route) -> Option<(String, String)> {
+        route.options.forward_auth.as_ref()?;
+        let why = self.skipped_sign_in.as_ref()?;
+        let url = route.url();
+        let note = format!("{url} responds with a bare 401 in place of its sign-in page: {why}");
+        Some((url, note))
+    }
+
+    fn add_error_page(
+        &mut self,
+        options: &Options<'_>,
+        definitions: &Definitions<'_>,
+    ) -> Result<(), Unsupported> {
+        self.skips_pages = definitions.skips_error_pages;
+        if self.skips_pages && !error_page::is_sign_in(options) {
+            return Ok(());
+        }
+        let page = match self.page {
+            Some(_) => Err(Unsupported::Second),
+            None => error_page::read(options, definitions),
+        };
+        match page {
+            Ok(page) => {
+                self.needs
+                    .extend((!self.skips_pages).then(|| page.service.clone()));
+                self.page = Some(page);
+            }
+            Err(why) if self.skips_pages => self.skipped_sign_in = Some(why),
+            Err(why) => return Err(why),
+        }
+        Ok(())
     }
 
     pub fn add(&mut self, name: &str, definitions: &Definitions<'_>) -> Result<(), String> {
@@ -150,10 +245,11 @@ impl Chain {
             ["forwardauth"] => self.add_forward_auth(&options),
             ["redirectregex"] => self.add_redirect(&options),
             ["ratelimit"] => self.add_rate_limit(&options),
-            ["errors"] if definitions.skips_error_pages => Ok(()),
+
             // Its pages may hide what a task reveals in an error, so only the administrator may leave them out.
-            ["errors"] => Err("error pages are not supported; to let clients see the responses of the tasks, run: \
-                               skep route config --traefik-skip-error-pages on".to_owned()),
+            ["errors"] => self
+                .add_error_page(&options, definitions)
+                .map_err(|why| format!("{why}; {SKIP_ADVICE}")),
             ["compress"] => self.add_compression(&options),
             ["headers"] => headers::add(self, &options),
             [kind] => Err(format!("the type {kind} is not supported")),
@@ -174,6 +270,7 @@ impl Chain {
     fn add_basic_auth(&mut self, options: &Options<'_>) -> Result<(), String> {
         let users = list(options, "users", &["realm", "removeheader", "headerfield"])?;
         self.add_list("basicauth", "auth-user", &users)?;
+        self.page_covers_login |= self.page.is_some();
         if !is_set(options, "removeheader")? {
             self.request.push("auth-keep-header".to_owned());
         }
@@ -187,6 +284,7 @@ impl Chain {
         check_known(
             options,
             &[
+                "addauthcookiestoresponse",
                 "address",
                 "authresponseheaders",
                 "trustforwardheader",
@@ -201,6 +299,15 @@ impl Chain {
         }
         let address = options.get("address").ok_or("it has no address")?;
         self.add_list("forwardauth", "forward-auth", &[address])?;
+        self.page_covers_login |= self.page.is_some();
+        let cookies = items(
+            options
+                .get("addauthcookiestoresponse")
+                .copied()
+                .unwrap_or_default(),
+        );
+        self.request
+            .extend(cookies.map(|name| field("forward-auth-cookie", name)));
         let names = items(
             options
                 .get("authresponseheaders")
@@ -221,6 +328,7 @@ impl Chain {
         let (Some(regex), Some(replacement)) = (text("regex"), text("replacement")) else {
             return Err("it needs a regex and a replacement".to_owned());
         };
+        let regex = pattern_from_go(regex);
         let key = if is_set(options, "permanent")? {
             "permanent-redirect"
         } else {

@@ -2,13 +2,16 @@
 
 #![expect(clippy::indexing_slicing, reason = "a panic fails the test")]
 
+use std::sync::Arc;
+
 use skep_proto::level;
 use skep_proto::spec::{ContainerSpec, TaskSpec};
 
 use super::*;
 use crate::plan::routes::fixture::state_with;
-use crate::plan::routes::served;
 use crate::plan::routes::sites::{check_withdrawals, withdrawal_warnings};
+use crate::plan::routes::{read_traefik, served};
+use crate::problems::tests::world::World;
 
 /// A service with one HTTPS router, `a`, and more labels below `traefik.http`. A leading slash leaves that out.
 fn spec(name: &str, more: &str) -> ServiceSpec {
@@ -258,7 +261,7 @@ fn a_restriction_is_never_dropped() {
         "routers.a.rule=(Host(`a`)",
         "routers.b.rule=Host(`a.test`)\nrouters.b.middlewares=lan",
         "routers.b.rule=Host(`a.test`) && PathPrefix(`/admin`)\nrouters.b.middlewares=bad",
-        "services.a.loadbalancer.sticky.cookie=true",
+        "services.a.loadbalancer.sticky.cookie.unknown=true",
         "router.a.middlewares=lan",
         "/frontend.auth.basic.users=ann:x",
         "/web.frontend.whiteList.sourceRange=10.0.0.0/8",
@@ -400,4 +403,195 @@ fn a_wider_route_does_not_get_the_path_of_a_blocked_router() {
 fn middlewares_wait_for_all_managers() {
     let served = served(&state_at(7, &[&spec("web", "routers.a.middlewares=lan")]));
     assert!(served.routes.is_empty() && served.refused[0].1.contains("not all managers"));
+}
+
+#[test]
+fn http_redirects_or_is_named_if_only_https_is_protected() {
+    let plain =
+        "routers.a.middlewares=lan\nrouters.b.entrypoints=web\nrouters.b.rule=Host(`a.test`)";
+    for (more, count, note) in [
+        ("", 1, "http://a.test redirects to HTTPS"),
+        (
+            " && PathPrefix(`/x`)",
+            2,
+            "http://a.test/x* is served without the allow list",
+        ),
+        (
+            "\nrouters.b.middlewares=m\nmiddlewares.m.ipallowlist.sourcerange=0.0.0.0/0",
+            2,
+            "without the same login and allow list",
+        ),
+    ] {
+        let site = spec("site", &format!("{plain}{more}"));
+        let plan = crate::routes::migration::plan(&state(&[&site]), &BTreeMap::new()).unwrap();
+        assert_eq!(plan.sites.len(), count, "{more}");
+        assert!(plan.sites[0].note.contains(note), "{}", plan.sites[0].note);
+        assert_eq!(
+            withdrawal_warnings(&state(&[]), &site, None),
+            [plan.sites[0].note.clone()]
+        );
+    }
+}
+
+#[test]
+fn a_new_middleware_does_not_replace_the_protection_of_another_site() {
+    let settings = [
+        ("traefik-https", "websecure"),
+        ("traefik-middleware", "m.ipallowlist.sourcerange=10.0.0.1"),
+    ];
+    let state = state_with(
+        level::KNOWN,
+        &[&spec("site", "routers.a.middlewares=m")],
+        &settings,
+    );
+    for (definition, is_refused) in [
+        ("compress=true", true),
+        ("ipallowlist.sourcerange=0.0.0.0/0", true),
+        ("ipallowlist.sourcerange=10.0.0.1", false),
+    ] {
+        let other = spec(
+            "other",
+            &format!("routers.a.rule=Host(`b.test`)\nmiddlewares.m.{definition}"),
+        );
+        assert_eq!(
+            check_withdrawals(&state, &other, None).is_err(),
+            is_refused,
+            "{definition}"
+        );
+    }
+}
+
+#[test]
+fn labels_are_read_again_only_after_a_change_that_concerns_them() {
+    let mut world = World::new();
+    world.operate(
+        world
+            .state
+            .put_route_settings(Settings::clone(state(&[]).route_settings())),
+    );
+    let site = spec("site", "routers.a.middlewares=m");
+    world.create(site.clone());
+    let edge = |more: &str| spec("edge", &format!("routers.a.rule=Host(`b.test`)\n{more}"));
+    let read = |state: &State| {
+        let reading = read_traefik(state, &site).unwrap();
+        let fresh = Reader::new(state, state.route_settings(), None).read(&site);
+        assert!(reading.routes == fresh.routes && reading.needs == fresh.needs);
+        reading
+    };
+    let mut last = read(&world.state);
+    world.create(edge(""));
+
+    for (new, is_kept) in [
+        (edge("middlewares.other.compress=true"), true),
+        (edge("middlewares.m.compress=true"), false),
+        (edge("middlewares.m.compress=true"), true),
+        (edge("middlewares.m.chain.middlewares=lan"), false),
+        (
+            ServiceSpec {
+                labels: Labels::new(),
+                ..edge("")
+            },
+            false,
+        ),
+    ] {
+        let earlier = world.state.clone();
+        world.update("edge", |spec| spec.labels = new.labels);
+        assert_eq!(Arc::ptr_eq(&last, &read(&world.state)), is_kept);
+        assert_eq!(read(&earlier).routes, last.routes);
+        last = read(&world.state);
+    }
+}
+
+#[test]
+fn a_sign_in_page_is_served_or_its_loss_is_named() {
+    let login = spec(
+        "login",
+        "routers.a.rule=Host(`login.test`)\nrouters.a.service=pages\nservices.pages.loadbalancer.server.port=4180",
+    );
+    for (feature_level, service, skips, has_page) in [
+        (9, "pages", "off", true),
+        (9, "pages@swarm", "on", true),
+        (9, "pages@file", "on", false),
+        (8, "pages", "on", false),
+    ] {
+        let labels = format!(
+            "routers.a.middlewares=e,m\nmiddlewares.m.forwardauth.address=http://login\n\
+             middlewares.e.errors.status=401-403\nmiddlewares.e.errors.service={service}"
+        );
+        let settings = [
+            ("traefik-https", "websecure"),
+            ("traefik-skip-error-pages", skips),
+        ];
+        let served = served(&state_with(
+            feature_level,
+            &[&spec("site", &labels), &login],
+            &settings,
+        ));
+        assert_eq!(served.routes.len(), 2);
+        assert_eq!(
+            served.page(&served.routes[0].1).map(|page| page.port),
+            has_page.then_some(4180)
+        );
+        assert_eq!(served.notes.is_empty(), has_page);
+    }
+}
+
+#[test]
+fn a_login_may_be_named_by_the_url_of_its_open_route() {
+    let site = spec(
+        "site",
+        "routers.a.middlewares=m\nmiddlewares.m.forwardauth.address=https://login.test/auth",
+    );
+    for (middlewares, port) in [("", Some(80)), ("lan", None)] {
+        let login = spec(
+            "login",
+            &format!("routers.a.rule=Host(`login.test`)\nrouters.a.middlewares={middlewares}"),
+        );
+        let served = served(&state(&[&site, &login]));
+        assert_eq!(
+            served.login(&served.routes[0].1).map(|login| login.port),
+            port
+        );
+    }
+}
+
+#[test]
+fn sticky_cookies_are_read_once_all_managers_know_them() {
+    for (options, fields) in [
+        ("=true", "sticky=,sticky-attributes=Path=/"),
+        (
+            ".name=id .secure=true .httpOnly=false .maxAge=60",
+            "sticky=id,sticky-attributes=\"Max-Age=60; Path=/; Secure\"",
+        ),
+    ] {
+        let labels = String::from_iter(
+            options
+                .split(' ')
+                .map(|option| format!("services.a.loadbalancer.sticky.cookie{option}\n")),
+        );
+        assert_eq!(routes(&labels), format!("https://a.test,{fields}"));
+        assert!(
+            served(&state_at(8, &[&spec("web", &labels)]))
+                .routes
+                .is_empty()
+        );
+    }
+}
+
+#[test]
+fn a_narrower_router_gets_no_request_that_a_longer_rule_redirects() {
+    let rules = "routers.a.rule=Host(`a.test`) || Host(`a.test`) || Host(`a.test`)\n\
+                 routers.b.rule=Host(`a.test`) && PathPrefix(`/x`)";
+    for (labels, urls) in [
+        (
+            "routers.a.entrypoints=web,websecure\nrouters.a.middlewares=up\nrouters.b.entrypoints=web",
+            "https://a.test",
+        ),
+        (
+            "routers.a.middlewares=m\nmiddlewares.m.redirectregex.regex=\\d\nmiddlewares.m.redirectregex.replacement=y",
+            "https://a.test,redirect=[[:digit:]] y https://a.test/x*,redirect=[[:digit:]] y",
+        ),
+    ] {
+        assert_eq!(routes(&format!("{rules}\n{labels}")), urls);
+    }
 }

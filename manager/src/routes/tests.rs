@@ -1,0 +1,95 @@
+//! Tests of certificates whose attempts fail, with the leader's real decisions.
+
+use skep_proto::file::Content;
+use skep_proto::time::{ClusterTime, WallTime};
+
+use super::certificates::{Order, wanted};
+use super::{Settings, served};
+use crate::problems::tests::world::{World, spec};
+use crate::state::{Issued, Operation};
+
+const DAY_MS: u64 = 24 * 3_600_000;
+
+/// No proxy serves, so only the test starts attempts.
+fn with_site() -> (World, Order) {
+    let mut world = World::new();
+    let settings = Settings::default().with(&[("acme".into(), "on".into())].into());
+    world.operate(world.state.put_route_settings(settings.unwrap()));
+    let mut site = spec("shop", "works");
+    site.labels.insert(
+        "skep.route".into(),
+        "https://shop.test,port=80,tls=acme".into(),
+    );
+    world.create(site);
+    world.run(5);
+    let order = wanted(&world.state, &served(&world.state)).remove("shop.test");
+    (world, order.unwrap())
+}
+
+fn renew(world: &mut World, order: &Order) {
+    world.operate(order.force(&world.state, world.facts.now).unwrap());
+    world.operate(
+        order
+            .start(&world.state, (world.facts.now, world.facts.wall))
+            .unwrap(),
+    );
+    world.tick();
+}
+
+fn success(world: &World, order: &Order) -> Operation {
+    let now = world.facts.wall;
+    let end = WallTime::from_unix_millis(now.unix_millis() + 90 * DAY_MS);
+    order.succeed(
+        &world.state,
+        Issued::new(Content::new(vec![1]), now, end),
+        now,
+    )
+}
+
+#[test]
+fn the_problem_of_a_certificate_lasts_until_that_is_issued() {
+    for (name, failures) in [("certificate-missing", 1), ("certificate-expiry", 2)] {
+        let (mut world, order) = with_site();
+        if name == "certificate-expiry" {
+            world.operate(success(&world, &order));
+        }
+        for _ in 0..failures {
+            renew(&mut world, &order);
+            assert_eq!(*world.problems, []);
+            world.operate(order.fail(&world.state, "no route to the CA", ClusterTime::ZERO));
+        }
+
+        world.elect();
+        renew(&mut world, &order);
+        assert_eq!(world.names(), [name]);
+        assert!(world.problems[0].cause.ends_with("no route to the CA"));
+        world.operate(success(&world, &order));
+        world.tick();
+        assert_eq!(*world.problems, []);
+    }
+}
+
+#[test]
+fn a_first_order_that_hangs_is_a_problem() {
+    let (mut world, order) = with_site();
+    renew(&mut world, &order);
+    world.run(140);
+    assert_eq!(world.names(), ["certificate-missing"]);
+}
+
+#[test]
+fn only_orders_that_reached_the_ca_count_against_its_limits() {
+    let (mut world, order) = with_site();
+    for _ in 0..5 {
+        renew(&mut world, &order);
+        world.operate(order.fail_before_order(&world.state, "unreachable", ClusterTime::ZERO));
+        renew(&mut world, &order);
+        world.operate(order.fail(&world.state, "refused", ClusterTime::ZERO));
+    }
+    assert!(
+        order
+            .force(&world.state, world.facts.now)
+            .unwrap_err()
+            .contains("rate limits")
+    );
+}
