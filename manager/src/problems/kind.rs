@@ -42,6 +42,7 @@ kinds! {
     SERVICE_IMPAIRED = "service-impaired",
     DATA_LEFT_BEHIND = "data-left-behind",
     UPDATE_PAUSED = "update-paused",
+    UPDATE_ROLLED_BACK = "update-rolled-back",
     JOB_FAILED = "job-failed",
     JOB_STUCK = "job-stuck",
     PROXY_FAILED = "proxy-failed",

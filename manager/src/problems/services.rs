@@ -87,6 +87,7 @@ impl<'a> Examiner<'a> {
             availability::examine(report, service, &slots);
         }
         left_data(report, service, &slots);
+        super::rollbacks::examine(report, service);
         self.routes
             .examine_backends(report, service, has_exited(self.state, service, &slots));
     }
