@@ -86,6 +86,12 @@ const GROWN: &[&str] = &[
 ];
 const V1: &str = "skep.v1";
 
+/// The services whose clients get [`GRPC_ACCESSOR`]. A released struct of generated clients cannot gain a field, so
+/// `skep-client` takes its connection from these two: one of the cluster and one of the node.
+const SHARED_CONNECTIONS: [&str; 2] = ["Control", "Local"];
+const GRPC_ACCESSOR: &str =
+    "#[doc(hidden)] pub fn grpc(&self) -> &tonic::client::Grpc<T> { &self.inner }";
+
 /// Gives a method of a generated server trait a body that returns `UNIMPLEMENTED`.
 fn add_default_body(code: &mut String, service: &str, method: &str) -> Option<()> {
     let find = |from: usize, text: &str| Some(from + code[from..].find(text)?);
@@ -260,6 +266,14 @@ fn generate_released(
     for (service, method) in ADDED {
         add_default_body(&mut code, service, method)
             .ok_or_else(|| format!("the server trait {service} has no method {method}"))?;
+    }
+    for service in SHARED_CONNECTIONS {
+        let client = format!("impl<T> {service}Client<T>");
+        code = code.replacen(
+            &client,
+            &format!("{client} {{ {GRPC_ACCESSOR} }}\n{client}"),
+            1,
+        );
     }
     std::fs::write(generated, code)?;
     Ok(())

@@ -1,18 +1,16 @@
-//! The API client: the connection to a daemon or a remote cluster, and retries while the cluster has no leader.
+//! The connection that the functions of this crate take, and checks of the cluster's feature level.
+//!
+//! Make calls with [`Client::api`]. The generated clients in the fields are for programs that already use them.
 
-use std::error::Error as _;
-use std::future::Future;
 use std::path::Path;
 
 use futures_util::future::BoxFuture;
-use skep_proto::channel::{
-    self, AccessToken, ConnectError, Managers, NoManager, RemoteChannel, retry,
-};
-use skep_proto::ids::RequestId;
+use skep_client::rpc;
+use skep_client::transport::Channels;
+use skep_proto::channel::{self, AccessToken, ConnectError, Managers, NoManager};
 use skep_proto::level::Feature;
 use skep_proto::option;
 use skep_proto::wire::successor;
-use skep_proto::wire::v1;
 use skep_proto::wire::v1::bridges_client::BridgesClient;
 use skep_proto::wire::v1::builds_client::BuildsClient;
 use skep_proto::wire::v1::container_files_client::ContainerFilesClient;
@@ -34,53 +32,13 @@ use skep_proto::wire::v2::monitoring_client::MonitoringClient;
 use skep_proto::wire::v2::notifications_client::NotificationsClient;
 use skep_proto::wire::v2::routing_client::RoutingClient;
 use skep_proto::wire::v2::scheduling_client::SchedulingClient;
-use tonic::metadata::{Ascii, MetadataValue};
-use tonic::service::Interceptor;
-use tonic::service::interceptor::InterceptedService;
+use tonic::Code;
 use tonic::transport::Channel;
-use tonic::{Code, Request, Response, Status};
-use tower::util::Either;
 
-/// The error for an RPC that the server does not implement.
-const UNIMPLEMENTED_HINT: &str = "the server runs an older release, which does not support this request; upgrade it, managers first";
+pub use crate::compat::in_client::*;
 
 /// The maximum response size in bytes: a list of 100,000 tasks takes 40 MB.
 const MAX_RESPONSE_BYTES: usize = 256 << 20;
-
-/// A transport that adds the token, if any, to each call.
-pub type AuthTransport = InterceptedService<Transport, CallAuth>;
-
-/// A channel to the local daemon or to a remote cluster.
-pub type Transport = Either<Channel, RemoteChannel>;
-
-/// The credentials sent with each call.
-#[derive(Clone)]
-pub enum CallAuth {
-    /// None: on a Unix socket, the kernel identifies the peer.
-    Nothing,
-    /// A bearer token.
-    Token(MetadataValue<Ascii>),
-    /// The call is rejected: only a node's own daemon can serve it.
-    NotFromHere,
-}
-
-impl Interceptor for CallAuth {
-    fn call(&mut self, mut request: Request<()>) -> Result<Request<()>, Status> {
-        match self {
-            Self::Nothing => Ok(request),
-            Self::Token(token) => {
-                request
-                    .metadata_mut()
-                    .insert("authorization", token.clone());
-                Ok(request)
-            }
-            Self::NotFromHere => Err(Status::failed_precondition(
-                "this command needs a node's own daemon (its status, containers, images or volumes) and is not \
-                 available remotely; run it on the node, or with: skep --context default",
-            )),
-        }
-    }
-}
 
 /// The gRPC clients for the local daemon or a remote cluster.
 #[derive(Clone)]
@@ -156,11 +114,7 @@ impl Connection {
 
     /// Uses a channel that ends at a daemon's Unix socket.
     pub fn to_daemon(channel: Channel) -> Self {
-        Self::over(
-            &Either::Left(channel),
-            &CallAuth::Nothing,
-            &CallAuth::Nothing,
-        )
+        Self::over(&Channels::to_daemon(channel))
     }
 
     /// Connects to any of `managers` that responds, and authenticates with `token`.
@@ -171,24 +125,14 @@ impl Connection {
         managers: Managers,
         token: AccessToken,
     ) -> BoxFuture<'static, anyhow::Result<Self>> {
-        Box::pin(async move {
-            let transport =
-                Either::Right(channel::connect_remote(managers, token.root_digest).await?);
-            let mut bearer = MetadataValue::try_from(format!("Bearer {token}"))?;
-            bearer.set_sensitive(true);
-            Ok(Self::over(
-                &transport,
-                &CallAuth::Token(bearer),
-                &CallAuth::NotFromHere,
-            ))
-        })
+        Box::pin(async move { Ok(Self::over(&Channels::remote(managers, token).await?)) })
     }
 
-    fn over(transport: &Transport, cluster: &CallAuth, node: &CallAuth) -> Self {
-        let authorized = InterceptedService::new(transport.clone(), cluster.clone());
-        let on_node = InterceptedService::new(transport.clone(), node.clone());
+    fn over(channels: &Channels) -> Self {
+        let authorized = channels.cluster.clone();
+        let on_node = channels.node.clone();
         Self {
-            client: Client::over(transport, cluster, node),
+            client: Client::over(channels),
             backups: BackupsClient::new(authorized.clone())
                 .max_decoding_message_size(MAX_RESPONSE_BYTES),
             local_backups: LocalBackupsClient::new(on_node.clone())
@@ -231,70 +175,29 @@ impl Client {
         Box::pin(async move { Ok(Connection::remote(managers, token).await?.client) })
     }
 
-    /// `cluster` is sent with cluster calls, `node` with node-local calls.
-    fn over(transport: &Transport, cluster: &CallAuth, node: &CallAuth) -> Self {
-        let with = |auth: &CallAuth| InterceptedService::new(transport.clone(), auth.clone());
+    /// Returns the client for all calls over this connection.
+    pub fn api(&self) -> skep_client::Client {
+        skep_client::Client::from_grpc(self.control.grpc().clone(), self.local.grpc().clone())
+    }
+
+    fn over(channels: &Channels) -> Self {
+        let Channels { cluster, node, .. } = channels;
         Self {
-            control: ControlClient::new(with(cluster))
+            control: ControlClient::new(cluster.clone())
                 .max_decoding_message_size(MAX_RESPONSE_BYTES),
-            tokens: TokensClient::new(with(cluster)),
-            local: LocalClient::new(with(node)),
-            builds: BuildsClient::new(with(node)),
-            images: ImagesClient::new(with(node)),
-            volumes: VolumesClient::new(with(node)),
-            containers: ContainersClient::new(with(node)),
-            standalone: StandaloneClient::new(with(node)),
-            container_files: ContainerFilesClient::new(with(node)),
-            bridges: BridgesClient::new(with(node)),
-            drills: DrillsClient::new(with(cluster)),
-            volume_moves: VolumeMovesClient::new(with(cluster)),
-            streams: StreamsClient::new(with(cluster)),
+            tokens: TokensClient::new(cluster.clone()),
+            local: LocalClient::new(node.clone()),
+            builds: BuildsClient::new(node.clone()),
+            images: ImagesClient::new(node.clone()),
+            volumes: VolumesClient::new(node.clone()),
+            containers: ContainersClient::new(node.clone()),
+            standalone: StandaloneClient::new(node.clone()),
+            container_files: ContainerFilesClient::new(node.clone()),
+            bridges: BridgesClient::new(node.clone()),
+            drills: DrillsClient::new(cluster.clone()),
+            volume_moves: VolumeMovesClient::new(cluster.clone()),
+            streams: StreamsClient::new(cluster.clone()),
         }
-    }
-}
-
-/// Returns a new request ID in wire format.
-pub fn request() -> Vec<u8> {
-    RequestId::new(rand::random()).bits().to_be_bytes().to_vec()
-}
-
-/// A failed call: the message for the user, without gRPC details, and the status code.
-#[derive(Clone, Debug)]
-pub struct RpcError {
-    /// The gRPC status code.
-    pub code: Code,
-    text: String,
-}
-
-impl std::fmt::Display for RpcError {
-    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        f.write_str(&self.text)
-    }
-}
-
-impl std::error::Error for RpcError {}
-
-/// Converts the status of a failed call into an error.
-pub fn rpc_error(status: &Status) -> anyhow::Error {
-    anyhow::Error::new(RpcError {
-        code: status.code(),
-        text: text_of(status),
-    })
-}
-
-/// Returns the message of a failed call. If no manager responded, lists the error of each one tried.
-pub fn text_of(status: &Status) -> String {
-    if status.code() == Code::Unimplemented && status.message().is_empty() {
-        return UNIMPLEMENTED_HINT.to_owned();
-    }
-    let nobody = status.source().and_then(NoManager::below);
-    match (nobody, status.source(), status.code()) {
-        (Some(nobody), ..) => nobody.to_string(),
-        (None, Some(_), Code::Unknown) => format!(
-            "the connection to the daemon was lost: {}",
-            status.message()
-        ),
-        _ => status.message().to_owned(),
     }
 }
 
@@ -311,19 +214,6 @@ pub fn is_unreachable(error: &anyhow::Error) -> bool {
 pub fn is_not_found(error: &anyhow::Error) -> bool {
     let refusal = error.downcast_ref::<RpcError>();
     refusal.is_some_and(|refusal| refusal.code == Code::NotFound)
-}
-
-/// Retries `call` for up to 15 s while the cluster has no leader. The call must be idempotent: a read, or a command
-/// with a request ID.
-///
-/// # Errors
-/// Returns the error of the last attempt.
-pub async fn with_retries<T, F, Fut>(call: F) -> anyhow::Result<T>
-where
-    F: FnMut() -> Fut,
-    Fut: Future<Output = Result<Response<T>, Status>>,
-{
-    retry(call).await.map_err(|status| rpc_error(&status))
 }
 
 /// Checks that all managers support `feature`. An older manager would ignore unknown fields and apply the rest of the
@@ -369,9 +259,5 @@ pub async fn require_options(
 /// # Errors
 /// Fails if it cannot be fetched.
 pub async fn feature_level(client: &Client) -> anyhow::Result<u32> {
-    let cluster = with_retries(|| {
-        let mut control = client.control.clone();
-        async move { control.get_cluster(v1::GetClusterRequest::default()).await }
-    });
-    Ok(cluster.await?.feature_level)
+    Ok(client.api().query(rpc::GET_CLUSTER).await?.feature_level)
 }

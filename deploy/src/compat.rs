@@ -193,3 +193,33 @@ impl crate::stack::Plan {
         self.first_creation()
     }
 }
+
+pub mod in_client {
+    pub use skep_client::transport::{AuthTransport, CallAuth, Transport};
+    pub use skep_client::{RpcError, request_id as request};
+    use skep_proto::channel::retry;
+    use tonic::{Response, Status};
+
+    /// Converts the status of a failed call into an [`RpcError`].
+    pub fn rpc_error(status: &Status) -> anyhow::Error {
+        RpcError::from(status.clone()).into()
+    }
+
+    /// Returns the message of a failed call, as [`RpcError`] displays it.
+    pub fn text_of(status: &Status) -> String {
+        RpcError::from(status.clone()).to_string()
+    }
+
+    /// Retries `call` for up to 15 s while the cluster has no leader. The call must be idempotent: a read, or a command
+    /// with a request ID.
+    ///
+    /// # Errors
+    /// Returns the error of the last attempt.
+    pub async fn with_retries<T, F, Fut>(call: F) -> anyhow::Result<T>
+    where
+        F: FnMut() -> Fut,
+        Fut: Future<Output = Result<Response<T>, Status>>,
+    {
+        retry(call).await.map_err(|status| rpc_error(&status))
+    }
+}

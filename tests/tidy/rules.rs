@@ -305,7 +305,8 @@ fn crates_depend_one_way(path: &str, text: &str) -> Vec<String> {
         let known = if is_rust(path) {
             numbered(text).any(|(_, line)| words(&line).any(|word| word == krate))
         } else {
-            text.lines().any(|line| line.starts_with(&package))
+            text.lines()
+                .any(|line| line.split(['.', ' ']).next() == Some(&*package))
         };
         if known {
             wrong.push(format!("it knows {member}"));

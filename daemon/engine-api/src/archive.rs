@@ -144,8 +144,10 @@ pub async fn write(call: Call) -> Reply {
         Some((chunk, body))
     });
     let requests = stream::iter([first]).chain(chunks).boxed();
-    let responses = call.backend.exchange(rpc::WRITE_PATH, requests).await;
-    responses.map_err(conflict)?.next().await?;
+    call.backend
+        .upload(rpc::WRITE_PATH, requests)
+        .await
+        .map_err(conflict)?;
     events::record(&call.backend, &call.name, "extract-to-dir", &[]).await;
     empty(StatusCode::OK)
 }

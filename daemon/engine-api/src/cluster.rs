@@ -6,7 +6,6 @@ use std::time::{Duration, Instant};
 
 use futures_util::future::BoxFuture;
 use skep_proto::ids::NetworkId;
-use skep_proto::limits::SERVICE_PAGE;
 use skep_proto::network::{Network, unsupported_reason};
 use skep_proto::service::Service;
 use skep_proto::wire::{self, v1};
@@ -18,23 +17,17 @@ use crate::rpc::{self, Backend};
 
 /// Reads all pages of the service list, with or without the task counts.
 pub async fn services(backend: &Backend, counts: bool) -> Result<Vec<ServiceEntry>> {
-    let mut request = v1::ListServicesRequest {
-        page_size: u32::try_from(SERVICE_PAGE.max).unwrap_or(u32::MAX),
+    let request = v1::ListServicesRequest {
         without_counts: !counts,
         without_templates: true,
         ..Default::default()
     };
     let mut services = Vec::new();
-    loop {
-        let page: ServicePage = backend
-            .call(rpc::LIST_SERVICES.decoded_as(), &request)
-            .await?;
+    let mut pages = backend.pages(rpc::LIST_SERVICES.decoded_as::<ServicePage>(), request);
+    while let Some(page) = pages.next().await? {
         services.extend(page.services);
-        request.page_token = page.next_page_token;
-        if request.page_token.is_empty() {
-            return Ok(services);
-        }
     }
+    Ok(services)
 }
 
 pub async fn service(backend: &Backend, reference: &str) -> Result<Service> {

@@ -1,6 +1,7 @@
 //! Errors with Docker's status codes.
 
 use http::StatusCode;
+use skep_client::RpcError;
 use skep_proto::wire::WireError;
 use tonic::{Code, Status};
 
@@ -88,6 +89,12 @@ impl From<Status> for Error {
             code: Some(status.code()),
             ..Self::new(http, status.message())
         }
+    }
+}
+
+impl From<RpcError> for Error {
+    fn from(error: RpcError) -> Self {
+        Status::from(error).into()
     }
 }
 

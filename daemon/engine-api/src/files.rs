@@ -17,7 +17,7 @@ use crate::models::CreatedInSwarm;
 use crate::phrases::Phrase;
 use crate::request::Call;
 use crate::response::{Reply, created, empty, ok};
-use crate::rpc::{self, Backend, request_id};
+use crate::rpc::{self, Backend};
 
 fn wire_kind(kind: FileKind) -> i32 {
     v1::FileKind::from(kind).into()
@@ -95,10 +95,10 @@ pub async fn inspect(call: Call, kind: FileKind) -> Reply {
 pub async fn create(mut call: Call, kind: FileKind) -> Reply {
     let (spec, content) = read(call.fields().await?)?;
     let request = v1::CreateFileRequest {
-        request: request_id(),
         kind: wire_kind(kind),
         spec: Some((&spec).into()),
         content: content.unwrap_or_default(),
+        ..Default::default()
     };
     let taken = Phrase::taken(&kind.to_string(), &spec.name);
     let response = call.backend.call(rpc::CREATE_FILE, &request).await;
@@ -117,7 +117,6 @@ fn rotation(
     labels: Option<BTreeMap<String, String>>,
 ) -> v1::RotateFileRequest {
     v1::RotateFileRequest {
-        request: request_id(),
         kind: wire_kind(file.id.kind()),
         reference: file.id.to_string(),
         content,
@@ -159,9 +158,9 @@ pub async fn remove(call: Call, kind: FileKind) -> Reply {
     let (file, entry) = get(&call.backend, kind, &call.name).await?;
     let remove = || {
         let request = v1::RemoveFileRequest {
-            request: request_id(),
             kind: wire_kind(kind),
             reference: file.id.to_string(),
+            ..Default::default()
         };
         call.backend
             .call(rpc::REMOVE_FILE, &request)

@@ -424,11 +424,7 @@ async fn import(call: Call) -> Reply {
         ..Default::default()
     };
     let all = stream::iter([first]).chain(chunks(call.http.into_body()));
-    let mut responses = call
-        .backend
-        .exchange(rpc::IMPORT_IMAGE, all.boxed())
-        .await?;
-    let mut imported = responses.next().await?.unwrap_or_default();
+    let mut imported = call.backend.upload(rpc::IMPORT_IMAGE, all.boxed()).await?;
     let image: Image = wire::message(imported.images.pop(), "image")?;
     let id = image.digest.to_string();
     record_image(&call.backend, &id, "import", &id).await;
@@ -457,8 +453,7 @@ pub async fn load(call: Call) -> Reply {
     }
     let chunks = chunks(call.http.into_body());
     let loaded = async {
-        let mut responses = call.backend.exchange(rpc::LOAD_IMAGE, chunks).await?;
-        let loaded = responses.next().await?.unwrap_or_default();
+        let loaded = call.backend.upload(rpc::LOAD_IMAGE, chunks).await?;
         Ok::<_, Error>((loaded.images, loaded.warnings))
     };
     // Clients expect a bad archive to be reported in the stream.

@@ -10,7 +10,6 @@ use skep_proto::container_id;
 use skep_proto::endpoint::{BRIDGE_ID, is_default_bridge};
 use skep_proto::ids::NetworkId;
 use skep_proto::level::Feature;
-use skep_proto::limits::TASK_PAGE;
 use skep_proto::network::{Network, Predefined};
 use skep_proto::node::Node;
 use skep_proto::standalone::{BRIDGE, find_bridge};
@@ -22,7 +21,7 @@ use crate::models::{self, Created, NetworkMember, Pruned};
 use crate::phrases::Phrase;
 use crate::request::Call;
 use crate::response::{Reply, created, empty, list_or_null, ok};
-use crate::rpc::{self, Backend, request_id};
+use crate::rpc::{self, Backend};
 use crate::standalone::conflict;
 use crate::{cluster, containers};
 
@@ -211,12 +210,11 @@ async fn services(
         let node: Node = wire::message(entry.node, "node")?;
         hosts.insert(node.id, node.address);
     }
-    let mut request = v1::ListTasksRequest {
-        page_size: u32::try_from(TASK_PAGE.max).unwrap_or(u32::MAX),
+    let request = v1::ListTasksRequest {
         ..Default::default()
     };
-    loop {
-        let page = backend.call(rpc::LIST_TASKS, &request).await?;
+    let mut pages = backend.pages(rpc::LIST_TASKS, request);
+    while let Some(page) = pages.next().await? {
         for entry in page.tasks {
             let task: Task = wire::message(entry.task, "task")?;
             let attached = task.attachments.iter().find(|it| it.network == network.id);
@@ -227,10 +225,6 @@ async fn services(
                 let shown = NetworkTask::new(&entry.service_name, &task, it.address, host);
                 all.entry(entry.service_name).or_default().tasks.push(shown);
             }
-        }
-        request.page_token = page.next_page_token;
-        if request.page_token.is_empty() {
-            break;
         }
     }
     for (name, shown) in &mut all {
@@ -272,8 +266,8 @@ pub async fn create(mut call: Call) -> Reply {
         }
     }
     let request = v1::CreateNetworkRequest {
-        request: request_id(),
         spec: Some((&spec).into()),
+        ..Default::default()
     };
     let response = call.backend.call(rpc::CREATE_NETWORK, &request).await;
     let response = response.map_err(|error| Phrase::taken_by_network(&spec.name).start(error))?;
@@ -287,8 +281,8 @@ pub async fn create(mut call: Call) -> Reply {
 
 async fn remove_one(backend: &Backend, network: &Network) -> Result<()> {
     let request = v1::RemoveNetworkRequest {
-        request: request_id(),
         reference: network.id.to_string(),
+        ..Default::default()
     };
     match network.is_bridge() {
         true => backend.call(rpc::REMOVE_BRIDGE, &request).await.map(drop),

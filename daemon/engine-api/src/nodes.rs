@@ -12,7 +12,7 @@ use crate::models::{NodePlugin, TlsInfo};
 use crate::phrases::Phrase;
 use crate::request::{Access, Call};
 use crate::response::{Reply, empty, ok, without_nulls};
-use crate::rpc::{self, Backend, request_id};
+use crate::rpc::{self, Backend};
 use crate::swarm;
 
 /// `tls` is the cluster's. Clients compare a node's with it to follow a root rotation.
@@ -122,10 +122,10 @@ pub async fn update(mut call: Call) -> Reply {
         check_other_manager(&call.backend).await?;
     }
     let request = v1::UpdateNodeRequest {
-        request: request_id(),
         reference: node.id.to_string(),
         version: Some(version),
         spec: Some(spec),
+        ..Default::default()
     };
     call.backend
         .call(rpc::UPDATE_NODE, &request)
@@ -136,9 +136,9 @@ pub async fn update(mut call: Call) -> Reply {
 
 pub async fn remove(call: Call) -> Reply {
     let request = v1::RemoveNodeRequest {
-        request: request_id(),
         reference: call.name.clone(),
         force: call.flag("force"),
+        ..Default::default()
     };
     let refusal = match call.backend.call(rpc::REMOVE_NODE, &request).await {
         Ok(_) => return empty(StatusCode::OK),

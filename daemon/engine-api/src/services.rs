@@ -24,7 +24,7 @@ use crate::phrases::Phrase;
 use crate::request::{Access, Call};
 use crate::response::{JSON, Reply, created, empty, ok, with_body, without_nulls};
 use crate::rpc::pages::ServiceEntry;
-use crate::rpc::{self, Backend, request_id};
+use crate::rpc::{self, Backend};
 use crate::{specs, swarm};
 
 /// The reason in the revision of a rollback. It is the only trace of one that replaces no task.
@@ -247,7 +247,6 @@ pub async fn create(mut call: Call) -> Reply {
         spec.name = format!("service_{:08x}", rand::random::<u32>());
     }
     let mut request = v1::CreateServiceRequest {
-        request: request_id(),
         spec: Some((&spec).into()),
         registry_auth: call.registry_auth()?,
         no_resolve_image: !resolves(&spec),
@@ -301,7 +300,6 @@ async fn roll_back(backend: &Backend, service: &Service) -> Result<Vec<String>> 
     let request = v1::RollbackServiceRequest {
         to: Some(service.before_last_request().ok_or_else(missing)?.number),
         why: ROLLBACK.to_owned(),
-        request: request_id(),
         reference: service.id.to_string(),
         revision: Some(service.revision),
         ..Default::default()
@@ -332,7 +330,6 @@ async fn replace(call: &Call, service: &Service, json: Value) -> Result<Vec<Stri
     };
     let mut request = v1::UpdateServiceRequest {
         client_level: skep_proto::level::KNOWN,
-        request: request_id(),
         reference: service.id.to_string(),
         revision: Some(service.revision),
         spec: Some((&spec).into()),
@@ -367,7 +364,6 @@ async fn retry_rollout(backend: &Backend, service: &Service) -> Result<()> {
         && failed == failed_rollout(&cluster::service(backend, &service.id.to_string()).await?)
     {
         let request = v1::ChangeRolloutRequest {
-            request: request_id(),
             reference: service.id.to_string(),
             action: v1::RolloutAction::Resume.into(),
             ..Default::default()
@@ -379,8 +375,8 @@ async fn retry_rollout(backend: &Backend, service: &Service) -> Result<()> {
 
 pub async fn remove(call: Call) -> Reply {
     let request = v1::RemoveServiceRequest {
-        request: request_id(),
         reference: call.name.clone(),
+        ..Default::default()
     };
     call.backend.call(rpc::REMOVE_SERVICE, &request).await?;
     empty(StatusCode::OK)

@@ -19,7 +19,7 @@ use crate::models::{JoinTokens, Swarm, TlsInfo, UnlockKey};
 use crate::phrases::Phrase;
 use crate::request::{Call, rfc3339};
 use crate::response::{Reply, empty, ok};
-use crate::rpc::{self, Backend, request_id};
+use crate::rpc::{self, Backend};
 
 /// Docker counts a node as down after this many heartbeats, so its users set only the period.
 const MISSED_HEARTBEATS: u32 = 3;
@@ -82,8 +82,8 @@ pub async fn inspect(call: Call) -> Reply {
 
 async fn join_tokens(backend: &Backend, rotate: Vec<i32>) -> Result<v1::JoinTokensAnswer> {
     let request = v1::JoinTokensRequest {
-        request: request_id(),
         rotate,
+        ..Default::default()
     };
     backend.call(rpc::JOIN_TOKENS, &request).await
 }
@@ -306,7 +306,6 @@ async fn merge_spec(
     // Only changed settings are sent, so that a concurrent change of another one stays.
     let changed = |old: Duration, new: Duration| (old != new).then(|| wire::millis(new));
     let request = v1::UpdateClusterRequest {
-        request: request_id(),
         heartbeat_ms: changed(old.heartbeat, new.heartbeat),
         down_after_ms: changed(old.down_after, new.down_after),
         certificate_expiry_ms: changed(old.certificate_expiry, new.certificate_expiry),
@@ -322,7 +321,6 @@ async fn merge_spec(
     backend.call(rpc::UPDATE_CLUSTER, &request).await?;
     if actions.rotate_root.is_some() {
         let request = v1::SwarmRootRequest {
-            request: request_id(),
             rotate: true,
             force_rotate: actions.rotate_root,
             ..Default::default()
@@ -355,8 +353,8 @@ pub async fn update(mut call: Call) -> Reply {
 
 async fn key(backend: &Backend, rotate: bool) -> Result<String> {
     let request = v1::UnlockKeyRequest {
-        request: request_id(),
         rotate,
+        ..Default::default()
     };
     Ok(backend.call(rpc::UNLOCK_KEY, &request).await?.key)
 }

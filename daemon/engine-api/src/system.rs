@@ -9,6 +9,7 @@ use skep_docker::model::{given, to_json};
 use skep_docker::read::ApiVersion;
 use skep_proto::ids::NodeId;
 use skep_proto::node::Node;
+use skep_proto::wire::successor::DescribeAnswer;
 use skep_proto::wire::{self, v1};
 
 use crate::error::{Error, Result};
@@ -65,7 +66,7 @@ pub async fn ping(call: Call) -> Reply {
 }
 
 /// Returns the architecture of a machine by its OCI name.
-pub fn architecture(machine: &v1::DescribeAnswer) -> &str {
+pub fn architecture(machine: &DescribeAnswer) -> &str {
     match machine.arch.as_str() {
         "x86_64" => "amd64",
         "aarch64" => "arm64",

@@ -14,7 +14,6 @@ use serde_json::Value;
 use skep_docker::model::{self, to_json};
 use skep_docker::port_binding;
 use skep_proto::ids::{NetworkId, ServiceId};
-use skep_proto::limits::TASK_PAGE;
 use skep_proto::network::Network;
 use skep_proto::service::PortBinding;
 use skep_proto::spec::{Mode, ServiceSpec, TaskSpec};
@@ -332,20 +331,20 @@ pub async fn list(call: Call) -> Reply {
     ])?;
     let states = TaskState::ALL.map(|it| it.to_string());
     filters.check("desired-state", &states.each_ref().map(String::as_str))?;
-    let mut request = v1::ListTasksRequest {
+    let request = v1::ListTasksRequest {
         services: filters.values("service").to_vec(),
         nodes: filters.values("node").to_vec(),
-        page_size: u32::try_from(TASK_PAGE.max).unwrap_or(u32::MAX),
         ..Default::default()
     };
-    let mut page: TaskPage = call
+    let mut pages = call
         .backend
-        .call(rpc::LIST_TASKS.decoded_as(), &request)
-        .await?;
+        .pages(rpc::LIST_TASKS.decoded_as::<TaskPage>(), request.clone());
+    // An error of the first page still decides the status code.
+    let mut next = pages.next().await?;
     let mut encoder = Encoder::new(&call, summaries(&call, &request.services).await?).await?;
     streamed(JSON, |sink| async move {
         let (mut out, mut separator) = (vec![b'['], "");
-        loop {
+        while let Some(page) = next {
             for listed in page.specs {
                 let key = (wire::id(&listed.service, "service")?, listed.template);
                 encoder.add_spec(&call.backend, key, &listed.spec).await?;
@@ -365,17 +364,11 @@ pub async fn list(call: Call) -> Reply {
                     sink.send(std::mem::replace(&mut out, next)).await;
                 }
             }
-            request.page_token = page.next_page_token;
-            if request.page_token.is_empty() {
-                out.extend(b"]\n");
-                sink.send(out).await;
-                return Ok(());
-            }
-            page = call
-                .backend
-                .call(rpc::LIST_TASKS.decoded_as(), &request)
-                .await?;
+            next = pages.next().await?;
         }
+        out.extend(b"]\n");
+        sink.send(out).await;
+        Ok(())
     })
 }
 

@@ -2,6 +2,7 @@
 
 use bytes::Bytes;
 use prost::Message;
+use skep_client::Page;
 use skep_proto::wire::v1;
 
 /// A [`v1::ListServicesAnswer`].
@@ -46,6 +47,18 @@ pub struct ListedTaskSpec {
     pub template: u64,
     #[prost(bytes = "bytes", tag = "3")]
     pub spec: Bytes,
+}
+
+impl Page for ServicePage {
+    fn next_token(&self) -> &[u8] {
+        &self.next_page_token
+    }
+}
+
+impl Page for TaskPage {
+    fn next_token(&self) -> &[u8] {
+        &self.next_page_token
+    }
 }
 
 #[cfg(test)]
