@@ -93,12 +93,28 @@ pub mod in_commands {
 }
 
 pub mod in_commands_client {
-    pub use crate::commands::client::rpc_error as said;
-    pub use crate::commands::client::{
+    #[doc(hidden)]
+    pub use skep_deploy::client::{
         CallAuth as Shown, RpcError as Refusal, is_unreachable as reaches_nobody,
-        require_cluster_feature as cluster_knows, require_feature as all_know,
+        require_cluster_feature as cluster_knows, require_feature as all_know, rpc_error as said,
         with_retries as persist,
     };
+    pub use skep_deploy::client::{CallAuth, request, rpc_error, text_of, with_retries};
+    pub use skep_proto::channel::repeats;
+    use tonic::{Status, Streaming};
+
+    use crate::output::hangup::stdout_closed;
+
+    /// Returns the next message of a possibly endless stream, or `None` once standard output has no reader.
+    ///
+    /// # Errors
+    /// Returns the stream's error.
+    pub async fn next_shown<T>(stream: &mut Streaming<T>) -> Result<Option<T>, Status> {
+        tokio::select! {
+            next = stream.message() => next,
+            () = stdout_closed() => Ok(None),
+        }
+    }
 }
 
 pub mod in_commands_container_args {

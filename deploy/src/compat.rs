@@ -223,3 +223,42 @@ pub mod in_client {
         retry(call).await.map_err(|status| rpc_error(&status))
     }
 }
+
+pub mod in_query {
+    use skep_proto::wire::{v1, v2};
+    use tonic::{Response, Status};
+
+    use crate::client::{Client, Connection};
+
+    /// Replaced by [`skep_client::Client::cluster_status`].
+    pub async fn status(
+        connection: &Connection,
+        service_statuses: bool,
+    ) -> Result<v2::GetStatusResponse, Status> {
+        Ok(connection
+            .client
+            .api()
+            .cluster_status(service_statuses)
+            .await?)
+    }
+
+    /// Replaced by [`skep_client::Client::list_services`].
+    pub async fn service_pages(
+        client: &Client,
+        request: v1::ListServicesRequest,
+    ) -> Result<Response<v1::ListServicesAnswer>, Status> {
+        Ok(Response::new(
+            client.api().once().list_services(request).await?,
+        ))
+    }
+
+    /// Replaced by [`skep_client::Client::list_tasks`].
+    pub async fn task_pages(
+        client: &Client,
+        request: v1::ListTasksRequest,
+    ) -> Result<Response<v1::ListTasksAnswer>, Status> {
+        Ok(Response::new(
+            client.api().once().list_tasks(request).await?,
+        ))
+    }
+}

@@ -72,7 +72,7 @@ const OCI_TYPES: &str = "worker/runtime/src/bundle.rs";
 const FORBIDDEN: [&str; 5] = ["util", "utils", "helper", "helpers", "common"];
 
 /// The API boundary, where generated types are converted.
-const API_BOUNDARY: [&str; 32] = [
+const API_BOUNDARY: [&str; 33] = [
     "netd/proxy/src/control.rs",
     "netd/proxy/tests/",
     "deploy/dashboard/src/",
@@ -97,6 +97,7 @@ const API_BOUNDARY: [&str; 32] = [
     "manager/src/ca/",
     "worker/src/",
     "deploy/src/client.rs",
+    "deploy/src/compat.rs",
     "deploy/src/query.rs",
     "deploy/src/rollout/explain.rs",
     "deploy/src/rollout/follow.rs",

@@ -9,6 +9,7 @@ use std::time::Duration;
 use anyhow::{Context, bail, ensure};
 use indicatif::HumanBytes;
 use serde::Serialize;
+use skep_client::{Code, rpc};
 use skep_deploy::stack::apply;
 use skep_proto::message;
 use skep_proto::option::BackupOptions;
@@ -16,9 +17,8 @@ use skep_proto::service::Service;
 use skep_proto::time::WallTime;
 use skep_proto::unit::{bytes_text, duration_text};
 use skep_proto::wire::{self, v2};
-use tonic::Code;
 
-use super::client::{Client, RpcError, code_of, request, with_retries};
+use super::client::{Client, code_of};
 use super::rows::{self, ago};
 use crate::output::{self, Column};
 use args::{BackupCommand, ConfigArgs, LsArgs, NowArgs, RmArgs};
@@ -85,7 +85,6 @@ fn warn(warnings: &[String]) {
 
 async fn configure(client: &Client, args: ConfigArgs) -> anyhow::Result<ExitCode> {
     let message = message!(v2::ConfigureBackupsRequest {
-        request: request(),
         disable: args.disable,
         settings: Some(message!(v2::BackupSettings {
             repository: args.repository,
@@ -97,9 +96,7 @@ async fn configure(client: &Client, args: ConfigArgs) -> anyhow::Result<ExitCode
             io_bytes_per_second: args.limit_io,
         })),
     });
-    let response =
-        with_retries(|| async { client.backups().configure_backups(message.clone()).await })
-            .await?;
+    let response = client.api().call(rpc::CONFIGURE_BACKUPS, &message).await?;
     let Some(settings) = response.settings else {
         output::line(
             "The cluster has no repository for backups. Set one with: skep backup config --repository LOCATION --password-secret SECRET",
@@ -171,13 +168,8 @@ async fn back_up(client: &Client, args: NowArgs) -> anyhow::Result<ExitCode> {
     // All are started first, so that their nodes work at the same time.
     let mut started = Vec::new();
     for service in services {
-        let message = message!(v2::StartBackupRequest {
-            request: request(),
-            service
-        });
-        started.push(
-            with_retries(|| async { client.backups().start_backup(message.clone()).await }).await,
-        );
+        let message = message!(v2::StartBackupRequest { service });
+        started.push(client.api().call(rpc::START_BACKUP, &message).await);
     }
 
     let mut code = ExitCode::SUCCESS;
@@ -202,9 +194,7 @@ async fn await_run(client: &Client, service: &str, run: u64) -> anyhow::Result<(
         run
     });
     let result = loop {
-        let result =
-            with_retries(|| async { client.backups().get_backup_run(message.clone()).await })
-                .await?;
+        let result = client.api().call(rpc::GET_BACKUP_RUN, &message).await?;
         if result.ended {
             break result;
         }
@@ -241,8 +231,7 @@ async fn list(client: &Client, args: LsArgs) -> anyhow::Result<ExitCode> {
     let message = message!(v2::ListBackupsRequest {
         service: args.service.unwrap_or_default()
     });
-    let listed =
-        with_retries(|| async { client.backups().list_backups(message.clone()).await }).await?;
+    let listed = client.api().call(rpc::LIST_BACKUPS, &message).await?;
     let rows = listed.backups.into_iter().map(|entry| BackupRow {
         id: short(&entry.id).to_owned(),
         created: rows::time(WallTime::from_unix_millis(entry.time_ms)),
@@ -262,20 +251,13 @@ async fn remove(client: &Client, args: RmArgs) -> anyhow::Result<ExitCode> {
         ids: args.ids,
         force: args.force
     });
-    let is_locked = |error: &anyhow::Error| {
-        error
-            .downcast_ref::<RpcError>()
-            .is_some_and(|error| error.code == Code::Aborted)
-    };
     for attempt in 1.. {
-        match with_retries(|| async { client.backups().remove_backups(message.clone()).await })
-            .await
-        {
+        match client.api().call(rpc::REMOVE_BACKUPS, &message).await {
             Ok(_) => break,
-            Err(error) if attempt < LOCK_ATTEMPTS && is_locked(&error) => {
+            Err(error) if attempt < LOCK_ATTEMPTS && error.code == Code::Aborted => {
                 tokio::time::sleep(LOCK_PAUSE).await
             }
-            Err(error) => return Err(error),
+            Err(error) => return Err(error.into()),
         }
     }
 

@@ -6,24 +6,18 @@ use std::ops::{Deref, DerefMut};
 use std::process::ExitCode;
 
 use anyhow::Context;
+use futures_util::{Stream, StreamExt};
+use skep_client::Code;
 use skep_deploy::client::{AuthTransport, Client as ApiClient, Connection};
 pub use skep_deploy::client::{
-    CallAuth, RpcError, is_not_found, is_unreachable, request, require_cluster_feature,
-    require_feature, rpc_error, text_of, with_retries,
+    RpcError, is_not_found, is_unreachable, require_cluster_feature, require_feature,
 };
 use skep_deploy::rollout::RolloutResult;
 use skep_proto::channel::NoManager;
-pub use skep_proto::channel::repeats;
 use skep_proto::wire::successor::Warnings;
-use skep_proto::wire::v2::backups_client::BackupsClient;
-use skep_proto::wire::v2::cluster_volumes_client::ClusterVolumesClient;
-use skep_proto::wire::v2::local_backups_client::LocalBackupsClient;
 use skep_proto::wire::v2::notifications_client::NotificationsClient;
 use skep_proto::wire::v2::routing_client::RoutingClient;
-use skep_proto::wire::v2::scheduling_client::SchedulingClient;
-use tonic::{Code, Status, Streaming};
 
-#[doc(hidden)]
 pub use crate::compat::in_commands_client::*;
 use crate::endpoint::ssh::Ssh;
 use crate::endpoint::{Target, TargetOptions, access};
@@ -104,28 +98,12 @@ impl Client {
         &self.connection
     }
 
-    pub(crate) fn backups(&self) -> BackupsClient<AuthTransport> {
-        self.connection.backups.clone()
-    }
-
-    pub(crate) fn local_backups(&self) -> LocalBackupsClient<AuthTransport> {
-        self.connection.local_backups.clone()
-    }
-
-    pub(crate) fn cluster_volumes(&self) -> ClusterVolumesClient<AuthTransport> {
-        self.connection.cluster_volumes.clone()
-    }
-
     pub(crate) fn notifications(&self) -> NotificationsClient<AuthTransport> {
         self.connection.notifications.clone()
     }
 
     pub(crate) fn routing(&self) -> RoutingClient<AuthTransport> {
         self.connection.routing.clone()
-    }
-
-    pub(crate) fn scheduling(&self) -> SchedulingClient<AuthTransport> {
-        self.connection.scheduling.clone()
     }
 }
 
@@ -163,20 +141,18 @@ pub fn code_of(error: &anyhow::Error) -> ExitCode {
     ExitCode::FAILURE
 }
 
-/// Returns the next message of a possibly endless stream, or `None` once standard output has no reader.
-///
-/// # Errors
-/// Returns the stream's error.
-pub async fn next_shown<T>(stream: &mut Streaming<T>) -> Result<Option<T>, Status> {
+/// Returns the next response of a possibly endless stream, or `None` once standard output has no reader.
+pub(crate) async fn next_response<T>(
+    responses: &mut (impl Stream<Item = Result<T, RpcError>> + Unpin),
+) -> Result<Option<T>, RpcError> {
     tokio::select! {
-        next = stream.message() => next,
+        next = responses.next() => next.transpose(),
         () = stdout_closed() => Ok(None),
     }
 }
 
-/// Prints the warnings of a response, and returns its message.
-pub(crate) fn show_warnings<T: Warnings>(response: tonic::Response<T>) -> T {
-    let mut message = T::from_response(response);
+/// Prints the warnings of a response, and returns it.
+pub(crate) fn show_warnings<T: Warnings>(mut message: T) -> T {
     for warning in message.warnings_mut() {
         crate::output::notice(&format!("Warning: {warning}"));
     }

@@ -5,9 +5,10 @@ use std::ffi::OsString;
 use std::process::ExitCode;
 use std::time::Duration;
 
+use skep_client::rpc;
 use skep_deploy::query;
 use skep_proto::spec::STACK_LABEL;
-use skep_proto::wire::{v1, v2};
+use skep_proto::wire::v1;
 
 use super::client::Client;
 use super::grammar;
@@ -156,10 +157,7 @@ async fn list(options: &TargetOptions, names: Names) -> anyhow::Result<BTreeSet<
                 without_templates: true,
                 ..Default::default()
             };
-            let entries = query::service_pages(&client, request)
-                .await?
-                .into_inner()
-                .services;
+            let entries = client.api().once().list_services(request).await?.services;
             let specs = entries.into_iter().filter_map(|entry| entry.service?.spec);
             let found = specs.filter_map(|mut spec| match names {
                 Names::Stacks => spec.labels.remove(STACK_LABEL),
@@ -178,25 +176,11 @@ async fn list(options: &TargetOptions, names: Names) -> anyhow::Result<BTreeSet<
 /// A worker knows only its own volumes, and a remote manager only those of services.
 async fn volumes(client: &Client) -> BTreeSet<String> {
     let mut names = BTreeSet::new();
-    if let Ok(own) = client
-        .volumes
-        .clone()
-        .list_volumes(v1::ListVolumesRequest {})
-        .await
-    {
-        names.extend(
-            own.into_inner()
-                .volumes
-                .into_iter()
-                .map(|volume| volume.name),
-        );
+    if let Ok(own) = client.api().query(rpc::LIST_VOLUMES).await {
+        names.extend(own.volumes.into_iter().map(|volume| volume.name));
     }
-    if let Ok(all) = client
-        .cluster_volumes()
-        .list_copies(v2::ListCopiesRequest::default())
-        .await
-    {
-        names.extend(all.into_inner().copies.into_iter().map(|copy| copy.name));
+    if let Ok(all) = client.api().once().query(rpc::LIST_COPIES).await {
+        names.extend(all.copies.into_iter().map(|copy| copy.name));
     }
     names
 }

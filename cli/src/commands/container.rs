@@ -8,12 +8,13 @@ use std::process::ExitCode;
 
 use anyhow::Context;
 use serde::Serialize;
+use skep_client::rpc;
 use skep_proto::spec::{PortSpec, Protocol};
 use skep_proto::time::WallTime;
 use skep_proto::wire::v1;
 use skep_proto::wire::v1::container_act_request::What;
 
-use super::client::{Client, rpc_error};
+use super::client::Client;
 use super::rows::{self, ago, stamp};
 use super::{docker, exec, logs, standalone};
 use crate::args::objects::InspectArgs;
@@ -181,8 +182,7 @@ const SIZE: Column<Row> = ("SIZE", |row, _| row.size.map(decimal).unwrap_or_defa
 
 async fn ls(client: &Client, args: ContainerLsArgs, sizes: bool) -> anyhow::Result<ExitCode> {
     let request = v1::ListContainersRequest {};
-    let response = client.containers.clone().list(request).await;
-    let entries = response.map_err(|status| rpc_error(&status))?.into_inner();
+    let entries = client.api().call(rpc::LIST_CONTAINERS, &request).await?;
     let rows = entries.containers.into_iter().map(Row::read);
     let mut rows = rows.collect::<anyhow::Result<Vec<_>>>()?;
     let limit = args.last.or(args.latest.then_some(1));
@@ -198,8 +198,7 @@ async fn ls(client: &Client, args: ContainerLsArgs, sizes: bool) -> anyhow::Resu
     }
     if sizes || args.list.format.asks_for(".Size") {
         // This walks all files of all containers.
-        let stored = client.local.clone().stored(v1::StoredRequest {}).await;
-        let bytes = stored.map_err(|status| rpc_error(&status))?.into_inner();
+        let bytes = client.api().query(rpc::STORED).await?;
         for row in &mut rows {
             row.size = bytes.container_bytes.get(&row.id).copied();
         }
@@ -251,8 +250,7 @@ async fn inspect(client: &Client, args: InspectArgs) -> anyhow::Result<ExitCode>
     let (form, mut found, mut details) = (args.form(), Vec::new(), Vec::new());
     for reference in args.objects {
         let request = v1::InspectContainerRequest { reference };
-        let response = client.containers.clone().inspect(request).await;
-        let response = response.map_err(|status| rpc_error(&status))?.into_inner();
+        let response = client.api().call(rpc::INSPECT_CONTAINER, &request).await?;
         details.push(docker::running(&response)?);
         found.push(ContainerDetails::read(response)?);
     }
@@ -265,8 +263,7 @@ async fn act(client: &Client, references: Vec<String>, what: What) -> anyhow::Re
         references,
         what: Some(what),
     };
-    let response = client.containers.clone().act(request).await;
-    let response = response.map_err(|status| rpc_error(&status))?.into_inner();
+    let response = client.api().call(rpc::ACT, &request).await?;
     for done in &response.done {
         output::line(done)?;
     }
@@ -282,11 +279,9 @@ async fn act(client: &Client, references: Vec<String>, what: What) -> anyhow::Re
 
 async fn top(client: &Client, reference: String) -> anyhow::Result<ExitCode> {
     let response = client
-        .containers
-        .clone()
-        .top(v1::ContainerTopRequest { reference })
-        .await;
-    let response = response.map_err(|status| rpc_error(&status))?.into_inner();
+        .api()
+        .call(rpc::TOP, &v1::ContainerTopRequest { reference })
+        .await?;
     let mut lines = vec!["UID\tPID\tPPID\tC\tSTIME\tTTY\tTIME\tCMD".to_owned()];
     for it in response.processes {
         let seconds = it.cpu_ms / 1000;

@@ -3,12 +3,13 @@
 use std::time::{Duration, Instant};
 
 use anyhow::{bail, ensure};
+use skep_client::rpc;
 use skep_deploy::client::feature_level;
 use skep_proto::level::ClusterFeature;
 use skep_proto::message;
 use skep_proto::wire::v2;
 
-use super::client::{Client, request, with_retries};
+use super::client::Client;
 use crate::output;
 
 /// A change takes two heartbeats and a handshake, and a node that restarts meanwhile half a minute.
@@ -22,14 +23,7 @@ pub(super) async fn get(client: &Client) -> anyhow::Result<v2::GetEncryptionResp
     if feature_level(client).await? < ClusterFeature::Encryption.level() {
         return Ok(message!(v2::GetEncryptionResponse { complete: true }));
     }
-    with_retries(|| {
-        let mut service = client.connection().encryption.clone();
-        async move {
-            let message = v2::GetEncryptionRequest::default();
-            service.get_encryption(message).await
-        }
-    })
-    .await
+    Ok(client.api().query(rpc::GET_ENCRYPTION).await?)
 }
 
 /// Changes the setting, and waits until all nodes that are up follow it.
@@ -38,15 +32,8 @@ pub(super) async fn set(client: &Client, enabled: bool) -> anyhow::Result<()> {
         ClusterFeature::Encryption
             .require(feature_level(client).await?)
             .map_err(anyhow::Error::msg)?;
-        let message = message!(v2::SetEncryptionRequest {
-            request: request(),
-            enabled
-        });
-        with_retries(|| {
-            let (mut service, message) = (client.connection().encryption.clone(), message.clone());
-            async move { service.set_encryption(message).await }
-        })
-        .await?;
+        let message = message!(v2::SetEncryptionRequest { enabled });
+        client.api().call(rpc::SET_ENCRYPTION, &message).await?;
     }
     wait(client, enabled).await
 }

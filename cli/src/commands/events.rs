@@ -9,12 +9,13 @@ use anyhow::Context;
 use jiff::Timestamp;
 use jiff::tz::TimeZone;
 use serde_json::{Value, json};
+use skep_client::rpc;
 use skep_proto::event::Event;
 use skep_proto::wire::v1;
 use skep_proto::wire::v1::events_answer::Answer;
 use skep_proto::wire::v1::moment::{Moment as WireMoment, Revision};
 
-use super::client::{Client, next_shown, repeats, rpc_error, with_retries};
+use super::client::{Client, next_response};
 use crate::output::{self, Format};
 use args::{EventBound, EventsArgs};
 
@@ -32,13 +33,9 @@ pub async fn run(client: &Client, args: EventsArgs) -> anyhow::Result<ExitCode> 
         filters: filters(&args.filter)?,
     };
     loop {
-        let mut stream = with_retries(|| {
-            let (mut control, request) = (client.control.clone(), request.clone());
-            async move { control.events(request).await }
-        })
-        .await?;
+        let mut stream = client.api().stream(rpc::EVENTS, &request).await?;
         loop {
-            match next_shown(&mut stream).await {
+            match next_response(&mut stream).await {
                 Ok(Some(response)) => {
                     if let Some(looked) = show(response, args.format.as_ref())? {
                         request.since = Some(v1::Moment {
@@ -48,8 +45,8 @@ pub async fn run(client: &Client, args: EventsArgs) -> anyhow::Result<ExitCode> 
                 }
                 Ok(None) => return Ok(ExitCode::SUCCESS),
                 // The manager is gone: resume with another one.
-                Err(status) if repeats(&status) => break,
-                Err(status) => return Err(rpc_error(&status)),
+                Err(error) if error.is_transient() => break,
+                Err(error) => return Err(error.into()),
             }
         }
     }

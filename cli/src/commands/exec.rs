@@ -8,15 +8,15 @@ use std::io::{self, IsTerminal};
 use std::process::ExitCode;
 
 use anyhow::Context;
+use skep_client::{Responses, rpc};
 use skep_docker::detach::Matcher;
 use skep_proto::wire::v1;
 use skep_proto::wire::v1::exec_input::What as In;
 use skep_proto::wire::v1::exec_output::What as Out;
 use tokio::sync::mpsc;
 use tokio_stream::wrappers::ReceiverStream;
-use tonic::{Response, Streaming};
 
-use super::client::{Client, rpc_error};
+use super::client::Client;
 use super::service::container::{read_entries, with_value};
 #[doc(hidden)]
 pub use crate::compat::in_commands_exec::*;
@@ -51,11 +51,10 @@ pub async fn run(client: &Client, args: ExecArgs, place: ExecScope) -> anyhow::R
     }
     let (sender, input) = requests(start(args)?);
     let begun = match place {
-        ExecScope::Cluster => client.streams.clone().exec(input).await,
-        ExecScope::Node => client.containers.clone().exec(input).await,
+        ExecScope::Cluster => client.api().exchange(rpc::CLUSTER_EXEC, input).await,
+        ExecScope::Node => client.api().exchange(rpc::EXEC, input).await,
     };
-    let begun = begun.map(Response::into_inner);
-    let mut outputs = begun.map_err(|status| rpc_error(&status))?;
+    let mut outputs = begun?;
     match outputs.message().await {
         Ok(Some(v1::ExecOutput {
             what: Some(Out::Started(_)),
@@ -64,7 +63,7 @@ pub async fn run(client: &Client, args: ExecArgs, place: ExecScope) -> anyhow::R
             what: Some(Out::Failure(failure)),
         })) => return Ok(failed(failure)),
         Ok(_) => anyhow::bail!("the daemon's response is not understood"),
-        Err(status) => return Err(rpc_error(&status)),
+        Err(error) => return Err(error.into()),
     }
     if detach {
         return Ok(ExitCode::SUCCESS);
@@ -152,7 +151,7 @@ impl Session {
 
     pub(super) async fn run(
         mut self,
-        mut outputs: Streaming<v1::ExecOutput>,
+        mut outputs: Responses<v1::ExecOutput>,
         interactive: bool,
         mut printer: Printer,
     ) -> anyhow::Result<ExitCode> {
@@ -202,7 +201,7 @@ impl Session {
     }
 
     /// Detaches and leaves the process running. Its node acknowledges by sending `Started` again.
-    async fn detach(&self, mut outputs: Streaming<v1::ExecOutput>) -> anyhow::Result<ExitCode> {
+    async fn detach(&self, mut outputs: Responses<v1::ExecOutput>) -> anyhow::Result<ExitCode> {
         self.send(In::Detach(v1::ExecNothing {})).await;
         let known = |output: &v1::ExecOutput| matches!(output.what, Some(Out::Started(_)));
         while let Ok(Some(output)) = outputs.message().await {

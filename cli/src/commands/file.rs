@@ -11,13 +11,14 @@ use std::process::ExitCode;
 
 use anyhow::Context;
 use serde::Serialize;
+use skep_client::rpc;
 use skep_proto::file::{File, FileId, FileKind, FileSpec, Rotation};
 use skep_proto::level::Feature;
 use skep_proto::wire::v1;
 use skep_proto::{limits, validate};
 use zeroize::Zeroizing;
 
-use super::client::{Client, request, require_cluster_feature, with_retries};
+use super::client::{Client, require_cluster_feature};
 use super::objects::{for_each, labels};
 use super::rows::{ago, time};
 use super::watch::args::{OutputArg, WaitArgs};
@@ -201,16 +202,12 @@ async fn create(client: &Client, kind: FileKind, args: CreateArgs) -> anyhow::Re
         require_cluster_feature(client, Feature::Templates).await?;
     }
     let message = v1::CreateFileRequest {
-        request: request(),
         kind: wire(kind),
         spec: Some((&spec).into()),
         content,
+        ..Default::default()
     };
-    let response = with_retries(|| {
-        let (mut control, message) = (client.control.clone(), message.clone());
-        async move { control.create_file(message).await }
-    })
-    .await?;
+    let response = client.api().call(rpc::CREATE_FILE, &message).await?;
     let id = response.id.context("the response has no ID")?;
     output::line(&FileId::try_from(id)?.to_string())?;
     Ok(ExitCode::SUCCESS)
@@ -221,16 +218,11 @@ async fn create(client: &Client, kind: FileKind, args: CreateArgs) -> anyhow::Re
 /// # Errors
 /// Fails if the cluster cannot be queried.
 async fn all(client: &Client, kind: FileKind) -> anyhow::Result<Vec<(File, Vec<String>)>> {
-    let response = with_retries(|| {
-        let mut control = client.control.clone();
-        let (kind, stale) = (wire(kind), false);
-        async move {
-            control
-                .list_files(v1::ListFilesRequest { kind, stale })
-                .await
-        }
-    })
-    .await?;
+    let request = v1::ListFilesRequest {
+        kind: wire(kind),
+        stale: false,
+    };
+    let response = client.api().call(rpc::LIST_FILES, &request).await?;
     let file = |entry: v1::FileEntry| {
         let file = File::try_from(entry.file.context("the response has no secret or config")?)?;
         anyhow::Ok((file, entry.services))
@@ -268,11 +260,7 @@ pub async fn find(
         kind: wire(kind),
         reference: reference.to_owned(),
     };
-    with_retries(|| {
-        let (mut control, message) = (client.control.clone(), message.clone());
-        async move { control.get_file(message).await }
-    })
-    .await
+    Ok(client.api().call(rpc::GET_FILE, &message).await?)
 }
 
 async fn inspect(client: &Client, kind: FileKind, args: InspectArgs) -> anyhow::Result<ExitCode> {
@@ -294,15 +282,11 @@ async fn inspect(client: &Client, kind: FileKind, args: InspectArgs) -> anyhow::
 async fn rm(client: &Client, kind: FileKind, args: RemoveArgs) -> anyhow::Result<ExitCode> {
     for_each(&args.objects, |reference| async move {
         let message = v1::RemoveFileRequest {
-            request: request(),
             kind: wire(kind),
             reference: reference.clone(),
+            ..Default::default()
         };
-        with_retries(|| {
-            let (mut control, message) = (client.control.clone(), message.clone());
-            async move { control.remove_file(message).await }
-        })
-        .await?;
+        client.api().call(rpc::REMOVE_FILE, &message).await?;
         Ok(output::line(&reference)?)
     })
     .await
@@ -322,7 +306,6 @@ async fn rotate(
     };
     let content = content(kind, &args.name, &args.file)?;
     let message = v1::RotateFileRequest {
-        request: request(),
         kind: wire(kind),
         reference: args.name.clone(),
         content,
@@ -330,12 +313,9 @@ async fn rotate(
         labels: None,
         only_try: false,
         changing: Vec::new(),
+        ..Default::default()
     };
-    let response = with_retries(|| {
-        let (mut control, message) = (client.control.clone(), message.clone());
-        async move { control.rotate_file(message).await }
-    })
-    .await?;
+    let response = client.api().call(rpc::ROTATE_FILE, &message).await?;
     if wait.output != Some(OutputArg::Json) {
         output::line(&args.name)?;
     }

@@ -7,12 +7,13 @@ use std::process::ExitCode;
 use std::time::Duration;
 
 use serde::Serialize;
+use skep_client::rpc;
 use skep_proto::message;
 use skep_proto::time::WallTime;
 use skep_proto::unit::duration_text;
 use skep_proto::wire::v2;
 
-use super::client::{Client, request, with_retries};
+use super::client::Client;
 use super::objects::for_each;
 use super::rows::{self, ago};
 use crate::output::{self, Column};
@@ -99,21 +100,13 @@ async fn list(client: &Client, job: &str) -> anyhow::Result<Vec<v2::Job>> {
     let message = message!(v2::ListJobsRequest {
         job: job.to_owned()
     });
-    Ok(
-        with_retries(|| async { client.scheduling().list_jobs(message.clone()).await })
-            .await?
-            .jobs,
-    )
+    Ok(client.api().call(rpc::LIST_JOBS, &message).await?.jobs)
 }
 
 async fn suspend(client: &Client, jobs: &[String], suspended: bool) -> anyhow::Result<ExitCode> {
     for_each(jobs, |job| async move {
-        let message = message!(v2::SuspendJobRequest {
-            request: request(),
-            job,
-            suspended
-        });
-        with_retries(|| async { client.scheduling().suspend_job(message.clone()).await }).await?;
+        let message = message!(v2::SuspendJobRequest { job, suspended });
+        client.api().call(rpc::SUSPEND_JOB, &message).await?;
         Ok(output::line(&message.job)?)
     })
     .await

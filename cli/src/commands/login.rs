@@ -4,12 +4,12 @@ use std::io::IsTerminal;
 use std::process::ExitCode;
 
 use anyhow::{Context, bail};
+use skep_client::{Code, RpcError, rpc};
 use skep_proto::image::RegistryAuth;
 use skep_proto::limits::INPUT_LINE;
 use skep_proto::wire::v1;
-use tonic::{Code, Status};
 
-use crate::commands::client::{Client, rpc_error};
+use crate::commands::client::Client;
 use crate::commands::image::args::{LoginArgs, LogoutArgs};
 use crate::login::{Logins, registry};
 use crate::output;
@@ -29,14 +29,14 @@ pub async fn log_in(client: &Client, args: LoginArgs) -> anyhow::Result<ExitCode
         // Without a user name, check whether the stored credentials are still valid.
         Some(kept) => match authenticate(client, &registry, kept).await {
             // Prompt for new ones; otherwise every `skep login` would retry the rejected credentials.
-            Err(status) if status.code() == Code::FailedPrecondition && is_at_terminal() => {
-                output::notice(&rpc_error(&status).to_string());
+            Err(error) if error.code == Code::FailedPrecondition && is_at_terminal() => {
+                output::notice(&error.to_string());
                 authenticate(client, &registry, read_credentials(&args)?).await
             }
             other => other,
         },
     };
-    let auth = taken.map_err(|status| rpc_error(&status))?;
+    let auth = taken?;
     logins.put(&registry, &auth)?;
     output::line(&format!(
         "Login Succeeded: {registry}, credentials stored in {}",
@@ -50,12 +50,12 @@ async fn authenticate(
     client: &Client,
     registry: &str,
     mut auth: RegistryAuth,
-) -> Result<RegistryAuth, Status> {
+) -> Result<RegistryAuth, RpcError> {
     let message = v1::LoginRequest {
         registry: registry.to_owned(),
         auth: Some(v1::RegistryAuth::from(&auth)),
     };
-    let response = client.images.clone().login(message).await?.into_inner();
+    let response = client.api().call(rpc::LOGIN, &message).await?;
     if !response.identity_token.is_empty() {
         auth.identity_token = response.identity_token;
         auth.password.clear();

@@ -7,12 +7,12 @@ use std::io::{self, Write};
 use std::process::ExitCode;
 
 use jiff::Timestamp;
+use skep_client::rpc;
 use skep_proto::ids::{NodeId, ServiceId, TaskId};
 use skep_proto::wire::v1::logs_answer::What;
 use skep_proto::wire::{self, v1};
-use tonic::Response;
 
-use super::client::{Client, next_shown, rpc_error};
+use super::client::{Client, next_response};
 #[doc(hidden)]
 pub use crate::compat::in_commands_logs::*;
 use crate::output;
@@ -40,16 +40,14 @@ pub async fn run(client: &Client, args: LogsArgs, of: LogTarget) -> anyhow::Resu
         range: Some(range(&args)),
         tasks: of == LogTarget::Tasks,
     };
-    let answers = client.streams.clone().logs(request).await;
-    let mut answers = answers
-        .map(Response::into_inner)
-        .map_err(|status| rpc_error(&status))?;
+    let mut answers = client
+        .api()
+        .once()
+        .stream(rpc::CLUSTER_LOGS, &request)
+        .await?;
     let (mut sources, mut lines) = (BTreeMap::new(), Lines::default());
     let mut complete = true;
-    while let Some(response) = next_shown(&mut answers)
-        .await
-        .map_err(|status| rpc_error(&status))?
-    {
+    while let Some(response) = next_response(&mut answers).await? {
         match response.what {
             Some(What::Source(source)) => {
                 sources.insert(source.number, LinePrefix::new(&source, &args)?);
@@ -90,16 +88,10 @@ pub async fn of_containers(client: &Client, args: LogsArgs) -> anyhow::Result<Ex
             reference: reference.clone(),
             range: Some(range(&args)),
         };
-        let answers = client.containers.clone().logs(request).await;
-        let mut answers = answers
-            .map(Response::into_inner)
-            .map_err(|status| rpc_error(&status))?;
+        let mut answers = client.api().stream(rpc::CONTAINER_LOGS, &request).await?;
         let front = LinePrefix::default();
         let (mut outputs, mut failures) = (Lines::default(), Lines::default());
-        while let Some(response) = next_shown(&mut answers)
-            .await
-            .map_err(|status| rpc_error(&status))?
-        {
+        while let Some(response) = next_response(&mut answers).await? {
             let (mut out, mut errors) = (Vec::new(), Vec::new());
             for record in &response.records {
                 match record.stream() {

@@ -9,17 +9,15 @@ use std::process::ExitCode;
 use std::time::{Duration, Instant};
 
 use anyhow::Context;
+use skep_client::{Code, RpcError, rpc};
 use skep_proto::endpoint::{EndpointConfig, is_default_bridge};
 use skep_proto::ids::NetworkId;
 use skep_proto::level::Feature;
 use skep_proto::network::NetworkSpec;
 use skep_proto::validate;
 use skep_proto::wire::{self, v1};
-use tonic::Code;
 
-use super::client::{
-    Client, RpcError, is_not_found, request, require_cluster_feature, with_retries,
-};
+use super::client::{Client, is_not_found, require_cluster_feature};
 use super::objects::{PruneFilter, for_each, labels};
 use super::rows::{NetworkRow, stamp};
 use super::{docker, image};
@@ -98,14 +96,10 @@ async fn create(client: &Client, args: CreateArgs) -> anyhow::Result<ExitCode> {
         require_cluster_feature(client, Feature::EncryptedNetworks).await?;
     }
     let message = v1::CreateNetworkRequest {
-        request: request(),
         spec: Some(v1::NetworkSpec::from(&spec)),
+        ..Default::default()
     };
-    let response = with_retries(|| {
-        let (mut control, message) = (client.control.clone(), message.clone());
-        async move { control.create_network(message).await }
-    })
-    .await?;
+    let response = client.api().call(rpc::CREATE_NETWORK, &message).await?;
     for warning in response
         .warnings
         .iter()
@@ -133,16 +127,8 @@ const FIELDS: &[Column<NetworkRow>] = &[
 
 async fn entries(client: &Client) -> anyhow::Result<Vec<v1::NetworkEntry>> {
     let mut entries = bridges::all(client).await?;
-    let response = with_retries(|| {
-        let mut control = client.control.clone();
-        async move {
-            control
-                .list_networks(v1::ListNetworksRequest::default())
-                .await
-        }
-    })
-    .await;
-    match response {
+    let response = client.api().query(rpc::LIST_NETWORKS).await;
+    match response.map_err(anyhow::Error::from) {
         Ok(response) => entries.extend(response.networks),
         // Only a manager knows the overlays.
         Err(error)
@@ -204,8 +190,8 @@ async fn get(client: &Client, reference: String) -> anyhow::Result<v1::NetworkEn
                 reference,
                 ..Default::default()
             };
-            let own = client.bridges.clone().find_network(request).await;
-            own.map(tonic::Response::into_inner).map_err(|_| error)
+            let own = client.api().call(rpc::FIND_NETWORK, &request).await;
+            own.map_err(|_| error)
         }
         found => found,
     }
@@ -216,11 +202,7 @@ async fn get_overlay(client: &Client, reference: String) -> anyhow::Result<v1::N
         reference,
         ..Default::default()
     };
-    with_retries(|| {
-        let (mut control, message) = (client.control.clone(), message.clone());
-        async move { control.get_network(message).await }
-    })
-    .await
+    Ok(client.api().call(rpc::GET_NETWORK, &message).await?)
 }
 
 async fn rm(client: &Client, args: RmArgs) -> anyhow::Result<ExitCode> {
@@ -266,14 +248,11 @@ async fn remove(client: &Client, reference: &str) -> anyhow::Result<()> {
         return bridges::remove(client, reference).await;
     }
     let message = v1::RemoveNetworkRequest {
-        request: request(),
         reference: reference.to_owned(),
+        ..Default::default()
     };
-    let removed = with_retries(|| {
-        let (mut control, message) = (client.control.clone(), message.clone());
-        async move { control.remove_network(message).await }
-    });
-    removed.await.map(drop)
+    client.api().call(rpc::REMOVE_NETWORK, &message).await?;
+    Ok(())
 }
 
 async fn prune(client: &Client, args: &PruneArgs) -> anyhow::Result<ExitCode> {

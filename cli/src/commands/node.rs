@@ -6,14 +6,14 @@ use std::collections::BTreeSet;
 use std::process::ExitCode;
 
 use anyhow::Context;
+use skep_client::{Code, rpc};
 use skep_deploy::query;
 use skep_proto::host_problem::HostProblem;
 use skep_proto::node::{Availability, Node, NodeSpec, Role};
 use skep_proto::spec::MountSource;
 use skep_proto::wire::v1;
-use tonic::Code;
 
-use super::client::{Client, RpcError, request, with_retries};
+use super::client::Client;
 use super::node_lookup::{get, reference};
 use super::objects::{for_each, labels};
 use super::rows::NodeRow;
@@ -84,11 +84,7 @@ const FIELDS: &[Column<NodeRow>] = &[
 ];
 
 async fn ls(client: &Client, args: ListArgs) -> anyhow::Result<ExitCode> {
-    let response = with_retries(|| {
-        let mut control = client.control.clone();
-        async move { control.list_nodes(v1::ListNodesRequest::default()).await }
-    })
-    .await?;
+    let response = client.api().query(rpc::LIST_NODES).await?;
     let mut rows = response
         .nodes
         .into_iter()
@@ -195,25 +191,17 @@ pub(super) async fn change(
             return Ok(node);
         }
         let message = v1::UpdateNodeRequest {
-            request: request(),
             reference: node.id.to_string(),
             version: Some(node.version),
             spec: Some(v1::NodeSpec::from(&spec)),
+            ..Default::default()
         };
-        let changed = with_retries(|| {
-            let (mut control, message) = (client.control.clone(), message.clone());
-            async move { control.update_node(message).await }
-        })
-        .await;
+        let changed = client.api().call(rpc::UPDATE_NODE, &message).await;
         tries -= 1;
-        let stale = |error: &anyhow::Error| {
-            let cause = error.downcast_ref::<RpcError>();
-            cause.is_some_and(|cause| cause.code == Code::Aborted)
-        };
         match changed {
             Ok(_) => return Ok(node),
-            Err(error) if stale(&error) && tries > 0 => {}
-            Err(error) => return Err(error),
+            Err(error) if error.code == Code::Aborted && tries > 0 => {}
+            Err(error) => return Err(error.into()),
         }
     }
 }
@@ -252,15 +240,12 @@ async fn rm(client: &Client, args: NodeRmArgs) -> anyhow::Result<ExitCode> {
 
 pub(super) async fn remove(client: &Client, reference: &str, force: bool) -> anyhow::Result<()> {
     let message = v1::RemoveNodeRequest {
-        request: request(),
         reference: reference.to_owned(),
         force,
+        ..Default::default()
     };
-    let removed = with_retries(|| {
-        let (mut control, message) = (client.control.clone(), message.clone());
-        async move { control.remove_node(message).await }
-    });
-    removed.await.map(drop)
+    client.api().call(rpc::REMOVE_NODE, &message).await?;
+    Ok(())
 }
 
 /// Warns of the sticky volumes that only this node has, in a cluster below feature level 7.

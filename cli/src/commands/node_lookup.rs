@@ -1,10 +1,11 @@
 //! Finds the node that an argument names.
 
 use anyhow::{Context, ensure};
+use skep_client::rpc;
 use skep_proto::ids::NodeId;
 use skep_proto::wire::{self, v1};
 
-use crate::commands::client::{Client, rpc_error, with_retries};
+use crate::commands::client::Client;
 
 /// Resolves `self` to the ID of the local node; returns other references unchanged.
 pub(super) async fn reference(client: &Client, text: &str) -> anyhow::Result<String> {
@@ -15,11 +16,7 @@ pub(super) async fn reference(client: &Client, text: &str) -> anyhow::Result<Str
         !client.is_substitute(),
         "\"self\" is the host of the context, which is not in use; give the name of the node"
     );
-    let status = client.local.clone().status(v1::StatusRequest {}).await;
-    let node = status
-        .map_err(|status| rpc_error(&status))?
-        .into_inner()
-        .node;
+    let node = client.api().query(rpc::STATUS).await?.node;
     let node = node.context("this node is not in a cluster; create one with: skep swarm init")?;
     Ok(wire::id::<NodeId>(&node, "node")?.to_string())
 }
@@ -29,9 +26,5 @@ pub(super) async fn get(client: &Client, text: &str) -> anyhow::Result<v1::NodeE
         reference: reference(client, text).await?,
         read: None,
     };
-    with_retries(|| {
-        let (mut control, message) = (client.control.clone(), message.clone());
-        async move { control.get_node(message).await }
-    })
-    .await
+    Ok(client.api().call(rpc::GET_NODE, &message).await?)
 }

@@ -3,13 +3,14 @@
 use std::process::ExitCode;
 
 use serde::Serialize;
+use skep_client::rpc;
 use skep_deploy::query;
 use skep_deploy::rollout::{RolloutResult, result_of_error};
 use skep_proto::rollout::{Request, RequestKind};
 use skep_proto::service::Service;
 use skep_proto::wire::v1;
 
-use super::client::{Client, request, with_retries};
+use super::client::Client;
 use super::rows::{ago, time};
 use super::service::args::{
     RolloutCommand, RolloutHistoryArgs, RolloutPauseArgs, RolloutResumeArgs,
@@ -97,18 +98,14 @@ async fn send_action(
     reason: Option<String>,
 ) -> anyhow::Result<v1::UpdateServiceAnswer> {
     let message = v1::ChangeRolloutRequest {
-        request: request(),
         reference: service.to_owned(),
         action: action.into(),
         by: current_user(),
         why: reason.unwrap_or_default(),
         revision: None,
+        ..Default::default()
     };
-    with_retries(|| {
-        let (mut control, message) = (client.control.clone(), message.clone());
-        async move { control.change_rollout(message).await }
-    })
-    .await
+    Ok(client.api().call(rpc::CHANGE_ROLLOUT, &message).await?)
 }
 
 /// A revision in a list.

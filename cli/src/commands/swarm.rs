@@ -12,6 +12,7 @@ use std::process::ExitCode;
 use std::time::Duration;
 
 use anyhow::Context;
+use skep_client::rpc;
 use skep_daemon::listen_addr::resolve;
 use skep_deploy::client::feature_level;
 use skep_proto::cluster::ClusterSpec;
@@ -23,7 +24,7 @@ use skep_proto::option::VolumeLoss;
 use skep_proto::wire::v2;
 use skep_proto::wire::{self, v1};
 
-use super::client::{Client, request, rpc_error, with_retries};
+use super::client::Client;
 use super::encryption;
 use super::objects::labels;
 use crate::check::warning;
@@ -110,14 +111,8 @@ async fn init(client: &Client, args: InitArgs) -> anyhow::Result<ExitCode> {
         force_new_cluster: args.force_new_cluster,
         autolock: args.autolock,
     };
-    let response = client
-        .local
-        .clone()
-        .init(message)
-        .await
-        .map_err(|status| rpc_error(&status))?;
+    let response = client.api().call(rpc::INIT, &message).await?;
     addresses.finish(client).await?;
-    let response = response.into_inner();
     if args.force_new_cluster {
         return backup::report_recovered(&response);
     }
@@ -159,14 +154,9 @@ async fn join(client: &Client, args: JoinArgs) -> anyhow::Result<ExitCode> {
         availability: available(args.availability),
         labels: labels(&args.label).context("--label")?,
     };
-    let response = client
-        .local
-        .clone()
-        .join(message)
-        .await
-        .map_err(|status| rpc_error(&status))?;
+    let response = client.api().call(rpc::JOIN, &message).await?;
     addresses.finish(client).await?;
-    let role = match response.into_inner().role() {
+    let role = match response.role() {
         v1::Role::Manager => "manager",
         _ => "worker",
     };
@@ -181,8 +171,7 @@ async fn join(client: &Client, args: JoinArgs) -> anyhow::Result<ExitCode> {
 async fn warn_without_session(client: &Client) {
     let mut managers = Vec::new();
     let connected = async {
-        while let Ok(status) = client.local.clone().status(v1::StatusRequest {}).await {
-            let status = status.into_inner();
+        while let Ok(status) = client.api().query(rpc::STATUS).await {
             if status.connected {
                 return;
             }
@@ -219,14 +208,10 @@ async fn join_token(client: &Client, args: JoinTokenArgs) -> anyhow::Result<Exit
         Vec::new()
     };
     let message = v1::JoinTokensRequest {
-        request: request(),
         rotate,
+        ..Default::default()
     };
-    let response = with_retries(|| {
-        let (mut control, message) = (client.control.clone(), message.clone());
-        async move { control.join_tokens(message).await }
-    })
-    .await?;
+    let response = client.api().call(rpc::JOIN_TOKENS, &message).await?;
     let (name, token) = match args.role {
         RoleArg::Worker => ("worker", response.worker),
         RoleArg::Manager => ("manager", response.manager),
@@ -269,7 +254,6 @@ async fn update(
         super::client::require_cluster_feature(client, feature).await?;
     }
     let message = v1::UpdateClusterRequest {
-        request: request(),
         heartbeat_ms: millis(args.heartbeat_period),
         down_after_ms: millis(args.down_after),
         orphan_after_ms: millis(args.orphan_after),
@@ -286,22 +270,14 @@ async fn update(
             .map(|pool| (*pool).into())
             .collect(),
         autolock: args.autolock,
+        ..Default::default()
     };
-    let cluster = with_retries(|| {
-        let (mut control, message) = (client.control.clone(), message.clone());
-        async move { control.update_cluster(message).await }
-    })
-    .await?;
+    let cluster = client.api().call(rpc::UPDATE_CLUSTER, &message).await?;
     if let Some(on_loss) = on_loss {
         let message = message!(v2::SetVolumeLossRequest {
-            request: request(),
             on_loss: on_loss.into()
         });
-        with_retries(|| {
-            let (mut volumes, message) = (client.cluster_volumes(), message.clone());
-            async move { volumes.set_volume_loss(message).await }
-        })
-        .await?;
+        client.api().call(rpc::SET_VOLUME_LOSS, &message).await?;
     } else if stateful.is_some() && cluster.feature_level >= ownership.level() {
         output::notice(
             "Warning: after that time, a task whose node is lost starts elsewhere with an empty volume. To prevent \
@@ -317,12 +293,7 @@ async fn update(
 
 async fn leave(client: &Client, args: LeaveArgs) -> anyhow::Result<ExitCode> {
     let message = v1::LeaveRequest { force: args.force };
-    client
-        .local
-        .clone()
-        .leave(message)
-        .await
-        .map_err(|status| rpc_error(&status))?;
+    client.api().call(rpc::LEAVE, &message).await?;
     output::line("Node left the swarm.")?;
     Ok(ExitCode::SUCCESS)
 }

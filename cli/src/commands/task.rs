@@ -7,11 +7,11 @@ mod why;
 use std::collections::{BTreeMap, BTreeSet};
 use std::process::ExitCode;
 
-use skep_deploy::query;
+use skep_client::rpc;
 use skep_proto::ids::ServiceId;
 use skep_proto::wire::{self, v1};
 
-use super::client::{Client, with_retries};
+use super::client::Client;
 use super::rows::TaskRow;
 use super::{docker, exec, logs};
 use crate::args::objects::{InspectArgs, ListArgs};
@@ -94,7 +94,7 @@ pub(super) async fn list_with(
     args: &ListArgs,
     naming: Naming,
 ) -> anyhow::Result<ExitCode> {
-    let listed = with_retries(|| query::task_pages(client, filter.clone())).await?;
+    let listed = client.api().list_tasks(filter).await?;
     let tasks = listed.tasks.iter().filter_map(|it| it.task.as_ref());
     let services = tasks.map(|it| wire::id(&it.service, "service"));
     let services: Vec<ServiceId> = services.collect::<Result<_, _>>()?;
@@ -124,11 +124,7 @@ async fn inspect(client: &Client, args: InspectArgs) -> anyhow::Result<ExitCode>
             reference,
             read: None,
         };
-        let entry = with_retries(|| {
-            let (mut control, message) = (client.control.clone(), message.clone());
-            async move { control.get_task(message).await }
-        })
-        .await?;
+        let entry = client.api().call(rpc::GET_TASK, &message).await?;
         details.push(docker::task(&entry)?);
         rows.push(TaskRow::read(entry)?);
     }

@@ -14,6 +14,7 @@ use std::time::{Duration, SystemTime};
 use anyhow::{Context, bail};
 use serde::Serialize;
 use serde_json::Value;
+use skep_client::rpc;
 use skep_deploy::client::feature_level;
 use skep_manager::remote::ClientCertificate;
 use skep_proto::channel::AccessToken;
@@ -26,7 +27,7 @@ use skep_proto::token::{DeployScope, Token, TokenRole, TokenSpec, secret_digest}
 use skep_proto::validate;
 use skep_proto::wire::{self, WireId, successor, v1};
 
-use super::client::{Client, request, require_cluster_feature, with_retries};
+use super::client::{Client, require_cluster_feature};
 use super::docker::time as docker_time;
 use super::objects::for_each;
 use super::rows::{ago, time};
@@ -104,18 +105,13 @@ async fn store(
             .map_err(anyhow::Error::msg)?;
     }
     let message = message!(successor::CreateTokenRequest {
-        request: request(),
         id: id.to_bytes(),
         digest: digest.0.to_vec(),
         spec: Some((&spec).into()),
         lasts_ms: lifetime(args).map(wire::millis),
         failure_logs,
     });
-    with_retries(|| {
-        let (mut tokens, message) = (client.connection().tokens.clone(), message.clone());
-        async move { tokens.create_token(message).await }
-    })
-    .await
+    Ok(client.api().call(rpc::CREATE_TOKEN, &message).await?)
 }
 
 fn validity(response: &v1::CreateTokenAnswer) -> String {
@@ -132,11 +128,7 @@ async fn create_certificate(
     if args.role == TokenRoleArg::Deploy {
         bail!("--docker-certs gives full or read-only access; use --role admin or --role read");
     }
-    let cluster = with_retries(|| {
-        let mut control = client.control.clone();
-        async move { control.get_cluster(v1::GetClusterRequest::default()).await }
-    })
-    .await?;
+    let cluster = client.api().query(rpc::GET_CLUSTER).await?;
     let directory = std::path::absolute(directory).context("--docker-certs")?;
     let certificate = ClientCertificate::generate(&args.name, SystemTime::now(), lifetime(&args))
         .context("cannot generate a client certificate")?;
@@ -270,11 +262,7 @@ const COLUMNS: &[Column<TokenRow>] = &[
 ];
 
 async fn list(client: &Client) -> anyhow::Result<successor::ListTokensAnswer> {
-    with_retries(|| {
-        let mut tokens = client.connection().tokens.clone();
-        async move { tokens.list_tokens(v1::ListTokensRequest {}).await }
-    })
-    .await
+    Ok(client.api().query(rpc::LIST_TOKENS).await?)
 }
 
 async fn ls(client: &Client, args: ListArgs) -> anyhow::Result<ExitCode> {
@@ -294,11 +282,7 @@ async fn inspect(client: &Client, args: InspectArgs) -> anyhow::Result<ExitCode>
         let message = v1::GetTokenRequest {
             reference: reference.clone(),
         };
-        let token = with_retries(|| {
-            let (mut tokens, message) = (client.tokens.clone(), message.clone());
-            async move { tokens.get_token(message).await }
-        })
-        .await?;
+        let token = client.api().call(rpc::GET_TOKEN, &message).await?;
         let token = Token::try_from(token)?;
         let row = TokenRow::of(&token, &list(client).await?);
         documents.push(details(&token, &row));
@@ -333,14 +317,10 @@ fn details(token: &Token, row: &TokenRow) -> Value {
 async fn rm(client: &Client, args: RemoveArgs) -> anyhow::Result<ExitCode> {
     for_each(&args.objects, |reference| async move {
         let message = v1::RemoveTokenRequest {
-            request: request(),
             reference: reference.clone(),
+            ..Default::default()
         };
-        with_retries(|| {
-            let (mut tokens, message) = (client.tokens.clone(), message.clone());
-            async move { tokens.remove_token(message).await }
-        })
-        .await?;
+        client.api().call(rpc::REMOVE_TOKEN, &message).await?;
         Ok(output::line(&reference)?)
     })
     .await

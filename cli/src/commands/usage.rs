@@ -5,10 +5,11 @@ use std::process::ExitCode;
 use anyhow::bail;
 use serde::Serialize;
 use serde_json::json;
+use skep_client::rpc;
 use skep_proto::time::WallTime;
-use skep_proto::wire::{self, v1};
+use skep_proto::wire::{self, successor, v1};
 
-use super::client::{Client, rpc_error};
+use super::client::Client;
 use super::rows::{ago, time};
 use crate::args::objects::ListArgs;
 use crate::output::size::decimal;
@@ -103,8 +104,7 @@ async fn containers(
     stored: &v1::StoredAnswer,
 ) -> anyhow::Result<Vec<ContainerUsage>> {
     let request = v1::ListContainersRequest {};
-    let response = client.containers.clone().list(request).await;
-    let entries = response.map_err(|status| rpc_error(&status))?.into_inner();
+    let entries = client.api().call(rpc::LIST_CONTAINERS, &request).await?;
     let usage = |entry: v1::ContainerEntry| ContainerUsage {
         size: stored.container_bytes.get(&entry.id).copied().unwrap_or(0),
         id: entry.id,
@@ -116,15 +116,7 @@ async fn containers(
 }
 
 async fn images(client: &Client, of: &[ContainerUsage]) -> anyhow::Result<Vec<ImageUsage>> {
-    let response = client
-        .images
-        .clone()
-        .list(v1::ListNodeImagesRequest {})
-        .await;
-    let images = response
-        .map_err(|status| rpc_error(&status))?
-        .into_inner()
-        .images;
+    let images = client.api().query(rpc::LIST_IMAGES).await?.images;
     let usage = |image: v1::NodeImage| {
         let id = wire::digest(&image.digest, "digest")?.to_string();
         let is_it =
@@ -144,16 +136,8 @@ async fn images(client: &Client, of: &[ContainerUsage]) -> anyhow::Result<Vec<Im
 }
 
 async fn volumes(client: &Client, stored: &v1::StoredAnswer) -> anyhow::Result<Vec<VolumeUsage>> {
-    let response = client
-        .volumes
-        .clone()
-        .list_volumes(v1::ListVolumesRequest {})
-        .await;
-    let volumes = response
-        .map_err(|status| rpc_error(&status))?
-        .into_inner()
-        .volumes;
-    let usage = |volume: v1::Volume| VolumeUsage {
+    let volumes = client.api().query(rpc::LIST_VOLUMES).await?.volumes;
+    let usage = |volume: successor::Volume| VolumeUsage {
         size: stored.volume_bytes.get(&volume.name).copied().unwrap_or(0),
         links: volume.users.len(),
         name: volume.name,

@@ -11,11 +11,12 @@ use std::process::ExitCode;
 
 use serde::Serialize;
 use serde_json::Value;
+use skep_client::{Code, RpcError, rpc};
 use skep_proto::time::WallTime;
 use skep_proto::wire::{successor, v1};
 use skep_proto::{validate, volume_plugin};
 
-use super::client::{Client, rpc_error, show_warnings};
+use super::client::{Client, show_warnings};
 use super::objects::{for_each, labels};
 use super::rows::time;
 use crate::args::objects::{InspectArgs, ListArgs};
@@ -135,17 +136,13 @@ async fn create(client: &Client, args: CreateArgs) -> anyhow::Result<ExitCode> {
     validate::volume_driver("--opt", Some(&args.driver), &options)?;
     let message =
         successor::CreateVolumeRequest::new(args.name, &args.driver, options, labels(&args.label)?);
-    let mut volumes = client.connection().volumes.clone();
-    let made = volumes.create_volume(message).await;
-    let made = made.map_err(|status| rpc_error(&status))?.into_inner();
+    let made = client.api().call(rpc::CREATE_VOLUME, &message).await?;
     output::line(&made.name)?;
     Ok(ExitCode::SUCCESS)
 }
 
 async fn all(client: &Client) -> anyhow::Result<Vec<VolumeRow>> {
-    let mut volumes = client.connection().volumes.clone();
-    let response = volumes.list_volumes(v1::ListVolumesRequest {}).await;
-    let response = response.map_err(|status| rpc_error(&status))?;
+    let response = client.api().query(rpc::LIST_VOLUMES).await?;
     Ok(show_warnings(response)
         .volumes
         .into_iter()
@@ -162,9 +159,11 @@ async fn ls(client: &Client, args: ListArgs) -> anyhow::Result<ExitCode> {
 async fn inspect(client: &Client, args: InspectArgs) -> anyhow::Result<ExitCode> {
     let (form, mut rows, mut details) = (args.form(), Vec::new(), Vec::new());
     for name in args.objects {
-        let mut volumes = client.connection().volumes.clone();
-        let found = volumes.get_volume(v1::GetVolumeRequest { name }).await;
-        let row = VolumeRow::of(found.map_err(|status| rpc_error(&status))?.into_inner());
+        let found = client
+            .api()
+            .call(rpc::GET_VOLUME, &v1::GetVolumeRequest { name })
+            .await;
+        let row = VolumeRow::of(found?);
         details.push(row.details());
         rows.push(row);
     }
@@ -172,18 +171,21 @@ async fn inspect(client: &Client, args: InspectArgs) -> anyhow::Result<ExitCode>
     Ok(ExitCode::SUCCESS)
 }
 
-async fn remove(client: &Client, name: String) -> Result<(), tonic::Status> {
-    let mut volumes = client.connection().volumes.clone();
+async fn remove(client: &Client, name: String) -> Result<(), RpcError> {
     let message = v1::RemoveVolumeRequest { name };
-    volumes.remove_volume(message).await.map(|_| ())
+    client
+        .api()
+        .call(rpc::REMOVE_VOLUME, &message)
+        .await
+        .map(|_| ())
 }
 
 async fn rm(client: &Client, args: RmArgs) -> anyhow::Result<ExitCode> {
     let force = args.force;
     for_each(&args.volumes, |name| async move {
         match remove(client, name.clone()).await {
-            Err(status) if force && status.code() == tonic::Code::NotFound => Ok(()),
-            Err(status) => Err(rpc_error(&status)),
+            Err(error) if force && error.code == Code::NotFound => Ok(()),
+            Err(error) => Err(error.into()),
             Ok(()) => Ok(output::line(&name)?),
         }
     })
@@ -229,11 +231,7 @@ async fn prune_those(
                 gone.push(row.name);
             }
             // A task has started to use it meanwhile, or it was removed with its task.
-            Err(status) => output::notice(&format!(
-                "{} was not removed: {}",
-                row.name,
-                status.message()
-            )),
+            Err(error) => output::notice(&format!("{} was not removed: {}", row.name, error)),
         }
     }
     Ok(gone)

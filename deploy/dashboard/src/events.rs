@@ -5,10 +5,10 @@ use std::time::{Duration, SystemTime};
 
 use parking_lot::{Mutex, MutexGuard};
 use serde_json::{Value, to_value};
-use skep_deploy::client::{Client, text_of};
+use skep_client::{Code, RpcError, rpc};
+use skep_deploy::client::Client;
 use skep_proto::event::Event;
 use skep_proto::wire::v1::{self, events_answer::Answer, moment};
-use tonic::{Code, Status};
 
 use crate::views;
 
@@ -63,25 +63,27 @@ impl RecentEvents {
             // The cluster was restored from before that position.
             if error
                 .as_ref()
-                .is_some_and(|it| it.code() == Code::OutOfRange)
+                .is_some_and(|error| error.code == Code::OutOfRange)
             {
                 self.lock().events.clear();
                 since = history_start();
             }
-            self.lock().error =
-                Some(error.map_or_else(|| "the event stream ended".to_owned(), |it| text_of(&it)));
+            self.lock().error = Some(error.map_or_else(
+                || "the event stream ended".to_owned(),
+                |error| error.to_string(),
+            ));
             tokio::time::sleep(RECONNECT_DELAY).await;
         }
     }
 
-    async fn read(&self, client: &Client, since: &mut moment::Moment) -> Result<(), Status> {
+    async fn read(&self, client: &Client, since: &mut moment::Moment) -> Result<(), RpcError> {
         let request = v1::EventsRequest {
             since: Some(v1::Moment {
                 moment: Some(*since),
             }),
             ..Default::default()
         };
-        let mut stream = client.control.clone().events(request).await?.into_inner();
+        let mut stream = client.api().once().stream(rpc::EVENTS, &request).await?;
         self.lock().error = None;
         while let Some(response) = stream.message().await? {
             let Some(Answer::Batch(batch)) = response.answer else {

@@ -57,8 +57,6 @@ pub struct Dashboard {
 
 struct Site {
     client: Client,
-    /// For the Routes, Jobs and Volumes views.
-    connection: Option<Connection>,
     /// The first segment of every path.
     token: String,
     events: RecentEvents,
@@ -70,23 +68,10 @@ impl Dashboard {
     /// # Errors
     /// Fails if the port cannot be bound.
     pub async fn bind(client: Client, port: u16) -> io::Result<Self> {
-        Self::listen(client, None, port).await
-    }
-
-    /// Like [`Self::bind`], and also serves the problems, and the Routes, Jobs and Volumes views.
-    ///
-    /// # Errors
-    /// Fails if the port cannot be bound.
-    pub async fn bind_with(connection: Connection, port: u16) -> io::Result<Self> {
-        Self::listen(connection.client.clone(), Some(connection), port).await
-    }
-
-    async fn listen(client: Client, connection: Option<Connection>, port: u16) -> io::Result<Self> {
         let listener = TcpListener::bind((Ipv4Addr::LOCALHOST, port)).await?;
         let token = format!("{:032x}", rand::random::<u128>());
         let site = Arc::new(Site {
             client,
-            connection,
             token,
             events: RecentEvents::default(),
         });
@@ -95,6 +80,14 @@ impl Dashboard {
             listener,
             site,
         })
+    }
+
+    /// Like [`Self::bind`].
+    ///
+    /// # Errors
+    /// Fails if the port cannot be bound.
+    pub async fn bind_with(connection: Connection, port: u16) -> io::Result<Self> {
+        Self::bind(connection.client, port).await
     }
 
     /// Returns the page's URL, with its token.
@@ -154,12 +147,12 @@ impl Site {
     async fn query(&self, path: &str) -> Response<Full<Bytes>> {
         let client = &self.client;
         let query: BoxFuture<'_, _> = match path.split('/').collect::<Vec<_>>().as_slice() {
-            ["api", "overview"] => Box::pin(queries::overview(client, self.connection.as_ref())),
-            ["api", "status"] => Box::pin(queries::status(self.connection.as_ref())),
-            ["api", "usage"] => Box::pin(queries::usage(client, self.connection.as_ref())),
-            ["api", "routes"] => Box::pin(queries::routes(self.connection.as_ref())),
-            ["api", "jobs"] => Box::pin(queries::jobs(self.connection.as_ref())),
-            ["api", "volumes"] => Box::pin(queries::volumes(self.connection.as_ref())),
+            ["api", "overview"] => Box::pin(queries::overview(client)),
+            ["api", "status"] => Box::pin(queries::status(client)),
+            ["api", "usage"] => Box::pin(queries::usage(client)),
+            ["api", "routes"] => Box::pin(queries::routes(client)),
+            ["api", "jobs"] => Box::pin(queries::jobs(client)),
+            ["api", "volumes"] => Box::pin(queries::volumes(client)),
             ["api", "drills"] => Box::pin(queries::drills(client)),
             ["api", "events"] => Box::pin(std::future::ready(self.events.list())),
             ["api", "services", id] => Box::pin(queries::service(client, id)),

@@ -2,9 +2,10 @@
 
 use std::collections::BTreeMap;
 
-use anyhow::{Context, Result};
+use anyhow::Result;
 use serde_json::{Value, to_value};
-use skep_deploy::client::{Client, Connection, rpc_error};
+use skep_client::{Code, rpc};
+use skep_deploy::client::Client;
 use skep_deploy::{drill, query};
 use skep_proto::drill::Drill;
 use skep_proto::host_problem::HostProblem;
@@ -14,7 +15,6 @@ use skep_proto::service::Service;
 use skep_proto::spec::{Mode, STACK_LABEL, ServiceSpec};
 use skep_proto::task::{Task, TaskState};
 use skep_proto::wire::{self, v1, v2};
-use tonic::{Code, Response, Status};
 
 use crate::views;
 
@@ -25,17 +25,9 @@ const MAX_EXPLAINED: usize = 3;
 /// The newest log lines that are shown.
 const LOG_LINES: usize = 200;
 
-fn message<T>(response: Result<Response<T>, Status>) -> Result<T> {
-    response
-        .map(Response::into_inner)
-        .map_err(|status| rpc_error(&status))
-}
-
 /// The problems, the worst first.
-pub(crate) async fn status(connection: Option<&Connection>) -> Result<Value> {
-    let connection = connection.context("this dashboard has no client for problems")?;
-    let status = query::status(connection, false).await;
-    let status = status.map_err(|status| rpc_error(&status))?;
+pub(crate) async fn status(client: &Client) -> Result<Value> {
+    let status = client.api().cluster_status(false).await?;
     let problems = status.problems.into_iter().map(|problem| views::Problem {
         name: problem.name,
         severity: problem.severity,
@@ -55,42 +47,44 @@ pub(crate) async fn status(connection: Option<&Connection>) -> Result<Value> {
 }
 
 /// The status of each service by its ID; none from a manager of an older release.
-async fn service_statuses(connection: Option<&Connection>) -> Option<BTreeMap<String, String>> {
+async fn service_statuses(client: &Client) -> Option<BTreeMap<String, String>> {
     let request = skep_proto::message!(v2::GetStatusRequest {
         service_statuses: true
     });
-    let response = connection?
-        .monitoring
-        .clone()
-        .get_status(request)
+    let response = client
+        .api()
+        .once()
+        .call(rpc::GET_CLUSTER_STATUS, &request)
         .await
         .ok()?;
-    Some(response.into_inner().service_statuses)
+    Some(response.service_statuses)
 }
 
 /// The nodes, the services, and the tasks that have not stopped.
-pub(crate) async fn overview(client: &Client, connection: Option<&Connection>) -> Result<Value> {
-    let mut control = client.control.clone();
+pub(crate) async fn overview(client: &Client) -> Result<Value> {
     let live = v1::ListTasksRequest {
         only_live: true,
         ..Default::default()
     };
     let (nodes, services, tasks, statuses) = tokio::join!(
-        control.list_nodes(v1::ListNodesRequest::default()),
-        query::service_pages(client, v1::ListServicesRequest::default()),
-        query::task_pages(client, live),
-        service_statuses(connection),
+        client.api().once().query(rpc::LIST_NODES),
+        client
+            .api()
+            .once()
+            .list_services(v1::ListServicesRequest::default()),
+        client.api().once().list_tasks(live),
+        service_statuses(client),
     );
     let mut statuses = statuses.unwrap_or_default();
-    let nodes: Result<Vec<_>> = message(nodes)?.nodes.into_iter().map(node).collect();
-    let services = message(services)?.services.into_iter().map(|entry| {
+    let nodes: Result<Vec<_>> = nodes?.nodes.into_iter().map(node).collect();
+    let services = services?.services.into_iter().map(|entry| {
         let counts = (entry.running, entry.desired);
         let mut service = summary(&query::service_of(entry)?, counts);
         service.status = statuses.remove(&service.id);
         Ok(service)
     });
     let services = services.collect::<Result<_>>()?;
-    let tasks = message(tasks)?.tasks.into_iter().map(|entry| {
+    let tasks = tasks?.tasks.into_iter().map(|entry| {
         let task: Task = wire::message(entry.task, "task")?;
         Ok(views::LiveTask {
             service: task.service.to_string(),
@@ -168,13 +162,10 @@ fn mode(spec: &ServiceSpec) -> String {
 }
 
 /// What the containers of each node and each service use, by its ID.
-pub(crate) async fn usage(client: &Client, connection: Option<&Connection>) -> Result<Value> {
-    let Some(mut monitoring) = connection.map(|connection| connection.monitoring.clone()) else {
-        return node_usage(client).await;
-    };
-    let measured = match monitoring.get_usage(v2::GetUsageRequest::default()).await {
-        Err(status) if status.code() == Code::Unimplemented => return node_usage(client).await,
-        response => message(response)?,
+pub(crate) async fn usage(client: &Client) -> Result<Value> {
+    let measured = match client.api().once().query(rpc::GET_USAGE).await {
+        Err(error) if error.code == Code::Unimplemented => return node_usage(client).await,
+        response => response?,
     };
     let all = measured.nodes.into_iter().chain(measured.services);
     let all = all.map(|(id, used)| {
@@ -192,7 +183,7 @@ pub(crate) async fn usage(client: &Client, connection: Option<&Connection>) -> R
 
 /// Like [`usage`], from a manager that measures only nodes.
 async fn node_usage(client: &Client) -> Result<Value> {
-    let nodes = message(client.streams.clone().usage(v1::UsageRequest {}).await)?.nodes;
+    let nodes = client.api().once().query(rpc::NODE_USAGE).await?.nodes;
     let nodes = nodes.into_iter().map(|it| {
         let id: NodeId = wire::id(&it.node, "node")?;
         Ok((
@@ -216,7 +207,7 @@ pub(crate) async fn service(client: &Client, reference: &str) -> Result<Value> {
         ..Default::default()
     };
     let mut tasks = Vec::new();
-    for entry in message(query::task_pages(client, request).await)?.tasks {
+    for entry in client.api().once().list_tasks(request).await?.tasks {
         tasks.push((
             wire::message::<_, Task>(entry.task, "task")?,
             entry.node_name,
@@ -293,12 +284,11 @@ async fn why(client: &Client, task: &Task) -> Option<views::Pending> {
         read: None,
     };
     let why = client
-        .control
-        .clone()
-        .why_task(request)
+        .api()
+        .once()
+        .call(rpc::WHY_TASK, &request)
         .await
-        .ok()?
-        .into_inner();
+        .ok()?;
     Some(views::Pending {
         slot: task.slot.to_string(),
         reason: error_or(task, &why.reason),
@@ -318,13 +308,13 @@ pub(crate) async fn logs(client: &Client, reference: &str) -> Result<Value> {
         range: Some(range),
         tasks: false,
     };
-    let mut stream = message(client.streams.clone().logs(request).await)?;
+    let mut stream = client
+        .api()
+        .once()
+        .stream(rpc::CLUSTER_LOGS, &request)
+        .await?;
     let (mut sources, mut records, mut notices) = (BTreeMap::new(), Vec::new(), Vec::new());
-    while let Some(response) = stream
-        .message()
-        .await
-        .map_err(|status| rpc_error(&status))?
-    {
+    while let Some(response) = stream.message().await? {
         match response.what {
             Some(What::Source(it)) => {
                 drop(sources.insert(it.number, format!("{}@{}", it.name, it.node_name)))
@@ -357,13 +347,9 @@ fn plain_text(line: &[u8]) -> String {
 
 /// The stored drills with their reports, newest first.
 pub(crate) async fn drills(client: &Client) -> Result<Value> {
-    let listed = client
-        .drills
-        .clone()
-        .list_drills(v1::ListDrillsRequest::default())
-        .await;
+    let listed = client.api().once().query(rpc::LIST_DRILLS).await;
     let mut drills = Vec::new();
-    for entry in message(listed)?.drills {
+    for entry in listed?.drills {
         drills.push((
             wire::message::<_, Drill>(entry.drill, "drill")?,
             entry.state,
@@ -388,10 +374,8 @@ pub(crate) async fn drills(client: &Client) -> Result<Value> {
 }
 
 /// The routes, with their backends and certificates.
-pub(crate) async fn routes(connection: Option<&Connection>) -> Result<Value> {
-    let connection = connection.context("this dashboard has no client for routes")?;
-    let mut routing = connection.routing.clone();
-    let listed = message(routing.list_routes(v2::ListRoutesRequest::default()).await)?;
+pub(crate) async fn routes(client: &Client) -> Result<Value> {
+    let listed = client.api().once().query(rpc::LIST_ROUTES).await?;
     let routes = listed.routes.into_iter().map(|it| views::Route {
         url: it.url,
         service: it.service,
@@ -408,10 +392,8 @@ pub(crate) async fn routes(connection: Option<&Connection>) -> Result<Value> {
 }
 
 /// The scheduled jobs.
-pub(crate) async fn jobs(connection: Option<&Connection>) -> Result<Value> {
-    let connection = connection.context("this dashboard has no client for jobs")?;
-    let mut scheduling = connection.scheduling.clone();
-    let listed = message(scheduling.list_jobs(v2::ListJobsRequest::default()).await)?;
+pub(crate) async fn jobs(client: &Client) -> Result<Value> {
+    let listed = client.api().once().query(rpc::LIST_JOBS).await?;
     let rows = listed.jobs.into_iter().map(|it| views::Job {
         id: it.id,
         name: it.name,
@@ -425,11 +407,9 @@ pub(crate) async fn jobs(connection: Option<&Connection>) -> Result<Value> {
 }
 
 /// The copies of the named volumes on all nodes, and the tasks that wait for one.
-pub(crate) async fn volumes(connection: Option<&Connection>) -> Result<Value> {
-    let connection = connection.context("this dashboard has no client for volumes")?;
-    let mut volumes = connection.cluster_volumes.clone();
-    let listed = volumes.list_copies(v2::ListCopiesRequest::default()).await;
-    Ok(to_value(volume_rows(&message(listed)?))?)
+pub(crate) async fn volumes(client: &Client) -> Result<Value> {
+    let listed = client.api().once().query(rpc::LIST_COPIES).await;
+    Ok(to_value(volume_rows(&listed?))?)
 }
 
 fn volume_rows(listed: &v2::ListCopiesResponse) -> views::Volumes {

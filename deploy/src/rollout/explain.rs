@@ -3,15 +3,15 @@
 use std::time::Duration;
 
 use futures_util::future::BoxFuture;
+use skep_client::{Code, RpcError, rpc};
 use skep_proto::ids::ServiceId;
 use skep_proto::service::{AUTO_ROLLBACK_AUTHOR, PreUpdateJob, Service};
 use skep_proto::task::{Task, TaskState};
 use skep_proto::wire::v1;
 use skep_proto::wire::v1::logs_answer::What;
-use tonic::{Code, Status};
 
 use super::exit::RolloutResult;
-use crate::client::{Client, request, text_of};
+use crate::client::Client;
 use crate::query;
 
 /// The number of lines of output that are shown.
@@ -56,9 +56,14 @@ pub fn explain<'a>(
     })
 }
 
-async fn in_time<T>(work: impl Future<Output = T>) -> Result<T, Status> {
+async fn in_time<T>(work: impl Future<Output = T>) -> Result<T, RpcError> {
     let result = tokio::time::timeout(TIMEOUT, work).await;
-    result.map_err(|_| Status::deadline_exceeded(format!("no response within {TIMEOUT:?}")))
+    result.map_err(|_| {
+        RpcError::new(
+            Code::DeadlineExceeded,
+            format!("no response within {TIMEOUT:?}"),
+        )
+    })
 }
 
 /// Returns a step that the caller may take. Whoever can follow a rollout can list its tasks.
@@ -69,13 +74,11 @@ async fn next_step(client: &Client, name: &str, result: &RolloutResult) -> Strin
     }
 
     let dry_run = v1::RollbackServiceRequest {
-        request: request(),
         reference: name.to_owned(),
         only_try: true,
         ..Default::default()
     };
-    let mut control = client.control.clone();
-    match in_time(control.rollback_service(dry_run)).await {
+    match in_time(client.api().once().call(rpc::ROLLBACK_SERVICE, &dry_run)).await {
         Ok(Ok(_)) => format!(
             "deploy a fixed version, or return to the last one with: skep rollout undo {name}"
         ),
@@ -85,17 +88,13 @@ async fn next_step(client: &Client, name: &str, result: &RolloutResult) -> Strin
 
 /// Returns nothing if no task has failed.
 async fn last_output(client: &Client, service: &Service) -> Vec<String> {
-    let unreadable = |what: &str, status: &Status| {
-        vec![format!(
-            "Cannot read the output of {what}: {}",
-            text_of(status)
-        )]
-    };
+    let unreadable =
+        |what: &str, error: &RpcError| vec![format!("Cannot read the output of {what}: {error}")];
     let (owner, task) = match in_time(failed_task(client, service)).await.flatten() {
         Ok(Some(found)) => found,
         Ok(None) => return Vec::new(),
         // Only the tasks of the job can be out of a token's reach.
-        Err(status) if status.code() == Code::PermissionDenied => {
+        Err(error) if error.code == Code::PermissionDenied => {
             return vec![format!(
                 "Cannot read the output of job {}{}: a deploy token may do that only if it is created with \
                  --failure-logs",
@@ -103,13 +102,13 @@ async fn last_output(client: &Client, service: &Service) -> Vec<String> {
                 PreUpdateJob::SUFFIX
             )];
         }
-        Err(status) => return unreadable("the failed task", &status),
+        Err(error) => return unreadable("the failed task", &error),
     };
 
     let task_name = format!("task {owner}.{} ({})", task.slot, task.id);
     let output = match in_time(read_log(client, &task)).await.flatten() {
         Ok(output) => output,
-        Err(status) => return unreadable(&task_name, &status),
+        Err(error) => return unreadable(&task_name, &error),
     };
     if output.trim().is_empty() {
         return vec![format!("No output of {task_name} is available")];
@@ -122,7 +121,10 @@ async fn last_output(client: &Client, service: &Service) -> Vec<String> {
 }
 
 /// Returns the last task that failed in the service or in its `--before-update` job, with the name of that.
-async fn failed_task(client: &Client, service: &Service) -> Result<Option<(String, Task)>, Status> {
+async fn failed_task(
+    client: &Client,
+    service: &Service,
+) -> Result<Option<(String, Task)>, RpcError> {
     let (name, update) = (&service.spec.name, service.update.as_ref());
     let undone = service.undoing().filter(|it| it.failed.is_empty());
     let failed = undone.and_then(|it| service.kept(it.from));
@@ -171,15 +173,15 @@ fn last_failed(tasks: Vec<Task>, has_failed_update: impl Fn(&Task) -> bool) -> O
     failed.max_by_key(|it| (rank(it), it.created))
 }
 
-async fn tasks_of(client: &Client, service: ServiceId) -> Result<Vec<Task>, Status> {
+async fn tasks_of(client: &Client, service: ServiceId) -> Result<Vec<Task>, RpcError> {
     let request = v1::ListTasksRequest {
         services: vec![service.to_string()],
         ..Default::default()
     };
-    let entries = match query::task_pages(client, request).await {
-        Ok(response) => response.into_inner().tasks,
-        Err(status) if status.code() == Code::NotFound => Vec::new(),
-        Err(status) => return Err(status),
+    let entries = match client.api().once().list_tasks(request).await {
+        Ok(response) => response.tasks,
+        Err(error) if error.code == Code::NotFound => Vec::new(),
+        Err(error) => return Err(error),
     };
     let tasks = entries.into_iter();
     Ok(tasks
@@ -187,7 +189,7 @@ async fn tasks_of(client: &Client, service: ServiceId) -> Result<Vec<Task>, Stat
         .collect())
 }
 
-async fn read_log(client: &Client, task: &Task) -> Result<String, Status> {
+async fn read_log(client: &Client, task: &Task) -> Result<String, RpcError> {
     let request = v1::LogsRequest {
         references: vec![task.id.to_string()],
         range: Some(v1::LogRange {
@@ -196,7 +198,11 @@ async fn read_log(client: &Client, task: &Task) -> Result<String, Status> {
         }),
         tasks: true,
     };
-    let mut responses = client.streams.clone().logs(request).await?.into_inner();
+    let mut responses = client
+        .api()
+        .once()
+        .stream(rpc::CLUSTER_LOGS, &request)
+        .await?;
     let mut output = Vec::new();
     while let Some(response) = responses.message().await? {
         match response.what {
@@ -204,7 +210,7 @@ async fn read_log(client: &Client, task: &Task) -> Result<String, Status> {
                 output.extend(records.records.into_iter().flat_map(|it| it.line));
             }
             Some(What::Notice(reason)) if output.is_empty() => {
-                return Err(Status::unavailable(reason));
+                return Err(RpcError::new(Code::Unavailable, reason));
             }
             _ => {}
         }

@@ -4,17 +4,16 @@ use std::time::{Duration, Instant};
 
 use anyhow::Context;
 use futures_util::future::BoxFuture;
+use skep_client::{Code, RpcError, rpc};
 use skep_proto::rollout::{Outcome, OutcomeState, Request, RequestKind};
 use skep_proto::service::Service;
 use skep_proto::spec::Mode;
 use skep_proto::task::{Task, TaskState, TaskStatus};
 use skep_proto::wire::v1;
-use tonic::Code;
 
 use super::exit::RolloutResult;
 use super::fallback::{Fallback, RolloutSnapshot};
-use crate::client::{Client, RpcError, is_not_found, rpc_error, with_retries};
-use crate::query;
+use crate::client::Client;
 
 /// How often the outcome is worked out again for a manager that sends none.
 const FALLBACK_INTERVAL: Duration = Duration::from_millis(200);
@@ -130,12 +129,9 @@ async fn until_final(
     let (mut fallback, mut began) = (Fallback::new(request), None);
     let mut last: Option<(v1::ServiceProgress, Snapshot)> = None;
     loop {
-        let stream = with_retries(|| {
-            let (mut control, message) = (client.control.clone(), message.clone());
-            async move { control.watch_service(message).await }
-        });
+        let stream = client.api().stream(rpc::WATCH_SERVICE, &message);
         let mut stream = match stream.await {
-            Err(error) if last.is_some() && is_not_found(&error) => return Ok(removed()),
+            Err(error) if last.is_some() && error.code == Code::NotFound => return Ok(removed()),
             stream => stream?,
         };
         loop {
@@ -151,13 +147,11 @@ async fn until_final(
                 Ok(Ok(Some(progress))) => (progress, true),
                 // The leader changed, or the manager went away: ask again.
                 Ok(Ok(None)) => break,
-                Ok(Err(status)) if broken(&status) => break,
-                Ok(Err(status))
-                    if status.code() == Code::NotFound && request.revision.is_some() =>
-                {
+                Ok(Err(error)) if broken(&error) => break,
+                Ok(Err(error)) if error.code == Code::NotFound && request.revision.is_some() => {
                     return Ok(removed());
                 }
-                Ok(Err(status)) => return Err(rpc_error(&status)),
+                Ok(Err(error)) => return Err(error.into()),
                 Err(_) => match last.take() {
                     Some((progress, _)) => (progress, false),
                     None => {
@@ -196,7 +190,7 @@ pub async fn with_last_error(client: &Client, service: &str, why: String) -> Str
         services: vec![service.to_owned()],
         ..Default::default()
     };
-    let response = with_retries(|| query::task_pages(client, message.clone()));
+    let response = client.api().list_tasks(message);
     let Ok(response) = response.await else {
         return why;
     };
@@ -260,9 +254,9 @@ fn read(
 }
 
 /// Returns whether a stream ended because the connection or the manager failed.
-fn broken(status: &tonic::Status) -> bool {
+fn broken(error: &RpcError) -> bool {
     matches!(
-        status.code(),
+        error.code,
         Code::Unavailable | Code::Unknown | Code::Cancelled | Code::Internal
     )
 }
@@ -324,6 +318,7 @@ mod tests {
     use tonic::Status;
 
     use super::*;
+    use crate::client::rpc_error;
 
     #[test]
     fn a_task_is_described_on_one_line_without_repetition() {

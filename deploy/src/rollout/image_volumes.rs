@@ -7,6 +7,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use futures_util::future::BoxFuture;
+use skep_client::rpc;
 use skep_proto::ids::ServiceId;
 use skep_proto::rollout::{Request, RequestKind};
 use skep_proto::spec::{Mount, MountSource, ServiceSpec};
@@ -62,14 +63,16 @@ impl ImageVolumeCheck {
                 return Vec::new();
             }
 
-            let mut streams = client.streams.clone();
-            let call = streams.anonymous_volumes(v1::AnonymousVolumesRequest {
-                service: id.to_string(),
-            });
+            let call = client.api().once().call(
+                rpc::ANONYMOUS_VOLUMES,
+                &v1::AnonymousVolumesRequest {
+                    service: id.to_string(),
+                },
+            );
             let Ok(Ok(response)) = tokio::time::timeout(TIMEOUT, call).await else {
                 return Vec::new();
             };
-            let targets = response.get_ref().targets.iter();
+            let targets = response.targets.iter();
             targets
                 .filter_map(|target| warning(&spec.name, mounts, target, self.is_update))
                 .collect()

@@ -30,6 +30,7 @@ mod error;
 mod method;
 mod pages;
 pub mod rpc;
+mod status;
 #[cfg(test)]
 mod tests;
 pub mod transport;

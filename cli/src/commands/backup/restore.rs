@@ -7,6 +7,7 @@ use std::time::Duration;
 
 use anyhow::{Context, bail, ensure};
 use indicatif::HumanBytes;
+use skep_client::{request_id, rpc};
 use skep_deploy::rollout::result_of_error;
 use skep_proto::time::WallTime;
 use skep_proto::unit::duration_text;
@@ -15,7 +16,7 @@ use skep_proto::{backup, limits, message};
 
 use super::args::{DrillArgs, RestoreArgs, RestoreClusterArgs, TargetArgs};
 use super::{POLL_INTERVAL, short};
-use crate::commands::client::{Client, request, rpc_error, with_retries};
+use crate::commands::client::Client;
 use crate::commands::{node_lookup, rows, swarm};
 use crate::output;
 
@@ -53,7 +54,8 @@ impl Plan {
         command: Option<Vec<String>>,
     ) -> anyhow::Result<Self> {
         let mut request = message!(v2::StartRestoreRequest {
-            request: request(),
+            // It is also the ID of the restore.
+            request: request_id(),
             service: args.service,
             node: node_lookup::reference(client, &args.node.unwrap_or_default()).await?,
             backup: args.backup.unwrap_or_default(),
@@ -62,9 +64,7 @@ impl Plan {
             command: command.unwrap_or_default(),
             start_timeout_ms: u64::try_from(args.start_timeout.as_millis()).unwrap_or(u64::MAX),
         });
-        let planned =
-            with_retries(|| async { client.backups().start_restore(request.clone()).await })
-                .await?;
+        let planned = client.api().call(rpc::START_RESTORE, &request).await?;
         let entry = planned.backup.context("the manager named no backup")?;
         let sources = Vec::from_iter(entry.sources.keys().map(String::as_str)).join(", ");
         output::line(&format!(
@@ -101,8 +101,7 @@ impl Plan {
     }
 
     async fn start(&self, client: &Client) -> anyhow::Result<()> {
-        with_retries(|| async { client.backups().start_restore(self.request.clone()).await })
-            .await?;
+        client.api().call(rpc::START_RESTORE, &self.request).await?;
         Ok(())
     }
 
@@ -114,9 +113,7 @@ impl Plan {
         });
         let mut shown = String::new();
         loop {
-            let status =
-                with_retries(|| async { client.backups().get_restore(message.clone()).await })
-                    .await?;
+            let status = client.api().call(rpc::GET_RESTORE, &message).await?;
             let is_stuck = status.node_down || !status.obstacle.is_empty();
             let activity = match status.phase() {
                 RestorePhase::Ended => return Ok(status),
@@ -160,7 +157,7 @@ pub(super) async fn service(client: &Client, args: RestoreArgs) -> anyhow::Resul
     let service = args.target.service.clone();
     if args.cancel {
         let message = message!(v2::CancelRestoreRequest { service });
-        with_retries(|| async { client.backups().cancel_restore(message.clone()).await }).await?;
+        client.api().call(rpc::CANCEL_RESTORE, &message).await?;
         output::line(&message.service)?;
         return Ok(ExitCode::SUCCESS);
     }
@@ -255,8 +252,7 @@ pub(super) async fn cluster(client: &Client, args: RestoreClusterArgs) -> anyhow
             io_bytes_per_second: backup::DEFAULT_IO_BYTES_PER_SECOND,
         })),
     });
-    let response = client.local_backups().read_cluster_state(message).await;
-    let response = response.map_err(|status| rpc_error(&status))?.into_inner();
+    let response = client.api().call(rpc::READ_CLUSTER_STATE, &message).await?;
 
     let entry = response.backup.context("the daemon named no backup")?;
     let now_ms = jiff::Timestamp::now().as_millisecond().unsigned_abs();

@@ -10,15 +10,15 @@ use std::path::Path;
 use std::process::ExitCode;
 
 use anyhow::{Context, anyhow};
+use skep_client::{Code, Responses, rpc};
 use skep_fs::input;
 use skep_proto::image::{Digest, familiar, split_registry};
 use skep_proto::limits::BUILD_SECRETS;
 use skep_proto::spec::host::address_text;
 use skep_proto::wire::v1::build_progress::Event;
 use skep_proto::wire::{self, v1};
-use tonic::Code;
 
-use crate::commands::client::{Client, rpc_error};
+use crate::commands::client::Client;
 use crate::commands::image::args::PushArgs;
 use crate::commands::image::push;
 pub use crate::compat::commands::run_builder as run;
@@ -108,8 +108,7 @@ pub(super) async fn image(
     let _checkout = inputs.checkout;
     let (messages, unsent) = context::send(options, inputs.context);
     let following = async {
-        let response = client.builds.clone().build(messages).await;
-        let responses = response.map_err(|status| rpc_error(&status))?.into_inner();
+        let responses = client.api().exchange(rpc::BUILD, messages).await?;
         follow(responses, &mut progress).await
     };
     match following.await {
@@ -140,17 +139,17 @@ fn limits(args: &LimitArgs) -> v1::BuildLimits {
 }
 
 async fn follow(
-    mut responses: tonic::Streaming<v1::BuildProgress>,
+    mut responses: Responses<v1::BuildProgress>,
     progress: &mut BuildProgress,
 ) -> anyhow::Result<Digest> {
     loop {
         let next = responses
             .message()
             .await
-            .or_else(|status| match status.code() {
+            .or_else(|error| match error.code {
                 // A broken connection.
                 Code::Unknown | Code::Internal | Code::Cancelled => Ok(None),
-                _ => Err(rpc_error(&status)),
+                _ => Err(error),
             })?;
         let next =
             next.context("the daemon stopped during the build; finished steps stay cached")?;
@@ -225,8 +224,7 @@ async fn prune(client: &Client, args: &PruneArgs, keep: u64) -> anyhow::Result<(
     }
     let mut before_ms = args.prune.filter;
     if keep > 0 {
-        let stored = client.local.clone().stored(v1::StoredRequest {}).await;
-        let stored = stored.map_err(|status| rpc_error(&status))?.into_inner();
+        let stored = client.api().query(rpc::STORED).await?;
         let cutoff = skep_docker::build_cache_cutoff_ms(stored.build_cache_entries, keep);
         before_ms = Some(before_ms.map_or(cutoff, |it| it.min(cutoff)));
     }
@@ -243,10 +241,10 @@ pub(super) async fn prune_now(
     before_ms: Option<u64>,
 ) -> anyhow::Result<u64> {
     let request = v1::PruneBuildsRequest { all, before_ms };
-    match client.builds.clone().prune(request).await {
-        Ok(response) => Ok(response.into_inner().reclaimed),
+    match client.api().call(rpc::PRUNE_BUILDS, &request).await {
+        Ok(response) => Ok(response.reclaimed),
         // A daemon that cannot build has no cache.
-        Err(status) if status.code() == Code::Unimplemented => Ok(0),
-        Err(status) => Err(rpc_error(&status)),
+        Err(error) if error.code == Code::Unimplemented => Ok(0),
+        Err(error) => Err(error.into()),
     }
 }

@@ -4,11 +4,12 @@ use std::time::Duration;
 
 use anyhow::{Context, ensure};
 use jiff::Timestamp;
+use skep_client::rpc;
 use skep_deploy::query;
 use skep_proto::ids::ClusterId;
 use skep_proto::wire::{self, WireId, v1};
 
-use super::{Client, Scope, rpc_error};
+use super::{Client, Scope};
 use crate::endpoint::failover::{KnownManagers, alternatives, destination_of};
 use crate::endpoint::ssh::{Destination, PROVISION, Ssh};
 use crate::endpoint::{Store, TargetOptions};
@@ -104,10 +105,9 @@ pub(crate) async fn first_manager(destinations: &[Destination], cluster: &str) -
 }
 
 async fn status(client: &Client) -> anyhow::Result<v1::StatusAnswer> {
-    let mut local = client.local.clone();
-    let status = tokio::time::timeout(RESPONSE_TIMEOUT, local.status(v1::StatusRequest {})).await;
+    let status = tokio::time::timeout(RESPONSE_TIMEOUT, client.api().query(rpc::STATUS)).await;
     let status = status.ok().context("its daemon does not respond")?;
-    Ok(status.map_err(|status| rpc_error(&status))?.into_inner())
+    Ok(status?)
 }
 
 /// Returns the ID of a manager's cluster. Fails for any other daemon.

@@ -5,11 +5,12 @@ use std::io::{self, IsTerminal};
 use std::process::ExitCode;
 
 use serde::Serialize;
+use skep_client::rpc;
 use skep_proto::wire::v1;
 
 use super::args::StatsArgs;
 use crate::args::objects::ListArgs;
-use crate::commands::client::{Client, next_shown, rpc_error};
+use crate::commands::client::{Client, next_response};
 use crate::output::size::{binary, decimal};
 use crate::output::{self, Column, Format, ListLayout};
 
@@ -101,15 +102,7 @@ const FIELDS: &[Column<StatsRow>] = &[
 
 /// Adds a row of zeros for each container that has none.
 async fn add_stopped(client: &Client, rows: &mut Vec<StatsRow>) -> anyhow::Result<()> {
-    let listed = client
-        .containers
-        .clone()
-        .list(v1::ListContainersRequest {})
-        .await;
-    let mut stopped = listed
-        .map_err(|status| rpc_error(&status))?
-        .into_inner()
-        .containers;
+    let mut stopped = client.api().query(rpc::LIST_CONTAINERS).await?.containers;
     let running = BTreeSet::from_iter(rows.iter().map(|row| &row.id));
     stopped.retain(|it| !running.contains(&it.id));
     rows.extend(stopped.into_iter().map(|it| StatsRow {
@@ -127,8 +120,7 @@ pub async fn run(client: &Client, args: StatsArgs, all: bool) -> anyhow::Result<
         references: args.containers,
         once: args.no_stream,
     };
-    let answers = client.containers.clone().stats(request).await;
-    let mut answers = answers.map_err(|status| rpc_error(&status))?.into_inner();
+    let mut answers = client.api().stream(rpc::STATS, &request).await?;
     let form = ListArgs {
         format: args.format,
         filter: Vec::new(),
@@ -138,10 +130,7 @@ pub async fn run(client: &Client, args: StatsArgs, all: bool) -> anyhow::Result<
     // On a terminal, redraw the table in place.
     let for_programs = matches!(form.format, Format::Json | Format::Array);
     let stays = io::stdout().is_terminal() && !args.no_stream && !for_programs;
-    while let Some(response) = next_shown(&mut answers)
-        .await
-        .map_err(|status| rpc_error(&status))?
-    {
+    while let Some(response) = next_response(&mut answers).await? {
         let rows = response.containers.into_iter().map(StatsRow::read);
         let mut rows: Vec<StatsRow> = rows.collect();
         if all {

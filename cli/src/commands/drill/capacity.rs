@@ -4,11 +4,12 @@ use std::collections::BTreeMap;
 use std::process::ExitCode;
 
 use serde::Serialize;
+use skep_client::rpc;
 use skep_proto::message;
 use skep_proto::wire::v2;
 
 use super::args::CapacityArgs;
-use crate::commands::client::{Client, with_retries};
+use crate::commands::client::Client;
 use crate::output::{self, Format};
 
 #[derive(Serialize, Debug)]
@@ -27,9 +28,7 @@ pub(super) async fn run(client: &Client, args: CapacityArgs) -> anyhow::Result<E
     let message = message!(v2::PredictLossesRequest {
         by: args.by.map(|it| it.to_string()).unwrap_or_default()
     });
-    let response =
-        with_retries(|| async { client.scheduling().predict_losses(message.clone()).await })
-            .await?;
+    let response = client.api().call(rpc::PREDICT_LOSSES, &message).await?;
     let losses = Vec::from_iter(response.losses.into_iter().map(|it| Loss {
         name: it.name,
         survives: it.survives,

@@ -5,6 +5,7 @@ use std::process::ExitCode;
 use anyhow::Context;
 use serde::Serialize;
 use serde_json::Value;
+use skep_client::rpc;
 use skep_deploy::drill::{PastDrill, Report, Trend, text, trends};
 use skep_proto::drill::Drill;
 use skep_proto::wire::v1;
@@ -12,7 +13,7 @@ use skep_proto::wire::v1;
 use super::args::ReportArgs;
 use super::report_file::{writable, write_report};
 use crate::args::objects::ListArgs;
-use crate::commands::client::{Client, with_retries};
+use crate::commands::client::Client;
 use crate::commands::rows::{ago, time};
 use crate::output::{self, Column, Format};
 
@@ -152,16 +153,10 @@ async fn fetch_drills(
     client: &Client,
     reference: Option<&str>,
 ) -> anyhow::Result<Vec<DrillDetails>> {
-    let response = with_retries(|| {
-        let mut drills = client.drills.clone();
-        let reference = reference.map(str::to_owned);
-        async move {
-            drills
-                .list_drills(v1::ListDrillsRequest { reference })
-                .await
-        }
-    })
-    .await?;
+    let request = v1::ListDrillsRequest {
+        reference: reference.map(str::to_owned),
+    };
+    let response = client.api().call(rpc::LIST_DRILLS, &request).await?;
     response.drills.into_iter().map(details).collect()
 }
 

@@ -4,11 +4,10 @@ use std::io::{self, Write};
 use std::time::{Duration, Instant};
 
 use anyhow::Context;
+use skep_client::RpcError;
 use skep_proto::wire::v1;
 use skep_proto::wire::v1::exec_output::What as Out;
-use tonic::Status;
 
-use crate::commands::client::rpc_error;
 use crate::output;
 
 /// How long output for a closed pipe is discarded, so that `COMMAND | head` has the exit code of a command that ends.
@@ -37,11 +36,10 @@ impl Printer {
     /// Handles a message from the daemon, and returns an exit code if the session is over.
     pub fn print(
         &mut self,
-        message: Result<Option<v1::ExecOutput>, Status>,
+        message: Result<Option<v1::ExecOutput>, RpcError>,
     ) -> anyhow::Result<Option<i32>> {
-        let message = message.map_err(|status| rpc_error(&status))?;
         let message =
-            message.context("the connection to the daemon ended before the command exited")?;
+            message?.context("the connection to the daemon ended before the command exited")?;
         Ok(match message.what {
             Some(Out::Output(bytes)) if self.stdout => self.write(&mut io::stdout().lock(), &bytes),
             Some(Out::Errors(bytes)) if self.stderr => self.write(&mut io::stderr().lock(), &bytes),

@@ -6,13 +6,14 @@ use std::process::ExitCode;
 use anyhow::bail;
 use serde::Serialize;
 use serde_json::{Value, json};
+use skep_client::rpc;
 use skep_proto::wire::successor::RemoveImageAnswer;
 use skep_proto::wire::{self, v1};
 
 use super::args::{DfArgs, HistoryArgs, PruneArgs, RmArgs, TagArgs};
 use crate::args::Format;
 use crate::args::objects::{InspectArgs, PruneOptions};
-use crate::commands::client::{Client, rpc_error, show_warnings};
+use crate::commands::client::{Client, show_warnings};
 use crate::commands::objects::for_each;
 use crate::commands::rows::{ago, stamp};
 use crate::output::{self, Column, ListLayout, Width};
@@ -37,11 +38,7 @@ async fn details(client: &Client, reference: &str) -> anyhow::Result<Value> {
     let message = v1::ImageRequest {
         reference: reference.to_owned(),
     };
-    let response = client.images.clone().inspect(message).await;
-    let json = response
-        .map_err(|status| rpc_error(&status))?
-        .into_inner()
-        .json;
+    let json = client.api().call(rpc::INSPECT_IMAGE, &message).await?.json;
     Ok(serde_json::from_str(&json)?)
 }
 
@@ -78,11 +75,7 @@ pub(super) async fn history(client: &Client, args: HistoryArgs) -> anyhow::Resul
     let message = v1::ImageRequest {
         reference: args.image,
     };
-    let response = client.images.clone().history(message).await;
-    let steps = response
-        .map_err(|status| rpc_error(&status))?
-        .into_inner()
-        .steps;
+    let steps = client.api().call(rpc::IMAGE_HISTORY, &message).await?.steps;
     let ids = std::iter::once(newest).chain(std::iter::repeat(MISSING.to_owned()));
     let rows = steps.into_iter().zip(ids).map(|(step, id)| StepRow {
         id,
@@ -110,8 +103,7 @@ pub(super) async fn tag(client: &Client, args: TagArgs) -> anyhow::Result<ExitCo
         reference: args.source,
         name: args.target,
     };
-    let response = client.connection().images.clone().tag(message).await;
-    show_warnings(response.map_err(|status| rpc_error(&status))?);
+    show_warnings(client.api().call(rpc::TAG_IMAGE, &message).await?);
     Ok(ExitCode::SUCCESS)
 }
 
@@ -129,10 +121,8 @@ pub(super) async fn rm(client: &Client, args: RmArgs) -> anyhow::Result<ExitCode
     let force = args.force;
     for_each(&args.images, |reference| async move {
         let message = v1::RemoveImageRequest { reference, force };
-        let response = client.connection().images.clone().remove(message).await;
-        show(&show_warnings(
-            response.map_err(|status| rpc_error(&status))?,
-        ))
+        let response = client.api().call(rpc::REMOVE_IMAGE, &message).await;
+        show(&show_warnings(response?))
     })
     .await
 }
@@ -154,17 +144,12 @@ pub(super) async fn prune(client: &Client, args: PruneArgs) -> anyhow::Result<Ex
 /// Removes unused untagged images, or with `all` every unused image, except those created at or after `before_ms`.
 /// Returns the reclaimed bytes.
 pub async fn prune_now(client: &Client, all: bool, before_ms: Option<u64>) -> anyhow::Result<u64> {
-    let response = client
-        .connection()
-        .images
-        .clone()
-        .prune(v1::PruneImagesRequest {
-            all,
-            before_ms,
-            only: None,
-        })
-        .await;
-    let response = show_warnings(response.map_err(|status| rpc_error(&status))?);
+    let request = v1::PruneImagesRequest {
+        all,
+        before_ms,
+        only: None,
+    };
+    let response = show_warnings(client.api().call(rpc::PRUNE_IMAGES, &request).await?);
     response.removed.iter().try_for_each(show)?;
     Ok(response.reclaimed)
 }
@@ -212,8 +197,7 @@ const USES: &[Column<DiskUsageRow>] = &[
 const USE_FIELDS: &[Column<DiskUsageRow>] = &[("TOTAL COUNT", |row, _| row.total.to_string())];
 
 pub(super) async fn df(client: &Client, args: DfArgs) -> anyhow::Result<ExitCode> {
-    let response = client.images.clone().disk_use(v1::DiskUseRequest {}).await;
-    let used = response.map_err(|status| rpc_error(&status))?.into_inner();
+    let used = client.api().query(rpc::IMAGE_DISK_USE).await?;
     let row = DiskUsageRow {
         kind: "Images",
         total: used.images,

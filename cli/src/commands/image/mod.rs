@@ -13,6 +13,7 @@ use std::process::ExitCode;
 use anyhow::Context;
 use futures_util::Stream;
 use serde::Serialize;
+use skep_client::rpc;
 use skep_proto::image::Image;
 use skep_proto::wire::successor;
 use skep_proto::wire::{self, v1};
@@ -20,7 +21,7 @@ use tokio_stream::StreamExt;
 
 use crate::commands::archive;
 use crate::commands::build::{self, args::BuilderSubcommand};
-use crate::commands::client::{Client, rpc_error, show_warnings, with_retries};
+use crate::commands::client::{Client, show_warnings};
 use crate::commands::rows::{ago, stamp};
 use crate::output::{self, Column, ListLayout};
 use args::{ImageCommand, ImportArgs, LoadArgs, LsArgs};
@@ -61,8 +62,8 @@ fn chunks(first: v1::ImageChunk, input: archive::Input) -> impl Stream<Item = v1
 async fn load(client: &Client, args: LoadArgs) -> anyhow::Result<ExitCode> {
     let input = archive::Input::open(args.input.as_deref()).await?;
     let chunks = chunks(v1::ImageChunk::default(), input);
-    let response = client.connection().local.clone().load_image(chunks).await;
-    show(response.map_err(|status| rpc_error(&status))?, args.quiet)
+    let response = client.api().upload(rpc::LOAD_IMAGE, chunks).await;
+    show(response?, args.quiet)
 }
 
 async fn import(client: &Client, args: ImportArgs) -> anyhow::Result<ExitCode> {
@@ -78,18 +79,13 @@ async fn import(client: &Client, args: ImportArgs) -> anyhow::Result<ExitCode> {
         ..Default::default()
     };
     let response = client
-        .connection()
-        .local
-        .clone()
-        .import_image(chunks(first, input))
+        .api()
+        .upload(rpc::IMPORT_IMAGE, chunks(first, input))
         .await;
-    show(response.map_err(|status| rpc_error(&status))?, false)
+    show(response?, false)
 }
 
-fn show(
-    response: tonic::Response<successor::LoadImageAnswer>,
-    quiet: bool,
-) -> anyhow::Result<ExitCode> {
+fn show(response: successor::LoadImageAnswer, quiet: bool) -> anyhow::Result<ExitCode> {
     for image in show_warnings(response).images {
         let image = Image::try_from(image)?;
         if image.name.is_empty() {
@@ -168,13 +164,7 @@ async fn ls(client: &Client, args: LsArgs) -> anyhow::Result<ExitCode> {
     list.no_trunc |= args.digests && !list.quiet && matches!(list.format, output::Format::Table);
     let of = args.name.map(|name| format!("reference={name}"));
     list.filter.extend(of);
-    let here = client
-        .connection()
-        .images
-        .clone()
-        .list(v1::ListNodeImagesRequest {})
-        .await;
-    let here = here.map_err(|status| rpc_error(&status))?;
+    let here = client.api().query(rpc::LIST_IMAGES).await?;
     let here = show_warnings(here).images;
     let mut rows = in_cluster(client, &here).await?;
     for image in &here {
@@ -219,11 +209,7 @@ async fn ls(client: &Client, args: LsArgs) -> anyhow::Result<ExitCode> {
 
 /// Returns the cluster's named images; empty if this node cannot query the cluster.
 async fn in_cluster(client: &Client, here: &[v1::NodeImage]) -> anyhow::Result<Vec<ImageRow>> {
-    let known = with_retries(|| {
-        let mut control = client.control.clone();
-        async move { control.list_images(v1::ListImagesRequest::default()).await }
-    })
-    .await;
+    let known = client.api().query(rpc::LIST_CLUSTER_IMAGES).await;
     let mut rows = Vec::new();
     for entry in known.map(|response| response.images).unwrap_or_default() {
         let nodes = entry.nodes.len();

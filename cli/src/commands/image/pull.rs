@@ -2,12 +2,13 @@
 
 use std::process::ExitCode;
 
+use skep_client::rpc;
 use skep_proto::image::Image;
 use skep_proto::wire::v1;
 
 use super::args::PullArgs;
 use super::progress::LayerDisplay;
-use crate::commands::client::{Client, rpc_error};
+use crate::commands::client::Client;
 use crate::{login, output};
 
 /// Pulls an image to this node.
@@ -20,14 +21,9 @@ pub(super) async fn run(client: &Client, args: PullArgs) -> anyhow::Result<ExitC
             .as_ref()
             .map(v1::RegistryAuth::from),
     };
-    let response = client.images.clone().pull(message).await;
-    let mut updates = response.map_err(|status| rpc_error(&status))?.into_inner();
+    let mut updates = client.api().stream(rpc::PULL_IMAGE, &message).await?;
     let mut shown = LayerDisplay::new(args.quiet);
-    while let Some(message) = updates
-        .message()
-        .await
-        .map_err(|status| rpc_error(&status))?
-    {
+    while let Some(message) = updates.message().await? {
         for layer in &message.layers {
             shown.layer(
                 &layer.digest,

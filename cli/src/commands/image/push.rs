@@ -2,12 +2,13 @@
 
 use std::process::ExitCode;
 
+use skep_client::rpc;
 use skep_proto::image::familiar;
 use skep_proto::wire::{self, v1};
 
 use super::args::PushArgs;
 use super::progress::LayerDisplay;
-use crate::commands::client::{Client, rpc_error};
+use crate::commands::client::Client;
 use crate::{login, output};
 
 /// Pushes an image of this node.
@@ -20,19 +21,14 @@ pub async fn run(client: &Client, args: PushArgs) -> anyhow::Result<ExitCode> {
         all_tags: args.all_tags,
         platform: args.platform.unwrap_or_default(),
     };
-    let response = client.images.clone().push(message).await;
-    let mut updates = response.map_err(|status| rpc_error(&status))?.into_inner();
+    let mut updates = client.api().stream(rpc::PUSH_IMAGE, &message).await?;
     let name = familiar(&args.name);
     let repository = name.rsplit_once(':').map_or(&*name, |it| it.0);
     if !args.quiet {
         output::line(&format!("The push refers to repository [{repository}]"))?;
     }
     let mut shown = LayerDisplay::new(args.quiet);
-    while let Some(message) = updates
-        .message()
-        .await
-        .map_err(|status| rpc_error(&status))?
-    {
+    while let Some(message) = updates.message().await? {
         if message.complete {
             return Ok(ExitCode::SUCCESS);
         }

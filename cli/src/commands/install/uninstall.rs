@@ -4,10 +4,11 @@ use std::path::Path;
 use std::process::ExitCode;
 
 use anyhow::ensure;
+use skep_client::rpc;
 use skep_daemon::config::{Config, DEFAULT_FILE};
 use skep_daemon::membership::Membership;
 use skep_daemon::teardown;
-use skep_deploy::client::{Client, rpc_error};
+use skep_deploy::client::Client;
 use skep_proto::wire::v1::{self, ContainerState};
 
 use super::args::UninstallArgs;
@@ -77,15 +78,7 @@ async fn check_idle(config: &Config) -> anyhow::Result<()> {
 
 /// Returns the containers that keep skep from being uninstalled.
 pub(crate) async fn running(client: &Client) -> anyhow::Result<Vec<v1::ContainerEntry>> {
-    let listed = client
-        .containers
-        .clone()
-        .list(v1::ListContainersRequest {})
-        .await;
-    let mut running = listed
-        .map_err(|status| rpc_error(&status))?
-        .into_inner()
-        .containers;
+    let mut running = client.api().query(rpc::LIST_CONTAINERS).await?.containers;
     running.retain(|it| {
         matches!(
             it.state(),

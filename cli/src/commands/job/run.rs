@@ -6,6 +6,7 @@ use std::time::Duration;
 
 use anyhow::Context;
 use futures_util::StreamExt;
+use skep_client::rpc;
 use skep_deploy::rollout::RolloutResult;
 use skep_proto::message;
 use skep_proto::wire::v2::{self, RunStatus};
@@ -13,7 +14,7 @@ use tokio::sync::mpsc;
 use tokio_stream::wrappers::UnboundedReceiverStream;
 
 use crate::args::read::Tail;
-use crate::commands::client::{Client, request, with_retries};
+use crate::commands::client::Client;
 use crate::commands::logs::args::LogsArgs;
 use crate::commands::logs::{self, LogTarget};
 use crate::output;
@@ -25,12 +26,8 @@ const OUTPUT_TIMEOUT: Duration = Duration::from_secs(60);
 const MAX_STREAMS: usize = 64;
 
 pub(super) async fn run(client: &Client, job: String, detach: bool) -> anyhow::Result<ExitCode> {
-    let message = message!(v2::RunJobRequest {
-        request: request(),
-        job
-    });
-    let started =
-        with_retries(|| async { client.scheduling().run_job(message.clone()).await }).await?;
+    let message = message!(v2::RunJobRequest { job });
+    let started = client.api().call(rpc::RUN_JOB, &message).await?;
     if detach {
         output::line(&started.number.to_string())?;
         return Ok(ExitCode::SUCCESS);
@@ -80,8 +77,7 @@ async fn wait(
     });
     let (mut known, mut notice) = (BTreeSet::new(), String::new());
     loop {
-        let listed =
-            with_retries(|| async { client.scheduling().list_jobs(request.clone()).await }).await?;
+        let listed = client.api().call(rpc::LIST_JOBS, &request).await?;
         let run = listed
             .jobs
             .into_iter()

@@ -2,34 +2,24 @@
 
 use std::process::ExitCode;
 
+use skep_client::{Code, rpc};
 use skep_proto::endpoint::EndpointConfig;
 use skep_proto::ids::NetworkId;
 use skep_proto::network::{Network, NetworkSpec};
 use skep_proto::standalone::find_bridge;
 use skep_proto::wire::{self, v1};
-use tonic::Code;
 
-use crate::commands::client::{Client, rpc_error};
+use crate::commands::client::Client;
 use crate::output;
 
 /// Returns none from a remote cluster or a daemon of an earlier release.
 pub(super) async fn all(client: &Client) -> anyhow::Result<Vec<v1::NetworkEntry>> {
-    match client
-        .bridges
-        .clone()
-        .list_bridges(v1::ExecNothing {})
-        .await
-    {
-        Ok(response) => Ok(response.into_inner().networks),
-        Err(status)
-            if matches!(
-                status.code(),
-                Code::FailedPrecondition | Code::Unimplemented
-            ) =>
-        {
+    match client.api().query(rpc::LIST_BRIDGES).await {
+        Ok(response) => Ok(response.networks),
+        Err(error) if matches!(error.code, Code::FailedPrecondition | Code::Unimplemented) => {
             Ok(Vec::new())
         }
-        Err(status) => Err(rpc_error(&status)),
+        Err(error) => Err(error.into()),
     }
 }
 
@@ -51,19 +41,15 @@ pub(super) async fn find(
 
 /// Whether the daemon is in no cluster. A remote client cannot ask, and always has one.
 pub(super) async fn is_alone(client: &Client) -> bool {
-    let status = client.local.clone().status(v1::StatusRequest {}).await;
-    status.is_ok_and(|it| it.get_ref().state() == v1::LocalState::Inactive)
+    let status = client.api().query(rpc::STATUS).await;
+    status.is_ok_and(|it| it.state() == v1::LocalState::Inactive)
 }
 
 pub(super) async fn create(client: &Client, spec: &NetworkSpec) -> anyhow::Result<ExitCode> {
-    let response = client
-        .bridges
-        .clone()
-        .create_bridge(v1::NetworkSpec::from(spec))
-        .await;
-    let id = response
-        .map_err(|status| rpc_error(&status))?
-        .into_inner()
+    let id = client
+        .api()
+        .call(rpc::CREATE_BRIDGE, &v1::NetworkSpec::from(spec))
+        .await?
         .id;
     output::line(&wire::id::<NetworkId>(&id, "id")?.to_string())?;
     Ok(ExitCode::SUCCESS)
@@ -74,8 +60,8 @@ pub(super) async fn remove(client: &Client, reference: &str) -> anyhow::Result<(
         reference: reference.to_owned(),
         ..Default::default()
     };
-    let response = client.bridges.clone().remove_bridge(request).await;
-    response.map(drop).map_err(|status| rpc_error(&status))
+    client.api().call(rpc::REMOVE_BRIDGE, &request).await?;
+    Ok(())
 }
 
 pub(super) async fn connect(
@@ -88,8 +74,7 @@ pub(super) async fn connect(
         endpoint: Some(endpoint.into()),
         force: false,
     };
-    let response = client.bridges.clone().connect_network(request).await;
-    response.map_err(|status| rpc_error(&status))?;
+    client.api().call(rpc::CONNECT_NETWORK, &request).await?;
     Ok(ExitCode::SUCCESS)
 }
 
@@ -104,7 +89,6 @@ pub(super) async fn disconnect(
         endpoint: Some((&EndpointConfig::on(network)).into()),
         force,
     };
-    let response = client.bridges.clone().disconnect_network(request).await;
-    response.map_err(|status| rpc_error(&status))?;
+    client.api().call(rpc::DISCONNECT_NETWORK, &request).await?;
     Ok(ExitCode::SUCCESS)
 }

@@ -6,17 +6,17 @@ use std::time::Duration;
 use anyhow::Context;
 use futures_util::future::join_all;
 use serde::Serialize;
+use skep_client::{Code, RpcError, rpc};
 use skep_proto::cluster::ClusterSpec;
 use skep_proto::ids::NodeId;
 use skep_proto::network::{KeySlot, WIREGUARD_OVERHEAD};
 use skep_proto::node::{Node, NodeState};
 use skep_proto::wire::{self, WireId, v1};
-use tonic::{Code, Status};
 
 use super::args::DoctorArgs;
 use super::members;
 use crate::args::objects::ListArgs;
-use crate::commands::client::{Client, with_retries};
+use crate::commands::client::Client;
 use crate::commands::encryption;
 use crate::output::{self, Column, Format};
 
@@ -42,7 +42,7 @@ const COLUMNS: &[Column<Finding>] = &[
     ("FOUND", |it, _| it.found.clone()),
 ];
 
-type Outcome = (Node, Result<v1::DiagnoseNetworkAnswer, Status>);
+type Outcome = (Node, Result<v1::DiagnoseNetworkAnswer, RpcError>);
 
 /// How the traffic of containers gets from node to node.
 #[derive(Clone, Copy)]
@@ -72,10 +72,7 @@ impl DataPath {
 
 /// Returns the response of each node, and the path that was tested.
 async fn diagnose(client: &Client, nodes: Vec<Node>) -> anyhow::Result<(Vec<Outcome>, DataPath)> {
-    let cluster = with_retries(|| {
-        let mut control = client.control.clone();
-        async move { control.get_cluster(v1::GetClusterRequest::default()).await }
-    });
+    let cluster = client.api().query(rpc::GET_CLUSTER);
     let spec: ClusterSpec =
         wire::message(cluster.await?.spec, "spec").context("invalid response")?;
     let data_path = DataPath {
@@ -98,12 +95,17 @@ async fn diagnose(client: &Client, nodes: Vec<Node>) -> anyhow::Result<(Vec<Outc
                 run,
                 ..Default::default()
             };
-            let mut streams = client.streams.clone();
-            *result = match tokio::time::timeout(PHASE_TIMEOUT, streams.diagnose_network(request))
-                .await
+            *result = match tokio::time::timeout(
+                PHASE_TIMEOUT,
+                client.api().once().call(rpc::DIAGNOSE_NETWORK, &request),
+            )
+            .await
             {
-                Ok(response) => response.map(tonic::Response::into_inner),
-                Err(_) => Err(Status::deadline_exceeded("the node does not respond")),
+                Ok(response) => response,
+                Err(_) => Err(RpcError::new(
+                    Code::DeadlineExceeded,
+                    "the node does not respond",
+                )),
             };
         }))
         .await;
@@ -124,7 +126,7 @@ pub(crate) async fn verify(client: &Client, tested: &[NodeId]) -> anyhow::Result
             true
         }
         // It is up but did not take part, as during another diagnosis.
-        Err(status) => status.code() == Code::FailedPrecondition,
+        Err(error) => error.code == Code::FailedPrecondition,
     });
     let all = [&own[..], &others].concat();
     let inbound = own
@@ -182,17 +184,13 @@ fn findings((node, result): &Outcome, all: &[Outcome], data_path: DataPath) -> V
     };
     let own = match result {
         Ok(own) => own,
-        Err(status) => {
-            let state = if status.code() == Code::Unimplemented {
+        Err(error) => {
+            let state = if error.code == Code::Unimplemented {
                 "skipped"
             } else {
                 FAILED
             };
-            return vec![finding(
-                state,
-                format!("not checked: {}", status.message()),
-                None,
-            )];
+            return vec![finding(state, format!("not checked: {error}"), None)];
         }
     };
     let mut problems: Vec<_> = own

@@ -5,14 +5,13 @@ use std::process::ExitCode;
 use std::time::{Duration, Instant};
 
 use anyhow::{bail, ensure};
-use skep_deploy::query;
+use skep_client::{Code, rpc};
 use skep_proto::ids::{NodeId, ServiceId};
 use skep_proto::node::{Node, NodeState};
 use skep_proto::task::{Slot, Task, TaskState};
 use skep_proto::wire::{self, v1};
-use tonic::{Code, Response};
 
-use crate::commands::client::{Client, request, with_retries};
+use crate::commands::client::Client;
 use crate::commands::swarm::args::DrainArgs;
 use crate::commands::volume::{cluster, moves};
 use crate::commands::{deadline, node_lookup};
@@ -64,15 +63,11 @@ async fn drain(
     };
     let warnings = cluster::drain_warnings(client, &reference).await;
     let message = v1::DrainNodeRequest {
-        request: request(),
         reference: reference.clone(),
         force: args.force,
+        ..Default::default()
     };
-    with_retries(|| {
-        let (mut control, message) = (client.control.clone(), message.clone());
-        async move { control.drain_node(message).await }
-    })
-    .await?;
+    client.api().call(rpc::DRAIN_NODE, &message).await?;
     warnings.iter().for_each(|it| output::notice(it));
     if !args.wait {
         return Ok(ExitCode::SUCCESS);
@@ -172,18 +167,10 @@ async fn tasks(
         nodes,
         ..Default::default()
     };
-    let response = with_retries(|| {
-        let message = message.clone();
-        async move {
-            match query::task_pages(client, message).await {
-                Err(status) if status.code() == Code::NotFound => {
-                    Ok(Response::new(v1::ListTasksAnswer::default()))
-                }
-                response => response,
-            }
-        }
-    })
-    .await?;
+    let response = match client.api().list_tasks(message).await {
+        Err(error) if error.code == Code::NotFound => return Ok(Vec::new()),
+        response => response?,
+    };
     let entries = response.tasks.into_iter();
     entries
         .map(|entry| Ok(wire::message(entry.task, "task")?))

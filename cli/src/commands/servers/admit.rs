@@ -5,13 +5,14 @@ use std::net::SocketAddr;
 use std::time::{Duration, Instant};
 
 use anyhow::{Context, bail};
+use skep_client::rpc;
 use skep_proto::ids::NodeId;
 use skep_proto::node::{Availability, Node, Role};
 use skep_proto::wire::{self, v1};
 
 use super::cluster;
 use super::host::Host;
-use crate::commands::client::{Client, request, rpc_error, with_retries};
+use crate::commands::client::Client;
 use crate::commands::install::ports::unspecified;
 use crate::commands::network::doctor;
 use crate::commands::node;
@@ -83,15 +84,7 @@ pub(super) fn listen_address(advertise: SocketAddr) -> v1::Address {
 }
 
 pub(super) async fn tokens(manager: &Client) -> anyhow::Result<v1::JoinTokensAnswer> {
-    with_retries(|| {
-        let mut control = manager.control.clone();
-        let message = v1::JoinTokensRequest {
-            request: request(),
-            rotate: Vec::new(),
-        };
-        async move { control.join_tokens(message).await }
-    })
-    .await
+    Ok(manager.api().query(rpc::JOIN_TOKENS).await?)
 }
 
 /// Joins a host unless it is a member, and waits until it is healthy.
@@ -110,11 +103,7 @@ async fn join(manager: &Client, host: &Host, address: SocketAddr) -> anyhow::Res
             availability: v1::Availability::Pause.into(),
             labels: [(JOINING.to_owned(), String::new())].into(),
         };
-        let response = client.local.clone().join(message).await;
-        response
-            .map_err(|status| rpc_error(&status))?
-            .into_inner()
-            .node
+        client.api().call(rpc::JOIN, &message).await?.node
     };
     Ok(ready(manager, wire::id(&node, "node")?).await?.id)
 }
@@ -148,9 +137,11 @@ async fn withdraw(manager: &Client, host: &Host, id: NodeId) -> anyhow::Result<(
     {
         return Ok(());
     }
-    let mut local = host.connect().await?.local.clone();
-    let left = local.leave(v1::LeaveRequest { force: false }).await;
-    left.map_err(|status| rpc_error(&status))?;
+    let daemon = host.connect().await?;
+    daemon
+        .api()
+        .call(rpc::LEAVE, &v1::LeaveRequest { force: false })
+        .await?;
     node::remove(manager, &id.to_string(), true).await?;
     host.say("removed from the cluster again; skep stays installed");
     Ok(())

@@ -3,6 +3,7 @@
 use std::time::Duration;
 
 use anyhow::{Context, ensure};
+use skep_client::rpc;
 use skep_deploy::query;
 use skep_proto::host_problem::HostProblem;
 use skep_proto::ids::NodeId;
@@ -11,22 +12,17 @@ use skep_proto::task::{Task, TaskState};
 use skep_proto::wire::{self, v1};
 use tokio::time::Instant;
 
-use crate::commands::client::{Client, rpc_error, with_retries};
+use crate::commands::client::Client;
 use crate::commands::node_lookup;
 
 const POLL_INTERVAL: Duration = Duration::from_millis(250);
 
 pub(super) async fn entry(client: &Client) -> anyhow::Result<v1::ClusterEntry> {
-    with_retries(|| {
-        let mut control = client.control.clone();
-        async move { control.get_cluster(v1::GetClusterRequest::default()).await }
-    })
-    .await
+    Ok(client.api().query(rpc::GET_CLUSTER).await?)
 }
 
 pub(super) async fn status(client: &Client) -> anyhow::Result<v1::StatusAnswer> {
-    let status = client.local.clone().status(v1::StatusRequest {}).await;
-    Ok(status.map_err(|status| rpc_error(&status))?.into_inner())
+    Ok(client.api().query(rpc::STATUS).await?)
 }
 
 /// Checks a node, with whether the leader reaches it.

@@ -6,6 +6,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use anyhow::ensure;
+use skep_client::rpc;
 use skep_deploy::query;
 use skep_proto::ids::{NodeId, ServiceId};
 use skep_proto::message;
@@ -13,7 +14,7 @@ use skep_proto::wire::v2;
 
 use super::cluster;
 use super::host::Login;
-use crate::commands::client::{Client, with_retries};
+use crate::commands::client::Client;
 
 /// Moves one task of each such service to another node, and warns of the services that can never be moved. Returns a line for
 /// each service that could be moved, but was not.
@@ -92,7 +93,6 @@ async fn start_move(
         service: service.to_string(),
         node: node.to_string(),
     });
-    let call = || async { manager.scheduling().move_task(message.clone()).await };
-    let obstacle = with_retries(call).await?.obstacle;
+    let obstacle = manager.api().call(rpc::MOVE_TASK, &message).await?.obstacle;
     Ok(Some(obstacle).filter(|reason| !reason.is_empty()))
 }

@@ -4,6 +4,7 @@ use std::net::SocketAddr;
 
 use anyhow::{Context, bail, ensure};
 use futures_util::future::join_all;
+use skep_client::{RpcError, rpc};
 use skep_deploy::query;
 use skep_proto::cluster::ClusterSpec;
 use skep_proto::encryption::is_public;
@@ -17,7 +18,7 @@ use super::host::{Host, Logins};
 use super::machines::Machines;
 use super::preflight::{self, Layout, Target};
 use super::{admit, cluster};
-use crate::commands::client::{Client, rpc_error, ssh, text_of};
+use crate::commands::client::{Client, ssh};
 use crate::commands::install::service::STAGED;
 use crate::commands::swarm::args::RoleArg;
 use crate::commands::{context, encryption, node};
@@ -43,7 +44,7 @@ pub(super) async fn bootstrap(
         data_path_port: args.data_path_port,
         ..ClusterSpec::default()
     };
-    skep_manager::api::validate_init_spec(&spec).map_err(|it| anyhow::anyhow!(text_of(&it)))?;
+    skep_manager::api::validate_init_spec(&spec).map_err(RpcError::from)?;
     let (store, endpoint) = (Store::open()?, format!("{SCHEME}{}", machines.hosts[0]));
     let has_context = store.exists(name)?;
     ensure!(
@@ -295,6 +296,6 @@ async fn init(client: &Client, address: SocketAddr, spec: &ClusterSpec) -> anyho
         availability: v1::Availability::Active.into(),
         ..Default::default()
     };
-    let response = client.local.clone().init(message).await;
-    response.map(drop).map_err(|status| rpc_error(&status))
+    client.api().call(rpc::INIT, &message).await?;
+    Ok(())
 }

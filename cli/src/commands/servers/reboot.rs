@@ -4,6 +4,7 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 use anyhow::{Context, bail, ensure};
+use skep_client::rpc;
 use skep_deploy::query;
 use skep_proto::ids::{NodeId, ServiceId};
 use skep_proto::node::{Node, Role};
@@ -14,7 +15,7 @@ use super::args::RebootArgs;
 use super::host::{Login, Logins, all_pass};
 use super::machines::Machines;
 use super::{admit, cluster, evacuate};
-use crate::commands::client::{Client, rpc_error};
+use crate::commands::client::Client;
 use crate::commands::swarm::unlock;
 use crate::endpoint::TargetOptions;
 use crate::output;
@@ -172,8 +173,10 @@ impl Reboot {
         let status = cluster::status(&client).await?;
         if status.state() == v1::LocalState::Locked {
             let key = self.unlock_key.to_string();
-            let unlocked = client.local.clone().unlock(v1::UnlockRequest { key }).await;
-            unlocked.map_err(|status| rpc_error(&status))?;
+            client
+                .api()
+                .call(rpc::UNLOCK, &v1::UnlockRequest { key })
+                .await?;
         }
         ensure!(status.connected, "its daemon has no session with a manager");
         Ok(())

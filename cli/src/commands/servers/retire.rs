@@ -4,6 +4,7 @@ use std::process::ExitCode;
 use std::time::Duration;
 
 use anyhow::{Context, ensure};
+use skep_client::rpc;
 use skep_deploy::query;
 use skep_proto::ids::ClusterId;
 use skep_proto::node::{Node, NodeState, Role};
@@ -13,7 +14,7 @@ use super::args::UninstallNodeArgs;
 use super::cluster;
 use super::host::{Login, Logins};
 use super::machines::Machines;
-use crate::commands::client::{Client, rpc_error, ssh};
+use crate::commands::client::{Client, ssh};
 use crate::commands::install::uninstall;
 use crate::commands::node;
 use crate::commands::swarm::args::DrainArgs;
@@ -67,12 +68,10 @@ pub(super) async fn run(
             }
             demote(&manager, &login, &node).await?;
             login.say("leaving the cluster");
-            let left = daemon
-                .local
-                .clone()
-                .leave(v1::LeaveRequest { force: false })
-                .await;
-            left.map_err(|status| rpc_error(&status))?;
+            daemon
+                .api()
+                .call(rpc::LEAVE, &v1::LeaveRequest { force: false })
+                .await?;
         }
         login.run_installed(&["uninstall"]).await
     };

@@ -4,6 +4,7 @@ use std::path::Path;
 use std::time::Duration;
 
 use anyhow::{Context, bail, ensure};
+use skep_client::rpc;
 use skep_deploy::client::feature_level;
 use skep_deploy::query;
 use skep_proto::node::{Node, NodeState, Role};
@@ -15,7 +16,7 @@ use super::args::UpgradeArgs;
 use super::binary::Binaries;
 use super::cluster;
 use super::host::{Host, Logins, all_pass};
-use crate::commands::client::{Client, rpc_error};
+use crate::commands::client::Client;
 use crate::commands::swarm::args::BackupArgs;
 use crate::commands::swarm::{backup, unlock};
 use crate::endpoint::ssh::Destination;
@@ -243,13 +244,11 @@ impl<'a> Upgrade<'a> {
             let status = cluster::status(&member.client).await?;
             if status.state() == v1::LocalState::Locked {
                 let key = self.unlock_key.to_string();
-                let unlocked = member
+                member
                     .client
-                    .local
-                    .clone()
-                    .unlock(v1::UnlockRequest { key })
-                    .await;
-                unlocked.map_err(|status| rpc_error(&status))?;
+                    .api()
+                    .call(rpc::UNLOCK, &v1::UnlockRequest { key })
+                    .await?;
             }
             ensure!(status.connected, "the daemon has no session with a manager");
             let node = cluster::healthy_node(&self.manager, member.node.id).await?;

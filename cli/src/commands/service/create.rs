@@ -2,6 +2,7 @@
 
 use std::process::ExitCode;
 
+use skep_client::rpc;
 use skep_proto::ids::ServiceId;
 use skep_proto::rollout::{Request, RequestKind};
 use skep_proto::spec::{ContainerSpec, NetworkUse, ServiceSpec, TaskSpec};
@@ -12,7 +13,7 @@ use super::container;
 use super::files::{self, Files};
 use super::networks::network_id;
 use super::shared::SharedOptions;
-use crate::commands::client::{Client, request, with_retries};
+use crate::commands::client::Client;
 use crate::commands::image::origin::for_image;
 use crate::commands::objects::labels;
 use crate::commands::user::current_user;
@@ -31,18 +32,14 @@ pub(super) async fn run(client: &Client, args: CreateArgs) -> anyhow::Result<Exi
     let spec = v1::ServiceSpec::from(&spec);
     let message = v1::CreateServiceRequest {
         keep_platforms: false,
-        request: request(),
         spec: Some(spec),
         registry_auth,
         no_resolve_image: origin.no_resolve_image,
         by: current_user(),
         why: why.unwrap_or_default(),
+        ..Default::default()
     };
-    let response = with_retries(|| {
-        let (mut control, message) = (client.control.clone(), message.clone());
-        async move { control.create_service(message).await }
-    })
-    .await?;
+    let response = client.api().call(rpc::CREATE_SERVICE, &message).await?;
     for warning in &response.warnings {
         output::notice(&format!("Warning: {warning}"));
     }

@@ -3,12 +3,11 @@
 use std::collections::BTreeMap;
 
 use serde::Serialize;
-use skep_deploy::query;
+use skep_client::Code;
 use skep_proto::wire::v1;
-use tonic::Code;
 
 use crate::args::objects::ListArgs;
-use crate::commands::client::{Client, text_of};
+use crate::commands::client::Client;
 use crate::commands::rows::ServiceRow;
 use crate::output::{self, Column, Format, ListLayout};
 
@@ -88,13 +87,10 @@ pub(in crate::commands) async fn print(
 
 /// Returns the statuses by service ID. The list is of use without them, as from a manager of an older release.
 async fn statuses(client: &Client) -> BTreeMap<String, String> {
-    match query::status(client.connection(), true).await {
+    match client.api().cluster_status(true).await {
         Ok(response) if response.has_quorum => return response.service_statuses,
-        Err(status) if status.code() != Code::Unimplemented => {
-            output::notice(&format!(
-                "Warning: the statuses are not known: {}",
-                text_of(&status)
-            ));
+        Err(error) if error.code != Code::Unimplemented => {
+            output::notice(&format!("Warning: the statuses are not known: {error}"));
         }
         _ => {}
     }

@@ -22,6 +22,7 @@ mod values;
 use std::cell::RefCell;
 use std::process::ExitCode;
 
+use skep_client::{Code, rpc};
 use skep_deploy::query;
 use skep_proto::ids::ServiceId;
 use skep_proto::rollout::{Request, RequestKind};
@@ -29,7 +30,7 @@ use skep_proto::service::Service;
 use skep_proto::spec::ServiceSpec;
 use skep_proto::wire::{self, v1};
 
-use super::client::{Client, is_not_found, request, with_retries};
+use super::client::Client;
 use super::objects::for_each;
 use super::user::current_user;
 use super::{docker, logs, task, watch};
@@ -66,8 +67,7 @@ pub(crate) async fn execute(
 }
 
 async fn ls(client: &Client, args: ListArgs) -> anyhow::Result<ExitCode> {
-    let pages = || query::service_pages(client, v1::ListServicesRequest::default());
-    let response = with_retries(pages).await?;
+    let response = client.api().list_services(Default::default()).await?;
     list::print(client, response.services, &args).await?;
     Ok(ExitCode::SUCCESS)
 }
@@ -120,7 +120,6 @@ async fn scale(client: &Client, args: ScaleArgs) -> anyhow::Result<ExitCode> {
         };
         let message = v1::UpdateServiceRequest {
             client_level: skep_proto::level::KNOWN,
-            request: request(),
             reference: service.id.to_string(),
             version: None,
             spec: Some(v1::ServiceSpec::from(&spec)),
@@ -128,11 +127,7 @@ async fn scale(client: &Client, args: ScaleArgs) -> anyhow::Result<ExitCode> {
             by: current_user(),
             ..Default::default()
         };
-        let response = with_retries(|| {
-            let (mut control, message) = (client.control.clone(), message.clone());
-            async move { control.update_service(message).await }
-        })
-        .await?;
+        let response = client.api().call(rpc::UPDATE_SERVICE, &message).await?;
         update::warn(&response);
         output::line(&format!("{} scaled to {replicas}", service.spec.name))?;
         scaled.push((service.id, response.revision));
@@ -161,14 +156,10 @@ async fn rm(client: &Client, args: RemoveArgs) -> anyhow::Result<ExitCode> {
         let gone = &gone;
         async move {
             let message = v1::RemoveServiceRequest {
-                request: request(),
                 reference: reference.clone(),
+                ..Default::default()
             };
-            let removed = with_retries(|| {
-                let (mut control, message) = (client.control.clone(), message.clone());
-                async move { control.remove_service(message).await }
-            })
-            .await;
+            let removed = client.api().call(rpc::REMOVE_SERVICE, &message).await;
             let went =
                 |(id, name): &(String, String)| id.starts_with(&reference) || *name == reference;
             match removed {
@@ -177,8 +168,8 @@ async fn rm(client: &Client, args: RemoveArgs) -> anyhow::Result<ExitCode> {
                     let job = wire::id::<ServiceId>(&removed.job, "job")?;
                     gone.borrow_mut().push((job.to_string(), removed.job_name));
                 }
-                Err(error) if is_not_found(&error) && gone.borrow().iter().any(went) => {}
-                Err(error) => return Err(error),
+                Err(error) if error.code == Code::NotFound && gone.borrow().iter().any(went) => {}
+                Err(error) => return Err(error.into()),
             }
             Ok(output::line(&reference)?)
         }

@@ -2,13 +2,13 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use skep_client::{Code, RpcError, rpc};
 use skep_proto::ids::NetworkId;
 use skep_proto::network::Network;
 use skep_proto::spec::ServiceSpec;
 use skep_proto::wire::v1;
-use tonic::Code;
 
-use crate::commands::client::{Client, RpcError, with_retries};
+use crate::commands::client::Client;
 
 /// Network names by ID. A network without an entry is shown by its ID.
 #[derive(Default, Debug)]
@@ -67,11 +67,7 @@ async fn get(client: &Client, reference: &str) -> anyhow::Result<Network> {
         alone: true,
         ..Default::default()
     };
-    let entry = with_retries(|| {
-        let (mut control, message) = (client.control.clone(), message.clone());
-        async move { control.get_network(message).await }
-    })
-    .await?;
+    let entry = client.api().call(rpc::GET_NETWORK, &message).await?;
     let network = entry.network;
     let network = network.ok_or_else(|| anyhow::anyhow!("the response has no network"))?;
     Ok(Network::try_from(network)?)

@@ -5,13 +5,14 @@ use std::process::ExitCode;
 use std::time::Duration;
 
 use anyhow::bail;
+use skep_client::rpc;
 use skep_deploy::query;
 use skep_proto::ids::ServiceId;
 use skep_proto::wire::{self, v1};
 
 use super::args::RebalanceArgs;
 use super::update::WOULD_CHANGE;
-use crate::commands::client::{Client, with_retries};
+use crate::commands::client::Client;
 use crate::output;
 
 const POLL_INTERVAL: Duration = Duration::from_millis(250);
@@ -67,11 +68,7 @@ async fn start(
         references,
         only_try,
     };
-    with_retries(|| {
-        let (mut control, message) = (client.control.clone(), message.clone());
-        async move { control.rebalance_services(message).await }
-    })
-    .await
+    Ok(client.api().call(rpc::REBALANCE_SERVICES, &message).await?)
 }
 
 /// Waits until the rebalance of a service has ended, and checks that each slot runs on its new node.
@@ -90,10 +87,7 @@ async fn wait(client: &Client, id: ServiceId, moves: &[&v1::PlannedMove]) -> any
         ..Default::default()
     };
     let mut running = BTreeSet::new();
-    for entry in with_retries(|| query::task_pages(client, request.clone()))
-        .await?
-        .tasks
-    {
+    for entry in client.api().list_tasks(request).await?.tasks {
         let task: skep_proto::task::Task = wire::message(entry.task, "task")?;
         if task.status.state == skep_proto::task::TaskState::Running {
             running.insert((format!("{name}.{}", task.slot), entry.node_name));

@@ -3,6 +3,7 @@
 use std::process::ExitCode;
 
 use anyhow::{Context, anyhow, bail};
+use skep_client::rpc;
 use skep_deploy::query;
 use skep_deploy::rollout::{RolloutResult, held, result_of_error};
 use skep_proto::level::Feature;
@@ -17,7 +18,7 @@ use super::diff::differences;
 use super::files;
 use super::networks::{NetworkNames, network_id};
 use crate::args::read;
-use crate::commands::client::{Client, request, require_feature, with_retries};
+use crate::commands::client::{Client, require_feature};
 use crate::commands::image::args::AuthFromArg;
 use crate::commands::image::origin::for_image;
 use crate::commands::user::current_user;
@@ -90,7 +91,6 @@ async fn update(client: &Client, args: UpdateArgs) -> anyhow::Result<ExitCode> {
         registry_auth,
         registry_auth_from: auth_from(args.registry_auth_from).into(),
         no_resolve_image: args.origin.no_resolve_image,
-        request: request(),
         reference: old.id.to_string(),
         version: None,
         spec: Some(v1::ServiceSpec::from(&new)),
@@ -101,12 +101,9 @@ async fn update(client: &Client, args: UpdateArgs) -> anyhow::Result<ExitCode> {
         canary: args.canary,
         before,
         newest_files: false,
+        ..Default::default()
     };
-    let response = with_retries(|| {
-        let (mut control, message) = (client.control.clone(), message.clone());
-        async move { control.update_service(message).await }
-    })
-    .await?;
+    let response = client.api().call(rpc::UPDATE_SERVICE, &message).await?;
     if args.plan {
         return plan(client, &old, response).await;
     }
@@ -181,19 +178,15 @@ fn auth_from(requested: Option<AuthFromArg>) -> v1::RegistryAuthFrom {
 async fn back(client: &Client, args: RollbackArgs) -> anyhow::Result<ExitCode> {
     let old = query::service(client, &args.service).await?;
     let message = v1::RollbackServiceRequest {
-        request: request(),
         reference: old.id.to_string(),
         to: args.to,
         revision: Some(old.revision),
         by: current_user(),
         why: args.reason.unwrap_or_default(),
         only_try: args.plan,
+        ..Default::default()
     };
-    let response = with_retries(|| {
-        let (mut control, message) = (client.control.clone(), message.clone());
-        async move { control.rollback_service(message).await }
-    })
-    .await?;
+    let response = client.api().call(rpc::ROLLBACK_SERVICE, &message).await?;
     if args.plan {
         return plan(client, &old, response).await;
     }

@@ -3,16 +3,16 @@
 use std::collections::BTreeMap;
 
 use anyhow::{Context, ensure};
+use skep_client::{Code, rpc};
 use skep_deploy::stack::{DesiredStack, ServiceBuild};
 use skep_image::ImagePlatform;
 use skep_proto::image::Digest;
 use skep_proto::spec::PLATFORM_LABEL;
 use skep_proto::wire::v1;
-use tonic::{Code, Response};
 
 use crate::commands::build::args::BuildArgs;
 use crate::commands::build::image;
-use crate::commands::client::{Client, with_retries};
+use crate::commands::client::Client;
 use crate::output;
 
 /// Builds the images, and makes the services of `wanted` use exactly those, however tags are resolved.
@@ -109,27 +109,18 @@ fn check_platform(wanted: &DesiredStack, name: &str) -> anyhow::Result<()> {
 /// Waits until a second node has the image, so that no rollout depends on this one, or says why none can.
 async fn replicate(client: &Client, name: &str, digest: Digest, quiet: bool) -> anyhow::Result<()> {
     let mut is_announced = quiet;
+    let request = v1::ReplicateImageRequest {
+        image: digest.0.to_vec(),
+    };
     let reason = loop {
-        let answer = with_retries(|| {
-            let (mut control, image) = (client.control.clone(), digest.0.to_vec());
-            async move {
-                match control
-                    .replicate_image(v1::ReplicateImageRequest { image })
-                    .await
-                {
-                    Err(status) if status.code() == Code::Unimplemented => {
-                        Ok(Response::new(v1::ReplicateImageAnswer {
-                            reason: "the leader runs an older release".to_owned(),
-                            ..Default::default()
-                        }))
-                    }
-                    other => other,
-                }
+        let answer = match client.api().call(rpc::REPLICATE_IMAGE, &request).await {
+            Err(error) if error.code == Code::Unimplemented => {
+                break "the leader runs an older release".to_owned();
             }
-        });
-        let answer = answer
-            .await
-            .with_context(|| format!("cannot copy image {name} to a second node"))?;
+            answer => {
+                answer.with_context(|| format!("cannot copy image {name} to a second node"))?
+            }
+        };
         if !answer.pending {
             break answer.reason;
         }

@@ -4,9 +4,10 @@ use std::process::ExitCode;
 
 use anyhow::Context;
 use clap::{ArgAction, Args};
+use skep_client::rpc;
 use skep_proto::wire::{self, v1};
 
-use crate::commands::client::{Client, rpc_error, show_warnings};
+use crate::commands::client::{Client, show_warnings};
 use crate::output;
 
 /// Arguments of `skep commit`.
@@ -49,14 +50,13 @@ pub(super) async fn run(client: &Client, args: CommitArgs) -> anyhow::Result<Exi
         without_pause: !args.pause,
         name: args.image.clone().unwrap_or_default(),
     };
-    let response = client.standalone.clone().commit(request).await;
-    let image = response.map_err(|status| rpc_error(&status))?.into_inner();
+    let image = client.api().call(rpc::COMMIT_CONTAINER, &request).await?;
     let digest = wire::digest(&image.digest, "digest")?.to_string();
     if let Some(name) = args.image {
         let reference = digest.clone();
         let request = v1::TagImageRequest { reference, name };
-        let response = client.connection().images.clone().tag(request).await;
-        let response = (response.map_err(|status| rpc_error(&status)))
+        let response = client.api().call(rpc::TAG_IMAGE, &request).await;
+        let response = response
             .with_context(|| format!("the image {digest} is stored, but cannot be named"))?;
         show_warnings(response);
     }

@@ -6,13 +6,13 @@ use std::process::ExitCode;
 
 use anyhow::{Context, bail, ensure};
 use futures_util::{StreamExt, stream};
+use skep_client::{Code, Responses, RpcError, rpc};
 use skep_fs::archive::{Mounts, Owners, Root, last_name};
 use skep_proto::wire::v1;
 use tokio_util::io::{ReaderStream, StreamReader, SyncIoBridge};
-use tonic::{Code, Streaming};
 
 use super::args::CpArgs;
-use crate::commands::client::{Client, rpc_error};
+use crate::commands::client::Client;
 use crate::commands::image::save::write_archive;
 use crate::output;
 
@@ -64,14 +64,13 @@ async fn stat(
     client: &Client,
     at: &mut v1::ContainerPath,
     follows: bool,
-) -> Result<v1::PathInfo, tonic::Status> {
-    let mut files = client.container_files.clone();
-    let info = files.stat_path(at.clone()).await?.into_inner();
+) -> Result<v1::PathInfo, RpcError> {
+    let info = client.api().call(rpc::STAT_PATH, &*at).await?;
     if !follows || info.link_target.is_empty() {
         return Ok(info);
     }
     at.path = info.link_target;
-    Ok(files.stat_path(at.clone()).await?.into_inner())
+    client.api().call(rpc::STAT_PATH, &*at).await
 }
 
 fn is_directory(info: &v1::PathInfo) -> bool {
@@ -90,9 +89,8 @@ pub(super) async fn cp(client: &Client, args: CpArgs) -> anyhow::Result<ExitCode
 async fn read(
     client: &Client,
     request: v1::ReadPathRequest,
-) -> anyhow::Result<Streaming<v1::ArchiveChunk>> {
-    let response = client.container_files.clone().read_path(request).await;
-    Ok(response.map_err(|status| rpc_error(&status))?.into_inner())
+) -> anyhow::Result<Responses<v1::ArchiveChunk>> {
+    Ok(client.api().stream(rpc::READ_PATH, &request).await?)
 }
 
 /// Returns the path that a local link finally points to, so that a copy replaces the file and not the link.
@@ -113,8 +111,7 @@ async fn download(
     args: &CpArgs,
 ) -> anyhow::Result<()> {
     let written = source.path.clone();
-    let info = stat(client, &mut source, args.follow_link).await;
-    let info = info.map_err(|status| rpc_error(&status))?;
+    let info = stat(client, &mut source, args.follow_link).await?;
     let to_output = args.target == STANDARD_STREAM;
     let existing = std::fs::metadata(&args.target).ok().map(|it| it.is_dir());
     let existing = to_output.then_some(true).or(existing);
@@ -144,7 +141,7 @@ async fn download(
     );
     let root = Root::open(&directory)?;
     let chunks = read(client, request).await?.map(|chunk| {
-        let chunk = chunk.map_err(|status| io::Error::other(status.message().to_owned()));
+        let chunk = chunk.map_err(io::Error::other);
         chunk.map(|it| it.bytes)
     });
     let mut archive = SyncIoBridge::new(StreamReader::new(chunks.boxed()));
@@ -191,8 +188,8 @@ async fn upload(
 ) -> anyhow::Result<()> {
     let existing = match stat(client, &mut target, true).await {
         Ok(info) => Some(is_directory(&info)),
-        Err(status) if status.code() == Code::NotFound => None,
-        Err(status) => return Err(rpc_error(&status)),
+        Err(error) if error.code == Code::NotFound => None,
+        Err(error) => return Err(error.into()),
     };
     let (directory, pack) = packer(args, &target.path, existing)?;
     target.path = directory.to_string_lossy().into_owned();
@@ -216,14 +213,15 @@ async fn upload(
         ..Default::default()
     });
     let requests = stream::iter([first]).chain(chunks).boxed();
-    let response = client.container_files.clone().write_path(requests).await;
+    let response = client.api().upload(rpc::WRITE_PATH, requests).await;
     // A failure to read is the cause of the daemon's; a broken pipe is its effect.
     if let Some(Ok(Err(error))) = futures_util::FutureExt::now_or_never(packed)
         && error.kind() != io::ErrorKind::BrokenPipe
     {
         return Err(error.into());
     }
-    response.map(drop).map_err(|status| rpc_error(&status))
+    response?;
+    Ok(())
 }
 
 pub(super) async fn export(
@@ -248,13 +246,8 @@ pub(super) async fn export(
 
 pub(super) async fn diff(client: &Client, reference: String) -> anyhow::Result<ExitCode> {
     let request = v1::InspectContainerRequest { reference };
-    let response = client.container_files.clone().list_changes(request).await;
-    let mut messages = response.map_err(|status| rpc_error(&status))?.into_inner();
-    while let Some(message) = messages
-        .message()
-        .await
-        .map_err(|status| rpc_error(&status))?
-    {
+    let mut messages = client.api().stream(rpc::LIST_CHANGES, &request).await?;
+    while let Some(message) = messages.message().await? {
         for change in message.changes {
             let kind = match change.kind {
                 1 => 'A',

@@ -1,6 +1,6 @@
 //! Warns about options that the node accepts and cannot apply.
 
-use skep_proto::wire::v1;
+use skep_client::rpc;
 
 use crate::commands::client::Client;
 use crate::output;
@@ -11,10 +11,8 @@ pub(super) async fn warn(client: &Client, has_swappiness: bool, disables_oom_kil
         return;
     }
     // If this fails, so does the request that has the options.
-    let machine = client.local.clone().describe(v1::DescribeRequest {}).await;
-    let layout = machine
-        .map(|it| it.into_inner().cgroups)
-        .unwrap_or_default();
+    let machine = client.api().query(rpc::DESCRIBE).await;
+    let layout = machine.map(|it| it.cgroups).unwrap_or_default();
     for option in ignored(&layout, has_swappiness, disables_oom_kill) {
         output::notice(&format!(
             "Warning: {option} is ignored: this node has cgroup v2"

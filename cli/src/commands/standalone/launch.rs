@@ -4,13 +4,13 @@ use std::io::{IsTerminal, Write};
 use std::process::ExitCode;
 
 use anyhow::{Context, bail, ensure};
+use skep_client::{Code, rpc};
 use skep_proto::spec::profiles;
 use skep_proto::wire::v1;
-use tonic::Code;
 
 use super::args::{AttachArgs, CreateArgs, RunArgs, SessionArgs, StartArgs, Stream};
 use super::{ignored, spec};
-use crate::commands::client::{Client, rpc_error};
+use crate::commands::client::Client;
 use crate::commands::exec::{self, Printer, Proxy, Session};
 use crate::commands::image::args::PullArg;
 use crate::commands::objects::for_each;
@@ -83,11 +83,7 @@ pub(super) async fn create(
     let spec = spec::build(args, attaches)?;
     skep_proto::validate::standalone(&spec)?;
     if profiles::has_custom(&spec.task.container) {
-        let status = client.local.clone().status(v1::StatusRequest {}).await;
-        let version = status
-            .map_err(|status| rpc_error(&status))?
-            .into_inner()
-            .engine;
+        let version = client.api().query(rpc::STATUS).await?.engine;
         anyhow::ensure!(
             !version.starts_with("0.1."),
             "the daemon runs skep {version}, which would ignore the profile of --security-opt; upgrade it"
@@ -132,15 +128,11 @@ async fn create_from(
     policy: PullArg,
     quiet: bool,
 ) -> anyhow::Result<String> {
-    let mut standalone = client.standalone.clone();
     if policy != PullArg::Always {
-        match standalone.create(request.clone()).await {
-            Err(status) if status.code() == Code::NotFound && policy == PullArg::Missing => {}
+        match client.api().call(rpc::CREATE_CONTAINER, &request).await {
+            Err(error) if error.code == Code::NotFound && policy == PullArg::Missing => {}
             created => {
-                return Ok(created
-                    .map_err(|status| rpc_error(&status))?
-                    .into_inner()
-                    .id);
+                return Ok(created?.id);
             }
         }
     }
@@ -153,31 +145,22 @@ async fn create_from(
         platform: request.platform.clone(),
         prefer_cluster: policy != PullArg::Always,
     };
-    let response = client.images.clone().pull(pull).await;
-    let mut updates = response.map_err(|status| rpc_error(&status))?.into_inner();
-    while let Some(update) = updates
-        .message()
-        .await
-        .map_err(|status| rpc_error(&status))?
-    {
+    let mut updates = client.api().stream(rpc::PULL_IMAGE, &pull).await?;
+    while let Some(update) = updates.message().await? {
         if let Some(pulled) = &update.image {
             crate::commands::image::pull::warn_of_fallback(pulled);
         }
     }
-    let created = standalone.create(request).await;
-    Ok(created
-        .map_err(|status| rpc_error(&status))?
-        .into_inner()
-        .id)
+    Ok(client.api().call(rpc::CREATE_CONTAINER, &request).await?.id)
 }
 
 /// Returns why the container did not start, if it did not.
 async fn start_one(client: &Client, reference: String) -> anyhow::Result<Option<v1::ExecFailure>> {
     let request = v1::StartContainerRequest { reference };
-    let response = client.standalone.clone().start(request).await;
-    Ok(response
-        .map_err(|status| rpc_error(&status))?
-        .into_inner()
+    Ok(client
+        .api()
+        .call(rpc::START_CONTAINER, &request)
+        .await?
         .failure)
 }
 
@@ -196,8 +179,7 @@ async fn follow(
         ..v1::ExecStart::default()
     };
     let (sender, input) = exec::requests(start);
-    let response = client.standalone.clone().attach(input).await;
-    let outputs = response.map_err(|status| rpc_error(&status))?.into_inner();
+    let outputs = client.api().exchange(rpc::ATTACH, input).await?;
     let proxy = if args.sig_proxy {
         Proxy::Container
     } else {
@@ -223,8 +205,7 @@ async fn look_up(
     input: bool,
 ) -> anyhow::Result<(v1::ContainerEntry, Streams)> {
     let request = v1::InspectContainerRequest { reference };
-    let response = client.containers.clone().inspect(request).await;
-    let details = response.map_err(|status| rpc_error(&status))?.into_inner();
+    let details = client.api().call(rpc::INSPECT_CONTAINER, &request).await?;
     let entry = details.container.unwrap_or_default();
     let options = entry.standalone.as_ref().and_then(|it| it.options.as_ref());
     let streams = Streams {

@@ -13,11 +13,11 @@ use std::process::ExitCode;
 
 use anyhow::{bail, ensure};
 use futures_util::future::join_all;
+use skep_client::{Code, rpc};
 use skep_proto::spec::{PortSpec, Protocol, ResourceChange};
 use skep_proto::wire::v1;
-use tonic::Code;
 
-use super::client::{Client, rpc_error};
+use super::client::Client;
 use super::objects::for_each;
 use crate::args::read;
 pub use crate::compat::commands::run_standalone as run;
@@ -55,8 +55,7 @@ pub(crate) async fn execute(
                 reference: container,
                 name,
             };
-            let response = client.standalone.clone().rename(request).await;
-            response.map_err(|status| rpc_error(&status))?;
+            client.api().call(rpc::RENAME_CONTAINER, &request).await?;
             Ok(ExitCode::SUCCESS)
         }
         StandaloneSubcommand::Update(args) => update(client, &args).await,
@@ -89,8 +88,7 @@ async fn update(client: &Client, args: &UpdateArgs) -> anyhow::Result<ExitCode> 
             restart: args.restart.map(|it| it.to_string()).unwrap_or_default(),
             resources: Some(resources.into()),
         };
-        let response = client.standalone.clone().update(request).await;
-        response.map_err(|status| rpc_error(&status))?;
+        client.api().call(rpc::UPDATE_CONTAINER, &request).await?;
         Ok(output::line(&reference)?)
     })
     .await
@@ -109,15 +107,17 @@ async fn stop(client: &Client, args: &StopArgs, starts: bool) -> anyhow::Result<
             signal: args.signal,
             timeout_ms: args.timeout.map(millis),
         };
-        let mut standalone = client.standalone.clone();
-        let failure = match starts {
-            true => standalone
-                .restart(request)
-                .await
-                .map(|it| it.into_inner().failure),
-            false => standalone.stop(request).await.map(|_| None),
+        let failure = if starts {
+            client
+                .api()
+                .call(rpc::RESTART_CONTAINER, &request)
+                .await?
+                .failure
+        } else {
+            client.api().call(rpc::STOP_CONTAINER, &request).await?;
+            None
         };
-        match failure.map_err(|status| rpc_error(&status))? {
+        match failure {
             Some(failure) => bail!("{reference}: {}", failure.reason),
             None => anyhow::Ok(reference),
         }
@@ -142,13 +142,13 @@ async fn remove(client: &Client, args: &RmArgs) -> anyhow::Result<ExitCode> {
             force: args.force,
             volumes: args.volumes,
         };
-        match client.standalone.clone().remove(request).await {
+        match client.api().call(rpc::REMOVE_CONTAINER, &request).await {
             Ok(_) => Ok(output::line(&reference)?),
-            Err(status) if args.force && status.code() == Code::NotFound => {
-                output::notice(status.message());
+            Err(error) if args.force && error.code == Code::NotFound => {
+                output::notice(&error.to_string());
                 Ok(())
             }
-            Err(status) => Err(rpc_error(&status)),
+            Err(error) => Err(error.into()),
         }
     })
     .await
@@ -159,17 +159,8 @@ async fn wait(client: &Client, reference: String) -> anyhow::Result<()> {
         reference,
         condition: v1::WaitCondition::Unspecified.into(),
     };
-    let exit = async {
-        client
-            .standalone
-            .clone()
-            .wait(request)
-            .await?
-            .into_inner()
-            .message()
-            .await
-    };
-    match exit.await.map_err(|status| rpc_error(&status))? {
+    let mut exits = client.api().stream(rpc::WAIT_CONTAINER, &request).await?;
+    match exits.message().await? {
         Some(exit) => Ok(output::line(&exit.code.to_string())?),
         None => bail!("the connection to the daemon ended before the container exited"),
     }
@@ -183,8 +174,7 @@ async fn ports(
     let wanted = only.as_deref().map(read::target_port).transpose();
     let wanted = wanted.map_err(anyhow::Error::msg)?;
     let request = v1::InspectContainerRequest { reference };
-    let response = client.containers.clone().inspect(request).await;
-    let details = response.map_err(|status| rpc_error(&status))?.into_inner();
+    let details = client.api().call(rpc::INSPECT_CONTAINER, &request).await?;
     let entry = details.container.unwrap_or_default();
     let mut ports: Vec<PortSpec> = super::docker::published_ports(&entry)?;
     ports.retain(|it| wanted.is_none_or(|wanted| wanted == (it.target, it.protocol)));

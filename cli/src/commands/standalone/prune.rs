@@ -2,11 +2,11 @@
 
 use std::process::ExitCode;
 
+use skep_client::{Code, rpc};
 use skep_proto::wire::v1;
-use tonic::Code;
 
 use super::args::PruneArgs;
-use crate::commands::client::{Client, rpc_error};
+use crate::commands::client::Client;
 use crate::commands::image::local::confirm;
 use crate::commands::objects::PruneFilter;
 use crate::output;
@@ -35,42 +35,32 @@ pub(in crate::commands) async fn prune_now(
     client: &Client,
     is_selected: &(dyn Fn(&v1::ContainerEntry) -> bool + Sync),
 ) -> anyhow::Result<u64> {
-    let mut unused = match client
-        .containers
-        .clone()
-        .list(v1::ListContainersRequest {})
-        .await
-    {
-        Ok(response) => response.into_inner().containers,
+    let mut unused = match client.api().query(rpc::LIST_CONTAINERS).await {
+        Ok(response) => response.containers,
         // A daemon without standalone containers, in no cluster.
-        Err(status) if status.code() == Code::FailedPrecondition => Vec::new(),
-        Err(status) => return Err(rpc_error(&status)),
+        Err(error) if error.code == Code::FailedPrecondition => Vec::new(),
+        Err(error) => return Err(error.into()),
     };
     unused.retain(|it| skep_docker::is_prunable(it) && is_selected(it));
     if unused.is_empty() {
         return Ok(0);
     }
-    let stored = client.local.clone().stored(v1::StoredRequest {}).await;
-    let sizes = stored
-        .map_err(|status| rpc_error(&status))?
-        .into_inner()
-        .container_bytes;
+    let sizes = client.api().query(rpc::STORED).await?.container_bytes;
     let (mut reclaimed, mut failed) = (0, 0);
     for container in unused {
         let request = v1::RemoveContainerRequest {
             reference: container.id.clone(),
             ..v1::RemoveContainerRequest::default()
         };
-        match client.standalone.clone().remove(request).await {
+        match client.api().call(rpc::REMOVE_CONTAINER, &request).await {
             Ok(_) => {
                 reclaimed += sizes.get(&container.id).copied().unwrap_or(0);
                 output::line(&container.id)?;
             }
             // It was started or removed meanwhile, or its record is damaged.
-            Err(status) if matches!(status.code(), Code::FailedPrecondition | Code::NotFound) => {}
-            Err(status) => {
-                let (id, reason) = (container.id, status.message());
-                output::notice(&format!("{id} was not removed: {reason}"));
+            Err(error) if matches!(error.code, Code::FailedPrecondition | Code::NotFound) => {}
+            Err(error) => {
+                output::notice(&format!("{} was not removed: {error}", container.id));
                 failed += 1;
             }
         }

@@ -3,11 +3,12 @@
 use std::net::{IpAddr, SocketAddr};
 
 use anyhow::Context;
+use skep_client::rpc;
 use skep_daemon::listen_addr::{self, AddressArgs, Host};
 use skep_proto::channel::has_address;
 use skep_proto::wire::{self, v1};
 
-use crate::commands::client::{Client, rpc_error};
+use crate::commands::client::Client;
 use crate::output;
 
 /// The resolved address flags.
@@ -63,8 +64,8 @@ impl Addresses {
             return Ok(());
         };
         let request = v1::SetDataPathRequest { address };
-        let set = client.local.clone().set_data_path(request).await;
-        set.map(drop).map_err(|status| rpc_error(&status)).context(
+        let set = client.api().call(rpc::SET_DATA_PATH, &request).await;
+        set.map(drop).context(
             "this node is in the cluster, but its overlay traffic uses the advertise address, not --data-path-addr",
         )
     }

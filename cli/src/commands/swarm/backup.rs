@@ -8,6 +8,7 @@ use std::path::{Path, PathBuf};
 use std::process::ExitCode;
 
 use anyhow::{Context, bail};
+use skep_client::rpc;
 use skep_manager::recovery::Backup;
 use skep_proto::ids::{ClusterId, NodeId};
 use skep_proto::wire::{self, v1};
@@ -15,7 +16,7 @@ use skep_proto::wire::{self, v1};
 use super::addresses::Addresses;
 use super::args::{BackupArgs, RestoreArgs};
 use super::listen_args::AddressArgs;
-use crate::commands::client::{Client, rpc_error};
+use crate::commands::client::Client;
 use crate::commands::encryption;
 use crate::output;
 
@@ -65,13 +66,11 @@ pub async fn save(client: &Client, args: &BackupArgs) -> anyhow::Result<ExitCode
 }
 
 async fn receive(client: &Client, out: &mut (dyn Write + Send)) -> anyhow::Result<()> {
-    let response = client.local.clone().backup(v1::BackupRequest {}).await;
-    let mut chunks = response.map_err(|status| rpc_error(&status))?.into_inner();
-    while let Some(chunk) = chunks
-        .message()
-        .await
-        .map_err(|status| rpc_error(&status))?
-    {
+    let mut chunks = client
+        .api()
+        .stream(rpc::BACK_UP_CLUSTER, &v1::BackupRequest {})
+        .await?;
+    while let Some(chunk) = chunks.message().await? {
         out.write_all(&chunk.bytes)
             .context("cannot write the backup")?;
     }
@@ -168,11 +167,9 @@ async fn send(
     };
     let chunks = std::iter::once(first).chain(chunks(file));
     let response = client
-        .local
-        .clone()
-        .restore(tokio_stream::iter(chunks))
-        .await;
-    let response = response.map_err(|status| rpc_error(&status))?;
+        .api()
+        .upload(rpc::RESTORE_CLUSTER, tokio_stream::iter(chunks))
+        .await?;
     output::notice(&tokens);
     addresses.finish(client).await?;
     // The restore has succeeded, whatever this query does.
@@ -186,7 +183,7 @@ async fn send(
             "Warning: cannot tell whether traffic between nodes is encrypted: {error:#}; see: skep status"
         )),
     }
-    report_recovered(&response.into_inner())
+    report_recovered(&response)
 }
 
 /// A backup knows nothing of the tokens that were removed or rotated after it.

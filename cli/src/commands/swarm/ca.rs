@@ -4,12 +4,13 @@ use std::process::ExitCode;
 use std::time::Duration;
 
 use data_encoding::HEXLOWER;
+use skep_client::rpc;
 use skep_docker::pem;
 use skep_proto::channel::root_digest;
 use skep_proto::wire::v1;
 
 use super::args::CaArgs;
-use crate::commands::client::{Client, request, with_retries};
+use crate::commands::client::Client;
 use crate::output;
 
 /// The interval between polls of the rotation's progress.
@@ -20,11 +21,7 @@ const POLL_INTERVAL: Duration = Duration::from_millis(250);
 /// # Errors
 /// Returns an error to show to the user.
 pub async fn print(client: &Client) -> anyhow::Result<ExitCode> {
-    let cluster = with_retries(|| {
-        let mut control = client.control.clone();
-        async move { control.get_cluster(v1::GetClusterRequest::default()).await }
-    })
-    .await?;
+    let cluster = client.api().query(rpc::GET_CLUSTER).await?;
     output::line(pem(&cluster.root).trim_end())?;
     Ok(ExitCode::SUCCESS)
 }
@@ -37,9 +34,9 @@ pub async fn rotate(client: &Client, args: &CaArgs) -> anyhow::Result<ExitCode> 
     let expiry = args.cert_expiry.map(|it| it.as_millis());
     let begin = v1::SwarmRootRequest {
         force_rotate: None,
-        request: request(),
         rotate: true,
         certificate_expiry_ms: expiry.map(|it| u64::try_from(it).unwrap_or(u64::MAX)),
+        ..Default::default()
     };
     let mut state = request_root(client, &begin).await?;
     if args.detach {
@@ -66,11 +63,7 @@ async fn request_root(
     client: &Client,
     message: &v1::SwarmRootRequest,
 ) -> anyhow::Result<v1::SwarmRootAnswer> {
-    with_retries(|| {
-        let (mut control, message) = (client.control.clone(), message.clone());
-        async move { control.swarm_root(message).await }
-    })
-    .await
+    Ok(client.api().call(rpc::SWARM_ROOT, message).await?)
 }
 
 /// Formats the rotation's progress in Docker's wording.

@@ -4,19 +4,19 @@ use std::io::{self, IsTerminal};
 use std::process::ExitCode;
 
 use anyhow::{Context, bail};
+use skep_client::rpc;
 use skep_proto::unlock::UnlockKey;
 use skep_proto::wire::v1;
 
 use super::args::UnlockKeyArgs;
-use crate::commands::client::{Client, request, rpc_error, with_retries};
+use crate::commands::client::Client;
 use crate::output;
 use crate::terminal::NoEcho;
 use skep_fs::input;
 
 /// Unlocks this manager with a key from the terminal or standard input.
 pub async fn unlock(client: &Client) -> anyhow::Result<ExitCode> {
-    let status = client.local.clone().status(v1::StatusRequest {}).await;
-    let status = status.map_err(|status| rpc_error(&status))?.into_inner();
+    let status = client.api().query(rpc::STATUS).await?;
     match status.state() {
         v1::LocalState::Locked => {}
         v1::LocalState::Inactive => bail!("this node is not in a cluster"),
@@ -26,8 +26,7 @@ pub async fn unlock(client: &Client) -> anyhow::Result<ExitCode> {
     let message = v1::UnlockRequest {
         key: key.to_string(),
     };
-    let response = client.local.clone().unlock(message).await;
-    response.map_err(|status| rpc_error(&status))?;
+    client.api().call(rpc::UNLOCK, &message).await?;
     Ok(ExitCode::SUCCESS)
 }
 
@@ -71,14 +70,10 @@ pub async fn key(client: &Client, args: &UnlockKeyArgs) -> anyhow::Result<ExitCo
 
 pub async fn fetch_key(client: &Client, rotate: bool) -> anyhow::Result<v1::UnlockKeyAnswer> {
     let message = v1::UnlockKeyRequest {
-        request: request(),
         rotate,
+        ..Default::default()
     };
-    with_retries(|| {
-        let (mut control, message) = (client.control.clone(), message.clone());
-        async move { control.unlock_key(message).await }
-    })
-    .await
+    Ok(client.api().call(rpc::UNLOCK_KEY, &message).await?)
 }
 
 /// Reports the result of changing autolock. An older manager silently ignores the setting.

@@ -7,11 +7,11 @@ use std::path::Path;
 use std::process::ExitCode;
 
 use anyhow::Context;
-use skep_proto::wire::v1;
+use skep_client::rpc;
 use skep_worker::api_socket::ApiSocket;
 
 use super::args::DialStdioArgs;
-use crate::commands::client::{Client, rpc_error};
+use crate::commands::client::Client;
 
 /// Relays until the daemon closes the connection.
 pub(super) async fn run(client: &Client, args: DialStdioArgs) -> anyhow::Result<ExitCode> {
@@ -19,8 +19,7 @@ pub(super) async fn run(client: &Client, args: DialStdioArgs) -> anyhow::Result<
         client.ssh().is_none(),
         "dial-stdio needs the daemon of this machine; use: skep --context default"
     );
-    let machine = client.local.clone().describe(v1::DescribeRequest {}).await;
-    let machine = machine.map_err(|status| rpc_error(&status))?.into_inner();
+    let machine = client.api().query(rpc::DESCRIBE).await?;
     let socket = match args.read_only {
         true => ApiSocket::ReadOnly,
         false => ApiSocket::Full,

@@ -6,12 +6,13 @@ use std::process::ExitCode;
 
 use serde::Serialize;
 use serde_json::{Value, json};
+use skep_client::rpc;
 use skep_proto::ids::{ClusterId, NodeId};
-use skep_proto::wire::successor::{DescribeAnswer, Warnings};
+use skep_proto::wire::successor::DescribeAnswer;
 use skep_proto::wire::{self, v1};
 
 use super::args::{DfArgs, InfoArgs, PruneArgs};
-use crate::commands::client::{Client, rpc_error};
+use crate::commands::client::Client;
 use crate::commands::{image, usage, volume};
 use crate::output::size::{binary, decimal};
 use crate::output::{self, Column, Format, ListLayout};
@@ -25,27 +26,20 @@ struct SystemInfo {
 }
 
 async fn fetch_info(client: &Client) -> anyhow::Result<SystemInfo> {
-    let status = client.local.clone().status(v1::StatusRequest {}).await;
-    let status = status.map_err(|status| rpc_error(&status))?.into_inner();
-    let machine = client
-        .connection()
-        .local
-        .clone()
-        .describe(v1::DescribeRequest {})
-        .await;
-    let machine = DescribeAnswer::from_response(machine.map_err(|status| rpc_error(&status))?);
+    let status = client.api().query(rpc::STATUS).await?;
+    let machine = client.api().query(rpc::DESCRIBE).await?;
     // A stale read works on a manager without a quorum.
     let stale = v1::ListNodesRequest {
         read: Some(v1::Read { stale: true }),
         references: Vec::new(),
     };
     let nodes = if status.role() == v1::Role::Manager {
-        client.control.clone().list_nodes(stale).await.ok()
+        client.api().once().call(rpc::LIST_NODES, &stale).await.ok()
     } else {
         None
     };
     let nodes = nodes.map(|response| {
-        let nodes = response.into_inner().nodes;
+        let nodes = response.nodes;
         let manages = |entry: &&v1::NodeEntry| {
             let node = entry.node.as_ref();
             node.is_some_and(|node| node.manager.is_some())
@@ -254,8 +248,7 @@ fn reclaimable(row: &UsageRow) -> String {
 }
 
 async fn fetch_usage(client: &Client) -> anyhow::Result<v1::StoredAnswer> {
-    let stored = client.local.clone().stored(v1::StoredRequest {}).await;
-    Ok(stored.map_err(|status| rpc_error(&status))?.into_inner())
+    Ok(client.api().query(rpc::STORED).await?)
 }
 
 /// Runs `skep system df`.

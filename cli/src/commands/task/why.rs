@@ -4,10 +4,11 @@ use std::process::ExitCode;
 
 use anyhow::Context;
 use serde::Serialize;
+use skep_client::rpc;
 use skep_proto::wire::v1;
 
 use super::args::WhyArgs;
-use crate::commands::client::{Client, with_retries};
+use crate::commands::client::Client;
 use crate::commands::rows::TaskRow;
 use crate::output::{self, Column, Format, Width};
 
@@ -49,11 +50,7 @@ pub(super) async fn run(client: &Client, args: WhyArgs) -> anyhow::Result<ExitCo
         reference: args.task,
         read: None,
     };
-    let response = with_retries(|| {
-        let (mut control, message) = (client.control.clone(), message.clone());
-        async move { control.why_task(message).await }
-    })
-    .await?;
+    let response = client.api().call(rpc::WHY_TASK, &message).await?;
     let nodes = response.nodes.into_iter().map(|node| RefusalRow {
         node: node.name,
         refused_by: node.refused_by,

@@ -5,6 +5,7 @@ use std::process::ExitCode;
 use std::time::Duration;
 
 use anyhow::{Context, bail};
+use skep_client::rpc;
 use skep_proto::message;
 use skep_proto::option::BackupOptions;
 use skep_proto::unit::duration_text;
@@ -13,7 +14,7 @@ use tokio_stream::StreamExt;
 
 use super::args::{BackupArgs, RestoreArgs};
 use crate::commands::archive::{Input, Output, file_path};
-use crate::commands::client::{Client, rpc_error};
+use crate::commands::client::Client;
 use crate::output;
 
 /// An archive holds files that only their owners may read.
@@ -24,11 +25,7 @@ pub(super) async fn require_current(client: &Client, name: &str) -> anyhow::Resu
     let message = v1::GetVolumeRequest {
         name: name.to_owned(),
     };
-    let volume = client.volumes.clone().get_volume(message).await;
-    let status = volume
-        .map_err(|status| rpc_error(&status))?
-        .into_inner()
-        .status;
+    let status = client.api().call(rpc::GET_VOLUME, &message).await?.status;
     if !status.is_empty() {
         bail!(
             "cannot back up volume {name}: it is {status}; find the current copy with: skep volume ls --cluster, or \
@@ -50,13 +47,9 @@ pub(super) async fn capture(
         name: args.name,
         max_pause_ms: u64::try_from(max_pause.as_millis()).unwrap_or(u64::MAX),
     });
-    let response = client.local_backups().capture_volume(message).await;
-    let mut chunks = response.map_err(|status| rpc_error(&status))?.into_inner();
+    let mut chunks = client.api().stream(rpc::CAPTURE_VOLUME, &message).await?;
     let pause_ms = loop {
-        let chunk = chunks
-            .message()
-            .await
-            .map_err(|status| rpc_error(&status))?;
+        let chunk = chunks.message().await?;
         let chunk = chunk.context("the daemon ended the backup before it finished")?;
         archive.write(&chunk.bytes)?;
         if let Some(pause_ms) = chunk.pause_ms {
@@ -76,13 +69,9 @@ pub(super) async fn back_up(client: &Client, args: BackupArgs) -> anyhow::Result
     let mut archive = Output::create(args.output.as_deref(), MODE)?;
     let name = args.name;
     let message = v1::BackUpVolumeRequest { name: name.clone() };
-    let response = client.volumes.clone().back_up_volume(message).await;
-    let mut chunks = response.map_err(|status| rpc_error(&status))?.into_inner();
+    let mut chunks = client.api().stream(rpc::BACK_UP_VOLUME, &message).await?;
     let summary = loop {
-        let chunk = chunks
-            .message()
-            .await
-            .map_err(|status| rpc_error(&status))?;
+        let chunk = chunks.message().await?;
         let chunk = chunk.context("the daemon ended the backup before it finished")?;
         archive.write(&chunk.bytes)?;
         if let Some(summary) = chunk.summary {
@@ -122,8 +111,7 @@ pub(super) async fn restore(client: &Client, args: RestoreArgs) -> anyhow::Resul
             failure,
         });
     let chunks = tokio_stream::once(first).chain(rest);
-    let response = client.volumes.clone().restore_volume(chunks).await;
-    let response = response.map_err(|status| rpc_error(&status))?.into_inner();
+    let response = client.api().upload(rpc::RESTORE_VOLUME, chunks).await?;
     if response.skipped_attributes > 0 {
         output::notice(&format!(
             "Warning: {} of the extended attributes and ACLs were not restored; only user.*, security.capability and \

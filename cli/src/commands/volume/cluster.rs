@@ -3,15 +3,15 @@
 use std::process::ExitCode;
 
 use serde::Serialize;
+use skep_client::{Code, RpcError, rpc};
 use skep_proto::message;
 use skep_proto::time::WallTime;
 use skep_proto::wire::v1;
 use skep_proto::wire::v2::{self, CopyStatus, VolumeLoss};
-use tonic::{Code, Response};
 
 use super::args::{RmArgs, UseArgs};
 use crate::args::objects::ListArgs;
-use crate::commands::client::{Client, is_not_found, request, with_retries};
+use crate::commands::client::Client;
 use crate::commands::node_lookup;
 use crate::commands::objects::for_each;
 use crate::commands::rows::{ago, time};
@@ -71,28 +71,22 @@ const COLUMNS: &[Column<CopyRow>] = &[
     }),
 ];
 
-async fn list(
-    client: &Client,
-    name: &str,
-    node: &str,
-) -> Result<Response<v2::ListCopiesResponse>, tonic::Status> {
+/// Lists copies without waiting for a leader.
+async fn list(client: &Client, name: &str, node: &str) -> Result<v2::ListCopiesResponse, RpcError> {
     let message = message!(v2::ListCopiesRequest {
         name: name.to_owned(),
         node: node.to_owned(),
     });
-    client.cluster_volumes().list_copies(message).await
+    client.api().once().call(rpc::LIST_COPIES, &message).await
 }
 
 /// Lists copies for a notice. A cluster that records none, a worker and a token without that right give none.
 async fn known(client: &Client, name: &str, node: &str) -> v2::ListCopiesResponse {
-    list(client, name, node)
-        .await
-        .map(Response::into_inner)
-        .unwrap_or_default()
+    list(client, name, node).await.unwrap_or_default()
 }
 
 pub(super) async fn ls(client: &Client, args: ListArgs) -> anyhow::Result<ExitCode> {
-    let response = with_retries(|| list(client, "", "")).await?;
+    let response = client.api().query(rpc::LIST_COPIES).await?;
     let rows: Vec<CopyRow> = response.copies.into_iter().map(CopyRow::of).collect();
     output::named(&rows, COLUMNS, |row| &row.name, &args)?;
     Ok(ExitCode::SUCCESS)
@@ -104,17 +98,12 @@ pub(super) async fn use_copy(client: &Client, args: UseArgs) -> anyhow::Result<E
         None => String::new(),
     };
     let message = message!(v2::UseCopyRequest {
-        request: request(),
         name: args.name.clone(),
         node,
         service: args.service.unwrap_or_default(),
         empty: args.empty,
     });
-    let response = with_retries(|| {
-        let (mut volumes, message) = (client.cluster_volumes(), message.clone());
-        async move { volumes.use_copy(message).await }
-    })
-    .await?;
+    let response = client.api().call(rpc::USE_COPY, &message).await?;
     let users = match response.users.as_slice() {
         [] => "the next service that mounts it".to_owned(),
         users => users.join(", "),
@@ -146,13 +135,11 @@ pub(super) async fn rm(client: &Client, args: RmArgs, node: &str) -> anyhow::Res
             name: name.clone(),
             node: node.clone(),
         });
-        let removed = with_retries(|| {
-            let (mut volumes, message) = (client.cluster_volumes(), message.clone());
-            async move { volumes.remove_copy(message).await }
-        });
+        let removed = client.api().call(rpc::REMOVE_COPY, &message);
         match removed.await {
-            Err(error) if args.force && is_not_found(&error) => Ok(()),
-            removed => removed.and_then(|_| Ok(output::line(&name)?)),
+            Err(error) if args.force && error.code == Code::NotFound => Ok(()),
+            Err(error) => Err(error.into()),
+            Ok(_) => Ok(output::line(&name)?),
         }
     })
     .await
@@ -202,7 +189,7 @@ pub(in crate::commands) async fn removal_warnings(
 ) -> Option<Vec<String>> {
     if list(client, "", node)
         .await
-        .is_err_and(|it| matches!(it.code(), Code::Unimplemented | Code::FailedPrecondition))
+        .is_err_and(|error| matches!(error.code, Code::Unimplemented | Code::FailedPrecondition))
     {
         return None;
     }
@@ -221,10 +208,11 @@ pub(in crate::commands) async fn removal_warnings(
 
 /// Says how to make a volume that was just restored on this node the current one, if it is not.
 pub(super) async fn advise_after_restore(client: &Client, name: &str) {
-    let Ok(status) = client.local.clone().status(v1::StatusRequest {}).await else {
+    let Ok(status) = client.api().query(rpc::STATUS).await else {
         return;
     };
-    let (role, host) = (status.get_ref().role(), &status.get_ref().hostname);
+    let role = status.role();
+    let host = &status.hostname;
     let advice = format!("to use this one: skep volume use {name} --node {host}");
     if role == v1::Role::Worker {
         output::notice(&format!(

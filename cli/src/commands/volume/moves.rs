@@ -6,12 +6,13 @@ use std::time::Duration;
 
 use anyhow::{bail, ensure};
 use indicatif::{HumanBytes, ProgressBar, ProgressDrawTarget, ProgressStyle};
+use skep_client::rpc;
 use skep_proto::level::Feature;
 use skep_proto::volume_move::{MovePhase, VolumeMove};
 use skep_proto::wire::{self, v1};
 
 use super::args::MoveArgs;
-use crate::commands::client::{Client, require_cluster_feature, with_retries};
+use crate::commands::client::{Client, require_cluster_feature};
 use crate::commands::node_lookup;
 use crate::output;
 
@@ -36,14 +37,12 @@ pub(super) async fn run(client: &Client, args: MoveArgs) -> anyhow::Result<ExitC
             .await?
         }
         None => {
-            let cancelled = with_retries(|| {
-                let (mut moves, name) = (client.volume_moves.clone(), args.name.clone());
-                async move {
-                    moves
-                        .cancel_volume_move(v1::CancelVolumeMoveRequest { name })
-                        .await
-                }
-            });
+            let cancelled = client.api().call(
+                rpc::CANCEL_VOLUME_MOVE,
+                &v1::CancelVolumeMoveRequest {
+                    name: args.name.clone(),
+                },
+            );
             Some(cancelled.await?.id)
         }
     };
@@ -80,10 +79,7 @@ async fn start(
         from,
         to,
     };
-    let response = with_retries(|| {
-        let (mut moves, message) = (client.volume_moves.clone(), message.clone());
-        async move { moves.move_volume(message).await }
-    });
+    let response = client.api().call(rpc::MOVE_VOLUME, &message);
     Ok(response.await?.id)
 }
 
@@ -117,11 +113,10 @@ async fn watch(client: &Client, id: u64) -> anyhow::Result<(VolumeMove, v1::Volu
     let bar = ProgressBar::with_draw_target(None, target).with_style(style);
     let mut shown = String::new();
     loop {
-        let status = with_retries(|| {
-            let mut moves = client.volume_moves.clone();
-            async move { moves.get_volume_move(v1::GetVolumeMoveRequest { id }).await }
-        })
-        .await?;
+        let status = client
+            .api()
+            .call(rpc::GET_VOLUME_MOVE, &v1::GetVolumeMoveRequest { id })
+            .await?;
         let record: VolumeMove = wire::message(status.record.clone(), "record")?;
         let (names, from, to) = (record.volumes.join(", "), &status.from, &status.to);
         let activity = match (record.phase, &status.progress) {

@@ -4,14 +4,14 @@ use std::collections::BTreeSet;
 use std::time::Duration;
 
 use anyhow::Context;
+use skep_client::{Code, rpc};
 use skep_proto::cluster::ClusterSpec;
 use skep_proto::drill::DrillKind;
 use skep_proto::ids::ServiceId;
 use skep_proto::task::Task;
 use skep_proto::wire::{self, v1, v2};
-use tonic::{Code, Response};
 
-use crate::client::{Client, Connection, with_retries};
+use crate::client::{Client, Connection};
 use crate::clock::wall_time;
 use crate::drill::census::{Census, CopyUse, PlannedFault};
 use crate::query;
@@ -66,10 +66,7 @@ async fn find_warnings(
     let mut census = now(client).await?;
     add_copies(connection, &mut census).await?;
     let unknown = add_image_volumes(client, &mut census, plan).await.err();
-    let cluster = with_retries(|| {
-        let mut control = client.control.clone();
-        async move { control.get_cluster(v1::GetClusterRequest::default()).await }
-    });
+    let cluster = client.api().query(rpc::GET_CLUSTER);
     let spec: ClusterSpec = wire::message(cluster.await?.spec, "spec")?;
     let fault = PlannedFault {
         kind: kind.effect(lasts),
@@ -87,21 +84,13 @@ async fn add_copies(connection: Option<&Connection>, census: &mut Census) -> any
     let Some(connection) = connection else {
         return Ok(());
     };
-    let response = with_retries(|| {
-        let mut volumes = connection.cluster_volumes.clone();
-        async move {
-            match volumes.list_copies(v2::ListCopiesRequest::default()).await {
-                // The cluster is below feature level 7.
-                Err(it) if matches!(it.code(), Code::Unimplemented | Code::FailedPrecondition) => {
-                    Ok(Response::new(<_>::default()))
-                }
-                response => response,
-            }
+    let response = match connection.client.api().query(rpc::LIST_COPIES).await {
+        // The cluster is below feature level 7.
+        Err(error) if matches!(error.code, Code::Unimplemented | Code::FailedPrecondition) => {
+            return Ok(());
         }
-    });
-    let response = response
-        .await
-        .context("cannot list the copies of volumes")?;
+        response => response.context("cannot list the copies of volumes")?,
+    };
     for copy in &response.copies {
         let node = wire::id(&copy.node_id, "node")?;
         for user in &copy.users {
@@ -124,20 +113,14 @@ async fn add_image_volumes(
 ) -> anyhow::Result<()> {
     for service in &plan.services {
         let id: ServiceId = wire::id(&service.id, "service")?;
-        let response = with_retries(|| {
-            let (mut streams, service) = (client.streams.clone(), id.to_string());
-            async move {
-                let request = v1::AnonymousVolumesRequest { service };
-                match streams.anonymous_volumes(request).await {
-                    // A manager of an older release.
-                    Err(it) if it.code() == Code::Unimplemented => {
-                        Ok(Response::new(<_>::default()))
-                    }
-                    response => response,
-                }
-            }
-        });
-        let response = response.await;
+        let request = v1::AnonymousVolumesRequest {
+            service: id.to_string(),
+        };
+        let response = match client.api().call(rpc::ANONYMOUS_VOLUMES, &request).await {
+            // A manager of an older release.
+            Err(error) if error.code == Code::Unimplemented => Ok(Default::default()),
+            response => response,
+        };
         let name = &service.name;
         let response = response.with_context(|| format!("cannot list the volumes of {name}"))?;
         census.add_anonymous_volumes(id, response.targets);

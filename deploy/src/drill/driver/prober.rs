@@ -5,14 +5,14 @@ use std::time::Duration;
 
 use anyhow::Context;
 use futures_util::FutureExt;
+use skep_client::{Code, Responses, RpcError, rpc};
 use skep_proto::wire::{WireId, v1};
 use tokio::sync::mpsc;
 use tokio::task::JoinSet;
-use tonic::{Code, Status, Streaming};
 
 use super::host::{DrillHost, ProbeKind, ProbeTiming};
 use super::targets::{ProbeSource, Target};
-use crate::client::{Client, rpc_error, text_of};
+use crate::client::Client;
 use crate::clock::{Clock, millis};
 use crate::drill::requests::RequestSample;
 
@@ -69,7 +69,7 @@ pub async fn probe_all(
             ProbeSource::Driver => all.spawn(prober.here()),
             ProbeSource::Node(_) => all.spawn(prober.besides()),
             ProbeSource::Task(..) => {
-                let ends = prober.open().await.map_err(|status| rpc_error(&status));
+                let ends = prober.open().await;
                 let ends = ends.with_context(|| format!("cannot probe {}", prober.target.name))?;
                 all.spawn(prober.inside(ends))
             }
@@ -92,7 +92,7 @@ impl Prober {
         let reaches = async {
             let mut ends = self.open().await?;
             match ends.message().await?.and_then(|first| first.error) {
-                Some(why) => Err(Status::failed_precondition(why)),
+                Some(why) => Err(RpcError::new(Code::FailedPrecondition, why)),
                 None => Ok(ends),
             }
         };
@@ -106,7 +106,7 @@ impl Prober {
     }
 
     /// Probes from a task. No other probe covers this path, so requests count as lost while the node is unreachable.
-    async fn inside(self, ends: Streaming<v1::Probed>) {
+    async fn inside(self, ends: Responses<v1::Probed>) {
         let mut ends = Ok(ends);
         loop {
             let why = self.follow(ends).await;
@@ -121,7 +121,7 @@ impl Prober {
         }
     }
 
-    async fn open(&self) -> Result<Streaming<v1::Probed>, Status> {
+    async fn open(&self) -> Result<Responses<v1::Probed>, RpcError> {
         let (node, task) = match self.target.source {
             ProbeSource::Driver => (Vec::new(), None),
             ProbeSource::Node(node) => (node.to_bytes(), None),
@@ -140,19 +140,26 @@ impl Prober {
             rate: self.timing.rate,
             within_ms: millis(self.timing.within),
         };
-        match tokio::time::timeout(OPEN_TIMEOUT, self.client.streams.clone().probe(message)).await {
-            Ok(Err(status)) if status.code() == Code::Unimplemented => {
-                Err(Status::failed_precondition(
-                    "that node or this manager runs an older release; upgrade it",
-                ))
-            }
-            Ok(response) => Ok(response?.into_inner()),
-            Err(_) => Err(Status::deadline_exceeded("that node does not answer")),
+        match tokio::time::timeout(
+            OPEN_TIMEOUT,
+            self.client.api().once().stream(rpc::PROBE, &message),
+        )
+        .await
+        {
+            Ok(Err(error)) if error.code == Code::Unimplemented => Err(RpcError::new(
+                Code::FailedPrecondition,
+                "that node or this manager runs an older release; upgrade it",
+            )),
+            Ok(response) => response,
+            Err(_) => Err(RpcError::new(
+                Code::DeadlineExceeded,
+                "that node does not answer",
+            )),
         }
     }
 
     /// Forwards the results from a node, and returns why the stream ended.
-    async fn follow(&self, ends: Result<Streaming<v1::Probed>, Status>) -> String {
+    async fn follow(&self, ends: Result<Responses<v1::Probed>, RpcError>) -> String {
         let passed = async {
             let mut ends = ends?;
             while let Some(end) = ends.message().await? {
@@ -160,7 +167,9 @@ impl Prober {
             }
             Ok("that node has stopped probing".to_owned())
         };
-        passed.await.unwrap_or_else(|status| text_of(&status))
+        passed
+            .await
+            .unwrap_or_else(|error: RpcError| error.to_string())
     }
 
     /// Reports a result. Results arrive as requests finish, so the local clock suffices to compute the start time.

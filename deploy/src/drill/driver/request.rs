@@ -3,13 +3,13 @@
 use std::time::Duration;
 
 use anyhow::Context;
+use skep_client::{Code, request_id, rpc};
 use skep_proto::drill::{Drill, START_DELAY};
 use skep_proto::wire::successor;
 use skep_proto::wire::v1;
-use tonic::Code;
 
 use super::options::DrillParams;
-use crate::client::{Client, request, rpc_error, with_retries};
+use crate::client::Client;
 use crate::clock::millis;
 
 /// The time added to the lease, beyond the fault's duration and the recovery budget, for the cluster to settle.
@@ -17,11 +17,11 @@ const SETTLE_TIME: Duration = Duration::from_secs(45);
 
 /// Returns the ID of the local node; empty with a remote context.
 async fn local_node_id(client: &Client) -> anyhow::Result<Vec<u8>> {
-    let status = client.local.clone().status(v1::StatusRequest {}).await;
+    let status = client.api().query(rpc::STATUS).await;
     match status {
-        Ok(status) => Ok(status.into_inner().node.unwrap_or_default()),
-        Err(status) if status.code() == Code::FailedPrecondition => Ok(Vec::new()),
-        Err(status) => Err(rpc_error(&status)),
+        Ok(status) => Ok(status.node.unwrap_or_default()),
+        Err(error) if error.code == Code::FailedPrecondition => Ok(Vec::new()),
+        Err(error) => Err(error.into()),
     }
 }
 
@@ -34,7 +34,7 @@ pub async fn drill_request(
     params: DrillParams<'_>,
 ) -> anyhow::Result<v1::DrillRequest> {
     Ok(v1::DrillRequest {
-        request: request(),
+        request: request_id(),
         kind: if params.kind.is_reboot(params.lasts) {
             successor::DrillKind::Reboot.into()
         } else if params.kind.is_pause(params.lasts) {
@@ -63,20 +63,12 @@ pub fn lease(duration: Duration, max_recovery: Duration) -> Duration {
 /// # Errors
 /// Fails if the target does not exist or no manager responds.
 pub async fn plan(client: &Client, message: &v1::DrillRequest) -> anyhow::Result<v1::DrillPlan> {
-    with_retries(|| {
-        let (mut drills, message) = (client.drills.clone(), message.clone());
-        async move { drills.plan_drill(message).await }
-    })
-    .await
+    Ok(client.api().call(rpc::PLAN_DRILL, message).await?)
 }
 
 /// Starts the drill.
 pub async fn begin(client: &Client, message: &v1::DrillRequest) -> anyhow::Result<Drill> {
-    let response = with_retries(|| {
-        let (mut drills, message) = (client.drills.clone(), message.clone());
-        async move { drills.begin_drill(message).await }
-    })
-    .await?;
+    let response = client.api().call(rpc::BEGIN_DRILL, message).await?;
     let drill = response.drill.context("the response has no drill")?;
     Ok(Drill::try_from(drill)?)
 }
@@ -87,16 +79,12 @@ pub async fn begin(client: &Client, message: &v1::DrillRequest) -> anyhow::Resul
 /// Fails if there is no such drill or no manager responds.
 pub async fn stop(client: &Client, reference: Option<String>) -> anyhow::Result<Drill> {
     let message = v1::EndDrillRequest {
-        request: request(),
         reference,
         verdict: "stopped".to_owned(),
         report: String::new(),
+        ..Default::default()
     };
-    let response = with_retries(|| {
-        let (mut drills, message) = (client.drills.clone(), message.clone());
-        async move { drills.end_drill(message).await }
-    })
-    .await?;
+    let response = client.api().call(rpc::END_DRILL, &message).await?;
     let drill = response.drill.context("the response has no drill")?;
     Ok(Drill::try_from(drill)?)
 }

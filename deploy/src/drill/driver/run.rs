@@ -6,6 +6,7 @@ use std::time::Duration;
 
 use anyhow::Context;
 use futures_util::future::BoxFuture;
+use skep_client::rpc;
 use skep_proto::drill::{Drill, DrillKind, MAX_LEASE, START_DELAY};
 use skep_proto::ids::{DrillId, NodeId};
 use skep_proto::node::{Node, NodeState};
@@ -19,7 +20,7 @@ use super::options::DrillOptions;
 use super::prober::{Progress, probe_all};
 use super::request::{begin, drill_request, lease, plan};
 use super::targets::TargetSelector;
-use crate::client::{Client, request, with_retries};
+use crate::client::Client;
 use crate::clock::{Clock, millis, rfc3339};
 use crate::drill::audit::{Audit, Findings, Kept};
 use crate::drill::census::Census;
@@ -193,11 +194,7 @@ fn chosen(kind: DrillKind, plan: &v1::DrillPlan) -> anyhow::Result<Option<String
 
 /// Returns the current leader.
 async fn leader(client: &Client) -> anyhow::Result<NodeId> {
-    let cluster = with_retries(|| {
-        let mut control = client.control.clone();
-        async move { control.get_cluster(v1::GetClusterRequest::default()).await }
-    })
-    .await?;
+    let cluster = client.api().query(rpc::GET_CLUSTER).await?;
     let leader = cluster.leader.context("the response has no leader")?;
     Ok(wire::id(&leader, "leader")?)
 }
@@ -336,18 +333,15 @@ impl Watcher<'_> {
             report.reasons.insert(0, "it was interrupted".to_owned());
         }
         let message = v1::EndDrillRequest {
-            request: request(),
             reference: Some(drill.id.to_string()),
             verdict: match ending {
                 Ending::Seen | Ending::Refused => report.verdict.word().to_owned(),
                 Ending::Interrupted => "stopped".to_owned(),
             },
             report: report.kept(),
+            ..Default::default()
         };
-        let ended = with_retries(|| {
-            let (mut drills, message) = (self.client.drills.clone(), message.clone());
-            async move { drills.end_drill(message).await }
-        });
+        let ended = self.client.api().call(rpc::END_DRILL, &message);
         if ending == Ending::Interrupted && kind.cuts() && !wanted.kind.is_reboot(wanted.lasts) {
             self.host.notice(&format!(
                 "{} reconnects by itself, at most {:?} after the fault started",
@@ -399,10 +393,12 @@ async fn watch_snapshots(
         let message = v1::WatchDrillRequest {
             id: drill.to_bytes(),
         };
-        let mut drills = client.drills.clone();
-        let opened = tokio::time::timeout(OPEN_TIMEOUT, drills.watch_drill(message)).await;
-        if let Ok(Ok(response)) = opened {
-            let mut stream = response.into_inner();
+        let opened = tokio::time::timeout(
+            OPEN_TIMEOUT,
+            client.api().once().stream(rpc::WATCH_DRILL, &message),
+        )
+        .await;
+        if let Ok(Ok(mut stream)) = opened {
             while let Ok(Ok(Some(snapshot))) =
                 tokio::time::timeout(IDLE_TIMEOUT, stream.message()).await
             {
@@ -422,9 +418,9 @@ async fn watch_leader(client: Client, clock: Clock, events: mpsc::Sender<WatchEv
     looks.set_missed_tick_behavior(tokio::time::MissedTickBehavior::Delay);
     loop {
         looks.tick().await;
-        let status = client.local.clone().status(v1::StatusRequest {}).await;
+        let status = client.api().query(rpc::STATUS).await;
         let at = clock.now();
-        let leader = status.ok().and_then(|status| status.into_inner().leader);
+        let leader = status.ok().and_then(|status| status.leader);
         let Some(Ok(leader)) = leader.map(|bytes| wire::id::<NodeId>(&bytes, "leader")) else {
             continue;
         };

@@ -7,17 +7,17 @@ use std::collections::BTreeMap;
 use std::net::{IpAddr, SocketAddr};
 
 use anyhow::Context;
+use skep_client::{Code, RpcError};
 use skep_proto::drill::DrillKind;
 use skep_proto::ids::{NodeId, TaskId};
 use skep_proto::node::{Node, NodeState};
 use skep_proto::service::Service;
 use skep_proto::task::{Task, TaskState};
 use skep_proto::wire::{WireId, v1};
-use tonic::Status;
 
 use super::host::{DrillHost, ProbeEndpoint, ProbeKind};
 use super::options::Probe;
-use crate::client::{Client, is_not_found, rpc_error};
+use crate::client::{Client, is_not_found};
 use crate::query;
 
 /// The number of nodes that probe one port or service.
@@ -229,7 +229,7 @@ fn new_target(probe: &Probe, host: &str, address: IpAddr) -> Target {
 }
 
 fn refused(why: String) -> anyhow::Error {
-    rpc_error(&Status::invalid_argument(why))
+    RpcError::new(Code::InvalidArgument, why).into()
 }
 
 /// Returns the tasks that are running and will keep running, which excludes jobs.

@@ -3,6 +3,7 @@
 use std::collections::BTreeMap;
 
 use anyhow::Context;
+use skep_client::rpc;
 use skep_proto::ids::{NetworkId, ServiceId};
 use skep_proto::level::Feature;
 use skep_proto::network::{Network, NetworkSpec};
@@ -10,12 +11,11 @@ use skep_proto::service::Service;
 use skep_proto::spec::ServiceSpec;
 use skep_proto::wire::{self, v1};
 
-use super::call::{RejectReason, call_with_retries};
+use super::call::{RejectReason, rejected};
 use super::origin::Origin;
 use super::session::Session;
 use super::stored;
-use crate::client::{Client, request, require_cluster_feature};
-use crate::query;
+use crate::client::{Client, require_cluster_feature};
 use crate::stack::desired::{DesiredStack, NAMESPACE};
 use crate::stack::plan::{ExistingObjects, ExistingService};
 
@@ -43,21 +43,21 @@ pub async fn services(
         labels,
         ..Default::default()
     };
-    let response = call_with_retries(|| query::service_pages(client, message.clone())).await?;
+    let response = client
+        .api()
+        .list_services(message)
+        .await
+        .map_err(rejected)?;
     Ok(response.services)
 }
 
 /// All networks.
 pub async fn networks(client: &Client) -> anyhow::Result<Vec<Network>> {
-    let response = call_with_retries(|| {
-        let mut control = client.control.clone();
-        async move {
-            control
-                .list_networks(v1::ListNetworksRequest::default())
-                .await
-        }
-    })
-    .await?;
+    let response = client
+        .api()
+        .query(rpc::LIST_NETWORKS)
+        .await
+        .map_err(rejected)?;
     let networks = response.networks.into_iter().map(|entry| {
         let network = entry.network.context("the response has no network")?;
         Ok(Network::try_from(network)?)
@@ -110,11 +110,10 @@ pub async fn present_of(
 ) -> anyhow::Result<ExistingObjects> {
     let (mut services, mut networks) = (Vec::new(), BTreeMap::new());
     for service in &desired.services {
-        let entry = call_with_retries(|| {
-            let (mut control, message) = (client.control.clone(), get(&service.spec.name));
-            async move { control.get_service(message).await }
-        });
-        match entry.await {
+        let entry = client
+            .api()
+            .call(rpc::GET_SERVICE, &get(&service.spec.name));
+        match entry.await.map_err(rejected) {
             Ok(entry) => services.extend(existing_service(entry)?),
             Err(error) if error.downcast_ref() == Some(&RejectReason::Missing) => {}
             Err(error) => return Err(error),
@@ -125,17 +124,15 @@ pub async fn present_of(
         if networks.contains_key(&used.network) {
             continue;
         }
-        let entry = call_with_retries(|| {
-            let message = v1::GetNetworkRequest {
-                reference: used.network.to_string(),
-                alone: true,
-                ..Default::default()
-            };
-            let mut control = client.control.clone();
-            async move { control.get_network(message).await }
-        });
+        let message = v1::GetNetworkRequest {
+            reference: used.network.to_string(),
+            alone: true,
+            ..Default::default()
+        };
+        let entry = client.api().call(rpc::GET_NETWORK, &message);
         let network = entry
-            .await?
+            .await
+            .map_err(rejected)?
             .network
             .context("the response has no network")?;
         networks.insert(used.network, Network::try_from(network)?);
@@ -162,14 +159,14 @@ pub async fn create_network(session: Session<'_>, spec: &NetworkSpec) -> anyhow:
         require_cluster_feature(client, Feature::EncryptedNetworks).await?;
     }
     let message = v1::CreateNetworkRequest {
-        request: request(),
         spec: Some(v1::NetworkSpec::from(spec)),
+        ..Default::default()
     };
-    let response = call_with_retries(|| {
-        let (mut control, message) = (client.control.clone(), message.clone());
-        async move { control.create_network(message).await }
-    })
-    .await?;
+    let response = client
+        .api()
+        .call(rpc::CREATE_NETWORK, &message)
+        .await
+        .map_err(rejected)?;
     warn(session, &response.warnings);
     Ok(wire::id(&response.id, "id")?)
 }
@@ -183,18 +180,18 @@ pub async fn create_service(
     let client = session.client;
     let message = v1::CreateServiceRequest {
         keep_platforms: false,
-        request: request(),
         registry_auth: origin.auth,
         no_resolve_image: origin.no_resolve_image,
         spec: Some(v1::ServiceSpec::from(spec)),
         by: session.user.to_owned(),
         why: String::new(),
+        ..Default::default()
     };
-    let response = call_with_retries(|| {
-        let (mut control, message) = (client.control.clone(), message.clone());
-        async move { control.create_service(message).await }
-    })
-    .await?;
+    let response = client
+        .api()
+        .call(rpc::CREATE_SERVICE, &message)
+        .await
+        .map_err(rejected)?;
     warn(session, &response.warnings);
     Ok(wire::id(&response.id, "id")?)
 }
@@ -210,7 +207,6 @@ pub async fn update_service(
     let client = session.client;
     let message = v1::UpdateServiceRequest {
         client_level: skep_proto::level::KNOWN,
-        request: request(),
         registry_auth: origin.auth,
         no_resolve_image: origin.no_resolve_image,
         only_try: run == ApplyMode::Try,
@@ -221,11 +217,11 @@ pub async fn update_service(
         newest_files: run == ApplyMode::Change,
         ..Default::default()
     };
-    let response = call_with_retries(|| {
-        let (mut control, message) = (client.control.clone(), message.clone());
-        async move { control.update_service(message).await }
-    })
-    .await?;
+    let response = client
+        .api()
+        .call(rpc::UPDATE_SERVICE, &message)
+        .await
+        .map_err(rejected)?;
     warn(session, &response.warnings);
     Ok(response)
 }
@@ -233,14 +229,14 @@ pub async fn update_service(
 /// Removes a service.
 pub async fn remove_service(client: &Client, reference: &str) -> anyhow::Result<()> {
     let message = v1::RemoveServiceRequest {
-        request: request(),
         reference: reference.to_owned(),
+        ..Default::default()
     };
-    call_with_retries(|| {
-        let (mut control, message) = (client.control.clone(), message.clone());
-        async move { control.remove_service(message).await }
-    })
-    .await?;
+    client
+        .api()
+        .call(rpc::REMOVE_SERVICE, &message)
+        .await
+        .map_err(rejected)?;
     Ok(())
 }
 
@@ -250,21 +246,21 @@ pub async fn has_containers(client: &Client, id: NetworkId) -> bool {
         reference: id.to_string(),
         ..Default::default()
     };
-    let entry = client.control.clone().get_network(message).await;
-    entry.is_ok_and(|it| !it.get_ref().containers.is_empty())
+    let entry = client.api().once().call(rpc::GET_NETWORK, &message).await;
+    entry.is_ok_and(|it| !it.containers.is_empty())
 }
 
 /// Removes a network.
 pub async fn remove_network(client: &Client, id: NetworkId) -> anyhow::Result<()> {
     let message = v1::RemoveNetworkRequest {
-        request: request(),
         reference: id.to_string(),
+        ..Default::default()
     };
-    call_with_retries(|| {
-        let (mut control, message) = (client.control.clone(), message.clone());
-        async move { control.remove_network(message).await }
-    })
-    .await?;
+    client
+        .api()
+        .call(rpc::REMOVE_NETWORK, &message)
+        .await
+        .map_err(rejected)?;
     Ok(())
 }
 

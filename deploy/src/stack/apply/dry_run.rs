@@ -1,13 +1,12 @@
 //! Has the leader try a whole plan before its first change is made.
 
-use skep_proto::channel::retry;
+use skep_client::{Code, rpc};
 use skep_proto::file::{FileId, FileSpec};
 use skep_proto::ids::NetworkId;
 use skep_proto::wire::v1::planned_change::Change;
 use skep_proto::wire::{WireId, v1};
-use tonic::Code;
 
-use super::call::result_of_status;
+use super::call::result_of_call;
 use super::origin::{self, ImageOptions, Origin};
 use super::session::Session;
 use crate::rollout::RolloutResult;
@@ -43,23 +42,19 @@ pub async fn check(
         .into_iter()
         .map(|it| v1::PlannedChange { change: Some(it) })
         .collect();
-    let response = retry(|| {
-        let (mut control, changes) = (session.client.control.clone(), changes.clone());
-        async move {
-            control
-                .check_changes(futures_util::stream::iter(changes))
-                .await
-        }
-    });
+    let response = session
+        .client
+        .api()
+        .upload_all(rpc::CHECK_CHANGES, &changes);
     let refusal = match response.await {
         Ok(response) => response.refusal,
         // A read token may compare, and can change nothing.
-        Err(status) if status.code() == Code::PermissionDenied => None,
-        Err(status) if status.code() == Code::Unimplemented => {
+        Err(error) if error.code == Code::PermissionDenied => None,
+        Err(error) if error.code == Code::Unimplemented => {
             session.observer.notice(TOO_OLD);
             None
         }
-        Err(status) => return Err(result_of_status(&status).into()),
+        Err(error) => return Err(result_of_call(&error).into()),
     };
     let Some(v1::ChangeRefusal {
         index,

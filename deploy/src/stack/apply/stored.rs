@@ -1,13 +1,14 @@
 //! The secret and config calls of a stack.
 
 use anyhow::Context;
+use skep_client::rpc;
 use skep_proto::file::{File, FileId, FileKind, FileSpec, Rotation};
 use skep_proto::ids::ServiceId;
 use skep_proto::level::Feature;
 use skep_proto::wire::{WireId, v1};
 
-use super::call::call_with_retries;
-use crate::client::{Client, request, require_cluster_feature};
+use super::call::rejected;
+use crate::client::{Client, require_cluster_feature};
 use crate::stack::desired::DesiredFile;
 use crate::stack::plan::FileStep;
 
@@ -19,11 +20,11 @@ pub async fn all(client: &Client) -> anyhow::Result<Vec<File>> {
             kind: v1::FileKind::from(kind).into(),
             stale: false,
         };
-        let response = call_with_retries(|| {
-            let mut control = client.control.clone();
-            async move { control.list_files(message).await }
-        })
-        .await?;
+        let response = client
+            .api()
+            .call(rpc::LIST_FILES, &message)
+            .await
+            .map_err(rejected)?;
         for entry in response.files {
             found.push(File::try_from(
                 entry.file.context("the response has no secret or config")?,
@@ -48,16 +49,16 @@ pub async fn create(
         require_cluster_feature(client, Feature::Templates).await?;
     }
     let message = v1::CreateFileRequest {
-        request: request(),
         kind: v1::FileKind::from(kind).into(),
         spec: Some((&spec).into()),
         content: wanted.content.clone().unwrap_or_default(),
+        ..Default::default()
     };
-    let response = call_with_retries(|| {
-        let (mut control, message) = (client.control.clone(), message.clone());
-        async move { control.create_file(message).await }
-    })
-    .await?;
+    let response = client
+        .api()
+        .call(rpc::CREATE_FILE, &message)
+        .await
+        .map_err(rejected)?;
     Ok(FileId::try_from(
         response.id.context("the response has no ID")?,
     )?)
@@ -107,7 +108,6 @@ async fn rotate(
     run: DryRun,
 ) -> anyhow::Result<v1::RotateFileAnswer> {
     let message = v1::RotateFileRequest {
-        request: request(),
         kind: v1::FileKind::from(step.kind).into(),
         reference: step.wanted.name.clone(),
         content: step.wanted.content.clone().unwrap_or_default(),
@@ -117,25 +117,26 @@ async fn rotate(
         }),
         only_try: run == DryRun::Only,
         changing: changing.iter().map(|id| id.to_bytes()).collect(),
+        ..Default::default()
     };
-    call_with_retries(|| {
-        let (mut control, message) = (client.control.clone(), message.clone());
-        async move { control.rotate_file(message).await }
-    })
-    .await
+    client
+        .api()
+        .call(rpc::ROTATE_FILE, &message)
+        .await
+        .map_err(rejected)
 }
 
 /// Removes a secret or config.
 pub async fn remove(client: &Client, id: FileId) -> anyhow::Result<()> {
     let message = v1::RemoveFileRequest {
-        request: request(),
         kind: v1::FileKind::from(id.kind()).into(),
         reference: id.to_string(),
+        ..Default::default()
     };
-    call_with_retries(|| {
-        let (mut control, message) = (client.control.clone(), message.clone());
-        async move { control.remove_file(message).await }
-    })
-    .await?;
+    client
+        .api()
+        .call(rpc::REMOVE_FILE, &message)
+        .await
+        .map_err(rejected)?;
     Ok(())
 }
