@@ -3,8 +3,9 @@
 use std::collections::BTreeMap;
 
 use anyhow::bail;
-use serde::Serialize;
+use serde::{Deserialize, Serialize};
 use serde_json::Value;
+use skep_client::Dialect;
 use skep_proto::image::familiar;
 use skep_proto::token::ImagePattern;
 
@@ -100,12 +101,13 @@ pub fn pass<'a, T: Serialize>(rows: &'a [T], texts: &[String]) -> anyhow::Result
     if let Some(key) = filters.keys().find(unknown).filter(|_| rows.is_empty()) {
         bail!("--filter {key}=…: unknown filter");
     }
+    let matcher = skep_client::Filters::new(Dialect::Skep, filters.clone());
     let mut passed = Vec::new();
     for row in rows {
         let shown = serde_json::to_value(row)?;
         let mut passes = true;
-        for (key, values) in &filters {
-            passes &= holds(&shown, key, values)?;
+        for key in filters.keys() {
+            passes &= holds(&shown, key, &matcher)?;
         }
         if passes {
             passed.push(row);
@@ -121,7 +123,8 @@ fn has(row: &Value, (name, fields, _): &Key) -> bool {
     fields.iter().any(|field| there(field)) && besides.is_none_or(|(_, field)| there(field))
 }
 
-fn holds(row: &Value, key: &str, values: &[String]) -> anyhow::Result<bool> {
+fn holds(row: &Value, key: &str, filters: &skep_client::Filters) -> anyhow::Result<bool> {
+    let values = filters.values(key);
     let has = |key: &&Key| has(row, key);
     let Some((_, fields, how)) = KEYS.iter().filter(has).find(|(name, ..)| *name == key) else {
         let known: Vec<&str> = KEYS.iter().filter(has).map(|(name, ..)| *name).collect();
@@ -162,31 +165,20 @@ fn holds(row: &Value, key: &str, values: &[String]) -> anyhow::Result<bool> {
             true => Comparison::Begins,
             false => how,
         };
-        let found = row.get(field);
-        found.is_some_and(|found| values.iter().any(|value| compares(found, value, how)))
+        match (how, row.get(field)) {
+            (Comparison::Begins, Some(Value::String(text))) => filters.prefix(key, text),
+            (Comparison::Holds, Some(Value::String(text))) => filters.part(key, text),
+            (Comparison::Has, Some(labels)) => {
+                BTreeMap::deserialize(labels).is_ok_and(|labels| filters.labels(key, &labels))
+            }
+            (_, Some(found)) => filters.any(key, |value| compares(found, value, how)),
+            (_, None) => false,
+        }
     }))
 }
 
 /// Regular expression characters that cannot occur in a name.
 const REGEX_CHARS: [char; 8] = ['*', '+', '?', '|', '(', '[', '{', '\\'];
-
-/// Returns whether `name` contains `part`, which may be anchored with `^` and `$`.
-fn has_part(name: &str, part: &str) -> bool {
-    let (first, part) = part
-        .strip_prefix('^')
-        .map_or((false, part), |part| (true, part));
-    let (last, part) = part
-        .strip_suffix('$')
-        .map_or((false, part), |part| (true, part));
-    // Docker's container names start with a slash.
-    let part = part.trim_start_matches('/');
-    match (first, last) {
-        (true, true) => name == part,
-        (true, false) => name.starts_with(part),
-        (false, true) => name.ends_with(part),
-        (false, false) => name.contains(part),
-    }
-}
 
 /// Returns whether `image`, which includes its digest if known, matches the filter value `value`.
 fn is_image(image: &str, value: &str) -> bool {
@@ -205,23 +197,12 @@ fn compares(found: &Value, value: &str, how: Comparison) -> bool {
         (Comparison::Is, Value::Array(all)) => all.iter().any(|one| compares(one, value, how)),
         (Comparison::Is, Value::Number(number)) => number.to_string() == value,
         (Comparison::Runs, Value::String(image)) => is_image(image, value),
-        (Comparison::Begins, Value::String(text)) => text.starts_with(value),
         (Comparison::Is, Value::String(text)) => text.eq_ignore_ascii_case(value),
         (Comparison::Is, Value::Bool(true)) => value == "1" || value.eq_ignore_ascii_case("true"),
         (Comparison::Is, Value::Bool(false)) => value == "0" || value.eq_ignore_ascii_case("false"),
-        (Comparison::Holds, Value::String(text)) => has_part(text, value),
         (Comparison::Fits, Value::String(text)) => value
             .parse::<ImagePattern>()
             .is_ok_and(|pattern| pattern.fits(text)),
-        (Comparison::Has, Value::Object(labels)) => {
-            let (name, wanted) = match value.split_once('=') {
-                Some((name, wanted)) => (name, Some(wanted)),
-                None => (value, None),
-            };
-            labels
-                .get(name)
-                .is_some_and(|has| wanted.is_none_or(|wanted| has == wanted))
-        }
         _ => false,
     }
 }

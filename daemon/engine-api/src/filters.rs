@@ -1,20 +1,26 @@
-//! The `filters` parameter of lists. An object must match every key, and one of the values of a key.
+//! Parses and checks the `filters` parameter.
 
 use std::collections::BTreeMap;
+use std::ops::Deref;
 
-use regex::{Regex, RegexBuilder};
 use serde_json::Value;
+use skep_client::Dialect;
 use skep_proto::{unit, wire};
 
 use crate::error::{Error, Result};
 use crate::request::{now_ms, unix_nanos};
 
-/// The size limit of a compiled pattern, in bytes.
-const MAX_PATTERN_SIZE: usize = 256 << 10;
+/// The filters of a request.
+#[derive(Clone, Debug)]
+pub struct Filters(skep_client::Filters);
 
-/// The values by key, and the patterns of those for `name` and `id`.
-#[derive(Clone, Debug, Default)]
-pub struct Filters(BTreeMap<String, Vec<String>>, BTreeMap<String, Regex>);
+impl Deref for Filters {
+    type Target = skep_client::Filters;
+
+    fn deref(&self) -> &Self::Target {
+        &self.0
+    }
+}
 
 impl Filters {
     /// Parses `{"key": {"value": true}}` or the older `{"key": ["value"]}`.
@@ -23,7 +29,7 @@ impl Filters {
             || Error::invalid("invalid filter: expected JSON such as {\"name\": [\"web\"]}");
         let keys = match serde_json::from_str(text) {
             Ok(Value::Object(keys)) => keys,
-            Ok(Value::Null) => return Ok(Self::default()),
+            Ok(Value::Null) => serde_json::Map::new(),
             _ => return Err(malformed()),
         };
         let mut filters: BTreeMap<String, Vec<String>> = BTreeMap::new();
@@ -40,65 +46,7 @@ impl Filters {
             };
             filters.insert(key, values);
         }
-        let names = ["name", "id"]
-            .into_iter()
-            .filter_map(|key| filters.get(key))
-            .flatten();
-        let patterns = names
-            .filter(|it: &&String| !it.chars().all(|c| c.is_alphanumeric() || "-_".contains(c)));
-        let patterns = patterns.filter_map(|it| {
-            Some((
-                it.clone(),
-                RegexBuilder::new(it)
-                    .size_limit(MAX_PATTERN_SIZE)
-                    .build()
-                    .ok()?,
-            ))
-        });
-        let patterns = patterns.collect();
-        Ok(Self(filters, patterns))
-    }
-
-    pub fn values(&self, key: &str) -> &[String] {
-        self.0.get(key).map_or(&[], Vec::as_slice)
-    }
-
-    /// Whether `key` is absent or `test` accepts one of its values.
-    pub fn any(&self, key: &str, test: impl Fn(&str) -> bool) -> bool {
-        let values = self.values(key);
-        values.is_empty() || values.iter().any(|value| test(value))
-    }
-
-    pub fn exact(&self, key: &str, text: &str) -> bool {
-        self.any(key, |value| value == text)
-    }
-
-    pub fn prefix(&self, key: &str, text: &str) -> bool {
-        self.any(key, |value| text.starts_with(value))
-    }
-
-    /// Searches `text` for a regular expression, or for the value itself if it is none.
-    pub fn part(&self, key: &str, text: &str) -> bool {
-        self.any(key, |value| match self.1.get(value) {
-            Some(pattern) => pattern.is_match(text),
-            None => text.contains(value),
-        })
-    }
-
-    /// Whether `labels` has all the values of `key`, each `NAME` or `NAME=VALUE`.
-    pub fn labels(&self, key: &str, labels: &BTreeMap<String, String>) -> bool {
-        self.values(key)
-            .iter()
-            .all(|wanted| match wanted.split_once('=') {
-                Some((name, value)) => labels.get(name).is_some_and(|it| it == value),
-                None => labels.contains_key(wanted),
-            })
-    }
-
-    /// Whether `labels` passes the `label` and `label!` filters of a prune.
-    pub fn prunes(&self, labels: &BTreeMap<String, String>) -> bool {
-        let excluded = !self.values("label!").is_empty() && self.labels("label!", labels);
-        self.labels("label", labels) && !excluded
+        Ok(Self(skep_client::Filters::new(Dialect::Docker, filters)))
     }
 
     /// Fails if `key` has a value other than those in `allowed`.

@@ -27,6 +27,7 @@
 
 mod client;
 mod error;
+mod filter;
 mod method;
 mod pages;
 pub mod rpc;
@@ -37,6 +38,7 @@ pub mod transport;
 
 pub use client::{Client, Responses, request_id};
 pub use error::RpcError;
+pub use filter::{Dialect, Filters};
 pub use method::{Method, Streamed};
 pub use pages::{Page, PagedRequest};
 pub use tonic::Code;
