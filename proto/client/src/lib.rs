@@ -30,6 +30,7 @@ mod error;
 mod filter;
 mod method;
 mod pages;
+mod prune;
 pub mod rpc;
 mod status;
 #[cfg(test)]
@@ -41,4 +42,5 @@ pub use error::RpcError;
 pub use filter::{Dialect, Filters};
 pub use method::{Method, Streamed};
 pub use pages::{Page, PagedRequest};
+pub use prune::{Prune, PruneError, PruneOptions, Removal};
 pub use tonic::Code;
