@@ -9,7 +9,7 @@ use std::process::ExitCode;
 use std::time::{Duration, Instant};
 
 use anyhow::Context;
-use skep_client::{Code, RpcError, rpc};
+use skep_client::{Code, Prune, RpcError, rpc};
 use skep_proto::endpoint::{EndpointConfig, is_default_bridge};
 use skep_proto::ids::NetworkId;
 use skep_proto::level::Feature;
@@ -18,7 +18,7 @@ use skep_proto::validate;
 use skep_proto::wire::{self, v1};
 
 use super::client::{Client, is_not_found, require_cluster_feature};
-use super::objects::{PruneFilter, for_each, labels};
+use super::objects::{for_each, labels, prune_options, run_prune};
 use super::rows::{NetworkRow, stamp};
 use super::{docker, image};
 use crate::args::objects::ListArgs;
@@ -256,28 +256,12 @@ async fn remove(client: &Client, reference: &str) -> anyhow::Result<()> {
 }
 
 async fn prune(client: &Client, args: &PruneArgs) -> anyhow::Result<ExitCode> {
-    let filter = PruneFilter::parse(&args.filter)?;
+    let options = prune_options(&args.filter)?;
     let prompt = "This removes the overlays and this node's bridges that no service or running container uses. Are you sure? [y/N] ";
     if !args.force && !image::local::confirm(prompt)? {
         return Ok(ExitCode::SUCCESS);
     }
-    let mut unused = entries(client).await?;
-    unused.retain(|it| it.services.is_empty() && it.containers.is_empty());
-    unused.retain(|it| {
-        let network = it.network.as_ref();
-        let found = network.and_then(|it| Some((it.created_ms, &it.spec.as_ref()?.labels)));
-        found.is_some_and(|(created_ms, labels)| filter.selects(created_ms, labels))
-    });
-    for network in rows(unused)?.into_iter().filter(|it| !it.ingress) {
-        match remove(client, &network.id).await {
-            Ok(()) => output::line(&network.name)?,
-            // A service has attached meanwhile, or the tasks of a removed service have not stopped yet.
-            Err(error) if is_refused(&error) => {
-                output::notice(&format!("{} was not removed: {error}", network.name));
-            }
-            Err(error) => return Err(error),
-        }
-    }
+    run_prune(Prune::networks(&client.api(), &options).await?).await?;
     Ok(ExitCode::SUCCESS)
 }
 

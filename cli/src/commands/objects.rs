@@ -3,8 +3,11 @@
 use std::collections::BTreeMap;
 use std::process::ExitCode;
 
+use skep_client::{Dialect, Filters, Prune, PruneOptions, Removal};
+
 use super::client;
 use crate::args::read;
+use crate::output;
 
 /// Parses `NAME=VALUE` options into a map; the last value of a name wins.
 pub(super) fn labels(texts: &[String]) -> anyhow::Result<BTreeMap<String, String>> {
@@ -14,41 +17,53 @@ pub(super) fn labels(texts: &[String]) -> anyhow::Result<BTreeMap<String, String
         .collect()
 }
 
-/// The `--filter` options of a prune command.
-pub(super) struct PruneFilter<'a> {
-    until_ms: u64,
-    /// Each with whether an object must have it.
-    labels: Vec<(&'a str, bool)>,
+/// Parses the `--filter` options of a prune command.
+pub(super) fn prune_options(filters: &[String]) -> anyhow::Result<PruneOptions> {
+    let mut times = Vec::new();
+    let mut labels = BTreeMap::<String, Vec<String>>::new();
+    for filter in filters {
+        match filter.split_once('=') {
+            Some(("until", _)) => times.push(read::until(filter).map_err(anyhow::Error::msg)?),
+            Some((key @ ("label" | "label!"), label)) => labels
+                .entry(key.to_owned())
+                .or_default()
+                .push(label.to_owned()),
+            _ => anyhow::bail!(
+                "--filter {filter}: expected until=WHEN, label=NAME[=VALUE] or label!=NAME[=VALUE]"
+            ),
+        }
+    }
+
+    let mut options = PruneOptions::new(Filters::new(Dialect::Skep, labels));
+    options.before_ms = times.into_iter().min();
+    Ok(options)
 }
 
-impl<'a> PruneFilter<'a> {
-    pub(super) fn parse(filters: &'a [String]) -> anyhow::Result<Self> {
-        let (mut until_ms, mut labels) = (u64::MAX, Vec::new());
-        for filter in filters {
-            match filter.split_once('=') {
-                Some(("until", _)) => {
-                    until_ms = until_ms.min(read::until(filter).map_err(anyhow::Error::msg)?)
-                }
-                Some((key @ ("label" | "label!"), label)) => labels.push((label, key == "label")),
-                _ => anyhow::bail!(
-                    "--filter {filter}: expected until=WHEN, label=NAME[=VALUE] or label!=NAME[=VALUE]"
-                ),
-            }
-        }
-        Ok(Self { until_ms, labels })
+/// What a prune has removed.
+pub(super) struct Pruned {
+    pub(super) names: Vec<String>,
+    pub(super) bytes: u64,
+}
+
+/// Runs a prune, and prints what becomes of each object.
+pub(super) async fn run_prune(mut prune: Prune) -> anyhow::Result<Pruned> {
+    for warning in &prune.warnings {
+        output::notice(&format!("Warning: {warning}"));
     }
 
-    pub(super) fn selects(&self, created_ms: u64, labels: &BTreeMap<String, String>) -> bool {
-        let has = |label: &str| match label.split_once('=') {
-            Some((name, value)) => labels.get(name).is_some_and(|it| it == value),
-            None => labels.contains_key(label),
-        };
-        created_ms < self.until_ms
-            && self
-                .labels
-                .iter()
-                .all(|(label, wanted)| has(label) == *wanted)
+    let mut names = Vec::new();
+    while let Some(Removal { name, error, .. }) = prune.remove_next().await {
+        if let Some(error) = error {
+            output::notice(&format!("{name} was not removed: {error}"));
+        } else {
+            output::line(&name)?;
+            names.push(name);
+        }
     }
+    Ok(Pruned {
+        names,
+        bytes: prune.finish()?,
+    })
 }
 
 /// Runs `each` for every object, continuing after errors. Returns a failure code if any failed.
@@ -60,7 +75,7 @@ where
     let mut code = ExitCode::SUCCESS;
     for object in objects {
         if let Err(error) = each(object.clone()).await {
-            crate::output::error(&error);
+            output::error(&error);
             code = client::code_of(&error);
         }
     }

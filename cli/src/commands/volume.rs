@@ -11,13 +11,13 @@ use std::process::ExitCode;
 
 use serde::Serialize;
 use serde_json::Value;
-use skep_client::{Code, RpcError, rpc};
+use skep_client::{Code, Prune, RpcError, rpc};
 use skep_proto::time::WallTime;
+use skep_proto::validate;
 use skep_proto::wire::{successor, v1};
-use skep_proto::{validate, volume_plugin};
 
 use super::client::{Client, show_warnings};
-use super::objects::{for_each, labels};
+use super::objects::{for_each, labels, prune_options, run_prune};
 use super::rows::time;
 use crate::args::objects::{InspectArgs, ListArgs};
 use crate::commands::models::{self, to_json};
@@ -193,17 +193,12 @@ async fn rm(client: &Client, args: RmArgs) -> anyhow::Result<ExitCode> {
 }
 
 async fn prune(client: &Client, args: PruneArgs) -> anyhow::Result<ExitCode> {
-    let filters = args.filter.iter().map(|text| LabelFilter::read(text));
-    let filters = filters.collect::<anyhow::Result<Vec<_>>>()?;
-    if !args.force && !confirm(args.all)? {
-        return Ok(ExitCode::SUCCESS);
+    let mut options = prune_options(&args.filter)?;
+    options.named_volumes = args.all;
+    options.measures = false;
+    if args.force || confirm(args.all)? {
+        run_prune(Prune::volumes(&client.api(), &options).await?).await?;
     }
-    let which = |row: &VolumeRow| {
-        let anonymous = row.labels.contains_key(ANONYMOUS);
-        let fits = filters.iter().all(|filter| filter.fits(&row.labels));
-        fits && (anonymous || args.all)
-    };
-    prune_those(client, which).await?;
     Ok(ExitCode::SUCCESS)
 }
 
@@ -212,33 +207,11 @@ async fn prune(client: &Client, args: PruneArgs) -> anyhow::Result<ExitCode> {
 /// # Errors
 /// Returns an error to show to the user.
 pub async fn prune_anonymous(client: &Client) -> anyhow::Result<Vec<String>> {
-    prune_those(client, |row| row.labels.contains_key(ANONYMOUS)).await
+    let mut options = prune_options(&[])?;
+    options.measures = false;
+    let prune = Prune::volumes(&client.api(), &options).await?;
+    Ok(run_prune(prune).await?.names)
 }
-
-async fn prune_those(
-    client: &Client,
-    which: impl Fn(&VolumeRow) -> bool,
-) -> anyhow::Result<Vec<String>> {
-    let mut gone = Vec::new();
-    for row in all(client).await? {
-        // Another node may be using the volume of a plugin.
-        if !row.dangling || row.driver != volume_plugin::LOCAL || !which(&row) {
-            continue;
-        }
-        match remove(client, row.name.clone()).await {
-            Ok(()) => {
-                output::line(&row.name)?;
-                gone.push(row.name);
-            }
-            // A task has started to use it meanwhile, or it was removed with its task.
-            Err(error) => output::notice(&format!("{} was not removed: {}", row.name, error)),
-        }
-    }
-    Ok(gone)
-}
-
-/// Docker's label for an anonymous volume.
-const ANONYMOUS: &str = "com.docker.volume.anonymous";
 
 /// Prompts for confirmation. Fails without a terminal, where `--force` is required.
 fn confirm(every: bool) -> anyhow::Result<bool> {
@@ -259,42 +232,6 @@ fn confirm(every: bool) -> anyhow::Result<bool> {
     Ok(matches!(response.trim(), "y" | "Y" | "yes"))
 }
 
-/// `label=NAME[=VALUE]` or `label!=NAME[=VALUE]`.
-struct LabelFilter {
-    name: String,
-    value: Option<String>,
-    wanted: bool,
-}
-
-impl LabelFilter {
-    fn read(text: &str) -> anyhow::Result<Self> {
-        let (label, wanted) = match (text.strip_prefix("label="), text.strip_prefix("label!=")) {
-            (Some(label), _) => (label, true),
-            (_, Some(label)) => (label, false),
-            _ => {
-                anyhow::bail!("--filter {text}: expected label=NAME[=VALUE] or label!=NAME[=VALUE]")
-            }
-        };
-        let (name, value) = match label.split_once('=') {
-            Some((name, value)) => (name, Some(value.to_owned())),
-            None => (label, None),
-        };
-        Ok(Self {
-            name: name.to_owned(),
-            value,
-            wanted,
-        })
-    }
-
-    fn fits(&self, labels: &BTreeMap<String, String>) -> bool {
-        let has = match (labels.get(&self.name), &self.value) {
-            (Some(held), Some(value)) => held == value,
-            (held, _) => held.is_some(),
-        };
-        has == self.wanted
-    }
-}
-
 #[cfg(test)]
 mod tests {
     use super::*;
@@ -306,24 +243,5 @@ mod tests {
         }));
         let table = output::table(&[row], COLUMNS, output::Width::Short);
         assert!(table.contains("shop_postgres_rows"), "{table}");
-    }
-
-    #[test]
-    fn labels_are_distinguished() {
-        let labels = [("team".to_owned(), "a".to_owned())].into();
-        for (text, expected) in [
-            ("label=team", true),
-            ("label=team=a", true),
-            ("label=team=b", false),
-            ("label!=team", false),
-            ("label!=other", true),
-        ] {
-            assert_eq!(
-                LabelFilter::read(text).unwrap().fits(&labels),
-                expected,
-                "{text}"
-            );
-        }
-        assert!(LabelFilter::read("name=x").is_err());
     }
 }

@@ -1,7 +1,7 @@
 //! Errors with Docker's status codes.
 
 use http::StatusCode;
-use skep_client::RpcError;
+use skep_client::{PruneError, RpcError};
 use skep_proto::wire::WireError;
 use tonic::{Code, Status};
 
@@ -95,6 +95,19 @@ impl From<Status> for Error {
 impl From<RpcError> for Error {
     fn from(error: RpcError) -> Self {
         Status::from(error).into()
+    }
+}
+
+impl From<PruneError> for Error {
+    fn from(error: PruneError) -> Self {
+        let message = format!("{error}: {}", error.cause);
+        match error.cause.code {
+            Code::Unavailable => Self {
+                message,
+                ..error.cause.into()
+            },
+            _ => Self::internal(message),
+        }
     }
 }
 

@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 use std::ops::Deref;
 
 use serde_json::Value;
-use skep_client::Dialect;
+use skep_client::{Dialect, PruneOptions};
 use skep_proto::{unit, wire};
 
 use crate::error::{Error, Result};
@@ -72,6 +72,13 @@ impl Filters {
     pub fn flag(&self, key: &str) -> Result<Option<bool>> {
         self.check(key, &["true", "false", "1", "0"])?;
         Ok(self.values(key).first().map(|it| it == "true" || it == "1"))
+    }
+
+    /// Returns what these filters select in a prune.
+    pub fn prune_options(&self) -> Result<PruneOptions> {
+        let mut options = PruneOptions::new(self.0.clone());
+        options.before_ms = self.until_ms()?;
+        Ok(options)
     }
 
     /// Reads `until`, a time or an age, as milliseconds since 1970.

@@ -5,6 +5,7 @@ use std::collections::BTreeMap;
 use futures_util::FutureExt;
 use futures_util::future::join_all;
 use http::StatusCode;
+use skep_client::Prune;
 use skep_docker::model::{NetworkService, NetworkTask};
 use skep_proto::container_id;
 use skep_proto::endpoint::{BRIDGE_ID, is_default_bridge};
@@ -316,19 +317,15 @@ pub async fn remove(call: Call) -> Reply {
 
 pub async fn prune(call: Call) -> Reply {
     let filters = call.filters(&["label", "label!", "until"])?;
-    let until = filters.until_ms()?.unwrap_or(u64::MAX);
+    let mut prune = Prune::networks(&call.backend.client, &filters.prune_options()?).await?;
+
     let mut deleted = Vec::new();
-    for (network, used) in all(&call.backend).await? {
-        if used || network.created.unix_millis() >= until || !filters.prunes(&network.spec.labels) {
-            continue;
-        }
-        match remove_one(&call.backend, &network).await {
-            Ok(()) => deleted.push(network.spec.name),
-            // It is in use after all, or gone.
-            Err(error) if error.status.is_client_error() => {}
-            Err(error) => return Err(error),
+    while let Some(removal) = prune.remove_next().await {
+        if removal.error.is_none() {
+            deleted.push(removal.name);
         }
     }
+    prune.finish()?;
     ok(&Pruned {
         networks: Some(list_or_null(&deleted)),
         ..Pruned::default()

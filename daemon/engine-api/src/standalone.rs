@@ -1,6 +1,7 @@
 //! Creates, controls and removes standalone containers.
 
 use http::StatusCode;
+use skep_client::Prune;
 use skep_docker::read::{self, Reader, finish_body};
 use skep_proto::wire::v1;
 use skep_proto::{container_id, unit};
@@ -231,44 +232,17 @@ pub async fn wait(call: Call) -> Reply {
 
 pub async fn prune(call: Call) -> Reply {
     let filters = call.filters(&["label", "label!", "until"])?;
-    let until = filters.until_ms()?.unwrap_or(u64::MAX);
-    let mut unused = containers::all(&call.backend).await?;
-    unused.retain(|it| {
-        (skep_docker::is_prunable(it) || it.state() == v1::ContainerState::Exited)
-            && it.created_ms < until
-            && filters.prunes(&it.labels)
-    });
-    let sizes = match unused.is_empty() {
-        true => v1::StoredAnswer::default(),
-        false => call.backend.query(rpc::STORED).await?,
-    };
-    let (mut deleted, mut reclaimed) = (Vec::new(), 0_u64);
-    let mut failure = None;
-    for container in unused {
-        let request = v1::RemoveContainerRequest {
-            reference: container.id.clone(),
-            ..v1::RemoveContainerRequest::default()
-        };
-        match call.backend.call(rpc::REMOVE_CONTAINER, &request).await {
-            Ok(_) => {
-                reclaimed += sizes
-                    .container_bytes
-                    .get(&container.id)
-                    .copied()
-                    // The files of a task stay until the task is removed.
-                    .filter(|_| container.standalone.is_some())
-                    .unwrap_or(0);
-                deleted.push(container_id::for_docker(&container.id));
-            }
-            // It was started or removed meanwhile.
-            Err(error) if error.status.is_client_error() => {}
-            Err(error) => failure = failure.or(Some(error)),
+    let mut prune = Prune::containers(&call.backend.client, &filters.prune_options()?).await?;
+
+    let mut deleted = Vec::new();
+    while let Some(removal) = prune.remove_next().await {
+        if removal.error.is_none() {
+            deleted.push(container_id::for_docker(&removal.name));
         }
     }
-    failure.map_or(Ok(()), Err)?;
     ok(&Pruned {
         containers: Some(list_or_null(&deleted)),
-        reclaimed: Some(reclaimed),
+        reclaimed: Some(prune.finish()?),
         ..Pruned::default()
     })
 }

@@ -1,6 +1,7 @@
 //! The volumes of this node.
 
 use http::StatusCode;
+use skep_client::Prune;
 use skep_docker::read::{ApiVersion, finish_body};
 use skep_proto::volume_plugin::{LOCAL, Scope};
 use skep_proto::wire::{successor, v1};
@@ -84,8 +85,12 @@ async fn delete(backend: &Backend, name: &str) -> Result<()> {
     };
     let removed = backend.call(rpc::REMOVE_VOLUME, &request).await;
     removed.map_err(|it| not_found_if_invalid(it).refused_as(StatusCode::CONFLICT))?;
-    events::record(backend, &format!("volume/{name}"), "destroy", &[]).await;
+    record_removal(backend, name).await;
     Ok(())
+}
+
+async fn record_removal(backend: &Backend, name: &str) {
+    events::record(backend, &format!("volume/{name}"), "destroy", &[]).await;
 }
 
 pub async fn remove(call: Call) -> Reply {
@@ -98,34 +103,23 @@ pub async fn remove(call: Call) -> Reply {
 
 pub async fn prune(call: Call) -> Reply {
     let filters = call.filters(&["label", "label!", "all"])?;
+    let mut options = filters.prune_options()?;
     // Older clients tell their users that all unused volumes go.
-    let named_too = filters
+    options.named_volumes = filters
         .flag("all")?
         .unwrap_or(call.version < ApiVersion(1, 42));
-    let sizes = call.backend.query(rpc::STORED).await?.volume_bytes;
-    let (mut deleted, mut reclaimed) = (Vec::new(), 0);
-    for volume in call.backend.query(rpc::LIST_VOLUMES).await?.volumes {
-        // As in Docker, a volume that mounts a file system or belongs to a plugin is never pruned.
-        let prunable = volume.users.is_empty()
-            && volume.options.is_empty()
-            && volume.driver == LOCAL
-            && (volume.anonymous || named_too);
-        if !prunable || !filters.prunes(&volume.labels) {
-            continue;
-        }
-        match delete(&call.backend, &volume.name).await {
-            Ok(()) => {
-                reclaimed += sizes.get(&volume.name).copied().unwrap_or_default();
-                deleted.push(volume.name);
-            }
-            // It is in use after all, or gone.
-            Err(error) if error.status.is_client_error() => {}
-            Err(error) => return Err(error),
+    let mut prune = Prune::volumes(&call.backend.client, &options).await?;
+
+    let mut deleted = Vec::new();
+    while let Some(removal) = prune.remove_next().await {
+        if removal.error.is_none() {
+            record_removal(&call.backend, &removal.name).await;
+            deleted.push(removal.name);
         }
     }
     ok(&Pruned {
         volumes: Some(deleted),
-        reclaimed: Some(reclaimed),
+        reclaimed: Some(prune.finish()?),
         ..Pruned::default()
     })
 }

@@ -1,6 +1,7 @@
 //! The Docker Engine API, with the `docker` client: Debian's, or the one that `SKEP_DOCKER` names.
 
 mod differential;
+mod filters;
 mod networks;
 mod node;
 mod objects;

@@ -6,14 +6,15 @@ use std::process::ExitCode;
 
 use serde::Serialize;
 use serde_json::{Value, json};
-use skep_client::rpc;
+use skep_client::{Prune, rpc};
 use skep_proto::ids::{ClusterId, NodeId};
 use skep_proto::wire::successor::DescribeAnswer;
 use skep_proto::wire::{self, v1};
 
 use super::args::{DfArgs, InfoArgs, PruneArgs};
 use crate::commands::client::Client;
-use crate::commands::{image, usage, volume};
+use crate::commands::objects::{prune_options, run_prune};
+use crate::commands::{image, usage};
 use crate::output::size::{binary, decimal};
 use crate::output::{self, Column, Format, ListLayout};
 
@@ -305,9 +306,10 @@ pub async fn prune(client: &Client, args: PruneArgs) -> anyhow::Result<ExitCode>
     if !args.force && !image::local::confirm(&prompt)? {
         return Ok(ExitCode::SUCCESS);
     }
-    let is_old = |it: &v1::ContainerEntry| args.filter.is_none_or(|until| it.created_ms < until);
+    let mut options = prune_options(&[])?;
+    options.before_ms = args.filter;
     // One step may free the space for whose lack another has failed, so all of them run.
-    let mut steps = vec![crate::commands::standalone::prune_now(client, &is_old).await];
+    let mut steps = vec![crate::commands::standalone::prune_now(client, &options).await];
     if args.volumes {
         steps.push(prune_volumes(client).await);
     }
@@ -327,10 +329,8 @@ pub async fn prune(client: &Client, args: PruneArgs) -> anyhow::Result<ExitCode>
 
 /// Removes the unused anonymous volumes, and returns the bytes that they took.
 async fn prune_volumes(client: &Client) -> anyhow::Result<u64> {
-    let sizes = fetch_usage(client).await?.volume_bytes;
-    let removed = volume::prune_anonymous(client).await?;
-    let sizes = removed.iter().filter_map(|name| sizes.get(name).copied());
-    Ok(sizes.fold(0, u64::saturating_add))
+    let prune = Prune::volumes(&client.api(), &prune_options(&[])?).await?;
+    Ok(run_prune(prune).await?.bytes)
 }
 
 #[cfg(test)]
