@@ -39,6 +39,8 @@ pub struct Client {
     ssh: Option<Ssh>,
     /// It reaches another manager than the host of its context.
     is_substitute: bool,
+    /// The SSH context that it is connected through.
+    context: Option<String>,
 }
 
 impl Client {
@@ -71,6 +73,7 @@ impl Client {
             connection,
             ssh: None,
             is_substitute: false,
+            context: None,
         })
     }
 
@@ -81,6 +84,7 @@ impl Client {
             connection: Connection::to_daemon(channel),
             ssh: Some(ssh.clone()),
             is_substitute: false,
+            context: None,
         })
     }
 
@@ -92,6 +96,14 @@ impl Client {
     /// Whether it reaches another manager than the host of its context.
     pub(crate) fn is_substitute(&self) -> bool {
         self.is_substitute
+    }
+
+    /// Lets its context follow the daemon into the cluster that it has just created or joined.
+    pub(crate) async fn adopt_cluster(&self) {
+        if let Some(context) = &self.context {
+            // If this fails, the next command says how to update the context.
+            drop(ssh::adopt_cluster(self, context).await);
+        }
     }
 
     pub(crate) fn connection(&self) -> &Connection {

@@ -112,6 +112,7 @@ async fn init(client: &Client, args: InitArgs) -> anyhow::Result<ExitCode> {
         autolock: args.autolock,
     };
     let response = client.api().call(rpc::INIT, &message).await?;
+    client.adopt_cluster().await;
     addresses.finish(client).await?;
     if args.force_new_cluster {
         return backup::report_recovered(&response);
@@ -155,6 +156,7 @@ async fn join(client: &Client, args: JoinArgs) -> anyhow::Result<ExitCode> {
         labels: labels(&args.label).context("--label")?,
     };
     let response = client.api().call(rpc::JOIN, &message).await?;
+    client.adopt_cluster().await;
     addresses.finish(client).await?;
     let role = match response.role() {
         v1::Role::Manager => "manager",

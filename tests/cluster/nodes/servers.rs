@@ -113,6 +113,52 @@ fn bare_servers(count: usize) -> (Servers, TempDir) {
 }
 
 #[test]
+#[ignore = "slow tier"]
+fn a_context_never_acts_on_another_cluster() {
+    let (servers, _keys) = bare_servers(2);
+    servers.run(CLIENT, "skep swarm bootstrap --managers 2 node-1 node-2");
+    for (name, command) in [("learnt", "node ls"), ("local", "ps"), ("mover", "node ls")] {
+        servers.run(
+            CLIENT,
+            &format!(
+                "skep context create {name} --host ssh://node-2; skep --context {name} {command}"
+            ),
+        );
+    }
+    servers.run(CLIENT, "skep node demote node-2");
+    servers.0.until("node-2 has left", || {
+        servers
+            .attempt(CLIENT, "skep --context mover swarm leave")
+            .code
+            == 0
+    });
+
+    // The context that moves its host follows it.
+    servers.run(
+        CLIENT,
+        "skep --context mover swarm init; skep --context mover network create -d overlay other",
+    );
+    servers.says("node-2", "skep network ls", "other");
+
+    servers.fails(
+        CLIENT,
+        "skep --context learnt network rm other",
+        "it is now in another cluster",
+    );
+    for line in ["learnt swarm leave --force", "local network rm other"] {
+        let output = servers.attempt(CLIENT, &format!("skep --context {line}"));
+        assert!(
+            output.code == 15 && output.err.contains("skep context update"),
+            "{line}: {output:?}"
+        );
+    }
+    servers.run(
+        CLIENT,
+        "skep context update local --host ssh://node-2; skep --context local network rm other",
+    );
+}
+
+#[test]
 fn a_bare_server_is_installed_over_ssh() {
     let (servers, _keys) = bare_servers(1);
     servers.assert_bare("node-1");

@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use anyhow::{Context, ensure};
 use jiff::Timestamp;
-use skep_client::rpc;
+use skep_client::{Code, RpcError, rpc};
 use skep_deploy::query;
 use skep_proto::ids::ClusterId;
 use skep_proto::wire::{self, WireId, v1};
@@ -32,20 +32,35 @@ pub(super) async fn connect(
     let file = store.describe(&name)?;
     let others = alternatives(&file, &host);
 
-    let client = match (scope, others.first(), &file.managers) {
-        (Scope::Cluster, Some(_), Some(known)) => {
-            any_manager(&name, &host, &others, &known.cluster).await?
-        }
-        (Scope::Node, Some(other), _) => {
-            return relay(&host.into()).await.with_context(|| {
-                format!(
-                    "this command acts on one node, so it does not switch to another manager; choose a node, for \
-                     example with `skep -H ssh://{other}`"
-                )
-            });
-        }
+    let cluster = file.managers.as_ref().map(|known| known.cluster.as_str());
+    let cluster = cluster.filter(|cluster| !cluster.is_empty());
+
+    let mut client = match (scope, others.first(), cluster) {
+        (Scope::Cluster, Some(_), Some(cluster)) => any_manager(&name, &host, &others, cluster).await?,
+        (Scope::Node, Some(other), _) => relay(&host.clone().into()).await.with_context(|| {
+            format!(
+                "this command acts on one node, so it does not switch to another manager; choose a node, for \
+                 example with `skep -H ssh://{other}`"
+            )
+        })?,
         _ => relay(&host.clone().into()).await?,
     };
+    client.context = Some(name.clone());
+
+    // A host in no cluster holds nothing of another one, and may be about to join or to be restored.
+    let actual = cluster_of(&client.api().query(rpc::STATUS).await?)?;
+    match (cluster, actual) {
+        (Some(cluster), Some(actual)) if actual != cluster => {
+            let text = format!(
+                "context \"{name}\" is for cluster {cluster}, but {host} is now in cluster {actual}; name the host that \
+                 the context should use, in either cluster, with: skep context update {name} --host ssh://HOST"
+            );
+            return Err(RpcError::new(Code::PermissionDenied, text).into());
+        }
+        // The context may be read-only.
+        (None, Some(actual)) => drop(set_cluster(&name, actual)),
+        _ => {}
+    }
 
     let now = Timestamp::now().as_second();
     if scope == Scope::Cluster && file.managers.is_none_or(|known| known.is_stale(now)) {
@@ -69,7 +84,8 @@ async fn any_manager(
     let own = relay(&Ssh::with_timeout(host.clone(), RESPONSE_TIMEOUT)).await;
     let cause = match &own {
         Ok(client) => match cluster_of_manager(client).await {
-            Ok(_) => return own,
+            Ok(actual) if actual == cluster => return own,
+            Ok(_) => "it is now in another cluster".to_owned(),
             Err(error) => format!("{error:#}"),
         },
         Err(error) => format!("{error:#}"),
@@ -117,7 +133,38 @@ async fn cluster_of_manager(client: &Client) -> anyhow::Result<String> {
         status.state() == v1::LocalState::Active && status.role() == v1::Role::Manager,
         "it is not an active manager"
     );
-    Ok(wire::id::<ClusterId>(&status.cluster.unwrap_or_default(), "cluster")?.to_string())
+    cluster_of(&status)?.context("it is in no cluster")
+}
+
+fn cluster_of(status: &v1::StatusAnswer) -> anyhow::Result<Option<String>> {
+    let Some(bytes) = &status.cluster else {
+        return Ok(None);
+    };
+    Ok(Some(wire::id::<ClusterId>(bytes, "cluster")?.to_string()))
+}
+
+/// Binds a context to a cluster. If that is another one than before, the next command learns its managers.
+fn set_cluster(context: &str, cluster: String) -> anyhow::Result<()> {
+    let store = Store::open()?;
+    let mut file = store.describe(context)?;
+    if file
+        .managers
+        .as_ref()
+        .is_some_and(|known| known.cluster == cluster)
+    {
+        return Ok(());
+    }
+    file.managers = Some(KnownManagers {
+        cluster,
+        ..KnownManagers::default()
+    });
+    store.save(context, &file)
+}
+
+/// Binds a context to the cluster that the user has just put its host into.
+pub(crate) async fn adopt_cluster(client: &Client, context: &str) -> anyhow::Result<()> {
+    let cluster = cluster_of(&status(client).await?)?;
+    set_cluster(context, cluster.unwrap_or_default())
 }
 
 /// Stores the managers of the cluster in an SSH context.

@@ -84,6 +84,7 @@ pub(super) async fn bootstrap(
     if !has_context {
         store.create_ssh(name, "Created by skep swarm bootstrap", &endpoint)?;
     }
+    ssh::adopt_cluster(&manager, name).await?;
     let encrypted = set_encryption(first, &manager, &layout).await;
     encrypted.with_context(|| first.stopped())?;
     let nodes = admit::all(&manager, &hosts, addresses, managers, machines.timeout).await?;

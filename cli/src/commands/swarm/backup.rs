@@ -171,6 +171,7 @@ async fn send(
         .upload(rpc::RESTORE_CLUSTER, tokio_stream::iter(chunks))
         .await?;
     output::notice(&tokens);
+    client.adopt_cluster().await;
     addresses.finish(client).await?;
     // The restore has succeeded, whatever this query does.
     match encryption::get(client).await {
