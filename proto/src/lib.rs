@@ -18,6 +18,7 @@ pub mod drill;
 pub mod encryption;
 pub mod endpoint;
 pub mod engine_api;
+pub mod env_file;
 pub mod error;
 pub mod event;
 pub mod expand;

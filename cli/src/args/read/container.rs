@@ -212,22 +212,28 @@ pub fn device(text: &str) -> Result<Device, String> {
 /// # Errors
 /// Fails with the number of the invalid line.
 pub fn env_file(text: &str) -> Result<Vec<String>, String> {
+    if let Some((number, _)) = (1..)
+        .zip(text.lines())
+        .find(|(_, line)| line.trim().contains('\r'))
+    {
+        return Err(format!(
+            "line {number} has a carriage return inside; end lines with LF or CRLF"
+        ));
+    }
+
     let mut entries = Vec::new();
-    for (number, line) in (1..).zip(text.trim_start_matches('\u{feff}').lines()) {
-        let line = line.trim_start();
-        if line.trim_end().contains('\r') {
+    for statement in skep_proto::env_file::literal(text) {
+        let name = statement.name;
+        let entry = statement
+            .value
+            .map_or_else(|| name.to_owned(), |value| format!("{name}={value}"));
+        if name.is_empty() || name.contains(char::is_whitespace) {
             return Err(format!(
-                "line {number} has a carriage return inside; end lines with LF or CRLF"
+                "line {}: \"{entry}\" is not NAME=VALUE",
+                statement.line
             ));
         }
-        if line.is_empty() || line.starts_with('#') {
-            continue;
-        }
-        let name = line.split('=').next().unwrap_or_default();
-        if name.is_empty() || name.contains(char::is_whitespace) {
-            return Err(format!("line {number}: \"{line}\" is not NAME=VALUE"));
-        }
-        entries.push(line.to_owned());
+        entries.push(entry);
     }
     Ok(entries)
 }

@@ -1,12 +1,11 @@
-//! Parses environment files such as `.env` and `env_file`. Pure.
+//! Reads the environment files of a stack, such as `.env` and `env_file`. Pure.
 //!
-//! In Compose's syntax, a line is `NAME=VALUE`, optionally prefixed with `export`. Single-quoted values are literal;
-//! double-quoted values may contain escapes; double-quoted and unquoted values are interpolated. `#` starts a comment.
-//! `docker stack` takes everything after the first `=` literally.
+//! [`env_file`] has their syntax. This module interpolates the values, and warns where Compose and `docker stack` differ.
 
 use std::borrow::Cow;
 use std::collections::{BTreeMap, BTreeSet};
 
+use skep_proto::env_file;
 use skep_proto::text::without_bom;
 
 use super::budget::{Budget, VALUE};
@@ -172,16 +171,11 @@ impl EnvFile<'_> {
 
     fn literal(&self, text: &str) -> Result<Variables, ComposeError> {
         let mut found = Vec::new();
-        for (number, line) in (1..).zip(text.lines()) {
-            let line = line.strip_suffix('\r').unwrap_or(line).trim_start();
-            if line.is_empty() || line.starts_with('#') {
-                continue;
-            }
-            let (name, value) = match line.split_once('=') {
-                Some((name, value)) => (name, Some(value)),
-                None => (line, self.known.get(line).map(String::as_str)),
-            };
-            let (at, name) = (self.at(number), name.trim_end());
+        for statement in env_file::literal(text) {
+            let known = || self.known.get(statement.name).map(String::as_str);
+            let value = statement.value.or_else(known);
+            let at = self.at(statement.line);
+            let name = statement.name.trim_end();
             if name.is_empty() || name.contains([' ', '\t']) {
                 return Err(bad_name(&at, name));
             }
@@ -195,34 +189,22 @@ impl EnvFile<'_> {
     fn compose(&self, text: &str, warnings: &mut Vec<String>) -> Result<Variables, ComposeError> {
         self.budget
             .charge(&SourceLocation::whole(self.file), text.len())?;
-        let (mut found, mut own) = (Vec::new(), BTreeMap::<String, String>::new());
-        let mut lines = (1..).zip(text.lines());
-        let mut remainder = None;
-        while let Some((number, line)) = remainder.take().or_else(|| lines.next()) {
-            let line = without_bom(line).trim_start();
-            if line.is_empty() || line.starts_with('#') {
-                continue;
-            }
-            let at = self.at(number);
-            let exported = line
-                .strip_prefix("export")
-                .filter(|it| it.starts_with([' ', '\t']));
-            let (name, rest) = split(exported.map_or(line, str::trim_start));
-            if !good_name(name) {
-                return Err(bad_name(&at, name));
-            }
-            let value = match rest {
+        let mut found = Vec::new();
+        let mut own = BTreeMap::<String, String>::new();
+        for statement in env_file::compose(text) {
+            let statement = statement
+                .map_err(|error| ComposeError::new(&self.at(error.line), error.to_string()))?;
+            let at = self.at(statement.line);
+            let name = statement.name;
+            let value = match statement.value {
                 None => self.known.get(name).cloned(),
-                Some(rest) => {
-                    let written = written(rest, number, &mut lines)
-                        .map_err(|it| ComposeError::new(&at, it))?;
-                    remainder = written.remainder;
-                    if let Some(difference) = written.difference {
-                        warn(warnings, format!("{at}: {name}: {difference}"));
+                Some(value) => {
+                    if let Some(warning) = value.warning {
+                        warn(warnings, format!("{at}: {name}: {warning}"));
                     }
-                    Some(match written.literal {
-                        true => written.text,
-                        false => self.interpolated(&written.text, &own, &at, warnings)?,
+                    Some(match value.template {
+                        Some(template) => self.interpolated(&template, &own, &at, warnings)?,
+                        None => value.text,
                     })
                 }
             };
@@ -288,119 +270,4 @@ fn bad_name(at: &SourceLocation, name: &str) -> ComposeError {
         at,
         format!("\"{name}\" is not a valid variable name; write NAME=VALUE"),
     )
-}
-
-fn split(line: &str) -> (&str, Option<&str>) {
-    match line.split_once(['=', ':']) {
-        Some((name, rest)) => (name.trim_end(), Some(rest)),
-        None => (line.trim_end(), None),
-    }
-}
-
-fn good_name(name: &str) -> bool {
-    let good = |c: char| c.is_alphanumeric() || matches!(c, '_' | '.' | '-' | '[' | ']');
-    !name.is_empty() && name.chars().all(good)
-}
-
-/// A value without its quotes and comment.
-#[derive(Default)]
-struct Written<'t> {
-    text: String,
-    /// It is not interpolated.
-    literal: bool,
-    /// What follows the closing quote, which is the next statement, with its line number.
-    remainder: Option<(usize, &'t str)>,
-    /// What may surprise its author.
-    difference: Option<&'static str>,
-}
-
-/// Reads the value that starts with `rest` on line `number`. A quoted one may go on in `lines`.
-fn written<'t>(
-    rest: &'t str,
-    mut number: usize,
-    lines: &mut dyn Iterator<Item = (usize, &'t str)>,
-) -> Result<Written<'t>, String> {
-    let trimmed = rest.trim_start();
-    let Some(quote @ ('"' | '\'')) = trimmed.chars().next() else {
-        let text = rest.split(" #").next().unwrap_or(rest).trim().to_owned();
-        let comment = text.is_empty() && !trimmed.is_empty();
-        return Ok(Written {
-            text,
-            difference: comment
-                .then_some("the value is empty; Compose would take the comment as the value"),
-            ..Written::default()
-        });
-    };
-    let (mut text, mut line) = (String::new(), trimmed.get(1..).unwrap_or_default());
-    let after = loop {
-        if let Some((inside, after)) = closing(line, quote) {
-            text.push_str(inside);
-            break after;
-        }
-        text.extend([line, "\n"]);
-        (number, line) = lines
-            .next()
-            .ok_or_else(|| format!("a value begins with {quote} and never ends"))?;
-    };
-    let (literal, more) = (quote == '\'', !ends_statement(after));
-    let (text, differs) = match literal {
-        true => (
-            text.replace("\\'", "'"),
-            text.ends_with('\\') && !text.ends_with("\\\\"),
-        ),
-        false => unescape(&text),
-    };
-    Ok(Written {
-        text,
-        literal,
-        remainder: more.then_some((number, after)),
-        difference: match more {
-            true => Some("the text after the closing quote is not part of the value"),
-            false => differs.then_some("Compose reads a backslash in this value differently"),
-        },
-    })
-}
-
-fn ends_statement(text: &str) -> bool {
-    text.trim().is_empty() || text.trim_start().starts_with('#')
-}
-
-/// Splits a line at the closing quote. `'C:\'` at the end of a line is complete.
-fn closing(text: &str, quote: char) -> Option<(&str, &str)> {
-    let mut escaped = false;
-    for (at, c) in text.char_indices() {
-        if c == quote {
-            let (inside, after) = (text.get(..at)?, text.get(at + 1..)?);
-            if !escaped || (quote == '\'' && ends_statement(after) && !after.contains(quote)) {
-                return Some((inside, after));
-            }
-        }
-        escaped = c == '\\' && !escaped;
-    }
-    None
-}
-
-/// Resolves the escapes of a double-quoted value; `\$` is a literal dollar sign. Also returns whether Compose, which
-/// knows more control characters, gives another result.
-fn unescape(text: &str) -> (String, bool) {
-    let (mut out, mut differs) = (String::with_capacity(text.len()), false);
-    let mut chars = text.chars();
-    while let Some(c) = chars.next() {
-        if c != '\\' {
-            out.push(c);
-            continue;
-        }
-        let next = chars.next();
-        differs |= matches!(next, Some('a' | 'b' | 'f' | 'v' | '0' | '\''));
-        match next {
-            Some('n') => out.push('\n'),
-            Some('r') => out.push('\r'),
-            Some('t') => out.push('\t'),
-            Some('$') => out.push_str("$$"),
-            Some(c @ ('"' | '\\' | '\'')) => out.push(c),
-            Some(c) => out.extend(['\\', c]),
-            None => out.push('\\'),
-        }
-    }
-    (out, differs)
 }
