@@ -6,6 +6,7 @@ use std::str::FromStr;
 use jiff::Timestamp;
 use jiff::tz::TimeZone;
 
+use crate::env_file::{self, Statement};
 use crate::time::WallTime;
 
 /// The retention of a service that sets none.
@@ -75,27 +76,73 @@ pub fn password(content: &[u8]) -> Result<&str, String> {
         .ok_or_else(|| "the password must be text, and not empty".to_owned())
 }
 
-/// Parses the variables for restic: lines of `NAME=VALUE`, and comments.
-///
-/// # Errors
-/// Names the line that is wrong, without quoting it.
-pub fn environment(text: &str) -> Result<Vec<(&str, &str)>, String> {
-    let mut variables = Vec::new();
-    for (number, line) in (1_u64..).zip(text.lines().map(str::trim)) {
-        if line.is_empty() || line.starts_with('#') {
-            continue;
-        }
+/// The names and values of variables, in the order of their file.
+pub type Variables = Vec<(String, String)>;
 
-        let is_name = |name: &str| {
-            !name.is_empty() && name.chars().all(|c| c.is_ascii_alphanumeric() || c == '_')
-        };
-        let pair = line.trim_start_matches("export ").split_once('=');
-        let (name, value) = pair
-            .filter(|(name, value)| is_name(name) && !value.contains('\0'))
-            .ok_or_else(|| format!("line {number} is not NAME=VALUE"))?;
-        if name.starts_with("RESTIC_PASSWORD") || name.starts_with("RESTIC_REPOSITORY") {
-            return Err(format!("line {number} sets {name}, which skep sets itself"));
-        }
+/// The variables for restic.
+#[non_exhaustive]
+pub struct Environment {
+    /// As in a stack's env file, but without interpolation.
+    pub variables: Variables,
+    /// As [`environment`] reads them, if that differs. A stored secret may depend on it, as with ` #` in a password.
+    pub literal: Option<Variables>,
+}
+
+/// What is wrong with the variables for restic. It quotes no value.
+#[derive(Debug, thiserror::Error)]
+#[non_exhaustive]
+pub enum EnvironmentError {
+    /// This line is malformed.
+    #[error("line {0} is not NAME=VALUE")]
+    Malformed(usize),
+    /// This line sets this variable, for the repository or its password.
+    #[error("line {0} sets {1}, which skep sets itself")]
+    Reserved(usize, String),
+}
+
+impl Environment {
+    /// Parses the content of a secret or a file.
+    ///
+    /// # Errors
+    /// Fails if it is valid in neither reading.
+    pub fn parse(text: &str) -> Result<Self, EnvironmentError> {
+        let literal = literal_variables(text).ok().map(|variables| {
+            let pairs = variables.into_iter();
+            Variables::from_iter(pairs.map(|(name, value)| (name.to_owned(), value.to_owned())))
+        });
+        let variables = compose_variables(text).or_else(|error| literal.clone().ok_or(error))?;
+        Ok(Self {
+            literal: literal.filter(|literal| *literal != variables),
+            variables,
+        })
+    }
+}
+
+fn compose_variables(text: &str) -> Result<Variables, EnvironmentError> {
+    // Without a line feed, carriage returns end the lines.
+    let text = if text.trim_end().contains('\n') {
+        text.to_owned()
+    } else {
+        text.replace('\r', "\n")
+    };
+
+    let mut variables = Vec::new();
+    for statement in env_file::compose(&text) {
+        let Statement { line, name, value } =
+            statement.map_err(|error| EnvironmentError::Malformed(error.line))?;
+        let value = value.ok_or(EnvironmentError::Malformed(line))?.text;
+        check_variable(line, name, &value)?;
+        variables.push((name.to_owned(), value));
+    }
+    Ok(variables)
+}
+
+fn literal_variables(text: &str) -> Result<Vec<(&str, &str)>, EnvironmentError> {
+    let mut variables = Vec::new();
+    for Statement { line, name, value } in env_file::literal(text) {
+        let name = name.trim_start_matches("export ");
+        let value = value.ok_or(EnvironmentError::Malformed(line))?.trim_end();
+        check_variable(line, name, value)?;
 
         let unquoted = ['"', '\'']
             .into_iter()
@@ -103,6 +150,25 @@ pub fn environment(text: &str) -> Result<Vec<(&str, &str)>, String> {
         variables.push((name, unquoted.unwrap_or(value)));
     }
     Ok(variables)
+}
+
+fn check_variable(line: usize, name: &str, value: &str) -> Result<(), EnvironmentError> {
+    let is_name = !name.is_empty() && name.chars().all(|c| c.is_ascii_alphanumeric() || c == '_');
+    if !is_name || value.contains('\0') {
+        return Err(EnvironmentError::Malformed(line));
+    }
+    if name.starts_with("RESTIC_PASSWORD") || name.starts_with("RESTIC_REPOSITORY") {
+        return Err(EnvironmentError::Reserved(line, name.to_owned()));
+    }
+    Ok(())
+}
+
+/// Parses lines of `NAME=VALUE`. A value is the rest of its line, without quotes around it. See also [`Environment`].
+///
+/// # Errors
+/// Names the line that is wrong, without quoting it.
+pub fn environment(text: &str) -> Result<Vec<(&str, &str)>, String> {
+    literal_variables(text).map_err(|error| error.to_string())
 }
 
 /// A rule of retention: it keeps the newest backup of each of the last periods that have one. Periods are in UTC.
@@ -243,6 +309,29 @@ mod tests {
         assert_eq!(parsed, Ok(vec![("A", "1=2"), ("B", "x y")]));
         for wrong in ["sesame", "A B=sesame", "RESTIC_PASSWORD=sesame"] {
             assert!(!environment(wrong).unwrap_err().contains("sesame"));
+            let error = Environment::parse(wrong).err().unwrap();
+            assert!(!error.to_string().contains("sesame"));
+        }
+    }
+
+    #[test]
+    fn the_environment_is_an_env_file_and_keeps_its_literal_reading() {
+        for (text, value, literal) in [
+            ("\u{feff}A=x\r\n", "x", None),
+            ("export\tA = x", "x", None),
+            ("A=p$w$$d#1", "p$w$$d#1", None),
+            ("A=\"$x $$ #y\"", "$x $$ #y", None),
+            ("A=\"open", "\"open", None),
+            ("A='x'y", "'x'y", None),
+            ("A=x # since May", "x", Some("x # since May")),
+            ("A='x' # since May", "x", Some("'x' # since May")),
+            (r#"A="x\n\$""#, "x\n$", Some(r"x\n\$")),
+            ("A=x\r# old\r", "x", Some("x\r# old")),
+        ] {
+            let variables = |value: &str| vec![("A".to_owned(), value.to_owned())];
+            let parsed = Environment::parse(text).unwrap();
+            assert_eq!(parsed.variables, variables(value), "{text}");
+            assert_eq!(parsed.literal, literal.map(variables), "{text}");
         }
     }
 }

@@ -14,6 +14,7 @@ mod capture;
 mod local;
 mod metadata;
 mod origin;
+mod reading;
 mod repository;
 mod restic;
 mod restore;
@@ -109,6 +110,7 @@ struct Inner {
     restores: parking_lot::Mutex<BTreeMap<String, Arc<Mutex<()>>>>,
     /// Read-locked while restic may hold a lock of the repository in this node's name.
     locking: RwLock<()>,
+    reading: reading::Reading,
 }
 
 impl Backups {
@@ -121,6 +123,7 @@ impl Backups {
             freezing: parking_lot::Mutex::default(),
             restores: parking_lot::Mutex::default(),
             locking: RwLock::default(),
+            reading: reading::Reading::default(),
         }))
     }
 

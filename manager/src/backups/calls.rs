@@ -82,7 +82,8 @@ fn repository(state: &State, settings: &Settings) -> Result<v2::BackupRepository
     if !env_secret.is_empty() {
         environment = std::str::from_utf8(content(env_secret)?)
             .map_err(|_| invalid(env_secret, "it is not text"))?;
-        backup::environment(environment).map_err(|reason| invalid(env_secret, &reason))?;
+        backup::Environment::parse(environment)
+            .map_err(|error| invalid(env_secret, &error.to_string()))?;
     }
     Ok(message!(v2::BackupRepository {
         location: settings.repository.clone(),

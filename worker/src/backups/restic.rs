@@ -7,7 +7,7 @@ use std::path::{Path, PathBuf};
 use std::process::Stdio;
 use std::time::Duration;
 
-use skep_proto::backup;
+use skep_proto::backup::{self, Environment, Variables};
 use skep_proto::spec::IoControl;
 use skep_proto::unit::{bytes_text, duration_text};
 use skep_proto::wire::v2::BackupRepository;
@@ -35,6 +35,9 @@ const CPU_SHARES: u64 = 256;
 const MAX_ERRORS: usize = 16 << 10;
 /// A shorter value, such as a region or a count, is no credential, and hiding it would garble the message.
 const MIN_SECRET: usize = 4;
+
+/// How long restic may try to open the repository with one reading of its variables.
+const PROBE_TIMEOUT: Duration = Duration::from_secs(20);
 
 /// One command of restic.
 #[derive(Default)]
@@ -83,6 +86,25 @@ fn password(repository: &BackupRepository) -> &str {
 pub(super) async fn run(
     backups: &Backups,
     repository: &BackupRepository,
+    job: Job,
+) -> Result<Ended, BackupError> {
+    let opens = |variables| async move {
+        let probe = Job {
+            args: ["cat", "config", "--no-lock"].map(str::to_owned).into(),
+            timeout: PROBE_TIMEOUT,
+            ..Job::default()
+        };
+        let ended = run_with(backups, repository, variables, probe).await;
+        ended.is_ok_and(|ended| ended.code == Some(0))
+    };
+    let variables = backups.0.reading.choose(repository, opens).await?;
+    run_with(backups, repository, variables, job).await
+}
+
+async fn run_with(
+    backups: &Backups,
+    repository: &BackupRepository,
+    variables: Variables,
     mut job: Job,
 ) -> Result<Ended, BackupError> {
     let failed =
@@ -90,7 +112,7 @@ pub(super) async fn run(
     let (timeout, command) = (job.timeout, job.args.first().cloned().unwrap_or_default());
     let (node, settings) = (backups.clone(), repository.clone());
     let (plan, state) =
-        blocking(move || Ok((plan(&node, &settings, &job)?, job.state.take()))).await?;
+        blocking(move || Ok((plan(&node, &settings, &variables, &job)?, job.state.take()))).await?;
     let mut input = serde_json::to_vec(&plan).map_err(|error| failed(&error))?;
     input.push(b'\n');
     input.extend(state.unwrap_or_default());
@@ -166,8 +188,10 @@ async fn read_tail(mut stderr: ChildStderr, tail: &mut Vec<u8>) {
 /// Returns the lines of restic's error output that say most, on one line and without credentials.
 fn cause(errors: &str, repository: &BackupRepository) -> String {
     let mut errors = errors.to_owned();
-    let variables = backup::environment(&repository.environment).unwrap_or_default();
-    let values = variables.into_iter().map(|(_, value)| value);
+    let readings = Environment::parse(&repository.environment)
+        .map(|parsed| [parsed.literal.unwrap_or_default(), parsed.variables])
+        .unwrap_or_default();
+    let values = readings.iter().flatten().map(|(_, value)| value.as_str());
     for secret in values
         .chain([password(repository)])
         .filter(|value| value.len() >= MIN_SECRET)
@@ -197,7 +221,12 @@ fn cause(errors: &str, repository: &BackupRepository) -> String {
     lines[lines.len().saturating_sub(4)..].join("; ")
 }
 
-fn plan(backups: &Backups, repository: &BackupRepository, job: &Job) -> Result<Plan, BackupError> {
+fn plan(
+    backups: &Backups,
+    repository: &BackupRepository,
+    variables: &Variables,
+    job: &Job,
+) -> Result<Plan, BackupError> {
     let own = backups.directory().join("restic");
     let [root, cache, temporary] = ["root", "cache", "tmp"].map(|name| own.join(name));
     for directory in [&root, &cache, &temporary] {
@@ -244,7 +273,7 @@ fn plan(backups: &Backups, repository: &BackupRepository, job: &Job) -> Result<P
     })?;
     Ok(Plan {
         args: limits.into_iter().chain(job.args.iter().cloned()).collect(),
-        env: environment(repository)?,
+        env: environment(repository, variables),
         hostname: (job.unlocks.clone()).unwrap_or_else(|| lock_host(backups.0.volumes.node())),
         cgroups,
         root,
@@ -256,13 +285,11 @@ fn plan(backups: &Backups, repository: &BackupRepository, job: &Job) -> Result<P
     })
 }
 
-fn environment(repository: &BackupRepository) -> Result<Vec<(String, String)>, BackupError> {
-    let given = backup::environment(&repository.environment)
-        .map_err(|reason| BackupError::Refused(format!("restic's environment: {reason}")))?;
+fn environment(repository: &BackupRepository, given: &Variables) -> Variables {
     let value = |name: &str| {
         given
             .iter()
-            .find(|(key, _)| *key == name)
+            .find(|(key, _)| key == name)
             .map(|(_, value)| snapshot::encode(value))
     };
 
@@ -294,10 +321,8 @@ fn environment(repository: &BackupRepository) -> Result<Vec<(String, String)>, B
         ("RESTIC_REPOSITORY", &*location),
         ("RESTIC_PASSWORD", password(repository)),
     ];
-    let all = defaults.into_iter().chain(given.iter().copied());
-    Ok(all
-        .map(|(name, value)| (name.to_owned(), value.to_owned()))
-        .collect())
+    let defaults = defaults.map(|(name, value)| (name.to_owned(), value.to_owned()));
+    defaults.into_iter().chain(given.iter().cloned()).collect()
 }
 
 /// Creates the cgroups that all restic processes with these limits share, and returns the files by which to enter them.
@@ -357,7 +382,7 @@ mod tests {
         let repository = skep_proto::message!(BackupRepository {
             password: "\u{feff}sesame".to_owned(),
         });
-        let variables = environment(&repository).unwrap();
+        let variables = environment(&repository, &Vec::new());
         assert!(variables.contains(&("RESTIC_PASSWORD".to_owned(), "sesame".to_owned())));
     }
 
@@ -366,9 +391,10 @@ mod tests {
         let repository = skep_proto::message!(BackupRepository {
             location: "rest:https://host/".to_owned(),
             password: "sesame".to_owned(),
-            environment: "RESTIC_REST_USERNAME=anna\nRESTIC_REST_PASSWORD=a/b@c".to_owned(),
+            environment: "RESTIC_REST_USERNAME=anna\nRESTIC_REST_PASSWORD=a/b@c # new".to_owned(),
         });
-        let variables = environment(&repository).unwrap();
+        let given = Environment::parse(&repository.environment).unwrap();
+        let variables = environment(&repository, &given.variables);
         let (_, location) = variables
             .iter()
             .find(|(name, _)| name == "RESTIC_REPOSITORY")

@@ -238,8 +238,8 @@ fn read_input(path: &Path) -> anyhow::Result<Vec<u8>> {
 pub(super) async fn cluster(client: &Client, args: RestoreClusterArgs) -> anyhow::Result<ExitCode> {
     let password = read_input(&args.password_file)?;
     let environment = args.env_file.as_deref().map(read_input).transpose()?;
-    let environment =
-        String::from_utf8(environment.unwrap_or_default()).context("--env-file: it is not text")?;
+    let environment = skep_proto::text::decode(&environment.unwrap_or_default())
+        .context("--env-file: it is not text")?;
     let message = message!(v2::ReadClusterStateRequest {
         backup: args.backup.unwrap_or_default(),
         repository: Some(message!(v2::BackupRepository {
