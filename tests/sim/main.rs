@@ -65,7 +65,7 @@ fn main() -> ExitCode {
                 println!("seed {seed} breaks {:?}: {}", one.invariant, one.found);
             }
             println!(
-                "replay it with: cargo run --release -p skep-tests --bin sim -- --from {seed} --seeds 1{files}"
+                "replay it with: cargo run --release -p skep-tests -F tools --bin sim -- --from {seed} --seeds 1{files}"
             );
         },
     );
