@@ -228,6 +228,8 @@ pub enum ClusterFeature {
     Encryption,
     /// The evidence about whether tasks serve, and the conditions of tasks and updates.
     Conditions,
+    /// Days in the durations of service options.
+    Days,
     /// Authentication services that are bound to their sites, and the options of routes that came with them.
     SiteOptions,
     /// Further formats of webhooks, and the responses of their receivers.
@@ -256,7 +258,7 @@ impl ClusterFeature {
             Self::Encryption => 8,
             Self::VolumeWriters | Self::RejoinedCopies => 8,
             Self::ReturningTasks | Self::ServingNodes | Self::PauseDrills => 8,
-            Self::Conditions => 9,
+            Self::Conditions | Self::Days => 9,
             Self::SiteOptions | Self::WebhookDelivery => 9,
             Self::VolumeRecordRepairs => 9,
         }
@@ -303,6 +305,7 @@ impl fmt::Display for ClusterFeature {
             Self::ScheduledJobs => "scheduled jobs",
             Self::PlacementOptions => "affinity, priority and placement strategies",
             Self::Conditions => "conditions of tasks and updates",
+            Self::Days => "durations in days",
             Self::SiteOptions => "these options of routes",
             Self::WebhookDelivery => "these settings of webhooks",
             Self::VolumeRecordRepairs => "corrected records of volumes",

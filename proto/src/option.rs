@@ -115,7 +115,9 @@ pub fn required_feature(spec: &ServiceSpec, old: Option<&ServiceSpec>) -> Option
     let profile = has_profile(spec) && !old.is_some_and(has_profile);
     changed(&spec.labels, old.map(|it| &it.labels))
         .map(|(option, value)| {
-            if option.label == ROUTE.label {
+            if option.has_days(value) {
+                ClusterFeature::Days
+            } else if option.label == ROUTE.label {
                 routing::feature_of(value)
             } else {
                 option.feature
@@ -188,6 +190,17 @@ impl ServiceOption {
         Err(reason.to_owned())
     }
 
+    /// Whether a value has a duration in days, for which an older manager would ignore the whole option.
+    fn has_days(&self, value: &str) -> bool {
+        if self.label != ROUTE.label {
+            return self.value_name == "DURATION" && value.contains('d');
+        }
+
+        let fields = value.split(|c: char| c.is_whitespace() || ",;".contains(c));
+        let mut pairs = fields.filter_map(|field| field.trim_start_matches('"').split_once('='));
+        pairs.any(|(key, value)| matches!(key, "wait" | "rate-limit") && value.contains('d'))
+    }
+
     fn value<'a>(&self, labels: &'a BTreeMap<String, String>) -> Option<&'a str> {
         labels.get(self.label).map(String::as_str)
     }
@@ -235,6 +248,20 @@ impl fmt::Display for VolumeLoss {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn days_need_managers_that_read_them() {
+        for (option, value, has_days) in [
+            (job::MAX_RUN_TIME, "1d", true),
+            (job::MAX_RUN_TIME, "24h", false),
+            (SCHEDULE, "@daily", false),
+            (ROUTE, "https://a.test,rate-limit=5/1d", true),
+            (ROUTE, "https://d.test/1d,rate-limit=5/1h,hsts=180d", false),
+        ] {
+            assert_eq!(option.check(value), Ok(()), "{value}");
+            assert_eq!(option.has_days(value), has_days, "{value}");
+        }
+    }
 
     #[test]
     fn only_new_values_are_checked() {

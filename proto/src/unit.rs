@@ -9,7 +9,7 @@ const SIGNALS: [&str; 31] = [
     "XCPU", "XFSZ", "VTALRM", "PROF", "WINCH", "IO", "PWR", "SYS",
 ];
 
-/// Parses a duration such as `1m30s`, `500ms` or `1.5h`.
+/// Parses a duration such as `1m30s`, `500ms`, `1.5h` or `7d`. A day has 24 hours.
 ///
 /// # Errors
 /// Fails if `text` is not a duration.
@@ -29,6 +29,7 @@ pub fn duration(text: &str) -> Result<Duration, String> {
             .unwrap_or(tail.len());
         let (unit, next) = tail.split_at(unit);
         let seconds = match unit {
+            "d" => 86_400.0,
             "h" => 3600.0,
             "m" => 60.0,
             "s" => 1.0,
@@ -212,6 +213,14 @@ mod tests {
             assert_eq!(duration_text(duration), text);
             assert_eq!(super::duration(text), Ok(duration));
         }
+    }
+
+    #[test]
+    fn days_are_read_and_never_written() {
+        for (text, written) in [("7d", "168h"), ("1d12h", "36h"), ("0.5d", "12h")] {
+            assert_eq!(duration_text(duration(text).unwrap()), written);
+        }
+        assert!(duration("d").is_err() && duration("1day").is_err());
     }
 
     #[test]
