@@ -139,7 +139,7 @@ fn is_test(path: &str) -> bool {
 }
 
 /// The code of a line: without what stands in quotes or behind `//`.
-fn code(line: &str) -> String {
+pub fn code(line: &str) -> String {
     let mut out = String::new();
     let mut quoted = false;
     let mut chars = line.chars().peekable();
@@ -163,7 +163,7 @@ fn numbered(text: &str) -> impl Iterator<Item = (usize, String)> + '_ {
         .map(|(index, line)| (index + 1, code(line)))
 }
 
-fn words(line: &str) -> impl Iterator<Item = &str> {
+pub fn words(line: &str) -> impl Iterator<Item = &str> {
     line.split(|c: char| !c.is_alphanumeric() && c != '_')
         .filter(|word| !word.is_empty())
 }
