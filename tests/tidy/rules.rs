@@ -4,12 +4,13 @@
 pub type Rule = fn(&str, &str) -> Vec<String>;
 
 /// All of them.
-pub const ALL: [Rule; 12] = [
+pub const ALL: [Rule; 13] = [
     is_short,
     opens_with_its_purpose,
     pure_stays_pure,
     uses_our_words,
     wire_types_stay_at_the_boundary,
+    front_ends_use_the_client,
     crates_depend_one_way,
     worker_imports_go_down,
     manager_imports_go_down,
@@ -278,6 +279,60 @@ fn wire_types_stay_at_the_boundary(path: &str, text: &str) -> Vec<String> {
     named
         .map(|(number, _)| format!("line {number}: a generated type outside the API boundary"))
         .collect()
+}
+
+const FRONT_ENDS: [&str; 4] = [
+    "cli/src/",
+    "daemon/engine-api/src/",
+    "deploy/src/",
+    "deploy/dashboard/src/",
+];
+
+/// They keep the released generated clients, and the functions for them.
+const RELEASED_CLIENTS: [&str; 3] = [
+    "cli/src/compat.rs",
+    "deploy/src/client.rs",
+    "deploy/src/compat.rs",
+];
+
+/// The fields of deploy's `Client` and `Connection` that are generated clients.
+const CLIENT_FIELDS: &str = "backups bridges builds cluster_volumes container_files containers control drills encryption images \
+    local local_backups monitoring notifications routing scheduling standalone streams tokens volume_moves volumes";
+
+fn front_ends_use_the_client(path: &str, text: &str) -> Vec<String> {
+    if !starts_with_any(path, &FRONT_ENDS) || RELEASED_CLIENTS.contains(&path) || is_test(path) {
+        return Vec::new();
+    }
+
+    // A chain of calls may span lines.
+    let mut joined = String::new();
+    for (_, line) in numbered(text) {
+        let line = line.trim();
+        joined.extend([if line.starts_with('.') { "" } else { "\n" }, line]);
+    }
+
+    let mut found = Vec::from_iter(words(&joined).filter(|word| {
+        let is_generated =
+            word.ends_with("_client") && !word.starts_with("in_") && *word != "skep_client";
+        *word == "with_retries" || (is_generated && joined.contains(&format!("{word}::")))
+    }));
+    for owner in [
+        "client.",
+        "connection.",
+        "connection().",
+        "manager.",
+        "daemon.",
+    ] {
+        let fields = joined
+            .split(owner)
+            .skip(1)
+            .filter_map(|rest| words(rest).next());
+        found.extend(fields.filter(|field| words(CLIENT_FIELDS).any(|known| known == *field)));
+    }
+    let advice = |name| {
+        format!("{name}: a generated client in a front end; use client.api().call(rpc::METHOD, ..)")
+    };
+    found.into_iter().map(advice).collect()
 }
 
 fn crates_depend_one_way(path: &str, text: &str) -> Vec<String> {

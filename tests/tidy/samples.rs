@@ -58,6 +58,21 @@ const WRONG: &[(&str, &str, &str)] = &[
         "//! Decides. Pure.\nuse tokio::fs;\n",
         "names tokio",
     ),
+    (
+        "deploy/dashboard/src/a.rs",
+        "//! A.\nuse v1::control_client::ControlClient;\n",
+        "generated client",
+    ),
+    (
+        "cli/src/a.rs",
+        "//! A.\nlet a = client\n    .control\n    .clone();\n",
+        "generated client",
+    ),
+    (
+        "cli/src/a.rs",
+        "//! A.\nwith_retries(call);\n",
+        "generated client",
+    ),
     ("cli/src/util.rs", "//! A.\n", "its name"),
     ("cli/src/a.rs", "//! A.\nstruct NodeUtil;\n", "\"NodeUtil\""),
     (

@@ -8,15 +8,13 @@ use std::process::ExitCode;
 use anyhow::Context;
 use futures_util::{Stream, StreamExt};
 use skep_client::Code;
-use skep_deploy::client::{AuthTransport, Client as ApiClient, Connection};
+use skep_deploy::client::{Client as ApiClient, Connection};
 pub use skep_deploy::client::{
     RpcError, is_not_found, is_unreachable, require_cluster_feature, require_feature,
 };
 use skep_deploy::rollout::RolloutResult;
 use skep_proto::channel::NoManager;
 use skep_proto::wire::successor::Warnings;
-use skep_proto::wire::v2::notifications_client::NotificationsClient;
-use skep_proto::wire::v2::routing_client::RoutingClient;
 
 pub use crate::compat::in_commands_client::*;
 use crate::endpoint::ssh::Ssh;
@@ -108,14 +106,6 @@ impl Client {
 
     pub(crate) fn connection(&self) -> &Connection {
         &self.connection
-    }
-
-    pub(crate) fn notifications(&self) -> NotificationsClient<AuthTransport> {
-        self.connection.notifications.clone()
-    }
-
-    pub(crate) fn routing(&self) -> RoutingClient<AuthTransport> {
-        self.connection.routing.clone()
     }
 }
 

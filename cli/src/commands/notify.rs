@@ -8,12 +8,13 @@ use std::time::Duration;
 
 use anyhow::Context;
 use serde::Serialize;
+use skep_client::rpc;
 use skep_proto::message;
 use skep_proto::time::WallTime;
 use skep_proto::unit::duration_text;
 use skep_proto::wire::v2;
 
-use super::client::{Client, request, with_retries};
+use super::client::Client;
 use super::objects::for_each;
 use super::rows::{self, ago};
 use crate::args::objects::ListArgs;
@@ -74,21 +75,19 @@ async fn add(client: &Client, args: AddArgs) -> anyhow::Result<ExitCode> {
     let period = args.ping.unwrap_or(args.after);
 
     let message = message!(v2::AddWebhookRequest {
-        request: request(),
         name: args.name,
         url: url.trim().to_owned(),
         format: format.into(),
         period_ms: u64::try_from(period.as_millis()).unwrap_or(u64::MAX),
     });
-    with_retries(|| async { client.notifications().add_webhook(message.clone()).await }).await?;
+    client.api().call(rpc::ADD_WEBHOOK, &message).await?;
     output::line(&message.name)?;
     Ok(ExitCode::SUCCESS)
 }
 
 async fn list(client: &Client, args: &ListArgs) -> anyhow::Result<ExitCode> {
     let message = v2::ListWebhooksRequest::default();
-    let listed =
-        with_retries(|| async { client.notifications().list_webhooks(message).await }).await?;
+    let listed = client.api().call(rpc::LIST_WEBHOOKS, &message).await?;
     let rows = listed.webhooks.into_iter().map(|webhook| {
         let format = webhook
             .format()
@@ -111,8 +110,7 @@ async fn list(client: &Client, args: &ListArgs) -> anyhow::Result<ExitCode> {
 
 async fn test(client: &Client, name: String) -> anyhow::Result<()> {
     let message = message!(v2::TestWebhookRequest { name });
-    let sent =
-        with_retries(|| async { client.notifications().test_webhook(message.clone()).await }).await;
+    let sent = client.api().call(rpc::TEST_WEBHOOK, &message).await;
     sent.with_context(|| format!("cannot test webhook {}", message.name))?;
     Ok(output::line(&format!(
         "{}: the receiver accepted the message",
@@ -121,10 +119,7 @@ async fn test(client: &Client, name: String) -> anyhow::Result<()> {
 }
 
 async fn remove(client: &Client, name: String) -> anyhow::Result<()> {
-    let message = message!(v2::RemoveWebhookRequest {
-        request: request(),
-        name
-    });
-    with_retries(|| async { client.notifications().remove_webhook(message.clone()).await }).await?;
+    let message = message!(v2::RemoveWebhookRequest { name });
+    client.api().call(rpc::REMOVE_WEBHOOK, &message).await?;
     Ok(output::line(&message.name)?)
 }

@@ -9,12 +9,13 @@ use std::time::Duration;
 
 use anyhow::{Context, ensure};
 use serde::Serialize;
+use skep_client::rpc;
 use skep_proto::message;
 use skep_proto::option::SEPARATOR;
 use skep_proto::time::WallTime;
 use skep_proto::wire::v2;
 
-use super::client::{Client, request, with_retries};
+use super::client::Client;
 use super::objects::for_each;
 use super::rows;
 use crate::args::objects::ListArgs;
@@ -98,14 +99,8 @@ pub(super) async fn run(client: &Client, command: RouteCommand) -> anyhow::Resul
         } => migrate(client, changes(*settings)?, plan, &list).await?,
         RouteCommand::Renew { hosts } => {
             return for_each(&hosts, |host| async move {
-                let message = message!(v2::RenewCertificateRequest {
-                    request: request(),
-                    host
-                });
-                with_retries(|| async {
-                    client.routing().renew_certificate(message.clone()).await
-                })
-                .await?;
+                let message = message!(v2::RenewCertificateRequest { host });
+                client.api().call(rpc::RENEW_CERTIFICATE, &message).await?;
                 Ok(output::line(&message.host)?)
             })
             .await;
@@ -123,13 +118,7 @@ pub(super) async fn run(client: &Client, command: RouteCommand) -> anyhow::Resul
 }
 
 async fn list(client: &Client) -> anyhow::Result<v2::ListRoutesResponse> {
-    with_retries(|| async {
-        client
-            .routing()
-            .list_routes(v2::ListRoutesRequest::default())
-            .await
-    })
-    .await
+    Ok(client.api().query(rpc::LIST_ROUTES).await?)
 }
 
 fn warn(warnings: &[String]) {
@@ -187,17 +176,11 @@ fn changes(args: ConfigArgs) -> anyhow::Result<BTreeMap<String, String>> {
 }
 
 async fn update(client: &Client, settings: BTreeMap<String, String>) -> anyhow::Result<()> {
-    let message = message!(v2::UpdateRouteSettingsRequest {
-        request: request(),
-        settings
-    });
-    with_retries(|| async {
-        client
-            .routing()
-            .update_route_settings(message.clone())
-            .await
-    })
-    .await?;
+    let message = message!(v2::UpdateRouteSettingsRequest { settings });
+    client
+        .api()
+        .call(rpc::UPDATE_ROUTE_SETTINGS, &message)
+        .await?;
     Ok(())
 }
 
@@ -234,8 +217,7 @@ async fn migrate(
     args: &ListArgs,
 ) -> anyhow::Result<()> {
     let message = message!(v2::PlanMigrationRequest { settings });
-    let plan =
-        with_retries(|| async { client.routing().plan_migration(message.clone()).await }).await?;
+    let plan = client.api().call(rpc::PLAN_MIGRATION, &message).await?;
     if !only_plans {
         let mut all = list(client).await?.settings;
         all.extend(message.settings.clone());
@@ -265,10 +247,9 @@ async fn migrate(
 /// Runs a change of a node, and prints the warnings about routes that it causes. An error in reading those is ignored.
 pub(super) async fn with_new_warnings<T>(client: &Client, change: impl Future<Output = T>) -> T {
     let read = async || {
-        let mut routing = client.routing();
-        let listed = routing.list_routes(v2::ListRoutesRequest::default());
+        let listed = client.api().once().query(rpc::LIST_ROUTES);
         let listed = tokio::time::timeout(WARNING_TIMEOUT, listed).await;
-        Some(listed.ok()?.ok()?.into_inner().warnings)
+        Some(listed.ok()?.ok()?.warnings)
     };
     let before = read().await;
     let outcome = change.await;
@@ -284,12 +265,11 @@ pub(super) async fn with_new_warnings<T>(client: &Client, change: impl Future<Ou
 /// Names the sites that go with the services that `is_removed` selects by their id and name. It must not keep them from
 /// being removed, so an error is ignored.
 pub(super) async fn warn_of_removal(client: &Client, is_removed: impl Fn(&str, &str) -> bool) {
-    let mut routing = client.routing();
-    let listed = routing.list_routes(v2::ListRoutesRequest::default());
+    let listed = client.api().once().query(rpc::LIST_ROUTES);
     let Ok(Ok(listed)) = tokio::time::timeout(WARNING_TIMEOUT, listed).await else {
         return;
     };
-    let routes = listed.into_inner().routes;
+    let routes = listed.routes;
     let removed = routes
         .iter()
         .filter(|route| is_removed(&route.service_id, &route.service));

@@ -3,12 +3,13 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
+use skep_client::rpc;
 use skep_proto::message;
 use skep_proto::route::AccessRecord;
 use skep_proto::wire::v2;
 
 use super::args::LogsArgs;
-use crate::commands::client::{Client, with_retries};
+use crate::commands::client::Client;
 use crate::output::{self, hangup::stdout_closed};
 
 const POLL_INTERVAL: Duration = Duration::from_millis(300);
@@ -68,10 +69,7 @@ async fn read(
 ) -> anyhow::Result<Vec<Line>> {
     let (mut lines, mut ends) = (Vec::new(), BTreeMap::new());
     loop {
-        let asked = &*request;
-        let response =
-            with_retries(|| async { client.routing().read_access_logs(asked.clone()).await })
-                .await?;
+        let response = client.api().call(rpc::READ_ACCESS_LOGS, &*request).await?;
         for warning in response.warnings {
             if warned.insert(warning.clone()) {
                 super::warn(&[warning]);
