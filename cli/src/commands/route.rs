@@ -10,6 +10,8 @@ use std::time::Duration;
 use anyhow::{Context, ensure};
 use serde::Serialize;
 use skep_client::rpc;
+use skep_fs::input;
+use skep_proto::limits::INPUT_FILE;
 use skep_proto::message;
 use skep_proto::option::SEPARATOR;
 use skep_proto::time::WallTime;
@@ -130,7 +132,7 @@ fn warn(warnings: &[String]) {
 fn changes(args: ConfigArgs) -> anyhow::Result<BTreeMap<String, String>> {
     let root = match args.acme_root {
         Some(path) if !path.is_empty() => Some(
-            std::fs::read_to_string(&path)
+            input::text_file(path.as_ref(), INPUT_FILE)
                 .with_context(|| format!("--acme-root: cannot read {path}"))?,
         ),
         unread => unread,
@@ -301,5 +303,24 @@ pub(super) async fn warn_of_stack_removal(client: &Client, stack: &str, kept: &[
     let removed = BTreeSet::from_iter(names.filter(|name| !kept.contains(&name.as_str())));
     if !removed.is_empty() {
         warn_of_removal(client, |_, name| removed.contains(name)).await;
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_acme_root_has_a_size_limit() {
+        use clap::{Args, Command, FromArgMatches};
+
+        let file = tempfile::NamedTempFile::new().unwrap();
+        for (size, is_read) in [(INPUT_FILE.max, true), (INPUT_FILE.max + 1, false)] {
+            file.as_file().set_len(size as u64).unwrap();
+            let line = ["config", "--acme-root", file.path().to_str().unwrap()];
+            let matches = ConfigArgs::augment_args(Command::new("config")).get_matches_from(line);
+            let args = ConfigArgs::from_arg_matches(&matches).unwrap();
+            assert_eq!(changes(args).is_ok(), is_read, "{size}");
+        }
     }
 }
