@@ -193,3 +193,72 @@ impl crate::stack::Plan {
         self.first_creation()
     }
 }
+
+pub mod in_client {
+    pub use skep_client::transport::{AuthTransport, CallAuth, Transport};
+    pub use skep_client::{RpcError, request_id as request};
+    use skep_proto::channel::retry;
+    use tonic::{Response, Status};
+
+    /// Converts the status of a failed call into an [`RpcError`].
+    pub fn rpc_error(status: &Status) -> anyhow::Error {
+        RpcError::from(status.clone()).into()
+    }
+
+    /// Returns the message of a failed call, as [`RpcError`] displays it.
+    pub fn text_of(status: &Status) -> String {
+        RpcError::from(status.clone()).to_string()
+    }
+
+    /// Retries `call` for up to 15 s while the cluster has no leader. The call must be idempotent: a read, or a command
+    /// with a request ID.
+    ///
+    /// # Errors
+    /// Returns the error of the last attempt.
+    pub async fn with_retries<T, F, Fut>(call: F) -> anyhow::Result<T>
+    where
+        F: FnMut() -> Fut,
+        Fut: Future<Output = Result<Response<T>, Status>>,
+    {
+        retry(call).await.map_err(|status| rpc_error(&status))
+    }
+}
+
+pub mod in_query {
+    use skep_proto::wire::{v1, v2};
+    use tonic::{Response, Status};
+
+    use crate::client::{Client, Connection};
+
+    /// Replaced by [`skep_client::Client::cluster_status`].
+    pub async fn status(
+        connection: &Connection,
+        service_statuses: bool,
+    ) -> Result<v2::GetStatusResponse, Status> {
+        Ok(connection
+            .client
+            .api()
+            .cluster_status(service_statuses)
+            .await?)
+    }
+
+    /// Replaced by [`skep_client::Client::list_services`].
+    pub async fn service_pages(
+        client: &Client,
+        request: v1::ListServicesRequest,
+    ) -> Result<Response<v1::ListServicesAnswer>, Status> {
+        Ok(Response::new(
+            client.api().once().list_services(request).await?,
+        ))
+    }
+
+    /// Replaced by [`skep_client::Client::list_tasks`].
+    pub async fn task_pages(
+        client: &Client,
+        request: v1::ListTasksRequest,
+    ) -> Result<Response<v1::ListTasksAnswer>, Status> {
+        Ok(Response::new(
+            client.api().once().list_tasks(request).await?,
+        ))
+    }
+}

@@ -230,12 +230,12 @@ pub enum ClusterFeature {
     Conditions,
     /// Second copies of images from registries.
     SpareImages,
+    /// Days in the durations of service options.
+    Days,
     /// Authentication services that are bound to their sites, and the options of routes that came with them.
     SiteOptions,
     /// Further formats of webhooks, and the responses of their receivers.
     WebhookDelivery,
-    /// Corrected rules for the records of volumes.
-    VolumeRecordRepairs,
 }
 
 impl ClusterFeature {
@@ -259,8 +259,8 @@ impl ClusterFeature {
             Self::VolumeWriters | Self::RejoinedCopies => 8,
             Self::ReturningTasks | Self::ServingNodes | Self::PauseDrills => 8,
             Self::Conditions | Self::SpareImages => 9,
+            Self::Days => 9,
             Self::SiteOptions | Self::WebhookDelivery => 9,
-            Self::VolumeRecordRepairs => 9,
         }
     }
 
@@ -306,9 +306,9 @@ impl fmt::Display for ClusterFeature {
             Self::PlacementOptions => "affinity, priority and placement strategies",
             Self::Conditions => "conditions of tasks and updates",
             Self::SpareImages => "second copies of images from registries",
+            Self::Days => "durations in days",
             Self::SiteOptions => "these options of routes",
             Self::WebhookDelivery => "these settings of webhooks",
-            Self::VolumeRecordRepairs => "corrected records of volumes",
         })
     }
 }

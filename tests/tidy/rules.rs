@@ -4,12 +4,13 @@
 pub type Rule = fn(&str, &str) -> Vec<String>;
 
 /// All of them.
-pub const ALL: [Rule; 12] = [
+pub const ALL: [Rule; 13] = [
     is_short,
     opens_with_its_purpose,
     pure_stays_pure,
     uses_our_words,
     wire_types_stay_at_the_boundary,
+    front_ends_use_the_client,
     crates_depend_one_way,
     worker_imports_go_down,
     manager_imports_go_down,
@@ -72,7 +73,7 @@ const OCI_TYPES: &str = "worker/runtime/src/bundle.rs";
 const FORBIDDEN: [&str; 5] = ["util", "utils", "helper", "helpers", "common"];
 
 /// The API boundary, where generated types are converted.
-const API_BOUNDARY: [&str; 32] = [
+const API_BOUNDARY: [&str; 33] = [
     "netd/proxy/src/control.rs",
     "netd/proxy/tests/",
     "deploy/dashboard/src/",
@@ -97,6 +98,7 @@ const API_BOUNDARY: [&str; 32] = [
     "manager/src/ca/",
     "worker/src/",
     "deploy/src/client.rs",
+    "deploy/src/compat.rs",
     "deploy/src/query.rs",
     "deploy/src/rollout/explain.rs",
     "deploy/src/rollout/follow.rs",
@@ -138,7 +140,7 @@ fn is_test(path: &str) -> bool {
 }
 
 /// The code of a line: without what stands in quotes or behind `//`.
-fn code(line: &str) -> String {
+pub fn code(line: &str) -> String {
     let mut out = String::new();
     let mut quoted = false;
     let mut chars = line.chars().peekable();
@@ -162,7 +164,7 @@ fn numbered(text: &str) -> impl Iterator<Item = (usize, String)> + '_ {
         .map(|(index, line)| (index + 1, code(line)))
 }
 
-fn words(line: &str) -> impl Iterator<Item = &str> {
+pub fn words(line: &str) -> impl Iterator<Item = &str> {
     line.split(|c: char| !c.is_alphanumeric() && c != '_')
         .filter(|word| !word.is_empty())
 }
@@ -279,6 +281,60 @@ fn wire_types_stay_at_the_boundary(path: &str, text: &str) -> Vec<String> {
         .collect()
 }
 
+const FRONT_ENDS: [&str; 4] = [
+    "cli/src/",
+    "daemon/engine-api/src/",
+    "deploy/src/",
+    "deploy/dashboard/src/",
+];
+
+/// They keep the released generated clients, and the functions for them.
+const RELEASED_CLIENTS: [&str; 3] = [
+    "cli/src/compat.rs",
+    "deploy/src/client.rs",
+    "deploy/src/compat.rs",
+];
+
+/// The fields of deploy's `Client` and `Connection` that are generated clients.
+const CLIENT_FIELDS: &str = "backups bridges builds cluster_volumes container_files containers control drills encryption images \
+    local local_backups monitoring notifications routing scheduling standalone streams tokens volume_moves volumes";
+
+fn front_ends_use_the_client(path: &str, text: &str) -> Vec<String> {
+    if !starts_with_any(path, &FRONT_ENDS) || RELEASED_CLIENTS.contains(&path) || is_test(path) {
+        return Vec::new();
+    }
+
+    // A chain of calls may span lines.
+    let mut joined = String::new();
+    for (_, line) in numbered(text) {
+        let line = line.trim();
+        joined.extend([if line.starts_with('.') { "" } else { "\n" }, line]);
+    }
+
+    let mut found = Vec::from_iter(words(&joined).filter(|word| {
+        let is_generated =
+            word.ends_with("_client") && !word.starts_with("in_") && *word != "skep_client";
+        *word == "with_retries" || (is_generated && joined.contains(&format!("{word}::")))
+    }));
+    for owner in [
+        "client.",
+        "connection.",
+        "connection().",
+        "manager.",
+        "daemon.",
+    ] {
+        let fields = joined
+            .split(owner)
+            .skip(1)
+            .filter_map(|rest| words(rest).next());
+        found.extend(fields.filter(|field| words(CLIENT_FIELDS).any(|known| known == *field)));
+    }
+    let advice = |name| {
+        format!("{name}: a generated client in a front end; use client.api().call(rpc::METHOD, ..)")
+    };
+    found.into_iter().map(advice).collect()
+}
+
 fn crates_depend_one_way(path: &str, text: &str) -> Vec<String> {
     let barred: &[&str] = match path.split('/').next() {
         Some("daemon") => &["deploy", "cli"],
@@ -305,7 +361,8 @@ fn crates_depend_one_way(path: &str, text: &str) -> Vec<String> {
         let known = if is_rust(path) {
             numbered(text).any(|(_, line)| words(&line).any(|word| word == krate))
         } else {
-            text.lines().any(|line| line.starts_with(&package))
+            text.lines()
+                .any(|line| line.split(['.', ' ']).next() == Some(&*package))
         };
         if known {
             wrong.push(format!("it knows {member}"));

@@ -11,12 +11,13 @@ use std::process::ExitCode;
 
 use serde::Serialize;
 use serde_json::Value;
+use skep_client::{Code, Prune, RpcError, rpc};
 use skep_proto::time::WallTime;
+use skep_proto::validate;
 use skep_proto::wire::{successor, v1};
-use skep_proto::{validate, volume_plugin};
 
-use super::client::{Client, rpc_error, show_warnings};
-use super::objects::{for_each, labels};
+use super::client::{Client, show_warnings};
+use super::objects::{for_each, labels, prune_options, run_prune};
 use super::rows::time;
 use crate::args::objects::{InspectArgs, ListArgs};
 use crate::commands::models::{self, to_json};
@@ -135,17 +136,13 @@ async fn create(client: &Client, args: CreateArgs) -> anyhow::Result<ExitCode> {
     validate::volume_driver("--opt", Some(&args.driver), &options)?;
     let message =
         successor::CreateVolumeRequest::new(args.name, &args.driver, options, labels(&args.label)?);
-    let mut volumes = client.connection().volumes.clone();
-    let made = volumes.create_volume(message).await;
-    let made = made.map_err(|status| rpc_error(&status))?.into_inner();
+    let made = client.api().call(rpc::CREATE_VOLUME, &message).await?;
     output::line(&made.name)?;
     Ok(ExitCode::SUCCESS)
 }
 
 async fn all(client: &Client) -> anyhow::Result<Vec<VolumeRow>> {
-    let mut volumes = client.connection().volumes.clone();
-    let response = volumes.list_volumes(v1::ListVolumesRequest {}).await;
-    let response = response.map_err(|status| rpc_error(&status))?;
+    let response = client.api().query(rpc::LIST_VOLUMES).await?;
     Ok(show_warnings(response)
         .volumes
         .into_iter()
@@ -162,9 +159,11 @@ async fn ls(client: &Client, args: ListArgs) -> anyhow::Result<ExitCode> {
 async fn inspect(client: &Client, args: InspectArgs) -> anyhow::Result<ExitCode> {
     let (form, mut rows, mut details) = (args.form(), Vec::new(), Vec::new());
     for name in args.objects {
-        let mut volumes = client.connection().volumes.clone();
-        let found = volumes.get_volume(v1::GetVolumeRequest { name }).await;
-        let row = VolumeRow::of(found.map_err(|status| rpc_error(&status))?.into_inner());
+        let found = client
+            .api()
+            .call(rpc::GET_VOLUME, &v1::GetVolumeRequest { name })
+            .await;
+        let row = VolumeRow::of(found?);
         details.push(row.details());
         rows.push(row);
     }
@@ -172,18 +171,21 @@ async fn inspect(client: &Client, args: InspectArgs) -> anyhow::Result<ExitCode>
     Ok(ExitCode::SUCCESS)
 }
 
-async fn remove(client: &Client, name: String) -> Result<(), tonic::Status> {
-    let mut volumes = client.connection().volumes.clone();
+async fn remove(client: &Client, name: String) -> Result<(), RpcError> {
     let message = v1::RemoveVolumeRequest { name };
-    volumes.remove_volume(message).await.map(|_| ())
+    client
+        .api()
+        .call(rpc::REMOVE_VOLUME, &message)
+        .await
+        .map(|_| ())
 }
 
 async fn rm(client: &Client, args: RmArgs) -> anyhow::Result<ExitCode> {
     let force = args.force;
     for_each(&args.volumes, |name| async move {
         match remove(client, name.clone()).await {
-            Err(status) if force && status.code() == tonic::Code::NotFound => Ok(()),
-            Err(status) => Err(rpc_error(&status)),
+            Err(error) if force && error.code == Code::NotFound => Ok(()),
+            Err(error) => Err(error.into()),
             Ok(()) => Ok(output::line(&name)?),
         }
     })
@@ -191,17 +193,12 @@ async fn rm(client: &Client, args: RmArgs) -> anyhow::Result<ExitCode> {
 }
 
 async fn prune(client: &Client, args: PruneArgs) -> anyhow::Result<ExitCode> {
-    let filters = args.filter.iter().map(|text| LabelFilter::read(text));
-    let filters = filters.collect::<anyhow::Result<Vec<_>>>()?;
-    if !args.force && !confirm(args.all)? {
-        return Ok(ExitCode::SUCCESS);
+    let mut options = prune_options(&args.filter)?;
+    options.named_volumes = args.all;
+    options.measures = false;
+    if args.force || confirm(args.all)? {
+        run_prune(Prune::volumes(&client.api(), &options).await?).await?;
     }
-    let which = |row: &VolumeRow| {
-        let anonymous = row.labels.contains_key(ANONYMOUS);
-        let fits = filters.iter().all(|filter| filter.fits(&row.labels));
-        fits && (anonymous || args.all)
-    };
-    prune_those(client, which).await?;
     Ok(ExitCode::SUCCESS)
 }
 
@@ -210,37 +207,11 @@ async fn prune(client: &Client, args: PruneArgs) -> anyhow::Result<ExitCode> {
 /// # Errors
 /// Returns an error to show to the user.
 pub async fn prune_anonymous(client: &Client) -> anyhow::Result<Vec<String>> {
-    prune_those(client, |row| row.labels.contains_key(ANONYMOUS)).await
+    let mut options = prune_options(&[])?;
+    options.measures = false;
+    let prune = Prune::volumes(&client.api(), &options).await?;
+    Ok(run_prune(prune).await?.names)
 }
-
-async fn prune_those(
-    client: &Client,
-    which: impl Fn(&VolumeRow) -> bool,
-) -> anyhow::Result<Vec<String>> {
-    let mut gone = Vec::new();
-    for row in all(client).await? {
-        // Another node may be using the volume of a plugin.
-        if !row.dangling || row.driver != volume_plugin::LOCAL || !which(&row) {
-            continue;
-        }
-        match remove(client, row.name.clone()).await {
-            Ok(()) => {
-                output::line(&row.name)?;
-                gone.push(row.name);
-            }
-            // A task has started to use it meanwhile, or it was removed with its task.
-            Err(status) => output::notice(&format!(
-                "{} was not removed: {}",
-                row.name,
-                status.message()
-            )),
-        }
-    }
-    Ok(gone)
-}
-
-/// Docker's label for an anonymous volume.
-const ANONYMOUS: &str = "com.docker.volume.anonymous";
 
 /// Prompts for confirmation. Fails without a terminal, where `--force` is required.
 fn confirm(every: bool) -> anyhow::Result<bool> {
@@ -261,42 +232,6 @@ fn confirm(every: bool) -> anyhow::Result<bool> {
     Ok(matches!(response.trim(), "y" | "Y" | "yes"))
 }
 
-/// `label=NAME[=VALUE]` or `label!=NAME[=VALUE]`.
-struct LabelFilter {
-    name: String,
-    value: Option<String>,
-    wanted: bool,
-}
-
-impl LabelFilter {
-    fn read(text: &str) -> anyhow::Result<Self> {
-        let (label, wanted) = match (text.strip_prefix("label="), text.strip_prefix("label!=")) {
-            (Some(label), _) => (label, true),
-            (_, Some(label)) => (label, false),
-            _ => {
-                anyhow::bail!("--filter {text}: expected label=NAME[=VALUE] or label!=NAME[=VALUE]")
-            }
-        };
-        let (name, value) = match label.split_once('=') {
-            Some((name, value)) => (name, Some(value.to_owned())),
-            None => (label, None),
-        };
-        Ok(Self {
-            name: name.to_owned(),
-            value,
-            wanted,
-        })
-    }
-
-    fn fits(&self, labels: &BTreeMap<String, String>) -> bool {
-        let has = match (labels.get(&self.name), &self.value) {
-            (Some(held), Some(value)) => held == value,
-            (held, _) => held.is_some(),
-        };
-        has == self.wanted
-    }
-}
-
 #[cfg(test)]
 mod tests {
     use super::*;
@@ -308,24 +243,5 @@ mod tests {
         }));
         let table = output::table(&[row], COLUMNS, output::Width::Short);
         assert!(table.contains("shop_postgres_rows"), "{table}");
-    }
-
-    #[test]
-    fn labels_are_distinguished() {
-        let labels = [("team".to_owned(), "a".to_owned())].into();
-        for (text, expected) in [
-            ("label=team", true),
-            ("label=team=a", true),
-            ("label=team=b", false),
-            ("label!=team", false),
-            ("label!=other", true),
-        ] {
-            assert_eq!(
-                LabelFilter::read(text).unwrap().fits(&labels),
-                expected,
-                "{text}"
-            );
-        }
-        assert!(LabelFilter::read("name=x").is_err());
     }
 }
