@@ -289,10 +289,15 @@ fn users(
             .map(|(user, _)| user.clone()),
     );
 
+    // A service at 0 replicas is only stopped, and keeps the data of all its slots.
+    let is_stopped = |user: &VolumeUser| {
+        let service = state.service_named(&user.service);
+        service.is_some_and(|service| service.spec.mode.replicas() == Some(0))
+    };
     let bound = volume
         .users_on(node.id)
         .map(|(user, _)| user)
-        .filter(|user| user.runs(state));
+        .filter(|user| user.runs(state) || is_stopped(user));
     let mut others = bound.chain(volume.mounts_on(node.id).map(|(user, _)| user));
     match others.find(|other| !users.contains(other) && !present.contains(&node.id)) {
         Some(other) => Err(format!(

@@ -10,7 +10,7 @@ use skep_proto::ids::{ClusterId, NodeId, RequestId};
 use skep_proto::mount::mount;
 use skep_proto::network::Predefined;
 use skep_proto::node::NodeState;
-use skep_proto::spec::{MountSource, ServiceSpec};
+use skep_proto::spec::{Mode, MountSource, ServiceSpec};
 use skep_proto::task::{Task, TaskState};
 use skep_proto::time::WallTime;
 
@@ -497,6 +497,26 @@ fn a_backup_waits_while_the_restore_of_another_service_replaces_its_volume() {
         end(&mut world, BackupCall::Install(RESTORE), Ok(installed));
         assert!(calls(&world).contains(&save("other", 1)), "{volume_of}");
     }
+}
+
+#[test]
+fn a_restore_does_not_replace_the_copy_of_another_slot_of_a_stopped_service() {
+    let mut world = new_world();
+    world.update("app", |spec| spec.mode = Mode::Replicated { replicas: 2 });
+    world.run(5);
+    let second = running(&world)
+        .iter()
+        .filter_map(|task| task.node)
+        .max()
+        .unwrap();
+    world.update("app", |spec| spec.mode = Mode::Replicated { replicas: 0 });
+    world.run(20);
+    assert!(world.state.volume("app-rows").unwrap().mounts.is_empty());
+
+    let refusal = plan(&world, second.bits(), false).unwrap_err();
+
+    assert!(refusal.contains("app.2 has its own copy"), "{refusal}");
+    assert!(plan(&world, 1, false).is_ok());
 }
 
 #[test]
