@@ -110,10 +110,10 @@ impl<K: Kernel> Netd<K> {
             sockets.receive(
                 |network, echo| match beacon::read(echo, &current.assigned) {
                     Some(Beacon::AllRun(peer)) => {
-                        drop(self.beacons.lock().insert(peer, Instant::now()))
+                        self.beacons.lock().insert(peer, Instant::now());
                     }
                     Some(Beacon::Exited(task)) => {
-                        drop(self.exit_notices.lock().insert(task, Instant::now()))
+                        self.exit_notices.lock().insert(task, Instant::now());
                     }
                     None => monitor.note_reply(network, echo),
                 },

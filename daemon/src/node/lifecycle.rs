@@ -46,7 +46,7 @@ impl Node {
         let helpers = credential_helpers
             .iter()
             .map(|(registry, name)| (registry.clone(), CredentialHelper::new(name)));
-        let registries = Registries::with_helpers(config.registries.clone(), helpers.collect());
+        let registries = Registries::with_node_logins(config.registries.clone(), helpers.collect());
         let store = Worker::open_store(&config.data_root).context("cannot open the image store")?;
         store.set_threshold(config.image_gc_threshold);
         let volumes = Worker::open_volumes(&config.data_root)?;

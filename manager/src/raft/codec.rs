@@ -13,7 +13,7 @@ use super::types::{Command, LogEntry, LogId, Membership, Peer, StoredMembership,
 
 /// Why decoding failed.
 #[derive(Debug, thiserror::Error)]
-pub(crate) enum CodecError {
+pub enum CodecError {
     #[error("malformed message: {0}")]
     Malformed(#[from] prost::DecodeError),
     #[error("{0} is missing")]

@@ -327,7 +327,8 @@ impl<'a> Sites<'a> {
         let known = old
             .map(|old| traefik::middleware_names(&old.labels))
             .unwrap_or_default();
-        let added = &traefik::middleware_names(&spec.labels) - &known;
+        let mut added = traefik::middleware_names(&spec.labels);
+        added.retain(|name| !known.contains(name));
         let mut others = self.readings.iter().filter(|(name, _)| **name != spec.name);
         others.find_map(|(service, before)| {
 let name = before.uses.intersection(&added).next()?;

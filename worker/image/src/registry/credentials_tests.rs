@@ -147,7 +147,7 @@ async fn a_self_signed_certificate_is_trusted_only_if_it_is_listed_valid_and_for
 }
 
 #[tokio::test]
-async fn a_refused_pull_uses_the_login_of_the_nodes_helper() {
+async fn a_refused_pull_uses_the_login_of_the_node() {
     let sample = sample();
     let content = honest(&sample);
     let expected = format!("Basic {}", data_encoding::BASE64.encode(b"node:fresh"));
@@ -162,7 +162,7 @@ async fn a_refused_pull_uses_the_login_of_the_nodes_helper() {
     let program = directory.path().join("helper");
     let helper = CredentialHelper::at(program.display().to_string(), Duration::from_secs(60));
     let helpers = [(registry.address.to_string(), helper)].into();
-    let registries = Registries::with_helpers(RegistrySettings::default(), helpers);
+    let registries = Registries::with_node_logins(RegistrySettings::default(), helpers);
 
     let error = registries
         .resolve(&image(&registry), None)

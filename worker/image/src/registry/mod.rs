@@ -84,11 +84,11 @@ impl Default for Registries {
 impl Registries {
     /// Creates a client from `settings`. Does not connect yet.
     pub fn new(settings: RegistrySettings) -> Self {
-        Self::with_helpers(settings, BTreeMap::new())
+        Self::with_node_logins(settings, BTreeMap::new())
     }
 
     /// Like [`Self::new`]. A pull that a registry refuses is repeated with the login from that registry's helper.
-    pub fn with_helpers(
+    pub fn with_node_logins(
         settings: RegistrySettings,
         helpers: BTreeMap<String, CredentialHelper>,
     ) -> Self {
