@@ -12,8 +12,6 @@ pub use crate::compat::grammar::TokenCommand;
 #[doc(hidden)]
 pub use crate::compat::in_commands_token_args::*;
 
-const DAY: Duration = Duration::from_secs(24 * 60 * 60);
-
 /// Subcommands of `skep token`.
 #[derive(Subcommand, Debug)]
 pub(crate) enum TokenSubcommand {
@@ -102,15 +100,7 @@ fn lifetime(text: &str) -> Result<TokenLifetime, String> {
         return Ok(TokenLifetime::Always);
     }
     let invalid = || format!("\"{text}\" is not a lifetime such as 12h, 30d or never");
-    let (days, rest) = match text.split_once('d') {
-        Some((days, rest)) => (days.parse::<u32>().map_err(|_| invalid())?, rest),
-        None => (0, text),
-    };
-    let rest = match rest {
-        "" if days > 0 => Duration::ZERO,
-        rest => unit::duration(rest).map_err(|_| invalid())?,
-    };
-    let total = DAY.checked_mul(days).and_then(|it| it.checked_add(rest));
+    let total = unit::duration(text).ok();
     let total = total.filter(|total| *total >= Duration::from_secs(1));
     total.map(TokenLifetime::For).ok_or_else(invalid)
 }
@@ -135,20 +125,11 @@ mod tests {
         let hours = |hours: u64| Ok(TokenLifetime::For(Duration::from_secs(hours * 3600)));
         assert_eq!(lifetime("30d"), hours(720));
         assert_eq!(lifetime("1d12h"), hours(36));
+        assert_eq!(lifetime("1.5d"), hours(36));
         assert_eq!(lifetime("12h"), hours(12));
         assert_eq!(lifetime("never"), Ok(TokenLifetime::Always));
         assert_eq!(Ok(TokenLifetime::default()), hours(720));
-        for text in [
-            "",
-            "0",
-            "0d",
-            "d",
-            "-1d",
-            "30",
-            "1d1d",
-            "10ms",
-            "4294967295d9",
-        ] {
+        for text in ["", "0", "0d", "d", "-1d", "30", "10ms", "4294967295d9"] {
             assert!(lifetime(text).is_err(), "{text}");
         }
     }
