@@ -117,6 +117,8 @@ fn bare_servers(count: usize) -> (Servers, TempDir) {
 fn a_context_never_acts_on_another_cluster() {
     let (servers, _keys) = bare_servers(2);
     servers.run(CLIENT, "skep swarm bootstrap --managers 2 node-1 node-2");
+    // These contexts know the other manager only by its address.
+    servers.run(CLIENT, "sed -i 's/^node-//' /etc/ssh/ssh_known_hosts");
     for (name, command) in [("learnt", "node ls"), ("local", "ps"), ("mover", "node ls")] {
         servers.run(
             CLIENT,
