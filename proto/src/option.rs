@@ -256,8 +256,12 @@ mod tests {
             (job::MAX_RUN_TIME, "1d", true),
             (job::MAX_RUN_TIME, "24h", false),
             (SCHEDULE, "@daily", false),
-            (ROUTE, "https://a.test,rate-limit=5/1d", true),
-            (ROUTE, "https://d.test/1d,rate-limit=5/1h,hsts=180d", false),
+            (ROUTE, "http://a.test,port=80,rate-limit=5/1d", true),
+            (
+                ROUTE,
+                "https://d.test/1d,port=80,tls=internal,rate-limit=5/1h,hsts=180d",
+                false,
+            ),
         ] {
             assert_eq!(option.check(value), Ok(()), "{value}");
             assert_eq!(option.has_days(value), has_days, "{value}");
