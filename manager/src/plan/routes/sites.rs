@@ -331,12 +331,21 @@ impl<'a> Sites<'a> {
         added.retain(|name| !known.contains(name));
         let mut others = self.readings.iter().filter(|(name, _)| **name != spec.name);
         others.find_map(|(service, before)| {
-let name = before.uses.intersection(&added).next()?;
-let successors = &after.readings.get(service)?.routes;
-let mut routes = before.routes.iter().map(|ranked| &ranked.route);
-let weakened = routes.find(|old| successors.iter().any(|new| new.route.url() == old.url() && !protection::is_kept(old, &new.route)))?;
-Some(format!("the middleware {name} would replace the one that protects {} of service {service}; give it another name, or first change that one with: skep route config --traefik-middleware", weakened.url()))
-})
+            let name = before.uses.intersection(&added).next()?;
+            let successors = &after.readings.get(service)?.routes;
+            let mut routes = before.routes.iter().map(|ranked| &ranked.route);
+            let weakened = routes.find(|old| {
+                successors.iter().any(|new| {
+                    new.route.url() == old.url() && !protection::is_kept(old, &new.route)
+                })
+            })?;
+            Some(format!(
+                "the middleware {name} would replace the one that protects {} of service \
+                 {service}; give it another name, or first change that one with: \
+                 skep route config --traefik-middleware",
+                weakened.url()
+            ))
+        })
     }
 
     /// Returns the paths of unserved routers that may be restricted, and that a wider route would serve in their place.

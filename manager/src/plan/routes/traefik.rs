@@ -91,17 +91,24 @@ impl Reading {
         let routes = self.routes.iter().map(|ranked| &ranked.route);
         let protected = routes.filter(|route| route.tls.is_some() && route.is_restricted());
         let protected = BTreeSet::from_iter(protected.map(Route::url));
-        self.routes.retain(|ranked| { let route = &ranked.route;
-let secure = route.url().replacen("http:", "https:", 1);
-let is_bypass = route.port != 0 && !route.is_restricted() && protected.contains(&secure);
-if is_bypass {
-let note = format!("{} redirects to HTTPS, because only the router for HTTPS has a login or an allow list", route.url());
-self.notes.insert(secure, note);
-let redirect = format!("{},exact={},{TO_HTTPS}", route.url(), route.exact);
-self.redirects.extend(redirect.parse().map(|route| Ranked { route, ..*ranked }));
-}
-!is_bypass
-});
+        self.routes.retain(|ranked| {
+            let route = &ranked.route;
+            let secure = route.url().replacen("http:", "https:", 1);
+            let is_bypass =
+                route.port != 0 && !route.is_restricted() && protected.contains(&secure);
+            if is_bypass {
+                let note = format!(
+                    "{} redirects to HTTPS, because only the router for HTTPS has a login or an \
+                     allow list",
+                    route.url()
+                );
+                self.notes.insert(secure, note);
+                let redirect = format!("{},exact={},{TO_HTTPS}", route.url(), route.exact);
+                self.redirects
+                    .extend(redirect.parse().map(|route| Ranked { route, ..*ranked }));
+            }
+            !is_bypass
+        });
     }
 
     pub fn refused(why: &str) -> Self {
