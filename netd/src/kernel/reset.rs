@@ -1,17 +1,17 @@
 //! Ends the client's side of TCP connections whose backend is gone. A client that only waits would never notice.
 
+mod remote;
+
+use std::collections::{BTreeMap, BTreeSet};
 use std::io;
-use std::net::SocketAddrV4;
+use std::net::{Ipv4Addr, SocketAddrV4};
 
 use netlink_packet_core::{NLM_F_ACK, NLM_F_REQUEST, NLMSG_ERROR, NetlinkBuffer};
 use netlink_sys::Socket;
 use netlink_sys::protocols::NETLINK_SOCK_DIAG;
-use socket2::{Domain, Protocol, Type};
 
 use super::accept_queue::{REQUEST_LEN, SOCK_DIAG_BY_FAMILY};
 use super::socket;
-use crate::names::MARK;
-use crate::peers::frame::checksum;
 
 const SOCK_DESTROY: u16 = 21;
 const AF_INET: u8 = 2;
@@ -22,7 +22,7 @@ const COOKIE_OFFSET: usize = 44;
 const ANY_COOKIE: [u8; 8] = [0xff; 8];
 
 /// An established connection, as its client sees it.
-#[derive(Clone, Copy, Debug)]
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
 pub(super) struct Connection {
     pub(super) client: SocketAddrV4,
     pub(super) server: SocketAddrV4,
@@ -32,12 +32,20 @@ pub(super) struct Connection {
 pub(super) fn reset_all(connections: &[Connection]) -> io::Result<()> {
     let diag = socket::open(NETLINK_SOCK_DIAG)?;
     let mut result = Ok(());
+    let mut remote: BTreeMap<Ipv4Addr, BTreeSet<Connection>> = BTreeMap::new();
     for &connection in connections {
-        let reset = match local_socket(&diag, connection) {
-            Some(cookie) => request(&diag, SOCK_DESTROY, connection, cookie).map(drop),
-            None => challenge(connection),
-        };
-        result = result.and(reset);
+        if let Some(cookie) = local_socket(&diag, connection) {
+            result = result.and(request(&diag, SOCK_DESTROY, connection, cookie).map(drop));
+        } else {
+            remote
+                .entry(*connection.server.ip())
+                .or_default()
+                .insert(connection);
+        }
+    }
+
+    for (address, waiting) in remote {
+        result = result.and(remote::start(address, waiting));
     }
     result
 }
@@ -90,34 +98,4 @@ fn request(
         0 | libc::ENOENT => Ok(description),
         error => Err(io::Error::from_raw_os_error(error)),
     }
-}
-
-/// Sends a SYN to the client of a published port. A reset needs the exact sequence number, which only the client knows.
-/// It responds with that (RFC 5961, section 4), and this node's kernel, which has no such connection, sends the reset.
-fn challenge(Connection { client, server }: Connection) -> io::Result<()> {
-    const HEADER_LEN: u8 = 20;
-    const SYN: u8 = 2;
-
-    let raw = socket2::Socket::new(Domain::IPV4, Type::RAW.nonblocking(), Some(Protocol::TCP))?;
-    match raw.bind(&SocketAddrV4::new(*server.ip(), 0).into()) {
-        // It did not go to a published port.
-        Err(error) if error.kind() == io::ErrorKind::AddrNotAvailable => return Ok(()),
-        bound => bound?,
-    }
-    // The client may be a container on this node.
-    raw.set_mark(MARK)?;
-
-    let mut segment = [0; HEADER_LEN as usize];
-    segment[..2].copy_from_slice(&server.port().to_be_bytes());
-    segment[2..4].copy_from_slice(&client.port().to_be_bytes());
-    segment[12..16].copy_from_slice(&[HEADER_LEN << 2, SYN, 0xff, 0xff]);
-    let pseudo_header = [
-        server.ip().octets(),
-        client.ip().octets(),
-        [0, TCP, 0, HEADER_LEN],
-    ];
-    let sum = checksum(&[pseudo_header.as_flattened(), &segment].concat());
-    segment[16..18].copy_from_slice(&sum);
-    raw.send_to(&segment, &SocketAddrV4::new(*client.ip(), 0).into())
-        .map(drop)
 }

@@ -319,7 +319,11 @@ impl<K: Kernel> Relay<K> {
             tokio::time::sleep(LINGER).await;
         };
         tokio::select! {
-            copied = copy_bidirectional(&mut near, &mut far) => return copied.map(drop),
+            copied = copy_bidirectional(&mut near, &mut far) => match copied {
+                // netd has destroyed the socket, for the same reason.
+                Err(error) if error.kind() == io::ErrorKind::ConnectionAborted => tokio::time::sleep(LINGER).await,
+                copied => return copied.map(drop),
+            },
             () = gone => {}
         }
         // A reset tells the client that the response is incomplete.

@@ -135,7 +135,7 @@ fn published_ports() -> Vec<Edit> {
             base(Kind::Filter, Hook::Input, 0, Policy::Accept),
         ),
         rule(IP, "own", restricted),
-        // The kernel has to see what a client responds to the SYN of `kernel::reset`.
+        // `kernel::reset` has to see what a client responds to its SYN.
         rule(IP, "own", [reply(), vec![Expr::Accept]].concat()),
         rule(
             IP,
