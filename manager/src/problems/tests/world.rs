@@ -320,7 +320,7 @@ fn next_status(state: &State, task: &Task, is_repaired: bool) -> Option<TaskStat
             (TaskState::Ready, "")
         }
         _ if is_repaired => (TaskState::Running, ""),
-        (_, _, "slow") => (TaskState::Starting, ""),
+        (_, present, "slow") => (present.max(TaskState::Starting), ""),
         (_, TaskState::Running, "crashes") => (TaskState::Failed, "exited with code 3"),
         (_, TaskState::Running, "leaks") => (TaskState::Failed, OUT_OF_MEMORY),
         (_, TaskState::Running, "exits") => (TaskState::Complete, ""),
