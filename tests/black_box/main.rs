@@ -6,6 +6,10 @@
     clippy::unwrap_used,
     reason = "a test ends where an expectation is broken"
 )]
+#![expect(
+    clippy::print_stdout,
+    reason = "each pair reports as soon as it has ended"
+)]
 
 mod clients;
 mod faults;

@@ -41,6 +41,16 @@ struct Router {
     has_http: bool,
 }
 
+const PATH_RULES: [&str; 7] = [
+    "",
+    "",
+    "PathPrefix(`/a`)",
+    "PathPrefix(`/a/`)",
+    "PathPrefix(`/a/b`)",
+    "Path(`/a`)",
+    "Path(`/`)",
+];
+
 /// The routers of one host. The task of each responds with its index.
 fn routers(seed: u64, tasks: &[u16]) -> Vec<Router> {
     let mut rng = StdRng::seed_from_u64(seed);
@@ -50,15 +60,7 @@ fn routers(seed: u64, tasks: &[u16]) -> Vec<Router> {
     let mut routers = Vec::new();
     for (index, port) in tasks.iter().enumerate().take(count) {
         let name = format!("s{seed}r{index}");
-        let path = pick(&[
-            "",
-            "",
-            "PathPrefix(`/a`)",
-            "PathPrefix(`/a/`)",
-            "PathPrefix(`/a/b`)",
-            "Path(`/a`)",
-            "Path(`/`)",
-        ]);
+        let path = pick(&PATH_RULES);
         let mut rule = format!("Host(`s{seed}.test`) && {path}")
             .trim_end_matches(['&', ' '])
             .to_owned();
@@ -241,6 +243,19 @@ async fn start_traefik(services: &Services) -> (tokio::process::Child, [u16; 2])
     (traefik.unwrap(), ports)
 }
 
+/// Starts an authentication service, and returns its port.
+async fn start_login() -> u16 {
+    server(|head| {
+        let status = if head.contains("session=ann") {
+            200
+        } else {
+            401
+        };
+        response(status, "x-login: 1", "login")
+    })
+    .await
+}
+
 #[tokio::test]
 async fn the_proxy_lets_no_request_through_that_traefik_stops() {
     let number = |name| {
@@ -253,18 +268,7 @@ async fn the_proxy_lets_no_request_through_that_traefik_stops() {
     let tasks = start_tasks().await;
     let sites = BTreeMap::from_iter(seeds.map(|seed| (seed, routers(seed, &tasks))));
 
-    let login = server(|head| {
-        response(
-            if head.contains("session=ann") {
-                200
-            } else {
-                401
-            },
-            "x-login: 1",
-            "login",
-        )
-    })
-    .await;
+    let login = start_login().await;
     let shared = format!(
         "routers.login.rule=Host(`login.test`)\nrouters.login.service=login
         services.login.loadbalancer.server.port={login}
