@@ -79,8 +79,14 @@ fn routers(seed: u64, tasks: &[u16]) -> Vec<Router> {
         let chain = Vec::from_iter(chain.into_iter().filter(|name| !name.is_empty())).join(",");
         let entrypoints = pick(&["web", "secure", "secure", "web,secure", ""]);
         let priority = pick(&["", "", "", "1", "100"]);
-        // A router that only redirects to HTTPS is taken for one of HTTP.
-        let may_be_noop = entrypoints == "web" || !chain.starts_with("up");
+        let tls = if entrypoints == "web" {
+            ""
+        } else {
+            pick(&["", "", "true"])
+        };
+        // Whether such a router on both entrypoints gets HTTPS depends on a setting of Traefik that no label shows.
+        let may_be_noop =
+            matches!(entrypoints, "web" | "secure") || tls == "true" || !chain.starts_with("up");
         let is_noop = pick(&["noop", "", "", "", "", "", "", ""]) == "noop" && may_be_noop;
         let mut labels = format!("services.{name}.loadbalancer.server.port={port}\n");
         for (key, value) in [
@@ -95,15 +101,7 @@ fn routers(seed: u64, tasks: &[u16]) -> Vec<Router> {
                     format!("{priority}{index}")
                 },
             ),
-            (
-                "tls",
-                if entrypoints == "web" {
-                    ""
-                } else {
-                    pick(&["", "", "true"])
-                }
-                .to_owned(),
-            ),
+            ("tls", tls.to_owned()),
             (
                 "service",
                 if is_noop { "noop@internal" } else { &name }.to_owned(),
@@ -194,6 +192,7 @@ fn judge(
         (one, other) if one == other => {
             (is_unclean || traefik.task == skep.task).then_some("both-pass")?
         }
+        (None, Some(_)) => return None,
         (_, Some(own)) if blocked.contains(&routers[own].service) => return None,
         _ if routers
             .iter()
@@ -201,11 +200,7 @@ fn judge(
         {
             "blocked"
         }
-        (None, Some(own)) => {
-            let is_kept = is_secure && routers[own].has_http && routers[own].is_restricted;
-            (is_kept && matches!(traefik.status, 302 | 307)).then_some("restricted-http-router")?
-        }
-        (_, None) if is_unclean && skep.status == 400 => "ambiguous-path",
+        (_, None) if is_unclean && matches!(skep.status, 400 | 404) => "ambiguous-path",
         (_, None) if !is_secure && matches!(skep.status, 301 | 308 | 403) => "https-redirect",
         (Some(wide), _) if routers[wide].is_restricted => return None,
         _ if is_secure && has_restricted_http => "restricted-http-router",
@@ -291,11 +286,11 @@ async fn the_proxy_lets_no_request_through_that_traefik_stops() {
     let mut faults = BTreeMap::new();
     for (seed, routers) in &sites {
         for client in CLIENTS {
-            let expected = outcomes(ports, *seed, client).await;
-            for (traefik, skep) in expected
-                .iter()
-                .zip(outcomes(own_ports, *seed, client).await)
-            {
+            let (expected, found) = tokio::join!(
+                outcomes(ports, *seed, client),
+                outcomes(own_ports, *seed, client)
+            );
+            for (traefik, skep) in expected.iter().zip(found) {
                 if let Some(name) = judge(routers, &blocked, traefik, &skep) {
                     *counts.entry(name).or_default() += 1;
                     continue;

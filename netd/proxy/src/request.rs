@@ -40,6 +40,8 @@ pub(crate) struct Client {
 
 struct Match {
     entry: Arc<Entry>,
+    /// See [`Table::overtaken`].
+    overtaken: Option<Arc<Entry>>,
     origin: Origin,
     authority: Authority,
 }
@@ -134,6 +136,7 @@ impl Client {
         }
         Ok(Match {
             entry: entry.clone(),
+            overtaken: table.overtaken(entry, &host, path, &origin).cloned(),
             origin,
             authority,
         })
@@ -155,15 +158,18 @@ impl Client {
                 request.uri(),
             );
         }
-        if let Some(limit) = &found.entry.rate_limit {
-            match limit.admit(origin.address, Instant::now()) {
-                Admission::After(Duration::ZERO) => {}
-                Admission::After(delay) => Box::pin(tokio::time::sleep(delay)).await,
-                Admission::Refused { retry_after } => return too_many_requests(retry_after),
+        for entry in [found.overtaken.as_ref(), Some(&found.entry)] {
+            let Some(entry) = entry else { continue };
+            if let Some(limit) = &entry.rate_limit {
+                match limit.admit(origin.address, Instant::now()) {
+                    Admission::After(Duration::ZERO) => {}
+                    Admission::After(delay) => Box::pin(tokio::time::sleep(delay)).await,
+                    Admission::Refused { retry_after } => return too_many_requests(retry_after),
+                }
             }
-        }
-        if let Some(response) = own_response(&request, found) {
-            return response;
+            if let Some(response) = own_response(&request, entry, found) {
+                return response;
+            }
         }
         let Ok(permit) = self.context.requests.clone().try_acquire_owned() else {
             let (status, cause) = (StatusCode::SERVICE_UNAVAILABLE, "too many requests");
@@ -290,10 +296,14 @@ impl Client {
 }
 
 /// The response of a route whose options answer the request without a task.
-fn own_response(request: &Request<Incoming>, found: &Match) -> Option<Response<ResponseBody>> {
+fn own_response(
+    request: &Request<Incoming>,
+    entry: &Entry,
+    found: &Match,
+) -> Option<Response<ResponseBody>> {
     let Entry {
         route, prepared, ..
-    } = &*found.entry;
+    } = entry;
     if !route.options.redirects.is_empty() {
         let scheme = if found.origin.is_secure {
             "https"

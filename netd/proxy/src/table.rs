@@ -74,9 +74,9 @@ impl Entry {
     fn precedes(&self, secure: Option<&Arc<Self>>, origin: &Origin) -> bool {
         let is_protected = secure.is_some_and(|entry| entry.route.is_restricted());
         if self.is_http_only && (origin.is_tls || secure.is_some() && self.route.port == 0) {
-            // It may still add a restriction to an open site.
+            // It may still add a restriction to an open site. A blocked path has no service.
             return self.route.is_restricted()
-                && secure.is_some_and(|entry| entry.route.port != 0)
+                && secure.is_some_and(|entry| entry.route.port != 0 && !entry.service.is_empty())
                 && !is_protected;
         }
         self.route.is_restricted() || !is_protected
@@ -94,6 +94,20 @@ impl Table {
         self.best(host, path, true, |entry| {
             entry.route.tls.is_some() || entry.precedes(secure, origin)
         })
+    }
+
+    /// Returns the route for HTTPS ahead of which an HTTP router has got a request. Its redirects and rate limit still apply.
+    pub fn overtaken(
+        &self,
+        found: &Entry,
+        host: &str,
+        path: &str,
+        origin: &Origin,
+    ) -> Option<&Arc<Entry>> {
+        if !found.is_http_only || !origin.is_tls {
+            return None;
+        }
+        self.best(host, path, true, |entry| entry.route.tls.is_some())
     }
 
     /// Prefers the exact host, then the longest prefix, then the scheme of the request.

@@ -133,6 +133,19 @@ impl RouteOptions {
         Some(parts.join("; "))
     }
 
+    /// Takes the rate limit of `other`, unless its own is stricter.
+    pub fn limit_rate_to(&mut self, other: &Self) {
+        let strictness = |options: &Self| {
+            options
+                .rate_limit()
+                .map(|(interval, burst)| (interval, std::cmp::Reverse(burst)))
+        };
+        if strictness(other) > strictness(self) {
+            self.rate = other.rate;
+            self.burst = other.burst;
+        }
+    }
+
     /// The average time that a client must leave between two requests, and how many it may send at once.
     pub fn rate_limit(&self) -> Option<(Duration, NonZeroU32)> {
         let (requests, period) = self.rate?;

@@ -122,6 +122,7 @@ impl<'a> Sites<'a> {
         );
 
         let mut redirects: BTreeMap<String, Vec<(Owner<'a>, Ranked)>> = BTreeMap::new();
+        let mut guards: BTreeMap<&str, Vec<(Owner<'a>, &Ranked)>> = BTreeMap::new();
         let mut by_host: BTreeMap<String, Vec<Claim<'a>>> = BTreeMap::new();
         for (owner, route) in &self.routes {
             by_host.entry(route.host.clone()).or_default().push(Claim {
@@ -131,19 +132,18 @@ impl<'a> Sites<'a> {
             });
         }
 
-        for (owner, mut reading) in read.iter().cloned() {
-            let rival = reading.routes.iter().find_map(|new| {
-                by_host
-                    .get(&new.route.host)?
-                    .iter()
-                    .find(|claim| claim.excludes(new))
-            });
-            if let Some(Claim { owner, route, .. }) = rival {
-                let why = format!("{} belongs to service {}", route.url(), owner.spec.name);
-                reading = Arc::new(Reading::refused(&why));
-            } else if let Some(host) = outside_login(&reading, &secure_hosts) {
-                let why = format!("forward-auth: no service of this cluster serves https://{host}");
-                reading = Arc::new(Reading::refused(&why));
+        for &(owner, ref asked) in read {
+            let reading = match obstacle(asked, &by_host, &secure_hosts) {
+                Some(why) => Arc::new(Reading::refused(&why)),
+                None => asked.clone(),
+            };
+            if reading.routes.is_empty() {
+                for guard in &asked.guards {
+                    guards
+                        .entry(&guard.route.host)
+                        .or_default()
+                        .push((owner, guard));
+                }
             }
 
             for ranked in &reading.routes {
@@ -168,12 +168,18 @@ impl<'a> Sites<'a> {
         }
 
         for (host, claims) in &by_host {
-            self.add_host(claims, &redirects.remove(host).unwrap_or_default());
+            let guards = guards.remove(host.as_str()).unwrap_or_default();
+            self.add_host(claims, &redirects.remove(host).unwrap_or_default(), &guards);
         }
     }
 
-    /// Adds the routers of one host that no other hides.
-    fn add_host(&mut self, claims: &[Claim<'a>], redirects: &[(Owner<'a>, Ranked)]) {
+    /// Adds the routers of one host that no other hides. `guards` are those of its blocked services.
+    fn add_host(
+        &mut self,
+        claims: &[Claim<'a>],
+        redirects: &[(Owner<'a>, Ranked)],
+        guards: &[(Owner<'a>, &Ranked)],
+    ) {
         let routers = claims
             .iter()
             .filter_map(|claim| Some((claim.owner, claim.ranked.as_ref()?)));
@@ -189,12 +195,18 @@ impl<'a> Sites<'a> {
                 .map(|claim| &claim.route),
         );
         for (owner, ranked) in routers {
-            if let Some((other, _)) = hider(ranked) {
+            let guard = || {
+                guards
+                    .iter()
+                    .copied()
+                    .find(|(_, guard)| guard.outranks(ranked))
+            };
+            if let Some((other, _)) = hider(ranked).or_else(guard) {
                 self.hidden
                     .push((owner, ranked.route.clone(), &other.spec.name));
             } else {
                 served.push(&ranked.route);
-                // What the router that Traefik would choose redirects must not reach a task.
+                // What the router that Traefik would choose redirects or limits must not reach a task.
                 let wider = all
                     .clone()
                     .map(|(_, other)| other)
@@ -204,6 +216,7 @@ impl<'a> Sites<'a> {
                     let first = &wide.route.options.redirects;
                     route.options.redirects.retain(|own| !first.contains(own));
                     route.options.redirects.splice(..0, first.iter().cloned());
+                    route.options.limit_rate_to(&wide.route.options);
                 }
                 self.routes.push((owner, route));
             }
@@ -348,6 +361,25 @@ impl<'a> Sites<'a> {
         })
     }
 
+    /// Finds a route whose requests go, in `after`, to a router that is not served.
+    fn blocked_in(&self, after: &Sites<'_>) -> Option<String> {
+        after.hidden.iter().find_map(|(owner, route, other)| {
+            let is_blocked = after.readings.get(other)?.routes.is_empty();
+            let was_served = self.routes.iter().any(|(_, old)| old.url() == route.url());
+            let (_, why) = after
+                .refused
+                .iter()
+                .find(|(refused, _)| refused.spec.name == *other)?;
+            (is_blocked && was_served).then(|| {
+            format!(
+                "this would withdraw {} of service {}: a router of service {other} restricts it \
+                 with a higher priority, and {why}",
+                route.url(), owner.spec.name
+            )
+        })
+        })
+    }
+
     /// Returns the paths of unserved routers that may be restricted, and that a wider route would serve in their place.
     pub fn blocked(&self) -> Vec<Route> {
         let mut blocked = Vec::new();
@@ -356,10 +388,15 @@ impl<'a> Sites<'a> {
             let served = self.routes.iter().map(|(_, route)| route);
             let wider =
                 served.filter(|route| route.host == narrow.host && route.matches(narrow.prefix()));
-            if wider.clone().any(|route| collide(route, &narrow)) {
-                continue;
-            }
-            for wide in wider {
+            // A route for HTTPS redirects plain HTTP, so it has the path in both schemes.
+            let has_own_route = |wide: &Route| {
+                wider.clone().any(|route| {
+                    collide(route, &narrow)
+                        && route.exact == narrow.exact
+                        && (route.tls.is_some() || wide.tls.is_none())
+                })
+            };
+            for wide in wider.clone().filter(|wide| !has_own_route(wide)) {
                 let mut route = narrow.clone();
                 route.tls.clone_from(&wide.tls);
                 blocked.push(route);
@@ -378,6 +415,31 @@ impl<'a> Sites<'a> {
             (*owner, why)
         })
     }
+}
+
+/// Says why routers that could be read are not served beside those of the other services.
+fn obstacle(
+    reading: &Reading,
+    by_host: &BTreeMap<String, Vec<Claim<'_>>>,
+    secure_hosts: &BTreeSet<String>,
+) -> Option<String> {
+    let rival = reading.routes.iter().find_map(|new| {
+        by_host
+            .get(&new.route.host)?
+            .iter()
+            .find(|claim| claim.excludes(new))
+    });
+    if let Some(Claim { owner, route, .. }) = rival {
+        return Some(format!(
+            "{} belongs to service {}",
+            route.url(),
+            owner.spec.name
+        ));
+    }
+    let host = outside_login(reading, secure_hosts)?;
+    Some(format!(
+        "forward-auth: no service of this cluster serves https://{host}"
+    ))
 }
 
 /// The host of an `https://` address that no route has.
@@ -443,6 +505,9 @@ pub(super) fn check_withdrawals(
         return Ok(());
     };
     if let Some(why) = before.shadowed_in(&after, spec, old) {
+        return Err(why);
+    }
+    if let Some(why) = before.blocked_in(&after) {
         return Err(why);
     }
     let withdrawn = before.withdrawn_in(&after);

@@ -9,6 +9,7 @@ mod rule;
 mod sticky;
 #[cfg(test)]
 mod tests;
+mod unserved;
 
 use std::cell::OnceCell;
 use std::collections::{BTreeMap, BTreeSet};
@@ -21,6 +22,7 @@ use skep_proto::spec::ServiceSpec;
 use crate::state::State;
 use crate::state::routes::Settings;
 use middleware::{Chain, Definitions};
+pub(super) use unserved::guarded_paths;
 
 type Labels = BTreeMap<String, String>;
 /// The options of a router, service or middleware, in lower case.
@@ -43,6 +45,17 @@ pub(super) struct Ranked {
 }
 
 impl Ranked {
+    fn of(router: &Options<'_>, route: Route) -> Self {
+        let label = router.get("priority").and_then(|text| text.parse().ok());
+        let label = label.filter(|priority| *priority != 0);
+        let rule = router.get("rule").copied().unwrap_or_default();
+        Self {
+            route,
+            priority: label.unwrap_or(rule.len() as i64),
+            has_priority_label: label.is_some(),
+        }
+    }
+
     /// Whether Traefik gives it all requests of `other`.
     pub fn outranks(&self, other: &Self) -> bool {
         let wide = &self.route;
@@ -80,6 +93,8 @@ pub(super) struct Reading {
     pub uses: BTreeSet<String>,
     /// The routers that redirect HTTP to HTTPS. They hide others by their priority.
     pub redirects: Vec<Ranked>,
+    /// The routers that stop some requests, whether or not the service is served.
+    pub guards: Vec<Ranked>,
     /// Where it is served otherwise than its labels say, by URL.
     pub notes: BTreeMap<String, String>,
 }
@@ -159,21 +174,6 @@ pub(crate) fn rules(labels: &Labels) -> BTreeSet<&str> {
     let routers = objects(labels, ROUTERS).into_values();
     routers
         .filter_map(|router| router.get("rule").copied())
-        .collect()
-}
-
-/// The hosts and paths of a service's routers that have middlewares, as routes for plain HTTP.
-pub(super) fn guarded_paths(labels: &Labels) -> Vec<Route> {
-    let routers = objects(labels, ROUTERS).into_values();
-    let guarded = routers.filter(|router| {
-        router
-            .get("middlewares")
-            .is_some_and(|names| !names.is_empty())
-    });
-    let urls = guarded
-        .filter_map(|router| rule::urls(router.get("rule")?))
-        .flatten();
-    urls.filter_map(|url| format!("http://{url},port=1").parse().ok())
         .collect()
 }
 
@@ -269,6 +269,7 @@ impl<'a> Reader<'a> {
             }
         }
 
+        reading.guards = self.guards(&spec.labels);
         reading.uses = self
             .definitions
             .get()
@@ -385,7 +386,8 @@ impl<'a> Reader<'a> {
         [http, https]: [bool; 2],
         reading: &mut Reading,
     ) -> Result<Vec<String>, String> {
-        let (mut has_tls, mut priority, mut chain) = (false, None, Chain::default());
+        let mut has_tls = false;
+        let mut chain = Chain::default();
         for (option, value) in router {
             match (&**option, *value) {
                 ("rule" | "entrypoints" | "service" | "rulesyntax", _) => {}
@@ -395,9 +397,7 @@ impl<'a> Reader<'a> {
                 }
                 _ if option.starts_with("tls.domains[") => has_tls = true,
                 _ if option.starts_with("observability.") => {}
-                ("priority", _) if value.parse::<i64>().is_ok() => {
-                    priority = value.parse::<i64>().ok().filter(|priority| *priority != 0);
-                }
+                ("priority", _) if value.parse::<i64>().is_ok() => {}
                 ("middlewares", names) => {
                     items(names).try_for_each(|name| chain.add(name, self.definitions()))?;
                 }
@@ -410,7 +410,8 @@ impl<'a> Reader<'a> {
 
         // The route for HTTPS redirects plain HTTP by itself.
         let redirects = has_tls || chain.redirects_to_https;
-        let only_redirects = target.is_none() && chain.redirects_to_https;
+        // Without `tls`, Traefik gives such a router no request over HTTPS, even if it is on all entrypoints.
+        let only_redirects = target.is_none() && chain.redirects_to_https && http && !has_tls;
         let schemes = [
             ("http", http && !redirects),
             ("https", https && !only_redirects),
@@ -418,11 +419,7 @@ impl<'a> Reader<'a> {
         let target = target.unwrap_or_else(|| NO_TASKS.to_owned());
         let fields = Vec::from_iter([target].into_iter().chain(chain.fields())).join(",");
         let mut redirected = Vec::new();
-        let ranked = |route| Ranked {
-            route,
-            priority: priority.unwrap_or(rule.len() as i64),
-            has_priority_label: priority.is_some(),
-        };
+        let ranked = |route| Ranked::of(router, route);
         for url in urls {
             for (scheme, _) in schemes.iter().filter(|(_, is_served)| *is_served) {
                 let route = with_plain_strip(format!("{scheme}://{url},{fields}").parse()?);

@@ -595,3 +595,54 @@ fn a_narrower_router_gets_no_request_that_a_longer_rule_redirects() {
         assert_eq!(routes(&format!("{rules}\n{labels}")), urls);
     }
 }
+
+#[test]
+fn a_blocked_router_keeps_the_requests_that_it_may_stop() {
+    let site = spec("site", "routers.a.rule=Host(`a.test`) && PathPrefix(`/x`)");
+    for (labels, is_served) in [
+        ("routers.a.middlewares=missing", false),
+        ("routers.a.middlewares=lan", false),
+        ("routers.a.service=noop@internal", false),
+        ("routers.a.middlewares=zip", true),
+        ("routers.a.middlewares=missing\nrouters.a.priority=1", true),
+        (
+            "routers.a.middlewares=missing\nrouters.a.entrypoints=vpn",
+            true,
+        ),
+        (
+            "routers.a.middlewares=missing\n/constraint-label=private",
+            true,
+        ),
+    ] {
+        let blocked = spec(
+            "blocked",
+            &format!("routers.b.rule=Method(`GET`)\nrouters.a.priority=100\n{labels}"),
+        );
+        assert_eq!(
+            served(&state(&[&site, &blocked])).routes.len(),
+            usize::from(is_served),
+            "{labels}"
+        );
+        assert_eq!(
+            check_withdrawals(&state(&[&site]), &blocked, None).is_ok(),
+            is_served,
+            "{labels}"
+        );
+    }
+}
+
+#[test]
+fn a_narrower_router_keeps_the_rate_limit_of_a_longer_rule() {
+    let labels = "routers.a.rule=Host(`a.test`) || Host(`a.test`) || Host(`a.test`)\n\
+                  routers.a.middlewares=m\nmiddlewares.m.ratelimit.average=5\n\
+                  routers.b.rule=Host(`a.test`) && PathPrefix(`/x`)";
+    for (own, rate) in [(0, 5), (9, 5), (2, 2)] {
+        let served = routes(&format!(
+            "{labels}\nrouters.b.middlewares=n\nmiddlewares.n.ratelimit.average={own}"
+        ));
+        assert!(
+            served.contains(&format!("/x*,rate-limit={rate}/1s")),
+            "{served}"
+        );
+    }
+}
