@@ -73,6 +73,7 @@ const GROWN: &[&str] = &[
     "LoadImageAnswer.warnings",
     "ManagerMessage.encryption",
     "ProbeReport",
+    "MemoryPressure",
     "PruneImagesAnswer.warnings",
     "ReachedNodes",
     "RemoveImageAnswer.warnings",

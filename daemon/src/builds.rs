@@ -33,7 +33,8 @@ pub fn paths(config: &Config) -> BuilderPaths {
     BuilderPaths {
         data: config.data_root.join("build"),
         volatile: config.exec_root.join("build"),
-        cgroup_parent: "skep/_builds".into(),
+        cgroup_parent: std::path::Path::new(crate::config::CGROUP)
+            .join(skep_runtime::cgroup::BUILDS),
     }
 }
 

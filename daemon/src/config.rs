@@ -13,6 +13,7 @@ use skep_manager::ElectionTimeout;
 use skep_proto::limits::INPUT_FILE;
 use skep_proto::node::NodeDescription;
 use skep_proto::{pair, unit};
+use skep_runtime::cgroup::GuardSettings;
 use skep_worker::UserRemap;
 use skep_worker::api_socket::DEFAULT_EXEC_ROOT;
 
@@ -104,6 +105,8 @@ pub struct Settings {
     pub group: Option<String>,
     /// The name of the credential helper of each registry.
     pub(crate) credential_helpers: BTreeMap<String, String>,
+    /// What containers must leave to the machine.
+    pub(crate) guard: GuardSettings,
 }
 
 /// The daemon's settings.
@@ -165,6 +168,9 @@ struct File {
     election_timeout: Option<String>,
     image_gc_threshold: Option<u32>,
     userns_remap: Option<String>,
+    system_reserved_memory: Option<String>,
+    system_reserved_pids: Option<u64>,
+    memory_eviction_threshold: Option<String>,
 }
 
 /// Registry mirrors: a list for docker.io, as in Docker, or a list for each registry.
@@ -210,13 +216,42 @@ pub fn read_settings(
     }
     let group = file.group.take();
     let credential_helpers = std::mem::take(&mut file.credential_helpers);
+    let guard = guard(&file)?;
     let config = merge(file, args, host)?;
     Ok(Settings {
         config,
         engine_api,
         group,
         credential_helpers,
+        guard,
     })
+}
+
+fn guard(file: &File) -> anyhow::Result<GuardSettings> {
+    let machine = rustix::system::sysinfo();
+    let total = machine.totalram * u64::from(machine.mem_unit);
+    let bytes = |key: &'static str, text: &Option<String>| {
+        let text = text.as_deref().filter(|text| *text != "auto");
+        let bytes = text
+            .map(unit::bytes)
+            .transpose()
+            .map_err(anyhow::Error::msg)
+            .context(key)?;
+        if bytes >= Some(total) {
+            bail!(
+                "{key}: expected less than this machine's {} MiB",
+                total >> 20
+            );
+        }
+        Ok(bytes)
+    };
+
+    let mut settings = GuardSettings::default();
+    settings.reserved_memory = bytes("system-reserved-memory", &file.system_reserved_memory)?;
+    settings.eviction_threshold =
+        bytes("memory-eviction-threshold", &file.memory_eviction_threshold)?;
+    settings.reserved_pids = file.system_reserved_pids;
+    Ok(settings)
 }
 
 /// Returns whether a certificate can hold `name` as a DNS name.

@@ -145,3 +145,12 @@ fn the_tcp_listener_is_off_unless_it_has_an_address() {
     let error = read("engine-api-names = ['m.lan:2376']").unwrap_err();
     assert!(error.to_string().contains("without a port"), "{error}");
 }
+
+#[test]
+fn the_reserved_memory_must_leave_some_to_containers() {
+    for (text, expected) in [("auto", Some(None)), ("0", Some(Some(0))), ("64m", Some(Some(64 << 20))), ("900t", None), ("much", None)] {
+        let (_dir, args) = with_file(&format!("system-reserved-memory = \"{text}\""));
+        let settings = read_settings(args, EngineApiArgs::default(), None);
+        assert_eq!(settings.ok().map(|settings| settings.guard.reserved_memory), expected, "{text}");
+    }
+}

@@ -59,6 +59,7 @@ pub fn run(config: Config) -> anyhow::Result<ExitCode> {
         engine_api: Default::default(),
         group: None,
         credential_helpers: Default::default(),
+        guard: Default::default(),
     })
 }
 

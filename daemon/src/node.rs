@@ -12,6 +12,7 @@ mod local_images;
 mod locked;
 mod machine;
 mod manager_state;
+mod memory;
 mod problems;
 mod reconnect;
 mod recovery;

@@ -88,7 +88,7 @@ pub async fn serve(settings: Settings) -> anyhow::Result<()> {
     let notifier = Notifier::from_environment();
     notifier.ready();
     let alive = tokio::spawn(notifier.clone().keep_alive());
-    let checks = tokio::spawn(node.clone().watch_machine());
+    let checks = tokio::spawn(node.clone().watch_machine(settings.guard));
     let fatal = tokio::select! {
         fatal = signals.wait_for_shutdown(&node) => fatal,
         duration = node.reboot_drill() => {

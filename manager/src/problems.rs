@@ -10,6 +10,7 @@ mod cluster;
 mod encryption;
 mod jobs;
 pub(crate) mod kind;
+mod memory;
 mod nodes;
 mod report;
 mod rollbacks;

@@ -67,26 +67,30 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_kernel_without_mount_setattr_cannot_run_containers() {
+    fn containers_run_without_mount_setattr_but_not_where_it_is_forbidden() {
+        assert_eq!(with_failing_mount_setattr(libc::ENOSYS), None);
+        assert!(
+            with_failing_mount_setattr(libc::EPERM)
+                .unwrap()
+                .starts_with("mount_setattr: ")
+        );
+    }
+
+    fn with_failing_mount_setattr(errno: i32) -> Option<String> {
         let root = tempfile::tempdir().unwrap();
-        assert_eq!(of_containers(root.path()), None);
         let instruction = |code, jf, k| libc::sock_filter { code, jt: 0, jf, k };
         // Load the number of the system call, compare it, and return.
         let old_kernel = [
             instruction(0x20, 0, 0),
             instruction(0x15, 1, libc::SYS_mount_setattr.try_into().unwrap()),
-            instruction(
-                0x06,
-                0,
-                libc::SECCOMP_RET_ERRNO | libc::ENOSYS.cast_unsigned(),
-            ),
+            instruction(0x06, 0, libc::SECCOMP_RET_ERRNO | errno.cast_unsigned()),
             instruction(0x06, 0, libc::SECCOMP_RET_ALLOW),
         ];
         let found = in_namespaces(CloneFlags::empty(), || {
             install_filter(&old_kernel)?;
             Ok(of_containers(root.path()))
         });
-        assert!(found.unwrap().unwrap().starts_with("mount_setattr: "));
+        found.unwrap()
     }
 
     #[test]

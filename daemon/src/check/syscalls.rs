@@ -169,15 +169,13 @@ fn openat2() -> Finding {
 fn mount_setattr() -> Finding {
     match kernel::probe_mount_setattr() {
         Ok(()) => Finding::ok("mount_setattr", "is available"),
-        Err(error) if error.raw_os_error() == Some(libc::EPERM) => Finding::missing(
-            "mount_setattr",
-            format!("{error}: containers cannot get their mounts"),
-            "run as root, outside of a container",
-        ),
+        Err(error) if error.raw_os_error() == Some(libc::ENOSYS) => {
+            Finding::ok("mount_setattr", "is missing, so containers use mount(2)")
+        }
         Err(error) => Finding::missing(
             "mount_setattr",
             format!("{error}: containers cannot get their mounts"),
-            "boot Linux 5.12 or newer",
+            "run as root, outside of a container",
         ),
     }
 }

@@ -4,6 +4,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use skep_proto::host_problem::{HostProblem, HostProblems};
+use skep_runtime::cgroup::GuardSettings;
 use tokio::task::spawn_blocking;
 
 use super::state::{Node, Phase};
@@ -28,7 +29,8 @@ impl Node {
     }
 
     /// Keeps the problems current. Never returns.
-    pub(crate) async fn watch_machine(self: Arc<Self>) {
+    pub(crate) async fn watch_machine(self: Arc<Self>, guard: GuardSettings) {
+        let memory = self.guard_memory(guard);
         let mut previous = None;
         for round in 1_u64.. {
             let (root, ports) = (self.config.data_root.clone(), self.cluster_ports().await);
@@ -50,6 +52,7 @@ impl Node {
             }
             if let Some(worker) = self.phase.lock().await.worker() {
                 worker.set_problems(self.problems.borrow().clone());
+                worker.set_memory_pressure(memory.borrow().clone());
             }
             tokio::time::sleep(INTERVAL).await;
         }

@@ -27,7 +27,7 @@ use crate::images::placement::{Placement, cluster_only};
 use crate::leader::live::ClaimVerdict;
 use crate::leader::{LeaderState, Session};
 use crate::plan::fence;
-use crate::plan::probes::ProbeReport;
+use crate::plan::probes::{MemoryPressure, ProbeReport};
 use crate::state::State;
 
 /// The protocol version that this manager supports.
@@ -455,6 +455,10 @@ fn decode_message(message: successor::WorkerMessage) -> Result<Option<FromWorker
             exited: probed_ids(&report.exited, "probes.exited")?,
             silent_tasks: Vec::new(),
             has_slow_disk: report.slow_disk,
+            memory: report.memory.map(|memory| MemoryPressure {
+                grown: memory.grown,
+                killed: memory.killed,
+            }),
         })),
         Some(Message::Stopping(_)) => Some(FromWorker::Stopping),
         Some(Message::Roots(roots)) => {

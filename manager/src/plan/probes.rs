@@ -17,6 +17,14 @@ pub(crate) struct ProbeReport {
     /// Tasks on other nodes whose standby process says that they have exited.
     pub(crate) exited: Vec<TaskId>,
     pub(crate) has_slow_disk: bool,
+    pub(crate) memory: Option<MemoryPressure>,
+}
+
+/// A node's lack of memory, with the container that grew and the one that was killed. Either may be empty.
+#[derive(Clone, PartialEq, Eq, Debug, Default)]
+pub(crate) struct MemoryPressure {
+    pub(crate) grown: String,
+    pub(crate) killed: String,
 }
 
 /// The reports that are not empty.

@@ -25,6 +25,7 @@ kinds! {
     NODE_UNSTEADY = "node-unsteady",
     DISK_FAULT = "disk-fault",
     DISK_SPACE = "disk-space",
+    MEMORY_PRESSURE = "memory-pressure",
     SLOW_DISK = "slow-disk",
     NETWORK_FAULT = "network-fault",
     CANNOT_ENCRYPT = "cannot-encrypt",

@@ -28,6 +28,7 @@ pub(super) fn examine(report: &mut Report<'_>) {
                 machine(report, node);
                 steadiness(report, node);
                 slow_disk(report, node);
+                super::memory::examine(report, node);
             }
         }
     }

@@ -49,6 +49,9 @@ pub const LINK_OPTION: &str = "x-skep.link";
 /// The OCI mount option for an id-mapped mount with the ids of the container's user namespace.
 pub const IDMAP_OPTION: &str = "idmap";
 
+/// A skep-specific mount option: the files of a bind can be executed, even if their source is mounted `noexec`.
+pub const EXEC_OPTION: &str = "x-skep.exec";
+
 /// Parsed mount options.
 #[derive(Debug, Default, PartialEq, Eq)]
 struct Options {
@@ -250,6 +253,7 @@ fn parse(words: &[String]) -> Options {
             "relatime" | "defaults" => {}
             "bind" => parsed.bind = true,
             LINK_OPTION => parsed.link = true,
+            EXEC_OPTION => set(&mut parsed.attributes, skep_shim::plan::ALLOW_EXEC),
             IDMAP_OPTION => parsed.id_mapped = true,
             "rbind" => (parsed.bind, parsed.recursive) = (true, true),
             "private" | "rprivate" | "shared" | "rshared" | "slave" | "rslave" => {

@@ -321,7 +321,13 @@ impl Inner {
             })
             .and_then(|()| self.plan(bundle, paths, &record, supervisor_files));
         match plan {
-            Ok(plan) => Ok((record, plan)),
+            Ok(mut plan) => {
+                let own = plan.program.oom_score;
+                plan.program.oom_score =
+                    self.cgroups
+                        .choose_oom_score(&group, own, limits.memory_reservation);
+                Ok((record, plan))
+            }
             Err(error) => {
                 group.discard();
                 Err(error)

@@ -5,6 +5,7 @@
 //! leaves its peer group for that moment and joins it again afterwards.
 
 use crate::kernel::{self, mount};
+use crate::report::{During, Fault, Operation};
 use crate::steps::{PATH_LIMIT, terminated};
 use std::ffi::CStr;
 use std::os::fd::{AsFd, BorrowedFd, OwnedFd};
@@ -34,6 +35,24 @@ impl Attacher<'_> {
         mount::change(below.as_fd(), 0, libc::MS_PRIVATE, false)?;
         mount::attach(new, at)?;
         mount::set_group(peer.as_fd(), below.as_fd())
+    }
+
+    /// Attaches `new`, and lets `change` set its attributes: first, if the kernel allows that.
+    pub fn attach_changed(
+        self,
+        new: BorrowedFd<'_>,
+        at: BorrowedFd<'_>,
+        target: &CStr,
+        change: &dyn Fn(BorrowedFd<'_>) -> Result<(), Fault>,
+    ) -> Result<(), Fault> {
+        let attach = || self.attach(new, at, target).during(Operation::Attach);
+        if mount::can_change_detached() {
+            change(new)?;
+            attach()
+        } else {
+            attach()?;
+            change(new)
+        }
     }
 
     /// The root of the mount that `at` is on, found by walking up from `target`.

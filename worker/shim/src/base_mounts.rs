@@ -42,7 +42,7 @@ pub fn enter(
         _ => true,
     };
     // Id-mapped layers must be mounted before an overlay can use them.
-    if plan.users.is_some() || !plan.steps.iter().all(fits) {
+    if plan.users.is_some() || !plan.steps.iter().all(fits) || !mount::can_change_detached() {
         return Ok(None);
     }
     let Some(overlay) = root::detached_overlay(&plan.root, plan.root_volatile) else {

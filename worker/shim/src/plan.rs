@@ -18,6 +18,9 @@ pub const APPARMOR_VARIABLE: &str = "SKEP_APPARMOR";
 /// Maximum number of bind mounts with shared or slave propagation per container.
 pub const MAX_PROPAGATED_BINDS: usize = 32;
 
+/// Among the attributes of a bind: its files can be executed, even if their source is mounted `noexec`.
+pub const ALLOW_EXEC: u64 = 1 << 63;
+
 /// Everything needed to launch one container.
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub struct LaunchPlan {

@@ -141,10 +141,10 @@ pub fn follow(
             directory, target, ..
         } => {
             let bind = |copy: OwnedFd| {
-                configure_bind(copy.as_fd(), step, to.users)?;
                 let at = mount_point(root, target, *directory)?;
-                to.attach(copy.as_fd(), at.as_fd(), target)
-                    .during(Operation::Attach)
+                to.attach_changed(copy.as_fd(), at.as_fd(), target, &|copy| {
+                    configure_bind(copy, step, to.users)
+                })
             };
             let copy = || copy_source(step);
             match sources {
@@ -221,14 +221,14 @@ fn mask(to: Attacher<'_>, path: &CStr) -> Result<(), Fault> {
     let Some(at) = existing(to.root, path)? else {
         return Ok(());
     };
-    let cover = if mount::is_directory(at.as_fd()).during(Operation::OpenTarget)? {
-        let locked = MOUNT_ATTR_RDONLY | MOUNT_ATTR_NOSUID | MOUNT_ATTR_NODEV | MOUNT_ATTR_NOEXEC;
-        let context = mount::begin(c"tmpfs").during(Operation::NewFileSystem)?;
-        mount::finish(context.as_fd(), locked).during(Operation::NewFileSystem)?
-    } else {
-        // Use the host's device node, so that the image cannot substitute its own.
-        mount::null_device().during(Operation::OpenSource)?
-    };
+    if !mount::is_directory(at.as_fd()).during(Operation::OpenTarget)? {
+        // The host's device node, so that the image cannot substitute its own. The container must not change its mode or owner.
+        let device = mount::copy(c"/dev/null", false).during(Operation::OpenSource)?;
+        return to.attach_changed(device.as_fd(), at.as_fd(), path, &make_read_only);
+    }
+    let locked = MOUNT_ATTR_RDONLY | MOUNT_ATTR_NOSUID | MOUNT_ATTR_NODEV | MOUNT_ATTR_NOEXEC;
+    let context = mount::begin(c"tmpfs").during(Operation::NewFileSystem)?;
+    let cover = mount::finish(context.as_fd(), locked).during(Operation::NewFileSystem)?;
     to.attach(cover.as_fd(), at.as_fd(), path)
         .during(Operation::Attach)
 }
@@ -238,9 +238,11 @@ fn read_only(to: Attacher<'_>, path: &CStr) -> Result<(), Fault> {
         return Ok(());
     };
     let copy = mount::copy_of(at.as_fd(), true).during(Operation::OpenSource)?;
-    mount::change(copy.as_fd(), MOUNT_ATTR_RDONLY, 0, true).during(Operation::Change)?;
-    to.attach(copy.as_fd(), at.as_fd(), path)
-        .during(Operation::Attach)
+    to.attach_changed(copy.as_fd(), at.as_fd(), path, &make_read_only)
+}
+
+fn make_read_only(mounted: BorrowedFd<'_>) -> Result<(), Fault> {
+    mount::change(mounted, MOUNT_ATTR_RDONLY, 0, true).during(Operation::Change)
 }
 
 fn existing(root: BorrowedFd<'_>, path: &CStr) -> Result<Option<OwnedFd>, Fault> {

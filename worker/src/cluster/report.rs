@@ -15,6 +15,7 @@ use skep_proto::image::Digest;
 use skep_proto::network::{NetworkHealth, WireguardKey};
 use skep_proto::spec::Protocol;
 use skep_proto::task::TaskStatus;
+use skep_runtime::cgroup::MemoryPressure;
 use tokio::sync::Notify;
 
 /// Maximum number of task statuses per report.
@@ -46,6 +47,7 @@ struct Inner {
     /// Sent with every heartbeat: reports wait while an assignment is being saved.
     disk_fault: String,
     has_slow_disk: bool,
+    memory_pressure: Option<MemoryPressure>,
     /// `None` until they have changed since the worker started.
     problems: Option<HostProblems>,
     in_flight: Option<Report>,
@@ -89,6 +91,14 @@ impl<K: Ord + Copy, V: PartialEq + Clone> Tracked<K, V> {
 }
 
 impl Outbox {
+    pub(crate) fn set_memory_pressure(&self, pressure: Option<MemoryPressure>) {
+        self.inner.lock().memory_pressure = pressure;
+    }
+
+    pub(crate) fn memory_pressure(&self) -> Option<MemoryPressure> {
+        self.inner.lock().memory_pressure.clone()
+    }
+
     pub(crate) fn set_slow_disk(&self, is_slow: bool) {
         self.inner.lock().has_slow_disk = is_slow;
     }

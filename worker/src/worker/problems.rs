@@ -1,6 +1,7 @@
 //! The worker's part in reporting the problems of its machine.
 
 use skep_proto::host_problem::HostProblems;
+use skep_runtime::cgroup::MemoryPressure;
 
 use super::Worker;
 
@@ -8,6 +9,11 @@ impl Worker {
     /// Tells managers which problems this machine has now, in place of those among the configured labels.
     pub fn set_problems(&self, problems: HostProblems) {
         self.outbox.set_problems(problems);
+    }
+
+    /// Tells managers whether this machine lacks memory.
+    pub fn set_memory_pressure(&self, pressure: Option<MemoryPressure>) {
+        self.outbox.set_memory_pressure(pressure);
     }
 
     /// Returns the UDP port of the overlay networks, once a manager has named it.

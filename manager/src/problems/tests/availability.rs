@@ -137,6 +137,22 @@ pub(super) const CASES: &[Case] = &[
         |world| world.facts.probes.clear(),
     ),
     case(
+        "memory-pressure",
+        "skep service update --limit-memory SIZE app",
+        |world| {
+            world.create(spec("app", "works"));
+            world.run(10);
+            let task = world
+                .state
+                .tasks_of(world.service("app").id)
+                .next()
+                .unwrap()
+                .id;
+            world.probes(1).memory.get_or_insert_default().grown = task.to_string();
+        },
+        |world| world.facts.probes.clear(),
+    ),
+    case(
         "slow-disk",
         "",
         |world| {

@@ -7,9 +7,12 @@
 mod detect;
 mod devices;
 mod error;
+mod guard;
 mod kernel;
 mod limits;
+mod marks;
 mod nested;
+mod oom;
 mod protection;
 mod settings;
 mod stop;
@@ -21,6 +24,7 @@ mod usage;
 pub use detect::{Hierarchies, Layout};
 pub use devices::{DeviceRule, Kind};
 pub use error::CgroupError;
+pub use guard::{Guard, GuardSettings, MemoryPressure};
 pub use limits::Limits;
 pub use usage::{MemoryCounters, Usage, UsageDetails};
 
@@ -34,6 +38,8 @@ use std::time::{Duration, Instant};
 
 /// The cgroup of the supervisors, a sibling of the containers' cgroups.
 const SUPERVISORS: &str = "_supervisors";
+/// The cgroup of the builds' containers, also a sibling.
+pub const BUILDS: &str = "_builds";
 /// The v1 hierarchies of a container. It sees them all: a JVM ignores every limit if it finds no cpuset.
 const V1_CONTROLLERS: &[&str] = &[
     "memory", "cpu", "cpuacct", "pids", "freezer", "devices", "blkio", "cpuset",

@@ -4,6 +4,7 @@ use std::collections::BTreeSet;
 use std::path::Path;
 use std::sync::Once;
 
+use super::marks::Mark;
 use super::settings::{read, settings};
 use super::{CgroupError, Cgroups, Group, Limits, make, protection, write};
 
@@ -47,6 +48,12 @@ impl Group {
             write(&file, &value).map_err(|error| explain(&file, error))?;
         }
         self.check_soft_limit(new);
+        if let Some(path) = self
+            .memory_path()
+            .filter(|_| old.memory_reservation != new.memory_reservation)
+        {
+            Mark::Reservation.set(path, &new.memory_reservation.unwrap_or(0));
+        }
         self.protect_parent(old, new)
     }
 
@@ -71,7 +78,7 @@ impl Group {
             path.and_then(|path| read(path, "memory.soft_limit_in_bytes").parse::<u64>().ok());
         if kept.is_some_and(|bytes| bytes >= UNLIMITED) {
             WARNED.call_once(|| {
-                tracing::warn!("this kernel ignores soft memory limits in cgroup v1; reserved memory is protected only in cgroup v2");
+                tracing::warn!("this kernel ignores soft memory limits in cgroup v1; a reservation protects page cache only in cgroup v2");
             });
         }
     }
@@ -83,6 +90,19 @@ impl Group {
             None => read(self.unified.as_deref()?, "memory.max"),
         };
         text.parse().ok().filter(|bytes| *bytes < UNLIMITED)
+    }
+
+    /// Returns the reservation, as far as the kernel keeps it.
+    pub(super) fn soft_limit(&self) -> Option<u64> {
+        let file = if self.counts_unified {
+            "memory.low"
+        } else {
+            "memory.soft_limit_in_bytes"
+        };
+        read(self.memory_path()?, file)
+            .parse()
+            .ok()
+            .filter(|bytes| *bytes < UNLIMITED)
     }
 
     /// Refuses a limit below the memory that cannot be reclaimed. cgroup v1 does that itself; v2 would kill processes.

@@ -13,7 +13,7 @@ pub struct Ended {
     pub code: i32,
     /// The signal that killed it, if any.
     pub signal: Option<i32>,
-    /// True if the kernel killed its program because its memory limit was reached.
+    /// True if its program was killed at its memory limit, or because the node ran out of memory.
     pub out_of_memory: bool,
     /// The exit time.
     pub at: SystemTime,

@@ -69,8 +69,21 @@ pub struct Record {
 impl Record {
     /// Describes an exit. An update may have changed the memory limit that caused it.
     pub(super) fn ended(&self, exit: &Exit) -> Ended {
-        let current = (exit.oom_kills > 0).then(|| self.group.memory_limit());
-        Ended::new(exit, current.flatten().or(self.memory_limit))
+        let current = (exit.oom_kills > 0)
+            .then(|| self.group.memory_limit())
+            .flatten();
+        let mut ended = Ended::new(exit, current.or(self.memory_limit));
+
+        // After a reboot, the cgroup is gone, and only the record knows of a limit.
+        let is_own_fault = || match current {
+            Some(_) => self.group.has_reached_memory_limit(),
+            None => self.memory_limit.is_some(),
+        };
+        if ended.code != 0 && self.group.is_evicted() || ended.out_of_memory && !is_own_fault() {
+            ended.out_of_memory = true;
+            ended.reason = Some("killed: its node ran out of memory".to_owned());
+        }
+        ended
     }
 }
 

@@ -5,6 +5,8 @@ mod exec_process;
 mod exec_timeout;
 mod isolation;
 mod lifecycle;
+mod memory;
+mod old_kernel;
 mod options;
 mod outlive;
 mod rig;

@@ -7,6 +7,7 @@
 pub mod identity;
 pub mod mount;
 pub mod pass;
+mod remount;
 pub mod terminal;
 pub mod timer;
 pub mod wait;
@@ -119,15 +120,27 @@ pub fn place(fd: BorrowedFd<'_>, number: RawFd) -> Result<()> {
 
 /// Marks every descriptor from `first` on as close-on-exec.
 pub fn close_at_exec(first: u32) -> Result<()> {
+    /// This program opens its own with that flag, and those that it inherits or places have low numbers.
+    const INHERITED_BELOW: u32 = 1024;
+
     // SAFETY: only flags change.
-    done(unsafe {
+    let marked = done(unsafe {
         libc::syscall(
             libc::SYS_close_range,
             first,
             u32::MAX,
             libc::CLOSE_RANGE_CLOEXEC,
         )
-    })
+    });
+    // Linux 5.10 lacks that flag.
+    if !matches!(marked, Err(Errno(libc::EINVAL))) {
+        return marked;
+    }
+    for number in first..INHERITED_BELOW {
+        // SAFETY: only flags change. It fails only for a number that is not open.
+        unsafe { libc::fcntl(number.cast_signed(), libc::F_SETFD, libc::FD_CLOEXEC) };
+    }
+    Ok(())
 }
 
 /// Closes descriptors leaked by the parent, from number `first` on.

@@ -2,6 +2,7 @@
 #![expect(unsafe_code, reason = "these are the system calls themselves")]
 
 use super::{Result, done, owned};
+use skep_shim::plan::ALLOW_EXEC;
 use std::ffi::CStr;
 use std::os::fd::{AsFd, AsRawFd, BorrowedFd, OwnedFd};
 
@@ -213,23 +214,32 @@ pub fn copy_of(fd: BorrowedFd<'_>, recursive: bool) -> Result<OwnedFd> {
     owned(unsafe { libc::syscall(libc::SYS_open_tree, fd.as_raw_fd(), c"".as_ptr(), flags) })
 }
 
-/// Returns a detached, read-only mount of the host's null device, for masking a path in a container. Read-only, so that
-/// the container cannot change the host device's mode or owner.
-pub fn null_device() -> Result<OwnedFd> {
-    let device = copy(c"/dev/null", false)?;
-    change(device.as_fd(), MOUNT_ATTR_RDONLY, 0, false)?;
-    Ok(device)
+/// Whether [`change`] works on a detached mount, as it does since Linux 5.12.
+pub fn can_change_detached() -> bool {
+    // SAFETY: the kernel refuses the size 0 before it reads any pointer.
+    let tried =
+        done(unsafe { libc::syscall(libc::SYS_mount_setattr, -1, 0_usize, 0, 0_usize, 0_usize) });
+    !matches!(tried, Err(super::Errno(libc::ENOSYS)))
 }
 
 /// Sets attributes and propagation (zero keeps it) on a mount, and on its submounts if `recursive`.
 pub fn change(fd: BorrowedFd<'_>, set: u64, propagation: u64, recursive: bool) -> Result<()> {
     let attr = MountAttr {
-        set,
-        clear: 0,
+        set: set & !ALLOW_EXEC,
+        clear: if set & ALLOW_EXEC == 0 {
+            0
+        } else {
+            MOUNT_ATTR_NOEXEC
+        },
         propagation,
         userns_fd: 0,
     };
-    set_attributes(fd, &attr, recursive)
+    match set_attributes(fd, &attr, recursive) {
+        Err(super::Errno(libc::ENOSYS)) => {
+            super::remount::change(fd, attr.set, attr.clear, propagation, recursive)
+        }
+        changed => changed,
+    }
 }
 
 /// Makes the owners on disk count as ids of a user namespace, in a mount that was never attached.

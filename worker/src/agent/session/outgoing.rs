@@ -139,7 +139,14 @@ pub(super) fn send_probes<K: Kernel>(
     outbox: &Outbox,
     sent: &mut successor::ProbeReport,
 ) -> Result<(), SessionError> {
+    let memory = outbox.memory_pressure().map(|pressure| {
+        skep_proto::message!(successor::MemoryPressure {
+            grown: pressure.grown.unwrap_or_default(),
+            killed: pressure.killed.unwrap_or_default(),
+        })
+    });
     let report = skep_proto::message!(successor::ProbeReport {
+        memory,
         unreachable: netd
             .unreachable_peers()
             .into_iter()

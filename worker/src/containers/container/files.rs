@@ -10,7 +10,8 @@ use skep_proto::spec::{ContainerSpec, DnsConfig, host};
 
 use super::super::{ContainerRequest, ExecError};
 use super::mounts::{Owner, Planned};
-use skep_runtime::bundle::{Attachment, Bind};
+use skep_runtime::bundle::{Attachment, Bind, Bundle};
+use skep_runtime::mounts::EXEC_OPTION;
 
 /// The path of the init in a container. /dev is a tmpfs, so the image's files stay unchanged.
 const INIT: &str = "/dev/skep-init";
@@ -126,6 +127,18 @@ pub(super) fn init(files: &Path, others: &[Planned]) -> (Attachment, &'static st
         ..Bind::new(files.join(INIT_FILE), target)
     };
     (Attachment::Bind(bind), target)
+}
+
+/// Lets the init run from a data root that is mounted `noexec`.
+pub(super) fn allow_init(files: &Path, bundle: &mut Bundle) {
+    let init = Some(files.join(INIT_FILE));
+    for mount in bundle.spec.mounts_mut().iter_mut().flatten() {
+        if *mount.source() == init {
+            let mut options = mount.options().clone().unwrap_or_default();
+            options.push(EXEC_OPTION.to_owned());
+            mount.set_options(Some(options));
+        }
+    }
 }
 
 /// Writes a container's own files below `files`.

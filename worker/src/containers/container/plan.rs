@@ -96,6 +96,7 @@ pub(super) fn bundle(
         log_compress: logging::compresses(request),
         ..plan.bundle()
     };
+    files::allow_init(files, &mut bundle);
     let confined = bundle.confine(profiles::apparmor(&request.spec));
     confined.map_err(|error| ExecError::from_chain(&error))?;
     Ok(bundle)

@@ -77,11 +77,11 @@ impl OomWatch {
         }
     }
 
-    /// Waits until the kernel has killed a process of the container. Cancel-safe.
+    /// Waits until the kernel has killed a process at the container's own limit. Cancel-safe.
     pub(crate) async fn first_kill(&self, container: &Container) {
         let mut machine = self.machine.get_or_init(follow_machine).clone();
         while machine.changed().await.is_ok() {
-            if container.stats().oom_kills > 0 {
+            if container.stats().oom_kills > 0 && container.group().has_reached_memory_limit() {
                 return;
             }
         }

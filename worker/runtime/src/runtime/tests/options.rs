@@ -309,3 +309,38 @@ async fn a_subpath_is_bound_and_no_link_escapes_it() {
     );
     rig.assert_nothing_left("below");
 }
+
+#[tokio::test]
+async fn a_source_that_is_mounted_noexec_runs_only_with_the_option() {
+    let rig = Rig::new("noexec");
+    let nested = Nested::new(&rig);
+    std::fs::copy(
+        rig.path().join("rootfs/bin/nothing"),
+        nested.0.join("program"),
+    )
+    .unwrap();
+    let remount = Command::new("mount")
+        .args(["-o", "remount,bind,noexec"])
+        .arg(&nested.0)
+        .status();
+    assert!(remount.unwrap().success());
+
+    for (option, code) in [("ro", 126), (crate::mounts::EXEC_OPTION, 0)] {
+        let mut plan = rig.plan(option, "/program");
+        plan.mounts = vec![Attachment::Bind(Bind::new(
+            nested.0.join("program"),
+            "/program",
+        ))];
+        let mut bundle = plan.bundle();
+        let mut mounts = bundle.spec.mounts_mut().iter_mut().flatten();
+        let bind = mounts
+            .find(|mount| mount.destination().ends_with("program"))
+            .unwrap();
+        bind.set_options(Some(vec!["bind".to_owned(), option.to_owned()]));
+
+        let container = rig.runtime.create(&bundle).await.unwrap();
+        container.start().await.unwrap();
+        assert_eq!(container.wait().await.code, code);
+        container.delete().await.unwrap();
+    }
+}

@@ -1,0 +1,98 @@
+//! What happens when the containers together reach their node's limit.
+
+use super::rig::{Rig, until};
+use super::*;
+use crate::cgroup::{Guard, GuardSettings, Limits};
+
+/// Doubles a variable so many times: 23 give 8 MiB.
+const HOLD: &str =
+    "hold() { s=x; n=0; while [ $((n += 1)) -le $1 ]; do s=$s$s; done; : >/held; sleep 99; :; }";
+
+/// Limits the node as an administrator would, and starts a large container that is within its reservation.
+async fn node_with_database(name: &str) -> (Rig, Container) {
+    let rig = Rig::new(name);
+    let limits = Limits {
+        memory_bytes: Some(256 << 20),
+        ..Limits::default()
+    };
+    rig.runtime
+        .cgroups()
+        .existing("")
+        .update(&Limits::default(), &limits)
+        .unwrap();
+
+    let mut plan = rig.plan("db", &format!("{HOLD}; hold 25"));
+    plan.reservations.memory_bytes = Some(160 << 20);
+    let database = rig.runtime.create(&plan.bundle()).await.unwrap();
+    database.start().await.unwrap();
+    until("the database has its memory", || {
+        rig.path().join("layers/db/upper/held").exists()
+    })
+    .await;
+    (rig, database)
+}
+
+async fn start_leak(rig: &Rig, processes: usize) -> Container {
+    let script = format!(
+        "{HOLD}; {} wait",
+        "hold 22 & sleep 0.02; ".repeat(processes)
+    );
+    let leak = rig
+        .runtime
+        .create(&rig.plan("leak", &script).bundle())
+        .await
+        .unwrap();
+    leak.start().await.unwrap();
+    leak
+}
+
+#[tokio::test]
+async fn the_kernel_kills_small_processes_before_a_large_one_within_its_reservation() {
+    let (rig, database) = node_with_database("reserved").await;
+    let leak = start_leak(&rig, 80).await;
+    until("the kernel kills", || leak.stats().oom_kills > 3).await;
+    assert_eq!(database.stats().oom_kills, 0);
+    assert!(!leak.group().has_reached_memory_limit());
+}
+
+#[tokio::test]
+async fn a_kill_below_the_own_limit_is_blamed_on_the_node() {
+    let (rig, _database) = node_with_database("blamed").await;
+    let mut plan = rig.plan("leak", "exec tail /dev/zero");
+    plan.limits.memory_bytes = Some(512 << 20);
+    let (ended, _) = rig.run(&plan).await;
+    assert_eq!(
+        ended.reason.as_deref(),
+        Some("killed: its node ran out of memory")
+    );
+}
+
+#[tokio::test]
+async fn the_guard_warns_and_then_kills_the_container_that_leaks() {
+    if std::fs::read_to_string("/proc/swaps").is_ok_and(|swaps| swaps.lines().count() > 1) {
+        let notice = b"SKIPPED the eviction of a leak: it would first fill this machine's swap\n";
+        return io::Write::write_all(&mut io::stderr(), notice).unwrap();
+    }
+    let (rig, database) = node_with_database("evicted").await;
+    let settings = GuardSettings {
+        eviction_threshold: Some(100 << 20),
+        ..GuardSettings::default()
+    };
+    let mut guard = Guard::new(rig.runtime.cgroups().clone(), settings);
+    guard.check();
+
+    let leak = start_leak(&rig, 80).await;
+    let mut was_warned = false;
+    until("the leak ends", || {
+        guard.check();
+        was_warned |= guard
+            .pressure()
+            .is_some_and(|found| found.killed.is_none() && found.grown.as_deref() == Some("leak"));
+        leak.ended().is_some()
+    })
+    .await;
+
+    assert!(was_warned && leak.group().is_evicted() && leak.ended().unwrap().out_of_memory);
+    assert_eq!(guard.pressure().unwrap().killed.as_deref(), Some("leak"));
+    assert_eq!(database.ended(), None);
+}
