@@ -148,9 +148,19 @@ fn the_tcp_listener_is_off_unless_it_has_an_address() {
 
 #[test]
 fn the_reserved_memory_must_leave_some_to_containers() {
-    for (text, expected) in [("auto", Some(None)), ("0", Some(Some(0))), ("64m", Some(Some(64 << 20))), ("900t", None), ("much", None)] {
+    for (text, expected) in [
+        ("auto", Some(None)),
+        ("0", Some(Some(0))),
+        ("64m", Some(Some(64 << 20))),
+        ("900t", None),
+        ("much", None),
+    ] {
         let (_dir, args) = with_file(&format!("system-reserved-memory = \"{text}\""));
         let settings = read_settings(args, EngineApiArgs::default(), None);
-        assert_eq!(settings.ok().map(|settings| settings.guard.reserved_memory), expected, "{text}");
+        assert_eq!(
+            settings.ok().map(|settings| settings.guard.reserved_memory),
+            expected,
+            "{text}"
+        );
     }
 }

@@ -221,6 +221,11 @@ pub trait Kernel: Send + Sync + 'static {
         ready(Ok(None))
     }
 
+    /// Opens a namespace's `/proc/net/dev`, if the kernel has it.
+    fn link_counters(&self, _ns: &Ns) -> impl Future<Output = Option<std::fs::File>> + Send {
+        ready(None)
+    }
+
     /// Runs steps in their order and stops at the first that fails.
     fn run(
         &self,

@@ -8,6 +8,7 @@ pub(crate) mod frame;
 mod loss;
 mod monitor;
 mod sockets;
+mod traffic;
 
 use std::collections::BTreeSet;
 use std::net::Ipv4Addr;
@@ -66,8 +67,9 @@ impl<K: Kernel> Netd<K> {
     }
 
     /// Whether a task on another node answers probes. That is unknown, and so false, if no task there shares a network with
-    /// this node.
+    /// this node. For a while after the question, that node is probed quickly.
     pub fn reaches(&self, peer: NodeId) -> bool {
+        self.asked_peers.lock().insert(peer);
         self.reachable.borrow().contains(&peer)
     }
 
@@ -127,6 +129,8 @@ impl<K: Kernel> Netd<K> {
                 sockets.open(self.kernel.as_ref(), &current).await;
                 follow_view(&mut monitor, &sockets, &current);
             }
+            monitor.hasten(&std::mem::take(&mut *self.asked_peers.lock()));
+            monitor.check_traffic(|| sockets.are_quiet());
             let (requests, pause) = monitor.step();
             if !sockets.send(&requests) {
                 // Probes that were not sent must not count as unanswered.

@@ -123,6 +123,8 @@ pub struct Netd<K> {
     pub(crate) silent_tasks: watch::Sender<BTreeSet<TaskId>>,
     /// When the last beacon of each node arrived.
     pub(crate) beacons: parking_lot::Mutex<BTreeMap<NodeId, Instant>>,
+    /// The peers that the leader has just asked about.
+    pub(crate) asked_peers: parking_lot::Mutex<BTreeSet<NodeId>>,
     /// When the last exit notice of each task arrived.
     pub(crate) exit_notices: parking_lot::Mutex<BTreeMap<TaskId, Instant>>,
     /// See [`Self::lossy_peers`].
@@ -289,6 +291,7 @@ impl<K: Kernel> Netd<K> {
             silent_tasks: watch::Sender::default(),
             beacons: parking_lot::Mutex::default(),
             exit_notices: parking_lot::Mutex::default(),
+            asked_peers: parking_lot::Mutex::default(),
             lossy: watch::Sender::default(),
         })
     }

@@ -402,6 +402,12 @@ impl Kernel for LinuxKernel {
         opened.map_err(|error| KernelError::new(format!("open a socket in {ns}"), error))
     }
 
+    async fn link_counters(&self, ns: &Ns) -> Option<std::fs::File> {
+        let fd = netns::open(&self.path_of(ns)).ok()?;
+        let open = || std::fs::File::open("/proc/thread-self/net/dev");
+        netns::inside(Arc::new(fd), open).await.ok()
+    }
+
     async fn probe_socket(&self, ns: &Ns) -> Result<Option<socket2::Socket>, KernelError> {
         // A handle would keep the namespace alive if it is removed meanwhile.
         let open = async {

@@ -35,6 +35,10 @@ const RETRY_PROBES: usize = 2;
 const MAX_LATENCY: u64 = 10;
 /// The number of paths that one round probes. More paths take turns.
 const PATHS_PER_ROUND: usize = 128;
+/// The same while this node sends nothing to its peers, so that the cost of a node at rest does not grow with the cluster.
+const PATHS_AT_REST: usize = 4;
+/// Ticks for which probes stay quick after traffic, or after the leader has asked about a peer.
+const ALERT: u64 = 100;
 /// Ticks for which a task must be silent before the leader is told. Its node may not know the probe's source at first.
 const REPORT_AFTER: u64 = 60;
 /// The number of silent tasks that are reported for one path.
@@ -104,6 +108,10 @@ struct Path {
     unanswered: BTreeMap<TaskId, u64>,
     status: Status,
     loss: Loss,
+    /// Until then, it is probed in every round, also at rest.
+    hastened_until: u64,
+    /// It has been left out of a round since its last reply, which is therefore no evidence.
+    is_skipped: bool,
 }
 
 impl Path {
@@ -112,6 +120,7 @@ impl Path {
         self.latency = (ticks.min(MAX_LATENCY).max(self.latency)).saturating_sub(1);
         self.preferred = Some((target, echo.source));
         self.unanswered.clear();
+        self.is_skipped = false;
         self.loss.note_reply(echo.sequence);
         (self.attempts, self.waiting_since) = (0, None);
         (self.expects_reply, self.is_silent) = (false, false);
@@ -310,6 +319,9 @@ pub struct Monitor {
     rounds: usize,
     /// Ticks until the next round.
     until_round: u32,
+    is_at_rest: bool,
+    /// When to look for traffic again.
+    busy_until: u64,
     targets: Targets,
     paths: BTreeMap<PeerPath, Path>,
 }
@@ -423,10 +435,36 @@ impl Monitor {
         }
     }
 
+    /// Probes these peers quickly for a while.
+    pub fn hasten(&mut self, nodes: &BTreeSet<NodeId>) {
+        for (_, path) in self
+            .paths
+            .iter_mut()
+            .filter(|(peer, _)| nodes.contains(&peer.node))
+        {
+            path.hastened_until = self.now + ALERT;
+        }
+    }
+
+    /// Decides whether the next round is one at rest. `is_quiet` says that only probes were sent since its last call.
+    pub fn check_traffic(&mut self, is_quiet: impl FnOnce() -> bool) {
+        if self.until_round > 0 || self.now < self.busy_until {
+            return;
+        }
+        self.is_at_rest = self.paths.len() > PATHS_AT_REST && is_quiet();
+        if !self.is_at_rest {
+            self.busy_until = self.now + ALERT;
+        }
+    }
+
     /// Returns the probes to send, and how long to wait after sending them.
     pub fn step(&mut self) -> (Vec<Request>, Duration) {
         let mut due = None;
+        let mut due_at_rest = None;
         if self.until_round == 0 {
+            due_at_rest = self
+                .rounds
+                .checked_rem(self.paths.len().div_ceil(PATHS_AT_REST));
             due = self
                 .rounds
                 .checked_rem(self.paths.len().div_ceil(PATHS_PER_ROUND));
@@ -435,7 +473,14 @@ impl Monitor {
         let (mut requests, mut ticks) = (Vec::new(), self.until_round);
         for (index, path) in self.paths.values_mut().enumerate() {
             path.expire(self.now);
-            let is_due = due == Some(index / PATHS_PER_ROUND);
+            let mut is_due = due == Some(index / PATHS_PER_ROUND);
+            if self.is_at_rest
+                && path.status == Status::Reachable
+                && self.now >= path.hastened_until
+            {
+                path.is_skipped |= is_due;
+                is_due = due_at_rest == Some(index / PATHS_AT_REST);
+            }
             self.targets.probe(path, self.now, is_due, &mut requests);
             if path.waiting_since.is_some() {
                 ticks = 1;
@@ -449,7 +494,7 @@ impl Monitor {
     /// Returns the nodes whose tasks answer.
     pub fn reachable(&self) -> BTreeSet<NodeId> {
         let paths = self.paths.iter();
-        let paths = paths.filter(|(_, path)| path.status == Status::Reachable);
+        let paths = paths.filter(|(_, path)| path.status == Status::Reachable && !path.is_skipped);
         paths.map(|(peer, _)| peer.node).collect()
     }
 

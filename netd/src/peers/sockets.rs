@@ -10,6 +10,7 @@ use socket2::Socket;
 
 use super::frame::{self, Echo};
 use super::monitor::{Request, has_peers};
+use super::traffic::Traffic;
 use crate::kernel::Kernel;
 use crate::names::network_ns;
 use crate::plan;
@@ -22,6 +23,7 @@ struct BridgeSocket {
     socket: Socket,
     /// The inode of its namespace, which differs if the network has left the node and returned.
     inode: Option<u64>,
+    traffic: Option<Traffic>,
 }
 
 #[derive(Default)]
@@ -56,9 +58,18 @@ impl Sockets {
                 continue;
             }
             match kernel.probe_socket(&ns).await {
-                Ok(socket) => self
-                    .open
-                    .extend(socket.map(|socket| (network.id, BridgeSocket { socket, inode }))),
+                Ok(None) => {}
+                Ok(Some(socket)) => {
+                    let traffic = kernel.link_counters(&ns).await.map(Traffic::new);
+                    self.open.insert(
+                        network.id,
+                        BridgeSocket {
+                            socket,
+                            inode,
+                            traffic,
+                        },
+                    );
+                }
                 Err(error) => {
                     self.failed.insert(network.id);
                     if !failed_before.contains(&network.id) {
@@ -95,6 +106,15 @@ impl Sockets {
             }
         }
         self.open.len() == before
+    }
+
+    /// Whether the networks have sent nothing but probes to other nodes since the last call.
+    pub(super) fn are_quiet(&mut self) -> bool {
+        let mut are_quiet = true;
+        for open in self.open.values_mut() {
+            are_quiet &= open.traffic.as_mut().is_some_and(Traffic::is_quiet);
+        }
+        are_quiet
     }
 
     /// Passes on the replies that have arrived.

@@ -56,6 +56,7 @@ struct Bench {
     round_trip: u128,
     replies: Vec<(u128, Request)>,
     sent: usize,
+    is_quiet: bool,
 }
 
 impl Bench {
@@ -82,6 +83,7 @@ impl Bench {
             for (_, request) in self.replies.extract_if(.., |(at, _)| *at <= now) {
                 self.monitor.note_reply(request.network, request.echo);
             }
+            self.monitor.check_traffic(|| self.is_quiet);
             let (requests, pause) = self.monitor.step();
             self.sent += requests.len();
             let answered = requests
@@ -277,4 +279,37 @@ fn beacons_name_the_backends_that_have_exited() {
         said(&view(&[(3, WEB, 2)]), no_backend),
         [Beacon::Exited(TaskId::new(2))]
     );
+}
+
+fn at_rest(peers: u16) -> Bench {
+    let tasks = Vec::from_iter((2..peers + 2).map(|peer| (peer.into(), WEB, peer)));
+    let mut bench = Bench::of(&tasks);
+    bench.is_quiet = true;
+    bench.run(1000, &[]);
+    bench
+}
+
+#[test]
+fn at_rest_the_rate_of_probes_is_that_of_five_nodes() {
+    for peers in [4, 100] {
+        let mut bench = at_rest(peers);
+        bench.sent = 0;
+        assert_eq!(bench.run(10_000, &[]), []);
+        assert_eq!(bench.sent, 160);
+        assert_eq!(bench.run(7000, &[3]).len(), 1);
+    }
+}
+
+#[test]
+fn traffic_or_a_question_ends_the_rest() {
+    let mut bench = at_rest(100);
+    bench.is_quiet = false;
+    assert_eq!(bench.run(1000, &[90]), [(200, vec![90])]);
+
+    let mut bench = at_rest(100);
+    let asked = BTreeSet::from([80, 90].map(NodeId::new));
+    assert!(bench.monitor.reachable().is_disjoint(&asked));
+    bench.monitor.hasten(&asked);
+    assert_eq!(bench.run(1000, &[90]), [(200, vec![90])]);
+    assert!(bench.monitor.reachable().contains(&NodeId::new(80)));
 }

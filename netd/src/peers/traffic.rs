@@ -1,0 +1,93 @@
+//! Tells from the counters of a network's tunnels whether they send anything but probes. That costs the data path nothing.
+
+use std::fs::File;
+use std::io::{Read, Seek};
+
+use super::frame;
+use crate::names::TUNNEL_PREFIX;
+
+const ETHERNET_HEADER: usize = 14;
+/// The counters of what an interface has received come first.
+const RECEIVED_COLUMNS: usize = 8;
+
+#[derive(Clone, Copy, Default)]
+struct Sent {
+    bytes: usize,
+    packets: usize,
+}
+
+impl Sent {
+    /// Adds up the tunnels in the text of `/proc/net/dev`.
+    fn parse(text: &str) -> Option<Self> {
+        let mut total = Self::default();
+        for (name, counters) in text.lines().filter_map(|line| line.split_once(':')) {
+            if name.trim().starts_with(TUNNEL_PREFIX) {
+                let mut sent = counters.split_whitespace().skip(RECEIVED_COLUMNS);
+                total.bytes = total.bytes.wrapping_add(sent.next()?.parse().ok()?);
+                total.packets = total.packets.wrapping_add(sent.next()?.parse().ok()?);
+            }
+        }
+        Some(total)
+    }
+
+    /// Probes and their replies have one size. Whether it counts with the Ethernet header depends on the kernel.
+    fn has_only_probes_since(self, before: Self) -> bool {
+        let packets = self.packets.wrapping_sub(before.packets);
+        let sizes = [frame::LEN, frame::LEN - ETHERNET_HEADER];
+        sizes
+            .iter()
+            .any(|size| packets.checked_mul(*size) == self.bytes.checked_sub(before.bytes))
+    }
+}
+
+/// The counters of one network's namespace.
+pub(super) struct Traffic {
+    file: File,
+    last: Sent,
+}
+
+impl Traffic {
+    pub(super) fn new(file: File) -> Self {
+        Self {
+            file,
+            last: Sent::default(),
+        }
+    }
+
+    /// Whether only probes were sent since the last call.
+    pub(super) fn is_quiet(&mut self) -> bool {
+        let mut text = String::new();
+        let read = self
+            .file
+            .rewind()
+            .and_then(|()| self.file.read_to_string(&mut text));
+        let sent = read.ok().and_then(|_| Sent::parse(&text));
+        sent.is_some_and(|sent| sent.has_only_probes_since(std::mem::replace(&mut self.last, sent)))
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn one_syn_among_the_probes_is_traffic() {
+        for (bytes, packets, is_quiet) in [
+            (0, 0, true),
+            (640, 20, true),
+            (920, 20, true),
+            (700, 21, false),
+            (994, 21, false),
+        ] {
+            let text = format!(
+                "  br0: 1 1 0 0 0 0 0 0 9 9\nvxlan0: 7 7 0 0 0 0 0 0 {bytes} {packets} 0\n"
+            );
+            assert_eq!(
+                Sent::parse(&text)
+                    .unwrap()
+                    .has_only_probes_since(Sent::default()),
+                is_quiet
+            );
+        }
+    }
+}
