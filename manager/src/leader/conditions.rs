@@ -123,9 +123,7 @@ fn should_move(
     decisions: &mut Decisions,
 ) -> bool {
     let serving = state.serving(task);
-    let impairment = serving
-        .impaired_by(Cause::Isolated)
-        .or(serving.impaired_by(Cause::Outdated));
+    let impairment = serving.cut_off().or(serving.impaired_by(Cause::Outdated));
     let due = state
         .unreported_exit(task)
         .or(impairment.map(|impairment| impairment.lasting_at()));
@@ -163,7 +161,7 @@ fn should_move(
 
 /// If all tunnels are blocked, whichever node has the tasks looks isolated. A slot must not wander from one to the next.
 fn has_moved_in_vain(state: &State, task: &Task, memory: &Memory) -> bool {
-    let isolation = state.serving(task).impaired_by(Cause::Isolated);
+    let isolation = state.serving(task).cut_off();
     let last = memory.moved.get(&(task.service, task.slot));
     isolation.zip(last).is_some_and(|(isolation, (moved, at))| {
         *moved != task.id && isolation.since < at.after(MOVE_TRIAL)

@@ -14,8 +14,8 @@ use skep_proto::time::ClusterTime;
 
 use super::orchestrate::{self, Claim, claim};
 use super::{attempt, fence, filter, restart, update};
+use crate::state::State;
 use crate::state::slot_volumes::written_names;
-use crate::state::{Cause, State};
 
 /// A task without a node gets this long for one to join, return or be labelled.
 const PLACEMENT_GRACE: Duration = Duration::from_secs(10);
@@ -218,12 +218,10 @@ impl Survey<'_> {
         if state.unreported_exit(task).is_some() {
             return Some(SlotState::Preparing);
         }
-        let isolation = state.serving(task).impaired_by(Cause::Isolated)?;
-        if service.spec.mode.is_job()
-            || state
-                .tasks_of(service.id)
-                .any(|other| state.serving(other).is_reachable())
-        {
+        let isolation = state.serving(task).cut_off()?;
+        let serves_elsewhere =
+            |other: &Arc<Task>| other.node != task.node && state.serving(other).is_reachable();
+        if service.spec.mode.is_job() || state.tasks_of(service.id).any(serves_elsewhere) {
             return None;
         }
 

@@ -68,6 +68,12 @@ impl Serving {
         }
     }
 
+    /// Returns the impairment if some node cannot reach the task, whichever end is at fault.
+    pub(crate) fn cut_off(self) -> Option<Impairment> {
+        self.impaired_by(Cause::Isolated)
+            .or(self.impaired_by(Cause::Separated))
+    }
+
     /// Whether it runs, and other nodes may reach it.
     pub(crate) fn is_reachable(self) -> bool {
         self != Self::No && self.impaired_by(Cause::Isolated).is_none()

@@ -128,16 +128,31 @@ fn a_task_moves_only_once_if_all_tunnels_are_blocked() {
 }
 
 #[test]
-fn neither_a_short_isolation_nor_a_cut_between_two_nodes_moves_a_task() {
+fn a_short_isolation_moves_no_task() {
     let mut world = with_web(|_| {});
     isolate(&mut world);
     world.run(4);
     world.facts.probes.clear();
-    world.run(4);
-    world.probes(2).unreachable = vec![FIRST];
     world.run(30);
     assert_eq!(world.state.tasks().count(), 1);
-    assert_eq!(world.names(), ["service-impaired"]);
+}
+
+#[test]
+fn a_cut_between_two_nodes_moves_the_task_to_a_third_or_fails_the_deploy() {
+    for (is_pinned, node, expected) in [
+        (false, 3, OutcomeState::Succeeded),
+        (true, 1, OutcomeState::Failed),
+    ] {
+        let mut world = with_web(|spec| {
+            if is_pinned {
+                pin(spec, "node-1")
+            }
+        });
+        world.probes(2).unreachable = vec![FIRST];
+        world.run(30);
+        assert_eq!(backends(&world), [node]);
+        assert_eq!(verdict(&world), expected);
+    }
 }
 
 #[test]
