@@ -21,6 +21,10 @@ async fn refusals(world: &World) -> Vec<(IpAddr, [Option<ErrorKind>; 2])> {
     // A machine without IPv6 has no such setting.
     if world.setting(1, "ipv6/conf/lo/disable_ipv6").await == "0" {
         ways.push((&*node.kernel, &Ns::Host, IpAddr::V6(Ipv6Addr::LOCALHOST)));
+    } else {
+        // The test runner does not capture this.
+        let notice = b"SKIPPED the refusal over IPv6: this machine has no IPv6\n";
+        std::io::Write::write_all(&mut std::io::stderr(), notice).unwrap();
     }
     let mut found = Vec::new();
     for (kernel, ns, address) in ways {
