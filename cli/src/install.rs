@@ -1,21 +1,18 @@
 //! `skep install`, and the other commands that change this machine's installation.
 
-pub(crate) mod args;
-pub(super) mod ports;
-pub(super) mod provision;
+mod provision;
 mod proxy;
-pub(super) mod report;
-pub(super) mod service;
-pub(crate) mod uninstall;
+mod report;
+mod service;
+mod uninstall;
 
 use std::process::ExitCode;
 
 use anyhow::ensure;
+use skep_remote::node::install::MachineCommand;
+use skep_remote::node::{NEEDS_PASSWORD, NeedsPassword};
 
-use crate::endpoint::sudo::{NEEDS_PASSWORD, NeedsPassword};
 use crate::output;
-use args::MachineCommand;
-use report::Verdict;
 use service::Service;
 
 pub(crate) async fn run(command: MachineCommand) -> anyhow::Result<ExitCode> {
@@ -35,7 +32,7 @@ pub(crate) async fn run(command: MachineCommand) -> anyhow::Result<ExitCode> {
 
 fn install() -> anyhow::Result<()> {
     let service = Service::find()?;
-    let verdict = Verdict::of_machine(&service.settings.config, None);
+    let verdict = report::verdict(&service.settings.config, None);
     for warning in &verdict.warnings {
         output::notice(&format!("Warning: {warning}"));
     }

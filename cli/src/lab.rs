@@ -1,4 +1,4 @@
-//! `skep lab`: a whole cluster on this machine. This module parses arguments and prints results; `skep_deploy` creates
+//! `skep lab`: a whole cluster on this machine. This module prints results; `skep_lab` creates
 //! the lab, and ordinary `skep` commands form its cluster.
 
 mod form;
@@ -7,11 +7,12 @@ use std::io::Write;
 use std::process::ExitCode;
 
 use anyhow::{Context, bail};
-use clap::{Args, Subcommand};
 use serde::Serialize;
 use skep_lab::{
     Cable, DaemonStatus, Lab, LabError, LabOptions, LabStatus, NodeStatus, Power, Roots,
 };
+pub use skep_remote::node::lab::LabArgs;
+use skep_remote::node::lab::{LabCommand, UpArgs, parts};
 
 use crate::args::objects::ListArgs;
 use crate::output::{self, Column};
@@ -21,98 +22,14 @@ pub use form::{form, pause, skep};
 /// The default lab name.
 const DEFAULT_NAME: &str = "lab";
 
-/// Run a test cluster on this machine and inject failures.
-#[derive(Args, Debug)]
-pub struct LabArgs {
-    /// Lab name [default: `lab`, or the only lab].
-    #[arg(long, global = true, value_name = "NAME")]
-    name: Option<String>,
-    /// The subcommand.
-    #[command(subcommand)]
-    command: LabCommand,
-}
-
-/// Subcommands of `skep lab`.
-#[derive(Subcommand, Debug)]
-enum LabCommand {
-    /// Create a lab with a cluster in it.
-    Up(UpArgs),
-    /// List labs and their nodes.
-    Ls(ListArgs),
-    /// Run a command in a node, or in the client machine `outside`.
-    Exec {
-        /// Node name: `node-1` … `node-N`, or `outside`.
-        node: String,
-        /// Command and arguments.
-        #[arg(last = true, required = true, value_name = "CMD")]
-        command: Vec<String>,
-    },
-    /// Kill a node, as in a power failure, or only its daemon.
-    Kill {
-        /// Node name.
-        node: String,
-        /// Kill only the daemon; containers keep running.
-        #[arg(long)]
-        daemon: bool,
-    },
-    /// Start a killed node or daemon.
-    Start {
-        /// Node name.
-        node: String,
-    },
-    /// Disconnect a node from the network, or from one other node.
-    Cut {
-        /// Node name.
-        node: String,
-        /// Drop only the traffic between NODE and this node.
-        peer: Option<String>,
-        /// Drop only the packets that NODE sends to PEER.
-        #[arg(long, requires = "peer")]
-        one_way: bool,
-    },
-    /// Block all writes to a node's disk, in a lab created with --disks.
-    HangDisk {
-        /// Node name.
-        node: String,
-    },
-    /// Reconnect a node to the network, and unblock its disk.
-    Heal {
-        /// Node name.
-        node: String,
-    },
-    /// Print a node's daemon log.
-    Logs {
-        /// Node name.
-        node: String,
-    },
-    /// Remove a lab and all its data.
-    Down,
-}
-
-/// Arguments of `skep lab up`.
-#[derive(Args, Debug)]
-struct UpArgs {
-    /// Number of managers.
-    #[arg(long, default_value_t = 3, value_name = "NUMBER")]
-    managers: usize,
-    /// Number of workers.
-    #[arg(long, default_value_t = 0, value_name = "NUMBER")]
-    workers: usize,
-    /// Start the daemons without creating a cluster.
-    #[arg(long)]
-    bare: bool,
-    /// Give each node a disk of its own, for `lab hang-disk`.
-    #[arg(long)]
-    disks: bool,
-}
-
 /// Runs a `skep lab` subcommand.
 ///
 /// # Errors
 /// Returns the error to show to the user.
 pub fn run(args: LabArgs) -> anyhow::Result<ExitCode> {
-    let name = args.name.as_deref();
-    match args.command {
+    let (name, command) = parts(args);
+    let name = name.as_deref();
+    match command {
         LabCommand::Up(up_args) => up(name.unwrap_or(DEFAULT_NAME), &up_args)?,
         LabCommand::Ls(list) => ls(&list)?,
         LabCommand::Exec { node, command } => {

@@ -3,7 +3,6 @@
 //! `node` is the daemon's life cycle in and out of a cluster, `local` its gRPC service for clients, and `serve` and
 //! `listener` its sockets. It makes no decisions: managers decide, and workers execute.
 
-pub mod address;
 #[cfg(target_env = "gnu")]
 mod allocator;
 mod backup_stream;
@@ -19,7 +18,6 @@ mod engine_api;
 mod image_push;
 mod images;
 mod joining;
-pub mod listen_addr;
 mod listener;
 mod local;
 pub mod lock;
@@ -43,6 +41,7 @@ use std::process::ExitCode;
 
 use anyhow::Context;
 use rustix::fs::Mode;
+pub use skep_machine::{address, listen_addr};
 
 use config::{Config, Settings};
 

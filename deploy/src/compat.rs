@@ -144,6 +144,7 @@ pub fn verdict(goal: Goal, service: &Service, converged: bool) -> Option<Rollout
 
 // Moved and renamed items, by the module that had them.
 
+#[cfg(feature = "lab")]
 pub mod in_root {
     pub use skep_lab as lab;
 }

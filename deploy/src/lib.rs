@@ -12,4 +12,5 @@ pub mod query;
 pub mod rollout;
 pub mod stack;
 #[doc(hidden)]
+#[cfg(feature = "lab")]
 pub use crate::compat::in_root::*;

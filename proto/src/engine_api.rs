@@ -1,5 +1,9 @@
 //! What the Engine API shares with the services behind it.
 
+mod certificate;
+
+pub use certificate::ClientCertificate;
+
 /// The metadata key that marks a call of the Engine API. Where skep's rules differ from Docker's, such a call gets
 /// Docker's. It grants no access, and a node of an earlier release ignores it.
 pub const HEADER: &str = "skep-engine-api";

@@ -10,6 +10,7 @@ use std::sync::Arc;
 use zeroize::Zeroizing;
 
 use crate::ids::{ConfigId, SecretId};
+use crate::spec::TaskSpec;
 use crate::time::WallTime;
 
 #[doc(hidden)]
@@ -237,3 +238,11 @@ impl File {
 #[cfg(test)]
 #[path = "file_tests.rs"]
 mod tests;
+
+/// Returns the files that a task spec references, each with its pinned revision.
+pub fn uses(spec: &TaskSpec) -> impl Iterator<Item = (FileId, Option<u64>)> + '_ {
+    let secrets = spec.container.secrets.iter();
+    let secrets = secrets.map(|used| (FileId::from(used.id), used.revision));
+    let configs = spec.container.configs.iter();
+    secrets.chain(configs.map(|used| (FileId::from(used.id), used.revision)))
+}

@@ -43,6 +43,7 @@ pub mod route;
 pub mod service;
 pub mod spec;
 pub mod standalone;
+pub mod state_file;
 pub mod suggest;
 pub mod task;
 pub mod template;

@@ -105,7 +105,7 @@ const API_BOUNDARY: [&str; 33] = [
     "deploy/src/rollout/image_volumes.rs",
     "deploy/src/stack/apply/",
     "deploy/src/drill/driver/",
-    "cli/src/",
+    "cli/",
     "tests/",
 ];
 
@@ -281,7 +281,8 @@ fn wire_types_stay_at_the_boundary(path: &str, text: &str) -> Vec<String> {
         .collect()
 }
 
-const FRONT_ENDS: [&str; 4] = [
+const FRONT_ENDS: [&str; 5] = [
+    "cli/remote/src/",
     "cli/src/",
     "daemon/engine-api/src/",
     "deploy/src/",
@@ -290,7 +291,7 @@ const FRONT_ENDS: [&str; 4] = [
 
 /// They keep the released generated clients, and the functions for them.
 const RELEASED_CLIENTS: [&str; 3] = [
-    "cli/src/compat.rs",
+    "cli/remote/src/compat.rs",
     "deploy/src/client.rs",
     "deploy/src/compat.rs",
 ];
@@ -337,6 +338,9 @@ fn front_ends_use_the_client(path: &str, text: &str) -> Vec<String> {
 
 fn crates_depend_one_way(path: &str, text: &str) -> Vec<String> {
     let barred: &[&str] = match path.split('/').next() {
+        Some("cli") if path.starts_with("cli/remote/") => &[
+            "manager", "worker", "runtime", "netd", "proxy", "daemon", "lab", "cli",
+        ],
         Some("daemon") => &["deploy", "cli"],
         Some("manager") => &[
             "worker", "image", "runtime", "netd", "deploy", "daemon", "cli",

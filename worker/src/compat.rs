@@ -58,12 +58,6 @@ pub mod in_metrics {
     pub use crate::node::metrics::{Metrics as Measures, metrics as measures};
 }
 
-pub mod in_probe {
-    pub use crate::node::probe::{
-        MAX_RATE as FASTEST, ProbeEndpoint as Place, ProbeKind as How, ProbeTiming as Pace,
-    };
-}
-
 pub mod in_report {
     pub use skep_proto::error::with_causes;
 }

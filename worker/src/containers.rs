@@ -4,7 +4,6 @@
 //! [`container::ContainerManager`]. This layer knows nothing of services, assignments or managers, and imports nothing
 //! from the agent.
 
-pub mod api_socket;
 pub mod container;
 mod forward;
 pub mod health;
@@ -13,6 +12,8 @@ mod pull;
 mod request;
 pub mod table;
 mod userns;
+
+pub use skep_machine::api_socket;
 
 use std::time::Duration;
 

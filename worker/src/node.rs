@@ -3,5 +3,6 @@
 pub(crate) mod clock;
 pub mod features;
 pub mod metrics;
-pub mod probe;
 pub mod resources;
+
+pub use skep_machine::probe;

@@ -11,7 +11,8 @@ use proc_macro::TokenStream;
 #[proc_macro]
 pub fn commit(_: TokenStream) -> TokenStream {
     // Unpacked sources may lie inside the clone of another project.
-    let is_own_clone = rev_parse(&["--show-prefix"]).is_some_and(|it| it == "cli/");
+    let is_own_clone = rev_parse(&["--show-prefix"])
+        .is_some_and(|prefix| ["cli/", "cli/remote/"].contains(&prefix.as_str()));
     let commit = rev_parse(&["--short=8", "HEAD"]).filter(|_| is_own_clone);
     // Cargo compiles the caller again when an included file changes. The reflog changes with each commit.
     let files = ["HEAD", "logs/HEAD"].into_iter();

@@ -49,14 +49,8 @@ impl PlacementArgs {
 
 // Moved and renamed items, by the module that had them.
 
-pub mod in_root {
-    pub use crate::endpoint as reach;
-    pub use skep_daemon as daemon;
-}
-
 pub mod in_args {
     pub use crate::args::objects::{InspectArgs, ListArgs, RemoveArgs};
-    pub use crate::check::args as check;
     pub use crate::commands::container::args as streams;
     pub use crate::commands::context::args as context;
     pub use crate::commands::drill::args as drill;
@@ -73,7 +67,8 @@ pub mod in_args {
     pub use crate::commands::system::args as system;
     pub use crate::commands::token::args as token;
     pub use crate::commands::volume::args as volume;
-    pub use skep_daemon::config::DaemonArgs;
+    pub use crate::node::check;
+    pub use skep_machine::daemon::DaemonArgs;
 }
 
 pub mod in_args_read_container {
@@ -82,10 +77,6 @@ pub mod in_args_read_container {
 
 pub mod in_args_read_file {
     pub use crate::args::read::file::{FileOptions as Wish, file_options as wish};
-}
-
-pub mod in_check {
-    pub use crate::check::USERNS_PROBE_ARG as ALONE;
 }
 
 pub mod in_commands {
@@ -182,10 +173,6 @@ pub mod in_commands_token_args {
 pub mod in_commands_watch {
     pub use crate::commands::watch::report as tell;
     pub use skep_deploy::rollout::{result_of_error as end_of, with_last_error as with_last_words};
-}
-
-pub mod in_demo {
-    pub use crate::demo::client as ask;
 }
 
 pub mod in_login {

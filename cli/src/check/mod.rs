@@ -1,7 +1,5 @@
 //! `skep check`: prints whether this machine meets the requirements of a node, and applies the fix for its firewall.
 
-pub mod args;
-
 use std::process::ExitCode;
 
 use crate::args::objects::ListArgs;
@@ -14,6 +12,7 @@ use skep_daemon::config::DaemonArgs;
 #[doc(hidden)]
 pub use crate::compat::in_check::*;
 pub use skep_daemon::check::{Finding, State, USERNS_PROBE_ARG, user_namespace_main, warning};
+pub use skep_remote::node::check as args;
 
 /// The table columns; fixes are printed below the table.
 const COLUMNS: &[Column<Finding>] = &[

@@ -9,22 +9,19 @@ use std::process::Command;
 use anyhow::Context;
 use serde::Serialize;
 use skep_daemon::config::{self, DaemonArgs};
+use skep_remote::node::install::ProvisionCommand;
+use skep_remote::node::ports::{self, Port};
+use skep_remote::node::{GREETING, NeedsPassword, access_advice, connect_stdio};
 
-use super::args::ProvisionCommand;
-use super::ports::{self, Port};
-use super::report::Report;
+use super::report;
 use super::service::{self, Service};
 use crate::args::DEFAULT_HOST;
-use crate::commands::system::dial_stdio;
-use crate::endpoint::access;
-use crate::endpoint::ssh::GREETING;
-use crate::endpoint::sudo::NeedsPassword;
 use crate::output;
 
 pub(super) async fn run(command: ProvisionCommand) -> anyhow::Result<()> {
     match command {
         ProvisionCommand::Relay { socket } => relay(socket).await,
-        ProvisionCommand::Report { ports } => respond(&Report::of_machine(
+        ProvisionCommand::Report { ports } => respond(&report::of_machine(
             <[u16; 2]>::try_from(ports).ok().map(Into::into),
         )?),
         ProvisionCommand::Listen { tcp, udp } => {
@@ -79,7 +76,7 @@ async fn relay(socket: Option<PathBuf>) -> anyhow::Result<()> {
     match UnixStream::connect(&path) {
         Ok(connection) => {
             greet()?;
-            dial_stdio::connect(connection).await
+            connect_stdio(connection).await
         }
         Err(error)
             if error.kind() == ErrorKind::PermissionDenied
@@ -90,7 +87,7 @@ async fn relay(socket: Option<PathBuf>) -> anyhow::Result<()> {
                 anyhow::bail!(NeedsPassword(format!(
                     "this user may neither open {} nor use sudo without a password; on that machine, {}",
                     path.display(),
-                    access::advice(&path)
+                    access_advice(&path)
                 )));
             }
             let error = Command::new("sudo")

@@ -1,148 +1,88 @@
-//! What a machine reports about itself before it is installed or upgraded.
+//! Examines this machine before it is installed or upgraded.
 
-use std::net::{IpAddr, SocketAddr};
-use std::path::PathBuf;
-
-use serde::{Deserialize, Serialize};
 use skep_daemon::address;
 use skep_daemon::check::{Finding, State, findings, fix};
 use skep_daemon::config::Config;
 use skep_daemon::listen_addr::CONTROL_PORT;
 use skep_daemon::membership::Membership;
 use skep_proto::cluster::ClusterSpec;
+use skep_remote::node::STAGED;
+use skep_remote::node::report::{BlockedForwarding, Member, Report, Verdict};
 
-use super::service::{self, STAGED, Service};
+use super::service::{self, Service};
 
-/// Another release may read it, so a new field needs a default.
-#[derive(Serialize, Deserialize, Debug, Default)]
-pub(crate) struct Report {
-    /// The version of the reporting binary.
-    pub(crate) version: String,
-    /// Its feature level.
-    pub(crate) level: u32,
-    /// Whether the daemon runs that binary.
-    pub(crate) is_current: bool,
-    /// The version that a package has installed.
-    pub(crate) package: Option<String>,
-    pub(crate) socket: PathBuf,
-    pub(crate) member: Option<Member>,
-    /// The addresses that other machines may reach, each with its interface.
-    pub(crate) addresses: Vec<(String, IpAddr)>,
-    /// The clock, in seconds since 1970.
-    pub(crate) time: i64,
-    pub(crate) verdict: Verdict,
-    /// Whether `skep check --fix` knows its firewall.
-    #[serde(default)]
-    pub(crate) can_fix_firewall: bool,
-    /// Whether its kernel has WireGuard.
-    #[serde(default)]
-    pub(crate) can_encrypt: bool,
-    #[serde(default)]
-    pub(crate) hostname: String,
-    /// The content of `/etc/machine-id`; empty without that file.
-    #[serde(default)]
-    pub(crate) machine_id: String,
+pub(super) fn of_machine(ports: Option<(u16, u16)>) -> anyhow::Result<Report> {
+    let service = Service::find()?;
+    let config = &service.settings.config;
+    let member = Membership::load(&config.data_root)?.map(|it| Member {
+        cluster: it.cluster.to_string(),
+        node: it.node.to_string(),
+        advertise: it.advertise,
+    });
+    anyhow::ensure!(
+        member.is_none() || service.is_running(),
+        "it is in a cluster, but its daemon is not running; run there: systemctl start skep"
+    );
+    let package = service
+        .is_packaged
+        .then(|| service::run(&service.program.to_string_lossy(), &["--version"]));
+    let candidates = address::candidates()?;
+    let addresses = address::preferred(&candidates).into_iter();
+    let machine_id = std::fs::read_to_string("/etc/machine-id").unwrap_or_default();
+    Ok(Report {
+        version: skep_proto::version::full().to_owned(),
+        level: skep_proto::level::KNOWN,
+        is_current: service.is_current(),
+        package: package
+            .transpose()?
+            .map(|it| it.trim().trim_start_matches("skep ").to_owned()),
+        socket: config.socket.clone(),
+        member,
+        addresses: addresses
+            .map(|it| (it.interface.clone(), it.address))
+            .collect(),
+        time: jiff::Timestamp::now().as_second(),
+        verdict: verdict(config, ports),
+        can_fix_firewall: fix::steps().is_ok_and(|it| !it.is_empty()),
+        can_encrypt: skep_worker::identity::can_encrypt(),
+        hostname: nix::unistd::gethostname()?.to_string_lossy().into_owned(),
+        machine_id: machine_id.trim().to_owned(),
+    })
 }
 
-#[derive(Serialize, Deserialize, Debug)]
-pub(crate) struct Member {
-    pub(crate) cluster: String,
-    pub(crate) node: String,
-    pub(crate) advertise: SocketAddr,
+/// `ports` are those of control traffic and of the overlay, once they are chosen.
+pub(super) fn verdict(config: &Config, ports: Option<(u16, u16)>) -> Verdict {
+    let (control, data_path) =
+        ports.unwrap_or((CONTROL_PORT, ClusterSpec::default().data_path_port));
+    classify(
+        findings(&config.data_root, control, data_path),
+        ports.is_some(),
+    )
 }
 
-impl Report {
-    pub(super) fn of_machine(ports: Option<(u16, u16)>) -> anyhow::Result<Self> {
-        let service = Service::find()?;
-        let config = &service.settings.config;
-        let member = Membership::load(&config.data_root)?.map(|it| Member {
-            cluster: it.cluster.to_string(),
-            node: it.node.to_string(),
-            advertise: it.advertise,
-        });
-        anyhow::ensure!(
-            member.is_none() || service.is_running(),
-            "it is in a cluster, but its daemon is not running; run there: systemctl start skep"
-        );
-        let package = service
-            .is_packaged
-            .then(|| service::run(&service.program.to_string_lossy(), &["--version"]));
-        let candidates = address::candidates()?;
-        let addresses = address::preferred(&candidates).into_iter();
-        let machine_id = std::fs::read_to_string("/etc/machine-id").unwrap_or_default();
-        Ok(Self {
-            version: skep_proto::version::full().to_owned(),
-            level: skep_proto::level::KNOWN,
-            is_current: service.is_current(),
-            package: package
-                .transpose()?
-                .map(|it| it.trim().trim_start_matches("skep ").to_owned()),
-            socket: config.socket.clone(),
-            member,
-            addresses: addresses
-                .map(|it| (it.interface.clone(), it.address))
-                .collect(),
-            time: jiff::Timestamp::now().as_second(),
-            verdict: Verdict::of_machine(config, ports),
-            can_fix_firewall: fix::steps().is_ok_and(|it| !it.is_empty()),
-            can_encrypt: skep_worker::identity::can_encrypt(),
-            hostname: nix::unistd::gethostname()?.to_string_lossy().into_owned(),
-            machine_id: machine_id.trim().to_owned(),
-        })
+fn classify(findings: Vec<Finding>, has_ports: bool) -> Verdict {
+    let mut verdict = Verdict::default();
+    for Finding {
+        check,
+        state,
+        found,
+        mend,
+    } in findings
+    {
+        let fix = mend.unwrap_or_default().replace(STAGED, "skep");
+        let can_wait = !has_ports && (check == "forwarding" || check.starts_with("port "));
+        let list = match state {
+            State::Ok => continue,
+            State::Missing if has_ports && check == "forwarding" => {
+                verdict.forwarding = Some(BlockedForwarding { found, fix });
+                continue;
+            }
+            State::Missing if !can_wait => &mut verdict.problems,
+            _ => &mut verdict.warnings,
+        };
+        list.push(format!("{check}: {found}; {fix}"));
     }
-}
-
-/// The findings of `skep check`, by whether they prevent an installation.
-#[derive(Serialize, Deserialize, Debug, Default)]
-pub(crate) struct Verdict {
-    pub(crate) problems: Vec<String>,
-    pub(crate) warnings: Vec<String>,
-    /// It prevents a join, but no installation or upgrade.
-    pub(crate) forwarding: Option<BlockedForwarding>,
-}
-
-/// A firewall that drops the traffic of containers.
-#[derive(Serialize, Deserialize, Debug)]
-pub(crate) struct BlockedForwarding {
-    pub(crate) found: String,
-    pub(crate) fix: String,
-}
-
-impl Verdict {
-    /// `ports` are those of control traffic and of the overlay, once they are chosen.
-    pub(super) fn of_machine(config: &Config, ports: Option<(u16, u16)>) -> Self {
-        let (control, data_path) =
-            ports.unwrap_or((CONTROL_PORT, ClusterSpec::default().data_path_port));
-        Self::of(
-            findings(&config.data_root, control, data_path),
-            ports.is_some(),
-        )
-    }
-
-    fn of(findings: Vec<Finding>, has_ports: bool) -> Self {
-        let mut verdict = Self::default();
-        for Finding {
-            check,
-            state,
-            found,
-            mend,
-        } in findings
-        {
-            let fix = mend.unwrap_or_default().replace(STAGED, "skep");
-            let can_wait = !has_ports && (check == "forwarding" || check.starts_with("port "));
-            let list = match state {
-                State::Ok => continue,
-                State::Missing if has_ports && check == "forwarding" => {
-                    verdict.forwarding = Some(BlockedForwarding { found, fix });
-                    continue;
-                }
-                State::Missing if !can_wait => &mut verdict.problems,
-                _ => &mut verdict.warnings,
-            };
-            list.push(format!("{check}: {found}; {fix}"));
-        }
-        verdict
-    }
+    verdict
 }
 
 #[cfg(test)]
@@ -163,7 +103,7 @@ mod tests {
                 found: String::new(),
                 mend: None,
             };
-            let verdict = Verdict::of(vec![finding], has_ports);
+            let verdict = classify(vec![finding], has_ports);
             assert_eq!(
                 (verdict.problems.len(), verdict.warnings.len()),
                 (problems, 1 - problems),

@@ -12,20 +12,19 @@ use clap::{Args, FromArgMatches};
 use rustix::fs::{AtFlags, CWD, Mode};
 use skep_daemon::config::{self, DEFAULT_FILE, DEFAULT_GROUP, DaemonArgs, EngineApiArgs, Settings};
 use skep_fs::atomic;
+use skep_remote::node::STAGED;
 
 use super::proxy;
 
 const PROGRAM: &str = "/usr/local/bin/skep";
 const PACKAGED_PROGRAM: &str = "/usr/bin/skep";
-/// Where a binary is copied over SSH. Unlike /tmp, only root can write there, and it is never mounted `noexec`.
-pub(crate) const STAGED: &str = "/usr/local/bin/.skep-staged";
 const OWN_BINARY: &str = "/proc/self/exe";
 const UNIT: &str = "/etc/systemd/system/skep.service";
 /// A unit without this first line is the administrator's.
 const UNIT_HEADER: &str =
     "# Written by skep install, which replaces it. Change it with: systemctl edit skep\n";
-const UNIT_TEXT: &str = include_str!("../../../../deploy/package/skep.service");
-const CONFIG_TEXT: &str = include_str!("../../../../deploy/package/skep.toml");
+const UNIT_TEXT: &str = include_str!("../../../deploy/package/skep.service");
+const CONFIG_TEXT: &str = include_str!("../../../deploy/package/skep.toml");
 
 /// The installation on this machine, or the one that it would get.
 pub(super) struct Service {

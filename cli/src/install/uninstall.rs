@@ -4,16 +4,14 @@ use std::path::Path;
 use std::process::ExitCode;
 
 use anyhow::ensure;
-use skep_client::rpc;
 use skep_daemon::config::{Config, DEFAULT_FILE};
 use skep_daemon::membership::Membership;
 use skep_daemon::teardown;
 use skep_deploy::client::Client;
-use skep_proto::wire::v1::{self, ContainerState};
+use skep_remote::node::install::UninstallArgs;
+use skep_remote::node::{confirm, running};
 
-use super::args::UninstallArgs;
 use super::service::{self, Service};
-use crate::commands::image::local::confirm;
 use crate::output;
 
 pub(super) async fn run(args: &UninstallArgs) -> anyhow::Result<ExitCode> {
@@ -74,16 +72,4 @@ async fn check_idle(config: &Config) -> anyhow::Result<()> {
         names.join(" ")
     );
     Ok(())
-}
-
-/// Returns the containers that keep skep from being uninstalled.
-pub(crate) async fn running(client: &Client) -> anyhow::Result<Vec<v1::ContainerEntry>> {
-    let mut running = client.api().query(rpc::LIST_CONTAINERS).await?.containers;
-    running.retain(|it| {
-        matches!(
-            it.state(),
-            ContainerState::Running | ContainerState::Paused | ContainerState::Restarting
-        )
-    });
-    Ok(running)
 }

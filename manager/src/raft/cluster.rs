@@ -8,9 +8,6 @@ use super::machine::{CodecFailure, Replicated};
 use crate::record;
 use crate::state::{Entry, Outcome, State};
 
-/// No object comes near this size; a larger length indicates corruption.
-const MAX_OBJECT_BYTES: u32 = 64 << 20;
-
 impl Replicated for State {
     type Entry = Entry;
     type Outcome = Outcome;
@@ -54,22 +51,11 @@ impl Replicated for State {
 
     fn decode_snapshot(input: &mut dyn Read) -> io::Result<Self> {
         let mut objects = Vec::new();
-        loop {
-            let mut len = [0; 4];
-            input.read_exact(&mut len)?;
-            let len = u32::from_le_bytes(len);
-            if len == u32::MAX {
-                return Ok(Self::from_snapshot(objects));
-            }
-            if len > MAX_OBJECT_BYTES {
-                let why = format!("snapshot object of {len} bytes exceeds the size limit");
-                return Err(io::Error::new(io::ErrorKind::InvalidData, why));
-            }
-            let mut bytes = vec![0; usize::try_from(len).map_err(io::Error::other)?];
-            input.read_exact(&mut bytes)?;
+        while let Some(bytes) = skep_proto::state_file::next_object(input)? {
             let object = record::decode_snapshot_object(&bytes)
                 .map_err(|error| io::Error::new(io::ErrorKind::InvalidData, error.to_string()))?;
             objects.push(object);
         }
+        Ok(Self::from_snapshot(objects))
     }
 }

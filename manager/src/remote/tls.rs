@@ -2,9 +2,8 @@
 
 use std::io;
 use std::sync::Arc;
-use std::time::{Duration, SystemTime};
+use std::time::SystemTime;
 
-use rcgen::{CertificateParams, DnType, ExtendedKeyUsagePurpose, IsCa, KeyPair};
 use rustls::client::danger::HandshakeSignatureValid;
 use rustls::crypto::{self, WebPkiSupportedAlgorithms};
 use rustls::pki_types::{CertificateDer, PrivateKeyDer, UnixTime};
@@ -12,47 +11,9 @@ use rustls::server::NoServerSessionStorage;
 use rustls::server::danger::{ClientCertVerified, ClientCertVerifier};
 use rustls::{DigitallySignedStruct, DistinguishedName, Error, ServerConfig, SignatureScheme};
 use skep_proto::cluster::Authority;
-use skep_proto::image::Digest;
-use skep_proto::token::secret_digest;
-use zeroize::Zeroizing;
+pub use skep_proto::engine_api::ClientCertificate;
 
-use crate::ca::{BACKDATED, sign_api_server};
-
-/// A certificate needs an end, even if its token has none.
-const MAX_LIFETIME: Duration = Duration::from_secs(100 * 365 * 24 * 60 * 60);
-
-/// A self-signed client certificate. It grants nothing until a token has its digest.
-#[non_exhaustive]
-pub struct ClientCertificate {
-    /// The certificate, PEM.
-    pub certificate: String,
-    /// Its private key, PEM.
-    pub key: Zeroizing<String>,
-    /// What the token stores.
-    pub digest: Digest,
-}
-
-impl ClientCertificate {
-    /// Generates the key and the certificate for the token `name`.
-    ///
-    /// # Errors
-    /// Fails if the system provides no randomness.
-    pub fn generate(name: &str, now: SystemTime, lifetime: Option<Duration>) -> io::Result<Self> {
-        let mut params = CertificateParams::default();
-        params.distinguished_name.push(DnType::CommonName, name);
-        params.is_ca = IsCa::ExplicitNoCa;
-        params.extended_key_usages = vec![ExtendedKeyUsagePurpose::ClientAuth];
-        params.not_before = (now - BACKDATED).into();
-        params.not_after = (now + lifetime.unwrap_or(MAX_LIFETIME).min(MAX_LIFETIME)).into();
-        let key = KeyPair::generate().map_err(io::Error::other)?;
-        let certificate = params.self_signed(&key).map_err(io::Error::other)?;
-        Ok(Self {
-            certificate: certificate.pem(),
-            key: key.serialize_pem().into(),
-            digest: secret_digest(certificate.der()),
-        })
-    }
-}
+use crate::ca::sign_api_server;
 
 /// Returns the settings of one connection. No session is resumed, so each client proves its key.
 pub(super) fn server_config(
@@ -121,6 +82,8 @@ impl ClientCertVerifier for KeyPossession {
 
 #[cfg(test)]
 mod tests {
+    use std::time::Duration;
+
     use rustls::pki_types::pem::PemObject;
     use rustls::sign::{CertifiedKey, SingleCertAndKey};
     use rustls::version::{TLS12, TLS13};
@@ -130,6 +93,8 @@ mod tests {
     };
     use skep_proto::channel::Peer;
     use skep_proto::ids::ClusterId;
+    use skep_proto::image::Digest;
+    use skep_proto::token::secret_digest;
 
     use super::*;
 

@@ -7,6 +7,7 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 
 use skep_proto::assignment::AssignedFile;
+pub use skep_proto::file::uses;
 use skep_proto::file::{Content, File, FileId, FileKind};
 use skep_proto::ids::ServiceId;
 use skep_proto::level::ClusterFeature;
@@ -215,14 +216,6 @@ fn is_active(task: &Task) -> bool {
 fn rollback_spec(service: &Service) -> Option<&TaskSpec> {
     let from = service.unfinished()?.from;
     Some(&service.kept(from)?.spec.task)
-}
-
-/// Returns the files that a task spec references, each with its pinned revision.
-pub fn uses(spec: &TaskSpec) -> impl Iterator<Item = (FileId, Option<u64>)> + '_ {
-    let secrets = spec.container.secrets.iter();
-    let secrets = secrets.map(|used| (FileId::from(used.id), used.revision));
-    let configs = spec.container.configs.iter();
-    secrets.chain(configs.map(|used| (FileId::from(used.id), used.revision)))
 }
 
 /// Like [`uses`], for changing the pinned revisions.

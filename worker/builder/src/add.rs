@@ -10,10 +10,10 @@ use skep_image::layer_tar::{Content, Entry};
 use skep_image::unpack::UnpackError;
 use skep_proto::image::Digest;
 
-use crate::context;
 use crate::job::Waiter;
 use crate::key::Hasher;
 use crate::scratch::{Scratch, cannot};
+use crate::{context, receive};
 
 /// How long a server may stay silent.
 const TIMEOUT: Duration = Duration::from_secs(60);
@@ -88,7 +88,7 @@ pub fn unpack(
     };
     let scratch = Scratch::new(parent)?;
     let unpack = || {
-        let mut unpacking = context::unpacker(scratch.path()).map_err(io::Error::other)?;
+        let mut unpacking = receive::unpacker(scratch.path()).map_err(io::Error::other)?;
         let mut file = File::open(file)?;
         match program {
             Some(program) => io::copy(

@@ -24,7 +24,7 @@ use crate::graph::Graph;
 use crate::job::{Job, Shared, Waiter, with_causes};
 use crate::options::{BaseImages, Context, Event, Options};
 use crate::scratch::{Scratch, cannot};
-use crate::{context, stage};
+use crate::{receive, stage};
 
 /// On a disk above the image store's threshold, a build first removes the cache that was not used for this long.
 const KEPT_UNDER_PRESSURE: Duration = Duration::from_secs(3600);
@@ -214,11 +214,11 @@ fn build(job: &mut Job<'_>, context: Context) -> Result<Arc<StoredImage>, BuildE
     }
     let limited = options.limits.bundle(Default::default());
     limited.map_err(BuildError::Invalid)?;
-    context::receive(context, job.context, &job.waiter)?;
+    receive::receive(context, job.context, &job.waiter)?;
     let graph = match &options.dockerfile_text {
         Some(text) => Graph::new(text, options)?,
         None => Graph::new(
-            &context::take_dockerfile(job.context, &options.dockerfile)?,
+            &receive::take_dockerfile(job.context, &options.dockerfile)?,
             options,
         )?,
     };

@@ -4,12 +4,12 @@ use std::collections::BTreeSet;
 
 use skep_image::ImagePlatform;
 
+use crate::arguments::{self, PROXY_ARGS};
 use crate::budget::Budget;
 use crate::dockerfile::{self, Dockerfile, Instruction, Kind, Stage};
 use crate::error::{BuildError, LineError};
 use crate::expand::{Expander, Variables, split};
 use crate::options::Options;
-use crate::plan::{self, PROXY_ARGS};
 
 /// What `FROM`, `--from` or a mount names.
 #[derive(Clone, PartialEq, Eq, Debug)]
@@ -45,7 +45,7 @@ impl Graph {
         }
         let budget = Budget::default();
         for arg in &file.args {
-            let declared = plan::declare_globals(arg, &options.args, &mut globals, &budget);
+            let declared = arguments::declare_globals(arg, &options.args, &mut globals, &budget);
             declared.map_err(|reason| in_file(LineError::new(arg.line, reason)))?;
         }
         let target = match &options.target {

@@ -10,13 +10,12 @@ use parking_lot::Mutex;
 use skep_image::{CachedLayer, Layer, Store};
 use skep_proto::image::Digest;
 use skep_runtime::runtime::{Runtime, RuntimePaths};
-use tokio::runtime::Handle;
 use tokio::sync::mpsc;
-use tokio_util::sync::CancellationToken;
 
 use crate::cache_from::ImportedCache;
 use crate::cache_mounts::CacheMounts;
 use crate::options::{BaseImages, Endpoint, Event, Options};
+pub use crate::waiter::Waiter;
 
 /// What all builds of a node share.
 #[derive(Debug)]
@@ -46,33 +45,6 @@ impl Shared {
 /// Converts an error whose text leaves out its causes.
 pub fn with_causes(error: &(dyn std::error::Error + 'static)) -> io::Error {
     io::Error::other(skep_proto::error::with_causes(error))
-}
-
-/// Lets a blocking thread wait for futures until the build is cancelled.
-pub struct Waiter {
-    pub handle: Handle,
-    pub cancel: CancellationToken,
-}
-
-impl Waiter {
-    pub fn wait<T>(&self, future: impl Future<Output = T>) -> io::Result<T> {
-        let done = self
-            .handle
-            .block_on(self.cancel.run_until_cancelled(future));
-        done.ok_or_else(cancelled)
-    }
-
-    /// Fails if the build is cancelled.
-    pub fn check(&self) -> io::Result<()> {
-        match self.cancel.is_cancelled() {
-            true => Err(cancelled()),
-            false => Ok(()),
-        }
-    }
-}
-
-fn cancelled() -> io::Error {
-    io::Error::other("the build was cancelled")
 }
 
 /// One build.

@@ -25,7 +25,7 @@ use crate::plan::{Mount, MountKind, PROXY_ARGS, Permissions, Run};
 use crate::scratch::{Scratch, cannot};
 use crate::transfer::Transfer;
 use crate::view::View;
-use crate::{context, key};
+use crate::{key, receive};
 
 /// The same in every build, because programs write it into their output.
 const HOSTNAME: &str = "build";
@@ -320,7 +320,7 @@ impl Sandbox<'_> {
     fn copy_of(&self, source: &Transfer) -> io::Result<PathBuf> {
         let directory = self.disk.path().join(self.mounts.len().to_string());
         fs::create_dir(&directory)?;
-        let mut unpacking = context::unpacker(&directory).map_err(io::Error::other)?;
+        let mut unpacking = receive::unpacker(&directory).map_err(io::Error::other)?;
         let mut output = BufWriter::with_capacity(64 << 10, &mut unpacking);
         let mut archive = LayerTar::new(&mut output);
         source.write(&mut archive, &self.job.waiter)?;

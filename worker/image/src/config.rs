@@ -9,6 +9,7 @@ use skep_proto::spec::{HealthCheck, HealthTest};
 
 use super::error::{ImageError, malformed};
 use super::platform::ImagePlatform;
+pub(super) use super::platform::architecture;
 
 /// The part of an image's configuration used to create a container. Absent and null mean empty.
 #[derive(Clone, PartialEq, Eq, Debug, Default, Serialize, Deserialize)]
@@ -227,16 +228,6 @@ impl Document {
                     .map_err(|error| malformed("the image's configuration", error))
             })
             .collect()
-    }
-}
-
-/// Returns this machine's architecture under its OCI name.
-pub(super) fn architecture() -> &'static str {
-    match std::env::consts::ARCH {
-        "x86_64" => "amd64",
-        "aarch64" => "arm64",
-        "x86" => "386",
-        other => other,
     }
 }
 

@@ -3,13 +3,11 @@
 use std::fmt;
 use std::str::FromStr;
 
-use skep_proto::image::Digest;
-use skep_proto::spec::Platform;
+#[cfg(feature = "store")]
+use skep_proto::{image::Digest, spec::Platform};
 
-use super::config::architecture;
-use super::error::ImageError;
-use super::manifest;
-use super::registry::Resolved;
+#[cfg(feature = "store")]
+use super::{error::ImageError, manifest, registry::Resolved};
 
 /// The architectures for which Linux images are published.
 const ARCHITECTURES: &str =
@@ -82,6 +80,7 @@ impl ImagePlatform {
     ///
     /// # Errors
     /// Names the platforms that the image has, if this is not among them.
+    #[cfg(feature = "store")]
     pub fn select(&self, resolved: &Resolved) -> Result<Digest, ImageError> {
         let lacking = || {
             let found = resolved
@@ -147,6 +146,16 @@ impl fmt::Display for ImagePlatform {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let slash = if self.variant.is_empty() { "" } else { "/" };
         write!(f, "linux/{}{slash}{}", self.architecture, self.variant)
+    }
+}
+
+/// Returns this machine's architecture under its OCI name.
+pub(super) fn architecture() -> &'static str {
+    match std::env::consts::ARCH {
+        "x86_64" => "amd64",
+        "aarch64" => "arm64",
+        "x86" => "386",
+        other => other,
     }
 }
 

@@ -8,7 +8,6 @@ use std::process::ExitCode;
 use anyhow::Context;
 use futures_util::FutureExt;
 use futures_util::future::LocalBoxFuture;
-use skep_daemon::config::read_settings;
 use skep_deploy::rollout::{RolloutResult, result_of_error};
 use skep_proto::file::FileKind;
 
@@ -17,7 +16,6 @@ use super::build::args::BuilderSubcommand;
 use super::client::{Client, Scope, is_unreachable};
 use super::container::args::ContainerSubcommand;
 use super::grammar::{CommandLine, NodeSubcommand, RootCommand, SwarmSubcommand};
-use super::install::args::MachineCommand;
 use super::servers::args::ServersCommand;
 use super::service::args::ServiceSubcommand;
 use super::standalone::args::StandaloneSubcommand;
@@ -26,11 +24,13 @@ use super::volume::args::VolumeSubcommand;
 use super::watch::args::WaitArgs;
 use super::{
     backup, build, container, context, dashboard, deadline, drill, events, file, image, import,
-    install, job, login, network, node, notify, rollout, route, servers, service, shell, stack,
-    standalone, status, swarm, system, task, token, volume, watch,
+    job, login, network, node, notify, rollout, route, servers, service, shell, stack, standalone,
+    status, swarm, system, task, token, volume, watch,
 };
 use crate::endpoint::TargetOptions;
-use crate::{check, demo, lab, output};
+use crate::node::LocalCommand;
+use crate::node::install::MachineCommand;
+use crate::output;
 
 /// The exit code of a command, or an error that is not printed yet.
 type Outcome = anyhow::Result<ExitCode>;
@@ -108,20 +108,22 @@ pub(crate) fn handler(command: RootCommand, options: &TargetOptions) -> Handler<
     match command {
         Root::Shortcut(shortcut) => handler(shortcut.expand(), options),
 
-        Root::Daemon { args, engine_api } => blocking(move || {
-            skep_daemon::run_with(read_settings(args, engine_api, options.host.as_deref())?)
+        Root::Daemon { args, engine_api } => local(LocalCommand::Daemon {
+            args: Box::new(args),
+            engine_api,
+            host: options.host.clone(),
         }),
-        Root::Lab(args) => blocking(move || lab::run(args)),
-        Root::Demo(args) => blocking(move || demo::run(args.keep)),
-        Root::Check { fix: true, .. } => blocking(check::fix_firewall),
-        Root::Check { args, fix: false } => blocking(move || check::run(args)),
+        Root::Lab(args) => local(LocalCommand::Lab(args)),
+        Root::Demo(args) => local(LocalCommand::Demo(args)),
+        Root::Check { fix: true, .. } => local(LocalCommand::FixFirewall),
+        Root::Check { args, fix: false } => local(LocalCommand::Check(args)),
+        Root::Machine(command) => local(LocalCommand::Machine(command)),
         Root::Completion(args) => blocking(move || shell::complete(args)),
         Root::Man(args) => blocking(move || shell::manual(&args)),
         Root::Context(command) => blocking(move || context::execute(command, options)),
 
         Root::Stack(command) => Handler::Async(stack::execute(options, *command).boxed_local()),
         Root::Import(command) => Handler::Async(import::run(command).boxed_local()),
-        Root::Machine(command) => Handler::Async(install::run(command).boxed_local()),
         Root::Swarm(SwarmSubcommand::Bootstrap(args)) => over_ssh(ServersCommand::Bootstrap(args)),
         Root::Swarm(SwarmSubcommand::Upgrade(args)) => over_ssh(ServersCommand::Upgrade(args)),
         Root::Node(NodeSubcommand::Add(args)) => over_ssh(ServersCommand::Add(args)),
@@ -160,6 +162,10 @@ pub(crate) fn handler(command: RootCommand, options: &TargetOptions) -> Handler<
         Root::Notify(command) => policy.call(notify::run, command),
         Root::Backup(command) => policy.call(backup::run, command),
     }
+}
+
+fn local<'a>(command: LocalCommand) -> Handler<'a> {
+    blocking(move || crate::node::run(command))
 }
 
 fn blocking<'a>(work: impl FnOnce() -> Outcome + 'a) -> Handler<'a> {

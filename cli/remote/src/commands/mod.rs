@@ -19,7 +19,6 @@ pub mod file;
 pub mod grammar;
 pub mod image;
 pub mod import;
-pub(crate) mod install;
 mod job;
 pub mod login;
 pub mod logs;

@@ -12,6 +12,7 @@ use skep_proto::node::Node;
 use skep_proto::service::{PortBinding, Service};
 use skep_proto::spec::{Mode, Protocol, PublishMode, TaskSpec};
 use skep_proto::task::Task;
+use skep_proto::time::WallTime;
 use skep_proto::wire::v1;
 
 #[doc(hidden)]
@@ -379,4 +380,10 @@ impl NetworkRow {
             labels: network.spec.labels,
         })
     }
+}
+
+/// Returns the time of this machine's clock.
+pub(crate) fn wall_time() -> WallTime {
+    let millis = jiff::Timestamp::now().as_millisecond();
+    WallTime::from_unix_millis(u64::try_from(millis).unwrap_or_default())
 }

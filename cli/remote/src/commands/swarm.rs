@@ -3,6 +3,7 @@
 mod addresses;
 pub mod args;
 pub(super) mod backup;
+mod backup_file;
 mod ca;
 pub mod listen_args;
 pub(super) mod unlock;
@@ -13,8 +14,8 @@ use std::time::Duration;
 
 use anyhow::Context;
 use skep_client::rpc;
-use skep_daemon::listen_addr::resolve;
 use skep_deploy::client::feature_level;
+use skep_machine::listen_addr::resolve;
 use skep_proto::cluster::ClusterSpec;
 use skep_proto::ids::NodeId;
 use skep_proto::level::{ClusterFeature, Feature};
@@ -27,7 +28,6 @@ use skep_proto::wire::{self, v1};
 use super::client::Client;
 use super::encryption;
 use super::objects::labels;
-use crate::check::warning;
 pub use crate::compat::commands::run_swarm as run;
 use crate::output;
 use addresses::Addresses;
@@ -134,7 +134,8 @@ async fn init(client: &Client, args: InitArgs) -> anyhow::Result<ExitCode> {
 
 fn warn_of_firewall(client: &Client, ports: Option<(u16, u16)>) {
     if client.ssh().is_none()
-        && let Some(text) = warning::of_firewall(ports)
+        && let Some(node) = crate::node::registered()
+        && let Some(text) = node.firewall_warning(ports)
     {
         output::notice(&text);
     }

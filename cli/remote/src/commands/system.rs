@@ -1,7 +1,7 @@
 //! `skep system`.
 
 pub mod args;
-pub(super) mod dial_stdio;
+pub(crate) mod dial_stdio;
 pub mod machine;
 
 use std::process::ExitCode;

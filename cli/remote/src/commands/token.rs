@@ -16,8 +16,8 @@ use serde::Serialize;
 use serde_json::Value;
 use skep_client::rpc;
 use skep_deploy::client::feature_level;
-use skep_manager::remote::ClientCertificate;
 use skep_proto::channel::AccessToken;
+use skep_proto::engine_api::ClientCertificate;
 use skep_proto::ids::TokenId;
 use skep_proto::image::Digest;
 use skep_proto::level::{ClusterFeature, Feature};
@@ -240,7 +240,7 @@ impl TokenRow {
             created: time(token.created),
             by: token.by.clone(),
             expires: token.expires.map(time),
-            expired: token.expired(skep_manager::wall_time()),
+            expired: token.expired(super::rows::wall_time()),
         }
     }
 }

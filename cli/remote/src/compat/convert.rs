@@ -1,7 +1,7 @@
 //! Converts the released commands into their successors. The flags that a released command lacks are not set.
 
 use clap::Args;
-use skep_daemon::config::EngineApiArgs;
+use skep_machine::daemon::EngineApiArgs;
 
 use super::grammar::{
     BuilderCommand, Command, ContainerCommand, ContextCommand, DrillCommand, NodeCommand,

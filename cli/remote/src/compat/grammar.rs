@@ -59,7 +59,7 @@ pub fn read_cli(words: Vec<OsString>) -> Result<Cli, clap::Error> {
 #[derive(Subcommand, Debug)]
 pub enum Command {
     /// Run the daemon.
-    Daemon(skep_daemon::config::DaemonArgs),
+    Daemon(skep_machine::daemon::DaemonArgs),
     /// Manage the cluster.
     #[command(subcommand)]
     Swarm(SwarmCommand),
@@ -125,11 +125,11 @@ pub enum Command {
     #[command(subcommand)]
     Drill(DrillCommand),
     /// Manage a test cluster on this machine.
-    Lab(crate::lab::LabArgs),
+    Lab(crate::node::lab::LabArgs),
     /// Run a short demonstration on this machine.
     Demo(DemoArgs),
     /// Check that this machine meets the requirements.
-    Check(crate::check::args::CheckArgs),
+    Check(crate::node::check::CheckArgs),
     /// Print a shell completion script.
     Completion(shell::CompletionArgs),
     /// Generate manual pages.

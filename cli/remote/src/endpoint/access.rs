@@ -6,7 +6,7 @@ use std::os::unix::net::UnixStream;
 use std::path::Path;
 
 use nix::unistd::Group;
-use skep_daemon::config::DEFAULT_GROUP;
+use skep_machine::daemon::DEFAULT_GROUP;
 use skep_proto::channel::ConnectError;
 
 /// Adds the way through the socket's group to an error about its permissions.
@@ -20,7 +20,7 @@ pub(crate) fn with_advice(mut error: ConnectError) -> ConnectError {
 }
 
 /// Returns how to become a member of the socket's group.
-pub(crate) fn advice(socket: &Path) -> String {
+pub fn advice(socket: &Path) -> String {
     // A directory that hides the socket has the same group.
     let id = socket
         .ancestors()

@@ -15,7 +15,7 @@ use anyhow::{Context, bail};
 use skep_proto::channel::{AccessToken, Managers};
 
 use crate::args::DEFAULT_HOST;
-use skep_daemon::config;
+use skep_machine::daemon::socket_of;
 
 #[doc(hidden)]
 pub use crate::compat::in_target::*;
@@ -105,7 +105,7 @@ impl TargetOptions {
     /// Fails if the context, host or token is unusable.
     pub fn reach(&self) -> anyhow::Result<Target> {
         match self.context()? {
-            Some(name) if name == DEFAULT => Ok(Target::Socket(config::socket_of(DEFAULT_HOST)?)),
+            Some(name) if name == DEFAULT => Ok(Target::Socket(socket_of(DEFAULT_HOST)?)),
             Some(name) => {
                 let kept = Store::open()?.read(&name)?;
                 let managers = addresses(&kept.host)
@@ -119,7 +119,7 @@ impl TargetOptions {
     fn host(&self) -> anyhow::Result<Target> {
         let host = self.host.as_deref().unwrap_or(DEFAULT_HOST);
         if !host.starts_with("tcp://") {
-            let path = config::socket_of(host).map_err(|_| {
+            let path = socket_of(host).map_err(|_| {
                 anyhow::anyhow!(
                     "host \"{host}\": expected unix:///PATH for a local daemon, ssh://USER@HOST for a remote one, or \
                      tcp://MANAGER[:PORT],… for a cluster"

@@ -18,7 +18,7 @@ use super::sudo::{self, NEEDS_PASSWORD, NeedsPassword, Password, Sudo};
 
 pub(crate) const SCHEME: &str = "ssh://";
 /// The line after which a remote command's output begins. Login scripts may print before it.
-pub(crate) const GREETING: &str = "skep: ready\n";
+pub const GREETING: &str = "skep: ready\n";
 /// The most that is read in search of the greeting, in bytes.
 const MAX_PREAMBLE: u64 = 1 << 20;
 /// How long a machine may take to respond, unless another can be tried.

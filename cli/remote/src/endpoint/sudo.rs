@@ -16,7 +16,7 @@ use crate::output;
 use crate::terminal::NoEcho;
 
 /// The exit code of a remote `skep provision` that needs the password: `EX_NOPERM`.
-pub(crate) const NEEDS_PASSWORD: u8 = 77;
+pub const NEEDS_PASSWORD: u8 = 77;
 /// Runs a command with the password from standard input. Without `-k`, sudo might not read it.
 pub(super) const WITH_PASSWORD: [&str; 5] = ["sudo", "-k", "-S", "-p", ""];
 /// The line between the password and the command's own input.
@@ -32,7 +32,7 @@ static ACCEPTED: Mutex<Vec<(String, Password)>> = Mutex::new(Vec::new());
 
 /// A remote command cannot go on without the password.
 #[derive(Debug)]
-pub(crate) struct NeedsPassword(pub(crate) String);
+pub struct NeedsPassword(pub String);
 
 impl fmt::Display for NeedsPassword {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {

@@ -6,7 +6,7 @@ use std::path::PathBuf;
 use clap::{Args, Subcommand};
 
 #[derive(Subcommand, Debug)]
-pub(crate) enum MachineCommand {
+pub enum MachineCommand {
     /// Install this binary as a systemd service on this machine, and start it.
     Install,
     /// Remove skep from this machine; its data stays.
@@ -17,18 +17,18 @@ pub(crate) enum MachineCommand {
 }
 
 #[derive(Args, Debug)]
-pub(crate) struct UninstallArgs {
+pub struct UninstallArgs {
     /// Also delete all volumes, images and containers, and the configuration.
     #[arg(long)]
-    pub(crate) purge: bool,
+    pub purge: bool,
     /// Do not prompt for confirmation.
     #[arg(long, short, requires = "purge")]
-    pub(crate) force: bool,
+    pub force: bool,
 }
 
 // The caller may be of another release, so these only grow.
 #[derive(Subcommand, Debug)]
-pub(crate) enum ProvisionCommand {
+pub enum ProvisionCommand {
     /// Connect standard input and output to the daemon.
     Relay { socket: Option<PathBuf> },
     /// Describe and check this machine, with the control port and the data path port.

@@ -17,7 +17,7 @@ const PING: &[u8] = b"skep ping";
 const PONG: &[u8] = b"skep pong";
 
 #[derive(Serialize, Deserialize, Clone, Copy, Debug)]
-pub(crate) enum Port {
+pub enum Port {
     Tcp(SocketAddr),
     Udp(SocketAddr),
 }
@@ -32,7 +32,7 @@ impl fmt::Display for Port {
 }
 
 /// Returns the address that stands for all of the same family.
-pub(crate) fn unspecified(like: SocketAddr) -> IpAddr {
+pub fn unspecified(like: SocketAddr) -> IpAddr {
     if like.is_ipv4() {
         Ipv4Addr::UNSPECIFIED.into()
     } else {
@@ -41,7 +41,7 @@ pub(crate) fn unspecified(like: SocketAddr) -> IpAddr {
 }
 
 /// Binds all ports, and returns the future that responds on them.
-pub(super) async fn listen(
+pub async fn listen(
     tcp: SocketAddr,
     udp: &[SocketAddr],
 ) -> anyhow::Result<impl Future<Output = ()> + use<>> {
@@ -83,7 +83,7 @@ async fn respond(socket: UdpSocket) {
 }
 
 /// Returns each of `ports` that does not respond, with the cause.
-pub(crate) async fn unreachable(ports: &[Port]) -> Vec<String> {
+pub async fn unreachable(ports: &[Port]) -> Vec<String> {
     let results = join_all(ports.iter().map(|port| async move {
         match timeout(TIMEOUT, reach(*port)).await {
             Ok(Ok(())) => None,

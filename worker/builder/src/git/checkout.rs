@@ -14,8 +14,8 @@ use percent_encoding::percent_decode_str;
 use rustix::process::{Pid, Signal, kill_process_group};
 
 use super::{Repository, is_commit};
-use crate::job::{Job, Waiter};
 use crate::scratch::{Scratch, cannot};
+use crate::waiter::Waiter;
 
 /// The files do not depend on the machine's settings, and a server that stays silent for a minute is given up.
 const SETTINGS: [&str; 7] = [
@@ -67,7 +67,8 @@ impl Repository {
     }
 
     /// Like [`Self::check_out`], but a Dockerfile gets none of the node's Git settings, logins and keys.
-    pub(crate) fn check_out_for(&self, job: &Job<'_>) -> io::Result<Checkout> {
+    #[cfg(feature = "steps")]
+    pub(crate) fn check_out_for(&self, job: &crate::job::Job<'_>) -> io::Result<Checkout> {
         self.check_out_with(&job.scratch(), Some(&job.waiter))
     }
 
@@ -183,7 +184,7 @@ impl Git<'_> {
         if self.build.is_some() {
             protocols = "http:https:git";
             let kept = std::env::vars_os().filter(|(name, _)| {
-                let mut names = DAEMON_VARIABLES.iter().chain(&crate::plan::PROXY_ARGS);
+                let mut names = DAEMON_VARIABLES.iter().chain(&crate::arguments::PROXY_ARGS);
                 names.any(|it| name.eq_ignore_ascii_case(it))
             });
             command.env_clear().envs(kept).process_group(0);

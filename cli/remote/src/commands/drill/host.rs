@@ -7,7 +7,7 @@ use futures_util::StreamExt;
 use futures_util::future::BoxFuture;
 use skep_deploy::client::Connection;
 use skep_deploy::drill::driver::{DrillHost, OnProbed, ProbeEndpoint, ProbeKind, ProbeTiming};
-use skep_worker::probe;
+use skep_machine::probe;
 
 use crate::output;
 

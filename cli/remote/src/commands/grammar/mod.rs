@@ -12,7 +12,7 @@ use std::ffi::OsString;
 
 use clap::error::{ContextKind, ContextValue, ErrorKind};
 use clap::{ArgMatches, Args, CommandFactory, FromArgMatches, Parser, Subcommand};
-use skep_daemon::config::{DaemonArgs, EngineApiArgs};
+use skep_machine::daemon::{DaemonArgs, EngineApiArgs};
 
 use super::build::args::BuildArgs;
 use super::container::args::{
@@ -20,7 +20,6 @@ use super::container::args::{
 };
 use super::context::args::ContextSubcommand;
 use super::image::args::{self as image, ImageCommand};
-use super::install::args::MachineCommand;
 use super::servers::args::{AddArgs, BootstrapArgs, RebootArgs, UninstallNodeArgs, UpgradeArgs};
 use super::service::args::ServiceSubcommand;
 use super::standalone::args::{CreateOptions, RunArgs, StandaloneSubcommand};
@@ -29,6 +28,7 @@ use super::system::args::SystemCommand;
 use crate::args::objects::InspectArgs;
 pub use crate::compat::grammar::{Cli, Command};
 use crate::endpoint::ssh;
+use crate::node::install::MachineCommand;
 
 /// A Swarm-style container scheduler in one binary.
 #[derive(Parser, Debug)]
@@ -128,13 +128,13 @@ pub(crate) enum RootCommand {
     #[command(subcommand)]
     Drill(super::drill::args::DrillSubcommand),
     /// Manage a test cluster on this machine.
-    Lab(crate::lab::LabArgs),
+    Lab(crate::node::lab::LabArgs),
     /// Run a short demonstration on this machine.
     Demo(DemoArgs),
     /// Check that this machine meets the requirements.
     Check {
         #[command(flatten)]
-        args: crate::check::args::CheckArgs,
+        args: crate::node::check::CheckArgs,
         /// Let the traffic of containers pass ufw, firewalld or Docker's rules, also after a reboot; shows each change.
         #[arg(long, conflicts_with = "format")]
         fix: bool,

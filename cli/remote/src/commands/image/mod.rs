@@ -1,7 +1,7 @@
 //! `skep image`.
 
 pub mod args;
-pub(super) mod local;
+pub(crate) mod local;
 pub mod origin;
 mod progress;
 pub(super) mod pull;

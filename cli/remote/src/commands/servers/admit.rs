@@ -13,9 +13,9 @@ use skep_proto::wire::{self, v1};
 use super::cluster;
 use super::host::Host;
 use crate::commands::client::Client;
-use crate::commands::install::ports::unspecified;
 use crate::commands::network::doctor;
 use crate::commands::node;
+use crate::node::ports::unspecified;
 use crate::output;
 
 /// A new manager first receives the whole state.

@@ -4,7 +4,7 @@ use std::path::PathBuf;
 use std::time::Duration;
 
 use clap::{Args, value_parser};
-use skep_daemon::listen_addr::CONTROL_PORT;
+use skep_machine::listen_addr::CONTROL_PORT;
 
 use crate::args::read;
 use crate::commands::swarm::args::RoleArg;

@@ -1,6 +1,6 @@
 //! Notices machines that were created from one disk image, and have kept what should differ between them. Pure.
 
-use crate::commands::install::report::Report;
+use crate::node::report::Report;
 
 /// What one machine shares with another.
 #[derive(PartialEq, Eq, Debug)]
@@ -56,7 +56,7 @@ fn node_id(report: &Report) -> &str {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::commands::install::report::Member;
+    use crate::node::report::Member;
 
     fn report([hostname, machine_id, node]: [&str; 3]) -> Report {
         let member = (!node.is_empty()).then(|| Member {

@@ -19,9 +19,9 @@ use tokio::io::{BufReader, empty};
 use super::binary::Binaries;
 use super::cluster;
 use crate::commands::client::Client;
-use crate::commands::install::report::Report;
-use crate::commands::install::service::STAGED;
 use crate::endpoint::ssh::{self, Destination, GREETING, Input, PROVISION, Pipe, Ssh};
+use crate::node::STAGED;
+use crate::node::report::Report;
 use crate::output;
 
 /// The clock difference, in seconds, beyond which a machine is refused.

@@ -4,7 +4,7 @@ use std::net::SocketAddr;
 
 use anyhow::{Context, bail, ensure};
 use futures_util::future::join_all;
-use skep_client::{RpcError, rpc};
+use skep_client::rpc;
 use skep_deploy::query;
 use skep_proto::cluster::ClusterSpec;
 use skep_proto::encryption::is_public;
@@ -19,11 +19,11 @@ use super::machines::Machines;
 use super::preflight::{self, Layout, Target};
 use super::{admit, cluster};
 use crate::commands::client::{Client, ssh};
-use crate::commands::install::service::STAGED;
 use crate::commands::swarm::args::RoleArg;
 use crate::commands::{context, encryption, node};
 use crate::endpoint::ssh::SCHEME;
 use crate::endpoint::{Store, TargetOptions};
+use crate::node::STAGED;
 use crate::output;
 
 pub(super) async fn bootstrap(
@@ -44,7 +44,6 @@ pub(super) async fn bootstrap(
         data_path_port: args.data_path_port,
         ..ClusterSpec::default()
     };
-    skep_manager::api::validate_init_spec(&spec).map_err(RpcError::from)?;
     let (store, endpoint) = (Store::open()?, format!("{SCHEME}{}", machines.hosts[0]));
     let has_context = store.exists(name)?;
     ensure!(

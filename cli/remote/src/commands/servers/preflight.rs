@@ -14,8 +14,8 @@ use super::clones::{self, Finding};
 use super::cluster;
 use super::host::{self, Host, all_pass};
 use crate::commands::client::Client;
-use crate::commands::install::ports::{self, Port};
 use crate::endpoint::ssh::{PROVISION, Pipe};
+use crate::node::ports::{self, Port};
 
 /// The value of `--advertise-addr` that selects the address of each SSH destination.
 const AS_FOR_SSH: &str = "ssh";

@@ -15,7 +15,6 @@ use super::cluster;
 use super::host::{Login, Logins};
 use super::machines::Machines;
 use crate::commands::client::{Client, ssh};
-use crate::commands::install::uninstall;
 use crate::commands::node;
 use crate::commands::swarm::args::DrainArgs;
 use crate::commands::volume::cluster::removal_warnings;
@@ -115,7 +114,7 @@ async fn check_quorum(manager: &Client, leaving: &Node) -> anyhow::Result<()> {
 
 /// No drain stops them, and they would keep skep from being uninstalled.
 async fn check_no_standalone(daemon: &Client, login: &Login) -> anyhow::Result<()> {
-    let mut running = uninstall::running(daemon).await?;
+    let mut running = crate::node::running(daemon).await?;
     running.retain(|container| container.standalone.is_some());
     let names = Vec::from_iter(running.into_iter().map(|container| container.name));
     ensure!(

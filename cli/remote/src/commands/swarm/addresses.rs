@@ -4,7 +4,7 @@ use std::net::{IpAddr, SocketAddr};
 
 use anyhow::Context;
 use skep_client::rpc;
-use skep_daemon::listen_addr::{self, AddressArgs, Host};
+use skep_machine::listen_addr::{self, AddressArgs, Host};
 use skep_proto::channel::has_address;
 use skep_proto::wire::{self, v1};
 

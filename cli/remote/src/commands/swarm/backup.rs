@@ -1,7 +1,7 @@
 //! `skep swarm backup`, `skep swarm restore` and the output of `--force-new-cluster`.
 
 use std::fs::{File, OpenOptions};
-use std::io::{BufReader, IsTerminal, Read, Write};
+use std::io::{BufReader, Cursor, IsTerminal, Read, Write};
 use std::net::SocketAddr;
 use std::os::unix::fs::OpenOptionsExt;
 use std::path::{Path, PathBuf};
@@ -9,15 +9,15 @@ use std::process::ExitCode;
 
 use anyhow::{Context, bail};
 use skep_client::rpc;
-use skep_manager::recovery::Backup;
 use skep_proto::ids::{ClusterId, NodeId};
 use skep_proto::wire::{self, v1};
 
 use super::addresses::Addresses;
 use super::args::{BackupArgs, RestoreArgs};
+use super::backup_file::Backup;
 use super::listen_args::AddressArgs;
 use crate::commands::client::Client;
-use crate::commands::encryption;
+use crate::commands::{encryption, rows};
 use crate::output;
 
 /// The chunk size in bytes.
@@ -33,7 +33,7 @@ pub async fn save(client: &Client, args: &BackupArgs) -> anyhow::Result<ExitCode
         }
         let (mut bytes, mut out) = (Vec::new(), std::io::stdout());
         receive(client, &mut bytes).await?;
-        Backup::read(&mut bytes.as_slice()).context("cannot verify the received backup")?;
+        Backup::read(&mut Cursor::new(&bytes)).context("cannot verify the received backup")?;
         let written = out.write_all(&bytes).and_then(|()| out.flush());
         written.context("cannot write the backup")?;
         return Ok(ExitCode::SUCCESS);
@@ -49,18 +49,18 @@ pub async fn save(client: &Client, args: &BackupArgs) -> anyhow::Result<ExitCode
     file.sync_all().with_context(failed)?;
     let backup = read(&beside.path)?;
     beside.put(place)?;
-    let (content, size) = (backup.content(), file.metadata().map_or(0, |it| it.len()));
-    let cluster = backup.cluster().context("the backup contains no cluster")?;
+    let size = file.metadata().map_or(0, |about| about.len());
+    let cluster = backup.cluster.context("the backup contains no cluster")?;
     output::line(&format!(
         "Backup of cluster {} at revision {} written to {} and verified: {size} bytes; {} nodes, {} services, {} \
          networks, {} tasks.\nIt contains the cluster's keys: store it as a secret.",
-        cluster.id,
-        content.revision,
+        cluster,
+        backup.revision,
         place.display(),
-        content.nodes,
-        content.services,
-        content.networks,
-        content.tasks,
+        backup.nodes,
+        backup.services,
+        backup.networks,
+        backup.tasks,
     ))?;
     Ok(ExitCode::SUCCESS)
 }
@@ -140,8 +140,8 @@ pub(in crate::commands) async fn restore_bytes(
     bytes: Vec<u8>,
 ) -> anyhow::Result<ExitCode> {
     let addresses = Addresses::read(client, addresses)?;
-    let backup = Backup::read(&mut bytes.as_slice()).context("cannot verify the backup")?;
-    send(client, &addresses, backup, std::io::Cursor::new(bytes)).await
+    let backup = Backup::read(&mut Cursor::new(&bytes)).context("cannot verify the backup")?;
+    send(client, &addresses, backup, Cursor::new(bytes)).await
 }
 
 async fn send(
@@ -151,9 +151,9 @@ async fn send(
     file: impl Read + Send + 'static,
 ) -> anyhow::Result<ExitCode> {
     let (advertise, listen) = (addresses.advertise, addresses.listen);
-    let (ports, port) = (backup.control_ports(), listen.port());
+    let ports = &backup.control_ports;
+    let port = listen.port();
     let tokens = tokens_warning(&backup);
-    drop(backup);
     if let Some(former) = ports.first().filter(|_| !ports.contains(&port)) {
         output::notice(&format!(
             "Warning: this manager will listen on port {port}, but the cluster's nodes look for it on port {former}; \
@@ -190,7 +190,9 @@ async fn send(
 /// A backup knows nothing of the tokens that were removed or rotated after it.
 fn tokens_warning(backup: &Backup) -> String {
     let tokens = backup
-        .tokens()
+        .tokens
+        .iter()
+        .filter(|token| !token.expired(rows::wall_time()))
         .map(|token| format!("{} ({})", token.spec.name, token.spec.role.word()));
     let mut text = "Warning: the join tokens of the backup are valid again. If they were rotated since, do so again: skep \
                     swarm join-token --rotate worker|manager"

@@ -2,4 +2,4 @@
 
 #[doc(hidden)]
 pub use crate::compat::in_commands_swarm_listen_args::*;
-pub use skep_daemon::listen_addr::{AddressArgs, Host, HostPort, host_port};
+pub use skep_machine::listen_addr::{AddressArgs, Host, HostPort, host_port};

@@ -8,7 +8,7 @@ use std::process::ExitCode;
 
 use anyhow::Context;
 use skep_client::rpc;
-use skep_worker::api_socket::ApiSocket;
+use skep_machine::api_socket::ApiSocket;
 
 use super::args::DialStdioArgs;
 use crate::commands::client::Client;
@@ -31,7 +31,7 @@ pub(super) async fn run(client: &Client, args: DialStdioArgs) -> anyhow::Result<
 }
 
 /// Connects standard input and output to a socket, until its peer closes it.
-pub(crate) async fn connect(connection: UnixStream) -> anyhow::Result<()> {
+pub async fn connect(connection: UnixStream) -> anyhow::Result<()> {
     let requests = connection.try_clone()?;
     // Not joined: it may still be waiting for input when the connection closes.
     std::thread::spawn(move || {

@@ -6,7 +6,7 @@ use std::os::unix::fs::{DirBuilderExt, OpenOptionsExt};
 use std::path::{Path, PathBuf};
 
 use anyhow::Context;
-use skep_manager::remote::ClientCertificate;
+use skep_proto::engine_api::ClientCertificate;
 
 /// The files that were written. They are removed on drop, unless they are kept.
 pub(super) struct CertificateFiles(Vec<PathBuf>);

@@ -328,7 +328,10 @@ mod tests {
 
     #[test]
     fn the_example_is_read() {
-        let script = parse(include_str!("../../../../../deploy/examples/game-day.toml")).unwrap();
+        let script = parse(include_str!(
+            "../../../../../../deploy/examples/game-day.toml"
+        ))
+        .unwrap();
         assert_eq!(script.steps.len(), 4);
         assert_eq!(script.steps[1].wanted.measure.max_lost, Some(0));
     }
