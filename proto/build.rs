@@ -221,7 +221,36 @@ fn main() -> Result<(), Box<dyn std::error::Error>> {
         .generate_default_stubs(true)
         .compile_fds(descriptors_v2)?;
     generate_successors(descriptors.clone(), &out.join("successor"))?;
-    generate_released(as_released(descriptors), &out)
+    generate_released(as_released(descriptors), &out)?;
+
+    for name in ["skep.v1.rs", "skep.v2.rs", "successor/skep.v1.rs"] {
+        let path = out.join(name);
+        let code = share_server_path(std::fs::read_to_string(&path)?);
+        std::fs::write(
+            &path,
+            code.ok_or("tonic generates its servers in an unknown form")?,
+        )?;
+    }
+    Ok(())
+}
+
+/// Makes the generated servers use `wire::server`.
+fn share_server_path(mut code: String) -> Option<String> {
+    const CODEC: &str = "tonic_prost::ProstCodec::default()";
+
+    let mut is_changed = false;
+    for kind in ["unary", "server_streaming"] {
+        let call = format!("grpc.{kind}(method, req)");
+        let shared = format!("grpc.{kind}(crate::wire::server::{kind}(method), req)");
+        let starts = Vec::from_iter(code.rmatch_indices(&call).map(|(start, _)| start));
+        for start in starts {
+            code.replace_range(start..start + call.len(), &shared);
+            let codec = code[..start].rfind(CODEC)?;
+            code.replace_range(codec..codec + CODEC.len(), "crate::wire::server::ByteCodec");
+            is_changed = true;
+        }
+    }
+    is_changed.then_some(code)
 }
 
 fn generate_released(

@@ -21,6 +21,7 @@ mod node;
 mod registry;
 mod rollout;
 mod secret;
+mod server;
 mod service;
 mod spec;
 mod standalone;
