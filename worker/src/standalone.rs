@@ -308,7 +308,10 @@ impl Standalone {
         F: Future<Output = Result<T, Error>> + Send + 'static,
     {
         let standalone = self.clone();
-        let done = tokio::spawn(async move { operation(standalone.engine().await?).await });
+        // Boxed, so that operations with the same result share one instance of the task.
+        let work: BoxFuture<'static, _> =
+            Box::pin(async move { operation(standalone.engine().await?).await });
+        let done = tokio::spawn(work);
         done.await.unwrap_or_else(|error| Err(Error::failed(error)))
     }
 }

@@ -456,6 +456,8 @@ fn files(config: &Config) -> PathBuf {
 async fn off_runtime<T: Send + 'static>(
     work: impl FnOnce() -> Result<T, WorkerError> + Send + 'static,
 ) -> Result<T, WorkerError> {
+    // Boxed, so that callers with the same result share one instance of the task.
+    let work: Box<dyn FnOnce() -> Result<T, WorkerError> + Send> = Box::new(work);
     tokio::task::spawn_blocking(work)
         .await
         .unwrap_or(Err(WorkerError::Ending))

@@ -24,5 +24,7 @@ where
     F: FnOnce() -> io::Result<T> + Send + 'static,
 {
     let pool = POOL.as_ref().map_err(io::Error::kind)?;
+    // Boxed, so that callers with the same result share one instance of the task.
+    let work: Box<dyn FnOnce() -> io::Result<T> + Send> = Box::new(work);
     pool.spawn_blocking(work).await.map_err(io::Error::other)?
 }

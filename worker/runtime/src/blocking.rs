@@ -35,7 +35,11 @@ pub fn use_own_threads() -> std::io::Result<()> {
     Ok(())
 }
 
-fn spawn<T: Send + 'static>(work: impl FnOnce() -> T + Send + 'static) -> JoinHandle<T> {
+/// Work and its result are boxed, so that tokio's task is compiled once and not for every caller.
+type Work = Box<dyn FnOnce() -> Output + Send>;
+struct Output(Box<dyn std::any::Any + Send>);
+
+fn spawn(work: Work) -> JoinHandle<Output> {
     let Some((pool, thread)) = POOL.get().zip(THREADS.try_acquire().ok()) else {
         return tokio::task::spawn_blocking(work);
     };
@@ -53,6 +57,14 @@ fn spawn<T: Send + 'static>(work: impl FnOnce() -> T + Send + 'static) -> JoinHa
 pub async fn run<T: Send + 'static>(
     work: impl FnOnce() -> T + Send + 'static,
 ) -> Result<T, JoinError> {
+    let output = run_boxed(Box::new(move || Output(Box::new(work())))).await?;
+    match output.0.downcast() {
+        Ok(value) => Ok(*value),
+        Err(_) => unreachable!("the output is that of the work above"),
+    }
+}
+
+async fn run_boxed(work: Work) -> Result<Output, JoinError> {
     let turn = TURNS.acquire().await;
     let mut running = spawn(work);
     for _ in 0..MAX_PERIODS {
