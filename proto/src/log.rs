@@ -150,6 +150,12 @@ impl LogDriver {
         is_unlimited && option("max-file").is_some_and(|it| it.parse() != Ok(1))
     }
 
+    /// Whether it needs [`crate::level::ClusterFeature::Days`].
+    pub fn has_days(&self) -> bool {
+        let wait = self.options.get("fluentd-retry-wait");
+        self.name == "fluentd" && wait.is_some_and(|text| text.contains('d'))
+    }
+
     /// Whether it needs [`crate::level::Feature::LogDrivers`].
     pub fn is_extended(&self) -> bool {
         let basic = |option: &String| matches!(option.as_str(), "max-size" | "max-file");

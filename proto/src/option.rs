@@ -114,6 +114,8 @@ pub fn required_feature(spec: &ServiceSpec, old: Option<&ServiceSpec>) -> Option
     let variables = has_variables(spec) && !old.is_some_and(has_variables);
     let has_profile = |it: &ServiceSpec| crate::spec::profiles::has_custom(&it.task.container);
     let profile = has_profile(spec) && !old.is_some_and(has_profile);
+    let has_days = |spec: &ServiceSpec| spec.task.log.as_ref().is_some_and(|log| log.has_days());
+    let days = has_days(spec) && !old.is_some_and(has_days);
     changed(&spec.labels, old.map(|it| &it.labels))
         .map(|(option, value)| {
             if option.has_days(value) {
@@ -125,6 +127,7 @@ pub fn required_feature(spec: &ServiceSpec, old: Option<&ServiceSpec>) -> Option
             }
         })
         .chain(variables.then_some(ClusterFeature::SecretVariables))
+        .chain(days.then_some(ClusterFeature::Days))
         .chain(profile.then_some(ClusterFeature::SecurityProfiles))
         .max()
 }

@@ -235,6 +235,10 @@ fn too_old(state: &State, spec: &TaskSpec, node: &Node) -> Option<Unfit> {
     let container = &spec.container;
     let later = [
         (
+            ClusterFeature::Days,
+            spec.log.as_ref().is_some_and(|log| log.has_days()),
+        ),
+        (
             ClusterFeature::SecretVariables,
             secret_env::variables(container).next().is_some(),
         ),
