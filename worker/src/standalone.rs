@@ -15,6 +15,7 @@ mod damaged;
 mod entry;
 mod events;
 mod files;
+mod handle;
 mod health;
 mod hosts;
 mod namespaces;
@@ -22,13 +23,13 @@ mod network;
 mod overlays;
 mod record;
 mod recover;
+mod registry;
 mod reserve;
 mod run;
 mod settings;
 mod tasks;
 mod update;
 
-use std::collections::BTreeMap;
 use std::path::PathBuf;
 use std::sync::Arc;
 
@@ -37,7 +38,6 @@ use parking_lot::Mutex;
 use skep_image::Store;
 use skep_image::registry::Registries;
 use skep_netd::{LinuxKernel, Netd};
-use skep_proto::container_id;
 use skep_proto::error::with_causes;
 use skep_proto::ids::TaskId;
 use skep_proto::image::Digest;
@@ -56,7 +56,10 @@ use crate::volumes::Volumes;
 pub(crate) use control::StopOptions;
 pub(crate) use entry::{Entry, Phase, Status};
 pub(crate) use events::now_ns;
-pub(crate) use tasks::{TaskContainer, TaskSources};
+pub(crate) use handle::{Access, AttachTarget, Handle};
+pub(crate) use registry::Found;
+use registry::Registry;
+pub(crate) use tasks::TaskSources;
 
 /// The directory of standalone containers in the data root and in the exec root.
 const DIRECTORY: &str = "standalone";
@@ -107,6 +110,12 @@ impl Error {
         Self::Failed(ExecError::from_chain(&error))
     }
 
+    fn owned_by_task(reference: &str) -> Self {
+        Self::Conflict(format!(
+            "container {reference} belongs to a task; change its service instead"
+        ))
+    }
+
     fn shutting_down() -> Self {
         Self::Failed(ExecError::new("the daemon is shutting down"))
     }
@@ -121,12 +130,6 @@ impl Error {
     }
 }
 
-/// A container of this node.
-pub(crate) enum Found {
-    Task(Container),
-    Standalone(Arc<Entry>),
-}
-
 /// The standalone containers of this node; clones share the same state.
 #[derive(Clone)]
 pub struct Standalone {
@@ -138,14 +141,7 @@ pub struct Standalone {
 /// What exists before the engine is open.
 struct Shared {
     config: Config,
-    entries: Mutex<BTreeMap<TaskId, Arc<Entry>>>,
-    /// The names in use, including those of containers that are being created.
-    names: Mutex<BTreeMap<String, TaskId>>,
-    /// The containers of the node's tasks.
-    tasks: Mutex<Containers>,
-    task_sources: Mutex<Option<TaskSources>>,
-    /// What users have changed of those containers, by [`TaskId::to_standalone`].
-    overrides: Mutex<BTreeMap<TaskId, Arc<Entry>>>,
+    registry: Registry,
     bridges: Mutex<bridge_table::BridgeTable>,
     healths: HealthLog,
     events: tokio::sync::watch::Sender<events::EventLog>,
@@ -183,11 +179,7 @@ impl Standalone {
             let was_used = config.data_root.join(DIRECTORY).exists();
             let shared = Shared {
                 config,
-                entries: Mutex::default(),
-                names: Mutex::default(),
-                tasks: Mutex::default(),
-                task_sources: Mutex::default(),
-                overrides: Mutex::default(),
+                registry: Registry::default(),
                 bridges: Mutex::default(),
                 healths: HealthLog::default(),
                 events: tokio::sync::watch::Sender::default(),
@@ -262,17 +254,17 @@ impl Standalone {
     }
 
     pub(crate) fn all(&self) -> Vec<Arc<Entry>> {
-        self.shared.entries.lock().values().cloned().collect()
+        self.shared.registry.of_users()
     }
 
     /// Returns the runs of the containers that are running, and the containers of the node's tasks.
     pub(crate) fn with_tasks(&self) -> Vec<Container> {
-        let tasks = self.shared.tasks.lock().clone();
+        let tasks = self.shared.registry.tasks.lock().clone();
         [self.running(), tasks.all_with_hidden()].concat()
     }
 
     pub(crate) fn set_tasks(&self, tasks: Containers) {
-        *self.shared.tasks.lock() = tasks;
+        *self.shared.registry.tasks.lock() = tasks;
     }
 
     pub(crate) fn config(&self) -> &Config {
@@ -285,12 +277,7 @@ impl Standalone {
 
     /// Finds a standalone container or a task's.
     pub(crate) fn find(&self, reference: &str) -> Result<Found, NotFound> {
-        self.shared.find(reference)
-    }
-
-    /// Finds a container that a user may change.
-    pub(crate) fn entry(&self, reference: &str) -> Result<Arc<Entry>, Error> {
-        self.shared.entry(reference)
+        self.shared.registry.find(reference)
     }
 
     async fn engine(&self) -> Result<Arc<StandaloneRunner>, Error> {
@@ -313,52 +300,6 @@ impl Standalone {
             Box::pin(async move { operation(standalone.engine().await?).await });
         let done = tokio::spawn(work);
         done.await.unwrap_or_else(|error| Err(Error::failed(error)))
-    }
-}
-
-impl Shared {
-    /// A name counts before an id, and an id before a prefix.
-    fn find(&self, reference: &str) -> Result<Found, NotFound> {
-        let named = self.names.lock().get(reference).copied();
-        let task = self.find_task(reference, named);
-        // The container of a task keeps answering to the task's id after a user has started it again.
-        let named = named.or_else(|| reference.parse().ok().map(TaskId::to_standalone));
-        let entries = self.entries.lock();
-        if let Some(entry) = named.and_then(|id| entries.get(&id)) {
-            return Ok(Found::Standalone(Arc::clone(entry)));
-        }
-        let prefix = container_id::shorten(reference);
-        let mut found = entries
-            .values()
-            .filter(|entry| !prefix.is_empty() && entry.id.to_string().starts_with(prefix));
-        match (found.next(), found.next(), task) {
-            (None, _, task) => task.map(Found::Task),
-            (Some(only), None, Err(NotFound::None(_))) => Ok(Found::Standalone(Arc::clone(only))),
-            _ => Err(NotFound::Several(reference.to_owned())),
-        }
-    }
-
-    fn entry(&self, reference: &str) -> Result<Arc<Entry>, Error> {
-        match self.find(reference)? {
-            Found::Standalone(entry) => Ok(entry),
-            Found::Task(_) => Err(Error::Conflict(format!(
-                "container {reference} belongs to a task; change its service instead"
-            ))),
-        }
-    }
-
-    fn reserve_name(&self, name: &str, id: TaskId) -> Result<(), Error> {
-        skep_proto::validate::container_name(name)?;
-        let mut names = self.names.lock();
-        if let Some(holder) = names.get(name) {
-            // Clients recognise Docker's words.
-            let holder = container_id::for_docker(&holder.to_string());
-            return Err(Error::Conflict(format!(
-                "Conflict. The container name \"/{name}\" is already in use by container \"{holder}\"; remove or rename that container"
-            )));
-        }
-        names.insert(name.to_owned(), id);
-        Ok(())
     }
 }
 

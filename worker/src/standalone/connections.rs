@@ -78,6 +78,7 @@ impl StandaloneRunner {
             // Not "not found", which makes a client pull the image.
             let other = self
                 .shared
+                .registry
                 .entry(&link.container)
                 .map_err(|error| Invalid {
                     field: "--link",

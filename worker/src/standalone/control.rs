@@ -173,11 +173,12 @@ impl StandaloneRunner {
 
     pub(crate) async fn rename(&self, entry: &Entry, name: String) -> Result<(), Error> {
         let turn = entry.live_turn().await?;
-        self.shared.reserve_name(&name, entry.id)?;
+        self.shared.registry.reserve_name(&name, entry.id)?;
         let mut record = Record::clone(&entry.record());
         let before = std::mem::replace(&mut record.name, name.clone());
         let saved = self.replace(entry, record).await;
         self.shared
+            .registry
             .names
             .lock()
             .remove(if saved.is_ok() { &before } else { &name });
@@ -192,7 +193,7 @@ impl StandaloneRunner {
 
     /// Links on the default bridge are to a container, whereas those on other bridges are to a name.
     async fn rename_links(&self, old: &str, new: &str) -> Result<(), Error> {
-        let mut linking = Vec::from_iter(self.shared.entries.lock().values().cloned());
+        let mut linking = self.shared.registry.of_users();
         linking.retain(|it| {
             it.record()
                 .spec

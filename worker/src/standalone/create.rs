@@ -155,16 +155,16 @@ impl StandaloneRunner {
             true => format!("container-{:08x}", rand::random::<u32>()),
             false => name,
         };
-        self.shared.reserve_name(&name, id)?;
+        self.shared.registry.reserve_name(&name, id)?;
         match self.store(id, name.clone(), spec, image, inherited).await {
             Ok(record) => {
                 let entry = Entry::new(id, record);
-                self.shared.entries.lock().insert(id, Arc::clone(&entry));
+                self.shared.registry.insert(&entry);
                 self.shared.publish(&entry, "create");
                 Ok(id)
             }
             Err(error) => {
-                self.shared.names.lock().remove(&name);
+                self.shared.registry.names.lock().remove(&name);
                 let settled = self.settle_volumes(id, Vec::new(), true).await;
                 let cleaned = settled.and(self.discard(id).await);
                 warn(id, "cannot clean up after a failed creation", cleaned);
@@ -250,12 +250,16 @@ impl StandaloneRunner {
                 continue;
             }
             // Not "not found", which makes a client pull the image.
-            let other = self.shared.entry(reference).map_err(|error| match error {
-                Error::NotFound(error) => {
-                    Error::Failed(ExecError::invalid(error.in_option("--volumes-from")))
-                }
-                other => invalid(other.to_string()).into(),
-            })?;
+            let other = self
+                .shared
+                .registry
+                .entry(reference)
+                .map_err(|error| match error {
+                    Error::NotFound(error) => {
+                        Error::Failed(ExecError::invalid(error.in_option("--volumes-from")))
+                    }
+                    other => invalid(other.to_string()).into(),
+                })?;
             other.check_intact()?;
             let other = other.record();
             inherit_mounts(&mut container.mounts, &other.mounts, mode == "ro");
@@ -326,7 +330,7 @@ impl StandaloneRunner {
 
     pub(super) async fn save(&self, id: TaskId, record: Record) -> Result<(), Error> {
         // A stand-in must not replace a damaged record.
-        let entry = self.shared.entries.lock().get(&id).cloned();
+        let entry = self.shared.registry.of_user(id);
         entry.map_or(Ok(()), |it| it.check_intact())?;
         let records = if id.is_standalone() {
             self.records.clone()
@@ -367,8 +371,7 @@ impl StandaloneRunner {
             self.exec.release_claims(id).await?;
             self.discard_later(id);
         }
-        self.shared.entries.lock().remove(&id);
-        self.shared.names.lock().retain(|_, holder| *holder != id);
+        self.shared.registry.remove(id);
         entry.clients.lock().clear();
         self.shared.healths.forget(id);
         self.shared.publish(entry, "destroy");

@@ -113,8 +113,8 @@ impl StandaloneRunner {
         let entry = Entry::with_damage(id, record, Some(damage));
         entry.change(|it| it.has_network = self.netd.has_netns(id));
         // An intact container may have taken the name while an earlier release hid this one.
-        self.shared.names.lock().entry(name).or_insert(id);
-        self.shared.entries.lock().insert(id, Arc::clone(&entry));
+        self.shared.registry.names.lock().entry(name).or_insert(id);
+        self.shared.registry.insert(&entry);
         match run {
             Some(run) => {
                 entry.change(|it| it.phase = Phase::Running(run.clone()));

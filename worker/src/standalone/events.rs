@@ -120,7 +120,7 @@ impl Shared {
     }
 
     fn publish_for_task(&self, id: &str, action: &str, details: &[(&str, String)]) {
-        let table = self.tasks.lock().clone();
+        let table = self.registry.tasks.lock().clone();
         if let Ok(run) = table.find(id) {
             table.publish(&run, action, details);
         }

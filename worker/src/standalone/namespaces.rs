@@ -4,7 +4,7 @@ use skep_proto::spec::{IpcMode, PidMode};
 use skep_proto::standalone::{NetworkMode, StandaloneSpec};
 use skep_runtime::runtime::Container;
 
-use super::{Error, Found, StandaloneRunner};
+use super::{Error, StandaloneRunner};
 use crate::containers::{ContainerRequest, Joined};
 
 /// The containers that a run joins, each with the words for an error.
@@ -29,7 +29,7 @@ impl StandaloneRunner {
     /// Replaces the names of the containers that a new one joins by their ids, so that a rename does not redirect it.
     pub(super) fn pin_owners(&self, spec: &mut StandaloneSpec) {
         let pin = |reference: &mut String| {
-            if let Ok(entry) = self.shared.entry(reference) {
+            if let Ok(entry) = self.shared.registry.entry(reference) {
                 *reference = entry.id.to_string();
             }
         };
@@ -50,9 +50,8 @@ impl StandaloneRunner {
         let mut owners = Vec::new();
         let mut join = |kind: &str, reference: &str, allows: fn(&Container) -> bool| {
             let what = format!("{kind} namespace of container {reference}");
-            let run = match self.shared.find(reference) {
-                Ok(Found::Task(run)) => Some(run),
-                Ok(Found::Standalone(entry)) => entry.run(),
+            let run = match self.shared.registry.find(reference) {
+                Ok(found) => found.run(),
                 Err(error) => {
                     let option = format!("cannot join the {what}");
                     return Err(Error::Conflict(error.in_option(&option)));

@@ -161,7 +161,7 @@ impl StandaloneRunner {
                 skep_proto::container_id::for_docker(reference)
             ))
         };
-        let found = self.shared.find(reference);
+        let found = self.shared.registry.find(reference);
         let other = match found.map_err(|error| Error::Conflict(error.in_option("--network")))? {
             Found::Task(container) => Some(container),
             Found::Standalone(entry) => {

@@ -169,7 +169,7 @@ impl StandaloneRunner {
     /// Finishes the changes of networks that a previous daemon began, and then follows the managers. Never returns.
     pub(super) async fn maintain_endpoints(self: Arc<Self>) {
         self.maintain_overrides().await;
-        for entry in self.shared.with_overrides() {
+        for entry in self.shared.registry.with_overrides() {
             let _turn = entry.turn().await;
             warn(
                 entry.id,
@@ -194,6 +194,7 @@ impl StandaloneRunner {
                 self.all_grants().iter().map(|it| it.container).collect();
             for entry in self
                 .shared
+                .registry
                 .with_overrides()
                 .iter()
                 .filter(|it| it.run().is_some())
@@ -229,8 +230,8 @@ impl StandaloneRunner {
     }
 
     async fn check_endpoints(&self, id: TaskId) -> Result<(), Error> {
-        let entry = self.shared.entries.lock().get(&id).cloned();
-        let of_task = || self.shared.overrides.lock().get(&id).cloned();
+        let entry = self.shared.registry.of_user(id);
+        let of_task = || self.shared.registry.overrides.lock().get(&id).cloned();
         let Some(entry) = entry.or_else(of_task) else {
             self.release_overlays(id).await;
             return Ok(());

@@ -125,10 +125,11 @@ impl StandaloneRunner {
         let has_network = was_running || self.netd.has_netns(id);
         entry.change(|it| it.has_network = has_network);
         self.shared
+            .registry
             .names
             .lock()
             .insert(entry.record().name.clone(), id);
-        self.shared.entries.lock().insert(id, Arc::clone(&entry));
+        self.shared.registry.insert(&entry);
         let is_settled = !has_network && run.is_none();
         let Some(run) = run.filter(|_| was_running) else {
             return self.recover_stopped(entry, is_settled);

@@ -52,9 +52,10 @@ impl Standalone {
         attributes: impl Fn(&Container) -> BTreeMap<String, String> + Send + Sync + 'static,
     ) {
         let assignment = sources.assignment.clone();
-        *self.shared.task_sources.lock() = Some(sources);
+        *self.shared.registry.task_sources.lock() = Some(sources);
         let shared = Arc::downgrade(&self.shared);
         self.shared
+            .registry
             .tasks
             .lock()
             .observe(Box::new(move |run, action, details| {
@@ -64,6 +65,7 @@ impl Standalone {
                 let mut all = attributes(run);
                 all.extend(
                     shared
+                        .registry
                         .overrides_of(run.id())
                         .map(|it| ("name".to_owned(), it.record().name.clone())),
                 );
@@ -95,7 +97,14 @@ impl Standalone {
 
     /// Returns what the managers last assigned to this node, unless it has left their cluster.
     pub(super) fn assignment(&self) -> Option<Arc<Assignment>> {
-        let assignment = self.shared.task_sources.lock().as_ref()?.assignment.clone();
+        let assignment = self
+            .shared
+            .registry
+            .task_sources
+            .lock()
+            .as_ref()?
+            .assignment
+            .clone();
         assignment.has_changed().ok()?;
         assignment.borrow().clone()
     }
@@ -105,12 +114,16 @@ impl Standalone {
         let Ok(Found::Task(run)) = self.find(reference) else {
             return None;
         };
-        let sources = self.shared.task_sources.lock().clone()?;
+        self.task_of(run)
+    }
+
+    pub(super) fn task_of(&self, run: Container) -> Option<TaskContainer> {
+        let sources = self.shared.registry.task_sources.lock().clone()?;
         Some(TaskContainer {
             sources,
             id: run.id().parse().ok()?,
             run,
-            table: self.shared.tasks.lock().clone(),
+            table: self.shared.registry.tasks.lock().clone(),
             node: self.clone(),
         })
     }

@@ -84,43 +84,22 @@ impl v1::bridges_server::Bridges for StandaloneService {
     }
 
     async fn connect_network(&self, request: Request<v1::ConnectNetworkRequest>) -> Done {
-        let task = self.task(&request, |it| &it.container);
+        let container = self.container(&request, &request.get_ref().container);
         let request = request.into_inner();
         let used = endpoint(request.endpoint)?;
-        let entry = match task {
-            Some(task) => task.entry_for_network(&used).await?,
-            None => self.0.entry(&request.container)?,
-        };
-        let done = self
-            .0
-            .perform(move |engine| async move { engine.connect_network(&entry, used).await });
-        done.await?;
+        container?.connect(used).await?;
         Ok(Response::new(v1::ExecNothing {}))
     }
 
     async fn disconnect_network(&self, request: Request<v1::ConnectNetworkRequest>) -> Done {
-        let task = self.task(&request, |it| &it.container);
+        let container = self.container(&request, &request.get_ref().container);
         let request = request.into_inner();
         let used = endpoint(request.endpoint)?;
-        let found = match task {
-            Some(task) if task.has_left(&used.network) => {
-                return Ok(Response::new(v1::ExecNothing {}));
-            }
-            Some(task) => task.entry_for_network(&used).await,
-            None => self.0.entry(&request.container),
-        };
-        let network = used.network;
-        match found {
+        match container {
             Err(Error::NotFound(_)) if request.force => {
-                self.0.evict(&network, request.container).await?
+                self.0.evict(&used.network, request.container).await?
             }
-            found => {
-                let entry = found?;
-                let done = self.0.perform(move |engine| async move {
-                    engine.disconnect_network(&entry, &network).await
-                });
-                done.await?;
-            }
+            container => container?.disconnect(used).await?,
         }
         Ok(Response::new(v1::ExecNothing {}))
     }

@@ -15,7 +15,7 @@ use tonic::{Request, Response, Status, Streaming};
 
 use super::StandaloneService;
 use super::response::ResponseStream;
-use crate::standalone::Found;
+use crate::standalone::Access;
 
 /// Bytes in one message.
 const CHUNK: usize = 64 << 10;
@@ -100,28 +100,10 @@ impl StandaloneService {
         reference: &str,
         work: Work<T>,
     ) -> Result<T, Status> {
-        let found = self.0.find(reference);
-        let work = move |run: Container, tmpfs: Vec<PathBuf>| in_root(&run, &tmpfs, work);
-        match found.map_err(|error| Status::not_found(error.to_string()))? {
-            Found::Task(run)
-                if let Some(task) = run.ended().and_then(|_| self.0.task(run.id())) =>
-            {
-                let done = self.0.perform(move |engine| async move {
-                    engine.with_exited_task(&task, Box::new(work)).await
-                });
-                done.await?
-            }
-            Found::Task(run) => {
-                let done = tokio::task::spawn_blocking(move || work(run, Vec::new())).await;
-                done.map_err(|_| Status::unavailable("the daemon is shutting down"))?
-            }
-            Found::Standalone(entry) => {
-                let done = self.0.perform(move |engine| async move {
-                    engine.with_run(&entry, Box::new(work)).await
-                });
-                done.await?
-            }
-        }
+        let container = self.0.handle(reference, Access::UsersAndTasks)?;
+        container
+            .with_files(move |run, tmpfs| in_root(&run, &tmpfs, work))
+            .await?
     }
 }
 
@@ -207,14 +189,8 @@ impl v1::container_files_server::ContainerFiles for StandaloneService {
         &self,
         request: Request<v1::InspectContainerRequest>,
     ) -> Result<Response<stream::BoxStream<'static, Result<v1::FileChanges, Status>>>, Status> {
-        let found = if let Some(task) = self.task(&request, |it| &it.reference) {
-            task.changes().await?
-        } else {
-            let entry = self.0.entry(&request.into_inner().reference)?;
-            self.0
-                .perform(move |engine| async move { engine.changes(&entry).await })
-                .await?
-        };
+        let container = self.container(&request, &request.get_ref().reference)?;
+        let found = container.changes().await?;
         let changes = found.into_iter().map(|(path, kind)| v1::FileChange {
             path: path.to_string_lossy().into_owned(),
             kind: kind as u32,

@@ -24,10 +24,7 @@ impl Lookup {
     /// Finds a task's container, or the run of a standalone one.
     pub(super) fn run(&self, reference: &str) -> Result<Container, Status> {
         let stopped = || Status::failed_precondition("the container is not running");
-        match self.find(reference)? {
-            Found::Task(container) => Ok(container),
-            Found::Standalone(entry) => entry.run().ok_or_else(stopped),
-        }
+        self.find(reference)?.run().ok_or_else(stopped)
     }
 
     /// Returns the containers of tasks and the runs of standalone ones.

@@ -1,6 +1,5 @@
 //! The RPC service that creates, controls and removes standalone containers. It only converts requests and responses.
 
-use std::sync::Arc;
 use std::time::Duration;
 
 use skep_proto::engine_api;
@@ -13,32 +12,29 @@ use tonic::{Request, Response, Status, Streaming};
 
 use super::response::ResponseStream;
 use super::{attach, exec};
-use crate::standalone::{Entry, Error, Phase, Standalone, StopOptions, TaskContainer, now_ns};
+use crate::standalone::{Access, AttachTarget, Error, Handle, Standalone, StopOptions, now_ns};
 
 /// The RPC service for standalone containers, to be served on the daemon's socket only.
 #[derive(Clone, Debug)]
 pub struct StandaloneService(pub Standalone);
 
 impl StandaloneService {
-    /// Finds the container of a task for one of Docker's clients. skep's own commands change a task through its service.
-    pub(super) fn task<T>(
+    /// Finds the container that `request` names with `reference`.
+    pub(super) fn container<T>(
         &self,
         request: &Request<T>,
-        reference: fn(&T) -> &str,
-    ) -> Option<TaskContainer> {
-        engine_api::is_caller(request).then(|| self.0.task(reference(request.get_ref())))?
-    }
-
-    /// Returns the entry that a request changes: that of `task`, or else of a standalone container.
-    async fn entry(
-        &self,
-        task: Option<TaskContainer>,
         reference: &str,
-    ) -> Result<Arc<Entry>, Error> {
-        match task {
-            Some(task) => task.entry_to_change().await,
-            None => self.0.entry(reference),
-        }
+    ) -> Result<Handle, Error> {
+        self.0.handle(reference, access(request))
+    }
+}
+
+/// Docker's clients may change the container of a task. skep's own commands change a task through its service.
+fn access<T>(request: &Request<T>) -> Access {
+    if engine_api::is_caller(request) {
+        Access::UsersAndTasks
+    } else {
+        Access::Users
     }
 }
 
@@ -108,31 +104,16 @@ impl v1::standalone_server::Standalone for StandaloneService {
         &self,
         request: Request<v1::StartContainerRequest>,
     ) -> Result<Response<v1::StartContainerAnswer>, Status> {
-        if let Some(task) = self.task(&request, |it| &it.reference) {
-            return started(task.start().await);
-        }
-        let entry = self.0.entry(&request.into_inner().reference)?;
-        started(
-            self.0
-                .perform(move |engine| async move { engine.start(&entry).await })
-                .await,
-        )
+        let container = self.container(&request, &request.get_ref().reference)?;
+        started(container.start().await)
     }
 
     async fn stop(
         &self,
         request: Request<v1::StopContainerRequest>,
     ) -> Result<Response<v1::StopContainerAnswer>, Status> {
-        if let Some(task) = self.task(&request, |it| &it.reference) {
-            let was_running = task.stop(stop_options(request.get_ref())).await?;
-            return Ok(Response::new(v1::StopContainerAnswer { was_running }));
-        }
-        let request = request.into_inner();
-        let (entry, options) = (self.0.entry(&request.reference)?, stop_options(&request));
-        let stopped = self
-            .0
-            .perform(move |engine| async move { engine.stop(&entry, options).await });
-        let was_running = stopped.await?;
+        let container = self.container(&request, &request.get_ref().reference)?;
+        let was_running = container.stop(stop_options(request.get_ref())).await?;
         Ok(Response::new(v1::StopContainerAnswer { was_running }))
     }
 
@@ -140,74 +121,42 @@ impl v1::standalone_server::Standalone for StandaloneService {
         &self,
         request: Request<v1::StopContainerRequest>,
     ) -> Result<Response<v1::StartContainerAnswer>, Status> {
-        if let Some(task) = self.task(&request, |it| &it.reference) {
-            return started(
-                task.restart(stop_options(request.get_ref()))
-                    .await
-                    .map(|()| true),
-            );
-        }
-        let request = request.into_inner();
-        let (entry, options) = (self.0.entry(&request.reference)?, stop_options(&request));
-        let restarted = self
-            .0
-            .perform(move |engine| async move { engine.restart(&entry, options).await });
-        started(restarted.await.map(|()| true))
+        let container = self.container(&request, &request.get_ref().reference)?;
+        let restarted = container.restart(stop_options(request.get_ref())).await;
+        started(restarted.map(|()| true))
     }
 
     async fn remove(
         &self,
         request: Request<v1::RemoveContainerRequest>,
     ) -> Result<Response<v1::ExecNothing>, Status> {
-        if let Some(task) = self.task(&request, |it| &it.reference) {
-            return done(task.remove(request.get_ref().force).await);
-        }
-        let v1::RemoveContainerRequest {
-            reference,
-            force,
-            volumes,
-        } = request.into_inner();
-        let entry = self.0.entry(&reference)?;
-        done(
-            self.0
-                .perform(move |engine| async move { engine.remove(&entry, force, volumes).await })
-                .await,
-        )
+        let container = self.container(&request, &request.get_ref().reference)?;
+        let request = request.into_inner();
+        done(container.remove(request.force, request.volumes).await)
     }
 
     async fn rename(
         &self,
         request: Request<v1::RenameContainerRequest>,
     ) -> Result<Response<v1::ExecNothing>, Status> {
-        let task = self.task(&request, |it| &it.reference);
-        let v1::RenameContainerRequest { reference, name } = request.into_inner();
-        let entry = self.entry(task, &reference).await?;
-        done(
-            self.0
-                .perform(move |engine| async move { engine.rename(&entry, name).await })
-                .await,
-        )
+        let container = self.container(&request, &request.get_ref().reference)?;
+        done(container.rename(request.into_inner().name).await)
     }
 
     async fn update(
         &self,
         request: Request<v1::UpdateContainerRequest>,
     ) -> Result<Response<v1::ExecNothing>, Status> {
-        let task = self.task(&request, |it| &it.reference);
+        let container = self.container(&request, &request.get_ref().reference);
         let request = request.into_inner();
         let restart = (!request.restart.is_empty()).then(|| request.restart.parse::<Restart>());
         let restart = restart.transpose().map_err(Status::invalid_argument)?;
         let resources: Result<Option<ResourceChange>, _> =
             wire::optional(request.resources, "resources");
         let resources = resources.map_err(|error| Status::invalid_argument(error.to_string()))?;
-        let entry = self.entry(task, &request.reference).await?;
         done(
-            self.0
-                .perform(move |engine| async move {
-                    engine
-                        .update(&entry, restart, resources.unwrap_or_default())
-                        .await
-                })
+            container?
+                .update(restart, resources.unwrap_or_default())
                 .await,
         )
     }
@@ -216,33 +165,12 @@ impl v1::standalone_server::Standalone for StandaloneService {
         &self,
         request: Request<v1::WaitContainerRequest>,
     ) -> Result<Response<ResponseStream<v1::ExecExit>>, Status> {
-        if let Some(task) = self.task(&request, |it| &it.reference) {
-            let (condition, (sender, receiver)) = (request.get_ref().condition(), mpsc::channel(1));
-            let reached = task.wait(condition);
-            tokio::spawn(async move {
-                tokio::select! {
-                    code = reached => drop(sender.send(Ok(v1::ExecExit { code })).await),
-                    () = sender.closed() => {}
-                }
-            });
-            return Ok(Response::new(ResponseStream::new(receiver)));
-        }
-        let request = request.into_inner();
-        let (entry, condition) = (self.0.entry(&request.reference)?, request.condition());
-        let (exits, (sender, receiver)) = (entry.status().exits, mpsc::channel(1));
+        let container = self.container(&request, &request.get_ref().reference)?;
+        let reached = container.wait(request.get_ref().condition());
+        let (sender, receiver) = mpsc::channel(1);
         tokio::spawn(async move {
-            let reached = entry.until(|it| match condition {
-                v1::WaitCondition::Unspecified => {
-                    it.exits != exits || matches!(it.phase, Phase::Stopped | Phase::Removing)
-                }
-                v1::WaitCondition::NextExit => it.exits != exits,
-                v1::WaitCondition::Removed => false,
-            });
             tokio::select! {
-                status = reached => {
-                    let code = status.record.history.exit_code;
-                    drop(sender.send(Ok(v1::ExecExit { code })).await);
-                }
+                code = reached => drop(sender.send(Ok(v1::ExecExit { code })).await),
                 () = sender.closed() => {}
             }
         });
@@ -253,31 +181,23 @@ impl v1::standalone_server::Standalone for StandaloneService {
         &self,
         request: Request<Streaming<v1::ExecInput>>,
     ) -> Result<Response<ResponseStream<v1::ExecOutput>>, Status> {
-        let with_tasks = engine_api::is_caller(&request);
+        let access = access(&request);
         let mut input = request.into_inner();
         let start = exec::first(&mut input).await?;
-        let entry = match self.0.task(&start.reference).filter(|_| with_tasks) {
-            Some(task) if task.run.ended().is_some() => task.entry().await?,
-            Some(task) => return Ok(Response::new(attach::to_task(task.run, input).await?)),
-            None => self.0.entry(&start.reference)?,
-        };
-        Ok(Response::new(attach::begin(entry, start, input).await?))
+        let container = self.0.handle(&start.reference, access)?;
+        Ok(Response::new(match container.attach_target().await? {
+            AttachTarget::Run(run) => attach::to_task(run, input).await?,
+            AttachTarget::Entry(entry) => attach::begin(entry, start, input).await?,
+        }))
     }
 
     async fn commit(
         &self,
         request: Request<v1::CommitContainerRequest>,
     ) -> Result<Response<v1::Image>, Status> {
-        let task = self.task(&request, |it| &it.reference);
+        let container = self.container(&request, &request.get_ref().reference);
         let request = request.into_inner();
-        let image = if let Some(task) = task {
-            task.commit(request).await?
-        } else {
-            let entry = self.0.entry(&request.reference)?;
-            self.0
-                .perform(move |engine| async move { engine.commit(&entry, request).await })
-                .await?
-        };
+        let image = container?.commit(request).await?;
         Ok(Response::new(v1::Image {
             digest: image.digest.0.to_vec(),
             size: image.size,
@@ -346,15 +266,11 @@ impl v1::standalone_server::Standalone for StandaloneService {
         &self,
         request: Request<v1::ResizeContainerRequest>,
     ) -> Result<Response<v1::ExecNothing>, Status> {
-        let task = self.task(&request, |it| &it.reference);
+        let container = self.container(&request, &request.get_ref().reference);
         let request = request.into_inner();
         let size = exec::terminal_size(&request.size.unwrap_or_default())?;
-        let run = match task {
-            Some(task) => Some(task.run),
-            None => self.0.entry(&request.reference)?.run(),
-        };
         let stopped = || Status::failed_precondition("the container is not running");
-        let run = run.ok_or_else(stopped)?;
+        let run = container?.run().ok_or_else(stopped)?;
         run.resize(size).await.map_err(|_| stopped())?;
         done(Ok(()))
     }

@@ -185,11 +185,7 @@ impl StandaloneRunner {
 
     /// Returns the standalone container that a task's has become.
     pub(super) fn taken_over(&self, task: TaskId) -> Option<Arc<Entry>> {
-        self.shared
-            .entries
-            .lock()
-            .get(&task.to_standalone())
-            .cloned()
+        self.shared.registry.of_user(task.to_standalone())
     }
 
     async fn until_released(&self, task: &TaskContainer) -> Result<(), Error> {
@@ -229,10 +225,7 @@ impl StandaloneRunner {
         // This record has the new container removed with the task.
         self.save(task.id, task.plain_record()?).await?;
         let (id, name) = (task.id.to_standalone(), changed.name.clone());
-        self.shared
-            .names
-            .lock()
-            .retain(|_, holder| *holder != task.id);
+        self.shared.registry.release_names(task.id);
         let moved = async {
             self.create_as(id, name.clone(), spec, &TaskMounts::new(), &image)
                 .await?;
@@ -251,7 +244,12 @@ impl StandaloneRunner {
             if let Some(new) = self.taken_over(task.id) {
                 self.remove(&new, true, false).await?;
             }
-            self.shared.names.lock().entry(name).or_insert(task.id);
+            self.shared
+                .registry
+                .names
+                .lock()
+                .entry(name)
+                .or_insert(task.id);
             return self
                 .save(task.id, Arc::unwrap_or_clone(changed))
                 .await

@@ -6,9 +6,7 @@
 use std::sync::Arc;
 
 use futures_util::FutureExt;
-use skep_proto::container_id;
 use skep_proto::endpoint::{EndpointConfig, is_default_bridge};
-use skep_proto::ids::TaskId;
 use skep_proto::level::ClusterFeature;
 use skep_proto::network::Predefined;
 use skep_proto::spec::{ContainerSpec, TaskSpec};
@@ -16,11 +14,10 @@ use skep_proto::standalone::{StandaloneOptions, StandaloneSpec};
 use skep_runtime::runtime::Container;
 
 use super::TaskContainer;
-use crate::containers::table::NotFound;
 use crate::standalone::connections::NO_NETWORK;
 use crate::standalone::record::{History, Loaded, Record, Records};
 use crate::standalone::{
-    Config, DIRECTORY, Entry, Error, Phase, Shared, Standalone, StandaloneRunner, off_runtime, warn,
+    Config, DIRECTORY, Entry, Error, Phase, Standalone, StandaloneRunner, off_runtime, warn,
 };
 
 pub(super) fn copy_resources(from: &TaskSpec, to: &mut TaskSpec) {
@@ -42,47 +39,7 @@ impl Config {
 impl Standalone {
     /// Returns the overrides of the task with this id, if it has any.
     pub(crate) fn overrides_of(&self, id: &str) -> Option<Arc<Entry>> {
-        self.shared.overrides_of(id)
-    }
-}
-
-impl Shared {
-    pub(super) fn overrides_of(&self, id: &str) -> Option<Arc<Entry>> {
-        let id: TaskId = id.parse().ok()?;
-        self.overrides
-            .lock()
-            .get(&id.to_standalone())
-            .filter(|it| it.id == id)
-            .cloned()
-    }
-
-    /// Returns the entries of standalone containers and those of tasks.
-    pub(in crate::standalone) fn with_overrides(&self) -> Vec<Arc<Entry>> {
-        let mut all = Vec::from_iter(self.entries.lock().values().cloned());
-        all.extend(self.overrides.lock().values().cloned());
-        all
-    }
-
-    /// Finds a task's container by its id or its current name. `named` is the container that a user has given that name.
-    pub(in crate::standalone) fn find_task(
-        &self,
-        reference: &str,
-        named: Option<TaskId>,
-    ) -> Result<Container, NotFound> {
-        let renamed = named
-            .filter(|it| !it.is_standalone())
-            .map(|it| it.to_string());
-        let run = self
-            .tasks
-            .lock()
-            .find(renamed.as_deref().unwrap_or(reference))?;
-        let has_other_name = self
-            .overrides_of(run.id())
-            .is_some_and(|it| it.record().name != reference);
-        if has_other_name && !run.id().starts_with(container_id::shorten(reference)) {
-            return Err(NotFound::None(reference.to_owned()));
-        }
-        Ok(run)
+        self.shared.registry.overrides_of(id)
     }
 }
 
@@ -114,6 +71,7 @@ impl TaskContainer {
         let entry = Arc::clone(
             self.node
                 .shared
+                .registry
                 .overrides
                 .lock()
                 .entry(self.id.to_standalone())
@@ -195,12 +153,14 @@ impl StandaloneRunner {
             self.recover_bridges(id, &record).await;
             if !record.name.ends_with(&id.to_string()) {
                 self.shared
+                    .registry
                     .names
                     .lock()
                     .entry(record.name.clone())
                     .or_insert(id);
             }
             self.shared
+                .registry
                 .overrides
                 .lock()
                 .insert(id.to_standalone(), Entry::new(id, *record));
@@ -209,13 +169,13 @@ impl StandaloneRunner {
 
     /// Frees the bridge addresses of tasks that have exited, and all that is left of those that the agent has removed.
     pub(in crate::standalone) async fn maintain_overrides(self: &Arc<Self>) {
-        let entries = Vec::from_iter(self.shared.overrides.lock().values().cloned());
+        let entries = Vec::from_iter(self.shared.registry.overrides.lock().values().cloned());
         for entry in entries {
             let Some(_turn) = entry.turn().now_or_never() else {
                 continue;
             };
             let (id, text) = (entry.id, entry.id.to_string());
-            set_run(&entry, self.shared.tasks.lock().find(&text).ok());
+            set_run(&entry, self.shared.registry.tasks.lock().find(&text).ok());
             let is_member = self.shared.bridges.lock().members.contains_key(&id);
             // A task whose container was started again has freed its image. Its directories stay until the agent removes it.
             let store = &self.shared.config.store;
@@ -239,8 +199,12 @@ impl StandaloneRunner {
         }
         off_runtime(move || records.delete(id).map_err(Error::failed)).await?;
         self.update_member(id, None).await;
-        self.shared.names.lock().retain(|_, holder| *holder != id);
-        self.shared.overrides.lock().remove(&id.to_standalone());
+        self.shared.registry.release_names(id);
+        self.shared
+            .registry
+            .overrides
+            .lock()
+            .remove(&id.to_standalone());
         entry.clients.lock().clear();
         entry.change(|it| it.phase = Phase::Removed);
         Ok(())
