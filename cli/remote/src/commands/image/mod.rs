@@ -13,7 +13,7 @@ use std::process::ExitCode;
 use anyhow::Context;
 use futures_util::Stream;
 use serde::Serialize;
-use skep_client::rpc;
+use skep_client::{RpcError, rpc};
 use skep_proto::image::Image;
 use skep_proto::wire::successor;
 use skep_proto::wire::{self, v1};
@@ -166,7 +166,11 @@ async fn ls(client: &Client, args: LsArgs) -> anyhow::Result<ExitCode> {
     list.filter.extend(of);
     let here = client.api().query(rpc::LIST_IMAGES).await?;
     let here = show_warnings(here).images;
-    let mut rows = in_cluster(client, &here).await?;
+    let known = client.api().query(rpc::LIST_CLUSTER_IMAGES).await;
+    let mut rows = match &known {
+        Ok(known) => in_cluster(known, &here)?,
+        Err(_) => Vec::new(),
+    };
     for image in &here {
         let digest = wire::digest(&image.digest, "digest")?.to_string();
         let mut names = image.names.clone();
@@ -204,16 +208,33 @@ async fn ls(client: &Client, args: LsArgs) -> anyhow::Result<ExitCode> {
         |row| row.digest.trim_start_matches("sha256:"),
         &list,
     )?;
+
+    if let Err(error) = known {
+        report_missing(&client.api().query(rpc::STATUS).await?, error)?;
+    }
     Ok(ExitCode::SUCCESS)
 }
 
-/// Returns the cluster's named images; empty if this node cannot query the cluster.
-async fn in_cluster(client: &Client, here: &[v1::NodeImage]) -> anyhow::Result<Vec<ImageRow>> {
-    let known = client.api().query(rpc::LIST_CLUSTER_IMAGES).await;
+/// Fails if this node should have known the cluster's images. Only a manager does.
+fn report_missing(node: &v1::StatusAnswer, error: RpcError) -> anyhow::Result<()> {
+    const MISSING: &str = "cannot list the cluster's images, so only those of this node are shown";
+    match (node.role(), node.state()) {
+        (v1::Role::Manager, v1::LocalState::Active) => return Err(error).context(MISSING),
+        (v1::Role::Manager, _) => output::notice(&format!("Warning: {MISSING}: {error}")),
+        _ => {}
+    }
+    Ok(())
+}
+
+/// Returns the rows of the cluster's named images.
+fn in_cluster(
+    known: &v1::ListImagesAnswer,
+    here: &[v1::NodeImage],
+) -> anyhow::Result<Vec<ImageRow>> {
     let mut rows = Vec::new();
-    for entry in known.map(|response| response.images).unwrap_or_default() {
+    for entry in &known.images {
         let nodes = entry.nodes.len();
-        let image = Image::try_from(entry.image.context("the response has no image")?)?;
+        let image = Image::try_from(entry.image.clone().context("the response has no image")?)?;
         let held = here.iter().find(|held| held.digest == image.digest.0);
         rows.push(ImageRow {
             digest: image.digest.to_string(),
@@ -232,6 +253,22 @@ async fn in_cluster(client: &Client, here: &[v1::NodeImage]) -> anyhow::Result<V
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn a_list_without_the_clusters_images_fails_on_an_active_manager() {
+        for (role, state, fails) in [
+            (v1::Role::Manager, v1::LocalState::Active, true),
+            (v1::Role::Manager, v1::LocalState::Pending, false),
+            (v1::Role::Worker, v1::LocalState::Active, false),
+            (v1::Role::Unspecified, v1::LocalState::Inactive, false),
+        ] {
+            let mut node = v1::StatusAnswer::default();
+            node.set_role(role);
+            node.set_state(state);
+            let error = RpcError::new(skep_client::Code::Unavailable, "no quorum");
+            assert_eq!(report_missing(&node, error).is_err(), fails, "{node:?}");
+        }
+    }
 
     #[test]
     fn a_name_is_split_into_repository_and_tag() {
