@@ -161,6 +161,38 @@ fn a_context_never_acts_on_another_cluster() {
 }
 
 #[test]
+#[ignore = "slow tier"]
+fn a_command_reconnects_only_to_its_own_cluster() {
+    let (servers, _keys) = bare_servers(1);
+    servers.run(CLIENT, "skep swarm bootstrap node-1");
+
+    // The command connects before it reads its input, which is larger than a pipe's buffer.
+    let create = "(head -c 100000 /dev/zero; touch connected; timeout 120 sh -c 'until rm go; do sleep 0.1; done' 2>/dev/null) \
+                  | skep secret create key -";
+    for (change, is_created) in [
+        ("true", true),
+        ("skep swarm leave --force; skep swarm init", false),
+    ] {
+        let output = std::thread::scope(|scope| {
+            let command = scope.spawn(|| servers.attempt(CLIENT, create));
+            servers.0.until("it has connected", || {
+                servers.attempt(CLIENT, "rm connected").code == 0
+            });
+            servers.run("node-1", &format!("{change}; systemctl restart skep"));
+            servers.run(CLIENT, "touch go");
+            command.join().unwrap()
+        });
+
+        assert_eq!(output.code == 0, is_created, "{output:?}");
+        assert_eq!(output.err.contains("has moved"), !is_created, "{output:?}");
+        assert_eq!(
+            servers.run("node-1", "skep secret ls").contains("key"),
+            is_created
+        );
+    }
+}
+
+#[test]
 fn a_bare_server_is_installed_over_ssh() {
     let (servers, _keys) = bare_servers(1);
     servers.assert_bare("node-1");

@@ -4,6 +4,7 @@ pub(crate) mod ssh;
 
 use std::ops::{Deref, DerefMut};
 use std::process::ExitCode;
+use std::sync::{Arc, OnceLock};
 
 use anyhow::Context;
 use futures_util::{Stream, StreamExt};
@@ -39,6 +40,8 @@ pub struct Client {
     is_substitute: bool,
     /// The SSH context that it is connected through.
     context: Option<String>,
+    /// Once it is set, SSH does not reconnect to a daemon of another cluster.
+    cluster: Arc<OnceLock<String>>,
 }
 
 impl Client {
@@ -70,6 +73,7 @@ impl Client {
         Ok(Self {
             connection,
             ssh: None,
+            cluster: Arc::default(),
             is_substitute: false,
             context: None,
         })
@@ -77,10 +81,13 @@ impl Client {
 
     /// Connects through the remote command `relay`.
     pub(crate) async fn over_ssh(ssh: &Ssh, relay: &[&str]) -> anyhow::Result<Self> {
-        let channel = Box::pin(ssh.channel(relay)).await?;
+        let cluster = Arc::default();
+        let admit = ssh::same_cluster(ssh.clone(), Arc::clone(&cluster));
+        let channel = Box::pin(ssh.channel(relay, admit)).await?;
         Ok(Self {
             connection: Connection::to_daemon(channel),
             ssh: Some(ssh.clone()),
+            cluster,
             is_substitute: false,
             context: None,
         })

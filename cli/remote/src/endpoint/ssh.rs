@@ -8,6 +8,7 @@ use std::str::FromStr;
 use std::time::Duration;
 
 use anyhow::{Context, bail};
+use futures_util::future::BoxFuture;
 use hyper_util::rt::TokioIo;
 use skep_proto::channel::{ConnectError, innermost};
 use tokio::io::{AsyncBufRead, AsyncBufReadExt, AsyncReadExt, AsyncWriteExt, BufReader, Join};
@@ -295,20 +296,26 @@ impl Ssh {
         }
     }
 
-    /// Connects to the daemon through `relay`, a remote `skep provision relay`. The channel reconnects by itself.
-    pub(crate) async fn channel(&self, relay: &[&str]) -> Result<Channel, ConnectError> {
-        let (ssh, relay) = (
-            self.clone(),
-            Vec::from_iter(relay.iter().copied().map(String::from)),
-        );
+    /// Connects to the daemon through `relay`, a remote `skep provision relay`. The channel reconnects by itself, and uses
+    /// each connection only once `admit` has succeeded.
+    pub(crate) async fn channel(
+        &self,
+        relay: &[&str],
+        admit: Admit,
+    ) -> Result<Channel, ConnectError> {
+        let ssh = self.clone();
+        let relay = Vec::from_iter(relay.iter().copied().map(String::from));
         let dial = tower::service_fn(move |_| {
-            let (ssh, relay) = (ssh.clone(), relay.clone());
+            let ssh = ssh.clone();
+            let relay = relay.clone();
+            let admitted = (admit.0)();
             async move {
-                let pipe = ssh
-                    .open_relay(&Vec::from_iter(relay.iter().map(String::as_str)))
-                    .await;
-                pipe.map(TokioIo::new)
-                    .map_err(|error| std::io::Error::other(format!("{error:#}")))
+                let failed = |error: anyhow::Error| std::io::Error::other(format!("{error:#}"));
+                let words = Vec::from_iter(relay.iter().map(String::as_str));
+                let pipe = ssh.open_relay(&words).await.map_err(failed)?;
+                // Afterwards: if the daemon is replaced in between, this pipe breaks.
+                admitted.await.map_err(failed)?;
+                std::io::Result::Ok(TokioIo::new(pipe))
             }
         });
         let channel = Endpoint::from_static("http://node.skep.internal")
@@ -320,6 +327,10 @@ impl Ssh {
         })
     }
 }
+
+/// Decides whether a new connection leads to the right daemon.
+pub(crate) struct Admit(pub(crate) Box<dyn Fn() -> Admission + Send + Sync>);
+pub(crate) type Admission = BoxFuture<'static, anyhow::Result<()>>;
 
 const NO_CLIENT: &str = "cannot run ssh; install the OpenSSH client";
 

@@ -1,5 +1,6 @@
 //! Connects through an SSH context, to another manager if its host is lost.
 
+use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
 use anyhow::{Context, ensure};
@@ -11,7 +12,7 @@ use skep_proto::wire::{self, WireId, v1};
 
 use super::{Client, Scope};
 use crate::endpoint::failover::{KnownManagers, alternatives, destination_of};
-use crate::endpoint::ssh::{Destination, PROVISION, Ssh};
+use crate::endpoint::ssh::{Admit, Destination, PROVISION, Ssh};
 use crate::endpoint::{Store, TargetOptions};
 use crate::output;
 
@@ -49,6 +50,9 @@ pub(super) async fn connect(
 
     // A host in no cluster holds nothing of another one, and may be about to join or to be restored.
     let actual = cluster_of(&client.api().query(rpc::STATUS).await?)?;
+    if let Some(actual) = &actual {
+        client.cluster.get_or_init(|| actual.clone());
+    }
     match (cluster, actual) {
         (Some(cluster), Some(actual)) if actual != cluster => {
             let text = format!(
@@ -73,6 +77,27 @@ pub(super) async fn connect(
 /// Connects to the daemon of a machine on which skep is installed.
 pub(crate) async fn relay(ssh: &Ssh) -> anyhow::Result<Client> {
     Client::over_ssh(ssh, &[&PROVISION[..], &["relay"]].concat()).await
+}
+
+/// Refuses a new connection if the machine has moved from `cluster` to another one. The query needs a second connection,
+/// since the channel sends the waiting call as soon as it has the first.
+pub(super) fn same_cluster(ssh: Ssh, cluster: Arc<OnceLock<String>>) -> Admit {
+    Admit(Box::new(move || {
+        let ssh = ssh.clone();
+        let expected = cluster.get().cloned();
+        Box::pin(async move {
+            let Some(expected) = expected else {
+                return Ok(());
+            };
+            let actual = cluster_of(&status(&relay(&ssh).await?).await?)?;
+            ensure!(
+                actual.is_none_or(|actual| actual == expected),
+                "{} has moved from cluster {expected} to another one during this command",
+                ssh.destination
+            );
+            Ok(())
+        })
+    }))
 }
 
 async fn any_manager(
@@ -114,6 +139,7 @@ pub(crate) async fn first_manager(destinations: &[Destination], cluster: &str) -
                 .await
                 .is_ok_and(|id| id == cluster)
         {
+            client.cluster.get_or_init(|| cluster.to_owned());
             return Some(client);
         }
     }
