@@ -53,6 +53,24 @@ impl Servers {
         );
     }
 
+    /// Gives the administrator the client-only binary, with the full one beside it as in a release.
+    fn use_client_only(&self) {
+        let client = env!("CARGO_BIN_EXE_skep-remote-tested");
+        let full = format!(
+            "skep-{}-linux-{}",
+            env!("CARGO_PKG_VERSION"),
+            std::env::consts::ARCH
+        );
+        self.run(
+            CLIENT,
+            &format!("cd /usr/local/bin; mv skep full; strip -o skep {client}"),
+        );
+
+        self.fails(CLIENT, "skep check", "needs the full skep binary");
+        self.fails(CLIENT, "skep swarm bootstrap node-1", &full);
+        self.run(CLIENT, &format!("cd /usr/local/bin; mv full {full}"));
+    }
+
     fn assert_bare(&self, on: &str) {
         let files = "find /usr/local/bin /etc/systemd/system /var/lib /etc/skep -name '*skep*' 2>/dev/null || true";
         assert_eq!(self.run(on, files), "", "{on}");
@@ -190,6 +208,24 @@ fn a_command_reconnects_only_to_its_own_cluster() {
             is_created
         );
     }
+}
+
+#[test]
+#[ignore = "slow tier"]
+fn the_client_only_binary_builds_and_backs_up() {
+    let (servers, _keys) = bare_servers(1);
+    servers.use_client_only();
+    servers.run(CLIENT, "skep swarm bootstrap node-1");
+
+    servers.run(
+        CLIENT,
+        r"mkdir app; cd app; echo content >file; printf 'FROM skep/hello\nCOPY file /\n' >Dockerfile
+          echo 'services: {web: {image: localhost/app, build: ., platform: linux/'$(uname -m)'}}' >compose.yaml
+          skep build -t localhost/copy .; skep stack deploy --build -c compose.yaml app
+          skep create --name copy localhost/copy; skep cp copy:/file copied; cmp file copied",
+    );
+    servers.says(CLIENT, "skep service ls", "1/1");
+    servers.says(CLIENT, "skep swarm backup -o state", "1 nodes, 1 services");
 }
 
 #[test]

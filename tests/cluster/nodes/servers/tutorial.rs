@@ -1,4 +1,4 @@
-//! Runs `docs/production.md` on bare servers.
+//! Runs `docs/production.md` on bare servers, with the client-only binary.
 //!
 //! A directory stands in for the bucket, and images from Debian's packages for those of the registry.
 
@@ -41,6 +41,7 @@ fn the_second_tutorial_works_as_it_is_written() {
     let images = examples::feeds();
     let restic = packages::tree(&["restic"]).join("usr/bin/restic");
     let (servers, directory) = bare_servers(3);
+    servers.use_client_only();
     for name in (1..=3).map(node) {
         servers.run(&name, &format!("cp {} /usr/local/bin", restic.display()));
     }

@@ -12,6 +12,7 @@ use std::process::ExitCode;
 use anyhow::{Context, anyhow};
 use skep_client::{Code, Responses, rpc};
 use skep_fs::input;
+use skep_image::ImagePlatform;
 use skep_proto::image::{Digest, familiar, split_registry};
 use skep_proto::limits::BUILD_SECRETS;
 use skep_proto::spec::host::address_text;
@@ -98,7 +99,7 @@ pub(super) async fn image(
         cache_from: args.cache_from.clone(),
         cache_from_only: false,
     };
-    options.logins = logins(&options)?;
+    options.logins = logins(client, &options).await?;
     let form = if args.quiet {
         ProgressArg::Quiet
     } else {
@@ -184,15 +185,21 @@ fn read_secret(secret: &SecretArg) -> anyhow::Result<Vec<u8>> {
 }
 
 /// Returns the logins for the registries that the Dockerfile names; all stored ones if it is in an archive.
-fn logins(options: &v1::BuildOptions) -> anyhow::Result<BTreeMap<String, v1::RegistryAuth>> {
+async fn logins(
+    client: &Client,
+    options: &v1::BuildOptions,
+) -> anyhow::Result<BTreeMap<String, v1::RegistryAuth>> {
     let stored = Logins::open()?;
     let registries = match &options.dockerfile_text {
         None => stored.registries(),
         Some(text) => {
-            let platform = skep_image::ImagePlatform::chosen(&options.platform);
+            let platform = ImagePlatform::chosen(&options.platform);
             let sources = options.cache_from.clone();
             let options = skep_builder::Options {
-                platform: platform.map_err(anyhow::Error::msg)?.unwrap_or_default(),
+                platform: match platform.map_err(anyhow::Error::msg)? {
+                    Some(chosen) => chosen,
+                    None => node_platform(client).await?,
+                },
                 dockerfile: options.dockerfile.clone(),
                 target: Some(options.target.clone()).filter(|it| !it.is_empty()),
                 args: options.args.clone(),
@@ -247,4 +254,13 @@ pub(super) async fn prune_now(
         Err(error) if error.code == Code::Unimplemented => Ok(0),
         Err(error) => Err(error.into()),
     }
+}
+
+/// Returns the platform of the node that builds, which over SSH may differ from the client's.
+pub(super) async fn node_platform(client: &Client) -> anyhow::Result<ImagePlatform> {
+    if client.ssh().is_none() {
+        return Ok(ImagePlatform::default());
+    }
+    let machine = client.api().query(rpc::DESCRIBE).await?;
+    Ok(ImagePlatform::of_image(&machine.arch, ""))
 }

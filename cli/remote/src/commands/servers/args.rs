@@ -60,7 +60,7 @@ pub(super) struct MachineArgs {
     /// Interface or subnet through which the nodes reach each other; behind a NAT, `ssh` for the address of each SSH destination [default: each machine's only address].
     #[arg(long, value_name = "INTERFACE|SUBNET|ssh")]
     pub(super) advertise_addr: Option<String>,
-    /// Binary to install; repeat it for each architecture [default: this one].
+    /// Binary to install; repeat it for each architecture [default: this one, or the release files beside the client].
     #[arg(long, value_name = "FILE")]
     pub(super) binary: Vec<PathBuf>,
     /// Run `skep check --fix` where ufw, firewalld or Docker drops the traffic of containers.
@@ -82,7 +82,7 @@ pub(crate) struct UpgradeArgs {
     /// SSH destinations, with at least one manager [default: all nodes that are not down, as they were added to this context].
     #[arg(value_name = "[USER@]HOST[:PORT]")]
     pub(super) hosts: Vec<Destination>,
-    /// Binary to install; repeat it for each architecture [default: this one].
+    /// Binary to install; repeat it for each architecture [default: this one, or the release files beside the client].
     #[arg(long, value_name = "FILE")]
     pub(super) binary: Vec<PathBuf>,
     /// File for the backup, which is a secret [default: a new one in ~/.config/skep/backups].

@@ -25,7 +25,7 @@ pub async fn all(
     let (mut built, mut first_services) = (BTreeMap::new(), BTreeMap::new());
     for build in builds {
         let service = format!("{}_{}", wanted.stack, build.service);
-        check_platform(wanted, &service)?;
+        check_platform(client, wanted, &service).await?;
         if !quiet {
             output::notice(&format!("Building {}", build.image));
         }
@@ -93,14 +93,15 @@ pub fn assume(built: &[String], wanted: &mut DesiredStack) {
 }
 
 /// The cluster distributes only images of the platform of the node that has built them.
-fn check_platform(wanted: &DesiredStack, name: &str) -> anyhow::Result<()> {
+async fn check_platform(client: &Client, wanted: &DesiredStack, name: &str) -> anyhow::Result<()> {
     let service = wanted.services.iter().find(|it| it.spec.name == name);
     let Some(platform) = service.and_then(|it| it.spec.labels.get(PLATFORM_LABEL)) else {
         return Ok(());
     };
     let chosen = ImagePlatform::chosen(platform).map_err(anyhow::Error::msg)?;
+    let own = crate::commands::build::node_platform(client).await?;
     ensure!(
-        chosen.is_none_or(|it| it.is_own()),
+        chosen.is_none_or(|chosen| platform == "linux" || chosen == own),
         "cannot build service {name} for {platform} here; deploy from a manager of that platform, or use skep build --push"
     );
     Ok(())
