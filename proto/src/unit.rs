@@ -156,6 +156,13 @@ fn scaled(text: &str, factor: u64) -> Option<u64> {
     whole.checked_mul(factor)?.checked_add(part)
 }
 
+/// Returns the name that a standard signal has on Linux, without `SIG`.
+pub fn signal_name(number: i32) -> Option<&'static str> {
+    SIGNALS
+        .get(usize::try_from(number).ok()?.checked_sub(1)?)
+        .copied()
+}
+
 /// Reads a signal by name (`SIGTERM`, `TERM`, `SIGRTMIN+3`, `RTMAX-1`) or number.
 ///
 /// # Errors

@@ -100,8 +100,8 @@ pub(super) fn ulimit(limit: &Ulimit) -> model::Ulimit {
 
 /// Returns the name of a signal, such as `SIGQUIT`.
 pub fn signal(number: i32) -> String {
-    nix::sys::signal::Signal::try_from(number)
-        .map_or_else(|_| number.to_string(), |signal| signal.to_string())
+    skep_proto::unit::signal_name(number)
+        .map_or_else(|| number.to_string(), |name| format!("SIG{name}"))
 }
 
 pub(super) fn health(check: &HealthCheck) -> model::Healthcheck {

@@ -49,6 +49,10 @@ pub fn pack(directory: &Path, ignore: &Ignore, output: &mut dyn Write) -> io::Re
                 continue;
             };
             entry.owner = (0, 0);
+            // On macOS a link has a mode of its own.
+            if file.file_type()?.is_symlink() {
+                entry.mode = 0o777;
+            }
             // The rest describes the client's machine, not the file.
             entry.xattrs.retain(|name, _| name == "security.capability");
             if is_excluded {

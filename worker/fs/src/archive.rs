@@ -21,10 +21,10 @@ use std::os::fd::OwnedFd;
 use std::os::unix::ffi::OsStrExt;
 use std::path::{Path, PathBuf};
 
-use rustix::fs::{AtFlags, Dev, Mode, OFlags, ResolveFlags, Stat};
+use rustix::fs::{AtFlags, Dev, Mode, Stat};
 use rustix::io::Errno;
 
-use crate::error_at as at;
+use crate::{error_at as at, system};
 pub use entry::Entry;
 use ids::Ids;
 pub use pack::Mounts;
@@ -34,7 +34,7 @@ pub use unpack::Owners;
 pub use writer::{Format, Writer};
 
 /// Links that one path may pass, as in the kernel.
-const MAX_LINKS: usize = 40;
+pub(crate) const MAX_LINKS: usize = 40;
 /// The one extended attribute that is copied, as in Docker.
 const CAPABILITY: &[u8] = b"security.capability";
 /// Headers and content take whole blocks of this size.
@@ -72,8 +72,7 @@ impl Root {
     /// # Errors
     /// Fails if it is no directory.
     pub fn open(path: &Path) -> io::Result<Self> {
-        let flags = OFlags::PATH | OFlags::DIRECTORY | OFlags::CLOEXEC;
-        let opened = rustix::fs::open(path, flags, Mode::empty());
+        let opened = rustix::fs::open(path, system::SEARCH, Mode::empty());
         let opened = opened.map_err(|errno| at(path, &errno.into()))?;
         Ok(Self {
             directory: opened,
@@ -100,15 +99,7 @@ impl Root {
     }
 
     fn directory(&self, path: &Path) -> Result<OwnedFd, Errno> {
-        let flags = OFlags::PATH | OFlags::DIRECTORY | OFlags::CLOEXEC;
-        let resolve = ResolveFlags::IN_ROOT | ResolveFlags::NO_MAGICLINKS;
-        crate::resolve::openat2(
-            &self.directory,
-            Path::new("/").join(path),
-            flags,
-            Mode::empty(),
-            resolve,
-        )
+        system::directory_in_root(&self.directory, path)
     }
 
     /// Returns the directory that holds `path`, and its name there.

@@ -6,7 +6,7 @@ use std::os::fd::AsFd;
 use std::os::unix::fs::MetadataExt;
 use std::path::Path;
 
-use rustix::fs::{self, Gid, Mode, Timespec, Timestamps, Uid, XattrFlags};
+use rustix::fs::{self, Gid, Timespec, Timestamps, Uid, XattrFlags};
 use rustix::io::Errno;
 
 /// The kernel's limit for the value of an extended attribute, and for the list of their names.
@@ -86,7 +86,7 @@ impl Attributes {
             fs::fsetxattr(file, name, value, XattrFlags::empty())
         })?;
         // After the ACLs, which change the mode.
-        fs::fchmod(file, Mode::from_raw_mode(self.mode))?;
+        fs::fchmod(file, crate::system::mode(self.mode))?;
         fs::futimens(file, &self.times())?;
         Ok(skipped)
     }
@@ -192,7 +192,7 @@ type Get<'a> = dyn Fn(&[u8], &mut [u8]) -> Result<usize, Errno> + 'a;
 
 fn list(length: Result<usize, Errno>, list: &List<'_>) -> io::Result<Vec<Vec<u8>>> {
     let mut buffer = match length {
-        Ok(0) | Err(Errno::OPNOTSUPP) => return Ok(Vec::new()),
+        Ok(0) | Err(Errno::NOTSUP) => return Ok(Vec::new()),
         // The list may have grown since.
         length => vec![0; length?.max(MAX_XATTR)],
     };

@@ -5,12 +5,11 @@ use std::fs::File;
 use std::io;
 use std::os::fd::AsFd;
 use std::os::unix::fs::MetadataExt;
-use std::path::Path;
 
-use rustix::fs::{self, AtFlags, FileType, Mode, OFlags, ResolveFlags, XattrFlags};
+use rustix::fs::{self, AtFlags, FileType, Mode, OFlags, XattrFlags};
 
 use crate::attributes::{Attributes, Unsupported};
-use crate::resolve::openat2;
+use crate::system;
 use crate::walk::{Node, by_descriptor};
 
 /// Opens a directory, and not a link to one.
@@ -33,12 +32,18 @@ pub fn file(directory: impl AsFd, name: &OsStr) -> io::Result<File> {
 ///
 /// # Errors
 /// Fails if the name exists, or if `first` does not or leaves `root`.
-pub fn hard_link(root: &File, first: &Path, directory: &File, name: &OsStr) -> io::Result<()> {
+#[cfg(target_os = "linux")]
+pub fn hard_link(
+    root: &File,
+    first: &std::path::Path,
+    directory: &File,
+    name: &OsStr,
+) -> io::Result<()> {
     let split = first.parent().zip(first.file_name());
     let (parent, first) = split.ok_or(io::ErrorKind::InvalidData)?;
-    let resolve = ResolveFlags::BENEATH | ResolveFlags::NO_SYMLINKS;
-    let parent = Path::new(".").join(parent);
-    let parent = openat2(root, parent, DIRECTORY, Mode::empty(), resolve)?;
+    let resolve = fs::ResolveFlags::BENEATH | fs::ResolveFlags::NO_SYMLINKS;
+    let parent = std::path::Path::new(".").join(parent);
+    let parent = crate::resolve::openat2(root, parent, DIRECTORY, Mode::empty(), resolve)?;
     Ok(fs::linkat(
         parent,
         first,
@@ -83,7 +88,7 @@ impl<'a> Special<'a> {
         }
         // chmod follows links, and a container may have put one there by now.
         let node = Node::at(&directory, name)?;
-        if FileType::from_raw_mode(node.about.mode()) != self.kind {
+        if system::file_type(node.about.mode()) != self.kind {
             return Err(io::Error::other("it was replaced while it was created"));
         }
         let path = by_descriptor(&node.handle);
@@ -91,7 +96,7 @@ impl<'a> Special<'a> {
             fs::setxattr(&path, name, value, XattrFlags::empty())
         })?;
         if self.kind != FileType::Symlink {
-            fs::chmod(&path, Mode::from_raw_mode(with.mode))?;
+            fs::chmod(&path, system::mode(with.mode))?;
         }
         Ok(())
     }
@@ -108,7 +113,7 @@ impl<'a> Special<'a> {
     ) -> io::Result<()> {
         match self.kind {
             FileType::Symlink => fs::symlinkat(self.link_target, &directory, name)?,
-            kind => fs::mknodat(&directory, name, kind, PRIVATE, self.device)?,
+            kind => system::mknodat(&directory, name, kind, PRIVATE, self.device)?,
         }
         let flags = AtFlags::SYMLINK_NOFOLLOW;
         if let Some((user, group)) = with.ids() {

@@ -12,8 +12,10 @@ pub mod create;
 pub mod disk_space;
 pub mod input;
 pub mod layers;
+#[cfg(target_os = "linux")]
 pub mod resolve;
 pub mod sparse;
+mod system;
 pub mod tree;
 pub mod walk;
 

@@ -9,15 +9,16 @@ use std::os::fd::{AsFd, BorrowedFd, OwnedFd};
 use std::os::unix::ffi::OsStrExt;
 use std::path::Path;
 
-use rustix::fs::{AtFlags, Dir, Mode, OFlags, ResolveFlags, fstat, openat2, unlinkat};
+use rustix::fs::{AtFlags, Dev, Dir, Mode, OFlags, fstat, unlinkat};
 use rustix::io::Errno;
 
 use crate::create::DIRECTORY;
+use crate::system;
 
 /// A directory between the top of the tree and the one that is open.
 struct Level {
     /// Device and inode number, to check that `..` leads back here.
-    identity: (u64, u64),
+    identity: (Dev, u64),
     /// Subdirectories that are not empty yet. The last one is being worked on.
     pending: Vec<CString>,
 }
@@ -92,7 +93,7 @@ impl Removal {
 
     /// Opens a subdirectory and removes all of its entries but the directories that are not empty.
     fn enter(&mut self, outer: &OwnedFd, name: &CStr) -> Result<(OwnedFd, Level), Errno> {
-        let open = openat2(outer, name, DIRECTORY, Mode::empty(), ResolveFlags::NO_XDEV)?;
+        let open = system::subdirectory(outer, name)?;
         let mut pending = Vec::new();
         for entry in Dir::read_from(&open)? {
             let entry = entry?;
@@ -108,7 +109,7 @@ impl Removal {
     /// Removes a file or an empty directory. True for a directory that has to be emptied first.
     fn remove_entry(&mut self, directory: BorrowedFd<'_>, name: &CStr) -> bool {
         let removed = match unlinkat(directory, name, AtFlags::empty()) {
-            Err(Errno::ISDIR) => unlinkat(directory, name, AtFlags::REMOVEDIR),
+            Err(system::IS_DIRECTORY) => unlinkat(directory, name, AtFlags::REMOVEDIR),
             other => other,
         };
         let full = matches!(removed, Err(Errno::NOTEMPTY | Errno::EXIST));
@@ -124,7 +125,7 @@ impl Removal {
     }
 }
 
-fn identity(directory: impl AsFd) -> Result<(u64, u64), Errno> {
+fn identity(directory: impl AsFd) -> Result<(Dev, u64), Errno> {
     fstat(directory).map(|stat| (stat.st_dev, stat.st_ino))
 }
 

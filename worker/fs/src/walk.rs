@@ -8,16 +8,12 @@ use std::collections::HashMap;
 use std::ffi::{OsStr, OsString};
 use std::fs::{self, File, Metadata};
 use std::io;
-use std::os::fd::{AsFd, AsRawFd};
+use std::os::fd::AsFd;
 use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
 
-use rustix::fs::{AtFlags, Mode, OFlags, ResolveFlags, StatxFlags};
-use rustix::io::Errno;
-
 use crate::attributes::{Xattrs, xattrs_behind};
-use crate::error_at;
-use crate::resolve::openat2;
+use crate::{error_at, system};
 
 /// A file of any type in a tree.
 #[derive(Debug)]
@@ -56,7 +52,7 @@ pub type Visitor<'a> = dyn FnMut(&Node, Visit<'_>) -> io::Result<()> + 'a;
 
 /// Returns the path of an open file, which stays valid if the file is renamed.
 pub fn by_descriptor(file: impl AsFd) -> PathBuf {
-    format!("/proc/self/fd/{}", file.as_fd().as_raw_fd()).into()
+    system::path_of(file.as_fd())
 }
 
 impl Node {
@@ -65,16 +61,11 @@ impl Node {
     /// # Errors
     /// Fails if it does not exist.
     pub fn at(directory: impl AsFd, name: impl AsRef<OsStr>) -> io::Result<Self> {
-        let flags = OFlags::PATH | OFlags::NOFOLLOW | OFlags::CLOEXEC;
-        let open = |resolve| openat2(&directory, name.as_ref(), flags, Mode::empty(), resolve);
-        let (handle, is_mount) = match open(ResolveFlags::NO_XDEV) {
-            Err(Errno::XDEV) => (File::from(open(ResolveFlags::empty())?), true),
-            opened => (File::from(opened?), false),
-        };
+        let (handle, about, is_mount) = system::open_node(directory.as_fd(), name.as_ref())?;
         Ok(Self {
             path: PathBuf::new(),
             depth: 0,
-            about: handle.metadata()?,
+            about,
             is_mount,
             handle,
             is_skipped: Cell::new(false),
@@ -105,7 +96,7 @@ impl Node {
         if !self.about.is_symlink() {
             return Ok(Vec::new());
         }
-        Ok(rustix::fs::readlinkat(&self.handle, "", Vec::new())?.into_bytes())
+        system::link_target(&self.handle)
     }
 
     /// Returns the extended attributes that `keep` selects by name. Those of a symbolic link are its own.
@@ -186,10 +177,7 @@ type Identity = (u64, u64, (i64, i64));
 /// may then be copied twice, but never gets the content of another.
 fn identity(node: &Node) -> Identity {
     let about = &node.about;
-    let created = rustix::fs::statx(&node.handle, "", AtFlags::EMPTY_PATH, StatxFlags::BTIME)
-        .ok()
-        .filter(|it| it.stx_mask & StatxFlags::BTIME.bits() != 0)
-        .map(|it| (it.stx_btime.tv_sec, it.stx_btime.tv_nsec.into()));
+    let created = system::created(&node.handle);
     let time = created.unwrap_or((about.ctime(), about.ctime_nsec()));
     (about.dev(), about.ino(), time)
 }

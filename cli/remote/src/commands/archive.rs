@@ -9,7 +9,7 @@ use std::path::{Path, PathBuf};
 use anyhow::{Context, bail};
 use bytes::Bytes;
 use futures_util::{Stream, StreamExt};
-use rustix::fs::{AtFlags, CWD, Mode, OFlags};
+use rustix::fs::{AtFlags, CWD};
 use skep_fs::disk_space::{self, HumanBytes};
 use tokio::io::AsyncRead;
 use tokio_util::io::ReaderStream;
@@ -121,6 +121,20 @@ fn directory_of(path: &Path) -> &Path {
     parent.unwrap_or(Path::new("."))
 }
 
+#[cfg(target_os = "linux")]
+fn create_unnamed(directory: &Path, mode: u32) -> io::Result<File> {
+    File::options()
+        .write(true)
+        .custom_flags(libc::O_TMPFILE)
+        .mode(mode)
+        .open(directory)
+}
+
+#[cfg(not(target_os = "linux"))]
+fn create_unnamed(_: &Path, _: u32) -> io::Result<File> {
+    Err(ErrorKind::Unsupported.into())
+}
+
 impl PendingFile {
     fn create(path: &Path, mode: u32) -> io::Result<(File, Self)> {
         let path = path.to_owned();
@@ -130,11 +144,10 @@ impl PendingFile {
             .to_owned();
         name.push(format!(".{}.part", std::process::id()));
         let part = path.with_file_name(name);
-        let flags = OFlags::TMPFILE | OFlags::WRONLY | OFlags::CLOEXEC;
-        let unnamed = rustix::fs::open(directory_of(&path), flags, Mode::from_raw_mode(mode));
+        let unnamed = create_unnamed(directory_of(&path), mode);
         let is_unnamed = unnamed.is_ok();
         let file = match unnamed {
-            Ok(file) => file.into(),
+            Ok(file) => file,
             Err(_) => File::options()
                 .write(true)
                 .create_new(true)

@@ -22,8 +22,8 @@ pub async fn stdout_closed() {
 
 /// Returns whether a pipe's read end is closed or a terminal has hung up. Always false for a file.
 fn is_closed(out: &impl AsFd) -> bool {
-    // `poll` reports errors and hangups without being asked for them.
-    let mut watched = [PollFd::new(out, PollFlags::empty())];
+    // macOS reports a hangup only if some event is requested.
+    let mut watched = [PollFd::new(out, PollFlags::OUT)];
     let looked = poll(&mut watched, Some(&Timespec::default()));
     let gone = PollFlags::ERR | PollFlags::HUP;
     looked.is_ok() && watched.iter().any(|it| it.revents().intersects(gone))

@@ -55,7 +55,7 @@ impl Entry {
     /// # Errors
     /// Fails if a link cannot be read.
     pub fn of(node: &Node, visit: Visit<'_>, top: &Path) -> io::Result<Option<Self>> {
-        let file_type = FileType::from_raw_mode(node.about.mode());
+        let file_type = crate::system::file_type(node.about.mode());
         let special = SPECIAL.iter().find(|it| it.1 == file_type);
         let mut path = node.path_below(top);
         let (kind, link) = match (visit, special) {

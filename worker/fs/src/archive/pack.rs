@@ -7,9 +7,6 @@ use std::path::Path;
 use super::{CAPABILITY, Entry, Format, Root, Writer, at};
 use crate::walk::{Node, Visit};
 
-/// Those of proc and sysfs, whose files have no size and may block.
-const VIRTUAL_FILE_SYSTEMS: [rustix::fs::FsWord; 2] = [0x9fa0, 0x6265_6572];
-
 /// Whether an archive has the content of the mounts below its path. Their mount points are always there.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum Mounts {
@@ -34,8 +31,8 @@ impl Root {
         let located = self.locate(path).map_err(io::Error::from);
         let top = located.and_then(|(directory, own)| Node::at(directory, own));
         let top = top.map_err(|error| at(path, &error))?;
-        let dev = self.stat(Path::new("/dev")).ok();
-        let dev = dev.map(|it| (it.st_dev, it.st_ino));
+        let dev = Node::at(&self.directory, "dev").ok();
+        let dev = dev.map(|node| (node.about.dev(), node.about.ino()));
         let mut archive = Writer::new(output, Format::Docker);
         top.walk(path, &mut |node, visit| {
             let Some(mut entry) = Entry::of(node, visit, name)? else {
@@ -45,7 +42,7 @@ impl Root {
             let is_omitted = node.is_mount
                 && (mounts == Mounts::Without
                     || (node.depth > 0 && dev == Some((node.about.dev(), node.about.ino())))
-                    || VIRTUAL_FILE_SYSTEMS.contains(&rustix::fs::fstatfs(&node.handle)?.f_type));
+                    || crate::system::is_virtual(&node.handle)?);
             if is_omitted {
                 node.skip_content();
             } else if visit == Visit::File {

@@ -147,7 +147,7 @@ impl<R: Read> Reader<R> {
                     .unwrap_or_default()
             }),
             kind,
-            device: rustix::fs::makedev(major, minor),
+            device: crate::system::makedev(major, minor),
             attributes,
         })
     }

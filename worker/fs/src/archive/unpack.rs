@@ -7,13 +7,14 @@ use std::os::fd::OwnedFd;
 use std::os::unix::ffi::OsStrExt;
 use std::path::{Component, Path, PathBuf};
 
-use rustix::fs::{self, AtFlags, FileType, Mode, StatxAttributes, StatxFlags};
+use rustix::fs::{self, AtFlags, FileType, Mode};
 use rustix::io::Errno;
 use tar::EntryType;
 
 use super::{CAPABILITY, Entry, Reader, Root, at, invalid};
 use crate::attributes::Unsupported;
 use crate::create::{self, DIRECTORY};
+use crate::system;
 
 /// Names an unfinished file. An earlier process with the same ID may have left one, also on another node.
 fn unfinished_name() -> String {
@@ -142,21 +143,12 @@ impl Unpacker<'_> {
 
     fn add(&mut self, path: &Path, entry: &Entry) -> io::Result<()> {
         let (directory, name) = (self.parent(path)?, path.file_name().unwrap_or_default());
-        let found = fs::statx(
-            &directory,
-            name,
-            AtFlags::SYMLINK_NOFOLLOW,
-            StatxFlags::TYPE,
-        )
-        .ok();
-        let existing = found.map(|it| FileType::from_raw_mode(it.stx_mode.into()).is_dir());
+        let found = fs::statat(&directory, name, AtFlags::SYMLINK_NOFOLLOW).ok();
+        let existing = found.map(|found| FileType::from_raw_mode(found.st_mode).is_dir());
         match (entry.is_directory(), existing) {
             (true, Some(true)) => return Ok(()),
             // A rename from another mount namespace would succeed, and detach the mount.
-            (_, Some(false))
-                if found
-                    .is_some_and(|it| it.stx_attributes.contains(StatxAttributes::MOUNT_ROOT)) =>
-            {
+            (_, Some(false)) if system::is_mounted_file(&directory, name) => {
                 return Err(invalid(
                     "it is a mount point and cannot be replaced; change the mount's source, or write to it with exec",
                 ));
@@ -167,7 +159,7 @@ impl Unpacker<'_> {
                 ));
             }
             (true, None) => {
-                let mode = Mode::from_raw_mode(entry.attributes.mode) | Mode::RWXU;
+                let mode = system::mode(entry.attributes.mode) | Mode::RWXU;
                 return Ok(fs::mkdirat(&directory, name, mode)?);
             }
             (true, Some(false)) => return Err(invalid("a directory cannot replace a file")),

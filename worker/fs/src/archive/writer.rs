@@ -180,8 +180,8 @@ impl<'a> Writer<'a> {
         header.set_uid(records.number("uid", user.into(), limit(MAX_ID)));
         header.set_gid(records.number("gid", group.into(), limit(MAX_ID)));
         if is_gnu || matches!(entry.kind, EntryType::Char | EntryType::Block) {
-            header.set_device_major(rustix::fs::major(entry.device))?;
-            header.set_device_minor(rustix::fs::minor(entry.device))?;
+            header.set_device_major(crate::system::major(entry.device))?;
+            header.set_device_minor(crate::system::minor(entry.device))?;
         }
         let seconds = u64::try_from(about.mtime.0).ok();
         let seconds = seconds.filter(|it| *it <= limit(MAX_NUMBER));

@@ -69,7 +69,16 @@ impl Signals {
                 output::notice("detached: the container keeps running; stop it with: skep stop");
                 Reaction::Exit(number)
             }
-            _ => Reaction::Forward(number),
+            _ => Reaction::Forward(on_linux(number)),
         }
+    }
+}
+
+/// Returns the number that the node has for a signal of this machine. Of those that are caught, two differ on macOS.
+fn on_linux(number: i32) -> i32 {
+    match number {
+        SIGUSR1 => 10,
+        SIGUSR2 => 12,
+        same => same,
     }
 }

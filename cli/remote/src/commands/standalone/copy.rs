@@ -74,7 +74,8 @@ async fn stat(
 }
 
 fn is_directory(info: &v1::PathInfo) -> bool {
-    rustix::fs::FileType::from_raw_mode(info.mode).is_dir()
+    // The node's S_IFMT and S_IFDIR.
+    info.mode & 0o170_000 == 0o040_000
 }
 
 pub(super) async fn cp(client: &Client, args: CpArgs) -> anyhow::Result<ExitCode> {
