@@ -19,8 +19,8 @@ env:
   IMAGE: registry.example.com/web:${{ inputs.tag }}
   # Managers, in the order they are asked.
   SKEP_HOST: tcp://manager-1.example.com,manager-2.example.com,manager-3.example.com
-  # Where you keep the static binary of a release, and its checksum from SHA256SUMS.
-  SKEP_BINARY: https://packages.example.com/skep-linux-x86_64
+  # Where you keep the client-only binary of a release, and its checksum from SHA256SUMS.
+  SKEP_BINARY: https://packages.example.com/skep-client-linux-x86_64
   SKEP_SHA256: CHECKSUM
 jobs:
   rollout:
