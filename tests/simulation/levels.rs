@@ -184,6 +184,23 @@ fn a_task_with_a_secret_variable_avoids_nodes_that_would_not_set_it() {
 }
 
 #[test]
+fn a_log_option_in_days_avoids_nodes_that_cannot_read_it() {
+    for (wait, is_placed) in [("24h", true), ("1d", false)] {
+        let mut bench = Bench::new(vec![builders::up_node(1)]);
+        bench.edit_node(1, |node| node.description.level = 8);
+        let mut task = builders::task_spec();
+        task.log = Some(skep_proto::spec::LogDriver {
+            name: "fluentd".into(),
+            options: [("fluentd-retry-wait".into(), wait.into())].into(),
+        });
+
+        bench.create(1, task);
+        bench.settle();
+        assert_eq!(bench.wanted()[0].node.is_some(), is_placed, "{wait}");
+    }
+}
+
+#[test]
 fn a_task_with_a_newer_option_avoids_nodes_that_would_ignore_it() {
     let [mut templated, mut weighted] = [(); 2].map(|()| builders::task_spec());
     templated.container.env = vec!["SLOT={{.Task.Slot}}".into()];
