@@ -232,6 +232,8 @@ pub enum ClusterFeature {
     SpareImages,
     /// Days in the durations of service options.
     Days,
+    /// Checks of the repository, results and schedules of restore drills, dumps, and restores into another service.
+    ProvenBackups,
     /// Authentication services that are bound to their sites, and the options of routes that came with them.
     SiteOptions,
     /// Further formats of webhooks, and the responses of their receivers.
@@ -255,6 +257,7 @@ impl ClusterFeature {
             Self::FailureLogTokens => 8,
             Self::Webhooks => 8,
             Self::Backups => 8,
+            Self::ProvenBackups => 9,
             Self::Encryption => 8,
             Self::VolumeWriters | Self::RejoinedCopies => 8,
             Self::ReturningTasks | Self::ServingNodes | Self::PauseDrills => 8,
@@ -293,6 +296,7 @@ impl fmt::Display for ClusterFeature {
             Self::PauseDrills => "pause drills",
             Self::Webhooks => "notifications",
             Self::Backups => "backups",
+            Self::ProvenBackups => "these options of backups",
             Self::Encryption => "the encryption of all traffic between nodes",
             Self::FailureLogTokens => "deploy tokens that read the logs of failed tasks",
             Self::Routes => "routes",

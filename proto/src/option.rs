@@ -92,6 +92,10 @@ pub const ALL: &[ServiceOption] = &[
     backup::TIME_ZONE,
     BACKUP_KEEP,
     backup::MAX_PAUSE,
+    backup::DUMP,
+    backup::LOAD,
+    backup::DRILL,
+    backup::DRILL_COMMAND,
 ];
 
 /// Returns the options that `labels` sets to another value than `old`, with their values. A label that a stored service
@@ -156,7 +160,7 @@ impl ServiceOption {
             return Ok(());
         };
         self.check(value)?;
-        if self.feature == BACKUP.feature {
+        if [BACKUP.feature, backup::DUMP.feature].contains(&self.feature) {
             return BackupOptions::of(spec).check(self);
         }
 

@@ -144,6 +144,9 @@ methods! {
         START_RESTORE = StartRestore(v2::StartRestoreRequest) -> v2::StartRestoreResponse, request_id;
         GET_RESTORE = GetRestore(v2::GetRestoreRequest) -> v2::GetRestoreResponse;
         CANCEL_RESTORE = CancelRestore(v2::CancelRestoreRequest) -> v2::CancelRestoreResponse;
+        CANCEL_BACKUP = CancelBackup(v2::CancelBackupRequest) -> v2::CancelBackupResponse, request_id;
+        START_REPOSITORY_CHECK = StartRepositoryCheck(v2::StartRepositoryCheckRequest) -> v2::RepositoryCheck, request_id;
+        GET_REPOSITORY_CHECK = GetRepositoryCheck(v2::GetRepositoryCheckRequest) -> v2::RepositoryCheck;
     }
 
     Node "skep.v1.Local" {
@@ -239,5 +242,7 @@ methods! {
     Node "skep.v2.LocalBackups" {
         CAPTURE_VOLUME = CaptureVolume(v2::CaptureVolumeRequest) -> Streamed<v2::CaptureVolumeResponse>;
         READ_CLUSTER_STATE = ReadClusterState(v2::ReadClusterStateRequest) -> v2::ReadClusterStateResponse;
+        GET_STAGING_USAGE = GetStagingUsage(v2::GetStagingUsageRequest) -> v2::GetStagingUsageResponse;
+        INSPECT_BACKUP_SOURCE = InspectBackupSource(v2::InspectBackupSourceRequest) -> v2::InspectBackupSourceResponse;
     }
 }

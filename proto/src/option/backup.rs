@@ -64,6 +64,49 @@ pub(super) const MAX_PAUSE: ServiceOption = ServiceOption {
     ..BACKUP
 };
 
+pub(super) const DUMP: ServiceOption = ServiceOption {
+    label: "skep.backup-dump",
+    flag: "backup-dump",
+    key: "backup_dump",
+    help: "Back up the output of this shell command in the task, such as pg_dump, instead of the files",
+    value_name: "COMMAND",
+    validate: check_command,
+    feature: ClusterFeature::ProvenBackups,
+    ..BACKUP
+};
+
+pub(super) const LOAD: ServiceOption = ServiceOption {
+    label: "skep.backup-load",
+    flag: "backup-load",
+    key: "backup_load",
+    help: "Shell command that loads such a dump from its standard input, for restores and drills",
+    ..DUMP
+};
+
+pub(super) const DRILL: ServiceOption = ServiceOption {
+    label: "skep.backup-drill",
+    flag: "backup-drill",
+    key: "backup_drill",
+    help: "Run a restore drill of the newest backup at these times",
+    feature: ClusterFeature::ProvenBackups,
+    ..BACKUP
+};
+
+pub(super) const DRILL_COMMAND: ServiceOption = ServiceOption {
+    label: "skep.backup-drill-command",
+    flag: "backup-drill-command",
+    key: "backup_drill_command",
+    help: "Shell command that tests the data in a restore drill [default: the health check]",
+    ..DUMP
+};
+
+fn check_command(command: &str) -> Result<(), String> {
+    if command.trim().is_empty() || command.contains('\0') {
+        return Err("expected a shell command".to_owned());
+    }
+    Ok(())
+}
+
 /// The options that a whole stack can have.
 pub const STACK_OPTIONS: [ServiceOption; 4] = [BACKUP, TIME_ZONE, BACKUP_KEEP, MAX_PAUSE];
 
@@ -113,6 +156,26 @@ impl<'a> BackupOptions<'a> {
         let limit = MAX_PAUSE.value(&self.0.labels);
         let limit = limit.and_then(|text| Self::parse_max_pause(text).ok());
         limit.unwrap_or(Self::DEFAULT_MAX_PAUSE)
+    }
+
+    /// The shell command whose output is saved instead of the files. It counts only with a load command.
+    pub fn dump(self) -> Option<&'a str> {
+        self.load().and(DUMP.value(&self.0.labels))
+    }
+
+    /// The shell command that reads a dump.
+    pub fn load(self) -> Option<&'a str> {
+        LOAD.value(&self.0.labels)
+    }
+
+    /// The cron expression for restore drills.
+    pub fn drill_schedule(self) -> Option<&'a str> {
+        DRILL.value(&self.0.labels)
+    }
+
+    /// The shell command that a drill runs instead of the health check.
+    pub fn drill_command(self) -> Option<&'a str> {
+        DRILL_COMMAND.value(&self.0.labels)
     }
 
     fn listed(self) -> impl Iterator<Item = &'a str> {
@@ -175,6 +238,13 @@ impl<'a> BackupOptions<'a> {
         {
             return Err(format!(
                 "{path:?} is not the source or target of a writable bind mount"
+            ));
+        }
+
+        if option.label == DUMP.label && self.load().is_none() {
+            return Err(format!(
+                "nothing could restore the dump; also set --{} (x-skep.{} in a stack)",
+                LOAD.flag, LOAD.key
             ));
         }
 
