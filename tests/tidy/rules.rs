@@ -110,13 +110,14 @@ const API_BOUNDARY: [&str; 33] = [
 ];
 
 /// Files that may hold `unsafe`: they speak to the kernel.
-const KERNEL: [&str; 14] = [
+const KERNEL: [&str; 15] = [
     "daemon/src/allocator.rs",
     "daemon/engine-api/src/kernel.rs",
     "daemon/src/check/kernel.rs",
     "netd/src/kernel/bpf.rs",
     "worker/src/unpack_tests.rs",
     "worker/src/volumes/transfer/lease.rs",
+    "worker/src/volumes/transfer/mirror/fanotify.rs",
     "tests/bench/floor.rs",
     "worker/hello/src/",
     "worker/init/src/kernel.rs",

@@ -1,16 +1,19 @@
 //! This node's part in backups: it captures volumes at one instant, and has restic save and restore them.
 //!
 //! ```text
-//! VOLUMES/.backups/staging/SERVICE/volumes/NAME   the last capture of a volume
-//! VOLUMES/.backups/staging/SERVICE/binds/PATH     that of a bind mount, with its path percent-encoded
-//! VOLUMES/.backups/staging/SERVICE/metadata/      for each of them, what restic would lose
+//! VOLUMES/.backups/copies/SOURCE/                 the last capture of a volume or bind mount, and what restic would lose of it
+//! MOUNT/.skep-staging-NODE/SOURCE/                the same, on another file system that has reflinks
+//! VOLUMES/.backups/staging/SERVICE/SOURCE         a link to each of those that a service uses
 //! VOLUMES/.backups/restores/ID/                   the new copies of a restore, until they are installed
 //! VOLUMES/.backups/restic/                        restic's cache and temporary files
 //! ```
 //!
 //! The leader decides what is saved and when. A node keeps nothing that it could not capture or download again.
 
+mod activity;
 mod capture;
+mod dump;
+mod images;
 mod local;
 mod metadata;
 mod origin;
@@ -20,32 +23,39 @@ mod restic;
 mod restore;
 mod sandbox;
 mod snapshot;
+mod staging;
+mod stream;
 
 use std::collections::BTreeMap;
 use std::fs;
 use std::io;
 use std::os::unix::fs::DirBuilderExt;
 use std::path::{Path, PathBuf};
-use std::sync::Arc;
+use std::sync::{Arc, Weak};
 use std::time::Duration;
 
 use skep_fs::disk_space::{self, HumanBytes};
 use skep_fs::tree;
 use skep_proto::wire::v2;
-use skep_proto::{backup, message, validate};
+use skep_proto::{backup, message};
 use tokio::sync::{Mutex, RwLock};
 use tokio_util::sync::CancellationToken;
 use tonic::Status;
 
+use crate::cluster::images::ClusterImages;
 use crate::standalone::Standalone;
 use crate::volumes::{VolumeError, Volumes};
-use capture::Staging;
+use activity::Activity;
+use capture::{Capture, Staging};
 pub(crate) use repository::Repository;
 pub(crate) use restore::Restore;
 pub use sandbox::{RESTIC_SUBCOMMAND, restic_main};
+use staging::{Directories, Links};
 
 /// A copy leaves a twentieth of its file system free for the services, but no more than this.
 const MAX_RESERVE_BYTES: u64 = 1 << 30;
+/// A capture counts no step while it measures or describes a tree, which may have millions of files.
+const MAX_CAPTURE_STALL: Duration = Duration::from_secs(900);
 
 /// Why a step of a backup or restore has failed.
 #[derive(Debug, thiserror::Error)]
@@ -59,6 +69,9 @@ pub(crate) enum BackupError {
     /// Another attempt may succeed.
     #[error("{0}")]
     Failed(String),
+    /// A server or a disk does not respond.
+    #[error("{0}")]
+    Stalled(String),
 }
 
 impl BackupError {
@@ -90,6 +103,7 @@ impl From<BackupError> for Status {
             BackupError::Refused(_) => Self::failed_precondition(text),
             BackupError::Busy(_) => Self::aborted(text),
             BackupError::Failed(_) => Self::internal(text),
+            BackupError::Stalled(_) => Self::deadline_exceeded(text),
         }
     }
 }
@@ -102,8 +116,10 @@ struct Inner {
     volumes: Volumes,
     /// It also knows the containers of the tasks.
     standalone: Standalone,
-    /// By service. It is locked from a capture until restic has saved that.
-    stagings: Arc<Mutex<BTreeMap<String, Staging>>>,
+    /// It is locked from a capture until restic has saved that.
+    staging: Arc<Mutex<Staging>>,
+    /// By service; `None` for the check of the repository.
+    activities: parking_lot::Mutex<BTreeMap<Option<String>, Weak<Activity>>>,
     /// Held while containers are frozen, so that no capture thaws those of another.
     freezing: parking_lot::Mutex<()>,
     /// One lock for each restore that a call works on.
@@ -119,7 +135,8 @@ impl Backups {
         Self(Arc::new(Inner {
             volumes: standalone.config().volumes.clone(),
             standalone,
-            stagings: Arc::default(),
+            staging: Arc::default(),
+            activities: parking_lot::Mutex::default(),
             freezing: parking_lot::Mutex::default(),
             restores: parking_lot::Mutex::default(),
             locking: RwLock::default(),
@@ -129,11 +146,14 @@ impl Backups {
 
     /// Removes the staging copies and restic's cache, when the node has left its cluster.
     pub async fn clear(&self) {
-        self.0.stagings.lock().await.clear();
+        *self.0.staging.lock().await = Staging::default();
+        let mut paths = Vec::from_iter(Links::of(self).copies());
+        paths.retain(|copy| !copy.starts_with(self.directory()));
         let (directory, gone) = (self.directory(), self.0.volumes.temporary_path());
         // A node that has made no backup has no such directory.
         if fs::rename(directory, &gone).is_ok() {
-            let removal = move || skep_fs::cleanup::start(vec![gone], tree::remove);
+            paths.push(gone);
+            let removal = move || skep_fs::cleanup::start(paths, tree::remove);
             drop(tokio::task::spawn_blocking(removal));
         }
     }
@@ -142,48 +162,91 @@ impl Backups {
         self.0.volumes.backup_directory()
     }
 
-    fn staging_directory(&self, service: &str) -> Result<PathBuf, BackupError> {
-        validate::name("service", service)
-            .map_err(|error| BackupError::Refused(error.to_string()))?;
-        Ok(self.directory().join("staging").join(service))
+    /// Says what the backup of a service is doing, or else the check of the repository.
+    pub(crate) fn progress(&self, service: Option<String>) -> String {
+        let activity = self
+            .0
+            .activities
+            .lock()
+            .get(&service)
+            .and_then(Weak::upgrade);
+        activity.map(|activity| activity.text()).unwrap_or_default()
     }
 
-    /// Captures the sources of a backup, and saves them in the repository.
+    /// Saves the cluster's state with its images, a dump, or a capture of some sources.
     pub(crate) async fn save(
         &self,
         request: v2::SaveSnapshotRequest,
+        cluster: &ClusterImages,
     ) -> Result<v2::SaveSnapshotResponse, BackupError> {
         let repository = Repository::new(self, request.repository)?;
-        let mut entry = request.backup.unwrap_or_default();
+        let entry = request.backup.unwrap_or_default();
+        repository.publish(Some(entry.service.clone()));
         if entry.service.is_empty() {
-            return repository.save_state(entry, request.cluster_state).await;
+            let image_errors = images::save(self, &repository, cluster, &entry).await?;
+            repository.activity.enter("saving the cluster's state");
+            let mut response = repository.save_state(entry, request.cluster_state).await?;
+            response.image_errors = image_errors;
+            return Ok(response);
         }
 
-        let directory = self.staging_directory(&entry.service)?;
-        let mut stagings = self.0.stagings.clone().lock_owned().await;
+        match request.dump {
+            Some(command) => dump::save(self, &repository, entry, command).await,
+            None => {
+                self.save_files(
+                    &repository,
+                    entry,
+                    Duration::from_millis(request.max_pause_ms),
+                )
+                .await
+            }
+        }
+    }
+
+    async fn save_files(
+        &self,
+        repository: &Repository<'_>,
+        mut entry: v2::BackupEntry,
+        max_pause: Duration,
+    ) -> Result<v2::SaveSnapshotResponse, BackupError> {
+        let activity = repository.activity.clone();
+        activity.enter("updating the staging copy");
         let cancelled = CancellationToken::new();
         let _ends_the_capture = cancelled.clone().drop_guard();
-        let (backups, service, staged) = (self.clone(), entry.service.clone(), directory.clone());
-        let (names, time_ms) = (Vec::from_iter(entry.sources.keys().cloned()), entry.time_ms);
-        let max_pause = Duration::from_millis(request.max_pause_ms);
-        let (captured, origins, _stagings) = blocking(move || {
-            backups.check_current(&names)?;
-            for name in &names {
-                origin::mark(&backups.path_of(name)?, time_ms);
+        let backups = self.clone();
+        let captured = async {
+            let mut staging = self.0.staging.clone().lock_owned().await;
+            blocking(move || {
+                let names = Vec::from_iter(entry.sources.keys().cloned());
+                backups.check_current(&names)?;
+                for name in &names {
+                    origin::mark(&backups.path_of(name)?, entry.time_ms);
+                }
+
+                let directories = staging::locate(&backups, &names)?;
+                Links::of(&backups).set(&entry.service, &directories)?;
+                let capture = Capture {
+                    directories: &directories,
+                    max_pause,
+                    cancelled: &cancelled,
+                    activity: &activity,
+                };
+                let pause = staging.capture(&backups, &capture)?;
+                capture::describe(&directories, &mut entry)?;
+                Ok((entry, directories, pause, staging))
+            })
+            .await
+        };
+        let (entry, directories, pause, _staging) = tokio::select! {
+            captured = captured => captured?,
+            () = repository.activity.clone().capture_stalls(MAX_CAPTURE_STALL) => {
+                return Err(BackupError::Refused("the capture makes no progress; check the disks and shares of the node".to_owned()));
             }
+        };
 
-            let staging = stagings
-                .entry(service)
-                .or_insert_with(|| Staging::at(staged));
-            let captured = staging.capture(&backups, &names, max_pause, &cancelled)?;
-            let origins = staging.describe()?;
-            Ok((captured, origins, stagings))
-        })
-        .await?;
-
-        (entry.sources, entry.origins) = (captured.sizes, origins);
-        let mut response = repository.save(&entry, &directory).await?;
-        response.saved.get_or_insert_default().pause_ms = millis(captured.pause);
+        repository.activity.enter("uploading");
+        let mut response = repository.save(&entry, &directories).await?;
+        response.saved.get_or_insert_default().pause_ms = millis(pause);
         Ok(response)
     }
 
@@ -211,30 +274,42 @@ impl Backups {
         blocking(move || Ok(volumes.names()?)).await
     }
 
-    /// Removes the staging copy of a service.
+    /// Removes the staging copies that only this service uses.
     pub(crate) async fn discard_staging(&self, service: &str) -> Result<(), BackupError> {
-        let directory = self.staging_directory(service)?;
-        let mut stagings = self.0.stagings.clone().lock_owned().await;
-        stagings.remove(service);
+        let links = Links::of(self);
+        let service = service.to_owned();
+        let mut staging = self.0.staging.clone().lock_owned().await;
         blocking(move || {
-            let _stagings = stagings;
-            remove(&directory)
+            let removed = links.set(&service, &Directories::new());
+            staging.forget_removed();
+            removed
         })
         .await
     }
 
-    /// Says whether this node can run restic, and whether it sees the repository in `directory`.
+    /// Says whether this node can run restic, and whether it sees the repository.
     pub(crate) async fn inspect(
         &self,
-        directory: String,
+        request: v2::InspectResticRequest,
     ) -> Result<v2::InspectResticResponse, BackupError> {
-        let checked = async { Repository::new(self, None)?.check_version().await };
-        let problem = checked.await.err().map(|error| error.to_string());
+        let directory = request.directory;
         let lacks =
             move || Ok(!directory.is_empty() && !Path::new(&directory).join("config").exists());
+        let lacks_directory = blocking(lacks).await?;
+
+        let checked = async {
+            Repository::new(self, None)?.check_version().await?;
+            if request.repository.is_none() || lacks_directory {
+                return Ok(());
+            }
+            Repository::new(self, request.repository)?
+                .test_access()
+                .await
+        };
+        let problem = checked.await.err().map(|error| error.to_string());
         Ok(message!(v2::InspectResticResponse {
             problem: problem.unwrap_or_default(),
-            lacks_directory: blocking(lacks).await?,
+            lacks_directory,
         }))
     }
 }

@@ -3,7 +3,7 @@
 //! A container may change the tree meanwhile. Each entry is opened once, without following a link, and then only used
 //! through that descriptor, so nothing outside the tree is read.
 
-use std::cell::Cell;
+use std::cell::{Cell, RefCell};
 use std::collections::HashMap;
 use std::ffi::{OsStr, OsString};
 use std::fs::{self, File, Metadata};
@@ -30,6 +30,7 @@ pub struct Node {
     /// An `O_PATH` descriptor; [`Self::open`] gives one to read from.
     pub handle: File,
     is_skipped: Cell<bool>,
+    selected: RefCell<Option<Vec<OsString>>>,
 }
 
 /// Why a [`Node`] is visited. It is exhaustive, so that no copy ignores a kind of visit.
@@ -69,6 +70,7 @@ impl Node {
             is_mount,
             handle,
             is_skipped: Cell::new(false),
+            selected: RefCell::default(),
         })
     }
 
@@ -123,6 +125,11 @@ impl Node {
     /// During [`Visit::Enter`], leaves out the directory's content and its [`Visit::Leave`].
     pub fn skip_content(&self) {
         self.is_skipped.set(true);
+    }
+
+    /// During [`Visit::Enter`], has only these entries of the directory visited, as far as they exist.
+    pub fn select_content(&self, names: Vec<OsString>) {
+        self.selected.replace(Some(names));
     }
 
     /// Visits this node and all below it. Returns the number of entries that were removed before their turn.
@@ -231,8 +238,11 @@ impl Walk<'_, '_> {
 }
 
 fn list(directory: &Node) -> io::Result<Vec<OsString>> {
-    let names = fs::read_dir(by_descriptor(&directory.handle))?.map(|it| Ok(it?.file_name()));
-    let mut names = names.collect::<io::Result<Vec<_>>>()?;
+    let read = || -> io::Result<Vec<OsString>> {
+        let entries = fs::read_dir(by_descriptor(&directory.handle))?;
+        entries.map(|entry| Ok(entry?.file_name())).collect()
+    };
+    let mut names = directory.selected.take().map_or_else(read, Ok)?;
     names.sort_unstable_by(|one, other| other.cmp(one));
     Ok(names)
 }

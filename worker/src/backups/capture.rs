@@ -3,8 +3,8 @@
 //! The copy is brought up to date while the containers run. Then all containers that can write to a source are frozen, and
 //! one more pass copies what may have changed. That copy counts only if every one of them was still frozen afterwards.
 
+use std::cell::RefCell;
 use std::collections::{BTreeMap, BTreeSet};
-use std::fs;
 use std::io;
 use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
@@ -12,11 +12,15 @@ use std::time::{Duration, Instant};
 
 use skep_fs::disk_space;
 use skep_proto::backup::is_bind;
+use skep_proto::option::BackupOptions;
 use skep_proto::unit::duration_text;
+use skep_proto::wire::v2;
 use skep_runtime::runtime::{Container, Pause};
 use tokio::runtime::Handle;
 use tokio_util::sync::CancellationToken;
 
+use super::activity::Activity;
+use super::staging::{Directories, used_bytes};
 use super::{
     BackupError, Backups, check_space, create_private, metadata, origin, remove, snapshot,
 };
@@ -26,25 +30,31 @@ use crate::volumes::transfer::mirror::{self, Interrupt, Mirror};
 /// From one look whether the containers have stopped running to the next.
 const FREEZE_POLL: Duration = Duration::from_micros(500);
 
-/// A directory with the copies of some sources, at the paths that they have in a snapshot.
-#[derive(Debug)]
+/// With more changed entries than this, another pass before the freeze shortens the pause.
+const MAX_BACKLOG: usize = 64;
+/// A service may change its files as fast as they are copied.
+const MAX_PASSES: usize = 4;
+
+/// What is known about some staging copies.
+#[derive(Debug, Default)]
 pub(super) struct Staging {
-    directory: PathBuf,
-    /// By source.
-    mirrors: BTreeMap<String, Mirror>,
+    /// By the directory of the copy.
+    mirrors: BTreeMap<PathBuf, Mirror>,
 }
 
-/// The result of a capture.
-pub(super) struct Captured {
-    /// In bytes, by source.
-    pub(super) sizes: BTreeMap<String, u64>,
-    /// For how long containers were frozen.
-    pub(super) pause: Duration,
+/// What to capture, and within which limits.
+pub(super) struct Capture<'a> {
+    pub(super) directories: &'a Directories,
+    pub(super) max_pause: Duration,
+    pub(super) cancelled: &'a CancellationToken,
+    pub(super) activity: &'a Activity,
 }
 
 /// A volume or bind mount on this node.
 struct Source {
     name: String,
+    /// It holds the copy, at the path that the source has in a snapshot.
+    directory: PathBuf,
     /// As containers mount it.
     mounted: PathBuf,
     /// Without symbolic links.
@@ -56,7 +66,7 @@ struct Source {
 }
 
 impl Source {
-    fn find(backups: &Backups, name: &str) -> Result<Self, BackupError> {
+    fn find(backups: &Backups, name: &str, directory: &Path) -> Result<Self, BackupError> {
         let mounted = backups.path_of(name)?;
         let users = if is_bind(name) {
             BTreeSet::new()
@@ -70,11 +80,16 @@ impl Source {
         let about = path.metadata().map_err(unreadable)?;
         Ok(Self {
             name: name.to_owned(),
+            directory: directory.to_owned(),
             mounted,
             path,
             identity: (about.dev(), about.ino()),
             users,
         })
+    }
+
+    fn copy(&self) -> PathBuf {
+        self.directory.join(snapshot::path_of(&self.name))
     }
 
     fn is_written_by(&self, container: &Container) -> bool {
@@ -93,58 +108,55 @@ impl Source {
     }
 }
 
+/// Writes the metadata of each copy beside it, and notes its size and its origin in `entry`. Blocks.
+pub(super) fn describe(
+    directories: &Directories,
+    entry: &mut v2::BackupEntry,
+) -> Result<(), BackupError> {
+    for (source, directory) in directories {
+        create_private(&directory.join(snapshot::METADATA))?;
+        let size = metadata::save(directory, source)
+            .map_err(|error| BackupError::files("write to", directory, &error))?;
+        entry.sources.insert(source.clone(), size);
+        let origin = origin::read(&directory.join(snapshot::path_of(source)));
+        entry
+            .origins
+            .extend(origin.map(|time_ms| (source.clone(), time_ms)));
+    }
+    Ok(())
+}
+
 impl Staging {
-    pub(super) fn at(directory: PathBuf) -> Self {
-        Self {
-            directory,
-            mirrors: BTreeMap::new(),
-        }
+    /// Blocks.
+    pub(super) fn forget_removed(&mut self) {
+        self.mirrors.retain(|directory, _| directory.exists());
     }
 
-    /// Makes the directory a copy of these sources at one instant. Blocks, on a blocking thread of the runtime.
+    /// Makes the copies equal to their sources at one instant. Returns the pause. Blocks, on a blocking thread of the runtime.
     pub(super) fn capture(
         &mut self,
         backups: &Backups,
-        names: &[String],
-        max_pause: Duration,
-        cancelled: &CancellationToken,
-    ) -> Result<Captured, BackupError> {
-        let find = || {
-            names
-                .iter()
-                .map(|name| Source::find(backups, name))
+        capture: &Capture<'_>,
+    ) -> Result<Duration, BackupError> {
+        let find = || -> Result<Vec<Source>, BackupError> {
+            let directories = capture.directories.iter();
+            directories
+                .map(|(name, directory)| Source::find(backups, name, directory))
                 .collect()
         };
-        let sources: Result<Vec<Source>, BackupError> = find();
-        let sources = sources?;
-        self.prepare(&sources)?;
+        let sources = find()?;
+        self.prepare(backups, &sources)?;
 
-        let is_wanted = || {
-            if cancelled.is_cancelled() {
-                return Err(io::Error::other("the backup was cancelled"));
-            }
-            Ok(())
-        };
-        // After a long pass, much has changed again.
-        for _ in 0..2 {
-            let started = Instant::now();
-            let copied = self.update(&sources, &is_wanted);
-            self.mirrors.values_mut().for_each(Mirror::release);
-            copied.map_err(|error| self.failure(&error, max_pause))?;
-            if started.elapsed() < max_pause / 2 {
-                break;
-            }
+        for source in &sources {
+            self.mirror(source).track(&source.path);
         }
+        let pause = self.copy(backups, &sources, capture);
+        for mirror in self.mirrors.values_mut() {
+            mirror.stop_tracking();
+            mirror.release();
+        }
+        let pause = pause?;
 
-        let freeze = Freeze::begin(backups, &sources, max_pause)?;
-        let in_time = || is_wanted().and_then(|()| freeze.check_deadline());
-        let sizes = freeze.wait().and_then(|()| self.update(&sources, &in_time));
-        let sizes =
-            sizes.and_then(|sizes| freeze.check_unbroken(backups, &sources).map(|()| sizes));
-        let pause = freeze.end();
-
-        self.mirrors.values_mut().for_each(Mirror::release);
-        let sizes = sizes.map_err(|error| self.failure(&error, max_pause))?;
         // Entries that vanish are skipped, so the copy of a removed volume would look complete.
         let mut pairs = sources.iter().zip(find()?);
         if pairs.any(|(before, after)| before.identity != after.identity) {
@@ -152,48 +164,78 @@ impl Staging {
                 "a volume was replaced during the capture".to_owned(),
             ));
         }
-        Ok(Captured { sizes, pause })
+        Ok(pause)
     }
 
-    /// Writes the metadata of the last capture beside it, and returns the origin of each source that has one. Blocks.
-    pub(super) fn describe(&self) -> Result<BTreeMap<String, u64>, BackupError> {
-        let directory = self.directory.join(snapshot::METADATA);
-        remove(&directory)?;
-        create_private(&directory)?;
-
-        let mut origins = BTreeMap::new();
-        for source in self.mirrors.keys() {
-            metadata::save(&self.directory, source)
-                .map_err(|error| BackupError::files("write to", &directory, &error))?;
-            let origin = origin::read(&self.directory.join(snapshot::path_of(source)));
-            origins.extend(origin.map(|time_ms| (source.clone(), time_ms)));
-        }
-        Ok(origins)
-    }
-
-    /// Removes the copies of other sources, and checks that those of these fit.
-    fn prepare(&mut self, sources: &[Source]) -> Result<(), BackupError> {
-        let copy_of = |source: &Source| self.directory.join(snapshot::path_of(&source.name));
-        let copies = BTreeSet::from_iter(sources.iter().map(copy_of));
-        for kind in snapshot::DIRECTORIES.map(|kind| self.directory.join(kind)) {
-            create_private(&kind)?;
-            let entries =
-                fs::read_dir(&kind).map_err(|error| BackupError::files("list", &kind, &error))?;
-            for entry in entries
-                .flatten()
-                .filter(|entry| !copies.contains(&entry.path()))
-            {
-                remove(&entry.path())?;
+    fn copy(
+        &mut self,
+        backups: &Backups,
+        sources: &[Source],
+        capture: &Capture<'_>,
+    ) -> Result<Duration, BackupError> {
+        let is_wanted = || {
+            capture.activity.step();
+            if capture.cancelled.is_cancelled() {
+                return Err(io::Error::other("the backup was cancelled"));
+            }
+            Ok(())
+        };
+        // After a long pass, much has changed again.
+        for pass in 0..MAX_PASSES {
+            let is_long = self.catch_up(sources, &is_wanted)? >= capture.max_pause / 2;
+            let mut mirrors = self.mirrors.values_mut();
+            if !(pass == 0 && is_long || mirrors.any(|mirror| mirror.backlog() > MAX_BACKLOG)) {
+                break;
             }
         }
-        self.mirrors
-            .retain(|name, _| sources.iter().any(|source| source.name == *name));
 
-        let used = |path: &Path| {
-            mirror::open_tree(path).map_or(0, |top| top.total(|about| about.blocks() * 512))
-        };
-        let own = self.directory.canonicalize().unwrap_or_default();
-        let mut needed = 0;
+        let freeze = Freeze::begin(backups, sources, capture.max_pause)?;
+        let in_time = || is_wanted().and_then(|()| freeze.check_deadline());
+        let copied = freeze.wait().and_then(|()| self.update(sources, &in_time));
+        let copied = copied.and_then(|()| freeze.check_unbroken(backups, sources));
+        let pause = freeze.end();
+
+        match copied {
+            Ok(()) => Ok(pause),
+            Err(error) if error.kind() == io::ErrorKind::TimedOut => {
+                // The same pass without a freeze shows how long it takes.
+                let needed = self.catch_up(sources, &is_wanted)?;
+                let clones = sources.iter().all(|source| self.mirror(source).clones);
+                Err(pause_exceeded(capture.max_pause, needed, clones))
+            }
+            Err(error) => Err(self.failure(sources, &error)),
+        }
+    }
+
+    /// Makes a pass while the containers run, and returns its duration.
+    fn catch_up(
+        &mut self,
+        sources: &[Source],
+        interrupt: &Interrupt<'_>,
+    ) -> Result<Duration, BackupError> {
+        let started = Instant::now();
+        let copied = self.update(sources, interrupt);
+        self.mirrors.values_mut().for_each(Mirror::release);
+        copied.map_err(|error| self.failure(sources, &error))?;
+        Ok(started.elapsed())
+    }
+
+    fn mirror(&mut self, source: &Source) -> &mut Mirror {
+        self.mirrors
+            .entry(source.directory.clone())
+            .or_insert_with(|| {
+                let mut mirror = Mirror::default();
+                mirror.clones = mirror::can_clone(&source.path, &source.directory);
+                mirror
+            })
+    }
+
+    /// Creates the directories of the copies, and checks that the copies fit.
+    fn prepare(&mut self, backups: &Backups, sources: &[Source]) -> Result<(), BackupError> {
+        self.forget_removed();
+        create_private(&backups.directory())?;
+        let own = backups.directory().canonicalize().unwrap_or_default();
+        let mut needed: BTreeMap<Option<&Path>, u64> = BTreeMap::new();
         for source in sources {
             if own.starts_with(&source.path) {
                 return Err(BackupError::Refused(format!(
@@ -201,64 +243,81 @@ impl Staging {
                     source.name
                 )));
             }
-            let mirror = self.mirrors.entry(source.name.clone()).or_insert_with(|| {
-                let mut mirror = Mirror::default();
-                mirror.clones = mirror::can_clone(&source.path, &self.directory);
-                mirror
-            });
-            if !mirror.clones {
-                needed += used(&source.path).saturating_sub(used(&copy_of(source)));
+            create_private(source.copy().parent().unwrap_or(&source.directory))?;
+
+            let bytes = needed.entry(source.directory.parent()).or_default();
+            if !self.mirror(source).clones {
+                *bytes += used_bytes(&source.path).saturating_sub(used_bytes(&source.copy()));
             }
+            check_space(&source.directory, *bytes, "the staging copy")?;
         }
-        check_space(&self.directory, needed, "the staging copy")
+        Ok(())
     }
 
-    fn update(
-        &mut self,
-        sources: &[Source],
-        interrupt: &Interrupt<'_>,
-    ) -> io::Result<BTreeMap<String, u64>> {
-        let mut sizes = BTreeMap::new();
+    fn update(&mut self, sources: &[Source], interrupt: &Interrupt<'_>) -> io::Result<()> {
         for source in sources {
-            let copy = self.directory.join(snapshot::path_of(&source.name));
+            let copy = source.copy();
             let (directory, name) = copy
                 .parent()
                 .zip(copy.file_name())
                 .ok_or(io::ErrorKind::InvalidInput)?;
-            let mirror = self.mirrors.entry(source.name.clone()).or_default();
-            let size = mirror.update(&source.path, directory, name, interrupt);
-            let size = size.map_err(|error| skep_fs::error_at(Path::new(&source.name), &error))?;
-            sizes.insert(source.name.clone(), size);
+            let mut mirror = std::mem::take(self.mirror(source));
+
+            let others = RefCell::new(&mut self.mirrors);
+            let step = || {
+                others
+                    .borrow_mut()
+                    .values_mut()
+                    .for_each(Mirror::follow_changes);
+                interrupt()
+            };
+            let updated = mirror.update(&source.path, directory, name, &step);
+            *self.mirror(source) = mirror;
+            updated.map_err(|error| skep_fs::error_at(Path::new(&source.name), &error))?;
         }
-        Ok(sizes)
+        Ok(())
     }
 
-    fn failure(&mut self, error: &io::Error, max_pause: Duration) -> BackupError {
-        if error.kind() == io::ErrorKind::TimedOut {
-            let reflinks = if self.mirrors.values().all(|mirror| mirror.clones) {
-                ""
-            } else {
-                " keep the volumes on a file system with reflinks (XFS or Btrfs),"
-            };
-            return BackupError::Refused(format!(
-                "the capture would freeze the containers for more than {}, so they run again and nothing was saved; allow a \
-                 longer pause with --backup-max-pause (--max-pause for volume backup),{reflinks} or choose a time with fewer writes",
-                duration_text(max_pause)
-            ));
-        }
+    fn failure(&mut self, sources: &[Source], error: &io::Error) -> BackupError {
         if !disk_space::is_full(error.kind()) {
             return BackupError::Failed(format!("cannot capture the data: {error}"));
         }
 
         // The services need the space more.
-        self.mirrors.clear();
-        if let Err(error) = remove(&self.directory) {
-            tracing::warn!(%error, "a staging copy stays on a full disk");
+        for source in sources {
+            self.mirrors.remove(&source.directory);
+            if let Err(error) = remove(&source.directory) {
+                tracing::warn!(%error, "a staging copy stays on a full disk");
+            }
         }
         BackupError::Refused(format!(
             "the disk filled up, so the staging copy was removed: {error}"
         ))
     }
+}
+
+fn pause_exceeded(limit: Duration, needed: Duration, clones: bool) -> BackupError {
+    // The next capture may find more changes, or a colder cache.
+    let enough = duration_text(Duration::from_secs((needed.max(limit) * 2).as_secs() + 1));
+    let longer = if BackupOptions::parse_max_pause(&enough).is_ok() {
+        format!(
+            "allow a longer pause with --backup-max-pause {enough} (--max-pause for volume backup)"
+        )
+    } else {
+        format!(
+            "it needs up to {enough}, which --backup-max-pause cannot allow; choose a time with fewer writes"
+        )
+    };
+    let reflinks = if clones {
+        ""
+    } else {
+        " keep the volumes on a file system with reflinks (XFS or Btrfs),"
+    };
+    BackupError::Refused(format!(
+        "the capture would freeze the containers for more than {}, so they run again and nothing was saved; \
+         {longer},{reflinks} or save a dump, which needs no pause, with --backup-dump",
+        duration_text(limit)
+    ))
 }
 
 /// The frozen writers of some sources. Dropping it thaws them.

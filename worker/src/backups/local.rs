@@ -13,8 +13,10 @@ use tokio_util::sync::CancellationToken;
 use tonic::codegen::BoxStream;
 use tonic::{Request, Response, Status};
 
-use super::capture::Staging;
-use super::{BackupError, Backups, Repository, millis, snapshot};
+use super::activity::Activity;
+use super::capture::{Capture, Staging};
+use super::staging::{Links, used_bytes};
+use super::{BackupError, Backups, Repository, blocking, images, millis, snapshot};
 use crate::volumes::transfer::write_archive;
 
 /// The size of a chunk of an archive, in bytes.
@@ -66,16 +68,19 @@ impl Backups {
             )));
         }
 
-        let max_pause = Duration::from_millis(request.max_pause_ms);
-        let names = std::slice::from_ref(&request.name);
-        let captured =
-            Staging::at(directory.to_owned()).capture(self, names, max_pause, cancelled)?;
+        let capture = Capture {
+            directories: &[(request.name.clone(), directory.to_owned())].into(),
+            max_pause: Duration::from_millis(request.max_pause_ms),
+            cancelled,
+            activity: &Activity::default(),
+        };
+        let pause = Staging::default().capture(self, &capture)?;
 
         let copy = directory.join(snapshot::path_of(&request.name));
         let mut out = io::BufWriter::with_capacity(CHUNK, ChunkWriter(sender));
         let written = write_archive(&copy, &mut out).and_then(|()| out.flush());
         written.map_err(|error| BackupError::files("archive", &copy, &error))?;
-        Ok(captured.pause)
+        Ok(pause)
     }
 }
 
@@ -124,27 +129,154 @@ impl LocalBackups for Backups {
             .map_err(|reason| Status::invalid_argument(format!("--repository: {reason}")))?;
         let repository = Repository::new(self, request.repository)?;
 
-        let mut entries = repository.list().await?;
-        entries.retain(|entry| entry.service.is_empty() && entry.id.starts_with(&request.backup));
-        let Some(newest) = entries.pop() else {
-            return Err(Status::not_found(
-                "the repository has no such backup of a cluster's state",
-            ));
-        };
-        if let Some(other) = entries
+        let listed = repository.list().await?;
+        let state = select_state(&listed.backups, &request.backup)?;
+        let cluster_state = repository.read_state(&state.id).await?;
+
+        let mut warnings = Vec::new();
+        if request.backup.is_empty() {
+            warnings = passed_over(&listed, state);
+        }
+        if request.load_images {
+            for image in &state.images {
+                if let Err(error) = images::load(self, &repository, &listed.images, image).await {
+                    warnings.push(format!(
+                        "cannot restore image {image:.19}: {error}; build or load it again"
+                    ));
+                }
+            }
+        }
+        Ok(Response::new(message!(v2::ReadClusterStateResponse {
+            cluster_state,
+            backup: Some(state.clone()),
+            warnings
+        })))
+    }
+
+    async fn get_staging_usage(
+        &self,
+        _: Request<v2::GetStagingUsageRequest>,
+    ) -> Result<Response<v2::GetStagingUsageResponse>, Status> {
+        let links = Links::of(self);
+        let usage = blocking(move || {
+            let copies = links.copies();
+            Ok(message!(v2::GetStagingUsageResponse {
+                copies: u32::try_from(copies.len()).unwrap_or(u32::MAX),
+                bytes: copies.iter().map(|copy| used_bytes(copy)).sum()
+            }))
+        });
+        Ok(Response::new(usage.await?))
+    }
+
+    async fn inspect_backup_source(
+        &self,
+        request: Request<v2::InspectBackupSourceRequest>,
+    ) -> Result<Response<v2::InspectBackupSourceResponse>, Status> {
+        let name = request.into_inner().volume;
+        validate::volume_name("VOLUME", &name)
+            .map_err(|error| Status::invalid_argument(error.to_string()))?;
+        let volumes = self.0.volumes.clone();
+        let leaving = blocking(move || Ok(volumes.is_leaving(&name)?)).await?;
+        Ok(Response::new(message!(v2::InspectBackupSourceResponse {
+            leaving
+        })))
+    }
+}
+
+/// Returns the newest state whose ID starts with `prefix`, or else the state that belongs to such a backup of a service.
+fn select_state<'a>(
+    backups: &'a [v2::BackupEntry],
+    prefix: &str,
+) -> Result<&'a v2::BackupEntry, Status> {
+    let states = || backups.iter().filter(|entry| entry.service.is_empty());
+    let mut named = states().filter(|entry| entry.id.starts_with(prefix));
+    let Some(newest) = named.next_back() else {
+        let backup = backups
             .iter()
-            .rfind(|entry| entry.cluster != newest.cluster)
+            .rfind(|entry| entry.id.starts_with(prefix) && entry.revision > 0);
+        let found = backup.and_then(|backup| {
+            let fitting = || {
+                states().filter(|state| {
+                    state.cluster == backup.cluster && state.revision >= backup.revision
+                })
+            };
+            fitting()
+                .rfind(|state| state.time_ms <= backup.time_ms)
+                .or_else(|| fitting().next())
+        });
+        return found.ok_or_else(|| {
+            Status::not_found("the repository has no such backup of a cluster's state")
+        });
+    };
+
+    if let Some(other) = named.rfind(|entry| entry.cluster != newest.cluster) {
+        return Err(Status::failed_precondition(format!(
+            "the repository has the backups of several clusters; choose one with --backup: {:.8} is the newest of cluster \
+             {}, and {:.8} that of cluster {}",
+            newest.id, newest.cluster, other.id, other.cluster
+        )));
+    }
+    Ok(newest)
+}
+
+/// Returns warnings about what may be newer than a state.
+fn passed_over(listed: &v2::ListBackupsResponse, state: &v2::BackupEntry) -> Vec<String> {
+    let mut warnings = std::collections::BTreeSet::new();
+    for id in &listed.unreadable {
+        warnings.insert(format!(
+            "snapshot {id:.8} cannot be read, and may be a newer state"
+        ));
+    }
+    for entry in &listed.backups {
+        if entry.cluster == state.cluster
+            && entry.revision > state.revision
+            && !entry.service.is_empty()
         {
-            return Err(Status::failed_precondition(format!(
-                "the repository has the backups of several clusters; choose one with --backup: {:.8} is the newest of cluster \
-                 {}, and {:.8} that of cluster {}",
-                newest.id, newest.cluster, other.id, other.cluster
-            )));
+            warnings.insert(format!("{} or its secrets changed after this state was saved, so its newest backup may not fit them", entry.service));
+        }
+    }
+    warnings.into_iter().collect()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_backup_of_a_service_selects_the_state_with_its_secrets() {
+        let history = [
+            ("s1", "", 5),
+            ("b1", "db", 7),
+            ("s2", "", 9),
+            ("s3", "", 11),
+            ("b2", "db", 7),
+            ("s4", "", 20),
+            ("b3", "db", 30),
+        ];
+        let backups = Vec::from_iter(history.into_iter().zip(0..).map(
+            |((id, service, revision), time_ms)| {
+                message!(v2::BackupEntry {
+                    id: id.to_owned(),
+                    service: service.to_owned(),
+                    revision,
+                    time_ms
+                })
+            },
+        ));
+        for (prefix, expected) in [
+            ("", Some("s4")),
+            ("s1", Some("s1")),
+            ("b1", Some("s2")),
+            ("b2", Some("s3")),
+            ("b3", None),
+        ] {
+            assert_eq!(
+                select_state(&backups, prefix).ok().map(|state| &*state.id),
+                expected
+            );
         }
 
-        Ok(Response::new(message!(v2::ReadClusterStateResponse {
-            cluster_state: repository.read_state(&newest.id).await?,
-            backup: Some(newest),
-        })))
+        let listed = message!(v2::ListBackupsResponse { backups });
+        assert!(passed_over(&listed, &listed.backups[5])[0].starts_with("db or its secrets"));
     }
 }

@@ -34,11 +34,15 @@ struct Entry {
     hard_link_to: Option<String>,
 }
 
-/// Writes the file of a source whose copy is below `root`.
-pub(super) fn save(root: &Path, source: &str) -> io::Result<()> {
+/// Writes the file of a source whose copy is below `root`. Returns the size of that copy.
+pub(super) fn save(root: &Path, source: &str) -> io::Result<u64> {
+    let mut bytes = 0;
     let top = PathBuf::from(snapshot::path_of(source));
     let mut file = BufWriter::new(File::create(root.join(snapshot::metadata_of(source)))?);
     let mut write = |node: &Node, visit: Visit<'_>| {
+        if matches!(visit, Visit::File | Visit::Special) {
+            bytes += node.about.len();
+        }
         let Some(entry) = describe(&top, node, visit)? else {
             return Ok(());
         };
@@ -46,7 +50,7 @@ pub(super) fn save(root: &Path, source: &str) -> io::Result<()> {
         file.write_all(b"\n")
     };
     open_tree(&root.join(&top))?.walk(Path::new(source), &mut write)?;
-    file.flush()
+    file.flush().map(|()| bytes)
 }
 
 /// Returns `None` if restic keeps all of it.

@@ -1,25 +1,35 @@
 //! The commands of restic that skep uses. Each works with restic 0.14 and 0.18.
 //!
+//! restic exits with 0 after some failures, so each change is read back.
+//!
 //! Those that only read take no lock, so that neither a lock that a lost machine left nor a read-only repository stops a restore.
 
+use std::collections::BTreeSet;
 use std::path::Path;
+use std::sync::Arc;
 use std::time::Duration;
 
+use futures_util::future::BoxFuture;
 use serde::Deserialize;
 use serde::de::DeserializeOwned;
 use skep_proto::ids::NodeId;
 use skep_proto::wire::{WireId, v2};
 use skep_proto::{backup, message};
 
+use super::activity::Activity;
 use super::restic::{self, Ended, Job};
 use super::snapshot::{self, Snapshot};
+use super::staging::Directories;
+use super::stream::{Consumer, Producer};
 use super::{BackupError, Backups, blocking, create_private, sandbox};
 
 /// For a command that reads a few small files. restic 0.18 would wait 15 minutes for a server that is down.
 const QUERY_TIMEOUT: Duration = Duration::from_secs(60);
+/// A user waits for this test on all nodes.
+const TEST_TIMEOUT: Duration = Duration::from_secs(15);
 /// Without its cache, restic reads one file for each snapshot.
 const LIST_TIMEOUT: Duration = Duration::from_secs(300);
-/// A transfer that hangs must not stop the node's backups for good. The next attempt reuses what has been uploaded.
+/// A transfer that crawls must not stop the node's backups for good. The next attempt reuses what has been uploaded.
 const TRANSFER_TIMEOUT: Duration = Duration::from_secs(24 * 3600);
 /// The first version with compression.
 const MIN_VERSION: (u32, u32) = (0, 14);
@@ -41,6 +51,7 @@ const MAX_LOCKS: usize = 8;
 struct Summary {
     snapshot_id: String,
     data_added: u64,
+    total_bytes_processed: u64,
 }
 
 /// The output of `restic cat lock`.
@@ -54,6 +65,7 @@ struct Lock {
 pub(crate) struct Repository<'a> {
     backups: &'a Backups,
     settings: v2::BackupRepository,
+    pub(super) activity: Arc<Activity>,
 }
 
 fn job(line: &str, timeout: Duration) -> Job {
@@ -79,6 +91,17 @@ fn checked(id: &str) -> Result<&str, BackupError> {
     Ok(id)
 }
 
+fn failure(ended: Ended) -> BackupError {
+    if ended.has_timed_out {
+        BackupError::Stalled(ended.reason)
+    } else if ended.reason.contains("wrong password") {
+        // restic 0.14 has no exit code for this.
+        BackupError::Refused(ended.reason)
+    } else {
+        BackupError::Failed(ended.reason)
+    }
+}
+
 impl<'a> Repository<'a> {
     /// Fails if restic is not installed.
     pub(crate) fn new(
@@ -93,18 +116,59 @@ impl<'a> Repository<'a> {
         if settings.io_bytes_per_second == 0 {
             settings.io_bytes_per_second = backup::DEFAULT_IO_BYTES_PER_SECOND;
         }
-        Ok(Self { backups, settings })
+        Ok(Self {
+            backups,
+            settings,
+            activity: Arc::default(),
+        })
+    }
+
+    /// Shows users the progress of its commands, as that of a service's backup or else of the check.
+    pub(super) fn publish(&self, service: Option<String>) {
+        let mut activities = self.backups.0.activities.lock();
+        activities.retain(|_, activity| activity.strong_count() > 0);
+        activities.insert(service, Arc::downgrade(&self.activity));
+    }
+
+    fn run(&self, mut job: Job) -> BoxFuture<'_, Result<Ended, BackupError>> {
+        job.activity = self.activity.clone();
+        Box::pin(restic::run(self.backups, &self.settings, job))
+    }
+
+    /// Runs a command that has to exit with 0, and to print none of the `warnings`.
+    async fn require(&self, job: Job, warnings: &[&str]) -> Result<Ended, BackupError> {
+        let ended = self.run(job).await?;
+        if ended.code != Some(0)
+            || warnings
+                .iter()
+                .any(|warning| ended.errors.contains(warning))
+        {
+            return Err(failure(ended));
+        }
+        Ok(ended)
     }
 
     /// Returns the output of a command that has to succeed.
     async fn output(&self, job: Job) -> Result<Vec<u8>, BackupError> {
-        let ended = restic::run(self.backups, &self.settings, job).await?;
-        match ended.code {
-            Some(0) => Ok(ended.output),
-            // restic 0.14 has no exit code for this.
-            _ if ended.reason.contains("wrong password") => Err(BackupError::Refused(ended.reason)),
-            _ => Err(BackupError::Failed(ended.reason)),
-        }
+        Ok(self.require(job, &[]).await?.output)
+    }
+
+    pub(super) async fn test_access(&self) -> Result<(), BackupError> {
+        self.output(job("cat config --no-lock", TEST_TIMEOUT))
+            .await
+            .map(drop)
+    }
+
+    /// Checks the structure of all snapshots, and reads one part of the data.
+    pub(crate) async fn check(&self, part: u32, parts: u32) -> Result<(), BackupError> {
+        self.publish(None);
+        self.activity.enter("checking the repository");
+        // Its lock would keep backups out. The leader starts no prune meanwhile.
+        let line =
+            format!("check --no-lock --quiet --with-cache --read-data-subset={part}/{parts}");
+        let mut job = job(&line, TRANSFER_TIMEOUT);
+        job.distrusts_cache = true;
+        self.output(job).await.map(drop)
     }
 
     async fn version(&self) -> Result<(u32, u32), BackupError> {
@@ -136,7 +200,7 @@ impl<'a> Repository<'a> {
         }
 
         // `init` never replaces a repository. It comes first, because restic 0.18 keeps trying to read a missing bucket.
-        let created = restic::run(self.backups, &self.settings, job("init", QUERY_TIMEOUT)).await?;
+        let created = self.run(job("init", QUERY_TIMEOUT)).await?;
         match created.code {
             Some(0) => return Ok(true),
             Some(_) => {}
@@ -144,7 +208,7 @@ impl<'a> Repository<'a> {
         }
 
         let read = job("cat config --no-lock", QUERY_TIMEOUT);
-        let opened = restic::run(self.backups, &self.settings, read).await?;
+        let opened = self.run(read).await?;
         let exists = ["already exists", "already initialized"]
             .iter()
             .any(|words| created.reason.contains(words));
@@ -158,33 +222,97 @@ impl<'a> Repository<'a> {
         }
     }
 
-    /// Lists skep's snapshots, oldest first.
-    pub(crate) async fn list(&self) -> Result<Vec<v2::BackupEntry>, BackupError> {
-        let line = format!("snapshots --json --no-lock --tag={}", snapshot::TAG);
-        let snapshots: Option<Vec<Snapshot>> =
-            parse(&self.output(job(&line, LIST_TIMEOUT)).await?)?;
-        let mut entries =
-            Vec::from_iter(snapshots.into_iter().flatten().filter_map(Snapshot::entry));
-        entries.sort_by_key(|entry| entry.time_ms);
-        Ok(entries)
+    /// Returns the IDs of all snapshots, without reading them.
+    async fn ids(&self) -> Result<BTreeSet<String>, BackupError> {
+        let output = self
+            .output(job("list snapshots --no-lock --quiet", LIST_TIMEOUT))
+            .await?;
+        Ok(String::from_utf8_lossy(&output)
+            .lines()
+            .map(str::to_owned)
+            .collect())
     }
 
-    /// Saves the sources of `entry` from a staging directory.
+    /// Lists skep's snapshots, oldest first, and those that cannot be read.
+    pub(crate) async fn list(&self) -> Result<v2::ListBackupsResponse, BackupError> {
+        let read = || self.require(job("snapshots --json --no-lock", LIST_TIMEOUT), &[]);
+        let mut ended = read().await?;
+        let mut unreadable = BTreeSet::new();
+        // restic skips a snapshot with a warning, whose text depends on its version.
+        if !ended.errors.is_empty() {
+            unreadable = self.ids().await?;
+            ended = read().await?;
+        }
+
+        let snapshots = parse::<Option<Vec<Snapshot>>>(&ended.output)?.unwrap_or_default();
+        for snapshot in &snapshots {
+            unreadable.remove(&snapshot.id);
+        }
+        let mut entries = Vec::from_iter(snapshots.into_iter().filter_map(Snapshot::entry));
+        entries.sort_by_key(|entry| entry.time_ms);
+        let (images, backups) = entries.into_iter().partition(snapshot::is_image);
+        Ok(message!(v2::ListBackupsResponse {
+            backups,
+            images,
+            unreadable: unreadable.into_iter().collect()
+        }))
+    }
+
+    /// Reads the description of a backup from the repository itself.
+    pub(super) async fn entry(&self, id: &str) -> Result<v2::BackupEntry, BackupError> {
+        let line = format!("cat snapshot --no-lock --no-cache {}", checked(id)?);
+        let snapshot: Snapshot = parse(&self.output(job(&line, LIST_TIMEOUT)).await?)?;
+        snapshot
+            .entry()
+            .ok_or_else(|| BackupError::Failed(format!("snapshot {id} lacks skep's tags")))
+    }
+
+    /// Saves the sources of `entry` from their staging copies.
     pub(super) async fn save(
         &self,
         entry: &v2::BackupEntry,
-        staging: &Path,
+        directories: &Directories,
     ) -> Result<v2::SaveSnapshotResponse, BackupError> {
-        let paths = entry
-            .sources
-            .keys()
-            .flat_map(|source| snapshot::paths_of(source));
-        let job = Job {
-            args: paths.collect(),
-            data: Some(staging.to_owned()),
-            ..Job::default()
-        };
+        let mut job = Job::default();
+        for (source, directory) in directories {
+            for path in snapshot::paths_of(source) {
+                job.data.push((path.clone(), directory.join(&path)));
+                job.args.push(path);
+            }
+        }
         self.back_up(entry, job).await
+    }
+
+    /// Saves a stream as the only file of a snapshot. There is none unless its producer succeeds.
+    pub(super) async fn save_stream(
+        &self,
+        entry: &v2::BackupEntry,
+        file: &str,
+        producer: Producer,
+    ) -> Result<v2::SaveSnapshotResponse, BackupError> {
+        let mut job = job(
+            &format!("--stdin --stdin-filename={file}"),
+            TRANSFER_TIMEOUT,
+        );
+        job.producer = Some(producer);
+        self.back_up(entry, job).await
+    }
+
+    /// Streams a file of a snapshot. Its consumer sees the end only if the file is whole.
+    pub(super) async fn read_stream(
+        &self,
+        id: &str,
+        file: &str,
+        consumer: Consumer,
+        distrusts_cache: bool,
+    ) -> Result<(), BackupError> {
+        let mut job = job(
+            &format!("dump --no-lock {} /{file}", checked(id)?),
+            TRANSFER_TIMEOUT,
+        );
+        job.consumer = Some(consumer);
+        job.distrusts_cache = distrusts_cache;
+        self.output(job).await.map(drop)
     }
 
     /// Saves the cluster's state, which is written to no disk.
@@ -213,22 +341,35 @@ impl<'a> Repository<'a> {
         job.timeout = TRANSFER_TIMEOUT;
 
         let _locking = self.backups.0.locking.read().await;
-        let Ended {
-            code,
-            output,
-            reason,
-        } = restic::run(self.backups, &self.settings, job).await?;
-        let incomplete = match code {
+        let is_stream = job.producer.is_some();
+        let ended = self.run(job).await?;
+        let mut incomplete = match ended.code {
             Some(0) => String::new(),
-            Some(INCOMPLETE) => reason,
-            _ => return Err(BackupError::Failed(reason)),
+            Some(INCOMPLETE) => ended.reason,
+            _ => return Err(failure(ended)),
         };
 
-        let last = output.trim_ascii().rsplit(|byte| *byte == b'\n').next();
+        let last = ended
+            .output
+            .trim_ascii()
+            .rsplit(|byte| *byte == b'\n')
+            .next();
         let summary: Summary = parse(last.unwrap_or_default())?;
+        let mut bytes = entry.sources.values().sum();
+        if is_stream {
+            bytes = summary.total_bytes_processed;
+            if bytes == 0 || bytes != ended.produced {
+                incomplete = format!("restic saved only {bytes} bytes of the stream");
+            }
+        }
+        if incomplete.is_empty() {
+            self.activity.enter("reading the snapshot back");
+            self.entry(&summary.snapshot_id).await?;
+        }
+
         let saved = message!(v2::SavedBackup {
             id: checked(&summary.snapshot_id)?.to_owned(),
-            bytes: entry.sources.values().sum(),
+            bytes,
             added_bytes: summary.data_added,
         });
         Ok(message!(v2::SaveSnapshotResponse {
@@ -241,8 +382,9 @@ impl<'a> Repository<'a> {
     pub(super) async fn restore(
         &self,
         id: &str,
-        sources: &[&String],
+        sources: &[&str],
         directory: &Path,
+        distrusts_cache: bool,
     ) -> Result<(), BackupError> {
         let line = format!(
             "restore {} --no-lock --verify --target={}",
@@ -256,8 +398,10 @@ impl<'a> Repository<'a> {
         let paths = sources.iter().flat_map(|source| snapshot::paths_of(source));
         job.args
             .extend(paths.map(|path| format!("--include=/{path}")));
-        (job.data, job.restores) = (Some(directory.to_owned()), true);
-        self.output(job).await.map(drop)
+        job.data.push((String::new(), directory.to_owned()));
+        job.restores = true;
+        job.distrusts_cache = distrusts_cache;
+        self.require(job, &["ignoring error for"]).await.map(drop)
     }
 
     /// Returns the cluster's state from a snapshot of it.
@@ -272,14 +416,27 @@ impl<'a> Repository<'a> {
         // The size of a command line is limited.
         for some in ids.chunks(1000) {
             let ids: Result<Vec<&str>, _> = some.iter().map(|id| checked(id)).collect();
-            self.output(job(
-                &format!("forget --quiet {}", ids?.join(" ")),
-                LIST_TIMEOUT,
-            ))
-            .await?;
+            let line = format!("forget --quiet {}", ids?.join(" "));
+            let ended = self.require(job(&line, LIST_TIMEOUT), &[]).await?;
+
+            let left = self.ids().await?;
+            if let Some(id) = some.iter().find(|id| {
+                left.range((*id).clone()..)
+                    .next()
+                    .is_some_and(|whole| whole.starts_with(*id))
+            }) {
+                return Err(BackupError::Refused(format!(
+                    "backup {id:.8} is still in the repository (if that is append-only, run: skep backup config --append-only); {}",
+                    ended.reason
+                )));
+            }
         }
         if prune {
-            self.output(job("prune --quiet", TRANSFER_TIMEOUT)).await?;
+            self.require(
+                job("prune --quiet", TRANSFER_TIMEOUT),
+                &["unable to remove"],
+            )
+            .await?;
         }
         Ok(())
     }

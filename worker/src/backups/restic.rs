@@ -5,17 +5,24 @@ use std::os::unix::ffi::OsStrExt;
 use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
 use std::process::Stdio;
+use std::sync::Arc;
 use std::time::Duration;
 
+use futures_util::FutureExt;
+use rustix::fs::{CWD, FileType, Mode};
 use skep_proto::backup::{self, Environment, Variables};
 use skep_proto::spec::IoControl;
 use skep_proto::unit::{bytes_text, duration_text};
 use skep_proto::wire::v2::BackupRepository;
 use skep_runtime::cgroup::{CgroupError, Cgroups, Limits};
-use tokio::io::{AsyncReadExt, AsyncWriteExt};
-use tokio::process::{ChildStderr, ChildStdin, Command};
+use tokio::io::{AsyncRead, AsyncReadExt, AsyncWriteExt};
+use tokio::net::unix::pipe;
+use tokio::process::{Child, ChildStdin, Command};
+use tokio::sync::Notify;
 
+use super::activity::{Activity, Counters, MAX_STALL};
 use super::sandbox::{self, Bind, Plan, RESTIC_SUBCOMMAND};
+use super::stream::{Consumer, Producer};
 use super::{BackupError, Backups, blocking, create_private, snapshot};
 
 /// Where a repository that is a directory appears in the sandbox.
@@ -38,14 +45,21 @@ const MIN_SECRET: usize = 4;
 
 /// How long restic may try to open the repository with one reading of its variables.
 const PROBE_TIMEOUT: Duration = Duration::from_secs(20);
+/// From one look whether the sandbox has opened its FIFO to the next.
+const FIFO_POLL: Duration = Duration::from_millis(10);
 
 /// One command of restic.
 #[derive(Default)]
 pub(super) struct Job {
     pub(super) args: Vec<String>,
     pub(super) timeout: Duration,
-    /// Its working directory. Only a restore may write to it.
-    pub(super) data: Option<PathBuf>,
+    /// What it finds in its working directory, by the path there. Only a restore may write to it.
+    pub(super) data: Vec<(String, PathBuf)>,
+    pub(super) producer: Option<Producer>,
+    pub(super) consumer: Option<Consumer>,
+    /// It starts with an empty cache, so that it sees only what another machine would.
+    pub(super) distrusts_cache: bool,
+    pub(super) activity: Arc<Activity>,
     /// The cluster's state, to be saved.
     pub(super) state: Option<Vec<u8>>,
     pub(super) restores: bool,
@@ -57,6 +71,11 @@ pub(super) struct Job {
 pub(super) struct Ended {
     pub(super) code: Option<i32>,
     pub(super) output: Vec<u8>,
+    /// The end of its error output, which may hold credentials. restic reports some failures only there.
+    pub(super) errors: String,
+    /// The bytes that a producer has written.
+    pub(super) produced: u64,
+    pub(super) has_timed_out: bool,
     /// The cause of a failure, without credentials.
     pub(super) reason: String,
 }
@@ -101,21 +120,39 @@ pub(super) async fn run(
     run_with(backups, repository, variables, job).await
 }
 
+/// A directory for one run, which is removed on drop.
+struct Scratch(PathBuf);
+
+impl Drop for Scratch {
+    fn drop(&mut self) {
+        let paths = vec![std::mem::take(&mut self.0)];
+        drop(tokio::task::spawn_blocking(|| {
+            skep_fs::cleanup::start(paths, skep_fs::tree::remove)
+        }));
+    }
+}
+
+fn not_run(error: impl std::fmt::Display) -> BackupError {
+    BackupError::Failed(format!("cannot run restic: {error}"))
+}
+
 async fn run_with(
     backups: &Backups,
     repository: &BackupRepository,
     variables: Variables,
-    mut job: Job,
+    job: Job,
 ) -> Result<Ended, BackupError> {
-    let failed =
-        |error: &dyn std::error::Error| BackupError::Failed(format!("cannot run restic: {error}"));
-    let (timeout, command) = (job.timeout, job.args.first().cloned().unwrap_or_default());
-    let (node, settings) = (backups.clone(), repository.clone());
-    let (plan, state) =
-        blocking(move || Ok((plan(&node, &settings, &variables, &job)?, job.state.take()))).await?;
-    let mut input = serde_json::to_vec(&plan).map_err(|error| failed(&error))?;
-    input.push(b'\n');
-    input.extend(state.unwrap_or_default());
+    let scratch = Scratch(backups.0.volumes.temporary_path());
+    let directory = scratch.0.clone();
+    let node = backups.clone();
+    let settings = repository.clone();
+    let planned =
+        blocking(move || Ok((plan(&node, &settings, &variables, &job, &directory)?, job)));
+    // A repository on a share may hang.
+    let planned = tokio::time::timeout(MAX_STALL, planned).await;
+    let (plan, mut job) = planned.map_err(|_| {
+        BackupError::Stalled("the disk or the repository's directory does not respond".to_owned())
+    })??;
 
     let mut child = Command::new("/proc/self/exe");
     child.arg0("skep").arg(RESTIC_SUBCOMMAND).env_clear();
@@ -123,65 +160,156 @@ async fn run_with(
         .stdin(Stdio::piped())
         .stdout(Stdio::piped())
         .stderr(Stdio::piped());
-    let mut child = child.spawn().map_err(|error| failed(&error))?;
-    let pipes = child
-        .stdin
-        .take()
-        .zip(child.stdout.take())
-        .zip(child.stderr.take());
-    let ((stdin, stdout), stderr) =
-        pipes.ok_or_else(|| BackupError::Failed("restic has no pipes".to_owned()))?;
+    let ended = attend(child.spawn().map_err(not_run)?, &plan, &mut job, repository).await?;
+    if let Some(consumer) = job.consumer.filter(|_| ended.code == Some(0)) {
+        consumer.finish(&job.activity).await?;
+    }
+    Ok(ended)
+}
 
-    let (mut output, mut errors) = (Vec::new(), Vec::new());
-    let mut stdout = stdout.take(backup::MAX_STATE_BYTES as u64);
+/// Serves the streams of the sandbox until it exits or is given up.
+async fn attend(
+    mut child: Child,
+    plan: &Plan,
+    job: &mut Job,
+    repository: &BackupRepository,
+) -> Result<Ended, BackupError> {
+    let mut input = serde_json::to_vec(plan).map_err(not_run)?;
+    input.push(b'\n');
+    input.extend(job.state.take().unwrap_or_default());
+    let pipes = child.stdin.take().zip(child.stdout.take());
+    let ((stdin, mut stdout), mut stderr) = pipes
+        .zip(child.stderr.take())
+        .ok_or_else(|| not_run("it has no pipes"))?;
+
+    let activity = &*job.activity;
+    let pid = child.id();
+    let sample =
+        || Counters::of_restic(&plan.cgroups.first()?.with_file_name("cgroup.procs"), pid?);
+    let complain =
+        |errors: &[u8]| activity.complain(cause(&String::from_utf8_lossy(errors), repository));
+
+    let mut output = Vec::new();
+    let mut errors = Vec::new();
+    let read_output = async {
+        if let Some(consumer) = &mut job.consumer {
+            return consumer.copy_from(&mut stdout, activity).await;
+        }
+        let mut stdout = stdout.take(backup::MAX_STATE_BYTES as u64);
+        stdout
+            .read_to_end(&mut output)
+            .await
+            .map(drop)
+            .map_err(not_run)
+    };
     let work = async {
-        let (read, ()) = tokio::join!(
-            stdout.read_to_end(&mut output),
-            read_tail(stderr, &mut errors)
-        );
-        read.and(child.wait().await)
-    };
-    // Dropping the input ends the sandbox, also when this future is dropped.
-    let status = tokio::select! {
-        status = work => Some(status.map_err(|error| failed(&error))?),
-        () = feed(stdin, input) => None,
-        () = tokio::time::sleep(timeout) => None,
+        tokio::try_join!(
+            read_output,
+            read_tail(&mut stderr, &mut errors, &complain).map(Ok)
+        )?;
+        child.wait().await.map_err(not_run)
     };
 
-    let code = status.and_then(|status| status.code());
-    let cause = cause(&String::from_utf8_lossy(&errors), repository);
-    let reason = match code {
-        None if status.is_none() => format!(
-            "restic {command} did not end within {}: {cause}",
-            duration_text(timeout)
-        ),
-        None | Some(137) => format!(
-            "restic {command} was killed; if it reached its memory limit of {}, raise that with: skep backup config --limit-memory",
-            bytes_text(repository.memory_bytes)
-        ),
-        Some(code) => format!("restic {command} failed with exit code {code}: {cause}"),
+    let mut produced = 0;
+    let is_whole = Notify::new();
+    let produce = async {
+        if let Some((producer, fifo)) = job.producer.take().zip(plan.input.as_ref()) {
+            produced = producer
+                .copy_to(&mut open_fifo(fifo).await?, activity)
+                .await?;
+            is_whole.notify_one();
+        }
+        Ok(())
     };
+
+    // Dropping the input ends the sandbox, also when this future is dropped.
+    let code = tokio::select! {
+        status = work => Ok(status?.code()),
+        Err(error) = produce => return Err(error),
+        never = feed(stdin, input, &is_whole) => match never {},
+        () = activity.restic_stalls(&sample) => Err(format!("made no progress for {}", duration_text(MAX_STALL))),
+        () = tokio::time::sleep(job.timeout) => Err(format!("did not end within {}", duration_text(job.timeout))),
+    };
+
+    let errors = String::from_utf8_lossy(&errors).into_owned();
     Ok(Ended {
-        code,
+        reason: reason(
+            &job.args,
+            code.as_ref().copied().map_err(String::as_str),
+            &errors,
+            repository,
+        ),
+        has_timed_out: code.is_err(),
+        code: code.unwrap_or_default(),
         output,
-        reason,
+        errors,
+        produced,
     })
 }
 
-/// Sends the plan, and then a sign of life every second. Never returns.
-async fn feed(mut stdin: ChildStdin, input: Vec<u8>) {
+/// `code` is restic's exit code, or says why it was given up.
+fn reason(
+    args: &[String],
+    code: Result<Option<i32>, &str>,
+    errors: &str,
+    repository: &BackupRepository,
+) -> String {
+    let command = args.first().map_or("", String::as_str);
+    let cause = cause(errors, repository);
+    match code {
+        Err(timeout) if cause.is_empty() => format!("restic {command} {timeout}"),
+        Err(timeout) => format!("restic {command} {timeout}: {cause}"),
+        Ok(None | Some(137)) => format!(
+            "restic {command} was killed; if it reached its memory limit of {}, raise that with: skep backup config --limit-memory",
+            bytes_text(repository.memory_bytes)
+        ),
+        Ok(Some(0)) => format!("restic {command} did not do all of its work: {cause}"),
+        Ok(Some(code)) => format!("restic {command} failed with exit code {code}: {cause}"),
+    }
+}
+
+/// Waits until the sandbox has opened the other end.
+async fn open_fifo(path: &Path) -> Result<pipe::Sender, BackupError> {
+    loop {
+        match pipe::OpenOptions::new().open_sender(path) {
+            Err(error) if error.raw_os_error() == Some(libc::ENXIO) => {
+                tokio::time::sleep(FIFO_POLL).await
+            }
+            opened => return opened.map_err(not_run),
+        }
+    }
+}
+
+/// Sends the plan, and then a sign of life every second.
+async fn feed(
+    mut stdin: ChildStdin,
+    input: Vec<u8>,
+    is_whole: &Notify,
+) -> std::convert::Infallible {
     // A sandbox that has exited says why.
     let _ = stdin.write_all(&input).await;
     drop(input);
     loop {
-        tokio::time::sleep(Duration::from_secs(1)).await;
-        let _ = stdin.write_all(b".").await;
+        let notified = tokio::time::timeout(Duration::from_secs(1), is_whole.notified()).await;
+        let _ = stdin
+            .write_u8(notified.map_or(b'.', |()| sandbox::END_OF_INPUT))
+            .await;
     }
 }
 
-async fn read_tail(mut stderr: ChildStderr, tail: &mut Vec<u8>) {
-    while stderr.read_buf(tail).await.is_ok_and(|count| count > 0) {
+/// Keeps the end of an error output, and shows it to `observe` whenever it ends with a whole line.
+pub(super) async fn read_tail(
+    stderr: &mut (dyn AsyncRead + Send + Unpin),
+    tail: &mut Vec<u8>,
+    observe: &(dyn Fn(&[u8]) + Sync),
+) {
+    let mut buffer = vec![0; MAX_ERRORS];
+    while let Ok(length @ 1..) = stderr.read(&mut buffer).await {
+        tail.extend(&buffer[..length]);
         tail.drain(..tail.len().saturating_sub(MAX_ERRORS));
+        if tail.ends_with(b"\n") {
+            observe(tail);
+        }
     }
 }
 
@@ -218,21 +346,21 @@ fn cause(errors: &str, repository: &BackupRepository) -> String {
     // restic 0.14 follows some errors with a stack trace.
     let is_frame = |line: &String| line.starts_with("github.com/") || line.starts_with("main.");
     let lines = &lines[..lines.iter().position(is_frame).unwrap_or(lines.len())];
+    // After a check, restic 0.18 follows its findings with paragraphs of advice.
+    let advice = lines
+        .iter()
+        .position(|line| line.starts_with("The repository "));
+    let lines = &lines[..advice.filter(|at| *at > 0).unwrap_or(lines.len())];
     lines[lines.len().saturating_sub(4)..].join("; ")
 }
 
-fn plan(
-    backups: &Backups,
+/// Returns what restic sees of the machine, besides its system files.
+fn binds(
     repository: &BackupRepository,
-    variables: &Variables,
     job: &Job,
-) -> Result<Plan, BackupError> {
-    let own = backups.directory().join("restic");
-    let [root, cache, temporary] = ["root", "cache", "tmp"].map(|name| own.join(name));
-    for directory in [&root, &cache, &temporary] {
-        create_private(directory)?;
-    }
-
+    cache: &Path,
+    temporary: &Path,
+) -> Result<Vec<Bind>, BackupError> {
     let bind = |source: &Path, target: &str, is_writable| Bind {
         source: source.to_owned(),
         target: target.into(),
@@ -240,13 +368,13 @@ fn plan(
     };
     let mut binds = vec![
         bind(&find_program()?, sandbox::PROGRAM, false),
-        bind(&cache, "/cache", true),
-        bind(&temporary, "/tmp", true),
+        bind(cache, "/cache", true),
+        bind(temporary, "/tmp", true),
     ];
     binds.extend(
         job.data
             .iter()
-            .map(|data| bind(data, sandbox::DATA, job.restores)),
+            .map(|(path, data)| bind(data, &format!("{}/{path}", sandbox::DATA), job.restores)),
     );
     let location = &repository.location;
     if location.starts_with('/') {
@@ -263,6 +391,38 @@ fn plan(
         binds.extend(files.map(|file| bind(Path::new(file), file, false)));
     }
 
+    Ok(binds)
+}
+
+fn plan(
+    backups: &Backups,
+    repository: &BackupRepository,
+    variables: &Variables,
+    job: &Job,
+    scratch: &Path,
+) -> Result<Plan, BackupError> {
+    let own = backups.directory().join("restic");
+    let [root, mut cache, temporary] = ["root", "cache", "tmp"].map(|name| own.join(name));
+    let mut args = Vec::new();
+    if job.distrusts_cache {
+        cache = scratch.join("cache");
+        // The user's variables may name another directory.
+        args.push("--cache-dir=/cache".to_owned());
+    }
+    if !repository.cacert.is_empty() {
+        args.push(format!("--cacert={}", sandbox::CACERT));
+    }
+    for directory in [&root, &cache, &temporary] {
+        create_private(directory)?;
+    }
+
+    let input = job.producer.as_ref().map(|_| scratch.join("input"));
+    if let Some(fifo) = &input {
+        create_private(scratch)?;
+        rustix::fs::mknodat(CWD, fifo, FileType::Fifo, Mode::RUSR | Mode::WUSR, 0)
+            .map_err(not_run)?;
+    }
+
     let rate = (repository.io_bytes_per_second >> 10).max(1);
     let limits = ["upload", "download"].map(|direction| format!("--limit-{direction}={rate}"));
     let cgroups = cgroups(backups, repository, &own).map_err(|error| {
@@ -272,12 +432,14 @@ fn plan(
         ))
     })?;
     Ok(Plan {
-        args: limits.into_iter().chain(job.args.iter().cloned()).collect(),
+        args: [&limits[..], &args, &job.args].concat(),
         env: environment(repository, variables),
         hostname: (job.unlocks.clone()).unwrap_or_else(|| lock_host(backups.0.volumes.node())),
         cgroups,
         root,
-        binds,
+        binds: binds(repository, job, &cache, &temporary)?,
+        input,
+        cacert: repository.cacert.clone(),
         file: (job.state.as_ref())
             .map(|state| (snapshot::STATE_FILE.to_owned(), state.len() as u64)),
         restores: job.restores,

@@ -3,6 +3,8 @@
 //! The empty file `fetched` says that all copies are verified and durable. From then on, a copy that is missing has been
 //! installed. The file is renamed to `installed` after the last one, and stays.
 
+mod load;
+
 use std::collections::BTreeMap;
 use std::fs::{self, File};
 use std::os::unix::fs::MetadataExt;
@@ -13,6 +15,7 @@ use skep_proto::backup::{former_name, is_bind};
 use skep_proto::ids::RequestId;
 use skep_proto::validate;
 use skep_proto::wire::{self, v2};
+use skep_runtime::runtime::{Container, Mounted};
 use tokio::sync::OwnedMutexGuard;
 
 use super::{
@@ -35,6 +38,11 @@ pub(crate) struct Restore {
     id: RequestId,
     number: u64,
     sources: BTreeMap<String, u64>,
+    /// The name in the backup of each source that has another there.
+    stored_as: BTreeMap<String, String>,
+    is_dump: bool,
+    /// The task that has loaded the dump has stopped.
+    is_loaded: bool,
     is_drill: bool,
     directory: PathBuf,
     _turn: Arc<OwnedMutexGuard<()>>,
@@ -80,6 +88,9 @@ impl Restore {
             id,
             number: message.number,
             sources: message.sources,
+            stored_as: message.stored_as,
+            is_dump: message.dump,
+            is_loaded: message.loaded,
             is_drill: message.drill,
             directory: backups.directory().join("restores").join(id.to_string()),
             _turn: Arc::new(lock.lock_owned().await),
@@ -100,9 +111,32 @@ impl Restore {
 
     /// The bind mounts that are replaced.
     fn binds(&self) -> impl Iterator<Item = &String> {
+        self.outermost()
+            .filter(|source| is_bind(source) && !self.is_drill)
+    }
+
+    /// Returns the bind mount whose copy has that of `source` in it, with the path from there.
+    fn enclosing<'a>(&'a self, source: &'a str) -> Option<(&'a String, &'a Path)> {
+        let binds = self
+            .sources
+            .keys()
+            .filter(|outer| is_bind(outer) && !self.is_drill);
+        let around =
+            binds.filter_map(|outer| Some((outer, Path::new(source).strip_prefix(outer).ok()?)));
+        around
+            .min_by_key(|(outer, _)| Path::new(*outer))
+            .filter(|(outer, _)| *outer != source)
+    }
+
+    /// The sources that have a copy of their own.
+    fn outermost(&self) -> impl Iterator<Item = &String> {
         self.sources
             .keys()
-            .filter(|source| is_bind(source) && !self.is_drill)
+            .filter(|source| self.enclosing(source).is_none())
+    }
+
+    fn stored<'a>(&'a self, source: &'a str) -> &'a str {
+        self.stored_as.get(source).map_or(source, String::as_str)
     }
 
     /// Returns restic's target for a source. It is on the file system where the copy is to be.
@@ -119,7 +153,7 @@ impl Restore {
     /// Returns restic's targets, each with its sources.
     fn targets(&self) -> BTreeMap<PathBuf, Vec<&String>> {
         let mut targets: BTreeMap<PathBuf, Vec<&String>> = BTreeMap::new();
-        for source in self.sources.keys() {
+        for source in self.outermost() {
             targets
                 .entry(self.target_of(source))
                 .or_default()
@@ -129,7 +163,12 @@ impl Restore {
     }
 
     fn downloaded(&self, source: &str) -> PathBuf {
-        self.target_of(source).join(snapshot::path_of(source))
+        match self.enclosing(source) {
+            Some((outer, path)) => self.downloaded(outer).join(path),
+            None => self
+                .target_of(source)
+                .join(snapshot::path_of(self.stored(source))),
+        }
     }
 
     fn staged(&self, volume: &str) -> PathBuf {
@@ -148,9 +187,17 @@ impl Restore {
         repository: &Repository<'_>,
         id: &str,
     ) -> Result<BTreeMap<String, String>, BackupError> {
-        if self.step(Self::prepare).await? {
+        if self.is_dump && !self.is_loaded {
+            return self.step(Self::prepare_load).await;
+        }
+        if self.is_dump {
+            self.step(Self::stage_loaded).await?;
+        } else if self.step(Self::prepare).await? {
             for (target, sources) in self.targets() {
-                repository.restore(id, &sources, &target).await?;
+                let stored = Vec::from_iter(sources.iter().map(|source| self.stored(source)));
+                repository
+                    .restore(id, &stored, &target, self.is_drill)
+                    .await?;
             }
             self.step(Self::stage).await?;
         }
@@ -198,10 +245,29 @@ impl Restore {
             let device = |path: &Path| path.metadata().ok().map(|about| about.dev());
             let is_mounted = exists(path) && device(path) != path.parent().and_then(device);
             let standalone = self.backups.0.standalone.running();
+            let all = self.backups.0.standalone.with_tasks();
+            let mut others = self.binds().map(Path::new).filter(|other| *other != path);
+            // The leader compares only the paths, so it would neither stop nor restart such a task.
+            let is_alias = |mount: &Mounted| {
+                mount
+                    .source
+                    .as_ref()
+                    .is_some_and(|source| !source.starts_with(path))
+            };
             let reason = if path.is_symlink() || is_mounted {
                 "it is a link or a mount point, so a new copy cannot take its place; choose another node, or use restic itself"
-            } else if standalone.iter().any(|container| mounts(container, path)) {
+            } else if standalone
+                .iter()
+                .any(|container| mounts(container, path).next().is_some())
+            {
                 "a standalone container uses it; stop that first"
+            } else if others.any(|other| is_within(other, path)) {
+                "a symbolic link leads another bind mount of the backup into it; mount both by their real paths"
+            } else if all
+                .iter()
+                .any(|container| mounts(container, path).any(is_alias))
+            {
+                "a task mounts it through a symbolic link, and would keep the former data; stop that service first"
             } else {
                 continue;
             };
@@ -209,6 +275,24 @@ impl Restore {
                 "cannot restore {}: {reason}",
                 path.display()
             )));
+        }
+        Ok(())
+    }
+
+    /// Fails unless the copy of each outer bind mount has the very data of those inside it.
+    fn check_nested(&self) -> Result<(), BackupError> {
+        for inner in self.sources.keys() {
+            let Some((outer, path)) = self.enclosing(inner) else {
+                continue;
+            };
+            let copy = self.downloaded(outer);
+            let was_inside =
+                Path::new(self.stored(outer)).join(path) == Path::new(self.stored(inner));
+            if !was_inside || path.ancestors().any(|step| copy.join(step).is_symlink()) {
+                return Err(BackupError::Refused(format!(
+                    "cannot restore {inner}: in the backup, it is behind a link or outside of {outer}; use restic itself"
+                )));
+            }
         }
         Ok(())
     }
@@ -224,8 +308,9 @@ impl Restore {
                 "the backup does not have {missing}"
             )));
         }
-        for source in self.sources.keys() {
-            metadata::restore(&self.target_of(source), source).map_err(|error| {
+        self.check_nested()?;
+        for source in self.outermost() {
+            metadata::restore(&self.target_of(source), self.stored(source)).map_err(|error| {
                 BackupError::Refused(format!(
                     "cannot restore all attributes and links of {source}: {error}; choose another node, or use restic itself"
                 ))
@@ -299,11 +384,13 @@ impl Restore {
         for name in &names {
             volumes.check_stopped(name)?;
         }
+        // The leader replaces the tasks that only read, once the new copy is there.
+        let is_writable = |mount: &Mounted| !mount.options.iter().any(|option| option == "ro");
         let containers = self.backups.0.standalone.with_tasks();
         if let Some(path) = binds.iter().find(|path| {
             containers
                 .iter()
-                .any(|container| mounts(container, Path::new(path)))
+                .any(|container| mounts(container, Path::new(path)).any(is_writable))
         }) {
             return Err(BackupError::Busy(format!("a container still uses {path}")));
         }
@@ -328,7 +415,7 @@ impl Restore {
     /// Removes the copies that were not installed, and those of a drill.
     pub(crate) async fn discard(&self) -> Result<(), BackupError> {
         self.step(|restore| {
-            for (_, copy) in restore.drill_volumes() {
+            for (_, copy) in restore.drill_volumes().chain(restore.load_volumes()) {
                 match restore.backups.0.volumes.remove_copy(&copy) {
                     Ok(()) | Err(VolumeError::Unknown(_)) => {}
                     Err(error) => return Err(error.into()),
@@ -350,15 +437,22 @@ impl Restore {
     }
 }
 
-/// Whether a container runs and has a writable mount at or below `path`.
-fn mounts(container: &skep_runtime::runtime::Container, path: &Path) -> bool {
-    let mounts = container.mounts().iter();
-    let mut writable = mounts.filter(|mount| !mount.options.iter().any(|option| option == "ro"));
-    container.ended().is_none()
-        && writable.any(|mount| {
-            mount
-                .source
-                .as_ref()
-                .is_some_and(|source| source.starts_with(path))
-        })
+/// Whether `inner` is at or below `outer`, as it is written or after its links are followed.
+fn is_within(inner: &Path, outer: &Path) -> bool {
+    let real = || inner.canonicalize().ok().zip(outer.canonicalize().ok());
+    inner.starts_with(outer) || real().is_some_and(|(inner, outer)| inner.starts_with(outer))
+}
+
+/// Returns the mounts of a running container that are at or below `path`.
+fn mounts<'a>(container: &'a Container, path: &'a Path) -> impl Iterator<Item = &'a Mounted> {
+    let mounts = container
+        .mounts()
+        .iter()
+        .filter(|_| container.ended().is_none());
+    mounts.filter(|mount| {
+        mount
+            .source
+            .as_ref()
+            .is_some_and(|source| is_within(source, path))
+    })
 }

@@ -9,7 +9,7 @@ use std::fs;
 use std::io::{self, BufRead, Read, Write};
 use std::os::unix::process::{CommandExt, ExitStatusExt};
 use std::path::{Path, PathBuf};
-use std::process::{Command, ExitCode, ExitStatus, Stdio};
+use std::process::{Child, Command, ExitCode, ExitStatus, Stdio};
 use std::sync::mpsc;
 use std::time::Duration;
 
@@ -27,6 +27,10 @@ const INIT: &str = "init";
 pub(super) const DATA: &str = "/data";
 /// Where the program is.
 pub(super) const PROGRAM: &str = "/restic";
+/// Where the certificates of a private CA are.
+pub(super) const CACERT: &str = "/cacert.pem";
+/// In place of a sign of life: the input is whole, so restic may see its end.
+pub(super) const END_OF_INPUT: u8 = b'$';
 /// How long restic outlives a daemon that hangs. The leader removes the locks of a node only after twice this time.
 const MAX_SILENCE: Duration = Duration::from_secs(15);
 /// `restic unlock` removes a lock of its own host name if no process or thread has the PID in it. So every other command
@@ -78,6 +82,10 @@ pub(super) struct Plan {
     pub(super) binds: Vec<Bind>,
     /// The name and the size of a file in [`DATA`] that exists only in memory.
     pub(super) file: Option<(String, u64)>,
+    /// A FIFO for restic's input.
+    pub(super) input: Option<PathBuf>,
+    /// The content of [`CACERT`].
+    pub(super) cacert: String,
     /// It may create files of any owner and type.
     pub(super) restores: bool,
     pub(super) unlocks: bool,
@@ -118,7 +126,16 @@ fn supervise() -> io::Result<ExitStatus> {
     }
     // The daemon's protection would let a service be killed in restic's place. Raising the score needs no privilege.
     fs::write("/proc/self/oom_score_adj", "500")?;
+
+    // restic saves a snapshot at the end of its input. This writer withholds that end if the daemon dies.
+    let mut writer = None;
+    let mut input = Stdio::null();
+    if let Some(fifo) = &plan.input {
+        writer = Some(fs::File::options().read(true).write(true).open(fifo)?);
+        input = fs::File::open(fifo)?.into();
+    }
     enter_root(&plan)?;
+    fs::write(CACERT, &plan.cacert)?;
 
     if let Some((name, size)) = &plan.file {
         let mut file = fs::File::create(Path::new(DATA).join(name))?;
@@ -136,24 +153,45 @@ fn supervise() -> io::Result<ExitStatus> {
     limit_privileges(&plan)?;
     let mut restic = Command::new(PROGRAM);
     restic.args(&plan.args).env_clear().envs(plan.env);
-    let mut restic = restic.current_dir(DATA).stdin(Stdio::null()).spawn()?;
+    let restic = restic.current_dir(DATA).stdin(input).spawn()?;
+    wait(restic, writer)
+}
 
-    // `None` is a sign of life from the daemon. A send fails only while this process exits.
+/// Waits for restic for as long as the daemon does.
+fn wait(mut restic: Child, mut writer: Option<fs::File>) -> io::Result<ExitStatus> {
+    let pid = rustix::process::Pid::from_child(&restic);
+
+    // A send fails only while this process exits.
     let (events, received) = mpsc::channel();
     let exit = events.clone();
-    std::thread::spawn(move || exit.send(Some(restic.wait())));
+    std::thread::spawn(move || exit.send(Event::Exited(restic.wait())));
     std::thread::spawn(move || {
-        while io::stdin().read_exact(&mut [0]).is_ok() {
-            let _ = events.send(None);
+        let mut byte = [0];
+        while io::stdin().read_exact(&mut byte).is_ok() {
+            let _ = events.send(Event::Received(byte[0]));
         }
-        let _ = events.send(Some(Err(io::Error::other("the daemon has cancelled it"))));
+        let _ = events.send(Event::Cancelled);
     });
-    loop {
-        let event = received.recv_timeout(MAX_SILENCE);
-        if let Some(ended) = event.map_err(|_| io::Error::other("the daemon stood still"))? {
-            return ended;
+    let reason = loop {
+        match received.recv_timeout(MAX_SILENCE) {
+            Ok(Event::Exited(status)) => return status,
+            Ok(Event::Received(END_OF_INPUT)) => drop(writer.take()),
+            Ok(Event::Received(_)) => {}
+            Ok(Event::Cancelled) => break "the daemon has cancelled it",
+            Err(_) => break "the daemon stood still",
         }
-    }
+    };
+
+    // The kernel would kill it only after the writer is closed. This fails if it has just exited.
+    let _ = rustix::process::kill_process(pid, rustix::process::Signal::KILL);
+    Err(io::Error::other(reason))
+}
+
+enum Event {
+    Exited(io::Result<ExitStatus>),
+    /// Any byte is a sign of life from the daemon.
+    Received(u8),
+    Cancelled,
 }
 
 fn enter_root(plan: &Plan) -> io::Result<()> {

@@ -7,18 +7,24 @@ use skep_proto::backup::is_bind;
 use skep_proto::wire::v2;
 
 /// The tag that all of skep's snapshots have.
-pub(super) const TAG: &str = "skep";
+const TAG: &str = "skep";
 /// The file with the cluster's own state.
 pub(super) const STATE_FILE: &str = "cluster.backup";
+/// The file with the output of a dump command.
+pub(super) const DUMP_FILE: &str = "dump";
+/// The file with an image, as from `image save`.
+pub(super) const IMAGE_FILE: &str = "image.tar";
 /// The directories for volumes and for bind mounts.
-pub(super) const DIRECTORIES: [&str; 2] = ["volumes", "binds"];
+const DIRECTORIES: [&str; 2] = ["volumes", "binds"];
 /// The directory with a file for each source; see [`super::metadata`].
 pub(super) const METADATA: &str = "metadata";
 
 /// A snapshot as `restic snapshots --json` prints it.
 #[derive(Deserialize)]
 pub(super) struct Snapshot {
-    id: String,
+    /// `restic cat` leaves it out.
+    #[serde(default)]
+    pub(super) id: String,
     #[serde(default)]
     tags: Vec<String>,
 }
@@ -66,6 +72,11 @@ pub(super) fn paths_of(source: &str) -> [String; 2] {
     [path_of(source), metadata_of(source)]
 }
 
+/// Whether a snapshot holds an image, and is neither a service's backup nor the cluster's state.
+pub(super) fn is_image(entry: &v2::BackupEntry) -> bool {
+    entry.service.is_empty() && entry.sources.contains_key(IMAGE_FILE)
+}
+
 /// Returns the arguments of `restic backup` that describe a backup.
 pub(super) fn arguments(entry: &v2::BackupEntry) -> Vec<String> {
     let mut tags = vec![
@@ -73,7 +84,15 @@ pub(super) fn arguments(entry: &v2::BackupEntry) -> Vec<String> {
         format!("cluster={}", encode(&entry.cluster)),
         format!("node={}", encode(&entry.node)),
         format!("time={}", entry.time_ms),
+        format!("revision={}", entry.revision),
     ];
+    tags.extend(entry.dump.then(|| "dump".to_owned()));
+    tags.extend(
+        entry
+            .images
+            .iter()
+            .map(|image| format!("image={}", encode(image))),
+    );
     tags.extend(
         entry
             .slots
@@ -86,7 +105,10 @@ pub(super) fn arguments(entry: &v2::BackupEntry) -> Vec<String> {
     }
 
     // restic reads only the files that differ from the last snapshot with the same host and paths.
-    let host = if entry.service.is_empty() {
+    let host = if is_image(entry) {
+        tags.push("image".to_owned());
+        "images".to_owned()
+    } else if entry.service.is_empty() {
         tags.push("state".to_owned());
         "cluster".to_owned()
     } else {
@@ -112,19 +134,24 @@ impl Snapshot {
             });
             pairs.collect::<Option<BTreeMap<String, u64>>>()
         };
-        let is_state = self.tags.iter().any(|tag| tag == "state");
+        let has = |name: &str| self.tags.iter().any(|tag| tag == name);
+        has(TAG).then_some(())?;
+        let revision = values("revision").find_map(|text| text.parse().ok());
 
         Some(skep_proto::message!(v2::BackupEntry {
             cluster: decode(values("cluster").next()?)?,
             service: values("service")
                 .next()
-                .or(is_state.then_some(""))?
+                .or((has("state") || has("image")).then_some(""))?
                 .to_owned(),
             node: decode(values("node").next()?)?,
             slots: values("slot").map(decode).collect::<Option<_>>()?,
             time_ms: values("time").next()?.parse().ok()?,
             sources: by_source("source")?,
             origins: by_source("origin")?,
+            dump: has("dump"),
+            revision: revision.unwrap_or(0),
+            images: values("image").map(decode).collect::<Option<_>>()?,
             id: self.id.clone(),
         }))
     }
@@ -144,6 +171,9 @@ mod tests {
             node: "a,b".to_owned(),
             slots: vec!["1".to_owned(), "2".to_owned()],
             time_ms: 7,
+            dump: true,
+            revision: 9,
+            images: vec!["sha256:ab".to_owned()],
             sources: [("rows".to_owned(), 1), (path.to_owned(), 2)].into(),
             origins: [(path.to_owned(), 5)].into(),
         });

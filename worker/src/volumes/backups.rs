@@ -7,6 +7,7 @@ use std::path::{Path, PathBuf};
 use skep_proto::ids::TaskId;
 
 use super::error::IoContext;
+use super::moving::Stage;
 use super::record::{self, CREATING_PREFIX, Record, VolumeDir};
 use super::{VolumeError, Volumes, driver};
 
@@ -38,6 +39,25 @@ impl Volumes {
                 dir.check_not_moving()?;
             }
             dir.check_content().map(|()| dir.content())
+        })
+    }
+
+    /// Whether a volume has the current data, and is the source of a move that has not ended. Blocks.
+    pub(crate) fn is_leaving(&self, name: &str) -> Result<bool, VolumeError> {
+        self.locked(name, |dir| {
+            Ok(dir
+                .marker()?
+                .is_some_and(|marker| marker.stage == Stage::Sealed)
+                && !dir.is_outdated())
+        })
+    }
+
+    /// Moves the content of a volume that no container uses to `target`, and leaves it empty. Blocks.
+    pub(crate) fn take_content(&self, name: &str, target: &Path) -> Result<(), VolumeError> {
+        self.locked(name, |dir| {
+            self.check_unused(dir)?;
+            fs::rename(dir.content(), target).doing("restore", target)?;
+            fs::create_dir(dir.content()).doing("create", &dir.content())
         })
     }
 

@@ -9,6 +9,7 @@ use tonic::{Request, Response, Status};
 
 use super::Worker;
 use crate::backups::{Backups, Repository, Restore};
+use crate::cluster::images::ClusterImages;
 use crate::cluster::report::Outbox;
 use crate::containers::health::log::HealthLog;
 use crate::rpc::volume_transfer::TransferServer;
@@ -22,6 +23,7 @@ struct BackupServer {
     transfer: TransferServer,
     outbox: Arc<Outbox>,
     healths: HealthLog,
+    images: ClusterImages,
 }
 
 impl Worker {
@@ -32,6 +34,7 @@ impl Worker {
             transfer: self.transfer.clone(),
             outbox: Arc::clone(&self.outbox),
             healths: self.agent.healths(),
+            images: self.cluster_images(),
         }
     }
 }
@@ -62,8 +65,8 @@ impl NodeBackups for BackupServer {
         &self,
         request: Request<v2::InspectResticRequest>,
     ) -> RpcResult<v2::InspectResticResponse> {
-        let directory = self.admit(request)?.directory;
-        Ok(Response::new(self.backups.inspect(directory).await?))
+        let message = self.admit(request)?;
+        Ok(Response::new(self.backups.inspect(message).await?))
     }
 
     async fn open_repository(
@@ -102,8 +105,7 @@ impl NodeBackups for BackupServer {
         request: Request<v2::RepositoryRequest>,
     ) -> RpcResult<v2::ListBackupsResponse> {
         let repository = self.repository(self.admit(request)?.repository)?;
-        let backups = repository.list().await?;
-        Ok(Response::new(message!(v2::ListBackupsResponse { backups })))
+        Ok(Response::new(repository.list().await?))
     }
 
     async fn forget_snapshots(
@@ -121,7 +123,9 @@ impl NodeBackups for BackupServer {
         request: Request<v2::SaveSnapshotRequest>,
     ) -> RpcResult<v2::SaveSnapshotResponse> {
         let message = self.admit(request)?;
-        Ok(Response::new(self.backups.save(message).await?))
+        Ok(Response::new(
+            self.backups.save(message, &self.images).await?,
+        ))
     }
 
     async fn discard_staging(
@@ -144,6 +148,46 @@ impl NodeBackups for BackupServer {
         self.report_volumes().await?;
         Ok(Response::new(message!(v2::FetchSnapshotResponse {
             copies
+        })))
+    }
+
+    async fn load_dump(
+        &self,
+        request: Request<v2::LoadDumpRequest>,
+    ) -> RpcResult<v2::NodeBackupResponse> {
+        let message = self.admit(request)?;
+        let repository = self.repository(message.repository)?;
+        let restore = Restore::open(&self.backups, message.restore.unwrap_or_default()).await?;
+        let start_timeout = std::time::Duration::from_millis(message.start_timeout_ms);
+        restore
+            .load(
+                &repository,
+                &message.snapshot,
+                &message.load.unwrap_or_default(),
+                start_timeout,
+            )
+            .await?;
+        Ok(Response::new(v2::NodeBackupResponse::default()))
+    }
+
+    async fn check_repository(
+        &self,
+        request: Request<v2::CheckRepositoryRequest>,
+    ) -> RpcResult<v2::NodeBackupResponse> {
+        let message = self.admit(request)?;
+        self.repository(message.repository)?
+            .check(message.part, message.parts)
+            .await?;
+        Ok(Response::new(v2::NodeBackupResponse::default()))
+    }
+
+    async fn get_backup_progress(
+        &self,
+        request: Request<v2::GetBackupProgressRequest>,
+    ) -> RpcResult<v2::GetBackupProgressResponse> {
+        let progress = self.backups.progress(self.admit(request)?.service);
+        Ok(Response::new(message!(v2::GetBackupProgressResponse {
+            progress
         })))
     }
 

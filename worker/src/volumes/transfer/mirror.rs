@@ -3,8 +3,10 @@
 //! A file is skipped only with the proof that [`super::hashes`] describes. An unchanged file of the copy keeps its inode
 //! and its change time, so a program that saves the copy need not read it again.
 
+mod fanotify;
 #[cfg(test)]
 mod tests;
+mod tracker;
 
 use std::collections::HashMap;
 use std::ffi::{OsStr, OsString};
@@ -22,6 +24,7 @@ use skep_fs::walk::{Node, Visit, by_descriptor};
 
 use super::hashes::{self, Stamp};
 use super::{is_copied, lease};
+use tracker::{Changes, Tracker};
 
 /// Files are compared in blocks of this size, which fit into a processor's cache.
 const BLOCK: usize = 128 << 10;
@@ -40,6 +43,7 @@ pub(crate) struct Mirror {
     replaced: Vec<File>,
     /// Whether the copy can share extents with the source.
     pub(crate) clones: bool,
+    tracker: Option<Tracker>,
 }
 
 /// Whether a file in `directory` can be a reflink of one in `source`.
@@ -62,34 +66,67 @@ pub(crate) fn open_tree(path: &Path) -> io::Result<Node> {
 }
 
 impl Mirror {
-    /// Makes the entry `name` of `directory` equal to `source`. Returns the size of all files.
+    /// Lets the passes after the next visit only what has changed, if the kernel can tell.
+    pub(crate) fn track(&mut self, source: &Path) {
+        // Opening a FIFO would block.
+        let started = source.is_dir().then(|| Tracker::start(source)).transpose();
+        self.tracker = started.unwrap_or_else(|error| {
+        tracing::debug!(source = %source.display(), %error, "cannot track changes, so each pass visits all files");
+        None
+    });
+    }
+
+    pub(crate) fn stop_tracking(&mut self) {
+        self.tracker = None;
+    }
+
+    /// Keeps events from being lost during the pass of another mirror.
+    pub(crate) fn follow_changes(&mut self) {
+        if let Some(tracker) = &mut self.tracker {
+            tracker.step();
+        }
+    }
+
+    /// Returns how many entries are known to have changed since the last pass began.
+    pub(crate) fn backlog(&mut self) -> usize {
+        self.tracker.as_mut().map_or(0, Tracker::backlog)
+    }
+
+    /// Makes the entry `name` of `directory` equal to `source`.
     pub(crate) fn update(
         &mut self,
         source: &Path,
         directory: &Path,
         name: &OsStr,
         interrupt: &Interrupt<'_>,
-    ) -> io::Result<u64> {
+    ) -> io::Result<()> {
+        let top = open_tree(source)?;
+        let holder = Level::open(File::open(directory)?, None)?;
+        let changes = self.tracker.as_mut().map(Tracker::take);
+        let selected = changes.as_ref().filter(|changes| !changes.is_whole);
         let mut pass = Pass {
-            stamps: HashMap::with_capacity(self.stamps.len()),
+            stamps: HashMap::new(),
             mirror: self,
             top: name,
-            levels: vec![Level::open(File::open(directory)?)?],
+            selected,
+            levels: vec![holder],
             buffers: [vec![0; BLOCK], vec![0; BLOCK]],
-            bytes: 0,
             interrupt,
         };
-        let result = super::visit(open_tree(source)?, &mut |node, visit| {
-            pass.visit(node, visit)
-        });
+        let result = super::visit(top, &mut |node, visit| pass.visit(node, visit));
 
-        let Pass { stamps, bytes, .. } = pass;
-        if result.is_ok() {
+        let Pass { stamps, .. } = pass;
+        if result.is_ok() && selected.is_none() {
             self.stamps = stamps;
         } else {
             self.stamps.extend(stamps);
         }
-        result.map(|()| bytes)
+        if result.is_err()
+            && let Some((tracker, changes)) = self.tracker.as_mut().zip(changes)
+        {
+            tracker.put_back(changes);
+        }
+        result
     }
 
     /// Frees the clones that the passes have replaced.
@@ -99,20 +136,32 @@ impl Mirror {
 }
 
 /// A directory of the copy.
-struct Level {
+struct Level<'a> {
+    /// The entries to visit; `None` for all.
+    selected: Option<&'a Changes>,
     directory: File,
     /// The entries that the source has not shown yet.
     unvisited: HashMap<OsString, fs::FileType>,
 }
 
-impl Level {
-    fn open(directory: File) -> io::Result<Self> {
+impl<'a> Level<'a> {
+    fn open(directory: File, selected: Option<&'a Changes>) -> io::Result<Self> {
         let mut unvisited = HashMap::new();
-        for entry in fs::read_dir(by_descriptor(&directory))? {
-            let entry = entry?;
-            unvisited.insert(entry.file_name(), entry.file_type()?);
+        if let Some(changes) = selected {
+            for name in changes.entries.keys() {
+                match Node::at(&directory, name) {
+                    Err(error) if error.kind() == io::ErrorKind::NotFound => {}
+                    node => drop(unvisited.insert(name.clone(), node?.about.file_type())),
+                }
+            }
+        } else {
+            for entry in fs::read_dir(by_descriptor(&directory))? {
+                let entry = entry?;
+                unvisited.insert(entry.file_name(), entry.file_type()?);
+            }
         }
         Ok(Self {
+            selected,
             directory,
             unvisited,
         })
@@ -130,15 +179,29 @@ struct Pass<'a> {
     stamps: HashMap<PathBuf, Stamp>,
     top: &'a OsStr,
     /// The first is the directory that holds the copy.
-    levels: Vec<Level>,
+    levels: Vec<Level<'a>>,
+    /// What to visit below the top; `None` for all.
+    selected: Option<&'a Changes>,
     buffers: [Vec<u8>; 2],
-    bytes: u64,
     interrupt: &'a Interrupt<'a>,
 }
 
-impl Pass<'_> {
+impl<'a> Pass<'a> {
     fn visit(&mut self, node: &Node, visit: Visit<'_>) -> io::Result<()> {
         (self.interrupt)()?;
+        if let Some(tracker) = self
+            .mirror
+            .tracker
+            .as_mut()
+            .filter(|_| visit != Visit::Leave)
+        {
+            tracker.register(node);
+            // A walk recognises a link only if it visits the other names too.
+            if !node.about.is_dir() && node.about.nlink() > 1 {
+                tracker.revisit(&node.path);
+            }
+            tracker.step();
+        }
         // It means nothing without the process that listens on it.
         if node.about.file_type().is_socket() {
             return Ok(());
@@ -161,10 +224,10 @@ impl Pass<'_> {
     /// Returns the copy of a directory that is entered.
     fn update_entry(
         &mut self,
-        level: &mut Level,
+        level: &mut Level<'a>,
         node: &Node,
         visit: Visit<'_>,
-    ) -> io::Result<Option<Level>> {
+    ) -> io::Result<Option<Level<'a>>> {
         let name = node.path.file_name().unwrap_or(self.top);
         let known = self.mirror.stamps.remove_entry(&node.path);
         let existing = level.unvisited.remove(name);
@@ -178,13 +241,28 @@ impl Pass<'_> {
                 if !has_same_type {
                     rustix::fs::mkdirat(&level.directory, name, Mode::RWXU)?;
                 }
-                return Level::open(level.open_entry(name, OFlags::DIRECTORY)?).map(Some);
+                let selected = if node.depth == 0 {
+                    self.selected
+                } else {
+                    level.selected.and_then(|changes| changes.entries.get(name))
+                };
+                let selected = selected.filter(|changes| has_same_type && !changes.is_whole);
+                if let Some(changes) = selected {
+                    node.select_content(changes.entries.keys().cloned().collect());
+                }
+                return Level::open(level.open_entry(name, OFlags::DIRECTORY)?, selected).map(Some);
             }
             Visit::Link(first) => self.link(level, name, first)?,
             Visit::File | Visit::Special => {
-                self.bytes += node.about.len();
                 let stamp = Stamp::of(&node.about);
                 if let Some((path, _)) = known.filter(|(_, old)| has_same_type && *old == stamp) {
+                    // A write to a mapping would change the stamp, but cause no event.
+                    if let Some(tracker) = &mut self.mirror.tracker
+                        && visit == Visit::File
+                        && !lease::has_no_writer(&node.open()?)
+                    {
+                        tracker.revisit(&path);
+                    }
                     self.stamps.insert(path, stamp);
                     return Ok(None);
                 }
@@ -196,6 +274,8 @@ impl Pass<'_> {
                 };
                 if is_proven {
                     self.stamps.insert(node.path.clone(), stamp);
+                } else if let Some(tracker) = &mut self.mirror.tracker {
+                    tracker.revisit(&node.path);
                 }
             }
         }
@@ -259,6 +339,7 @@ impl Pass<'_> {
         let mut offset = 0;
         while offset < size {
             (self.interrupt)()?;
+            self.mirror.follow_changes();
             let data = next_data(source, offset)?;
             if data > offset {
                 offset = data.min(next_data(copy, offset)?);

@@ -60,14 +60,21 @@ fn change(root: &Path, random: &mut StdRng) -> io::Result<()> {
 
 #[test]
 fn the_copy_equals_its_source_also_after_interrupted_passes() {
-    for seed in 0..20 {
-        let [source, staging] = [(); 2].map(|()| tempfile::tempdir().unwrap());
+    for seed in 0..40 {
+        let [source, staging] = directories();
         let (mut random, mut mirror) = (StdRng::seed_from_u64(seed), Mirror::default());
+        if seed % 2 == 0 {
+            mirror.track(source.path());
+        }
         for round in 0..30 {
             for _ in 0..4 {
                 let _ = change(source.path(), &mut random);
             }
 
+            // Otherwise the next pass would visit the changed files even without an event.
+            if seed % 2 == 0 {
+                settle(staging.path());
+            }
             let steps = Cell::new(random.random_range(0..30_u32));
             let interrupt = || {
                 let left = steps.get().checked_sub(1);
@@ -75,7 +82,7 @@ fn the_copy_equals_its_source_also_after_interrupted_passes() {
                 Ok(())
             };
             match mirror.update(source.path(), staging.path(), "copy".as_ref(), &interrupt) {
-                Ok(_) => assert_eq!(
+                Ok(()) => assert_eq!(
                     describe(&staging.path().join("copy")),
                     describe(source.path()),
                     "seed {seed}, round {round}"
@@ -98,10 +105,83 @@ fn a_file_that_is_open_for_writing_is_never_skipped_and_its_unchanged_copy_is_no
 
     let mut mirror = Mirror::default();
     let mut pass = || {
-        let size = mirror.update(&path, staging.path(), "copy".as_ref(), &|| Ok(()));
-        assert_eq!(size.unwrap(), (1 << 40) + 4);
+        mirror
+            .update(&path, staging.path(), "copy".as_ref(), &|| Ok(()))
+            .unwrap();
         Stamp::of(&staging.path().join("copy").metadata().unwrap())
     };
     assert_eq!(pass(), pass());
     assert!(mirror.stamps.is_empty());
+}
+
+/// The usual temporary directory may be in memory, where no change is tracked.
+fn directories() -> [tempfile::TempDir; 2] {
+    [(); 2].map(|()| tempfile::tempdir_in("/var/tmp").unwrap())
+}
+
+/// Waits until all changes so far are in the past for the clock of file times.
+fn settle(directory: &Path) {
+    let now = tempfile::tempfile_in(directory)
+        .unwrap()
+        .metadata()
+        .unwrap();
+    while !hashes::is_settled(&now) {
+        std::thread::yield_now();
+    }
+}
+
+#[test]
+fn a_tracked_pass_visits_what_may_have_changed_or_all_after_lost_events() {
+    let [source, staging] = directories();
+    let shell = |script: &str| {
+        let mut command = std::process::Command::new("sh");
+        command
+            .args(["-ec", script])
+            .arg(staging.path())
+            .current_dir(&source);
+        assert!(command.status().unwrap().success());
+    };
+    let pass = |mirror: &mut Mirror| {
+        settle(staging.path());
+        let steps = Cell::new(0);
+        let count = || {
+            steps.set(steps.get() + 1);
+            Ok(())
+        };
+        mirror
+            .update(source.path(), staging.path(), "copy".as_ref(), &count)
+            .unwrap();
+        assert_eq!(
+            describe(&staging.path().join("copy")),
+            describe(source.path())
+        );
+        steps.get()
+    };
+    shell("seq 300 | xargs touch; mkdir -p a/b; touch a/b/c");
+    let mut mirror = Mirror::default();
+    pass(&mut mirror);
+    let writer = File::options()
+        .write(true)
+        .open(source.path().join("9"))
+        .unwrap();
+    mirror.track(source.path());
+    pass(&mut mirror);
+
+    // The top is entered and left, and the open file could be written through a mapping.
+    assert_eq!(pass(&mut mirror), 3);
+    drop(writer);
+    for script in [
+        "echo x >1",
+        "rm 2",
+        "mv a z",
+        "echo x >z/b/c",
+        "chmod 700 z/b",
+        "ln 3 $0/link; echo x >$0/link; rm $0/link",
+    ] {
+        shell(script);
+        assert!(pass(&mut mirror) < 20, "{script}");
+    }
+
+    shell("(cd $0; seq $(cat /proc/sys/fs/fanotify/max_queued_events) | xargs touch); echo x >4");
+    assert!(pass(&mut mirror) > 300);
 }

@@ -1,0 +1,182 @@
+//! Runs the commands that dump a database and load it again, in the container of a task.
+
+use std::time::Duration;
+
+use skep_proto::ids::TaskId;
+use skep_proto::wire::{self, v2};
+use skep_runtime::runtime::{ExecPlan, Privileges, Process, Streams};
+use tokio::time::{Instant, sleep, timeout};
+use tokio_util::task::AbortOnDropHandle;
+
+use super::stream::{Consumer, Producer, Verdict};
+use super::{BackupError, Backups, Repository, blocking, origin, restic, snapshot, staging};
+
+/// Otherwise `pg_dump | gzip` would succeed when `pg_dump` fails. An old dash lacks the option, so bash stands in for it.
+const SHELL_SCRIPT: &str = r#"for shell in /bin/sh bash; do
+  "$shell" -o pipefail -c : 2>/dev/null && exec "$shell" -o pipefail -c "$0"
+done
+case $0 in *[!\|]\|[!\|]*)
+  echo "no shell of the image has pipefail, so a failure in a pipeline would go unnoticed; use no | in the command" >&2; exit 2
+esac
+exec /bin/sh -c "$0""#;
+/// A load command gets no input for this long. If it fails meanwhile, it has loaded nothing, and can be repeated.
+const CONNECT_TIME: Duration = Duration::from_secs(2);
+const RETRY_PAUSE: Duration = Duration::from_millis(500);
+/// Bytes from the end of a command's error output that its failure quotes.
+const MAX_QUOTED: usize = 300;
+
+async fn start(
+    backups: &Backups,
+    task: &[u8],
+    command: String,
+    streams: Streams,
+) -> Result<Process, BackupError> {
+    let task: TaskId =
+        wire::id(task, "task").map_err(|error| BackupError::Refused(error.to_string()))?;
+    let id = task.to_string();
+    let containers = backups.0.standalone.with_tasks();
+    let container = containers
+        .iter()
+        .find(|container| container.id() == id && container.ended().is_none());
+    let container =
+        container.ok_or_else(|| BackupError::Busy(format!("task {id} is not running")))?;
+
+    let plan = ExecPlan {
+        args: vec![
+            "/bin/sh".to_owned(),
+            "-c".to_owned(),
+            SHELL_SCRIPT.to_owned(),
+            command,
+        ],
+        env: Vec::new(),
+        cwd: None,
+        user: None,
+        privileges: Privileges::Container,
+        streams,
+    };
+    container.exec(&plan).await.map_err(|error| {
+        let cause = skep_proto::error::with_causes(&error);
+        BackupError::Failed(format!("cannot run /bin/sh in task {id}: {cause}"))
+    })
+}
+
+/// Reads the error output in the background. Dropping the result kills the command.
+fn verdict(mut process: Process, name: &'static str) -> Verdict {
+    let ended = AbortOnDropHandle::new(tokio::spawn(async move {
+        let mut tail = Vec::new();
+        if let Some(errors) = &mut process.errors {
+            tokio::select! {
+                () = restic::read_tail(errors, &mut tail, &|_| {}) => {}
+                () = process.control.lingers() => {}
+            }
+        }
+        (process.control.wait().await.code, tail)
+    }));
+    Box::pin(async move {
+        let (code, tail) = ended
+            .await
+            .map_err(|error| BackupError::Failed(error.to_string()))?;
+        if code == 0 {
+            return Ok(());
+        }
+        let quoted = String::from_utf8_lossy(&tail[tail.len().saturating_sub(MAX_QUOTED)..]);
+        let quoted = quoted.trim().replace(char::is_control, " ");
+        Err(BackupError::Refused(format!(
+            "the {name} command exited with code {code}: {quoted}"
+        )))
+    })
+}
+
+fn no_pipe() -> BackupError {
+    BackupError::Failed("the command has no pipes".to_owned())
+}
+
+/// Saves the output of a command in place of the sources of `entry`.
+pub(super) async fn save(
+    backups: &Backups,
+    repository: &Repository<'_>,
+    mut entry: v2::BackupEntry,
+    dump: v2::TaskCommand,
+) -> Result<v2::SaveSnapshotResponse, BackupError> {
+    repository
+        .activity
+        .enter("saving the output of the dump command");
+    backups.discard_staging(&entry.service).await?;
+
+    let node = backups.clone();
+    let entry = blocking(move || {
+        node.check_current(&Vec::from_iter(entry.sources.keys().cloned()))?;
+        entry.dump = true;
+        for (source, size) in &mut entry.sources {
+            let path = node.path_of(source)?;
+            if !path.is_dir() {
+                return Err(BackupError::Refused(format!(
+                    "{source} is no directory, so no dump could be loaded into it"
+                )));
+            }
+            // A restore needs about this much space.
+            *size = staging::used_bytes(&path);
+            origin::mark(&path, entry.time_ms);
+            entry
+                .origins
+                .extend(origin::read(&path).map(|time_ms| (source.clone(), time_ms)));
+        }
+        Ok(entry)
+    })
+    .await?;
+
+    let mut process = start(backups, &dump.task, dump.command, Streams::Output).await?;
+    let producer = Producer {
+        output: process.output.take().ok_or_else(no_pipe)?,
+        verdict: verdict(process, "dump"),
+    };
+    repository
+        .save_stream(&entry, snapshot::DUMP_FILE, producer)
+        .await
+}
+
+/// Starts a load command, again and again while it fails at once, as it does until its database accepts connections.
+pub(super) async fn start_load(
+    backups: &Backups,
+    load: &v2::TaskCommand,
+    limit: Duration,
+) -> Result<Consumer, BackupError> {
+    let started = Instant::now();
+    loop {
+        let command = format!("exec >&2; {}", load.command);
+        let mut process = start(backups, &load.task, command, Streams::All).await?;
+        let input = process.input.take().ok_or_else(no_pipe)?;
+        let mut verdict = verdict(process, "load");
+        match timeout(CONNECT_TIME, &mut verdict).await {
+            Err(_) => return Ok(Consumer { input, verdict }),
+            Ok(Ok(())) => {
+                return Err(BackupError::Refused(
+                    "the load command exited without reading the dump".to_owned(),
+                ));
+            }
+            Ok(Err(error)) if started.elapsed() >= limit => return Err(error),
+            Ok(Err(_)) => sleep(RETRY_PAUSE).await,
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    #[test]
+    fn no_shell_hides_a_failure_in_a_pipeline() {
+        for path in ["/usr/bin:/bin", "/nowhere"] {
+            for (command, succeeds) in [("false | true", false), ("false || true", true)] {
+                let mut shell = std::process::Command::new("/bin/sh");
+                let ended = shell
+                    .env("PATH", path)
+                    .args(["-c", super::SHELL_SCRIPT, command])
+                    .output();
+                assert_eq!(
+                    ended.unwrap().status.success(),
+                    succeeds,
+                    "{command} with {path}"
+                );
+            }
+        }
+    }
+}

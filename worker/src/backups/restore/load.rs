@@ -1,0 +1,135 @@
+//! Makes the new copies of a restore from a dump: a temporary task starts on empty ones, and a command in it loads the dump.
+//!
+//! A dump cannot be loaded twice. The file `loading` says that an attempt has begun, and `loaded` that it has succeeded.
+
+use std::collections::BTreeMap;
+use std::fs::{self, File};
+use std::os::unix::fs::{MetadataExt, chown};
+use std::path::Path;
+use std::time::Duration;
+
+use skep_proto::backup::is_bind;
+use skep_proto::wire::v2;
+
+use super::{FETCHED, Restore, exists, sync};
+use crate::backups::{
+    BackupError, Repository, blocking, create_private, dump, origin, remove, snapshot,
+};
+
+const LOADING: &str = "loading";
+const LOADED: &str = "loaded";
+
+fn interrupted() -> BackupError {
+    BackupError::Refused("the load of the dump was interrupted; start again".to_owned())
+}
+
+/// Creates a directory with the owner and the mode of `model`, if that exists.
+fn create_like(path: &Path, model: &Path) -> std::io::Result<()> {
+    fs::create_dir_all(path)?;
+    let Ok(about) = model.metadata() else {
+        return Ok(());
+    };
+    chown(path, Some(about.uid()), Some(about.gid()))?;
+    fs::set_permissions(path, about.permissions())
+}
+
+impl Restore {
+    /// Returns each volume with the name of the one that the dump is loaded into.
+    pub(super) fn load_volumes(&self) -> impl Iterator<Item = (&String, String)> {
+        let volumes = self.volumes().filter(|_| self.is_dump).enumerate();
+        volumes.map(|(index, name)| (name, format!("load-{}-{index}", self.id)))
+    }
+
+    /// Returns the empty copy for each source. The task creates the volumes, as at the first start of its service.
+    fn load_copies(&self) -> BTreeMap<String, String> {
+        let binds = self.sources.keys().filter(|source| is_bind(source));
+        let binds = binds.map(|source| {
+            (
+                source,
+                self.downloaded(source).to_string_lossy().into_owned(),
+            )
+        });
+        binds
+            .chain(self.load_volumes())
+            .map(|(source, copy)| (source.clone(), copy))
+            .collect()
+    }
+
+    pub(super) fn prepare_load(&self) -> Result<BTreeMap<String, String>, BackupError> {
+        self.prepare()?;
+        for source in self.sources.keys().filter(|source| is_bind(source)) {
+            let copy = self.downloaded(source);
+            create_like(&copy, Path::new(source))
+                .map_err(|error| BackupError::files("create", &copy, &error))?;
+        }
+        Ok(self.load_copies())
+    }
+
+    fn mark(&self, name: &str) -> Result<(), BackupError> {
+        let marker = self.directory.join(name);
+        File::create(&marker).map_err(|error| BackupError::files("create", &marker, &error))?;
+        sync(&self.directory)
+    }
+
+    /// Streams the dump of a backup into a command.
+    pub(crate) async fn load(
+        &self,
+        repository: &Repository<'_>,
+        id: &str,
+        command: &v2::TaskCommand,
+        start_timeout: Duration,
+    ) -> Result<(), BackupError> {
+        let markers = self.step(|restore| {
+            Ok([LOADING, LOADED].map(|name| exists(&restore.directory.join(name))))
+        });
+        match markers.await? {
+            [_, true] => return Ok(()),
+            [true, false] => return Err(interrupted()),
+            [false, false] => {}
+        }
+
+        let origins = repository.entry(id).await?.origins;
+        let consumer = dump::start_load(&self.backups, command, start_timeout).await?;
+        self.step(|restore| restore.mark(LOADING)).await?;
+        let loaded = repository
+            .read_stream(id, snapshot::DUMP_FILE, consumer, self.is_drill)
+            .await;
+        loaded.map_err(|error| BackupError::Refused(error.to_string()))?;
+
+        let restore = self.clone();
+        blocking(move || {
+            for (source, copy) in restore.load_copies() {
+                let path = restore.backups.path_of(&copy)?;
+                if let Some(time_ms) = origins.get(restore.stored(&source)) {
+                    origin::mark(&path, *time_ms);
+                }
+                sync(&path)?;
+            }
+            restore.mark(LOADED)
+        })
+        .await
+    }
+
+    /// Puts the loaded copies where a download would have left them.
+    pub(super) fn stage_loaded(&self) -> Result<(), BackupError> {
+        if exists(&self.directory.join(FETCHED)) {
+            return Ok(());
+        }
+        if !exists(&self.directory.join(LOADED)) {
+            return Err(interrupted());
+        }
+        let volumes = &self.backups.0.volumes;
+        for (_, copy) in self.load_volumes() {
+            volumes.check_stopped(&copy)?;
+        }
+
+        // After a crash, a second attempt would stage the volumes that the first has emptied.
+        remove(&self.directory.join(LOADED))?;
+        sync(&self.directory)?;
+        for (name, copy) in self.load_volumes() {
+            create_private(&self.downloaded(name))?;
+            volumes.take_content(&copy, &self.downloaded(name))?;
+        }
+        self.stage()
+    }
+}
