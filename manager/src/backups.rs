@@ -1,11 +1,15 @@
 //! Decides when services are backed up and restored, and which calls may use the repository at the same time. Pure.
 //!
 //! `runs` follows the schedules, `restores` takes a restore or a drill through its phases, and `catalog` chooses among the
-//! backups that the repository lists.
+//! backups that the repository lists. `check` and `proof` find out whether those can be restored.
 
+mod binds;
 pub(crate) mod calls;
 pub(crate) mod catalog;
+pub(crate) mod check;
 mod drill;
+mod mapping;
+pub(crate) mod proof;
 pub(crate) mod restores;
 pub(crate) mod runs;
 pub(crate) mod sources;
@@ -19,13 +23,15 @@ use std::time::Duration;
 
 use skep_proto::ids::NodeId;
 use skep_proto::level::ClusterFeature;
+use skep_proto::option::Schedule;
+use skep_proto::time::WallTime;
 
 use crate::decision::{
     BackupCall, BackupOutput, Call, CallId, Decisions, ErrorKind, Observations, Output, Progress,
     entry_with_operations,
 };
 use crate::state::State;
-use crate::state::backups::{Edit, Maintenance, Phase};
+use crate::state::backups::{Edit, Maintenance, Phase, Timer};
 
 /// The name of this step in its proposals.
 const STEP: &str = "backups";
@@ -38,6 +44,23 @@ const MAX_WAITS: u32 = 24;
 const MAX_ABSENCE: Duration = Duration::from_secs(60);
 /// A record holds an error for each node.
 const MAX_ERROR_BYTES: usize = 600;
+
+/// Why a restore or a drill cannot start, with the remedy. No other attempt would succeed on the same state.
+#[derive(Debug, thiserror::Error)]
+#[error("{0}")]
+pub(crate) struct Refusal(String);
+
+impl From<&str> for Refusal {
+    fn from(reason: &str) -> Self {
+        Self(reason.to_owned())
+    }
+}
+
+impl From<String> for Refusal {
+    fn from(reason: String) -> Self {
+        Self(reason)
+    }
+}
 
 /// What has become of a call.
 enum Outcome<'a> {
@@ -66,6 +89,7 @@ pub(crate) fn decide(
     }
     restores::decide(state, observed, decisions);
     let saves = runs::decide(state, observed, may_scan, decisions);
+    proof::decide(state, observed, decisions);
 
     // Maintenance locks the whole repository. It starts when nothing else runs, and gives way only to a restore.
     let maintenance = observed.calls.get(&CallId::Backup(BackupCall::Maintain));
@@ -75,10 +99,13 @@ pub(crate) fn decide(
         .values()
         .any(|restore| restore.phase == Phase::Fetching);
     // A run whose calls have ended still counts, because what expires depends on its result.
-    let mut records = state.backup_records().values();
-    let is_idle = records.all(|record| record.active.is_none()) && !runs::is_state_due(state);
+    let mut records = state.busy_backup_records();
+    let is_idle = records.all(|(_, record)| record.active.is_none())
+        && !runs::is_state_due(state, may_scan)
+        && !state.backup_check().is_some_and(|check| check.is_running);
     let is_maintaining =
         !is_fetching && (has_started || is_idle) && maintain(state, observed, decisions);
+    check::decide(state, observed, is_maintaining, decisions);
     if !is_maintaining {
         take_turns(state, observed, saves, decisions);
     }
@@ -121,18 +148,14 @@ fn is_switching(state: &State, save: &Save) -> bool {
 
 /// Has old backups removed after each new one. Returns whether that is under way.
 fn maintain(state: &State, observed: &Observations, decisions: &mut Decisions) -> bool {
-    let runs = state
-        .backup_records()
-        .values()
-        .filter_map(|record| record.last.as_ref());
-    let newest = runs
-        .filter(|run| run.error.is_empty())
-        .map(|run| run.index)
-        .max();
+    // In a damaged repository, the old backups may be the only whole ones.
+    let may_remove = state
+        .backup_settings()
+        .is_some_and(|settings| !settings.is_append_only)
+        && state.failed_backup_check().is_none();
+    let newest = state.successful_backups().next().map(|(index, _)| *index);
     let last = state.backup_maintenance();
-    let Some(through) =
-        newest.filter(|index| *index > last.through && state.backup_settings().is_some())
-    else {
+    let Some(through) = newest.filter(|index| *index > last.through && may_remove) else {
         return false;
     };
 
@@ -150,6 +173,39 @@ fn maintain(state: &State, observed: &Observations, decisions: &mut Decisions) -
     }));
     decisions.propose(STEP, entry_with_operations(vec![done.into()]));
     true
+}
+
+/// A cron expression and its time zone.
+type Cron<'a> = (&'a str, Option<&'a str>);
+
+/// Returns the new timer if its schedule has changed or its time has come, and in the second case that time too.
+fn advance(
+    timer: &Timer,
+    cron: Option<Cron<'_>>,
+    observed: &Observations,
+    decisions: &mut Decisions,
+) -> Option<(Timer, Option<WallTime>)> {
+    let wall = observed.wall;
+    let schedule =
+        cron.map(|(expression, zone)| format!("{expression} ({})", zone.unwrap_or("UTC")));
+    let schedule = schedule.unwrap_or_default();
+    let is_current = timer.schedule == schedule && timer.computed <= wall;
+    let due = timer.next.filter(|next| is_current && *next <= wall);
+    if is_current && due.is_none() {
+        decisions.wake_at_wall(timer.next?, observed);
+        return None;
+    }
+
+    let parsed = cron.and_then(|(expression, zone)| Schedule::new(expression, zone).ok());
+    let next = parsed.and_then(|schedule| schedule.next_after(wall));
+    Some((
+        Timer {
+            schedule,
+            computed: wall,
+            next,
+        },
+        due,
+    ))
 }
 
 fn run(observed: &Observations, call: BackupCall, decisions: &mut Decisions) {
@@ -213,4 +269,10 @@ fn unavailable(state: &State, id: NodeId) -> Option<String> {
     }
     (node.description.level < ClusterFeature::Backups.level())
         .then(|| format!("node {host} runs an older release; upgrade it"))
+}
+
+/// Returns why a node cannot be given a request with the fields of feature level 9, which it would ignore.
+fn too_old(state: &State, id: NodeId) -> Option<String> {
+    (state.node(id)?.description.level < ClusterFeature::ProvenBackups.level())
+        .then(|| format!("node {} runs an older release; upgrade it", state.host(id)))
 }

@@ -40,3 +40,13 @@ fn a_restore_that_installs_nothing_is_caught() {
         .flatten();
     assert!(broken.any(|violation| matches!(violation.invariant, Invariant(20 | 33))));
 }
+
+#[test]
+#[ignore = "slow tier"]
+fn a_check_that_overlooks_damage_is_caught() {
+    let bug = Some(BackupBug::OverlooksDamage);
+    let mut broken = (2..30)
+        .filter_map(|seed| simulate_with_backups(seed, bug).err())
+        .flatten();
+    assert!(broken.any(|violation| violation.invariant == Invariant(33)));
+}

@@ -1,33 +1,31 @@
 //! The `Backups` gRPC service.
 
+mod settings;
+
 use std::ops::RangeInclusive;
 use std::sync::Arc;
 use std::time::Duration;
 
-use skep_proto::backup::{self, Retention};
 use skep_proto::ids::RequestId;
 use skep_proto::level::ClusterFeature;
 use skep_proto::message;
-use skep_proto::option::{BackupOptions, Schedule};
+use skep_proto::option::BackupOptions;
 use skep_proto::service::Service;
+use skep_proto::time::ClusterTime;
 use skep_proto::wire::v2::backups_server::Backups;
 use skep_proto::wire::{self, v2};
 use tonic::{Request, Response, Status};
 
 use super::{Control, retry_on_conflict};
 use crate::backups::calls::{self, BackupCalls, Session, write_entry};
-use crate::backups::catalog::{self, Snapshot, Wanted};
-use crate::backups::{restores, runs, sources, switch};
+use crate::backups::catalog::{self, Listing, Wanted};
+use crate::backups::{check, restores, runs, sources, switch};
 use crate::raft_store::wall_time;
-use crate::record::backups::{millis, read_settings, write_phase, write_saved, write_settings};
+use crate::record::backups::{millis, write_phase, write_saved};
 use crate::rpc::{errors, resolve};
-use crate::state::backups::{CLUSTER, Edit, Settings};
+use crate::state::backups::{CLUSTER, DumpStage, Edit, Restore};
 use crate::state::{Answer, Operation, State};
 
-/// restic needs about 100 MB to derive the key from the password.
-const MIN_MEMORY_BYTES: u64 = 128 << 20;
-const MIN_IO_BYTES_PER_SECOND: u64 = 64 << 10;
-const MAX_KEEP_BYTES: usize = 256;
 /// A restore's record is written several times.
 const MAX_COMMAND_BYTES: usize = 16 << 10;
 const START_TIMEOUTS: RangeInclusive<Duration> =
@@ -42,47 +40,57 @@ impl Backups for Control {
         &self,
         request: Request<v2::ConfigureBackupsRequest>,
     ) -> RpcResult<v2::ConfigureBackupsResponse> {
-        let (state, message) = (self.read_backups().await?, request.into_inner());
-        let mut response = v2::ConfigureBackupsResponse::default();
-        if message.disable {
-            self.change_backups(&message.request, &|_| Ok(vec![Edit::Settings(None).into()]))
-                .await?;
-            return Ok(Response::new(response));
-        }
+        self.configure_repository(request.into_inner())
+            .await
+            .map(Response::new)
+    }
 
-        let (calls, mut settings) = (self.backup_calls(), state.backup_settings().cloned());
-        if let Some(changes) = message
-            .settings
-            .filter(|changes| *changes != v2::BackupSettings::default())
-        {
-            let new = read_settings(changes, settings.unwrap_or_default());
-            check(&new).map_err(Status::invalid_argument)?;
-            let opened = async {
-                calls
-                    .session(&state, &new, None)
-                    .await?
-                    .open_or_create()
-                    .await
-            };
-            response.created = opened.await.map_err(|status| {
-                Status::failed_precondition(format!(
-                    "cannot use the repository: {}",
-                    status.message()
-                ))
-            })?;
+    async fn cancel_backup(
+        &self,
+        request: Request<v2::CancelBackupRequest>,
+    ) -> RpcResult<v2::CancelBackupResponse> {
+        let message = request.into_inner();
+        let cancel = |state: &State| {
+            let mut name = message.service.clone();
+            if name != CLUSTER && !state.backup_records().contains_key(&name) {
+                name = resolve::service(state, &name)?.spec.name.clone();
+            }
+            let operation = runs::cancel(state, &name, wall_time());
+            Ok(vec![operation.ok_or_else(|| {
+                Status::failed_precondition("no such backup is running")
+            })?])
+        };
+        self.change_backups(&message.request, &cancel).await?;
+        Ok(Response::new(v2::CancelBackupResponse::default()))
+    }
 
-            // The first backup shows that the repository can be written to.
-            let edit = Edit::Settings(Some(Arc::new(new.clone())));
-            let store =
-                |state: &State| Ok(vec![edit.clone().into(), runs::request(state, CLUSTER)]);
-            self.change_backups(&message.request, &store).await?;
-            response.run = Some(runs::requested_run(&self.store.stale(), CLUSTER));
-            settings = Some(new);
-        }
+    async fn start_repository_check(
+        &self,
+        request: Request<v2::StartRepositoryCheckRequest>,
+    ) -> RpcResult<v2::RepositoryCheck> {
+        let message = request.into_inner();
+        let start = |state: &State| {
+            self.require_proven_backups(state)?;
+            calls::settings(state)?;
+            if !message.cancel {
+                return Ok(vec![check::request(state, message.all)]);
+            }
+            Ok(vec![check::cancel(state).ok_or_else(|| {
+                Status::failed_precondition("no check is running")
+            })?])
+        };
+        self.change_backups(&message.request, &start).await?;
+        describe_check(&self.store.stale()).map(Response::new)
+    }
 
-        if let Some(settings) = &settings {
-            response.warnings = calls.warnings(&state, &settings.repository).await;
-            response.settings = Some(write_settings(settings));
+    async fn get_repository_check(
+        &self,
+        request: Request<v2::GetRepositoryCheckRequest>,
+    ) -> RpcResult<v2::RepositoryCheck> {
+        let state = self.read_backups().await?;
+        let mut response = describe_check(&state)?;
+        if response.running && request.get_ref().with_progress {
+            response.progress = self.backup_calls().progress(&state, None).await;
         }
         Ok(Response::new(response))
     }
@@ -128,16 +136,43 @@ impl Backups for Control {
         let record = record.ok_or_else(|| {
             Status::not_found("the run is unknown; its service may have been removed")
         })?;
-        let Some(run) = record.last.as_ref().filter(|run| run.number >= message.run) else {
-            return Ok(Response::new(v2::GetBackupRunResponse::default()));
+        let ended = record.last.as_ref().filter(|run| run.number >= message.run);
+
+        // A rebuild also needs the state that belongs to the backup, so the user waits for that.
+        let success = ended.filter(|run| run.error.is_empty() && message.service != CLUSTER);
+        let cluster = success.and(state.backup_records().get(CLUSTER));
+        let last_state = cluster.and_then(|record| record.last.as_ref());
+        let awaits_state = cluster.zip(success).is_some_and(|(record, run)| {
+            last_state.is_none_or(|last| last.index < run.index)
+                && (record.active.is_some() || runs::is_state_due(&state, true))
+        });
+        let Some(run) = ended.filter(|_| !awaits_state) else {
+            let mut response = v2::GetBackupRunResponse::default();
+            if message.with_progress {
+                let service = if awaits_state {
+                    CLUSTER
+                } else {
+                    &message.service
+                };
+                response.progress = self.backup_calls().progress(&state, Some(service)).await;
+            }
+            return Ok(Response::new(response));
         };
 
+        let failed = last_state.filter(|last| !last.error.is_empty());
+        let failed = failed.map(|last| {
+            format!(
+                "the backup of the cluster's state has failed: {}",
+                last.error
+            )
+        });
         let saved = run
             .parts
             .iter()
             .filter_map(|part| part.result.as_ref()?.as_ref().ok());
         Ok(Response::new(message!(v2::GetBackupRunResponse {
             ended: true,
+            warnings: failed.into_iter().chain(damage_warning(&state)).collect(),
             error: run.error.clone(),
             saved: saved.map(write_saved).collect(),
         })))
@@ -147,22 +182,65 @@ impl Backups for Control {
         &self,
         request: Request<v2::ListBackupsRequest>,
     ) -> RpcResult<v2::ListBackupsResponse> {
-        let (state, _, mut snapshots) = self.read_repository().await?;
+        let (state, _, listing) = self.read_repository().await?;
+        let mut snapshots = listing.backups;
         let service = &request.get_ref().service;
         snapshots.retain(|snapshot| {
             (service.is_empty() || snapshot.service == *service) && !snapshot.is_incomplete(&state)
         });
         let backups = snapshots.iter().map(write_entry).collect();
-        Ok(Response::new(message!(v2::ListBackupsResponse { backups })))
+
+        let records = state
+            .backup_records()
+            .iter()
+            .filter(|(name, _)| service.is_empty() || *name == service);
+        let proofs = records.filter_map(|(name, record)| {
+            let passed = record
+                .drills
+                .passed
+                .as_ref()
+                .filter(|passed| state.is_backup_repository(&passed.repository))?;
+            Some((
+                name.clone(),
+                message!(v2::BackupProof {
+                    backup: passed.backup.clone(),
+                    time_ms: passed.ended.unix_millis()
+                }),
+            ))
+        });
+        Ok(Response::new(message!(v2::ListBackupsResponse {
+            backups,
+            unreadable: listing.unreadable,
+            proofs: proofs.collect(),
+            warnings: damage_warning(&state).into_iter().collect()
+        })))
     }
 
     async fn remove_backups(
         &self,
         request: Request<v2::RemoveBackupsRequest>,
     ) -> RpcResult<v2::RemoveBackupsResponse> {
-        let (state, mut session, snapshots) = self.read_repository().await?;
+        let (state, mut session, listing) = self.read_repository().await?;
+        if calls::settings(&state)?.is_append_only {
+            return Err(Status::failed_precondition(
+                "the repository is append-only; remove backups with restic, from a machine that may",
+            ));
+        }
+
+        let snapshots = listing.backups;
         let mut ids = Vec::new();
         for prefix in &request.get_ref().ids {
+            let unreadable = listing
+                .unreadable
+                .iter()
+                .filter(|id| !prefix.is_empty() && id.starts_with(prefix));
+            if let [id] = Vec::from_iter(unreadable)[..]
+                && !snapshots.iter().any(|other| other.id.starts_with(prefix))
+            {
+                ids.push(id.clone());
+                continue;
+            }
+
             let snapshot = catalog::find(&snapshots, prefix).map_err(Status::not_found)?;
             let is_in_use =
                 snapshot.service == CLUSTER || state.service_named(&snapshot.service).is_some();
@@ -206,44 +284,26 @@ impl Backups for Control {
         // A mistyped name fails before the repository is read.
         service_and_slot(&self.read_backups().await?, &message.service)?;
 
-        let (state, _, snapshots) = self.read_repository().await?;
-        let plan = |state: &State| {
-            let refused = |reason| {
-                Status::failed_precondition(format!("cannot restore {}: {reason}", message.service))
-            };
-            let (service, slot) = service_and_slot(state, &message.service)?;
-            let wanted = Wanted {
-                service: &service,
-                slot,
-                backup: &message.backup,
-                any_slot: message.drill,
-            };
-            let (snapshot, slots) = catalog::select(state, &snapshots, &wanted).map_err(refused)?;
-            let node = (!message.node.is_empty()).then(|| resolve::node(state, &message.node));
-            let request = switch::Request {
-                service: &service,
-                snapshot,
-                slots,
-                node: node.transpose()?.map(|node| node.id),
-                is_drill: message.drill,
-                command: message.command.clone(),
-                start_timeout,
-            };
-            switch::plan(state, request, self.store.now()).map_err(refused)
-        };
+        let (state, _, listing) = self.read_repository().await?;
+        let plan = |state: &State| plan_restore(state, &listing, message, self.store.now());
+        let warnings = plan(&state).map(|(_, warnings)| warnings);
 
         let restore = if message.dry_run {
-            Arc::new(plan(&state)?)
+            Arc::new(plan(&state)?.0)
         } else {
-            let start =
-                |state: &State| Ok(vec![Edit::Restore(id, Some(Arc::new(plan(state)?))).into()]);
+            let start = |state: &State| {
+                Ok(vec![
+                    Edit::Restore(id, Some(Arc::new(plan(state)?.0))).into(),
+                ])
+            };
             self.change_backups(&message.request, &start).await?;
             let started = self.store.stale().restores().get(&id).cloned();
             started.ok_or_else(|| {
                 Status::invalid_argument("the request id was used for another command")
             })?
         };
-        let snapshot = catalog::find(&snapshots, &restore.backup).map_err(Status::not_found)?;
+        let snapshot =
+            catalog::find(&listing.backups, &restore.backup).map_err(Status::not_found)?;
         let mut entry = write_entry(snapshot);
         entry.sources.clone_from(&restore.sources);
         Ok(Response::new(message!(v2::StartRestoreResponse {
@@ -251,6 +311,9 @@ impl Backups for Control {
             age_ms: wall_time().unix_millis().saturating_sub(entry.time_ms),
             backup: Some(entry),
             missing: switch::missing(&state, &restore),
+            warnings: warnings.unwrap_or_default(),
+            node_reference: state.node_reference(restore.node),
+            stored_as: restore.stored_as.clone(),
         })))
     }
 
@@ -274,6 +337,9 @@ impl Backups for Control {
             start_ms: millis(restore.start_time),
             renamed: restore.renamed.clone(),
             obstacle: restore.obstacle.clone(),
+            loading: restore
+                .dump
+                .is_some_and(|stage| stage != DumpStage::Preparing),
         })))
     }
 
@@ -319,34 +385,84 @@ fn service_and_slot<'a>(
         })
 }
 
-fn check(settings: &Settings) -> Result<(), String> {
-    if settings.repository.is_empty() || settings.password_secret.is_empty() {
-        return Err("backups need both --repository and --password-secret".to_owned());
-    }
-    backup::check_location(&settings.repository)
-        .map_err(|reason| format!("--repository: {reason}"))?;
-    Schedule::new(&settings.cluster_schedule, None)
-        .map_err(|reason| format!("--cluster-schedule: {reason}"))?;
-    if settings.cluster_keep.len() > MAX_KEEP_BYTES {
-        return Err("--cluster-keep: it is too long".to_owned());
-    }
-    settings
-        .cluster_keep
-        .parse::<Retention>()
-        .map_err(|reason| format!("--cluster-keep: {reason}"))?;
+/// Returns a warning while the last check of the repository has failed.
+fn damage_warning(state: &State) -> Option<String> {
+    let check = state.failed_backup_check()?;
+    Some(format!(
+        "the repository has failed its check, so its backups may not be restorable; see: skep status ({})",
+        check.error
+    ))
+}
 
-    if settings.memory_bytes < MIN_MEMORY_BYTES {
-        return Err("--limit-memory: restic needs at least 128m".to_owned());
+fn describe_check(state: &State) -> Result<v2::RepositoryCheck, Status> {
+    let found = state
+        .backup_check()
+        .filter(|check| check.is_running || check.is_cancelled || check.ended.unix_millis() > 0);
+    let found =
+        found.ok_or_else(|| Status::not_found("the present repository has not been checked"))?;
+    Ok(message!(v2::RepositoryCheck {
+        running: found.is_running,
+        cancelled: found.is_cancelled,
+        error: found.error.clone(),
+        parts: check::parts(found)
+    }))
+}
+
+/// Returns the restore that a request asks for, and the warnings about it.
+fn plan_restore(
+    state: &State,
+    listing: &Listing,
+    message: &v2::StartRestoreRequest,
+    now: ClusterTime,
+) -> Result<(Restore, Vec<String>), Status> {
+    let refused = |reason| {
+        Status::failed_precondition(format!("cannot restore {}: {reason}", message.service))
+    };
+    let (service, slot) = service_and_slot(state, &message.service)?;
+    let from = Some(&*message.from).filter(|name| !name.is_empty());
+    let mut warnings = Vec::new();
+    if message.backup.is_empty() {
+        warnings = catalog::passed_over(state, listing, from.unwrap_or(&service.spec.name))
+            .map_err(refused)?;
     }
-    if settings.io_bytes_per_second < MIN_IO_BYTES_PER_SECOND {
-        return Err("--limit-io: the minimum is 64k".to_owned());
-    }
-    Ok(())
+
+    let wanted = Wanted {
+        service: &service,
+        from,
+        slot,
+        backup: &message.backup,
+        any_slot: message.drill,
+    };
+    let (snapshot, slots) = catalog::select(state, &listing.backups, &wanted).map_err(refused)?;
+    let node = (!message.node.is_empty()).then(|| {
+        let resolved = resolve::node(state, &message.node).map(|node| node.id);
+        resolved.or_else(|status| switch::node_named(state, &message.node).ok_or(status))
+    });
+    let request = switch::Request {
+        service: &service,
+        snapshot,
+        slots,
+        node: node.transpose()?,
+        is_drill: message.drill,
+        command: message.command.clone(),
+        start_timeout: Duration::from_millis(message.start_timeout_ms),
+    };
+    let restore = switch::plan(state, request, now).map_err(refused)?;
+
+    warnings.extend(catalog::changed_files(state, snapshot));
+    warnings.extend(switch::warnings(state, &restore));
+    Ok((restore, warnings))
 }
 
 impl Control {
     fn backup_calls(&self) -> BackupCalls {
         BackupCalls::new(self.store.clone(), self.nodes.clone())
+    }
+
+    fn require_proven_backups(&self, state: &State) -> Result<(), Status> {
+        ClusterFeature::ProvenBackups
+            .require(self.cluster(state)?.feature_level)
+            .map_err(Status::failed_precondition)
     }
 
     async fn read_backups(&self) -> Result<State, Status> {
@@ -359,7 +475,7 @@ impl Control {
     }
 
     /// Returns the backups in the repository, and a state that is at least as new.
-    async fn read_repository(&self) -> Result<(State, Session, Vec<Snapshot>), Status> {
+    async fn read_repository(&self) -> Result<(State, Session, Listing), Status> {
         let state = self.read_backups().await?;
         let mut session = self
             .backup_calls()

@@ -100,9 +100,7 @@ impl Control {
         }
         let file = resolve::file(&state, kind, reference)?;
         let backups = state.backup_settings().filter(|_| kind == FileKind::Secret);
-        if backups.is_some_and(|settings| {
-            [&settings.password_secret, &settings.env_secret].contains(&&file.spec.name)
-        }) {
+        if backups.is_some_and(|settings| settings.secrets().contains(&&file.spec.name)) {
             return Err(Status::failed_precondition(format!(
                 "secret {} is used for backups; choose another, or turn them off, with: skep backup config",
                 file.spec.name
@@ -150,6 +148,8 @@ impl Control {
             let same = current == Some(&request.content);
             if !known && !same {
                 routes::secrets::check(&state, &file, &request.content, &request.changing)?;
+                self.check_backup_password(&state, &file, &request.content)
+                    .await?;
             }
             let labelled = request
                 .labels

@@ -1,5 +1,9 @@
 //! The calls that have nodes run restic, for the leader's steps and for users' commands.
 
+mod dumps;
+mod progress;
+mod proofs;
+
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
@@ -14,22 +18,26 @@ use tokio::time::timeout;
 use tonic::transport::Channel;
 use tonic::{Code, Status};
 
-use super::catalog::{self, Snapshot};
-use super::runs::NO_REPOSITORY;
-use super::unavailable;
+use super::catalog::{self, Listing, Snapshot};
+use super::runs::{self, NO_REPOSITORY};
+use super::{sources, unavailable};
 use crate::decision::{BackupCall, BackupOutput, Output};
+use crate::plan::own_images::cluster_only;
+use crate::raft::Published;
 use crate::raft_store::{RaftStore, wall_time};
 use crate::record::backups::{millis, read_saved};
 use crate::recovery::Backup;
 use crate::rpc::errors;
 use crate::state::State;
-use crate::state::backups::{Phase, Settings};
+use crate::state::backups::{DumpStage, Part, Phase, Settings};
 use crate::streams::NodeChannels;
 
 type Client = NodeBackupsClient<Channel>;
 
 /// For the calls that do not use the repository. A node limits the others itself.
 const CALL_TIMEOUT: Duration = Duration::from_secs(30);
+/// From one attempt to reach a node to the next.
+const RECONNECT_PAUSE: Duration = Duration::from_secs(1);
 /// A node kills restic within 3 s of losing its call, and within 15 s if its daemon hangs.
 const LOCK_OUTLASTS_NODE: Duration = Duration::from_secs(30);
 /// A prune rewrites parts of the repository, so it waits until it has more to delete.
@@ -63,7 +71,10 @@ pub(crate) struct Session {
 }
 
 /// Returns the settings with the content of their secrets.
-fn repository(state: &State, settings: &Settings) -> Result<v2::BackupRepository, Status> {
+pub(crate) fn repository(
+    state: &State,
+    settings: &Settings,
+) -> Result<v2::BackupRepository, Status> {
     let content = |name: &str| {
         let found = state.secret_named(name).map(|(_, content)| content.bytes());
         found.ok_or_else(|| {
@@ -78,17 +89,20 @@ fn repository(state: &State, settings: &Settings) -> Result<v2::BackupRepository
     let (password_secret, env_secret) = (&settings.password_secret, &settings.env_secret);
     let password = backup::password(content(password_secret)?)
         .map_err(|reason| invalid(password_secret, &reason))?;
-    let mut environment = "";
-    if !env_secret.is_empty() {
-        environment = std::str::from_utf8(content(env_secret)?)
-            .map_err(|_| invalid(env_secret, "it is not text"))?;
-        backup::Environment::parse(environment)
-            .map_err(|error| invalid(env_secret, &error.to_string()))?;
-    }
+    let text = |name: &str| {
+        if name.is_empty() {
+            return Ok(String::new());
+        }
+        skep_proto::text::decode(content(name)?).ok_or_else(|| invalid(name, "it is not text"))
+    };
+    let environment = text(env_secret)?;
+    backup::Environment::parse(&environment)
+        .map_err(|error| invalid(env_secret, &error.to_string()))?;
     Ok(message!(v2::BackupRepository {
         location: settings.repository.clone(),
         password: password.to_owned(),
-        environment: environment.to_owned(),
+        environment,
+        cacert: text(&settings.cacert_secret)?,
         memory_bytes: settings.memory_bytes,
         io_bytes_per_second: settings.io_bytes_per_second,
     }))
@@ -110,6 +124,9 @@ pub(crate) fn write_entry(snapshot: &Snapshot) -> v2::BackupEntry {
         time_ms: snapshot.time.unix_millis(),
         sources: snapshot.sources.clone(),
         origins: snapshot.origins.clone(),
+        dump: snapshot.is_dump,
+        revision: snapshot.revision,
+        images: snapshot.images.clone(),
     })
 }
 
@@ -123,6 +140,9 @@ fn read_entry(entry: v2::BackupEntry) -> Snapshot {
         time: WallTime::from_unix_millis(entry.time_ms),
         sources: entry.sources,
         origins: entry.origins,
+        is_dump: entry.dump,
+        revision: entry.revision,
+        images: entry.images,
     }
 }
 
@@ -137,7 +157,11 @@ async fn in_time<T>(call: impl Future<Output = Result<T, Status>>) -> Result<T, 
 
 /// Turns the failure to reach a node or the repository into a wait, which may be repeated more often than a transfer.
 fn as_wait(status: Status) -> Status {
-    if status.code() == Code::FailedPrecondition {
+    // A timeout has been a long wait already.
+    if matches!(
+        status.code(),
+        Code::FailedPrecondition | Code::DeadlineExceeded
+    ) {
         return status;
     }
     Status::aborted(status.message())
@@ -165,11 +189,20 @@ impl Session {
             .created)
     }
 
-    /// Lists the backups, oldest first.
-    pub(crate) async fn list(&mut self) -> Result<Vec<Snapshot>, Status> {
+    /// Fails unless the repository also opens with this password.
+    pub(crate) async fn try_password(mut self, password: &str) -> Result<(), Status> {
+        password.clone_into(&mut self.repository.get_or_insert_default().password);
+        self.locks_against(Lock::Shared).await.map(drop)
+    }
+
+    pub(crate) async fn list(&mut self) -> Result<Listing, Status> {
         let request = self.request();
         let listed = self.client.list_snapshots(request).await?.into_inner();
-        Ok(listed.backups.into_iter().map(read_entry).collect())
+        Ok(Listing {
+            backups: listed.backups.into_iter().map(read_entry).collect(),
+            images: listed.images.into_iter().map(read_entry).collect(),
+            unreadable: listed.unreadable,
+        })
     }
 
     pub(crate) async fn forget(&mut self, ids: Vec<String>, prune: bool) -> Result<(), Status> {
@@ -200,7 +233,19 @@ impl BackupCalls {
         call: &BackupCall,
         is_retry: bool,
     ) -> Result<Output, Status> {
-        self.call(call, is_retry).await.map_err(|status| {
+        let is_transfer = matches!(
+            call,
+            BackupCall::Save { .. }
+                | BackupCall::Maintain
+                | BackupCall::Fetch(_)
+                | BackupCall::Check(_)
+        );
+        let result = tokio::select! {
+            biased;
+            () = self.access_changes(), if is_transfer => Err(Status::aborted("the repository or its credentials were changed")),
+            result = self.call(call, is_retry) => result,
+        };
+        result.map_err(|status| {
             // Only an error of the transport has a source, and its own text names neither side.
             if std::error::Error::source(&status).is_none() {
                 return status;
@@ -210,6 +255,25 @@ impl BackupCalls {
                 status.message()
             ))
         })
+    }
+
+    /// Returns once the repository is to be reached in another way. A transfer may hang on the former one.
+    async fn access_changes(&self) {
+        let access = |state: &State| {
+            let settings = state.backup_settings()?;
+            let versions = settings
+                .secrets()
+                .map(|name| state.secret_named(name).map(|(version, _)| version));
+            Some((settings.repository.clone(), versions))
+        };
+        let before = access(&self.store.stale());
+        // It fails only when the manager stops.
+        drop(
+            self.store
+                .watch()
+                .wait_for(|now| access(&now.state) != before)
+                .await,
+        );
     }
 
     async fn call(&self, call: &BackupCall, is_retry: bool) -> Result<Output, Status> {
@@ -225,6 +289,9 @@ impl BackupCalls {
             }
             BackupCall::Maintain => self.maintain(state, is_retry).await?,
             BackupCall::Fetch(id) => self.fetch(state, *id, is_retry).await?,
+            BackupCall::Load(id, task) => self.load(state, *id, *task).await?,
+            BackupCall::Check(_) => self.check(state, is_retry).await?,
+            BackupCall::PlanDrill(service) => self.plan_drill(state, service).await?,
             BackupCall::DiscardStaging(service, node) => {
                 drop(state);
                 let request = message!(v2::DiscardStagingRequest {
@@ -265,12 +332,14 @@ impl BackupCalls {
         &self,
         node: NodeId,
         directory: &str,
+        repository: Option<v2::BackupRepository>,
     ) -> Result<v2::InspectResticResponse, Status> {
         if let Some(reason) = unavailable(&self.store.stale(), node) {
             return Err(Status::failed_precondition(reason));
         }
         let request = message!(v2::InspectResticRequest {
-            directory: directory.to_owned()
+            directory: directory.to_owned(),
+            repository
         });
         let inspected = in_time(async { self.client(node).await?.inspect_restic(request).await });
         Ok(inspected.await?.into_inner())
@@ -307,6 +376,9 @@ impl BackupCalls {
         node: Option<NodeId>,
         is_retry: bool,
     ) -> Result<Session, Status> {
+        if let Some(node) = node.filter(|_| is_retry) {
+            self.await_node(node).await?;
+        }
         let session = self.session(state, settings(state)?, node).await;
         let mut session = session.map_err(as_wait)?;
         if is_retry {
@@ -315,11 +387,29 @@ impl BackupCalls {
         Ok(session)
     }
 
+    /// A node that is frozen or cut off may never count as down, so the wait for it has its own limit.
+    async fn await_node(&self, node: NodeId) -> Result<(), Status> {
+        let responds = async {
+            while self.activity(node, None).await.is_none() {
+                tokio::time::sleep(RECONNECT_PAUSE).await;
+            }
+        };
+        timeout(CALL_TIMEOUT, responds).await.map_err(|_| {
+            Status::deadline_exceeded(format!(
+                "node {} does not respond",
+                self.store.stale().host(node)
+            ))
+        })
+    }
+
     async fn manager_with_restic(&self, state: &State, location: &str) -> Result<NodeId, Status> {
         let directory = Some(location).filter(|location| location.starts_with('/'));
         let (mut reasons, mut fallback, mut code) = (Vec::new(), None, Code::FailedPrecondition);
         for node in Vec::from_iter(state.managers().map(|node| node.id)) {
-            match self.inspect(node, directory.unwrap_or_default()).await {
+            match self
+                .inspect(node, directory.unwrap_or_default(), None)
+                .await
+            {
                 Ok(found) if !found.problem.is_empty() => {
                     reasons.push(format!("{}: {}", state.host(node), found.problem))
                 }
@@ -340,14 +430,29 @@ impl BackupCalls {
         })
     }
 
-    /// Returns one warning for each reason why nodes cannot use the repository. They get no credentials for that.
-    pub(crate) async fn warnings(&self, state: &State, location: &str) -> Vec<String> {
+    /// Returns one warning for each reason why nodes cannot use the repository. Only those that will need the
+    /// credentials get them, and open it.
+    pub(crate) async fn warnings(&self, state: &State, settings: &Settings) -> Vec<String> {
+        let services = state.services().filter(|service| {
+            BackupOptions::of(&service.spec).schedule().is_some()
+                || state.backup_records().contains_key(&service.spec.name)
+        });
+        let parts = services.flat_map(|service| sources::parts(state, service));
+        let mut users = BTreeSet::from_iter(parts.filter_map(|part| part.node));
+        users.extend(state.managers().map(|node| node.id));
+        let access = |node| {
+            users
+                .get(node)
+                .and_then(|_| repository(state, settings).ok())
+        };
+
+        let location = settings.repository.as_str();
         let directory = Some(location).filter(|location| location.starts_with('/'));
         let nodes = Vec::from_iter(state.nodes().map(|node| node.id));
         let inspections = Vec::from_iter(
             nodes
                 .iter()
-                .map(|node| self.inspect(*node, directory.unwrap_or_default())),
+                .map(|node| self.inspect(*node, directory.unwrap_or_default(), access(node))),
         );
         let results: Vec<_> = stream::iter(inspections)
             .buffered(MAX_INSPECTIONS)
@@ -398,33 +503,19 @@ impl BackupCalls {
         }
 
         let host = state.host(session.node);
-        let entry = write_entry(&Snapshot {
-            cluster: state
-                .cluster()
-                .map(|cluster| cluster.id.to_string())
-                .unwrap_or_default(),
-            service: service.to_owned(),
-            node: host.clone(),
-            slots: part.slots.clone(),
-            time: wall_time(),
-            sources: part
-                .sources
-                .iter()
-                .map(|source| (source.clone(), 0))
-                .collect(),
-            ..Snapshot::default()
-        });
+        let entry = write_entry(&describe(&state, service, part, &host));
         let max_pause = state
             .service_named(service)
             .map(|service| BackupOptions::of(&service.spec).max_pause());
         let cluster_state = if part.node.is_none() {
-            self.cluster_state().await?
+            Self::encode(state.clone()).await?
         } else {
             Vec::new()
         };
         let request = message!(v2::SaveSnapshotRequest {
             repository: session.repository,
             backup: Some(entry),
+            dump: dumps::command(&state, service, part)?,
             max_pause_ms: millis(max_pause.unwrap_or(BackupOptions::DEFAULT_MAX_PAUSE)),
             cluster_state,
         });
@@ -439,12 +530,22 @@ impl BackupCalls {
             read_saved(saved.ok_or_else(|| Status::internal("the node named no snapshot"))?);
         let incomplete = Some(response.incomplete).filter(|reason| !reason.is_empty());
         let incomplete = incomplete.map(|reason| format!("node {host}: {reason}"));
+        if !response.image_errors.is_empty() {
+            return Err(Status::failed_precondition(format!(
+                "it is saved as {:.8}, but a rebuild would lack {}",
+                saved.id,
+                response.image_errors.join("; ")
+            )));
+        }
         saved.node = host;
         Ok(BackupOutput::Saved(saved, incomplete))
     }
 
-    async fn cluster_state(&self) -> Result<Vec<u8>, Status> {
-        let backup = Backup::new(self.store.watch().borrow().clone());
+    async fn encode(state: State) -> Result<Vec<u8>, Status> {
+        let backup = Backup::new(Published {
+            applied: state.applied(),
+            state,
+        });
         let written = tokio::task::spawn_blocking(move || {
             let mut bytes = Vec::new();
             backup.write(&mut bytes).map(|()| bytes)
@@ -461,8 +562,14 @@ impl BackupCalls {
             self.clear_locks(&mut session, Lock::Exclusive).await?;
         }
 
-        let snapshots = session.list().await?;
-        let expired = catalog::expired(&state, &snapshots);
+        let listing = session.list().await?;
+        if let Some(id) = listing.unreadable.first() {
+            return Err(Status::failed_precondition(format!(
+                "snapshot {id:.8} cannot be read; remove it with: skep backup rm {id:.8}"
+            )));
+        }
+        let mut expired = catalog::expired(&state, &listing.backups);
+        expired.extend(catalog::unused_images(&state, &listing));
         let pruned = state.backup_maintenance().pruned.unix_millis();
         drop(state);
 
@@ -560,6 +667,35 @@ impl BackupCalls {
     }
 }
 
+/// Returns what the leader knows of a backup that is about to be made.
+fn describe(state: &State, service: &str, part: &Part, host: &str) -> Snapshot {
+    let images = part.node.is_none().then(|| cluster_only(state).into_keys());
+    Snapshot {
+        cluster: state
+            .cluster()
+            .map(|cluster| cluster.id.to_string())
+            .unwrap_or_default(),
+        service: service.to_owned(),
+        node: host.to_owned(),
+        slots: part.slots.clone(),
+        time: wall_time(),
+        sources: part
+            .sources
+            .iter()
+            .map(|source| (source.clone(), 0))
+            .collect(),
+        revision: state
+            .service_named(service)
+            .map_or(state.applied(), |service| runs::revision(state, service)),
+        images: images
+            .into_iter()
+            .flatten()
+            .map(|digest| digest.to_string())
+            .collect(),
+        ..Snapshot::default()
+    }
+}
+
 /// Returns the node of a restore that is in `phase`, and the restore as that node knows it.
 fn node_restore(
     state: &State,
@@ -576,6 +712,9 @@ fn node_restore(
         number: restore.number,
         sources: restore.sources.clone(),
         drill: restore.is_drill,
+        stored_as: restore.stored_as.clone(),
+        dump: restore.dump.is_some(),
+        loaded: restore.dump == Some(DumpStage::Loaded),
     });
     Ok((restore.node, message))
 }

@@ -7,8 +7,9 @@ use skep_proto::option::BackupOptions;
 use skep_proto::service::Service;
 use skep_proto::time::WallTime;
 
-use crate::state::State;
+use super::Refusal;
 use crate::state::backups::CLUSTER;
+use crate::state::{State, uses};
 
 /// What a service had on one node at one instant.
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
@@ -26,6 +27,23 @@ pub(crate) struct Snapshot {
     pub(crate) sources: BTreeMap<String, u64>,
     /// By source: when its data was first backed up, in milliseconds since 1970.
     pub(crate) origins: BTreeMap<String, u64>,
+    /// It holds the output of a dump command, and no files.
+    pub(crate) is_dump: bool,
+    /// The log index of a cluster's state. For a service: the first index at which the state fits it. 0 if unknown.
+    pub(crate) revision: u64,
+    /// The digests of the images that a cluster's state needs.
+    pub(crate) images: Vec<String>,
+}
+
+/// What the repository has.
+#[derive(Default)]
+pub(crate) struct Listing {
+    /// Oldest first.
+    pub(crate) backups: Vec<Snapshot>,
+    /// The snapshots that each hold one image.
+    pub(crate) images: Vec<Snapshot>,
+    /// The IDs of the snapshots that restic cannot read.
+    pub(crate) unreadable: Vec<String>,
 }
 
 /// The data of one source of a slot, from its creation through all moves and restores.
@@ -52,13 +70,7 @@ impl Snapshot {
 
     /// Whether the last run of its service has made it. It is then the newest, whatever the clocks said.
     fn is_of_last_run(&self, state: &State) -> bool {
-        let record = state.backup_records().get(&self.service);
-        let parts = record
-            .into_iter()
-            .flat_map(|record| &record.last)
-            .flat_map(|run| &run.parts);
-        let mut saved = parts.filter_map(|part| part.result.as_ref()?.as_ref().ok());
-        saved.any(|saved| self.id.starts_with(&saved.id))
+        of_last_run(state, &self.service).any(|id| self.id.starts_with(id))
     }
 
     /// The cluster's own state counts as one slot.
@@ -77,6 +89,16 @@ impl Snapshot {
             })
         })
     }
+}
+
+/// Returns the IDs, or their starts, that the last run of a service has saved.
+fn of_last_run<'a>(state: &'a State, service: &str) -> impl Iterator<Item = &'a String> + use<'a> {
+    let record = state.backup_records().get(service);
+    let parts = record
+        .into_iter()
+        .flat_map(|record| &record.last)
+        .flat_map(|run| &run.parts);
+    parts.filter_map(|part| Some(&part.result.as_ref()?.as_ref().ok()?.id))
 }
 
 /// Returns the newest backup of each lineage.
@@ -135,6 +157,8 @@ pub(crate) fn newest<'a>(
 /// What a user wants restored.
 pub(crate) struct Wanted<'a> {
     pub(crate) service: &'a Service,
+    /// The name of another service, whose backup it gets.
+    pub(crate) from: Option<&'a str>,
     /// A slot number, or the host name for a global service.
     pub(crate) slot: Option<&'a str>,
     /// The start of an ID; empty for the newest backup.
@@ -148,17 +172,17 @@ pub(crate) fn select<'a>(
     state: &State,
     snapshots: &'a [Snapshot],
     wanted: &Wanted<'_>,
-) -> Result<(&'a Snapshot, Vec<&'a str>), String> {
-    let name = &wanted.service.spec.name;
+) -> Result<(&'a Snapshot, Vec<&'a str>), Refusal> {
+    let name = wanted.from.unwrap_or(&wanted.service.spec.name);
     let mut slots = if wanted.backup.is_empty() {
         newest(state, snapshots, name)
     } else {
         let snapshot = find(snapshots, wanted.backup)?;
         if snapshot.service != *name || snapshot.is_incomplete(state) {
-            return Err(format!(
+            return Err(Refusal(format!(
                 "{} is not a backup of {name}; list those with: skep backup ls {name}",
                 wanted.backup
-            ));
+            )));
         }
         snapshot.series().map(|slot| (slot, snapshot)).collect()
     };
@@ -181,17 +205,18 @@ pub(crate) fn select<'a>(
             .map_or_else(|| !is_surplus(slot), |named| named == *slot)
     });
     let Some(snapshot) = slots.values().copied().max_by_key(|snapshot| snapshot.time) else {
-        return Err(format!(
+        return Err(Refusal(format!(
             "the repository has no such backup; list its backups with: skep backup ls {name}"
-        ));
+        )));
     };
 
     if !wanted.any_slot && slots.values().any(|other| other.id != snapshot.id) {
+        let name = &wanted.service.spec.name;
         let names = Vec::from_iter(slots.keys().take(5).map(|slot| format!("{name}.{slot}")));
-        return Err(format!(
+        return Err(Refusal(format!(
             "its slots have separate backups; restore one at a time, such as {}",
             names.join(" or ")
-        ));
+        )));
     }
     if wanted.backup.is_empty() && !wanted.any_slot {
         check_no_loss(state, snapshots, snapshot)?;
@@ -199,6 +224,66 @@ pub(crate) fn select<'a>(
     slots.retain(|_, other| other.id == snapshot.id);
     let count = if wanted.any_slot { 1 } else { usize::MAX };
     Ok((snapshot, slots.into_keys().take(count).collect()))
+}
+
+/// Returns a warning for each backup of a service that may be newer than those of [`newest`]. Fails if the newest is damaged.
+pub(crate) fn passed_over(
+    state: &State,
+    listing: &Listing,
+    service: &str,
+) -> Result<Vec<String>, Refusal> {
+    let mut warnings = Vec::new();
+    for id in of_last_run(state, service) {
+        if listing.unreadable.iter().any(|other| other.starts_with(id)) {
+            return Err(Refusal(format!(
+                "its newest backup, {id:.8}, cannot be read; choose an older one with --backup"
+            )));
+        }
+        if find(&listing.backups, id).is_err() {
+            warnings.push(format!(
+                "the last backup of {service}, {id:.8}, is not in the repository"
+            ));
+        }
+    }
+    for id in &listing.unreadable {
+        warnings.push(format!(
+            "snapshot {id:.8} cannot be read, and may be a newer backup"
+        ));
+    }
+
+    let chosen = newest(state, &listing.backups, service);
+    let is_newer = |other: &&Snapshot| {
+        other.service == service
+            && other
+                .series()
+                .any(|slot| chosen.get(slot).is_some_and(|own| own.time < other.time))
+    };
+    if let Some(other) = listing.backups.iter().rfind(is_newer) {
+        let reason = if other.is_incomplete(state) {
+            "it lacks files"
+        } else {
+            "another cluster made it; to restore it, use --backup"
+        };
+        warnings.push(format!("backup {:.8} is newer, but {reason}", other.id));
+    }
+    Ok(warnings)
+}
+
+/// Returns a warning if the secrets or configs of a service are not those that its backup was made with.
+pub(crate) fn changed_files(state: &State, snapshot: &Snapshot) -> Option<String> {
+    let service = state
+        .service_named(&snapshot.service)
+        .filter(|_| snapshot.revision > 0 && snapshot.is_own(state))?;
+    let files = uses(&service.spec.task).filter_map(|(id, _)| state.file(id));
+    let changed = files.filter(|file| file.version > snapshot.revision);
+    let names =
+        Vec::from_iter(changed.map(|file| format!("{} {}", file.id.kind(), file.spec.name)));
+    (!names.is_empty()).then(|| {
+        format!(
+            "{} changed after this backup, whose data may need the former content",
+            names.join(", ")
+        )
+    })
 }
 
 /// Fails if the newest backup has a volume that started again empty: the backups of other data under that name had ended
@@ -267,12 +352,47 @@ pub(crate) fn expired(state: &State, snapshots: &[Snapshot]) -> Vec<String> {
             || snapshot.is_of_last_run(state)
             || last.contains(&snapshot.id)
             || down.contains(&snapshot.node)
+            || is_proven(state, snapshot)
     };
-    let expired = good.iter().filter(|snapshot| !is_kept(snapshot));
+
+    // Each backup that stays keeps the first state that has its service and its secrets.
+    let states = good.iter().filter(|snapshot| snapshot.service == CLUSTER);
+    let states = BTreeMap::from_iter(states.map(|snapshot| (snapshot.revision, &snapshot.id)));
+    let kept = good.iter().filter(|snapshot| {
+        snapshot.service != CLUSTER && snapshot.revision > 0 && is_kept(snapshot)
+    });
+    let needed = BTreeSet::from_iter(
+        kept.filter_map(|snapshot| Some(*states.range(snapshot.revision..).next()?.1)),
+    );
+
+    let expired = good
+        .iter()
+        .filter(|snapshot| !is_kept(snapshot) && !needed.contains(&snapshot.id));
     expired
         .chain(&incomplete)
         .map(|snapshot| snapshot.id.clone())
         .collect()
+}
+
+/// Whether a backup is the last that has passed a drill, while a later drill has failed.
+fn is_proven(state: &State, snapshot: &Snapshot) -> bool {
+    let drills = state
+        .backup_records()
+        .get(&snapshot.service)
+        .map(|record| &record.drills);
+    let passed = drills
+        .filter(|drills| drills.failed.is_some())
+        .and_then(|drills| drills.passed.as_ref());
+    passed.is_some_and(|passed| passed.backup == snapshot.id)
+}
+
+/// Returns the IDs of this cluster's images that no state in the repository needs.
+pub(crate) fn unused_images(state: &State, listing: &Listing) -> Vec<String> {
+    let needed = BTreeSet::from_iter(listing.backups.iter().flat_map(|snapshot| &snapshot.images));
+    let unused = listing.images.iter().filter(|snapshot| {
+        snapshot.is_own(state) && !snapshot.images.iter().any(|image| needed.contains(image))
+    });
+    unused.map(|snapshot| snapshot.id.clone()).collect()
 }
 
 fn retention(state: &State, service: &str) -> Option<Retention> {

@@ -1,4 +1,4 @@
-//! The service that a restore drill runs on its copies. Pure.
+//! The temporary services that run on new copies: that of a restore drill, and that which loads a dump. Pure.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::Path;
@@ -20,7 +20,7 @@ use skep_proto::time::WallTime;
 
 use super::sources::is_shared;
 use crate::plan::{Author, first_revision};
-use crate::state::backups::Restore;
+use crate::state::backups::{DumpStage, Restore};
 use crate::state::{State, slot_volumes};
 
 pub(super) const NO_CHECK: &str = "it has no health check, so nothing would test the data; give a command that does: skep drill restore SERVICE -- COMMAND";
@@ -33,6 +33,10 @@ pub(super) fn service_id(restore: RequestId) -> ServiceId {
     ServiceId::new(restore.bits())
 }
 
+pub(super) fn loader_id(restore: RequestId) -> ServiceId {
+    ServiceId::new(!restore.bits())
+}
+
 /// Returns a service with one task like those of `live`, but on `copies` and cut off from everything else.
 pub(super) fn service(
     state: &State,
@@ -41,50 +45,31 @@ pub(super) fn service(
     copies: &BTreeMap<String, String>,
     wall: WallTime,
 ) -> Service {
-    let slot = restore.slots().first().copied().unwrap_or(Slot::Replica(1));
-    let mut container = live.spec.task.container.clone();
-    let mounts = container.mounts.iter().filter_map(|mount| {
-        let source = slot_volumes::source_of(live, slot, node, mount);
-        match source.as_ref().and_then(|source| copies.get(source)) {
-            Some(copy) => Some(on_copy(mount, copy)),
-            None => harmless(state, node, mount, source),
-        }
-    });
-    container.mounts = mounts.collect();
-    container.health = Some(health_check(container.health.take(), restore));
-    container.namespaces.pid = Default::default();
-    container.namespaces.ipc = Default::default();
-    container.privileges.devices.clear();
-    // Its data is about to be removed.
-    container.stop_grace = Duration::ZERO;
-
-    let mut task = TaskSpec::new(container);
-    task.limits = live.spec.task.limits;
-    task.platforms.clone_from(&live.spec.task.platforms);
-    task.restart.condition = RestartCondition::None;
-    task.networks.push(NetworkUse {
-        network: Predefined::None.id(),
-        aliases: Vec::new(),
-    });
-    task.constraints.push(Constraint {
-        key: Key::Id,
-        operator: Operator::Equal,
-        value: node.id.to_string(),
-        or: Vec::new(),
-    });
+    let is_loader = restore.dump == Some(DumpStage::Preparing);
+    let task = task(state, restore, live, node, copies, is_loader);
+    let (id, purpose) = if is_loader {
+        (loader_id(id), "load")
+    } else {
+        (service_id(id), "drill")
+    };
 
     let stem = live.spec.name.get(..MAX_STEM).unwrap_or(&live.spec.name);
     let spec = Arc::new(ServiceSpec::new(
-        format!("{stem}.drill-{}", restore.number),
+        format!("{stem}.{purpose}-{}", restore.number),
         task,
     ));
     let author = Author {
-        by: "skep drill restore".to_owned(),
+        by: if restore.is_drill {
+            "skep drill restore"
+        } else {
+            "skep backup restore"
+        }
+        .to_owned(),
         why: String::new(),
         at: wall,
     };
     Service {
-        id: service_id(id),
+        id,
         version: 0,
         created: wall,
         updated: wall,
@@ -104,7 +89,52 @@ pub(super) fn service(
     }
 }
 
-fn on_copy(mount: &Mount, copy: &str) -> Mount {
+fn task(
+    state: &State,
+    restore: &Restore,
+    live: &Service,
+    node: &Node,
+    copies: &BTreeMap<String, String>,
+    is_loader: bool,
+) -> TaskSpec {
+    let slot = restore.slots().first().copied().unwrap_or(Slot::Replica(1));
+    let mut container = live.spec.task.container.clone();
+    let mounts = container.mounts.iter().filter_map(|mount| {
+        let source = slot_volumes::source_of(live, slot, node, mount);
+        match source.as_ref().and_then(|source| copies.get(source)) {
+            Some(copy) => Some(on_copy(mount, copy, is_loader)),
+            None => harmless(state, node, mount, source),
+        }
+    });
+    container.mounts = mounts.collect();
+    container.health = Some(health_check(container.health.take(), restore, is_loader));
+    container.namespaces.pid = Default::default();
+    container.namespaces.ipc = Default::default();
+    container.privileges.devices.clear();
+    if !is_loader {
+        // Its data is about to be removed.
+        container.stop_grace = Duration::ZERO;
+    }
+
+    let mut task = TaskSpec::new(container);
+    task.limits = live.spec.task.limits;
+    task.platforms.clone_from(&live.spec.task.platforms);
+    task.restart.condition = RestartCondition::None;
+    task.networks.push(NetworkUse {
+        network: Predefined::None.id(),
+        aliases: Vec::new(),
+    });
+    task.constraints.push(Constraint {
+        key: Key::Id,
+        operator: Operator::Equal,
+        value: node.id.to_string(),
+        or: Vec::new(),
+    });
+
+    task
+}
+
+fn on_copy(mount: &Mount, copy: &str, is_loader: bool) -> Mount {
     let mut mount = mount.clone();
     match &mut mount.source {
         MountSource::Bind {
@@ -115,7 +145,7 @@ fn on_copy(mount: &Mount, copy: &str) -> Mount {
                 name: Some(copy.to_owned()),
                 subpath: volume.subpath.take(),
                 // An empty backup must not pass for a good one with the image's files.
-                no_copy: true,
+                no_copy: volume.no_copy || !is_loader,
                 ..VolumeUse::default()
             };
         }
@@ -161,8 +191,17 @@ fn harmless(state: &State, node: &Node, mount: &Mount, source: Option<String>) -
 }
 
 /// Returns a check that is repeated until it succeeds or the time is over. Without a test, the image's applies.
-fn health_check(own: Option<HealthCheck>, restore: &Restore) -> HealthCheck {
+fn health_check(own: Option<HealthCheck>, restore: &Restore, is_loader: bool) -> HealthCheck {
     let mut check = own.unwrap_or_default();
+    if is_loader {
+        // A database may be too busy for its check while it loads.
+        return HealthCheck {
+            start_interval: Some(CHECK_INTERVAL),
+            start_period: Some(restore.start_timeout),
+            retries: Some(u16::MAX.into()),
+            ..check
+        };
+    }
     if !restore.command.is_empty() {
         check.test = Some(HealthTest::Command(restore.command.clone()));
         check.timeout = Some(restore.start_timeout);

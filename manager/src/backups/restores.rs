@@ -2,22 +2,27 @@
 //!
 //! A phase changes in one entry with whatever it does to volumes and services, so a new leader goes on from the record alone.
 
+mod load;
+mod readers;
+
 use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
-use skep_proto::ids::RequestId;
+use skep_proto::ids::{RequestId, ServiceId};
 use skep_proto::service::Service;
 use skep_proto::spec::Mode;
 use skep_proto::task::{Slot, Task, TaskState};
 
-use super::{Outcome, STEP, drill, may_return, outcome, run, shortened, switch, unavailable};
+use super::{
+    Outcome, STEP, drill, may_return, outcome, proof, run, shortened, switch, unavailable,
+};
 use crate::decision::{
     BackupCall, BackupOutput, CallId, Decisions, Observations, entry_with_operations,
 };
 use crate::plan::attempt;
 use crate::plan::volumes::is_live;
-use crate::state::backups::{Edit, Phase, Restore};
+use crate::state::backups::{DumpStage, Edit, Phase, Restore};
 use crate::state::{Change, Entry, LogEntry, Operation, State, VolumeOperation, VolumeUser};
 
 /// Records of restores that have ended, for the clients that still wait for them.
@@ -87,6 +92,10 @@ struct Step<'a> {
 
 impl<'a> Step<'a> {
     fn commit(mut self, next: Restore) {
+        if next.phase == Phase::CleaningUp && self.restore.phase != Phase::CleaningUp {
+            self.operations
+                .extend(proof::record(self.state, &next, self.observed.wall));
+        }
         self.operations
             .push(Edit::Restore(self.id, Some(Arc::new(next))).into());
         let entry = Entry {
@@ -133,17 +142,35 @@ impl<'a> Step<'a> {
     }
 
     fn fetch(&mut self) -> Option<Restore> {
+        let has_loader = matches!(
+            self.restore.dump,
+            Some(DumpStage::Loading | DumpStage::Stopping)
+        );
         if may_return(self.state, self.observed, self.restore.node, self.decisions) {
             // The download goes on after a pause of the node.
-            run(self.observed, BackupCall::Fetch(self.id), self.decisions);
+            if !has_loader {
+                run(self.observed, BackupCall::Fetch(self.id), self.decisions);
+            }
             return None;
         }
         if let Some(reason) = unavailable(self.state, self.restore.node) {
             return self.fail(&reason);
         }
+        if has_loader {
+            return self.load();
+        }
+
         let next = match self.call(BackupCall::Fetch(self.id)) {
+            Outcome::Returned(BackupOutput::Fetched(copies))
+                if self.restore.dump == Some(DumpStage::Preparing) =>
+            {
+                return match self.start_service(copies) {
+                    Ok(()) => Some(self.enter_stage(DumpStage::Loading)),
+                    Err(reason) => self.fail(&reason),
+                };
+            }
             Outcome::Returned(BackupOutput::Fetched(copies)) if self.restore.is_drill => {
-                self.start_drill(copies)
+                self.start_service(copies).map(|()| Phase::Starting)
             }
             Outcome::Returned(_) => {
                 switch::switch(self.state, self.restore).map(|(changes, operations)| {
@@ -163,7 +190,7 @@ impl<'a> Step<'a> {
         }
     }
 
-    fn start_drill(&mut self, copies: &BTreeMap<String, String>) -> Result<Phase, String> {
+    fn start_service(&mut self, copies: &BTreeMap<String, String>) -> Result<(), String> {
         let (state, restore) = (self.state, self.restore);
         let live = state
             .service_named(&restore.service)
@@ -185,7 +212,7 @@ impl<'a> Step<'a> {
             ));
         }
         self.changes.push(Change::PutService(Arc::new(service)));
-        Ok(Phase::Starting)
+        Ok(())
     }
 
     /// It is never given up while its node exists: the tasks would start on whatever the node has.
@@ -226,6 +253,7 @@ impl<'a> Step<'a> {
         }));
         Some(Restore {
             renamed: renamed.clone(),
+            readers: self.replace_readers(),
             ..self.enter(Phase::Starting)
         })
     }
@@ -277,6 +305,17 @@ impl<'a> Step<'a> {
             };
             start_time = start_time.max(started.since(restore.since));
         }
+
+        if let Some(reader) = self.unready_reader() {
+            let deadline = restore.since.after(restore.start_timeout);
+            if now >= deadline {
+                return self.fail(&format!(
+                    "the data is restored, but {reader}, which reads it, does not run again"
+                ));
+            }
+            self.decisions.wake(deadline);
+            return None;
+        }
         Some(Restore {
             start_time,
             ..self.enter(Phase::CleaningUp)
@@ -314,7 +353,11 @@ impl<'a> Step<'a> {
                         .since(restore.since),
                     ..self.enter(Phase::CleaningUp)
                 }),
-                Outcome::Returned(_) => self.fail(drill::NO_CHECK),
+                // That says nothing about the backup, but nobody else would notice it in a scheduled drill.
+                Outcome::Returned(_) => Some(Restore {
+                    trial: restore.trial.filter(|trial| trial.is_scheduled),
+                    ..restore.failed(drill::NO_CHECK.to_owned())
+                }),
                 Outcome::Failed(error) => self.fail(&error),
             };
         }
@@ -332,19 +375,31 @@ impl<'a> Step<'a> {
         ))
     }
 
+    /// Returns the unchanged record, to be committed with the removal. The planner deletes the service once its task is gone.
+    fn remove_service(&mut self, id: ServiceId) -> Option<Restore> {
+        let service = self
+            .state
+            .service(id)
+            .filter(|service| service.removed.is_none())?;
+        self.changes.push(Change::PutService(Arc::new(Service {
+            removed: Some(self.observed.now),
+            ..Service::clone(service)
+        })));
+        Some(self.restore.clone())
+    }
+
     fn clean_up(&mut self) -> Option<Restore> {
         let (state, restore) = (self.state, self.restore);
-        if let Some(service) = state
-            .service(drill::service_id(self.id))
-            .filter(|_| restore.is_drill)
+        let temporary = [
+            restore.is_drill.then(|| drill::service_id(self.id)),
+            restore.dump.map(|_| drill::loader_id(self.id)),
+        ];
+        if let Some(id) = temporary
+            .into_iter()
+            .flatten()
+            .find(|id| state.service(*id).is_some())
         {
-            // The planner deletes it once its task is gone.
-            service.removed.is_none().then_some(())?;
-            self.changes.push(Change::PutService(Arc::new(Service {
-                removed: Some(self.observed.now),
-                ..Service::clone(service)
-            })));
-            return Some(restore.clone());
+            return self.remove_service(id);
         }
 
         if state.node(restore.node).is_none() {

@@ -3,12 +3,19 @@
 use std::sync::Arc;
 
 use skep_proto::ids::NodeId;
-use skep_proto::option::{BackupOptions, Schedule};
+use skep_proto::level::ClusterFeature;
+use skep_proto::option::BackupOptions;
+use skep_proto::service::Service;
+use skep_proto::time::WallTime;
 
-use super::{Outcome, STEP, Save, may_return, outcome, run, shortened, sources, unavailable};
-use crate::decision::{BackupCall, BackupOutput, Decisions, Observations, entry_with_operations};
+use super::{
+    Cron, Outcome, STEP, Save, advance, may_return, outcome, run, shortened, sources, unavailable,
+};
+use crate::decision::{
+    BackupCall, BackupOutput, CallId, Decisions, Observations, entry_with_operations,
+};
 use crate::state::backups::{CLUSTER, Edit, Part, Record, Run};
-use crate::state::{Operation, State};
+use crate::state::{Operation, State, uses};
 
 /// Records that one pass changes. Another pass follows.
 const MAX_CHANGES: usize = 64;
@@ -19,7 +26,7 @@ pub(crate) const NO_REPOSITORY: &str =
     "the cluster has no repository for backups; set one with: skep backup config";
 
 /// Returns the cron expression and the time zone for a service's backups.
-fn schedule_of<'a>(state: &'a State, service: &str) -> Option<(&'a str, Option<&'a str>)> {
+fn schedule_of<'a>(state: &'a State, service: &str) -> Option<Cron<'a>> {
     if service == CLUSTER {
         return Some((&state.backup_settings()?.cluster_schedule, None));
     }
@@ -43,23 +50,99 @@ pub(crate) fn requested_run(state: &State, service: &str) -> u64 {
     record.map_or(1, |record| record.count + u64::from(record.queued))
 }
 
-/// Whether a service has been backed up that the last backup of the cluster's state has not, or not as it is now. A
-/// cluster that is rebuilt from the repository needs both.
-fn lacks_a_service(state: &State, cluster: &Record) -> bool {
-    let newest = cluster.active.as_ref().or(cluster.last.as_ref());
-    let index = newest.map_or(0, |run| run.index);
-    state.backup_records().iter().any(|(name, record)| {
-        let last = record.last.as_ref();
-        let is_newer = last.is_some_and(|run| run.error.is_empty() && run.index > index);
-        let service = state.service_named(name);
-        is_newer && service.is_some_and(|service| service.version > index)
+/// Returns the operation that ends the active run and the queued one, if there is either.
+pub(crate) fn cancel(state: &State, service: &str, wall: WallTime) -> Option<Operation> {
+    let record = state.backup_records().get(service);
+    let mut record =
+        Record::clone(record.filter(|record| record.queued || record.active.is_some())?);
+    record.count = requested_run(state, service);
+    record.queued = false;
+    record.last = Some(Run {
+        number: record.count,
+        index: state.applied(),
+        ended: wall,
+        error: "it was cancelled".to_owned(),
+        obstacle: String::new(),
+        ..record.active.take().unwrap_or_default()
+    });
+    Some(Edit::Record(service.to_owned(), Some(Arc::new(record))).into())
+}
+
+/// Returns the operations that start the active runs again, so that none has its parts in two repositories.
+pub(crate) fn restart_all(state: &State) -> impl Iterator<Item = Operation> {
+    let active = state
+        .busy_backup_records()
+        .filter(|(name, record)| *name != CLUSTER && record.active.is_some());
+    active.map(|(name, record)| {
+        let record = Record {
+            active: None,
+            queued: true,
+            ..Record::clone(record)
+        };
+        Edit::Record(name.clone(), Some(Arc::new(record))).into()
     })
 }
 
-/// Whether a backup of the cluster's state is about to start.
-pub(super) fn is_state_due(state: &State) -> bool {
+/// Returns the log index of the last change to a service, its secrets or its configs.
+pub(super) fn revision(state: &State, service: &Service) -> u64 {
+    let files = uses(&service.spec.task).filter_map(|(id, _)| state.file(id));
+    files
+        .map(|file| file.version)
+        .fold(service.version, u64::max)
+}
+
+/// Whether a service has been backed up since the cluster's state, and that state had changed by then. A cluster that is
+/// rebuilt from the repository needs both. Without `may_scan`, only the service with the newest backup counts.
+pub(crate) fn is_state_due(state: &State, may_scan: bool) -> bool {
     let cluster = state.backup_records().get(CLUSTER);
-    cluster.is_some_and(|record| record.active.is_none() && lacks_a_service(state, record))
+    let Some(cluster) =
+        cluster.filter(|record| record.active.is_none() && state.backup_settings().is_some())
+    else {
+        return false;
+    };
+    let saved = cluster.last.as_ref().map_or(0, |run| run.index);
+    let newer = || {
+        state
+            .successful_backups()
+            .take_while(|(index, _)| *index > saved)
+    };
+    let Some((newest, name)) = newer().next() else {
+        return false;
+    };
+
+    let has_changed = |name: &str| {
+        state
+            .service_named(name)
+            .is_some_and(|service| revision(state, service) > saved)
+    };
+    let mut versions = state
+        .services()
+        .map(|service| service.version)
+        .chain(state.files().map(|file| file.version));
+    cluster
+        .last
+        .as_ref()
+        .is_some_and(|run| !run.error.is_empty())
+        || has_changed(name)
+        || may_scan
+            && (newer().any(|(_, name)| has_changed(name))
+                || versions.any(|version| saved < version && version <= *newest))
+}
+
+/// Returns the records that a pass looks at. Only a schedule or a changed service can wake an idle one, which a scan notices.
+pub(super) fn visited(state: &State, may_scan: bool) -> Vec<(&String, &Arc<Record>)> {
+    let records = state.backup_records();
+    if may_scan {
+        return records.iter().collect();
+    }
+    let busy = state
+        .busy_backup_records()
+        .filter(|(name, _)| *name != CLUSTER);
+    records
+        .get_key_value(CLUSTER)
+        .into_iter()
+        .chain(busy)
+        .collect()
 }
 
 /// Returns the calls that the active runs still need.
@@ -80,22 +163,25 @@ pub(super) fn decide(
     let empty = Arc::<Record>::default();
 
     let (mut saves, mut changes) = (Vec::new(), Vec::new());
-    for (service, old) in records.iter().chain(new.map(|name| (name, &empty))) {
+    for (service, old) in visited(state, may_scan)
+        .into_iter()
+        .chain(new.map(|name| (name, &empty)))
+    {
         let mut edit = RecordEdit {
             state,
             observed,
             service,
             record: old.clone(),
         };
-        edit.follow_schedule();
+        edit.follow_schedule(decisions);
+        edit.follow_drill_schedule(decisions);
         edit.collect_results(&mut saves, decisions);
-        edit.start_queued();
+        if edit.record.queued || service == CLUSTER && is_state_due(state, may_scan) {
+            edit.start();
+        }
         edit.discard_staging(decisions);
 
         let record = edit.record;
-        if let Some(next) = record.next {
-            decisions.wake_at_wall(next, observed);
-        }
         let is_orphaned = service != CLUSTER && state.service_named(service).is_none();
         if is_orphaned && old.active.is_none() && !old.queued && old.staged_on.is_empty() {
             changes.push(Edit::Record(service.clone(), None));
@@ -123,33 +209,47 @@ impl RecordEdit<'_> {
         Arc::make_mut(&mut self.record)
     }
 
-    fn follow_schedule(&mut self) {
-        let (schedule, wall) = (schedule_of(self.state, self.service), self.observed.wall);
-        let text =
-            schedule.map(|(expression, zone)| format!("{expression} ({})", zone.unwrap_or("UTC")));
-        let text = text.unwrap_or_default();
-        let is_current = self.record.schedule == text && self.record.computed <= wall;
-        let due = self.record.next.filter(|next| is_current && *next <= wall);
-        if is_current && due.is_none() {
+    fn follow_schedule(&mut self, decisions: &mut Decisions) {
+        let schedule = schedule_of(self.state, self.service);
+        let Some((timer, due)) = advance(&self.record.timer, schedule, self.observed, decisions)
+        else {
             return;
-        }
+        };
 
-        let parsed = schedule.and_then(|(expression, zone)| Schedule::new(expression, zone).ok());
         let record = self.edit();
-        record.next = parsed.and_then(|schedule| schedule.next_after(wall));
+        record.timer = timer;
         record.due = record.due.or(due).filter(|_| schedule.is_some());
         // Times that were missed, or that pass during a run, are not made up for.
         record.queued |= due.is_some() && record.active.is_none();
-        (record.schedule, record.computed) = (text, wall);
     }
 
-    fn start_queued(&mut self) {
-        let (state, is_cluster) = (self.state, self.service == CLUSTER);
+    fn follow_drill_schedule(&mut self, decisions: &mut Decisions) {
+        let service = self
+            .state
+            .service_named(self.service)
+            .filter(|_| self.state.supports(ClusterFeature::ProvenBackups));
+        let options = service.map(|service| BackupOptions::of(&service.spec));
+        let schedule =
+            options.and_then(|options| Some((options.drill_schedule()?, options.time_zone())));
+        let Some((timer, due)) = advance(
+            &self.record.drills.timer,
+            schedule,
+            self.observed,
+            decisions,
+        ) else {
+            return;
+        };
+
+        let record = self.edit();
+        record.drills.timer = timer;
+        record.drills.is_due = due.is_some() && (record.count > 0 || record.queued);
+    }
+
+    fn start(&mut self) {
+        let state = self.state;
+        let is_cluster = self.service == CLUSTER;
         let has_repository = state.backup_settings().is_some();
-        if self.record.active.is_some()
-            || !(self.record.queued
-                || is_cluster && has_repository && lacks_a_service(state, &self.record))
-        {
+        if self.record.active.is_some() {
             return;
         }
 
@@ -231,7 +331,36 @@ impl RecordEdit<'_> {
                 part.result = Some(result);
             }
         }
+        self.note_failed_attempt(active);
         self.end_if_complete();
+    }
+
+    fn note_failed_attempt(&mut self, run: &Run) {
+        let mut pending = run
+            .parts
+            .iter()
+            .enumerate()
+            .filter(|(_, part)| part.result.is_none());
+        let obstacle = pending.find_map(|(part, _)| {
+            let call = BackupCall::Save {
+                service: self.service.to_owned(),
+                run: run.number,
+                part,
+            };
+            let call = self.observed.calls.get(&CallId::Backup(call))?;
+            Some(format!(
+                "attempt {} failed: {}",
+                call.failures,
+                shortened(&call.error.as_ref()?.message)
+            ))
+        });
+        let obstacle = obstacle.unwrap_or_default();
+        if obstacle != run.obstacle
+            && self.state.supports(ClusterFeature::ProvenBackups)
+            && let Some(active) = &mut self.edit().active
+        {
+            active.obstacle = obstacle;
+        }
     }
 
     /// Returns why the node of a part is no longer waited for.
@@ -276,6 +405,7 @@ impl RecordEdit<'_> {
             (record.due, record.last_success) = (None, Some(run.started));
         }
         run.ended = wall;
+        run.obstacle.clear();
         record.last = Some(run);
     }
 
@@ -285,18 +415,9 @@ impl RecordEdit<'_> {
         if record.active.is_some() {
             return;
         }
-        let is_needed = |node: NodeId| {
-            let mut parts = record.last.iter().flat_map(|run| &run.parts);
-            !record.schedule.is_empty() && parts.any(|part| part.node == Some(node))
-        };
 
         let mut gone = Vec::new();
-        for node in record
-            .staged_on
-            .iter()
-            .copied()
-            .filter(|node| !is_needed(*node))
-        {
+        for node in record.stale_staging() {
             let call = BackupCall::DiscardStaging(self.service.to_owned(), node);
             if state.node(node).is_none()
                 || matches!(outcome(self.observed, &call), Outcome::Returned(_))

@@ -4,6 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use skep_proto::backup::is_bind;
 use skep_proto::ids::NodeId;
+use skep_proto::level::ClusterFeature;
 use skep_proto::node::Node;
 use skep_proto::option::BackupOptions;
 use skep_proto::service::Service;
@@ -103,14 +104,26 @@ fn sources(state: &State, service: &Service, slot: Slot, node: &Node) -> Vec<Str
         .collect()
 }
 
+pub(super) fn dump_command<'a>(state: &State, service: &'a Service) -> Option<&'a str> {
+    BackupOptions::of(&service.spec)
+        .dump()
+        .filter(|_| state.supports(ClusterFeature::ProvenBackups))
+}
+
 /// Returns the parts of a new run. One that cannot succeed has its result already.
-pub(super) fn parts(state: &State, service: &Service) -> Vec<Part> {
-    let mut parts: BTreeMap<NodeId, Part> = BTreeMap::new();
+pub(crate) fn parts(state: &State, service: &Service) -> Vec<Part> {
+    let is_dump = dump_command(state, service).is_some();
+    let mut parts: BTreeMap<(NodeId, Vec<String>), Part> = BTreeMap::new();
     for slot in slots(state, service) {
         let Some(id) = node_of(state, service, slot) else {
             continue;
         };
-        let part = parts.entry(id).or_default();
+        // A dump has the data of one task, so only slots with the same sources share it.
+        let own = state
+            .node(id)
+            .filter(|_| is_dump)
+            .map(|node| sources(state, service, slot, node));
+        let part = parts.entry((id, own.unwrap_or_default())).or_default();
         part.node = Some(id);
 
         let user = VolumeUser::new(&service.spec.name, slot);
@@ -151,6 +164,11 @@ pub(crate) fn warnings(state: &State, service: &Service) -> Vec<String> {
         warnings.push(format!(
             "the backups of {name} will fail until the cluster has a repository; set one with: skep backup config"
         ));
+    }
+
+    let targets = Vec::from_iter(options.included().map(|mount| &*mount.target));
+    if options.dump().is_some() && targets.len() > 1 {
+        warnings.push(format!("the backups of {name} hold only its dump, and no files; a restore starts each of {} empty, and loads the dump", targets.join(", ")));
     }
 
     // A mount does not tell whether a volume was created with options.

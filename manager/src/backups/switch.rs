@@ -3,8 +3,8 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
-use skep_proto::backup::is_bind;
 use skep_proto::ids::NodeId;
+use skep_proto::level::ClusterFeature;
 use skep_proto::node::Node;
 use skep_proto::option::BackupOptions;
 use skep_proto::service::Service;
@@ -12,13 +12,17 @@ use skep_proto::spec::HealthTest;
 use skep_proto::task::{Slot, TaskState};
 use skep_proto::time::ClusterTime;
 
+use super::Refusal;
 use super::catalog::Snapshot;
-use super::{sources, unavailable};
-use crate::plan::volumes::{Subject, is_live};
+use super::{binds, mapping, sources, too_old, unavailable};
+use crate::plan::volumes::Subject;
 use crate::plan::{filter, volume_move};
-use crate::state::backups::{Phase, Restore};
+use crate::state::backups::{DumpStage, Phase, Restore, Trial};
 use crate::state::volumes::Volume;
 use crate::state::{Change, Operation, State, VolumeOperation, VolumeUser, slot_volumes};
+
+pub(super) const NO_LOAD_COMMAND: &str =
+    "the backup is a dump; give the service a command that loads it, with --backup-load";
 
 /// A user's request for a restore or a drill.
 pub(crate) struct Request<'a> {
@@ -40,7 +44,7 @@ pub(crate) fn plan(
     state: &State,
     request: Request<'_>,
     now: ClusterTime,
-) -> Result<Restore, String> {
+) -> Result<Restore, Refusal> {
     let (service, snapshot) = (request.service, request.snapshot);
     let mut replicas = Vec::from_iter(
         request
@@ -54,28 +58,14 @@ pub(crate) fn plan(
         replicas.push(1);
     }
 
-    let present = replicas
-        .first()
-        .and_then(|slot| sources::node_of(state, service, Slot::Replica(*slot)));
-    let named = || {
-        state
-            .nodes()
-            .find(|node| node.description.hostname == snapshot.node)
-            .map(|node| node.id)
-    };
-    let id = request.node.or(present).or_else(named);
-    let id = id.ok_or("no node has its data; choose one with --node")?;
-    if let Some(reason) = unavailable(state, id) {
-        return Err(format!("{reason}; choose another with --node"));
-    }
-    let node = state.node(id).ok_or("the node is unknown")?;
+    let node = choose_node(state, &request, &replicas)?;
 
     let mut restore = Restore {
         version: 0,
         number: state.applied(),
         service: service.spec.name.clone(),
         replicas,
-        node: id,
+        node: node.id,
         backup: snapshot.id.clone(),
         sources: BTreeMap::new(),
         is_drill: request.is_drill,
@@ -88,24 +78,42 @@ pub(crate) fn plan(
         error: String::new(),
         renamed: Vec::new(),
         obstacle: String::new(),
+        stored_as: BTreeMap::new(),
+        dump: snapshot.is_dump.then_some(DumpStage::Preparing),
+        trial: None,
+        readers: BTreeMap::new(),
     };
-    let mounted = BTreeSet::from_iter(
-        restore
-            .slots()
-            .into_iter()
-            .flat_map(|slot| written(service, slot, node)),
-    );
-    restore.sources = snapshot.sources.clone();
-    restore.sources.retain(|source, _| mounted.contains(source));
-    if restore.sources.is_empty() {
-        let sources = Vec::from_iter(snapshot.sources.keys().map(String::as_str)).join(", ");
-        return Err(format!(
-            "it mounts nothing of what the backup has ({sources}); mount that again, or use restic itself"
-        ));
+    choose_sources(state, &mut restore, service, snapshot, node)?;
+
+    let is_own = snapshot.service == service.spec.name;
+    let level = state.cluster().map_or(0, |cluster| cluster.feature_level);
+    let unsupported = ClusterFeature::ProvenBackups
+        .require(level)
+        .err()
+        .or_else(|| too_old(state, node.id));
+    match unsupported {
+        Some(reason) if snapshot.is_dump || !is_own => return Err(Refusal(reason)),
+        None if restore.is_drill && is_own => {
+            restore.trial = Some(Trial {
+                backup_time: snapshot.time,
+                is_scheduled: false,
+            })
+        }
+        _ => {}
+    }
+    let options = BackupOptions::of(&service.spec);
+    if snapshot.is_dump && options.load().is_none() {
+        return Err(Refusal(NO_LOAD_COMMAND.to_owned()));
     }
 
     check_alone(state, &restore)?;
     if restore.is_drill {
+        if let Some(command) = options
+            .drill_command()
+            .filter(|_| restore.command.is_empty())
+        {
+            restore.command = ["/bin/sh", "-c", command].map(str::to_owned).into();
+        }
         check_drill(service, &restore, node)?;
         check_updated(state, service, &restore.slots())?;
     } else {
@@ -114,18 +122,112 @@ pub(crate) fn plan(
     Ok(restore)
 }
 
-/// Returns the volumes and the paths that a slot would write to on a node.
-fn written(service: &Service, slot: Slot, node: &Node) -> Vec<String> {
-    let mounts = service
-        .spec
-        .task
-        .container
-        .mounts
-        .iter()
-        .filter(|mount| !mount.read_only);
-    mounts
-        .filter_map(|mount| slot_volumes::source_of(service, slot, node, mount))
-        .collect()
+/// Returns the node that has a host name. After a rebuild, a lost node may have it too.
+pub(crate) fn node_named(state: &State, host: &str) -> Option<NodeId> {
+    let named = state
+        .nodes()
+        .filter(|node| node.description.hostname == host);
+    named
+        .max_by_key(|node| (!state.is_down(node.id), node.created))
+        .map(|node| node.id)
+}
+
+fn choose_node<'a>(
+    state: &'a State,
+    request: &Request<'_>,
+    replicas: &[u32],
+) -> Result<&'a Node, Refusal> {
+    let present = replicas
+        .first()
+        .and_then(|slot| sources::node_of(state, request.service, Slot::Replica(*slot)));
+    let id = request
+        .node
+        .or(present)
+        .or_else(|| node_named(state, &request.snapshot.node));
+    let id = id.ok_or("no node has its data; choose one with --node")?;
+    if let Some(reason) = unavailable(state, id) {
+        return Err(Refusal(format!("{reason}; choose another with --node")));
+    }
+    Ok(state.node(id).ok_or("the node is unknown")?)
+}
+
+/// Notes in `restore` what its slots mount of the backup.
+fn choose_sources(
+    state: &State,
+    restore: &mut Restore,
+    service: &Service,
+    snapshot: &Snapshot,
+    node: &Node,
+) -> Result<(), Refusal> {
+    for slot in restore.slots() {
+        let pairs = if snapshot.service == service.spec.name {
+            mapping::written(service, slot, node)
+                .into_values()
+                .map(|source| (source.clone(), source))
+                .collect()
+        } else {
+            mapping::stored_as(state, snapshot, service, slot, node)?
+        };
+        for (source, stored) in pairs {
+            restore.sources.extend(
+                snapshot
+                    .sources
+                    .get(&stored)
+                    .map(|size| (source.clone(), *size)),
+            );
+            if source != stored {
+                restore.stored_as.insert(source, stored);
+            }
+        }
+    }
+
+    if restore.sources.is_empty() {
+        let sources = Vec::from_iter(snapshot.sources.keys().map(String::as_str)).join(", ");
+        return Err(Refusal(format!(
+            "it mounts nothing of what the backup has ({sources}); mount that again, or use restic itself"
+        )));
+    }
+
+    // The rest would be loaded into the temporary container, and go with it.
+    if snapshot.is_dump && restore.sources.len() < snapshot.sources.len() {
+        return Err(Refusal(
+            "it lacks one of the mounts that the dump was made with; mount that again".to_owned(),
+        ));
+    }
+    Ok(())
+}
+
+/// Returns warnings about the other services that a restore affects, and about a drill that proves nothing.
+pub(crate) fn warnings(state: &State, restore: &Restore) -> Vec<String> {
+    if restore.is_drill {
+        return Vec::from_iter(
+            too_old(state, restore.node)
+                .map(|reason| format!("the drill may read restic's cache, because {reason}")),
+        );
+    }
+
+    let mut warnings = BTreeSet::new();
+    for user in binds::users(state, restore, restore.node) {
+        warnings.insert(format!(
+            "{} reads a restored bind mount, so its tasks on that node are replaced",
+            user.service.spec.name
+        ));
+    }
+    let service = state.service_named(&restore.service);
+    let former = restore
+        .slots()
+        .into_iter()
+        .filter_map(|slot| sources::node_of(state, service?, slot));
+    for node in former.filter(|node| *node != restore.node && !state.is_down(*node)) {
+        for user in binds::users(state, restore, node) {
+            warnings.insert(format!(
+                "{} stays on the former bind mount on {}",
+                user.service.spec.name,
+                state.host(node)
+            ));
+        }
+    }
+    warnings.into_iter().collect()
 }
 
 /// Returns the sources that a new backup of the restored slots would have, and that the restored one lacks.
@@ -178,7 +280,11 @@ fn check_drill(service: &Service, restore: &Restore, node: &Node) -> Result<(), 
 }
 
 /// Fails if a slot still runs a former version. Its next task may have the new one, which is not known to start.
-fn check_updated(state: &State, service: &Service, slots: &[Slot]) -> Result<(), String> {
+pub(super) fn check_updated(
+    state: &State,
+    service: &Service,
+    slots: &[Slot],
+) -> Result<(), String> {
     let mut tasks = slots
         .iter()
         .flat_map(|slot| state.tasks_in(service.id, *slot));
@@ -220,7 +326,7 @@ pub(super) fn switch(
         .node(restore.node)
         .ok_or("its node has been removed")?;
     check_takes_tasks(node)?;
-    check_binds(state, restore, service)?;
+    binds::check(state, restore, service)?;
 
     let mut operations = Vec::new();
     for name in restore.volumes() {
@@ -269,7 +375,11 @@ fn users(
     node: &Node,
 ) -> Result<BTreeSet<VolumeUser>, String> {
     let slots = restore.replicas.iter().copied().map(Slot::Replica);
-    let slots = slots.filter(|slot| written(service, *slot, node).contains(name));
+    let slots = slots.filter(|slot| {
+        mapping::written(service, *slot, node)
+            .values()
+            .any(|source| source == name)
+    });
     let mut users =
         BTreeSet::from_iter(slots.map(|slot| VolumeUser::new(&service.spec.name, slot)));
 
@@ -338,35 +448,6 @@ fn check_user(
         Some((name, _, binding)) => Err(format!(
             "{user} also mounts volume {name}, which is on {} and not in the backup; restore on that node",
             state.host(binding.node)
-        )),
-        None => Ok(()),
-    }
-}
-
-/// Only a volume can hold a task back, so the tasks that write to a bind mount and to none of the volumes must not run.
-fn check_binds(state: &State, restore: &Restore, service: &Service) -> Result<(), String> {
-    let own = restore
-        .slots()
-        .into_iter()
-        .flat_map(|slot| state.tasks_in(service.id, slot));
-    let own = own.filter(|_| restore.volumes().next().is_none());
-    let writers = state.tasks_on(restore.node).filter(|task| {
-        let spec = state.template(task.service, task.template);
-        let mut paths = spec
-            .into_iter()
-            .flat_map(|spec| spec.container.written_paths());
-        let is_held = state
-            .volumes_of(task.id)
-            .iter()
-            .any(|name| restore.sources.contains_key(name));
-        !is_held && paths.any(|path| is_bind(path) && restore.sources.contains_key(path))
-    });
-
-    let running = own.chain(writers).find(|task| is_live(task));
-    match running.and_then(|task| state.service(task.service)) {
-        Some(writer) => Err(format!(
-            "{0} writes to a bind mount of the backup; stop it for the restore with: skep service scale {0}=0",
-            writer.spec.name
         )),
         None => Ok(()),
     }

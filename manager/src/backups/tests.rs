@@ -1,5 +1,8 @@
 //! Runs backups, restores and drills under the real planner, and answers their calls as nodes would.
 
+pub(crate) mod proofs;
+mod switches;
+
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
@@ -39,6 +42,7 @@ pub(crate) fn set_up(world: &mut World) {
         repository: "/backups".to_owned(),
         password_secret: "key".to_owned(),
         cluster_schedule: "@yearly".to_owned(),
+        check_schedule: "@yearly".to_owned(),
         ..Settings::default()
     };
     world.operate(Edit::Settings(Some(Arc::new(settings))).into());
@@ -56,6 +60,8 @@ fn new_world() -> World {
 
 pub(crate) fn skip_hours(world: &mut World, hours: u64) {
     world.facts.wall = WallTime::from_unix_millis(world.facts.wall.unix_millis() + hours * HOUR_MS);
+    world.tick();
+    // Every second tick has a scan.
     world.tick();
 }
 
@@ -140,6 +146,7 @@ fn elect_from_snapshot(world: &mut World) {
     assert_eq!(state.backup_records(), world.state.backup_records());
     assert_eq!(state.restores(), world.state.restores());
     assert_eq!(state.backup_settings(), world.state.backup_settings());
+    assert_eq!(state.backup_check(), world.state.backup_check());
 
     world.state = state;
     world.elect();
@@ -246,6 +253,7 @@ fn a_removed_service_leaves_no_staging_copy_and_no_record() {
         BackupCall::DiscardStaging("app".to_owned(), NodeId::new(1)),
         Ok(BackupOutput::Done),
     );
+    world.run(1);
     assert!(!world.state.backup_records().contains_key("app"));
 }
 
@@ -259,6 +267,7 @@ fn snapshot(id: &str, hour: u64) -> Snapshot {
         time: WallTime::from_unix_millis(START_MS + hour * HOUR_MS),
         sources: BTreeMap::from([("app-rows".to_owned(), 1000)]),
         origins: BTreeMap::from([("app-rows".to_owned(), START_MS)]),
+        ..Snapshot::default()
     }
 }
 
@@ -327,11 +336,14 @@ fn the_backup_of_a_volume_that_started_again_empty_is_restored_only_by_name() {
     let select = |snapshots: &[Snapshot], backup| {
         let wanted = Wanted {
             service: &service,
+            from: None,
             slot: None,
             backup,
             any_slot: false,
         };
-        catalog::select(&world.state, snapshots, &wanted).map(|(snapshot, _)| snapshot.id.clone())
+        catalog::select(&world.state, snapshots, &wanted)
+            .map(|(snapshot, _)| snapshot.id.clone())
+            .map_err(|refusal| refusal.0)
     };
     let foreign = |hour| Snapshot {
         cluster: "another".to_owned(),
@@ -379,11 +391,12 @@ fn plan(world: &World, node: u128, is_drill: bool) -> Result<Restore, String> {
     );
     let wanted = Wanted {
         service: &service,
+        from: None,
         slot: None,
         backup: "",
         any_slot: is_drill,
     };
-    let (snapshot, slots) = catalog::select(&world.state, &snapshots, &wanted)?;
+    let (snapshot, slots) = catalog::select(&world.state, &snapshots, &wanted).unwrap();
     let request = switch::Request {
         service: &service,
         snapshot,
@@ -393,7 +406,7 @@ fn plan(world: &World, node: u128, is_drill: bool) -> Result<Restore, String> {
         command: Vec::new(),
         start_timeout: Duration::from_secs(20),
     };
-    switch::plan(&world.state, request, world.facts.now)
+    switch::plan(&world.state, request, world.facts.now).map_err(|refusal| refusal.0)
 }
 
 fn start(world: &mut World, node: u128, is_drill: bool) {

@@ -7,6 +7,7 @@ use std::time::Duration;
 use skep_proto::backoff::Backoff;
 use skep_proto::ids::{NodeId, RequestId, TaskId};
 
+use crate::state::BackupChange;
 use crate::state::backups::Saved;
 
 /// Time for a daemon or a server to start again.
@@ -38,6 +39,12 @@ pub enum BackupCall {
     InspectCheck(RequestId, TaskId),
     /// Has it remove what is left of a restore.
     DiscardRestore(RequestId),
+    /// Has it load the dump of a restore in a task.
+    Load(RequestId, TaskId),
+    /// Runs the check of the repository that has this number.
+    Check(u64),
+    /// Chooses the backup for the scheduled drill of a service.
+    PlanDrill(String),
 }
 
 /// What such a call returns.
@@ -55,12 +62,18 @@ pub enum BackupOutput {
     Installed(Vec<String>),
     /// Whether the task has a health check.
     HasCheck(bool),
+    /// The change that starts a drill.
+    Planned(BackupChange),
 }
 
 impl BackupCall {
     pub(super) fn retry_after(&self, failures: u32) -> Duration {
         match self {
-            Self::Save { .. } | Self::Maintain | Self::Fetch(_) => TRANSFER_PAUSE,
+            Self::Save { .. }
+            | Self::Maintain
+            | Self::Fetch(_)
+            | Self::Check(_)
+            | Self::PlanDrill(_) => TRANSFER_PAUSE,
             _ => RETRIES.doubled(failures.saturating_sub(1)),
         }
     }
@@ -77,6 +90,9 @@ impl fmt::Display for BackupCall {
             Self::DiscardStaging(service, node) => {
                 write!(f, "remove the staging copy of {service} on node {node}")
             }
+            Self::Load(id, _) => write!(f, "load the dump of restore {id}"),
+            Self::Check(_) => f.write_str("check the repository of backups"),
+            Self::PlanDrill(service) => write!(f, "start the restore drill of {service}"),
             Self::Maintain => f.write_str("remove old backups"),
             Self::Fetch(id) => write!(f, "download the backup for restore {id}"),
             Self::Install(id) => write!(f, "install the copies of restore {id}"),

@@ -10,38 +10,12 @@ use skep_proto::node::{Availability, Node, NodeState};
 use skep_proto::option::wants_spare_image;
 use skep_proto::task::TaskState;
 
+pub(crate) use crate::plan::own_images::cluster_only;
 use crate::plan::{Liveness, SessionState, filter};
 use crate::state::State;
 
 /// The copies that the cluster keeps of such an image.
 pub const COPIES: usize = 2;
-
-/// Returns the images that services use and that were built, loaded or imported, each with those services.
-///
-/// The name alone is enough: after a new build it refers to another digest than the one that a service still runs.
-pub fn cluster_only(state: &State) -> BTreeMap<Digest, Vec<ServiceId>> {
-    let named = state.images().filter(|it| it.name != BUILT_IN);
-    let digests: BTreeSet<Digest> = named.map(|it| it.digest).collect();
-    let mut found: BTreeMap<Digest, Vec<ServiceId>> = BTreeMap::new();
-    if digests.is_empty() {
-        return found;
-    }
-    for service in state.services().filter(|it| it.removed.is_none()) {
-        let before = service.unfinished().and_then(|it| service.kept(it.from));
-        let before = before.map(|it| &it.spec.task.container.image);
-        for image in before
-            .into_iter()
-            .chain([&service.spec.task.container.image])
-        {
-            if let Some(digest) = image.digest.filter(|_| image.name != BUILT_IN)
-                && (digests.contains(&digest) || state.image(&image.name).is_some())
-            {
-                found.entry(digest).or_default().push(service.id);
-            }
-        }
-    }
-    found
-}
 
 /// Returns the images that get a second copy, each with its services. Those from a registry get one too, because the
 /// registry may be down or the login may have expired when a node fails.

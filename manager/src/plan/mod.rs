@@ -29,6 +29,7 @@ pub(crate) mod node_loss;
 pub(crate) mod nodes;
 mod orchestrate;
 mod outcome;
+pub(crate) mod own_images;
 mod placement;
 mod pool;
 pub(crate) mod ports;

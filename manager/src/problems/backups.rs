@@ -16,7 +16,7 @@ pub(super) fn examine(report: &mut Report<'_>) {
     let scheduled = state
         .backup_records()
         .iter()
-        .filter(|(_, record)| !record.schedule.is_empty());
+        .filter(|(_, record)| !record.timer.schedule.is_empty());
     for (name, record) in scheduled {
         if name == CLUSTER {
             examine_record(report, record, Subject::Cluster, "--cluster");
@@ -25,8 +25,13 @@ pub(super) fn examine(report: &mut Report<'_>) {
         }
     }
 
+    examine_proofs(report);
+
     let error = &state.backup_maintenance().error;
-    if let Some(settings) = state.backup_settings().filter(|_| !error.is_empty()) {
+    if let Some(settings) = state
+        .backup_settings()
+        .filter(|settings| !settings.is_append_only && !error.is_empty())
+    {
         let subject = Subject::Named("repository", &settings.repository);
         report
             .add(
@@ -38,6 +43,44 @@ pub(super) fn examine(report: &mut Report<'_>) {
                 "fix the cause; it is tried again after the next backup",
                 "skep backup now --cluster",
             );
+    }
+}
+
+fn examine_proofs(report: &mut Report<'_>) {
+    let state = report.state;
+    if let Some(check) = state.failed_backup_check() {
+        let cause = format!("old and new backups may not be restorable: {}", check.error);
+        let advice = "repair it with restic, or set a new one with skep backup config; then";
+        report
+            .add(
+                kind::BACKUP_CHECK_FAILED,
+                Subject::Named("repository", &check.repository),
+                &cause,
+            )
+            .since_wall(check.ended)
+            .advise(advice, "skep backup check --all");
+    }
+
+    for (name, record) in state.backup_records() {
+        if let Some(failed) = &record.drills.failed
+            && state.is_backup_repository(&failed.repository)
+            && let Some(service) = state.service_named(name)
+        {
+            let cause = match failed.backup.as_str() {
+                "" => format!("its restore drill could not start: {}", failed.error),
+                id => format!("backup {id:.8} did not pass its drill: {}", failed.error),
+            };
+            let advice =
+                "fix the cause (skep backup check --all finds damage), and make a new backup; then";
+            report
+                .add(
+                    kind::RESTORE_DRILL_FAILED,
+                    Subject::Service(service),
+                    &cause,
+                )
+                .since_wall(failed.ended)
+                .advise(advice, &format!("skep drill restore {name}"));
+        }
     }
 }
 

@@ -59,6 +59,8 @@ kinds! {
     MIXED_VERSIONS = "mixed-versions",
     BACKUP_FAILED = "backup-failed",
     BACKUP_OVERDUE = "backup-overdue",
+    BACKUP_CHECK_FAILED = "backup-check-failed",
+    RESTORE_DRILL_FAILED = "restore-drill-failed",
     WEBHOOK_FAILING = "webhook-failing",
 }
 

@@ -582,6 +582,18 @@ const OF_OTHER_OBJECTS: &[Case] = &[
         },
         backups::back_up_now,
     ),
+    case(
+        "backup-check-failed",
+        "skep backup check --all",
+        backups::proofs::fail_check,
+        backups::proofs::pass_check,
+    ),
+    case(
+        "restore-drill-failed",
+        "skep drill restore app",
+        backups::proofs::fail_drill,
+        backups::proofs::pass_drill,
+    ),
 ];
 
 const OF_ENCRYPTION: &[Case] = &[

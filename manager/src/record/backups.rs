@@ -12,7 +12,8 @@ use super::stored::backup_part::Result as PartResult;
 use super::{stored, unknown_kind};
 use crate::state::BackupChange;
 use crate::state::backups::{
-    Edit, Maintenance, Part, Phase, Record, Restore, Run, Saved, Settings,
+    Check, DrillResult, Drills, DumpStage, Edit, Maintenance, Part, Phase, Record, Restore, Run,
+    Saved, Settings, Timer, Trial,
 };
 
 const PHASES: [(Phase, v2::RestorePhase); 5] = [
@@ -21,6 +22,13 @@ const PHASES: [(Phase, v2::RestorePhase); 5] = [
     (Phase::Starting, v2::RestorePhase::Starting),
     (Phase::CleaningUp, v2::RestorePhase::CleaningUp),
     (Phase::Ended, v2::RestorePhase::Ended),
+];
+
+const DUMP_STAGES: [(DumpStage, stored::DumpStage); 4] = [
+    (DumpStage::Preparing, stored::DumpStage::Preparing),
+    (DumpStage::Loading, stored::DumpStage::Loading),
+    (DumpStage::Stopping, stored::DumpStage::Stopping),
+    (DumpStage::Loaded, stored::DumpStage::Loaded),
 ];
 
 pub(crate) fn millis(duration: Duration) -> u64 {
@@ -32,6 +40,7 @@ pub(crate) fn write_phase(phase: Phase) -> i32 {
     found.map_or(0, |(_, number)| (*number).into())
 }
 
+/// Leaves out the settings of feature level 9 that have their defaults.
 pub(crate) fn write_settings(settings: &Settings) -> v2::BackupSettings {
     message!(v2::BackupSettings {
         repository: Some(settings.repository.clone()),
@@ -41,6 +50,10 @@ pub(crate) fn write_settings(settings: &Settings) -> v2::BackupSettings {
         cluster_keep: Some(settings.cluster_keep.clone()),
         memory_bytes: Some(settings.memory_bytes),
         io_bytes_per_second: Some(settings.io_bytes_per_second),
+        append_only: settings.is_append_only.then_some(true),
+        cacert_secret: Some(settings.cacert_secret.clone()).filter(|name| !name.is_empty()),
+        check_schedule: Some(settings.check_schedule.clone())
+            .filter(|text| *text != Settings::default().check_schedule),
     })
 }
 
@@ -54,6 +67,9 @@ pub(crate) fn read_settings(from: v2::BackupSettings, old: Settings) -> Settings
         cluster_keep: from.cluster_keep.unwrap_or(old.cluster_keep),
         memory_bytes: from.memory_bytes.unwrap_or(old.memory_bytes),
         io_bytes_per_second: from.io_bytes_per_second.unwrap_or(old.io_bytes_per_second),
+        is_append_only: from.append_only.unwrap_or(old.is_append_only),
+        cacert_secret: from.cacert_secret.unwrap_or(old.cacert_secret),
+        check_schedule: from.check_schedule.unwrap_or(old.check_schedule),
     }
 }
 
@@ -87,6 +103,18 @@ pub(super) fn write(change: &BackupChange) -> stored::BackupChange {
             pruned: maintenance.pruned.unix_millis(),
             error: maintenance.error.clone(),
         }),
+        Edit::Check(check) => Kind::Check(stored::BackupCheck {
+            version: check.version,
+            repository: check.repository.clone(),
+            timer: Some(write_timer(&check.timer)),
+            number: check.number,
+            running: check.is_running,
+            cancelled: check.is_cancelled,
+            reads_all: check.reads_all,
+            passes: check.passes,
+            ended: check.ended.unix_millis(),
+            error: check.error.clone(),
+        }),
         Edit::Record(service, record) => Kind::Record(stored::NamedBackupRecord {
             service: service.clone(),
             record: record.as_deref().map(write_record),
@@ -112,6 +140,18 @@ pub(super) fn read(from: stored::BackupChange) -> Result<BackupChange, WireError
             pruned: WallTime::from_unix_millis(maintenance.pruned),
             error: maintenance.error,
         })),
+        Kind::Check(check) => Edit::Check(Arc::new(Check {
+            version: check.version,
+            repository: check.repository,
+            timer: read_timer(check.timer.unwrap_or_default()),
+            number: check.number,
+            is_running: check.running,
+            is_cancelled: check.cancelled,
+            reads_all: check.reads_all,
+            passes: check.passes,
+            ended: WallTime::from_unix_millis(check.ended),
+            error: check.error,
+        })),
         Kind::Record(named) => {
             let record = named.record.map(read_record).transpose()?;
             Edit::Record(named.service, record.map(Arc::new))
@@ -127,9 +167,9 @@ pub(super) fn read(from: stored::BackupChange) -> Result<BackupChange, WireError
 fn write_record(record: &Record) -> stored::BackupRecord {
     stored::BackupRecord {
         version: record.version,
-        schedule: record.schedule.clone(),
-        computed: record.computed.unix_millis(),
-        next: record.next.map(WallTime::unix_millis),
+        schedule: record.timer.schedule.clone(),
+        computed: record.timer.computed.unix_millis(),
+        next: record.timer.next.map(WallTime::unix_millis),
         due: record.due.map(WallTime::unix_millis),
         queued: record.queued,
         count: record.count,
@@ -142,6 +182,7 @@ fn write_record(record: &Record) -> stored::BackupRecord {
             .map(|node| node.to_bytes())
             .collect(),
         incomplete: record.incomplete.clone(),
+        drills: (record.drills != Drills::default()).then(|| write_drills(&record.drills)),
     }
 }
 
@@ -152,9 +193,11 @@ fn read_record(from: stored::BackupRecord) -> Result<Record, WireError> {
         .map(|node| wire::id(node, "staged_on"));
     Ok(Record {
         version: from.version,
-        schedule: from.schedule,
-        computed: WallTime::from_unix_millis(from.computed),
-        next: from.next.map(WallTime::from_unix_millis),
+        timer: read_timer(stored::BackupTimer {
+            schedule: from.schedule,
+            computed: from.computed,
+            next: from.next,
+        }),
         due: from.due.map(WallTime::from_unix_millis),
         queued: from.queued,
         count: from.count,
@@ -163,6 +206,7 @@ fn read_record(from: stored::BackupRecord) -> Result<Record, WireError> {
         last_success: from.last_success.map(WallTime::from_unix_millis),
         staged_on: staged_on.collect::<Result<_, _>>()?,
         incomplete: from.incomplete,
+        drills: read_drills(from.drills.unwrap_or_default()),
     })
 }
 
@@ -183,6 +227,7 @@ fn write_run(run: &Run) -> stored::BackupRun {
         ended: run.ended.unix_millis(),
         error: run.error.clone(),
         parts: parts.collect(),
+        obstacle: run.obstacle.clone(),
     }
 }
 
@@ -205,10 +250,14 @@ fn read_run(from: stored::BackupRun) -> Result<Run, WireError> {
         ended: WallTime::from_unix_millis(from.ended),
         error: from.error,
         parts: parts.collect::<Result<_, WireError>>()?,
+        obstacle: from.obstacle,
     })
 }
 
 fn write_restore(restore: &Restore) -> stored::BackupRestore {
+    let dump = DUMP_STAGES
+        .iter()
+        .find(|(stage, _)| Some(*stage) == restore.dump);
     stored::BackupRestore {
         version: restore.version,
         number: restore.number,
@@ -227,6 +276,13 @@ fn write_restore(restore: &Restore) -> stored::BackupRestore {
         error: restore.error.clone(),
         renamed: restore.renamed.clone(),
         obstacle: restore.obstacle.clone(),
+        stored_as: restore.stored_as.clone(),
+        dump: dump.map_or(0, |(_, number)| (*number).into()),
+        trial: restore.trial.map(|trial| stored::BackupTrial {
+            backup_time: trial.backup_time.unix_millis(),
+            scheduled: trial.is_scheduled,
+        }),
+        readers: restore.readers.clone(),
     }
 }
 
@@ -234,6 +290,9 @@ fn read_restore(from: stored::BackupRestore) -> Result<Restore, WireError> {
     let phase = PHASES
         .iter()
         .find(|(_, number)| i32::from(*number) == from.phase);
+    let dump = DUMP_STAGES
+        .iter()
+        .find(|(_, number)| i32::from(*number) == from.dump);
     Ok(Restore {
         version: from.version,
         number: from.number,
@@ -252,5 +311,62 @@ fn read_restore(from: stored::BackupRestore) -> Result<Restore, WireError> {
         error: from.error,
         renamed: from.renamed,
         obstacle: from.obstacle,
+        stored_as: from.stored_as,
+        dump: dump.map(|(stage, _)| *stage),
+        trial: from.trial.map(|trial| Trial {
+            backup_time: WallTime::from_unix_millis(trial.backup_time),
+            is_scheduled: trial.scheduled,
+        }),
+        readers: from.readers,
     })
+}
+
+fn write_timer(timer: &Timer) -> stored::BackupTimer {
+    stored::BackupTimer {
+        schedule: timer.schedule.clone(),
+        computed: timer.computed.unix_millis(),
+        next: timer.next.map(WallTime::unix_millis),
+    }
+}
+
+fn read_timer(from: stored::BackupTimer) -> Timer {
+    Timer {
+        schedule: from.schedule,
+        computed: WallTime::from_unix_millis(from.computed),
+        next: from.next.map(WallTime::from_unix_millis),
+    }
+}
+
+fn write_drills(drills: &Drills) -> stored::BackupDrills {
+    let write = |result: &DrillResult| stored::BackupDrillResult {
+        repository: result.repository.clone(),
+        backup: result.backup.clone(),
+        backup_time: result.backup_time.unix_millis(),
+        ended: result.ended.unix_millis(),
+        error: result.error.clone(),
+    };
+    stored::BackupDrills {
+        timer: Some(write_timer(&drills.timer)),
+        due: drills.is_due,
+        passes: drills.passes,
+        passed: drills.passed.as_ref().map(write),
+        failed: drills.failed.as_ref().map(write),
+    }
+}
+
+fn read_drills(from: stored::BackupDrills) -> Drills {
+    let read = |result: stored::BackupDrillResult| DrillResult {
+        repository: result.repository,
+        backup: result.backup,
+        backup_time: WallTime::from_unix_millis(result.backup_time),
+        ended: WallTime::from_unix_millis(result.ended),
+        error: result.error,
+    };
+    Drills {
+        timer: read_timer(from.timer.unwrap_or_default()),
+        is_due: from.due,
+        passes: from.passes,
+        passed: from.passed.map(read),
+        failed: from.failed.map(read),
+    }
 }

@@ -2,17 +2,20 @@
 //!
 //! The backups themselves are listed only in the repository, which outlives the cluster.
 
+mod proof;
+
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
 
-use imbl::OrdMap;
+use imbl::{OrdMap, OrdSet};
 use skep_proto::backup::{self, is_bind};
 use skep_proto::ids::{NodeId, RequestId};
 use skep_proto::task::Slot;
 use skep_proto::time::{ClusterTime, WallTime};
 
 use super::{ApplyError, Operation, State};
+pub(crate) use proof::{Check, DrillResult, Drills, Timer, Trial};
 
 /// In place of a service's name, it stands for the cluster's own state.
 pub(crate) const CLUSTER: &str = "";
@@ -24,6 +27,11 @@ pub(super) struct BackupTables {
     /// By the name of the service, which a record outlives until the staging copies are gone.
     records: OrdMap<String, Arc<Record>>,
     restores: OrdMap<RequestId, Arc<Restore>>,
+    check: Option<Arc<Check>>,
+    /// The names of the records that have work under way.
+    busy: OrdSet<String>,
+    /// The names of the records whose last run has succeeded, by its index.
+    succeeded: OrdSet<(u64, String)>,
 }
 
 /// What `backup config` has set.
@@ -37,6 +45,10 @@ pub(crate) struct Settings {
     pub(crate) cluster_keep: String,
     pub(crate) memory_bytes: u64,
     pub(crate) io_bytes_per_second: u64,
+    pub(crate) is_append_only: bool,
+    /// The name of a secret; empty for the CAs of the system.
+    pub(crate) cacert_secret: String,
+    pub(crate) check_schedule: String,
 }
 
 impl Default for Settings {
@@ -49,7 +61,17 @@ impl Default for Settings {
             cluster_keep: backup::DEFAULT_KEEP.to_owned(),
             memory_bytes: backup::DEFAULT_MEMORY_BYTES,
             io_bytes_per_second: backup::DEFAULT_IO_BYTES_PER_SECOND,
+            is_append_only: false,
+            cacert_secret: String::new(),
+            // Not at midnight, when daily backups run.
+            check_schedule: "30 3 * * *".to_owned(),
         }
+    }
+}
+
+impl Settings {
+    pub(crate) fn secrets(&self) -> [&String; 3] {
+        [&self.password_secret, &self.env_secret, &self.cacert_secret]
     }
 }
 
@@ -69,11 +91,7 @@ pub(crate) struct Maintenance {
 pub(crate) struct Record {
     /// The log index of its last change; 0 for a new one.
     pub(crate) version: u64,
-    /// The schedule from which `next` was computed; empty if there is none.
-    pub(crate) schedule: String,
-    /// When that was. An earlier time shows that the clock was set back.
-    pub(crate) computed: WallTime,
-    pub(crate) next: Option<WallTime>,
+    pub(crate) timer: Timer,
     /// The first scheduled time since a run has succeeded.
     pub(crate) due: Option<WallTime>,
     /// A run starts once none is active.
@@ -89,6 +107,32 @@ pub(crate) struct Record {
     pub(crate) staged_on: BTreeSet<NodeId>,
     /// The IDs of recent snapshots that lack files. They do not count as backups.
     pub(crate) incomplete: Vec<String>,
+    pub(crate) drills: Drills,
+}
+
+impl Record {
+    /// The nodes with staging copies that no later run is expected to use.
+    pub(crate) fn stale_staging(&self) -> impl Iterator<Item = NodeId> {
+        self.staged_on.iter().copied().filter(|node| {
+            let mut parts = self.last.iter().flat_map(|run| &run.parts);
+            self.timer.schedule.is_empty() || !parts.any(|part| part.node == Some(*node))
+        })
+    }
+
+    fn is_busy(&self) -> bool {
+        self.queued
+            || self.active.is_some()
+            || self.drills.is_due
+            || self.stale_staging().next().is_some()
+    }
+
+    /// The index of the last run, if that has succeeded.
+    fn success(&self) -> Option<u64> {
+        self.last
+            .as_ref()
+            .filter(|run| run.error.is_empty())
+            .map(|run| run.index)
+    }
 }
 
 /// One backup of a service, on all nodes that have its data.
@@ -103,6 +147,8 @@ pub(crate) struct Run {
     /// Why it has failed.
     pub(crate) error: String,
     pub(crate) parts: Vec<Part>,
+    /// The last failed attempt, while it is active.
+    pub(crate) obstacle: String,
 }
 
 /// What one node saves in a run.
@@ -160,6 +206,23 @@ pub(crate) struct Restore {
     pub(crate) renamed: Vec<String>,
     /// The last error of a step that is repeated until it succeeds.
     pub(crate) obstacle: String,
+    /// The name in the backup of each source that has another there.
+    pub(crate) stored_as: BTreeMap<String, String>,
+    /// `None` for a backup of files.
+    pub(crate) dump: Option<DumpStage>,
+    pub(crate) trial: Option<Trial>,
+    /// The services whose tasks it has replaced because they read a bind mount, each with the number of tasks that ran.
+    pub(crate) readers: BTreeMap<String, u32>,
+}
+
+/// The steps of [`Phase::Fetching`] that turn a dump into new copies.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub(crate) enum DumpStage {
+    Preparing,
+    /// A temporary service runs on the empty copies.
+    Loading,
+    Stopping,
+    Loaded,
 }
 
 /// How far a restore has got.
@@ -212,6 +275,7 @@ pub struct BackupChange(pub(crate) Edit);
 pub(crate) enum Edit {
     Settings(Option<Arc<Settings>>),
     Maintenance(Arc<Maintenance>),
+    Check(Arc<Check>),
     Record(String, Option<Arc<Record>>),
     Restore(RequestId, Option<Arc<Restore>>),
 }
@@ -247,6 +311,38 @@ impl State {
         &self.backups.records
     }
 
+    pub(crate) fn busy_backup_records(&self) -> impl Iterator<Item = (&String, &Arc<Record>)> {
+        self.backups
+            .busy
+            .iter()
+            .filter_map(|name| self.backups.records.get_key_value(name))
+    }
+
+    /// The index of each last run that has succeeded, and its service; the newest first.
+    pub(crate) fn successful_backups(&self) -> impl Iterator<Item = &(u64, String)> {
+        self.backups.succeeded.iter().rev()
+    }
+
+    /// The last record of checks, which may be about a former repository.
+    pub(crate) fn stored_backup_check(&self) -> Option<&Check> {
+        self.backups.check.as_deref()
+    }
+
+    pub(crate) fn is_backup_repository(&self, location: &str) -> bool {
+        self.backup_settings()
+            .is_some_and(|settings| settings.repository == location)
+    }
+
+    /// The checks of the present repository.
+    pub(crate) fn backup_check(&self) -> Option<&Check> {
+        self.stored_backup_check()
+            .filter(|check| self.is_backup_repository(&check.repository))
+    }
+
+    pub(crate) fn failed_backup_check(&self) -> Option<&Check> {
+        self.backup_check().filter(|check| !check.error.is_empty())
+    }
+
     pub(crate) fn restores(&self) -> &OrdMap<RequestId, Arc<Restore>> {
         &self.backups.restores
     }
@@ -255,7 +351,7 @@ impl State {
     /// cluster's own state.
     pub fn last_backups(&self) -> impl Iterator<Item = (&str, Option<WallTime>)> {
         let records = self.backups.records.iter();
-        let scheduled = records.filter(|(_, record)| !record.schedule.is_empty());
+        let scheduled = records.filter(|(_, record)| !record.timer.schedule.is_empty());
         scheduled.map(|(service, record)| (service.as_str(), record.last_success))
     }
 
@@ -298,6 +394,15 @@ impl State {
                 check_version(format!("restore {id}"), restore.version, current)?;
                 Arc::make_mut(restore).version = index;
             }
+            Edit::Check(check) => {
+                let current = self.backups.check.as_ref().map(|old| old.version);
+                check_version(
+                    "the check of the repository".to_owned(),
+                    check.version,
+                    current,
+                )?;
+                Arc::make_mut(check).version = index;
+            }
             _ => {}
         }
         self.load_backup_record(BackupChange(edit));
@@ -314,6 +419,7 @@ impl State {
         let restores = tables.restores.iter();
         (settings.into_iter())
             .chain(maintenance.map(Edit::Maintenance))
+            .chain(tables.check.clone().map(Edit::Check))
             .chain(
                 records
                     .map(|(service, record)| Edit::Record(service.clone(), Some(record.clone()))),
@@ -327,10 +433,27 @@ impl State {
         match change.0 {
             Edit::Settings(settings) => tables.settings = settings,
             Edit::Maintenance(maintenance) => tables.maintenance = maintenance,
-            Edit::Record(service, Some(record)) => drop(tables.records.insert(service, record)),
-            Edit::Record(service, None) => drop(tables.records.remove(&service)),
+            Edit::Check(check) => tables.check = Some(check),
+            Edit::Record(service, record) => tables.set_record(service, record),
             Edit::Restore(id, Some(restore)) => drop(tables.restores.insert(id, restore)),
             Edit::Restore(id, None) => drop(tables.restores.remove(&id)),
         }
+    }
+}
+
+impl BackupTables {
+    fn set_record(&mut self, service: String, record: Option<Arc<Record>>) {
+        self.busy.remove(&service);
+        if let Some(index) = self.records.remove(&service).and_then(|old| old.success()) {
+            self.succeeded.remove(&(index, service.clone()));
+        }
+
+        let Some(record) = record else {
+            return;
+        };
+        self.busy.extend(record.is_busy().then(|| service.clone()));
+        self.succeeded
+            .extend(record.success().map(|index| (index, service.clone())));
+        self.records.insert(service, record);
     }
 }

@@ -5,10 +5,10 @@ use std::time::Duration;
 
 use skep_proto::ids::{NodeId, RequestId};
 use skep_proto::service::Service;
-use skep_proto::time::ClusterTime;
+use skep_proto::time::{ClusterTime, WallTime};
 
 use crate::backups::catalog::Snapshot;
-use crate::backups::{restores, runs, switch};
+use crate::backups::{check, restores, runs, switch};
 use crate::decision::BackupOutput;
 use crate::state::backups::{Edit, Phase, Saved, Settings};
 use crate::state::{Operation, State, VolumeUser};
@@ -56,6 +56,21 @@ pub fn request(state: &State, service: &str) -> Operation {
     runs::request(state, service)
 }
 
+/// Returns the operation of `backup cancel`, unless that is refused.
+pub fn cancel(state: &State, service: &str, wall: WallTime) -> Option<Operation> {
+    runs::cancel(state, service, wall)
+}
+
+/// Returns the operation of `backup check --all`.
+pub fn request_check(state: &State) -> Operation {
+    check::request(state, true)
+}
+
+/// Whether the last check of the repository has failed.
+pub fn has_failed_check(state: &State) -> bool {
+    state.failed_backup_check().is_some()
+}
+
 /// Returns the operation of `backup restore`, unless that is refused.
 pub fn start_restore(
     state: &State,
@@ -66,6 +81,7 @@ pub fn start_restore(
 ) -> Option<Operation> {
     let snapshot = Snapshot {
         id: backup,
+        service: service.spec.name.clone(),
         sources: capture
             .volumes
             .iter()
@@ -139,4 +155,8 @@ pub fn unfinished(state: &State) -> Option<String> {
     let restore = restores.find(|restore| restore.phase != Phase::Ended);
     run.map(|run| format!("{run:?}"))
         .or(restore.map(|restore| format!("{restore:?}")))
+        .or(state
+            .backup_check()
+            .filter(|check| check.is_running)
+            .map(|check| format!("{check:?}")))
 }

@@ -25,6 +25,8 @@ const LAST_STEPS: u64 = 900;
 pub enum BackupBug {
     /// A node reports the copies of a restore as installed, and keeps the former ones.
     InstallsNothing,
+    /// A check passes on a damaged repository.
+    OverlooksDamage,
 }
 
 /// What happened in such a world, so that a test can tell that something did.
@@ -35,6 +37,8 @@ pub struct BackupSummary {
     pub saved: u64,
     /// Restores whose copies were put in place.
     pub installed: u64,
+    /// Checks that have read the repository.
+    pub checked: u64,
 }
 
 type Writes = BTreeSet<TaskId>;
@@ -47,6 +51,8 @@ pub(super) struct Oracle {
     /// The restores that their node has downloaded, and those that it has installed.
     fetched: BTreeSet<RequestId>,
     installed: BTreeSet<RequestId>,
+    /// Each check of the repository finds damage.
+    is_damaged: bool,
     summary: BackupSummary,
 }
 
@@ -73,6 +79,16 @@ pub fn simulate_with_backups(
         33,
         unfinished.map_or(Ok(()), |work| Err(format!("this does not end: {work}"))),
     );
+    let is_found = world
+        .backups
+        .as_ref()
+        .is_some_and(|oracle| oracle.is_damaged && oracle.summary.checked > 0);
+    if is_found && !backups::has_failed_check(&world.newest) {
+        world.note(
+            33,
+            Err("a damaged repository counts as whole after its check".to_owned()),
+        );
+    }
     world.verdict()?;
     Ok(world.backups.unwrap_or_default().summary)
 }
@@ -211,13 +227,14 @@ impl World {
         let mut world = Self::with_volumes(seed, true);
         world.backups = Some(Oracle {
             bug,
+            is_damaged: seed.is_multiple_of(2),
             ..Oracle::default()
         });
         world.begin_with_entry(LogEntry::new(Entry::default(), vec![backups::configure()]));
         world
     }
 
-    /// Perhaps starts a backup or a restore, or cancels a restore.
+    /// Perhaps starts or cancels a backup or a restore, or starts a check.
     pub(super) fn use_backups(&mut self, number: u64, leader: &mut Leader) {
         if self.backups.is_none() || !self.faults || leader.proposed(Kind::Backups) {
             return;
@@ -253,6 +270,8 @@ impl World {
                 Vec::from_iter(start)
             }
             4 => backups::cancel_restore(&state, name),
+            5 if rng.in_thousand(300) => Vec::from_iter(backups::cancel(&state, name, wall)),
+            6 if rng.in_thousand(300) => vec![backups::request_check(&state)],
             _ => Vec::new(),
         };
         if !operations.is_empty() {
@@ -312,6 +331,14 @@ impl World {
                         return oracle.install(*id, &restore, disks, &running);
                     }
                 };
+                BackupOutput::Done
+            }
+            BackupCall::Check(_) => {
+                let oracle = self.backups.as_mut()?;
+                oracle.summary.checked += 1;
+                if oracle.is_damaged && oracle.bug != Some(BackupBug::OverlooksDamage) {
+                    return failure(ErrorKind::Refused, "the repository contains errors");
+                }
                 BackupOutput::Done
             }
             _ => BackupOutput::Done,

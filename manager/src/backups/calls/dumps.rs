@@ -1,0 +1,97 @@
+//! Names the tasks and the commands for dumps and their loads.
+
+use skep_proto::ids::{RequestId, TaskId};
+use skep_proto::message;
+use skep_proto::option::BackupOptions;
+use skep_proto::task::{Slot, TaskState};
+use skep_proto::wire::{WireId, v2};
+use tonic::Status;
+
+use super::{BackupCalls, node_restore, outdated};
+use crate::backups::{sources, switch, too_old};
+use crate::decision::BackupOutput;
+use crate::plan::volumes::is_live;
+use crate::record::backups::millis;
+use crate::state::State;
+use crate::state::backups::{Part, Phase};
+
+/// Returns `None` if the files of the part are saved.
+pub(super) fn command(
+    state: &State,
+    name: &str,
+    part: &Part,
+) -> Result<Option<v2::TaskCommand>, Status> {
+    let Some((service, node)) = state.service_named(name).zip(part.node) else {
+        return Ok(None);
+    };
+    let Some(command) = sources::dump_command(state, service) else {
+        return Ok(None);
+    };
+    if let Some(reason) = too_old(state, node) {
+        return Err(Status::failed_precondition(reason));
+    }
+    // The run may have begun before the service had the command, with several databases in one part.
+    if !sources::parts(state, service)
+        .iter()
+        .any(|now| now.node == part.node && now.sources == part.sources)
+    {
+        return Err(Status::failed_precondition(
+            "the service or its data has changed meanwhile; start again",
+        ));
+    }
+
+    let is_in_part = |slot| match slot {
+        Slot::Replica(number) => part.slots.contains(&number.to_string()),
+        Slot::Node(id) => id == node,
+    };
+    let live = Vec::from_iter(
+        state
+            .tasks_of(service.id)
+            .filter(|task| is_live(task) && is_in_part(task.slot)),
+    );
+    let reason = "a dump needs a running task, and there is none";
+    match live
+        .iter()
+        .find(|task| task.node == Some(node) && task.status.state == TaskState::Running)
+    {
+        Some(task) => Ok(Some(message!(v2::TaskCommand {
+            task: task.id.to_bytes(),
+            command: command.to_owned()
+        }))),
+        None if live.is_empty() => Err(Status::failed_precondition(reason)),
+        None => Err(Status::aborted(reason)),
+    }
+}
+
+impl BackupCalls {
+    pub(super) async fn load(
+        &self,
+        state: State,
+        id: RequestId,
+        task: TaskId,
+    ) -> Result<BackupOutput, Status> {
+        let (node, message) = node_restore(&state, id, Phase::Fetching)?;
+        let restore = state.restores().get(&id).ok_or_else(outdated)?;
+        let command = state
+            .service_named(&restore.service)
+            .and_then(|service| BackupOptions::of(&service.spec).load());
+        let command =
+            command.ok_or_else(|| Status::failed_precondition(switch::NO_LOAD_COMMAND))?;
+
+        let mut session = self.transfer_session(&state, Some(node), false).await?;
+        let request = message!(v2::LoadDumpRequest {
+            repository: session.repository,
+            restore: Some(message),
+            snapshot: restore.backup.clone(),
+            load: Some(message!(v2::TaskCommand {
+                task: task.to_bytes(),
+                command: command.to_owned()
+            })),
+            start_timeout_ms: millis(restore.start_timeout),
+        });
+        drop(state);
+
+        session.client.load_dump(request).await?;
+        Ok(BackupOutput::Done)
+    }
+}

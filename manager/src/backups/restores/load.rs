@@ -1,0 +1,64 @@
+//! Has a dump loaded in a temporary service, and stops that. The copies then go the way of downloaded ones. Pure.
+
+use skep_proto::task::TaskState;
+
+use super::{PULL_ALLOWANCE, Step, status_of};
+use crate::backups::{Outcome, drill};
+use crate::decision::BackupCall;
+use crate::plan::attempt;
+use crate::state::backups::{DumpStage, Restore};
+
+impl Step<'_> {
+    pub(super) fn enter_stage(&self, stage: DumpStage) -> Restore {
+        Restore {
+            dump: Some(stage),
+            obstacle: String::new(),
+            ..self.restore.clone()
+        }
+    }
+
+    pub(super) fn load(&mut self) -> Option<Restore> {
+        let state = self.state;
+        let id = drill::loader_id(self.id);
+        if self.restore.dump == Some(DumpStage::Stopping) {
+            return match state.service(id) {
+                Some(_) => self.remove_service(id),
+                None => Some(self.enter_stage(DumpStage::Loaded)),
+            };
+        }
+
+        if state
+            .service(id)
+            .is_none_or(|service| service.removed.is_some())
+        {
+            return self.fail("the service that loads the dump has been removed");
+        }
+        if let Some(task) = state.tasks_of(id).find(|task| task.status.state.ended()) {
+            return self.fail(&format!(
+                "the task that loads the dump {}",
+                attempt::end_of(task)
+            ));
+        }
+
+        let task = state.tasks_of(id).next();
+        if let Some(task) = task.filter(|task| task.status.state == TaskState::Running) {
+            let call = BackupCall::Load(self.id, task.id);
+            return match self.call(call.clone()) {
+                Outcome::Pending => self.note_obstacle(call),
+                Outcome::Returned(_) => Some(self.enter_stage(DumpStage::Stopping)),
+                Outcome::Failed(error) => self.fail(&error),
+            };
+        }
+
+        let deadline = self
+            .restore
+            .since
+            .after(self.restore.start_timeout.saturating_add(PULL_ALLOWANCE));
+        if self.observed.now < deadline {
+            self.decisions.wake(deadline);
+            return None;
+        }
+        let status = task.map(|task| status_of(task)).unwrap_or_default();
+        self.fail(&format!("a task on empty volumes did not become healthy in time, so the dump was not loaded: {status}"))
+    }
+}

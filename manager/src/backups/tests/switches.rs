@@ -1,0 +1,147 @@
+//! Restores of dumps, of bind mounts that other services use, and into another service.
+
+use super::*;
+
+fn plan_from(world: &World, service: &str, snapshot: &Snapshot) -> Result<Restore, String> {
+    let request = switch::Request {
+        service: &world.service(service),
+        snapshot,
+        slots: vec!["1"],
+        node: None,
+        is_drill: false,
+        command: Vec::new(),
+        start_timeout: Duration::from_secs(20),
+    };
+    switch::plan(&world.state, request, world.facts.now).map_err(|refusal| refusal.0)
+}
+
+fn fetch(world: &mut World, snapshot: &Snapshot) {
+    let restore = plan_from(world, "app", snapshot).unwrap();
+    world.operate(Edit::Restore(RESTORE, Some(Arc::new(restore))).into());
+    world.tick();
+    fetched(world);
+}
+
+fn install(world: &mut World) {
+    end(
+        world,
+        BackupCall::Install(RESTORE),
+        Ok(BackupOutput::Installed(Vec::new())),
+    );
+}
+
+fn create_other(world: &mut World, mounts: &[&str]) {
+    let mut other = spec("other", "works");
+    other.task.container.mounts = mounts.iter().map(|text| mount(text).unwrap()).collect();
+    other.task.constraints = vec!["node.hostname==node-1".parse().unwrap()];
+    world.create(other);
+    world.run(15);
+}
+
+#[test]
+fn a_service_is_switched_only_after_its_dump_is_loaded_and_the_loader_is_gone() {
+    for loads in [true, false] {
+        let mut world = new_world();
+        let dump = Snapshot {
+            is_dump: true,
+            ..snapshot("dump", 0)
+        };
+        assert_eq!(
+            plan_from(&world, "app", &dump).unwrap_err(),
+            switch::NO_LOAD_COMMAND
+        );
+        world.update("app", |spec| {
+            drop(
+                spec.labels
+                    .insert("skep.backup-load".to_owned(), "psql".to_owned()),
+            )
+        });
+        let before = running(&world);
+        fetch(&mut world, &dump);
+        elect_from_snapshot(&mut world);
+
+        let loader = drill::loader_id(RESTORE);
+        let call = BackupCall::Load(RESTORE, world.state.tasks_of(loader).next().unwrap().id);
+        end(
+            &mut world,
+            call,
+            loads
+                .then_some(BackupOutput::Done)
+                .ok_or(ErrorKind::Refused),
+        );
+        world.run(10);
+        assert!(world.state.service(loader).is_none());
+        assert_eq!(running(&world), before);
+
+        if loads {
+            fetched(&mut world);
+            install(&mut world);
+        }
+        assert_eq!(finish(&mut world).is_empty(), loads);
+        assert_eq!(running(&world) != before, loads);
+    }
+}
+
+#[test]
+fn a_reader_below_a_restored_bind_mount_is_replaced_and_a_writer_is_refused() {
+    for reads_only in [true, false] {
+        let mut world = new_world();
+        world.update("app", |spec| {
+            spec.task
+                .container
+                .mounts
+                .push(mount("type=bind,source=/srv/site,target=/site").unwrap())
+        });
+        create_other(
+            &mut world,
+            &[&format!(
+                "type=bind,source=/srv/site/www,target=/www,readonly={reads_only}"
+            )],
+        );
+        let mut backup = snapshot("new", 0);
+        backup.sources.insert("/srv/site".to_owned(), 1);
+        if !reads_only {
+            assert!(
+                plan_from(&world, "app", &backup)
+                    .unwrap_err()
+                    .starts_with("other writes")
+            );
+            continue;
+        }
+
+        let reader = |world: &World| {
+            world
+                .state
+                .tasks_of(world.service("other").id)
+                .find(|task| task.status.state == TaskState::Running)
+                .unwrap()
+                .id
+        };
+        let before = reader(&world);
+        fetch(&mut world, &backup);
+        install(&mut world);
+        elect_from_snapshot(&mut world);
+        assert_eq!(finish(&mut world), "");
+        assert_ne!(reader(&world), before);
+    }
+}
+
+#[test]
+fn a_restore_into_another_service_matches_targets_and_spares_the_original() {
+    for (rows, expected) in [
+        (
+            "source=staging,target=/rows",
+            r#"Ok({"staging": "app-rows"})"#,
+        ),
+        ("source=app-rows,target=/rows", "app writes to app-rows too"),
+        ("source=staging,target=/else", "it mounts nothing"),
+    ] {
+        let mut world = new_world();
+        create_other(&mut world, &[rows, "source=logs,target=/logs"]);
+        let said = format!(
+            "{:?}",
+            plan_from(&world, "other", &snapshot("new", 0)).map(|restore| restore.stored_as)
+        );
+        assert!(said.contains(expected), "{said}");
+    }
+}
