@@ -4,7 +4,7 @@ pub(crate) mod args;
 pub(super) mod restore;
 
 use std::process::ExitCode;
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use anyhow::{Context, bail, ensure};
 use indicatif::HumanBytes;
@@ -21,9 +21,13 @@ use skep_proto::wire::{self, v2};
 use super::client::{Client, code_of};
 use super::rows::{self, ago};
 use crate::output::{self, Column};
-use args::{BackupCommand, ConfigArgs, LsArgs, NowArgs, RmArgs};
+use args::{BackupCommand, CheckArgs, ConfigArgs, LsArgs, NowArgs, RmArgs};
 
 const POLL_INTERVAL: Duration = Duration::from_millis(100);
+/// A short backup prints only its result.
+const PROGRESS_INTERVAL: Duration = Duration::from_secs(5);
+/// In requests, it stands for the cluster's own state.
+const CLUSTER: &str = "";
 /// `rm` needs the repository for itself, so it waits this often for the backups that run.
 const LOCK_ATTEMPTS: u32 = 12;
 const LOCK_PAUSE: Duration = Duration::from_secs(2);
@@ -45,6 +49,42 @@ struct BackupRow {
     /// The names of volumes, and the paths of bind mounts.
     sources: Vec<String>,
     cluster: String,
+    /// It holds the output of a dump command.
+    dump: bool,
+    /// When it passed a restore drill, if it is the last backup of its service that did. In RFC 3339.
+    proven: Option<String>,
+    /// When any backup of its service last passed one.
+    service_proven: Option<String>,
+}
+
+/// Prints what the cluster is doing, while a command waits for it.
+struct Progress {
+    asked: Instant,
+    shown: Vec<String>,
+}
+
+impl Progress {
+    fn new() -> Self {
+        Self {
+            asked: Instant::now(),
+            shown: Vec::new(),
+        }
+    }
+
+    fn is_due(&self) -> bool {
+        self.asked.elapsed() >= PROGRESS_INTERVAL
+    }
+
+    fn show(&mut self, subject: &str, lines: Vec<String>) {
+        if lines.is_empty() {
+            return;
+        }
+        for line in lines.iter().filter(|line| !self.shown.contains(line)) {
+            output::notice(&format!("{subject}: {line}"));
+        }
+        self.shown = lines;
+        self.asked = Instant::now();
+    }
 }
 
 const COLUMNS: &[Column<BackupRow>] = &[
@@ -58,7 +98,11 @@ const COLUMNS: &[Column<BackupRow>] = &[
     ("CREATED", |row, _| ago(&row.created)),
     ("SIZE", |row, _| HumanBytes(row.bytes).to_string()),
     ("SOURCES", |row, width| {
-        width.reason(&row.sources.join(", "))
+        let kind = if row.dump { "dump of " } else { "" };
+        width.reason(&format!("{kind}{}", row.sources.join(", ")))
+    }),
+    ("PROVEN", |row, _| {
+        row.proven.as_deref().map(ago).unwrap_or_default()
     }),
 ];
 
@@ -66,6 +110,8 @@ pub(super) async fn run(client: &Client, command: BackupCommand) -> anyhow::Resu
     match command {
         BackupCommand::Config(args) => configure(client, args).await,
         BackupCommand::Now(args) => back_up(client, args).await,
+        BackupCommand::Cancel(args) => cancel(client, args).await,
+        BackupCommand::Check(args) => check(client, args).await,
         BackupCommand::Ls(args) => list(client, args).await,
         BackupCommand::Rm(args) => remove(client, args).await,
         BackupCommand::Restore(args) => restore::service(client, args).await,
@@ -83,7 +129,22 @@ fn warn(warnings: &[String]) {
     }
 }
 
+/// Fails if the leader's release would ignore the fields of feature level 9 in a request.
+async fn require_proofs(client: &Client) -> anyhow::Result<()> {
+    let request = v2::GetRepositoryCheckRequest::default();
+    match client.api().call(rpc::GET_REPOSITORY_CHECK, &request).await {
+        Err(error) if error.code == Code::NotFound => Ok(()),
+        Err(error) if error.code == Code::Unimplemented => {
+            bail!("the managers do not support this option yet; upgrade them first")
+        }
+        response => Ok(response.map(drop)?),
+    }
+}
+
 async fn configure(client: &Client, args: ConfigArgs) -> anyhow::Result<ExitCode> {
+    if args.append_only.is_some() || args.cacert_secret.is_some() || args.check_schedule.is_some() {
+        require_proofs(client).await?;
+    }
     let message = message!(v2::ConfigureBackupsRequest {
         disable: args.disable,
         settings: Some(message!(v2::BackupSettings {
@@ -94,6 +155,9 @@ async fn configure(client: &Client, args: ConfigArgs) -> anyhow::Result<ExitCode
             cluster_keep: args.cluster_keep,
             memory_bytes: args.limit_memory,
             io_bytes_per_second: args.limit_io,
+            append_only: args.append_only,
+            cacert_secret: args.cacert_secret,
+            check_schedule: args.check_schedule,
         })),
     });
     let response = client.api().call(rpc::CONFIGURE_BACKUPS, &message).await?;
@@ -116,6 +180,18 @@ async fn configure(client: &Client, args: ConfigArgs) -> anyhow::Result<ExitCode
             "I/O limit",
             &format!("{}/s", bytes_text(settings.io_bytes_per_second())),
         ),
+        (
+            "CA secret",
+            settings.cacert_secret.as_deref().unwrap_or("none"),
+        ),
+        (
+            "Append-only",
+            if settings.append_only() { "yes" } else { "no" },
+        ),
+        (
+            "Check schedule",
+            settings.check_schedule.as_deref().unwrap_or("none"),
+        ),
     ] {
         output::line(&format!("{:18}{value}", format!("{name}:")))?;
     }
@@ -127,7 +203,7 @@ async fn configure(client: &Client, args: ConfigArgs) -> anyhow::Result<ExitCode
     }
 
     if let Some(run) = response.run {
-        let saved = await_run(client, "", run).await;
+        let saved = await_run(client, CLUSTER, run).await;
         saved.context("the settings are stored, but the first backup failed")?;
     }
     Ok(ExitCode::SUCCESS)
@@ -158,12 +234,86 @@ async fn services_with_data(client: &Client, stack: &str) -> anyhow::Result<Vec<
     Ok(names)
 }
 
-async fn back_up(client: &Client, args: NowArgs) -> anyhow::Result<ExitCode> {
+async fn selected(client: &Client, args: NowArgs) -> anyhow::Result<Vec<String>> {
     let mut services = args.services;
     if let Some(stack) = &args.stack {
         services.extend(services_with_data(client, stack).await?);
     }
-    services.extend(args.cluster.then(String::new));
+    services.extend(args.cluster.then(|| CLUSTER.to_owned()));
+    Ok(services)
+}
+
+fn subject_of(service: &str) -> &str {
+    if service == CLUSTER {
+        "the cluster's state"
+    } else {
+        service
+    }
+}
+
+async fn cancel(client: &Client, args: NowArgs) -> anyhow::Result<ExitCode> {
+    let mut has_cancelled = false;
+    for service in selected(client, args).await? {
+        let message = message!(v2::CancelBackupRequest { service });
+        match client.api().call(rpc::CANCEL_BACKUP, &message).await {
+            Err(error) if error.code == Code::FailedPrecondition => continue,
+            response => response?,
+        };
+        output::line(&format!(
+            "Cancelled the backup of {}.",
+            subject_of(&message.service)
+        ))?;
+        has_cancelled = true;
+    }
+    ensure!(has_cancelled, "no such backup is running");
+    Ok(ExitCode::SUCCESS)
+}
+
+async fn check(client: &Client, args: CheckArgs) -> anyhow::Result<ExitCode> {
+    let message = message!(v2::StartRepositoryCheckRequest {
+        all: args.all,
+        cancel: args.cancel
+    });
+    let mut check = client
+        .api()
+        .call(rpc::START_REPOSITORY_CHECK, &message)
+        .await?;
+    if args.cancel {
+        output::line("Cancelled the check.")?;
+        return Ok(ExitCode::SUCCESS);
+    }
+
+    let mut progress = Progress::new();
+    while check.running {
+        progress.show("Checking", check.progress);
+        tokio::time::sleep(POLL_INTERVAL).await;
+        let message = message!(v2::GetRepositoryCheckRequest {
+            with_progress: progress.is_due()
+        });
+        check = client
+            .api()
+            .call(rpc::GET_REPOSITORY_CHECK, &message)
+            .await?;
+    }
+
+    ensure!(!check.cancelled, "the check was cancelled");
+    ensure!(
+        check.error.is_empty(),
+        "the repository has failed its check: {}",
+        check.error
+    );
+    let read = match check.parts {
+        1 => "all".to_owned(),
+        parts => format!("1/{parts}"),
+    };
+    output::line(&format!(
+        "Checked the structure of all backups and {read} of their data, and found no damage."
+    ))?;
+    Ok(ExitCode::SUCCESS)
+}
+
+async fn back_up(client: &Client, args: NowArgs) -> anyhow::Result<ExitCode> {
+    let services = selected(client, args).await?;
 
     // All are started first, so that their nodes work at the same time.
     let mut started = Vec::new();
@@ -189,23 +339,23 @@ async fn back_up(client: &Client, args: NowArgs) -> anyhow::Result<ExitCode> {
 
 /// Waits until a run has ended, and prints what it has saved.
 async fn await_run(client: &Client, service: &str, run: u64) -> anyhow::Result<()> {
-    let message = message!(v2::GetBackupRunRequest {
+    let subject = subject_of(service);
+    let mut progress = Progress::new();
+    let mut message = message!(v2::GetBackupRunRequest {
         service: service.to_owned(),
         run
     });
     let result = loop {
+        message.with_progress = progress.is_due();
         let result = client.api().call(rpc::GET_BACKUP_RUN, &message).await?;
         if result.ended {
             break result;
         }
+        progress.show(&format!("Backing up {subject}"), result.progress);
         tokio::time::sleep(POLL_INTERVAL).await;
     };
 
-    let subject = if service.is_empty() {
-        "the cluster's state"
-    } else {
-        service
-    };
+    warn(&result.warnings);
     for saved in &result.saved {
         let (id, size, added) = (
             short(&saved.id),
@@ -232,7 +382,31 @@ async fn list(client: &Client, args: LsArgs) -> anyhow::Result<ExitCode> {
         service: args.service.unwrap_or_default()
     });
     let listed = client.api().call(rpc::LIST_BACKUPS, &message).await?;
+    warn(&listed.warnings);
+    for id in &listed.unreadable {
+        output::notice(&format!(
+            "Warning: snapshot {} cannot be read; see: skep backup check",
+            short(id)
+        ));
+    }
+    let time_of = |proof: &v2::BackupProof| rows::time(WallTime::from_unix_millis(proof.time_ms));
+    for (service, proof) in &listed.proofs {
+        if !listed.backups.iter().any(|entry| entry.id == proof.backup) {
+            output::notice(&format!(
+                "A restore of {service} was last proven {}, with a backup that has since been removed.",
+                ago(&time_of(proof))
+            ));
+        }
+    }
+
     let rows = listed.backups.into_iter().map(|entry| BackupRow {
+        dump: entry.dump,
+        proven: listed
+            .proofs
+            .get(&entry.service)
+            .filter(|proof| proof.backup == entry.id)
+            .map(time_of),
+        service_proven: listed.proofs.get(&entry.service).map(time_of),
         id: short(&entry.id).to_owned(),
         created: rows::time(WallTime::from_unix_millis(entry.time_ms)),
         bytes: entry.sources.values().sum(),

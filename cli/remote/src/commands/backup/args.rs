@@ -18,6 +18,12 @@ pub(crate) enum BackupCommand {
     Config(ConfigArgs),
     /// Back up services or the cluster's state, and wait for the result.
     Now(NowArgs),
+    /// Stop the backups that are running or waiting.
+    Cancel(NowArgs),
+    /// Check the repository for damage, and wait for the result.
+    ///
+    /// It checks the structure of all backups, and reads the next thirtieth of their data.
+    Check(CheckArgs),
     /// List the backups in the repository, oldest first.
     #[command(visible_alias = "list")]
     Ls(LsArgs),
@@ -48,6 +54,15 @@ pub(crate) struct ConfigArgs {
     /// Secret with lines of NAME=VALUE for restic, such as AWS_ACCESS_KEY_ID; "" for none.
     #[arg(long, value_name = "SECRET")]
     pub(crate) env_secret: Option<String>,
+    /// Secret with the PEM certificate of the CA that signed the server's; "" for the system's CAs.
+    #[arg(long, value_name = "SECRET")]
+    pub(crate) cacert_secret: Option<String>,
+    /// Never remove anything from the repository, whose server forbids that.
+    #[arg(long, value_name = "BOOL", num_args = 0..=1, require_equals = true, default_missing_value = "true")]
+    pub(crate) append_only: Option<bool>,
+    /// When to check the repository, in UTC [default: 30 3 * * *].
+    #[arg(long, value_name = "CRON")]
+    pub(crate) check_schedule: Option<String>,
     /// When to back up the cluster's own state, in UTC [default: @hourly].
     #[arg(long, value_name = "CRON")]
     pub(crate) cluster_schedule: Option<String>,
@@ -62,7 +77,8 @@ pub(crate) struct ConfigArgs {
     pub(crate) limit_io: Option<u64>,
     /// Remove the settings. The repository is not changed.
     #[arg(long, conflicts_with_all = [
-        "repository", "password_secret", "env_secret", "cluster_schedule", "cluster_keep", "limit_memory", "limit_io"
+        "repository", "password_secret", "env_secret", "cluster_schedule", "cluster_keep", "limit_memory", "limit_io",
+        "cacert_secret", "append_only", "check_schedule"
     ])]
     pub(crate) disable: bool,
 }
@@ -73,12 +89,22 @@ pub(crate) struct NowArgs {
     /// Names or IDs of services.
     #[arg(value_name = "SERVICE", value_parser = clap::builder::NonEmptyStringValueParser::new())]
     pub(crate) services: Vec<String>,
-    /// Back up each service of this stack that has data.
+    /// Each service of this stack that has data.
     #[arg(long, value_name = "STACK")]
     pub(crate) stack: Option<String>,
-    /// Back up the cluster's own state.
+    /// The cluster's own state.
     #[arg(long)]
     pub(crate) cluster: bool,
+}
+
+#[derive(Args, Debug)]
+pub(crate) struct CheckArgs {
+    /// Read all data.
+    #[arg(long)]
+    pub(crate) all: bool,
+    /// Stop the check that is running.
+    #[arg(long, conflicts_with = "all")]
+    pub(crate) cancel: bool,
 }
 
 #[derive(Args, Debug)]
@@ -110,6 +136,9 @@ pub(crate) struct TargetArgs {
     /// ID of a backup, or its prefix [default: the newest].
     #[arg(long, value_name = "ID")]
     pub(crate) backup: Option<String>,
+    /// Use a backup of this other service, for example to fill a staging stack.
+    #[arg(long, value_name = "SERVICE", value_parser = clap::builder::NonEmptyStringValueParser::new())]
+    pub(crate) from: Option<String>,
     /// Fail if the task is not healthy this long after its start.
     #[arg(long, value_name = "DURATION", default_value = "5m", value_parser = read::duration)]
     pub(crate) start_timeout: Duration,
@@ -124,7 +153,7 @@ pub(crate) struct RestoreArgs {
     #[arg(long)]
     pub(crate) dry_run: bool,
     /// Stop the service's restore drills, and its restores that are still downloading.
-    #[arg(long, conflicts_with_all = ["node", "backup", "start_timeout", "dry_run"])]
+    #[arg(long, conflicts_with_all = ["node", "backup", "from", "start_timeout", "dry_run"])]
     pub(crate) cancel: bool,
 }
 
@@ -135,7 +164,7 @@ pub(crate) struct RestoreArgs {
 pub(crate) struct DrillArgs {
     #[command(flatten)]
     pub(crate) target: TargetArgs,
-    /// Run this in the task until it succeeds [default: the service's health check].
+    /// Run this in the task until it succeeds [default: the service's --backup-drill-command, or its health check].
     #[arg(last = true)]
     pub(crate) command: Vec<String>,
 }
@@ -154,7 +183,10 @@ pub(crate) struct RestoreClusterArgs {
     /// File with lines of NAME=VALUE for restic, such as AWS_ACCESS_KEY_ID.
     #[arg(long, value_name = "FILE")]
     pub(crate) env_file: Option<PathBuf>,
-    /// ID of a backup of the cluster's state, or its prefix [default: the newest].
+    /// File with the PEM certificate of the CA that signed the server's.
+    #[arg(long, value_name = "FILE")]
+    pub(crate) cacert: Option<PathBuf>,
+    /// ID of a backup of the cluster's state, or of a service for the state that belongs to it [default: the newest].
     #[arg(long, value_name = "ID")]
     pub(crate) backup: Option<String>,
     #[command(flatten)]

@@ -9,13 +9,14 @@ use anyhow::{Context, bail, ensure};
 use indicatif::HumanBytes;
 use skep_client::{request_id, rpc};
 use skep_deploy::rollout::result_of_error;
+use skep_proto::node::Node;
 use skep_proto::time::WallTime;
 use skep_proto::unit::duration_text;
 use skep_proto::wire::v2::{self, RestorePhase};
-use skep_proto::{backup, limits, message};
+use skep_proto::{backup, limits, message, wire};
 
 use super::args::{DrillArgs, RestoreArgs, RestoreClusterArgs, TargetArgs};
-use super::{POLL_INTERVAL, short};
+use super::{POLL_INTERVAL, require_proofs, short, warn};
 use crate::commands::client::Client;
 use crate::commands::{node_lookup, rows, swarm};
 use crate::output;
@@ -41,6 +42,8 @@ fn describe(entry: &v2::BackupEntry, age_ms: u64) -> String {
 struct Plan {
     request: v2::StartRestoreRequest,
     node: String,
+    /// What a command accepts for that node.
+    node_reference: String,
     age_ms: u64,
     /// The sources that the backup lacks.
     missing: Vec<String>,
@@ -53,10 +56,14 @@ impl Plan {
         args: TargetArgs,
         command: Option<Vec<String>>,
     ) -> anyhow::Result<Self> {
+        if args.from.is_some() {
+            require_proofs(client).await?;
+        }
         let mut request = message!(v2::StartRestoreRequest {
             // It is also the ID of the restore.
             request: request_id(),
             service: args.service,
+            from: args.from.unwrap_or_default(),
             node: node_lookup::reference(client, &args.node.unwrap_or_default()).await?,
             backup: args.backup.unwrap_or_default(),
             dry_run: true,
@@ -66,15 +73,24 @@ impl Plan {
         });
         let planned = client.api().call(rpc::START_RESTORE, &request).await?;
         let entry = planned.backup.context("the manager named no backup")?;
-        let sources = Vec::from_iter(entry.sources.keys().map(String::as_str)).join(", ");
+        let sources = entry
+            .sources
+            .keys()
+            .map(|source| match planned.stored_as.get(source) {
+                Some(stored) => format!("{stored} for {source}"),
+                None => source.clone(),
+            });
+        let kind = if entry.dump { "a dump of " } else { "" };
+        let sources = Vec::from_iter(sources).join(", ");
         output::line(&format!(
-            "{} on {}.\nIt has {sources} ({}), to be restored on {}.",
+            "{} on {}.\nIt has {kind}{sources} ({}), to be restored on {}.",
             describe(&entry, planned.age_ms),
             entry.node,
             HumanBytes(entry.sources.values().sum()),
             planned.node
         ))?;
 
+        warn(&planned.warnings);
         for source in &planned.missing {
             output::notice(&format!(
                 "Warning: the backup does not have {source}, which {} writes to; it is not restored",
@@ -86,6 +102,11 @@ impl Plan {
         (request.backup, request.dry_run) = (entry.id, false);
         Ok(Self {
             request,
+            node_reference: if planned.node_reference.is_empty() {
+                planned.node.clone()
+            } else {
+                planned.node_reference
+            },
             node: planned.node,
             age_ms: planned.age_ms,
             missing: planned.missing,
@@ -142,6 +163,7 @@ impl Plan {
                 _ if !status.obstacle.is_empty() => {
                     format!("Repeating the download: {}", status.obstacle)
                 }
+                _ if status.loading => format!("Loading the dump into a new copy on {node}"),
                 _ => format!("Downloading and verifying the backup on {node}"),
             };
             if shown != activity {
@@ -172,7 +194,8 @@ pub(super) async fn service(client: &Client, args: RestoreArgs) -> anyhow::Resul
         output::notice(&match backup::is_bind(name) {
             true => format!("The former data on {node} is kept in {name}"),
             false => format!(
-                "The former copy on {node} is kept; remove it with: skep volume rm {name} --node {node}"
+                "The former copy on {node} is kept; remove it with: skep volume rm {name} --node {}",
+                plan.node_reference
             ),
         });
     }
@@ -237,17 +260,23 @@ fn read_input(path: &Path) -> anyhow::Result<Vec<u8>> {
 /// The state holds the cluster's keys, so it passes through memory only.
 pub(super) async fn cluster(client: &Client, args: RestoreClusterArgs) -> anyhow::Result<ExitCode> {
     let password = read_input(&args.password_file)?;
-    let environment = args.env_file.as_deref().map(read_input).transpose()?;
-    let environment = skep_proto::text::decode(&environment.unwrap_or_default())
-        .context("--env-file: it is not text")?;
+    let text = |path: Option<&Path>| {
+        let Some(path) = path else {
+            return Ok(String::new());
+        };
+        skep_proto::text::decode(&read_input(path)?)
+            .with_context(|| format!("{} is not text", path.display()))
+    };
     let message = message!(v2::ReadClusterStateRequest {
+        load_images: true,
         backup: args.backup.unwrap_or_default(),
         repository: Some(message!(v2::BackupRepository {
             location: args.repository,
             password: backup::password(&password)
                 .map_err(anyhow::Error::msg)?
                 .to_owned(),
-            environment,
+            environment: text(args.env_file.as_deref())?,
+            cacert: text(args.cacert.as_deref())?,
             memory_bytes: backup::DEFAULT_MEMORY_BYTES,
             io_bytes_per_second: backup::DEFAULT_IO_BYTES_PER_SECOND,
         })),
@@ -260,11 +289,53 @@ pub(super) async fn cluster(client: &Client, args: RestoreClusterArgs) -> anyhow
         "{}.",
         describe(&entry, now_ms.saturating_sub(entry.time_ms))
     ))?;
+    warn(&response.warnings);
     let code =
         swarm::backup::restore_bytes(client, &args.addresses, response.cluster_state).await?;
+    let adopted = adopt(client, message.repository.unwrap_or_default()).await;
+    adopted.context(
+        "the cluster is restored, but has its former settings for backups; see: skep backup config",
+    )?;
+    name_former_nodes(client).await?;
     output::line(
         "\nVolumes are not restored yet. List their backups with: skep backup ls\nRestore each service with: skep backup \
          restore SERVICE --node NODE",
     )?;
     Ok(code)
+}
+
+/// Has the rebuilt cluster use the repository that it came from.
+async fn adopt(client: &Client, repository: v2::BackupRepository) -> anyhow::Result<()> {
+    let location = repository.location.clone();
+    let message = message!(v2::ConfigureBackupsRequest {
+        adopt: Some(repository)
+    });
+    let response = client.api().call(rpc::CONFIGURE_BACKUPS, &message).await?;
+    ensure!(
+        response
+            .settings
+            .is_some_and(|settings| settings.repository() == location),
+        "the daemon runs an older release"
+    );
+    output::line(&format!(
+        "\nRestores and new backups use {location}, with the credentials that you gave."
+    ))?;
+    Ok(())
+}
+
+/// A new machine may get the host name of a lost one, and then only their IDs tell them apart.
+async fn name_former_nodes(client: &Client) -> anyhow::Result<()> {
+    let own = node_lookup::reference(client, "self").await?;
+    output::line("\nTo remove the former nodes that are lost for good:\n")?;
+    for entry in client.api().query(rpc::LIST_NODES).await?.nodes {
+        let node: Node = wire::message(entry.node, "node")?;
+        if node.id.to_string() != own {
+            output::line(&format!(
+                "    skep node rm --force {}  # {}",
+                node.id,
+                node.description.hostname.escape_debug()
+            ))?;
+        }
+    }
+    Ok(())
 }

@@ -271,12 +271,27 @@ pub async fn stored(client: &Client, args: DfArgs) -> anyhow::Result<ExitCode> {
             reclaimable: usage.reclaimable,
         }
     };
-    let rows = [
+    let mut rows = vec![
         row("Images", stored.images),
         row("Containers", stored.containers),
         row("Local Volumes", stored.volumes),
         row("Build Cache", stored.build_cache),
     ];
+    // An older daemon, or one that is reached with a token, does not tell.
+    let staging = client
+        .api()
+        .query(rpc::GET_STAGING_USAGE)
+        .await
+        .unwrap_or_default();
+    if staging.copies > 0 {
+        rows.push(UsageRow {
+            kind: "Backup Staging",
+            total: staging.copies,
+            active: staging.copies,
+            size: staging.bytes,
+            reclaimable: 0,
+        });
+    }
     let layout = ListLayout {
         columns: COLUMNS,
         fields: FIELDS,

@@ -26,12 +26,26 @@ pub(super) async fn require_current(client: &Client, name: &str) -> anyhow::Resu
         name: name.to_owned(),
     };
     let status = client.api().call(rpc::GET_VOLUME, &message).await?.status;
-    if !status.is_empty() {
+    if status.is_empty() {
+        return Ok(());
+    }
+
+    let message = message!(v2::InspectBackupSourceRequest {
+        volume: name.to_owned()
+    });
+    let source = client
+        .api()
+        .call(rpc::INSPECT_BACKUP_SOURCE, &message)
+        .await;
+    if !source.is_ok_and(|source| source.leaving) {
         bail!(
             "cannot back up volume {name}: it is {status}; find the current copy with: skep volume ls --cluster, or \
              save this one with --allow-outdated"
         );
     }
+    output::notice(&format!(
+        "Warning: volume {name} is {status}; the backup lacks what is written there"
+    ));
     Ok(())
 }
 
