@@ -1,4 +1,4 @@
-//! Benchmarks a backup of files that a task holds open, as a database does, against restic alone.
+//! Benchmarks a backup of files that a task holds open, as a database does, against restic alone, and the pause for many idle files.
 
 use std::time::{Duration, Instant};
 
@@ -97,8 +97,7 @@ fn figures(file_system: &str, file_mib: u32) -> anyhow::Result<Figures> {
     for round in 0..cluster::size("SKEP_BENCH_ROUNDS")?.unwrap_or(3) {
         change(2 * round)?;
         let (said, time) = run(&cluster, &back_up)?;
-        let paused = said.split_whitespace().last().context("no output")?;
-        pause.push(skep_proto::unit::duration(paused).map_err(anyhow::Error::msg)?);
+        pause.push(pause_in(&said)?);
         backup.push(time);
 
         change(2 * round + 1)?;
@@ -113,14 +112,6 @@ fn figures(file_system: &str, file_mib: u32) -> anyhow::Result<Figures> {
 
 /// Needs `mkfs.xfs` and micromamba, and writes about 25 GB.
 pub fn measure() -> anyhow::Result<Vec<Line>> {
-    let line = |what: String, measured: &Times, floor: &Times, name: &str, goal| Line {
-        what,
-        measured: measured.shown(),
-        floor: format!("{name} {}", floor.shown()),
-        ratio: measured.median().as_secs_f64() / floor.median().as_secs_f64(),
-        goal,
-    };
-
     let mut lines = Vec::new();
     for (file_system, goal) in [("xfs", "≤ 3 ×"), ("ext4", "")] {
         let (small, large) = (figures(file_system, 100)?, figures(file_system, 1024)?);
@@ -138,6 +129,72 @@ pub fn measure() -> anyhow::Result<Vec<Line>> {
             &small.pause,
             "500 MiB",
             goal,
+        ));
+    }
+    Ok(lines)
+}
+
+fn line(what: String, measured: &Times, floor: &Times, name: &str, goal: &'static str) -> Line {
+    Line {
+        what,
+        measured: measured.shown(),
+        floor: format!("{name} {}", floor.shown()),
+        ratio: measured.median().as_secs_f64() / floor.median().as_secs_f64(),
+        goal,
+    }
+}
+
+fn pause_in(said: &str) -> anyhow::Result<Duration> {
+    let paused = said.split_whitespace().last().context("no output")?;
+    skep_proto::unit::duration(paused).map_err(anyhow::Error::msg)
+}
+
+/// Returns the pauses for a volume with so many files, 20 in each directory, of which a task keeps changing 10.
+fn pauses(file_system: &str, count: u32) -> anyhow::Result<Times> {
+    let directory = tempfile::tempdir_in(packages::cache())?;
+    let cluster = set_up(&directory.path().display().to_string(), file_system, 0)?;
+    let fill = format!(
+        "cd {VOLUMES}/rows/_data; seq -f d%g {} | xargs mkdir; for n in $(seq 20); do printf \"%s/$n\\n\" d* | xargs touch; done; sync",
+        count / 20
+    );
+    run(&cluster, &fill)?;
+    let write =
+        "while usleep 20000; do for n in 1 2 3 4 5 6 7 8 9 10; do echo . >>/rows/d$n/1; done; done";
+    cluster.skep(
+        NODE,
+        &[
+            "service",
+            "create",
+            "-q",
+            "--mount=source=rows,target=/rows",
+            "--name=writer",
+            IMAGE,
+            "/bin/busybox",
+            "sh",
+            "-c",
+            write,
+        ],
+    );
+
+    let back_up = format!("{} backup now db", cluster.lab.program()?.display());
+    run(&cluster, &back_up)?;
+    let rounds = 0..cluster::size("SKEP_BENCH_ROUNDS")?.unwrap_or(3);
+    let pauses = rounds.map(|_| pause_in(&run(&cluster, &back_up)?.0));
+    Ok(Times::new(pauses.collect::<anyhow::Result<_>>()?))
+}
+
+/// Needs `mkfs.xfs` and micromamba.
+pub fn measure_pause() -> anyhow::Result<Vec<Line>> {
+    let mut lines = Vec::new();
+    for file_system in ["xfs", "ext4"] {
+        let few = pauses(file_system, 2_000)?;
+        let many = pauses(file_system, 200_000)?;
+        lines.push(line(
+            format!("pause for 200,000 files with 10 changed, {file_system}"),
+            &many,
+            &few,
+            "2,000 files",
+            "≤ 3 ×",
         ));
     }
     Ok(lines)

@@ -80,6 +80,7 @@ const FIGURES: &[&str] = &[
     "pushes",
     "big-context",
     "backups",
+    "backup-pause",
     LONG,
 ];
 /// Takes an hour.
@@ -230,6 +231,9 @@ async fn several_nodes(
     }
     if selected("backups") {
         lines.extend(backups::measure().context("backups")?);
+    }
+    if selected("backup-pause") {
+        lines.extend(backups::measure_pause().context("backup-pause")?);
     }
     if selected(LONG) {
         lines.extend(pauses::of_a_node().context("pauses of a node")?);

@@ -2,5 +2,6 @@
 
 mod databases;
 mod faults;
+mod proofs;
 mod site;
 mod workflow;

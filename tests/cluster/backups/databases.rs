@@ -227,6 +227,41 @@ fn sqlite_on_xfs() {
     every_backup_restores(&SQLITE, "xfs");
 }
 
+#[test]
+#[ignore = "slow tier"]
+fn a_dump_of_postgres_under_writes_passes_its_drill() {
+    let site = Site::new(Cluster::up(SKEP, 1, 0), &conda_restic());
+    POSTGRES.start_writing(&site);
+    site.configure("");
+    site.cluster.skep(
+        ON,
+        &[
+            "service",
+            "update",
+            "--backup-dump=/usr/lib/postgresql/15/bin/pg_dump -h /tmp",
+            "--backup-load=/usr/lib/postgresql/15/bin/psql -h /tmp -v ON_ERROR_STOP=1",
+            "db",
+        ],
+    );
+
+    let acknowledged = acknowledged(&site);
+    site.back_up("db");
+    site.cluster.skep(
+        ON,
+        &[
+            "drill",
+            "restore",
+            "db",
+            "--start-timeout=1m",
+            "--",
+            "sh",
+            "-c",
+            POSTGRES.check,
+            &acknowledged,
+        ],
+    );
+}
+
 /// Saves the database's volume to a destination that takes a few seconds, starts a copy, and returns whether that is whole.
 fn archive_is_whole(site: &Site, name: &str, flags: &str) -> bool {
     let acknowledged = acknowledged(site);

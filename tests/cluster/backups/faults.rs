@@ -14,8 +14,9 @@ use crate::SKEP;
 
 /// Three managers, and this worker with the service.
 const NODE: &str = "node-4";
-/// Makes a freeze last for some milliseconds.
-const MANY_FILES: &str = "mkdir /rows/many; cd /rows/many; seq 5000 | xargs touch";
+/// Makes a freeze last for some milliseconds: each pass examines the files that have several names.
+const MANY_FILES: &str =
+    "mkdir /rows/many; cd /rows/many; seq 2500 | xargs touch; mkdir ../links; ln * ../links";
 
 #[derive(Clone, Copy, PartialEq, Debug)]
 enum Step {
@@ -146,10 +147,14 @@ fn reach(site: &Site, step: Step, backup: &str) -> (Child, (String, String)) {
             });
             (command, process)
         }
-        Step::Retention => (
-            spawn(site, "backup now --cluster"),
-            restic_process(site, "forget"),
-        ),
+        Step::Retention => {
+            // The state before this one stays, because it belongs to the backups of db.
+            site.back_up("--cluster");
+            (
+                spawn(site, "backup now --cluster"),
+                restic_process(site, "forget"),
+            )
+        }
         Step::Download => (
             spawn(site, &format!("backup restore db --backup {backup}")),
             restic_process(site, "restore"),
@@ -235,11 +240,14 @@ fn survives(victim: Victim, restic: &Path, steps: &[Step]) {
 
     // No lock that was left stops a backup, or the removal of old ones.
     let last = site.back_up("--cluster");
-    site.cluster.until("only the newest state is kept", || {
-        let rows = site.cluster.list(ON, &["backup", "ls"]);
-        rows.iter()
-            .all(|row| row["service"] != "" || row["id"] == *last)
-    });
+    site.cluster
+        .until("only the newest state and that of db are kept", || {
+            let rows = site.cluster.list(ON, &["backup", "ls"]);
+            rows.iter()
+                .filter(|row| row["service"] == "" && row["id"] != *last)
+                .count()
+                == 1
+        });
     site.restic("check --no-lock --read-data");
     assert_eq!(
         site.restic(&format!("dump --no-lock {first} /volumes/db-rows/mark")),

@@ -329,7 +329,6 @@ fn a_service_is_restored_after_the_loss_of_its_node_and_then_of_all_nodes() {
 
     site.cluster.lab.kill(ON).unwrap();
     let new = "node-3";
-    site.load(new, "box.tar");
     let line = format!(
         "backup restore-cluster --repository {} --password-file {} --env-file {}",
         site.repository,
