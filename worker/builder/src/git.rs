@@ -65,7 +65,7 @@ impl Repository {
                 repository.set(name, value)?;
             }
         }
-        let mut options = reqwest::Url::parse("git:").map_err(|it| it.to_string())?;
+        let mut options = url::Url::parse("git:").map_err(|it| it.to_string())?;
         options.set_query(Some(query));
         for (name, value) in options.query_pairs() {
             repository.set(&name, &value)?;
