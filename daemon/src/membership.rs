@@ -137,9 +137,12 @@ impl Membership {
             IpAddr::V6(ip) if ip.is_unspecified() => Ipv6Addr::LOCALHOST.into(),
             ip => ip,
         };
-        Ok(match self.nat {
-            true => identity.behind_nat(self.advertise, SocketAddr::new(local, self.listen.port())),
-            false => identity,
+        let local = SocketAddr::new(local, self.listen.port());
+        let identity = identity.listening_at(self.node, local);
+        Ok(if self.nat {
+            identity.behind_nat(self.advertise, local)
+        } else {
+            identity
         })
     }
 

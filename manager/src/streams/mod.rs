@@ -78,8 +78,10 @@ impl Relay {
         if node.status.state == NodeState::Down {
             return Err(format!("node {host}, which is down"));
         }
-        let addr = node
-            .listen_addr()
+        let addr = self
+            .identity
+            .own_listener(node.id)
+            .or_else(|| node.listen_addr())
             .ok_or_else(|| format!("node {host}, whose address is not known yet"))?;
         let channel = channel::connect(addr, None, &self.identity).await;
         channel.map_err(|error| format!("node {host}: {error}"))

@@ -18,6 +18,7 @@ use x509_parser::prelude::{FromDer, X509Certificate};
 use super::peer::{Peer, PeerError};
 use super::provider;
 use super::token::root_digest;
+use crate::ids::NodeId;
 use crate::node::Roots;
 
 /// Certificates are valid from this long before signing, for nodes whose clock is behind.
@@ -62,7 +63,11 @@ pub enum IdentityError {
 
 /// This node's TLS identity. Clones share it.
 #[derive(Clone)]
-pub struct Identity(Arc<ArcSwap<LoadedIdentity>>, Option<Shortcut>);
+pub struct Identity {
+    loaded: Arc<ArcSwap<LoadedIdentity>>,
+    shortcut: Option<Shortcut>,
+    own_listener: Option<(NodeId, SocketAddr)>,
+}
 
 /// An advertised address of this node, and the local address that replaces it.
 type Shortcut = (SocketAddr, SocketAddr);
@@ -93,19 +98,43 @@ impl Identity {
     /// Fails if the credentials are inconsistent.
     pub fn new(credentials: &Credentials) -> Result<Self, IdentityError> {
         let loaded = ArcSwap::from_pointee(LoadedIdentity::new(credentials)?);
-        Ok(Self(Arc::new(loaded), None))
+        Ok(Self {
+            loaded: Arc::new(loaded),
+            shortcut: None,
+            own_listener: None,
+        })
     }
 
     /// Makes this node's connections to its own `advertised` address go to `local`. Many NAT gateways do not route a
     /// connection back to the machine that opened it.
     #[must_use]
     pub fn behind_nat(self, advertised: SocketAddr, local: SocketAddr) -> Self {
-        Self(self.0, Some((advertised, local)))
+        Self {
+            shortcut: Some((advertised, local)),
+            ..self
+        }
+    }
+
+    /// Notes the local address at which this machine reaches the listener of its own `node`.
+    #[must_use]
+    pub fn listening_at(self, node: NodeId, local: SocketAddr) -> Self {
+        Self {
+            own_listener: Some((node, local)),
+            ..self
+        }
+    }
+
+    /// Returns that address if `node` is this one. It stays valid when the machine's address changes.
+    pub fn own_listener(&self, node: NodeId) -> Option<SocketAddr> {
+        self.own_listener
+            .and_then(|(own, local)| (own == node).then_some(local))
     }
 
     /// Returns the address to dial for the node at `address`.
     pub(super) fn route(&self, address: SocketAddr) -> SocketAddr {
-        let own = self.1.filter(|(advertised, _)| *advertised == address);
+        let own = self
+            .shortcut
+            .filter(|(advertised, _)| *advertised == address);
         own.map_or(address, |(_, local)| local)
     }
 
@@ -114,52 +143,53 @@ impl Identity {
     /// # Errors
     /// Fails without replacing anything if the credentials are inconsistent.
     pub fn replace(&self, credentials: &Credentials) -> Result<(), IdentityError> {
-        self.0.store(Arc::new(LoadedIdentity::new(credentials)?));
+        self.loaded
+            .store(Arc::new(LoadedIdentity::new(credentials)?));
         Ok(())
     }
 
     /// Returns this node's id, role and cluster.
     pub fn peer(&self) -> Peer {
-        self.0.load().peer
+        self.loaded.load().peer
     }
 
     /// The cluster's root certificate, DER.
     pub fn root(&self) -> Vec<u8> {
-        self.0.load().root.clone()
+        self.loaded.load().root.clone()
     }
 
     /// Returns the root that issued the certificate, and the root that peers are verified against.
     pub fn roots(&self) -> Roots {
-        self.0.load().leads_to
+        self.loaded.load().leads_to
     }
 
     /// Returns when the certificate expires.
     pub fn ends(&self) -> SystemTime {
-        self.0.load().ends
+        self.loaded.load().ends
     }
 
     /// Returns whether the certificate is valid at `now`. One signed with a clock that was ahead may not be valid yet.
     pub fn holds(&self, now: SystemTime) -> bool {
-        let held = self.0.load();
+        let held = self.loaded.load();
         (held.begins..held.ends).contains(&now)
     }
 
     /// Returns whether the certificate is valid at `now` and for another tenth of its lifetime.
     pub fn holds_on(&self, now: SystemTime) -> bool {
-        let held = self.0.load();
+        let held = self.loaded.load();
         let life = held.ends.duration_since(held.begins).unwrap_or_default();
         held.begins <= now && now + life / 10 < held.ends
     }
 
     /// Returns when to renew the certificate. `random` is drawn once per certificate.
     pub fn renew_at(&self, random: u32) -> SystemTime {
-        let held = self.0.load();
+        let held = self.loaded.load();
         let signed = (held.begins + BACKDATED).min(held.ends);
         renewal(signed, held.ends, random)
     }
 
     pub(super) fn held(&self) -> Arc<LoadedIdentity> {
-        self.0.load_full()
+        self.loaded.load_full()
     }
 }
 
@@ -275,13 +305,13 @@ pub fn validity(certificate: &[u8]) -> Result<(SystemTime, SystemTime), Identity
 
 impl ResolvesServerCert for Identity {
     fn resolve(&self, _hello: ClientHello<'_>) -> Option<Arc<CertifiedKey>> {
-        Some(Arc::clone(&self.0.load().with_root))
+        Some(Arc::clone(&self.loaded.load().with_root))
     }
 }
 
 impl ResolvesClientCert for Identity {
     fn resolve(&self, _hints: &[&[u8]], _schemes: &[SignatureScheme]) -> Option<Arc<CertifiedKey>> {
-        Some(Arc::clone(&self.0.load().alone))
+        Some(Arc::clone(&self.loaded.load().alone))
     }
 
     fn has_certs(&self) -> bool {
