@@ -47,6 +47,8 @@ impl Volumes {
         dir: &VolumeDir,
         fill: impl FnOnce(&VolumeDir) -> Result<(), VolumeError>,
     ) -> Result<(), VolumeError> {
+        self.0.inventory.check_new(&dir.name)?;
+
         let fresh = self.place(&format!("{CREATING_PREFIX}{:032x}", rand::random::<u128>()));
         let made = fill(&fresh).and_then(|()| {
             fs::rename(&fresh.root, &dir.root).doing("create the volume", &dir.root)
@@ -65,6 +67,7 @@ impl Volumes {
         dir.unmount()?;
         // Also after a local volume: managers ask again about a name only if it has left the node's list.
         self.0.plugins.forget(&dir.name);
+        self.0.inventory.forget(&dir.name);
         let gone = self
             .0
             .root

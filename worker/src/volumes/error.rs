@@ -75,7 +75,7 @@ pub enum VolumeError {
     /// A missing or damaged record that cannot be rebuilt: the volume may stand for a share or a disk.
     #[error(
         "the record {path} of volume {name} is missing or damaged ({reason}): restore the file, or write a new one \
-         with the volume's original options: skep volume create [--opt ...] {name}"
+         with the volume's original options: skep volume create [--driver ...] [--opt ...] {name}"
     )]
     Damaged {
         /// The volume name.

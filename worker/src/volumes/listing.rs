@@ -61,7 +61,10 @@ impl Volumes {
             .places()?
             .into_iter()
             .filter(|dir| named(dir) && !incoming(dir));
-        Ok(places.map(|dir| dir.name).collect())
+        Ok(self
+            .0
+            .inventory
+            .complete(places.map(|dir| dir.name).collect()))
     }
 
     /// Checks that managers can store one more volume name of this node.

@@ -31,6 +31,7 @@ mod driver;
 mod error;
 mod fill;
 mod guard;
+mod inventory;
 mod listing;
 mod mounting;
 pub(crate) mod moving;
@@ -89,6 +90,7 @@ struct Inner {
     plugins: Arc<plugin::Registry>,
     releases: plugin::Releases,
     spares: spare::Spares,
+    inventory: inventory::Inventory,
     writers: writers::Writers,
 }
 
@@ -178,6 +180,7 @@ impl Volumes {
             plugins: Arc::default(),
             releases: plugin::Releases::default(),
             spares: spare::Spares::default(),
+            inventory: inventory::Inventory::new(root),
             writers: writers::Writers::default(),
         }));
         for place in volumes.places()? {

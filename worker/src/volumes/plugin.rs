@@ -192,13 +192,21 @@ impl Volumes {
 
     /// Like [`Self::describe`], but asks each plugin about an unknown name. Fails if one does not answer.
     pub(super) fn look_up(&self, dir: &VolumeDir) -> Result<Record, VolumeError> {
-        if !dir.root.exists() && self.0.plugins.owner(&dir.name).is_none() {
-            self.0.plugins.find(&dir.name).map_err(|(plugin, cause)| {
-                let reason = format!("it may belong to plugin {plugin}, which {cause}");
-                error("find volume", dir, reason)
-            })?;
+        if !dir.root.exists() {
+            self.ask_plugins(dir)?;
         }
         self.describe(dir)
+    }
+
+    /// Finds the plugin that has a volume, unless one has listed it. Fails if one does not answer.
+    fn ask_plugins(&self, dir: &VolumeDir) -> Result<(), VolumeError> {
+        if self.0.plugins.owner(&dir.name).is_some() {
+            return Ok(());
+        }
+        self.0.plugins.find(&dir.name).map_err(|(plugin, cause)| {
+            let reason = format!("it may belong to plugin {plugin}, which {cause}");
+            error("find volume", dir, reason)
+        })
     }
 
     /// Makes sure that a volume, whose lock is held, exists in its plugin and has a record. Returns `None` if it is one
@@ -267,17 +275,29 @@ impl Volumes {
         }
     }
 
-    /// Writes a new record for the volume of a plugin whose own is damaged.
+    /// Writes a new record for the volume of a plugin whose own is damaged. If `wanted` does not say where the data is,
+    /// the plugins are asked: a local record would hide their volume behind an empty one.
     pub(super) fn repair_plugin_record(
         &self,
         dir: &VolumeDir,
         wanted: &VolumeUse,
     ) -> Result<(), VolumeError> {
-        match (wanted.plugin(), dir.read()) {
-            (Some(plugin), Err(VolumeError::Damaged { .. })) => {
-                dir.write(&new_record(plugin.to_owned(), Scope::Local, wanted, None))
+        if !matches!(dir.read(), Err(VolumeError::Damaged { .. })) {
+            return Ok(());
+        }
+        if let Some(plugin) = wanted.plugin() {
+            return dir.write(&new_record(plugin.to_owned(), Scope::Local, wanted, None));
+        }
+        if !wanted.options.is_empty() {
+            return Ok(());
+        }
+
+        self.ask_plugins(dir)?;
+        match self.0.plugins.owner(&dir.name) {
+            Some((plugin, scope)) => {
+                dir.write(&new_record(plugin, scope, &VolumeUse::default(), None))
             }
-            _ => Ok(()),
+            None => Ok(()),
         }
     }
 

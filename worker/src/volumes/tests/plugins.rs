@@ -171,6 +171,19 @@ fn plugins_are_found_by_sockets_and_files() {
 }
 
 #[test]
+fn a_damaged_record_is_not_replaced_by_a_local_one() {
+    let mock = Mock::new();
+    let volumes = mock.daemon();
+    let none = BTreeMap::new();
+    let labels = [(volume_plugin::DRIVER_LABEL.to_owned(), "mock".to_owned())].into();
+    volumes.create(Some("rows"), &none, &labels).unwrap();
+    fs::write(volumes.place("rows").root.join("volume.json"), "").unwrap();
+
+    volumes.create(Some("rows"), &none, &none).unwrap();
+    assert!(volumes.plugin_name("rows").is_some());
+}
+
+#[test]
 fn mounts_are_balanced_across_restarts() {
     let mock = Mock::new();
     let given = mock

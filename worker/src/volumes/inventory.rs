@@ -1,0 +1,97 @@
+//! Notices when the directory of all volumes is replaced under a running daemon, as when its disk is unmounted.
+//!
+//! Its volumes then stay in the node's list, because managers would take their absence for a removal, and none of them is
+//! created anew. The managers themselves notice what vanishes while the daemon is stopped.
+
+use std::collections::BTreeSet;
+use std::os::unix::fs::MetadataExt;
+use std::path::{Path, PathBuf};
+use std::{fs, io};
+
+use parking_lot::Mutex;
+
+use super::VolumeError;
+
+#[derive(Debug)]
+pub(super) struct Inventory {
+    root: PathBuf,
+    original: Option<(u64, u64)>,
+    /// The named volumes that were last seen in the original directory.
+    names: Mutex<BTreeSet<String>>,
+}
+
+fn device_and_inode(path: &Path) -> Option<(u64, u64)> {
+    let metadata = fs::metadata(path).ok()?;
+    Some((metadata.dev(), metadata.ino()))
+}
+
+impl Inventory {
+    pub(super) fn new(root: &Path) -> Self {
+        Self {
+            root: root.to_owned(),
+            original: device_and_inode(root),
+            names: Mutex::default(),
+        }
+    }
+
+    fn is_replaced(&self) -> bool {
+        device_and_inode(&self.root) != self.original
+    }
+
+    /// Returns the volumes that are `present`, with those that have vanished, in ascending order.
+    pub(super) fn complete(&self, mut present: BTreeSet<String>) -> Vec<String> {
+        let mut names = self.names.lock();
+        if self.is_replaced() {
+            present.extend(names.iter().cloned());
+        } else {
+            names.clone_from(&present);
+        }
+        present.into_iter().collect()
+    }
+
+    /// Notes that a volume is removed on purpose.
+    pub(super) fn forget(&self, name: &str) {
+        self.names.lock().remove(name);
+    }
+
+    /// Fails if a new volume would take the name of one that has vanished.
+    pub(super) fn check_new(&self, name: &str) -> Result<(), VolumeError> {
+        if !(self.names.lock().contains(name) && self.is_replaced()) {
+            return Ok(());
+        }
+        let reason = format!(
+            "its data is missing from {}; mount the disk there, or restart the daemon if the data is lost",
+            self.root.display()
+        );
+        Err(VolumeError::Files {
+            act: "create volume",
+            path: name.into(),
+            source: io::Error::other(reason),
+        })
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::collections::BTreeMap;
+
+    use super::*;
+    use crate::volumes::Volumes;
+
+    #[test]
+    fn a_volume_on_an_unmounted_disk_stays_listed_and_is_not_created_anew() {
+        let directory = tempfile::tempdir().unwrap();
+        let root = directory.path().join("volumes");
+        let volumes = Volumes::open(&root).unwrap();
+        let create = |name| volumes.create(Some(name), &BTreeMap::new(), &BTreeMap::new());
+        create("rows").unwrap();
+        assert_eq!(volumes.names().unwrap(), ["rows"]);
+
+        fs::rename(&root, directory.path().join("disk")).unwrap();
+        fs::create_dir(&root).unwrap();
+        create("other").unwrap();
+        let error = create("rows").unwrap_err().to_string();
+        assert!(error.contains("its data is missing"), "{error}");
+        assert_eq!(volumes.names().unwrap(), ["other", "rows"]);
+    }
+}
