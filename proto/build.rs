@@ -63,6 +63,8 @@ const GROWN: &[&str] = &[
     "DrillOrder.freeze",
     "EncryptionPolicy",
     "EncryptionReport",
+    "Hello.boot_id",
+    "Hello.first_volume_list",
     "Hello.host",
     "Hello.shutting_down",
     "HostReport",

@@ -20,6 +20,7 @@ use crate::plan::probes::ProbeReports;
 use crate::plan::routes::ProxyReports;
 use crate::plan::stop::Conditions;
 use crate::plan::{Inputs, Liveness, Plan, PullProgress, Pulls, UnresponsiveNodes};
+use crate::raft_store::Voters;
 use crate::state::{Change, Entry, LogEntry, Operation, Problem};
 pub use backup::{BackupCall, BackupOutput};
 pub use call::{
@@ -47,6 +48,10 @@ pub struct Observations {
     pub(crate) stalled: BTreeSet<NodeId>,
     pub(crate) probes: ProbeReports,
     pub(crate) encryption: EncryptionReports,
+    /// Only while a maintenance turn is open.
+    pub(crate) voters: Voters,
+    /// That of the node whose turn is active, from its last session with this leader.
+    pub(crate) boot_id: Option<String>,
     pub(crate) image_copies: Arc<RecentCopies>,
     /// `None` until this leader has listed them.
     pub(crate) problems: Option<Arc<[Problem]>>,

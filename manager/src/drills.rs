@@ -19,8 +19,8 @@ use crate::state::State;
 
 mod guards;
 
-pub(crate) use guards::displacement_refusals;
 pub use guards::recheck;
+pub(crate) use guards::{displacement_refusals, node_costs};
 
 /// Maximum number of candidates considered if no target was named.
 const MAX_CANDIDATES: usize = 16;

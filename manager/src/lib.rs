@@ -20,6 +20,7 @@ pub mod dispatch;
 mod drills;
 mod images;
 pub mod leader;
+mod maintenance;
 mod manager;
 mod memo;
 pub mod metrics;

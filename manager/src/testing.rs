@@ -1,6 +1,7 @@
 //! What the simulation needs in order to drive a leader's decisions. It is no part of the API, and may change in any release.
 
 pub mod backups;
+pub mod maintenance;
 
 use std::time::{Duration, Instant};
 

@@ -230,6 +230,8 @@ pub enum ClusterFeature {
     Conditions,
     /// Second copies of images from registries.
     SpareImages,
+    /// Maintenance turns, and volumes that vanish while their node is off.
+    Maintenance,
     /// Days in the durations of service options.
     Days,
     /// Checks of the repository, results and schedules of restore drills, dumps, and restores into another service.
@@ -262,6 +264,7 @@ impl ClusterFeature {
             Self::VolumeWriters | Self::RejoinedCopies => 8,
             Self::ReturningTasks | Self::ServingNodes | Self::PauseDrills => 8,
             Self::Conditions | Self::SpareImages => 9,
+            Self::Maintenance => 9,
             Self::Days => 9,
             Self::SiteOptions | Self::WebhookDelivery => 9,
         }
@@ -310,6 +313,7 @@ impl fmt::Display for ClusterFeature {
             Self::PlacementOptions => "affinity, priority and placement strategies",
             Self::Conditions => "conditions of tasks and updates",
             Self::SpareImages => "second copies of images from registries",
+            Self::Maintenance => "maintenance turns",
             Self::Days => "durations in days",
             Self::SiteOptions => "these options of routes",
             Self::WebhookDelivery => "these settings of webhooks",

@@ -3,6 +3,7 @@
 mod autoscale;
 mod cgroup;
 mod container;
+mod data;
 pub mod health;
 pub mod host;
 mod mount;

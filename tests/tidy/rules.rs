@@ -428,7 +428,7 @@ fn worker_imports_go_down(path: &str, text: &str) -> Vec<String> {
 }
 
 /// Modules of `manager/src` with their layers. None imports a higher layer, and no feature imports another.
-const MANAGER_LAYERS: [(&str, u8); 15] = [
+const MANAGER_LAYERS: [(&str, u8); 16] = [
     ("api", 6),
     ("dispatch", 5),
     ("leader", 4),
@@ -436,6 +436,7 @@ const MANAGER_LAYERS: [(&str, u8); 15] = [
     ("cron", 3),
     ("drills", 3),
     ("images", 3),
+    ("maintenance", 3),
     ("notify", 3),
     ("routes", 3),
     ("scaling", 3),

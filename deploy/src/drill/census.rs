@@ -105,6 +105,13 @@ impl Census {
         census
     }
 
+    /// Leaves out the tasks that the managers know not to serve, although their nodes report them as running.
+    pub(super) fn leave_out(&mut self, tasks: &BTreeSet<TaskId>) {
+        for service in self.services.values_mut() {
+            service.tasks.retain(|task, _| !tasks.contains(task));
+        }
+    }
+
     /// Leaves out the services that come and go without a drill, unless the drill `touches` them: their last attempt
     /// in some slot exited with 0, or failed, and its successor has not yet run for the monitor time.
     #[must_use]

@@ -20,7 +20,8 @@ use tonic::{Request, Response, Status};
 
 use super::Control;
 use super::drills::{DrillArgs, state_name};
-use crate::drills::{AffectedService, DrillImpact, DrillOptions, Variant, behind};
+use crate::drills::{AffectedService, DrillImpact, DrillOptions, Variant, behind, node_costs};
+use crate::plan::costs::Effect;
 use crate::plan::{ServiceSummary, service_summary};
 use crate::raft_store::wall_time;
 use crate::rpc::{errors, forward};
@@ -69,7 +70,16 @@ impl v1::drills_server::Drills for Control {
     async fn plan_drill(&self, request: Request<v1::DrillRequest>) -> RpcResult<v1::DrillPlan> {
         let req = drill_args(&request.into_inner())?;
         let (state, options, drilled) = self.look_at_drill(&req).await?;
-        Ok(Response::new(plan(&state, &options, drilled, req.variant)))
+        let costs = self.with_facts(&state, |facts| {
+            node_costs(&state, facts, options.kind, drilled.node)
+        });
+
+        let mut plan = plan(&state, &options, drilled, req.variant);
+        let accepted = costs
+            .into_iter()
+            .filter(|cost| cost.effect == Effect::Warn && !plan.refusals.contains(&cost.text));
+        plan.steps.extend(accepted.map(|cost| cost.text));
+        Ok(Response::new(plan))
     }
 
     async fn begin_drill(

@@ -16,6 +16,7 @@ mod files;
 mod files_rpc;
 mod image_copies;
 mod images;
+mod maintenance;
 mod monitoring;
 mod networks;
 mod nodes;
@@ -101,6 +102,7 @@ user_services! {
     v2::backups_server::BackupsServer,
     v2::cluster_volumes_server::ClusterVolumesServer,
     v2::encryption_server::EncryptionServer,
+    v2::maintenance_server::MaintenanceServer,
     v2::monitoring_server::MonitoringServer,
     v2::notifications_server::NotificationsServer,
     v2::routing_server::RoutingServer,
@@ -190,6 +192,10 @@ pub const CALLS: &[(&str, Permission)] = &[
     ("/skep.v2.ClusterVolumes/SetVolumeLoss", Permission::Admin),
     ("/skep.v2.Encryption/GetEncryption", Permission::Read),
     ("/skep.v2.Encryption/SetEncryption", Permission::Admin),
+    ("/skep.v2.Maintenance/ListTurns", Permission::Read),
+    ("/skep.v2.Maintenance/PlanStop", Permission::Read),
+    ("/skep.v2.Maintenance/RequestTurn", Permission::Admin),
+    ("/skep.v2.Maintenance/AdvanceTurn", Permission::Admin),
     ("/skep.v2.Monitoring/GetStatus", Permission::Read),
     ("/skep.v2.Monitoring/GetLocalStatus", Permission::Read),
     ("/skep.v2.Monitoring/GetUsage", Permission::Read),
@@ -204,6 +210,7 @@ pub const CALLS: &[(&str, Permission)] = &[
     ("/skep.v2.Routing/RenewCertificate", Permission::Admin),
     ("/skep.v2.Routing/UpdateRouteSettings", Permission::Admin),
     ("/skep.v2.Scheduling/ListJobs", Permission::Read),
+    ("/skep.v2.Scheduling/ListUnreachableTasks", Permission::Read),
     ("/skep.v2.Scheduling/MoveTask", Permission::Admin),
     ("/skep.v2.Scheduling/PredictLosses", Permission::Read),
     ("/skep.v2.Scheduling/RunJob", Permission::Admin),

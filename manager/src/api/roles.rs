@@ -16,7 +16,7 @@ use super::Control;
 use super::nodes::answered;
 use crate::raft::{MembershipError, Voting};
 use crate::rpc::resolve;
-use crate::state::{Answer, Change, State};
+use crate::state::{Answer, Change, State, TurnPhase};
 
 /// Timeout for the Raft membership change that removes a manager.
 const DEPARTURE_TIMEOUT: Duration = Duration::from_secs(15);
@@ -149,6 +149,19 @@ impl Control {
         }
         if departure == Departure::LeftByForce {
             return Ok(());
+        }
+        // That turn was granted on this manager's vote.
+        let turn = state.active_turn().filter(|turn| {
+            turn.node != node.id && (TurnPhase::Ready..=TurnPhase::Granted).contains(&turn.phase)
+        });
+        if let Some(away) = turn.and_then(|turn| state.node(turn.node))
+            && away.manages()
+            && self.reachable(node)
+        {
+            return Err(Status::failed_precondition(format!(
+                "manager {} has its maintenance turn, and the quorum may depend on node {name}; wait until it has ended",
+                away.description.hostname
+            )));
         }
         let answered = self
             .consensus

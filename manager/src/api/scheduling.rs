@@ -8,9 +8,10 @@ use skep_proto::ids::{NodeId, RequestId, ServiceId};
 use skep_proto::level::ClusterFeature;
 use skep_proto::message;
 use skep_proto::service::Service;
+use skep_proto::task::TaskState;
 use skep_proto::time::{ClusterTime, WallTime};
 use skep_proto::wire::v2::scheduling_server::Scheduling;
-use skep_proto::wire::{self, v2};
+use skep_proto::wire::{self, WireId, v2};
 use tonic::{Request, Response, Status};
 
 use super::{Control, retry_on_conflict, services};
@@ -79,6 +80,22 @@ impl Scheduling for Control {
         })
         .await?;
         Ok(Response::new(v2::SuspendJobResponse::default()))
+    }
+
+    async fn list_unreachable_tasks(
+        &self,
+        _: Request<v2::ListUnreachableTasksRequest>,
+    ) -> Result<Response<v2::ListUnreachableTasksResponse>, Status> {
+        let state = self.read().await?;
+        let unreachable = state.tasks().filter(|task| {
+            task.desired == TaskState::Running
+                && task.status.state == TaskState::Running
+                && !state.serving(task).is_reachable()
+        });
+        let tasks = unreachable.map(|task| task.id.to_bytes()).collect();
+        Ok(Response::new(message!(v2::ListUnreachableTasksResponse {
+            tasks
+        })))
     }
 
     async fn move_task(

@@ -302,6 +302,14 @@ impl Control {
         {
             status.message.push_str("; its containers still answer");
         }
+        if let Some(turn) = state.turn(node.id).and_then(|turn| turn.status())
+            && let Some(status) = &mut shown.status
+        {
+            if !status.message.is_empty() {
+                status.message.push_str("; ");
+            }
+            status.message.push_str(turn);
+        }
         v1::NodeEntry {
             node: Some(shown),
             leader: node.id == self.me,

@@ -100,6 +100,8 @@ pub(super) fn of_change(state: &State, old: &Service, new: &Service) -> Vec<Stri
         || old.spec.lost_after != new.spec.lost_after
     {
         warnings.extend(of_spec(state, new));
+    } else if new.spec.mode.replicas() > old.spec.mode.replicas() {
+        warnings.extend(volumes::empty_namesake(state, new));
     }
     warnings.extend(volumes::left_behind(state, new));
     warnings.extend(volumes::bind_mount_forgotten(state, old, new));

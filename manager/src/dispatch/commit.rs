@@ -8,7 +8,7 @@ use skep_proto::task::TaskStatus;
 use tokio::sync::mpsc;
 
 use super::Dispatch;
-use super::describe::{Described, keep_network_health, keep_part, keep_volumes};
+use super::describe::{Described, keep_network_health, keep_part, keep_vanished, keep_volumes};
 use super::pacer::Pacer;
 use super::session::ToWorker;
 use crate::leader::Session;
@@ -41,6 +41,7 @@ pub(super) async fn commit_reports(
     sender: mpsc::Sender<ToWorker>,
     mut pacer: Pacer,
 ) {
+    let mut is_first_list = dispatch.live.start_of(session.node).first_volume_list;
     while let Some(durable) = reports.recv().await {
         let (number, tasks, volumes, network) = match durable {
             Durable::Report {
@@ -60,6 +61,12 @@ pub(super) async fn commit_reports(
                 continue;
             }
         };
+        if let Some(volumes) = &volumes
+            && std::mem::take(&mut is_first_list)
+            && !keep_vanished(&dispatch, session.node, volumes).await
+        {
+            break;
+        }
         let kept = match &volumes {
             Some(volumes) => keep_volumes(&dispatch, session.node, volumes).await,
             None => true,

@@ -1,18 +1,18 @@
 //! Stores the descriptions that nodes report.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::net::IpAddr;
 use std::sync::Arc;
 
 use skep_proto::host_problem::HostProblem;
 use skep_proto::ids::{NodeId, RaftId};
-use skep_proto::level::Feature;
+use skep_proto::level::{ClusterFeature, Feature};
 use skep_proto::network::{NetworkHealth, WireguardKey};
 use skep_proto::node::{Node, NodeDescription, Roots};
 
 use super::Dispatch;
 use crate::plan::level::reached;
-use crate::state::{Change, Entry, State};
+use crate::state::{Change, Entry, State, VolumeOperation};
 
 /// Maximum number of attempts to commit a description while others modify the node.
 const MAX_ATTEMPTS: usize = 5;
@@ -106,6 +106,31 @@ fn readdressed(known: &Node, report: AddressReport, spare: Option<RaftId>) -> No
         manager.address.set_ip(node.address);
     }
     node
+}
+
+/// Records the volumes that the first list of a daemon lacks. Returns `false` on failure.
+pub(super) async fn keep_vanished(dispatch: &Dispatch, node: NodeId, volumes: &[String]) -> bool {
+    let state = dispatch.store.stale();
+    if !(state.records_volumes() && state.supports(ClusterFeature::Maintenance)) {
+        return true;
+    }
+    let listed = BTreeSet::from_iter(volumes);
+    let names = Vec::from_iter(
+        state
+            .volumes_on(node)
+            .filter(|name| !listed.contains(name))
+            .cloned(),
+    );
+    if names.is_empty() {
+        return true;
+    }
+
+    let operations = vec![VolumeOperation::Vanished { node, names }.into()];
+    let outcome = dispatch
+        .store
+        .propose_with(Entry::default(), operations)
+        .await;
+    outcome.is_ok_and(|outcome| outcome.is_fully_applied())
 }
 
 /// Commits the list of a node's volumes.

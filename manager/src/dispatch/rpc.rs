@@ -24,11 +24,14 @@ use super::needed_images::NeededImages;
 use super::session::{self, FromWorker, ToWorker};
 use super::{Dispatch, describe};
 use crate::images::placement::{Placement, cluster_only};
+use crate::leader::StartReport;
 use crate::leader::live::ClaimVerdict;
 use crate::leader::{LeaderState, Session};
+use crate::plan::costs;
 use crate::plan::fence;
 use crate::plan::probes::{MemoryPressure, ProbeReport};
 use crate::state::State;
+use crate::state::Stop;
 
 /// The protocol version that this manager supports.
 const VERSION: u32 = 1;
@@ -71,6 +74,7 @@ impl Dispatch {
             images,
             mut address,
             shutting_down,
+            start,
         } = hello(&mut messages).await?;
         let is_shutting_down = shutting_down || has_metadata;
         address.from = from;
@@ -95,7 +99,11 @@ impl Dispatch {
             }
             let open = dispatch.live.open((node, from), Instant::now(), full);
             let open = open.ok_or_else(not_leading)?;
+            if is_shutting_down {
+                log_shutdown(&dispatch, node);
+            }
             dispatch.live.set_shutting_down(&open, is_shutting_down);
+            dispatch.live.set_start(&open, start);
             if let Some(images) = images {
                 dispatch.live.images(&open, images.into_iter().collect());
             }
@@ -327,12 +335,30 @@ fn removed() -> Status {
     )
 }
 
+/// The kernel's has 36 bytes. A longer one is ignored, because a turn stores it.
+const MAX_BOOT_ID: usize = 64;
+
 /// What a worker says when it opens a session.
 struct Greeting {
     description: NodeDescription,
     images: Option<Vec<Digest>>,
     address: describe::AddressReport,
     shutting_down: bool,
+    start: StartReport,
+}
+
+/// Nothing can refuse a shutdown, so its costs are only logged.
+fn log_shutdown(dispatch: &Dispatch, node: NodeId) {
+    let state = dispatch.store.stale();
+    let view = dispatch.live.view(dispatch.store.now());
+    let facts = costs::Facts {
+        conditions: view.conditions(),
+        liveness: &dispatch.live.seen(Instant::now(), 0),
+        voters: &dispatch.store.voters(&state),
+    };
+    for cost in costs::of(&state, facts, node, Stop::Outage) {
+        tracing::warn!(node.id = %node, cost = cost.text, "a node shuts down");
+    }
 }
 
 /// Reads the first message.
@@ -377,6 +403,10 @@ async fn hello(messages: &mut WorkerMessages) -> Result<Greeting, Status> {
         images,
         address,
         shutting_down: hello.shutting_down,
+        start: StartReport {
+            boot_id: Some(hello.boot_id).filter(|id| (1..=MAX_BOOT_ID).contains(&id.len())),
+            first_volume_list: hello.first_volume_list,
+        },
     })
 }
 

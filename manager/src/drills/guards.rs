@@ -2,7 +2,7 @@
 
 use std::collections::BTreeSet;
 
-use skep_proto::drill::{Drill, DrillKind, LABEL, MINIMUM};
+use skep_proto::drill::{Drill, DrillKind, LABEL};
 use skep_proto::ids::{NodeId, TaskId};
 use skep_proto::level::Feature;
 use skep_proto::service::Service;
@@ -11,18 +11,19 @@ use skep_proto::task::{Slot, Task, TaskState};
 use super::{
     AffectedService, DrillImpact, DrillPlanner, Variant, Voters, has_container, is_up, name, runs,
 };
+use crate::plan::costs::{self, Cost, Facts, Kind, below_minimum, lost_quorum};
 use crate::plan::drain::unschedulable_after_drain;
 use crate::plan::stop::{Guard, Purpose};
 use crate::plan::{
     fence, node_loss, nodes, predict_loss, preempt, service_summary, stateful, volumes,
 };
-use crate::state::State;
+use crate::state::{State, Stop};
 
 /// Why the fault of a drill that has started must not happen after all.
 ///
 /// It looks only at what the fault itself does not change, so a fault that has just happened is no reason.
 pub fn recheck(state: &State, voters: &Voters, drill: &Drill) -> Vec<String> {
-    let mut found = Vec::new();
+    let mut found = Vec::from_iter(maintenance(state));
     let node = state.node(drill.node);
     if node.is_some_and(|node| never(node.spec.labels.get(LABEL))) {
         found.push(format!(
@@ -32,7 +33,7 @@ pub fn recheck(state: &State, voters: &Voters, drill: &Drill) -> Vec<String> {
     }
     let mut services: BTreeSet<_> = drill.services.iter().copied().collect();
     if drill.task.is_none() {
-        found.extend(quorum(state, voters, drill.node));
+        found.extend(lost_quorum(state, voters, drill.node));
         let there = state.tasks_on(drill.node).filter(|it| has_container(it));
         services.extend(there.map(|task| task.service));
     }
@@ -66,17 +67,35 @@ pub fn recheck(state: &State, voters: &Voters, drill: &Drill) -> Vec<String> {
     found
 }
 
-/// A majority of the voters must be reachable without this node.
-fn quorum(state: &State, voters: &Voters, node: NodeId) -> Option<String> {
-    let manages = state.node(node).is_some_and(|it| it.manager.is_some());
-    let left = voters.reachable.iter().filter(|it| **it != node).count();
-    let (all, needed) = (voters.count, (voters.count / 2).saturating_add(1));
-    (manages && left < needed).then(|| {
-        format!(
-            "{} is a manager: without it {left} of {all} would be left, and the cluster needs {needed} for a quorum",
-            name(state, node)
-        )
-    })
+fn maintenance(state: &State) -> Option<String> {
+    let host = name(state, state.active_turn()?.node);
+    Some(format!(
+        "{host} has its maintenance turn; wait until that has ended"
+    ))
+}
+
+/// Returns what the fault of a drill costs on `node`. The kill of a single task does not stop the node.
+pub(crate) fn node_costs(
+    state: &State,
+    facts: Facts<'_>,
+    kind: DrillKind,
+    node: NodeId,
+) -> Vec<Cost> {
+    let stop = match kind {
+        DrillKind::Task => return Vec::new(),
+        DrillKind::RestartDaemon => Stop::DaemonRestart,
+        DrillKind::Node | DrillKind::Link | DrillKind::Leader | DrillKind::Disk => Stop::Outage,
+    };
+    costs::of(state, facts, node, stop)
+}
+
+/// A drill is never necessary, so it is also refused for a cost that cannot be avoided.
+fn refuses(cost: &Cost) -> bool {
+    match cost.kind {
+        Kind::Quorum | Kind::Service | Kind::Job | Kind::Transfer => true,
+        // Whether a task ends depends on the length of the fault, and other turns also rule out the kill of a task.
+        Kind::Task | Kind::Turn | Kind::Fencing | Kind::Volume | Kind::Data | Kind::Image => false,
+    }
 }
 
 /// Why the services of the `displaced` tasks cannot do without them when the nodes in `lost` are gone.
@@ -111,22 +130,6 @@ fn excluded(service: &Service) -> Option<String> {
         .then(|| format!("service \"{}\" has the label {LABEL}=never", spec.name))
 }
 
-fn below_minimum(service: &Service, left: u32, of: u32) -> Option<String> {
-    let name = &service.spec.name;
-    let minimum = service.spec.labels.get(MINIMUM).map_or("1", String::as_str);
-    let Ok(minimum) = minimum.parse::<u32>() else {
-        return Some(format!(
-            "service \"{name}\" has the label {MINIMUM}={minimum}, which is not a number"
-        ));
-    };
-    (left < minimum).then(|| {
-        format!(
-            "service \"{name}\" would be left with {left} of {of} tasks, and its minimum is {minimum}: scale it, or \
-             allow it with: skep service update --label-add {MINIMUM}={left} {name}"
-        )
-    })
-}
-
 fn never(label: Option<&String>) -> bool {
     label.is_some_and(|value| value == "never")
 }
@@ -141,9 +144,15 @@ impl DrillPlanner<'_> {
         );
         found.extend(self.against_node(drilled.node));
         found.extend(self.against_task(drilled.task));
-        if self.options.kind != DrillKind::Task {
-            found.extend(quorum(self.state, &self.options.voters, drilled.node));
-        }
+        found.extend(maintenance(self.state));
+
+        let facts = Facts {
+            conditions: self.conditions,
+            liveness: self.seen,
+            voters: &self.options.voters,
+        };
+        let costs = node_costs(self.state, facts, self.options.kind, drilled.node);
+        found.extend(costs.into_iter().filter(refuses).map(|cost| cost.text));
         found.extend(self.against_stops(drilled));
         for touched in &drilled.services {
             if let Some(service) = self.state.service(touched.id) {
@@ -259,10 +268,14 @@ impl DrillPlanner<'_> {
         if self.options.kind == DrillKind::RestartDaemon {
             return found;
         }
+        // For the other kinds, jobs and the minimum are among the costs of the node.
+        let kills_task = self.options.kind == DrillKind::Task;
         if spec.mode.is_job() {
-            found.push(format!(
-                "service \"{name}\" is a job, and its task would start over: wait for it to finish"
-            ));
+            if kills_task {
+                found.push(format!(
+            "service \"{name}\" is a job, and its task would start over: wait for it to finish"
+        ));
+            }
             return found;
         }
         if !service_summary(self.state, service).converged {
@@ -272,8 +285,14 @@ impl DrillPlanner<'_> {
                 touched.running, touched.desired
             ));
         }
-        let left = touched.running.saturating_sub(touched.touched);
-        found.extend(below_minimum(service, left, touched.running));
+        if kills_task {
+            let serving = costs::serving_slots(self.state, service.id, &|_| true);
+            found.extend(below_minimum(
+                service,
+                serving.saturating_sub(touched.touched),
+                serving,
+            ));
+        }
         found
     }
 

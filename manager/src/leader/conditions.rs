@@ -19,7 +19,7 @@ use skep_proto::task::{Slot, Task, TaskState};
 use skep_proto::time::ClusterTime;
 
 use crate::decision::{Call, Decisions, Observations, entry_with_operations};
-use crate::plan::{filter, node_loss, stop};
+use crate::plan::{data, filter, node_loss, stop};
 use crate::state::{Cause, NodeCondition, Operation, State};
 
 /// The probes have found by then whether a move has helped.
@@ -168,23 +168,20 @@ fn has_moved_in_vain(state: &State, task: &Task, memory: &Memory) -> bool {
     })
 }
 
-/// Whether a move leaves nothing behind in a volume of the image. The tasks of a silent node fail over in any case.
+/// Whether a move leaves no data behind. An image that could not be inspected may declare a volume.
 fn leaves_no_data(
     state: &State,
     observed: &Observations,
     task: &Task,
     memory: &mut Memory,
 ) -> bool {
-    if state.is_evacuated(task)
-        || task
-            .node
-            .is_some_and(|node| state.serving_since(node).is_some())
-    {
+    // The successor of a task that has exited gets new anonymous volumes on any node.
+    if state.is_evacuated(task) || state.unreported_exit(task).is_some() {
         return true;
     }
+
     memory.inspected.insert(task.service);
-    observed
-        .calls
-        .image_volumes()
-        .any(|found| found == (task.service, Some(false)))
+    let mut inspected = observed.calls.image_volumes();
+    let may_have_volume = !inspected.any(|found| found == (task.service, Some(false)));
+    data::of(state, task, may_have_volume).is_empty()
 }

@@ -14,7 +14,7 @@ use crate::decision::{
 };
 use crate::plan::{self, Ids, Liveness, Plan, Scope};
 use crate::state::{ApplyError, Outcome, State};
-use crate::{backups, cron, images, notify, routes, scaling, volumes};
+use crate::{backups, cron, images, maintenance, notify, routes, scaling, volumes};
 
 /// Steps that have to visit all services do so at most this often.
 const SCAN_INTERVAL: Duration = Duration::from_secs(1);
@@ -33,6 +33,7 @@ struct Memory {
     volumes: volumes::Memory,
     routes: routes::Memory,
     images: images::Memory,
+    maintenance: maintenance::Memory,
     scaling: scaling::Memory,
     notify: notify::Memory,
 }
@@ -57,6 +58,7 @@ fn decide(state: &State, observed: &Observations, memory: &mut Memory) -> Decisi
     if let Some(operation) = plan::encryption::advance(state, &observed.encryption) {
         decisions.propose("encryption", entry_with_operations(vec![operation]));
     }
+    maintenance::decide(state, observed, &mut memory.maintenance, &mut decisions);
     cron::decide(state, observed, &mut decisions);
     backups::decide(state, observed, may_scan, &mut decisions);
     volumes::decide(state, observed, &mut memory.volumes, &mut decisions);
@@ -170,6 +172,7 @@ impl Decider {
             volumes: volumes::Memory::default(),
             routes: routes::Memory::default(),
             images: images::Memory::default(),
+            maintenance: maintenance::Memory::default(),
             scaling: scaling::Memory::default(),
             notify: notify::Memory::default(),
         };

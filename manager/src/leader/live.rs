@@ -94,6 +94,7 @@ struct NodeLive {
     left: bool,
     /// The node announced in its last session that its machine is shutting down.
     shutting_down: bool,
+    start: StartReport,
     /// Its daemon has announced a restart, and has not opened a session since.
     stopped: bool,
     /// It keeps rejecting its assignment.
@@ -143,6 +144,14 @@ pub enum ClaimVerdict {
     No(IpAddr),
     /// It is not known yet whether the other machine is up.
     Unknown,
+}
+
+/// What a node has said about the start of its machine and daemon, in its last session.
+#[derive(Clone, Debug, Default)]
+pub(crate) struct StartReport {
+    pub(crate) boot_id: Option<String>,
+    /// The managers have no list of volumes from this daemon yet.
+    pub(crate) first_volume_list: bool,
 }
 
 /// An open session.
@@ -598,6 +607,22 @@ impl LiveState {
         }
     }
 
+    pub(crate) fn set_start(&self, session: &Session, start: StartReport) {
+        self.in_session(session, |entry| {
+            entry.start = start;
+            false
+        });
+    }
+
+    pub(crate) fn start_of(&self, node: NodeId) -> StartReport {
+        let start = self
+            .inner()
+            .nodes
+            .get(&node)
+            .map(|entry| entry.start.clone());
+        start.unwrap_or_default()
+    }
+
     /// Records whether a session announced a shutdown. That holds until the node's next session.
     pub(crate) fn set_shutting_down(&self, session: &Session, shutting_down: bool) {
         self.in_session(session, |entry| {
@@ -723,6 +748,7 @@ impl NodeLive {
             ready: false,
             left: false,
             shutting_down: false,
+            start: StartReport::default(),
             stopped: false,
             refusing: false,
             overdue_at: now + full / 2,

@@ -36,6 +36,7 @@ use reports::ReportBatcher;
 
 #[doc(hidden)]
 pub use crate::compat::in_leader::*;
+pub(crate) use live::StartReport;
 pub use live::{LiveState, RESTART_GRACE, Session};
 
 /// A smaller step of the wall clock delays a scheduled job by no more than that.

@@ -101,6 +101,12 @@ impl Runner {
         if state.encryption().next_stage().is_some() {
             observed.encryption = self.live.encryption_reports();
         }
+        if state.turns().any(|turn| turn.is_open()) {
+            observed.voters = self.store.voters(&state);
+            observed.boot_id = state
+                .active_turn()
+                .and_then(|turn| self.live.start_of(turn.node).boot_id);
+        }
         observed.proxies = self.live.proxies().reports();
         observed.image_copies = self.live.image_copies().recent(now);
         observed.problems = self.monitor.latest();

@@ -14,9 +14,10 @@ use skep_proto::option::AffinityRule;
 use skep_proto::service::Service;
 use skep_proto::task::{Slot, Task, TaskState};
 
+use super::data::has_local_data;
 use super::draft::Draft;
 use super::filter::{self, Unfit};
-use super::stop::{Conditions, Guard, Purpose, has_local_data, moves_start_first};
+use super::stop::{Conditions, Guard, Purpose, moves_start_first};
 use super::{orchestrate, volumes};
 use crate::state::{Change, FAILURES_KEPT, State};
 pub use check::check;

@@ -366,6 +366,11 @@ fn lacks_volume(state: &State, service: &Service, spec: &TaskSpec, node: &Node) 
 
 /// Returns the first filter that excludes `node` for this task, but maybe not for others with its spec.
 pub(super) fn unfit_for_task(state: &State, task: &Task, node: &Node) -> Option<Unfit> {
+    // A job that started now would be killed half way.
+    if state.rebooting_node() == Some(node.id) && state.service(task.service)?.spec.mode.is_job() {
+        return Some(Unfit::NotUp);
+    }
+
     let unfit = former(state, task, node.id).or_else(|| volumes::unfit(state, task, node));
     let unfit = unfit.or_else(|| affinity::unfit_for_task(state, task, node));
     unfit.or_else(|| {
@@ -389,7 +394,7 @@ fn former(state: &State, task: &Task, node: NodeId) -> Option<Unfit> {
             return Some(Unfit::Former);
         }
     }
-    if !writes(state, task) {
+    if !super::data::writes(state, task) {
         return None;
     }
     let still_there = |it: &Arc<Task>| {
@@ -398,21 +403,6 @@ fn former(state: &State, task: &Task, node: NodeId) -> Option<Unfit> {
     };
     let mut slot = state.tasks_in(task.service, task.slot);
     slot.any(still_there).then_some(Unfit::Former)
-}
-
-/// Whether a task is fenced, or writes to files that outlive it. The next task of its slot may use the same files, even on another
-/// node: managers do not know which volumes and directories nodes share.
-pub(super) fn writes(state: &State, task: &Task) -> bool {
-    let outlives = |mount: &Mount| match &mount.source {
-        MountSource::Bind { .. } => true,
-        MountSource::Volume(volume) => volume.name.is_some(),
-        MountSource::Tmpfs { .. } => false,
-    };
-    let spec = state.template(task.service, task.template);
-    spec.is_some_and(|spec| {
-        let mut mounts = spec.container.mounts.iter();
-        spec.fenced || mounts.any(|mount| !mount.read_only && outlives(mount))
-    })
 }
 
 /// A host port is open once per node; an ingress port is open on every node.

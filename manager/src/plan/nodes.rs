@@ -289,6 +289,7 @@ fn evict_from_down_node(
         let more = wait_on_down_node(&draft.state, &task);
         let lost = node.status.since.after(more).max(helped);
         let grace = grace.filter(|_| gets_grace(&draft.state, &task));
+        let grace = grace.max(stateful::end_of_turn(&draft.state, &task, node.id));
         let lost = grace.map_or(lost, |end| end.max(lost));
         let at = turn.map_or(lost, |turn| lost.max(turn));
         if at > draft.now && !drains {

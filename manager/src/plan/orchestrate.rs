@@ -11,6 +11,7 @@ use skep_proto::spec::{Mode, UpdateOrder};
 use skep_proto::task::{Slot, Task, TaskState, TaskStatus};
 use skep_proto::time::ClusterTime;
 
+use super::data;
 use super::draft::{Draft, Slots};
 use super::routes::trial;
 use super::stop::{self, Purpose};
@@ -360,7 +361,7 @@ pub(super) fn start_new_task(draft: &mut Draft<'_>, service: &Service, slot: Slo
         let state = &draft.state;
         let mut before = state.tasks_in(service.id, slot);
         before.any(|task| {
-            !task.status.state.ended() && (job || stops(task) || filter::writes(state, task))
+            !task.status.state.ended() && (job || stops(task) || data::writes(state, task))
         })
     };
     if in_the_way {

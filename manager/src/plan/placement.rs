@@ -192,8 +192,15 @@ fn place_directed(draft: &mut Draft<'_>, service: &Service, spec: &TaskSpec, id:
             },
         }
     });
-    let with_bind_mount =
-        || Some(bind_mounts::place(draft, service, spec, &task)?.map_err(explain));
+    let with_bind_mount = || {
+        awaited = bind_mounts::awaited_until(draft, spec, &task);
+        if awaited.is_some() {
+            return Some(Err(
+                "waiting for the node with its bind mount to return".to_owned()
+            ));
+        }
+        Some(bind_mounts::place(draft, service, spec, &task)?.map_err(explain))
+    };
     let Some(place) = place.or_else(with_bind_mount) else {
         return false;
     };
@@ -375,7 +382,10 @@ fn next_node(
         } else if is_impaired && replaces_impaired() {
             aside.push((leaf, best));
             own.push(Unfit::NetworkFault);
-        } else if is_impaired || avoided.contains(&node.id) {
+        } else if is_impaired
+            || avoided.contains(&node.id)
+            || state.evacuated_node() == Some(node.id)
+        {
             last_resort.get_or_insert((leaf, best.node));
             aside.push((leaf, best));
         } else {

@@ -16,7 +16,7 @@ use skep_proto::time::ClusterTime;
 
 use super::draft::Draft;
 use super::{filter, orchestrate};
-use crate::state::{Change, State};
+use crate::state::{Change, Serving, State};
 
 #[doc(hidden)]
 pub use crate::compat::in_plan_rebalance::*;
@@ -101,7 +101,7 @@ fn advance(
     let runs = |it: &TaskMove| {
         let task = state.task(it.task);
         task.is_some_and(|task| {
-            (task.status.state, task.desired) == (TaskState::Running, TaskState::Running)
+            task.desired == TaskState::Running && state.serving(task) != Serving::No
         })
     };
     let failed = |node: &Arc<Node>| {
@@ -125,9 +125,9 @@ fn advance(
             .after(config.monitor.max(delay.unwrap_or_default()));
     }
     let template = |it: &TaskMove| state.task(it.task).map(|task| task.template);
-    let separated = separated(state);
+    let excluded = excluded(state);
     let has_room = |it: &TaskMove| {
-        let node = state.node(it.to).filter(|_| !separated.contains(&it.to));
+        let node = state.node(it.to).filter(|_| !excluded.contains(&it.to));
         node.is_some_and(|node| filter::unfit(state, service, &service.spec.task, node).is_none())
     };
     rebalance
@@ -173,17 +173,29 @@ fn separated(state: &State) -> BTreeSet<NodeId> {
         let peers = node.description.network.unreachable.iter();
         peers.map(|peer| [node.id, *peer])
     });
+    // A task there would not serve. The pairs also cover nodes without tasks, and clusters that record no conditions.
+    let isolated = state.conditions().filter(|(node, condition)| {
+        is_up(*node) && condition.isolated.or(condition.separated).is_some()
+    });
     pairs
         .filter(|pair| pair.iter().copied().all(is_up))
         .flatten()
+        .chain(isolated.map(|(node, _)| node))
         .collect()
+}
+
+/// Returns the nodes to which no task is moved, although they take tasks.
+fn excluded(state: &State) -> BTreeSet<NodeId> {
+    let mut nodes = separated(state);
+    nodes.extend(state.evacuated_node());
+    nodes
 }
 
 /// Returns the nodes that a rebalance moves tasks between.
 pub(crate) fn available(state: &State) -> impl Iterator<Item = &Node> {
-    let separated = separated(state);
+    let excluded = excluded(state);
     let nodes = state.nodes().map(AsRef::as_ref);
-    nodes.filter(move |node| filter::takes_tasks(node) && !separated.contains(&node.id))
+    nodes.filter(move |node| filter::takes_tasks(node) && !excluded.contains(&node.id))
 }
 
 #[cfg(test)]

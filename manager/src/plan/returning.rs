@@ -7,6 +7,7 @@ use std::sync::Arc;
 use skep_proto::node::NodeState;
 use skep_proto::task::{Task, TaskState};
 
+use super::data;
 use super::draft::Draft;
 use super::orchestrate::{Claim, claim};
 use super::{filter, orchestrate};
@@ -72,7 +73,7 @@ fn replacements(state: &State, lost: &Task) -> Option<Vec<Arc<Task>>> {
     );
 
     // One that has a node may have begun to write without having reported it yet.
-    let writes = filter::writes(state, lost);
+    let writes = data::writes(state, lost);
     let is_impaired = |task: &Task| {
         task.node
             .is_none_or(|node| state.impairment_on(node, task).is_some())

@@ -155,7 +155,7 @@ fn keep_running(draft: &mut Draft<'_>, service: &Service, replicas: u32, surplus
     if holds_back || specs.any(|it| it.fenced || depends_on_slot(state, it)) {
         return;
     }
-    let local = stop::has_local_data(&service.spec.task);
+    let local = super::data::has_local_data(&service.spec.task);
     let serves_well = |task: &Task| {
         let serving = state.serving(task);
         serving.is_reachable() && serving.impaired_by(Cause::Outdated).is_none()

@@ -42,11 +42,15 @@ pub(super) fn awaited_node(
     task: &Task,
 ) -> Option<Result<NodeId, Unfit>> {
     let state = &draft.state;
-    stateful::lost_after(state, task).filter(|it| *it > node_loss::period(state))?;
     let slot = state.tasks_in(task.service, task.slot);
     let placed = slot.filter(|it| it.node.is_some() && it.desired < TaskState::Remove);
     let last = placed.max_by_key(|it| (it.created, it.id))?;
     let node = state.node(last.node.filter(|it| draft.shutting_down.contains(it))?)?;
+    let waits = stateful::wait_for_data(state, task) > Some(node_loss::period(state));
+    if !waits && stateful::end_of_turn(state, task, node.id).is_none() {
+        return None;
+    }
+
     let unfit = filter::unfit(state, service, spec, node);
     match unfit.or_else(|| filter::unfit_for_task(state, task, node)) {
         None => Some(Ok(node.id)),

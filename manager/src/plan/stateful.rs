@@ -7,14 +7,15 @@ use std::cmp::Reverse;
 use std::sync::Arc;
 use std::time::Duration;
 
+use skep_proto::ids::NodeId;
 use skep_proto::node::{Availability, Node};
-use skep_proto::option::{JobOptions, Overlap, VolumeWriters};
+use skep_proto::option::{JobOptions, Overlap};
 use skep_proto::service::Service;
 use skep_proto::spec::TaskSpec;
 use skep_proto::task::{Slot, Task, TaskState};
 use skep_proto::time::ClusterTime;
 
-use super::{Liveness, SessionState, filter, node_loss, volume_move};
+use super::{Liveness, SessionState, data, filter, node_loss, volume_move};
 use crate::state::slot_volumes::{self, SlotVolume};
 use crate::state::{FAILURES_KEPT, State};
 
@@ -37,6 +38,24 @@ pub(crate) fn replaced_after(state: &State, task: &Task) -> Option<Duration> {
         let wait = state.cluster()?.spec.stateful_lost_after?;
         must_run_alone(state, task).then_some(wait)
     })
+}
+
+/// How long the slot of a task waits for a node that is away, instead of going on without its data.
+pub(super) fn wait_for_data(state: &State, task: &Task) -> Option<Duration> {
+    if data::has_directory(state, task) {
+        replaced_after(state, task)
+    } else {
+        lost_after(state, task)
+    }
+}
+
+/// Returns until when a task with data waits for a node that was stopped in its turn. A slow reboot is no loss.
+pub(super) fn end_of_turn(state: &State, task: &Task, node: NodeId) -> Option<ClusterTime> {
+    let deadline = state.expected_back(node)?;
+    let has_data = data::of(state, task, false)
+        .iter()
+        .any(|data| *data != data::Data::Anonymous);
+    (has_data && state.service(task.service)?.spec.lost_after.is_none()).then_some(deadline)
 }
 
 /// Returns until when a stopping task on a down node holds back its successor: as long as it would have stayed wanted
@@ -77,12 +96,7 @@ fn must_run_alone(state: &State, task: &Task) -> bool {
     ) else {
         return false;
     };
-    let container = &spec.container;
-    let writes =
-        container.written_paths().next().is_some() || container.written_volumes().next().is_some();
-    let is_single_writer = writes
-        && service.spec.mode.replicas() == Some(1)
-        && VolumeWriters::of(&service.spec.labels) != Some(VolumeWriters::Many);
+    let is_single_writer = service.spec.is_single_writer(spec);
     let forbids_overlap =
         JobOptions::of(&service.spec).is_some_and(|job| job.overlap == Overlap::Forbid);
 
@@ -159,12 +173,15 @@ pub(super) fn awaited_until(
 ) -> Option<ClusterTime> {
     let could_run =
         node.spec.availability == Availability::Active && filter::unsuitable(spec, node).is_none();
-    let wait = lost_after(state, task).filter(|_| could_run && state.is_down(node.id))?;
-    Some(
+    if !(could_run && state.is_down(node.id)) {
+        return None;
+    }
+    let lost = wait_for_data(state, task).map(|wait| {
         node.status
             .since
-            .after(wait.saturating_sub(node_loss::period(state))),
-    )
+            .after(wait.saturating_sub(node_loss::period(state)))
+    });
+    lost.max(end_of_turn(state, task, node.id))
 }
 
 /// Returns the nodes with the data of a task's slot, the one with the authoritative copy first.

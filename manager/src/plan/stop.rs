@@ -15,13 +15,11 @@ use skep_proto::network::Predefined;
 use skep_proto::node::Availability;
 use skep_proto::option::{PlacementOptions, is_scheduled};
 use skep_proto::service::Service;
-use skep_proto::spec::{
-    Mount, MountSource, PublishMode, RestartCondition, ServiceSpec, TaskSpec, UpdateConfig,
-    UpdateOrder,
-};
+use skep_proto::spec::{PublishMode, RestartCondition, ServiceSpec, UpdateConfig, UpdateOrder};
 use skep_proto::task::{Slot, Task, TaskState};
 use skep_proto::time::ClusterTime;
 
+use super::data;
 use super::orchestrate::{Claim, claim};
 use super::{Pulls, UnresponsiveNodes, attempt, filter, restart, update, volumes};
 use crate::state::{Serving, State};
@@ -80,6 +78,39 @@ impl<'a> Guard<'a> {
         let Some(service) = self.state.service(task.service) else {
             return Ok(());
         };
+        let leaves_a_gap = matches!(
+            purpose,
+            Purpose::Update
+                | Purpose::Drain
+                | Purpose::VolumeMove
+                | Purpose::Affinity
+                | Purpose::Preemption
+        );
+        self.check_purpose(service, task, purpose)?;
+        if leaves_a_gap && service.removed.is_none() {
+            self.check_reboot(task)?;
+        }
+        Ok(())
+    }
+
+    /// A reboot is granted on the tasks that run on other nodes, so those stay while it may stop one of their service.
+    fn check_reboot(&self, task: &Task) -> Result<(), Refusal> {
+        let rebooting = self.state.rebooting_node();
+        let Some(node) = rebooting.filter(|node| task.node != Some(*node) && self.is_healthy(task))
+        else {
+            return Ok(());
+        };
+        let mut there = self.state.tasks_on(node);
+        let sibling = there.find(|other| other.service == task.service && volumes::is_live(other));
+        sibling.map_or(Ok(()), |other| Err(Refusal::Unavailable(other.slot)))
+    }
+
+    fn check_purpose(
+        &mut self,
+        service: &Service,
+        task: &Task,
+        purpose: Purpose,
+    ) -> Result<(), Refusal> {
         match purpose {
             Purpose::Kill | Purpose::NodeLoss => self.check_fault(service, task, purpose),
             _ if service.removed.is_some() => Ok(()),
@@ -322,8 +353,14 @@ impl<'a> Guard<'a> {
     }
 
     fn check_handover(&self, task: &Task) -> Result<(), Refusal> {
-        let takes_over =
-            |it: &Task| it.id != task.id && self.is_healthy(it) && !self.state.gives_way(it);
+        let stays =
+            |other: &Task| other.node == task.node || other.node != self.state.rebooting_node();
+        let takes_over = |other: &Task| {
+            other.id != task.id
+                && self.is_healthy(other)
+                && !self.state.gives_way(other)
+                && stays(other)
+        };
         let mut slot = self.state.tasks_in(task.service, task.slot);
         if self.is_healthy(task) && !slot.any(|it| takes_over(it)) {
             return Err(Refusal::NotReplaced);
@@ -414,14 +451,16 @@ fn max_unavailable(service: &Service) -> usize {
 
 /// Whether no replacement may be started while this task runs.
 pub(crate) fn stops_first(state: &State, task: &Task) -> bool {
-    filter::writes(state, task) || attempt::runs_once(state, task)
+    data::writes(state, task) || attempt::runs_once(state, task)
 }
 
 /// Returns why a task of a service never runs beside its replacement on another node, if so.
 pub(crate) fn why_no_overlap(spec: &ServiceSpec) -> Option<&'static str> {
     Some(match () {
         () if spec.mode.replicas().is_none() => "it is not a replicated service",
-        () if has_local_data(&spec.task) => "its tasks have a volume or a writable bind mount",
+        () if data::has_local_data(&spec.task) => {
+            "its tasks have a volume or a writable bind mount"
+        }
         () if spec.task.fenced => "its tasks are fenced, so a replacement cannot start first",
         () if spec.task.restart.condition == RestartCondition::None => {
             "its tasks are never started again"
@@ -440,15 +479,5 @@ pub(super) fn why_immovable(spec: &ServiceSpec) -> Option<&'static str> {
         }
         () if on_host => Some("clients reach its tasks at the addresses of their nodes"),
         () => None,
-    })
-}
-
-/// Whether tasks may have data on their node that another node lacks.
-pub(super) fn has_local_data(spec: &TaskSpec) -> bool {
-    let mut mounts = spec.container.mounts.iter();
-    mounts.any(|mount: &Mount| match mount.source {
-        MountSource::Volume(_) => true,
-        MountSource::Bind { .. } => !mount.read_only,
-        MountSource::Tmpfs { .. } => false,
     })
 }

@@ -22,7 +22,7 @@ use crate::state::{State, VolumeUser};
 #[doc(hidden)]
 pub use crate::compat::in_plan_volumes::*;
 pub use changes::check_update;
-pub(crate) use changes::{bind_mount_forgotten, left_behind, obstacle, warnings};
+pub(crate) use changes::{bind_mount_forgotten, empty_namesake, left_behind, obstacle, warnings};
 pub(crate) use home::Home;
 pub(super) use home::{has_record, node_of};
 pub(super) use placement::{Placement, Wait, place, unfit};
@@ -145,7 +145,7 @@ impl<'a> Subject<'a> {
 }
 
 /// Whether a service has been scaled down to fewer slots than this one. At 0 it is only stopped, and keeps them all.
-fn is_surplus(service: &Service, slot: Slot) -> bool {
+pub(super) fn is_surplus(service: &Service, slot: Slot) -> bool {
     matches!((service.spec.mode, slot), (Mode::Replicated { replicas }, Slot::Replica(number)) if (1..number).contains(&replicas))
 }
 

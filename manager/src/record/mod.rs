@@ -13,6 +13,7 @@ mod patch;
 mod routes;
 #[cfg(test)]
 mod tests;
+pub(crate) mod turns;
 mod volumes;
 mod webhooks;
 
@@ -144,6 +145,10 @@ pub fn encode_log_entry(entry: &LogEntry) -> Vec<u8> {
             failure_log_token: Some(token.to_bytes()),
             ..stored::Operation::default()
         },
+        Operation::PutTurn(turn) => stored::Operation {
+            turn: Some(turns::write(turn)),
+            ..stored::Operation::default()
+        },
         Operation::Route(it) => stored::Operation {
             route: Some(routes::write(it)),
             ..stored::Operation::default()
@@ -197,6 +202,10 @@ pub fn decode_log_entry(bytes: &[u8]) -> Result<LogEntry, RecordError> {
             operations.push(Operation::AllowFailureLogs(wire::id(&token, "token")?));
             continue;
         }
+        if let Some(record) = stored.turn {
+            operations.push(Operation::PutTurn(turns::read(record)?));
+            continue;
+        }
         if let Some(record) = stored.route {
             operations.push(routes::read(record)?.into());
             continue;
@@ -239,6 +248,7 @@ pub(crate) fn encode_snapshot_object(object: &SnapshotObject) -> Vec<u8> {
         SnapshotObject::Volume(name, it) => Content::Volume(volumes::write_volume(name, it)),
         SnapshotObject::Job(id, it) => Content::Job(jobs::write(*id, it)),
         SnapshotObject::FailureLogToken(id) => Content::FailureLogToken(id.to_bytes()),
+        SnapshotObject::Turn(turn) => Content::Turn(turns::write(turn)),
         SnapshotObject::Route(it) => Content::Route(routes::write(it)),
         SnapshotObject::Encryption(setting) => Content::Encryption(encryption::write(*setting)),
         SnapshotObject::Webhook(record) => Content::Webhook(webhooks::write(record)),
@@ -270,6 +280,7 @@ pub(crate) fn decode_snapshot_object(bytes: &[u8]) -> Result<SnapshotObject, Rec
         Some(Content::FailureLogToken(id)) => {
             SnapshotObject::FailureLogToken(wire::id(&id, "token")?)
         }
+        Some(Content::Turn(record)) => SnapshotObject::Turn(turns::read(record)?),
         Some(Content::Route(it)) => SnapshotObject::Route(routes::read(it)?),
         Some(Content::Encryption(record)) => SnapshotObject::Encryption(encryption::read(record)),
         Some(Content::Webhook(record)) => SnapshotObject::Webhook(webhooks::read(record)?),

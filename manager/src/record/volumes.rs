@@ -52,6 +52,10 @@ pub(super) fn write_operation(operation: &VolumeOperation) -> stored::VolumeOper
             copies: copies.iter().map(write_report).collect(),
         }),
         VolumeOperation::Reported(node) => Kind::Reported(node.to_bytes()),
+        VolumeOperation::Vanished { node, names } => Kind::Vanished(stored::VanishedVolumes {
+            node: node.to_bytes(),
+            names: names.clone(),
+        }),
         VolumeOperation::Resume => Kind::Resume(stored::Empty {}),
         VolumeOperation::SetAside {
             name,
@@ -111,6 +115,10 @@ pub(super) fn read_operation(from: stored::VolumeOperation) -> Result<VolumeOper
                     .collect::<Result<_, _>>()?,
             },
             Kind::Reported(node) => VolumeOperation::Reported(id(&node, "reported")?),
+            Kind::Vanished(record) => VolumeOperation::Vanished {
+                node: id(&record.node, "vanished.node")?,
+                names: record.names,
+            },
             Kind::Resume(_) => VolumeOperation::Resume,
             Kind::SetAside(it) => VolumeOperation::SetAside {
                 node: id(&it.node, "set_aside.node")?,

@@ -37,6 +37,7 @@ mod tasks;
 #[cfg(test)]
 mod tests;
 mod tokens;
+mod turns;
 pub(crate) mod volumes;
 pub(crate) mod webhooks;
 
@@ -80,6 +81,8 @@ pub use routes::{Certificate, Issued, RouteOperation};
 pub use serving::NodeCondition;
 pub(crate) use serving::{Cause, Serving};
 use tasks::{TaskEntry, TaskKey};
+pub use turns::Turn;
+pub(crate) use turns::{Stop, TurnPhase};
 pub use volumes::{CopyReport, VolumeOperation, VolumeUser};
 pub use webhooks::WebhookChange;
 
@@ -131,6 +134,7 @@ pub struct State {
     encryption: EncryptionSetting,
     volumes: volumes::VolumeTables,
     jobs: jobs::JobTables,
+    turns: turns::Turns,
     routes: routes::RouteTables,
     webhooks: webhooks::Webhooks,
     backups: backups::BackupTables,
@@ -160,6 +164,8 @@ pub enum Operation {
     Backup(BackupChange),
     /// The evidence against a node and its tasks.
     SetCondition(NodeId, Arc<NodeCondition>),
+    /// The new record of a node's maintenance turn.
+    PutTurn(Arc<Turn>),
 }
 
 /// A log entry of any feature level. [`Entry`] is a released type that cannot grow.
@@ -201,6 +207,7 @@ impl State {
             Operation::Route(operation) => self.apply_route_operation(operation, entry),
             Operation::SetServing(node, since) => self.set_serving(*node, *since),
             Operation::SetCondition(node, condition) => self.set_condition(*node, condition),
+            Operation::PutTurn(turn) => self.put_turn(turn),
             Operation::SetEncryption(setting) => self.set_encryption(*setting),
             Operation::Webhook(change) => self.change_webhook(change),
             Operation::Backup(change) => self.change_backups(change),
@@ -215,6 +222,7 @@ pub(crate) enum SnapshotObject {
     Volume(String, Arc<volumes::Volume>),
     Job(ServiceId, Arc<Job>),
     FailureLogToken(TokenId),
+    Turn(Arc<Turn>),
     Route(RouteOperation),
     ServingNode(NodeId, ClusterTime),
     NodeCondition(NodeId, Arc<NodeCondition>),
@@ -246,6 +254,7 @@ impl State {
                     SnapshotObject::NodeCondition(node, condition.clone())
                 }),
             )
+            .chain(self.turns().cloned().map(SnapshotObject::Turn))
             .chain(settings.map(SnapshotObject::VolumeSettings))
             .chain(volumes.map(|(name, it)| SnapshotObject::Volume(name.clone(), it.clone())))
             .chain(
@@ -266,6 +275,7 @@ impl State {
                     state.failure_log_tokens.insert(id);
                 }
                 SnapshotObject::Encryption(setting) => state.encryption = setting,
+                SnapshotObject::Turn(turn) => state.load_turn(turn),
                 SnapshotObject::Route(record) => state.load_route_record(record),
                 SnapshotObject::Webhook(record) => state.load_webhook(record),
                 SnapshotObject::Backup(record) => state.load_backup_record(record),

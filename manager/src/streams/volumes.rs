@@ -1,10 +1,16 @@
 //! Finds the anonymous volumes of a service. Managers do not know the `VOLUME` paths of an image, so a node is asked.
 
+use std::path::Path;
 use std::time::Duration;
 
+use futures_util::StreamExt;
+use skep_proto::ids::NodeId;
+use skep_proto::image::Digest;
+use skep_proto::message;
 use skep_proto::spec::{MountSource, TaskSpec};
 use skep_proto::task::{Task, TaskState};
-use skep_proto::wire::v1;
+use skep_proto::wire::v2::node_images_client::NodeImagesClient;
+use skep_proto::wire::{v1, v2};
 use tonic::Status;
 
 use super::{Relay, tasks};
@@ -15,6 +21,8 @@ use crate::state::State;
 const ATTEMPTS: usize = 3;
 /// For one of them.
 const INSPECT_TIMEOUT: Duration = Duration::from_secs(3);
+/// Nodes that are asked about an image at once.
+const CONCURRENT_QUERIES: usize = 16;
 /// The generated name of an anonymous volume has this many hex digits, as in Docker.
 const GENERATED_NAME: usize = 64;
 
@@ -24,9 +32,21 @@ impl Relay {
         let state = self.state().await;
         let service = resolve::service(&state, service)?;
         let running = state.tasks_of(service.id);
-        let running = running.filter(|it| it.status.state == TaskState::Running);
-        let running = running.filter(|it| !tasks::is_over(&state, it));
-        let running: Vec<_> = running.take(ATTEMPTS).cloned().collect();
+        let running = running.filter(|task| task.status.state == TaskState::Running);
+        let is_silent = |task: &Task| {
+            task.node
+                .is_some_and(|node| state.serving_since(node).is_some())
+        };
+        let (silent, mut running): (Vec<_>, Vec<_>) =
+            running.cloned().partition(|task| is_silent(task));
+        running.retain(|task| !tasks::is_over(&state, task));
+        running.truncate(ATTEMPTS);
+        if running.is_empty()
+            && let Some(task) = silent.first()
+        {
+            return self.declared_targets(&state, task).await;
+        }
+
         let mut result = Ok(Vec::new());
         for task in running {
             let mounts = tokio::time::timeout(INSPECT_TIMEOUT, self.mounts(&state, &task)).await;
@@ -40,6 +60,62 @@ impl Relay {
             }
         }
         result
+    }
+
+    /// Asks the other nodes for the `VOLUME` paths of a task's image. The leader keeps a second copy of it on one of them.
+    async fn declared_targets(&self, state: &State, task: &Task) -> Result<Vec<String>, Status> {
+        let unknown = || {
+            let name = tasks::name(state, task);
+            Status::failed_precondition(format!(
+                "cannot inspect {name}: its node does not respond, and no other has its image"
+            ))
+        };
+        let container = &state
+            .template(task.service, task.template)
+            .ok_or_else(unknown)?
+            .container;
+        let digest = container.image.digest.ok_or_else(unknown)?;
+
+        let others = state.nodes().filter(|node| Some(node.id) != task.node);
+        let others = Vec::from_iter(others.map(|node| node.id));
+        let mut responses = futures_util::stream::iter(others)
+            .map(|node| {
+                tokio::time::timeout(INSPECT_TIMEOUT, self.image_volumes(state, node, digest))
+            })
+            .buffer_unordered(CONCURRENT_QUERIES);
+        while let Some(response) = responses.next().await {
+            if let Ok(Some(mut paths)) = response {
+                let is_covered = |path: &String| {
+                    container
+                        .mounts
+                        .iter()
+                        .any(|mount| Path::new("/").join(path) == Path::new(&mount.target))
+                };
+                paths.retain(|path| !is_covered(path));
+                return Ok(paths);
+            }
+        }
+        Err(unknown())
+    }
+
+    async fn image_volumes(
+        &self,
+        state: &State,
+        node: NodeId,
+        digest: Digest,
+    ) -> Option<Vec<String>> {
+        let mut client = NodeImagesClient::new(self.channel(state.node(node)?).await.ok()?);
+        let request = message!(v2::ListImageVolumesRequest {
+            digest: digest.to_string()
+        });
+        Some(
+            client
+                .list_image_volumes(request)
+                .await
+                .ok()?
+                .into_inner()
+                .paths,
+        )
     }
 
     async fn mounts(&self, state: &State, task: &Task) -> Result<Vec<v1::ContainerMount>, String> {

@@ -107,6 +107,14 @@ methods! {
         SUSPEND_JOB = SuspendJob(v2::SuspendJobRequest) -> v2::SuspendJobResponse, request_id;
         PREDICT_LOSSES = PredictLosses(v2::PredictLossesRequest) -> v2::PredictLossesResponse;
         MOVE_TASK = MoveTask(v2::MoveTaskRequest) -> v2::MoveTaskResponse;
+        LIST_UNREACHABLE_TASKS = ListUnreachableTasks(v2::ListUnreachableTasksRequest) -> v2::ListUnreachableTasksResponse;
+    }
+
+    Cluster "skep.v2.Maintenance" {
+        PLAN_STOP = PlanStop(v2::PlanStopRequest) -> v2::PlanStopResponse;
+        REQUEST_TURN = RequestTurn(v2::RequestTurnRequest) -> v2::RequestTurnResponse, request_id;
+        ADVANCE_TURN = AdvanceTurn(v2::AdvanceTurnRequest) -> v2::AdvanceTurnResponse;
+        LIST_TURNS = ListTurns(v2::ListTurnsRequest) -> v2::ListTurnsResponse;
     }
 
     Cluster "skep.v2.Routing" {

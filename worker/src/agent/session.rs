@@ -283,6 +283,8 @@ impl<E: TaskRuntime, K: Kernel> Session<E, K> {
         hello.address_gone = own.is_gone();
         hello.same_interface = own.is_gone() && own.has_interface();
         hello.shutting_down = shuts_down;
+        hello.boot_id = resources::boot_id();
+        hello.first_volume_list = !self.outbox.has_reported_volumes();
         send(&sender, successor::worker_message::Message::Hello(hello))?;
         let mut request = tonic::Request::new(ReceiverStream::new(receiver));
         if let Some(leader) = unreached.and_then(|it| it.to_string().parse().ok()) {

@@ -159,6 +159,11 @@ impl Outbox {
         self.changed.notify_one();
     }
 
+    /// Whether the managers have stored a list of volumes from this daemon.
+    pub(crate) fn has_reported_volumes(&self) -> bool {
+        self.inner().volumes_sent.is_some()
+    }
+
     /// Sets the names of this node's volumes.
     pub fn volumes(&self, volumes: Vec<String>) {
         self.inner().volumes = Some(volumes);

@@ -66,6 +66,12 @@ fn egress_subnet() -> Option<Ipv4Net> {
     })
 }
 
+/// Returns the ID that the kernel has drawn for this boot; empty if it cannot be read.
+pub(crate) fn boot_id() -> String {
+    let text = std::fs::read_to_string("/proc/sys/kernel/random/boot_id");
+    text.unwrap_or_default().trim().to_owned()
+}
+
 /// This machine's host name.
 pub fn hostname() -> String {
     rustix::system::uname()

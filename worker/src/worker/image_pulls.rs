@@ -5,12 +5,13 @@ use std::sync::{Arc, Weak};
 use prost::Message;
 use skep_netd::LinuxKernel;
 use skep_proto::assignment::AssignedTask;
+use skep_proto::message;
 use skep_proto::wire::v2::node_images_server::NodeImages;
 use skep_proto::wire::{v1, v2};
 use tokio::sync::watch;
 use tonic::{Request, Response, Status};
 
-use super::{Containers, Worker};
+use super::{Containers, Store, Worker};
 use crate::agent::Agent;
 use crate::agent::task::request::container_request;
 use crate::rpc::volume_transfer::TransferServer;
@@ -21,6 +22,7 @@ struct PullServer {
     /// Knows who the managers are.
     transfer: TransferServer,
     stopping: watch::Receiver<bool>,
+    store: Store,
 }
 
 impl Worker {
@@ -30,12 +32,32 @@ impl Worker {
             agent: Arc::downgrade(&self.agent),
             transfer: self.transfer.clone(),
             stopping: self.stopping.subscribe(),
+            store: self.store.clone(),
         }
     }
 }
 
 #[tonic::async_trait]
 impl NodeImages for PullServer {
+    async fn list_image_volumes(
+        &self,
+        request: Request<v2::ListImageVolumesRequest>,
+    ) -> Result<Response<v2::ListImageVolumesResponse>, Status> {
+        self.transfer.admit_manager(&request)?;
+        let text = &request.get_ref().digest;
+        let image = text
+            .parse()
+            .ok()
+            .and_then(|digest| self.store.image(&digest));
+        let image =
+            image.ok_or_else(|| Status::not_found(format!("this node has no image {text}")))?;
+
+        let paths = image.config.volumes.keys().cloned().collect();
+        Ok(Response::new(message!(v2::ListImageVolumesResponse {
+            paths
+        })))
+    }
+
     async fn pull_image(
         &self,
         request: Request<v2::PullImageRequest>,

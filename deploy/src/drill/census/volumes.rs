@@ -90,7 +90,8 @@ impl Census {
             let Some((_, (slot, _))) = service.tasks.iter().find(hit) else {
                 continue;
             };
-            let stateful = service.spec.task.is_stateful();
+            let task = &service.spec.task;
+            let stateful = task.is_stateful() || !service.spec.data_directories(task).is_empty();
             let wait = service
                 .spec
                 .lost_after
@@ -165,7 +166,12 @@ impl Census {
                 (!is_read_only(spec, name)).then(|| format!("another copy of the volume {name}"))
             }
         });
-        by_name.chain(by_record).collect()
+        let directories = spec
+            .data_directories(&spec.task)
+            .into_iter()
+            .filter(|_| from != to);
+        let directories = directories.map(|path| format!("another node's directory {path}"));
+        by_name.chain(by_record).chain(directories).collect()
     }
 
     /// Whether a node has renamed its copy of a volume since the census `before`.

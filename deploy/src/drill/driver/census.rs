@@ -95,6 +95,8 @@ async fn add_copies(connection: Option<&Connection>, census: &mut Census) -> any
         let node = wire::id(&copy.node_id, "node")?;
         for user in &copy.users {
             let kind = match (copy.status(), user.on_loss()) {
+                // The record is of a removed service with this name, or of a mount that is gone.
+                (_, v2::VolumeLoss::Unspecified) => continue,
                 (v2::CopyStatus::Shared, _) => CopyUse::Shared,
                 (_, v2::VolumeLoss::Wait) => CopyUse::Waits,
                 _ => CopyUse::Leaves,
@@ -132,5 +134,16 @@ async fn with_tasks(client: &Client) -> anyhow::Result<(Census, Vec<Task>)> {
     let nodes = query::nodes(client).await?;
     let services = query::services(client).await?;
     let tasks = query::tasks(client).await?;
-    Ok((Census::new(&nodes, &services, &tasks), tasks))
+    let mut census = Census::new(&nodes, &services, &tasks);
+
+    let unreachable = match client.api().query(rpc::LIST_UNREACHABLE_TASKS).await {
+        // A manager of an older release knows only what the nodes report, and denies tokens a call that it lacks.
+        Err(error) if matches!(error.code, Code::Unimplemented | Code::PermissionDenied) => {
+            Vec::new()
+        }
+        response => response?.tasks,
+    };
+    let unreachable = unreachable.iter().map(|task| wire::id(task, "task"));
+    census.leave_out(&unreachable.collect::<Result<_, _>>()?);
+    Ok((census, tasks))
 }

@@ -222,6 +222,18 @@ fn a_task_with_outdated_backends_serves_only_while_no_other_does() {
 }
 
 #[test]
+fn a_task_whose_image_has_a_volume_stays_on_a_silent_node() {
+    let mut world = with_web(|_| {});
+    world.images_have_volumes = true;
+    create(&mut world, "api", |spec| pin(spec, "node-3"));
+    freeze(&mut world);
+
+    world.set_image("api", "works-too");
+    world.run(25);
+    assert_eq!(backends(&world), [1]);
+}
+
+#[test]
 fn a_node_that_disappears_again_does_not_get_its_task_back() {
     let mut world = World::new();
     world.is_repaired = true;

@@ -14,7 +14,7 @@ use super::{available, separated};
 use crate::plan::affinity::Rules;
 use crate::plan::filter::{self, Unfit};
 use crate::plan::stop;
-use crate::state::State;
+use crate::state::{Serving, State};
 
 /// Maximum number of moves of one service in one rebalance. They are stored with the service.
 pub const MAX_MOVES: usize = 1000;
@@ -160,7 +160,7 @@ impl<'a> Spread<'a> {
         {
             let Some(node) = task.node else { continue };
             adjust(&mut counts, node, 1);
-            if task.status.state == TaskState::Running && task.template == service.template {
+            if state.serving(task) != Serving::No && task.template == service.template {
                 movable.entry(node).or_default().push(task.id);
             }
         }

@@ -8,7 +8,8 @@ use skep_proto::service::Service;
 use skep_proto::spec::{TaskSpec, UpdateOrder};
 use skep_proto::task::{Task, TaskState};
 
-use super::{Guard, Refusal, has_local_data, max_unavailable, settings};
+use super::{Guard, Refusal, max_unavailable, settings};
+use crate::plan::data::has_local_data;
 use crate::plan::orchestrate::{Claim, claim};
 use crate::plan::{attempt, level};
 use crate::state::State;

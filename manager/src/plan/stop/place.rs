@@ -11,6 +11,7 @@ use skep_proto::task::{Slot, Task, TaskState, TaskStatus};
 use skep_proto::time::WallTime;
 
 use super::{Guard, Refusal, settings};
+use crate::plan::data;
 use crate::plan::filter::{self, Unfit};
 use crate::plan::{PullProgress, preempt, volumes};
 use crate::state::{Change, Entry, State};
@@ -72,7 +73,7 @@ impl Guard<'_> {
         if !preempt::preempts(state, service.id) {
             return false;
         }
-        let is_bound = matches!(old.slot, Slot::Node(_)) || filter::writes(state, old);
+        let is_bound = matches!(old.slot, Slot::Node(_)) || data::writes(state, old);
         state
             .nodes()
             .filter(|node| !is_bound || Some(node.id) == old.node)

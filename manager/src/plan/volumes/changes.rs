@@ -2,6 +2,7 @@
 
 use std::collections::BTreeSet;
 
+use skep_proto::ids::NodeId;
 use skep_proto::node::Node;
 use skep_proto::option::ON_VOLUME_LOSS;
 use skep_proto::service::Service;
@@ -15,7 +16,7 @@ use super::{Policy, Subject};
 use crate::plan::bind_mounts;
 use crate::plan::filter::{self, Unfit};
 use crate::state::slot_volumes;
-use crate::state::volumes::{Presence, is_pinned};
+use crate::state::volumes::{Binding, Presence, is_pinned};
 use crate::state::{Change, Entry, State, VolumeUser};
 
 /// Warnings of one kind for one service.
@@ -224,8 +225,48 @@ pub(crate) fn warnings(state: &State, service: &Service) -> Vec<String> {
         other_stack,
         super::writers::order_warning(state, service),
         bind_mount_left_behind(state, service),
+        empty_namesake(state, service),
     ];
     general.into_iter().flatten().chain(surprises).collect()
+}
+
+/// Warns that a task may create an empty volume under a name that has data on another node. A slot that follows the
+/// data gets its warning from [`Subject::surprise`].
+pub(crate) fn empty_namesake(state: &State, service: &Service) -> Option<String> {
+    let spec = &service.spec.task;
+    let newest = Slot::Replica(service.spec.mode.replicas().unwrap_or(1).max(1));
+    let subject = Subject::of_slot(state, service, newest)?;
+    let is_global = service.spec.mode.is_global();
+    if subject.policy() == Policy::Empty || !is_global && subject.is_sticky() {
+        return None;
+    }
+
+    let mut shared_names = subject
+        .volumes
+        .iter()
+        .filter(|volume| is_global || !subject.follows(volume));
+    shared_names.find_map(|volume| {
+        let name = &volume.name;
+        let record = state.volume(name)?;
+        // Replicas that each write to a copy of their own expect nothing from one another.
+        let is_source = |user: &VolumeUser, binding: &Binding| {
+            binding.writable && (user.service != subject.user.service || binding.exclusive)
+        };
+        let has_data = |node: NodeId| {
+            let copy = record.usable(node).filter(|copy| !(copy.shared || copy.outdated));
+            copy.is_some_and(|copy| {
+                let is_filled = !volume.writable && copy.checked.is_some() && !copy.empty;
+                is_filled || record.users_on(node).any(|(user, binding)| is_source(user, binding))
+            })
+        };
+        let host = state.host(record.copies.keys().copied().find(|node| has_data(*node))?);
+        state.nodes().find(|node| filter::unsuitable(spec, node).is_none() && !has_data(node.id))?;
+        Some(format!(
+            "volume {name} has its data on {host}, and a task of {} on another node gets an empty volume of that name. \
+             To prevent that, add the constraint node.hostname=={host}",
+            service.spec.name
+        ))
+    })
 }
 
 /// Warns of a task that an update takes away from the directory that it writes to.

@@ -1,6 +1,6 @@
 //! A cluster of three nodes with the real planner, whose entries are committed at once.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -21,6 +21,7 @@ use crate::plan::encryption::{self, EncryptionReports};
 use crate::plan::probes::ProbeReport;
 use crate::plan::{self, Author, Ids, Liveness};
 use crate::problems::{Facts, Tracker};
+use crate::raft_store::Voters;
 use crate::record::{decode_log_entry, encode_log_entry};
 use crate::state::{Change, LogEntry, Operation, Problem, State, VolumeOperation};
 
@@ -38,6 +39,9 @@ pub(crate) struct World {
     /// Whether the nodes confirm each stage of encryption.
     pub(crate) confirms_encryption: bool,
     pub(crate) images_have_volumes: bool,
+    pub(crate) voters: Voters,
+    pub(crate) boot_id: Option<String>,
+    pub(crate) shutting_down: BTreeSet<NodeId>,
     /// The size of the largest entry so far.
     pub(crate) largest_entry: usize,
     tracker: Tracker,
@@ -62,6 +66,9 @@ impl World {
             is_repaired: false,
             confirms_encryption: true,
             images_have_volumes: false,
+            voters: Voters::default(),
+            boot_id: None,
+            shutting_down: BTreeSet::new(),
             largest_entry: 0,
             tracker: Tracker::default(),
         };
@@ -265,6 +272,9 @@ impl World {
             observed.unresponsive.clone_from(&self.facts.unresponsive);
             observed.probes.clone_from(&self.facts.probes);
             observed.reached.extend(self.facts.unresponsive.keys());
+            observed.voters.clone_from(&self.voters);
+            observed.boot_id.clone_from(&self.boot_id);
+            observed.shutting_down.clone_from(&self.shutting_down);
             observed.problems = Some(self.problems.clone());
             if self.confirms_encryption {
                 observed.encryption = self.confirmations();

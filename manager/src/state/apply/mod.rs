@@ -221,7 +221,7 @@ impl State {
     }
 
     /// Marks an object as dirty, so that the planner visits it again.
-    fn mark(&mut self, mark: Mark) {
+    pub(super) fn mark(&mut self, mark: Mark) {
         self.marks.insert(mark, self.meta.index);
     }
 

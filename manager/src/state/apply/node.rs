@@ -54,7 +54,7 @@ impl State {
         Ok(())
     }
 
-    fn replace_node(&mut self, old: Option<&Node>, node: Node) {
+    pub(in crate::state) fn replace_node(&mut self, old: Option<&Node>, node: Node) {
         let shown = |node: &Node| {
             (
                 node.status.state == NodeState::Up,
@@ -142,6 +142,7 @@ impl State {
         }
         self.serving.remove(&id);
         self.conditions.remove(&id);
+        self.forget_turn(id);
         self.end_containers_of(id);
         self.track_node_removal(id);
         self.index_gateway(id, None);

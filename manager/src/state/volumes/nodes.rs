@@ -5,6 +5,7 @@ use std::collections::BTreeSet;
 use skep_proto::cluster::Cluster;
 use skep_proto::ids::NodeId;
 use skep_proto::level::ClusterFeature;
+use skep_proto::node::Node;
 use skep_proto::task::TaskState;
 use skep_proto::volume_move::{MovePhase, VolumeMove};
 
@@ -51,6 +52,32 @@ impl State {
                 }
             });
         }
+    }
+
+    /// Drops copies that are gone without a removal, as with a disk that is not mounted, and keeps their users bound.
+    pub(super) fn track_vanished(&mut self, id: NodeId, names: &[String]) {
+        let Some(old) = self.node(id).cloned() else {
+            return;
+        };
+        let is_restored = self
+            .volume_restore()
+            .is_some_and(|restore| restore.pending.contains(&id));
+        for name in names {
+            self.edit_volume(name, |edit| {
+                if edit.is_gone(id) {
+                    edit.lose_copy(id, is_restored);
+                }
+            });
+        }
+
+        // The copies come back when the list has them again.
+        let names = BTreeSet::from_iter(names);
+        let mut node = Node::clone(&old);
+        node.version = self.applied();
+        node.description
+            .volumes
+            .retain(|name| !names.contains(name));
+        self.replace_node(Some(&old), node);
     }
 
     /// The copies of a removed node are lost. Services that use them keep waiting.

@@ -27,6 +27,13 @@ pub enum VolumeOperation {
     },
     /// A node has reported all its copies since the restore.
     Reported(NodeId),
+    /// A daemon has started without these volumes, although nobody has removed them. Their users keep waiting for them.
+    Vanished {
+        /// The node.
+        node: NodeId,
+        /// The volumes.
+        names: Vec<String>,
+    },
     /// Stops waiting for all nodes after a restore.
     Resume,
     /// A node has set a copy aside.
@@ -121,6 +128,7 @@ impl State {
                 asked,
                 copies,
             } => self.report_copies(*node, *asked, copies),
+            VolumeOperation::Vanished { node, names } => self.track_vanished(*node, names),
             VolumeOperation::Reported(node) => {
                 for former in self.pending_ids_of(*node) {
                     self.end_restore_of(former);

@@ -1,0 +1,238 @@
+//! The `Maintenance` gRPC service.
+
+use std::collections::BTreeSet;
+use std::time::{Duration, Instant};
+
+use futures_util::StreamExt;
+use skep_proto::ids::{NodeId, RequestId, ServiceId};
+use skep_proto::level::ClusterFeature;
+use skep_proto::message;
+use skep_proto::wire::v2::maintenance_server::Maintenance;
+use skep_proto::wire::{self, WireId, v2};
+use tonic::{Request, Response, Status};
+
+use super::{Control, retry_on_conflict};
+use crate::maintenance::requests::{self, ClientStep, TurnRequest};
+use crate::plan::costs::{self, Cost, Effect, Facts};
+use crate::plan::volumes::is_live;
+use crate::record::turns::{read_stop, write_phase};
+use crate::rpc::{errors, resolve};
+use crate::state::{Answer, State, Stop, TurnPhase};
+
+/// Services whose containers are inspected at once.
+const CONCURRENT_INSPECTIONS: usize = 16;
+/// For all of them. A node that hangs must still get its turn.
+const INSPECTION_TIMEOUT: Duration = Duration::from_secs(4);
+
+#[tonic::async_trait]
+impl Maintenance for Control {
+    async fn plan_stop(
+        &self,
+        request: Request<v2::PlanStopRequest>,
+    ) -> Result<Response<v2::PlanStopResponse>, Status> {
+        let message = request.into_inner();
+        let stop = read_stop(message.kind()).map_err(|error| errors::malformed(&error))?;
+        let state = self.read().await?;
+        let node = resolve::node(&state, &message.node)?.id;
+
+        let with_image_volumes = self.inspect_images(&state, node, stop).await;
+        let costs = show(self.costs(&state, node, stop, &with_image_volumes));
+        Ok(Response::new(message!(v2::PlanStopResponse { costs })))
+    }
+
+    async fn request_turn(
+        &self,
+        request: Request<v2::RequestTurnRequest>,
+    ) -> Result<Response<v2::RequestTurnResponse>, Status> {
+        let message = request.into_inner();
+        let id = wire::request_id(&message.request).map_err(|error| errors::malformed(&error))?;
+        retry_on_conflict(|| self.queue_turn(id, &message)).await?;
+        Ok(Response::new(message!(v2::RequestTurnResponse {
+            turn: id.to_bytes()
+        })))
+    }
+
+    async fn list_turns(
+        &self,
+        _: Request<v2::ListTurnsRequest>,
+    ) -> Result<Response<v2::ListTurnsResponse>, Status> {
+        let state = self.read().await?;
+        let open = state.turns().filter(|turn| turn.is_open());
+        let turns = open
+            .map(|turn| {
+                message!(v2::OpenTurn {
+                    node: turn.node.to_bytes(),
+                    phase: write_phase(turn.phase).into()
+                })
+            })
+            .collect();
+        Ok(Response::new(message!(v2::ListTurnsResponse { turns })))
+    }
+
+    async fn advance_turn(
+        &self,
+        request: Request<v2::AdvanceTurnRequest>,
+    ) -> Result<Response<v2::AdvanceTurnResponse>, Status> {
+        let response = retry_on_conflict(|| self.take_step(request.get_ref())).await?;
+        Ok(Response::new(response))
+    }
+}
+
+impl Control {
+    pub(super) fn with_facts(
+        &self,
+        state: &State,
+        find: impl FnOnce(Facts<'_>) -> Vec<Cost>,
+    ) -> Vec<Cost> {
+        find(Facts {
+            conditions: self.view().conditions(),
+            liveness: &self.live.seen(Instant::now(), state.meta().looked),
+            voters: &self.store.voters(state),
+        })
+    }
+
+    pub(super) fn costs(
+        &self,
+        state: &State,
+        node: NodeId,
+        stop: Stop,
+        with_image_volumes: &BTreeSet<ServiceId>,
+    ) -> Vec<Cost> {
+        self.with_facts(state, |facts| {
+            costs::with_images(state, facts, node, stop, with_image_volumes)
+        })
+    }
+
+    /// Returns the services on a node whose containers are known to have an anonymous volume.
+    async fn inspect_images(&self, state: &State, node: NodeId, stop: Stop) -> BTreeSet<ServiceId> {
+        if stop == Stop::DaemonRestart {
+            return BTreeSet::new();
+        }
+        let services = BTreeSet::from_iter(
+            state
+                .tasks_on(node)
+                .filter(|task| is_live(task))
+                .map(|task| task.service),
+        );
+        let inspect = |service: ServiceId| async move {
+            let targets = self
+                .nodes
+                .relay()
+                .ok()?
+                .anonymous_targets(&service.to_string())
+                .await;
+            targets.ok()?.first().map(|_| service)
+        };
+        futures_util::stream::iter(services)
+            .map(inspect)
+            .buffer_unordered(CONCURRENT_INSPECTIONS)
+            .take_until(tokio::time::sleep(INSPECTION_TIMEOUT))
+            .filter_map(std::future::ready)
+            .collect()
+            .await
+    }
+
+    async fn queue_turn(
+        &self,
+        id: RequestId,
+        message: &v2::RequestTurnRequest,
+    ) -> Result<(), Status> {
+        let stop = read_stop(message.kind()).map_err(|error| errors::malformed(&error))?;
+        if stop == Stop::Drain {
+            return Err(Status::invalid_argument("kind: a drain has no turn"));
+        }
+        if message.timeout_ms == 0 {
+            return Err(Status::invalid_argument("timeout_ms: must be more than 0"));
+        }
+        let state = self.read().await?;
+        let supported = ClusterFeature::Maintenance.require(self.cluster(&state)?.feature_level);
+        supported.map_err(Status::unimplemented)?;
+        if state.answered(id).is_some() {
+            return Ok(());
+        }
+
+        let node = resolve::node(&state, &message.node)?.id;
+        let request = TurnRequest {
+            id,
+            node,
+            stop,
+            force: message.force,
+            timeout: Duration::from_millis(message.timeout_ms),
+            with_image_volumes: self.inspect_images(&state, node, stop).await,
+        };
+        let operation = requests::queue(&state, request, self.store.now());
+        let operation =
+            operation.map_err(|error| Status::failed_precondition(error.to_string()))?;
+        self.commit_with(id, Answer::Node(node), Vec::new(), vec![operation])
+            .await?;
+        Ok(())
+    }
+
+    /// Returns the turn as it was before the step.
+    async fn take_step(
+        &self,
+        message: &v2::AdvanceTurnRequest,
+    ) -> Result<v2::AdvanceTurnResponse, Status> {
+        let step = match v2::TurnStep::try_from(message.step) {
+            Ok(v2::TurnStep::Unspecified) => None,
+            Ok(v2::TurnStep::Claim) => Some(ClientStep::Claim),
+            Ok(v2::TurnStep::Extend) => Some(ClientStep::Extend),
+            Ok(v2::TurnStep::Finish) => Some(ClientStep::Finish),
+            Ok(v2::TurnStep::Cancel) => Some(ClientStep::Cancel),
+            _ => {
+                return Err(Status::invalid_argument(
+                    "step: this release does not know the value",
+                ));
+            }
+        };
+        let state = self.read().await?;
+        let node = resolve::node(&state, &message.node)?;
+        let host = &node.description.hostname;
+        let turn = state
+            .turn(node.id)
+            .ok_or_else(|| Status::not_found(format!("node {host} has no maintenance turn")))?;
+        if !message.turn.is_empty() && message.turn != turn.id.to_bytes() {
+            return Err(Status::not_found(format!(
+                "another command has taken over the maintenance of node {host}"
+            )));
+        }
+
+        if let Some(operation) =
+            step.and_then(|step| requests::advance(turn, step, self.store.now()))
+        {
+            let request = RequestId::new(rand::random());
+            self.commit_with(request, Answer::Node(node.id), Vec::new(), vec![operation])
+                .await?;
+        }
+        let costs = if step == Some(ClientStep::Claim) && turn.phase <= TurnPhase::Granted {
+            self.costs(&state, node.id, turn.stop, &turn.with_image_volumes)
+        } else {
+            Vec::new()
+        };
+        Ok(message!(v2::AdvanceTurnResponse {
+            phase: write_phase(turn.phase).into(),
+            costs: show(costs),
+            error: turn.error.clone(),
+            detects_reboot: turn.boot_id.is_some(),
+        }))
+    }
+}
+
+fn show(costs: Vec<Cost>) -> Vec<v2::StopCost> {
+    let shown = costs.into_iter().map(|cost| {
+        let effect = match cost.effect {
+            Effect::Warn => v2::CostEffect::Warn,
+            Effect::Move(_) | Effect::Moving => v2::CostEffect::Move,
+            Effect::Wait => v2::CostEffect::Wait,
+            Effect::Refuse => v2::CostEffect::Refuse,
+            Effect::Forbid => v2::CostEffect::Forbid,
+        };
+        message!(v2::StopCost {
+            kind: cost.kind.name().to_owned(),
+            effect: effect.into(),
+            text: cost.text,
+            advice: cost.advice.to_owned()
+        })
+    });
+    shown.collect()
+}

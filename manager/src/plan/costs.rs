@@ -1,0 +1,207 @@
+//! What stopping a node costs. Reboots, upgrades, drains, removals, drills and shutdowns all ask [`of`]. Pure.
+//!
+//! A cost holds a command back only if data, a job or something that waiting would save is at stake.
+
+mod cluster;
+mod services;
+mod tasks;
+
+use std::collections::BTreeSet;
+
+use skep_proto::ids::{NodeId, ServiceId};
+use skep_proto::node::Node;
+use skep_proto::service::TaskMove;
+use skep_proto::task::Task;
+
+use super::Liveness;
+use super::stop::Conditions;
+use crate::raft_store::Voters;
+use crate::state::{State, Stop};
+pub(crate) use cluster::lost_quorum;
+pub(crate) use services::{below_minimum, serving_slots};
+
+/// Names that one cost lists.
+const MAX_NAMED: usize = 3;
+
+/// What the leader knows besides the state.
+#[derive(Clone, Copy)]
+pub(crate) struct Facts<'a> {
+    pub(crate) conditions: Conditions<'a>,
+    pub(crate) liveness: &'a Liveness,
+    pub(crate) voters: &'a Voters,
+}
+
+#[derive(Clone, PartialEq, Eq, Debug)]
+pub(crate) struct Cost {
+    pub(crate) kind: Kind,
+    pub(crate) effect: Effect,
+    pub(crate) text: String,
+    /// How to avoid or accept it; may be empty.
+    pub(crate) advice: &'static str,
+}
+
+impl Cost {
+    pub(crate) fn with_advice(&self) -> String {
+        if self.advice.is_empty() {
+            self.text.clone()
+        } else {
+            format!("{}; {}", self.text, self.advice)
+        }
+    }
+}
+
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub(crate) enum Kind {
+    /// Another turn or a drill is under way.
+    Turn,
+    Quorum,
+    /// Fenced tasks lose their leases.
+    Fencing,
+    /// A service goes down, or below its minimum.
+    Service,
+    /// A job is interrupted.
+    Job,
+    /// A task is never started again.
+    Task,
+    /// A named volume stays behind.
+    Volume,
+    /// A bind mount or an anonymous volume does.
+    Data,
+    Image,
+    /// A backup, a restore or a volume move is interrupted.
+    Transfer,
+}
+
+impl Kind {
+    pub(crate) fn name(self) -> &'static str {
+        match self {
+            Self::Turn => "turn",
+            Self::Quorum => "quorum",
+            Self::Fencing => "fencing",
+            Self::Service => "service",
+            Self::Job => "job",
+            Self::Task => "task",
+            Self::Volume => "volume",
+            Self::Data => "data",
+            Self::Image => "image",
+            Self::Transfer => "transfer",
+        }
+    }
+}
+
+/// What a command does about a cost.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub(crate) enum Effect {
+    Warn,
+    /// This move avoids it.
+    Move(TaskMove),
+    /// A move that avoids it is under way.
+    Moving,
+    /// It may end by itself. The command waits, unless it is forced.
+    Wait,
+    /// It needs the user. The command fails, unless it is forced.
+    Refuse,
+    /// The command fails even if it is forced.
+    Forbid,
+}
+
+/// Returns what it costs to stop `node` now.
+pub(crate) fn of(state: &State, facts: Facts<'_>, node: NodeId, stop: Stop) -> Vec<Cost> {
+    with_images(state, facts, node, stop, &BTreeSet::new())
+}
+
+/// Like [`of`], for a caller that has asked the nodes which services have an image that declares a volume.
+pub(crate) fn with_images(
+    state: &State,
+    facts: Facts<'_>,
+    node: NodeId,
+    stop: Stop,
+    with_image_volumes: &BTreeSet<ServiceId>,
+) -> Vec<Cost> {
+    let Some(node) = state.node(node) else {
+        return Vec::new();
+    };
+    let mut review = Review {
+        state,
+        facts,
+        node,
+        host: &node.description.hostname,
+        stop,
+        with_image_volumes,
+        costs: Vec::new(),
+    };
+
+    if stop != Stop::Drain {
+        review.other_turns();
+        review.quorum();
+    }
+    if stop != Stop::DaemonRestart {
+        review.tasks();
+        review.services();
+        review.idle_volumes();
+        review.images();
+    }
+    review.transfers();
+    review.costs
+}
+
+/// Gathers the costs of one stop.
+struct Review<'a> {
+    state: &'a State,
+    facts: Facts<'a>,
+    node: &'a Node,
+    host: &'a str,
+    stop: Stop,
+    with_image_volumes: &'a BTreeSet<ServiceId>,
+    costs: Vec<Cost>,
+}
+
+impl Review<'_> {
+    fn add(&mut self, kind: Kind, effect: Effect, text: String) {
+        self.costs.push(Cost {
+            kind,
+            effect,
+            text,
+            advice: "",
+        });
+    }
+
+    fn refuse(&mut self, kind: Kind, text: String, advice: &'static str) {
+        self.costs.push(Cost {
+            kind,
+            effect: Effect::Refuse,
+            text,
+            advice,
+        });
+    }
+
+    /// Whether the tasks leave the node for good.
+    fn drains(&self) -> bool {
+        matches!(self.stop, Stop::Drain | Stop::Removal)
+    }
+
+    /// Whether `other` is another node, and not about to stop.
+    fn stays(&self, other: NodeId) -> bool {
+        other != self.node.id
+            && !self.facts.conditions.shutting_down.contains(&other)
+            && self.state.rebooting_node() != Some(other)
+    }
+
+    fn task_name(&self, task: &Task) -> String {
+        let service = self.state.service(task.service);
+        format!(
+            "{}.{}",
+            service.map_or("?", |service| &service.spec.name),
+            task.slot
+        )
+    }
+}
+
+fn listed(names: &[String]) -> String {
+    match names.split_at_checked(MAX_NAMED) {
+        Some((first, rest)) if !rest.is_empty() => {
+            format!("{} and {} more", first.join(", "), rest.len())
+        }
+        _ => names.join(", "),
+    }
+}

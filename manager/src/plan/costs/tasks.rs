@@ -1,0 +1,138 @@
+//! The costs to single tasks: work that is lost, and data that stays behind. Pure.
+
+use skep_proto::option::VolumeLoss;
+use skep_proto::task::{Slot, Task, TaskState};
+
+use super::{Effect, Kind, Review};
+use crate::plan::data::{self, Data};
+use crate::plan::stop::{Guard, Purpose, Refusal};
+use crate::plan::{attempt, volumes};
+use crate::state::Stop;
+use crate::state::volumes::VolumeCopy;
+
+impl Review<'_> {
+    pub(super) fn tasks(&mut self) {
+        let state = self.state;
+        let mut guard = Guard::new(state, self.facts.conditions);
+        for task in state
+            .tasks_on(self.node.id)
+            .filter(|task| volumes::is_live(task))
+        {
+            let Some(service) = state
+                .service(task.service)
+                .filter(|service| service.removed.is_none())
+            else {
+                continue;
+            };
+            let name = self.task_name(task);
+            let refusal = self
+                .drains()
+                .then(|| guard.check(task, Purpose::Drain).err())
+                .flatten();
+            let is_lost = if self.drains() {
+                refusal == Some(Refusal::RunsOnce)
+            } else {
+                task.status.state >= TaskState::Starting && attempt::runs_once(state, task)
+            };
+
+            if service.spec.mode.is_job() {
+                self.add(
+                    Kind::Job,
+                    Effect::Wait,
+                    format!("{name} is a job, and has not finished"),
+                );
+            } else if is_lost {
+                let advice = "wait until it has exited, or use --force to stop it anyway";
+                self.refuse(Kind::Task, format!("{name} {}", Refusal::RunsOnce), advice);
+            }
+            if let Some(refusal) = &refusal {
+                self.failing_service(&name, refusal);
+            }
+            if !volumes::is_surplus(service, task.slot) {
+                for data in data::of(state, task, self.with_image_volumes.contains(&task.service)) {
+                    self.data(task, data);
+                }
+            }
+        }
+    }
+
+    /// A drain would wait for such a task until the user acts.
+    fn failing_service(&mut self, name: &str, refusal: &Refusal) {
+        let advice = match refusal {
+            Refusal::LastHealthy => "repair them first, or use --force to stop it anyway",
+            Refusal::FailedVersion => {
+                "roll the service back first, or use --force to stop it anyway"
+            }
+            _ => return,
+        };
+        self.refuse(Kind::Service, format!("{name} {refusal}"), advice);
+    }
+
+    fn data(&mut self, task: &Task, data: Data<'_>) {
+        let kind = if matches!(data, Data::Volume(_)) {
+            Kind::Volume
+        } else {
+            Kind::Data
+        };
+        let text = format!("{} keeps its data there, in {data}", self.task_name(task));
+        let outcome = if data == Data::Anonymous {
+            "its next task gets an empty one"
+        } else if !self.drains() {
+            "that is out of reach until the node is back"
+        } else if matches!(task.slot, Slot::Node(_)) {
+            "that stays behind"
+        } else if data::is_needed(self.state, task, data) {
+            return self.refuse(kind, text, self.how_to_keep(data));
+        } else {
+            "it starts on another node without that data"
+        };
+        self.add(kind, Effect::Warn, format!("{text}; {outcome}"));
+    }
+
+    fn how_to_keep(&self, data: Data<'_>) -> &'static str {
+        let Data::Volume(name) = data else {
+            return "if all nodes share that directory, update the service with --on-volume-loss empty; otherwise copy \
+                    it, and use --force";
+        };
+        let copy = self
+            .state
+            .volume(name)
+            .and_then(|volume| volume.copies.get(&self.node.id));
+        if copy.is_some_and(VolumeCopy::is_external) {
+            "skep cannot move that data; use --force to stop the task until the node is active again"
+        } else {
+            "use --move-volumes to take it along, or --force to stop the task until the node is active again"
+        }
+    }
+
+    /// The data of slots that have no task at present, such as those of a service that is scaled to 0.
+    pub(super) fn idle_volumes(&mut self) {
+        let state = self.state;
+        let node = self.node.id;
+        for name in state.volumes_on(node) {
+            let Some(volume) = state
+                .volume(name)
+                .filter(|volume| volume.usable(node).is_some_and(|copy| !copy.shared))
+            else {
+                continue;
+            };
+            for (user, _) in volume.users_on(node) {
+                let has_task = volume
+                    .mounts_of(user)
+                    .any(|(task, _)| state.task(task).is_some_and(|task| volumes::is_live(task)));
+                let Some(on_loss) = volumes::on_loss(state, user, name).filter(|_| !has_task)
+                else {
+                    continue;
+                };
+                let text = format!("{user} keeps its data there, in volume {name}");
+                if self.stop == Stop::Removal && on_loss == VolumeLoss::Wait {
+                    let advice =
+                        "use --move-volumes to take it along, or --force to leave it behind";
+                    self.refuse(Kind::Volume, text, advice);
+                } else {
+                    self.add(Kind::Volume, Effect::Warn, text);
+                }
+            }
+        }
+    }
+}
