@@ -542,22 +542,22 @@ fn a_reboot_moves_services_first_and_stops_at_a_blocked_overlay() {
     );
 
     let before = servers.daemon("node-2");
-    let refused = servers.attempt(CLIENT, "skep node reboot node-2");
+    let refused = servers.attempt(CLIENT, "skep node reboot --timeout 5s node-2");
     assert_eq!(refused.code, 1, "{refused:?}");
     for text in [
         "moving a task of single",
         "warning: db runs only here",
-        "stuck runs only on this node, and cannot move now: an update is not finished",
+        "stuck runs only here, and cannot move now: an update is not finished",
     ] {
         assert!(refused.err.contains(text), "{text}: {refused:?}");
     }
     assert_eq!(servers.daemon("node-2"), before);
-    assert_eq!(servers.0.running("node-1", "single")[0]["node"], "node-1");
 
     servers.run("node-2", "ip rule add ipproto udp dport 4789 blackhole");
     let forced = "skep node reboot --force --timeout 20s node-2";
     servers.fails(CLIENT, forced, "the overlay network fails its test");
     assert_ne!(servers.daemon("node-2"), before);
+    assert_eq!(servers.0.running("node-1", "single")[0]["node"], "node-1");
 }
 
 #[test]

@@ -17,6 +17,12 @@ pub use streams::{Keys, Tail, keys, moment, tail, until};
 pub use skep_proto::pair::{generic, label};
 pub use skep_proto::unit::{bytes, cpus, duration, share, signal};
 
+/// Reads a duration of more than 0.
+pub(crate) fn timeout(text: &str) -> Result<std::time::Duration, String> {
+    let timeout = Some(duration(text)?).filter(|timeout| !timeout.is_zero());
+    timeout.ok_or_else(|| "it must be more than 0".to_owned())
+}
+
 /// A network named on the command line, not yet resolved.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct NetworkArg {

@@ -22,6 +22,7 @@ pub mod import;
 mod job;
 pub mod login;
 pub mod logs;
+mod maintenance;
 mod models;
 pub mod network;
 pub mod node;

@@ -1,6 +1,7 @@
 //! `skep node`.
 
 pub(super) mod drain;
+mod maintain;
 
 use std::collections::BTreeSet;
 use std::process::ExitCode;
@@ -9,9 +10,10 @@ use anyhow::Context;
 use skep_client::{Code, rpc};
 use skep_deploy::query;
 use skep_proto::host_problem::HostProblem;
+use skep_proto::ids::NodeId;
 use skep_proto::node::{Availability, Node, NodeSpec, Role};
 use skep_proto::spec::MountSource;
-use skep_proto::wire::v1;
+use skep_proto::wire::{self, v1};
 
 use super::client::Client;
 use super::node_lookup::{get, reference};
@@ -28,6 +30,9 @@ use crate::output::{self, Column, ListLayout};
 /// The maximum number of attempts to update a node that keeps changing.
 const MAX_ATTEMPTS: u32 = 5;
 
+/// Replaces the message of a node that is down in its turn. The list shows no other message of such a node.
+const IN_MAINTENANCE: &str = "maintenance";
+
 /// Runs a `skep node` command.
 pub(crate) async fn execute(client: &Client, command: NodeRequest) -> anyhow::Result<ExitCode> {
     match command {
@@ -38,7 +43,9 @@ pub(crate) async fn execute(client: &Client, command: NodeRequest) -> anyhow::Re
         NodeRequest::Promote(args) => assign(client, &args.nodes, Role::Manager).await,
         NodeRequest::Demote(args) => assign(client, &args.nodes, Role::Worker).await,
         NodeRequest::Rm(args) => rm(client, args).await,
-        NodeRequest::Drain(args) => drain::run(client, args).await,
+        NodeRequest::Drain { args, plan: true } => drain::plan(client, &args).await,
+        NodeRequest::Drain { args, plan: false } => drain::run(client, args).await,
+        NodeRequest::Maintain(args) => maintain::run(client, args).await,
     }
 }
 
@@ -55,7 +62,7 @@ const COLUMNS: &[Column<NodeRow>] = &[
             format!("{state} (disk fault)")
         } else if row.state == "ready" && !row.network_fault.is_empty() {
             format!("{state} (network fault)")
-        } else if row.state == "ready" && !row.message.is_empty() {
+        } else if row.state == "ready" && !row.message.is_empty() || row.message == IN_MAINTENANCE {
             format!("{state} ({})", row.message)
         } else if let Some(problem) = HostProblem::read(&row.engine_labels).keys().next()
             && row.state == "ready"
@@ -91,6 +98,7 @@ async fn ls(client: &Client, args: ListArgs) -> anyhow::Result<ExitCode> {
         .map(NodeRow::read)
         .collect::<anyhow::Result<Vec<_>>>()?;
     find_own(client, &mut rows).await;
+    mark_maintenance(client, &mut rows).await;
     rows.sort_by(|a, b| a.name.cmp(&b.name).then(a.id.cmp(&b.id)));
     let layout = ListLayout {
         columns: COLUMNS,
@@ -98,6 +106,24 @@ async fn ls(client: &Client, args: ListArgs) -> anyhow::Result<ExitCode> {
     };
     output::list(&rows, layout, |row| &row.id, &args)?;
     Ok(ExitCode::SUCCESS)
+}
+
+/// Marks the nodes that are down in their maintenance turn. Older managers have no turns.
+async fn mark_maintenance(client: &Client, rows: &mut [NodeRow]) {
+    if rows.iter().all(|row| row.state == "ready") {
+        return;
+    }
+    let response = client.api().once().query(rpc::LIST_TURNS).await;
+    let turns = response.unwrap_or_default().turns;
+    let nodes = turns
+        .iter()
+        .filter_map(|turn| wire::id::<NodeId>(&turn.node, "node").ok());
+    let nodes = BTreeSet::from_iter(nodes.map(|node| node.to_string()));
+    for row in rows {
+        if row.state != "ready" && nodes.contains(&row.id) {
+            IN_MAINTENANCE.clone_into(&mut row.message);
+        }
+    }
 }
 
 /// Marks the local node. With a remote context, no node is marked.
@@ -138,6 +164,15 @@ async fn ps(client: &Client, args: NodePsArgs, naming: task::Naming) -> anyhow::
 }
 
 async fn update(client: &Client, args: NodeUpdateArgs) -> anyhow::Result<ExitCode> {
+    // Asked before the tasks leave.
+    let mut warnings = Vec::new();
+    if args
+        .availability
+        .is_some_and(|availability| Availability::from(availability).drains())
+    {
+        warnings = drain::warnings(client, &reference(client, &args.node).await?, true).await?;
+    }
+
     // Labels and roles decide which nodes run a proxy.
     let changed = change(client, &args.node, |spec| edit(spec, &args));
     let before = if args.availability.is_none() {
@@ -145,12 +180,8 @@ async fn update(client: &Client, args: NodeUpdateArgs) -> anyhow::Result<ExitCod
     } else {
         changed.await?
     };
-    let drains = args
-        .availability
-        .is_some_and(|it| Availability::from(it).drains());
-    if drains && !before.spec.availability.drains() {
-        let warnings = cluster::drain_warnings(client, &before.id.to_string()).await;
-        warnings.iter().for_each(|it| output::notice(it));
+    if !before.spec.availability.drains() {
+        warnings.iter().for_each(|text| output::notice(text));
     }
     output::line(&args.node)?;
     Ok(ExitCode::SUCCESS)

@@ -99,7 +99,7 @@ impl From<NodeCommand> for NodeRequest {
             NodeCommand::Update(args) => Self::Update(args),
             NodeCommand::Promote(args) => Self::Promote(args),
             NodeCommand::Demote(args) => Self::Demote(args),
-            NodeCommand::Drain(args) => Self::Drain(args),
+            NodeCommand::Drain(args) => Self::Drain { args, plan: false },
             NodeCommand::Rm(args) => Self::Rm(args),
         }
     }

@@ -9,9 +9,10 @@ use skep_client::{Code, rpc};
 use skep_proto::ids::{NodeId, ServiceId};
 use skep_proto::node::{Node, NodeState};
 use skep_proto::task::{Slot, Task, TaskState};
-use skep_proto::wire::{self, v1};
+use skep_proto::wire::{self, v1, v2};
 
 use crate::commands::client::Client;
+use crate::commands::maintenance::{self, Stop};
 use crate::commands::swarm::args::DrainArgs;
 use crate::commands::volume::{cluster, moves};
 use crate::commands::{deadline, node_lookup};
@@ -32,6 +33,36 @@ pub(super) async fn run(client: &Client, args: DrainArgs) -> anyhow::Result<Exit
         output::line(&node)?;
     }
     Ok(code)
+}
+
+pub(super) async fn plan(client: &Client, args: &DrainArgs) -> anyhow::Result<ExitCode> {
+    let node: Node = wire::message(node_lookup::get(client, &args.node).await?.node, "node")?;
+    let stop = Stop {
+        kind: v2::StopKind::Drain,
+        force: args.force,
+        timeout: args.timeout,
+    };
+    stop.print_plan(client, &[node]).await?;
+    Ok(ExitCode::SUCCESS)
+}
+
+/// Returns the costs of a drain that goes ahead. Volumes get a longer text, with the way back to their data.
+pub(super) async fn warnings(
+    client: &Client,
+    node: &str,
+    force: bool,
+) -> anyhow::Result<Vec<String>> {
+    let costs = maintenance::costs(client, node, v2::StopKind::Drain).await?;
+    let mut warnings = cluster::drain_warnings(client, node).await;
+    for cost in costs.iter().flatten().filter(|cost| cost.kind != "volume") {
+        let waits = cost.effect() == v2::CostEffect::Wait && !force;
+        warnings.push(format!(
+            "{}: {}",
+            if waits { "Waiting" } else { "Warning" },
+            cost.text
+        ));
+    }
+    Ok(warnings)
 }
 
 /// Like [`run`], but prints only to standard error.
@@ -55,13 +86,18 @@ async fn drain(
 ) -> anyhow::Result<ExitCode> {
     let reference = node_lookup::reference(client, &args.node).await?;
     if args.move_volumes {
+        // The tasks leave with their volumes, and without their other data.
+        let costs = maintenance::costs(client, &reference, v2::StopKind::Drain).await?;
+        for cost in costs.iter().flatten().filter(|cost| cost.kind == "data") {
+            output::notice(&format!("Warning: {}", cost.text));
+        }
         moves::off_node(client, &reference).await?;
     }
     let mut moving = match args.wait && !args.force {
         true => to_move(client, &reference).await?,
         false => Slots::new(),
     };
-    let warnings = cluster::drain_warnings(client, &reference).await;
+    let warnings = warnings(client, &reference, args.force).await?;
     let message = v1::DrainNodeRequest {
         reference: reference.clone(),
         force: args.force,

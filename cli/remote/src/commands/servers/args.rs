@@ -67,13 +67,8 @@ pub(super) struct MachineArgs {
     #[arg(long)]
     pub(super) fix_firewall: bool,
     /// How long the overlay network may take to pass its test.
-    #[arg(long, value_name = "DURATION", default_value = "90s", value_parser = timeout)]
+    #[arg(long, value_name = "DURATION", default_value = "90s", value_parser = read::timeout)]
     pub(super) timeout: Duration,
-}
-
-fn timeout(text: &str) -> Result<Duration, String> {
-    let timeout = Some(read::duration(text)?).filter(|it| !it.is_zero());
-    timeout.ok_or_else(|| "it must be more than 0".to_owned())
 }
 
 /// Arguments of `skep swarm upgrade`.
@@ -88,8 +83,14 @@ pub(crate) struct UpgradeArgs {
     /// File for the backup, which is a secret [default: a new one in ~/.config/skep/backups].
     #[arg(long, value_name = "FILE")]
     pub(super) backup: Option<PathBuf>,
+    /// Show what it would cost, and change nothing.
+    #[arg(long)]
+    pub(super) plan: bool,
+    /// Accept the costs that --plan shows; still wait for the turns of other nodes.
+    #[arg(long)]
+    pub(super) force: bool,
     /// How long each node may take to become healthy.
-    #[arg(long, value_name = "DURATION", default_value = "2m", value_parser = timeout)]
+    #[arg(long, value_name = "DURATION", default_value = "2m", value_parser = read::timeout)]
     pub(super) timeout: Duration,
 }
 
@@ -102,11 +103,14 @@ pub(crate) struct RebootArgs {
     /// Reboot all nodes: the workers first, and the leader last.
     #[arg(long, short, conflicts_with = "nodes")]
     pub(super) all: bool,
-    /// Also reboot a node if a service that runs only there cannot be moved first.
+    /// Show what it would cost, and change nothing.
+    #[arg(long)]
+    pub(super) plan: bool,
+    /// Accept the costs that --plan shows; still wait for the turns of other nodes.
     #[arg(long)]
     pub(super) force: bool,
-    /// How long each node may take to return, and then its tasks.
-    #[arg(long, value_name = "DURATION", default_value = "10m", value_parser = timeout)]
+    /// How long each node may take to get its turn, to return, and then its tasks.
+    #[arg(long, value_name = "DURATION", default_value = "10m", value_parser = read::timeout)]
     pub(super) timeout: Duration,
 }
 
@@ -118,7 +122,10 @@ pub(crate) struct UninstallNodeArgs {
     /// First move the local volumes of replicated services to other nodes.
     #[arg(long)]
     pub(super) move_volumes: bool,
-    /// Also stop the tasks that cannot run on another node.
+    /// Show what it would cost, and change nothing.
+    #[arg(long, conflicts_with = "move_volumes")]
+    pub(super) plan: bool,
+    /// Also stop the tasks that cannot run on another node, and leave data behind.
     #[arg(long)]
     pub(super) force: bool,
     /// How long the drain may take; 0s is no timeout.

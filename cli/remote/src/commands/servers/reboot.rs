@@ -1,21 +1,20 @@
 //! `skep node reboot`.
 
-use std::collections::BTreeMap;
 use std::time::Duration;
 
 use anyhow::{Context, bail, ensure};
 use skep_client::rpc;
 use skep_deploy::query;
-use skep_proto::ids::{NodeId, ServiceId};
-use skep_proto::node::{Node, Role};
-use skep_proto::wire::{WireId, v1};
+use skep_proto::node::Node;
+use skep_proto::wire::{WireId, v1, v2};
 use zeroize::Zeroizing;
 
 use super::args::RebootArgs;
 use super::host::{Login, Logins, all_pass};
 use super::machines::Machines;
-use super::{admit, cluster, evacuate};
+use super::{admit, cluster, older_managers};
 use crate::commands::client::Client;
+use crate::commands::maintenance::{SSH_INTERVAL, Stop};
 use crate::commands::swarm::unlock;
 use crate::endpoint::TargetOptions;
 use crate::output;
@@ -29,8 +28,7 @@ struct Reboot {
     manager: Client,
     /// Empty without autolock.
     unlock_key: Zeroizing<String>,
-    timeout: Duration,
-    force: bool,
+    stop: Stop,
 }
 
 pub(super) async fn run(
@@ -40,6 +38,14 @@ pub(super) async fn run(
 ) -> anyhow::Result<()> {
     let manager = Client::connect(options).await?;
     let nodes = select(&manager, &args).await?;
+    let stop = Stop {
+        kind: v2::StopKind::Reboot,
+        force: args.force,
+        timeout: args.timeout,
+    };
+    if args.plan {
+        return stop.print_plan(&manager, &nodes).await;
+    }
     let machines = Machines::of(options)?;
 
     let mut checked = Vec::new();
@@ -52,13 +58,12 @@ pub(super) async fn run(
     let reboot = Reboot {
         unlock_key: Zeroizing::new(unlock::fetch_key(&manager, false).await?.key),
         manager,
-        timeout: args.timeout,
-        force: args.force,
+        stop,
     };
     let count = nodes.len();
     for (done, (node, login)) in nodes.iter().zip(&checked).enumerate() {
         let name = &node.description.hostname;
-        let rebooted = reboot.one(node.id, login).await;
+        let rebooted = reboot.one(node, login).await;
         rebooted.with_context(|| format!("stopped at {name}, after {done} of {count} nodes"))?;
         output::line(name)?;
     }
@@ -122,49 +127,75 @@ async fn log_in(
 }
 
 impl Reboot {
-    async fn one(&self, node: NodeId, login: &Login) -> anyhow::Result<()> {
-        // A reboot beside a manager that is down could cost the quorum.
-        let ready = cluster::wait(self.timeout, Duration::ZERO, async || {
-            let nodes = query::nodes(&self.manager).await?;
-            let mut managers = nodes
-                .iter()
-                .filter(|(node, _)| node.spec.role == Role::Manager);
-            managers.try_for_each(cluster::check_health)
-        });
-        ready
-            .await
-            .context("it was not rebooted, because of the managers")?;
+    async fn one(&self, node: &Node, login: &Login) -> anyhow::Result<()> {
+        let boot = login.boot_id().await?;
+        let is_out_of_sight = self.is_out_of_sight(node).await?;
+        if let Some(turn) = self.stop.take_turn(&self.manager, node).await? {
+            login.say("rebooting");
+            if let Err(error) = login.reboot().await {
+                turn.cancel().await;
+                return Err(error);
+            }
+            if is_out_of_sight || !turn.detects_reboot {
+                self.await_over_ssh(login, &boot).await?;
+                turn.finish().await?;
+            } else {
+                turn.wait().await?;
+            }
+        } else {
+            self.without_turn(node, login, &boot).await?;
+        }
 
-        let failures = evacuate::run(&self.manager, node, login, self.timeout).await?;
+        // A firewall rule or a route that was never saved is gone now, and the next node would lose it too.
+        let timeout = self.stop.timeout.min(OVERLAY_TIMEOUT);
+        let tested = admit::test_overlay(&self.manager, &[node.id], timeout).await;
+        tested.context("the overlay network fails its test after the reboot")
+    }
+
+    /// Whether the managers cannot report the node's return: it has to be unlocked, or this command is connected to it.
+    async fn is_out_of_sight(&self, node: &Node) -> anyhow::Result<bool> {
+        let is_host = self.manager.ssh().is_some()
+            && cluster::status(&self.manager).await?.node == Some(node.id.to_bytes());
+        Ok(is_host || node.manages() && !self.unlock_key.is_empty())
+    }
+
+    async fn without_turn(&self, node: &Node, login: &Login, boot: &str) -> anyhow::Result<()> {
+        let Stop { force, timeout, .. } = self.stop;
+        let failures = older_managers::evacuate(&self.manager, node.id, login, timeout).await?;
         ensure!(
-            failures.is_empty() || self.force,
+            failures.is_empty() || force,
             "it was not rebooted, because services would be down; to accept that, add --force:\n  {}",
             failures.join("\n  ")
         );
         for failure in failures {
             login.say(&format!("warning: {failure}"));
         }
-        let (before, boot) = (self.running_tasks().await?, login.boot_id().await?);
+        let before = older_managers::running_tasks(&self.manager).await?;
 
+        self.stop.check_without_turn(&self.manager, node).await?;
         login.say("rebooting");
         login.reboot().await?;
-        let is_back = cluster::wait(self.timeout, Duration::ZERO, async || {
+        self.await_over_ssh(login, boot).await?;
+        cluster::wait(timeout, STABLE, async || {
+            cluster::healthy_node(&self.manager, node.id).await?;
+            older_managers::check_services(&self.manager, &before).await
+        })
+        .await
+    }
+
+    /// Waits for the machine, with few enough logins for a rate limit, and then for its daemon over that connection.
+    async fn await_over_ssh(&self, login: &Login, boot: &str) -> anyhow::Result<()> {
+        let timeout = self.stop.timeout;
+        let is_back = cluster::wait(timeout, Duration::ZERO, async || {
+            tokio::time::sleep(SSH_INTERVAL.min(timeout / 2)).await;
             ensure!(login.boot_id().await? != boot, "it has not rebooted");
-            self.check_daemon(login).await
+            Ok(())
         });
         is_back.await?;
-
-        login.say("waiting for its tasks");
-        let works = cluster::wait(self.timeout, STABLE, async || {
-            cluster::healthy_node(&self.manager, node).await?;
-            self.check_services(&before).await
-        });
-        works.await?;
-
-        // A firewall rule or a route that was never saved is gone now, and the next node would lose it too.
-        let tested =
-            admit::test_overlay(&self.manager, &[node], self.timeout.min(OVERLAY_TIMEOUT)).await;
-        tested.context("the overlay network fails its test after the reboot")
+        cluster::wait(timeout, Duration::ZERO, async || {
+            self.check_daemon(login).await
+        })
+        .await
     }
 
     /// Unlocks the daemon if needed, and checks that it has a session.
@@ -179,35 +210,6 @@ impl Reboot {
                 .await?;
         }
         ensure!(status.connected, "its daemon has no session with a manager");
-        Ok(())
-    }
-
-    async fn running_tasks(&self) -> anyhow::Result<BTreeMap<ServiceId, u32>> {
-        let mut counts = BTreeMap::new();
-        for task in query::tasks(&self.manager).await? {
-            if cluster::is_running(&task) {
-                *counts.entry(task.service).or_default() += 1;
-            }
-        }
-        Ok(counts)
-    }
-
-    /// Checks that each service runs as many tasks as `before`, unless it wants fewer now.
-    async fn check_services(&self, before: &BTreeMap<ServiceId, u32>) -> anyhow::Result<()> {
-        let now = self.running_tasks().await?;
-        for service in query::services(&self.manager).await? {
-            let (name, mode) = (&service.spec.name, service.spec.mode);
-            let count =
-                |counts: &BTreeMap<ServiceId, u32>| counts.get(&service.id).copied().unwrap_or(0);
-            let (running, expected) = (
-                count(&now),
-                count(before).min(mode.replicas().unwrap_or(u32::MAX)),
-            );
-            ensure!(
-                running >= expected || mode.is_job(),
-                "service {name} runs {running} of the {expected} tasks that it ran before; see: skep service ps {name}"
-            );
-        }
         Ok(())
     }
 }

@@ -6,21 +6,24 @@ use std::time::Duration;
 use anyhow::{Context, ensure};
 use skep_client::rpc;
 use skep_deploy::query;
-use skep_proto::ids::ClusterId;
+use skep_proto::ids::{ClusterId, NodeId};
 use skep_proto::node::{Node, NodeState, Role};
-use skep_proto::wire::{self, WireId, v1};
+use skep_proto::wire::{self, WireId, v1, v2};
 
 use super::args::UninstallNodeArgs;
 use super::cluster;
 use super::host::{Login, Logins};
 use super::machines::Machines;
 use crate::commands::client::{Client, ssh};
+use crate::commands::maintenance::{self, Stop};
 use crate::commands::node;
 use crate::commands::swarm::args::DrainArgs;
 use crate::commands::volume::cluster::removal_warnings;
 use crate::endpoint::TargetOptions;
 use crate::output;
 
+/// The least wait for the turn: long enough for the reboot of another node.
+const TURN_TIMEOUT: Duration = Duration::from_secs(600);
 /// How long a manager may take to become a worker.
 const DEMOTION_TIMEOUT: Duration = Duration::from_secs(60);
 
@@ -31,6 +34,15 @@ pub(super) async fn run(
 ) -> anyhow::Result<()> {
     let (first, machines) = (Client::connect(options).await?, Machines::of(options)?);
     let node = cluster::find_node(&first, &args.node).await?;
+    let stop = Stop {
+        kind: v2::StopKind::Removal,
+        force: args.force,
+        timeout: args.timeout.max(TURN_TIMEOUT),
+    };
+    if args.plan {
+        return stop.print_plan(&first, &[node]).await;
+    }
+
     let (id, name) = (node.id, &node.description.hostname);
     let is_host = cluster::status(&first)
         .await
@@ -56,7 +68,9 @@ pub(super) async fn run(
         "{login} is another machine than node {name}"
     );
 
-    check_quorum(&manager, &node).await?;
+    if member.is_some() {
+        check_plan(&manager, &node, &args).await?;
+    }
     check_no_standalone(&daemon, &login).await?;
 
     let steps = async {
@@ -65,11 +79,7 @@ pub(super) async fn run(
             if is_host {
                 machines.switch_to(&manager)?;
             }
-            demote(&manager, &login, &node).await?;
-            login.say("leaving the cluster");
-            daemon
-                .api()
-                .call(rpc::LEAVE, &v1::LeaveRequest { force: false })
+            stop.in_turn(&manager, &node, leave(&manager, &login, &node))
                 .await?;
         }
         login.run_installed(&["uninstall"]).await
@@ -83,8 +93,14 @@ pub(super) async fn run(
         .into_iter()
         .for_each(|line| login.say(line));
 
-    let warnings = removal_warnings(&manager, &id.to_string()).await;
-    let forgotten = node::remove(&manager, &id.to_string(), true).await;
+    forget(&manager, &machines, id).await?;
+    Ok(output::line(&args.node)?)
+}
+
+/// Removes a node from the cluster's list and from the context.
+async fn forget(manager: &Client, machines: &Machines, id: NodeId) -> anyhow::Result<()> {
+    let warnings = removal_warnings(manager, &id.to_string()).await;
+    let forgotten = node::remove(manager, &id.to_string(), true).await;
     forgotten
         .with_context(|| format!("skep is uninstalled; remove the node with: skep node rm {id}"))?;
     warnings
@@ -92,23 +108,20 @@ pub(super) async fn run(
         .flatten()
         .for_each(|text| output::notice(text));
     machines.forget(id)?;
-    machines.learn_managers(&manager).await;
-    Ok(output::line(&args.node)?)
+    machines.learn_managers(manager).await;
+    Ok(())
 }
 
-/// The demotion would be refused too, but only after the drain.
-async fn check_quorum(manager: &Client, leaving: &Node) -> anyhow::Result<()> {
-    let mut others = query::nodes(manager).await?;
-    others.retain(|(node, _)| node.manages() && node.id != leaving.id);
-    let reachable = others
-        .iter()
-        .filter(|(_, is_reachable)| *is_reachable)
-        .count();
-    ensure!(
-        !leaving.manages() || 2 * reachable > others.len(),
-        "only {reachable} of the {} other managers can be reached, which is no quorum; repair or demote the rest first",
-        others.len()
-    );
+/// Fails before anything is changed if the leader would refuse the node's turn after the drain.
+async fn check_plan(manager: &Client, node: &Node, args: &UninstallNodeArgs) -> anyhow::Result<()> {
+    let costs = maintenance::costs(manager, &node.id.to_string(), v2::StopKind::Removal).await?;
+    for cost in costs.iter().flatten() {
+        let is_accepted = args.force || args.move_volumes;
+        ensure!(
+            !maintenance::refuses(cost, is_accepted),
+            maintenance::describe(cost, is_accepted)
+        );
+    }
     Ok(())
 }
 
@@ -167,7 +180,8 @@ async fn drain(
     Ok(())
 }
 
-async fn demote(manager: &Client, login: &Login, node: &Node) -> anyhow::Result<()> {
+/// Demotes the node if it is a manager, and lets it leave the cluster.
+async fn leave(manager: &Client, login: &Login, node: &Node) -> anyhow::Result<()> {
     node::change(manager, &node.id.to_string(), |spec| {
         spec.role = Role::Worker;
         Ok(())
@@ -184,5 +198,12 @@ async fn demote(manager: &Client, login: &Login, node: &Node) -> anyhow::Result<
         );
         Ok(())
     })
-    .await
+    .await?;
+
+    login.say("leaving the cluster");
+    daemon
+        .api()
+        .call(rpc::LEAVE, &v1::LeaveRequest { force: false })
+        .await?;
+    Ok(())
 }

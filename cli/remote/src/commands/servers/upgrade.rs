@@ -7,8 +7,8 @@ use anyhow::{Context, bail, ensure};
 use skep_client::rpc;
 use skep_deploy::client::feature_level;
 use skep_deploy::query;
-use skep_proto::node::{Node, NodeState, Role};
-use skep_proto::wire::{WireId, v1};
+use skep_proto::node::{Node, NodeState};
+use skep_proto::wire::{WireId, v1, v2};
 use tokio::time::Instant;
 use zeroize::Zeroizing;
 
@@ -17,6 +17,7 @@ use super::binary::Binaries;
 use super::cluster;
 use super::host::{Host, Logins, all_pass};
 use crate::commands::client::Client;
+use crate::commands::maintenance::Stop;
 use crate::commands::swarm::args::BackupArgs;
 use crate::commands::swarm::{backup, unlock};
 use crate::endpoint::ssh::Destination;
@@ -69,6 +70,16 @@ pub(super) async fn run(
     for member in current {
         member.host.say("already runs this binary");
     }
+    let stop = Stop {
+        kind: v2::StopKind::DaemonRestart,
+        force: args.force,
+        timeout: args.timeout.max(MIN_RESTORE_TIMEOUT),
+    };
+    if args.plan {
+        let nodes = Vec::from_iter(pending.iter().map(|member| member.node.clone()));
+        return stop.print_plan(&upgrade.manager, &nodes).await;
+    }
+
     let count = pending.len();
     if count > 0 {
         let output = args
@@ -82,7 +93,12 @@ pub(super) async fn run(
         pending.sort_by_key(|it| (!it.node.manages(), leader == Some(it.node.id.to_bytes())));
         let done = count - pending.len();
         let member = pending.remove(0);
-        upgrade.replace(member).await.with_context(|| {
+        let replaced = stop.in_turn(
+            &upgrade.manager,
+            &member.node,
+            Box::pin(upgrade.replace(member)),
+        );
+        replaced.await.with_context(|| {
             format!(
                 "the upgrade stopped at {}, after {done} of {count} nodes",
                 member.host
@@ -166,11 +182,7 @@ impl<'a> Upgrade<'a> {
             })
         });
         let members = all_pass(hosts, members)?;
-        for entry @ (node, _) in &others {
-            if node.spec.role == Role::Manager {
-                cluster::check_health(entry)
-                    .context("all managers must be healthy; repair or demote it")?;
-            }
+        for (node, _) in &others {
             let about = &node.description;
             let overtakes =
                 |it: &Member<'_>| !it.node.manages() && it.host.report.level > about.level;
@@ -195,17 +207,6 @@ impl<'a> Upgrade<'a> {
 
     async fn replace(&self, member: &Member<'_>) -> anyhow::Result<()> {
         let Member { host, node, .. } = member;
-        // A restart beside a manager that is down could cost the quorum.
-        let ready = cluster::wait(self.timeout, Duration::ZERO, async || {
-            let nodes = query::nodes(&self.manager).await?;
-            nodes
-                .iter()
-                .filter(|it| it.0.spec.role == Role::Manager)
-                .try_for_each(cluster::check_health)
-        });
-        ready
-            .await
-            .context("it was not changed, because of the managers")?;
         let before = Levels::read(&self.manager, node).await?;
         host.say(&format!(
             "upgrading from {} to {}",

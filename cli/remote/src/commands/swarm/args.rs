@@ -276,7 +276,18 @@ pub(crate) enum NodeRequest {
     Demote(RoleArgs),
     /// Move a node's tasks elsewhere, starting each replacement first; tasks that write to volumes or bind mounts stop
     /// first.
-    Drain(DrainArgs),
+    Drain {
+        #[command(flatten)]
+        args: DrainArgs,
+        /// Show what it would cost, and change nothing.
+        #[arg(long, conflicts_with = "move_volumes")]
+        plan: bool,
+    },
+    /// Wait for a node's maintenance turn, and run a program that may stop or reboot the node.
+    ///
+    /// The program runs on this machine. The command then waits until the node and the services are healthy, and exits with
+    /// the program's exit code.
+    Maintain(MaintainArgs),
     /// Remove nodes that have left or are down.
     #[command(alias = "remove")]
     Rm(NodeRmArgs),
@@ -339,6 +350,31 @@ pub struct NodeUpdateArgs {
     /// Remove a node label.
     #[arg(long, value_name = "NAME", value_parser = read::remove::name)]
     pub label_rm: Vec<String>,
+}
+
+/// Arguments of `skep node maintain`.
+#[derive(Args, Debug)]
+pub(crate) struct MaintainArgs {
+    /// ID, ID prefix, host name or `self`.
+    pub(crate) node: String,
+    /// The program and its arguments.
+    #[arg(value_name = "COMMAND", last = true, required_unless_present_any = ["plan", "end"])]
+    pub(crate) command: Vec<String>,
+    /// The program only starts a reboot, so the turn lasts until the node has rebooted.
+    #[arg(long)]
+    pub(crate) reboot: bool,
+    /// Accept the costs that --plan shows; still wait for the turns of other nodes.
+    #[arg(long)]
+    pub(crate) force: bool,
+    /// How long to wait for the turn, and then for the node and its tasks.
+    #[arg(long, value_name = "DURATION", default_value = "10m", value_parser = read::timeout)]
+    pub(crate) timeout: Duration,
+    /// Show what it would cost, and change nothing.
+    #[arg(long)]
+    pub(crate) plan: bool,
+    /// End the node's turn, so that other nodes get theirs.
+    #[arg(long, conflicts_with_all = ["command", "reboot", "force", "timeout", "plan"])]
+    pub(crate) end: bool,
 }
 
 /// Arguments of `skep node drain`.

@@ -1,6 +1,5 @@
-//! Keeps the services that run only on one node available through its reboot.
-//!
-//! A drain would not do: it is refused as a whole if one task has data on the node.
+//! Moves tasks before a reboot and waits for them after it, in a cluster below feature level 9. From that level on, the
+//! leader does both in the node's turn.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
@@ -18,7 +17,7 @@ use crate::commands::client::Client;
 
 /// Moves one task of each such service to another node, and warns of the services that can never be moved. Returns a line for
 /// each service that could be moved, but was not.
-pub(super) async fn run(
+pub(super) async fn evacuate(
     manager: &Client,
     node: NodeId,
     login: &Login,
@@ -95,4 +94,36 @@ async fn start_move(
     });
     let obstacle = manager.api().call(rpc::MOVE_TASK, &message).await?.obstacle;
     Ok(Some(obstacle).filter(|reason| !reason.is_empty()))
+}
+
+pub(super) async fn running_tasks(manager: &Client) -> anyhow::Result<BTreeMap<ServiceId, u32>> {
+    let mut counts = BTreeMap::new();
+    for task in query::tasks(manager).await? {
+        if cluster::is_running(&task) {
+            *counts.entry(task.service).or_default() += 1;
+        }
+    }
+    Ok(counts)
+}
+
+/// Checks that each service runs as many tasks as `before`, unless it wants fewer now.
+pub(super) async fn check_services(
+    manager: &Client,
+    before: &BTreeMap<ServiceId, u32>,
+) -> anyhow::Result<()> {
+    let now = running_tasks(manager).await?;
+    for service in query::services(manager).await? {
+        let (name, mode) = (&service.spec.name, service.spec.mode);
+        let count =
+            |counts: &BTreeMap<ServiceId, u32>| counts.get(&service.id).copied().unwrap_or(0);
+        let (running, expected) = (
+            count(&now),
+            count(before).min(mode.replicas().unwrap_or(u32::MAX)),
+        );
+        ensure!(
+            running >= expected || mode.is_job(),
+            "service {name} runs {running} of the {expected} tasks that it ran before; see: skep service ps {name}"
+        );
+    }
+    Ok(())
 }

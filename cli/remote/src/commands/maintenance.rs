@@ -1,0 +1,273 @@
+//! The client's side of taking a node out: shows what the leader says it costs, and follows a turn. It judges nothing.
+
+use std::collections::BTreeSet;
+use std::time::Duration;
+
+use anyhow::{Context, bail, ensure};
+use skep_client::{Code, rpc};
+use skep_deploy::query;
+use skep_proto::ids::NodeId;
+use skep_proto::message;
+use skep_proto::node::{Node, NodeState, Role};
+use skep_proto::wire::v2::{self, CostEffect, StopCost, StopKind, TurnPhase, TurnStep};
+use tokio::time::{Instant, sleep};
+
+use super::client::Client;
+use crate::output;
+
+const POLL_INTERVAL: Duration = Duration::from_millis(250);
+/// `ufw limit ssh` rejects the sixth connection in 30 s, and counts rejected ones too.
+pub(super) const SSH_INTERVAL: Duration = Duration::from_secs(8);
+
+/// Returns what a stop costs, or `None` if the leader's release cannot tell.
+pub(super) async fn costs(
+    client: &Client,
+    node: &str,
+    kind: StopKind,
+) -> anyhow::Result<Option<Vec<StopCost>>> {
+    let request = message!(v2::PlanStopRequest {
+        node: node.to_owned(),
+        kind: kind.into()
+    });
+    match client.api().call(rpc::PLAN_STOP, &request).await {
+        Err(error) if error.code == Code::Unimplemented => Ok(None),
+        response => Ok(Some(response?.costs)),
+    }
+}
+
+/// Whether a cost makes the command fail.
+pub(super) fn refuses(cost: &StopCost, force: bool) -> bool {
+    cost.effect() == CostEffect::Forbid || cost.effect() == CostEffect::Refuse && !force
+}
+
+pub(super) fn describe(cost: &StopCost, force: bool) -> String {
+    let StopCost { text, advice, .. } = cost;
+    match cost.effect() {
+        _ if refuses(cost, force) && advice.is_empty() => format!("refused: {text}"),
+        _ if refuses(cost, force) => format!("refused: {text}; {advice}"),
+        CostEffect::Move => text.clone(),
+        CostEffect::Wait if !force || cost.kind == "turn" => format!("waiting: {text}"),
+        _ => format!("warning: {text}"),
+    }
+}
+
+/// How a command stops nodes.
+#[derive(Clone, Copy)]
+pub(super) struct Stop {
+    pub(super) kind: StopKind,
+    pub(super) force: bool,
+    /// For each phase of a turn.
+    pub(super) timeout: Duration,
+}
+
+impl Stop {
+    /// Prints the costs for each node by itself. Fails if one would be refused.
+    pub(super) async fn print_plan(self, client: &Client, nodes: &[Node]) -> anyhow::Result<()> {
+        let mut is_refused = false;
+        for node in nodes {
+            let name = &node.description.hostname;
+            let costs = costs(client, &node.id.to_string(), self.kind).await?;
+            let costs =
+                costs.context("the managers do not support --plan yet; upgrade them first")?;
+            if costs.is_empty() {
+                output::line(&format!("{name}: nothing is at stake"))?;
+            }
+            for cost in &costs {
+                output::line(&format!("{name}: {}", describe(cost, self.force)))?;
+                is_refused |= refuses(cost, self.force);
+            }
+        }
+        ensure!(!is_refused, "the command would be refused");
+        Ok(())
+    }
+
+    /// Waits until the node may be stopped. Returns `None` at once if the managers are too old for turns.
+    pub(super) async fn take_turn<'a>(
+        self,
+        client: &'a Client,
+        node: &Node,
+    ) -> anyhow::Result<Option<Turn<'a>>> {
+        let request = message!(v2::RequestTurnRequest {
+            node: node.id.to_string(),
+            kind: self.kind.into(),
+            force: self.force,
+            timeout_ms: u64::try_from(self.timeout.as_millis())
+                .unwrap_or(u64::MAX)
+                .max(1),
+        });
+        let id = match client.api().call(rpc::REQUEST_TURN, &request).await {
+            Err(error) if error.code == Code::Unimplemented => return Ok(None),
+            response => response?.turn,
+        };
+        let mut turn = Turn {
+            client,
+            node: node.id,
+            id,
+            timeout: self.timeout,
+            detects_reboot: false,
+        };
+
+        let mut shown = BTreeSet::new();
+        loop {
+            let response = turn.step(TurnStep::Claim).await?;
+            // The error of the turn names those that refuse it.
+            for cost in response
+                .costs
+                .iter()
+                .filter(|cost| !refuses(cost, self.force))
+            {
+                if shown.insert(cost.text.clone()) {
+                    output::notice(&format!(
+                        "{}: {}",
+                        node.description.hostname,
+                        describe(cost, self.force)
+                    ));
+                }
+            }
+            match response.phase() {
+                TurnPhase::Granted => {
+                    turn.detects_reboot = response.detects_reboot;
+                    return Ok(Some(turn));
+                }
+                TurnPhase::Failed => bail!(response.error),
+                TurnPhase::Recovering | TurnPhase::Succeeded => {
+                    bail!("the node has rebooted meanwhile")
+                }
+                _ => sleep(POLL_INTERVAL).await,
+            }
+        }
+    }
+
+    /// Runs `work` in a turn. `work` itself has to wait until the node is healthy or gone.
+    pub(super) async fn in_turn<T>(
+        self,
+        client: &Client,
+        node: &Node,
+        work: impl Future<Output = anyhow::Result<T>>,
+    ) -> anyhow::Result<T> {
+        let Some(turn) = self.take_turn(client, node).await? else {
+            self.check_without_turn(client, node).await?;
+            return work.await;
+        };
+        let result = turn.hold(work).await;
+        turn.cancel().await;
+        result
+    }
+
+    /// The check just before a stop, for managers that are too old for turns. It cannot see another command.
+    pub(super) async fn check_without_turn(
+        self,
+        client: &Client,
+        node: &Node,
+    ) -> anyhow::Result<()> {
+        let started = Instant::now();
+        loop {
+            let nodes = query::nodes(client).await?;
+            let missing = nodes.iter().find(|(other, is_reachable)| {
+                other.spec.role == Role::Manager
+                    && !(*is_reachable && other.status.state == NodeState::Up)
+            });
+            // The managers themselves refuse a demotion that costs the quorum.
+            let Some((missing, _)) =
+                missing.filter(|_| node.manages() && self.kind != StopKind::Removal)
+            else {
+                return Ok(());
+            };
+            ensure!(
+                started.elapsed() < self.timeout,
+                "the node was not stopped, because manager {} is unreachable; repair or demote it",
+                missing.description.hostname
+            );
+            sleep(POLL_INTERVAL).await;
+        }
+    }
+}
+
+/// A turn that the leader has granted.
+pub(super) struct Turn<'a> {
+    client: &'a Client,
+    node: NodeId,
+    id: Vec<u8>,
+    timeout: Duration,
+    /// The leader will notice the node's reboot by itself.
+    pub(super) detects_reboot: bool,
+}
+
+impl Turn<'_> {
+    fn request(&self, step: TurnStep) -> v2::AdvanceTurnRequest {
+        message!(v2::AdvanceTurnRequest {
+            node: self.node.to_string(),
+            turn: self.id.clone(),
+            step: step.into()
+        })
+    }
+
+    /// Outlasts an election, and the reboot of the manager that the client is connected to.
+    async fn step(&self, step: TurnStep) -> anyhow::Result<v2::AdvanceTurnResponse> {
+        let pause = if self.client.ssh().is_some() {
+            SSH_INTERVAL
+        } else {
+            POLL_INTERVAL
+        };
+        let started = Instant::now();
+        loop {
+            match self
+                .client
+                .api()
+                .once()
+                .call(rpc::ADVANCE_TURN, &self.request(step))
+                .await
+            {
+                Err(error) if error.is_transient() && started.elapsed() < self.timeout => {
+                    sleep(pause).await
+                }
+                response => return Ok(response?),
+            }
+        }
+    }
+
+    /// Keeps the turn from expiring while `work` runs.
+    pub(super) async fn hold<T>(&self, work: impl Future<Output = T>) -> T {
+        let extend = async {
+            loop {
+                sleep((self.timeout / 3).max(POLL_INTERVAL)).await;
+                if let Err(error) = self.step(TurnStep::Extend).await {
+                    output::notice(&format!(
+                        "Warning: cannot extend the maintenance turn: {error:#}"
+                    ));
+                }
+            }
+        };
+        tokio::select! {
+            result = work => result,
+            never = extend => never,
+        }
+    }
+
+    /// Reports that the work is done, and waits until the node and the services are healthy.
+    pub(super) async fn finish(&self) -> anyhow::Result<()> {
+        self.step(TurnStep::Finish).await?;
+        self.wait().await
+    }
+
+    /// Waits for the leader's verdict.
+    pub(super) async fn wait(&self) -> anyhow::Result<()> {
+        loop {
+            let response = self.step(TurnStep::Unspecified).await?;
+            match response.phase() {
+                TurnPhase::Succeeded => return Ok(()),
+                TurnPhase::Failed => bail!(response.error),
+                _ => sleep(POLL_INTERVAL).await,
+            }
+        }
+    }
+
+    /// Lets the next node go. If this call fails, the turn ends at its deadline.
+    pub(super) async fn cancel(&self) {
+        let _ = self
+            .client
+            .api()
+            .call(rpc::ADVANCE_TURN, &self.request(TurnStep::Cancel))
+            .await;
+    }
+}
