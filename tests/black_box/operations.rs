@@ -1,6 +1,7 @@
 //! What an operator does while the fault lasts.
 
-use std::fs;
+use std::time::Duration;
+use std::{fs, thread};
 
 use skep_harness::cluster::Cluster;
 use skep_harness::packages;
@@ -25,12 +26,13 @@ pub enum Operation {
     Scaling,
     Drain,
     Shutdown,
+    Maintenance,
     Rename,
     Backup,
 }
 
 impl Operation {
-    pub const ALL: [Self; 10] = [
+    pub const ALL: [Self; 11] = [
         Self::Nothing,
         Self::GoodUpdate,
         Self::BadUpdate,
@@ -39,6 +41,7 @@ impl Operation {
         Self::Scaling,
         Self::Drain,
         Self::Shutdown,
+        Self::Maintenance,
         Self::Rename,
         Self::Backup,
     ];
@@ -53,6 +56,7 @@ impl Operation {
             Self::Scaling => "scaling",
             Self::Drain => "drain",
             Self::Shutdown => "shutdown",
+            Self::Maintenance => "maintenance",
             Self::Rename => "rename",
             Self::Backup => "backup",
         }
@@ -60,7 +64,7 @@ impl Operation {
 
     /// The healthy nodes, through which clients connect.
     pub fn entry_nodes(self) -> &'static [&'static str] {
-        if self == Self::Shutdown {
+        if matches!(self, Self::Shutdown | Self::Maintenance) {
             &[MANAGER]
         } else {
             &[MANAGER, BYSTANDER]
@@ -77,7 +81,9 @@ impl Operation {
                         &format!("ln -s {} /run/lab/bin", restic.display()),
                     );
                 }
-                (Self::Shutdown, DaemonStatus::Running(pid)) if node.name == BYSTANDER => {
+                (Self::Shutdown | Self::Maintenance, DaemonStatus::Running(pid))
+                    if node.name == BYSTANDER =>
+                {
                     cluster.shell(BYSTANDER, &format!("cat /proc/{pid}/cmdline >/tmp/cmdline"));
                     cluster.lab.stop_daemon(BYSTANDER).unwrap();
                     cluster.shell(BYSTANDER, START_UNDER_SYSTEMD);
@@ -130,11 +136,13 @@ impl Operation {
                 run("service scale web=1", Goal::Other);
             }
             Self::Drain => run(&format!("node drain --wait {VICTIM}"), Goal::Other),
-            Self::Shutdown => {
-                let script = "kill $(cat /tmp/pid); tail --pid $(cat /tmp/pid) -f /dev/null";
-                site.cluster.shell(BYSTANDER, script);
-                site.cluster.lab.kill(BYSTANDER).unwrap();
-            }
+            Self::Shutdown => shut_down(&site.cluster),
+            Self::Maintenance => reboot_on_request(site, |program| {
+                run(
+                    &format!("node maintain --timeout 30s {BYSTANDER} -- {program}"),
+                    Goal::Other,
+                );
+            }),
             Self::Rename => {
                 run("service rm db", Goal::Stop("db"));
                 run(&site::database("db-renamed", ""), Goal::Serve("db"));
@@ -151,4 +159,32 @@ impl Operation {
             _ => {}
         }
     }
+}
+
+fn shut_down(cluster: &Cluster) {
+    cluster.shell(
+        BYSTANDER,
+        "kill $(cat /tmp/pid); tail --pid $(cat /tmp/pid) -f /dev/null",
+    );
+    cluster.lab.kill(BYSTANDER).unwrap();
+}
+
+/// Gives `command` a program that reboots the bystander. Only this process can do that, so the program asks for it by a file.
+fn reboot_on_request(site: &Site, command: impl FnOnce(&str) + Send) {
+    let request = site.files.path().join("reboot");
+    let program = format!(
+        "sh -c 'touch $0; while test -e $0; do sleep 0.2; done' {}",
+        request.display()
+    );
+    thread::scope(|scope| {
+        let command = scope.spawn(|| command(&program));
+        while !command.is_finished() {
+            if request.exists() {
+                shut_down(&site.cluster);
+                site.cluster.start(BYSTANDER);
+                fs::remove_file(&request).unwrap();
+            }
+            thread::sleep(Duration::from_millis(100));
+        }
+    });
 }

@@ -39,6 +39,7 @@ mod identities;
 mod levels;
 mod limits;
 mod losses;
+mod maintenance;
 mod modes;
 mod more_seeds;
 mod nodes;

@@ -4,6 +4,7 @@
 use crate::backups::{self, check_backups};
 use crate::encryption::{self, check_encryption};
 use crate::identities::{self, check_identities};
+use crate::maintenance::{self, check_maintenance};
 use crate::partial::{self, check_partial_failures};
 use crate::pauses::{self, check_pauses};
 use crate::rollouts::{self, check_outcomes};
@@ -45,6 +46,7 @@ slow_tests! {
     planned_stops_up_to_24: check_stops(1..=24);
     encryption_up_to_60: check_encryption(encryption::SEEDS + 1..=60);
     backups_up_to_60: check_backups(backups::SEEDS + 1..=60);
+    maintenance_up_to_60: check_maintenance(maintenance::SEEDS + 1..=60);
     pauses_up_to_60: check_pauses(pauses::SEEDS + 1..=60);
     rollouts_up_to_300: check_outcomes(rollouts::SEEDS + 1..=300);
 }

@@ -168,7 +168,9 @@ impl World {
             return;
         }
 
-        let (state, observed) = (self.state(number), leader.observe(now, (time, wall)));
+        let state = self.state(number);
+        let mut observed = leader.observe(now, (time, wall));
+        self.observe_maintenance(number, &state, &mut observed);
         let ids = leader.decider.ids();
         let actions = leader.decider.pass(&state, &observed);
         leader.sleep(now, actions.wake_at.map(|at| at.since(time)));

@@ -383,6 +383,15 @@ impl Manager {
         (last, self.records.len())
     }
 
+    /// Whether this leader has had a recent response from a manager.
+    pub(super) fn reaches(&self, other: u64, now: u64) -> bool {
+        let answered = self
+            .leads
+            .as_ref()
+            .and_then(|leads| leads.answered.get(&other));
+        other == self.number || answered.is_some_and(|at| at + LEASE >= now)
+    }
+
     /// Whether somebody leads, as far as it can know.
     pub fn is_led(&self, now: u64) -> bool {
         match &self.leads {

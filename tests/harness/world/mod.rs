@@ -23,6 +23,7 @@ mod leadership;
 mod links;
 pub mod logs;
 mod machine;
+pub mod maintenance;
 mod manager;
 pub mod many;
 pub mod partial;
@@ -160,6 +161,8 @@ struct World {
     identities: Option<identities::Identities>,
     /// `None` unless all stops are planned.
     stops: Option<stops::Stops>,
+    /// Only in the worlds of maintenance turns.
+    maintenance: Option<maintenance::Operators>,
     /// `None` unless the user sends further commands during updates.
     versions: Option<versions::Oracle>,
     /// `None` unless the user turns the encryption of all traffic on and off.
@@ -299,6 +302,7 @@ impl World {
             writers: writers::Oracle::default(),
             identities: None,
             stops: None,
+            maintenance: None,
             versions: None,
             encryption: None,
             backups: None,

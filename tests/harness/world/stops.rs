@@ -122,7 +122,11 @@ impl World {
     /// The nodes that have announced a shutdown and are not back yet.
     pub(super) fn shutting_down(&self) -> BTreeSet<NodeId> {
         let reboots = self.stops.iter().flat_map(|it| it.reboots.keys());
-        reboots.copied().collect()
+        let turns = self
+            .maintenance
+            .iter()
+            .flat_map(|operators| operators.away.keys());
+        reboots.chain(turns).copied().collect()
     }
 
     /// Has a node pull an image.

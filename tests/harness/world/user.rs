@@ -68,6 +68,8 @@ pub enum Command {
     Planned(stops::Request),
     /// A command of a world with further commands during updates.
     Version(versions::Request),
+    /// Requests or claims the turn with this ID.
+    Reboot(NodeId, RequestId),
 }
 
 impl Command {
@@ -411,6 +413,14 @@ pub fn entry(
     let (change, response) = match &pending.command {
         Command::UseVolume(choice) => {
             entry.operations.push(choose(state, choice).ok()?.into());
+            return Some(entry);
+        }
+        Command::Reboot(node, turn) => {
+            entry
+                .operations
+                .push(skep_manager::testing::maintenance::pursue(
+                    state, *node, *turn, time,
+                )?);
             return Some(entry);
         }
         Command::Version(request) => {
