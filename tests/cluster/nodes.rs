@@ -4,6 +4,7 @@ pub mod cloned_nodes;
 pub mod data_files;
 pub mod full_disk;
 pub mod hung_daemons;
+pub mod maintenance;
 pub mod membership;
 pub mod release;
 pub mod servers;

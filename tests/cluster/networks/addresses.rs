@@ -197,3 +197,24 @@ fn the_mtu_follows_the_route_to_a_peer() {
     };
     overlay_mtu_over(prepare, 1250);
 }
+
+#[test]
+#[ignore = "slow tier"]
+fn an_only_manager_reaches_its_own_node_at_a_new_address() {
+    let cluster = Cluster::up(SKEP, 1, 0);
+    cluster.skep_ok(
+        "node-1",
+        "service create --name web --update-monitor 1s skep/hello",
+    );
+    let script = format!(
+        "ip address flush dev eth0 scope global; ip address add {}/24 dev eth0",
+        spare(&cluster, 200)
+    );
+    configure(&cluster, "node-1", &script);
+
+    let logs = cluster.skep_output("node-1", "service logs web");
+    assert!(
+        logs.code == 0 && !logs.err.contains("node node-1"),
+        "{logs:?}"
+    );
+}

@@ -1,0 +1,69 @@
+//! The commands that take a node out, on real daemons.
+
+use skep_harness::cluster::Cluster;
+
+use crate::SKEP;
+
+/// Runs the service `app` on node-2, from where it is free to move.
+fn create_on_worker(cluster: &Cluster, flags: &str) {
+    cluster.skep_ok("node-1", "node update --availability pause node-1");
+    cluster.skep_ok(
+        "node-1",
+        &format!("service create --name app --update-monitor 1s {flags} skep/hello"),
+    );
+    cluster.skep_ok("node-1", "node update --availability active node-1");
+}
+
+#[test]
+#[ignore = "slow tier"]
+fn a_program_runs_in_a_turn_after_the_evacuation() {
+    let cluster = Cluster::up(SKEP, 1, 1);
+    create_on_worker(&cluster, "--replicas 1");
+    let listed = cluster.skep_ok("node-1", "node maintain node-2 -- skep node ls");
+    assert!(listed.contains("maintenance: in progress"), "{listed}");
+    assert_eq!(cluster.running("node-1", "app")[0]["node"], "node-1");
+
+    for (line, reason) in [
+        ("--reboot --timeout 2s node-2 -- true", "has not rebooted"),
+        ("--reboot node-2 -- false", "keeps its turn"),
+        (
+            "--timeout 2s node-1 -- true",
+            "node-2 has its maintenance turn",
+        ),
+    ] {
+        let failed = cluster.skep_output("node-1", &format!("node maintain {line}"));
+        assert!(
+            failed.code == 1 && failed.err.contains(reason),
+            "{failed:?}"
+        );
+    }
+    cluster.skep_ok("node-1", "node maintain --end node-2");
+    assert!(!cluster.skep_ok("node-1", "node ls").contains("maintenance"));
+}
+
+#[test]
+#[ignore = "slow tier"]
+fn every_plan_names_a_bind_mount_and_a_drill_ignores_a_removed_service() {
+    let cluster = Cluster::up(SKEP, 1, 1);
+    create_on_worker(
+        &cluster,
+        "--label drill.minimum=0 --mount type=bind,source=/tmp,target=/out --mount source=rows,target=/rows",
+    );
+    for (command, code) in [
+        ("node reboot", 0),
+        ("node maintain", 0),
+        ("drill reboot", 0),
+        ("node drain", 1),
+        ("node uninstall", 1),
+    ] {
+        let plan = cluster.skep_output("node-1", &format!("{command} --plan node-2"));
+        assert!(
+            plan.code == code && plan.out.contains("in the bind mount /tmp"),
+            "{command}: {plan:?}"
+        );
+    }
+
+    cluster.skep_ok("node-1", "service rm app");
+    create_on_worker(&cluster, "--label drill.minimum=0");
+    cluster.skep_ok("node-1", "drill node node-2 --for 6s --max-recovery 100s");
+}
