@@ -31,6 +31,7 @@ pub(super) fn apply(
         }
         Ok(texts.join(SEPARATOR))
     };
+    let mut given = Vec::new();
     for option in option::ALL {
         let items = items(fields, option, |text| match text {
             _ if text.eq_ignore_ascii_case(option::AUTO) => Ok(None),
@@ -42,10 +43,15 @@ pub(super) fn apply(
         if !items.is_empty() {
             spec.labels
                 .insert(option.label.to_owned(), items.join(SEPARATOR));
-            option
-                .check_in(spec)
-                .map_err(|reason| fields.wrong_at(option.key, reason))?;
+            given.push(option);
         }
+    }
+
+    // One option may need another that comes later.
+    for option in given {
+        option
+            .check_in(spec)
+            .map_err(|reason| fields.wrong_at(option.key, reason))?;
     }
     Ok(())
 }
