@@ -112,6 +112,9 @@ impl Guard {
         }
 
         let consumers = measure::consumers(&self.cgroups);
+        if self.warning.is_none() {
+            self.renew_scores(&consumers);
+        }
         let grown = decide::grown(&consumers, &self.baseline);
         self.warning = Some(MemoryPressure {
             grown,
@@ -135,6 +138,21 @@ impl Guard {
         self.baseline = consumers
             .map(|consumer| (consumer.name, consumer.used))
             .collect();
+    }
+
+    /// A score depends on the reservation and on the node's memory, and either may have changed since the container started.
+    /// An earlier release has set none.
+    fn renew_scores(&self, consumers: &[Consumer]) {
+        for consumer in consumers.iter().filter(|consumer| consumer.oom_score == 0) {
+            let group = self.cgroups.existing(&consumer.name);
+            let score = self
+                .cgroups
+                .choose_oom_score(&group, 0, Some(consumer.reservation));
+            for pid in group.processes() {
+                // The process may have exited.
+                let _ = std::fs::write(format!("/proc/{pid}/oom_score_adj"), score.to_string());
+            }
+        }
     }
 
     fn evict(&mut self, victim: &Consumer) {
@@ -197,6 +215,9 @@ impl Guard {
             MEMORY_V1
         };
         file.set(path, sample.limit, wanted);
+        if parent.memory_limit() != sample.limit {
+            self.renew_scores(&measure::consumers(&self.cgroups));
+        }
     }
 
     fn limit_pids(&self) {

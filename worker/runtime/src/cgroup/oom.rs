@@ -27,7 +27,7 @@ fn score(reservation: u64, total: u64, may_lower: bool) -> i32 {
 }
 
 impl Cgroups {
-    /// Returns the OOM score adjustment of a new container, and records the user's own, which is 0 if there is none.
+    /// Returns the OOM score adjustment of a container, and records the user's own, which is 0 if there is none.
     pub(crate) fn choose_oom_score(
         &self,
         group: &Group,

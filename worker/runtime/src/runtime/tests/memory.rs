@@ -96,3 +96,28 @@ async fn the_guard_warns_and_then_kills_the_container_that_leaks() {
     assert_eq!(guard.pressure().unwrap().killed.as_deref(), Some("leak"));
     assert_eq!(database.ended(), None);
 }
+
+#[tokio::test]
+async fn the_score_of_a_running_container_follows_a_new_limit_of_its_node() {
+    let rig = Rig::new("rescored");
+    let mut plan = rig.plan("db", "exec sleep 99");
+    plan.reservations.memory_bytes = Some(200 << 20);
+    let database = rig.runtime.create(&plan.bundle()).await.unwrap();
+    database.start().await.unwrap();
+    let file = format!("/proc/{}/oom_score_adj", database.pid().unwrap());
+    let score = || {
+        std::fs::read_to_string(&file)
+            .unwrap()
+            .trim()
+            .parse::<i32>()
+            .unwrap()
+    };
+
+    let before = score();
+    let settings = GuardSettings {
+        reserved_memory: Some(u64::MAX),
+        ..GuardSettings::default()
+    };
+    Guard::new(rig.runtime.cgroups().clone(), settings).check();
+    assert!(score() < before);
+}
