@@ -427,6 +427,7 @@ fn a_volume_moves_off_a_full_disk() {
     rig.source.seal("rows", &aborted).unwrap();
     let status = |rig: &Rig| rig.source.inspect("rows").unwrap().status;
     assert_eq!(status(&rig), "being moved to node-3.example");
+    assert!(rig.source.is_leaving("rows").unwrap());
     rig.source.reopen("rows", &aborted).unwrap();
     assert!(rig.source.seal("rows", &aborted).is_err(), "a late seal");
 
@@ -436,6 +437,7 @@ fn a_volume_moves_off_a_full_disk() {
     assert!(rig.source.retire("rows", &rig.party).unwrap());
     rig.source = Volumes::open(&disk.0).unwrap();
     assert_eq!(status(&rig), "an old copy, moved to other");
+    assert!(!rig.source.is_leaving("rows").unwrap());
     // The manual's way to reopen it.
     shell(&disk.0, "rm filler rows/move.*");
     assert!(!rig.source.retire("rows", &rig.party).unwrap());
