@@ -111,6 +111,9 @@ pub(crate) fn move_off(state: &State, service: &Service, from: &Node) -> Result<
         return Err(NoMove::NotNow("the drain of its node is not finished"));
     }
     let Some((_, to)) = best_of(available(state).collect()) else {
+        if state.evacuated_node().is_some_and(|node| node != from.id) {
+            return Err(NoMove::NotNow("another node has its maintenance turn"));
+        }
         return Err(NoMove::NotNow(
             "the nodes cannot reach each other; see: skep network doctor",
         ));
