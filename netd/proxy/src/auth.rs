@@ -30,6 +30,13 @@ impl Users {
         }
     }
 
+    /// Whether each of its users has the same password in `other`.
+    pub fn are_among(&self, other: &Self) -> bool {
+        self.hashes
+            .iter()
+            .all(|(user, hash)| other.hashes.get(user) == Some(hash))
+    }
+
     /// Returns the user that an `Authorization` header proves.
     pub async fn check(&self, header: Option<HeaderValue>) -> Result<HeaderValue, StatusCode> {
         let denied = StatusCode::UNAUTHORIZED;

@@ -174,7 +174,7 @@ pub(crate) async fn exchange(
     let mut attempts = Attempts::new(context, entry, &request, preferred);
     let mut repeats = 0;
     loop {
-        let (mut connection, lease) = attempts.connect().await?;
+        let (mut connection, lease) = attempts.connect(&address).await?;
         let backend = &lease.backend;
         address
             .apply(&mut request, entry, &lease)
@@ -276,11 +276,14 @@ impl<'a> Attempts<'a> {
         }
     }
 
-    async fn connect(&mut self) -> Result<(Connection, Lease), Failure> {
+    async fn connect(&mut self, address: &Address) -> Result<(Connection, Lease), Failure> {
         // The other idle connections may be as stale as one that has just failed.
         let (may_reuse, mut attempts) = (self.last_failure.is_none(), 0);
         let device = self.context.config.device.as_deref();
         loop {
+            if attempts > 0 || self.last_failure.is_some() {
+                self.check_admission(address)?;
+            }
             let balancer = &self.entry.balancer;
             let own = self.preferred.and_then(|task| balancer.pick_task(task));
             if let Some(lease) = own.or_else(|| balancer.pick(self.last_failure.is_some())) {
@@ -311,6 +314,30 @@ impl<'a> Attempts<'a> {
                 self.pause().await?;
             }
         }
+    }
+
+    /// While a request waits, its path may get a login, and tasks that rely on that.
+    fn check_admission(&self, address: &Address) -> Result<(), Failure> {
+        let host = address.host.to_str().unwrap_or_default();
+        let host = host
+            .split(':')
+            .next()
+            .unwrap_or(host)
+            .trim_end_matches('.')
+            .to_ascii_lowercase();
+        if self
+            .context
+            .table
+            .load()
+            .still_admits(self.entry, &host, address.target.path())
+        {
+            return Ok(());
+        }
+        Err(Failure {
+            status: StatusCode::SERVICE_UNAVAILABLE,
+            text: "the route has changed; repeat the request\n",
+            cause: None,
+        })
     }
 
     /// Waits before the next attempt, or fails if the request has waited long enough.

@@ -20,6 +20,7 @@ use crate::cookies::Sticky;
 use crate::headers::Origin;
 use crate::metrics::RouteMetrics;
 use crate::options::Prepared;
+use crate::path::normalized;
 use crate::rate_limit::RateLimit;
 
 #[derive(Default)]
@@ -70,6 +71,31 @@ impl Entry {
             .chain([&self.balancer])
     }
 
+    /// Whether it admits every request that `earlier` has admitted, and trusts no header that `earlier` has passed on.
+    fn admits_all_of(&self, earlier: &Self) -> bool {
+        let new = &self.route;
+        let old = &earlier.route;
+        let keeps_clients = new.allow.is_empty()
+            || !old.allow.is_empty()
+                && old
+                    .allow
+                    .iter()
+                    .all(|range| new.allow.iter().any(|wide| wide.contains(range)));
+        let keeps_users = self.users.as_ref().is_none_or(|users| {
+            earlier
+                .users
+                .as_ref()
+                .is_some_and(|known| known.are_among(users))
+        });
+        let keeps_login = new.options.forward_auth.is_none()
+            || new.options.forward_auth == old.options.forward_auth;
+        let mut trusted = new.options.forward_auth_headers.iter();
+        keeps_clients
+            && keeps_users
+            && keeps_login
+            && trusted.all(|name| old.options.forward_auth_headers.contains(name))
+    }
+
     /// Whether this `http://` route answers a request over HTTPS ahead of `secure`, the best `https://` route for it.
     fn precedes(&self, secure: Option<&Arc<Self>>, origin: &Origin) -> bool {
         let is_protected = secure.is_some_and(|entry| entry.route.is_restricted());
@@ -108,6 +134,20 @@ impl Table {
             return None;
         }
         self.best(host, path, true, |entry| entry.route.tls.is_some())
+    }
+
+    /// Whether a request that has passed the checks of `entry` would pass those that its path has now.
+    pub fn still_admits(&self, entry: &Entry, host: &str, path: &str) -> bool {
+        let is_secure = entry.route.tls.is_some();
+        // Only the routes of its service matter, so none does for the proxy's own request to a login.
+        let is_rival = |other: &Entry| {
+            other.service == entry.service
+                && !entry.url.is_empty()
+                && (other.route.tls.is_some() || !is_secure)
+        };
+        let normal = normalized(path);
+        let current = self.best(host, normal.as_deref().unwrap_or(path), is_secure, is_rival);
+        current.is_none_or(|current| current.admits_all_of(entry))
     }
 
     /// Prefers the exact host, then the longest prefix, then the scheme of the request.
