@@ -8,6 +8,7 @@ use skep_proto::ids::ServiceId;
 use super::kind;
 use super::report::{Report, Subject};
 use crate::plan::routes::proxies::proxy_nodes;
+use crate::plan::routes::validate::invalid_users;
 use crate::plan::routes::{ProxyReport, Served};
 use crate::state::State;
 
@@ -35,8 +36,12 @@ struct Complaint {
 impl Sites {
     pub(super) fn of(state: &State, served: &Served) -> Self {
         let routes = || served.routes.iter();
-        let locked = routes()
-            .filter_map(|(service, route)| Some((service.id, served.auth_warning(state, route)?)));
+        let locked = routes().filter_map(|(service, route)| {
+            let why = served
+                .auth_warning(state, route)
+                .or_else(|| invalid_users(state, route))?;
+            Some((service.id, why))
+        });
         Self {
             owners: routes()
                 .map(|(service, route)| (route.url(), service.id))

@@ -65,16 +65,26 @@ fn value_of<'a>(cookie: &'a [u8], name: &str) -> Option<&'a [u8]> {
     rest.trim_ascii_start().strip_prefix(b"=")
 }
 
+/// oauth2-proxy splits a large cookie into `NAME_0`, `NAME_1` and so on.
+fn is_part_of(cookie: &[u8], name: &str) -> bool {
+    let own = cookie
+        .split(|byte| *byte == b'=')
+        .next()
+        .unwrap_or_default();
+    match own.trim_ascii().strip_prefix(name.as_bytes()) {
+        Some([]) => true,
+        Some([b'_', number @ ..]) => !number.is_empty() && number.iter().all(u8::is_ascii_digit),
+        _ => false,
+    }
+}
+
 /// Gives a response the cookies of these names that the authentication service has set, in place of the task's.
 pub(crate) fn renew(names: &[String], permission: &HeaderMap, headers: &mut HeaderMap) {
     if names.is_empty() || !permission.contains_key(SET_COOKIE) {
         return;
     }
-    let is_named = |cookie: &HeaderValue| {
-        names
-            .iter()
-            .any(|name| value_of(cookie.as_bytes(), name).is_some())
-    };
+    let is_named =
+        |cookie: &HeaderValue| names.iter().any(|name| is_part_of(cookie.as_bytes(), name));
     let own = headers
         .get_all(SET_COOKIE)
         .into_iter()

@@ -106,7 +106,30 @@ impl<'a> Sites<'a> {
         }
         let notes = protection::weaker_over_http(sites.routes.iter().map(|(_, route)| route));
         sites.notes.extend(notes);
+        sites.note_shared_cookies();
         sites
+    }
+
+    /// Two services that set one sticky cookie keep replacing each other's.
+    fn note_shared_cookies(&mut self) {
+        let mut setters = BTreeMap::new();
+        for (owner, route) in &self.routes {
+            let cookies = &route.options.cookies;
+            let Some(name) = cookies.sticky.as_ref().filter(|name| !name.is_empty()) else {
+                continue;
+            };
+            let first = *setters
+                .entry((&route.host, name, &cookies.sticky_attributes))
+                .or_insert(&owner.spec.name);
+            if *first != owner.spec.name {
+                let note = format!(
+                    "{} keeps no client with its task: service {first} also sets the sticky \
+                 cookie {name}; give it another name",
+                    route.url()
+                );
+                self.notes.entry(route.url()).or_insert(note);
+            }
+        }
     }
 
     fn add_traefik(&mut self, read: &[(Owner<'a>, Arc<Reading>)]) {

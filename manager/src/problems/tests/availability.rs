@@ -115,6 +115,12 @@ pub(super) const CASES: &[Case] = &[
     case(
         "site-failing",
         "skep route ls",
+        |world| create_site(world, ",auth=missing"),
+        remove_routes,
+    ),
+    case(
+        "site-failing",
+        "skep route ls",
         |world| create_site(world, ",forward-auth=http://login:80/"),
         remove_routes,
     ),

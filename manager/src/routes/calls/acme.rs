@@ -41,6 +41,9 @@ const MAX_RESPONSE_BYTES: usize = 1 << 20;
 /// The longest window of Let's Encrypt's limits.
 const MAX_RETRY_AFTER: Duration = Duration::from_secs(7 * 24 * 3600);
 const UNKNOWN_ACCOUNT: &str = "urn:ietf:params:acme:error:accountDoesNotExist";
+const BAD_NONCE: &str = "urn:ietf:params:acme:error:badNonce";
+/// The library sends each request three times. So often, the order is then resumed at once.
+const NONCE_RETRIES: usize = 5;
 
 /// One order. Dropping it withdraws its challenges.
 pub(super) struct Acme<'a> {
@@ -72,7 +75,13 @@ impl<'a> Acme<'a> {
             http,
             tokens: Vec::new(),
         };
-        let result = acme.run(host).await;
+        let mut retries = 0..NONCE_RETRIES;
+        let result = loop {
+            match acme.run(host).await {
+                Err(error) if is_bad_nonce(&error) && retries.next().is_some() => {}
+                result => break result,
+            }
+        };
         let retry_after =
             Duration::from_secs(acme.http.retry_after.load(Ordering::Relaxed)).min(MAX_RETRY_AFTER);
         result.map_err(|error| OrderError {
@@ -134,6 +143,7 @@ impl<'a> Acme<'a> {
             Err(Error::Api(problem)) if matches!(problem.status, Some(429 | 500..)) => {
                 Err(Error::Api(problem))
             }
+            Err(error) if is_bad_nonce(&error) => Err(error),
             Err(Error::Api(_) | Error::Json(_)) => Ok(None),
             Err(error) => Err(error),
         }
@@ -278,8 +288,13 @@ async fn order_replacing(
     account.new_order(&NewOrder::new(&names)).await
 }
 
+fn is_bad_nonce(error: &Error) -> bool {
+    matches!(error, Error::Api(problem) if problem.r#type.as_deref() == Some(BAD_NONCE))
+}
+
 fn is_temporary(error: &Error) -> bool {
     match error {
+        _ if is_bad_nonce(error) => true,
         Error::Api(problem) => matches!(problem.status, Some(429 | 503)),
         Error::Other(cause) => cause.is::<reqwest::Error>(),
         Error::Unsupported(_) => false,

@@ -57,7 +57,7 @@ async fn the_login_gets_proxy_credentials_and_renews_the_named_cookies() {
     login
         .send(&response(
             202,
-            "set-cookie: id=new; Path=/\r\nset-cookie: idle=1\r\n",
+            "set-cookie: id=new; Path=/\r\nset-cookie: idle=1\r\nset-cookie: id_1=part\r\n",
         ))
         .await;
     let mut task = Wire::accept(&task).await;
@@ -72,7 +72,10 @@ async fn the_login_gets_proxy_credentials_and_renews_the_named_cookies() {
     let cookies = seen
         .lines()
         .filter_map(|line| line.strip_prefix("set-cookie: "));
-    assert_eq!(Vec::from_iter(cookies), ["cart=1", "id=new; path=/"]);
+    assert_eq!(
+        Vec::from_iter(cookies),
+        ["cart=1", "id=new; path=/", "id_1=part"]
+    );
 }
 
 #[tokio::test]
@@ -164,4 +167,33 @@ async fn a_sticky_cookie_holds_on_every_node_until_its_task_fails() {
     let seen = second.get("a/", &headers).await;
     has(&seen, "other: ");
     has(&seen, "set-cookie: skep_");
+}
+
+#[tokio::test]
+async fn a_waiting_request_does_not_pass_a_restriction_that_came_after_it() {
+    for (route, status) in [
+        ("http://a,allow=192.0.2.1", " 503 "),
+        ("http://a,forward-auth=http://login", " 503 "),
+        (
+            "http://a,auth-user=ann:{SHA}W6ph5Mm5Pz8GgiULbPgzG37mj9g=",
+            " 503 ",
+        ),
+        ("http://a/admin,allow=192.0.2.1", " 503 "),
+        ("http://a/other,allow=192.0.2.1", " 200 "),
+        ("http://a,compress", " 200 "),
+    ] {
+        // The first task drops the request, which shows that the proxy has admitted it.
+        let mut fixture = Fixture::new().await;
+        let (first, address) = listen().await;
+        fixture.route("http://a", &[address]).await;
+        let mut client = fixture.start("GET", "a/admin", "").await;
+        let mut connection = Wire::accept(&first).await;
+        connection.message().await;
+
+        let tasks = [echo("restored").await];
+        fixture.route("http://a", &tasks).await;
+        fixture.route(route, &tasks).await;
+        drop((first, connection));
+        has(&client.message().await, status);
+    }
 }

@@ -646,3 +646,16 @@ fn a_narrower_router_keeps_the_rate_limit_of_a_longer_rule() {
         );
     }
 }
+
+#[test]
+fn a_sticky_cookie_that_another_service_sets_is_named() {
+    let cookie = "services.a.loadbalancer.sticky.cookie.name";
+    let state = state(&[&spec("site", &format!("{cookie}=lb"))]);
+    for (name, count) in [("lb", 1), ("other", 0)] {
+        let labels = format!("{cookie}={name}\nrouters.a.rule=Host(`a.test`) && Path(`/x`)");
+        assert_eq!(
+            withdrawal_warnings(&state, &spec("api", &labels), None).len(),
+            count
+        );
+    }
+}

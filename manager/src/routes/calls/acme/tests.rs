@@ -29,6 +29,7 @@ impl Ca {
         let replaces = order["replaces"] == "a.b";
         self.orders.lock().push(replaces);
         match self.replacing.filter(|_| replaces) {
+            Some(400) => (400, json!({"status": 400, "type": BAD_NONCE})),
             Some(status @ 400..) => (status, json!({"status": status})),
             _ => (
                 201,
@@ -66,6 +67,7 @@ async fn a_renewal_names_its_certificate_unless_the_ca_refuses_that() {
         (Some(201), &[true][..], true),
         (Some(409), &[true, false], true),
         (Some(429), &[true], false),
+        (Some(400), &[true; 3], false),
         (None, &[false], true),
     ] {
         let ca = Ca {
