@@ -26,6 +26,10 @@ impl Node {
             while node.strong_count() > 0 {
                 let pause = guard.check();
                 sender.send_replace(guard.pressure());
+                #[expect(
+                    clippy::disallowed_methods,
+                    reason = "the kernel has no event for available memory"
+                )]
                 std::thread::sleep(pause);
             }
         };

@@ -134,14 +134,7 @@ impl Control {
             if let Some(current) = current.filter(|_| keeps_content) {
                 request.content = current.clone();
             }
-            fits(request.kind, &file.spec.name, &request.content)?;
-            if let Some(labels) = &request.labels {
-                validate::file_labels(labels, Some(&file.spec.labels))
-                    .map_err(|error| errors::invalid(&error))?;
-            }
-            if file.spec.template {
-                readable(request.kind, &file.spec.name, &request.content)?;
-            }
+            check_rotation(&file.spec, &request)?;
             if !known {
                 check_user_templates(&state, file.id, &request)?;
             }
@@ -262,6 +255,19 @@ fn revision(number: u64, content: &Content, rotation: Rotation) -> FileRevision 
         rotation,
         keeps_previous: false,
     }
+}
+
+/// Checks the new content and labels by themselves.
+fn check_rotation(spec: &FileSpec, request: &RotateOptions) -> Result<(), Status> {
+    fits(request.kind, &spec.name, &request.content)?;
+    if let Some(labels) = &request.labels {
+        validate::file_labels(labels, Some(&spec.labels))
+            .map_err(|error| errors::invalid(&error))?;
+    }
+    if spec.template {
+        readable(request.kind, &spec.name, &request.content)?;
+    }
+    Ok(())
 }
 
 fn fits(kind: FileKind, name: &str, content: &Content) -> Result<(), Status> {

@@ -46,17 +46,7 @@ pub(crate) fn plan(
     now: ClusterTime,
 ) -> Result<Restore, Refusal> {
     let (service, snapshot) = (request.service, request.snapshot);
-    let mut replicas = Vec::from_iter(
-        request
-            .slots
-            .iter()
-            .filter_map(|slot| slot.parse::<u32>().ok()),
-    );
-    if service.spec.mode.is_global() {
-        replicas.clear();
-    } else if replicas.is_empty() {
-        replicas.push(1);
-    }
+    let replicas = replicas_of(&request);
 
     let node = choose_node(state, &request, &replicas)?;
 
@@ -120,6 +110,15 @@ pub(crate) fn plan(
         switch(state, &restore)?;
     }
     Ok(restore)
+}
+
+/// Returns the numbers of the slots to restore. A global service has none.
+fn replicas_of(request: &Request<'_>) -> Vec<u32> {
+    if request.service.spec.mode.is_global() {
+        return Vec::new();
+    }
+    let named = Vec::from_iter(request.slots.iter().filter_map(|slot| slot.parse().ok()));
+    if named.is_empty() { vec![1] } else { named }
 }
 
 /// Returns the node that has a host name. After a rebuild, a lost node may have it too.

@@ -18,6 +18,10 @@ mod volumes;
 mod webhooks;
 
 /// The messages of `proto/schema/records.proto`.
+#[expect(
+    clippy::large_enum_variant,
+    reason = "a record exists only while it is encoded or decoded"
+)]
 pub(crate) mod stored {
     tonic::include_proto!("skep.store");
 }

@@ -9,6 +9,7 @@ use skep_manager::plan::{
     Author, aborted, new_network, paused, promoted, resumed, revised, rolled_back, with_canary,
 };
 use skep_manager::state::{Answer, ApplyError, Change, Entry, LogEntry, State};
+use skep_manager::testing::maintenance::pursue;
 use skep_proto::constraint::{Constraint, Key};
 use skep_proto::file::{FileId, Rotation};
 use skep_proto::ids::{NetworkId, NodeId, RequestId};
@@ -416,11 +417,7 @@ pub fn entry(
             return Some(entry);
         }
         Command::Reboot(node, turn) => {
-            entry
-                .operations
-                .push(skep_manager::testing::maintenance::pursue(
-                    state, *node, *turn, time,
-                )?);
+            entry.operations.push(pursue(state, *node, *turn, time)?);
             return Some(entry);
         }
         Command::Version(request) => {
@@ -454,11 +451,7 @@ pub fn entry(
         Command::Label(id, value) => edited(state, *id, |spec| {
             spec.labels.insert("zone".into(), value.clone());
         })?,
-        Command::Remove(name) => {
-            let mut service = state.service_named(name)?.as_ref().clone();
-            service.removed = Some(time);
-            (Change::PutService(Arc::new(service)), Answer::Done)
-        }
+        Command::Remove(name) => removed_service(state.service_named(name)?, time),
         Command::Availability(id, availability) => {
             edited(state, *id, |spec| spec.availability = *availability)?
         }
@@ -479,6 +472,14 @@ pub fn entry(
     };
     (entry.entry.changes, entry.entry.answer) = (vec![change], response);
     Some(entry)
+}
+
+fn removed_service(service: &Service, time: ClusterTime) -> (Change, Answer) {
+    let removed = Service {
+        removed: Some(time),
+        ..service.clone()
+    };
+    (Change::PutService(Arc::new(removed)), Answer::Done)
 }
 
 /// The removal of a node that is not up, as `node rm` allows without `--force`.

@@ -68,7 +68,7 @@ impl Drills {
             failed.backup_time <= result.backup_time || failed.repository != result.repository
         });
         if result.error.is_empty() {
-            self.passes += 1;
+            self.passes = self.passes.saturating_add(1);
             self.passed = Some(result);
         } else {
             self.passed.take_if(|passed| passed.backup == result.backup);
