@@ -1,4 +1,4 @@
-//! Checks a timeline against the invariants 34 to 37 of `docs/architecture.md`.
+//! Checks a timeline against the invariants 34 to 37 of `docs/internals/architecture.md`.
 
 use std::fmt;
 use std::ops::Range;

@@ -50,7 +50,7 @@ fn recorded_logs_replay_to_the_states_of_their_release() {
 
     assert!(
         differences.is_empty(),
-        "apply has changed for a released feature level; see \"The rules of apply\" in docs/contributing.md\n{}",
+        "apply has changed for a released feature level; see \"The rules of apply\" in docs/internals/contributing.md\n{}",
         differences.join("\n")
     );
     for status in [

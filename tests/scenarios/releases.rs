@@ -28,7 +28,7 @@ use skep_worker::identity::IdentityStore;
 use skep_worker::step::Moment;
 use skep_worker::volumes::Volumes;
 
-/// A directory for each release; `docs/contributing.md` says how one is made.
+/// A directory for each release; `docs/internals/contributing.md` says how one is made.
 pub(crate) fn releases() -> Vec<PathBuf> {
     let all = Path::new(env!("CARGO_MANIFEST_DIR")).join("fixtures");
     let entries = fs::read_dir(all).expect("fixtures");
