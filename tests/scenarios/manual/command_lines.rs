@@ -94,20 +94,18 @@ fn refusals(grammar: &mut Command, page: &str) -> (Vec<String>, usize) {
 #[test]
 fn the_commands_in_the_manual_parse() {
     let mut pages = vec!["README.md".to_owned(), "README.zh-CN.md".to_owned()];
-    for entry in fs::read_dir(path("docs")).unwrap() {
-        let name = entry.unwrap().file_name().into_string().unwrap();
-        if name.ends_with(".md") {
-            pages.push(format!("docs/{name}"));
+    for directory in ["docs", "docs/reference"] {
+        for entry in fs::read_dir(path(directory)).unwrap() {
+            let name = entry.unwrap().file_name().into_string().unwrap();
+            if name.ends_with(".md") {
+                pages.push(format!("{directory}/{name}"));
+            }
         }
     }
 
     let mut grammar = skep_cli::commands::grammar::command();
     let (mut wrong, mut total) = (Vec::new(), 0);
     for page in pages {
-        // This page has a diagram with the words "skep CLI", and no command.
-        if page == "docs/architecture.md" {
-            continue;
-        }
         let (errors, count) = refusals(&mut grammar, &read(&page));
         wrong.extend(errors.iter().map(|error| format!("{page}: {error}")));
         total += count;
