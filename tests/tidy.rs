@@ -14,6 +14,8 @@
 use std::fs;
 use std::path::{Path, PathBuf};
 
+#[path = "tidy/budgets.rs"]
+mod budgets;
 #[path = "tidy/counts.rs"]
 mod counts;
 #[path = "tidy/links.rs"]

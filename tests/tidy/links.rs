@@ -10,9 +10,9 @@ use super::root;
 const SKIPPED: [&str; 3] = [".git", "target", "fixtures"];
 
 /// The text of each Markdown file, by its path from the workspace's root.
-type Pages = BTreeMap<String, String>;
+pub(super) type Pages = BTreeMap<String, String>;
 
-fn collect_pages(directory: &Path, pages: &mut Pages) {
+pub(super) fn collect_pages(directory: &Path, pages: &mut Pages) {
     for entry in fs::read_dir(directory).unwrap() {
         let path = entry.unwrap().path();
         let name = path.file_name().unwrap().to_string_lossy();
