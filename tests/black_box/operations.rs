@@ -3,7 +3,7 @@
 use std::time::Duration;
 use std::{fs, thread};
 
-use skep_harness::cluster::Cluster;
+use skep_harness::cluster::{Cluster, pause};
 use skep_harness::packages;
 use skep_lab::DaemonStatus;
 
@@ -184,7 +184,7 @@ fn reboot_on_request(site: &Site, command: impl FnOnce(&str) + Send) {
                 site.cluster.start(BYSTANDER);
                 fs::remove_file(&request).unwrap();
             }
-            thread::sleep(Duration::from_millis(100));
+            pause(Duration::from_millis(100));
         }
     });
 }
