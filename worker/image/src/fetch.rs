@@ -112,6 +112,14 @@ impl Store {
             return Ok(held);
         }
         let fetched = self.fetch_parts(source, image, progress).await;
+        if fetched.is_ok() {
+            let store = self.clone();
+            blocking("mark a copy", move || {
+                store.note_replaceable(&image);
+                Ok(())
+            })
+            .await?;
+        }
         fetched.map_err(|error| {
             self.or_full(error, || match self.announced(&image) {
                 Some(size) => format!(

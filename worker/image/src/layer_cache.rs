@@ -155,6 +155,19 @@ impl Store {
         parts.map(|(_, diff_id)| *diff_id).collect()
     }
 
+    /// Forgets the cached steps with those of these layers that no image has.
+    pub(super) fn uncache(&self, layers: &BTreeSet<Digest>) -> Result<(), ImageError> {
+        let unused = layers - &self.layers_of_images();
+        let mut keep = self.keep();
+        for (key, (part, _)) in keep.layers.cached.clone() {
+            if part.is_some_and(|part| unused.contains(&part.diff_id)) {
+                remove_file(&self.cached_path(&key))?;
+                keep.layers.cached.remove(&key);
+            }
+        }
+        Ok(())
+    }
+
     /// Returns each cached layer once. Blocks.
     pub fn cache_entries(&self) -> Vec<CacheEntry> {
         let (shared, cached) = (self.layers_of_images(), self.keep().layers.cached.clone());

@@ -73,6 +73,8 @@ mod recover;
 #[cfg(feature = "store")]
 pub mod registry;
 #[cfg(feature = "store")]
+mod replaced;
+#[cfg(feature = "store")]
 pub mod retry;
 #[cfg(feature = "store")]
 mod rootfs;

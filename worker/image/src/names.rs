@@ -167,7 +167,10 @@ impl Store {
             false => files::write_atomic(&self.scratch(), &path, &bytes)?,
         }
         Self::copy_name(&path, &self.copy_path(&path));
-        self.by_name().insert(name.to_owned(), digest);
+        let previous = self.by_name().insert(name.to_owned(), digest);
+        if let Some(previous) = previous.filter(|previous| *previous != digest) {
+            self.note_replaceable(&previous);
+        }
         Ok(())
     }
 

@@ -114,6 +114,7 @@ impl Store {
             "leases",
             "partial",
             "pulled",
+            "replaced",
             "rootfs",
             "tmp",
         ] {
@@ -268,6 +269,7 @@ impl Store {
     /// Durably deletes the marker and then the record. Either one alone would bring the image back.
     pub(super) fn remove_record(&self, digest: &Digest) -> Result<(), ImageError> {
         remove_file(&self.pull_path(digest))?;
+        remove_file(&self.replaced_path(digest))?;
         for path in [self.marker_path(digest), self.record_path(digest)] {
             remove_file(&path)?;
             path.parent().map_or(Ok(()), files::sync_directory)?;

@@ -93,7 +93,8 @@ async fn report_adopted(volumes: Volumes, labels: BTreeMap<String, String>, outb
     }
 }
 
-/// Removes an image only if the leader says that nothing needs it and its registry confirms that it still has it.
+/// Removes an image only if the leader says that nothing needs it and either a newer build has replaced it, or its
+/// registry confirms that it still has it.
 struct Collector {
     store: Store,
     registries: Registries,
@@ -111,6 +112,7 @@ impl Collector {
                 warned = false;
                 continue;
             }
+            self.collect_builds().await;
             match self.collect().await {
                 Some(true) => continue,
                 Some(false) if !std::mem::replace(&mut warned, true) => tracing::warn!(
@@ -118,7 +120,12 @@ impl Collector {
                 ),
                 _ => {}
             }
-            sleep(SHORT_DELAY).await;
+            // Builds may follow each other faster than that.
+            let end = Instant::now() + SHORT_DELAY;
+            while Instant::now() < end {
+                sleep(INTERVAL).await;
+                self.collect_builds().await;
+            }
         }
     }
 
@@ -128,6 +135,33 @@ impl Collector {
     ) -> Option<T> {
         let store = self.store.clone();
         spawn_blocking(move || work(&store)).await.ok()
+    }
+
+    /// Removes replaced builds until enough is free. Returns `None` if the leader does not respond.
+    async fn collect_builds(&self) -> Option<()> {
+        let mut builds = self.on_store(Store::replaced_builds).await?;
+        let needed = self.cluster.needed(&builds).await?;
+        builds.retain(|digest| needed.iter().all(|image| image.digest != *digest));
+
+        for digest in builds {
+            if self.on_store(Store::is_well_below_threshold).await? {
+                break;
+            }
+            match self
+                .on_store(move |store| store.prune_build(&digest))
+                .await?
+            {
+                Ok(false) => {}
+                Ok(true) => {
+                    tracing::info!(image.digest = %digest, "removed a replaced build to free disk space")
+                }
+                Err(error) => {
+                    tracing::warn!(image.digest = %digest, %error, "cannot remove a replaced build")
+                }
+            }
+            self.cluster.report();
+        }
+        Some(())
     }
 
     /// Returns whether the disk is below the threshold afterwards, or `None` if the leader does not respond.
