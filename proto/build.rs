@@ -55,7 +55,10 @@ const ADDED: &[(&str, &str)] = &[
 /// the types of `wire::successor` have it. A field comes last in its message, and is not `optional`.
 const GROWN: &[&str] = &[
     "BeatAck.silent_nodes",
+    "BuildInput.contexts",
+    "CreateTokenRequest.allowed",
     "CreateTokenRequest.failure_logs",
+    "CreateTokenRequest.stacks",
     "CreateVolumeRequest.driver",
     "DescribeAnswer.warnings",
     "DrillKind.DRILL_KIND_PAUSE",
@@ -71,6 +74,7 @@ const GROWN: &[&str] = &[
     "JoinRequest.wireguard",
     "ListNodeImagesAnswer.warnings",
     "ListTokensAnswer.failure_log_tokens",
+    "ListTokensAnswer.stack_tokens",
     "ListVolumesAnswer.warnings",
     "LoadImageAnswer.warnings",
     "ManagerMessage.encryption",
@@ -80,6 +84,7 @@ const GROWN: &[&str] = &[
     "ReachedNodes",
     "RemoveImageAnswer.warnings",
     "SilentTasks",
+    "StackToken",
     "TagImageAnswer.warnings",
     "Volume.driver",
     "Volume.scope",
@@ -158,6 +163,7 @@ fn generate_successors(mut schema: FileDescriptorSet, out: &Path) -> std::io::Re
     let mut builder = tonic_prost_build::configure()
         .out_dir(out)
         .btree_map(".")
+        .bytes(".skep.v1.BuildInput")
         .skip_debug([".skep.v1.JoinRequest"])
         .type_attribute(".", "#[non_exhaustive]")
         .generate_default_stubs(true);

@@ -8,15 +8,17 @@ use std::time::{Duration, SystemTime};
 use futures_util::future::BoxFuture;
 use futures_util::stream::{self, BoxStream, StreamExt};
 use skep_builder::{
-    BaseImages, BuildError, Builder, BuilderPaths, Context, Event, Limits, Options,
+    BaseImages, BuildError, Builder, BuilderPaths, Context, Event, Limits, Network, Options,
 };
 use skep_image::registry::Reference;
 use skep_image::{ImagePlatform, Progress, Store};
+use skep_manager::actor;
+use skep_manager::remote::BuildAccess;
 use skep_proto::image::{BUILT_IN, Digest, Image, RegistryAuth, familiar};
 use skep_proto::spec::host::parse_address;
+use skep_proto::wire::successor::builds_server::{Builds, BuildsServer};
 use skep_proto::wire::v1::build_progress::Event as WireEvent;
-use skep_proto::wire::v1::builds_server::Builds;
-use skep_proto::wire::{self, v1};
+use skep_proto::wire::{self, successor, v1};
 use tokio::sync::mpsc;
 use tokio_stream::wrappers::ReceiverStream;
 use tonic::{Request, Response, Status, Streaming};
@@ -84,15 +86,71 @@ pub fn cache(store: &Store, paths: &BuilderPaths) -> (v1::Usage, Vec<v1::BuildCa
 /// The gRPC service for the builds of one node.
 pub struct BuildsService {
     node: Arc<Node>,
-    builder: Builder,
+}
+
+/// Returns the service for `node`.
+pub fn server(node: &Arc<Node>) -> BuildsServer<BuildsService> {
+    BuildsServer::new(BuildsService { node: node.clone() })
 }
 
 impl BuildsService {
-    /// Creates the service for `node`.
-    pub fn new(node: &Arc<Node>, builder: &Builder) -> Self {
-        let (node, builder) = (node.clone(), builder.clone());
-        Self { node, builder }
+    fn builder(&self) -> Result<&Builder, Status> {
+        self.node
+            .builder
+            .get()
+            .ok_or_else(|| Status::unavailable("the daemon is starting; try again"))
     }
+
+    /// Returns the limits of the caller, if that is a stack token.
+    async fn access(
+        &self,
+        metadata: &tonic::metadata::MetadataMap,
+    ) -> Result<Option<BuildAccess>, Status> {
+        let Some(actor) = metadata
+            .get(actor::HEADER)
+            .and_then(|value| value.to_str().ok())
+        else {
+            return Ok(None);
+        };
+        let state = self.node.cluster_state().await;
+        BuildAccess::of(
+            state.ok_or_else(|| {
+                Status::unavailable("this node is no longer a manager; try again")
+            })?,
+            actor,
+        )
+    }
+}
+
+/// Checks the request of a stack token, and returns the builder for it.
+fn confine(
+    builder: Builder,
+    access: &BuildAccess,
+    options: &Options,
+    tags: &[String],
+) -> Result<Builder, Status> {
+    access.check_tags(tags)?;
+    if let Network::Named(name) = &options.network {
+        access.check_network(name)?;
+    }
+    for name in &options.cache_from {
+        access.check_base(name)?;
+    }
+    let refusal = access
+        .check_network("host")
+        .err()
+        .map(|status| status.message().to_owned());
+    Ok(builder.confined(access.cache_name(), refusal))
+}
+
+fn named_contexts(entries: &[String]) -> Result<BTreeMap<String, String>, Status> {
+    let pairs = entries.iter().map(|entry| {
+        let (name, image) = entry
+            .split_once('=')
+            .ok_or_else(|| Status::invalid_argument("contexts: expected NAME=IMAGE"))?;
+        Ok((familiar(name), image.to_owned()))
+    });
+    pairs.collect()
 }
 
 /// The images of the node, of the cluster, and of registries.
@@ -103,6 +161,9 @@ struct NodeImages {
     pull: bool,
     /// Keeps the base images from being pruned until the build ends.
     leased: skep_image::Store,
+    /// The images that stand for names in the Dockerfile.
+    contexts: BTreeMap<String, String>,
+    access: Option<BuildAccess>,
 }
 
 impl NodeImages {
@@ -122,6 +183,16 @@ impl BaseImages for NodeImages {
         platform: &'a ImagePlatform,
     ) -> BoxFuture<'a, Result<Digest, String>> {
         Box::pin(async move {
+            let context = self.contexts.get(&familiar(name));
+            let name = context.map_or(name, String::as_str);
+            // A context may have been built a moment ago.
+            let pull = self.pull && context.is_none();
+            if let Some(access) = &self.access {
+                access
+                    .check_base(name)
+                    .map_err(|status| status.message().to_owned())?;
+            }
+
             let store = self.node.store();
             if familiar(name) == BUILT_IN && !name.contains('@') && platform.is_own() {
                 let store = store.clone();
@@ -135,16 +206,14 @@ impl BaseImages for NodeImages {
             let reference = Reference::parse(name).map_err(|error| error.to_string())?;
             let local = match reference.digest {
                 Some(digest) => store.image(&digest).filter(|it| it.platform == *platform),
-                None => store
-                    .named_for(&familiar(name), platform)
-                    .filter(|_| !self.pull),
+                None => store.named_for(&familiar(name), platform).filter(|_| !pull),
             };
             if let Some(image) = local
                 && self.lease(image.digest).await
             {
                 return Ok(image.digest);
             }
-            if !self.pull && reference.digest.is_none() {
+            if !pull && reference.digest.is_none() {
                 let (store, name) = (store.clone(), familiar(name));
                 let damage =
                     tokio::task::spawn_blocking(move || store.damage_of_local(&name)).await;
@@ -158,7 +227,7 @@ impl BaseImages for NodeImages {
                     name,
                     platform: Some(platform.clone()).filter(|it| !it.is_own()),
                     auth: self.logins.get(&reference.registry).cloned(),
-                    prefer_cluster: !self.pull,
+                    prefer_cluster: !pull,
                     may_be_implicit: true,
                 };
                 let pulled = self.node.pull_image(request, &Progress::default()).await;
@@ -173,14 +242,12 @@ impl BaseImages for NodeImages {
 
 #[tonic::async_trait]
 impl Builds for BuildsService {
-    type BuildStream = BoxStream<'static, Result<v1::BuildProgress, Status>>;
-
     async fn build(
         &self,
-        request: Request<Streaming<v1::BuildInput>>,
+        request: Request<Streaming<successor::BuildInput>>,
     ) -> Result<Response<BoxStream<'static, Result<v1::BuildProgress, Status>>>, Status> {
         let wording = Wording::of(&request);
-        let mut inputs = request.into_inner();
+        let (metadata, _, mut inputs) = request.into_parts();
         let mut first = inputs.message().await?.unwrap_or_default();
         let missing = || Status::invalid_argument("the first message has no options");
         let mut message = first.options.take().ok_or_else(missing)?;
@@ -191,12 +258,17 @@ impl Builds for BuildsService {
             logins: logins.map(|(host, auth)| (host, auth.into())).collect(),
             pull: message.pull,
             leased: self.node.store().with_lease(),
+            contexts: named_contexts(&first.contexts)?,
+            access: self.access(&metadata).await?,
         });
         let platform = wording.platform(&message.platform)?.unwrap_or_default();
         let mut options = options(message, platform, &tags).map_err(Status::invalid_argument)?;
         options.networks = Some(Arc::new(self.node.standalone()));
         let (events, receiver) = mpsc::channel(QUEUE_CAPACITY);
-        let leased = self.builder.with_lease();
+        let mut leased = self.builder()?.with_lease();
+        if let Some(access) = &images.access {
+            leased = confine(leased, access, &options, &tags)?;
+        }
         let late_events = events.clone();
         let building = leased.build(options, context(first, inputs), images, events);
         let node = self.node.clone();
@@ -231,7 +303,10 @@ impl Builds for BuildsService {
         let v1::PruneBuildsRequest { all, before_ms } = request.into_inner();
         let before = before_ms.map(Duration::from_millis);
         let before = before.and_then(|since| SystemTime::UNIX_EPOCH.checked_add(since));
-        let (builder, before) = (self.builder.clone(), before.unwrap_or_else(SystemTime::now));
+        let (builder, before) = (
+            self.builder()?.clone(),
+            before.unwrap_or_else(SystemTime::now),
+        );
         let pruned = tokio::task::spawn_blocking(move || builder.prune(all, before)).await;
         let pruned = pruned.map_err(io::Error::other).flatten();
         let reclaimed = pruned.map_err(|error| Status::failed_precondition(error.to_string()))?;
@@ -314,7 +389,7 @@ fn options(
 
 /// Returns the context in the messages. A tar archive that is cut between two files looks complete, so the client says
 /// where it ends.
-fn context(first: v1::BuildInput, rest: Streaming<v1::BuildInput>) -> Context {
+fn context(first: successor::BuildInput, rest: Streaming<successor::BuildInput>) -> Context {
     let inputs = stream::iter([Ok(first)]).chain(rest);
     let chunks = stream::unfold(Some(inputs), |inputs| async move {
         let mut inputs = inputs?;

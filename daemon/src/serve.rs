@@ -15,7 +15,6 @@ use skep_proto::wire::successor::images_server::ImagesServer;
 use skep_proto::wire::successor::local_server::LocalServer;
 use skep_proto::wire::successor::volumes_server::VolumesServer;
 use skep_proto::wire::v1::bridges_server::BridgesServer;
-use skep_proto::wire::v1::builds_server::BuildsServer;
 use skep_proto::wire::v1::container_files_server::ContainerFilesServer;
 use skep_proto::wire::v1::containers_server::ContainersServer;
 use skep_proto::wire::v1::standalone_server::StandaloneServer;
@@ -34,7 +33,7 @@ use tonic::server::NamedService;
 use tonic::service::Routes;
 use tonic::transport::Server;
 
-use super::builds::{self, BuildsService};
+use super::builds;
 use super::caller::{self, ClientConnection};
 use super::config::Settings;
 use super::engine_api;
@@ -70,7 +69,8 @@ pub async fn serve(settings: Settings) -> anyhow::Result<()> {
     tokio::spawn(node.keep_standby());
     let builder = Builder::open(node.store().clone(), builder_paths).await;
     let stop = CancellationToken::new();
-    let routes = routes(&node, &builder);
+    node.builder.get_or_init(|| builder.clone());
+    let routes = routes(&node);
     engine_api.serve(routes.clone(), node.clone(), settings.engine_api)?;
     let visitors = UnixListenerStream::new(listener)
         .map(|stream| Ok::<_, std::io::Error>(ClientConnection::new(stream?, &hostname().into())));
@@ -122,10 +122,10 @@ pub async fn serve(settings: Settings) -> anyhow::Result<()> {
 }
 
 /// Returns the services of the Unix socket.
-fn routes(node: &Arc<Node>, builder: &Builder) -> Routes {
+fn routes(node: &Arc<Node>) -> Routes {
     add_user_services(Routes::default(), &ToManager(node))
         .add_service(LocalServer::new(LocalService::new(node.clone())))
-        .add_service(BuildsServer::new(BuildsService::new(node, builder)))
+        .add_service(builds::server(node))
         .add_service(ImagesServer::new(ImagesService::new(node.clone())))
         .add_service(VolumesServer::new(VolumesService::new(node.clone())))
         .add_service(LocalBackupsServer::new(node.backups.clone()))

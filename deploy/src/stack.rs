@@ -3,6 +3,7 @@
 //! `compose` reads files into one canonical tree, `convert` turns it into specs, and `plan` compares those with the
 //! cluster. These are pure: files are read through [`ProjectEnv`]. [`apply`] calls the cluster.
 
+mod ambiguity;
 pub mod apply;
 mod compose;
 mod convert;
@@ -15,7 +16,10 @@ mod validate;
 
 pub(crate) use compose::tree::{Entry, Map, Node, Value};
 pub use compose::{Project, ProjectEnv, Request, parse_variables};
-pub use convert::{Preview, ServiceBuild, convert, load_preview, load_with_builds};
+pub use convert::{
+    BuildContext, Preview, ServiceBuild, StackBuild, convert, load_builds, load_preview,
+    load_with_builds,
+};
 
 pub use location::{ComposeError, SourceLocation};
 pub use plan::{ExistingObjects, ExistingService, FileStep, Plan, Step, plan};

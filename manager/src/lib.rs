@@ -6,6 +6,7 @@
 //! nodes, and `recovery` recovers a cluster from a backup. The manager never runs a container and never imports the
 //! worker: they communicate only over the network.
 
+mod access;
 pub mod actor;
 mod admit;
 pub mod api;
@@ -36,6 +37,7 @@ pub mod remote;
 pub mod routes;
 mod rpc;
 mod scaling;
+mod stacks;
 pub mod state;
 pub mod streams;
 #[cfg(feature = "testing")]

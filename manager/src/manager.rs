@@ -337,6 +337,11 @@ impl Manager {
         routes.add_service(JoinLimiter::new(ca))
     }
 
+    /// Serves a service of this node to the users whose token permits the call.
+    pub fn for_tokens<S: Clone>(&self, service: S) -> RemoteAuth<S, Admit<S>, S> {
+        self.with_auth(service)
+    }
+
     /// Wraps the service `N` so that it admits managers and users with a token.
     fn with_auth<N, S: Clone>(&self, service: S) -> RemoteAuth<N, Admit<S>, S> {
         let nodes = Admit::new(

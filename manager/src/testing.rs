@@ -2,6 +2,7 @@
 
 pub mod backups;
 pub mod maintenance;
+pub mod stacks;
 
 use std::time::{Duration, Instant};
 

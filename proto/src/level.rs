@@ -232,6 +232,8 @@ pub enum ClusterFeature {
     SpareImages,
     /// Maintenance turns, and volumes that vanish while their node is off.
     Maintenance,
+    /// The releases of stacks, stack tokens, and builds with a token or with additional contexts.
+    StackReleases,
     /// Days in the durations of service options.
     Days,
     /// Checks of the repository, results and schedules of restore drills, dumps, and restores into another service.
@@ -265,6 +267,7 @@ impl ClusterFeature {
             Self::ReturningTasks | Self::ServingNodes | Self::PauseDrills => 8,
             Self::Conditions | Self::SpareImages => 9,
             Self::Maintenance => 9,
+            Self::StackReleases => 9,
             Self::Days => 9,
             Self::SiteOptions | Self::WebhookDelivery => 9,
         }
@@ -314,6 +317,7 @@ impl fmt::Display for ClusterFeature {
             Self::Conditions => "conditions of tasks and updates",
             Self::SpareImages => "second copies of images from registries",
             Self::Maintenance => "maintenance turns",
+            Self::StackReleases => "stack releases, stack tokens and additional build contexts",
             Self::Days => "durations in days",
             Self::SiteOptions => "these options of routes",
             Self::WebhookDelivery => "these settings of webhooks",

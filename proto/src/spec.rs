@@ -9,6 +9,7 @@ pub mod host;
 mod mount;
 mod namespaces;
 pub mod profiles;
+mod run_once;
 mod update;
 
 use std::collections::BTreeMap;

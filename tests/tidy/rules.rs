@@ -73,7 +73,8 @@ const OCI_TYPES: &str = "worker/runtime/src/bundle.rs";
 const FORBIDDEN: [&str; 5] = ["util", "utils", "helper", "helpers", "common"];
 
 /// The API boundary, where generated types are converted.
-const API_BOUNDARY: [&str; 33] = [
+const API_BOUNDARY: [&str; 34] = [
+    "manager/src/testing/stacks.rs",
     "netd/proxy/src/control.rs",
     "netd/proxy/tests/",
     "deploy/dashboard/src/",
@@ -428,7 +429,7 @@ fn worker_imports_go_down(path: &str, text: &str) -> Vec<String> {
 }
 
 /// Modules of `manager/src` with their layers. None imports a higher layer, and no feature imports another.
-const MANAGER_LAYERS: [(&str, u8); 16] = [
+const MANAGER_LAYERS: [(&str, u8); 17] = [
     ("api", 6),
     ("dispatch", 5),
     ("leader", 4),
@@ -440,6 +441,7 @@ const MANAGER_LAYERS: [(&str, u8); 16] = [
     ("notify", 3),
     ("routes", 3),
     ("scaling", 3),
+    ("stacks", 3),
     ("volumes", 3),
     ("decision", 2),
     ("problems", 2),

@@ -34,6 +34,7 @@ mod routes;
 mod rpc;
 mod services;
 mod specs;
+mod stack_routes;
 mod standalone;
 mod stats;
 mod swarm;
@@ -92,8 +93,29 @@ impl EngineApi {
         identity: Extensions,
         access: Access,
     ) -> BoxFuture<'static, ()> {
+        self.serve_with(stream, Backend::new(self.routes.clone(), identity), access)
+    }
+
+    /// Like [`Self::serve`], for a stack token. It gets only the routes whose calls the managers confine to its stacks.
+    pub fn serve_stacks(&self, stream: UnixStream, identity: Extensions) -> BoxFuture<'static, ()> {
+        let mut backend = Backend::new(self.routes.clone(), identity);
+        backend.is_for_stacks = true;
+        // What it converts lacks the networks that it cannot see.
+        let api = Self {
+            caches: Arc::default(),
+            ..self.clone()
+        };
+        api.serve_with(stream, backend, Access::Full)
+    }
+
+    fn serve_with(
+        &self,
+        stream: UnixStream,
+        backend: Backend,
+        access: Access,
+    ) -> BoxFuture<'static, ()> {
         let session = Session {
-            backend: Backend::new(self.routes.clone(), identity),
+            backend,
             host: self.host.clone(),
             caches: self.caches.clone(),
             access,

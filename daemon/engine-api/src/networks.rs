@@ -171,6 +171,9 @@ pub async fn inspect(call: Call) -> Reply {
             call.name
         )));
     }
+    if call.backend.is_for_stacks {
+        return ok(&as_written(&network, &shown));
+    }
     let mut attached = BTreeMap::new();
     for container in containers::all(&call.backend).await? {
         if let Some(it) = container
@@ -253,6 +256,9 @@ pub async fn create(mut call: Call) -> Reply {
     let driver = skep_docker::DockerFields::new(json.clone()).text("Driver");
     let spec = skep_docker::read::network(json)?;
     if driver.is_none_or(|it| it.eq_ignore_ascii_case("bridge")) {
+        if call.backend.is_for_stacks {
+            return Err(crate::stack_routes::refusal("a bridge network"));
+        }
         let spec = v1::NetworkSpec::from(&spec);
         let response = call.backend.call(rpc::CREATE_BRIDGE, &spec).await;
         let id = wire::id::<NetworkId>(&response.map_err(conflict)?.id, "id")?;
@@ -353,6 +359,9 @@ async fn local_overlays(backend: &Backend) -> Result<Vec<Network>> {
 }
 
 async fn local(backend: &Backend) -> Result<Vec<(Network, bool)>> {
+    if backend.is_for_stacks {
+        return Ok(Vec::new());
+    }
     let entries = backend.query(rpc::LIST_BRIDGES).await?.networks;
     let read = |it: v1::NetworkEntry| Ok((wire::message(it.network, "network")?, it.addresses > 0));
     entries.into_iter().map(read).collect()

@@ -17,8 +17,8 @@ use crate::request::{Access, Call, Session};
 use crate::response::{self, Reply, Response};
 use crate::system::{NEWEST, OLDEST};
 use crate::{
-    archive, build, containers, events, files, images, logs, networks, nodes, services, standalone,
-    stats, swarm, system, tasks, volumes,
+    archive, build, containers, events, files, images, logs, networks, nodes, services,
+    stack_routes, standalone, stats, swarm, system, tasks, volumes,
 };
 
 type Handler = Box<dyn FnOnce(Call) -> BoxFuture<'static, Reply> + Send>;
@@ -81,6 +81,9 @@ fn start(
     let segments: Vec<&str> = path.split('/').filter(|it| !it.is_empty()).collect();
     let (version, segments) = split_version(&segments)?;
     let method = request.method().as_str();
+    if session.backend.is_for_stacks && !stack_routes::allows(method, segments) {
+        return Err(stack_routes::refusal(&format!("{method} {path}")));
+    }
     let route = match (discovery(method, segments), session.access) {
         (Some(route), _) => Some(route),
         (None, Access::Full) => cluster(method, segments).or_else(|| node(method, segments, execs)),

@@ -18,6 +18,8 @@ use crate::error::{Error, Result};
 #[derive(Clone)]
 pub struct Backend {
     pub client: Client,
+    /// The caller is a stack token.
+    pub is_for_stacks: bool,
 }
 
 /// The responses of a streaming call.
@@ -55,6 +57,7 @@ impl Backend {
     pub fn new(routes: Routes, identity: Extensions) -> Self {
         Self {
             client: Client::for_engine_api(routes, identity),
+            is_for_stacks: false,
         }
     }
 

@@ -110,6 +110,23 @@ fn security_options(features: &[v1::Feature]) -> Vec<&'static str> {
 
 pub async fn info(call: Call) -> Reply {
     let status = call.backend.status().await?;
+    if !call.backend.is_for_stacks {
+        return node_info(call, status).await;
+    }
+    // `docker stack deploy` asks whether this is a manager.
+    let swarm = SwarmInfo {
+        state: state_name(&status),
+        is_manager: rpc::is_manager(&status),
+        ..SwarmInfo::default()
+    };
+    ok(&models::Info {
+        swarm,
+        os: "linux",
+        ..Default::default()
+    })
+}
+
+async fn node_info(call: Call, status: v1::StatusAnswer) -> Reply {
     let machine = call.backend.query(rpc::DESCRIBE).await?;
     let mut swarm = swarm_info(&call.backend, &status).await?;
     if call.access != crate::Access::Full && !swarm.error.is_empty() {

@@ -147,7 +147,12 @@ async fn serve(admitted: Admitted, api: EngineApi) -> io::Result<()> {
     let mut identity = Extensions::new();
     identity.insert(Caller::named(&client.actor));
     let (near, far) = UnixStream::pair()?;
-    let served = async { tokio::join!(relay(stream, near), api.serve(far, identity, access)).0 };
+    let serving = if client.is_for_stacks {
+        api.serve_stacks(far, identity)
+    } else {
+        api.serve(far, identity, access)
+    };
+    let served = async { tokio::join!(relay(stream, near), serving).0 };
     tokio::select! {
         biased;
         () = auth.until_invalid(&client) => Ok(()),

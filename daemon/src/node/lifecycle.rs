@@ -71,6 +71,7 @@ impl Node {
             volumes,
             unreported_removals: Default::default(),
             phase: Mutex::new(Phase::Inactive),
+            builder: std::sync::OnceLock::new(),
             user_service: RwLock::new(None),
             streams: Streams::new(standalone.clone()),
             network,

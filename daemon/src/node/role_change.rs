@@ -179,12 +179,13 @@ impl Node {
     /// Updates this node's listeners to serve its current worker and manager.
     pub(super) fn update_listeners(self: &Arc<Self>, active: &mut Active) -> anyhow::Result<()> {
         let manager = active.manager.as_ref();
-        let routes =
+        let mut routes =
             streams::node_routes(&active.worker, active.proxy.clone(), &self.backups, manager);
         self.streams
             .open(active.worker.streams(), manager.map(Manager::streams));
         *self.user_service.write() = manager.map(Manager::user_service);
         if let Some(manager) = manager {
+            routes = routes.add_service(manager.for_tokens(crate::builds::server(self)));
             let watched = self
                 .clone()
                 .watch_manager(manager.fatal(), active.stop.clone());

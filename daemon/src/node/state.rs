@@ -47,6 +47,8 @@ pub struct Node {
     pub(super) network: NodeNetwork,
     pub(super) standalone: Standalone,
     pub(crate) backups: Backups,
+    /// Set before the daemon is ready.
+    pub(crate) builder: std::sync::OnceLock<skep_builder::Builder>,
     pub(super) phase: Mutex<Phase>,
     /// The client API of this node's manager; readable while `phase` is locked.
     pub(super) user_service: RwLock<Option<UserService>>,
@@ -69,6 +71,15 @@ impl Node {
     /// Returns the check of client certificates, if this node's manager runs.
     pub async fn certificate_auth(&self) -> Option<CertificateAuth> {
         self.phase.lock().await.manager().map(CertificateAuth::new)
+    }
+
+    /// Returns the cluster's state, if this node's manager runs.
+    pub(crate) async fn cluster_state(&self) -> Option<skep_manager::state::State> {
+        self.phase
+            .lock()
+            .await
+            .manager()
+            .map(skep_manager::Manager::state)
     }
 
     /// Returns the metrics of the routes, if this node runs a proxy.

@@ -19,7 +19,9 @@ use std::path::Path;
 use super::compose::{Project, ProjectEnv};
 use super::desired::DesiredStack;
 use super::location::{ComposeError, SourceLocation};
-pub use build::{Preview, ServiceBuild, load_preview, load_with_builds};
+pub use build::{
+    BuildContext, Preview, ServiceBuild, StackBuild, load_builds, load_preview, load_with_builds,
+};
 use fields::Fields;
 use skep_proto::file::FileKind;
 use skep_proto::validate;

@@ -1,9 +1,9 @@
 //! The desired state of a stack: specs that refer to networks, secrets and configs by name rather than id. Pure.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use skep_proto::network::NetworkSpec;
-use skep_proto::option::ROUTE;
+use skep_proto::option::{ROUTE, is_scheduled};
 use skep_proto::route::Route;
 pub use skep_proto::spec::STACK_LABEL as NAMESPACE;
 use skep_proto::spec::{FileUse, ServiceSpec};
@@ -26,6 +26,21 @@ pub struct DesiredStack {
     pub services: Vec<DesiredService>,
     /// Warnings about values that are ignored, or that Docker reads differently.
     pub warnings: Vec<String>,
+}
+
+impl DesiredStack {
+    /// Returns the names of the services that others wait for to complete.
+    pub(super) fn migrations(&self) -> BTreeSet<String> {
+        let dependencies = self.services.iter().flat_map(|service| &service.after);
+        let awaited = dependencies.filter(|needed| needed.condition == Condition::Completed);
+        let awaited = BTreeSet::from_iter(awaited.map(|needed| &needed.service));
+
+        let specs = self.services.iter().map(|service| &service.spec);
+        specs
+            .filter(|spec| awaited.contains(&spec.name) && !is_scheduled(spec))
+            .map(|spec| spec.name.clone())
+            .collect()
+    }
 }
 
 /// A network.

@@ -109,6 +109,10 @@ pub struct Plan {
     known: BTreeMap<String, NetworkId>,
     /// Secret and config ids by kind and name; new ones are added likewise.
     known_files: BTreeMap<(FileKind, String), FileId>,
+    /// The services that run once, by name.
+    pub(super) migrations: BTreeSet<String>,
+    /// Those of them whose last run has failed.
+    reruns: BTreeSet<String>,
 }
 
 /// The planned change to a secret or config.
@@ -154,6 +158,8 @@ pub fn plan(desired: &DesiredStack, present: &ExistingObjects) -> Result<Plan, C
             .map(|it| (it.name().to_owned(), it.id()))
             .into(),
         known_files: BTreeMap::new(),
+        migrations: desired.migrations(),
+        reruns: BTreeSet::new(),
     };
     for network in &desired.networks {
         match by_name.get(network.spec.name.as_str()) {
@@ -220,7 +226,8 @@ impl Plan {
     pub fn in_turn(&self) -> Vec<ServiceId> {
         let waits = |step: &Step| {
             let there = step.present.as_ref()?;
-            let depends = !step.wanted.after.is_empty() && !there.canary;
+            let is_migration = self.migrations.contains(&there.spec.name);
+            let depends = (is_migration || !step.wanted.after.is_empty()) && !there.canary;
             (!step.same || depends).then_some(there.id)
         };
         self.services.iter().filter_map(waits).collect()
@@ -397,7 +404,29 @@ impl Plan {
         }
         spec.lost_after = spec.lost_after.filter(|it| !it.is_zero());
         spec.keep_autoscaled_count(present.map(|there| &*there.spec));
-        Some(spec)
+        Some(self.as_migration(spec, present.map(|there| &*there.spec)))
+    }
+
+    /// Makes a migration run once. One that an earlier release has deployed keeps its spec until it has to run anyway.
+    fn as_migration(&self, spec: ServiceSpec, old: Option<&ServiceSpec>) -> ServiceSpec {
+        if !self.migrations.contains(&spec.name) {
+            return spec;
+        }
+        let mut once = spec.to_run_once();
+        if self.reruns.contains(&spec.name) {
+            once.task.force = once.task.force.wrapping_add(1);
+        } else if old.is_some_and(|old| !old.runs_once() && old.same_tasks(&spec)) {
+            return spec;
+        }
+        once
+    }
+
+    /// Plans another run of a migration.
+    pub(super) fn rerun(&mut self, name: &str) {
+        self.reruns.insert(name.to_owned());
+        for step in &mut self.services {
+            step.same &= step.wanted.spec.name != name;
+        }
     }
 
     /// Describes one object that the plan creates, such as `service "web"`, or returns `None` if it only updates

@@ -365,3 +365,25 @@ fn a_service_waits_for_indirect_dependencies_and_a_canary_does_not() {
     present.services[2].canary = true;
     assert_eq!(planned(files, &present).in_turn(), [ServiceId::new(2)]);
 }
+
+#[test]
+fn a_migration_runs_once_but_not_again_because_of_an_upgrade() {
+    let text = "services: {m: {image: x}, web: {image: y, depends_on: {m: {condition: service_completed_successfully}}}}";
+    let mut present = deployed(text);
+    assert!(present.services[0].spec.runs_once() && !present.services[1].spec.runs_once());
+    assert!(planned(text, &present).is_empty());
+
+    // As an earlier release has deployed it.
+    let task = &mut Arc::make_mut(&mut present.services[0].spec).task;
+    task.container.health = None;
+    task.restart = Default::default();
+    assert!(planned(text, &present).is_empty());
+
+    let next = planned(&text.replace("image: x", "image: z"), &present);
+    let step = &next.services[0];
+    assert!(
+        next.bind(&step.wanted, step.present.as_ref())
+            .unwrap()
+            .runs_once()
+    );
+}

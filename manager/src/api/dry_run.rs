@@ -16,6 +16,7 @@ use tonic::{Code, Status, Streaming};
 
 use super::images::ImageOptions;
 use super::{Control, files, networks, rollout, rpc, services};
+use crate::access::Access;
 use crate::plan::affinity::check_consistent;
 use crate::plan::{Author, revised};
 use crate::raft_store::wall_time;
@@ -104,6 +105,10 @@ impl Control {
         };
         limits::images(spec, None)?;
         let (old, image) = (state.service_named(&spec.name), &spec.task.container.image);
+        if let Some(old) = old {
+            // Its stored login is used next.
+            Access::current(state)?.check_service(old)?;
+        }
         if old.is_none_or(|old| old.spec.task.container.image != *image) {
             let stored = old.and_then(|old| old.logins.of(&image.name));
             options.auth = options.auth.take().or(stored.map(|it| it.as_ref().clone()));
@@ -119,6 +124,7 @@ impl Control {
                 let Some(old) = draft.service(id).filter(|it| it.removed.is_none()) else {
                     return Ok(());
                 };
+                Access::current(draft)?.check_service(old)?;
                 Change::PutService(Arc::new(Service {
                     removed: Some(self.store.now()),
                     ..Service::clone(old)
@@ -154,6 +160,7 @@ fn service(draft: &State, mut spec: ServiceSpec) -> Result<Service, Refusal> {
         at: wall_time(),
     };
     let old = draft.service_named(&spec.name);
+    Access::current(draft)?.check_spec(&spec, old.map(AsRef::as_ref))?;
     let before = old.map(|old| &*old.spec);
     if let Some(old) = old {
         rollout::same_kind(old, &spec).map_err(|status| Refusal("--mode", status))?;

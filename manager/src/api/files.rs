@@ -25,10 +25,11 @@ pub(super) use self::changes::{rolling_renewal, users};
 pub(super) use self::variables::check_variables;
 use super::rollout::RunMode;
 use super::{Control, pre_update, routes};
+use crate::access::Access;
 use crate::actor;
 use crate::plan::{Author, level, revised};
 use crate::raft_store::wall_time;
-use crate::rpc::{errors, resolve};
+use crate::rpc::errors;
 use crate::state::{Answer, Change, Entry, State, pins, uses};
 
 /// Maximum number of attempts for a change that conflicts with another.
@@ -98,7 +99,9 @@ impl Control {
         if let Some(id) = answered(&state, request)? {
             return Ok(id);
         }
-        let file = resolve::file(&state, kind, reference)?;
+        let access = Access::current(&state)?;
+        let file = access.file(kind, reference)?;
+        access.check_owner(&file.spec.name, &file.spec.labels)?;
         let backups = state.backup_settings().filter(|_| kind == FileKind::Secret);
         if backups.is_some_and(|settings| settings.secrets().contains(&&file.spec.name)) {
             return Err(Status::failed_precondition(format!(
@@ -128,13 +131,13 @@ impl Control {
             let known = file.is_some();
             let file = match file {
                 Some(file) => file,
-                None => resolve::file(&state, request.kind, &request.reference)?,
+                None => Access::current(&state)?.file(request.kind, &request.reference)?,
             };
             let current = state.content(file.id, file.newest());
             if let Some(current) = current.filter(|_| keeps_content) {
                 request.content = current.clone();
             }
-            check_rotation(&file.spec, &request)?;
+            check_rotation(&state, &file.spec, &request)?;
             if !known {
                 check_user_templates(&state, file.id, &request)?;
             }
@@ -257,8 +260,11 @@ fn revision(number: u64, content: &Content, rotation: Rotation) -> FileRevision 
     }
 }
 
-/// Checks the new content and labels by themselves.
-fn check_rotation(spec: &FileSpec, request: &RotateOptions) -> Result<(), Status> {
+/// Checks the caller's right to the file, and the new content and labels by themselves.
+fn check_rotation(state: &State, spec: &FileSpec, request: &RotateOptions) -> Result<(), Status> {
+    for labels in request.labels.iter().chain([&spec.labels]) {
+        Access::current(state)?.check_owner(&spec.name, labels)?;
+    }
     fits(request.kind, &spec.name, &request.content)?;
     if let Some(labels) = &request.labels {
         validate::file_labels(labels, Some(&spec.labels))

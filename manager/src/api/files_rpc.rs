@@ -10,7 +10,8 @@ use tonic::Status;
 use super::Control;
 use super::files::{RotateOptions, users};
 use super::rollout::RunMode;
-use crate::rpc::{errors, limits, resolve};
+use crate::access::Access;
+use crate::rpc::{errors, limits};
 use crate::state::{State, uses};
 
 impl Control {
@@ -34,9 +35,12 @@ impl Control {
     ) -> Result<v1::ListFilesAnswer, Status> {
         let kind = kind(message.kind)?;
         let state = self.read_as(message.stale).await?;
-        let files = state.files().filter(|file| file.id.kind() == kind);
+        let access = Access::current(&state)?;
+        let files = state
+            .files()
+            .filter(|file| file.id.kind() == kind && access.sees_file(file));
         Ok(v1::ListFilesAnswer {
-            files: files.map(|file| entry(&state, file)).collect(),
+            files: files.map(|file| entry(&state, access, file)).collect(),
         })
     }
 
@@ -46,7 +50,8 @@ impl Control {
     ) -> Result<v1::FileEntry, Status> {
         let kind = kind(message.kind)?;
         let state = self.read().await?;
-        let file = resolve::file(&state, kind, &message.reference)?;
+        let access = Access::current(&state)?;
+        let file = access.file(kind, &message.reference)?;
         let content = match kind {
             FileKind::Secret => None,
             FileKind::Config => state.content(file.id, file.newest()),
@@ -61,7 +66,7 @@ impl Control {
         Ok(v1::FileEntry {
             content: content.map(|content| content.bytes().to_vec()),
             kept: kept.collect(),
-            ..entry(&state, &file)
+            ..entry(&state, access, &file)
         })
     }
 
@@ -133,11 +138,13 @@ fn sendable(rotation: Rotation) -> Result<Rotation, Status> {
 
 /// Builds a list entry. It omits the usage per revision, which takes a scan of the tasks and is returned only for a
 /// single file.
-fn entry(state: &State, file: &File) -> v1::FileEntry {
+fn entry(state: &State, access: Access<'_>, file: &File) -> v1::FileEntry {
+    let mut services = users(state, file);
+    services.retain(|name| !access.is_limited() || access.service(name).is_ok());
     v1::FileEntry {
         file: Some(file.into()),
         content: None,
-        services: users(state, file),
+        services,
         kept: Vec::new(),
     }
 }

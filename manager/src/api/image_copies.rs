@@ -7,6 +7,7 @@ use skep_proto::wire::v1;
 use tonic::Status;
 
 use super::Control;
+use crate::access::Access;
 use crate::images::placement::{Attempt, COPIES, Placement};
 
 /// A user's call gives up after this many nodes have failed.
@@ -20,7 +21,7 @@ impl Control {
         &self,
         image: Digest,
     ) -> Result<v1::ReplicateImageAnswer, Status> {
-        self.read().await?;
+        Access::current(&self.read().await?)?.check_digest(image)?;
         let copies = self.live.image_copies();
         if !copies
             .recent(self.store.now())

@@ -34,6 +34,7 @@ mod service_list;
 mod services;
 mod settings;
 mod show;
+mod stacks;
 mod tasks;
 mod tokens;
 mod volume_moves;
@@ -107,6 +108,7 @@ user_services! {
     v2::notifications_server::NotificationsServer,
     v2::routing_server::RoutingServer,
     v2::scheduling_server::SchedulingServer,
+    v2::stacks_server::StacksServer,
 }
 
 /// The roles that may make a call remotely. Admins may make every listed call.
@@ -215,6 +217,10 @@ pub const CALLS: &[(&str, Permission)] = &[
     ("/skep.v2.Scheduling/PredictLosses", Permission::Read),
     ("/skep.v2.Scheduling/RunJob", Permission::Admin),
     ("/skep.v2.Scheduling/SuspendJob", Permission::Admin),
+    ("/skep.v2.Stacks/BeginRelease", Permission::Deploy),
+    ("/skep.v2.Stacks/AdvanceRelease", Permission::Deploy),
+    ("/skep.v2.Stacks/ListReleases", Permission::ReadOrDeploy),
+    ("/skep.v1.Builds/Build", Permission::Admin),
     ("/skep.v1.Tokens/CreateToken", Permission::Admin),
     ("/skep.v1.Tokens/ListTokens", Permission::Read),
     ("/skep.v1.Tokens/GetToken", Permission::Read),

@@ -12,10 +12,11 @@ use skep_proto::validate;
 use tonic::Status;
 
 use super::{Control, retry_on_conflict, warnings};
+use crate::access::Access;
 use crate::plan;
 use crate::plan::level::reached;
 use crate::raft_store::wall_time;
-use crate::rpc::{errors, resolve};
+use crate::rpc::errors;
 use crate::state::{Answer, Change, State};
 
 impl Control {
@@ -54,7 +55,9 @@ impl Control {
         if let Some(id) = answered(&state, request)? {
             return Ok(id);
         }
-        let network = resolve::network(&state, reference)?;
+        let access = Access::current(&state)?;
+        let network = access.network(reference)?;
+        access.check_owner(&network.spec.name, &network.spec.labels)?;
         if let Some(reason) =
             Predefined::of(network.id).and_then(|it| unsupported_reason(it.name()))
         {
@@ -130,6 +133,7 @@ impl Control {
 /// Validates a new network, and returns the change that creates it.
 pub(super) fn creation(state: &State, id: NetworkId, spec: &NetworkSpec) -> Result<Change, Status> {
     validate::network(spec).map_err(|error| errors::invalid(&error))?;
+    Access::current(state)?.check_network(spec)?;
     if let Some(other) = state.ingress().filter(|_| spec.ingress) {
         return Err(Status::failed_precondition(format!(
             "a cluster can have only one ingress network; remove the current one with: skep network rm {}",

@@ -18,6 +18,7 @@ use super::images::{ImageOptions, StoredLogin};
 use super::pre_update::{self, PreUpdateJob, ServiceWrite};
 use super::services::{answered, validate_spec};
 use super::{Control, MAX_ATTEMPTS, files, noop_revisions, warnings};
+use crate::access::Access;
 use crate::plan::affinity::check_consistent;
 use crate::plan::level::reached;
 use crate::plan::{
@@ -25,7 +26,6 @@ use crate::plan::{
     rolled_back, stop_failed_tasks, volumes, with_canary,
 };
 use crate::raft::{MAX_ENTRY_LEN, Replicated};
-use crate::rpc::resolve;
 use crate::state::{Answer, Change, Entry, State};
 
 /// The parameters common to these commands.
@@ -201,7 +201,7 @@ impl Control {
         if answered(&state, request.request)?.is_some() {
             return Ok(Some(state));
         }
-        let old = resolve::service(&state, &request.reference)?;
+        let old = Access::current(&state)?.service(&request.reference)?;
         let logins = logins(&old, spec, image)?;
         let options = |name: &str| ImageOptions {
             auth: logins.of(name).map(|auth| auth.as_ref().clone()),
@@ -315,7 +315,7 @@ impl Control {
                 let revision = made.unwrap_or_else(|| service.asked_for_last());
                 return Ok(ChangeOutcome::of(service, revision));
             }
-            let old = resolve::service(&state, &request.reference)?;
+            let old = Access::current(&state)?.service(&request.reference)?;
             check_revision(&old, request.revision)?;
             let Some(made) = make(&state, &old, request.author.clone())? else {
                 let revision = old.revision;
@@ -326,6 +326,7 @@ impl Control {
                     ..ChangeOutcome::of(old, revision)
                 });
             };
+            check_access(&state, &old, &made)?;
             volumes::check_update(&state, &old, &made.service)
                 .map_err(Status::failed_precondition)?;
             let revision = made.service.revision;
@@ -361,6 +362,15 @@ impl Control {
             request.reference
         )))
     }
+}
+
+fn check_access(state: &State, old: &Service, made: &ServiceWrite) -> Result<(), Status> {
+    let access = Access::current(state)?;
+    access.check_spec(&made.service.spec, Some(old))?;
+    // Everything else of a pre-update job comes from its service.
+    made.job
+        .iter()
+        .try_for_each(|job| access.check_image(&job.spec.task.container.image))
 }
 
 /// Returns the changes from `old` to `made`. Omits unchanged history revisions, the bulk of a service, if all managers

@@ -17,6 +17,7 @@ use super::images::image_options;
 use super::rollout::{ChangeRequest, RolloutOptions, RunMode, UpdateAction};
 use super::settings::Settings;
 use super::{Control, events, retry_on_conflict, show, tasks, watch};
+use crate::access::Access;
 use crate::actor;
 use crate::plan::Author;
 use crate::plan::stop::Guard;
@@ -199,7 +200,7 @@ impl v1::control_server::Control for Control {
     async fn get_service(&self, request: Request<v1::GetRequest>) -> RpcResult<v1::ServiceEntry> {
         let message = request.into_inner();
         let state = self.read_as(stale(message.read)).await?;
-        let found = resolve::service(&state, &message.reference)?;
+        let found = Access::current(&state)?.service(&message.reference)?;
         Ok(Response::new(show::service(&state, &found)))
     }
 
@@ -226,7 +227,7 @@ impl v1::control_server::Control for Control {
     async fn get_task(&self, request: Request<v1::GetRequest>) -> RpcResult<v1::TaskEntry> {
         let message = request.into_inner();
         let state = self.read_as(stale(message.read)).await?;
-        let found = resolve::task(&state, &message.reference)?;
+        let found = Access::current(&state)?.task(&message.reference)?;
         Ok(Response::new(show::task(
             &state,
             &mut Guard::new(&state, self.view().conditions()),
@@ -237,7 +238,7 @@ impl v1::control_server::Control for Control {
     async fn why_task(&self, request: Request<v1::GetRequest>) -> RpcResult<v1::WhyTaskAnswer> {
         let message = request.into_inner();
         let state = self.read_as(stale(message.read)).await?;
-        let found = resolve::task(&state, &message.reference)?;
+        let found = Access::current(&state)?.task(&message.reference)?;
         Ok(Response::new(show::why(
             &state,
             &found,
@@ -346,10 +347,13 @@ impl v1::control_server::Control for Control {
             let named = |text: &String| it.spec.name.starts_with(text) || id.starts_with(text);
             message.references.is_empty() || message.references.iter().any(named)
         };
-        let networks = state
+        let access = Access::current(&state)?;
+        let visible = state
             .networks()
             .filter(passes)
-            .map(|it| show::network(&state, it, false))
+            .filter(|network| access.sees_network(network));
+        let networks = visible
+            .map(|network| show::network(&state, network, !access.owns(&network.spec.labels)))
             .collect();
         Ok(Response::new(v1::ListNetworksAnswer { networks }))
     }
@@ -357,8 +361,10 @@ impl v1::control_server::Control for Control {
     async fn get_network(&self, r: Request<v1::GetNetworkRequest>) -> RpcResult<v1::NetworkEntry> {
         let message = r.into_inner();
         let state = self.read_as(stale(message.read)).await?;
-        let found = resolve::network(&state, &message.reference)?;
-        Ok(Response::new(show::network(&state, &found, message.alone)))
+        let access = Access::current(&state)?;
+        let found = access.network(&message.reference)?;
+        let alone = message.alone || !access.owns(&found.spec.labels);
+        Ok(Response::new(show::network(&state, &found, alone)))
     }
 
     async fn remove_network(
@@ -458,7 +464,16 @@ impl v1::control_server::Control for Control {
         request: Request<v1::GetClusterRequest>,
     ) -> RpcResult<v1::ClusterEntry> {
         let state = self.read_as(stale(request.into_inner().read)).await?;
-        Ok(Response::new(self.show_cluster(&*self.cluster(&state)?)))
+        let mut entry = self.show_cluster(&*self.cluster(&state)?);
+        if Access::current(&state)?.is_limited() {
+            entry = v1::ClusterEntry {
+                id: entry.id,
+                created_ms: entry.created_ms,
+                feature_level: entry.feature_level,
+                ..Default::default()
+            };
+        }
+        Ok(Response::new(entry))
     }
 
     async fn update_cluster(

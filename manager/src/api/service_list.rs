@@ -11,6 +11,7 @@ use tonic::Status;
 
 use super::show;
 use super::tasks::PAGE_BYTES;
+use crate::access::Access;
 use crate::rpc::{errors, limits};
 use crate::state::State;
 
@@ -27,7 +28,8 @@ pub(super) fn list(
     let mut last = after.transpose().map_err(|it| errors::malformed(&it))?;
     let size = usize::try_from(request.page_size).unwrap_or(usize::MAX);
     let (mut page, mut bytes) = (v1::ListServicesAnswer::default(), 0);
-    for service in state.services() {
+    let access = Access::current(state)?;
+    for service in state.services().filter(|service| access.sees(service)) {
         if Some(service.id) <= last || !matches(request, service) {
             continue;
         }

@@ -15,10 +15,11 @@ use tonic::Status;
 
 use super::images::ImageOptions;
 use super::{Control, files, pre_update};
+use crate::access::Access;
 use crate::plan::cluster_ports;
 use crate::plan::level::reached;
 use crate::plan::{Author, first_revision, templated};
-use crate::rpc::{errors, limits, resolve};
+use crate::rpc::{errors, limits};
 use crate::state::{Answer, Change, State};
 
 impl Control {
@@ -36,6 +37,7 @@ impl Control {
         }
         // The next step repeats names in its errors.
         validate::service_sizes(&spec, None).map_err(|error| errors::invalid(&error))?;
+        Access::current(&state)?.check_spec(&spec, None)?;
         files::pin(&state, &mut spec, None)?;
         spec.keep_autoscaled_count(None);
         checked(&state, &spec)?;
@@ -62,7 +64,7 @@ impl Control {
         if let Some(id) = answered(&state, request)? {
             return Ok(removed(&state, id));
         }
-        let old = resolve::service(&state, reference)?;
+        let old = Access::current(&state)?.service(reference)?;
         let gone = [Some(&old), pre_update::of(&state, &old)];
         let gone = gone.into_iter().flatten().map(|service| Service {
             removed: Some(self.store.now()),

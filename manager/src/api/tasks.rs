@@ -11,6 +11,7 @@ use skep_proto::wire::{self, WireId, v1};
 use tonic::Status;
 
 use super::show;
+use crate::access::Access;
 use crate::plan::stop::{Conditions, Guard};
 use crate::rpc::{errors, limits, resolve};
 use crate::state::State;
@@ -40,8 +41,9 @@ fn selected<'a>(
     limits::filters("services", &request.services)?;
     limits::filters("nodes", &request.nodes)?;
     let (mut services, mut nodes) = (BTreeSet::new(), BTreeSet::new());
+    let access = Access::current(state)?;
     for reference in &request.services {
-        services.insert(resolve::service(state, reference)?.id);
+        services.insert(access.service(reference)?.id);
     }
     for reference in &request.nodes {
         nodes.insert(resolve::node(state, reference)?.id);
@@ -58,6 +60,7 @@ fn selected<'a>(
     };
     tasks.retain(|it| {
         Some(it.id) > after
+            && access.sees_task(it)
             && (nodes.is_empty() || it.node.is_some_and(|node| nodes.contains(&node)))
             && !(request.only_live && (it.status.state.ended() || it.desired > TaskState::Running))
     });

@@ -8,15 +8,17 @@ use skep_proto::ids::TokenId;
 use skep_proto::level::{ClusterFeature, Feature};
 use skep_proto::message;
 use skep_proto::time::WallTime;
-use skep_proto::token::{StoredToken, Token, TokenRole, TokenSpec};
+use skep_proto::token::{DeployScope, StoredToken, Token, TokenRole, TokenSpec};
 use skep_proto::wire::{self, WireError, WireId, successor, v1};
 use skep_proto::{image, validate};
 use tonic::{Request, Response, Status};
 
 use super::Control;
+use crate::access::validate_grant;
 use crate::actor;
 use crate::raft_store::wall_time;
 use crate::rpc::{errors, resolve};
+use crate::state::stacks::{Grant, StackRecord};
 use crate::state::{Answer, Change, Operation};
 
 /// Minimum lifetime of a token: anything shorter is a mistake.
@@ -37,7 +39,16 @@ impl successor::tokens_server::Tokens for Control {
         let id: TokenId = known(wire::id(&message.id, "id"))?;
         let digest: image::Digest = known(wire::digest(&message.digest, "digest"))?;
         let spec: TokenSpec = known(wire::message(message.spec, "spec"))?;
-        validate::token(&spec).map_err(|error| errors::invalid(&error))?;
+        let grant = Grant {
+            stacks: message.stacks,
+            allowed: message.allowed,
+        };
+        let grant =
+            Some(grant).filter(|grant| !(grant.stacks.is_empty() && grant.allowed.is_empty()));
+        match &grant {
+            Some(grant) => check_stack_token(&spec, grant)?,
+            None => validate::token(&spec).map_err(|error| errors::invalid(&error))?,
+        }
         let state = self.read().await?;
         let cluster = self.cluster(&state)?;
         let expires = ends(message.lasts_ms)?;
@@ -64,7 +75,13 @@ impl successor::tokens_server::Tokens for Control {
             let right = message
                 .failure_logs
                 .then_some(Operation::AllowFailureLogs(id));
-            self.commit_with(request, Answer::Done, changes, Vec::from_iter(right))
+            let mut rights = Vec::from_iter(right);
+            if let Some(grant) = grant {
+                let supported = ClusterFeature::StackReleases.require(cluster.feature_level);
+                supported.map_err(Status::failed_precondition)?;
+                rights.push(StackRecord::Grant(id, Arc::new(grant)).into_operation());
+            }
+            self.commit_with(request, Answer::Done, changes, rights)
                 .await?;
         }
         let made = self.store.stale().token(id).cloned();
@@ -87,8 +104,16 @@ impl successor::tokens_server::Tokens for Control {
         let tokens = state.tokens().map(|it| v1::Token::from(&it.token));
         let ids = state.tokens().map(|stored| stored.token.id);
         let readers = ids.filter(|id| state.reads_failure_logs(*id));
+        let grants = state.grants().map(|(id, grant)| {
+            message!(successor::StackToken {
+                id: id.to_bytes(),
+                stacks: grant.stacks.clone(),
+                allowed: grant.allowed.clone()
+            })
+        });
         Ok(Response::new(message!(successor::ListTokensAnswer {
             tokens: tokens.collect(),
+            stack_tokens: grants.collect(),
             failure_log_tokens: readers.map(|id| id.to_bytes()).collect(),
         })))
     }
@@ -119,6 +144,16 @@ impl successor::tokens_server::Tokens for Control {
         let id = token.to_bytes();
         Ok(Response::new(v1::RemoveTokenAnswer { id }))
     }
+}
+
+fn check_stack_token(spec: &TokenSpec, grant: &Grant) -> Result<(), Status> {
+    validate::name("NAME", &spec.name).map_err(|error| errors::invalid(&error))?;
+    if spec.role != TokenRole::Deploy(DeployScope::default()) {
+        return Err(Status::invalid_argument(
+            "--stack cannot be combined with another role",
+        ));
+    }
+    validate_grant(grant)
 }
 
 fn check_failure_logs(spec: &TokenSpec, level: u32) -> Result<(), Status> {

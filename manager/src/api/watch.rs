@@ -12,7 +12,8 @@ use tokio_stream::wrappers::ReceiverStream;
 use tonic::Status;
 
 use super::{Control, show};
-use crate::rpc::{errors, resolve};
+use crate::access::Access;
+use crate::rpc::errors;
 
 /// Number of snapshots buffered for a slow watcher. Intermediate states are skipped, never queued.
 const SEND_BUFFER: usize = 1;
@@ -32,7 +33,9 @@ impl Control {
     ) -> Result<ProgressStream, Status> {
         let request = wire::optional(req.rollout, "rollout");
         let request: Option<Request> = request.map_err(|error| errors::malformed(&error))?;
-        let service = resolve::service(&self.read().await?, &req.reference)?.id;
+        let service = Access::current(&self.read().await?)?
+            .service(&req.reference)?
+            .id;
         let (sender, receiver) = mpsc::channel(SEND_BUFFER);
         let control = self.clone();
         tokio::spawn(async move {

@@ -20,7 +20,7 @@ use skep_proto::network::Network;
 use skep_proto::node::{Node, NodeState};
 use skep_proto::option::{VOLUME_WRITERS, VolumeWriters};
 use skep_proto::service::Service;
-use skep_proto::spec::{ContainerSpec, NetworkUse, PortSpec, PublishMode, TaskSpec};
+use skep_proto::spec::{ContainerSpec, NetworkUse, PortSpec, PublishMode, STACK_LABEL, TaskSpec};
 use skep_proto::task::{Task, TaskState};
 use skep_proto::view::{
     EndpointState, EndpointView, NetworkView, NodeView, PortTarget, PortView, ServiceView, View,
@@ -122,11 +122,30 @@ fn assigned(state: &State, task: &Task) -> Option<AssignedTask> {
         slot: task.slot,
         spec: spec.clone(),
         desired,
-        attachments: attachments.collect(),
+        attachments: own_networks_first(state, spec, attachments.collect()),
         drained: task.desired > TaskState::Running && state.times(task.id).drained,
         auth: service.logins.of(&spec.container.image.name).cloned(),
         files,
     })
+}
+
+/// A name resolves on the first network that has it, and another stack may have a `db` on a shared one. The order is not
+/// changed in the spec, because that would replace the tasks of existing stacks.
+fn own_networks_first(
+    state: &State,
+    spec: &TaskSpec,
+    mut attachments: Vec<AssignedAttachment>,
+) -> Vec<AssignedAttachment> {
+    if let Some(stack) = spec.container.labels.get(STACK_LABEL) {
+        // The ingress network keeps its position.
+        for overlays in attachments.split_mut(|attachment| attachment.ingress) {
+            overlays.sort_by_key(|attachment| {
+                let network = state.network(attachment.network);
+                network.and_then(|network| network.spec.labels.get(STACK_LABEL)) != Some(stack)
+            });
+        }
+    }
+    attachments
 }
 
 /// Returns the template context, only for tasks that use templates or are the one writer of their volumes: otherwise a

@@ -22,11 +22,11 @@ impl NeededImages {
         for service in state.services().filter(|it| it.removed.is_none()) {
             let before = service.unfinished().and_then(|it| service.kept(it.from));
             let targets = service.rollback_target().into_iter().chain(before);
-            // Any other revision pulls its image again, unless it must not.
-            let unpullable = service
-                .history
-                .iter()
-                .filter(|it| it.spec.task.container.pull == PullPolicy::Never);
+            // Any other revision pulls its image again, unless it must not, or no registry has it.
+            let unpullable = service.history.iter().filter(|revision| {
+                let container = &revision.spec.task.container;
+                container.pull == PullPolicy::Never || state.image(&container.image.name).is_some()
+            });
             needed.add(&service.spec.task);
             for revision in targets.chain(unpullable) {
                 needed.add(&revision.spec.task);

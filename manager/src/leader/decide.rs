@@ -14,7 +14,7 @@ use crate::decision::{
 };
 use crate::plan::{self, Ids, Liveness, Plan, Scope};
 use crate::state::{ApplyError, Outcome, State};
-use crate::{backups, cron, images, maintenance, notify, routes, scaling, volumes};
+use crate::{backups, cron, images, maintenance, notify, routes, scaling, stacks, volumes};
 
 /// Steps that have to visit all services do so at most this often.
 const SCAN_INTERVAL: Duration = Duration::from_secs(1);
@@ -59,6 +59,7 @@ fn decide(state: &State, observed: &Observations, memory: &mut Memory) -> Decisi
         decisions.propose("encryption", entry_with_operations(vec![operation]));
     }
     maintenance::decide(state, observed, &mut memory.maintenance, &mut decisions);
+    stacks::decide(state, observed, &mut decisions);
     cron::decide(state, observed, &mut decisions);
     backups::decide(state, observed, may_scan, &mut decisions);
     volumes::decide(state, observed, &mut memory.volumes, &mut decisions);

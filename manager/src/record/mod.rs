@@ -11,6 +11,7 @@ mod jobs;
 mod object;
 mod patch;
 mod routes;
+pub(crate) mod stacks;
 #[cfg(test)]
 mod tests;
 pub(crate) mod turns;
@@ -149,6 +150,10 @@ pub fn encode_log_entry(entry: &LogEntry) -> Vec<u8> {
             failure_log_token: Some(token.to_bytes()),
             ..stored::Operation::default()
         },
+        Operation::Stack(change) => stored::Operation {
+            stack: Some(stacks::write(&change.0)),
+            ..stored::Operation::default()
+        },
         Operation::PutTurn(turn) => stored::Operation {
             turn: Some(turns::write(turn)),
             ..stored::Operation::default()
@@ -206,6 +211,10 @@ pub fn decode_log_entry(bytes: &[u8]) -> Result<LogEntry, RecordError> {
             operations.push(Operation::AllowFailureLogs(wire::id(&token, "token")?));
             continue;
         }
+        if let Some(record) = stored.stack {
+            operations.push(stacks::read(record)?.into_operation());
+            continue;
+        }
         if let Some(record) = stored.turn {
             operations.push(Operation::PutTurn(turns::read(record)?));
             continue;
@@ -252,6 +261,7 @@ pub(crate) fn encode_snapshot_object(object: &SnapshotObject) -> Vec<u8> {
         SnapshotObject::Volume(name, it) => Content::Volume(volumes::write_volume(name, it)),
         SnapshotObject::Job(id, it) => Content::Job(jobs::write(*id, it)),
         SnapshotObject::FailureLogToken(id) => Content::FailureLogToken(id.to_bytes()),
+        SnapshotObject::Stack(record) => Content::Stack(stacks::write(record)),
         SnapshotObject::Turn(turn) => Content::Turn(turns::write(turn)),
         SnapshotObject::Route(it) => Content::Route(routes::write(it)),
         SnapshotObject::Encryption(setting) => Content::Encryption(encryption::write(*setting)),
@@ -284,6 +294,7 @@ pub(crate) fn decode_snapshot_object(bytes: &[u8]) -> Result<SnapshotObject, Rec
         Some(Content::FailureLogToken(id)) => {
             SnapshotObject::FailureLogToken(wire::id(&id, "token")?)
         }
+        Some(Content::Stack(record)) => SnapshotObject::Stack(stacks::read(record)?),
         Some(Content::Turn(record)) => SnapshotObject::Turn(turns::read(record)?),
         Some(Content::Route(it)) => SnapshotObject::Route(routes::read(it)?),
         Some(Content::Encryption(record)) => SnapshotObject::Encryption(encryption::read(record)),

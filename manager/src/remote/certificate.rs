@@ -36,6 +36,8 @@ pub struct CertifiedClient {
     pub actor: String,
     /// Whether it has full access.
     pub is_admin: bool,
+    /// Whether it may act only in certain stacks.
+    pub is_for_stacks: bool,
     token: TokenId,
 }
 
@@ -85,9 +87,11 @@ impl CertificateAuth {
         if token.expired(now) {
             return Err(refused(&expired(stored, now)));
         }
+        let is_for_stacks = state.grant(token.id).is_some();
         let is_admin = match token.spec.role {
             TokenRole::Admin => true,
             TokenRole::Read => false,
+            TokenRole::Deploy(_) if is_for_stacks => false,
             TokenRole::Deploy(_) => {
                 return Err(Status::permission_denied(
                     "a deploy token cannot use the Docker Engine API",
@@ -97,6 +101,7 @@ impl CertificateAuth {
         Ok(CertifiedClient {
             actor: actor::of_token(&token.spec.name, &from.to_string()),
             is_admin,
+            is_for_stacks,
             token: token.id,
         })
     }

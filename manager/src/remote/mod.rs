@@ -2,7 +2,7 @@
 //!
 //! A token is checked with a linearizable read, so revocation takes effect immediately, and no token is accepted
 //! without a quorum. Calls not listed for a role are denied (`permissions`), and every message of a deploy token is inspected
-//! (`scope`). The services behind this layer do not check again. Nodes are not handled here: they present a
+//! (`scope`). The handlers confine a stack token (`access`). Nodes are not handled here: they present a
 //! certificate, which `admit` checks.
 
 mod authenticate;
@@ -34,6 +34,7 @@ use tonic::codegen::Service;
 use tonic::codegen::http::{HeaderMap, HeaderValue, Request, Response};
 use tonic::server::NamedService;
 
+pub use crate::access::BuildAccess;
 use crate::actor;
 #[doc(hidden)]
 pub use crate::compat::in_remote::*;
@@ -163,18 +164,26 @@ async fn authorize(
     drop(place);
     let spec = &stored.token.spec;
     let call = request.uri().path();
-    if !permissions::may(&spec.role, call) {
+    let is_for_stacks = state.grant(stored.token.id).is_some();
+    let (role, is_permitted) = if is_for_stacks {
+        ("stack", permissions::STACK_CALLS.contains(&call))
+    } else {
+        (spec.role.word(), permissions::may(&spec.role, call))
+    };
+    if !is_permitted {
         return Err(Status::permission_denied(format!(
             "token \"{}\" has the role {}, which may not do \"{}\"",
             spec.name,
-            spec.role.word(),
+            role,
             permissions::words(call)
         )));
     }
     name(&mut request, &spec.name);
     let (there, id) = (store.clone(), stored.token.id);
     let mut request = request.map(|body| guard_request(there, id, body));
-    if let TokenRole::Deploy(bounds) = &spec.role {
+    if let TokenRole::Deploy(bounds) = &spec.role
+        && !is_for_stacks
+    {
         let bearer = Bearer {
             name: &spec.name,
             bounds,

@@ -4,6 +4,36 @@ use skep_proto::token::TokenRole;
 
 pub use crate::api::{CALLS, Permission};
 
+/// The calls of a stack token. The handler of each confines it with `Access`.
+pub const STACK_CALLS: &[&str] = &[
+    "/skep.v1.Builds/Build",
+    "/skep.v1.Control/CheckChanges",
+    "/skep.v1.Control/ChangeRollout",
+    "/skep.v1.Control/CreateFile",
+    "/skep.v1.Control/CreateNetwork",
+    "/skep.v1.Control/CreateService",
+    "/skep.v1.Control/GetCluster",
+    "/skep.v1.Control/GetFile",
+    "/skep.v1.Control/GetNetwork",
+    "/skep.v1.Control/GetService",
+    "/skep.v1.Control/GetTask",
+    "/skep.v1.Control/ListFiles",
+    "/skep.v1.Control/ListNetworks",
+    "/skep.v1.Control/ListServices",
+    "/skep.v1.Control/ListTasks",
+    "/skep.v1.Control/RemoveFile",
+    "/skep.v1.Control/RemoveNetwork",
+    "/skep.v1.Control/RemoveService",
+    "/skep.v1.Control/ReplicateImage",
+    "/skep.v1.Control/RollbackService",
+    "/skep.v1.Control/RotateFile",
+    "/skep.v1.Control/UpdateService",
+    "/skep.v1.Control/WatchService",
+    "/skep.v2.Stacks/AdvanceRelease",
+    "/skep.v2.Stacks/BeginRelease",
+    "/skep.v2.Stacks/ListReleases",
+];
+
 /// Returns the permission that a call requires, or `None` if it is not available remotely.
 pub fn permission_of(call: &str) -> Option<Permission> {
     let known = CALLS.iter().find(|(known, _)| *known == call);

@@ -4,6 +4,7 @@
 //! exactly the checked change is applied, or nothing.
 
 mod failure_logs;
+mod stacks;
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -71,6 +72,10 @@ impl Bearer<'_> {
             "UpdateService" => framed(&self.update_service(message(&bytes)?)?),
             "RollbackService" => framed(&self.rollback_service(message(&bytes)?)?),
             "ChangeRollout" => framed(&self.change_rollout(message(&bytes)?)?),
+            "BeginRelease" => framed(&self.begin_release(message(&bytes)?)?),
+            "ListReleases" => framed(&self.list_releases(message(&bytes)?)?),
+            // Only the client that began a release knows its ID.
+            "AdvanceRelease" => bytes,
             _ => return Err(self.refused("may not do this")),
         };
         Ok(Request::from_parts(head, Body::new(Full::new(sent))))
@@ -204,10 +209,12 @@ impl Bearer<'_> {
         crate::api::keep_unknown_settings(&mut message, &old.spec);
         message.keep_platforms = false;
         let spec = message.spec.clone();
-        let new: ServiceSpec = wire::message(spec, "spec").map_err(malformed)?;
+        let mut new: ServiceSpec = wire::message(spec, "spec").map_err(malformed)?;
+        let base = self.comparable(&old, &mut new);
+        message.spec = Some((&new).into());
         let job = message.before.as_ref().map_or(0, |job| job.image.len());
         limits::check(IMAGE, "IMAGE", new.task.container.image.name.len().max(job))?;
-        check_update(self.bounds, &old.spec, &new).map_err(|it| self.beyond(&it))?;
+        check_update(self.bounds, &base, &new).map_err(|it| self.beyond(&it))?;
         let kept = old.logins.of(&new.task.container.image.name);
         let auth = message.registry_auth.clone().map(Into::into);
         let other = auth.is_some() && auth.as_ref() != kept.map(|kept| &**kept);

@@ -33,6 +33,7 @@ mod removals;
 pub(crate) mod routes;
 mod serving;
 pub(crate) mod slot_volumes;
+pub(crate) mod stacks;
 mod tasks;
 #[cfg(test)]
 mod tests;
@@ -80,6 +81,7 @@ pub(crate) use routes::Expiry;
 pub use routes::{Certificate, Issued, RouteOperation};
 pub use serving::NodeCondition;
 pub(crate) use serving::{Cause, Serving};
+pub use stacks::StackChange;
 use tasks::{TaskEntry, TaskKey};
 pub use turns::Turn;
 pub(crate) use turns::{Stop, TurnPhase};
@@ -135,6 +137,7 @@ pub struct State {
     volumes: volumes::VolumeTables,
     jobs: jobs::JobTables,
     turns: turns::Turns,
+    stacks: stacks::StackTables,
     routes: routes::RouteTables,
     webhooks: webhooks::Webhooks,
     backups: backups::BackupTables,
@@ -166,6 +169,8 @@ pub enum Operation {
     SetCondition(NodeId, Arc<NodeCondition>),
     /// The new record of a node's maintenance turn.
     PutTurn(Arc<Turn>),
+    /// A change to the releases of a stack, or the rights of a new stack token.
+    Stack(StackChange),
 }
 
 /// A log entry of any feature level. [`Entry`] is a released type that cannot grow.
@@ -208,6 +213,7 @@ impl State {
             Operation::SetServing(node, since) => self.set_serving(*node, *since),
             Operation::SetCondition(node, condition) => self.set_condition(*node, condition),
             Operation::PutTurn(turn) => self.put_turn(turn),
+            Operation::Stack(change) => self.change_stacks(&change.0),
             Operation::SetEncryption(setting) => self.set_encryption(*setting),
             Operation::Webhook(change) => self.change_webhook(change),
             Operation::Backup(change) => self.change_backups(change),
@@ -222,6 +228,7 @@ pub(crate) enum SnapshotObject {
     Volume(String, Arc<volumes::Volume>),
     Job(ServiceId, Arc<Job>),
     FailureLogToken(TokenId),
+    Stack(stacks::StackRecord),
     Turn(Arc<Turn>),
     Route(RouteOperation),
     ServingNode(NodeId, ClusterTime),
@@ -255,6 +262,7 @@ impl State {
                 }),
             )
             .chain(self.turns().cloned().map(SnapshotObject::Turn))
+            .chain(self.stack_records().map(SnapshotObject::Stack))
             .chain(settings.map(SnapshotObject::VolumeSettings))
             .chain(volumes.map(|(name, it)| SnapshotObject::Volume(name.clone(), it.clone())))
             .chain(
@@ -276,6 +284,7 @@ impl State {
                 }
                 SnapshotObject::Encryption(setting) => state.encryption = setting,
                 SnapshotObject::Turn(turn) => state.load_turn(turn),
+                SnapshotObject::Stack(record) => state.load_stack_record(record),
                 SnapshotObject::Route(record) => state.load_route_record(record),
                 SnapshotObject::Webhook(record) => state.load_webhook(record),
                 SnapshotObject::Backup(record) => state.load_backup_record(record),

@@ -42,6 +42,7 @@ impl State {
         if let Some(old) = self.tokens.remove(&id) {
             self.index.token_names.remove(&old.token.spec.name);
             self.failure_log_tokens.remove(&id);
+            self.stacks.grants.remove(&id);
         }
         if let Some(stored) = new {
             let name = stored.token.spec.name.clone();

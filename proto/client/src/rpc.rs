@@ -117,6 +117,14 @@ methods! {
         LIST_TURNS = ListTurns(v2::ListTurnsRequest) -> v2::ListTurnsResponse;
     }
 
+    Cluster "skep.v2.Stacks" {
+        BEGIN_RELEASE = BeginRelease(v2::BeginReleaseRequest) -> v2::BeginReleaseResponse, request_id;
+        ADVANCE_RELEASE = AdvanceRelease(v2::AdvanceReleaseRequest) -> v2::Release;
+        LIST_RELEASES = ListReleases(v2::ListReleasesRequest) -> v2::ListReleasesResponse;
+    }
+    Cluster "skep.v1.Builds" {
+        BUILD_ANYWHERE = Build(Streamed<successor::BuildInput>) -> Streamed<v1::BuildProgress>;
+    }
     Cluster "skep.v2.Routing" {
         LIST_ROUTES = ListRoutes(v2::ListRoutesRequest) -> v2::ListRoutesResponse;
         UPDATE_ROUTE_SETTINGS = UpdateRouteSettings(v2::UpdateRouteSettingsRequest) -> v2::UpdateRouteSettingsResponse, request_id;

@@ -21,7 +21,7 @@ use crate::cache_from::ImportedCache;
 use crate::cache_mounts::{CacheMount, CacheMounts};
 use crate::error::BuildError;
 use crate::graph::Graph;
-use crate::job::{Job, Shared, Waiter, with_causes};
+use crate::job::{Confinement, Job, Shared, Waiter, with_causes};
 use crate::options::{BaseImages, Context, Event, Options};
 use crate::scratch::{Scratch, cannot};
 use crate::{receive, stage};
@@ -57,6 +57,7 @@ pub struct Builder {
     shared: Arc<Shared>,
     /// The handle of the store through which built images are created.
     output: Store,
+    confinement: Option<Confinement>,
     builds: TaskTracker,
     stop: CancellationToken,
 }
@@ -80,6 +81,7 @@ impl Builder {
             skep_fs::cleanup::start(leftovers, skep_fs::tree::remove);
             Self {
                 output: shared.store.clone(),
+                confinement: None,
                 shared,
                 builds: TaskTracker::new(),
                 stop: CancellationToken::new(),
@@ -93,6 +95,20 @@ impl Builder {
         Self {
             output: self.output.with_lease(),
             ..self.clone()
+        }
+    }
+
+    /// Returns a builder with the separate cache `cache`. With `host_refusal`, a step that needs the node's network fails with
+    /// that text.
+    #[must_use]
+    pub fn confined(self, cache: &str, host_refusal: Option<String>) -> Self {
+        let cache = cache.to_owned();
+        Self {
+            confinement: Some(Confinement {
+                cache,
+                host_refusal,
+            }),
+            ..self
         }
     }
 
@@ -123,6 +139,7 @@ impl Builder {
                     shared: &shared,
                     output,
                     options: &options,
+                    confinement: this.confinement.as_ref(),
                     images: &*images,
                     events: &events,
                     context: directory.path(),

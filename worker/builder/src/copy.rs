@@ -155,12 +155,14 @@ pub fn copy(
                 items.push(Item::File(Entry::new(name.into(), content, 0o644, now())));
             }
             Input::Url(url, checksum) => {
+                job.check_host_network()?;
                 let scratch = Scratch::new(&job.scratch())?;
                 let entry = add::download(url, *checksum, scratch.path(), &job.waiter)?;
                 items.push(Item::File(entry));
                 temporary.push(scratch);
             }
             Input::Git(repository) => {
+                job.check_host_network()?;
                 let checkout = repository.check_out_for(job)?;
                 let root = View(vec![checkout.path().to_owned()]).root();
                 items.push(tree(root, Some((0, 0)), None));

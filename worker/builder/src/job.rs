@@ -14,7 +14,9 @@ use tokio::sync::mpsc;
 
 use crate::cache_from::ImportedCache;
 use crate::cache_mounts::CacheMounts;
+use crate::key::Hasher;
 use crate::options::{BaseImages, Endpoint, Event, Options};
+use crate::plan::Permissions;
 pub use crate::waiter::Waiter;
 
 /// What all builds of a node share.
@@ -47,12 +49,22 @@ pub fn with_causes(error: &(dyn std::error::Error + 'static)) -> io::Error {
     io::Error::other(skep_proto::error::with_causes(error))
 }
 
+/// The limits of a build whose user is no administrator of the node.
+#[derive(Clone, Debug)]
+pub struct Confinement {
+    /// Builds share cached steps and cache mounts only under the same name. A key does not cover all that a step reads.
+    pub cache: String,
+    /// Why the node's network may not be used.
+    pub host_refusal: Option<String>,
+}
+
 /// One build.
 pub struct Job<'a> {
     pub shared: &'a Shared,
     /// Creates the image, under the caller's lease.
     pub output: Store,
     pub options: &'a Options,
+    pub confinement: Option<&'a Confinement>,
     pub images: &'a dyn BaseImages,
     pub events: &'a mpsc::Sender<Event>,
     /// The unpacked context.
@@ -82,6 +94,34 @@ impl Job<'_> {
         self.shared.scratch.clone()
     }
 
+    /// Fails if the build may not use the node's network, from which `ADD` downloads too.
+    pub fn check_host_network(&self) -> io::Result<()> {
+        let refusal = self
+            .confinement
+            .and_then(|limits| limits.host_refusal.clone());
+        refusal.map_or(Ok(()), |reason| Err(io::Error::other(reason)))
+    }
+
+    /// Returns the directory of a cache mount.
+    pub fn cache_mount(&self, id: &str, permissions: Permissions) -> PathBuf {
+        let own = self
+            .confinement
+            .map(|limits| format!("{}\0{id}", limits.cache));
+        self.shared
+            .cache_mounts
+            .path(own.as_deref().unwrap_or(id), permissions)
+    }
+
+    /// Returns the key under which this node stores a step.
+    fn stored_key(&self, key: Digest) -> Digest {
+        let Some(limits) = self.confinement else {
+            return key;
+        };
+        let mut hasher = Hasher::key("confined");
+        hasher.field(limits.cache.as_bytes()).field(&key.0);
+        hasher.finish()
+    }
+
     /// Reports progress. It waits for a slow client, and a client that is gone is no error.
     pub fn tell(&self, event: Event) {
         drop(self.waiter.wait(self.events.send(event)));
@@ -94,7 +134,11 @@ impl Job<'_> {
         execute: &mut dyn FnMut() -> io::Result<Option<Layer>>,
     ) -> io::Result<Outcome> {
         let uses_own = !self.options.no_cache && !self.options.cache_from_only;
-        let own = || uses_own.then(|| self.store().cached_layer(&key)).flatten();
+        let own = || {
+            uses_own
+                .then(|| self.store().cached_layer(&self.stored_key(key)))
+                .flatten()
+        };
         let mut result = self.imported.results.get(&key).cloned().or_else(own);
         let cached = result.is_some();
         if !cached {
@@ -103,7 +147,7 @@ impl Job<'_> {
                 created: jiff::Timestamp::now().as_second(),
             });
             self.store()
-                .cache_layer(key, new)
+                .cache_layer(self.stored_key(key), new)
                 .map_err(io::Error::other)?;
         }
         Ok(Outcome {

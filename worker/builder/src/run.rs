@@ -71,7 +71,7 @@ pub fn run(
                 permissions,
                 ..
             } => {
-                let path = job.shared.cache_mounts.path(id, *permissions);
+                let path = job.cache_mount(id, *permissions);
                 *caches.entry(path).or_insert(false) |= *exclusive;
             }
             MountKind::Secret { .. } | MountKind::Tmpfs { .. } => {}
@@ -196,6 +196,7 @@ impl Sandbox<'_> {
         if let Some(endpoint) = &self.endpoint {
             plan.network = bundle::Network::Join(endpoint.namespace.clone());
         } else if *run.network.as_ref().unwrap_or(&self.job.options.network) != Network::None {
+            self.job.check_host_network()?;
             plan.network = bundle::Network::Host;
             // With it, a command could read and forge all traffic of the node.
             plan.capabilities.remove(&Capability::NetRaw);
@@ -267,7 +268,7 @@ impl Sandbox<'_> {
                 ..
             } => {
                 let caches = &self.job.shared.cache_mounts;
-                let source = caches.open(&caches.path(id, *permissions), *permissions)?;
+                let source = caches.open(&self.job.cache_mount(id, *permissions), *permissions)?;
                 self.bind(source, target, *writable);
             }
             MountKind::Secret {

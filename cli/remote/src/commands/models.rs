@@ -54,6 +54,8 @@ skep_docker::responses! {
         replicas: Option<String> = "Replicas",
         before_update: bool = "BeforeUpdate",
         failure_logs: bool = "FailureLogs",
+        stacks: Vec<String> = "Stacks",
+        allowed: Vec<String> = "Allowed",
     }
 
     /// `volume inspect`

@@ -35,7 +35,7 @@ use crate::args::objects::{InspectArgs, ListArgs, RemoveArgs};
 use crate::commands::models::{self, to_json};
 pub use crate::compat::commands::run_token as run;
 use crate::output::{self, Column};
-use args::{CreateArgs, TokenLifetime, TokenRoleArg, TokenSubcommand};
+use args::{CreateArgs, RightsArgs, TokenLifetime, TokenRoleArg, TokenSubcommand};
 use certificates::CertificateFiles;
 
 /// Runs a `skep token` command.
@@ -44,10 +44,10 @@ pub(crate) async fn execute(client: &Client, command: TokenSubcommand) -> anyhow
         TokenSubcommand::Create {
             args,
             docker_certs,
-            failure_logs,
+            rights,
         } => match docker_certs {
-            Some(directory) => create_certificate(client, args, &directory).await,
-            None => create(client, args, failure_logs).await,
+            Some(directory) => create_certificate(client, args, &rights, &directory).await,
+            None => create(client, args, &rights).await,
         },
         TokenSubcommand::Ls(args) => ls(client, args).await,
         TokenSubcommand::Inspect(args) => inspect(client, args).await,
@@ -91,9 +91,20 @@ async fn store(
     args: &CreateArgs,
     id: TokenId,
     digest: Digest,
-    failure_logs: bool,
+    rights: &RightsArgs,
 ) -> anyhow::Result<v1::CreateTokenAnswer> {
-    let spec = spec(args)?;
+    let failure_logs = rights.failure_logs;
+    let spec = if rights.stack.is_empty() {
+        spec(args)?
+    } else {
+        ClusterFeature::StackReleases
+            .require(feature_level(client).await?)
+            .map_err(anyhow::Error::msg)?;
+        TokenSpec {
+            name: args.name.clone(),
+            role: TokenRole::Deploy(DeployScope::default()),
+        }
+    };
     if args.before_update {
         require_cluster_feature(client, Feature::JobsBefore).await?;
     }
@@ -109,6 +120,8 @@ async fn store(
         digest: digest.0.to_vec(),
         spec: Some((&spec).into()),
         lasts_ms: lifetime(args).map(wire::millis),
+        stacks: rights.stack.clone(),
+        allowed: rights.allow.clone(),
         failure_logs,
     });
     Ok(client.api().call(rpc::CREATE_TOKEN, &message).await?)
@@ -123,6 +136,7 @@ fn validity(response: &v1::CreateTokenAnswer) -> String {
 async fn create_certificate(
     client: &Client,
     args: CreateArgs,
+    rights: &RightsArgs,
     directory: &Path,
 ) -> anyhow::Result<ExitCode> {
     if args.role == TokenRoleArg::Deploy {
@@ -138,7 +152,7 @@ async fn create_certificate(
         &args,
         TokenId::new(rand::random()),
         certificate.digest,
-        false,
+        rights,
     )
     .await?;
     files.keep();
@@ -153,9 +167,13 @@ async fn create_certificate(
 }
 
 /// Creates a token. The secret is generated here and shown only to the user; the cluster gets its digest.
-async fn create(client: &Client, args: CreateArgs, failure_logs: bool) -> anyhow::Result<ExitCode> {
+async fn create(
+    client: &Client,
+    args: CreateArgs,
+    rights: &RightsArgs,
+) -> anyhow::Result<ExitCode> {
     let (id, secret) = (TokenId::new(rand::random()), rand::random::<[u8; 32]>());
-    let response = store(client, &args, id, secret_digest(&secret), failure_logs).await?;
+    let response = store(client, &args, id, secret_digest(&secret), rights).await?;
     let token = AccessToken {
         root_digest: wire::digest(&response.root_digest, "root_digest")?.0,
         id,
@@ -201,7 +219,7 @@ fn write_token(path: &Path, token: &AccessToken) -> anyhow::Result<()> {
 struct TokenRow {
     id: String,
     name: String,
-    /// `admin`, `read` or `deploy`.
+    /// `admin`, `read`, `deploy` or `stack`.
     role: &'static str,
     /// The services that a deploy token may update; empty for other roles.
     services: Vec<String>,
@@ -213,6 +231,9 @@ struct TokenRow {
     before_update: bool,
     /// Whether it may read the output of failed tasks.
     failure_logs: bool,
+    /// The stacks of a stack token, and what it may use outside them.
+    stacks: Vec<String>,
+    allowed: Vec<String>,
     created: String,
     /// The caller that created it.
     by: String,
@@ -224,6 +245,10 @@ struct TokenRow {
 impl TokenRow {
     fn of(token: &Token, all: &successor::ListTokensAnswer) -> Self {
         let none = DeployScope::default();
+        let grant = all
+            .stack_tokens
+            .iter()
+            .find(|grant| grant.id == token.id.to_bytes());
         let bounds = match &token.spec.role {
             TokenRole::Deploy(bounds) => bounds,
             TokenRole::Admin | TokenRole::Read => &none,
@@ -231,7 +256,9 @@ impl TokenRow {
         Self {
             id: token.id.to_string(),
             name: token.spec.name.clone(),
-            role: token.spec.role.word(),
+            role: grant.map_or(token.spec.role.word(), |_| "stack"),
+            stacks: grant.map(|grant| grant.stacks.clone()).unwrap_or_default(),
+            allowed: grant.map(|grant| grant.allowed.clone()).unwrap_or_default(),
             services: bounds.services.iter().cloned().collect(),
             images: bounds.images.iter().map(ToString::to_string).collect(),
             replicas: bounds.replicas.map(|range| range.to_string()),
@@ -250,7 +277,8 @@ const COLUMNS: &[Column<TokenRow>] = &[
     ("NAME", |row, _| row.name.clone()),
     ("ROLE", |row, _| row.role.to_owned()),
     ("SERVICES", |row, width| {
-        width.text(&row.services.join(", "))
+        let of_stacks = row.stacks.iter().map(|stack| format!("{stack}_*"));
+        width.text(&Vec::from_iter(of_stacks.chain(row.services.clone())).join(", "))
     }),
     ("CREATED", |row, _| ago(&row.created)),
     ("BY", |row, _| row.by.clone()),
@@ -310,6 +338,8 @@ fn details(token: &Token, row: &TokenRow) -> Value {
             replicas: row.replicas.clone(),
             before_update: row.before_update,
             failure_logs: row.failure_logs,
+            stacks: row.stacks.clone(),
+            allowed: row.allowed.clone(),
         },
     })
 }

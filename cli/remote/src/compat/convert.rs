@@ -202,7 +202,7 @@ impl From<TokenCommand> for TokenSubcommand {
             TokenCommand::Create(args) => Self::Create {
                 args,
                 docker_certs: None,
-                failure_logs: false,
+                rights: Default::default(),
             },
             TokenCommand::Ls(args) => Self::Ls(args),
             TokenCommand::Inspect(args) => Self::Inspect(args),
@@ -269,10 +269,15 @@ impl From<StackCommand> for StackSubcommand {
         match command {
             StackCommand::Deploy(args) => Self::Deploy {
                 args,
+                release: Default::default(),
                 backups: Default::default(),
             },
             StackCommand::Diff(args) => Self::Diff {
                 args,
+                origin: crate::commands::stack::args::OriginArgs {
+                    resolve_image: crate::commands::stack::args::ResolveArg::Always,
+                    with_registry_auth: false,
+                },
                 backups: Default::default(),
             },
             StackCommand::Ls(args) => Self::Ls(args),

@@ -84,7 +84,7 @@ pub async fn present(client: &Client) -> anyhow::Result<ExistingObjects> {
 }
 
 /// Converts a service for planning; `None` if it is being removed.
-fn existing_service(entry: v1::ServiceEntry) -> anyhow::Result<Option<ExistingService>> {
+pub fn existing_service(entry: v1::ServiceEntry) -> anyhow::Result<Option<ExistingService>> {
     let service = Service::try_from(entry.service.context("the response has no service")?)?;
     let left = match service.spec.mode.is_job() {
         true => entry.desired > 0 && !skep_proto::option::is_scheduled(&service.spec),

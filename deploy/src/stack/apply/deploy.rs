@@ -12,16 +12,19 @@ use super::digests::Digests;
 use super::order::{OrderedDeploy, existing_services, outdated_images};
 use super::origin::ImageOptions;
 use super::session::{DeployAction, Session};
+use super::turn::{self, ReleaseOptions, Turn};
 use super::wait::{Waiter, WatchedService};
-use super::{cluster, dry_run, scoped, stored};
+use super::{cluster, dry_run, migrations, scoped, stored};
 use crate::rollout::{RolloutResult, result_of_error, worst};
 use crate::stack::desired::DesiredStack;
 use crate::stack::plan::{FileStep, Plan, plan};
-use crate::stack::renames;
+use crate::stack::{ambiguity, renames};
 
 /// The error for `--prune` with a deploy token.
 const PRUNE_DENIED: &str =
     "--prune: a deploy token may not remove services or list the leftover ones; remove the option";
+
+const PRUNE_DEFERRED: &str = "Note: with --atomic, --prune removes services last, so no other service can take their ports, routes or volumes";
 
 /// The options of a deploy.
 #[derive(Clone, Copy)]
@@ -42,14 +45,29 @@ pub fn deploy<'a>(
     desired: &'a DesiredStack,
     options: DeployOptions<'a>,
 ) -> BoxFuture<'a, RolloutResult> {
-    Box::pin(async move {
-        attempt(session, desired, options)
-            .await
-            .unwrap_or_else(result_of_failure)
-    })
+    Box::pin(
+        async move { release(session, desired, options, &ReleaseOptions::default(), None).await },
+    )
 }
 
-/// Returns the current and the new spec of each service that matches its files, but would get another image or login.
+/// Like [`deploy`]. A caller that builds images takes its `turn` first, so that no other deploy moves their names.
+pub fn release<'a>(
+    session: Session<'a>,
+    desired: &'a DesiredStack,
+    options: DeployOptions<'a>,
+    release: &'a ReleaseOptions,
+    turn: Option<Turn<'a>>,
+) -> BoxFuture<'a, RolloutResult> {
+    let deploy = Deploy {
+        session,
+        desired,
+        options,
+        release,
+    };
+    Box::pin(async move { deploy.run(turn).await.unwrap_or_else(result_of_failure) })
+}
+
+/// Returns the current and the new spec of each service that keeps its image name, but would get another image or login.
 ///
 /// # Errors
 /// Fails if no manager responds or a service was changed concurrently.
@@ -61,7 +79,9 @@ pub fn image_changes<'a>(
     Box::pin(async move {
         let mut changes = Vec::new();
         let mut digests = Digests::for_caller(session.client).await;
-        for (present, response) in outdated_images(session, plan, images, &mut digests).await? {
+        for (present, response) in
+            outdated_images(session, plan, images, &mut digests, true).await?
+        {
             let spec = response.spec.context("the response has no spec")?;
             changes.push((&*present.spec, ServiceSpec::try_from(spec)?));
         }
@@ -126,11 +146,15 @@ async fn build_plan(
         crate::client::require_options(session.client, spec).await?;
     }
     let mut plan = plan(desired, &present)?;
+    migrations::plan_reruns(session.client, &mut plan).await?;
     let changing = plan.changing();
     for step in plan.files.iter_mut().filter(|step| step.present) {
         step.same = !stored::differs(session.client, step, &changing).await?;
     }
     if stage == Stage::Before {
+        for warning in ambiguity::warnings(desired, &present) {
+            session.observer.notice(&format!("Warning: {warning}"));
+        }
         if !prune {
             for warning in renames::check(&plan)? {
                 session.observer.notice(&format!("Warning: {warning}"));
@@ -141,70 +165,166 @@ async fn build_plan(
     Ok(plan)
 }
 
-async fn attempt(
-    session: Session<'_>,
-    desired: &DesiredStack,
-    options: DeployOptions<'_>,
-) -> anyhow::Result<RolloutResult> {
-    let DeployOptions {
-        prune,
-        images,
-        detach,
-        deadline,
-    } = options;
-    let mut plan = compare(session, desired, prune, Some(images)).await?;
-    let replan = || {
-        Box::pin(build_plan(
+#[derive(Clone, Copy)]
+struct Deploy<'a> {
+    session: Session<'a>,
+    desired: &'a DesiredStack,
+    options: DeployOptions<'a>,
+    release: &'a ReleaseOptions,
+}
+
+/// All that a deploy is going to change.
+struct Changes {
+    plan: Plan,
+    /// The services that match their files, but get another image or login.
+    moved: BTreeSet<String>,
+    digests: Digests,
+    is_empty: bool,
+}
+
+impl<'a> Deploy<'a> {
+    async fn run(self, turn: Option<Turn<'a>>) -> anyhow::Result<RolloutResult> {
+        let (turn, changes) = match turn {
+            Some(turn) => (turn, None),
+            None => self.take_turn().await?,
+        };
+        let work: BoxFuture<'_, _> = Box::pin(async {
+            let changes = match changes {
+                Some(changes) => changes,
+                None => self.plan().await?,
+            };
+            self.apply(&turn, changes).await
+        });
+        let seen = turn.hold(work).await.unwrap_or_else(result_of_failure);
+        Ok(turn.finish(seen, self.release.atomic).await)
+    }
+
+    /// Plans first if it can, so that a deploy which is refused or has nothing to do writes nothing.
+    async fn take_turn(self) -> anyhow::Result<(Turn<'a>, Option<Changes>)> {
+        let Self {
             session,
             desired,
-            prune,
-            Some(images),
-            Stage::Started,
-        ))
-    };
-    let prunes = prune && !plan.left_over.is_empty();
-    let touched = !plan.is_empty() || prunes;
-    let waiting = Waiter { session, deadline };
-    prepare(session, &mut plan, prunes).await?;
-    let renewed = plan.files.iter().filter(|step| step.present && !step.same);
-    let renewed: Vec<FileStep> = renewed.cloned().collect();
-    let rotated = apply_files(session, &mut plan).await?;
-    if !rotated.is_empty() {
-        // The rotation created new service revisions, so plan again.
-        plan = replan().await?;
+            options,
+            release,
+        } = self;
+        let Some(last) = turn::settled_release(session, &desired.stack).await? else {
+            return Ok((Turn::take(session, desired, options, release).await?, None));
+        };
+        let changes = self.plan().await?;
+        if changes.is_empty {
+            return Ok((
+                Turn::unrecorded(session, &desired.stack, options.deadline),
+                Some(changes),
+            ));
+        }
+        let turn = Turn::take(session, desired, options, release).await?;
+        let changes = turn.follows(last).then_some(changes);
+        Ok((turn, changes))
     }
-    let ordered = OrderedDeploy {
-        waiting: &waiting,
-        plan: &plan,
-        images,
-        renewed: &renewed,
-        rotated: &rotated,
-    };
-    let mut changed = ordered.apply_all().await?;
-    let mut known = existing_services(&plan);
-    known.extend(changed.clone());
-    if stored::update_outdated(session.client, &renewed).await? {
-        let now = replan().await?;
-        let mut later = existing_services(&now);
-        later.retain(|name, it| known.get(name).is_none_or(|was| was.revision < it.revision));
-        changed.extend(later);
+
+    /// A removed service cannot be rolled back, so the managers prune an atomic release once it has succeeded.
+    fn prunes_first(self) -> bool {
+        self.options.prune && !self.release.atomic
     }
-    let touched = touched || !changed.is_empty();
-    if detach {
-        let goes_on = touched || known.values().any(|it| is_unsettled(&plan, it));
-        return Ok(if goes_on {
-            RolloutResult::Begun
-        } else {
-            RolloutResult::NothingToDo
-        });
+
+    async fn plan(self) -> anyhow::Result<Changes> {
+        let Self {
+            session,
+            desired,
+            options,
+            ..
+        } = self;
+        let plan = compare(session, desired, self.prunes_first(), Some(options.images)).await;
+        if plan.is_err() && options.prune && self.release.atomic {
+            session.observer.notice(PRUNE_DEFERRED);
+        }
+        let plan = plan?;
+
+        let mut digests = Digests::for_caller(session.client).await;
+        let outdated = outdated_images(session, &plan, options.images, &mut digests, false).await?;
+        let moved = BTreeSet::from_iter(
+            outdated
+                .iter()
+                .map(|(present, _)| present.spec.name.clone()),
+        );
+        let is_empty =
+            plan.is_empty() && moved.is_empty() && (!options.prune || plan.left_over.is_empty());
+        Ok(Changes {
+            plan,
+            moved,
+            digests,
+            is_empty,
+        })
     }
-    // The request is the whole stack: what an earlier deploy asked for may have failed, or still be going on.
-    known.extend(changed);
-    let ends = waiting.all(known.into_values().collect()).await;
-    if !touched && ends.iter().all(|end| *end == RolloutResult::NothingToDo) {
-        return Ok(RolloutResult::NothingToDo);
+
+    async fn apply(self, turn: &Turn<'_>, changes: Changes) -> anyhow::Result<RolloutResult> {
+        let session = self.session;
+        let detach = self.options.detach;
+        let images = self.options.images;
+        let prune = self.prunes_first();
+        let replan = || {
+            Box::pin(build_plan(
+                session,
+                self.desired,
+                prune,
+                Some(images),
+                Stage::Started,
+            ))
+        };
+        let waiting = Waiter {
+            session,
+            deadline: self.options.deadline,
+            is_atomic: self.release.atomic,
+        };
+
+        let mut plan = changes.plan;
+        turn.confirm().await?;
+        prepare(session, &mut plan, prune).await?;
+        let renewed = plan.files.iter().filter(|step| step.present && !step.same);
+        let renewed: Vec<FileStep> = renewed.cloned().collect();
+        let rotated = apply_files(session, &mut plan).await?;
+        if !rotated.is_empty() {
+            // The rotation created new service revisions, so plan again.
+            plan = replan().await?;
+        }
+        let ordered = OrderedDeploy {
+            waiting: &waiting,
+            plan: &plan,
+            images,
+            renewed: &renewed,
+            rotated: &rotated,
+            moved: &changes.moved,
+            turn,
+            detach,
+        };
+        let mut changed = ordered.apply_all(changes.digests).await?;
+        let mut known = existing_services(&plan);
+        known.extend(changed.clone());
+        if stored::update_outdated(session.client, &renewed).await? {
+            let now = replan().await?;
+            let mut later = existing_services(&now);
+            later.retain(|name, it| known.get(name).is_none_or(|was| was.revision < it.revision));
+            changed.extend(later);
+        }
+        turn.submit().await?;
+
+        let touched = !changes.is_empty || !changed.is_empty();
+        if detach {
+            let goes_on = touched || known.values().any(|it| is_unsettled(&plan, it));
+            return Ok(if goes_on {
+                RolloutResult::Begun
+            } else {
+                RolloutResult::NothingToDo
+            });
+        }
+        // The request is the whole stack: what an earlier deploy asked for may have failed, or still be going on.
+        known.extend(changed);
+        let ends = waiting.all(known.into_values().collect()).await;
+        if !touched && ends.iter().all(|end| *end == RolloutResult::NothingToDo) {
+            return Ok(RolloutResult::NothingToDo);
+        }
+        Ok(worst(ends))
     }
-    Ok(worst(ends))
 }
 
 /// Removes the services that are no longer in the files if `prunes` is set, and creates networks.

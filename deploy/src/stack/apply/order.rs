@@ -6,18 +6,22 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use futures_util::{StreamExt, TryStreamExt, stream};
+use skep_proto::image::familiar;
 use skep_proto::rollout::RequestKind;
 use skep_proto::spec::ServiceSpec;
 use skep_proto::wire::v1;
 
 use super::cluster::{self, ApplyMode};
 use super::digests::{Digests, unresolved_name};
+use super::migrations;
 use super::origin::{self, ImageOptions};
 use super::session::Session;
 use super::stored;
+use super::turn::Turn;
 use super::wait::{Waiter, WatchedService};
 use crate::query;
 use crate::rollout::RolloutResult;
+use crate::stack::desired::Condition;
 use crate::stack::plan::{ExistingService, FileStep, Plan, Step};
 
 /// The number of services checked concurrently: a manager may have to query a registry for each.
@@ -37,6 +41,11 @@ pub struct OrderedDeploy<'a> {
     pub renewed: &'a [FileStep],
     /// Names of the services that use them.
     pub rotated: &'a BTreeSet<String>,
+    /// Names of the services that match their files, but get another image or login.
+    pub moved: &'a BTreeSet<String>,
+    pub turn: &'a Turn<'a>,
+    /// Whether only dependencies are waited for.
+    pub detach: bool,
 }
 
 impl OrderedDeploy<'_> {
@@ -45,23 +54,44 @@ impl OrderedDeploy<'_> {
     /// # Errors
     /// Fails with a [`RolloutResult`] if a change is rejected or a dependency does not become ready; its dependents are left
     /// unchanged.
-    pub async fn apply_all(&self) -> anyhow::Result<BTreeMap<String, WatchedService>> {
+    pub async fn apply_all(
+        &self,
+        mut digests: Digests,
+    ) -> anyhow::Result<BTreeMap<String, WatchedService>> {
         let (session, before) = (self.waiting.session, existing_services(self.plan));
-        let mut digests = Digests::for_caller(session.client).await;
-        let (moved, mut held) = (self.moved(&mut digests).await?, self.plan.in_turn());
+        let mut held = self.plan.in_turn();
+        // The migrations that this deploy has started, and has not waited for yet.
+        let mut started = BTreeMap::new();
         let mut changed = BTreeMap::new();
         for step in &self.plan.services {
             let name = &step.wanted.spec.name;
-            let (moved, rotated) = (moved.contains(name), self.rotated.contains(name));
+            let (moved, rotated) = (self.moved.contains(name), self.rotated.contains(name));
             if step.same && !moved && !rotated {
                 continue;
             }
             for needed in self.plan.needed_by(name) {
-                if let Some(there) = changed.get(&needed.service).or(before.get(&needed.service)) {
+                if needed.condition == Condition::Completed
+                    && let Some(policy) = started.remove(&needed.service)
+                    && let Some(watched) = changed.get_mut(&needed.service)
+                {
+                    migrations::complete(self.waiting, self.turn, policy, watched).await?;
+                } else if let Some(there) =
+                    changed.get(&needed.service).or(before.get(&needed.service))
+                {
                     self.waiting.until(there, needed.condition).await?;
                 }
             }
-            let Some(mut watched) = before.get(name).filter(|_| step.same).cloned() else {
+
+            self.turn.confirm().await?;
+            let is_migration = self.plan.migrations.contains(name);
+            if is_migration {
+                started.insert(name.clone(), &step.wanted.spec.task.restart);
+            }
+            let Some(mut watched) = before
+                .get(name)
+                .filter(|_| step.same && !is_migration)
+                .cloned()
+            else {
                 changed.insert(name.clone(), self.apply(step, &mut digests).await?);
                 continue;
             };
@@ -72,7 +102,7 @@ impl OrderedDeploy<'_> {
                 ApplyMode::Look
             };
             if moved
-                && let Some(refresh) = Refresh::of(self.plan, step, self.images)
+                && let Some(refresh) = Refresh::of(step, self.images)
                 && let Some(response) = refresh.send(session, self.images, &digests, run).await?
             {
                 session.announce("Updating", "service", name)?;
@@ -89,18 +119,30 @@ impl OrderedDeploy<'_> {
             watched.kind = RequestKind::Change;
             changed.insert(name.clone(), watched);
         }
+
+        for (name, watched) in &mut changed {
+            if let Some(policy) = started.get(name).filter(|_| !self.detach) {
+                migrations::complete(self.waiting, self.turn, policy, watched).await?;
+            }
+        }
         Ok(changed)
     }
 
-    /// Returns the names of the services that match their files, but whose image tag has a new digest or that lack a
-    /// login.
-    async fn moved(&self, digests: &mut Digests) -> anyhow::Result<BTreeSet<String>> {
-        let outdated =
-            outdated_images(self.waiting.session, self.plan, self.images, digests).await?;
-        let names = outdated
-            .into_iter()
-            .map(|(present, _)| present.spec.name.clone());
-        Ok(names.collect())
+    /// Whether a migration that matches its files gets new tasks, and not only a login.
+    async fn runs_again(&self, step: &Step, digests: &Digests) -> anyhow::Result<bool> {
+        if self.rotated.contains(&step.wanted.spec.name) {
+            return Ok(true);
+        }
+        let Some(refresh) = Refresh::of(step, self.images) else {
+            return Ok(false);
+        };
+        let response = refresh
+            .send(self.waiting.session, self.images, digests, ApplyMode::Try)
+            .await?;
+        Ok(response
+            .as_ref()
+            .and_then(resolved_spec)
+            .is_some_and(|spec| !spec.same_tasks(&refresh.present.spec)))
     }
 
     /// Whether a manager resolves the tag of `spec` also for another service of the stack.
@@ -127,6 +169,12 @@ impl OrderedDeploy<'_> {
             Ok(end) => end.into(),
             Err(error) => error.context(format!("service {name}")),
         };
+        if self.plan.migrations.contains(&name)
+            && !spec.runs_once()
+            && self.runs_again(step, digests).await?
+        {
+            spec = spec.to_run_once();
+        }
         origin::follow_tag(self.images, step, &mut spec);
         digests.pin(&mut spec);
         let origin = origin::of(self.images, &spec)?;
@@ -180,17 +228,19 @@ pub fn existing_services(plan: &Plan) -> BTreeMap<String, WatchedService> {
 }
 
 /// Returns the services that match their files but would get another image or login, each with its dry run's response.
+/// `with_changed` adds those that change in other ways too.
 pub(super) async fn outdated_images<'a>(
     session: Session<'_>,
     plan: &'a Plan,
     images: ImageOptions<'_>,
     digests: &mut Digests,
+    with_changed: bool,
 ) -> anyhow::Result<Vec<(&'a ExistingService, v1::UpdateServiceAnswer)>> {
     // The first service with each tag goes ahead, and the others reuse its digest.
     let (mut names, mut first, mut others) = (BTreeSet::new(), Vec::new(), Vec::new());
     for (index, step) in plan.services.iter().enumerate() {
-        if step.same
-            && let Some(refresh) = Refresh::of(plan, step, images)
+        if (step.same || with_changed)
+            && let Some(refresh) = Refresh::of(step, images)
         {
             let is_first = unresolved_name(&refresh.spec).is_none_or(|name| names.insert(name));
             let round = if is_first { &mut first } else { &mut others };
@@ -234,12 +284,16 @@ struct Refresh<'a> {
 
 impl<'a> Refresh<'a> {
     /// Returns `None` if `images` does not ask for one.
-    fn of(plan: &Plan, step: &'a Step, images: ImageOptions<'_>) -> Option<Self> {
+    fn of(step: &'a Step, images: ImageOptions<'_>) -> Option<Self> {
         if !origin::needs_refresh(images, step) {
             return None;
         }
         let present = step.present.as_ref()?;
-        let mut spec = plan.bind(&step.wanted, Some(present))?;
+        let name = |spec: &ServiceSpec| familiar(&spec.task.container.image.name);
+        if name(&step.wanted.spec) != name(&present.spec) {
+            return None;
+        }
+        let mut spec = ServiceSpec::clone(&present.spec);
         origin::follow_tag(images, step, &mut spec);
         Some(Self { present, spec })
     }
@@ -263,9 +317,9 @@ impl<'a> Refresh<'a> {
             Err(error) => match error.downcast::<RolloutResult>() {
                 Ok(RolloutResult::Refused(why)) => {
                     let name = &spec.name;
-                    session
-                        .observer
-                        .notice(&format!("Warning: service {name} is left unchanged: {why}"));
+                    session.observer.notice(&format!(
+                        "Warning: the image of service {name} is left unchanged: {why}"
+                    ));
                     Ok(None)
                 }
                 Ok(end) => Err(end.into()),

@@ -1,5 +1,10 @@
 //! Deploys a stack with a deploy token, which can only update existing services within its limits.
 
+use skep_client::rpc;
+use skep_proto::level::ClusterFeature;
+use skep_proto::wire::v1;
+
+use super::call::rejected;
 use super::cluster::{self, ApplyMode};
 use super::origin::{self, ImageOptions, Origin};
 use super::session::Session;
@@ -22,6 +27,25 @@ pub async fn compared(
         );
         return Err(RolloutResult::Refused(text).into());
     }
+    // An older manager would refuse a deploy token the settings of a migration.
+    if let Some(name) = plan.migrations.first() {
+        let request = v1::GetRequest {
+            reference: name.clone(),
+            read: None,
+        };
+        let entry = session.client.api().call(rpc::GET_SERVICE, &request).await;
+        if entry.map_err(rejected)?.feature_level < ClusterFeature::StackReleases.level() {
+            let runs_once = |name: &String| {
+                present
+                    .services
+                    .iter()
+                    .any(|service| service.spec.name == *name && service.spec.runs_once())
+            };
+            plan.migrations.retain(runs_once);
+        }
+    }
+    super::migrations::plan_reruns(session.client, &mut plan).await?;
+
     let mut kept = Vec::new();
     for step in &mut plan.files {
         step.same = true;

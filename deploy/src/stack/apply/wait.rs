@@ -2,7 +2,7 @@
 
 use std::time::Instant;
 
-use futures_util::future::join_all;
+use futures_util::future::try_join_all;
 use skep_proto::ids::ServiceId;
 use skep_proto::rollout::{Request, RequestKind, Until};
 
@@ -16,6 +16,8 @@ pub struct Waiter<'a> {
     pub session: Session<'a>,
     /// When to stop waiting.
     pub deadline: Option<Instant>,
+    /// The first failure ends the deploy, and the managers then roll the stack back.
+    pub is_atomic: bool,
 }
 
 /// A service to wait for.
@@ -52,11 +54,25 @@ impl Waiter<'_> {
 
     /// Waits for all services concurrently, and returns the result of each.
     pub async fn all(&self, services: Vec<WatchedService>) -> Vec<RolloutResult> {
-        let watches = services.iter();
-        join_all(watches.map(|watched| self.watch(watched, Until::Stays))).await
+        let watch = |watched| async move {
+            let end = self.watch(watched, Until::Stays).await;
+            if self.is_atomic && end.code() != 0 {
+                Err(end)
+            } else {
+                Ok(end)
+            }
+        };
+        let mut watches = Vec::new();
+        for watched in &services {
+            watches.push(watch(watched));
+        }
+        try_join_all(watches)
+            .await
+            .unwrap_or_else(|failure| vec![failure])
     }
 
-    async fn watch(&self, of: &WatchedService, until: Until) -> RolloutResult {
+    /// Shows the progress of a service, and leaves its result to the caller.
+    pub async fn follow(&self, of: &WatchedService, until: Until) -> RolloutResult {
         let request = Request {
             until,
             ..Request::new(of.revision, of.kind)
@@ -94,23 +110,31 @@ impl Waiter<'_> {
             &mut show,
         )
         .await;
-        let end = match end.unwrap_or_else(|error| result_of_error(&error)) {
-            RolloutResult::Stuck(why) if until == Until::Completed => {
-                RolloutResult::Stuck(format!(
-                    "it failed, and other services wait for it to complete: {why}; on a manager, skep service \
-                 update --force {} runs it again",
-                    of.name
-                ))
-            }
-            end => end,
-        };
+        let end = end.unwrap_or_else(|error| result_of_error(&error));
         // A dependency is watched a second time, together with all other services.
         if until == Until::Stays {
             for warning in volumes.warnings(self.session.client, &end).await {
                 self.session.observer.notice(&format!("Warning: {warning}"));
             }
         }
-        let explanation = explain(self.session.client, &of.name, &end).await;
+
+        end
+    }
+
+    async fn watch(&self, of: &WatchedService, until: Until) -> RolloutResult {
+        let end = match self.follow(of, until).await {
+            RolloutResult::Stuck(why) if until == Until::Completed => {
+                RolloutResult::Stuck(format!(
+                    "it failed, and other services wait for it to complete: {why}; the next deploy runs it again"
+                ))
+            }
+            end => end,
+        };
+        let mut explanation = explain(self.session.client, &of.name, &end).await;
+        if self.is_atomic {
+            // The last line advises a rollback by hand.
+            explanation.pop();
+        }
         if !explanation.is_empty() {
             self.session.observer.notice(&explanation.join("\n"));
         }
@@ -120,6 +144,7 @@ impl Waiter<'_> {
             RolloutResult::Converged | RolloutResult::NothingToDo => {
                 self.session.observer.tasks(&of.name, &[])
             }
+            _ if self.is_atomic => {}
             _ => self.session.observer.ended(&end),
         }
         end

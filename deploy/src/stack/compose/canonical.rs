@@ -176,6 +176,16 @@ fn build(mut node: Node, path: &str, base: &PathBase) -> Result<Node, ComposeErr
         Some(text) => Ok(Node::text(&node.at, base.absolute(text))),
         None => Err(node.unlike(path, "a directory")),
     })?;
+    change(map, "additional_contexts", path, |node, path| {
+        let mut node = lists::table(node, path)?;
+        for entry in named(&mut node, path)?.values_mut() {
+            // An image, a service and a URL all have a colon.
+            if let Some(text) = entry.node.as_text().filter(|text| !text.contains(':')) {
+                entry.node = Node::text(&entry.node.at, base.absolute(text));
+            }
+        }
+        Ok(node)
+    })?;
     change(map, "args", path, lists::variables)?;
     change(map, "labels", path, lists::table)?;
     change(map, "secrets", path, lists::uses)?;

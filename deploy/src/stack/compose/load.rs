@@ -51,11 +51,20 @@ pub struct Project {
     pub(in crate::stack) root: Node,
     /// The environment plus `.env`; secrets and configs may take their content from it.
     pub(in crate::stack) variables: Variables,
+    /// The paths of the keys that were ignored.
+    ignored: Vec<String>,
     /// Warnings for the user.
     pub warnings: Vec<String>,
 }
 
 impl Project {
+    /// Returns the keys of the services whose `build` section was ignored.
+    pub fn unbuilt_services(&self) -> impl Iterator<Item = &str> {
+        self.ignored
+            .iter()
+            .filter_map(|path| path.strip_prefix("services.")?.strip_suffix(".build"))
+    }
+
     /// Sets a key of the top-level `x-skep`, for a flag that stands for it.
     pub fn set_option(&mut self, option: &skep_proto::option::ServiceOption, value: &str) {
         let at = SourceLocation::whole(&format!("--{}", option.flag));
@@ -91,6 +100,7 @@ impl Project {
         Self {
             root,
             variables: Variables::default(),
+            ignored: Vec::new(),
             warnings: Vec::new(),
         }
     }
@@ -166,6 +176,7 @@ impl Project {
         let project = Self {
             root,
             variables,
+            ignored: loader.ignored,
             warnings,
         };
         Ok((project, secrets))

@@ -9,7 +9,8 @@ use crate::stack::compose::{BUILD_DIRECTORY, Project, ProjectEnv, Request};
 use crate::stack::location::ComposeError;
 use crate::stack::{Entry, Map, Node, Value};
 
-const KEYS: [&str; 11] = [
+const KEYS: [&str; 12] = [
+    "additional_contexts",
     "args",
     "cache_from",
     "context",
@@ -54,6 +55,42 @@ pub struct ServiceBuild {
     pub pull: bool,
 }
 
+/// A [`ServiceBuild`] with its `additional_contexts`.
+#[non_exhaustive]
+pub struct StackBuild {
+    /// The other keys.
+    pub service: ServiceBuild,
+    /// By their names in the Dockerfile.
+    pub contexts: BTreeMap<String, BuildContext>,
+}
+
+impl StackBuild {
+    /// Returns the path of the Dockerfile, if the section names one. In a repository it stays relative.
+    pub fn dockerfile(&self) -> Option<PathBuf> {
+        let ServiceBuild {
+            context,
+            dockerfile,
+            ..
+        } = &self.service;
+        let name = dockerfile.as_ref()?;
+        Some(if context.is_absolute() {
+            context.join(name)
+        } else {
+            name.into()
+        })
+    }
+}
+
+/// What a name in a Dockerfile stands for.
+#[derive(Clone, PartialEq, Eq, Debug)]
+#[non_exhaustive]
+pub enum BuildContext {
+    /// An image, which may be that of another service.
+    Image(String),
+    /// A directory of this machine.
+    Directory(PathBuf),
+}
+
 /// Loads a project as [`Project::load`] does, and also returns the builds of the services that have a `build` section.
 /// Each of those services has an image name.
 ///
@@ -64,8 +101,38 @@ pub fn load_with_builds(
     request: &Request,
     around: &ProjectEnv<'_>,
 ) -> Result<(Project, Vec<ServiceBuild>), ComposeError> {
+    let (project, builds) = load_builds(stack, request, around)?;
+    if let Some(build) = builds.iter().find(|build| !build.contexts.is_empty()) {
+        let text = format!(
+            "services.{}.build.additional_contexts: it is not supported",
+            build.service.service
+        );
+        return Err(ComposeError::new(&project.root.at, text));
+    }
+    Ok((
+        project,
+        builds.into_iter().map(|build| build.service).collect(),
+    ))
+}
+
+/// Like [`load_with_builds`], with `additional_contexts`.
+///
+/// # Errors
+/// Fails with the first error and its location.
+pub fn load_builds(
+    stack: &str,
+    request: &Request,
+    around: &ProjectEnv<'_>,
+) -> Result<(Project, Vec<StackBuild>), ComposeError> {
     let (mut project, secrets) = Project::read(request, around, true)?;
     let (mut builds, warnings) = (Vec::new(), RefCell::default());
+    let images = BTreeMap::from_iter(services(&mut project.root).map(|(name, service)| {
+        let image = service.get("image").and_then(|image| image.node.as_text());
+        (
+            name.clone(),
+            image.map_or_else(|| default_image(stack, name), str::to_owned),
+        )
+    }));
     for (name, service) in services(&mut project.root) {
         let Some(section) = take_section(service, stack, name) else {
             continue;
@@ -82,7 +149,10 @@ pub fn load_with_builds(
             let (id, content) = secret(&used, secrets.as_ref(), &project.variables.0, around)?;
             build.secrets.insert(id, content);
         }
-        builds.push(build);
+        builds.push(StackBuild {
+            service: build,
+            contexts: contexts(&fields, &images)?,
+        });
     }
     Ok((project, builds))
 }
@@ -173,9 +243,44 @@ fn services(root: &mut Node) -> impl Iterator<Item = (&String, &mut Map)> {
 fn take_section(service: &mut Map, stack: &str, name: &str) -> Option<Entry> {
     let section = service.remove("build")?;
     service.retain(|key, it| key != "pull_policy" || it.node.as_text() != Some("build"));
-    let default = Node::text(&section.at, format!("{stack}_{name}").to_lowercase());
+    let default = Node::text(&section.at, default_image(stack, name));
     service.entry("image".into()).or_insert(Entry::new(default));
     Some(section)
+}
+
+fn default_image(stack: &str, service: &str) -> String {
+    format!("{stack}_{service}").to_lowercase()
+}
+
+/// Reads `additional_contexts`. `images` are those of the services.
+fn contexts(
+    fields: &Fields<'_>,
+    images: &BTreeMap<String, String>,
+) -> Result<BTreeMap<String, BuildContext>, ComposeError> {
+    const KEY: &str = "additional_contexts";
+    let mut contexts = BTreeMap::new();
+    for (name, source) in fields.table(KEY)? {
+        let context = if let Some(service) = source.strip_prefix("service:") {
+            let missing = || {
+                fields.wrong_at(
+                    KEY,
+                    format!("{name}: there is no service {service:?} in the enabled profiles"),
+                )
+            };
+            BuildContext::Image(images.get(service).ok_or_else(missing)?.clone())
+        } else if let Some(image) = source.strip_prefix("docker-image://") {
+            BuildContext::Image(image.to_owned())
+        } else if source.starts_with('/') {
+            BuildContext::Directory(source.into())
+        } else {
+            return Err(fields.wrong_at(
+                KEY,
+                format!("{name}: expected a directory, service:NAME or docker-image://IMAGE"),
+            ));
+        };
+        contexts.insert(name, context);
+    }
+    Ok(contexts)
 }
 
 fn check_keys(section: &Node, fields: &Fields<'_>) -> Result<(), ComposeError> {

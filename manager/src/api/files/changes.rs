@@ -10,6 +10,7 @@ use skep_proto::validate;
 use tonic::Status;
 
 use super::{RotateOptions, check_no_held_update, fits, readable, renewed, revision};
+use crate::access::Access;
 use crate::api::rollout::RunMode;
 use crate::api::{Control, routes};
 use crate::raft_store::wall_time;
@@ -28,6 +29,7 @@ impl Control {
         let kind = id.kind();
         self.require_feature(state, Feature::Files)?;
         validate::file(&spec).map_err(|error| errors::invalid(&error))?;
+        Access::current(state)?.check_new(&spec.name, &spec.labels)?;
         fits(kind, &spec.name, &content)?;
         if spec.template {
             self.require_feature(state, Feature::Templates)?;
@@ -65,6 +67,7 @@ pub(in crate::api) fn rolling_renewal(
     content: Content,
     changing: Vec<ServiceId>,
 ) -> Result<Change, Status> {
+    Access::current(state)?.check_owner(&spec.name, &file.spec.labels)?;
     fits(file.id.kind(), &file.spec.name, &content)?;
     let same = state.content(file.id, file.newest()) == Some(&content);
     let request = RotateOptions {

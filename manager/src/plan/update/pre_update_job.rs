@@ -6,10 +6,7 @@
 use skep_proto::ids::ServiceId;
 use skep_proto::image::ImageRef;
 use skep_proto::service::{PreUpdateJob, Service, Update};
-use skep_proto::spec::{
-    ContainerSpec, HealthCheck, HealthTest, Mode, RestartCondition, RestartPolicy, ServiceSpec,
-    TaskSpec,
-};
+use skep_proto::spec::{ContainerSpec, Mode, ServiceSpec, TaskSpec};
 
 use super::Reversal;
 use super::failure;
@@ -44,22 +41,14 @@ pub fn job_before(spec: &ServiceSpec, image: ImageRef, args: Vec<String>) -> Ser
         args,
         entrypoint: Vec::new(),
         hostname: None,
-        // A job has to exit, not pass a health check.
-        health: Some(HealthCheck {
-            test: Some(HealthTest::None),
-            ..HealthCheck::default()
-        }),
         ..spec.task.container.clone()
     };
     let mut task = TaskSpec {
         container,
-        restart: RestartPolicy {
-            condition: RestartCondition::None,
-            ..RestartPolicy::default()
-        },
         max_per_node: None,
         ..spec.task.clone()
     };
+    task.run_once();
     for used in &mut task.networks {
         used.aliases.clear();
     }

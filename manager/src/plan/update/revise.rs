@@ -321,7 +321,7 @@ fn follow(
     } else {
         follow_settings(state, old, &mut new);
     }
-    remember(&mut new, old, author);
+    remember(state, &mut new, old, author);
     new
 }
 
@@ -474,7 +474,7 @@ fn stale_slots(state: &State, service: &Service) -> u32 {
 }
 
 /// Adds the new revision to the history and drops the oldest, except those that a rollback may need.
-fn remember(new: &mut Service, old: &Service, author: Author) {
+fn remember(state: &State, new: &mut Service, old: &Service, author: Author) {
     if old.kept(old.revision).is_none() {
         new.history.push(Revision {
             number: old.revision,
@@ -493,7 +493,7 @@ fn remember(new: &mut Service, old: &Service, author: Author) {
         why: author.why,
         abandoned: false,
     });
-    while is_too_long(&new.history) && forget_oldest(new) {}
+    while is_too_long(&new.history) && forget_oldest(state, new) {}
 }
 
 fn is_too_long(history: &[Revision]) -> bool {
@@ -502,10 +502,18 @@ fn is_too_long(history: &[Revision]) -> bool {
 }
 
 /// Drops the oldest revision that is not needed; `false` where there is none.
-fn forget_oldest(service: &mut Service) -> bool {
+/// Those of its stack's releases go last.
+fn forget_oldest(state: &State, service: &mut Service) -> bool {
     let needed = service.needed_revisions();
-    let mut history = service.history.iter();
-    let oldest = history.position(|it| !needed.contains(&it.number));
+    let released = state.released_revisions(service);
+    let unneeded = service
+        .history
+        .iter()
+        .enumerate()
+        .filter(|(_, revision)| !needed.contains(&revision.number));
+    let oldest = unneeded
+        .min_by_key(|(_, revision)| released.contains(&revision.number))
+        .map(|(at, _)| at);
     oldest.map(|at| service.history.remove(at)).is_some()
 }
 
@@ -525,7 +533,7 @@ pub(super) fn shortened(state: &State, mut service: Service) -> Result<Service, 
         if bytes <= MAX_SERVICE_BYTES {
             return Ok(service);
         }
-        if !forget_oldest(&mut service) {
+        if !forget_oldest(state, &mut service) {
             return Err(ApplyError::TooLong {
                 object: format!("service \"{}\"", service.spec.name),
                 bytes,

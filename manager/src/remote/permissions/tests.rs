@@ -12,7 +12,7 @@ use super::*;
 const INSIDE: &[&str] = &[
     "/skep.v1.Blobs/",
     "/skep.v1.Bridges/",
-    "/skep.v1.Builds/",
+    "/skep.v1.Builds/Prune",
     "/skep.v1.Ca/",
     "/skep.v1.ContainerFiles/",
     "/skep.v1.Containers/",
@@ -62,6 +62,9 @@ fn each_role_is_limited_to_its_rpcs() {
     let deploy = of(&TokenRole::Deploy(DeployScope::default()));
     let expected = [
         "AnonymousVolumes",
+        "AdvanceRelease",
+        "BeginRelease",
+        "ListReleases",
         "ChangeRollout",
         "GetNetwork",
         "GetService",

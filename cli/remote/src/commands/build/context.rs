@@ -10,7 +10,8 @@ use skep_builder::context::{IGNORE_FILE, is_tar, pack};
 use skep_builder::git::{Checkout, Repository};
 use skep_fs::input;
 use skep_proto::limits::DOCKERFILE;
-use skep_proto::wire::v1;
+use skep_proto::message;
+use skep_proto::wire::{successor, v1};
 use tokio::sync::mpsc;
 use tokio_stream::wrappers::ReceiverStream;
 
@@ -80,20 +81,36 @@ pub fn open(path: &Path, file: Option<&Path>) -> anyhow::Result<Inputs> {
         false => (name, input::file(&file, DOCKERFILE)),
     };
     let own = PathBuf::from(format!("{}{IGNORE_FILE}", file.display()));
-    let ignore = match [own, path.join(IGNORE_FILE)].iter().find(|it| it.exists()) {
-        None => Ignore::default(),
-        Some(rules) => {
-            let (name, rules) = (rules.display().to_string(), input::file(rules, DOCKERFILE));
-            Ignore::parse(
-                &name,
-                &rules.with_context(|| format!("cannot read {name}"))?,
-            )?
-        }
-    };
+    let ignore = read_ignore(&[own, path.join(IGNORE_FILE)])?;
     Ok(Inputs {
         dockerfile_text: Some(content.with_context(|| format!("cannot read {dockerfile}"))?),
         dockerfile,
         context: Context::Directory(path.to_owned(), ignore),
+        checkout: None,
+    })
+}
+
+/// Reads the first of these files that exists.
+fn read_ignore(files: &[PathBuf]) -> anyhow::Result<Ignore> {
+    let Some(file) = files.iter().find(|file| file.exists()) else {
+        return Ok(Ignore::default());
+    };
+    let name = file.display().to_string();
+    let rules = input::file(file, DOCKERFILE).with_context(|| format!("cannot read {name}"))?;
+    Ok(Ignore::parse(&name, &rules)?)
+}
+
+/// Returns the inputs of an image that has only the files of a directory.
+pub fn of_files(path: &Path) -> anyhow::Result<Inputs> {
+    anyhow::ensure!(
+        path.is_dir(),
+        "the build context {} is not a directory",
+        path.display()
+    );
+    Ok(Inputs {
+        dockerfile: path.display().to_string(),
+        dockerfile_text: Some(b"FROM scratch\nCOPY . /\n".to_vec()),
+        context: Context::Directory(path.to_owned(), read_ignore(&[path.join(IGNORE_FILE)])?),
         checkout: None,
     })
 }
@@ -170,20 +187,20 @@ fn from_stdin(file: Option<&Path>) -> anyhow::Result<Inputs> {
 /// Returns the messages of a build request, and a place for the error that ends them early.
 pub fn send(
     options: v1::BuildOptions,
+    contexts: Vec<String>,
     context: Context,
-) -> (ReceiverStream<v1::BuildInput>, Arc<OnceLock<String>>) {
+) -> (ReceiverStream<successor::BuildInput>, Arc<OnceLock<String>>) {
     let (sender, receiver) = mpsc::channel(4);
     let failure = Arc::new(OnceLock::new());
     let reported = Arc::clone(&failure);
     // Not a task of the runtime, which would wait at exit for a read of the standard input.
     std::thread::spawn(move || {
-        let message = |options, end| v1::BuildInput {
-            options,
-            end,
-            ..Default::default()
-        };
+        let first = message!(successor::BuildInput {
+            options: Some(options),
+            contexts
+        });
         // If the daemon has closed the stream, its response says why.
-        drop(sender.blocking_send(message(Some(options), false)));
+        drop(sender.blocking_send(first));
         let mut output = BufWriter::with_capacity(CHUNK, ChunkWriter(&sender));
         let written = match context {
             Context::Empty => output.write_all(&EMPTY_ARCHIVE),
@@ -193,7 +210,7 @@ pub fn send(
             }
         };
         match written.and_then(|()| output.flush()) {
-            Ok(()) => drop(sender.blocking_send(message(None, true))),
+            Ok(()) => drop(sender.blocking_send(message!(successor::BuildInput { end: true }))),
             Err(_) if sender.is_closed() => {}
             Err(error) => drop(reported.set(format!("cannot send the build context: {error}"))),
         }
@@ -201,15 +218,14 @@ pub fn send(
     (ReceiverStream::new(receiver), failure)
 }
 
-struct ChunkWriter<'a>(&'a mpsc::Sender<v1::BuildInput>);
+struct ChunkWriter<'a>(&'a mpsc::Sender<successor::BuildInput>);
 
 impl Write for ChunkWriter<'_> {
     fn write(&mut self, bytes: &[u8]) -> io::Result<usize> {
         let part = bytes.get(..CHUNK).unwrap_or(bytes);
-        let sent = self.0.blocking_send(v1::BuildInput {
-            context: part.to_vec().into(),
-            ..Default::default()
-        });
+        let sent = self.0.blocking_send(message!(successor::BuildInput {
+            context: part.to_vec().into()
+        }));
         sent.map_err(|_| io::ErrorKind::BrokenPipe)?;
         Ok(part.len())
     }

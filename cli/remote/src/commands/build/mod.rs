@@ -1,7 +1,7 @@
 //! `skep build` and `skep builder prune`.
 
 pub mod args;
-mod context;
+pub(super) mod context;
 mod progress;
 
 use std::collections::BTreeMap;
@@ -50,7 +50,10 @@ async fn build(client: &Client, args: &BuildArgs) -> anyhow::Result<()> {
     };
     // A failed build must not leave the ID of an earlier one.
     write_id("")?;
-    let id = image(client, args, BTreeMap::new()).await?.to_string();
+    let inputs = context::open(&args.context, args.file.as_deref())?;
+    let id = image(client, args, inputs, BTreeMap::new(), &BTreeMap::new())
+        .await?
+        .to_string();
     write_id(&id)?;
     if args.quiet {
         output::line(&id)?;
@@ -67,13 +70,15 @@ async fn build(client: &Client, args: &BuildArgs) -> anyhow::Result<()> {
     Ok(())
 }
 
-/// Builds an image, with `secrets` besides those of `args`, and shows the progress.
+/// Builds an image, with `secrets` besides those of `args`, and shows the progress. `contexts` are the images that
+/// stand for names in the Dockerfile.
 pub(super) async fn image(
     client: &Client,
     args: &BuildArgs,
+    inputs: context::Inputs,
     mut secrets: BTreeMap<String, Vec<u8>>,
+    contexts: &BTreeMap<String, String>,
 ) -> anyhow::Result<Digest> {
-    let inputs = context::open(&args.context, args.file.as_deref())?;
     for secret in &args.secrets {
         let content = read_secret(secret);
         let content = content.with_context(|| format!("cannot read the secret {}", secret.id))?;
@@ -99,7 +104,7 @@ pub(super) async fn image(
         cache_from: args.cache_from.clone(),
         cache_from_only: false,
     };
-    options.logins = logins(client, &options).await?;
+    options.logins = logins(client, &options, contexts).await?;
     let form = if args.quiet {
         ProgressArg::Quiet
     } else {
@@ -107,9 +112,12 @@ pub(super) async fn image(
     };
     let mut progress = BuildProgress::new(form);
     let _checkout = inputs.checkout;
-    let (messages, unsent) = context::send(options, inputs.context);
+    let contexts = contexts
+        .iter()
+        .map(|(name, image)| format!("{name}={image}"));
+    let (messages, unsent) = context::send(options, contexts.collect(), inputs.context);
     let following = async {
-        let responses = client.api().exchange(rpc::BUILD, messages).await?;
+        let responses = client.api().exchange(rpc::BUILD_ANYWHERE, messages).await?;
         follow(responses, &mut progress).await
     };
     match following.await {
@@ -188,6 +196,7 @@ fn read_secret(secret: &SecretArg) -> anyhow::Result<Vec<u8>> {
 async fn logins(
     client: &Client,
     options: &v1::BuildOptions,
+    contexts: &BTreeMap<String, String>,
 ) -> anyhow::Result<BTreeMap<String, v1::RegistryAuth>> {
     let stored = Logins::open()?;
     let registries = match &options.dockerfile_text {
@@ -209,6 +218,7 @@ async fn logins(
             images
                 .iter()
                 .chain(&sources)
+                .chain(contexts.values())
                 .map(|it| split_registry(it).0.to_owned())
                 .collect()
         }

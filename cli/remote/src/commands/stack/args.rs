@@ -22,11 +22,19 @@ pub(crate) enum StackSubcommand {
         args: DeployArgs,
         #[command(flatten)]
         backups: BackupArgs,
+        #[command(flatten)]
+        release: ReleaseArgs,
     },
+    /// List the last 10 releases of a stack: its deploys and rollbacks.
+    History(NamedArgs),
+    /// Return all services of a stack to an earlier release; runs no migration and restores no data.
+    Rollback(RollbackArgs),
     /// Show what a deploy would change; exits with 2 if there are changes.
     Diff {
         #[command(flatten)]
         args: DiffArgs,
+        #[command(flatten)]
+        origin: OriginArgs,
         #[command(flatten)]
         backups: BackupArgs,
     },
@@ -56,6 +64,44 @@ pub(crate) enum StackSubcommand {
         #[arg(long, conflicts_with_all = ["env_files", "profiles"])]
         skip_interpolation: bool,
     },
+}
+
+/// What the history records about a deploy, and what a failure does.
+#[derive(Args, Debug, Default)]
+pub(crate) struct ReleaseArgs {
+    /// If a service fails, roll all services back and exit with 10. The managers also roll back after --timeout, or if this
+    /// command is killed before it has updated all services.
+    #[arg(long)]
+    pub(crate) atomic: bool,
+    /// Reason to record in the stack's history.
+    #[arg(long, value_name = "TEXT")]
+    pub(crate) reason: Option<String>,
+    /// Commit to record in the stack's history [default: $GITHUB_SHA, $CI_COMMIT_SHA or $GIT_COMMIT].
+    #[arg(long, value_name = "COMMIT")]
+    pub(crate) commit: Option<String>,
+}
+
+/// Arguments of `skep stack rollback`.
+#[derive(Args, Debug)]
+pub(crate) struct RollbackArgs {
+    /// Name of the stack.
+    #[arg(value_name = "STACK")]
+    pub(crate) stack: String,
+    /// Release to return to; services that later releases added are removed [default: the last success before the current release].
+    #[arg(long, value_name = "RELEASE", value_parser = clap::value_parser!(u64).range(1..))]
+    pub(crate) to: Option<u64>,
+    /// Reason to record in the stack's history.
+    #[arg(long, value_name = "TEXT")]
+    pub(crate) reason: Option<String>,
+    /// Suppress progress output.
+    #[arg(long, short)]
+    pub(crate) quiet: bool,
+    /// Exit with 12 this long after the command started; the rollback continues [default: no timeout].
+    #[arg(long, value_name = "DURATION", value_parser = read::duration)]
+    pub(crate) timeout: Option<Duration>,
+    /// Progress format [default: tty on a terminal, otherwise lines].
+    #[arg(long, value_enum, value_name = "FORM")]
+    pub(crate) output: Option<OutputArg>,
 }
 
 /// Flags in place of the keys of the top-level `x-skep`.
@@ -107,7 +153,7 @@ pub struct DeployArgs {
     /// Compose file options.
     #[command(flatten)]
     pub files: FileArgs,
-    /// Build the images of services that have a build section, on this node, and deploy those.
+    /// Build the images of services that have a build section, and deploy those.
     #[arg(long)]
     pub build: bool,
     /// Remove services that are no longer in the files.

@@ -4,38 +4,39 @@ use std::collections::BTreeMap;
 
 use anyhow::{Context, ensure};
 use skep_client::{Code, rpc};
-use skep_deploy::stack::{DesiredStack, ServiceBuild};
+use skep_deploy::client::feature_level;
+use skep_deploy::stack::{BuildContext, DesiredStack, StackBuild};
 use skep_image::ImagePlatform;
 use skep_proto::image::Digest;
+use skep_proto::level::ClusterFeature;
 use skep_proto::spec::PLATFORM_LABEL;
 use skep_proto::wire::v1;
 
 use crate::commands::build::args::BuildArgs;
-use crate::commands::build::image;
+use crate::commands::build::{context, image};
 use crate::commands::client::Client;
 use crate::output;
 
 /// Builds the images, and makes the services of `wanted` use exactly those, however tags are resolved.
 pub async fn all(
     client: &Client,
-    builds: Vec<ServiceBuild>,
+    builds: Vec<StackBuild>,
     wanted: &mut DesiredStack,
     quiet: bool,
 ) -> anyhow::Result<()> {
     let (mut built, mut first_services) = (BTreeMap::new(), BTreeMap::new());
-    for build in builds {
+    for build in super::build_order::sorted(builds)? {
+        let contexts = context_images(client, &wanted.stack, &build).await?;
+        let file = build.dockerfile();
+        let build = build.service;
         let service = format!("{}_{}", wanted.stack, build.service);
         check_platform(client, wanted, &service).await?;
         if !quiet {
             output::notice(&format!("Building {}", build.image));
         }
-        // The path of the Dockerfile in a repository stays relative.
-        let directory = Some(build.context.clone())
-            .filter(|it| it.is_absolute())
-            .unwrap_or_default();
         let args = BuildArgs {
             tags: [vec![build.image.clone()], build.tags].concat(),
-            file: build.dockerfile.map(|name| directory.join(name)),
+            file,
             context: build.context,
             target: build.target,
             args: build
@@ -51,8 +52,11 @@ pub async fn all(
             quiet,
             ..BuildArgs::default()
         };
-        let digest = image(client, &args, build.secrets).await;
-        let digest = digest.with_context(|| format!("cannot build service {}", build.service))?;
+        let failed = || format!("cannot build service {}", build.service);
+        let inputs = context::open(&args.context, args.file.as_deref()).with_context(failed)?;
+        let digest = image(client, &args, inputs, build.secrets, &contexts)
+            .await
+            .with_context(failed)?;
         let name = skep_image::familiar(&build.image);
         let is_same = *built.entry(name.clone()).or_insert(digest) == digest;
         let first = first_services.entry(name).or_insert(build.service.clone());
@@ -75,6 +79,51 @@ pub async fn all(
         }
     }
     Ok(())
+}
+
+/// Returns an image for each additional context. A directory becomes one, whose name the next deploy takes over.
+async fn context_images(
+    client: &Client,
+    stack: &str,
+    build: &StackBuild,
+) -> anyhow::Result<BTreeMap<String, String>> {
+    if !build.contexts.is_empty() {
+        // An older daemon would pull the names from a registry.
+        ClusterFeature::StackReleases
+            .require(feature_level(client).await?)
+            .map_err(anyhow::Error::msg)?;
+    }
+
+    let mut images = BTreeMap::new();
+    for (index, (name, source)) in build.contexts.iter().enumerate() {
+        let tag = match source {
+            BuildContext::Image(image) => image.clone(),
+            BuildContext::Directory(path) => {
+                let tag = format!(
+                    "localhost/{stack}/{}/context:{index}",
+                    build.service.service
+                )
+                .to_lowercase();
+                let args = BuildArgs {
+                    tags: vec![tag.clone()],
+                    quiet: true,
+                    ..BuildArgs::default()
+                };
+                image(
+                    client,
+                    &args,
+                    context::of_files(path)?,
+                    BTreeMap::new(),
+                    &BTreeMap::new(),
+                )
+                .await?;
+                tag
+            }
+            _ => anyhow::bail!("the build context {name} is not supported"),
+        };
+        images.insert(name.clone(), tag);
+    }
+    Ok(images)
 }
 
 /// For a plan: names the images of the `built` services as [`all`] would, and says that they are not compared.

@@ -4,15 +4,17 @@ use std::process::ExitCode;
 
 use skep_deploy::rollout::RolloutResult;
 use skep_deploy::stack::apply::{
-    self, DeployOptions, ImageOptions, ResolveImage, Session, result_of_failure,
+    self, DeployOptions, ImageOptions, ReleaseOptions, ResolveImage, Session, Turn,
+    result_of_failure,
 };
-use skep_deploy::stack::{DesiredStack, Plan, Project};
+use skep_deploy::stack::{DesiredStack, Plan, Project, StackBuild};
+use skep_proto::message;
 use skep_proto::option::{BACKUP, BACKUP_KEEP};
 use skep_proto::spec::ServiceSpec;
 
-use super::args::{BackupArgs, DeployArgs, DiffArgs, OriginArgs, ResolveArg, RmArgs};
+use super::args::{BackupArgs, DeployArgs, DiffArgs, OriginArgs, ReleaseArgs, ResolveArg, RmArgs};
 use super::display::DeployProgress;
-use super::{build, files};
+use super::{build, files, hints};
 use crate::commands::client::{Client, is_unreachable};
 use crate::commands::objects::for_each;
 use crate::commands::service::{NetworkNames, differences};
@@ -24,6 +26,8 @@ use crate::{login, output};
 
 /// The exit code of `--plan` and `diff` if there are changes.
 const WOULD_CHANGE: u8 = 2;
+/// Where GitHub, GitLab and Jenkins name the commit of a job.
+const COMMIT_VARIABLES: [&str; 3] = ["GITHUB_SHA", "CI_COMMIT_SHA", "GIT_COMMIT"];
 
 /// Runs `skep stack deploy`.
 ///
@@ -33,6 +37,7 @@ pub async fn run(
     to: &TargetOptions,
     args: DeployArgs,
     backups: &BackupArgs,
+    release: ReleaseArgs,
 ) -> anyhow::Result<ExitCode> {
     if args.plan {
         let diff_args = DiffArgs {
@@ -40,52 +45,117 @@ pub async fn run(
             files: args.files,
             prune: args.prune,
         };
-        return show_plan(
-            to,
-            diff_args,
-            backups,
-            Some(image_options(&args.origin)),
-            args.build,
-        )
-        .await;
+        let mode = PreviewMode::Plan {
+            builds: args.build,
+            atomic: release.atomic,
+        };
+        return show_plan(to, diff_args, backups, image_options(&args.origin), mode).await;
     }
-    let deadline = deadline::after(args.timeout);
-    let loading = async {
-        if args.build {
-            load_and_build(to, &args, backups).await
-        } else {
-            load(to, &args, backups).await
-        }
-    };
-    let loaded = deadline::limit(deadline, loading).await;
-    let progress = DeployProgress::new(args.quiet, args.output);
+
     let options = DeployOptions {
         prune: args.prune,
         images: image_options(&args.origin),
         detach: args.detach,
-        deadline,
+        deadline: deadline::after(args.timeout),
     };
-    let end = match loaded {
-        Some(Ok((client, wanted))) => {
-            if args.prune {
-                let kept = Vec::from_iter(wanted.services.iter().map(|it| it.spec.name.as_str()));
-                route::warn_of_stack_removal(&client, &args.stack, &kept).await;
-            }
-            let session = Session {
-                client: &client,
-                observer: &progress,
-                user: &current_user(),
-            };
-            let end = deadline::limit(deadline, apply::deploy(session, &wanted, options)).await;
-            end.unwrap_or_else(|| RolloutResult::TimedOut(deadline::UNCONFIRMED.to_owned()))
+    let release = release_options(release);
+
+    let progress = DeployProgress::new(args.quiet, args.output);
+    let mut unbuilt = Vec::new();
+    let work = async {
+        // An invalid stack is rejected without a cluster.
+        let (project, builds) = files::read_for(&args.files, args.build.then_some(&args.stack))?;
+        let mut wanted = desired(&args.stack, &args.files, project.clone(), backups)?;
+        let client = before_changes(options, connect(to)).await?;
+        unbuilt = hints::unbuilt_images(&project, &wanted);
+
+        let session = Session {
+            client: &client,
+            observer: &progress,
+            user: &current_user(),
+        };
+        let mut turn = None;
+        if !builds.is_empty() {
+            let taken =
+                before_changes(options, Turn::take(session, &wanted, options, &release)).await?;
+            before_changes(
+                options,
+                build_in_turn(&client, &taken, builds, &mut wanted, args.quiet),
+            )
+            .await?;
+            turn = Some(taken);
         }
-        Some(Err(error)) => result_of_failure(error),
-        None => RolloutResult::TimedOut(
-            "the stack was still being loaded or built; no service was changed".to_owned(),
-        ),
+        if args.prune {
+            let kept = Vec::from_iter(
+                wanted
+                    .services
+                    .iter()
+                    .map(|service| service.spec.name.as_str()),
+            );
+            route::warn_of_stack_removal(&client, &args.stack, &kept).await;
+        }
+        let end = deadline::limit(
+            options.deadline,
+            apply::release(session, &wanted, options, &release, turn),
+        )
+        .await;
+        Ok(end.unwrap_or_else(|| RolloutResult::TimedOut(deadline::UNCONFIRMED.to_owned())))
     };
-    progress.finish(&args.stack, &end, &summary(&end))?;
+
+    let end = work.await.unwrap_or_else(result_of_failure);
+    progress.finish(
+        &args.stack,
+        &end,
+        &hints::with_build_advice(&end, summary(&end), &unbuilt),
+    )?;
     Ok(ExitCode::from(end.code()))
+}
+
+fn release_options(args: ReleaseArgs) -> ReleaseOptions {
+    let from_ci = || {
+        COMMIT_VARIABLES
+            .iter()
+            .find_map(|name| std::env::var(name).ok())
+    };
+    message!(ReleaseOptions {
+        atomic: args.atomic,
+        reason: args.reason.unwrap_or_default(),
+        commit: args.commit.or_else(from_ci).unwrap_or_default(),
+    })
+}
+
+/// Runs a step that changes no service within the deadline.
+async fn before_changes<T>(
+    options: DeployOptions<'_>,
+    step: impl Future<Output = anyhow::Result<T>>,
+) -> anyhow::Result<T> {
+    let late = "the stack was still being loaded or built; no service was changed";
+    deadline::limit(options.deadline, Box::pin(step))
+        .await
+        .ok_or_else(|| RolloutResult::TimedOut(late.to_owned()))?
+}
+
+/// If a build fails, nothing is deployed.
+async fn build_in_turn(
+    client: &Client,
+    turn: &Turn<'_>,
+    builds: Vec<StackBuild>,
+    wanted: &mut DesiredStack,
+    quiet: bool,
+) -> anyhow::Result<()> {
+    let Err(error) = turn.hold(build::all(client, builds, wanted, quiet)).await else {
+        return Ok(());
+    };
+    turn.cancel().await;
+    Err(RolloutResult::Refused(format!("{error:#}")).into())
+}
+
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum PreviewMode {
+    /// `stack diff`, which may run before the images are pushed.
+    Diff,
+    /// `stack deploy --plan`.
+    Plan { builds: bool, atomic: bool },
 }
 
 /// Prints what would change.
@@ -96,19 +166,22 @@ pub async fn diff(
     to: &TargetOptions,
     args: DiffArgs,
     backups: &BackupArgs,
+    origin: &OriginArgs,
 ) -> anyhow::Result<ExitCode> {
-    show_plan(to, args, backups, None, false).await
+    show_plan(to, args, backups, image_options(origin), PreviewMode::Diff).await
 }
 
-/// With `images`, also prints the image tags that now resolve to another digest. A service without `image` can only be
+/// Also prints the image tags that now resolve to another digest. A service without `image` can only be
 /// built. With `builds`, every service with a `build` section is.
 async fn show_plan(
     to: &TargetOptions,
     args: DiffArgs,
     backups: &BackupArgs,
-    images: Option<ImageOptions<'_>>,
-    builds: bool,
+    images: ImageOptions<'_>,
+    mode: PreviewMode,
 ) -> anyhow::Result<ExitCode> {
+    let builds = matches!(mode, PreviewMode::Plan { builds: true, .. });
+    let prunes_first = args.prune && !matches!(mode, PreviewMode::Plan { atomic: true, .. });
     let progress = DeployProgress::new(false, Some(OutputArg::Lines));
     let finish = |end: &RolloutResult| {
         progress.finish(&args.stack, end, &summary(end))?;
@@ -116,7 +189,7 @@ async fn show_plan(
     };
     let differing = async {
         let preview = files::preview(&args.files, &args.stack)?;
-        let mut wanted = desired(&args.stack, preview.project, backups)?;
+        let mut wanted = desired(&args.stack, &args.files, preview.project, backups)?;
         let built = preview
             .built
             .iter()
@@ -130,18 +203,23 @@ async fn show_plan(
             user: &current_user(),
         };
         // The check resolves the tags of all services or of none, and an image that is to be built may not exist yet.
-        let checked = images.filter(|_| built.is_empty());
-        let mut plan = apply::compare(session, &wanted, args.prune, checked).await?;
-        let mut lines = lines(&plan, args.prune, &names(&client, &plan).await?);
-        if let Some(images) = images {
-            plan.services
-                .retain(|it| !built.contains(&it.wanted.spec.name));
-            for (old, new) in apply::image_changes(session, &plan, images).await? {
-                lines.push(format!("~ service {}", new.name));
-                // The networks are unchanged, so their names are not needed.
-                let differences = differences(old, &new, &NetworkNames::default());
-                lines.extend(differences.iter().map(|line| format!("    {line}")));
+        let checked = built.is_empty().then_some(images);
+        let mut plan = match apply::compare(session, &wanted, prunes_first, checked)
+            .await
+            .map_err(result_of_failure)
+        {
+            Err(RolloutResult::Refused(why)) if mode == PreviewMode::Diff => {
+                let plan = apply::compare(session, &wanted, prunes_first, None).await?;
+                output::notice(&format!("Warning: a deploy would be refused now: {why}"));
+                plan
             }
+            plan => plan?,
+        };
+        let mut lines = lines(&plan, args.prune, &names(&client, &plan).await?);
+        plan.services
+            .retain(|step| !built.contains(&step.wanted.spec.name));
+        for (old, new) in apply::image_changes(session, &plan, images).await? {
+            add_image_change(&mut lines, old, &new);
         }
         anyhow::Ok(lines)
     };
@@ -156,6 +234,20 @@ async fn show_plan(
         return finish(&RolloutResult::NothingToDo);
     }
     Ok(ExitCode::from(WOULD_CHANGE))
+}
+
+fn add_image_change(lines: &mut Vec<String>, old: &ServiceSpec, new: &ServiceSpec) {
+    let heading = format!("~ service {}", new.name);
+    if !lines.contains(&heading) {
+        lines.push(heading.clone());
+    }
+    let below = lines.iter().take_while(|line| **line != heading).count() + 1;
+    // The networks are unchanged, so their names are not needed.
+    let differences = differences(old, new, &NetworkNames::default());
+    lines.splice(
+        below..below,
+        differences.iter().map(|line| format!("    {line}")),
+    );
 }
 
 /// Runs `skep stack rm`.
@@ -190,6 +282,7 @@ fn image_options(args: &OriginArgs) -> ImageOptions<'static> {
 /// Converts a project, with the flags in place of its own keys.
 fn desired(
     stack: &str,
+    files: &super::args::FileArgs,
     mut project: Project,
     backups: &BackupArgs,
 ) -> anyhow::Result<DesiredStack> {
@@ -201,34 +294,14 @@ fn desired(
             project.set_option(&option, value);
         }
     }
-    files::wanted(stack, &project)
+    let wanted = files::wanted(stack, &project)?;
+    for warning in hints::warnings(files, &wanted) {
+        output::notice(&format!("Warning: {warning}"));
+    }
+    Ok(wanted)
 }
 
-/// Reads the files, then connects: an invalid stack is rejected without a cluster.
-async fn load(
-    to: &TargetOptions,
-    args: &DeployArgs,
-    backups: &BackupArgs,
-) -> anyhow::Result<(Client, DesiredStack)> {
-    let wanted = desired(&args.stack, files::read(&args.files)?, backups)?;
-    Ok((connect(to).await?, wanted))
-}
-
-/// Like [`load`], then builds. If a build fails, nothing is deployed.
-async fn load_and_build(
-    to: &TargetOptions,
-    args: &DeployArgs,
-    backups: &BackupArgs,
-) -> anyhow::Result<(Client, DesiredStack)> {
-    let (project, builds) = files::read_for(&args.files, Some(&args.stack))?;
-    let mut wanted = desired(&args.stack, project, backups)?;
-    let client = connect(to).await?;
-    let built = build::all(&client, builds, &mut wanted, args.quiet).await;
-    built.map_err(|error| RolloutResult::Refused(format!("{error:#}")))?;
-    Ok((client, wanted))
-}
-
-async fn connect(to: &TargetOptions) -> anyhow::Result<Client> {
+pub(super) async fn connect(to: &TargetOptions) -> anyhow::Result<Client> {
     let client = Client::connect(to)
         .await
         .map_err(|error| match is_unreachable(&error) {

@@ -5,8 +5,8 @@ use std::path::Path;
 
 use anyhow::Context;
 use skep_deploy::stack::{
-    DesiredStack, Preview, Project, ProjectEnv, Request, ServiceBuild, convert, load_preview,
-    load_with_builds,
+    DesiredStack, Preview, Project, ProjectEnv, Request, StackBuild, convert, load_builds,
+    load_preview,
 };
 use skep_proto::limits::STACK_FILE;
 
@@ -33,18 +33,14 @@ fn read_file(path: &Path) -> io::Result<Vec<u8>> {
 }
 
 /// Loads the project from the Compose files, and prints its warnings.
-pub fn read(args: &FileArgs) -> anyhow::Result<Project> {
-    Ok(read_for(args, None)?.0)
-}
-
-/// Like [`read`]; with the name of a stack that is to be built, also returns the builds of its services.
+/// With the name of a stack that is to be built, also returns the builds of its services.
 pub fn read_for(
     args: &FileArgs,
     built: Option<&str>,
-) -> anyhow::Result<(Project, Vec<ServiceBuild>)> {
+) -> anyhow::Result<(Project, Vec<StackBuild>)> {
     let request = request(args);
     let (project, builds) = match built {
-        Some(stack) => load_with_builds(stack, &request, &project_env()?)?,
+        Some(stack) => load_builds(stack, &request, &project_env()?)?,
         None => (Project::load(&request, &project_env()?)?, Vec::new()),
     };
     warn(&project.warnings);

@@ -2,9 +2,12 @@
 
 pub mod args;
 mod build;
+mod build_order;
 mod deploy;
 mod display;
 mod files;
+mod hints;
+mod history;
 
 use std::collections::BTreeMap;
 use std::process::ExitCode;
@@ -30,8 +33,20 @@ pub(crate) async fn execute(
     command: StackSubcommand,
 ) -> anyhow::Result<ExitCode> {
     match command {
-        StackSubcommand::Deploy { args, backups } => deploy::run(options, args, &backups).await,
-        StackSubcommand::Diff { args, backups } => deploy::diff(options, args, &backups).await,
+        StackSubcommand::Deploy {
+            args,
+            backups,
+            release,
+        } => deploy::run(options, args, &backups, release).await,
+        StackSubcommand::Diff {
+            args,
+            backups,
+            origin,
+        } => deploy::diff(options, args, &backups, &origin).await,
+        StackSubcommand::History(args) => {
+            history::list(&Client::connect(options).await?, args).await
+        }
+        StackSubcommand::Rollback(args) => history::roll_back(options, args).await,
         StackSubcommand::Ls(args) => ls(&Client::connect(options).await?, args).await,
         StackSubcommand::Ps { args, naming } => {
             ps(&Client::connect(options).await?, args, naming.into()).await

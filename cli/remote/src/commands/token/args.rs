@@ -22,10 +22,8 @@ pub(crate) enum TokenSubcommand {
         /// Write a client certificate for DOCKER_CERT_PATH instead of printing a token.
         #[arg(long, value_name = "DIR", conflicts_with = "output")]
         docker_certs: Option<PathBuf>,
-        /// With --role deploy: allow reading the last output of the failed tasks of its services, which a failed
-        /// rollout then prints.
-        #[arg(long, conflicts_with = "docker_certs")]
-        failure_logs: bool,
+        #[command(flatten)]
+        rights: RightsArgs,
     },
     /// List access tokens.
     Ls(ListArgs),
@@ -33,6 +31,22 @@ pub(crate) enum TokenSubcommand {
     Inspect(InspectArgs),
     /// Revoke access tokens; this also ends commands that are running.
     Rm(RemoveArgs),
+}
+
+/// The rights that [`CreateArgs`] has no flags for.
+#[derive(Args, Debug, Default)]
+pub(crate) struct RightsArgs {
+    /// With --role deploy: allow reading the last output of the failed tasks of its services, which a failed
+    /// rollout then prints.
+    #[arg(long, conflicts_with = "docker_certs")]
+    pub(crate) failure_logs: bool,
+    /// In place of a role: allow deploys, builds, rollbacks, logs and exec in this stack, or with PREFIX* in several; repeatable.
+    #[arg(long, value_name = "STACK", conflicts_with_all = ["role", "service", "image", "replicas", "before_update", "failure_logs"])]
+    pub(crate) stack: Vec<String>,
+    /// With --stack: something outside the stack that it may use, such as host=*.example.com; repeatable. KIND is host, port,
+    /// network, alias, volume, bind, secret, config, image, build, service, label or setting. A refusal names the entry to add.
+    #[arg(long, value_name = "KIND=PATTERN", requires = "stack")]
+    pub(crate) allow: Vec<String>,
 }
 
 /// Arguments of `skep token create`.

@@ -94,3 +94,34 @@ fn a_token_sees_only_the_networks_of_its_services() {
         assert!(refused.message().contains(foreign), "{refused:?}");
     }
 }
+
+#[test]
+fn only_a_job_may_be_made_to_run_once() {
+    for (mode, force, is_allowed) in [
+        (Mode::GlobalJob, 0, true),
+        (Mode::GlobalJob, 1, false),
+        (Mode::Global, 0, false),
+    ] {
+        let mut old = ServiceSpec {
+            mode,
+            ..spec("web", "r.io/web:2")
+        };
+        old.labels
+            .insert(skep_proto::spec::STACK_LABEL.to_owned(), "shop".to_owned());
+        let mut new = old.to_run_once();
+        new.task.force = force;
+
+        let state = State::default();
+        let bearer = Bearer {
+            name: "ci",
+            bounds: &bounds(),
+            state: &state,
+        };
+        let base = bearer.comparable(&crate::builders::service(WEB, old), &mut new);
+        assert_eq!(
+            check_update(&bounds(), &base, &new).is_ok(),
+            is_allowed,
+            "{mode:?} {force}"
+        );
+    }
+}

@@ -1,0 +1,106 @@
+//! Retries the migrations of a stack. Only a deploy does, so none runs after its deploy has ended.
+
+use std::time::Instant;
+
+use skep_client::rpc;
+use skep_proto::rollout::{Request, RequestKind, Until};
+use skep_proto::spec::{RestartCondition, RestartPolicy, ServiceSpec};
+use skep_proto::wire::v1;
+
+use super::call::rejected;
+use super::cluster::{self, ApplyMode};
+use super::origin::Origin;
+use super::turn::Turn;
+use super::wait::{Waiter, WatchedService};
+use crate::client::Client;
+use crate::rollout::{RolloutResult, follow};
+use crate::stack::plan::Plan;
+
+/// As many as make any other task count as failing. The database may still be starting.
+const MAX_RETRIES: u32 = 4;
+
+/// Plans another run of each migration whose last run has failed.
+pub(super) async fn plan_reruns(client: &Client, plan: &mut Plan) -> anyhow::Result<()> {
+    let existing = plan.services.iter().filter_map(|step| step.present.clone());
+    let existing =
+        Vec::from_iter(existing.filter(|service| plan.migrations.contains(&service.spec.name)));
+    for service in existing {
+        let request = Request {
+            until: Until::Completed,
+            ..Request::new(service.revision, RequestKind::Repeat)
+        };
+        // A result that is final at once shows no snapshot.
+        let mut is_running = false;
+        let mut stop = |_: &crate::rollout::Snapshot| {
+            is_running = true;
+            anyhow::bail!("it is running")
+        };
+        match follow(client, &service.id.to_string(), request, None, &mut stop).await {
+            Ok(RolloutResult::Stuck(_) | RolloutResult::Paused(_)) => {
+                plan.rerun(&service.spec.name)
+            }
+            Err(error) if !is_running => return Err(error),
+            _ => {}
+        }
+    }
+    Ok(())
+}
+
+/// Waits for a migration that this deploy has started, and retries it as `policy` allows.
+pub(super) async fn complete(
+    waiter: &Waiter<'_>,
+    turn: &Turn<'_>,
+    policy: &RestartPolicy,
+    watched: &mut WatchedService,
+) -> anyhow::Result<()> {
+    let session = waiter.session;
+    let retries = match policy.condition {
+        RestartCondition::None => 0,
+        _ => policy.max_attempts.unwrap_or(MAX_RETRIES).min(MAX_RETRIES),
+    };
+
+    for _ in 0..retries {
+        let (RolloutResult::Stuck(why) | RolloutResult::Paused(why)) =
+            waiter.follow(watched, Until::Completed).await
+        else {
+            break;
+        };
+        if waiter
+            .deadline
+            .is_some_and(|end| end.saturating_duration_since(Instant::now()) <= policy.delay)
+        {
+            break;
+        }
+        session.observer.notice(&format!(
+            "{}: {why}; trying again in {:?}",
+            watched.name, policy.delay
+        ));
+        tokio::time::sleep(policy.delay).await;
+
+        turn.confirm().await?;
+        let request = v1::GetRequest {
+            reference: watched.id.to_string(),
+            read: None,
+        };
+        let entry = session
+            .client
+            .api()
+            .call(rpc::GET_SERVICE, &request)
+            .await
+            .map_err(rejected)?;
+        let Some(old) =
+            cluster::existing_service(entry)?.filter(|old| old.revision == watched.revision)
+        else {
+            break;
+        };
+        let mut spec = ServiceSpec::clone(&old.spec);
+        spec.task.force = spec.task.force.wrapping_add(1);
+        watched.revision =
+            cluster::update_service(session, &old, &spec, Origin::default(), ApplyMode::Look)
+                .await?
+                .revision;
+    }
+    waiter
+        .until(watched, crate::stack::Condition::Completed)
+        .await
+}

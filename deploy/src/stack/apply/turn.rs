@@ -1,0 +1,389 @@
+//! The client's side of a release: waits for its turn, keeps the lease, and reports the managers' verdict.
+
+use std::collections::BTreeSet;
+use std::time::{Duration, Instant};
+
+use futures_util::future::{BoxFuture, Either, select};
+use skep_client::{Code, RpcError, rpc};
+use skep_proto::message;
+use skep_proto::wire::v2::{ReleasePhase, ReleaseStep};
+use skep_proto::wire::{self, v2};
+
+use super::call::{rejected, result_of_call};
+use super::deploy::{DeployOptions, result_of_failure};
+use super::session::Session;
+use crate::rollout::RolloutResult;
+use crate::stack::desired::DesiredStack;
+
+/// A lease lasts 15 s.
+const RENEWAL_INTERVAL: Duration = Duration::from_secs(2);
+/// The characters of a failure that the history shows. The user gets all of it.
+const SUMMARY_LENGTH: usize = 500;
+const DATA_NOTE: &str =
+    "Note: a rollback runs no migration and restores no data; what a migration has changed stays";
+
+/// What the history records about a deploy, and what a failure does.
+#[derive(Clone, Debug, Default)]
+#[non_exhaustive]
+pub struct ReleaseOptions {
+    /// Roll all services back if one fails.
+    pub atomic: bool,
+    /// Why it is made.
+    pub reason: String,
+    /// The commit of its files.
+    pub commit: String,
+}
+
+/// The right to change a stack. It expires soon after its holder is gone.
+pub struct Turn<'a> {
+    session: Session<'a>,
+    stack: String,
+    /// `None` if no release is recorded.
+    id: Option<Vec<u8>>,
+    number: u64,
+    deadline: Option<Instant>,
+}
+
+/// Returns the number of the stack's last release, unless one is under way or has left the stack in doubt.
+pub(super) async fn settled_release(
+    session: Session<'_>,
+    stack: &str,
+) -> anyhow::Result<Option<u64>> {
+    let request = message!(v2::ListReleasesRequest {
+        stack: stack.to_owned()
+    });
+    let history = match session
+        .client
+        .api()
+        .call(rpc::LIST_RELEASES, &request)
+        .await
+    {
+        // The plan gives the more exact refusal.
+        Err(error) if matches!(error.code, Code::Unimplemented | Code::PermissionDenied) => {
+            return Ok(Some(0));
+        }
+        history => history.map_err(rejected)?,
+    };
+    let last = history.releases.last();
+    let is_in_doubt = last.is_some_and(|last| {
+        matches!(
+            last.phase(),
+            ReleasePhase::Failed | ReleasePhase::Superseded
+        )
+    });
+    Ok((!history.is_busy && !is_in_doubt).then(|| last.map_or(0, |last| last.number)))
+}
+
+/// Returns a stack to the release `to`, by default the last success before the current release.
+pub fn roll_back<'a>(
+    session: Session<'a>,
+    stack: &'a str,
+    to: Option<u64>,
+    reason: &'a str,
+    deadline: Option<Instant>,
+) -> BoxFuture<'a, RolloutResult> {
+    let request = message!(v2::BeginReleaseRequest {
+        stack: stack.to_owned(),
+        why: reason.to_owned(),
+        rollback_to: Some(to.unwrap_or(0)),
+    });
+    Box::pin(async move {
+        let mut turn = Turn::unrecorded(session, stack, deadline);
+        match session
+            .client
+            .api()
+            .call(rpc::BEGIN_RELEASE, &request)
+            .await
+        {
+            Ok(response) => turn.id = Some(response.release),
+            Err(error) => return result_of_call(&error),
+        }
+        let release = match turn.wait_in_queue().await {
+            Ok(release) => release,
+            Err(error) => return result_of_failure(error),
+        };
+        session
+            .observer
+            .notice(&format!("Returning to release {}", release.rollback_to()));
+        turn.verdict(release, RolloutResult::Converged)
+            .await
+            .unwrap_or_else(result_of_failure)
+    })
+}
+
+impl<'a> Turn<'a> {
+    /// For a deploy that changes nothing, or a cluster that records no releases.
+    pub(super) fn unrecorded(session: Session<'a>, stack: &str, deadline: Option<Instant>) -> Self {
+        Self {
+            session,
+            stack: stack.to_owned(),
+            id: None,
+            number: 0,
+            deadline,
+        }
+    }
+
+    /// Waits until the earlier releases of the stack have ended.
+    ///
+    /// # Errors
+    /// Fails if the release is refused, or the deadline passes first.
+    pub async fn take(
+        session: Session<'a>,
+        desired: &DesiredStack,
+        options: DeployOptions<'_>,
+        release: &ReleaseOptions,
+    ) -> anyhow::Result<Self> {
+        let migrations = desired.migrations();
+        let members = desired.services.iter().map(|service| {
+            message!(v2::ReleaseMember {
+                name: service.spec.name.clone(),
+                depends_on: service
+                    .after
+                    .iter()
+                    .map(|needed| needed.service.clone())
+                    .collect(),
+                is_migration: migrations.contains(&service.spec.name),
+            })
+        });
+        let timeout = options
+            .deadline
+            .map(|end| end.saturating_duration_since(Instant::now()));
+        let request = message!(v2::BeginReleaseRequest {
+            stack: desired.stack.clone(),
+            why: release.reason.clone(),
+            commit: release.commit.clone(),
+            members: members.collect(),
+            atomic: release.atomic,
+            prune: options.prune,
+            timeout_ms: timeout.map(wire::millis),
+        });
+
+        let mut turn = Self::unrecorded(session, &desired.stack, options.deadline);
+        match session
+            .client
+            .api()
+            .call(rpc::BEGIN_RELEASE, &request)
+            .await
+        {
+            Err(error) if error.code == Code::Unimplemented && !release.atomic => return Ok(turn),
+            response => turn.id = Some(response.map_err(rejected)?.release),
+        }
+        turn.number = turn.wait_in_queue().await?.number;
+        Ok(turn)
+    }
+
+    /// Whether no other release has come since the one with this number.
+    pub(super) fn follows(&self, number: u64) -> bool {
+        self.id.is_none() || self.number == number.saturating_add(1)
+    }
+
+    async fn advance(
+        &self,
+        step: ReleaseStep,
+        error: &str,
+        wait_while: ReleasePhase,
+    ) -> Result<v2::Release, RpcError> {
+        let request = message!(v2::AdvanceReleaseRequest {
+            stack: self.stack.clone(),
+            release: self.id.clone().unwrap_or_default(),
+            step: step.into(),
+            error: error.chars().take(SUMMARY_LENGTH).collect(),
+            wait_while: wait_while.into(),
+        });
+        self.session
+            .client
+            .api()
+            .call(rpc::ADVANCE_RELEASE, &request)
+            .await
+    }
+
+    /// Waits a little for the end of a phase, and says what the release waits for unless that is `shown`.
+    async fn poll(&self, phase: ReleasePhase, shown: &mut String) -> anyhow::Result<v2::Release> {
+        let release = self
+            .advance(ReleaseStep::Unspecified, "", phase)
+            .await
+            .map_err(rejected)?;
+        if !release.waits_for.is_empty() && release.waits_for != *shown {
+            self.session
+                .observer
+                .notice(&format!("Waiting for {}", release.waits_for));
+            shown.clone_from(&release.waits_for);
+        }
+        Ok(release)
+    }
+
+    fn is_late(&self) -> bool {
+        self.deadline.is_some_and(|end| Instant::now() >= end)
+    }
+
+    async fn wait_in_queue(&self) -> anyhow::Result<v2::Release> {
+        let mut shown = String::new();
+        loop {
+            let release = self.poll(ReleasePhase::Queued, &mut shown).await?;
+            match release.phase() {
+                ReleasePhase::Queued if self.is_late() => {
+                    self.cancel().await;
+                    return Err(RolloutResult::TimedOut(format!(
+                        "no service was changed; it was waiting for {shown}"
+                    ))
+                    .into());
+                }
+                ReleasePhase::Queued => {}
+                ReleasePhase::Unchanged => return Err(lost().into()),
+                _ => return Ok(release),
+            }
+        }
+    }
+
+    /// Renews the turn while `work` runs.
+    ///
+    /// # Errors
+    /// Fails if `work` does, or the turn has expired.
+    pub async fn hold<T>(
+        &self,
+        work: impl Future<Output = anyhow::Result<T>>,
+    ) -> anyhow::Result<T> {
+        match select(Box::pin(work), Box::pin(self.until_lost())).await {
+            Either::Left((result, _)) => result,
+            Either::Right(_) => Err(lost().into()),
+        }
+    }
+
+    async fn until_lost(&self) {
+        loop {
+            tokio::time::sleep(RENEWAL_INTERVAL).await;
+            // The work itself reports a cluster that does not respond.
+            if self
+                .confirm()
+                .await
+                .is_err_and(|error| result_of_failure(error) == lost())
+            {
+                return;
+            }
+        }
+    }
+
+    /// Checks the turn before a change: this process may have been suspended.
+    pub(super) async fn confirm(&self) -> anyhow::Result<()> {
+        self.step(ReleaseStep::Unspecified).await
+    }
+
+    /// From here on, the release can succeed without its client.
+    pub(super) async fn submit(&self) -> anyhow::Result<()> {
+        self.step(ReleaseStep::Submit).await
+    }
+
+    async fn step(&self, step: ReleaseStep) -> anyhow::Result<()> {
+        if self.id.is_some() {
+            let release = self
+                .advance(step, "", ReleasePhase::Unspecified)
+                .await
+                .map_err(rejected)?;
+            anyhow::ensure!(release.phase() == ReleasePhase::Applying, lost());
+        }
+        Ok(())
+    }
+
+    /// Gives the turn up before the first change.
+    pub async fn cancel(&self) {
+        if self.id.is_some() {
+            // If this fails, the lease expires.
+            drop(
+                self.advance(ReleaseStep::Finish, "", ReleasePhase::Unspecified)
+                    .await,
+            );
+        }
+    }
+
+    /// Hands the release over to the managers with what the client has seen, and returns the result of the deploy.
+    pub(super) async fn finish(&self, seen: RolloutResult, atomic: bool) -> RolloutResult {
+        use RolloutResult::{Begun, NoAnswer, RolledBack, Superseded, TimedOut};
+
+        if self.id.is_none() || !atomic && matches!(seen, NoAnswer(_)) {
+            return seen;
+        }
+        let error = match &seen {
+            // These do not tell whether the services run.
+            NoAnswer(_) | Superseded(_) => String::new(),
+            TimedOut(_) if !atomic => String::new(),
+            _ if seen.code() == 0 => String::new(),
+            RolledBack(why) | RolloutResult::Paused(why) | RolloutResult::Stuck(why) => why.clone(),
+            failure => failure.text(),
+        };
+        let wait_while = match seen {
+            Begun | TimedOut(_) => ReleasePhase::Unspecified,
+            _ => ReleasePhase::Verifying,
+        };
+
+        let finished = self.advance(ReleaseStep::Finish, &error, wait_while).await;
+        match finished {
+            _ if !atomic || seen == Begun => seen,
+            Ok(release) => self
+                .verdict(release, seen)
+                .await
+                .unwrap_or_else(result_of_failure),
+            Err(error) => result_of_call(&error),
+        }
+    }
+
+    /// Follows a release that the managers have taken over. `unchanged` is the result if it has changed nothing.
+    async fn verdict(
+        &self,
+        mut release: v2::Release,
+        unchanged: RolloutResult,
+    ) -> anyhow::Result<RolloutResult> {
+        let mut shown = String::new();
+        let mut announced = BTreeSet::new();
+        loop {
+            for (act, names) in [
+                ("Rolling back", &release.restored),
+                ("Removing", &release.removed),
+            ] {
+                for name in names
+                    .iter()
+                    .filter(|name| announced.insert((*name).clone()))
+                {
+                    self.session.announce(act, "service", name)?;
+                }
+            }
+            if !matches!(
+                release.phase(),
+                ReleasePhase::Verifying | ReleasePhase::RollingBack
+            ) || self.is_late()
+            {
+                break;
+            }
+            release = self.poll(release.phase(), &mut shown).await?;
+        }
+
+        if release.rollback_to.is_some() || release.phase() == ReleasePhase::RolledBack {
+            self.session.observer.notice(DATA_NOTE);
+        }
+        let history = format!("skep stack history {}", self.stack);
+        let error = release.error.trim_start_matches("timed out: ");
+        Ok(match release.phase() {
+            ReleasePhase::Succeeded if unchanged.code() != 0 => RolloutResult::Converged,
+            ReleasePhase::Succeeded | ReleasePhase::Unchanged => unchanged,
+            ReleasePhase::RolledBack => {
+                RolloutResult::RolledBack(format!("the whole stack, because of {error}"))
+            }
+            ReleasePhase::Failed => RolloutResult::Stuck(release.error),
+            ReleasePhase::Superseded => {
+                RolloutResult::Superseded(format!("by a later release; see: {history}"))
+            }
+            _ if error.is_empty() => {
+                RolloutResult::TimedOut(format!("the managers continue; see: {history}"))
+            }
+            _ => RolloutResult::TimedOut(format!(
+                "{error}; the managers roll the stack back; see: {history}"
+            )),
+        })
+    }
+}
+
+fn lost() -> RolloutResult {
+    RolloutResult::Superseded(
+        "this command lost its turn, because it was out of contact with the managers; run it again"
+            .to_owned(),
+    )
+}

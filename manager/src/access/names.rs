@@ -1,0 +1,159 @@
+//! Decides by its name whether a volume, an image or a DNS name belongs to a token's stacks. Pure.
+
+use skep_proto::glob;
+use skep_proto::image::{BUILT_IN, Digest, ImageRef, familiar};
+use skep_proto::network::Network;
+use skep_proto::service::Service;
+use skep_proto::spec::{MountSource, STACK_LABEL, ServiceSpec};
+
+use super::Access;
+use super::reach::{Kind, Reach};
+
+/// Returns a familiar image name without its tag.
+pub(super) fn repository(name: &str) -> &str {
+    name.rsplit_once(':')
+        .map_or(name, |(repository, _)| repository)
+}
+
+/// Returns the names that a volume can have as a pattern, in which `*` stands for a slot. Other templates stay.
+fn volume_pattern(spec: &ServiceSpec, name: &str) -> String {
+    name.replace(' ', "")
+        .replace("{{.Service.Name}}", &spec.name)
+        .replace("{{.Task.Slot}}", "*")
+}
+
+fn images_of(service: &Service) -> impl Iterator<Item = &ImageRef> {
+    let specs = service
+        .history
+        .iter()
+        .map(|revision| &revision.spec)
+        .chain([&service.spec]);
+    specs.map(|spec| &spec.task.container.image)
+}
+
+impl Access<'_> {
+    /// Whether a name is `STACK_*`. `shop_eu_data` is not of `shop` if there is a stack `shop_eu`.
+    pub(super) fn owns_name(&self, name: &str) -> bool {
+        let mut prefixes = name
+            .rmatch_indices('_')
+            .filter_map(|(end, _)| name.get(..end));
+        let longest = prefixes.find(|stack| self.covers(stack) || self.is_stack(stack));
+        longest.is_some_and(|stack| self.covers(stack))
+    }
+
+    fn is_stack(&self, name: &str) -> bool {
+        let mut granted = self.state.grants().flat_map(|(_, grant)| &grant.stacks);
+        !self.state.releases(name).is_empty()
+            || granted.any(|stack| stack == name)
+            || self.state.stack_services(name).next().is_some()
+    }
+
+    pub(super) fn owns_volume(&self, spec: &ServiceSpec, name: &str) -> bool {
+        let pattern = volume_pattern(spec, name);
+        let is_mounted_by = |other: &ServiceSpec| {
+            other.task.container.mounts.iter().any(|mount| {
+                let MountSource::Volume(volume) = &mount.source else {
+                    return false;
+                };
+                let theirs = volume_pattern(other, volume.name.as_deref().unwrap_or_default());
+                glob::matches(&pattern, &theirs) || glob::matches(&theirs, &pattern)
+            })
+        };
+        !pattern.contains("{{")
+            && self.owns_name(&pattern)
+            && !self
+                .other_services()
+                .any(|other| is_mounted_by(&other.spec))
+    }
+
+    /// Whether an image is `STACK_*`, `localhost/STACK_*`, `localhost/STACK` or `localhost/STACK/*`. Any other name could
+    /// take the place of a registry's image for the whole cluster.
+    fn owns_image(&self, name: &str) -> bool {
+        let repository = repository(name);
+        match repository
+            .strip_prefix("localhost/")
+            .and_then(|path| path.split('/').next())
+        {
+            Some(first) => self.owns_name(&format!("{first}_")),
+            None => !repository.contains('/') && self.owns_name(repository),
+        }
+    }
+
+    pub(super) fn build_reach(&self, tag: &str) -> Option<Reach> {
+        let name = familiar(tag);
+        let is_shared = self
+            .other_services()
+            .any(|other| familiar(&other.spec.task.container.image.name) == name);
+        (is_shared || !self.owns_image(&name)).then(|| Reach::new(Kind::Build, name))
+    }
+
+    /// An image of a registry is free to use, unless a node may have it only through another service's login.
+    pub(super) fn image_reach(&self, image: &ImageRef) -> Option<Reach> {
+        let name = familiar(&image.name);
+        let written = image
+            .name
+            .split_once('@')
+            .and_then(|(_, digest)| digest.parse().ok());
+        if let Some(digest) = image
+            .digest
+            .or(written)
+            .filter(|digest| self.is_disguised(&name, *digest))
+        {
+            return Some(Reach::new(Kind::Image, digest.to_string()));
+        }
+        if name == BUILT_IN || self.owns_image(&name) {
+            return None;
+        }
+
+        let wanted = repository(&name);
+        let is_id = wanted == "sha256" || wanted.bytes().all(|byte| byte.is_ascii_hexdigit());
+        let is_local = self
+            .state
+            .images()
+            .any(|known| repository(&known.name) == wanted);
+        let is_private = self.other_services().any(|other| {
+            other.logins.of(&name).is_some()
+                && images_of(other).any(|used| repository(&used.name) == wanted)
+        });
+        (is_id || is_local || is_private).then(|| Reach::new(Kind::Image, name))
+    }
+
+    /// Whether the cluster knows a digest only under other repositories. A node finds an image by its digest alone.
+    fn is_disguised(&self, name: &str, digest: Digest) -> bool {
+        let named = self
+            .state
+            .images()
+            .filter(|image| image.digest == digest)
+            .map(|image| &image.name);
+        let used = self.state.services().flat_map(|service| images_of(service));
+        let used = used
+            .filter(|image| image.digest == Some(digest))
+            .map(|image| &image.name);
+
+        let mut known = named.chain(used).peekable();
+        known.peek().is_some() && !known.any(|known| repository(known) == repository(name))
+    }
+
+    /// Whether a DNS name on a shared network could take traffic that is meant for something else. Many stacks have a `web`
+    /// there, which is harmless while each finds its own on its own network.
+    pub(super) fn takes_name(&self, network: &Network, name: &str) -> bool {
+        let depends_on_it = |other: &Service| {
+            let mut named = other.spec.task.networks.iter().filter(|used| {
+                used.aliases
+                    .iter()
+                    .any(|alias| alias.eq_ignore_ascii_case(name))
+            });
+            let stack = other.spec.labels.get(STACK_LABEL);
+            let is_provider = stack.is_none() || stack == network.spec.labels.get(STACK_LABEL);
+            (is_provider || named.clone().count() == 1)
+                && named.any(|used| used.network == network.id)
+        };
+        let mut others = self
+            .state
+            .services_on(network.id)
+            .filter(|other| !self.sees(other));
+        name.contains(['.', '{'])
+            || others
+                .any(|other| other.spec.name.eq_ignore_ascii_case(name) || depends_on_it(other))
+    }
+}

@@ -1,0 +1,239 @@
+//! The `Stacks` gRPC service.
+
+use std::time::Duration;
+
+use skep_proto::ids::RequestId;
+use skep_proto::level::ClusterFeature;
+use skep_proto::limits::{REASON, REFERENCE, TEXT};
+use skep_proto::wire::v2::stacks_server::Stacks;
+use skep_proto::wire::{WireId, v2};
+use skep_proto::{message, validate};
+use tonic::{Request, Response, Status};
+
+use super::rpc::request_id;
+use super::{Control, retry_on_conflict};
+use crate::access::Access;
+use crate::actor;
+use crate::raft_store::wall_time;
+use crate::record::stacks::{read_member, write_phase};
+use crate::rpc::{errors, limits};
+use crate::stacks::requests::{self, ClientStep};
+use crate::stacks::{history, migrations, rollback};
+use crate::state::stacks::{Phase, Release, ReleaseSpec};
+use crate::state::{Answer, State};
+
+/// The open releases of one stack. Each renews its lease through the log.
+const MAX_OPEN: usize = 32;
+/// How long a response waits for the next phase.
+const POLL_TIMEOUT: Duration = Duration::from_secs(1);
+
+#[tonic::async_trait]
+impl Stacks for Control {
+    async fn begin_release(
+        &self,
+        request: Request<v2::BeginReleaseRequest>,
+    ) -> Result<Response<v2::BeginReleaseResponse>, Status> {
+        let message = request.into_inner();
+        let id = request_id(&message.request)?;
+        limits::check(REASON, "--reason", message.why.len())?;
+        limits::check(REFERENCE, "--commit", message.commit.len())?;
+
+        let state = self.read_stack(&message.stack).await?;
+        let response = Response::new(message!(v2::BeginReleaseResponse {
+            release: id.to_bytes()
+        }));
+        if state.answered(id).is_some() {
+            return Ok(response);
+        }
+        let stack = message.stack;
+        if state
+            .releases(&stack)
+            .iter()
+            .filter(|release| release.is_open())
+            .count()
+            >= MAX_OPEN
+        {
+            return Err(Status::resource_exhausted(format!(
+                "{MAX_OPEN} deploys of stack {stack} are waiting already; try again later"
+            )));
+        }
+
+        let now = self.store.now();
+        let timeout = message.timeout_ms.filter(|_| message.atomic);
+        let mut spec = ReleaseSpec {
+            stack,
+            by: actor::current_actor(),
+            created: wall_time(),
+            why: message.why,
+            commit: message.commit,
+            atomic: message.atomic,
+            prune: message.atomic && message.prune,
+            deadline: timeout.map(|millis| now.after(Duration::from_millis(millis))),
+            rollback_to: None,
+            members: message.members.into_iter().map(read_member).collect(),
+        };
+        if let Some(number) = message.rollback_to {
+            set_rollback(&state, &mut spec, number)?;
+        }
+        self.commit_with(
+            id,
+            Answer::Done,
+            Vec::new(),
+            requests::queue(&state, id, spec, now),
+        )
+        .await?;
+        Ok(response)
+    }
+
+    async fn advance_release(
+        &self,
+        request: Request<v2::AdvanceReleaseRequest>,
+    ) -> Result<Response<v2::Release>, Status> {
+        let message = request.into_inner();
+        limits::check(TEXT, "error", message.error.len())?;
+        retry_on_conflict(|| self.take_release_step(&message)).await?;
+
+        let has_moved_on = |state: &State| {
+            !find(state, &message)
+                .is_ok_and(|release| write_phase(release.phase) == message.wait_while())
+        };
+        let mut changes = self.store.watch();
+        let changed = changes.wait_for(|published| has_moved_on(&published.state));
+        drop(tokio::time::timeout(POLL_TIMEOUT, changed).await);
+
+        let state = self.store.stale();
+        Ok(Response::new(show(&state, find(&state, &message)?)))
+    }
+
+    async fn list_releases(
+        &self,
+        request: Request<v2::ListReleasesRequest>,
+    ) -> Result<Response<v2::ListReleasesResponse>, Status> {
+        let stack = &request.get_ref().stack;
+        let state = self.read_stack(stack).await?;
+        let releases = history::of(&state, stack).into_iter();
+        Ok(Response::new(message!(v2::ListReleasesResponse {
+            releases: releases.map(|release| show(&state, release)).collect(),
+            is_busy: state
+                .releases(stack)
+                .iter()
+                .any(|release| release.is_open()),
+        })))
+    }
+}
+
+impl Control {
+    /// Reads the state for a caller who has access to `stack`.
+    async fn read_stack(&self, stack: &str) -> Result<State, Status> {
+        validate::name("STACK", stack).map_err(|error| errors::invalid(&error))?;
+        let state = self.read().await?;
+        let supported = ClusterFeature::StackReleases.require(self.cluster(&state)?.feature_level);
+        supported.map_err(Status::unimplemented)?;
+        Access::current(&state)?.check_stack(stack)?;
+        Ok(state)
+    }
+
+    async fn take_release_step(&self, message: &v2::AdvanceReleaseRequest) -> Result<(), Status> {
+        let step = match v2::ReleaseStep::try_from(message.step) {
+            Ok(v2::ReleaseStep::Unspecified) => ClientStep::Renew,
+            Ok(v2::ReleaseStep::Submit) => ClientStep::Submit,
+            Ok(v2::ReleaseStep::Finish) => ClientStep::Finish(&message.error),
+            _ => {
+                return Err(Status::invalid_argument(
+                    "step: this manager does not know the value",
+                ));
+            }
+        };
+        let state = self.read_stack(&message.stack).await?;
+        if let Some(operation) =
+            requests::advance(&state, find(&state, message)?, step, self.store.now())
+        {
+            let request = RequestId::new(rand::random());
+            self.commit_with(request, Answer::Done, Vec::new(), vec![operation])
+                .await?;
+        }
+        Ok(())
+    }
+}
+
+fn find<'a>(state: &'a State, message: &v2::AdvanceReleaseRequest) -> Result<&'a Release, Status> {
+    let stack = &message.stack;
+    match state.release_with(stack, request_id(&message.release)?) {
+        Some(release) => Ok(release),
+        None => Err(Status::not_found(format!(
+            "stack {stack} no longer has this release; see: skep stack history {stack}"
+        ))),
+    }
+}
+
+/// Turns a release into a rollback, if every service can return.
+fn set_rollback(state: &State, spec: &mut ReleaseSpec, number: u64) -> Result<(), Status> {
+    let stack = &spec.stack;
+    let refused = |obstacle| {
+        Status::failed_precondition(format!(
+            "cannot roll back stack {stack}: {obstacle}; deploy the earlier files, or choose a release from: skep stack \
+             history {stack}"
+        ))
+    };
+    let target = rollback::target(state, stack, number).map_err(refused)?;
+    for (name, version) in target
+        .services
+        .iter()
+        .filter(|(_, version)| !version.runs_once)
+    {
+        let (service, revision) = rollback::find(state, target, name, version).map_err(refused)?;
+        Access::current(state)?.check_spec(&revision.spec, Some(service))?;
+    }
+
+    spec.rollback_to = Some(target.number);
+    spec.members.clone_from(&target.spec.members);
+    spec.commit.clone_from(&target.spec.commit);
+    Ok(())
+}
+
+fn show(state: &State, release: &Release) -> v2::Release {
+    let spec = &release.spec;
+    let revisions = release
+        .services
+        .iter()
+        .map(|(name, version)| (name.clone(), version.revision));
+    message!(v2::Release {
+        number: release.number,
+        phase: write_phase(release.phase).into(),
+        by: spec.by.clone(),
+        created_ms: spec.created.unix_millis(),
+        why: spec.why.clone(),
+        commit: spec.commit.clone(),
+        rollback_to: spec.rollback_to,
+        revisions: revisions.collect(),
+        error: release.error.clone(),
+        waits_for: waits_for(state, release),
+        restored: release.restored.keys().cloned().collect(),
+        removed: release.removed.clone(),
+    })
+}
+
+fn waits_for(state: &State, release: &Release) -> String {
+    if !matches!(release.phase, Phase::Queued | Phase::Verifying) {
+        return String::new();
+    }
+    let mut others = state
+        .releases(&release.spec.stack)
+        .iter()
+        .filter(|other| other.id != release.id);
+    let holder = others.find(|other| other.is_active());
+
+    let mut parts = Vec::from_iter(holder.map(|holder| {
+        let text = format!("release {} by {}", holder.number, holder.spec.by);
+        match holder.spec.why.as_str() {
+            "" => text,
+            why => format!("{text} ({why})"),
+        }
+    }));
+    if let Some(name) = migrations::running(state, holder.map_or(release, AsRef::as_ref)) {
+        parts.push(format!(
+            "the migration {name}; if that hangs, stop it with: skep service rm {name}"
+        ));
+    }
+    parts.join(" and ")
+}

@@ -1,0 +1,180 @@
+//! The stored form of releases and of the grants of stack tokens.
+
+use std::sync::Arc;
+
+use skep_proto::message;
+use skep_proto::time::{ClusterTime, WallTime};
+use skep_proto::wire::{self, WireError, WireId, v2};
+
+use super::{stored, unknown_kind};
+use crate::state::stacks::{
+    Grant, Member, Phase, Release, ReleaseSpec, StackRecord, Version, Versions,
+};
+
+pub(super) fn write(record: &StackRecord) -> stored::StackRecord {
+    let mut written = stored::StackRecord::default();
+    match record {
+        StackRecord::Release(release) => written.release = Some(write_release(release)),
+        StackRecord::DeletedRelease(stack, id) => {
+            written.deleted_release = Some(stored::StackRelease {
+                stack: stack.clone(),
+                id: id.to_bytes(),
+                ..Default::default()
+            });
+        }
+        StackRecord::Grant(token, grant) => {
+            written.grant = Some(stored::StackGrant {
+                token: token.to_bytes(),
+                stacks: grant.stacks.clone(),
+                allowed: grant.allowed.clone(),
+            });
+        }
+    }
+    written
+}
+
+pub(super) fn read(record: stored::StackRecord) -> Result<StackRecord, WireError> {
+    if let Some(release) = record.release {
+        return Ok(StackRecord::Release(Arc::new(read_release(release)?)));
+    }
+    if let Some(deleted) = record.deleted_release {
+        let id = wire::id(&deleted.id, "release.id")?;
+        return Ok(StackRecord::DeletedRelease(deleted.stack, id));
+    }
+    let stored::StackGrant {
+        token,
+        stacks,
+        allowed,
+    } = record.grant.ok_or_else(|| unknown_kind("stack"))?;
+    let token = wire::id(&token, "grant.token")?;
+    Ok(StackRecord::Grant(
+        token,
+        Arc::new(Grant { stacks, allowed }),
+    ))
+}
+
+fn write_release(release: &Release) -> stored::StackRelease {
+    let spec = release.spec.clone();
+    let members = spec.members.into_iter().map(|member| {
+        message!(v2::ReleaseMember {
+            name: member.name,
+            depends_on: member.depends_on,
+            is_migration: member.is_migration,
+        })
+    });
+    stored::StackRelease {
+        stack: spec.stack,
+        id: release.id.to_bytes(),
+        version: release.version,
+        number: release.number,
+        phase: write_phase(release.phase).into(),
+        by: spec.by,
+        created_ms: spec.created.unix_millis(),
+        why: spec.why,
+        commit: spec.commit,
+        atomic: spec.atomic,
+        prune: spec.prune,
+        rollback_to: spec.rollback_to,
+        requested_ms: release.requested.millis(),
+        renewed_ms: release.renewed.millis(),
+        deadline_ms: spec.deadline.map(ClusterTime::millis),
+        submitted: release.submitted,
+        members: members.collect(),
+        before: write_versions(&release.before),
+        services: write_versions(&release.services),
+        restored: release.restored.clone(),
+        removed: release.removed.clone(),
+        error: release.error.clone(),
+    }
+}
+
+fn read_release(record: stored::StackRelease) -> Result<Release, WireError> {
+    Ok(Release {
+        id: wire::id(&record.id, "release.id")?,
+        version: record.version,
+        number: record.number,
+        phase: read_phase(record.phase())?,
+        spec: ReleaseSpec {
+            stack: record.stack,
+            by: record.by,
+            created: WallTime::from_unix_millis(record.created_ms),
+            why: record.why,
+            commit: record.commit,
+            atomic: record.atomic,
+            prune: record.prune,
+            deadline: record.deadline_ms.map(ClusterTime::from_millis),
+            rollback_to: record.rollback_to,
+            members: record.members.into_iter().map(read_member).collect(),
+        },
+        requested: ClusterTime::from_millis(record.requested_ms),
+        renewed: ClusterTime::from_millis(record.renewed_ms),
+        submitted: record.submitted,
+        before: read_versions(record.before)?,
+        services: read_versions(record.services)?,
+        restored: record.restored,
+        removed: record.removed,
+        error: record.error,
+    })
+}
+
+pub(crate) fn read_member(member: v2::ReleaseMember) -> Member {
+    Member {
+        name: member.name,
+        depends_on: member.depends_on,
+        is_migration: member.is_migration,
+    }
+}
+
+fn write_versions(versions: &Versions) -> Vec<stored::ReleasedService> {
+    let services = versions
+        .iter()
+        .map(|(name, version)| stored::ReleasedService {
+            name: name.clone(),
+            id: version.id.to_bytes(),
+            revision: version.revision,
+            runs_once: version.runs_once,
+        });
+    services.collect()
+}
+
+fn read_versions(services: Vec<stored::ReleasedService>) -> Result<Versions, WireError> {
+    let mut versions = Versions::new();
+    for service in services {
+        let version = Version {
+            id: wire::id(&service.id, "release.services")?,
+            revision: service.revision,
+            runs_once: service.runs_once,
+        };
+        versions.insert(service.name, version);
+    }
+    Ok(versions)
+}
+
+pub(crate) fn write_phase(phase: Phase) -> v2::ReleasePhase {
+    match phase {
+        Phase::Queued => v2::ReleasePhase::Queued,
+        Phase::Applying => v2::ReleasePhase::Applying,
+        Phase::Verifying => v2::ReleasePhase::Verifying,
+        Phase::RollingBack => v2::ReleasePhase::RollingBack,
+        Phase::Succeeded => v2::ReleasePhase::Succeeded,
+        Phase::Failed => v2::ReleasePhase::Failed,
+        Phase::RolledBack => v2::ReleasePhase::RolledBack,
+        Phase::Superseded => v2::ReleasePhase::Superseded,
+        Phase::Unchanged => v2::ReleasePhase::Unchanged,
+    }
+}
+
+fn read_phase(phase: v2::ReleasePhase) -> Result<Phase, WireError> {
+    Ok(match phase {
+        v2::ReleasePhase::Queued => Phase::Queued,
+        v2::ReleasePhase::Applying => Phase::Applying,
+        v2::ReleasePhase::Verifying => Phase::Verifying,
+        v2::ReleasePhase::RollingBack => Phase::RollingBack,
+        v2::ReleasePhase::Succeeded => Phase::Succeeded,
+        v2::ReleasePhase::Failed => Phase::Failed,
+        v2::ReleasePhase::RolledBack => Phase::RolledBack,
+        v2::ReleasePhase::Superseded => Phase::Superseded,
+        v2::ReleasePhase::Unchanged => Phase::Unchanged,
+        _ => return Err(unknown_kind("release.phase")),
+    })
+}

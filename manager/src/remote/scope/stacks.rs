@@ -1,0 +1,74 @@
+//! What a deploy token needs for a stack: its deploys take turns, and its migrations run once.
+
+use skep_proto::service::Service;
+use skep_proto::spec::{RestartCondition, ServiceSpec};
+use skep_proto::task::TaskState;
+use skep_proto::wire::v2;
+use tonic::Status;
+
+use super::Bearer;
+
+impl Bearer<'_> {
+    pub(super) fn list_releases(
+        &self,
+        message: v2::ListReleasesRequest,
+    ) -> Result<v2::ListReleasesRequest, Status> {
+        self.check_stack(&message.stack)?;
+        Ok(message)
+    }
+
+    pub(super) fn begin_release(
+        &self,
+        message: v2::BeginReleaseRequest,
+    ) -> Result<v2::BeginReleaseRequest, Status> {
+        self.check_stack(&message.stack)?;
+        if message.atomic || message.rollback_to.is_some() {
+            return Err(self.refused("may not roll back a whole stack; create a token that may with: skep token create --stack"));
+        }
+        for member in &message.members {
+            self.service(&member.name)?;
+        }
+        Ok(message)
+    }
+
+    fn check_stack(&self, stack: &str) -> Result<(), Status> {
+        if self
+            .state
+            .stack_services(stack)
+            .any(|service| self.bounds.services.contains(&service.spec.name))
+        {
+            return Ok(());
+        }
+        Err(self.refused("is for no service of this stack"))
+    }
+
+    /// Returns the spec to compare `new` with. A token that may change the image of a migration may also let it run once,
+    /// and retry it after a failure.
+    pub(super) fn comparable(&self, old: &Service, new: &mut ServiceSpec) -> ServiceSpec {
+        let tasks = || {
+            self.state
+                .tasks_of(old.id)
+                .filter(|task| task.template == old.template)
+        };
+        let has_ended = old.spec.task.restart.condition != RestartCondition::Any
+            && tasks().all(|task| task.status.state != TaskState::Running);
+        let may_be_migration = old.spec.labels.contains_key(skep_proto::spec::STACK_LABEL)
+            && !skep_proto::option::is_scheduled(&old.spec)
+            && (old.spec.mode.is_job() || has_ended);
+        if self.bounds.images.is_empty()
+            || !may_be_migration
+            || !(old.spec.runs_once() || new.runs_once())
+        {
+            return ServiceSpec::clone(&old.spec);
+        }
+
+        // An older client sends the health check and the restart policy of the file.
+        *new = new.to_run_once();
+        let mut base = old.spec.to_run_once();
+        if tasks().any(|task| task.status.state.ended() && task.status.state != TaskState::Complete)
+        {
+            base.task.force = new.task.force;
+        }
+        base
+    }
+}

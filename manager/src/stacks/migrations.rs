@@ -1,0 +1,87 @@
+//! Keeps a migration within its release: one that has started may finish, and one that has not never starts. Pure.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use skep_proto::rollout::{Request, RequestKind, Until};
+use skep_proto::service::Service;
+use skep_proto::task::{Task, TaskState, TaskStatus};
+
+use super::{Pass, Verdict, history};
+use crate::plan;
+use crate::state::stacks::Release;
+use crate::state::{Change, State};
+
+/// A task that has a node gets this long to start. Withdrawing it at once could stop it just after its start.
+const START_GRACE: Duration = Duration::from_secs(30);
+const WITHDRAWN: &str = "its deploy ended before it could start";
+
+fn of<'a>(state: &'a State, release: &'a Release) -> impl Iterator<Item = &'a Arc<Service>> {
+    let members = release
+        .spec
+        .members
+        .iter()
+        .filter(|member| member.is_migration);
+    members.filter_map(|member| history::service(state, release, &member.name))
+}
+
+fn unfinished<'a>(state: &'a State, service: &Service) -> Vec<&'a Arc<Task>> {
+    let tasks = state.tasks_of(service.id);
+    tasks
+        .filter(|task| task.desired <= TaskState::Running && !task.status.state.ended())
+        .collect()
+}
+
+/// Returns the name of a migration of the release that has started and not ended.
+pub(crate) fn running<'a>(state: &'a State, release: &'a Release) -> Option<&'a str> {
+    let has_started = |task: &Arc<Task>| task.status.state >= TaskState::Starting;
+    let service = of(state, release)
+        .find(|service| unfinished(state, service).into_iter().any(has_started))?;
+    Some(&service.spec.name)
+}
+
+impl Pass<'_> {
+    /// Returns the changes that withdraw the migrations which have not started, or `None` while one has to be waited for.
+    pub(super) fn end_migrations(&mut self, release: &Release) -> Option<Vec<Change>> {
+        if running(self.state, release).is_some() {
+            return None;
+        }
+
+        let mut changes = Vec::new();
+        // The task of any other spec would only be restarted.
+        for service in of(self.state, release).filter(|service| service.spec.runs_once()) {
+            let tasks = unfinished(self.state, service);
+            if tasks.is_empty() {
+                changes.extend(self.end_update(service)?);
+            }
+            for task in tasks {
+                if task.node.is_some() && !self.has_come(task.created.after(START_GRACE)) {
+                    return None;
+                }
+                let mut status = TaskStatus::of(TaskState::Rejected, self.observed.wall);
+                WITHDRAWN.clone_into(&mut status.error);
+                changes.push(Change::Observed {
+                    task: task.id,
+                    status,
+                });
+            }
+        }
+        Some(changes)
+    }
+
+    /// Like [`Self::end_migrations`], for a migration whose task the planner may have yet to create.
+    fn end_update(&mut self, service: &Service) -> Option<Vec<Change>> {
+        let request = Request {
+            until: Until::Completed,
+            ..Request::new(service.revision, RequestKind::Repeat)
+        };
+        let paused = match self.judge_service(service, request) {
+            Verdict::Pending => return None,
+            Verdict::Succeeded => None,
+            Verdict::Failed(_) => plan::paused(service, WITHDRAWN.to_owned()),
+        };
+        Some(Vec::from_iter(
+            paused.map(|service| Change::PutService(Arc::new(service))),
+        ))
+    }
+}

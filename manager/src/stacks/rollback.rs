@@ -1,0 +1,271 @@
+//! Returns the services of a stack to earlier versions, each after its dependencies. Pure.
+//!
+//! Work that runs once is left as it is: its earlier version would run again, on data that has moved on.
+
+use std::collections::BTreeSet;
+use std::sync::Arc;
+
+use skep_proto::rollout::{Request, RequestKind};
+use skep_proto::service::{Revision, Service};
+use skep_proto::spec::{STACK_LABEL, UpdateConfig};
+
+use super::{Pass, Verdict, entry, history};
+use crate::plan::{self, Author};
+use crate::state::stacks::{Phase, Release, Version, Versions};
+use crate::state::{Change, LogEntry, State, uses};
+
+/// Why a stack or one of its services cannot be rolled back.
+#[derive(Debug, thiserror::Error)]
+pub(crate) enum Obstacle {
+    #[error("no earlier release has succeeded")]
+    NoneBefore,
+    #[error("release {0} is not in its history")]
+    Unknown(u64),
+    #[error("release {0} did not succeed")]
+    Unsuccessful(u64),
+    #[error("service {0} has been removed since")]
+    Removed(String),
+    #[error("service {0} no longer keeps revision {1}")]
+    Forgotten(String, u64),
+    #[error("a secret or config of service {0} has been removed since")]
+    FileRemoved(String),
+    /// It may end with the change of another service.
+    #[error("{0}: {1}")]
+    Conflict(String, String),
+}
+
+/// Returns the release with this number, or for 0 the last success before the release that is in force.
+pub(crate) fn target<'a>(
+    state: &'a State,
+    stack: &str,
+    number: u64,
+) -> Result<&'a Release, Obstacle> {
+    let mut newest_first = history::of(state, stack).into_iter().rev();
+    if number == 0 {
+        let mut earlier = newest_first
+            .filter(|release| release.phase != Phase::RolledBack)
+            .skip(1);
+        return earlier
+            .find(|release| release.phase == Phase::Succeeded)
+            .ok_or(Obstacle::NoneBefore);
+    }
+    match newest_first.find(|release| release.number == number) {
+        Some(release) if release.phase == Phase::Succeeded => Ok(release),
+        Some(_) => Err(Obstacle::Unsuccessful(number)),
+        None => Err(Obstacle::Unknown(number)),
+    }
+}
+
+/// Finds a service, and its revision at `version`.
+pub(crate) fn find<'a>(
+    state: &'a State,
+    release: &Release,
+    name: &str,
+    version: &Version,
+) -> Result<(&'a Service, &'a Revision), Obstacle> {
+    let service = history::service(state, release, name).filter(|service| service.id == version.id);
+    let service = service.ok_or_else(|| Obstacle::Removed(name.to_owned()))?;
+    let revision = service.kept(version.revision);
+    let revision =
+        revision.ok_or_else(|| Obstacle::Forgotten(name.to_owned(), version.revision))?;
+
+    if uses(&revision.spec.task).any(|(file, _)| state.file(file).is_none()) {
+        return Err(Obstacle::FileRemoved(name.to_owned()));
+    }
+    Ok((service, revision))
+}
+
+/// The services that have not returned.
+#[derive(Default)]
+struct Remaining<'a> {
+    /// Those whose rollout goes on, and their dependents.
+    waiting: BTreeSet<&'a String>,
+    conflicts: Vec<String>,
+    failures: Vec<String>,
+}
+
+impl Pass<'_> {
+    /// Takes the next step of a rollback, if one is due.
+    pub(super) fn roll_back(&mut self, release: &Release) -> Option<LogEntry> {
+        let versions = match release
+            .spec
+            .rollback_to
+            .map(|number| target(self.state, &release.spec.stack, number))
+        {
+            None => &release.before,
+            Some(Ok(target)) => &target.services,
+            Some(Err(obstacle)) => {
+                return Some(self.end_rollback(release, &[obstacle.to_string()]));
+            }
+        };
+        let members = release
+            .spec
+            .members
+            .iter()
+            .map(|member| (&member.name, &member.depends_on[..]));
+        let others = versions
+            .keys()
+            .filter(|name| release.member(name).is_none());
+
+        let mut remaining = Remaining::default();
+        for (name, dependencies) in members.chain(others.map(|name| (name, &[][..]))) {
+            if dependencies
+                .iter()
+                .any(|name| remaining.waiting.contains(name))
+            {
+                remaining.waiting.insert(name);
+            } else if let Some(version) = versions.get(name).filter(|version| !version.runs_once)
+                && let Some(entry) = self.roll_back_service(release, name, version, &mut remaining)
+            {
+                return Some(entry);
+            }
+        }
+        if !remaining.waiting.is_empty() {
+            return None;
+        }
+
+        // The new services go last, because the new versions of the others may need them.
+        let added = self.added_since(release, versions);
+        if !added.is_empty() && remaining.failures.is_empty() {
+            let mut release = release.clone();
+            let removals = self.remove(&mut release, added);
+            return Some(entry(release, removals));
+        }
+        // They keep their ports until they are deleted.
+        let is_own = |service: &Arc<Service>| {
+            service.spec.labels.get(STACK_LABEL) == Some(&release.spec.stack)
+        };
+        if !remaining.conflicts.is_empty() && self.state.removed_services().any(is_own) {
+            return None;
+        }
+        Some(self.end_rollback(release, &[remaining.failures, remaining.conflicts].concat()))
+    }
+
+    fn roll_back_service<'a>(
+        &mut self,
+        release: &Release,
+        name: &'a String,
+        version: &Version,
+        remaining: &mut Remaining<'a>,
+    ) -> Option<LogEntry> {
+        let service =
+            history::service(self.state, release, name).filter(|service| service.id == version.id);
+        if let Some((service, revision)) = service.zip(release.restored.get(name)) {
+            match self.judge_service(service, Request::new(*revision, RequestKind::Repeat)) {
+                Verdict::Pending => remaining.waiting.extend([name]),
+                Verdict::Succeeded => {}
+                Verdict::Failed(reason) => remaining.failures.push(reason),
+            }
+        } else if service.is_none_or(|service| service.revision != version.revision) {
+            match self.restore(release, name, version) {
+                Ok(entry) => return Some(entry),
+                Err(conflict @ Obstacle::Conflict(..)) => {
+                    remaining.conflicts.push(conflict.to_string())
+                }
+                Err(obstacle) => remaining.failures.push(obstacle.to_string()),
+            }
+        }
+        None
+    }
+
+    fn restore(
+        &self,
+        release: &Release,
+        name: &str,
+        version: &Version,
+    ) -> Result<LogEntry, Obstacle> {
+        let mut draft = self.state.clone().at(self.observed.now);
+        let (old, mut revision) = find(self.state, release, name, version)?;
+        if release.spec.rollback_to.is_none() {
+            // An earlier deploy may have left a version that never ran.
+            let has_run = |earlier: &&Revision| {
+                earlier.number <= version.revision && !old.is_abandoned(earlier)
+            };
+            revision = old.history.iter().rfind(has_run).unwrap_or(revision);
+        }
+
+        let author = Author {
+            by: release.spec.by.clone(),
+            why: match release.spec.rollback_to {
+                Some(number) => format!("rollback of the stack to release {number}"),
+                None => format!("release {} of the stack failed", release.number),
+            },
+            at: self.observed.wall,
+        };
+        let conflict = |reason: String| Obstacle::Conflict(name.to_owned(), reason);
+        let new = plan::rolled_back(&draft, old, Some(revision.number), author);
+        let mut new = new.map_err(|error| conflict(error.to_string()))?;
+
+        let mut release = release.clone();
+        if new.spec == old.spec {
+            release.restored.insert(name.to_owned(), old.revision);
+            return Ok(entry(release, Vec::new()));
+        }
+        use_update_order(&draft, old, &mut new);
+        plan::routes::check_service(&draft, &new.spec, Some(&old.spec)).map_err(conflict)?;
+        plan::volumes::check_update(&draft, old, &new).map_err(conflict)?;
+
+        release.restored.insert(name.to_owned(), new.revision);
+        let change = Change::PutService(Arc::new(new));
+        let tried = draft.try_change(
+            draft.applied().saturating_add(1),
+            self.observed.now,
+            &change,
+        );
+        tried.map_err(|error| conflict(error.to_string()))?;
+        Ok(entry(release, vec![change]))
+    }
+
+    /// Returns the services that deploys have created since the stack had `versions`.
+    fn added_since(&self, release: &Release, versions: &Versions) -> Vec<String> {
+        let first = release
+            .spec
+            .rollback_to
+            .map_or(release.number, |number| number.saturating_add(1));
+        let mut later = history::of(self.state, &release.spec.stack);
+        later.retain(|other| other.number >= first);
+
+        let mut added = history::versions(self.state, release);
+        added.retain(|name, version| {
+            let member = later.iter().rev().find_map(|other| other.member(name));
+            !versions.contains_key(name)
+                && !version.runs_once
+                && member.is_some_and(|member| !member.is_migration)
+        });
+        added.into_keys().collect()
+    }
+
+    fn end_rollback(&self, release: &Release, failures: &[String]) -> LogEntry {
+        let mut release = release.clone();
+        let is_requested = release.spec.rollback_to.is_some();
+        if is_requested {
+            release.services = history::versions(self.state, &release);
+        }
+
+        let phase = match failures.first() {
+            Some(failure) => {
+                let separator = if release.error.is_empty() { "" } else { "; " };
+                release.error =
+                    format!("{}{separator}the rollback failed: {failure}", release.error);
+                Phase::Failed
+            }
+            None if is_requested => Phase::Succeeded,
+            None => Phase::RolledBack,
+        };
+        self.close(release, phase, Vec::new())
+    }
+}
+
+/// Most services that return with their stack are healthy. The default of a rollback, stop-first, would take down one whose
+/// updates lose no request.
+fn use_update_order(state: &State, old: &Service, new: &mut Service) {
+    if old.spec.rollback != UpdateConfig::default() {
+        return;
+    }
+    let forward = plan::revised(state, old, new.spec.as_ref().clone(), Author::default());
+    if let Some((update, forward)) = new.update.as_mut().zip(forward.update)
+        && update.to == new.revision
+    {
+        update.config.order = forward.config.order;
+    }
+}

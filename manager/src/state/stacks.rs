@@ -1,0 +1,263 @@
+//! The releases of stacks, and what stack tokens are granted. Pure.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
+
+use imbl::{OrdMap, OrdSet};
+use skep_proto::ids::{RequestId, ServiceId, TokenId};
+use skep_proto::service::Service;
+use skep_proto::spec::STACK_LABEL;
+use skep_proto::time::{ClusterTime, WallTime};
+
+use super::{ApplyError, State};
+
+/// `stacks.proto` describes each. The open ones come first.
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
+pub(crate) enum Phase {
+    Queued,
+    Applying,
+    Verifying,
+    RollingBack,
+    Succeeded,
+    Failed,
+    RolledBack,
+    Superseded,
+    Unchanged,
+}
+
+/// A service in the files of a deploy.
+#[derive(Clone, PartialEq, Eq, Debug)]
+pub(crate) struct Member {
+    pub name: String,
+    pub depends_on: Vec<String>,
+    pub is_migration: bool,
+}
+
+/// The version of a service at one moment.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub(crate) struct Version {
+    pub id: ServiceId,
+    pub revision: u64,
+    /// A rollback would repeat its work.
+    pub runs_once: bool,
+}
+
+/// By service name.
+pub(crate) type Versions = BTreeMap<String, Version>;
+
+/// What a client says about its release.
+#[derive(Clone, PartialEq, Eq, Debug, Default)]
+pub(crate) struct ReleaseSpec {
+    pub stack: String,
+    pub by: String,
+    pub created: WallTime,
+    pub why: String,
+    pub commit: String,
+    pub atomic: bool,
+    pub prune: bool,
+    pub deadline: Option<ClusterTime>,
+    pub rollback_to: Option<u64>,
+    /// Each after its dependencies.
+    pub members: Vec<Member>,
+}
+
+/// One deploy or rollback of a stack.
+#[derive(Clone, PartialEq, Eq, Debug)]
+pub(crate) struct Release {
+    /// Only its client knows it.
+    pub id: RequestId,
+    /// The log index of its last change.
+    pub version: u64,
+    pub spec: ReleaseSpec,
+    /// 0 unless it is in the history.
+    pub number: u64,
+    pub phase: Phase,
+    pub requested: ClusterTime,
+    /// When its client last renewed the lease, or when it ended.
+    pub renewed: ClusterTime,
+    /// Its client has made all changes.
+    pub submitted: bool,
+    /// The stack when its turn began.
+    pub before: Versions,
+    /// What it asked for.
+    pub services: Versions,
+    /// The revisions with which its rollback has returned services.
+    pub restored: BTreeMap<String, u64>,
+    pub removed: Vec<String>,
+    pub error: String,
+}
+
+impl Release {
+    pub fn is_open(&self) -> bool {
+        self.phase < Phase::Succeeded
+    }
+
+    /// A stack has at most one active release.
+    pub fn is_active(&self) -> bool {
+        self.is_open() && self.phase != Phase::Queued
+    }
+
+    pub fn member(&self, name: &str) -> Option<&Member> {
+        self.spec.members.iter().find(|member| member.name == name)
+    }
+}
+
+/// The rights of a stack token. The token itself is a deploy token without services, which may do nothing.
+#[derive(Clone, PartialEq, Eq, Debug)]
+pub(crate) struct Grant {
+    /// Names, or prefixes with a final `*`.
+    pub stacks: Vec<String>,
+    /// What it may use outside them, as `KIND=PATTERN`.
+    pub allowed: Vec<String>,
+}
+
+#[derive(Clone, PartialEq, Eq, Debug)]
+pub(crate) enum StackRecord {
+    Release(Arc<Release>),
+    DeletedRelease(String, RequestId),
+    Grant(TokenId, Arc<Grant>),
+}
+
+/// A change to the records of stacks.
+#[derive(Clone, PartialEq, Eq, Debug)]
+pub struct StackChange(pub(crate) StackRecord);
+
+impl StackRecord {
+    pub fn into_operation(self) -> super::Operation {
+        super::Operation::Stack(StackChange(self))
+    }
+}
+
+#[derive(Clone, PartialEq, Eq, Debug, Default)]
+pub(super) struct StackTables {
+    releases: OrdMap<String, Vec<Arc<Release>>>,
+    /// The stacks with an open release.
+    busy: OrdSet<String>,
+    pub(super) grants: OrdMap<TokenId, Arc<Grant>>,
+}
+
+impl State {
+    /// In the order of their requests.
+    pub(crate) fn releases(&self, stack: &str) -> &[Arc<Release>] {
+        self.stacks.releases.get(stack).map_or(&[], Vec::as_slice)
+    }
+
+    pub(crate) fn release_with(&self, stack: &str, id: RequestId) -> Option<&Arc<Release>> {
+        self.releases(stack).iter().find(|release| release.id == id)
+    }
+
+    pub(crate) fn released_stacks(&self) -> impl Iterator<Item = &String> {
+        self.stacks.releases.keys()
+    }
+
+    pub(crate) fn busy_stacks(&self) -> impl Iterator<Item = &String> {
+        self.stacks.busy.iter()
+    }
+
+    /// Visits all services.
+    pub(crate) fn stack_services<'a>(
+        &'a self,
+        stack: &'a str,
+    ) -> impl Iterator<Item = &'a Arc<Service>> {
+        self.services().filter(move |service| {
+            let label = service.spec.labels.get(STACK_LABEL);
+            service.removed.is_none() && label.is_some_and(|label| label == stack)
+        })
+    }
+
+    /// Returns the revisions of a service that a rollback of its stack may return to.
+    pub(crate) fn released_revisions(&self, service: &Service) -> BTreeSet<u64> {
+        let stack = service.spec.labels.get(STACK_LABEL);
+        let releases = stack.into_iter().flat_map(|stack| self.releases(stack));
+        let versions = releases.filter_map(|release| match release.phase {
+            Phase::Succeeded => release.services.get(&service.spec.name),
+            _ => release.before.get(&service.spec.name),
+        });
+        versions
+            .filter(|version| version.id == service.id)
+            .map(|version| version.revision)
+            .collect()
+    }
+
+    pub(crate) fn grant(&self, token: TokenId) -> Option<&Arc<Grant>> {
+        self.stacks.grants.get(&token)
+    }
+
+    pub(crate) fn grants(&self) -> impl Iterator<Item = (&TokenId, &Arc<Grant>)> {
+        self.stacks.grants.iter()
+    }
+
+    pub(super) fn stack_records(&self) -> impl Iterator<Item = StackRecord> {
+        let releases = self.stacks.releases.values().flatten().cloned();
+        let grants = self
+            .grants()
+            .map(|(token, grant)| StackRecord::Grant(*token, grant.clone()));
+        releases.map(StackRecord::Release).chain(grants)
+    }
+
+    pub(super) fn change_stacks(&mut self, record: &StackRecord) -> Result<(), ApplyError> {
+        let mut record = record.clone();
+        match &mut record {
+            StackRecord::Release(release) => {
+                self.check_release(release)?;
+                Arc::make_mut(release).version = self.meta.index;
+            }
+            StackRecord::Grant(token, _) if self.token(*token).is_none() => {
+                let object = format!("token {token}");
+                return Err(ApplyError::Missing { object });
+            }
+            StackRecord::Grant(..) | StackRecord::DeletedRelease(..) => {}
+        }
+        self.load_stack_record(record);
+        Ok(())
+    }
+
+    fn check_release(&self, release: &Release) -> Result<(), ApplyError> {
+        let stack = &release.spec.stack;
+        let current = self
+            .release_with(stack, release.id)
+            .map_or(0, |old| old.version);
+        if current != release.version {
+            return Err(ApplyError::Stale {
+                object: format!("a release of stack {stack}"),
+                made_from: release.version,
+                current,
+            });
+        }
+
+        let has_turn = |other: &Arc<Release>| other.id != release.id && other.is_active();
+        if release.is_active() && self.releases(stack).iter().any(has_turn) {
+            let object = format!("an active release of stack {stack}");
+            return Err(ApplyError::Exists { object });
+        }
+        Ok(())
+    }
+
+    pub(super) fn load_stack_record(&mut self, record: StackRecord) {
+        let (stack, id, new) = match record {
+            StackRecord::Release(release) => {
+                (release.spec.stack.clone(), release.id, Some(release))
+            }
+            StackRecord::DeletedRelease(stack, id) => (stack, id, None),
+            StackRecord::Grant(token, grant) => {
+                self.stacks.grants.insert(token, grant);
+                return;
+            }
+        };
+
+        let mut releases = self.stacks.releases.remove(&stack).unwrap_or_default();
+        match (releases.iter_mut().find(|release| release.id == id), new) {
+            (Some(old), Some(new)) => *old = new,
+            (None, Some(new)) => releases.push(new),
+            (_, None) => releases.retain(|release| release.id != id),
+        }
+
+        self.stacks.busy.remove(&stack);
+        if releases.iter().any(|release| release.is_open()) {
+            self.stacks.busy.insert(stack.clone());
+        }
+        if !releases.is_empty() {
+            self.stacks.releases.insert(stack, releases);
+        }
+    }
+}
