@@ -46,6 +46,8 @@ pub fn check(timeline: &Timeline) -> Vec<Violation> {
         add(34, client.service, false_alarm(timeline, client.service));
         for command in timeline.commands.iter().filter(|command| command.code == 0) {
             add(35, client.service, false_success(timeline, client, command));
+        }
+        for command in &timeline.commands {
             add(35, client.service, wrong_version(timeline, client, command));
         }
         add(36, client.service, long_outage(timeline, client));
@@ -87,9 +89,12 @@ pub fn check(timeline: &Timeline) -> Vec<Violation> {
     found
 }
 
-/// A renamed service keeps the beginning of its name.
+/// A renamed service keeps the beginning of its name, and that of a stack has a prefix.
 fn is_about(problem: &Problem, service: &str) -> bool {
-    problem.object.starts_with(service)
+    problem
+        .object
+        .trim_start_matches("shop_")
+        .starts_with(service)
 }
 
 fn unnamed_outage(timeline: &Timeline, client: &Client) -> Option<String> {
@@ -163,9 +168,14 @@ fn false_success(timeline: &Timeline, client: &Client, command: &Command) -> Opt
 }
 
 fn wrong_version(timeline: &Timeline, client: &Client, command: &Command) -> Option<String> {
-    let (Goal::Version(wanted), "web") = (command.goal, client.service) else {
+    let ((Goal::Version(wanted) | Goal::Release { new: wanted, .. }, 0)
+    | (Goal::Release { old: wanted, .. }, 10)) = (command.goal, command.code)
+    else {
         return None;
     };
+    if client.service != "web" {
+        return None;
+    }
     let mut later = timeline
         .requests_of(client)
         .filter(|request| request.at > command.ended);
@@ -270,6 +280,14 @@ mod tests {
             (with_command(9..24, Goal::Serve("web"), 0, ""), Some(35)),
             (with_command(0..0, Goal::Version("1"), 0, ""), None),
             (with_command(0..0, Goal::Version("2"), 0, ""), Some(35)),
+            (
+                with_command(0..0, Goal::Release { new: "2", old: "1" }, 10, ""),
+                None,
+            ),
+            (
+                with_command(0..0, Goal::Release { new: "1", old: "0" }, 10, ""),
+                Some(35),
+            ),
             (with_command(0..0, Goal::Other, NO_VERDICT, ""), Some(37)),
             (
                 Timeline {

@@ -128,7 +128,7 @@ fn run(pair: Pair, seed: u64) -> bool {
     }
 
     let found = String::from_iter(violations.iter().map(|violation| format!("{violation}\n")));
-    let tasks = site.skep("service ps --no-trunc web cache agent").out;
+    let tasks = site.skep("task ls --no-trunc").out;
     println!("FAILED: {name}, seed {seed}, {layout:?}\n{found}{timeline}{tasks}");
     false
 }

@@ -29,10 +29,12 @@ pub enum Operation {
     Maintenance,
     Rename,
     Backup,
+    GoodRelease,
+    BadRelease,
 }
 
 impl Operation {
-    pub const ALL: [Self; 11] = [
+    pub const ALL: [Self; 13] = [
         Self::Nothing,
         Self::GoodUpdate,
         Self::BadUpdate,
@@ -44,6 +46,8 @@ impl Operation {
         Self::Maintenance,
         Self::Rename,
         Self::Backup,
+        Self::GoodRelease,
+        Self::BadRelease,
     ];
 
     pub fn name(self) -> &'static str {
@@ -59,6 +63,8 @@ impl Operation {
             Self::Maintenance => "maintenance",
             Self::Rename => "rename",
             Self::Backup => "backup",
+            Self::GoodRelease => "good-release",
+            Self::BadRelease => "bad-release",
         }
     }
 
@@ -97,6 +103,12 @@ impl Operation {
     pub fn prepare(self, site: &Site) {
         let files = site.files.path().display();
         match self {
+            Self::GoodRelease | Self::BadRelease => {
+                site.require("service rm web");
+                site.cluster.until("the stack has taken its place", || {
+                    site.skep(&site.release("1", "1")).code == 0
+                });
+            }
             Self::Rollback => site.require("service update --env-add VERSION=2 web"),
             Self::Backup => {
                 fs::write(format!("{files}/key"), "open-sesame").unwrap();
@@ -148,6 +160,17 @@ impl Operation {
                 run(&site::database("db-renamed", ""), Goal::Serve("db"));
             }
             Self::Backup => run("backup now db", Goal::Other),
+            Self::GoodRelease => run(
+                &site.release("2", "2"),
+                Goal::Release { new: "2", old: "1" },
+            ),
+            Self::BadRelease => run(
+                &site.release("2", "bad"),
+                Goal::Release {
+                    new: "bad",
+                    old: "1",
+                },
+            ),
         }
     }
 

@@ -144,6 +144,25 @@ impl Site {
         );
     }
 
+    /// Writes a stack with these versions of `web` and of a service that follows it, and returns the command that deploys it.
+    pub fn release(&self, web: &str, worker: &str) -> String {
+        let order = if self.layout.starts_first {
+            "start-first"
+        } else {
+            "stop-first"
+        };
+        let directory = self.files.path();
+        fs::write(directory.join("stack.yaml"), include_str!("stack.yaml")).unwrap();
+        let variables = format!(
+            "APP={APP}\nHOST={HOST}\nPORT={WEB_PORT}\nORDER={order}\nWEB={web}\nWORKER={worker}\n"
+        );
+        fs::write(directory.join("stack.env"), variables).unwrap();
+        format!(
+            "stack deploy --atomic -c {0}/stack.yaml --env-file {0}/stack.env shop",
+            directory.display()
+        )
+    }
+
     /// Gives a service its node without a constraint, so that it may move later.
     fn place(&self, service: &str, create: impl FnOnce()) {
         let avoided = if service == self.layout.exposed {
@@ -187,7 +206,10 @@ impl Site {
 
     /// Returns the process of a service's task, as its node numbers it.
     pub fn pid(&self, service: &str, node: &str) -> u32 {
-        let tasks = self.cluster.running(MANAGER, service);
+        let names = [service.to_owned(), format!("shop_{service}")];
+        let tasks = names
+            .map(|name| self.cluster.running(MANAGER, &name))
+            .concat();
         let task = tasks.iter().find(|task| task["node"] == node).unwrap();
         task["pid"].as_u64().unwrap().try_into().unwrap()
     }

@@ -41,6 +41,11 @@ pub struct Status {
 pub enum Goal {
     /// This version of `web`.
     Version(&'static str),
+    /// The new version after a success, and the old one after a rollback.
+    Release {
+        new: &'static str,
+        old: &'static str,
+    },
     /// New tasks of this service.
     Serve(&'static str),
     Stop(&'static str),

@@ -7,4 +7,5 @@ pub mod ci_job;
 pub mod interruptions;
 pub mod outcomes;
 pub mod routed;
+mod stack_releases;
 pub mod updates;

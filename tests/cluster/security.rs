@@ -5,4 +5,5 @@ pub mod credentials;
 pub mod expired;
 pub mod roots;
 pub mod secrets;
+mod stack_tokens;
 pub mod tokens;

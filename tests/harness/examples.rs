@@ -111,26 +111,29 @@ pub fn voting() -> Vec<PathBuf> {
     made
 }
 
-/// Of `feeds`: Debian's PostgreSQL, and two versions of a page that looks for its secrets and the database.
+/// Of `shop`: Debian's PostgreSQL and Python. The libraries are installed already, so `pip` has nothing to do.
 ///
 /// # Panics
 /// As all here.
-pub fn feeds() -> Vec<PathBuf> {
-    let needed = [
-        "grep -q ^postgres://postgres:.*@db/ $DATABASE_URL_FILE",
-        "test -s $ADMIN_PASSWORD_FILE",
-        "busybox nc -w 2 db 5432 < /dev/null",
-    ];
-    let shell = shell();
-    let mut archives = vec![postgres()];
-    for version in ["2.2.5", "2.2.6"] {
-        let name = format!("miniflux/miniflux:{version}");
-        let tag = name.replace(['/', ':'], "-");
-        page(&shell, &name, version, &needed);
-        shell.config(&tag, &["--config.env", "PORT=8080"]);
-        archives.push(shell.archive(&tag, &name));
-    }
-    archives
+pub fn shop() -> Vec<PathBuf> {
+    let python = Layout::new(&[
+        "python3-gunicorn",
+        "python3-psycopg2",
+        "python3-pkg-resources",
+        "python3.11-minimal",
+        "libpython3.11-stdlib",
+        "dash",
+    ]);
+    python.add("3", |tree| {
+// Without its bytecode, each task would spend seconds on compiling.
+let imports = "gunicorn.app.wsgiapp, gunicorn.glogging, gunicorn.workers.gthread, psycopg2, urllib.request";
+write(tree, "usr/local/bin/pip", &format!("#!/usr/bin/python3.11\nimport {imports}\n"));
+write(tree, "usr/local/bin/python", "#!/bin/sh\nexec python3.11 \"$@\"\n");
+write(tree, "etc/passwd", ROOT);
+open(&tree.join("tmp"));
+});
+    run_as(&python, "3", &["python"], &[]);
+    vec![postgres(), python.archive("3", "python:3.11-slim")]
 }
 
 /// Of `backup`: Debian's PostgreSQL and restic.

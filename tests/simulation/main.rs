@@ -65,6 +65,7 @@ mod schedules;
 mod seeds;
 mod shutdowns;
 mod silent;
+mod stacks;
 mod stateful;
 mod stops;
 mod task_reuse;

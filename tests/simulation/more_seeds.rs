@@ -10,6 +10,7 @@ use crate::pauses::{self, check_pauses};
 use crate::rollouts::{self, check_outcomes};
 use crate::schedules::{self, check_schedules};
 use crate::seeds::Seeds;
+use crate::stacks::{self, check_stacks};
 use crate::stops::check_stops;
 use crate::{
     ALL_SEEDS_WITH_VOLUMES, SEEDS, SEEDS_WITH_FILES, check_worlds, check_worlds_with_files,
@@ -47,6 +48,7 @@ slow_tests! {
     encryption_up_to_60: check_encryption(encryption::SEEDS + 1..=60);
     backups_up_to_60: check_backups(backups::SEEDS + 1..=60);
     maintenance_up_to_60: check_maintenance(maintenance::SEEDS + 1..=60);
+    stacks_up_to_60: check_stacks(stacks::SEEDS + 1..=60);
     pauses_up_to_60: check_pauses(pauses::SEEDS + 1..=60);
     rollouts_up_to_300: check_outcomes(rollouts::SEEDS + 1..=300);
 }

@@ -355,3 +355,52 @@ fn the_script_exits_with_the_skep_exit_code() {
     assert!(String::from_utf8_lossy(&out.stderr).contains("usage:"));
     assert_eq!(runner.calls().len(), 0);
 }
+
+#[test]
+fn the_stack_jobs_check_the_client_and_exit_with_its_code() {
+    let (_, gitlab) = job("gitlab-stack.yml");
+    let mut jobs = Vec::from(["deploy", "preview", "remove-preview"].map(|name| {
+        [
+            gitlab.at(".skep").at("before_script").list(),
+            gitlab.at(name).at("script").list(),
+        ]
+        .concat()
+    }));
+    for (file, name) in [
+        ("github-stack.yml", "deploy"),
+        ("github-preview.yml", "preview"),
+    ] {
+        let (_, workflow) = job(file);
+        let after_checkout = &workflow.at("jobs").at(name).at("steps").list()[1..];
+        jobs.push(
+            after_checkout
+                .iter()
+                .map(|step| step.at("run").clone())
+                .collect(),
+        );
+    }
+
+    for steps in jobs {
+        let script = Vec::from_iter(steps.iter().map(Node::text)).join("\n");
+        // The stub stays first in the path.
+        let script = script.replace("$HOME/bin:$PATH", "$PATH");
+        for (checksum, code, expected) in [
+            (EMPTY_FILE_SHA256, 0, 0),
+            (EMPTY_FILE_SHA256, 10, 10),
+            ("wrong", 0, 1),
+        ] {
+            let runner = Runner::new();
+            let variables = [
+                ("SKEP_SHA256", checksum),
+                ("STACK", "pr-7"),
+                ("RUNNER_TEMP", "."),
+                ("GITHUB_PATH", "path"),
+                ("CI_COMMIT_BRANCH", ""),
+            ];
+            let variables = variables.map(|(name, value)| (name.to_owned(), value.to_owned()));
+            let output = runner.run(&["sh", "-ec", &script], &variables, code);
+            assert_eq!(output.status.code(), Some(expected), "{script}\n{output:?}");
+            assert_eq!(runner.calls().is_empty(), expected == 1, "{script}");
+        }
+    }
+}

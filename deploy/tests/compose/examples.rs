@@ -3,7 +3,7 @@
 use std::path::Path;
 
 use proptest::prelude::*;
-use skep_deploy::stack::{Project, ProjectEnv, Request, convert};
+use skep_deploy::stack::{ProjectEnv, Request, convert, load_builds};
 
 use crate::fixture::Fixture;
 
@@ -83,7 +83,7 @@ fn our_examples_are_read() {
             variables: Default::default(),
             directory,
         };
-        let project = Project::load(&Request::default(), &around).unwrap();
+        let (project, _) = load_builds("example", &Request::default(), &around).unwrap();
         let wanted = convert("example", &project, &around).unwrap();
         assert!(!wanted.services.is_empty());
         let mut warnings = [project.warnings, wanted.warnings].concat();

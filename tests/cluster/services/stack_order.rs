@@ -129,3 +129,35 @@ fn a_terminal_shows_progress_bars_for_services_and_pending_tasks() {
     );
     shown("service update --force shop_db", "overall progress: ");
 }
+
+#[test]
+#[ignore = "slow tier"]
+fn a_name_resolves_in_its_own_stack_first_or_gets_a_warning() {
+    let cluster = Cluster::up(SKEP, 1, 0);
+    cluster.skep_ok("node-1", "network create proxy");
+    cluster.skep_ok(
+        "node-1",
+        "service create --name other --replicas 0 --network name=proxy,alias=db skep/hello",
+    );
+
+    // The check succeeds only if it reaches the stack's own database.
+    let file = "services:
+  db: {image: skep/hello, deploy: {update_config: {monitor: 1s}}}
+  check: {image: skep/hello, command: 'get http://db/', networks: [default, proxy], depends_on: [db], deploy: {mode: replicated-job}}
+networks: {proxy: {external: true}}";
+    let folder = Folder::new(file);
+    let deployed = folder.stack(&cluster, &["deploy"]);
+    assert!(
+        deployed.code == 0 && !deployed.err.contains("ambiguous"),
+        "{deployed:?}"
+    );
+
+    folder.write(&file.replace("[default, proxy]", "[proxy]"));
+    let compared = folder.stack(&cluster, &["diff"]);
+    assert!(
+        compared
+            .err
+            .contains("the name db is ambiguous for shop_check"),
+        "{compared:?}"
+    );
+}

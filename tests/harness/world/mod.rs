@@ -33,6 +33,7 @@ pub mod rng;
 pub mod routes;
 pub mod scheduling;
 mod settled;
+pub mod stacks;
 pub mod stops;
 mod user;
 pub mod versions;
@@ -171,6 +172,7 @@ struct World {
     backups: Option<backups::Oracle>,
     scheduling: scheduling::Oracle,
     routing: routes::Routing,
+    pipeline: stacks::Pipeline,
     summary: Summary,
     broken: Vec<InvariantViolation>,
     /// States up to this place of the log were checked; this is the last of them.
@@ -308,6 +310,7 @@ impl World {
             backups: None,
             scheduling: scheduling::Oracle::default(),
             routing: routes::Routing::default(),
+            pipeline: stacks::Pipeline::default(),
             summary: Summary::default(),
             broken: Vec::new(),
             checked: 0,
@@ -428,6 +431,8 @@ impl World {
         self.check_versions(before, after);
         self.check_scheduling(before, after);
         self.check_routes(before, after);
+        let releases = self.pipeline.check(before, after);
+        self.note(39, releases);
         self.count_updates(before, after);
     }
 

@@ -71,6 +71,8 @@ pub enum Command {
     Version(versions::Request),
     /// Requests or claims the turn with this ID.
     Reboot(NodeId, RequestId),
+    /// The next request of a CI job.
+    Stack(super::stacks::Job),
 }
 
 impl Command {
@@ -424,6 +426,7 @@ pub fn entry(
             entry.entry.changes = request.changes(&state.clone().at(time))?;
             return Some(entry);
         }
+        Command::Stack(job) => return job.request(state, entry),
         Command::Planned(request) => (request.change(state, time)?, Answer::Done),
         Command::Create(service) => put(Service::clone(service)),
         Command::Scale(name, mode) => {

@@ -13,7 +13,7 @@ use super::{CLIENT, Servers, bare_servers};
 use crate::manual::page::follow;
 
 const PAGE: &str = include_str!("../../../../docs/production.md");
-const EXAMPLE: &str = include_str!("../../../../deploy/examples/feeds/compose.yaml");
+const EXAMPLE: &str = include_str!("../../../../deploy/examples/shop/compose.yaml");
 
 /// Starts a receiver that accepts every message, and returns its URL.
 fn start_webhook(servers: &Servers) -> String {
@@ -38,7 +38,7 @@ fn start_webhook(servers: &Servers) -> String {
 #[test]
 #[ignore = "slow tier"]
 fn the_second_tutorial_works_as_it_is_written() {
-    let images = examples::feeds();
+    let images = examples::shop();
     let restic = packages::tree(&["restic"]).join("usr/bin/restic");
     let (servers, directory) = bare_servers(3);
     servers.use_client_only();
@@ -47,6 +47,10 @@ fn the_second_tutorial_works_as_it_is_written() {
     }
     let directory = directory.path();
     std::fs::create_dir(directory.join("bucket")).unwrap();
+    let example = std::path::Path::new(env!("CARGO_MANIFEST_DIR")).join("../deploy/examples/shop");
+    for name in ["Dockerfile", ".dockerignore", "app.py"] {
+        std::fs::copy(example.join(name), directory.join(name)).unwrap();
+    }
     let preamble = format!(
         "exec 2>&1; cd {0}; export no_proxy='*'; A=node-1 B=node-2 C=node-3 REPOSITORY={0}/bucket KEY_ID=id SECRET_KEY=key WEBHOOK={1}",
         directory.display(),
@@ -64,6 +68,8 @@ fn the_second_tutorial_works_as_it_is_written() {
         is_saved.set(true);
     };
     follow(PAGE, save, |line| {
+        // A token needs no right for the registry's image, but does for its stand-in.
+        let line = line.replace("--stack shop", "--stack shop --allow image=python");
         servers.attempt(CLIENT, &format!("{preamble}; {line}"))
     });
     assert!(is_saved.get(), "the page has no stack file");

@@ -1,0 +1,299 @@
+//! A stack deploy as one release: turns, migrations, the history and rollbacks.
+
+use std::fs;
+use std::net::SocketAddr;
+use std::thread;
+
+use skep_harness::cluster::{Cluster, CommandOutput};
+use skep_harness::examples;
+use skep_harness::load::Stop;
+
+use crate::SKEP;
+use crate::images::distribution::given;
+use crate::support::archive::shell_root;
+use crate::support::remote_client::RemoteClient;
+
+const APP: &str = include_str!("../../../deploy/examples/shop/app.py");
+const RELEASE: &str = "stack deploy --build --atomic -c compose.yaml -c lab.yaml shop";
+/// Only the first manager fails, so it has no task.
+const LAB: &str = "x-placed: &placed {deploy: {placement: {constraints: [node.hostname != node-1]}}}
+services: {db: {<<: *placed, x-skep: !reset null}, migrate: *placed, worker: *placed, web: {<<: *placed, ports: ['8080:8000']}}";
+
+/// The migration writes to a log, and waits while the file `hold` exists.
+const SMALL: &str = "x-all: &all
+  image: localhost/box
+  command: sleep 999
+  stop_signal: KILL
+  environment: [V=$V]
+  deploy: {update_config: {monitor: 1s}, rollback_config: {monitor: 100ms}, restart_policy: {delay: 100ms}}
+services:
+  migrate:
+    <<: *all
+    healthcheck: {test: exit 1, interval: 100ms, retries: 1}
+    volumes: ['.:/d']
+    command: sh -c 'echo $V >>/d/log; while [ -e /d/hold ]; do sleep 0.1; done; [ ! -e /d/fail ]'
+  web: {<<: *all, depends_on: {migrate: {condition: service_completed_successfully}}}
+  worker: {<<: *all, depends_on: [web], command: \"sh -c '[ $V != bad ] && exec sleep 999'\"}
+  extra: {<<: *all, profiles: [extra]}
+";
+
+/// A CI job outside the cluster, with the client-only binary and a stack token.
+struct Job<'a>(RemoteClient<'a>);
+
+impl<'a> Job<'a> {
+    fn small(cluster: &'a Cluster) -> Self {
+        let import = ["image", "import", "-", "localhost/box"];
+        assert_eq!(
+            given(cluster, "node-1", &import, &shell_root("box")).code,
+            0
+        );
+        let mut job = Self(RemoteClient::with(cluster, &[1], String::new()));
+        let home = job.0.home.path().display();
+        let create =
+            format!("token create --stack shop --allow image=localhost/box --allow bind={home} ci");
+        job.0.token = cluster.skep_ok("node-1", &create).trim().to_owned();
+        job.write("compose.yaml", SMALL);
+        job
+    }
+
+    fn write(&self, name: &str, text: &str) {
+        fs::write(self.0.home.path().join(name), text).unwrap();
+    }
+
+    fn read(&self, name: &str) -> String {
+        fs::read_to_string(self.0.home.path().join(name)).unwrap_or_default()
+    }
+
+    fn remove(&self, name: &str) {
+        fs::remove_file(self.0.home.path().join(name)).unwrap();
+    }
+
+    fn run(&self, version: &str, line: &str) -> CommandOutput {
+        let RemoteClient {
+            cluster,
+            host,
+            token,
+            home,
+        } = &self.0;
+        let script = format!(
+            "cd {}; echo $$ >{version}.pid; exec 2>&1 env -i HOME=$PWD SKEP_HOST={host} SKEP_TOKEN={token} V={version} \
+             GITHUB_SHA=sha-{version} {} {line}",
+            home.path().display(),
+            env!("CARGO_BIN_EXE_skep-remote-tested")
+        );
+        cluster.run("outside", &["sh", "-c", &script])
+    }
+
+    #[track_caller]
+    fn ends(&self, version: &str, line: &str, code: i32, text: &str) {
+        let output = self.run(version, line);
+        assert!(
+            output.code == code && output.out.contains(text),
+            "{line}: {}\n{}",
+            output.code,
+            output.out
+        );
+    }
+
+    fn kill(&self, version: &str) {
+        self.0.cluster.shell(
+            "outside",
+            &format!("kill -9 {}", self.read(&format!("{version}.pid"))),
+        );
+    }
+
+    fn history(&self) -> String {
+        self.run("", "stack history --format '{{.Commit}} {{.Status}}' shop")
+            .out
+    }
+
+    #[track_caller]
+    fn assert_version(&self, command: &str, version: &str) {
+        for service in ["web", "worker"] {
+            self.ends(
+                "",
+                &format!("task exec shop_{service} {command}"),
+                0,
+                version,
+            );
+        }
+    }
+}
+
+#[test]
+fn a_stack_rolls_back_as_a_whole_and_runs_no_migration() {
+    let cluster = Cluster::up(SKEP, 1, 0);
+    let job = Job::small(&cluster);
+    let show = "sh -c 'echo $V'";
+    job.ends("one", "stack deploy shop", 0, "");
+    job.ends("", "stack rollback shop", 15, "no earlier release");
+    job.ends("two", "stack deploy --atomic shop", 0, "");
+
+    job.ends(
+        "bad",
+        "stack deploy --atomic --profile extra shop",
+        10,
+        "Removing service shop_extra",
+    );
+    job.assert_version(show, "two");
+    job.ends("", "stack rollback --to 3 shop", 15, "did not succeed");
+    job.ends("", "stack rollback shop", 0, "runs no migration");
+    job.assert_version(show, "one");
+
+    assert_eq!(job.read("log"), "one\ntwo\nbad\n");
+    assert_eq!(
+        job.history(),
+        "sha-one succeeded\nsha-two succeeded\nsha-bad rolled_back\nsha-one succeeded\n"
+    );
+}
+
+#[test]
+#[ignore = "slow tier"]
+fn deploys_take_turns_and_only_a_deploy_retries_a_migration() {
+    let cluster = Cluster::up(SKEP, 1, 0);
+    let job = Job::small(&cluster);
+    job.write("fail", "");
+    job.ends(
+        "one",
+        "stack deploy shop",
+        11,
+        "the next deploy runs it again",
+    );
+    job.remove("fail");
+    job.ends("one", "stack diff shop", 2, "~ service shop_migrate");
+    job.ends("one", "stack deploy --profile extra shop", 0, "");
+    job.ends("one", "stack deploy shop", 0, "nothing to do");
+    assert_eq!(job.read("log"), "one\n".repeat(6));
+
+    job.write("log", "");
+    job.write("hold", "");
+    thread::scope(|scope| {
+        scope.spawn(|| job.run("two", "stack deploy --reason cancelled shop"));
+        cluster.until("the migration runs", || job.read("log") == "two\n");
+        job.ends(
+            "three",
+            "stack deploy --timeout 2s shop",
+            12,
+            "Waiting for release 3 by token:ci@",
+        );
+        job.kill("two");
+
+        let next = scope.spawn(|| {
+            job.ends(
+                "three",
+                "stack deploy shop",
+                0,
+                "the migration shop_migrate",
+            )
+        });
+        cluster.until("the lease expires", || {
+            job.history().ends_with("sha-two verifying\n")
+        });
+        assert_eq!(job.read("log"), "two\n");
+        job.remove("hold");
+        next.join().unwrap();
+    });
+    assert!(
+        job.history()
+            .ends_with("sha-two failed\nsha-three succeeded\n")
+    );
+
+    // More revisions than a service keeps.
+    for _ in 0..8 {
+        job.ends("bad", "stack deploy --atomic --prune shop", 10, "");
+    }
+    job.ends("", "stack rollback shop", 0, "Returning to release 2");
+    assert_eq!(job.history().lines().count(), 10);
+    job.ends(
+        "four",
+        "stack deploy --atomic --prune shop",
+        0,
+        "Removing service shop_extra",
+    );
+    job.ends("", "stack rollback shop", 15, "shop_extra has been removed");
+    job.ends("", "stack rm shop", 0, "");
+}
+
+fn real_application(cluster: &Cluster) -> Job<'_> {
+    for archive in examples::shop() {
+        cluster.skep_ok("node-2", &format!("image load -q -i {}", archive.display()));
+    }
+    assert_eq!(
+        given(
+            cluster,
+            "node-1",
+            &["secret", "create", "db-password", "-"],
+            b"sesame"
+        )
+        .code,
+        0
+    );
+
+    let rights = "--stack shop --allow image=python --allow image=postgres --allow secret=db-password --allow host=shop.test \
+                  --allow port=8080 ci";
+    let job = Job(RemoteClient::new(
+        cluster,
+        &[1, 2, 3],
+        &Vec::from_iter(rights.split(' ')),
+    ));
+    job.write(
+        "compose.yaml",
+        include_str!("../../../deploy/examples/shop/compose.yaml"),
+    );
+    job.write(
+        "Dockerfile",
+        include_str!("../../../deploy/examples/shop/Dockerfile"),
+    );
+    job.write("lab.yaml", LAB);
+    job.write("app.py", APP);
+    job
+}
+
+#[test]
+#[ignore = "slow tier"]
+fn a_release_whose_worker_crashes_loses_no_request_even_without_its_job_or_the_leader() {
+    let cluster = Cluster::alone(SKEP, 3, 0);
+    let job = real_application(&cluster);
+    job.ends("one", RELEASE, 0, "all services run");
+    let addresses = ["node-2", "node-3"]
+        .map(|node| SocketAddr::from((cluster.lab.address(node).unwrap(), 8080)));
+    let load = cluster.load(addresses, 10);
+
+    thread::scope(|scope| {
+        scope.spawn(|| cluster.lab.in_network("outside", || load.run()));
+        let _stop = Stop(&load);
+        for fault in ["nothing", "job", "leader"] {
+            // The worker crashes late, so that the new web has served.
+            let broken = APP
+                .replace("while True:", "for _ in range(4):")
+                .replace("time.sleep(1)", "time.sleep(0.8)");
+            job.write("app.py", &broken.replace("\"one\"", &format!("{fault:?}")));
+            let job = &job;
+            let release = scope.spawn(move || job.run(fault, RELEASE));
+            let page = format!("shop, version {fault}\n");
+            cluster.until("the new version serves", || {
+                load.seen().answers.contains_key(&page) || release.is_finished()
+            });
+            match fault {
+                "job" => job.kill(fault),
+                "leader" => cluster
+                    .lab
+                    .kill_daemon(&cluster.leader("node-2").unwrap())
+                    .unwrap(),
+                _ => {}
+            }
+
+            let output = release.join().unwrap();
+            assert_eq!(output.code == 10, fault != "job", "{fault}: {}", output.out);
+            cluster.until("the stack is back", || {
+                job.history()
+                    .ends_with(&format!("sha-{fault} rolled_back\n"))
+            });
+            job.assert_version("python -c 'import app; print(app.VERSION)'", "one");
+        }
+    });
+
+    load.was_real();
+    assert_eq!(load.seen().lost, [""; 0]);
+    job.ends("", "service logs shop_worker", 0, "shipped");
+}

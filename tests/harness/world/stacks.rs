@@ -1,0 +1,341 @@
+//! Worlds in which CI jobs deploy one stack at the same time, while jobs are killed and leaders fail: invariant 39.
+//!
+//! The check looks at the specs and the tasks, and takes only the phase from a release.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
+use std::time::Duration;
+
+use skep_manager::plan::{Author, outcome, revised};
+use skep_manager::state::{Change, LogEntry, Operation, State};
+use skep_manager::testing::stacks::ReleaseClient;
+use skep_proto::ids::RequestId;
+use skep_proto::message;
+use skep_proto::rollout::{OutcomeState, Request};
+use skep_proto::spec::{FailureAction, Mode, STACK_LABEL, ServiceSpec, TaskSpec, UpdateOrder};
+use skep_proto::task::TaskState;
+use skep_proto::time::ClusterTime;
+use skep_proto::wire::v2::{ReleaseMember, ReleasePhase};
+
+use super::World;
+use super::program::Program;
+use super::user::{Command, PendingCommand};
+use crate::builders;
+use crate::check::{Check, InvariantViolation};
+
+/// Ticks in which the services start, in which jobs begin, and in which all releases then have to end.
+const START: u64 = 60;
+const BUSY: u64 = 1200;
+const SETTLE: u64 = 900;
+
+const STACK: &str = "shop";
+const MIGRATION: &str = "migrate";
+/// Each depends on the one before it.
+const SERVICES: [&str; 3] = [MIGRATION, "web", "worker"];
+
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+enum Kind {
+    Good,
+    MigrationFails,
+    MigrationHasNoNode,
+    WorkerCrashes,
+    Rollback,
+}
+
+/// One CI job.
+#[derive(Clone, Copy, Debug)]
+pub struct Job {
+    client: ReleaseClient,
+    version: u64,
+    kind: Kind,
+    atomic: bool,
+    failure_action: FailureAction,
+    killed_at: u64,
+}
+
+#[derive(Default)]
+pub(super) struct Pipeline {
+    jobs: Vec<Job>,
+    /// The versions of the releases that have succeeded.
+    versions: Vec<u64>,
+    results: BTreeMap<ReleasePhase, u64>,
+}
+
+/// Runs one such world, and returns how many releases have ended in each phase. Without `atomic`, the check has to fail.
+///
+/// # Errors
+/// The invariants that broke first.
+pub fn simulate_with_stacks(
+    seed: u64,
+    atomic: bool,
+) -> Result<BTreeMap<ReleasePhase, u64>, Vec<InvariantViolation>> {
+    let mut world = World::new(seed, None);
+    world.faults = false;
+    let first = Job {
+        kind: Kind::Good,
+        ..world.new_job(atomic)
+    };
+    let services = SERVICES.map(|name| {
+        Change::PutService(Arc::new(builders::service(
+            world.rng.id(),
+            first.spec(name),
+        )))
+    });
+    world.begin_with(services.into());
+    world.pipeline.versions.push(first.version);
+
+    for tick in 0..START + BUSY + SETTLE {
+        world.tick();
+        if tick >= START {
+            let is_busy = tick < START + BUSY;
+            if !is_busy && world.pipeline.jobs.is_empty() {
+                break;
+            }
+            world.run_jobs(is_busy, atomic);
+        }
+        world.verdict()?;
+    }
+    if let Some(job) = world.pipeline.jobs.first() {
+        let found = format!("{job:?} stays in {:?}", job.client.phase(&world.newest));
+        world.note(39, Err(found));
+    }
+    world.verdict()?;
+    Ok(world.pipeline.results)
+}
+
+fn version_of(spec: &TaskSpec) -> u64 {
+    spec.force
+}
+
+impl Job {
+    fn spec(&self, name: &str) -> ServiceSpec {
+        let program = match (name, self.kind) {
+            (MIGRATION, Kind::MigrationFails) => Program::JobFails,
+            (MIGRATION, _) => Program::JobSucceeds,
+            ("worker", Kind::WorkerCrashes) => Program::Crashes,
+            _ => Program::Works,
+        };
+        let mut spec = builders::service_spec(name, 1, builders::task_spec());
+        program.install(&mut spec.task, false);
+        spec.task.force = self.version;
+        spec.task.container.stop_grace = Duration::from_secs(1);
+        spec.labels.insert(STACK_LABEL.to_owned(), STACK.to_owned());
+
+        if name != MIGRATION {
+            spec.update.order = UpdateOrder::StartFirst;
+            spec.update.failure_action = self.failure_action;
+            return spec;
+        }
+        if self.kind == Kind::MigrationHasNoNode {
+            spec.task.constraints = vec!["node.hostname==none".parse().unwrap()];
+        }
+        spec.mode = Mode::ReplicatedJob {
+            total: 1,
+            max_concurrent: 1,
+        };
+        spec.to_run_once()
+    }
+
+    fn begin(&self, state: &State, now: ClusterTime) -> Option<Vec<Operation>> {
+        if self.kind == Kind::Rollback {
+            return self.client.roll_back(state, now);
+        }
+        let members = SERVICES.iter().enumerate().map(|(index, name)| {
+            message!(ReleaseMember {
+                name: (*name).to_owned(),
+                depends_on: SERVICES[..index]
+                    .iter()
+                    .map(|name| (*name).to_owned())
+                    .collect(),
+                is_migration: *name == MIGRATION,
+            })
+        });
+        Some(
+            self.client
+                .deploy(state, members.collect(), self.atomic, now),
+        )
+    }
+
+    /// Fills `entry` with the job's next request, if it has one.
+    pub(super) fn request(&self, state: &State, mut entry: LogEntry) -> Option<LogEntry> {
+        let now = entry.entry.time;
+        let Some(phase) = self.client.phase(state) else {
+            entry.operations = self.begin(state, now)?;
+            return Some(entry);
+        };
+        let mut operation = self.client.renew(state, now);
+        if phase == ReleasePhase::Applying && operation.is_none() {
+            operation = self.client.finish(state, now);
+            for name in SERVICES {
+                let old = state.service_named(name)?;
+                if !old
+                    .history
+                    .iter()
+                    .any(|revision| version_of(&revision.spec.task) == self.version)
+                {
+                    let new = revised(
+                        &state.clone().at(now),
+                        old,
+                        self.spec(name),
+                        Author::default(),
+                    );
+                    entry.entry.changes.push(Change::PutService(Arc::new(new)));
+                    return Some(entry);
+                }
+                let result = outcome(state, old, Request::NEWEST, now).0.state;
+                if name == MIGRATION && result != OutcomeState::Succeeded {
+                    operation = self.client.fail(state, now).filter(|_| result.is_final());
+                    break;
+                }
+            }
+        }
+        entry.operations.push(operation?);
+        Some(entry)
+    }
+}
+
+impl Pipeline {
+    pub(super) fn check(&mut self, before: &State, after: &State) -> Check {
+        let Some(migration) = after
+            .service_named(MIGRATION)
+            .filter(|_| !self.jobs.is_empty())
+        else {
+            return Ok(());
+        };
+        let mut unfinished = after
+            .tasks_of(migration.id)
+            .filter(|task| !task.status.state.ended());
+        if after
+            .tasks_of(migration.id)
+            .any(|task| task.desired > TaskState::Running && !task.status.state.ended())
+        {
+            return Err("a migration is interrupted".to_owned());
+        }
+        let is_serving = |task: &Arc<skep_proto::task::Task>| {
+            task.desired == TaskState::Running && task.status.state == TaskState::Running
+        };
+        if !after
+            .service_named("web")
+            .is_some_and(|web| after.tasks_of(web.id).any(is_serving))
+        {
+            return Err("web has no task".to_owned());
+        }
+
+        let has_ended = |job: &Job| job.client.phase(after) >= Some(ReleasePhase::Succeeded);
+        let Some(job) = self
+            .jobs
+            .iter()
+            .position(has_ended)
+            .map(|index| self.jobs.remove(index))
+        else {
+            return Ok(());
+        };
+        if job.client.phase(before) == Some(ReleasePhase::Queued) {
+            return Ok(());
+        }
+        if unfinished.next().is_some() || job.client.history(after).len() > 10 {
+            return Err(format!(
+                "{job:?} leaves a migration behind, or too long a history"
+            ));
+        }
+        self.check_versions(&job, after)
+    }
+
+    fn check_versions(&mut self, job: &Job, state: &State) -> Check {
+        let phase = job.client.phase(state).unwrap_or_default();
+        *self.results.entry(phase).or_default() += 1;
+        match (phase, job.kind) {
+            (ReleasePhase::Succeeded, Kind::Rollback) => {
+                self.versions.push(self.versions[self.versions.len() - 2])
+            }
+            (ReleasePhase::Succeeded, Kind::Good) => self.versions.push(job.version),
+            (_, Kind::Good | Kind::Rollback) if job.killed_at == u64::MAX => {
+                return Err(format!("{job:?} ends in {phase:?}"));
+            }
+            _ => {}
+        }
+
+        let mut found = BTreeSet::new();
+        for service in state
+            .services()
+            .filter(|service| service.spec.name != MIGRATION)
+        {
+            let wanted = state
+                .tasks_of(service.id)
+                .filter(|task| task.desired <= TaskState::Running);
+            found.extend(wanted.map(|task| version_of(&service.templates[&task.template])));
+            found.insert(version_of(&service.spec.task));
+        }
+        if found.iter().eq(self.versions.last()) {
+            return Ok(());
+        }
+        Err(format!(
+            "{job:?} ends in {phase:?} with the versions {found:?}, after {:?}",
+            self.versions
+        ))
+    }
+}
+
+impl World {
+    fn new_job(&mut self, atomic: bool) -> Job {
+        let kinds = [
+            Kind::Good,
+            Kind::Good,
+            Kind::WorkerCrashes,
+            Kind::WorkerCrashes,
+            Kind::MigrationFails,
+            Kind::MigrationHasNoNode,
+        ];
+        let rolls_back = self.pipeline.jobs.is_empty()
+            && self.pipeline.versions.len() > 1
+            && self.rng.in_thousand(500);
+        Job {
+            client: ReleaseClient {
+                stack: STACK,
+                id: RequestId::new(self.rng.id()),
+            },
+            version: self.now,
+            kind: if rolls_back {
+                Kind::Rollback
+            } else {
+                kinds[self.rng.index(kinds.len())]
+            },
+            atomic,
+            failure_action: [FailureAction::Pause, FailureAction::Rollback][self.rng.index(2)],
+            killed_at: if self.rng.in_thousand(250) {
+                self.now + self.rng.below(5000)
+            } else {
+                u64::MAX
+            },
+        }
+    }
+
+    fn run_jobs(&mut self, is_busy: bool, atomic: bool) {
+        if is_busy && self.pipeline.jobs.len() < 2 && self.rng.in_thousand(15) {
+            let job = self.new_job(atomic);
+            self.pipeline.jobs.push(job);
+        }
+        let has_all_managers = self.managers.values().all(|manager| manager.on);
+        for manager in self.managers.values_mut() {
+            if has_all_managers && manager.leads.is_some() && self.rng.in_thousand(4) {
+                manager.lose_power(&mut self.rng);
+            } else if !manager.on && self.rng.in_thousand(30) {
+                manager.start(self.now, |_| false);
+            }
+        }
+
+        // The leader knows the time, so a job asks even if it may have nothing to say.
+        let is_alive =
+            |job: &&Job| self.now < job.killed_at || job.client.phase(&self.newest).is_none();
+        let alive = Vec::from_iter(self.pipeline.jobs.iter().filter(is_alive).copied());
+        if self.user.asked.is_none()
+            && let Some(job) = self.rng.pick(&alive)
+        {
+            self.user.asked = Some(PendingCommand {
+                request: RequestId::new(self.rng.id()),
+                command: Command::Stack(*job),
+                send_at: self.now,
+            });
+        }
+    }
+}
