@@ -330,3 +330,46 @@ pub(super) fn end_moves_of(draft: &mut Draft<'_>, id: ServiceId) {
         })));
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use skep_proto::spec::Mode;
+    use skep_proto::task::TaskStatus;
+
+    use super::*;
+    use crate::problems::tests::world::{World, spec};
+
+    #[test]
+    fn a_restarted_task_is_still_watched_in_a_lower_slot() {
+        let mut world = World::new();
+        let mut app = spec("app", "slow");
+        app.mode = Mode::Replicated { replicas: 2 };
+        world.create(app);
+        world.run(3);
+
+        let service = world.service("app").id;
+        for state in [TaskState::Failed, TaskState::Running] {
+            let task = world
+                .state
+                .tasks_in(service, Slot::Replica(2))
+                .max_by_key(|task| task.created)
+                .unwrap()
+                .id;
+            world.change(Change::Observed {
+                task,
+                status: TaskStatus::of(state, world.facts.wall),
+            });
+            world.run(8);
+        }
+        world.update("app", |spec| spec.mode = Mode::Replicated { replicas: 1 });
+        world.run(3);
+
+        assert!(
+            world
+                .state
+                .tasks_in(service, Slot::Replica(1))
+                .any(|task| task.start_at.is_some())
+        );
+        assert_eq!(Vec::from_iter(world.state.restarted_services()), [service]);
+    }
+}

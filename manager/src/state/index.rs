@@ -225,6 +225,7 @@ impl State {
         let key = |task: &Task| (task.service, task.slot, task.id);
         let wanted = |task: &&Task| task.desired <= TaskState::Running;
         let over = |task: &&Task| wanted(task) && task.status.state.ended();
+        let is_restart = |task: &&Task| wanted(task) && task.start_at.is_some();
         let (was, is) = (old.filter(wanted), new.filter(wanted));
         if was.is_some() != is.is_some() {
             let direction = if is.is_some() {
@@ -239,6 +240,11 @@ impl State {
         let index = &mut self.index;
         for (set, was, is) in [
             (&mut index.over, old.filter(over), new.filter(over)),
+            (
+                &mut index.restarted,
+                old.filter(is_restart),
+                new.filter(is_restart),
+            ),
             (
                 &mut index.leaving,
                 old.filter(|task| !wanted(task)),

@@ -318,6 +318,8 @@ struct Index {
     over: OrdSet<(ServiceId, Slot, TaskId)>,
     /// Tasks that were told to stop.
     leaving: OrdSet<(ServiceId, Slot, TaskId)>,
+    /// Tasks that should run, and are a restart. The record of a slot's restarts does not follow a task to another slot.
+    restarted: OrdSet<(ServiceId, Slot, TaskId)>,
     by_node: OrdSet<(NodeId, TaskId)>,
     by_network: OrdSet<(NetworkId, ServiceId)>,
     by_file: OrdSet<(FileId, ServiceId)>,

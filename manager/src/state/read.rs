@@ -378,14 +378,14 @@ impl State {
         self.restarts.get(&(service, slot))
     }
 
-    /// The services with a slot that has been restarted, ascending by id.
+    /// The services with a task that is a restart, ascending by id.
     pub(crate) fn restarted_services(&self) -> impl Iterator<Item = ServiceId> {
         use std::ops::Bound::{Excluded, Unbounded};
-        let first = self.restarts.get_min().map(|((service, _), _)| *service);
+        let first = self.index.restarted.get_min().map(|(service, ..)| *service);
         std::iter::successors(first, |service| {
-            let last = (*service, Slot::Node(NodeId::new(u128::MAX)));
-            let mut later = self.restarts.range((Excluded(last), Unbounded));
-            later.next().map(|((service, _), _)| *service)
+            let last = (*service, LAST_SLOT, MAX_ID);
+            let mut later = self.index.restarted.range((Excluded(last), Unbounded));
+            later.next().map(|(service, ..)| *service)
         })
     }
 
