@@ -19,11 +19,14 @@ use skep_proto::task::{Slot, Task, TaskState};
 use skep_proto::time::ClusterTime;
 
 use crate::decision::{Call, Decisions, Observations, entry_with_operations};
-use crate::plan::{data, filter, node_loss, stop};
+use crate::plan::{data, deallocate, filter, node_loss, stop};
 use crate::state::{Cause, NodeCondition, Operation, State};
 
 /// The probes have found by then whether a move has helped.
 const MOVE_TRIAL: Duration = Duration::from_secs(30);
+
+/// How long a replaced task on a silent node may respond to the requests that it has. Its clients are then reset.
+const LAST_REQUESTS: Duration = Duration::from_secs(5);
 
 /// The records that the nodes should have.
 type Conditions = BTreeMap<NodeId, NodeCondition>;
@@ -72,6 +75,7 @@ fn scan(state: &State, observed: &Observations, memory: &mut Memory, decisions: 
         .steadiness
         .examine(state, observed, &mut conditions, decisions);
     memory.silence.examine(state, observed, &mut conditions);
+    close_replaced(state, observed.now, &mut conditions, decisions);
 
     memory.inspected.clear();
     if conditions.is_empty() {
@@ -102,6 +106,34 @@ fn scan(state: &State, observed: &Observations, memory: &mut Memory, decisions: 
         if state.condition(node) != Some(&condition) {
             let operation = Operation::SetCondition(node, Arc::new(condition));
             decisions.propose("conditions", entry_with_operations(vec![operation]));
+        }
+    }
+}
+
+fn close_replaced(
+    state: &State,
+    now: ClusterTime,
+    conditions: &mut Conditions,
+    decisions: &mut Decisions,
+) {
+    for (node, _) in state
+        .serving_nodes()
+        .filter(|(node, _)| state.is_down(*node))
+    {
+        for task in state
+            .tasks_on(node)
+            .filter(|task| task.status.state == TaskState::Running)
+        {
+            let Some(replaced) = deallocate::replaced_at(state, task) else {
+                continue;
+            };
+            // What a second writer acknowledges is lost.
+            let due = replaced.after(LAST_REQUESTS);
+            if due <= now || stop::stops_first(state, task) {
+                conditions.entry(node).or_default().closed.insert(task.id);
+            } else {
+                decisions.wake(due);
+            }
         }
     }
 }

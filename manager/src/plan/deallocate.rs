@@ -156,7 +156,7 @@ fn is_needed(state: &State, lost: &Task) -> bool {
 }
 
 /// Returns when the task's replacement started running.
-fn replaced_at(state: &State, lost: &Task) -> Option<ClusterTime> {
+pub(crate) fn replaced_at(state: &State, lost: &Task) -> Option<ClusterTime> {
     let others = state.tasks_in(lost.service, lost.slot);
     let later = others.filter(|task| (task.created, task.id) > (lost.created, lost.id));
     later.filter_map(|task| state.times(task.id).running).min()

@@ -22,6 +22,11 @@ pub(super) fn write(node: NodeId, condition: &NodeCondition) -> stored::NodeCond
         unsteady_ms: condition.unsteady.map(ClusterTime::millis),
         exited: condition.exited.iter().map(task_since).collect(),
         outdated: condition.outdated.iter().map(task_since).collect(),
+        closed: condition
+            .closed
+            .iter()
+            .map(|task| task.to_bytes())
+            .collect(),
         moving: condition
             .moving
             .iter()
@@ -37,7 +42,12 @@ pub(super) fn read(
         .moving
         .iter()
         .map(|task| wire::id(task, "condition.moving"));
+    let closed = record
+        .closed
+        .iter()
+        .map(|task| wire::id(task, "condition.closed"));
     let condition = NodeCondition {
+        closed: closed.collect::<Result<_, _>>()?,
         isolated: record.isolated_ms.map(ClusterTime::from_millis),
         separated: record.separated_ms.map(ClusterTime::from_millis),
         unsteady: record.unsteady_ms.map(ClusterTime::from_millis),

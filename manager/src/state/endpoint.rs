@@ -1,5 +1,6 @@
 //! The endpoint state of tasks on their networks. Pure.
 
+use skep_proto::ids::NodeId;
 use skep_proto::level::ClusterFeature;
 use skep_proto::node::NodeState;
 use skep_proto::task::{Slot, Task, TaskState};
@@ -46,9 +47,19 @@ impl State {
         let is_gone = task.desired == TaskState::Remove
             && self.serving_since(node.id).is_none()
             && self.supports(ClusterFeature::Conditions);
-        let stays =
-            is_up || matches!(task.slot, Slot::Replica(_)) && !self.has_run_since(task) && !is_gone;
+        let is_needed = || !self.has_run_since(task) || self.finishes_requests(task, node.id);
+        let stays = is_up || matches!(task.slot, Slot::Replica(_)) && is_needed() && !is_gone;
         stays.then_some(EndpointState::Draining)
+    }
+
+    /// Whether a replaced task on a silent node got requests until a moment ago, and may still respond to them.
+    fn finishes_requests(&self, task: &Task, node: NodeId) -> bool {
+        self.supports(ClusterFeature::Conditions)
+            && self.serving_since(node).is_some()
+            && self.unreported_exit(task).is_none()
+            && self
+                .condition(node)
+                .is_none_or(|condition| !condition.closed.contains(&task.id))
     }
 
     /// Whether another task of its service serves on all of its networks. A change of that task renews their views.

@@ -33,6 +33,8 @@ pub struct NodeCondition {
     pub(crate) outdated: BTreeMap<TaskId, ClusterTime>,
     /// The tasks that stop once a replacement runs on another node.
     pub(crate) moving: BTreeSet<TaskId>,
+    /// The replaced tasks whose open requests have had their time. Its silent daemon cannot stop them.
+    pub(crate) closed: BTreeSet<TaskId>,
 }
 
 /// Whether a task serves its clients.

@@ -254,6 +254,32 @@ fn a_node_that_disappears_again_does_not_get_its_task_back() {
 }
 
 #[test]
+fn a_replaced_task_on_a_silent_node_finishes_its_requests_and_is_then_reset() {
+    let mut world = with_web(|spec| spec.lost_after = Some(Duration::from_secs(10)));
+    freeze(&mut world);
+
+    let mut seen = Vec::new();
+    for _ in 0..60 {
+        seen.push(
+            world
+                .state
+                .endpoint(world.state.tasks_on(FIRST).next().unwrap()),
+        );
+        world.tick();
+    }
+    seen.dedup();
+    assert_eq!(
+        seen,
+        [
+            Some(EndpointState::Live),
+            Some(EndpointState::Draining),
+            None
+        ]
+    );
+    assert_eq!(world.state.reloaded(), world.state);
+}
+
+#[test]
 fn a_removed_task_on_a_dead_node_has_no_endpoint() {
     let mut world = with_web(|spec| pin(spec, "node-1"));
     world.turn(1, NodeState::Down);
