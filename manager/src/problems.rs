@@ -7,6 +7,7 @@ mod availability;
 mod backups;
 mod causes;
 mod cluster;
+mod data;
 mod encryption;
 mod jobs;
 pub(crate) mod kind;

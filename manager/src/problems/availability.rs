@@ -73,16 +73,20 @@ fn outage(report: &mut Report<'_>, service: &Service, slots: &[SlotTasks<'_>]) {
     let last = state
         .tasks_of(service.id)
         .filter_map(|task| Some((served_until(state, task)?, task)));
-    let Some((since, last)) = last.max_by_key(|(until, _)| *until) else {
-        return;
-    };
     let Some(next) = slots.iter().find_map(|slot| slot.current) else {
         return;
     };
-    // Periodic work pauses between its runs.
-    if attempt::succeeded(state, service, last) && !attempt::is_server(service, last) {
-        return;
-    }
+    let since = match last.max_by_key(|(until, _)| *until) {
+        // Periodic work pauses between its runs.
+        Some((_, last))
+            if attempt::succeeded(state, service, last) && !attempt::is_server(service, last) =>
+        {
+            return;
+        }
+        Some((since, _)) => since,
+        None if has_deleted_predecessor(report, service, next) => next.created,
+        None => return,
+    };
 
     if !report.has_critical_problem() && report.has_come(since.after(OUTAGE_GRACE)) {
         let name = task_name(service, next);
@@ -94,6 +98,18 @@ fn outage(report: &mut Report<'_>, service: &Service, slots: &[SlotTasks<'_>]) {
             .advise("for details", &format!("skep task why {name}"));
     }
     report.backdate(since);
+}
+
+/// With a task history limit of 0, only the age of a server's task shows that it is not the first of its service.
+fn has_deleted_predecessor(report: &Report<'_>, service: &Service, task: &Task) -> bool {
+    let created = report.facts.wall_at(task.created).unix_millis();
+    let delay = Duration::from_millis(created.saturating_sub(service.created.unix_millis()));
+    report
+        .state
+        .cluster()
+        .is_some_and(|cluster| cluster.spec.task_history == 0)
+        && attempt::is_server(service, task)
+        && delay > OUTAGE_GRACE
 }
 
 /// Returns when a task that does not serve stopped doing so, unless it never ran or was scaled away.

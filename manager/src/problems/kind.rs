@@ -42,6 +42,7 @@ kinds! {
     SERVICE_DOWN = "service-down",
     SERVICE_IMPAIRED = "service-impaired",
     DATA_LEFT_BEHIND = "data-left-behind",
+    VOLUME_WITHOUT_DATA = "volume-without-data",
     UPDATE_PAUSED = "update-paused",
     UPDATE_ROLLED_BACK = "update-rolled-back",
     JOB_FAILED = "job-failed",

@@ -44,7 +44,7 @@ pub(crate) struct Facts {
 }
 
 impl Facts {
-    fn wall_at(&self, at: ClusterTime) -> WallTime {
+    pub(super) fn wall_at(&self, at: ClusterTime) -> WallTime {
         let age = self.now.millis().saturating_sub(at.millis());
         WallTime::from_unix_millis(self.wall.unix_millis().saturating_sub(age))
     }

@@ -10,13 +10,13 @@ use skep_proto::spec::RestartCondition;
 use skep_proto::task::{PAUSED, Task, TaskState};
 use skep_proto::time::ClusterTime;
 
-use super::report::{Report, Subject, node_reference};
+use super::report::{Report, Subject};
 use super::routes::RouteIndex;
 use super::slots::{self, START_GRACE, SlotTasks};
 use super::{availability, jobs, kind};
 use crate::plan::stop::Conditions;
 use crate::plan::{self, attempt, task_counts, volumes, why};
-use crate::state::{State, VolumeUser};
+use crate::state::State;
 
 /// A task that stands for a problem of its service, and since when.
 type Witness<'a> = (&'a Task, ClusterTime);
@@ -86,7 +86,7 @@ impl<'a> Examiner<'a> {
         if !is_job {
             availability::examine(report, service, &slots);
         }
-        left_data(report, service, &slots);
+        super::data::examine(report, service, &slots);
         super::rollbacks::examine(report, service);
         self.routes
             .examine_backends(report, service, has_exited(self.state, service, &slots));
@@ -379,53 +379,6 @@ fn paused_container(report: &mut Report<'_>, service: &Service, slots: &[SlotTas
             &format!("to let it continue, run on {node}"),
             &format!("skep unpause {name}.{}", task.id),
         );
-}
-
-/// Reports a slot that went on with an empty volume. Both remedies give up data, so neither is the problem's command.
-fn left_data(report: &mut Report<'_>, service: &Service, slots: &[SlotTasks<'_>]) {
-    let state = report.state;
-    let tasks = slots.iter().filter_map(|slot| slot.current);
-    let mut mounted = tasks.flat_map(|task| {
-        state
-            .volumes_of(task.id)
-            .iter()
-            .map(move |name| (task.slot, name))
-    });
-    let found = mounted.find_map(|(slot, name)| {
-        let user = VolumeUser::new(&service.spec.name, slot);
-        let binding = state
-            .volume(name)?
-            .users
-            .get(&user)
-            .filter(|binding| binding.lacks_data)?;
-        Some((user, name, binding))
-    });
-    let Some((user, volume, binding)) = found else {
-        return;
-    };
-
-    let choose = |node| {
-        let node = node_reference(state, state.node(node)?);
-        Some(format!(
-            "skep volume use {volume} --service {user} --node {node}"
-        ))
-    };
-    let mut cause = format!("{user} went on without the data of its volume {volume}");
-    let mut advice = Vec::new();
-    if let Some(host) = state.data_left_by(&user, volume) {
-        cause += &format!(", which is on {host}");
-        advice.extend(
-            binding
-                .previous
-                .and_then(choose)
-                .map(|command| format!("to return to that data: {command}")),
-        );
-    }
-    advice.extend(choose(binding.node).map(|command| format!("to accept the loss: {command}")));
-    advice.push("to see the copies".to_owned());
-    report
-        .add(kind::DATA_LEFT_BEHIND, Subject::Service(service), &cause)
-        .advise(&advice.join("; "), "skep volume ls --cluster");
 }
 
 fn paused_update(report: &mut Report<'_>, service: &Service) {

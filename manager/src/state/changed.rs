@@ -16,7 +16,7 @@ pub(super) fn entry<'a, K, V>(item: DiffItem<'a, 'a, K, V>) -> (&'a K, &'a V) {
 }
 
 impl State {
-    /// Returns the services whose spec, tasks, runs or nodes differ in `before`.
+    /// Returns the services whose spec, tasks, runs, volumes or nodes differ in `before`.
     pub(crate) fn services_changed_since(&self, before: &Self) -> BTreeSet<ServiceId> {
         let services = before.services.diff(&self.services);
         let mut changed = BTreeSet::from_iter(services.map(|item| *entry(item).0));
@@ -24,6 +24,15 @@ impl State {
         let tasks = before.tasks.diff(&self.tasks);
         changed.extend(tasks.map(|item| entry(item).1.task.service));
         changed.extend(self.jobs_changed_since(before));
+        for item in before.volumes.records.diff(&self.volumes.records) {
+            changed.extend(
+                entry(item)
+                    .1
+                    .mounts
+                    .values()
+                    .map(|mount| mount.binding.service),
+            );
+        }
 
         let nodes = before.nodes.diff(&self.nodes).map(|item| *entry(item).0);
         let serving = before.serving.diff(&self.serving);

@@ -179,7 +179,7 @@ pub(super) struct VolumeEvent {
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
 pub(super) struct VolumeTables {
     settings: Option<Arc<VolumeSettings>>,
-    records: OrdMap<String, Arc<Volume>>,
+    pub(super) records: OrdMap<String, Arc<Volume>>,
     by_node: OrdSet<(NodeId, String)>,
     by_task: OrdMap<TaskId, Arc<[String]>>,
     /// The volumes that have a user, by the name of its service.

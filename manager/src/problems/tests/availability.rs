@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use skep_proto::ids::NodeId;
 use skep_proto::node::{NodeState, Role};
-use skep_proto::spec::ServiceSpec;
+use skep_proto::spec::{Mode, ServiceSpec};
 
 use super::world::{World, spec};
 use super::{Case, case, constrained, drain_node_of_app, fix_image, label_node, labelled};
@@ -39,6 +39,26 @@ fn accept_loss(world: &mut World) {
         empty: false,
     };
     world.operate(choose(&world.state, &choice).unwrap().into());
+}
+
+/// No deploy can warn of it, because the volume has no data yet.
+fn create_readers_before_the_writer(world: &mut World) {
+    let mut readers = database();
+    readers.mode = Mode::Global;
+    readers.task.container.mounts[0].read_only = true;
+    world.create(readers);
+    world.run(10);
+
+    let mut writer = database();
+    "db".clone_into(&mut writer.name);
+    pin_to_first_node(&mut writer);
+    world.create(writer);
+}
+
+fn pin_to_first_node(spec: &mut ServiceSpec) {
+    spec.task
+        .constraints
+        .push("node.hostname==node-1".parse().unwrap());
 }
 
 const URL: &str = "http://shop.test";
@@ -196,7 +216,30 @@ pub(super) const CASES: &[Case] = &[
         accept_loss,
     )
     .after(2),
+    case(
+        "volume-without-data",
+        "skep service update --constraint-add node.hostname==node-1 app",
+        create_readers_before_the_writer,
+        |world| world.update("app", pin_to_first_node),
+    )
+    .after(10),
 ];
+
+#[test]
+fn an_outage_is_listed_without_a_task_history() {
+    let mut world = World::new();
+    let mut cluster = skep_proto::cluster::Cluster::clone(world.state.cluster().unwrap());
+    cluster.spec.task_history = 0;
+    world.change(crate::state::Change::PutCluster(Arc::new(cluster)));
+    world.create(spec("new", "slow"));
+    world.create(spec("app", "works"));
+    world.run(20);
+    assert_eq!(*world.problems, []);
+
+    world.set_image("app", "slow");
+    world.run(14);
+    assert_eq!(world.names(), ["service-down"]);
+}
 
 #[test]
 fn the_effects_of_a_lost_node_name_it_and_keep_their_start() {
