@@ -190,6 +190,9 @@ impl Step<'_> {
             error.push_str("\n  ");
             error.push_str(&cost.text);
         }
+        if let Some(rest) = obstacles.get(MAX_REASONS..).filter(|rest| !rest.is_empty()) {
+            error += &format!("\n  and {} more, which --plan lists", rest.len());
+        }
         let can_force = |cost: &Cost| cost.effect != Effect::Forbid && cost.kind != Kind::Turn;
         if !obstacles.is_empty() && obstacles.iter().all(can_force) {
             error.push_str("\nTo accept that, add --force");

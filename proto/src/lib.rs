@@ -41,6 +41,7 @@ pub mod resources;
 pub mod rollout;
 pub mod route;
 pub mod service;
+pub mod shares;
 pub mod spec;
 pub mod standalone;
 pub mod state_file;

@@ -49,6 +49,7 @@ struct Host {
     /// It takes new tasks.
     active: bool,
     volumes: BTreeSet<String>,
+    engine_labels: BTreeMap<String, String>,
 }
 
 /// The running tasks of a service.
@@ -70,6 +71,7 @@ impl Census {
                 votes: *votes,
                 active: node.spec.availability == Availability::Active,
                 volumes: node.description.volumes.iter().cloned().collect(),
+                engine_labels: node.description.labels.clone(),
             };
             (node.id, host)
         });

@@ -4,10 +4,11 @@ use std::fmt;
 
 use skep_proto::drill::ALLOW_EMPTY_VOLUMES;
 use skep_proto::option::VolumeLoss;
+use skep_proto::shares;
 use skep_proto::spec::{Mount, MountSource, TaskSpec};
 use skep_proto::task::Task;
 
-use super::volumes;
+use super::{filter, volumes};
 use crate::state::State;
 
 /// Something that a task has written on its node, and that a task on another node would lack.
@@ -15,7 +16,7 @@ use crate::state::State;
 pub(crate) enum Data<'a> {
     /// A named local volume.
     Volume(&'a str),
-    /// A bind-mounted directory of which it is the only writer.
+    /// A bind-mounted local directory of which it is the only writer.
     Directory(&'a str),
     /// A volume without a name, from its spec or its image. It ends with the task.
     Anonymous,
@@ -65,6 +66,7 @@ pub(crate) fn of<'a>(state: &'a State, task: &Task, has_image_volume: bool) -> V
             .spec
             .data_directories(spec)
             .into_iter()
+            .filter(|path| !is_shared(state, spec, path))
             .map(Data::Directory),
     );
 
@@ -73,6 +75,15 @@ pub(crate) fn of<'a>(state: &'a State, task: &Task, has_image_volume: bool) -> V
         found.push(Data::Anonymous);
     }
     found
+}
+
+/// Whether a directory is on a network file system on every node that may get the task.
+fn is_shared(state: &State, spec: &TaskSpec, path: &str) -> bool {
+    let mut nodes = state
+        .nodes()
+        .filter(|node| filter::unsuitable(spec, node).is_none())
+        .peekable();
+    nodes.peek().is_some() && nodes.all(|node| shares::contains(&node.description.labels, path))
 }
 
 /// Whether a task is the only writer of a directory on its node.

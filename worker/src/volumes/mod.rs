@@ -39,6 +39,7 @@ mod plugin;
 mod populate;
 mod record;
 mod redact;
+mod shares;
 mod slots;
 mod spare;
 #[cfg(test)]
@@ -91,6 +92,7 @@ struct Inner {
     releases: plugin::Releases,
     spares: spare::Spares,
     inventory: inventory::Inventory,
+    shares: parking_lot::Mutex<shares::Shares>,
     writers: writers::Writers,
 }
 
@@ -181,6 +183,7 @@ impl Volumes {
             releases: plugin::Releases::default(),
             spares: spare::Spares::default(),
             inventory: inventory::Inventory::new(root),
+            shares: parking_lot::Mutex::default(),
             writers: writers::Writers::default(),
         }));
         for place in volumes.places()? {

@@ -66,10 +66,15 @@ pub(super) async fn outbox(config: &Config) -> Arc<Outbox> {
     outbox
 }
 
-/// Tells managers which volume plugins respond. `labels` are the configured engine labels.
+/// Tells managers which volume plugins respond, and which shares are mounted. `labels` are the configured engine labels.
 async fn report_plugins(volumes: &Volumes, labels: &BTreeMap<String, String>, outbox: &Outbox) {
     let (volumes, labels) = (volumes.clone(), labels.clone());
-    if let Ok(labels) = spawn_blocking(move || volumes.with_plugin_labels(&labels)).await {
+    let complete = move || {
+        let mut labels = volumes.with_plugin_labels(&labels);
+        labels.extend(volumes.share_labels());
+        labels
+    };
+    if let Ok(labels) = spawn_blocking(complete).await {
         outbox.set_labels(labels);
     }
 }

@@ -169,9 +169,16 @@ impl Census {
         let directories = spec
             .data_directories(&spec.task)
             .into_iter()
-            .filter(|_| from != to);
+            .filter(|path| from != to && !self.is_shared(path, [from, to]));
         let directories = directories.map(|path| format!("another node's directory {path}"));
         by_name.chain(by_record).chain(directories).collect()
+    }
+
+    fn is_shared(&self, directory: &str, nodes: [NodeId; 2]) -> bool {
+        nodes.iter().all(|node| {
+            let host = self.nodes.get(node);
+            host.is_some_and(|host| skep_proto::shares::contains(&host.engine_labels, directory))
+        })
     }
 
     /// Whether a node has renamed its copy of a volume since the census `before`.

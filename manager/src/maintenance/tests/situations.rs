@@ -24,7 +24,7 @@ type Situation = fn(&mut World);
 
 /// The kind of cost, its effect in each of [`STOPS`], and whether a drill runs.
 #[rustfmt::skip]
-const TABLE: [(Situation, Kind, &str); 15] = [
+const TABLE: [(Situation, Kind, &str); 17] = [
     (three_managers,     Kind::Quorum,   "-      -    -      -      -      runs"),
     (one_manager_down,   Kind::Quorum,   "wait   wait -      forbid wait   refused"),
     (only_manager,       Kind::Quorum,   "warn   warn -      forbid warn   refused"),
@@ -38,6 +38,8 @@ const TABLE: [(Situation, Kind, &str); 15] = [
     (database,           Kind::Volume,   "warn   -    refuse refuse warn   refused"),
     (stopped_database,   Kind::Volume,   "warn   -    warn   refuse warn   runs"),
     (bind_mount,         Kind::Data,     "warn   -    refuse refuse warn   refused"),
+    (share,              Kind::Data,     "-      -    -      -      -      refused"),
+    (share_on_two_nodes, Kind::Data,     "warn   -    refuse refuse warn   refused"),
     (last_copy_of_image, Kind::Image,    "warn   -    warn   wait   warn   runs"),
     (volume_in_transit,  Kind::Transfer, "wait   wait warn   wait   wait   refused"),
 ];
@@ -108,6 +110,25 @@ fn stopped_database(world: &mut World) {
 
 fn bind_mount(world: &mut World) {
     create(world, with_directory);
+}
+
+fn mount_share(world: &mut World, node: u128) {
+    world.edit_node(node, |node| {
+        node.description
+            .labels
+            .extend(skep_proto::shares::label("/srv", "nfs4"))
+    });
+}
+
+fn share_on_two_nodes(world: &mut World) {
+    bind_mount(world);
+    mount_share(world, 1);
+    mount_share(world, 2);
+}
+
+fn share(world: &mut World) {
+    share_on_two_nodes(world);
+    mount_share(world, 3);
 }
 
 fn digest() -> Digest {
