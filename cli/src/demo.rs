@@ -171,10 +171,16 @@ fn show(lab: &Lab) -> anyhow::Result<()> {
     .concat();
     let began = Instant::now();
     typed(lab, &create)?;
+    // If they do not start, `rollout status` says why.
+    let all_run = eventually(|| {
+        let running = tasks(lab)?.iter().filter(|task| task.runs()).count();
+        anyhow::ensure!(running == REPLICAS, "{running} replicas run");
+        Ok(began.elapsed())
+    });
     typed(lab, &["rollout", "status", SERVICE])?;
+    let seconds = all_run.unwrap_or_else(|_| began.elapsed()).as_secs_f64();
     narrate(&format!(
-        "    ({REPLICAS} replicas running after {:.2} s)",
-        began.elapsed().as_secs_f64()
+        "    ({REPLICAS} replicas running after {seconds:.2} s)"
     ))?;
     typed(lab, &["service", "ps", SERVICE])?;
 

@@ -1,7 +1,25 @@
 //! Probes the other nodes over the data path, and keeps new connections away from those that do not answer.
 //!
-//! A probe is a ping to one of the peer's tasks, so the peer's kernel answers it without a daemon of any release. It is
-//! sent from the network's bridge, where a rule also takes the reply, so no host firewall sees more than a tunnel packet.
+//! A probe is an ICMP echo request to a live task of the peer, written to a packet socket on the network's `br0`. Its
+//! source is an address whose frames the peer already sends to this node: the ingress gateway's, or that of a local
+//! task. A bridge rule recognises the reply by the node's number in the ICMP identifier and delivers it to `br0`. So
+//! the peer needs no daemon and no new state, and neither the host's firewall nor the local container sees the ping.
+//! ARP would not do, because the VXLAN device answers it locally.
+//!
+//! A node has one path to each peer, and a second if they share an encrypted network. Each path gets a probe every 250
+//! ms, to the task that last answered. A late reply is followed by six probes to the peer's other tasks and networks,
+//! and 200 ms without any reply make the path unreachable. That is 600 ms for a path that has never answered, and
+//! longer by twice the round-trip time beyond 50 ms.
+//!
+//! While the counters of its tunnels show nothing but probes, a node probes only four paths in each round, in turn. A
+//! path that does not answer, or that the leader asks about, is in every round.
+//!
+//! A node does not know the specs of other nodes' tasks, so it cannot tell a blocked path from tasks that ignore pings.
+//! If no task on a path has ever answered, the node sends their IDs to the leader. The leader keeps them in memory, and
+//! lists a problem if one of them cannot ignore pings.
+//!
+//! Exclusions are a pure function from the managers' view to the one that is programmed: unreachable backends become
+//! draining, and exited ones disappear. Rules, relay and repair all use the result.
 
 pub(crate) mod beacon;
 pub(crate) mod frame;

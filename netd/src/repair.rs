@@ -1,7 +1,12 @@
 //! Compares the kernel with what netd programmed, and repairs the differences.
 //!
-//! Netlink notifications say which namespaces to check, so an idle node costs almost nothing. In case one is missed,
-//! each pass also checks the next namespace in turn.
+//! Two netlink sockets receive the notifications of all namespaces and say which ones to check. A pass runs at least
+//! once a second, checks those and one more in turn, and holds netd's lock. It pauses for 19 times its own duration, up
+//! to a second.
+//!
+//! Links, addresses, routes and neighbours are compared as lists of idempotent steps against a snapshot. nftables
+//! tables are read back and compared by chains, map elements, and a fingerprint in the comment of each rule. A table
+//! that differs is replaced in full, and the flows that started without NAT meanwhile are deleted.
 
 mod pass;
 

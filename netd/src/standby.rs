@@ -1,11 +1,24 @@
 //! The standby process, which looks after a node's tasks while its daemon is frozen or not running.
 //!
-//! The tasks of such a node keep their traffic, so they need DNS. The standby process answers on the sockets that their
-//! supervisors hold, with the daemon's last records. It also sends beacons for as long as all of
-//! them run, and then names those that have exited.
-//!
 //! Each daemon starts a standby process of its own, so the two are always of one release. The daemon writes lines to its
 //! input: a `Message`, or an empty line as a heartbeat.
+//!
+//! The tasks of a silent daemon keep their traffic, so they need DNS, and a ping does not show whether they still run.
+//! Each daemon therefore starts a standby process with its first task. The daemon sends it a heartbeat every 400 ms,
+//! and the DNS records when they change.
+//!
+//! - After 1 s without a heartbeat, or when its input closes, it gets each task's DNS sockets from the supervisor and
+//!   answers on them. It stops at the next heartbeat. The daemon and the standby process may read the same socket for a
+//!   moment; either gives a valid response.
+//! - It sends a beacon to up to 16 peers each second. While the daemon is silent, it stops doing so once a backend on
+//!   the node has exited. Peers report the beacons of a silent node, and the leader ends that node's grace after 3 s
+//!   without one.
+//! - In place of the beacon it then sends an exit notice for each such backend. Peers pass that on, and the leader
+//!   withdraws the task.
+//! - A missing beacon never takes traffic from a task. If the standby process is killed with its daemon, tasks are only
+//!   replaced sooner.
+//! - Once its daemon is gone, it exits when the next standby process has started or no task runs. It also exits when
+//!   another daemon has accepted clients for 10 s, because an older release starts no standby process.
 
 mod feed;
 mod process;

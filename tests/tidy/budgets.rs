@@ -16,8 +16,9 @@ const GENERATED: [&str; 3] = [
     "docs/options.md",
 ];
 
-/// What a user can read in an evening: the README and the pages directly in `docs`.
+/// What a user can read in an evening: all pages but those for contributors.
 const MAX_GUIDE_WORDS: usize = 40_000;
+const MAX_INTERNAL_WORDS: usize = 15_000;
 
 /// Returns what is wrong with `pages`, given one line `PAGE WORDS` for each.
 fn violations(pages: &Pages, budgets: &str) -> Vec<String> {
@@ -28,7 +29,8 @@ fn violations(pages: &Pages, budgets: &str) -> Vec<String> {
     }
 
     let mut wrong = Vec::new();
-    let mut total = 0;
+    let mut guides = 0;
+    let mut internals = 0;
     for (page, text) in pages {
         let Some(limit) = limits.remove(page.as_str()) else {
             wrong.push(format!("{page} has no budget"));
@@ -38,16 +40,23 @@ fn violations(pages: &Pages, budgets: &str) -> Vec<String> {
         if words > limit {
             wrong.push(format!("{page} has {words} words; its budget is {limit}"));
         }
-        if page.matches('/').count() <= 1 {
-            total += limit;
+        if page.starts_with("docs/internals/") {
+            internals += limit;
+        } else {
+            guides += limit;
         }
     }
 
     wrong.extend(limits.keys().map(|page| format!("{page} does not exist")));
-    if total > MAX_GUIDE_WORDS {
-        wrong.push(format!(
-            "the budgets of the guides add up to {total} words; the limit is {MAX_GUIDE_WORDS}"
-        ));
+    for (part, total, limit) in [
+        ("guides", guides, MAX_GUIDE_WORDS),
+        ("internals", internals, MAX_INTERNAL_WORDS),
+    ] {
+        if total > limit {
+            wrong.push(format!(
+                "the budgets of the {part} add up to {total} words; the limit is {limit}"
+            ));
+        }
     }
     wrong
 }

@@ -2,6 +2,58 @@
 //!
 //! The devices and the VXLAN sockets of those networks are in a namespace that has no other interface. So cleartext can
 //! neither leave nor arrive, whatever happens to the devices or to the node's firewall.
+//!
+//! The WireGuard devices `wg0` and `wg1` are created from the node's namespace into the namespace `wireguard`, so their
+//! UDP sockets stay with the node. The VXLAN device of an encrypted network is created from `wireguard`, and uses port
+//! 789 there.
+//!
+//! Inside, the node with the number N receives at 10.0.0.0 + N, and sends from 10.1.0.0 + N on `wg0` and 10.2.0.0 + N
+//! on `wg1`. A peer allows each key its source address, and gives the receiving address to the newest key that has had
+//! a handshake. The default route selects the sending device. So a rotation changes one allowed address and one route,
+//! and no forwarding entry.
+//!
+//! WireGuard has no segmentation offload for VXLAN, so the sender passes it one packet at a time. netd sets the
+//! devices' `gro_flush_timeout` to 50 µs through sysfs, so that the receiver merges the segments of a TCP stream again.
+//! A segment that ends a write is not delayed.
+//!
+//! The kernel sends no notifications for peers or handshakes, so every repair pass reads the devices.
+//!
+//! # Key rotation
+//!
+//! Each node on an encrypted network replaces its WireGuard key every 12 hours:
+//!
+//! 1. It creates a second device with the new key on the other port, and reports the public key to the managers.
+//! 2. Each peer sends to the new key once a handshake with it has succeeded. The node sends with the new key once all
+//!    peers have done so.
+//! 3. The node deletes the old device 30 s later.
+//!
+//! There are two devices because changing the key of a device would end its sessions. The handshake proves that the
+//! peer has the key and that the port is open.
+//!
+//! # Encrypting all traffic
+//!
+//! The cluster setting makes every network an encrypted one, including the ingress network, and every node a peer of
+//! every other. The leader takes the cluster through four stages, and back through the same ones:
+//!
+//! | Stage | Nodes send | Nodes accept | The next stage starts when |
+//! |---|---|---|---|
+//! | `Off` | Cleartext | Cleartext | The setting is stored |
+//! | `Receiving` | Cleartext | Both | Every node has confirmed the stage, and has had a handshake with every other |
+//! | `Sending` | Encrypted | Both | Every node has confirmed the stage |
+//! | `On` | Encrypted | Encrypted | |
+//!
+//! So nodes that stay up are at most one stage apart, and each accepts what the others send. Nodes that are down are
+//! not awaited, unless their containers still answer. Turning the setting off waits for no handshake, and for no node
+//! that cannot encrypt.
+//!
+//! - In the two middle stages, a network's bridge has both VXLAN devices. Only the sending one has forwarding entries.
+//!   Writing an entry for the other device moves the bridge's entry in one step. The device that stays keeps its name,
+//!   `vxlan0` or `vxlan1`.
+//! - A network with the option `encrypted` never gets a cleartext device.
+//! - The MTU is lowered in `Receiving`, so packets fit before they go through WireGuard.
+//! - The view says which device sends. The session's message `EncryptionPolicy` says which networks have both, and goes
+//!   ahead of the view. netd stores it beside its keys, so a daemon that restarts keeps both devices.
+//! - Confirmations are in the leader's memory. A node repeats its confirmation in each session.
 
 mod keys;
 mod policy;

@@ -21,7 +21,8 @@ pub const ROUTE: ServiceOption = ServiceOption {
     heading: "Networking",
     help: "Serve the service at a URL, such as https://shop.example.com,port=8000. Further options: strip, auth=SECRET, \
            allow=RANGE, tls=acme|internal, cert=SECRET, key=SECRET, protocol=h2c, wait=DURATION, compress, hsts, \
-           redirect=URL, request-header=HEADER, response-header=HEADER, forward-auth=URL",
+           redirect=URL, request-header=HEADER, response-header=HEADER, forward-auth=URL, rate-limit=RATE, \
+           cors-origin=ORIGIN, exact, sticky. For more, see: skep route --help",
 };
 
 pub(super) const DRAIN: ServiceOption = ServiceOption {

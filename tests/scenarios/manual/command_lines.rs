@@ -94,12 +94,10 @@ fn refusals(grammar: &mut Command, page: &str) -> (Vec<String>, usize) {
 #[test]
 fn the_commands_in_the_manual_parse() {
     let mut pages = vec!["README.md".to_owned(), "README.zh-CN.md".to_owned()];
-    for directory in ["docs", "docs/reference"] {
-        for entry in fs::read_dir(path(directory)).unwrap() {
-            let name = entry.unwrap().file_name().into_string().unwrap();
-            if name.ends_with(".md") {
-                pages.push(format!("{directory}/{name}"));
-            }
+    for entry in fs::read_dir(path("docs")).unwrap() {
+        let name = entry.unwrap().file_name().into_string().unwrap();
+        if name.ends_with(".md") {
+            pages.push(format!("docs/{name}"));
         }
     }
 

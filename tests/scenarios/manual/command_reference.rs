@@ -4,16 +4,17 @@ use std::collections::BTreeMap;
 
 use clap::{Arg, Command};
 
-use super::check_generated;
+use super::{check_generated, path};
 
-/// A command with fewer arguments repeats them, which is easier to read than a link.
-const MIN_SHARED_ARGUMENTS: usize = 8;
+/// Fewer flags are repeated, which is easier to read than a link.
+const MIN_SHARED_FLAGS: usize = 3;
+const DETAILS: &str = "cli/remote/src/commands/grammar/details";
 
 #[derive(Default)]
 struct Reference {
     text: String,
-    /// The first command with each list of arguments.
-    first_with: BTreeMap<Vec<String>, String>,
+    /// The first command with each line that describes a flag.
+    first_with: BTreeMap<String, String>,
 }
 
 impl Reference {
@@ -35,6 +36,11 @@ impl Reference {
         }
         self.add_arguments(name, command);
 
+        let file = name.trim_start_matches("skep ").replace(' ', "_");
+        if let Ok(details) = std::fs::read_to_string(path(&format!("{DETAILS}/{file}.txt"))) {
+            self.text += &format!("{details}\n");
+        }
+
         for child in subcommands(command) {
             self.add(&format!("{name} {}", child.get_name()), child);
         }
@@ -46,15 +52,32 @@ impl Reference {
             return;
         }
 
-        match self.first_with.get(&lines) {
-            Some(first) if lines.len() >= MIN_SHARED_ARGUMENTS => {
-                self.text += &format!("The arguments are those of {}.\n\n", link(first, first));
-            }
-            _ => {
-                self.text += &format!("{}\n\n", lines.join("\n"));
-                self.first_with.insert(lines, name.to_owned());
+        let mut shared: BTreeMap<String, Vec<&String>> = BTreeMap::new();
+        for line in lines.iter().filter(|line| line.starts_with("- `-")) {
+            let first = self
+                .first_with
+                .entry(line.clone())
+                .or_insert_with(|| name.to_owned());
+            shared.entry(first.clone()).or_default().push(line);
+        }
+        shared.retain(|first, flags| first != name && flags.len() >= MIN_SHARED_FLAGS);
+
+        for line in &lines {
+            if !shared.values().any(|flags| flags.contains(&line)) {
+                self.text += &format!("{line}\n");
             }
         }
+        for (first, flags) in shared {
+            let names = flags
+                .iter()
+                .filter_map(|line| line.split(['`', ' ']).find(|word| word.starts_with("--")));
+            self.text += &format!(
+                "- As in {}: `{}`\n",
+                link(&first, &first),
+                Vec::from_iter(names).join("`, `")
+            );
+        }
+        self.text += "\n";
     }
 }
 

@@ -11,14 +11,14 @@ use crate::commands::watch::args::WaitArgs;
 /// Subcommands of `skep secret` and `skep config`.
 #[derive(Subcommand, Debug)]
 pub enum FileCommand {
-    /// Create one from a file or standard input (-).
+    /// Create a secret or config from a file or standard input (-).
     Create(CreateArgs),
-    /// List them.
+    /// List secrets or configs.
     #[command(alias = "list")]
     Ls(ListArgs),
     /// Display detailed information; the content of a secret is never shown.
     Inspect(InspectArgs),
-    /// Remove them, if no service uses them.
+    /// Remove secrets or configs that no service uses.
     #[command(alias = "remove")]
     Rm(RemoveArgs),
     /// Replace the content.
@@ -28,14 +28,14 @@ pub enum FileCommand {
 /// Subcommands of `skep secret` and `skep config`.
 #[derive(Subcommand, Debug)]
 pub(crate) enum FileSubcommand {
-    /// Create one from a file or standard input (-).
+    /// Create a secret or config from a file or standard input (-).
     Create(CreateArgs),
-    /// List them.
+    /// List secrets or configs.
     #[command(alias = "list")]
     Ls(ListArgs),
     /// Display detailed information; the content of a secret is never shown.
     Inspect(InspectArgs),
-    /// Remove them, if no service uses them.
+    /// Remove secrets or configs that no service uses.
     #[command(alias = "remove")]
     Rm(RemoveArgs),
     /// Replace the content, and wait for the updates that this starts.

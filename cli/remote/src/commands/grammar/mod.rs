@@ -1,5 +1,6 @@
 //! The command-line grammar, with Docker's names. Only parses; makes no decisions.
 
+mod details;
 mod help;
 pub mod shell;
 pub mod short;
@@ -314,7 +315,11 @@ fn parse(words: &[OsString]) -> Result<CommandLine, clap::Error> {
         Some(matches) => matches,
         None => {
             let named = command_index(words).and_then(|index| words.get(index..));
-            help::brief(command(), named.unwrap_or_default()).try_get_matches_from(words)?
+            let mut root = help::brief(command(), named.unwrap_or_default());
+            if words.iter().any(|word| word == "--help" || word == "help") {
+                root = details::add_all(root);
+            }
+            root.try_get_matches_from(words)?
         }
     };
     let line = CommandLine::from_arg_matches_mut(&mut matches)?;

@@ -51,7 +51,7 @@ pub struct LogDriverArgs {
     /// Log driver: json-file, local, syslog, journald, gelf, fluentd or none [default: json-file with three files of 10 MiB].
     #[arg(long, value_name = "DRIVER")]
     pub log_driver: Option<String>,
-    /// Log driver option: max-size=SIZE or max-file=NUMBER.
+    /// Log driver option, such as max-size=10m; for all, see: skep service logs --help
     #[arg(long, value_name = "NAME=VALUE")]
     pub log_opt: Vec<String>,
 }
