@@ -53,6 +53,20 @@ pub(super) struct Acme<'a> {
     tokens: Vec<String>,
 }
 
+/// Returns `None` only if the CA says that the order is over, because a new one counts against its limits.
+async fn find_order(account: &Account, url: String) -> Result<Option<Order>, Error> {
+    match account.order(url).await {
+        Ok(mut order) => Ok((order.state().status != OrderStatus::Invalid).then_some(order)),
+        // The CA is busy or broken, and may well have the order.
+        Err(Error::Api(problem)) if matches!(problem.status, Some(429 | 500..)) => {
+            Err(Error::Api(problem))
+        }
+        Err(error) if is_bad_nonce(&error) => Err(error),
+        Err(Error::Api(_) | Error::Json(_)) => Ok(None),
+        Err(error) => Err(error),
+    }
+}
+
 impl Drop for Acme<'_> {
     fn drop(&mut self) {
         self.calls
@@ -135,18 +149,9 @@ impl<'a> Acme<'a> {
         let account = Account::builder_with_http(Box::new(self.http.clone()))
             .from_credentials(serde_json::from_slice(credentials.bytes())?)
             .await?;
-        match account.order(open.url).await {
-            Ok(mut order) => {
-                Ok((order.state().status != OrderStatus::Invalid).then_some((order, open.key)))
-            }
-            // The CA is busy or broken, and may well have the order.
-            Err(Error::Api(problem)) if matches!(problem.status, Some(429 | 500..)) => {
-                Err(Error::Api(problem))
-            }
-            Err(error) if is_bad_nonce(&error) => Err(error),
-            Err(Error::Api(_) | Error::Json(_)) => Ok(None),
-            Err(error) => Err(error),
-        }
+        Ok(find_order(&account, open.url)
+            .await?
+            .map(|order| (order, open.key)))
     }
 
     /// Places an order, and stores it with a new key.

@@ -16,7 +16,33 @@ struct Ca {
 }
 
 impl Ca {
+    async fn account(&self) -> Account {
+        let new = NewAccount {
+            contact: &[],
+            terms_of_service_agreed: true,
+            only_return_existing: false,
+        };
+        let builder = Account::builder_with_http(Box::new(self.clone()));
+        builder
+            .create(&new, "https://ca.test/".into(), None)
+            .await
+            .unwrap()
+            .0
+    }
+
     fn respond(&self, path: &str, body: &[u8]) -> (u16, Value) {
+        match path.strip_prefix("/open/") {
+            Some("bad-nonce") => return (400, json!({"status": 400, "type": BAD_NONCE})),
+            Some("busy") => return (429, json!({"status": 429})),
+            Some("gone") => return (404, json!({"status": 404})),
+            Some(status) => {
+                return (
+                    200,
+                    json!({"status": status, "authorizations": [], "finalize": ""}),
+                );
+            }
+            None => {}
+        }
         if path != "/order" {
             let info = self.replacing.map(|_| "https://ca.test/info");
             let other = "https://ca.test/other";
@@ -74,16 +100,7 @@ async fn a_renewal_names_its_certificate_unless_the_ca_refuses_that() {
             replacing,
             orders: Arc::default(),
         };
-        let new = NewAccount {
-            contact: &[],
-            terms_of_service_agreed: true,
-            only_return_existing: false,
-        };
-        let builder = Account::builder_with_http(Box::new(ca.clone()));
-        let (account, _) = builder
-            .create(&new, "https://ca.test/".into(), None)
-            .await
-            .unwrap();
+        let account = ca.account().await;
         let replaced = CertificateIdentifier {
             authority_key_identifier: "a".into(),
             serial: "b".into(),
@@ -92,6 +109,29 @@ async fn a_renewal_names_its_certificate_unless_the_ca_refuses_that() {
         let placed = order_replacing(&account, "shop.test", Some(replaced)).await;
         assert_eq!(placed.is_ok(), succeeds, "{replacing:?}");
         assert_eq!(*ca.orders.lock(), orders);
+    }
+}
+
+#[tokio::test]
+async fn an_open_order_is_given_up_only_if_the_ca_says_that_it_is_over() {
+    let ca = Ca {
+        replacing: None,
+        orders: Arc::default(),
+    };
+    let account = ca.account().await;
+    for (response, is_resumed) in [
+        ("pending", Some(true)),
+        ("invalid", Some(false)),
+        ("gone", Some(false)),
+        ("busy", None),
+        ("bad-nonce", None),
+    ] {
+        let found = find_order(&account, format!("https://ca.test/open/{response}")).await;
+        assert_eq!(
+            found.ok().map(|order| order.is_some()),
+            is_resumed,
+            "{response}"
+        );
     }
 }
 
