@@ -2,7 +2,7 @@
 //!
 //! Two netlink sockets receive the notifications of all namespaces and say which ones to check. A pass runs at least
 //! once a second, checks those and one more in turn, and holds netd's lock. It pauses for 19 times its own duration, up
-//! to a second.
+//! to a second. Once each namespace has had its turn without a change, the turns slow down.
 //!
 //! Links, addresses, routes and neighbours are compared as lists of idempotent steps against a snapshot. nftables
 //! tables are read back and compared by chains, map elements, and a fingerprint in the comment of each rule. A table
@@ -26,7 +26,10 @@ use pass::Pass;
 
 /// The longest time between two passes.
 const INTERVAL: Duration = Duration::from_secs(1);
-/// The node's namespace is checked at least once in this many passes.
+/// At rest, a namespace has its turn only in one of this many passes. The turns are the largest cost of an idle node, and
+/// find only the few changes of which the kernel does not notify.
+const REST_PERIOD: usize = 10;
+/// The node's namespace is checked at least once in this many turns.
 const HOST_PERIOD: u64 = 5;
 /// How long repairs must keep failing before the node reports a fault. Another program may be in mid-change.
 const FAULT_AFTER: Duration = Duration::from_secs(2);
@@ -66,7 +69,9 @@ pub(crate) struct Checks {
     unfinished: Vec<String>,
     /// The networks do not follow the last change of the underlay yet.
     underlay_changed: bool,
-    passes: u64,
+    turns: u64,
+    /// The passes since the last change or failure.
+    quiet_passes: usize,
     /// The pause before the next pass, which keeps a busy node from checking all the time.
     pause: Duration,
     failing_since: Option<Instant>,
@@ -88,15 +93,25 @@ impl Checks {
         if changes.all {
             self.pending.clone_from(all);
         }
+        self.pending.retain(|ns| all.contains(ns));
+        self.outdated.retain(|ns| all.contains(ns));
+
+        self.quiet_passes = if self.pending.is_empty() {
+            self.quiet_passes.wrapping_add(1)
+        } else {
+            0
+        };
+        if self.quiet_passes > all.len() && !self.quiet_passes.is_multiple_of(REST_PERIOD) {
+            return;
+        }
+
         let next = all.iter().find(|ns| Some(*ns) > self.cursor.as_ref());
         self.cursor = next.or(all.first()).cloned();
         self.pending.extend(self.cursor.clone());
-        self.passes = self.passes.wrapping_add(1);
-        if self.passes.is_multiple_of(HOST_PERIOD) {
+        self.turns = self.turns.wrapping_add(1);
+        if self.turns.is_multiple_of(HOST_PERIOD) {
             self.pending.insert(Ns::Host);
         }
-        self.pending.retain(|ns| all.contains(ns));
-        self.outdated.retain(|ns| all.contains(ns));
     }
 
     fn note_failure(&mut self, failure: Option<&NetError>) {
@@ -172,5 +187,28 @@ impl<K: Kernel> Netd<K> {
         metrics().failures.inc_by(repairs.failures.len() as u64);
         metrics().fault.set(i64::from(repairs.fault.is_some()));
         repairs
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn turns_slow_down_at_rest_and_visit_each_namespace_after_a_change() {
+        let all = BTreeSet::from([Ns::Host, task_ns("a"), task_ns("b")]);
+        let mut checks = Checks::default();
+        let mut pass = |changed: Option<Ns>| {
+            let changes = Changes {
+                namespaces: changed.into_iter().collect(),
+                ..Changes::default()
+            };
+            checks.schedule(changes, &all);
+            std::mem::take(&mut checks.pending)
+        };
+
+        assert_eq!((0..101).filter(|_| !pass(None).is_empty()).count(), 13);
+        assert!(pass(Some(task_ns("a"))).contains(&task_ns("a")));
+        assert_eq!(BTreeSet::from_iter((0..3).flat_map(|_| pass(None))), all);
     }
 }
