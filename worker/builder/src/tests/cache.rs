@@ -180,13 +180,20 @@ fn edits_and_reverts_give_what_make_builds_without_a_cache() {
 
 #[test]
 fn only_a_build_that_has_lost_its_name_is_removed_with_its_cache() {
-let rig = Rig::new();
-let [_never_named, first, used, last] = ["1", "2", "3", "4"].map(|content| { rig.write("a", content); rig.build("FROM box\nCOPY a /").image().digest });
-for digest in [first, used, last] { rig.store.set_local_name("app:1", digest).unwrap(); }
-rig.store.claim("task", &used).unwrap();
-assert_eq!(rig.store.replaced_builds(), [first]);
+    let rig = Rig::new();
+    let [_never_named, first, used, last] = ["1", "2", "3", "4"].map(|content| {
+        rig.write("a", content);
+        rig.build("FROM box\nCOPY a /").image().digest
+    });
+    for digest in [first, used, last] {
+        rig.store.set_local_name("app:1", digest).unwrap();
+    }
+    rig.store.claim("task", &used).unwrap();
+    assert_eq!(rig.store.replaced_builds(), [first]);
 
-assert_eq!([first, used, last].map(|digest| rig.store.prune_build(&digest).unwrap()), [true, false, false]);
-assert_eq!(rig.store.cache_entries().len(), 3);
+    assert_eq!(
+        [first, used, last].map(|digest| rig.store.prune_build(&digest).unwrap()),
+        [true, false, false]
+    );
+    assert_eq!(rig.store.cache_entries().len(), 3);
 }
-
