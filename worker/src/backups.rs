@@ -14,6 +14,7 @@ mod activity;
 mod capture;
 mod dump;
 mod images;
+mod listeners;
 mod local;
 mod metadata;
 mod origin;

@@ -1,6 +1,6 @@
 //! The calls that have nodes run restic, for the leader's steps and for users' commands.
 
-mod dumps;
+pub(crate) mod dumps;
 mod progress;
 mod proofs;
 
@@ -289,7 +289,7 @@ impl BackupCalls {
             }
             BackupCall::Maintain => self.maintain(state, is_retry).await?,
             BackupCall::Fetch(id) => self.fetch(state, *id, is_retry).await?,
-            BackupCall::Load(id, task) => self.load(state, *id, *task).await?,
+            BackupCall::Load(id, task) => self.load(state, *id, *task, is_retry).await?,
             BackupCall::Check(_) => self.check(state, is_retry).await?,
             BackupCall::PlanDrill(service) => self.plan_drill(state, service).await?,
             BackupCall::DiscardStaging(service, node) => {

@@ -131,6 +131,7 @@ fn a_failed_dump_leaves_no_backup_and_a_failed_load_changes_nothing() {
     for (command, error) in [
         ("echo half; exit 3", "code 3"),
         ("(echo half; exit 4) | cat", "code 4"),
+        ("(echo half; exit 6) >/rows/dump; cat /rows/dump", "code 6"),
         ("true", "wrote nothing"),
     ] {
         set("--backup-dump", command);
@@ -151,13 +152,86 @@ fn a_failed_dump_leaves_no_backup_and_a_failed_load_changes_nothing() {
     for (command, error) in [
         ("cat >/rows/mark; exit 5", "code 5"),
         ("true", "without reading"),
+        (
+            "ln -s /dev/null /rows/new; mv /rows/new /rows/count; cat >/elsewhere",
+            "left no data in shop_rows",
+        ),
     ] {
         set("--backup-load", command);
         site.fails("backup restore shop_db", error);
     }
+    set("--backup-load", "mistyped");
+    site.fails(
+        "backup restore shop_db --start-timeout 5s",
+        "after a failed attempt",
+    );
     assert_eq!(site.task("shop_db")["id"], task["id"]);
     assert_eq!(site.backups("shop_db"), [good]);
     assert_eq!(site.ok("volume ls -q"), "shop_rows\n");
+}
+
+#[test]
+#[ignore = "slow tier"]
+fn a_load_that_reads_before_it_connects_waits_for_its_server() {
+    let site = with_built_stack(&debian_restic());
+    let probe = "wget -qO- 127.0.0.1/count";
+    site.cluster.skep(
+        ON,
+        &[
+            "service",
+            "update",
+            "--args=/bin/sh -c 'sleep 10; touch /rows/count; exec httpd -f -h /rows'",
+            &format!("--backup-load=cat >/rows/mark; {probe}"),
+            "shop_db",
+        ],
+    );
+    site.exec(
+        ON,
+        "shop_db",
+        &format!("until {probe}; do usleep 200000; done"),
+    );
+    site.back_up("shop_db");
+    site.ok("drill restore shop_db -- /bin/busybox grep first /rows/mark");
+}
+
+#[test]
+#[ignore = "slow tier"]
+fn a_load_outlasts_its_leader() {
+    let site = Site::new(Cluster::up(SKEP, 3, 1), &debian_restic());
+    site.configure("");
+    let shell = skep_harness::packages::tree(&["busybox-static"]).join("bin/busybox");
+    site.create_counter(
+        "db",
+        "node-4",
+        &format!(
+            "{QUICK_STOP} --mount type=bind,source={},target=/bin/sh,readonly \
+         --mount type=bind,source={},target=/out,readonly",
+            shell.display(),
+            site.path("out")
+        ),
+    );
+    let load = "--backup-load=cat >>/rows/mark; until [ -e /out/go ]; do usleep 50000; done";
+    site.cluster.skep(
+        ON,
+        &["service", "update", "--backup-dump=echo first", load, "db"],
+    );
+    site.back_up("db");
+
+    let leader = site.cluster.leader(ON).unwrap();
+    let other = if leader == ON { "node-2" } else { ON };
+    std::thread::scope(|scope| {
+        scope.spawn(|| site.cluster.skep_ok(other, "backup restore db"));
+        site.cluster.until("the load has begun", || {
+            let script = format!("test -s {VOLUMES}/load-*/_data/mark");
+            site.cluster.run("node-4", &["sh", "-c", &script]).code == 0
+        });
+        site.cluster.lab.kill_daemon(&leader).unwrap();
+        site.cluster.until("another manager leads", || {
+            site.cluster.leader(other).is_some_and(|new| new != leader)
+        });
+        site.write("out/go", "");
+    });
+    assert_eq!(site.exec(other, "db", "cat /rows/mark"), "first");
 }
 
 #[test]

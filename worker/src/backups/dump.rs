@@ -4,26 +4,41 @@ use std::time::Duration;
 
 use skep_proto::ids::TaskId;
 use skep_proto::wire::{self, v2};
-use skep_runtime::runtime::{ExecPlan, Privileges, Process, Streams};
+use skep_runtime::runtime::{Container, ExecPlan, Privileges, Process, Streams};
 use tokio::time::{Instant, sleep, timeout};
 use tokio_util::task::AbortOnDropHandle;
 
 use super::stream::{Consumer, Producer, Verdict};
-use super::{BackupError, Backups, Repository, blocking, origin, restic, snapshot, staging};
+use super::{
+    BackupError, Backups, Repository, blocking, listeners, origin, restic, snapshot, staging,
+};
 
-/// Otherwise `pg_dump | gzip` would succeed when `pg_dump` fails. An old dash lacks the option, so bash stands in for it.
+/// Otherwise `pg_dump | gzip` and `pg_dump >file; cat file` would succeed when `pg_dump` fails. An old dash lacks
+/// `pipefail`, so bash stands in for it.
 const SHELL_SCRIPT: &str = r#"for shell in /bin/sh bash; do
-  "$shell" -o pipefail -c : 2>/dev/null && exec "$shell" -o pipefail -c "$0"
+  "$shell" -o pipefail -c : 2>/dev/null && exec "$shell" -o pipefail -ec "$0"
 done
 case $0 in *[!\|]\|[!\|]*)
   echo "no shell of the image has pipefail, so a failure in a pipeline would go unnoticed; use no | in the command" >&2; exit 2
 esac
-exec /bin/sh -c "$0""#;
+exec /bin/sh -ec "$0""#;
 /// A load command gets no input for this long. If it fails meanwhile, it has loaded nothing, and can be repeated.
 const CONNECT_TIME: Duration = Duration::from_secs(2);
 const RETRY_PAUSE: Duration = Duration::from_millis(500);
 /// Bytes from the end of a command's error output that its failure quotes.
 const MAX_QUOTED: usize = 300;
+
+/// Returns the container of a running task.
+pub(super) fn container(backups: &Backups, task: &[u8]) -> Result<Container, BackupError> {
+    let task: TaskId =
+        wire::id(task, "task").map_err(|error| BackupError::Refused(error.to_string()))?;
+    let id = task.to_string();
+    let containers = backups.0.standalone.with_tasks();
+    let container = containers
+        .into_iter()
+        .find(|container| container.id() == id && container.ended().is_none());
+    container.ok_or_else(|| BackupError::Busy(format!("task {id} is not running")))
+}
 
 async fn start(
     backups: &Backups,
@@ -31,16 +46,7 @@ async fn start(
     command: String,
     streams: Streams,
 ) -> Result<Process, BackupError> {
-    let task: TaskId =
-        wire::id(task, "task").map_err(|error| BackupError::Refused(error.to_string()))?;
-    let id = task.to_string();
-    let containers = backups.0.standalone.with_tasks();
-    let container = containers
-        .iter()
-        .find(|container| container.id() == id && container.ended().is_none());
-    let container =
-        container.ok_or_else(|| BackupError::Busy(format!("task {id} is not running")))?;
-
+    let container = container(backups, task)?;
     let plan = ExecPlan {
         args: vec![
             "/bin/sh".to_owned(),
@@ -56,7 +62,10 @@ async fn start(
     };
     container.exec(&plan).await.map_err(|error| {
         let cause = skep_proto::error::with_causes(&error);
-        BackupError::Failed(format!("cannot run /bin/sh in task {id}: {cause}"))
+        BackupError::Failed(format!(
+            "cannot run /bin/sh in task {}: {cause}",
+            container.id()
+        ))
     })
 }
 
@@ -125,13 +134,19 @@ pub(super) async fn save(
     })
     .await?;
 
+    let listens = listeners::listens(&container(backups, &dump.task)?).await;
     let mut process = start(backups, &dump.task, dump.command, Streams::Output).await?;
     let producer = Producer {
         output: process.output.take().ok_or_else(no_pipe)?,
         verdict: verdict(process, "dump"),
     };
     repository
-        .save_stream(&entry, snapshot::DUMP_FILE, producer)
+        .save_stream(
+            &entry,
+            snapshot::DUMP_FILE,
+            listens.then_some(snapshot::LISTENS),
+            producer,
+        )
         .await
 }
 
@@ -154,7 +169,9 @@ pub(super) async fn start_load(
                     "the load command exited without reading the dump".to_owned(),
                 ));
             }
-            Ok(Err(error)) if started.elapsed() >= limit => return Err(error),
+            Ok(Err(error)) if started.elapsed() >= limit => {
+                return Err(BackupError::Busy(error.to_string()));
+            }
             Ok(Err(_)) => sleep(RETRY_PAUSE).await,
         }
     }
@@ -163,9 +180,13 @@ pub(super) async fn start_load(
 #[cfg(test)]
 mod tests {
     #[test]
-    fn no_shell_hides_a_failure_in_a_pipeline() {
+    fn no_shell_hides_a_failure_in_a_pipeline_or_a_list() {
         for path in ["/usr/bin:/bin", "/nowhere"] {
-            for (command, succeeds) in [("false | true", false), ("false || true", true)] {
+            for (command, succeeds) in [
+                ("false | true", false),
+                ("false; true", false),
+                ("false || true", true),
+            ] {
                 let mut shell = std::process::Command::new("/bin/sh");
                 let ended = shell
                     .env("PATH", path)

@@ -88,7 +88,9 @@ async fn save_one(
             writer.flush().map_err(refused)
         }),
     };
-    let response = repository.save_stream(&entry, IMAGE_FILE, producer).await?;
+    let response = repository
+        .save_stream(&entry, IMAGE_FILE, None, producer)
+        .await?;
     if response.incomplete.is_empty() {
         return Ok(());
     }

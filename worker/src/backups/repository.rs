@@ -259,12 +259,9 @@ impl<'a> Repository<'a> {
     }
 
     /// Reads the description of a backup from the repository itself.
-    pub(super) async fn entry(&self, id: &str) -> Result<v2::BackupEntry, BackupError> {
+    pub(super) async fn snapshot(&self, id: &str) -> Result<Snapshot, BackupError> {
         let line = format!("cat snapshot --no-lock --no-cache {}", checked(id)?);
-        let snapshot: Snapshot = parse(&self.output(job(&line, LIST_TIMEOUT)).await?)?;
-        snapshot
-            .entry()
-            .ok_or_else(|| BackupError::Failed(format!("snapshot {id} lacks skep's tags")))
+        parse(&self.output(job(&line, LIST_TIMEOUT)).await?)
     }
 
     /// Saves the sources of `entry` from their staging copies.
@@ -288,12 +285,14 @@ impl<'a> Repository<'a> {
         &self,
         entry: &v2::BackupEntry,
         file: &str,
+        tag: Option<&str>,
         producer: Producer,
     ) -> Result<v2::SaveSnapshotResponse, BackupError> {
         let mut job = job(
             &format!("--stdin --stdin-filename={file}"),
             TRANSFER_TIMEOUT,
         );
+        job.args.extend(tag.map(|tag| format!("--tag={tag}")));
         job.producer = Some(producer);
         self.back_up(entry, job).await
     }
@@ -364,7 +363,12 @@ impl<'a> Repository<'a> {
         }
         if incomplete.is_empty() {
             self.activity.enter("reading the snapshot back");
-            self.entry(&summary.snapshot_id).await?;
+            let id = &summary.snapshot_id;
+            if self.snapshot(id).await?.entry().is_none() {
+                return Err(BackupError::Failed(format!(
+                    "snapshot {id} lacks skep's tags"
+                )));
+            }
         }
 
         let saved = message!(v2::SavedBackup {

@@ -8,6 +8,8 @@ use skep_proto::wire::v2;
 
 /// The tag that all of skep's snapshots have.
 const TAG: &str = "skep";
+/// The tag of a dump whose task listened on a TCP port.
+pub(super) const LISTENS: &str = "listens";
 /// The file with the cluster's own state.
 pub(super) const STATE_FILE: &str = "cluster.backup";
 /// The file with the output of a dump command.
@@ -121,6 +123,10 @@ pub(super) fn arguments(entry: &v2::BackupEntry) -> Vec<String> {
 }
 
 impl Snapshot {
+    pub(super) fn has(&self, name: &str) -> bool {
+        self.tags.iter().any(|tag| tag == name)
+    }
+
     /// Returns `None` if skep did not write it.
     pub(super) fn entry(self) -> Option<v2::BackupEntry> {
         let values = |name: &'static str| {
@@ -134,22 +140,21 @@ impl Snapshot {
             });
             pairs.collect::<Option<BTreeMap<String, u64>>>()
         };
-        let has = |name: &str| self.tags.iter().any(|tag| tag == name);
-        has(TAG).then_some(())?;
+        self.has(TAG).then_some(())?;
         let revision = values("revision").find_map(|text| text.parse().ok());
 
         Some(skep_proto::message!(v2::BackupEntry {
             cluster: decode(values("cluster").next()?)?,
             service: values("service")
                 .next()
-                .or((has("state") || has("image")).then_some(""))?
+                .or((self.has("state") || self.has("image")).then_some(""))?
                 .to_owned(),
             node: decode(values("node").next()?)?,
             slots: values("slot").map(decode).collect::<Option<_>>()?,
             time_ms: values("time").next()?.parse().ok()?,
             sources: by_source("source")?,
             origins: by_source("origin")?,
-            dump: has("dump"),
+            dump: self.has("dump"),
             revision: revision.unwrap_or(0),
             images: values("image").map(decode).collect::<Option<_>>()?,
             id: self.id.clone(),

@@ -155,18 +155,10 @@ impl NodeBackups for BackupServer {
         &self,
         request: Request<v2::LoadDumpRequest>,
     ) -> RpcResult<v2::NodeBackupResponse> {
-        let message = self.admit(request)?;
-        let repository = self.repository(message.repository)?;
-        let restore = Restore::open(&self.backups, message.restore.unwrap_or_default()).await?;
-        let start_timeout = std::time::Duration::from_millis(message.start_timeout_ms);
-        restore
-            .load(
-                &repository,
-                &message.snapshot,
-                &message.load.unwrap_or_default(),
-                start_timeout,
-            )
-            .await?;
+        let mut message = self.admit(request)?;
+        let restore =
+            Restore::open(&self.backups, message.restore.take().unwrap_or_default()).await?;
+        restore.load(message).await?;
         Ok(Response::new(v2::NodeBackupResponse::default()))
     }
 

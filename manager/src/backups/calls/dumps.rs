@@ -1,11 +1,13 @@
 //! Names the tasks and the commands for dumps and their loads.
 
+use std::time::Duration;
+
 use skep_proto::ids::{RequestId, TaskId};
 use skep_proto::message;
 use skep_proto::option::BackupOptions;
 use skep_proto::task::{Slot, TaskState};
 use skep_proto::wire::{WireId, v2};
-use tonic::Status;
+use tonic::{Code, Status};
 
 use super::{BackupCalls, node_restore, outdated};
 use crate::backups::{sources, switch, too_old};
@@ -15,8 +17,11 @@ use crate::record::backups::millis;
 use crate::state::State;
 use crate::state::backups::{Part, Phase};
 
+/// The first call repeats a failing load command only for this long, so that the user sees why the second one waits.
+const FIRST_START_TIMEOUT: Duration = Duration::from_secs(5);
+
 /// Returns `None` if the files of the part are saved.
-pub(super) fn command(
+pub(crate) fn command(
     state: &State,
     name: &str,
     part: &Part,
@@ -69,6 +74,7 @@ impl BackupCalls {
         state: State,
         id: RequestId,
         task: TaskId,
+        is_retry: bool,
     ) -> Result<BackupOutput, Status> {
         let (node, message) = node_restore(&state, id, Phase::Fetching)?;
         let restore = state.restores().get(&id).ok_or_else(outdated)?;
@@ -77,6 +83,13 @@ impl BackupCalls {
             .and_then(|service| BackupOptions::of(&service.spec).load());
         let command =
             command.ok_or_else(|| Status::failed_precondition(switch::NO_LOAD_COMMAND))?;
+
+        let mut start_timeout = restore.start_timeout;
+        if is_retry {
+            self.await_node(node).await?;
+        } else {
+            start_timeout = start_timeout.min(FIRST_START_TIMEOUT);
+        }
 
         let mut session = self.transfer_session(&state, Some(node), false).await?;
         let request = message!(v2::LoadDumpRequest {
@@ -87,11 +100,15 @@ impl BackupCalls {
                 task: task.to_bytes(),
                 command: command.to_owned()
             })),
-            start_timeout_ms: millis(restore.start_timeout),
+            start_timeout_ms: millis(start_timeout),
         });
         drop(state);
 
-        session.client.load_dump(request).await?;
-        Ok(BackupOutput::Done)
+        match session.client.load_dump(request).await {
+            Err(status) if is_retry && status.code() == Code::Aborted => {
+                Err(Status::failed_precondition(status.message()))
+            }
+            loaded => loaded.map(|_| BackupOutput::Done),
+        }
     }
 }

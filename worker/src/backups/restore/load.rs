@@ -1,6 +1,7 @@
 //! Makes the new copies of a restore from a dump: a temporary task starts on empty ones, and a command in it loads the dump.
 //!
-//! A dump cannot be loaded twice. The file `loading` says that an attempt has begun, and `loaded` that it has succeeded.
+//! A dump cannot be loaded twice. The file `loading` says that an attempt has begun, and then why it has failed. The file
+//! `loaded` says that it has succeeded.
 
 use std::collections::BTreeMap;
 use std::fs::{self, File};
@@ -13,14 +14,18 @@ use skep_proto::wire::v2;
 
 use super::{FETCHED, Restore, exists, sync};
 use crate::backups::{
-    BackupError, Repository, blocking, create_private, dump, origin, remove, snapshot,
+    BackupError, Repository, blocking, create_private, dump, listeners, origin, remove, snapshot,
 };
+use crate::volumes::transfer::mirror::open_tree;
 
 const LOADING: &str = "loading";
 const LOADED: &str = "loaded";
 
 fn interrupted() -> BackupError {
-    BackupError::Refused("the load of the dump was interrupted; start again".to_owned())
+    BackupError::Refused(
+        "the load of the dump was interrupted, as by a restart of the daemon; start again"
+            .to_owned(),
+    )
 }
 
 /// Creates a directory with the owner and the mode of `model`, if that exists.
@@ -71,33 +76,65 @@ impl Restore {
         sync(&self.directory)
     }
 
-    /// Streams the dump of a backup into a command.
-    pub(crate) async fn load(
+    /// Streams the dump of a backup into a command. That outlasts the call, and ends with the task at the latest. A repeated
+    /// call, such as that of a new leader, waits for its turn and gets the result.
+    pub(crate) async fn load(self, request: v2::LoadDumpRequest) -> Result<(), BackupError> {
+        let work = tokio::spawn(async move {
+            if self.step(Self::has_loaded).await? {
+                return Ok(());
+            }
+            let repository = Repository::new(&self.backups, request.repository)?;
+            let command = request.load.unwrap_or_default();
+            let container = dump::container(&self.backups, &command.task)?;
+            let start_timeout = Duration::from_millis(request.start_timeout_ms);
+            tokio::select! {
+                loaded = self.load_once(&repository, &request.snapshot, &command, start_timeout) => loaded,
+                // The leader knows better why a task has ended.
+                _ = container.wait() => Err(BackupError::Failed("the task that loads the dump has ended".to_owned())),
+            }
+        });
+        work.await
+            .map_err(|error| BackupError::Failed(error.to_string()))?
+    }
+
+    /// Returns whether an earlier attempt has succeeded, or its error.
+    fn has_loaded(&self) -> Result<bool, BackupError> {
+        if exists(&self.directory.join(LOADED)) {
+            return Ok(true);
+        }
+        match fs::read_to_string(self.directory.join(LOADING)) {
+            Err(error) if error.kind() == std::io::ErrorKind::NotFound => Ok(false),
+            Ok(reason) if !reason.is_empty() => Err(BackupError::Refused(reason)),
+            _ => Err(interrupted()),
+        }
+    }
+
+    async fn load_once(
         &self,
         repository: &Repository<'_>,
         id: &str,
         command: &v2::TaskCommand,
         start_timeout: Duration,
     ) -> Result<(), BackupError> {
-        let markers = self.step(|restore| {
-            Ok([LOADING, LOADED].map(|name| exists(&restore.directory.join(name))))
-        });
-        match markers.await? {
-            [_, true] => return Ok(()),
-            [true, false] => return Err(interrupted()),
-            [false, false] => {}
+        let stored = repository.snapshot(id).await?;
+        if stored.has(snapshot::LISTENS) {
+            listeners::wait(&dump::container(&self.backups, &command.task)?).await;
         }
+        let origins = stored.entry().unwrap_or_default().origins;
 
-        let origins = repository.entry(id).await?.origins;
         let consumer = dump::start_load(&self.backups, command, start_timeout).await?;
         self.step(|restore| restore.mark(LOADING)).await?;
         let loaded = repository
             .read_stream(id, snapshot::DUMP_FILE, consumer, self.is_drill)
             .await;
-        loaded.map_err(|error| BackupError::Refused(error.to_string()))?;
 
         let restore = self.clone();
         blocking(move || {
+            if let Err(error) = loaded {
+                // On a full disk, the empty file still refuses another attempt.
+                let _ = fs::write(restore.directory.join(LOADING), error.to_string());
+                return Err(BackupError::Refused(error.to_string()));
+            }
             for (source, copy) in restore.load_copies() {
                 let path = restore.backups.path_of(&copy)?;
                 if let Some(time_ms) = origins.get(restore.stored(&source)) {
@@ -108,6 +145,22 @@ impl Restore {
             restore.mark(LOADED)
         })
         .await
+    }
+
+    /// Fails if the dump has gone elsewhere, such as into memory or the anonymous volume of an image.
+    fn check_has_data(&self) -> Result<(), BackupError> {
+        for copy in self.load_copies().values() {
+            let path = self.backups.path_of(copy)?;
+            let top =
+                open_tree(&path).map_err(|error| BackupError::files("read", &path, &error))?;
+            if top.total(|about| if about.is_file() { about.len() } else { 0 }) > 0 {
+                return Ok(());
+            }
+        }
+        let sources = Vec::from_iter(self.sources.keys().map(String::as_str)).join(", ");
+        Err(BackupError::Refused(format!(
+            "the load command has left no data in {sources}; mount a named volume at the directory in which the service keeps its data"
+        )))
     }
 
     /// Puts the loaded copies where a download would have left them.
@@ -122,6 +175,8 @@ impl Restore {
         for (_, copy) in self.load_volumes() {
             volumes.check_stopped(&copy)?;
         }
+
+        self.check_has_data()?;
 
         // After a crash, a second attempt would stage the volumes that the first has emptied.
         remove(&self.directory.join(LOADED))?;

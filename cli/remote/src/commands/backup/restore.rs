@@ -160,6 +160,12 @@ impl Plan {
                 }
                 RestorePhase::Starting => format!("Starting and monitoring the tasks on {node}"),
                 _ if status.node_down => format!("Waiting for {node}, which is down"),
+                _ if status.loading && !status.obstacle.is_empty() => {
+                    format!(
+                        "Loading the dump, after a failed attempt: {}",
+                        status.obstacle
+                    )
+                }
                 _ if !status.obstacle.is_empty() => {
                     format!("Repeating the download: {}", status.obstacle)
                 }
