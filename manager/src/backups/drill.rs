@@ -29,6 +29,9 @@ const CHECK_INTERVAL: Duration = Duration::from_millis(500);
 /// Bytes of the service's name that start the name of the drill's. The rest of the 63 is for the suffix.
 const MAX_STEM: usize = 36;
 
+/// The highest. A node without memory for both tasks would otherwise kill the larger one, which is the live database.
+const OOM_SCORE: i32 = 1000;
+
 pub(super) fn service_id(restore: RequestId) -> ServiceId {
     ServiceId::new(restore.bits())
 }
@@ -111,6 +114,7 @@ fn task(
     container.namespaces.pid = Default::default();
     container.namespaces.ipc = Default::default();
     container.privileges.devices.clear();
+    container.oom_score_adj = OOM_SCORE;
     if !is_loader {
         // Its data is about to be removed.
         container.stop_grace = Duration::ZERO;

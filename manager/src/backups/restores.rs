@@ -10,6 +10,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use skep_proto::ids::{RequestId, ServiceId};
+use skep_proto::node::Availability;
 use skep_proto::service::Service;
 use skep_proto::spec::Mode;
 use skep_proto::task::{Slot, Task, TaskState};
@@ -362,6 +363,20 @@ impl<'a> Step<'a> {
             };
         }
 
+        self.await_start(task, "its task did not become healthy in time")
+    }
+
+    /// Waits for the task of a temporary service, unless its node would never get it.
+    fn await_start(&mut self, task: Option<&Arc<Task>>, timeout_error: &str) -> Option<Restore> {
+        let restore = self.restore;
+        let node = self.state.node(restore.node)?;
+        if node.spec.availability != Availability::Active
+            && task.is_none_or(|task| task.node.is_none())
+            && let Err(reason) = switch::check_takes_tasks(node)
+        {
+            return self.fail(&reason);
+        }
+
         let deadline = restore
             .since
             .after(restore.start_timeout.saturating_add(PULL_ALLOWANCE));
@@ -370,9 +385,7 @@ impl<'a> Step<'a> {
             return None;
         }
         let status = task.map(|task| status_of(task)).unwrap_or_default();
-        self.fail(&format!(
-            "its task did not become healthy in time: {status}"
-        ))
+        self.fail(&format!("{timeout_error}: {status}"))
     }
 
     /// Returns the unchanged record, to be committed with the removal. The planner deletes the service once its task is gone.

@@ -300,7 +300,7 @@ pub(super) fn check_updated(
     ))
 }
 
-fn check_takes_tasks(node: &Node) -> Result<(), String> {
+pub(super) fn check_takes_tasks(node: &Node) -> Result<(), String> {
     if filter::takes_tasks(node) {
         return Ok(());
     }

@@ -680,6 +680,7 @@ fn a_drill_runs_cut_off_passes_only_with_a_health_check_and_leaves_nothing() {
                 .map(|mount| (&*mount.target, mount.read_only)),
         );
         assert_eq!(mounts, [("/rows", false), ("/logs", true)]);
+        assert_eq!(task.container.oom_score_adj, 1000);
         assert!(
             matches!(&task.container.mounts[0].source, MountSource::Volume(volume) if volume.name.as_deref() == Some("copy"))
         );

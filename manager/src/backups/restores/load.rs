@@ -2,7 +2,7 @@
 
 use skep_proto::task::TaskState;
 
-use super::{PULL_ALLOWANCE, Step, status_of};
+use super::Step;
 use crate::backups::{Outcome, drill};
 use crate::decision::BackupCall;
 use crate::plan::attempt;
@@ -50,15 +50,9 @@ impl Step<'_> {
             };
         }
 
-        let deadline = self
-            .restore
-            .since
-            .after(self.restore.start_timeout.saturating_add(PULL_ALLOWANCE));
-        if self.observed.now < deadline {
-            self.decisions.wake(deadline);
-            return None;
-        }
-        let status = task.map(|task| status_of(task)).unwrap_or_default();
-        self.fail(&format!("a task on empty volumes did not become healthy in time, so the dump was not loaded: {status}"))
+        self.await_start(
+            task,
+            "a task on empty volumes did not become healthy in time, so the dump was not loaded",
+        )
     }
 }

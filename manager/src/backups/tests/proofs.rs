@@ -226,3 +226,14 @@ fn a_run_shows_its_failed_attempt_and_can_be_cancelled() {
     // Only the cluster's own record is left for a pass without a scan.
     assert_eq!(runs::visited(&world.state, false).len(), 1);
 }
+
+#[test]
+fn a_drill_does_not_wait_for_a_node_that_was_drained_during_its_download() {
+    let mut world = new_world();
+    start(&mut world, 2, true);
+    world.edit_node(2, |node| {
+        node.spec.availability = skep_proto::node::Availability::Drain
+    });
+    fetched(&mut world);
+    assert!(finish(&mut world).contains("takes no tasks"));
+}
