@@ -10,6 +10,8 @@ use skep_lab::DaemonStatus;
 use crate::site::{self, BYSTANDER, MANAGER, Site, VICTIM};
 use crate::timeline::{Command, Goal, Recorder};
 
+const PG_BIN: &str = "/usr/lib/postgresql/15/bin";
+
 /// Starts the daemon under a stand-in for systemd, so that SIGTERM means a shutdown of the machine.
 const START_UNDER_SYSTEMD: &str = r#"
     mkdir /tmp/bin; printf '#!/bin/sh\necho stopping\n' >/tmp/bin/systemctl; chmod +x /tmp/bin/systemctl
@@ -31,10 +33,11 @@ pub enum Operation {
     Backup,
     GoodRelease,
     BadRelease,
+    Dump,
 }
 
 impl Operation {
-    pub const ALL: [Self; 13] = [
+    pub const ALL: [Self; 14] = [
         Self::Nothing,
         Self::GoodUpdate,
         Self::BadUpdate,
@@ -48,6 +51,7 @@ impl Operation {
         Self::Backup,
         Self::GoodRelease,
         Self::BadRelease,
+        Self::Dump,
     ];
 
     pub fn name(self) -> &'static str {
@@ -65,6 +69,7 @@ impl Operation {
             Self::Backup => "backup",
             Self::GoodRelease => "good-release",
             Self::BadRelease => "bad-release",
+            Self::Dump => "dump",
         }
     }
 
@@ -80,7 +85,7 @@ impl Operation {
     pub fn prepare_machines(self, cluster: &Cluster) {
         for node in cluster.lab.nodes().unwrap() {
             match (self, node.daemon) {
-                (Self::Backup, _) => {
+                (Self::Backup | Self::Dump, _) => {
                     let restic = packages::tree(&["restic"]).join("usr/bin/restic");
                     cluster.shell(
                         &node.name,
@@ -110,7 +115,13 @@ impl Operation {
                 });
             }
             Self::Rollback => site.require("service update --env-add VERSION=2 web"),
-            Self::Backup => {
+            Self::Backup | Self::Dump => {
+                if self == Self::Dump {
+                    site.require(&format!(
+                        "service update --backup-dump '{PG_BIN}/pg_dump -h 127.0.0.1' \
+                         --backup-load '{PG_BIN}/psql -h 127.0.0.1 -v ON_ERROR_STOP=1' db"
+                    ));
+                }
                 fs::write(format!("{files}/key"), "open-sesame").unwrap();
                 site.require(&format!("secret create key {files}/key"));
                 site.require(&format!(
@@ -171,6 +182,15 @@ impl Operation {
                     old: "1",
                 },
             ),
+            Self::Dump => {
+                run("backup now db", Goal::Other);
+                run(
+                    &format!(
+                        "drill restore db --start-timeout 30s -- {PG_BIN}/psql -h 127.0.0.1 -c 'table writes'"
+                    ),
+                    Goal::Other,
+                );
+            }
         }
     }
 

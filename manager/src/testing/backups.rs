@@ -7,11 +7,12 @@ use skep_proto::ids::{NodeId, RequestId};
 use skep_proto::service::Service;
 use skep_proto::time::{ClusterTime, WallTime};
 
-use crate::backups::catalog::Snapshot;
-use crate::backups::{check, restores, runs, switch};
+use crate::backups::calls::dumps;
+use crate::backups::catalog::{Listing, Snapshot};
+use crate::backups::{check, proof, restores, runs, switch};
 use crate::decision::BackupOutput;
-use crate::state::backups::{Edit, Phase, Saved, Settings};
-use crate::state::{Operation, State, VolumeUser};
+use crate::state::backups::{DumpStage, Edit, Phase, Saved, Settings};
+use crate::state::{BackupChange, Operation, State, VolumeUser};
 
 /// What a node is asked to save.
 #[derive(Clone, Debug)]
@@ -24,6 +25,21 @@ pub struct Capture {
     pub slots: Vec<String>,
     /// The names of the volumes.
     pub volumes: Vec<String>,
+    /// Whether a dump is saved in place of the files; `None` if none can be made now.
+    pub dump: Option<bool>,
+}
+
+impl Capture {
+    fn snapshot(&self, id: String) -> Snapshot {
+        Snapshot {
+            id,
+            service: self.service.clone(),
+            slots: self.slots.clone(),
+            sources: self.volumes.iter().map(|name| (name.clone(), 1)).collect(),
+            is_dump: self.dump == Some(true),
+            ..Snapshot::default()
+        }
+    }
 }
 
 /// What a node is asked to restore.
@@ -37,6 +53,12 @@ pub struct NodeRestore {
     pub number: u64,
     /// Whether its copies are current, and not in place yet.
     pub is_switching: bool,
+    /// Whether it is a drill.
+    pub is_drill: bool,
+    /// Whether its backup is a dump.
+    pub is_dump: bool,
+    /// Whether the leader takes that dump for loaded.
+    pub is_loaded: bool,
     /// The names of the volumes.
     pub volumes: Vec<String>,
 }
@@ -79,16 +101,7 @@ pub fn start_restore(
     (backup, capture): (String, &Capture),
     node: NodeId,
 ) -> Option<Operation> {
-    let snapshot = Snapshot {
-        id: backup,
-        service: service.spec.name.clone(),
-        sources: capture
-            .volumes
-            .iter()
-            .map(|name| (name.clone(), 1))
-            .collect(),
-        ..Snapshot::default()
-    };
+    let snapshot = capture.snapshot(backup);
     let request = switch::Request {
         service,
         snapshot: &snapshot,
@@ -100,6 +113,34 @@ pub fn start_restore(
     };
     let restore = switch::plan(state, request, now).ok()?;
     Some(Edit::Restore(id, Some(Arc::new(restore))).into())
+}
+
+/// Returns the output of the call that plans a scheduled drill among these backups, unless that is refused.
+pub fn plan_drill(
+    state: &State,
+    id: RequestId,
+    now: ClusterTime,
+    service: &str,
+    backups: &[(String, &Capture)],
+) -> Option<BackupOutput> {
+    let listing = Listing {
+        backups: backups
+            .iter()
+            .map(|(id, capture)| capture.snapshot(id.clone()))
+            .collect(),
+        ..Listing::default()
+    };
+    let drill = proof::plan(state, &listing, service, now).ok()?;
+    Some(BackupOutput::Planned(BackupChange(Edit::Restore(
+        id,
+        Some(Arc::new(drill)),
+    ))))
+}
+
+/// Returns the IDs of the backups that `backup ls` shows as proven.
+pub fn proven(state: &State) -> impl Iterator<Item = &String> {
+    let records = state.backup_records().values();
+    records.filter_map(|record| Some(&record.drills.passed.as_ref()?.backup))
 }
 
 /// Returns the operations of `backup restore --cancel`.
@@ -116,6 +157,9 @@ pub fn capture(state: &State, service: &str, run: u64, part: usize) -> Option<Ca
         node: part.node,
         slots: part.slots.clone(),
         volumes: part.sources.clone(),
+        dump: dumps::command(state, service, part)
+            .map(|command| command.is_some())
+            .ok(),
     })
 }
 
@@ -141,6 +185,9 @@ pub fn restores(state: &State) -> impl Iterator<Item = (RequestId, NodeRestore)>
             backup: restore.backup.clone(),
             number: restore.number,
             is_switching: restore.phase == Phase::Switching,
+            is_drill: restore.is_drill,
+            is_dump: restore.dump.is_some(),
+            is_loaded: restore.dump == Some(DumpStage::Loaded),
             volumes: restore.volumes().cloned().collect(),
         };
         (*id, restore)
@@ -150,7 +197,8 @@ pub fn restores(state: &State) -> impl Iterator<Item = (RequestId, NodeRestore)>
 /// Describes a backup or a restore that has not ended.
 pub fn unfinished(state: &State) -> Option<String> {
     let mut records = state.backup_records().iter();
-    let run = records.find(|(_, record)| record.queued || record.active.is_some());
+    let run = records
+        .find(|(_, record)| record.queued || record.active.is_some() || record.drills.is_due);
     let mut restores = state.restores().values();
     let restore = restores.find(|restore| restore.phase != Phase::Ended);
     run.map(|run| format!("{run:?}"))

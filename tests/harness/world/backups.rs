@@ -2,6 +2,8 @@
 //!
 //! A backup is the set of writes in a copy. From the switch of a restore on, invariant 20 expects those writes of its slots.
 
+mod temporary;
+
 use std::collections::{BTreeMap, BTreeSet};
 
 use skep_manager::state::{Entry, LogEntry, Operation, State, VolumeOperation, VolumeUser};
@@ -15,6 +17,7 @@ use super::leader::{Kind, Leader};
 use super::volumes::Disks;
 use super::{MACHINES, World};
 use crate::check::{Check, InvariantViolation};
+pub(super) use temporary::give;
 
 /// Ticks after the world has healed in which all backups and restores must end.
 const LAST_STEPS: u64 = 900;
@@ -27,6 +30,8 @@ pub enum BackupBug {
     InstallsNothing,
     /// A check passes on a damaged repository.
     OverlooksDamage,
+    /// A node reports a dump as loaded although its load command has failed.
+    IgnoresFailedLoad,
 }
 
 /// What happened in such a world, so that a test can tell that something did.
@@ -39,6 +44,10 @@ pub struct BackupSummary {
     pub installed: u64,
     /// Checks that have read the repository.
     pub checked: u64,
+    /// Dumps that were loaded, and then put in place.
+    pub loaded: u64,
+    /// Backups that have passed a scheduled drill.
+    pub proven: usize,
 }
 
 type Writes = BTreeSet<TaskId>;
@@ -51,6 +60,11 @@ pub(super) struct Oracle {
     /// The restores that their node has downloaded, and those that it has installed.
     fetched: BTreeSet<RequestId>,
     installed: BTreeSet<RequestId>,
+    /// The restores whose dump has been loaded.
+    loaded: BTreeSet<RequestId>,
+    /// The backups on whose data the task of a drill has run, and those that the managers have called proven.
+    drilled: BTreeSet<String>,
+    proven: BTreeSet<String>,
     /// Each check of the repository finds damage.
     is_damaged: bool,
     summary: BackupSummary,
@@ -79,6 +93,7 @@ pub fn simulate_with_backups(
         33,
         unfinished.map_or(Ok(()), |work| Err(format!("this does not end: {work}"))),
     );
+    world.note(33, temporary::none_is_left(&world.newest));
     let is_found = world
         .backups
         .as_ref()
@@ -117,8 +132,9 @@ impl Oracle {
             else {
                 continue;
             };
-            let found = backups::restores(state).find(|(_, restore)| restore.number == *number);
-            let Some((_, restore)) = found.filter(|(_, restore)| restore.is_switching) else {
+            let found = backups::restores(state)
+                .find(|(_, restore)| restore.is_switching && restore.number == *number);
+            let Some((_, restore)) = found else {
                 continue;
             };
 
@@ -181,6 +197,7 @@ impl Oracle {
         }
         self.installed.insert(id);
         self.summary.installed += 1;
+        self.summary.loaded += u64::from(restore.is_dump);
         done
     }
 }
@@ -225,6 +242,7 @@ fn captures_current_copies(state: &State, capture: &Capture, disks: &Disks) -> C
 impl World {
     pub(super) fn with_backups(seed: u64, bug: Option<BackupBug>) -> Self {
         let mut world = Self::with_volumes(seed, true);
+        world.user.backups = true;
         world.backups = Some(Oracle {
             bug,
             is_damaged: seed.is_multiple_of(2),
@@ -310,6 +328,9 @@ impl World {
                 if capture.node.is_some_and(|node| !self.reaches(number, node)) {
                     return unreached;
                 }
+                if capture.dump.is_none() {
+                    return failure(ErrorKind::Other, "no task can make the dump");
+                }
                 // A leader that has been replaced saves a past instant too.
                 if state.applied() == self.newest.applied() {
                     let check = captures_current_copies(&state, &capture, self.disks.as_ref()?);
@@ -317,22 +338,28 @@ impl World {
                 }
                 self.backups.as_mut()?.save(capture, self.disks.as_ref()?)
             }
-            BackupCall::Fetch(id) | BackupCall::Install(id) | BackupCall::DiscardRestore(id) => {
+            BackupCall::Fetch(id)
+            | BackupCall::Load(id, _)
+            | BackupCall::InspectCheck(id, _)
+            | BackupCall::Install(id)
+            | BackupCall::DiscardRestore(id) => {
                 let (_, restore) = backups::restores(&state).find(|(other, _)| other == id)?;
                 if !self.reaches(number, restore.node) {
                     return unreached;
                 }
                 let (oracle, disks) = (self.backups.as_mut()?, self.disks.as_mut()?);
-                match call {
-                    BackupCall::Fetch(_) => oracle.fetched.insert(*id),
-                    BackupCall::DiscardRestore(_) => oracle.fetched.remove(id),
-                    _ => {
-                        let running = Vec::from_iter(self.machines.get(&restore.node)?.running());
-                        return oracle.install(*id, &restore, disks, &running);
+                let running = Vec::from_iter(self.machines.get(&restore.node)?.running());
+                return match call {
+                    BackupCall::Fetch(_) => oracle.fetch(*id, &restore, disks, &running),
+                    BackupCall::Load(_, task) => oracle.load(*id, &restore, running.contains(task)),
+                    BackupCall::InspectCheck(_, task) => {
+                        oracle.inspect_drill(*id, &restore, disks, *task)
                     }
+                    BackupCall::DiscardRestore(_) => oracle.discard(*id, &restore, disks, &running),
+                    _ => oracle.install(*id, &restore, disks, &running),
                 };
-                BackupOutput::Done
             }
+            BackupCall::PlanDrill(service) => return self.plan_drill(number, service),
             BackupCall::Check(_) => {
                 let oracle = self.backups.as_mut()?;
                 oracle.summary.checked += 1;
@@ -341,7 +368,7 @@ impl World {
                 }
                 BackupOutput::Done
             }
-            _ => BackupOutput::Done,
+            BackupCall::Maintain | BackupCall::DiscardStaging(..) => BackupOutput::Done,
         };
         Some(Ok(Output::Backup(output)))
     }

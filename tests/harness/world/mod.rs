@@ -433,6 +433,7 @@ impl World {
         self.check_routes(before, after);
         let releases = self.pipeline.check(before, after);
         self.note(39, releases);
+        self.check_proofs(after);
         self.count_updates(before, after);
     }
 

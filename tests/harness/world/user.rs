@@ -106,6 +106,8 @@ pub struct User {
     pub scheduling: bool,
     /// It uses routes.
     pub routes: bool,
+    /// It uses dumps and scheduled drills.
+    pub backups: bool,
     /// Asked and not answered.
     pub asked: Option<PendingCommand>,
     /// Confirmed changes: the mode of each service by name, `None` for one that was removed.
@@ -141,6 +143,9 @@ impl User {
             }
             Command::Create(service) if self.routes => {
                 Command::Create(super::routes::give(service, rng))
+            }
+            Command::Create(service) if self.backups => {
+                Command::Create(super::backups::give(&service, rng))
             }
             Command::Create(service) if self.files => {
                 Command::Create(with_files(service, state, rng))
