@@ -15,7 +15,7 @@ use crate::support::remote_client::RemoteClient;
 
 const APP: &str = include_str!("../../../deploy/examples/shop/app.py");
 const RELEASE: &str = "stack deploy --build --atomic -c compose.yaml -c lab.yaml shop";
-/// Only the first manager fails, so it has no task.
+/// The first manager leads and is killed, so it gets no task.
 const LAB: &str = "x-placed: &placed {deploy: {placement: {constraints: [node.hostname != node-1]}}}
 services: {db: {<<: *placed, x-skep: !reset null}, migrate: *placed, worker: *placed, web: {<<: *placed, ports: ['8080:8000']}}";
 

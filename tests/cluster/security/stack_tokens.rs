@@ -189,7 +189,10 @@ fn both_clients_are_confined_to_the_stack() {
         );
         shell.succeeds(&format!("{client} service rm shop_web"));
     }
+    assert_other_commands_are_refused(&shell);
+}
 
+fn assert_other_commands_are_refused(shell: &Shell) {
     for command in [
         "ps",
         "node ls",
