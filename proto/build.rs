@@ -1,5 +1,9 @@
 //! Compiles the protobuf schema with a compiler written in Rust, so protoc is not needed.
 
+mod build {
+    pub mod subjects;
+}
+
 use std::collections::BTreeSet;
 use std::path::{Path, PathBuf};
 
@@ -207,10 +211,19 @@ fn main() -> Result<(), Box<dyn std::error::Error>> {
     println!("cargo::rerun-if-changed=schema");
     let files = FILES.iter().map(|file| schema.join(file));
     let descriptors = protox::compile(files, [schema])?;
-    let descriptors_v2 = protox::compile(files_v2(schema)?, [schema])?;
+    let mut descriptors_v2 = protox::compile(files_v2(schema)?, [schema])?;
+    // Of the released files that it imports, it needs only the messages.
+    for file in descriptors_v2
+        .file
+        .iter_mut()
+        .filter(|file| file.package() == V1)
+    {
+        file.service.clear();
+    }
+    let all_files = Vec::from_iter(descriptors.file.iter().chain(&descriptors_v2.file));
     // List all RPC methods, so that authorization code can cover every one of them.
     let mut calls = Vec::new();
-    for file in descriptors.file.iter().chain(&descriptors_v2.file) {
+    for file in &all_files {
         for service in &file.service {
             let path = format!("/{}.{}", file.package(), service.name());
             calls.extend(
@@ -223,7 +236,10 @@ fn main() -> Result<(), Box<dyn std::error::Error>> {
     }
     let out = PathBuf::from(std::env::var("OUT_DIR")?);
     std::fs::write(out.join("calls.rs"), format!("&{calls:?}"))?;
+    std::fs::write(out.join("subjects.rs"), build::subjects::table(&all_files))?;
     tonic_prost_build::configure()
+        .extern_path(".skep.v1", "crate::wire::v1")
+        .bytes(".skep.v2.ForwardChunk")
         .btree_map(".")
         .type_attribute(".", "#[non_exhaustive]")
         .generate_default_stubs(true)

@@ -78,10 +78,21 @@ impl Caller {
         looked_up.await.ok().flatten()
     }
 
+    /// Returns the name for the audit log.
+    pub async fn text(self) -> String {
+        let name = self.name().await;
+        name.map_or_else(
+            || "unknown".to_owned(),
+            |name| String::from_utf8_lossy(name.as_bytes()).into_owned(),
+        )
+    }
+
     fn look_up(&self) -> Option<HeaderValue> {
         let looked_up = self.name.get_or_init(|| {
             let peer = self.peer?;
-            let login = peer.pid().and_then(login_of);
+            // Only root is believed, who could also edit the log.
+            let through_sudo = || sudo_caller(peer.pid().filter(|_| peer.uid() == 0)?);
+            let login = peer.pid().and_then(login_of).or_else(through_sudo);
             let text = described(&user(peer.uid()), login.map(user).as_deref(), &self.host);
             HeaderValue::from_str(&text).ok()
         });
@@ -115,6 +126,15 @@ fn login_of(pid: i32) -> Option<u32> {
         .parse()
         .ok()
         .filter(|uid| *uid != UNSET_LOGINUID)
+}
+
+/// Returns who has started process `pid` with sudo. An SSH server without PAM sets no login UID.
+fn sudo_caller(pid: i32) -> Option<u32> {
+    let variables = std::fs::read(format!("/proc/{pid}/environ")).ok()?;
+    let uid = variables
+        .split(|byte| *byte == 0)
+        .find_map(|entry| entry.strip_prefix(b"SUDO_UID="))?;
+    std::str::from_utf8(uid).ok()?.parse().ok()
 }
 
 fn user(uid: u32) -> String {

@@ -5,6 +5,7 @@
 
 #[cfg(target_env = "gnu")]
 mod allocator;
+mod audit;
 mod backup_stream;
 mod bootstrap;
 mod builds;
@@ -15,6 +16,7 @@ mod chunks;
 mod compat;
 pub mod config;
 mod engine_api;
+mod history;
 mod image_push;
 mod images;
 mod joining;

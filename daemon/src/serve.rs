@@ -48,6 +48,9 @@ use super::socket;
 use super::streams::RelayService;
 use super::volumes::VolumesService;
 
+/// Many times the window of one call, so that a forwarded connection that is not read does not block the others.
+const CONNECTION_WINDOW: u32 = 64 << 20;
+
 /// Runs the daemon until it gets a stop signal or hits a fatal error.
 ///
 /// # Errors
@@ -70,11 +73,12 @@ pub async fn serve(settings: Settings) -> anyhow::Result<()> {
     let builder = Builder::open(node.store().clone(), builder_paths).await;
     let stop = CancellationToken::new();
     node.builder.get_or_init(|| builder.clone());
-    let routes = routes(&node);
+    let routes = node.audited(routes(&node));
     engine_api.serve(routes.clone(), node.clone(), settings.engine_api)?;
     let visitors = UnixListenerStream::new(listener)
         .map(|stream| Ok::<_, std::io::Error>(ClientConnection::new(stream?, &hostname().into())));
     let users = Server::builder()
+        .initial_connection_window_size(CONNECTION_WINDOW)
         .add_routes(routes)
         .serve_with_incoming_shutdown(visitors, stop.clone().cancelled_owned());
     let users = tokio::spawn(users);

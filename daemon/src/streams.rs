@@ -7,7 +7,7 @@ use std::task::{Context as PollContext, Poll};
 
 use parking_lot::RwLock;
 use skep_manager::Manager;
-use skep_manager::streams::Relay;
+use skep_manager::streams::{Names, Relay};
 use skep_proto::channel;
 use skep_proto::wire::v1::blobs_server::BlobsServer;
 use skep_proto::wire::v1::containers_server::ContainersServer;
@@ -15,8 +15,10 @@ use skep_proto::wire::v1::streams_server::StreamsServer;
 use skep_proto::wire::v1::volume_transfer_server::VolumeTransferServer;
 use skep_proto::wire::v2::incoming_volumes_server::IncomingVolumesServer;
 use skep_proto::wire::v2::node_backups_server::NodeBackupsServer;
+use skep_proto::wire::v2::node_history_server::NodeHistoryServer;
 use skep_proto::wire::v2::node_images_server::NodeImagesServer;
 use skep_proto::wire::v2::node_proxy_server::NodeProxyServer;
+use skep_proto::wire::v2::node_tasks_server::NodeTasksServer;
 use skep_proto::wire::v2::node_volumes_server::NodeVolumesServer;
 use skep_worker::standalone::Standalone;
 use skep_worker::streams::StreamServer;
@@ -29,6 +31,7 @@ use tonic::server::NamedService;
 use tonic::service::Routes;
 use tonic::service::interceptor::InterceptedService;
 
+use crate::history::HistoryService;
 use crate::proxy::ProxyService;
 
 /// The error for a cluster-wide request on a worker.
@@ -43,8 +46,12 @@ pub fn node_routes(
     worker: &Worker,
     proxy: ProxyService,
     backups: &Backups,
+    standalone: Standalone,
+    history: HistoryService,
     manager: Option<&Manager>,
 ) -> Routes {
+    let tasks = NodeTasksServer::new(worker.task_service(standalone));
+    let history = NodeHistoryServer::new(history);
     let proxy =
         NodeProxyServer::new(proxy).max_decoding_message_size(skep_proxy::MAX_MESSAGE_BYTES);
     let blobs = BlobsServer::new(worker.blobs());
@@ -64,6 +71,8 @@ pub fn node_routes(
             let routes = routes.add_service(manager.for_managers(pulls));
             let routes = routes.add_service(manager.for_managers(backups));
             let routes = routes.add_service(manager.for_managers(proxy));
+            let routes = routes.add_service(manager.for_managers(tasks));
+            let routes = routes.add_service(manager.for_managers(history));
             manager.node_routes(routes.add_service(manager.for_managers(containers)))
         }
         None => Routes::new(InterceptedService::new(blobs, nodes_only))
@@ -73,6 +82,8 @@ pub fn node_routes(
             .add_service(InterceptedService::new(pulls, nodes_only))
             .add_service(InterceptedService::new(backups, managers_only))
             .add_service(InterceptedService::new(proxy, managers_only))
+            .add_service(InterceptedService::new(tasks, managers_only))
+            .add_service(InterceptedService::new(history, managers_only))
             .add_service(InterceptedService::new(containers, nodes_only)),
     }
 }
@@ -100,16 +111,20 @@ struct Parts {
     containers: Arc<StreamServer>,
     /// The relay, or why there is none.
     relay: Result<StreamsServer<Relay>, &'static str>,
+    names: Option<Names>,
 }
 
 impl Parts {
     fn new(
         standalone: &Standalone,
         tasks: Option<StreamServer>,
-        relay: Result<StreamsServer<Relay>, &'static str>,
+        manager: Result<&Manager, &'static str>,
     ) -> Self {
-        let containers = Arc::new(StreamServer::local(standalone.clone(), tasks));
-        Self { containers, relay }
+        Self {
+            containers: Arc::new(StreamServer::local(standalone.clone(), tasks)),
+            relay: manager.map(Manager::streams),
+            names: manager.ok().map(Names::new),
+        }
     }
 }
 
@@ -121,8 +136,8 @@ impl Streams {
     }
 
     /// Enables the services of a node that is in a cluster.
-    pub fn open(&self, containers: StreamServer, relay: Option<StreamsServer<Relay>>) {
-        self.set(Some(containers), relay.ok_or(NOT_A_MANAGER));
+    pub fn open(&self, containers: StreamServer, manager: Option<&Manager>) {
+        self.set(Some(containers), manager.ok_or(NOT_A_MANAGER));
     }
 
     /// Enables only the local container service, because the manager is locked. Other requests fail with `reason`.
@@ -148,8 +163,13 @@ impl Streams {
         }
     }
 
-    fn set(&self, tasks: Option<StreamServer>, relay: Result<StreamsServer<Relay>, &'static str>) {
-        let parts = Parts::new(&self.standalone, tasks, relay);
+    /// Returns the names that this node's manager knows, if it has one.
+    pub fn names(&self) -> Option<Names> {
+        self.parts.read().names.clone()
+    }
+
+    fn set(&self, tasks: Option<StreamServer>, manager: Result<&Manager, &'static str>) {
+        let parts = Parts::new(&self.standalone, tasks, manager);
         *self.parts.write() = parts;
     }
 
@@ -207,9 +227,12 @@ impl Service<Request<Body>> for RelayService {
         Poll::Ready(Ok(()))
     }
 
-    fn call(&mut self, request: Request<Body>) -> Self::Future {
+    fn call(&mut self, mut request: Request<Body>) -> Self::Future {
         match self.0.parts().relay {
-            Ok(mut relay) => Box::pin(async move { relay.call(request).await }),
+            Ok(mut relay) => Box::pin(async move {
+                crate::caller::name(&mut request).await;
+                relay.call(request).await
+            }),
             Err(reason) => refuse(reason),
         }
     }

@@ -36,6 +36,7 @@ pub mod recovery;
 pub mod remote;
 pub mod routes;
 mod rpc;
+mod runs;
 mod scaling;
 mod stacks;
 pub mod state;

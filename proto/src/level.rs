@@ -236,6 +236,8 @@ pub enum ClusterFeature {
     StackReleases,
     /// Days in the durations of service options.
     Days,
+    /// The jobs of `service run`, which the leader removes.
+    Runs,
     /// Checks of the repository, results and schedules of restore drills, dumps, and restores into another service.
     ProvenBackups,
     /// Authentication services that are bound to their sites, and the options of routes that came with them.
@@ -268,7 +270,7 @@ impl ClusterFeature {
             Self::Conditions | Self::SpareImages => 9,
             Self::Maintenance => 9,
             Self::StackReleases => 9,
-            Self::Days => 9,
+            Self::Days | Self::Runs => 9,
             Self::SiteOptions | Self::WebhookDelivery => 9,
         }
     }
@@ -319,6 +321,7 @@ impl fmt::Display for ClusterFeature {
             Self::Maintenance => "maintenance turns",
             Self::StackReleases => "stack releases, stack tokens and additional build contexts",
             Self::Days => "durations in days",
+            Self::Runs => "service run",
             Self::SiteOptions => "these options of routes",
             Self::WebhookDelivery => "these settings of webhooks",
         })

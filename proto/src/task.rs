@@ -207,6 +207,12 @@ pub struct Attachment {
     pub address: Ipv4Addr,
 }
 
+/// Splits a printed task name, `web.1.ID` or `web.1.ID@NODE`, into the slot's name and the ID, which may be shortened.
+pub fn split_name(name: &str) -> Option<(&str, &str)> {
+    let (slot, id) = name.split('@').next()?.rsplit_once('.')?;
+    (slot.contains('.') && !id.is_empty()).then_some((slot, id))
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;

@@ -414,7 +414,7 @@ impl<E: TaskRuntime, K: Kernel> Agent<E, K> {
     }
 
     /// Returns this node's container executor.
-    pub(crate) fn exec(&self) -> &E {
+    pub(crate) fn exec(&self) -> &Arc<E> {
         &self.tools.exec
     }
 

@@ -8,6 +8,7 @@ pub mod container;
 mod forward;
 pub mod health;
 mod inject;
+pub(crate) mod log_archive;
 mod pull;
 mod request;
 pub mod table;

@@ -6,6 +6,7 @@ mod disk_probe;
 mod error;
 mod halt;
 mod image_pulls;
+mod log_retention;
 mod problems;
 
 use std::collections::BTreeMap;
@@ -19,6 +20,7 @@ use skep_netd::LinuxKernel;
 use skep_proto::ids::{NodeId, RequestId};
 use skep_proto::image::Image;
 use skep_proto::node::Role;
+use skep_proto::wire::v2::node_tasks_server::NodeTasks;
 use skep_proto::wire::{WireId, v1};
 use tokio::sync::watch;
 use tokio::task::JoinHandle;
@@ -38,10 +40,11 @@ use crate::cluster::overlay_client::grants;
 use crate::cluster::peers::Peers;
 use crate::cluster::report::Outbox;
 use crate::containers::container::ContainerManager;
-use crate::containers::table;
+use crate::containers::{log_archive, table};
 use crate::rpc::blobs::BlobServer;
-use crate::rpc::streams::{Sources, StreamServer};
+use crate::rpc::streams::{Sources, StandaloneService, StreamServer, TaskServer};
 use crate::rpc::volume_transfer::TransferServer;
+use crate::standalone::Standalone;
 use crate::volumes::Volumes;
 use skep_image::Store;
 use skep_image::registry::Registries;
@@ -184,7 +187,7 @@ impl Worker {
             rival: config.aside,
             ..ClusterInfo::default()
         });
-        let disk_maintenance = disk_maintenance::run(&config, &store, &outbox, &seen);
+        let disk_maintenance = disk_maintenance::run(&config, &store, &outbox, &seen, &exec);
         let transfer = TransferServer::new(
             config.volumes,
             Arc::clone(&outbox),
@@ -312,6 +315,15 @@ impl Worker {
         self.streams.clone()
     }
 
+    /// Returns the service for work in and beside this node's tasks, to be served with the node's other services.
+    pub fn task_service(&self, standalone: Standalone) -> impl NodeTasks + Clone + use<> {
+        TaskServer {
+            streams: self.streams(),
+            standalone: StandaloneService(standalone),
+            puller: Arc::downgrade(self.agent.exec()),
+        }
+    }
+
     /// Returns the service that moves volumes from and to this node, to be served with the node's other services.
     pub fn volume_transfer(&self) -> TransferServer {
         self.transfer.clone()
@@ -365,6 +377,8 @@ impl Worker {
         } = self;
         drop((agent, drills));
         db.close().await;
+        // The next cluster must not read the logs of this one. A node that has removed no task has none.
+        drop(tokio::fs::remove_dir_all(data_root.join(log_archive::DIRECTORY)).await);
         Ok(Db::forget(&data_root)?)
     }
 
@@ -440,10 +454,10 @@ fn open_exec(config: &Config, store: Store, peers: Peers) -> Result<Containers, 
         cgroup_parent: config.cgroup_parent.clone(),
     })?;
     let (registries, volumes) = (config.registries.clone(), config.volumes.clone());
-    Ok(
-        ContainerManager::open(store, peers, registries, runtime, files(config), volumes)?
-            .with_remap(config.remap),
-    )
+    let exec = ContainerManager::open(store, peers, registries, runtime, files(config), volumes)?;
+    exec.shared()
+        .open_archive(config.data_root.join(log_archive::DIRECTORY));
+    Ok(exec.with_remap(config.remap))
 }
 
 /// Returns the directory of per-container files. It is not below the exec root: containers can write to some of these

@@ -93,25 +93,27 @@ impl EngineApi {
         identity: Extensions,
         access: Access,
     ) -> BoxFuture<'static, ()> {
-        self.serve_with(stream, Backend::new(self.routes.clone(), identity), access)
+        let backend = Backend::new(self.routes.clone(), identity.clone());
+        self.serve_with(stream, backend, identity, access)
     }
 
     /// Like [`Self::serve`], for a stack token. It gets only the routes whose calls the managers confine to its stacks.
     pub fn serve_stacks(&self, stream: UnixStream, identity: Extensions) -> BoxFuture<'static, ()> {
-        let mut backend = Backend::new(self.routes.clone(), identity);
+        let mut backend = Backend::new(self.routes.clone(), identity.clone());
         backend.is_for_stacks = true;
         // What it converts lacks the networks that it cannot see.
         let api = Self {
             caches: Arc::default(),
             ..self.clone()
         };
-        api.serve_with(stream, backend, Access::Full)
+        api.serve_with(stream, backend, identity, Access::Full)
     }
 
     fn serve_with(
         &self,
         stream: UnixStream,
         backend: Backend,
+        identity: Extensions,
         access: Access,
     ) -> BoxFuture<'static, ()> {
         let session = Session {
@@ -132,8 +134,17 @@ impl EngineApi {
                 if request.headers().contains_key(UPGRADE) {
                     request.extensions_mut().insert(observer.clone());
                 }
+                let line = format!("{} {}", request.method(), request.uri().path());
+                let host = session.host.clone();
+                let identity = identity.clone();
                 let response = routes::respond(session.clone(), execs.clone(), request);
-                async move { Ok::<_, Infallible>(response.await) }
+                async move {
+                    let response = response.await;
+                    if response.status() == http::StatusCode::FORBIDDEN {
+                        host.refused(&identity, line).await;
+                    }
+                    Ok::<_, Infallible>(response)
+                }
             });
             let stream = TokioIo::new(connection::escape_first(stream).await?);
             tokio::select! {

@@ -106,6 +106,10 @@ async fn admit(
             client,
         }),
         Err(status) => {
+            node.audit.refused(
+                &format!("{}@{from}", crate::audit::ANONYMOUS),
+                "client certificate",
+            );
             drop(refuse(&mut stream, &status).await);
             anyhow::bail!("{from}: {}", status.message())
         }

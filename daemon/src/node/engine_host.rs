@@ -10,6 +10,15 @@ use super::state::Node;
 use crate::listen_addr::{self, AddressArgs, host_port};
 
 impl Host for Node {
+    fn refused(&self, identity: &tonic::Extensions, request: String) -> BoxFuture<'_, ()> {
+        let caller = identity.get::<crate::caller::Caller>().cloned();
+        Box::pin(async move {
+            if let Some(caller) = caller {
+                self.audit.refused(&caller.text().await, &request);
+            }
+        })
+    }
+
     fn addresses(&self, written: Addresses) -> BoxFuture<'_, anyhow::Result<NodeAddresses>> {
         Box::pin(async move {
             let parse = |field: &'static str, text: Option<String>| {

@@ -27,7 +27,9 @@ use super::state::{
     Active, IDENTITY_MISSING, InitOutcome, Joined, LOCKED, MANAGER, Node, Phase, known_managers,
 };
 use super::{local_images, machine, reconnect};
+use crate::audit::AuditLog;
 use crate::config::{CGROUP, Config};
+use crate::history::HistoryService;
 use crate::listener::{self, NodeListener};
 use crate::membership::Membership;
 use crate::proxy::ProxyService;
@@ -66,6 +68,7 @@ impl Node {
         let standalone = standalone.await;
         let node = Arc::new(Self {
             home: IdentityStore::new(&config.data_root),
+            audit: AuditLog::open(&config.data_root),
             store,
             registries,
             volumes,
@@ -191,6 +194,11 @@ impl Node {
         let dial = dial::by_identity(identity.clone());
         let mut active = Active {
             listener: NodeListener::new(listener)?,
+            history: HistoryService::new(
+                self.audit.clone(),
+                worker.cluster_info(),
+                &self.config.data_root,
+            ),
             proxy: ProxyService::new(membership.node, self.config.exec_root.clone()),
             membership,
             identity,
@@ -205,7 +213,7 @@ impl Node {
             active.worker.cluster_info(),
             self.home.clone(),
         );
-        let placed = self.keep_place(active.worker.cluster_info());
+        let placed = self.clone().keep_place(active.worker.cluster_info());
         tokio::spawn(active.stop.clone().run_until_cancelled_owned(renewed));
         tokio::spawn(active.stop.clone().run_until_cancelled_owned(placed));
         let info = active.worker.cluster_info();
@@ -214,6 +222,11 @@ impl Node {
             .clone()
             .supervise(move || info.borrow().removed);
         tokio::spawn(active.stop.clone().run_until_cancelled_owned(supervised));
+        let sampled = active
+            .history
+            .clone()
+            .sample(active.worker.streams(), self.config.exec_root.clone());
+        tokio::spawn(active.stop.clone().run_until_cancelled_owned(sampled));
         Ok(active)
     }
 

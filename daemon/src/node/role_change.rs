@@ -179,10 +179,15 @@ impl Node {
     /// Updates this node's listeners to serve its current worker and manager.
     pub(super) fn update_listeners(self: &Arc<Self>, active: &mut Active) -> anyhow::Result<()> {
         let manager = active.manager.as_ref();
-        let mut routes =
-            streams::node_routes(&active.worker, active.proxy.clone(), &self.backups, manager);
-        self.streams
-            .open(active.worker.streams(), manager.map(Manager::streams));
+        let mut routes = streams::node_routes(
+            &active.worker,
+            active.proxy.clone(),
+            &self.backups,
+            self.standalone(),
+            active.history.clone(),
+            manager,
+        );
+        self.streams.open(active.worker.streams(), manager);
         *self.user_service.write() = manager.map(Manager::user_service);
         if let Some(manager) = manager {
             routes = routes.add_service(manager.for_tokens(crate::builds::server(self)));
@@ -195,7 +200,7 @@ impl Node {
         }
         active
             .listener
-            .serve(&active.identity, routes, &active.stop)
+            .serve(&active.identity, self.audited(routes), &active.stop)
     }
 
     async fn begin_managing(

@@ -19,7 +19,9 @@ use skep_worker::volumes::Volumes;
 use skep_worker::{Backups, NodeNetwork, Worker};
 use tokio::sync::{Mutex, watch};
 use tokio_util::sync::CancellationToken;
+use tonic::service::Routes;
 
+use crate::audit::{AuditLog, audited};
 use crate::config::Config;
 use crate::listener::NodeListener;
 use crate::membership::Membership;
@@ -49,6 +51,7 @@ pub struct Node {
     pub(crate) backups: Backups,
     /// Set before the daemon is ready.
     pub(crate) builder: std::sync::OnceLock<skep_builder::Builder>,
+    pub(crate) audit: AuditLog,
     pub(super) phase: Mutex<Phase>,
     /// The client API of this node's manager; readable while `phase` is locked.
     pub(super) user_service: RwLock<Option<UserService>>,
@@ -85,6 +88,11 @@ impl Node {
     /// Returns the metrics of the routes, if this node runs a proxy.
     pub(crate) async fn route_metrics(&self) -> Option<String> {
         crate::proxy::metrics(&self.config.exec_root).await
+    }
+
+    /// Returns `routes` with the calls of users recorded in the audit log.
+    pub(crate) fn audited(&self, routes: Routes) -> Routes {
+        audited(routes, self.audit.clone(), self.streams())
     }
 
     /// Returns this node's standalone containers.
@@ -133,6 +141,7 @@ pub(super) struct Active {
     pub(super) manager: Option<Manager>,
     pub(super) worker: Worker,
     pub(super) proxy: crate::proxy::ProxyService,
+    pub(super) history: crate::history::HistoryService,
     pub(super) listener: NodeListener,
     pub(super) stop: CancellationToken,
 }

@@ -386,6 +386,7 @@ fn rolled<'a>(
             request.rotation == Rotation::Rolling || state.sets_variable(&it.spec.task, id)
         })
         .filter(move |it| !pre_update::is_idle_job(state, it))
+        .filter(|service| skep_proto::run::service_of(&service.spec).is_none())
         .filter(move |it| !changes_next(state, it, &request.changing))
 }
 

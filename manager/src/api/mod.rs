@@ -14,6 +14,7 @@ mod event_filter;
 mod events;
 mod files;
 mod files_rpc;
+mod history;
 mod image_copies;
 mod images;
 mod maintenance;
@@ -29,12 +30,14 @@ mod rollout;
 mod root;
 mod routes;
 mod rpc;
+mod runs;
 mod scheduling;
 mod service_list;
 mod services;
 mod settings;
 mod show;
 mod stacks;
+mod task_access;
 mod tasks;
 mod tokens;
 mod volume_moves;
@@ -103,6 +106,9 @@ user_services! {
     v2::backups_server::BackupsServer,
     v2::cluster_volumes_server::ClusterVolumesServer,
     v2::encryption_server::EncryptionServer,
+    v2::history_server::HistoryServer,
+    v2::runs_server::RunsServer,
+    v2::task_access_server::TaskAccessServer,
     v2::maintenance_server::MaintenanceServer,
     v2::monitoring_server::MonitoringServer,
     v2::notifications_server::NotificationsServer,
@@ -194,6 +200,19 @@ pub const CALLS: &[(&str, Permission)] = &[
     ("/skep.v2.ClusterVolumes/SetVolumeLoss", Permission::Admin),
     ("/skep.v2.Encryption/GetEncryption", Permission::Read),
     ("/skep.v2.Encryption/SetEncryption", Permission::Admin),
+    ("/skep.v2.History/GetUsageHistory", Permission::Read),
+    ("/skep.v2.History/ListAuditEntries", Permission::Admin),
+    ("/skep.v2.Runs/StartRun", Permission::Admin),
+    ("/skep.v2.TaskAccess/AttachRun", Permission::Admin),
+    // A task's files include its secrets.
+    ("/skep.v2.TaskAccess/CopyFromTask", Permission::Admin),
+    ("/skep.v2.TaskAccess/CopyToTask", Permission::Admin),
+    ("/skep.v2.TaskAccess/DebugTask", Permission::Admin),
+    ("/skep.v2.TaskAccess/FindTask", Permission::Admin),
+    ("/skep.v2.TaskAccess/ForwardPort", Permission::Admin),
+    ("/skep.v2.TaskAccess/GetTaskStats", Permission::Read),
+    ("/skep.v2.TaskAccess/ListLogGaps", Permission::Read),
+    ("/skep.v2.TaskAccess/StatTaskPath", Permission::Admin),
     ("/skep.v2.Maintenance/ListTurns", Permission::Read),
     ("/skep.v2.Maintenance/PlanStop", Permission::Read),
     ("/skep.v2.Maintenance/RequestTurn", Permission::Admin),

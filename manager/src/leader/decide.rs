@@ -61,6 +61,9 @@ fn decide(state: &State, observed: &Observations, memory: &mut Memory) -> Decisi
     maintenance::decide(state, observed, &mut memory.maintenance, &mut decisions);
     stacks::decide(state, observed, &mut decisions);
     cron::decide(state, observed, &mut decisions);
+    if may_scan {
+        crate::runs::decide(state, observed, &mut decisions);
+    }
     backups::decide(state, observed, may_scan, &mut decisions);
     volumes::decide(state, observed, &mut memory.volumes, &mut decisions);
     routes::decide(state, observed, &mut memory.routes, &mut decisions);

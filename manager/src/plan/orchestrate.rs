@@ -389,6 +389,12 @@ fn put_from(
     slot: Slot,
     (desired, start_at): (TaskState, Option<ClusterTime>),
 ) {
+    // A command that a user has run by hand is never repeated, whatever has ended it.
+    if skep_proto::run::service_of(&service.spec).is_some()
+        && draft.base.tasks_of(service.id).next().is_some()
+    {
+        return;
+    }
     let task = Task {
         id: draft.ids.task(),
         version: 0,

@@ -89,9 +89,16 @@ impl<'a> Subject<'a> {
         })
     }
 
-    /// Returns the service whose update waits for this job.
+    /// Returns the service whose update waits for this job, or that this job is a run of.
     fn parent(&self) -> Option<&'a Service> {
-        self.state.updated_after(self.service).map(|it| &**it)
+        let run_of = || {
+            self.state
+                .service(skep_proto::run::service_of(&self.service.spec)?)
+        };
+        self.state
+            .updated_after(self.service)
+            .or_else(run_of)
+            .map(|it| &**it)
     }
 
     fn is_sticky(&self) -> bool {

@@ -52,6 +52,10 @@ impl<'a> Examiner<'a> {
         let Some(service) = service.filter(|service| service.removed.is_none()) else {
             return;
         };
+        // The client of a run reports how it ends.
+        if skep_proto::run::RunClient::of(&service.spec.task.container.labels).is_some() {
+            return;
+        }
         let slots = slots::of(self.state, service);
         let faults = self.faults(report, service, &slots);
         let is_job = service.spec.mode.is_job();

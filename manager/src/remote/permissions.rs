@@ -29,9 +29,22 @@ pub const STACK_CALLS: &[&str] = &[
     "/skep.v1.Control/RotateFile",
     "/skep.v1.Control/UpdateService",
     "/skep.v1.Control/WatchService",
+    "/skep.v1.Streams/AnonymousVolumes",
+    "/skep.v1.Streams/Exec",
+    "/skep.v1.Streams/Logs",
+    "/skep.v2.Runs/StartRun",
     "/skep.v2.Stacks/AdvanceRelease",
     "/skep.v2.Stacks/BeginRelease",
     "/skep.v2.Stacks/ListReleases",
+    "/skep.v2.TaskAccess/AttachRun",
+    "/skep.v2.TaskAccess/CopyFromTask",
+    "/skep.v2.TaskAccess/CopyToTask",
+    "/skep.v2.TaskAccess/DebugTask",
+    "/skep.v2.TaskAccess/FindTask",
+    "/skep.v2.TaskAccess/ForwardPort",
+    "/skep.v2.TaskAccess/GetTaskStats",
+    "/skep.v2.TaskAccess/ListLogGaps",
+    "/skep.v2.TaskAccess/StatTaskPath",
 ];
 
 /// Returns the permission that a call requires, or `None` if it is not available remotely.

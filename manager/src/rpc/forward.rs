@@ -30,6 +30,8 @@ const LOCAL_METHODS: [&str; 3] = [
     "/skep.v2.Monitoring/GetUsage",
     LOCAL_STATUS,
 ];
+/// Services that every manager serves itself, so that their streams outlive a leader.
+const LOCAL_SERVICES: [&str; 2] = ["/skep.v2.History/", "/skep.v2.TaskAccess/"];
 /// The method for users who find no leader.
 pub(crate) const LOCAL_STATUS: &str = "/skep.v2.Monitoring/GetLocalStatus";
 /// Header that marks a call forwarded by another manager.
@@ -83,7 +85,9 @@ where
         let clone = self.inner.clone();
         let mut inner = std::mem::replace(&mut self.inner, clone);
         let (mut leader_state, peers) = (self.leader_state.clone(), self.peers.clone());
-        if LOCAL_METHODS.contains(&request.uri().path()) {
+        let path = request.uri().path();
+        if LOCAL_METHODS.contains(&path) || LOCAL_SERVICES.iter().any(|name| path.starts_with(name))
+        {
             return Box::pin(inner.call(request));
         }
         Box::pin(async move {

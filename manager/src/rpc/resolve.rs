@@ -16,6 +16,9 @@ use tonic::{Code, Status};
 use super::limits;
 use crate::state::State;
 
+/// The length of an ID in a list.
+const SHORT_ID: usize = 12;
+
 /// Resolves `reference` to a service, ignoring services that are being removed.
 ///
 /// # Errors
@@ -113,8 +116,16 @@ pub fn task(state: &State, reference: &str) -> Result<Arc<Task>, Status> {
     if let Some(present) = present(state, reference) {
         return Ok(present);
     }
+    let reference = skep_proto::container_id::shorten(reference);
     if let Some(task) = reference.parse().ok().and_then(|id| state.task(id)) {
         return Ok(task.clone());
+    }
+    // Logs print a task as `web.1.ID@NODE`.
+    if let Some((slot, prefix)) = skep_proto::task::split_name(reference)
+        && let Some(current) = present(state, slot)
+    {
+        let of_slot = state.tasks_in(current.service, current.slot);
+        return one("task", prefix, of_slot, |task| task.id, "skep task ls");
     }
     one(
         "task",
@@ -125,10 +136,24 @@ pub fn task(state: &State, reference: &str) -> Result<Arc<Task>, Status> {
     )
 }
 
-/// Like [`task`], but the name of a service selects its first running task. That name goes before a prefix of a task's ID.
+/// Whether `reference` names a service or a slot, whose task may change.
+pub(crate) fn names_slots(state: &State, reference: &str) -> bool {
+    present(state, reference).is_some() || whole_service(state, reference).is_some()
+}
+
+/// Returns the service that `reference` names. Its name goes before a prefix of a task's ID, and its ID after that.
+pub(crate) fn whole_service(state: &State, reference: &str) -> Option<Arc<Service>> {
+    match state.service_named(reference) {
+        Some(named) => present(state, reference).is_none().then(|| named.clone()),
+        None => service(state, reference)
+            .ok()
+            .filter(|_| task(state, reference).is_err()),
+    }
+}
+
+/// Like [`task`], but a service selects its first running task.
 pub(crate) fn task_or_replica(state: &State, reference: &str) -> Result<Arc<Task>, Status> {
-    let service = state.service_named(reference);
-    let Some(service) = service.filter(|_| present(state, reference).is_none()) else {
+    let Some(service) = whole_service(state, reference) else {
         return task(state, reference);
     };
 
@@ -151,7 +176,11 @@ fn present(state: &State, name: &str) -> Option<Arc<Task>> {
     let (service, slot) = name.rsplit_once('.')?;
     let service = state.service_named(service)?;
     let tasks = state.tasks_of(service.id);
-    let here = tasks.filter(|task| task.slot.to_string() == slot);
+    // Lists may shorten the node ID that is the slot of a global service.
+    let here = tasks.filter(|task| {
+        let own = task.slot.to_string();
+        own == slot || slot.len() >= SHORT_ID && own.starts_with(slot)
+    });
     let rank = |task: &&Arc<Task>| {
         let wanted = task.desired <= TaskState::Running;
         let runs = task.status.state == TaskState::Running;
@@ -244,7 +273,15 @@ mod tests {
             let found = task(&state, name).map(|task| task.id);
             assert_eq!(found.ok(), Some(TaskId::new(expected)), "{name}");
         }
-        for name in ["web.eu.4", "web.1", "web.eu", ".1"] {
+        let printed = format!("web.eu.1.{}@node.example", TaskId::new(1));
+        assert_eq!(task(&state, &printed).unwrap().id, TaskId::new(1));
+        for name in [
+            &printed.replace(".1.", ".2."),
+            "web.eu.4",
+            "web.1",
+            "web.eu",
+            ".1",
+        ] {
             let none = task(&state, name).expect_err(name);
             assert!(none.message().contains("skep task ls"), "{none}");
         }

@@ -3,53 +3,60 @@
 use std::time::Duration;
 
 use skep_proto::limits::{ARGUMENT, ARGUMENTS, TEXT};
-use skep_proto::task::TaskState;
+
 use skep_proto::wire::v1;
 use tokio::sync::mpsc;
 use tokio_stream::wrappers::ReceiverStream;
 use tonic::{Status, Streaming};
 
-use super::{Relay, ResponseStream, tasks};
-use crate::rpc::{limits, resolve};
+use super::{Caller, Relay, ResponseStream};
+use crate::rpc::limits;
 
 /// Messages buffered for a slow reader, in each direction.
 const BUFFER: usize = 4;
 /// Timeout for the first message.
 const START_TIMEOUT: Duration = Duration::from_secs(10);
 
+/// Reads the message that says what a streaming call is for.
+pub(crate) async fn first_message<T>(input: &mut Streaming<T>) -> Result<T, Status> {
+    let first = tokio::time::timeout(START_TIMEOUT, input.message()).await;
+    let first = first
+        .map_err(|_| Status::deadline_exceeded("timed out waiting for the start message"))??;
+    first.ok_or_else(|| Status::invalid_argument("the start message is missing"))
+}
+
+pub(crate) fn check_command(start: &v1::ExecStart) -> Result<(), Status> {
+    for (field, words) in [("COMMAND", &start.args), ("--env", &start.env)] {
+        limits::check(ARGUMENTS, field, words.len())?;
+        let longest = words.iter().map(String::len).max();
+        limits::check(ARGUMENT, field, longest.unwrap_or(0))?;
+    }
+    for (field, text) in [("--workdir", &start.workdir), ("--user", &start.user)] {
+        limits::check(TEXT, field, text.as_ref().map_or(0, String::len))?;
+    }
+    Ok(())
+}
+
 impl Relay {
     /// Relays an exec session to the node of the task named in the first message.
     pub(super) async fn pass_exec(
         &self,
+        caller: Caller,
         mut input: Streaming<v1::ExecInput>,
     ) -> Result<ResponseStream<v1::ExecOutput>, Status> {
-        let first = tokio::time::timeout(START_TIMEOUT, input.message()).await;
-        let first = first.map_err(|_| {
-            Status::deadline_exceeded("timed out waiting for the exec start message")
-        })??;
-        let Some(v1::exec_input::What::Start(mut start)) = first.and_then(|first| first.what)
+        let Some(v1::exec_input::What::Start(mut start)) = first_message(&mut input).await?.what
         else {
             return Err(Status::invalid_argument(
                 "the first message must be an exec start message",
             ));
         };
-        for (field, words) in [("COMMAND", &start.args), ("--env", &start.env)] {
-            limits::check(ARGUMENTS, field, words.len())?;
-            let longest = words.iter().map(String::len).max();
-            limits::check(ARGUMENT, field, longest.unwrap_or(0))?;
-        }
-        for (field, text) in [("--workdir", &start.workdir), ("--user", &start.user)] {
-            limits::check(TEXT, field, text.as_ref().map_or(0, String::len))?;
-        }
+        check_command(&start)?;
         let state = self.state().await;
-        let task = resolve::task_or_replica(&state, &start.reference)?;
-        let name = tasks::name(&state, &task);
-        // A task that waits for its health check is still starting, but its container runs.
-        if !matches!(task.status.state, TaskState::Starting | TaskState::Running) {
-            let is = format!("{:?}", task.status.state).to_lowercase();
-            return Err(Status::failed_precondition(format!(
-                "task {name} is not running: its state is {is}; list tasks with: skep task ls"
-            )));
+        let task = caller.running_task(&state, &start.reference)?;
+        if start.privileged && caller.access(&state)?.is_limited() {
+            return Err(Status::permission_denied(
+                "a stack token may not use --privileged",
+            ));
         }
         let mut reached = self
             .reach(&state, &task)

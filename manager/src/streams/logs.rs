@@ -5,17 +5,18 @@ use std::pin::Pin;
 use std::sync::Arc;
 
 use futures_util::stream::{SelectAll, Stream, StreamExt};
-use skep_proto::ids::TaskId;
+use skep_proto::ids::{ServiceId, TaskId};
+use skep_proto::node::Node;
 use skep_proto::task::Task;
-use skep_proto::wire::{WireId, v1};
+use skep_proto::wire::{WireId, v1, v2};
 use tokio::sync::mpsc;
 use tokio_stream::wrappers::ReceiverStream;
-use tonic::Status;
+use tonic::{Request, Status};
 
 use super::merge::Merge;
 use super::source::{self, SourceMessage};
 use super::tasks::{self, Selection};
-use super::{Relay, ResponseStream};
+use super::{Caller, Relay, ResponseStream};
 use crate::state::State;
 
 /// Responses buffered for a slow reader.
@@ -32,10 +33,27 @@ impl Relay {
     /// Streams the requested logs.
     pub(super) async fn read_logs(
         &self,
-        request: v1::LogsRequest,
+        request: Request<v1::LogsRequest>,
     ) -> Result<ResponseStream<v1::LogsAnswer>, Status> {
         let state = self.state().await;
-        let mut meant = tasks::select(&state, &request.references, request.tasks)?;
+        let access = Caller::of(&request).access(&state)?;
+        let is_docker = skep_proto::engine_api::is_caller(&request);
+        let request = request.into_inner();
+        let range = request.range.unwrap_or_default();
+        let mut meant = tasks::select(&state, &access, &request.references, request.tasks)?;
+
+        // Docker's clients look up the task of each line, and fail if it is gone.
+        let old = if is_docker {
+            meant.require_known()?;
+            Vec::new()
+        } else {
+            self.list_old_logs(&state, &access, &meant, range)
+                .await?
+                .responses
+        };
+        let listed = old.iter().flat_map(|(_, listed)| &listed.logs);
+        let listed: BTreeSet<TaskId> = listed.filter_map(|log| log.task.parse().ok()).collect();
+        meant.tasks.retain(|task| !listed.contains(&task.id));
         meant
             .tasks
             .retain(|task| tasks::has_run(task) || !task.status.state.ended());
@@ -49,7 +67,8 @@ impl Relay {
         let (sender, receiver) = mpsc::channel(BUFFER);
         let mut reading = LogSession {
             relay: self.clone(),
-            range: request.range.unwrap_or_default(),
+            range,
+            old,
             sender,
             known: left_out,
             numbers: 0,
@@ -68,6 +87,8 @@ struct ClientGone;
 struct LogSession {
     relay: Relay,
     range: v1::LogRange,
+    /// The logs of ended tasks, which each node sends as one stream.
+    old: Vec<(Arc<Node>, v2::ListLogsResponse)>,
     sender: Sender,
     /// Tasks whose logs were opened or skipped.
     known: BTreeSet<TaskId>,
@@ -86,6 +107,9 @@ impl LogSession {
             self.notice(text).await?;
         }
         let mut opened = Vec::new();
+        for (node, listed) in std::mem::take(&mut self.old) {
+            opened.extend(self.open_old(node, listed.logs).await?);
+        }
         for task in meant.tasks.iter().filter(|task| tasks::has_run(task)) {
             opened.push(self.open(&state, task).await?);
         }
@@ -120,6 +144,42 @@ impl LogSession {
         let relay = self.relay.clone();
         let inbox = source::open(relay, state.clone(), task.clone(), self.range, number);
         Ok((number, inbox))
+    }
+
+    /// Like [`Self::open`], for the ended tasks of one node.
+    async fn open_old(
+        &mut self,
+        node: Arc<Node>,
+        logs: Vec<v2::TaskLog>,
+    ) -> Result<Option<(u32, mpsc::Receiver<SourceMessage>)>, ClientGone> {
+        let first = self.numbers;
+        let mut tasks = Vec::new();
+        for log in logs {
+            let (Ok(task), Ok(service)) = (
+                log.task.parse::<TaskId>(),
+                log.service_id.parse::<ServiceId>(),
+            ) else {
+                continue;
+            };
+            let source = v1::LogSource {
+                number: self.numbers,
+                task: task.to_bytes(),
+                node: node.id.to_bytes(),
+                service: service.to_bytes(),
+                name: log.name,
+                node_name: node.description.hostname.clone(),
+            };
+            self.send(v1::logs_answer::What::Source(source)).await?;
+            self.numbers += 1;
+            self.known.insert(task);
+            tasks.push(log.task);
+        }
+        Ok((!tasks.is_empty()).then(|| {
+            (
+                first,
+                self.relay.open_old_logs(node, tasks, self.range, first),
+            )
+        }))
     }
 
     /// Sends the existing lines in time order, and returns the sources that are still open.

@@ -3,12 +3,16 @@
 //! Any manager serves from its applied state, so logs can be read without a leader. Streams are bounded. An unreachable
 //! node is reported by name, and is waited for no longer than the connect timeout.
 
+mod caller;
 mod diagnosis;
 mod exec;
 mod logs;
 mod merge;
+mod names;
+mod nodes;
+mod old_logs;
 mod source;
-mod tasks;
+pub(crate) mod tasks;
 mod usage;
 mod volumes;
 
@@ -27,6 +31,9 @@ use tonic::{Request, Response, Status, Streaming};
 use crate::raft_store::RaftStore;
 use crate::state::State;
 
+pub(crate) use caller::Caller;
+pub(crate) use exec::{check_command, first_message};
+pub use names::Names;
 pub(crate) use usage::CpuSampler;
 
 /// Timeout for a linearizable read, after which the local state is used.
@@ -48,7 +55,7 @@ impl Relay {
     }
 
     /// Returns the newest state available without waiting for a leader.
-    async fn state(&self) -> State {
+    pub(crate) async fn state(&self) -> State {
         match tokio::time::timeout(READ_TIMEOUT, self.store.read()).await {
             Ok(Ok(state)) => state,
             Ok(Err(_)) | Err(_) => self.store.stale(),
@@ -145,7 +152,11 @@ impl v1::streams_server::Streams for Relay {
         &self,
         request: Request<v1::AnonymousVolumesRequest>,
     ) -> Result<Response<v1::AnonymousVolumesAnswer>, Status> {
-        let targets = self.anonymous_targets(&request.get_ref().service).await?;
+        let state = self.state().await;
+        let service = Caller::of(&request)
+            .access(&state)?
+            .service(&request.get_ref().service)?;
+        let targets = self.anonymous_targets(&service.id.to_string()).await?;
         Ok(Response::new(v1::AnonymousVolumesAnswer { targets }))
     }
 
@@ -168,7 +179,7 @@ impl v1::streams_server::Streams for Relay {
         &self,
         request: Request<v1::LogsRequest>,
     ) -> Result<Response<ResponseStream<v1::LogsAnswer>>, Status> {
-        let answers = self.read_logs(request.into_inner()).await?;
+        let answers = self.read_logs(request).await?;
         Ok(Response::new(answers))
     }
 
@@ -176,7 +187,9 @@ impl v1::streams_server::Streams for Relay {
         &self,
         request: Request<Streaming<v1::ExecInput>>,
     ) -> Result<Response<ResponseStream<v1::ExecOutput>>, Status> {
-        let answers = self.pass_exec(request.into_inner()).await?;
+        let answers = self
+            .pass_exec(Caller::of(&request), request.into_inner())
+            .await?;
         Ok(Response::new(answers))
     }
 }

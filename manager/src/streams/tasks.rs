@@ -7,8 +7,9 @@ use skep_proto::ids::{ServiceId, TaskId};
 use skep_proto::node::NodeState;
 use skep_proto::service::Service;
 use skep_proto::task::{Slot, Task, TaskState};
-use tonic::Status;
+use tonic::{Code, Status};
 
+use crate::access::Access;
 use crate::rpc::{limits, resolve};
 use crate::state::State;
 
@@ -19,31 +20,83 @@ pub struct Selection {
     pub tasks: Vec<Arc<Task>>,
     /// Services, whose future tasks are selected too.
     pub services: Vec<ServiceId>,
+    /// References that match nothing, each with its error. A node may still have their logs.
+    pub unknown: Vec<(String, Status)>,
 }
 
-/// Resolves each reference to a service or, failing that, to a task.
-///
-/// # Errors
-/// Fails with the reference that matches nothing.
-pub fn select(state: &State, references: &[String], only_tasks: bool) -> Result<Selection, Status> {
+impl Selection {
+    /// Fails with the first reference that matches nothing.
+    pub fn require_known(&self) -> Result<(), Status> {
+        self.unknown
+            .first()
+            .map_or(Ok(()), |(_, error)| Err(error.clone()))
+    }
+}
+
+/// Resolves each reference to a service or a task. `tasks_first` says which to try first.
+pub(crate) fn select(
+    state: &State,
+    access: &Access<'_>,
+    references: &[String],
+    tasks_first: bool,
+) -> Result<Selection, Status> {
     limits::filters("references", references)?;
     let mut meant = Selection::default();
     for reference in references {
-        let service = resolve::service(state, reference);
-        match service {
-            Ok(service) if !only_tasks => {
+        match (access.service(reference), access.task(reference)) {
+            (service, Ok(task)) if tasks_first || service.is_err() => meant.tasks.push(task),
+            (Ok(service), _) if !tasks_first || service.spec.name == *reference => {
                 meant.tasks.extend(of_service(state, &service));
                 meant.services.push(service.id);
             }
-            service => match (resolve::task(state, reference), service) {
-                (Ok(task), _) => meant.tasks.push(task),
-                (Err(status), _) if only_tasks => return Err(status),
-                (Err(_), Err(status)) => return Err(status),
-                (Err(status), Ok(_)) => return Err(status),
-            },
+            (service, task) => {
+                let error = if tasks_first {
+                    task.err()
+                } else {
+                    service.err()
+                };
+                match error {
+                    Some(error)
+                        if !matches!(error.code(), Code::NotFound | Code::PermissionDenied) =>
+                    {
+                        return Err(error);
+                    }
+                    _ => meant
+                        .unknown
+                        .extend(error.map(|error| (reference.clone(), error))),
+                }
+            }
         }
     }
     Ok(meant)
+}
+
+/// Whether its container runs. A task that waits for its health check is still starting.
+pub fn is_running(task: &Task) -> bool {
+    matches!(task.status.state, TaskState::Starting | TaskState::Running)
+}
+
+/// Selects a running task. For a service or a slot without one, that is the last task that has run.
+pub fn with_files(state: &State, reference: &str) -> Result<Arc<Task>, Status> {
+    let found = resolve::task_or_replica(state, reference);
+    let candidates = match (resolve::whole_service(state, reference), &found) {
+        (_, Ok(task)) if has_run(task) => return found,
+        (Some(service), _) => Vec::from_iter(state.tasks_of(service.id)),
+        (None, Ok(task)) if resolve::names_slots(state, reference) => {
+            Vec::from_iter(state.tasks_in(task.service, task.slot))
+        }
+        (None, Ok(_)) => Vec::new(),
+        (None, Err(_)) => return found,
+    };
+    let last = candidates
+        .into_iter()
+        .filter(|task| has_run(task))
+        .max_by_key(|task| task.created);
+    last.cloned().ok_or_else(|| {
+        Status::failed_precondition(format!(
+            "{reference} has no container; see why with: skep service ps SERVICE"
+        ))
+    })
 }
 
 fn of_service(state: &State, service: &Service) -> Vec<Arc<Task>> {

@@ -1,14 +1,16 @@
 //! Measures what containers use, for the autoscaler and the dashboard. Nothing is stored.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::time::{Duration, Instant};
 
 use futures_util::StreamExt;
 use skep_proto::ids::{NodeId, TaskId};
+use skep_proto::message;
 use skep_proto::task::TaskState;
-use skep_proto::wire::{WireId, v1};
+use skep_proto::wire::{WireId, v1, v2};
+use tonic::Status;
 
-use super::{NodeConnection, Relay};
+use super::{Caller, NodeConnection, Relay, tasks};
 use crate::state::State;
 
 /// A node measures for half a second.
@@ -41,16 +43,79 @@ impl Relay {
 
     /// Measures the containers of each node that responds.
     pub(crate) async fn container_usage(&self) -> Vec<(NodeId, Vec<v1::ContainerStats>)> {
-        let state = &self.store.stale();
+        let state = self.store.stale();
+        let nodes = state.nodes().map(|it| it.id).collect();
+        self.usage_on(&state, nodes).await
+    }
+
+    async fn usage_on(
+        &self,
+        state: &State,
+        nodes: BTreeSet<NodeId>,
+    ) -> Vec<(NodeId, Vec<v1::ContainerStats>)> {
         let measure = |node: NodeId| async move {
             let (_, all) = self.stats(state, (node, Vec::new()), None).await?;
             Some((node, all))
         };
-        let nodes: Vec<NodeId> = state.nodes().map(|it| it.id).collect();
+
         let measured = futures_util::stream::iter(nodes)
             .map(measure)
             .buffer_unordered(CONCURRENT_NODES);
         measured.filter_map(std::future::ready).collect().await
+    }
+
+    /// Measures the running tasks that `references` name, or all that the caller sees.
+    pub(crate) async fn task_stats(
+        &self,
+        caller: &Caller,
+        references: &[String],
+    ) -> Result<v2::GetTaskStatsResponse, Status> {
+        let state = self.state().await;
+        let access = caller.access(&state)?;
+        let selection = tasks::select(&state, &access, references, false)?;
+        selection.require_known()?;
+        let mut wanted = selection.tasks;
+        for service in state
+            .services()
+            .filter(|service| references.is_empty() && access.sees(service))
+        {
+            wanted.extend(state.tasks_of(service.id).cloned());
+        }
+        wanted.retain(|task| tasks::is_running(task));
+        wanted.sort_by_key(|task| task.slot);
+
+        let mut silent = BTreeSet::from_iter(wanted.iter().filter_map(|task| task.node));
+        let mut measured = BTreeMap::new();
+        for (node, containers) in self.usage_on(&state, silent.clone()).await {
+            silent.remove(&node);
+            measured.extend(
+                containers
+                    .into_iter()
+                    .map(|stats| (stats.id.clone(), stats)),
+            );
+        }
+
+        let mut tasks = Vec::from_iter(wanted.iter().filter_map(|task| {
+            let stats = measured.remove(&task.id.to_string())?;
+            let limits = state.template(task.service, task.template)?.limits;
+            Some(message!(v2::TaskStats {
+                id: stats.id,
+                name: tasks::name(&state, task),
+                service: state.service(task.service)?.spec.name.clone(),
+                node: state.host(task.node?),
+                cpu_percent: stats.cpu_percent,
+                nano_cpus_limit: limits.nano_cpus,
+                memory: stats.memory,
+                memory_limit: limits.memory,
+                pids: stats.pids,
+            }))
+        }));
+        tasks.sort_by(|one, other| one.service.cmp(&other.service));
+        let silent_nodes = silent.into_iter().map(|node| state.host(node)).collect();
+        Ok(message!(v2::GetTaskStatsResponse {
+            tasks,
+            silent_nodes
+        }))
     }
 
     /// Sums the use of each node's containers.

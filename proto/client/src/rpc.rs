@@ -73,6 +73,27 @@ methods! {
         DIAGNOSE_NETWORK = DiagnoseNetwork(v1::DiagnoseNetworkRequest) -> v1::DiagnoseNetworkAnswer;
     }
 
+    Cluster "skep.v2.Runs" {
+        START_RUN = StartRun(v2::StartRunRequest) -> v2::StartRunResponse, request_id;
+    }
+
+    Cluster "skep.v2.TaskAccess" {
+        FIND_TASK = FindTask(v2::FindTaskRequest) -> v2::FindTaskResponse;
+        ATTACH_RUN = AttachRun(Streamed<v1::ExecInput>) -> Streamed<v1::ExecOutput>;
+        DEBUG_TASK = DebugTask(Streamed<v2::DebugInput>) -> Streamed<v1::ExecOutput>;
+        FORWARD_PORT = ForwardPort(Streamed<v2::ForwardChunk>) -> Streamed<v2::ForwardChunk>;
+        STAT_TASK_PATH = StatTaskPath(v1::ContainerPath) -> v1::PathInfo;
+        COPY_FROM_TASK = CopyFromTask(v1::ReadPathRequest) -> Streamed<v1::ArchiveChunk>;
+        COPY_TO_TASK = CopyToTask(Streamed<v1::WritePathRequest>) -> v1::ExecNothing;
+        GET_TASK_STATS = GetTaskStats(v2::GetTaskStatsRequest) -> v2::GetTaskStatsResponse;
+        LIST_LOG_GAPS = ListLogGaps(v1::LogsRequest) -> v2::ListLogGapsResponse;
+    }
+
+    Cluster "skep.v2.History" {
+        LIST_AUDIT_ENTRIES = ListAuditEntries(v2::AuditQuery) -> v2::AuditPage;
+        GET_USAGE_HISTORY = GetUsageHistory(v2::UsageQuery) -> v2::UsageHistory;
+    }
+
     Cluster "skep.v1.Tokens" {
         CREATE_TOKEN = CreateToken(successor::CreateTokenRequest) -> v1::CreateTokenAnswer, request_id;
         LIST_TOKENS = ListTokens(v1::ListTokensRequest) -> successor::ListTokensAnswer;

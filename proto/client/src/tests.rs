@@ -66,6 +66,7 @@ fn every_method_is_declared_as_in_the_schema() {
     let schema: String = files
         .map(|file| std::fs::read_to_string(file.unwrap().path()).unwrap())
         .collect();
+    let schema = schema.replace("skep.v1.", "");
     let body = |kind: &str, name: &str| {
         let (_, rest) = schema
             .split_once(&format!("\n{kind} {name} {{"))

@@ -51,12 +51,37 @@ impl Interceptor for CallAuth {
                     .insert("authorization", token.clone());
                 Ok(request)
             }
-            Self::NotFromHere => Err(Status::failed_precondition(
-                "this command needs a node's own daemon (its status, containers, images or volumes) and is not \
-                 available remotely; run it on the node, or with: skep --context default",
-            )),
+            Self::NotFromHere => {
+                let route = request.extensions().get::<Route>();
+                let instead = route.and_then(|route| cluster_command(route.path));
+                let instead =
+                    instead.map(|command| format!("; for a service, use: skep {command}"));
+                Err(Status::failed_precondition(format!(
+                    "this command needs a node's own daemon (its status, containers, images or volumes) and is not \
+                     available remotely; run it on the node, or with: skep --context default{}",
+                    instead.unwrap_or_default()
+                )))
+            }
         }
     }
+}
+
+/// Returns the command that does the work of a node's method through any manager.
+fn cluster_command(path: &str) -> Option<&'static str> {
+    Some(match path.rsplit('.').next()?.split_once('/')? {
+        ("Containers", "Exec") | ("Standalone", "Attach") => "task exec",
+        ("Containers", "Logs") => "service logs",
+        ("Containers", "Stats") => "service stats",
+        ("Containers", "List") => "service ps",
+        ("Containers", "Inspect") => "task inspect",
+        ("Containers", "Top") => "task debug",
+        ("ContainerFiles", _) => "task cp",
+        ("Standalone", "Create") => "service run, or skep task debug",
+        ("Standalone", "Restart") => "service update --force",
+        ("Standalone", "Start" | "Stop") => "service scale",
+        ("Volumes", "ListVolumes") => "volume ls --cluster",
+        _ => return None,
+    })
 }
 
 /// One connection, with the credentials for each kind of call.
@@ -131,7 +156,8 @@ impl Server for Connected {
                 .max_decoding_message_size(MAX_RESPONSE_BYTES),
             Scope::Node => self.node.clone().max_decoding_message_size(MAX_STATE_BYTES),
         };
-        let request = Request::new(Requests(requests));
+        let mut request = Request::new(Requests(requests));
+        request.extensions_mut().insert(route);
         let path = PathAndQuery::from_static(route.path);
 
         Box::pin(async move {

@@ -25,6 +25,7 @@ mod server;
 mod service;
 mod spec;
 mod standalone;
+mod subject;
 pub mod successor;
 mod task;
 mod token;
@@ -43,6 +44,7 @@ pub use field::{
 
 pub use file::{content, content_message};
 pub use registry::with_auth;
+pub use subject::Subject;
 
 /// Paths of all RPCs in the schema, such as `/skep.v1.Control/GetService`.
 pub const CALLS: &[&str] = include!(concat!(env!("OUT_DIR"), "/calls.rs"));

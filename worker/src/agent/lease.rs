@@ -3,17 +3,13 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-use rustix::time::{ClockId, clock_gettime};
 use skep_proto::ids::TaskId;
 use tokio::sync::{Notify, watch};
 
+use crate::node::clock::since_boot;
+
 /// A task starts only with a lease that outlasts a slow renewal.
 const MIN_REMAINING: Duration = Duration::from_secs(8);
-
-/// The time on the clock that the supervisors use.
-pub(super) fn since_boot() -> Duration {
-    Duration::try_from(clock_gettime(ClockId::Boottime)).unwrap_or_default()
-}
 
 /// The leases of the last renewal.
 #[derive(Default)]

@@ -256,6 +256,15 @@ impl<E: TaskRuntime, K: Kernel> Driver<E, K> {
     }
 
     async fn start(&mut self, order: &TaskAssignment) {
+        let attached = tokio::select! {
+            biased;
+            attached = self.tools.exec.wait_for_client(self.id) => attached,
+            Ok(()) = self.wanted.changed() => return,
+        };
+        if let Err(error) = attached {
+            self.kill().await;
+            return self.could_not_begin(&error).await;
+        }
         if order.task.spec.fenced {
             let until = tokio::select! {
                 until = self.tools.leases.acquire(self.id) => until,

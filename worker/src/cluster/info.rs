@@ -32,7 +32,7 @@ pub struct ClusterInfo {
 
 impl ClusterInfo {
     /// Returns whether a node that presents a manager certificate is still a manager, as far as is known here.
-    pub(crate) fn manages(&self, node: NodeId) -> bool {
+    pub fn manages(&self, node: NodeId) -> bool {
         self.nodes.is_empty() || self.nodes.contains(&node)
     }
 }

@@ -23,6 +23,7 @@ use std::time::{Duration, Instant, SystemTime, UNIX_EPOCH};
 use parking_lot::{Mutex, MutexGuard};
 use skep_proto::ids::TaskId;
 use skep_proto::image::Digest;
+use skep_proto::run::RunClient;
 use skep_proto::spec::HealthCheck;
 use skep_proto::time::WallTime;
 use tokio::sync::Semaphore;
@@ -251,6 +252,14 @@ impl<S: Source + 'static> ContainerManager<S> {
         self.origins.obtain(request).await
     }
 
+    /// Pulls the image of a container that another owner creates. Cancel-safe.
+    pub(crate) async fn pull_unclaimed(
+        &self,
+        request: &ContainerRequest,
+    ) -> Result<Digest, ExecError> {
+        self.origins.bring(request).await
+    }
+
     /// Creates a container in the network namespace at `netns`, without starting its program. Leaves nothing
     /// behind on failure.
     ///
@@ -272,7 +281,10 @@ impl<S: Source + 'static> ContainerManager<S> {
         secrets: Vec<String>,
     ) -> Result<(), ExecError> {
         let digest = self.origins.obtained(request).await?;
-        let adjust = |bundle: &mut Bundle| bundle.set_secret_variables(secrets);
+        let adjust = |bundle: &mut Bundle| {
+            bundle.set_secret_variables(secrets);
+            bundle.input |= RunClient::of(&request.spec.labels) == Some(RunClient::Interactive);
+        };
         match self.make(request, digest, netns, adjust).await {
             Ok(container) => {
                 self.forward_log(request.id, &container);
@@ -426,6 +438,7 @@ impl<S: Source + 'static> ContainerManager<S> {
     pub async fn remove(&self, task: TaskId) -> Result<(), ExecError> {
         self.forwarders.finish(task).await;
         if let Ok(container) = self.container(task) {
+            self.containers.keep_log(&container).await;
             container.delete().await.map_err(chain)?;
         }
         self.release(task).await?;

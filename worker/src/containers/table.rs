@@ -4,7 +4,7 @@ mod events;
 mod oom;
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::sync::Arc;
+use std::sync::{Arc, OnceLock};
 
 use parking_lot::{Mutex, MutexGuard};
 use skep_proto::container_id;
@@ -13,6 +13,7 @@ use tokio::sync::watch;
 
 use skep_runtime::runtime::Container;
 
+use super::log_archive::{self, LogArchive};
 pub(crate) use oom::{OomWatch, has_oom_kills};
 
 /// The label that holds a container's name, such as `web.1.ID`.
@@ -44,6 +45,10 @@ pub struct Containers {
     events: Arc<events::Events>,
     /// The IDs of the containers that a user has paused, until their task has noticed.
     new_pauses: watch::Sender<BTreeSet<String>>,
+    /// The IDs of the runs whose client is attached.
+    attached: watch::Sender<BTreeSet<String>>,
+    /// Only the containers of tasks have one.
+    archive: Arc<OnceLock<LogArchive>>,
 }
 
 /// Container counts by state.
@@ -83,6 +88,47 @@ impl NotFound {
 impl Containers {
     pub(super) fn lock(&self) -> MutexGuard<'_, BTreeMap<TaskId, Container>> {
         self.table.lock()
+    }
+
+    /// Keeps the logs of removed containers in `directory` from now on. Blocks.
+    pub(crate) fn open_archive(&self, directory: std::path::PathBuf) {
+        self.archive.get_or_init(|| LogArchive::open(directory));
+    }
+
+    pub(crate) fn archive(&self) -> Option<&LogArchive> {
+        self.archive.get()
+    }
+
+    /// Call it before a container is deleted.
+    pub(crate) async fn keep_log(&self, container: &Container) {
+        if self.archive().is_none() {
+            return;
+        }
+        let table = self.clone();
+        let container = container.clone();
+        let kept = skep_runtime::blocking::run(move || {
+            if let Some((archive, directory)) = table.archive().zip(container.log_path().parent()) {
+                archive.keep(log_archive::describe(&container), directory);
+            }
+        });
+        // This fails only while the daemon stops.
+        drop(kept.await);
+    }
+
+    pub(crate) fn set_attached(&self, container: &Container, is_attached: bool) {
+        self.attached.send_if_modified(|ids| {
+            if is_attached {
+                ids.insert(container.id().to_owned())
+            } else {
+                ids.remove(container.id())
+            }
+        });
+    }
+
+    pub(crate) async fn until_attached(&self, container: &Container) {
+        let mut attached = self.attached.subscribe();
+        // `self` keeps the channel open.
+        drop(attached.wait_for(|ids| ids.contains(container.id())).await);
     }
 
     /// Notes that a user has paused a container.
@@ -147,7 +193,15 @@ impl Containers {
             return Ok(found.clone());
         }
         let prefix = container_id::shorten(reference);
-        let begins = |one: &&Container| !prefix.is_empty() && one.id().starts_with(prefix);
+        // Lists and logs print a task's name with a shortened ID.
+        let printed = skep_proto::task::split_name(reference);
+        let begins = |one: &&Container| match printed {
+            Some((slot, prefix)) => {
+                one.id().starts_with(prefix)
+                    && one.labels().get(NAME) == Some(&format!("{slot}.{}", one.id()))
+            }
+            None => !prefix.is_empty() && one.id().starts_with(prefix),
+        };
         let mut found = all.values().filter(begins).filter(|it| self.is_visible(it));
         match (found.next(), found.next()) {
             (Some(only), None) => Ok(only.clone()),

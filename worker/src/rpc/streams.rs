@@ -22,6 +22,7 @@ mod processes;
 mod response;
 mod standalone;
 mod stats;
+mod tasks;
 
 use skep_proto::channel::{self, Connection};
 use skep_proto::engine_api;
@@ -40,6 +41,7 @@ use lookup::Lookup;
 use response::ResponseStream;
 use skep_runtime::runtime::Container;
 pub use standalone::StandaloneService;
+pub(crate) use tasks::TaskServer;
 
 /// The RPC service for this node's containers.
 #[derive(Clone, Debug)]

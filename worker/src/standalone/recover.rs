@@ -87,6 +87,7 @@ impl StandaloneRunner {
             }
             join_all(recovering).await;
             engine.recover_overrides().await;
+            engine.remove_debug_containers();
             engine.change_bridges(|_| ());
             engine.netd.publish_local_names().await;
             engine.spawn(Box::pin(Arc::clone(&engine).maintain_network()));

@@ -9,7 +9,7 @@ use skep_proto::ids::TaskId;
 use skep_runtime::runtime::Container;
 
 use super::{Entry, Error, TaskSources};
-use crate::containers::table::{Containers, NotFound};
+use crate::containers::table::{Containers, NAME, NotFound};
 
 #[derive(Default)]
 pub(super) struct Registry {
@@ -130,9 +130,10 @@ impl Registry {
             .tasks
             .lock()
             .find(renamed.as_deref().unwrap_or(reference))?;
-        let has_other_name = self
-            .overrides_of(run.id())
-            .is_some_and(|entry| entry.record().name != reference);
+        let has_other_name = self.overrides_of(run.id()).is_some_and(|entry| {
+            let name = &entry.record().name;
+            name != reference && run.labels().get(NAME) != Some(name)
+        });
         if has_other_name && !run.id().starts_with(container_id::shorten(reference)) {
             return Err(NotFound::None(reference.to_owned()));
         }

@@ -247,6 +247,7 @@ impl TaskContainer {
             return Err(self
                 .conflict("belongs to a task that is about to start; change its service instead"));
         }
+        self.table.keep_log(&self.run).await;
         self.run.delete().await.map_err(Error::failed)?;
         self.table.mark_removed(&self.run);
         if let Some(entry) = self.node.overrides_of(self.run.id()) {

@@ -36,6 +36,7 @@ pub(super) fn run(
     store: &Store,
     outbox: &Arc<Outbox>,
     leader: &watch::Receiver<Option<SocketAddr>>,
+    exec: &super::Containers,
 ) -> BoxFuture<'static, ()> {
     let adopting = report_adopted(
         config.volumes.clone(),
@@ -54,8 +55,10 @@ pub(super) fn run(
         unconfirmed: BTreeMap::new(),
     };
     let probing = disk_probe::run(config.data_root.clone(), Arc::clone(outbox));
+    let trimming =
+        super::log_retention::run(exec.shared(), store.clone(), config.data_root.clone());
     Box::pin(async move {
-        tokio::join!(adopting, collector.run(), probing);
+        tokio::join!(adopting, collector.run(), probing, trimming);
     })
 }
 

@@ -138,7 +138,7 @@ fn names_of(path: &[&str]) -> Option<Names> {
     match path {
         [_, "create" | "add"] => None,
         ["service" | "rollout" | "job", _]
-        | ["task", "exec"]
+        | ["task", "exec" | "debug"]
         | ["drill", "task" | "restore"]
         | ["backup", "now" | "ls" | "restore"] => Some(Names::Services),
         ["node", _] | ["drill", "node"] => Some(Names::Nodes),

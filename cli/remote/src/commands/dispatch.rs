@@ -13,13 +13,14 @@ use skep_proto::file::FileKind;
 
 use super::backup::args::BackupCommand;
 use super::build::args::BuilderSubcommand;
-use super::client::{Client, Scope, is_unreachable};
+use super::client::{Client, Scope, is_not_found, is_unreachable};
 use super::container::args::ContainerSubcommand;
 use super::grammar::{CommandLine, NodeSubcommand, RootCommand, SwarmSubcommand};
 use super::servers::args::ServersCommand;
 use super::service::args::ServiceSubcommand;
 use super::standalone::args::StandaloneSubcommand;
 use super::swarm::args::SwarmRequest;
+use super::task::args::TaskSubcommand;
 use super::volume::args::VolumeSubcommand;
 use super::watch::args::WaitArgs;
 use super::{
@@ -82,6 +83,20 @@ fn scope(command: &RootCommand) -> Scope {
     }
 }
 
+/// Returns what does the work of a node's command for a task on any node.
+fn cluster_command(command: &RootCommand) -> Option<&'static str> {
+    match command {
+        RootCommand::Container(ContainerSubcommand::Exec(_)) => Some("task exec"),
+        RootCommand::Container(ContainerSubcommand::Logs(_)) => Some("service logs"),
+        RootCommand::Container(ContainerSubcommand::Stats(_)) => Some("service stats"),
+        RootCommand::Container(ContainerSubcommand::Top(_)) => Some("task debug"),
+        RootCommand::Container(ContainerSubcommand::Standalone(StandaloneSubcommand::Cp(_))) => {
+            Some("task cp")
+        }
+        _ => None,
+    }
+}
+
 fn runtime() -> anyhow::Result<tokio::runtime::Runtime> {
     let runtime = tokio::runtime::Builder::new_current_thread()
         .enable_all()
@@ -134,7 +149,8 @@ pub(crate) fn handler(command: RootCommand, options: &TargetOptions) -> Handler<
         Root::Node(NodeSubcommand::Request(command)) => policy.call(node::execute, command),
         Root::Service(command) => policy.call(service::execute, command),
         Root::Rollout(command) => policy.call(rollout::run, command),
-        Root::Task(command) => policy.call(task::run, command),
+        Root::Task(command) => policy.call(task::execute, command),
+        Root::Audit(args) => policy.call(super::audit::run, args),
         Root::Container(command) => policy.call(container::execute, command),
         Root::Token(command) => policy.call(token::execute, command),
         Root::Network(command) => policy.call(network::run, command),
@@ -178,6 +194,7 @@ struct Policy {
     codes: ExitCodes,
     wait: WaitArgs,
     scope: Scope,
+    cluster_command: Option<&'static str>,
 }
 
 impl Policy {
@@ -186,6 +203,7 @@ impl Policy {
             codes: ExitCodes::of(command),
             wait: deadline::wait_args(command).unwrap_or_default(),
             scope: scope(command),
+            cluster_command: cluster_command(command),
         }
     }
 
@@ -212,13 +230,24 @@ pub(crate) struct Call {
 impl Call {
     /// Connects and runs the command, both within its `--timeout`.
     pub(crate) async fn run(self, options: &TargetOptions) -> Outcome {
-        let Policy { codes, wait, scope } = self.policy;
+        let Policy {
+            codes,
+            wait,
+            scope,
+            cluster_command,
+        } = self.policy;
+        let advise = |error: anyhow::Error| match cluster_command.filter(|_| is_not_found(&error)) {
+            Some(command) => anyhow::anyhow!(
+                "{error:#}; for a service, or a task on another node, use: skep {command}"
+            ),
+            None => error,
+        };
         let deadline = deadline::after(wait.timeout);
         let work = Box::pin(async {
             match Client::connect_for(scope, options).await {
                 Ok(client) => (self.work)(client)
                     .await
-                    .or_else(|error| codes.command_failed(error)),
+                    .or_else(|error| codes.command_failed(advise(error))),
                 Err(error) => codes.connection_failed(error),
             }
         });
@@ -250,7 +279,9 @@ impl ExitCodes {
             | RootCommand::Service(Create(_) | Scale(_) | Update(_) | Rollback(_)) => Self::Rollout,
             RootCommand::Container(ContainerSubcommand::Standalone(StandaloneSubcommand::Run(
                 _,
-            ))) => Self::Container,
+            )))
+            | RootCommand::Service(ServiceSubcommand::Run(_))
+            | RootCommand::Task(TaskSubcommand::Debug(_)) => Self::Container,
             _ => Self::General,
         }
     }
@@ -280,6 +311,9 @@ impl ExitCodes {
             (Self::Rollout, end @ RolloutResult::NoAnswer(_)) => {
                 output::error(&error);
                 Ok(ExitCode::from(end.code()))
+            }
+            (Self::Container, _) if super::client::code_of(&error) == ExitCode::FAILURE => {
+                self.connection_failed(error)
             }
             _ => Err(error),
         }

@@ -1,11 +1,14 @@
 //! `skep task exec` and `skep container exec`: runs a command in a container, attached to this terminal.
 
 pub mod args;
+pub(crate) mod owned;
 mod printer;
 mod signals;
 
 use std::io::{self, IsTerminal};
+use std::path::PathBuf;
 use std::process::ExitCode;
+use std::sync::Arc;
 
 use anyhow::Context;
 use skep_client::{Responses, rpc};
@@ -13,7 +16,7 @@ use skep_docker::detach::Matcher;
 use skep_proto::wire::v1;
 use skep_proto::wire::v1::exec_input::What as In;
 use skep_proto::wire::v1::exec_output::What as Out;
-use tokio::sync::mpsc;
+use tokio::sync::{Semaphore, mpsc};
 use tokio_stream::wrappers::ReceiverStream;
 
 use super::client::Client;
@@ -76,16 +79,16 @@ pub async fn run(client: &Client, args: ExecArgs, place: ExecScope) -> anyhow::R
         .await
 }
 
+fn variables(files: &[PathBuf], given: Vec<String>) -> anyhow::Result<Vec<String>> {
+    let all = read_entries("--env-file", files)?.into_iter().chain(given);
+    Ok(all.filter_map(with_value).collect())
+}
+
 fn start(args: ExecArgs) -> anyhow::Result<v1::ExecStart> {
-    let from_files = read_entries("--env-file", &args.env_file)?;
-    let env = from_files
-        .into_iter()
-        .chain(args.env)
-        .filter_map(with_value);
     Ok(v1::ExecStart {
         reference: args.object,
         args: args.command,
-        env: env.collect(),
+        env: variables(&args.env_file, args.env)?,
         workdir: args.workdir,
         user: args.user,
         privileged: args.privileged,
@@ -132,6 +135,8 @@ pub(super) struct Session {
     sender: mpsc::Sender<v1::ExecInput>,
     keys: Matcher,
     signals: Signals,
+    /// For a container that ends with its client: how many more messages may be sent.
+    window: Option<Arc<Semaphore>>,
 }
 
 impl Session {
@@ -144,6 +149,7 @@ impl Session {
     ) -> anyhow::Result<Self> {
         Ok(Self {
             sender,
+            window: None,
             keys: Matcher::new(if tty { detach_keys } else { Vec::new() }),
             signals: Signals::new(proxy, tty).context("cannot install signal handlers")?,
         })
@@ -162,7 +168,7 @@ impl Session {
         loop {
             tokio::select! {
                 output = outputs.message() => {
-                    if let Some(ended) = printer.print(output)? {
+                    if let Some(ended) = self.receive(output, &mut printer).await? {
                         return Ok(code(ended));
                     }
                 }
@@ -182,12 +188,40 @@ impl Session {
                     }
                 },
                 reaction = self.signals.next() => match reaction {
-                    Reaction::Resize => self.send(In::Resize(terminal_size())).await,
+                    Reaction::Resize => drop(self.sender.try_send(message(In::Resize(terminal_size())))),
                     Reaction::Forward(number) => self.signal(number),
                     Reaction::Exit(number) => return Ok(code(128 + number)),
                 },
             }
         }
+    }
+
+    /// Handles a message from the node, and returns an exit code if the session is over.
+    async fn receive(
+        &self,
+        output: Result<Option<v1::ExecOutput>, skep_client::RpcError>,
+        printer: &mut Printer,
+    ) -> anyhow::Result<Option<i32>> {
+        if let (Some(window), Ok(Some(output))) = (&self.window, &output) {
+            match &output.what {
+                None => {
+                    window.add_permits(1);
+                    return Ok(None);
+                }
+                Some(Out::Failure(failure)) => {
+                    output::notice(&format!("Error: {}", failure.reason));
+                    return Ok(Some(failure.code));
+                }
+                Some(_) => {}
+            }
+        }
+
+        // A slow reader of the output must not stop the heartbeats of the connection.
+        let mut moved = printer.clone();
+        let (ended, moved) =
+            tokio::task::spawn_blocking(move || (moved.print(output), moved)).await?;
+        *printer = moved;
+        ended
     }
 
     /// Sends input. A failure means that the session has ended; the output stream reports why.

@@ -7,7 +7,7 @@ use std::io::{self, Write};
 use std::process::ExitCode;
 
 use jiff::Timestamp;
-use skep_client::rpc;
+use skep_client::{Code, rpc};
 use skep_proto::ids::{NodeId, ServiceId, TaskId};
 use skep_proto::wire::v1::logs_answer::What;
 use skep_proto::wire::{self, v1};
@@ -45,6 +45,9 @@ pub async fn run(client: &Client, args: LogsArgs, of: LogTarget) -> anyhow::Resu
         .once()
         .stream(rpc::CLUSTER_LOGS, &request)
         .await?;
+    if args.since.is_some() {
+        warn_of_gaps(client, &request).await;
+    }
     let (mut sources, mut lines) = (BTreeMap::new(), Lines::default());
     let mut complete = true;
     while let Some(response) = next_response(&mut answers).await? {
@@ -76,6 +79,21 @@ pub async fn run(client: &Client, args: LogsArgs, of: LogTarget) -> anyhow::Resu
     } else {
         ExitCode::FAILURE
     })
+}
+
+/// Lines that no node has any more do not change the exit code.
+async fn warn_of_gaps(client: &Client, request: &v1::LogsRequest) {
+    let warnings = match client.api().once().call(rpc::LIST_LOG_GAPS, request).await {
+        Ok(gaps) => gaps.warnings,
+        // An older manager, or a deploy token, has no logs of removed tasks.
+        Err(error) if matches!(error.code, Code::Unimplemented | Code::PermissionDenied) => {
+            Vec::new()
+        }
+        Err(error) => vec![format!("cannot tell whether any lines are gone: {error}")],
+    };
+    for warning in warnings {
+        output::notice(&format!("Warning: {warning}"));
+    }
 }
 
 /// Prints the logs of containers on this node, one container at a time.

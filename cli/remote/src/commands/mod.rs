@@ -1,6 +1,7 @@
 //! The CLI commands: turns arguments into RPCs and prints the responses.
 
 mod archive;
+mod audit;
 mod backup;
 pub mod build;
 pub mod client;

@@ -1,6 +1,7 @@
 //! `skep task`, and the lists of tasks that other commands show.
 
 pub mod args;
+mod debug;
 mod table;
 mod why;
 
@@ -16,7 +17,15 @@ use super::rows::TaskRow;
 use super::{docker, exec, logs};
 use crate::args::objects::{InspectArgs, ListArgs};
 use crate::output;
-use args::TaskCommand;
+use args::{TaskCommand, TaskSubcommand};
+
+pub(crate) async fn execute(client: &Client, command: TaskSubcommand) -> anyhow::Result<ExitCode> {
+    match command {
+        TaskSubcommand::Released(command) => run(client, command).await,
+        TaskSubcommand::Debug(args) => debug::run(client, args).await,
+        TaskSubcommand::Cp(args) => super::standalone::task_cp(client, args).await,
+    }
+}
 
 /// Runs a `skep task` command.
 ///

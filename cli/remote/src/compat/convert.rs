@@ -21,7 +21,7 @@ use crate::commands::service::args::{self as service, ServiceSubcommand};
 use crate::commands::stack::args::StackSubcommand;
 use crate::commands::standalone::args::{self as standalone, StandaloneSubcommand};
 use crate::commands::swarm::args::{NodeRequest, SwarmRequest};
-use crate::commands::task::args::NamingArgs;
+use crate::commands::task::args::{NamingArgs, TaskSubcommand};
 use crate::commands::token::args::TokenSubcommand;
 use crate::commands::volume::args::VolumeSubcommand;
 use crate::commands::watch::args::WaitArgs;
@@ -37,7 +37,7 @@ impl From<Command> for RootCommand {
             Command::Node(command) => Self::Node(NodeSubcommand::Request(command.into())),
             Command::Service(command) => Self::Service(command.into()),
             Command::Rollout(command) => Self::Rollout(command),
-            Command::Task(command) => Self::Task(command),
+            Command::Task(command) => Self::Task(TaskSubcommand::Released(command)),
             Command::Container(command) => Self::Container(command.into()),
             Command::Token(command) => Self::Token(command.into()),
             Command::Context(command) => Self::Context(command.into()),

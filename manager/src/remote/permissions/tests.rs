@@ -28,8 +28,10 @@ const INSIDE: &[&str] = &[
     "/skep.v2.IncomingVolumes/",
     "/skep.v2.LocalBackups/",
     "/skep.v2.NodeBackups/",
+    "/skep.v2.NodeHistory/",
     "/skep.v2.NodeImages/",
     "/skep.v2.NodeProxy/",
+    "/skep.v2.NodeTasks/",
     "/skep.v2.NodeVolumes/",
     "/skep.v2.VolumeUsers/",
 ];

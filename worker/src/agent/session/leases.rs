@@ -13,8 +13,8 @@ use tokio::task::JoinSet;
 use tonic::transport::Channel;
 
 use crate::agent::Agent;
-use crate::agent::lease::since_boot;
 use crate::agent::task::TaskRuntime;
+use crate::node::clock::since_boot;
 
 /// Interval between renewals.
 const RENEW_INTERVAL: Duration = Duration::from_secs(1);

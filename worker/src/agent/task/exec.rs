@@ -9,6 +9,7 @@ use skep_image::Source;
 use skep_proto::assignment::AssignedTask;
 use skep_proto::ids::TaskId;
 use skep_proto::image::Digest;
+use skep_proto::run::{CLIENT_TIMEOUT, RunClient};
 use skep_proto::task::TaskState;
 use skep_runtime::cgroup::Group;
 use skep_runtime::runtime::{ExecPlan, RunOutcome};
@@ -75,6 +76,11 @@ pub trait TaskRuntime: Send + Sync + 'static {
         _until: Duration,
     ) -> impl Future<Output = Result<(), ExecError>> + Send {
         std::future::ready(Err(ExecError::new("this executor cannot fence containers")))
+    }
+
+    /// Waits until the client of a run has attached, so that it misses no output. Other tasks do not wait. Cancel-safe.
+    fn wait_for_client(&self, _task: TaskId) -> impl Future<Output = Result<(), ExecError>> + Send {
+        std::future::ready(Ok(()))
     }
 
     /// Starts the container's program and returns its process id.
@@ -207,6 +213,16 @@ impl<S: Source + 'static> TaskRuntime for ContainerManager<S> {
     async fn lease(&self, task: TaskId, until: Duration) -> Result<(), ExecError> {
         let leased = self.container(task)?.lease(until).await;
         leased.map_err(|error| ExecError::from_chain(&error))
+    }
+
+    async fn wait_for_client(&self, task: TaskId) -> Result<(), ExecError> {
+        let container = self.container(task)?;
+        if RunClient::of(container.labels()).is_none() {
+            return Ok(());
+        }
+        let attached =
+            tokio::time::timeout(CLIENT_TIMEOUT, self.shared().until_attached(&container)).await;
+        attached.map_err(|_| ExecError::new("the client of this run did not attach"))
     }
 
     async fn held(&self, task: TaskId) -> Result<Vec<OwnedFd>, ExecError> {

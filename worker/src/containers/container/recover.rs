@@ -63,7 +63,11 @@ impl<S: Source + 'static> ContainerManager<S> {
                 None
             }
             RecoveredStage::Created | RecoveredStage::Running { .. } => {
-                self.moved(task, &container)
+                let client = skep_proto::run::RunClient::of(container.labels());
+                let lost = client.map(|_| {
+                    "the daemon restarted, which disconnected the client of this run".to_owned()
+                });
+                lost.or_else(|| self.moved(task, &container))
             }
         };
         self.placeholders.recover(task);

@@ -2,6 +2,7 @@
 
 use std::sync::Arc;
 
+use futures_util::StreamExt;
 use skep_proto::wire::v1;
 use skep_proto::wire::v1::exec_input::What as In;
 use skep_proto::wire::v1::exec_output::What as Out;
@@ -13,6 +14,19 @@ use tonic::{Status, Streaming};
 use super::exec::{QUEUE_LEN, Sender, copy, send_output, terminal_size};
 use super::response::ResponseStream;
 use crate::standalone::{Entry, Error};
+
+pub(super) type Inputs = tonic::codegen::BoxStream<v1::ExecInput>;
+
+/// Whose container a client is attached to.
+#[derive(Clone, Copy)]
+pub(super) enum Owner<'a> {
+    User(&'a Entry),
+    Service,
+    /// The task of a run.
+    Client {
+        has_terminal: bool,
+    },
+}
 
 pub(super) fn failure(error: &Error) -> v1::ExecFailure {
     v1::ExecFailure {
@@ -38,7 +52,7 @@ pub(super) async fn begin(
         match connected {
             Ok(Ok((run, mut streams))) => {
                 streams.input = streams.input.take().filter(|_| start.interactive);
-                relay(Some(&entry), &run, streams, input, &sender).await;
+                relay(Owner::User(&entry), &run, streams, input.boxed(), &sender).await;
             }
             Ok(Err(error)) => {
                 send_output(&sender, Out::Failure(failure(&error))).await;
@@ -60,15 +74,15 @@ pub(super) async fn to_task(
         .map_err(|error| Status::failed_precondition(skep_proto::error::with_causes(&error)))?;
     streams.input = None;
     let (sender, receiver) = mpsc::channel(QUEUE_LEN);
-    tokio::spawn(async move { relay(None, &run, streams, input, &sender).await });
+    tokio::spawn(async move { relay(Owner::Service, &run, streams, input.boxed(), &sender).await });
     Ok(ResponseStream::new(receiver))
 }
 
-async fn relay(
-    entry: Option<&Entry>,
+pub(super) async fn relay(
+    owner: Owner<'_>,
     run: &Container,
     streams: Attached,
-    input: Streaming<v1::ExecInput>,
+    input: Inputs,
     sender: &Sender,
 ) {
     let Attached {
@@ -76,16 +90,31 @@ async fn relay(
         output,
         errors,
     } = streams;
-    let record = entry.map(Entry::record);
     let closes = to.is_some()
-        && record.is_some_and(|it| it.spec.options.stdin_once && !it.spec.task.container.tty);
+        && match owner {
+            Owner::User(entry) => {
+                let spec = &entry.record().spec;
+                spec.options.stdin_once && !spec.task.container.tty
+            }
+            Owner::Service => false,
+            Owner::Client { has_terminal } => !has_terminal,
+        };
     let exited = async {
         // Only the supervisor writes to these pipes, so they end with the container.
         let out = copy(Some(output), sender, std::future::pending(), Out::Output);
         let err = copy(Some(errors), sender, std::future::pending(), Out::Errors);
         tokio::join!(out, err);
-        let code = run.wait().await.code;
-        let Some(entry) = entry else { return code };
+        let ended = run.wait().await;
+        let code = ended.code;
+        // A run is removed with its task, so nothing else would tell its user.
+        if let (Owner::Client { .. }, Some(reason)) = (owner, ended.reason)
+            && (ended.out_of_memory || run.started().is_none())
+        {
+            send_output(sender, Out::Failure(v1::ExecFailure { code, reason })).await;
+        }
+        let Owner::User(entry) = owner else {
+            return code;
+        };
         // The client may use the container's name and ports again as soon as it has the exit code. So wait for the turn
         // that started this run, and then for the one that handles its exit.
         drop(entry.turn().await);
@@ -105,21 +134,16 @@ async fn relay(
     };
     if last {
         send_output(sender, Out::Started(v1::ExecNothing {})).await;
-    } else if closes {
+    } else if closes && matches!(owner, Owner::User(_)) {
         // The container may have just exited.
         drop(run.close_input().await);
     }
 }
 
 /// Handles the client's messages. Returns true if it detaches, and false if it is gone.
-async fn take(
-    mut input: Streaming<v1::ExecInput>,
-    mut to: Option<Writer>,
-    run: &Container,
-    closes: bool,
-) -> bool {
+async fn take(mut input: Inputs, mut to: Option<Writer>, run: &Container, closes: bool) -> bool {
     loop {
-        let what = match input.message().await {
+        let what = match input.next().await.transpose() {
             Ok(Some(message)) => message.what,
             Ok(None) if to.is_some() => Some(In::End(v1::ExecNothing {})),
             // The client has closed its input but may still be reading.

@@ -17,7 +17,7 @@ use skep_runtime::runtime::Container;
 /// Responses buffered for a slow reader.
 const QUEUE_LEN: usize = 2;
 /// Records per response: below gRPC's 4 MiB limit even if every line has the maximum 48 KiB, and attributes.
-const RECORDS: usize = 64;
+pub(super) const RECORDS: usize = 64;
 
 /// Maximum concurrent log readers. Each has its own thread: a follower may stay for days and must not occupy the
 /// daemon's thread pool.
@@ -36,6 +36,26 @@ impl Default for Readers {
 }
 
 impl Readers {
+    /// Runs `read` on a thread of its own, and returns what it sends.
+    pub(super) fn spawn<T: Send + 'static>(
+        &self,
+        read: impl FnOnce(&mpsc::Sender<Result<T, Status>>) -> Result<(), Status> + Send + 'static,
+    ) -> Result<ResponseStream<T>, Status> {
+        let (sender, receiver) = mpsc::channel(QUEUE_LEN);
+        let permit = self.one()?;
+        let thread = std::thread::Builder::new().name("log reader".into());
+        let spawned = thread.spawn(move || {
+            let _permit = permit;
+            if let Err(status) = read(&sender) {
+                // The client may be gone, in which case the error does not matter.
+                let _ = sender.blocking_send(Err(status));
+            }
+        });
+        spawned.map_err(|error| Status::unavailable(format!("cannot start a thread: {error}")))?;
+        Ok(ResponseStream::new(receiver))
+    }
+
+    /// Takes a reader's permit.
     fn one(&self) -> Result<OwnedSemaphorePermit, Status> {
         let one = self.0.clone().try_acquire_owned();
         one.map_err(|_| {
@@ -86,26 +106,21 @@ pub(super) fn send(
     log: LogFile,
     range: &v1::LogRange,
 ) -> Result<ResponseStream<v1::ContainerLogs>, Status> {
+    let wanted = *range;
+    readers.spawn(move |sender| {
+        read(&log, self::range(&wanted), wanted.follow, sender).map_err(|error| {
+            Status::internal(format!("cannot read the log of {}: {error}", log.id))
+        })
+    })
+}
+
+pub(super) fn range(range: &v1::LogRange) -> Range {
     let at = |nanos: Option<u64>| nanos.map(|nanos| UNIX_EPOCH + Duration::from_nanos(nanos));
-    let follow = range.follow;
-    let range = Range {
+    Range {
         tail: range.tail,
         since: at(range.since_ns),
         until: at(range.until_ns),
-    };
-    let (sender, receiver) = mpsc::channel(QUEUE_LEN);
-    let one = readers.one()?;
-    let thread = std::thread::Builder::new().name("log reader".into());
-    let spawned = thread.spawn(move || {
-        let _one = one;
-        if let Err(error) = read(&log, range, follow, &sender) {
-            let reason = format!("cannot read the log of {}: {error}", log.id);
-            // The client may be gone, in which case the error does not matter.
-            let _ = sender.blocking_send(Err(Status::internal(reason)));
-        }
-    });
-    spawned.map_err(|error| Status::unavailable(format!("cannot start a thread: {error}")))?;
-    Ok(ResponseStream::new(receiver))
+    }
 }
 
 fn read(log: &LogFile, range: Range, follow: bool, sender: &Sender) -> std::io::Result<()> {
@@ -148,7 +163,7 @@ fn read(log: &LogFile, range: Range, follow: bool, sender: &Sender) -> std::io::
     }
 }
 
-fn record(record: &Record) -> v1::LogRecord {
+pub(super) fn record(record: &Record) -> v1::LogRecord {
     let stream = match record.stream {
         Stream::Output => v1::OutputStream::Stdout,
         Stream::Errors => v1::OutputStream::Stderr,

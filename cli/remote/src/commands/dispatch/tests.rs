@@ -66,7 +66,7 @@ async fn every_command_exits_with_its_documented_code_without_a_daemon() {
         };
 
         let expected: u8 = match name {
-            "run" | "container run" => 125,
+            "run" | "container run" | "service run" | "task debug" => 125,
             _ if entry(&WITH_ROLLOUT_CODES, name).is_some() => 16,
             _ => 1,
         };

@@ -16,6 +16,7 @@ const CLOSED_GRACE: Duration = Duration::from_secs(1);
 const BROKEN_PIPE: i32 = 141;
 
 /// The output side of a session.
+#[derive(Clone)]
 pub struct Printer {
     stdout: bool,
     stderr: bool,

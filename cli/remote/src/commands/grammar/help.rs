@@ -13,7 +13,7 @@ const GROUPS: [(&str, &str); 6] = [
         "Services",
         "rollout task job route secret config network volume backup",
     ),
-    ("Monitoring", "dashboard events notify drill"),
+    ("Monitoring", "dashboard events audit notify drill"),
     ("Images", "build image builder login logout"),
     (
         "This machine",

@@ -78,7 +78,7 @@ pub(crate) enum RootCommand {
     Rollout(super::service::args::RolloutCommand),
     /// Inspect tasks.
     #[command(subcommand)]
-    Task(super::task::args::TaskCommand),
+    Task(super::task::args::TaskSubcommand),
     /// Manage the containers on this node.
     #[command(subcommand)]
     Container(ContainerSubcommand),
@@ -162,6 +162,11 @@ pub(crate) enum RootCommand {
     Route(super::route::args::RouteCommand),
     /// Show what is wrong in the cluster, and what to do next.
     Status(super::status::StatusArgs),
+    /// Show who has changed or accessed what, and who was refused.
+    ///
+    /// Each node keeps the calls that it gets for 90 days, up to 256 MiB. The result "accepted" does not say how a rollout or a
+    /// program has ended. Exits with 1 if a manager does not answer.
+    Audit(super::audit::AuditArgs),
     /// Manage the webhooks that are told of problems.
     #[command(subcommand)]
     Notify(super::notify::args::NotifyCommand),

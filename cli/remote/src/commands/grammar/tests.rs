@@ -6,6 +6,7 @@ const ARGUMENTS: [&str; 16] = [
     "a",
     "a a",
     "a=1",
+    "a 1",
     "worker",
     "task",
     "bash",

@@ -14,8 +14,11 @@ mod grammar_tests;
 pub(super) mod list;
 mod networks;
 mod options;
+mod port_forward;
 mod rebalance;
+mod run_once;
 pub(super) mod shared;
+mod stats;
 mod update;
 mod values;
 
@@ -57,6 +60,9 @@ pub(crate) async fn execute(
         ServiceSubcommand::Ls(args) => ls(client, args).await,
         ServiceSubcommand::Ps { args, naming } => ps(client, args, naming.into()).await,
         ServiceSubcommand::Logs(args) => logs::run(client, args, logs::LogTarget::Services).await,
+        ServiceSubcommand::Run(args) => run_once::run(client, args).await,
+        ServiceSubcommand::PortForward(args) => port_forward::run(client, args).await,
+        ServiceSubcommand::Stats(args) => stats::run(client, args).await,
         ServiceSubcommand::Inspect(args) => inspect(client, args).await,
         ServiceSubcommand::Update(args) => update::run(client, args.into_args()).await,
         ServiceSubcommand::Rollback(args) => rollback(client, args).await,

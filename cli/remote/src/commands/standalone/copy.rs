@@ -1,4 +1,4 @@
-//! `skep cp`, `export` and `diff`.
+//! `skep cp`, `task cp`, `export` and `diff`.
 
 use std::io::{self, IsTerminal, Write};
 use std::path::{Path, PathBuf};
@@ -6,9 +6,9 @@ use std::process::ExitCode;
 
 use anyhow::{Context, bail, ensure};
 use futures_util::{StreamExt, stream};
-use skep_client::{Code, Responses, RpcError, rpc};
+use skep_client::{Code, Method, Responses, RpcError, Streamed, rpc};
 use skep_fs::archive::{Mounts, Owners, Root, last_name};
-use skep_proto::wire::v1;
+use skep_proto::wire::{v1, v2};
 use tokio_util::io::{ReaderStream, StreamReader, SyncIoBridge};
 
 use super::args::CpArgs;
@@ -20,6 +20,24 @@ use crate::output;
 const CHUNK: usize = 64 << 10;
 /// Stands for a tar archive on the standard input or output.
 const STANDARD_STREAM: &str = "-";
+
+/// The calls that reach the files of a container.
+struct Methods {
+    stat: Method<v1::ContainerPath, v1::PathInfo>,
+    read: Method<v1::ReadPathRequest, Streamed<v1::ArchiveChunk>>,
+    write: Method<Streamed<v1::WritePathRequest>, v1::ExecNothing>,
+}
+
+const ON_NODE: Methods = Methods {
+    stat: rpc::STAT_PATH,
+    read: rpc::READ_PATH,
+    write: rpc::WRITE_PATH,
+};
+const IN_CLUSTER: Methods = Methods {
+    stat: rpc::STAT_TASK_PATH,
+    read: rpc::COPY_FROM_TASK,
+    write: rpc::COPY_TO_TASK,
+};
 
 /// Splits `CONTAINER:PATH`. As in Docker, a local path with a colon starts with `/` or `.`.
 fn in_container(text: &str) -> Option<v1::ContainerPath> {
@@ -62,15 +80,16 @@ fn place(
 /// Describes a path. If it is a link and `follows` is set, the path becomes the link's target.
 async fn stat(
     client: &Client,
+    methods: &Methods,
     at: &mut v1::ContainerPath,
     follows: bool,
 ) -> Result<v1::PathInfo, RpcError> {
-    let info = client.api().call(rpc::STAT_PATH, &*at).await?;
+    let info = client.api().call(methods.stat, &*at).await?;
     if !follows || info.link_target.is_empty() {
         return Ok(info);
     }
     at.path = info.link_target;
-    client.api().call(rpc::STAT_PATH, &*at).await
+    client.api().call(methods.stat, &*at).await
 }
 
 fn is_directory(info: &v1::PathInfo) -> bool {
@@ -79,19 +98,36 @@ fn is_directory(info: &v1::PathInfo) -> bool {
 }
 
 pub(super) async fn cp(client: &Client, args: CpArgs) -> anyhow::Result<ExitCode> {
+    let methods = &ON_NODE;
     match (in_container(&args.source), in_container(&args.target)) {
-        (Some(source), None) => download(client, source, &args).await?,
-        (None, Some(target)) => upload(client, target, &args).await?,
+        (Some(source), None) => download(client, methods, source, &args).await?,
+        (None, Some(target)) => upload(client, methods, target, &args).await?,
         _ => bail!("exactly one of the two paths must be CONTAINER:PATH"),
+    }
+    Ok(ExitCode::SUCCESS)
+}
+
+pub(crate) async fn task_cp(client: &Client, args: CpArgs) -> anyhow::Result<ExitCode> {
+    // All calls of a copy have to reach the same task.
+    let pinned = async |v1::ContainerPath { reference, path }| {
+        let request = skep_proto::message!(v2::FindTaskRequest { reference });
+        let reference = client.api().call(rpc::FIND_TASK, &request).await?.id;
+        anyhow::Ok(v1::ContainerPath { reference, path })
+    };
+    match (in_container(&args.source), in_container(&args.target)) {
+        (Some(source), None) => download(client, &IN_CLUSTER, pinned(source).await?, &args).await?,
+        (None, Some(target)) => upload(client, &IN_CLUSTER, pinned(target).await?, &args).await?,
+        _ => bail!("exactly one of the two paths must be TASK:PATH, such as web.1:/tmp"),
     }
     Ok(ExitCode::SUCCESS)
 }
 
 async fn read(
     client: &Client,
+    methods: &Methods,
     request: v1::ReadPathRequest,
 ) -> anyhow::Result<Responses<v1::ArchiveChunk>> {
-    Ok(client.api().stream(rpc::READ_PATH, &request).await?)
+    Ok(client.api().stream(methods.read, &request).await?)
 }
 
 /// Returns the path that a local link finally points to, so that a copy replaces the file and not the link.
@@ -108,11 +144,12 @@ fn follow_links(path: &str) -> anyhow::Result<String> {
 
 async fn download(
     client: &Client,
+    methods: &Methods,
     mut source: v1::ContainerPath,
     args: &CpArgs,
 ) -> anyhow::Result<()> {
     let written = source.path.clone();
-    let info = stat(client, &mut source, args.follow_link).await?;
+    let info = stat(client, methods, &mut source, args.follow_link).await?;
     let to_output = args.target == STANDARD_STREAM;
     let existing = std::fs::metadata(&args.target).ok().map(|it| it.is_dir());
     let existing = to_output.then_some(true).or(existing);
@@ -131,7 +168,7 @@ async fn download(
             !io::stdout().is_terminal(),
             "refusing to write an archive to a terminal: redirect it"
         );
-        return write_archive(read(client, request).await?, None).await;
+        return write_archive(read(client, methods, request).await?, None).await;
     }
     // Renaming a file to the path of a device such as /dev/stdout would replace the device.
     let is_special = std::fs::metadata(&args.target).is_ok_and(|it| !it.is_dir() && !it.is_file());
@@ -141,7 +178,7 @@ async fn download(
         args.target
     );
     let root = Root::open(&directory)?;
-    let chunks = read(client, request).await?.map(|chunk| {
+    let chunks = read(client, methods, request).await?.map(|chunk| {
         let chunk = chunk.map_err(io::Error::other);
         chunk.map(|it| it.bytes)
     });
@@ -184,10 +221,11 @@ fn packer(args: &CpArgs, target: &str, existing: Option<bool>) -> anyhow::Result
 
 async fn upload(
     client: &Client,
+    methods: &Methods,
     mut target: v1::ContainerPath,
     args: &CpArgs,
 ) -> anyhow::Result<()> {
-    let existing = match stat(client, &mut target, true).await {
+    let existing = match stat(client, methods, &mut target, true).await {
         Ok(info) => Some(is_directory(&info)),
         Err(error) if error.code == Code::NotFound => None,
         Err(error) => return Err(error.into()),
@@ -214,7 +252,7 @@ async fn upload(
         ..Default::default()
     });
     let requests = stream::iter([first]).chain(chunks).boxed();
-    let response = client.api().upload(rpc::WRITE_PATH, requests).await;
+    let response = client.api().upload(methods.write, requests).await;
     // A failure to read is the cause of the daemon's; a broken pipe is its effect.
     if let Some(Ok(Err(error))) = futures_util::FutureExt::now_or_never(packed)
         && error.kind() != io::ErrorKind::BrokenPipe
@@ -241,7 +279,7 @@ pub(super) async fn export(
         name: String::new(),
         without_mounts: true,
     };
-    write_archive(read(client, request).await?, output).await?;
+    write_archive(read(client, &ON_NODE, request).await?, output).await?;
     Ok(ExitCode::SUCCESS)
 }
 

@@ -23,6 +23,7 @@ use crate::args::read;
 pub use crate::compat::commands::run_standalone as run;
 use crate::output;
 use args::{RmArgs, StandaloneSubcommand, StopArgs, UpdateArgs};
+pub(super) use copy::task_cp;
 pub(super) use launch::NOT_STARTED;
 pub use prune::prune;
 pub(super) use prune::prune_now;

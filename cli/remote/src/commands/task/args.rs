@@ -6,6 +6,22 @@ use crate::args::objects::{InspectArgs, ListArgs};
 use crate::commands::exec::args::ExecArgs;
 use crate::commands::logs::args::LogsArgs;
 
+/// All subcommands of `skep task`.
+#[derive(Subcommand, Debug)]
+pub(crate) enum TaskSubcommand {
+    #[command(flatten)]
+    Released(TaskCommand),
+    /// Run another image in the process and network namespaces of a task.
+    ///
+    /// The task's files are in $TASK_ROOT. The container is removed when its command or this client ends.
+    Debug(super::debug::DebugArgs),
+    /// Copy files between a task on any node and this machine.
+    ///
+    /// CONTAINER is a service, a slot such as web.1, or a task. A task that has ended can be read for as long as
+    /// service ps lists it.
+    Cp(crate::commands::standalone::args::CpArgs),
+}
+
 /// Subcommands of `skep task`.
 #[derive(Subcommand, Debug)]
 pub enum TaskCommand {

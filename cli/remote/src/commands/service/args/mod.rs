@@ -56,7 +56,21 @@ pub(crate) enum ServiceSubcommand {
         naming: NamingArgs,
     },
     /// Show the logs of services or tasks.
+    ///
+    /// Each node keeps the logs of removed tasks for 7 days, up to 512 MiB. It keeps 32 MiB above image-gc-threshold, and
+    /// never more than half of its free space. --tail without --since leaves those logs out.
     Logs(LogsArgs),
+    /// Run a command once, in a new container with the settings of a service.
+    ///
+    /// The container gets no traffic, and is removed afterwards. Unless detached, it ends with this client, which exits with
+    /// the command's code, with 15 if its token is refused, or with 125 after another error.
+    Run(super::run_once::RunArgs),
+    /// Forward ports on 127.0.0.1 to a task, until interrupted.
+    ///
+    /// Each new connection goes to the task that runs then, and waits up to 30 s for one.
+    PortForward(super::port_forward::PortForwardArgs),
+    /// Show the CPU and memory use of tasks against their limits, on all nodes.
+    Stats(super::stats::StatsArgs),
     /// Display detailed information on services.
     Inspect(InspectArgs),
     /// Update a service and wait for the rollout.

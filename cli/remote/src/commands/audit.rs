@@ -1,0 +1,134 @@
+//! `skep audit`.
+
+use std::collections::BTreeMap;
+use std::process::ExitCode;
+
+use clap::Args;
+use jiff::Timestamp;
+use serde::Serialize;
+use skep_client::rpc;
+use skep_proto::message;
+use skep_proto::wire::v2;
+
+use super::client::Client;
+use crate::args::objects::ListArgs;
+use crate::args::read;
+use crate::output::{self, Column, Format};
+
+const DEFAULT_TAIL: u64 = 100;
+
+#[derive(Args, Debug)]
+pub(crate) struct AuditArgs {
+    /// Show entries since a timestamp, or a relative time such as 24h.
+    #[arg(long, value_name = "TIME", value_parser = read::moment)]
+    since: Option<u64>,
+    /// Show entries before this time.
+    #[arg(long, value_name = "TIME", value_parser = read::moment)]
+    until: Option<u64>,
+    /// Number of entries to show from the end, or all [default: 100, and all with --since].
+    #[arg(long, short = 'n', value_name = "ENTRIES", value_parser = read::tail)]
+    tail: Option<read::Tail>,
+    /// Only callers whose name contains this, such as anna or token:ci.
+    #[arg(long, value_name = "TEXT")]
+    by: Option<String>,
+    /// Only objects whose name contains this.
+    #[arg(long, value_name = "TEXT")]
+    object: Option<String>,
+    /// Only calls that lacked the permission or a valid token.
+    #[arg(long)]
+    refused: bool,
+    /// `table`, `json`, `array`, or a template such as `{{.By}} {{.Action}}`.
+    #[arg(long, default_value = "table")]
+    format: Format,
+}
+
+#[derive(Serialize)]
+struct AuditRow {
+    time: String,
+    node: String,
+    by: String,
+    action: String,
+    result: String,
+    object: String,
+}
+
+impl From<v2::AuditEntry> for AuditRow {
+    fn from(entry: v2::AuditEntry) -> Self {
+        Self {
+            time: format!(
+                "{:.0}",
+                Timestamp::from_nanosecond(entry.at_ns.into()).unwrap_or_default()
+            ),
+            node: entry.node,
+            by: entry.by,
+            action: entry.action,
+            result: entry.result,
+            object: entry.object,
+        }
+    }
+}
+
+const COLUMNS: &[Column<AuditRow>] = &[
+    ("TIME", |row, _| row.time.clone()),
+    ("NODE", |row, _| row.node.clone()),
+    ("BY", |row, _| row.by.clone()),
+    ("ACTION", |row, _| row.action.clone()),
+    ("RESULT", |row, _| row.result.clone()),
+    ("OBJECT", |row, _| row.object.clone()),
+];
+
+pub(super) async fn run(client: &Client, args: AuditArgs) -> anyhow::Result<ExitCode> {
+    let default = args.since.is_none().then_some(DEFAULT_TAIL);
+    let is_default = args.tail.is_none();
+    let mut left = args.tail.map_or(default, |tail| tail.0).unwrap_or(u64::MAX);
+    let mut query = message!(v2::AuditQuery {
+        since_ns: args.since.unwrap_or(0),
+        before_ns: args.until,
+        by: args.by.unwrap_or_default(),
+        object: args.object.unwrap_or_default(),
+        only_refused: args.refused,
+    });
+
+    let mut rows = Vec::new();
+    let mut silent = BTreeMap::new();
+    while left > 0 {
+        query.limit = u32::try_from(left)
+            .unwrap_or(u32::MAX)
+            .min(v2::AuditQuery::MAX_LIMIT);
+        let page = client.api().call(rpc::LIST_AUDIT_ENTRIES, &query).await?;
+        let count = page.entries.len() as u64;
+        query.before_ns = page.entries.last().map(|entry| entry.at_ns);
+        rows.extend(page.entries.into_iter().map(AuditRow::from));
+        silent.extend(
+            page.silent
+                .into_iter()
+                .map(|node| (node.name.clone(), node)),
+        );
+        left = left.saturating_sub(count);
+        if count < query.limit.into() {
+            break;
+        }
+    }
+
+    rows.reverse();
+    let list = ListArgs {
+        format: args.format,
+        filter: Vec::new(),
+        quiet: false,
+        no_trunc: true,
+    };
+    output::list(&rows, COLUMNS, |row| &row.time, &list)?;
+    if is_default && left == 0 {
+        output::notice("For earlier entries, use --since or --tail.");
+    }
+    for node in silent.values() {
+        let role = if node.is_manager { "manager" } else { "worker" };
+        output::notice(&format!(
+            "Warning: the entries of {role} {} are missing: {}",
+            node.name, node.reason
+        ));
+    }
+    Ok(ExitCode::from(u8::from(
+        silent.values().any(|node| node.is_manager),
+    )))
+}

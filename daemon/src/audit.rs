@@ -1,0 +1,102 @@
+//! The audit log: what users have asked of this node. It is outside the Raft state, so a refusal needs no quorum.
+//!
+//! A call is written when it arrives and again with its result, so that a crash in between leaves a trace. A full or hung
+//! disk holds up no call: the log then says how many entries it has lost.
+
+mod files;
+mod layer;
+
+use std::io;
+use std::path::{Path, PathBuf};
+use std::sync::Arc;
+use std::sync::atomic::{AtomicU64, Ordering};
+use std::time::Duration;
+
+use skep_proto::wire::v2;
+use tokio::sync::{mpsc, oneshot};
+use tokio::task::spawn_blocking;
+
+pub(crate) use files::ANONYMOUS;
+use files::{Entry, Outcome, Writer};
+pub(crate) use layer::audited;
+
+/// Its directory in the data root.
+const DIRECTORY: &str = "audit";
+const QUEUE_LEN: usize = 4096;
+/// How often a log without new entries is checked for expired ones.
+const EXPIRY_INTERVAL: Duration = Duration::from_secs(60 * 60);
+
+/// Clones share the log.
+#[derive(Clone)]
+pub(crate) struct AuditLog {
+    directory: Arc<Path>,
+    queue: mpsc::Sender<Queued>,
+    lost: Arc<AtomicU64>,
+}
+
+enum Queued {
+    Entry(Entry),
+    /// Dropped when all before it is written.
+    Flush(oneshot::Sender<()>),
+}
+
+impl AuditLog {
+    /// Starts the writer, which ends with the last clone.
+    pub(crate) fn open(data_root: &Path) -> Self {
+        let directory = data_root.join(DIRECTORY);
+        let (queue, queued) = mpsc::channel(QUEUE_LEN);
+        let lost = Arc::default();
+        tokio::spawn(write(directory.clone(), queued, Arc::clone(&lost)));
+        Self {
+            directory: directory.into(),
+            queue,
+            lost,
+        }
+    }
+
+    fn record(&self, entry: Entry) {
+        if self.queue.try_send(Queued::Entry(entry)).is_err() {
+            self.lost.fetch_add(1, Ordering::Relaxed);
+        }
+    }
+
+    /// Records a request to the Engine API that was refused before it became a call.
+    pub(crate) fn refused(&self, by: &str, request: &str) {
+        self.record(Entry::new(by, "engine-api", request, Outcome::Refused));
+    }
+
+    /// Returns the newest entries that match, newest first.
+    pub(crate) async fn read(&self, query: v2::AuditQuery) -> io::Result<Vec<v2::AuditEntry>> {
+        let (flush, flushed) = oneshot::channel();
+        drop(self.queue.send(Queued::Flush(flush)).await);
+        drop(flushed.await);
+
+        let directory = Arc::clone(&self.directory);
+        spawn_blocking(move || files::read(&directory, &query)).await?
+    }
+}
+
+async fn write(directory: PathBuf, mut queued: mpsc::Receiver<Queued>, lost: Arc<AtomicU64>) {
+    let mut writer = Writer::new(directory);
+    loop {
+        let mut batch = Vec::new();
+        if let Ok(0) =
+            tokio::time::timeout(EXPIRY_INTERVAL, queued.recv_many(&mut batch, QUEUE_LEN)).await
+        {
+            return;
+        }
+        let lost = lost.swap(0, Ordering::Relaxed);
+        let written = spawn_blocking(move || {
+            writer.catch_up(lost);
+            for item in batch {
+                match item {
+                    Queued::Entry(entry) => writer.append(&entry),
+                    Queued::Flush(flush) => drop(flush),
+                }
+            }
+            writer
+        });
+        let Ok(returned) = written.await else { return };
+        writer = returned;
+    }
+}

@@ -1,0 +1,101 @@
+//! The `Runs` gRPC service.
+
+use std::sync::Arc;
+
+use skep_proto::ids::ServiceId;
+use skep_proto::level::ClusterFeature;
+use skep_proto::message;
+use skep_proto::run::RunClient;
+use skep_proto::spec::ContainerSpec;
+use skep_proto::wire::v2::runs_server::Runs;
+use skep_proto::wire::{v1, v2};
+use tonic::{Request, Response, Status};
+
+use super::Control;
+use super::rpc::request_id;
+use super::services::{answered, new_service, validate_spec};
+use crate::access::Access;
+use crate::plan::Author;
+use crate::raft_store::wall_time;
+use crate::state::{Answer, Change};
+use crate::{actor, runs};
+
+#[tonic::async_trait]
+impl Runs for Control {
+    async fn start_run(
+        &self,
+        request: Request<v2::StartRunRequest>,
+    ) -> Result<Response<v2::StartRunResponse>, Status> {
+        let message = request.into_inner();
+        let request = request_id(&message.request)?;
+        let start = message.start.unwrap_or_default();
+        if start.privileged {
+            return Err(Status::invalid_argument(
+                "a run has the privileges of its service",
+            ));
+        }
+        let state = self.read().await?;
+        let level = self.cluster(&state)?.feature_level;
+        ClusterFeature::Runs
+            .require(level)
+            .map_err(Status::failed_precondition)?;
+        let access = Access::current(&state)?;
+        let service = access.service(&start.reference).or_else(|unknown| {
+            let task = access.task(&start.reference).map_err(|_| unknown)?;
+            access.service(&task.service.to_string())
+        })?;
+
+        let client = if start.interactive {
+            RunClient::Interactive
+        } else {
+            RunClient::Output
+        };
+        let client = (!start.detach).then_some(client);
+        // A repeated request gets the same name.
+        let [.., a, b, c, d] = request.bits().to_be_bytes();
+        let (mut spec, warnings) =
+            runs::job(&state, &service, client, u32::from_be_bytes([a, b, c, d]));
+        let name = spec.name.clone();
+
+        if answered(&state, request)?.is_none() {
+            set_command(&mut spec.task.container, start, message.entrypoint);
+            validate_spec(&state, &spec, Some(&service.spec))?;
+            let author = Author {
+                by: actor::current_actor(),
+                why: String::new(),
+                at: wall_time(),
+            };
+            let id = ServiceId::new(rand::random());
+            let job = new_service(id, Arc::new(spec), service.logins.clone(), author);
+            self.commit(
+                request,
+                Answer::Service(id),
+                vec![Change::PutService(Arc::new(job))],
+            )
+            .await?;
+        }
+        Ok(Response::new(message!(v2::StartRunResponse {
+            name,
+            warnings
+        })))
+    }
+}
+
+fn set_command(container: &mut ContainerSpec, start: v1::ExecStart, entrypoint: Option<String>) {
+    // As in Docker, another entrypoint does not get the arguments of the first.
+    if entrypoint.is_some() || !start.args.is_empty() {
+        container.args = start.args;
+    }
+    if let Some(entrypoint) = entrypoint {
+        container.entrypoint = vec![entrypoint];
+    }
+    for variable in start.env {
+        container
+            .env
+            .retain(|known| known.split('=').next() != variable.split('=').next());
+        container.env.push(variable);
+    }
+    container.user = start.user.or(container.user.take());
+    container.workdir = start.workdir.or(container.workdir.take());
+    container.tty = start.terminal.is_some();
+}

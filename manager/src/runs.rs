@@ -1,0 +1,292 @@
+//! The jobs of `service run`: what they get of their service, and when the leader removes them. Pure.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use skep_proto::constraint::{Constraint, Key, Operator};
+use skep_proto::expand::may_name_slot;
+use skep_proto::level::ClusterFeature;
+use skep_proto::option::{VOLUME_WRITERS, VolumeWriters};
+use skep_proto::run::{CLIENT_TIMEOUT, RunClient, SERVICE_LABEL, service_of};
+use skep_proto::service::Service;
+use skep_proto::spec::{Mount, MountSource, STACK_LABEL, ServiceSpec};
+use skep_proto::time::WallTime;
+
+use crate::decision::{Decisions, Observations, entry_with_change};
+use crate::plan::job_before;
+use crate::state::{Change, State, slot_volumes};
+
+/// For how long `service ps` shows how a detached run has ended. Its output outlives it.
+const DETACHED_KEPT: Duration = Duration::from_secs(60);
+/// Time for a client to learn why its run did not start.
+const ATTACHED_KEPT: Duration = Duration::from_secs(3);
+/// Leaves room for the suffix in a name of 63 characters.
+const MAX_STEM: usize = 50;
+
+/// Returns the job for a run of `service`, and warnings for its user.
+pub(crate) fn job(
+    state: &State,
+    service: &Service,
+    client: Option<RunClient>,
+    suffix: u32,
+) -> (ServiceSpec, Vec<String>) {
+    let spec = &*service.spec;
+    let own = &spec.task.container;
+    let mut job = job_before(spec, own.image.clone(), own.args.clone());
+    job.name = format!("{:.MAX_STEM$}-run-{suffix:08x}", spec.name);
+    job.labels
+        .insert(SERVICE_LABEL.to_owned(), service.id.to_string());
+    // It has to fit beside the service, also on a cluster of one node.
+    job.task.reservations = Default::default();
+
+    let container = &mut job.task.container;
+    container.entrypoint.clone_from(&own.entrypoint);
+    // A proxy that finds its backends by their labels must not send it requests.
+    container
+        .labels
+        .retain(|name, _| !name.starts_with("traefik."));
+    if let Some(stack) = spec.labels.get(STACK_LABEL) {
+        container
+            .labels
+            .insert(STACK_LABEL.to_owned(), stack.clone());
+    }
+    if let Some(client) = client {
+        client.write(&mut container.labels);
+        // An older node would start the program without its client.
+        let older = state
+            .nodes()
+            .filter(|node| node.description.level < ClusterFeature::Runs.level());
+        job.task.constraints.extend(older.map(|node| Constraint {
+            operator: Operator::NotEqual,
+            ..Constraint::equal(Key::Id, node.id.to_string())
+        }));
+    }
+
+    let warnings = protect_data(state, service, &mut job);
+    slot_volumes::name_as_in(service, &mut job.task);
+    (job, warnings)
+}
+
+/// Whether a task of the service is the only one that writes to a mount.
+fn has_one_writer(spec: &ServiceSpec, mount: &Mount) -> bool {
+    let mut paths = spec.task.container.written_paths();
+    let name = match &mount.source {
+        MountSource::Volume(volume) => volume.name.as_deref(),
+        MountSource::Bind { path, .. } => paths.find(|written| written == path),
+        MountSource::Tmpfs { .. } => None,
+    };
+    name.filter(|_| !mount.read_only)
+        .is_some_and(|name| match VolumeWriters::of(&spec.labels) {
+            Some(writers) => writers == VolumeWriters::One,
+            None => {
+                spec.mode.replicas().is_none_or(|replicas| replicas <= 1) || may_name_slot(name)
+            }
+        })
+}
+
+/// Keeps a run from becoming the second writer of a database's files.
+fn protect_data(state: &State, service: &Service, job: &mut ServiceSpec) -> Vec<String> {
+    let spec = &*service.spec;
+    let mounts = job.task.container.mounts.iter_mut();
+    let mounts = Vec::from_iter(mounts.filter(|mount| has_one_writer(spec, mount)));
+    if mounts.is_empty() {
+        return Vec::new();
+    }
+
+    // The planner follows a volume, but knows nothing of a directory.
+    if mounts
+        .iter()
+        .any(|mount| matches!(mount.source, MountSource::Bind { .. }))
+    {
+        let placed = state
+            .tasks_of(service.id)
+            .filter_map(|task| Some((task, task.node?)));
+        let last = placed.max_by_key(|(task, _)| (std::cmp::Reverse(task.slot), task.created));
+        job.task
+            .constraints
+            .extend(last.map(|(_, node)| Constraint::equal(Key::Id, node.to_string())));
+    }
+
+    let is_stopped = (spec.mode.is_job() || spec.mode.replicas() == Some(0))
+        && state
+            .tasks_of(service.id)
+            .all(|task| task.status.state.ended());
+    if is_stopped {
+        // If the service is started meanwhile, it waits for the run.
+        if spec.task.container.written_volumes().next().is_some() && !shares_volume(state, service)
+        {
+            job.labels
+                .insert(VOLUME_WRITERS.label.to_owned(), "one".to_owned());
+        }
+        return Vec::new();
+    }
+
+    let mut warnings = Vec::new();
+    for mount in mounts {
+        mount.read_only = true;
+        warnings.push(format!(
+            "{} is read-only, because {} is its one writer; to write, scale the service to 0, or give it --{} many",
+            mount.target, spec.name, VOLUME_WRITERS.flag
+        ));
+    }
+    warnings
+}
+
+/// Whether another service is meant to write to one of its volumes.
+fn shares_volume(state: &State, service: &Service) -> bool {
+    let is_own = |name: &str| {
+        service
+            .spec
+            .task
+            .container
+            .written_volumes()
+            .any(|(own, _)| own == name)
+    };
+    let others = state
+        .services()
+        .filter(|other| other.id != service.id && !other.spec.mode.is_job());
+    let mut written = others.flat_map(|other| other.spec.task.container.written_volumes());
+    VolumeWriters::of(&service.spec.labels).is_none() && written.any(|(name, _)| is_own(name))
+}
+
+/// Removes the runs that are over. A client removes its own, but it may be gone.
+pub(crate) fn decide(state: &State, observed: &Observations, decisions: &mut Decisions) {
+    for job in state.services().filter(|job| job.removed.is_none()) {
+        match removal_time(state, job) {
+            None => {}
+            Some(at) if at > observed.wall => decisions.wake_at_wall(at, observed),
+            Some(_) => {
+                let removed = Service {
+                    removed: Some(observed.now),
+                    ..Service::clone(job)
+                };
+                decisions.propose(
+                    "runs",
+                    entry_with_change(Change::PutService(Arc::new(removed))),
+                );
+            }
+        }
+    }
+}
+
+fn removal_time(state: &State, job: &Service) -> Option<WallTime> {
+    let after = |at: WallTime, delay: Duration| {
+        WallTime::from_unix_millis(
+            at.unix_millis()
+                .saturating_add(delay.as_secs().saturating_mul(1000)),
+        )
+    };
+    let service = state.service(service_of(&job.spec)?);
+    if service.is_none_or(|service| service.removed.is_some()) {
+        return Some(WallTime::default());
+    }
+
+    let is_attached = RunClient::of(&job.spec.task.container.labels).is_some();
+    let task = state.tasks_of(job.id).min_by_key(|task| task.created)?;
+    if task.status.state.ended() {
+        return Some(after(
+            task.status.at,
+            if is_attached {
+                ATTACHED_KEPT
+            } else {
+                DETACHED_KEPT
+            },
+        ));
+    }
+    match task.node {
+        _ if !is_attached => None,
+        None => Some(after(job.created, CLIENT_TIMEOUT)),
+        Some(node) => state.is_down(node).then(WallTime::default),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use skep_proto::ids::{ServiceId, TaskId};
+    use skep_proto::spec::{ContainerSpec, Mode, TaskSpec, VolumeUse};
+    use skep_proto::task::{TaskState, TaskStatus};
+
+    use super::*;
+    use crate::builders;
+    use crate::state::Entry;
+
+    fn database() -> ServiceSpec {
+        ServiceSpec::new("db", TaskSpec::new(ContainerSpec::new("postgres")))
+    }
+
+    #[test]
+    fn a_run_writes_to_a_volume_only_if_no_single_writer_does() {
+        for (replicas, writers, read_only, is_sole) in [
+            (1, None, true, false),
+            (0, None, false, true),
+            (2, None, false, false),
+            (2, Some("one"), true, false),
+            (1, Some("many"), false, false),
+        ] {
+            let mut spec = database();
+            spec.mode = Mode::Replicated { replicas };
+            spec.labels
+                .extend(writers.map(|word| (VOLUME_WRITERS.label.to_owned(), word.to_owned())));
+            spec.task.container.mounts.push(Mount {
+                source: MountSource::Volume(VolumeUse {
+                    name: Some("rows".to_owned()),
+                    ..VolumeUse::default()
+                }),
+                target: "/data".to_owned(),
+                read_only: false,
+            });
+
+            let (job, warnings) = job(
+                &State::default(),
+                &builders::service(ServiceId::new(1), spec),
+                None,
+                1,
+            );
+            assert_eq!(
+                job.task.container.mounts[0].read_only, read_only,
+                "{replicas} {writers:?}"
+            );
+            assert_eq!(warnings.len(), usize::from(read_only));
+            assert_eq!(VolumeWriters::of(&job.labels).is_some(), is_sole);
+        }
+    }
+
+    #[test]
+    fn a_run_is_removed_when_it_has_ended_or_its_client_cannot_be_waiting() {
+        for (client, reached, expected_ms) in [
+            (None, TaskState::Pending, None),
+            (None, TaskState::Failed, Some(60_000)),
+            (Some(RunClient::Output), TaskState::Pending, Some(30_000)),
+            (Some(RunClient::Output), TaskState::Complete, Some(3_000)),
+        ] {
+            let mut state = State::default();
+            let service = builders::service(ServiceId::new(1), database());
+            let run = builders::service(ServiceId::new(2), job(&state, &service, client, 1).0);
+            assert_eq!(removal_time(&state, &run), Some(WallTime::default()));
+
+            let mut task = builders::task(TaskId::new(1), run.id);
+            task.status = TaskStatus::of(reached, WallTime::default());
+            let changes = vec![
+                Change::PutService(service.clone().into()),
+                Change::PutService(run.clone().into()),
+                Change::PutTask(task.into()),
+            ];
+            assert!(
+                state
+                    .apply(
+                        1,
+                        &Entry {
+                            changes,
+                            ..Entry::default()
+                        }
+                    )
+                    .is_fully_applied()
+            );
+            assert_eq!(
+                removal_time(&state, &run).map(WallTime::unix_millis),
+                expected_ms
+            );
+            assert_eq!(removal_time(&state, &service), None);
+        }
+    }
+}
