@@ -105,6 +105,17 @@ impl Browser {
         text.as_str().unwrap().to_owned()
     }
 
+    fn resize(&self, width: u32, height: u32) {
+        let params =
+            json!({ "width": width, "height": height, "deviceScaleFactor": 1, "mobile": false });
+        let command = json!({ "cmd": "Emulation.setDeviceMetricsOverride", "params": params });
+        webdriver(
+            "POST",
+            &format!("{}/goog/cdp/execute", self.session),
+            &command,
+        );
+    }
+
     fn screenshot(&self, name: &str) {
         if let Ok(directory) = std::env::var("SKEP_SCREENSHOTS") {
             let encoded = webdriver("GET", &format!("{}/screenshot", self.session), &json!({}));
@@ -120,6 +131,15 @@ impl Drop for Browser {
             .args(["-s", "--noproxy", "*", "-X", "DELETE", &self.session])
             .output();
     }
+}
+
+fn open_dashboard(cluster: &Cluster) -> (Process, Browser) {
+    let socket = format!("unix://{}", cluster.lab.socket("node-1").unwrap().display());
+    let (dashboard, url) = Process::start(
+        Command::new(SKEP).args(["-H", &socket, "dashboard", "-p", "0"]),
+        "http://",
+    );
+    (dashboard, Browser::open(&url))
 }
 
 /// Replaces the responses with 100 nodes and 5,000 tasks of 500 services.
@@ -144,12 +164,7 @@ fn the_page_follows_a_node_loss_shows_text_as_text_and_says_when_it_is_stale() {
     ] {
         cluster.skep_ok("node-1", &format!("service create {options} skep/hello"));
     }
-    let socket = format!("unix://{}", cluster.lab.socket("node-1").unwrap().display());
-    let (_dashboard, url) = Process::start(
-        Command::new(SKEP).args(["-H", &socket, "dashboard", "-p", "0"]),
-        "http://",
-    );
-    let browser = Browser::open(&url);
+    let (_dashboard, browser) = open_dashboard(&cluster);
     let shows = |selector: &str, text: &str| {
         cluster.until(&format!("{selector} shows {text}"), || {
             browser.text(selector).contains(text)
@@ -204,4 +219,88 @@ fn the_page_follows_a_node_loss_shows_text_as_text_and_says_when_it_is_stale() {
         browser.run("return [window.loadedOnce, document.title]"),
         json!([true, "skep"])
     );
+}
+
+#[test]
+fn services_and_nodes_show_their_history_and_every_page_fits_a_phone() {
+    let cluster = Cluster::up(SKEP, 1, 1);
+    for line in [
+        "create --name web --replicas 8 --limit-memory 64m --update-monitor 100ms --route http://shop.test,port=80 skep/hello",
+        "create --name db --constraint node.hostname==node-2 --mount src=rows,dst=/rows skep/hello",
+        "create --name agent --mode global skep/hello",
+        "update --update-parallelism 4 --limit-memory 96m --env-add PASSWORD=sesame web",
+    ] {
+        cluster.skep_ok("node-1", &format!("service {line}"));
+    }
+    let (_dashboard, browser) = open_dashboard(&cluster);
+    let shows = |view: &str, selector: &str, text: &str| {
+        browser.run(&format!("location.hash = '{view}'"));
+        cluster.until(&format!("{view}: {selector} shows {text}"), || {
+            browser.text(selector).contains(text)
+        });
+    };
+    let count = |selector: &str| {
+        browser.run(&format!(
+            "return document.querySelectorAll('{selector}').length"
+        ))
+    };
+    browser.resize(1100, 1700);
+
+    shows("services/web", "[data-chart=memory]", "peak");
+    cluster.until("requests are charted", || {
+        cluster.shell(
+            "node-1",
+            "curl -s --noproxy '*' -H 'Host: shop.test' 127.0.0.1",
+        );
+        !browser.text("[data-chart=requests]").contains("peak 0/")
+    });
+    shows(
+        "services/web",
+        "main",
+        "Memory limit: 64 MiB \u{2192} 96 MiB\nVariable PASSWORD added",
+    );
+    assert!(!browser.text("main").contains("sesame"));
+    assert_eq!(count("[data-chart=cpus] .deploy"), 2);
+    browser.screenshot("service-history");
+    browser.run("document.querySelector('h2 button:enabled').click()");
+    shows("nodes/node-2", "#machine", "Disk");
+    assert_ne!(count(".deploy"), 0);
+    browser.screenshot("node-history");
+
+    shows("events", "#pager", "1\u{2013}50 of");
+    browser.run("document.querySelector('#pager button:enabled').click()");
+    shows("events", "#pager", "51\u{2013}");
+    shows("events", "main", "agent.node-2");
+    assert!(!browser.text("main").contains("service.id"));
+    browser.screenshot("events-paged");
+
+    cluster.lab.kill("node-2").unwrap();
+    shows(
+        "status",
+        "[data-problem=node-down] + .effects",
+        "service db",
+    );
+    shows("services/db", "[data-label=State]", "unknown");
+    assert_eq!(count("td .good"), 0);
+
+    browser.resize(360, 1700);
+    for (view, text) in [
+        ("services/db", "volume rows"),
+        ("status", "nodes ready"),
+        ("nodes/node-1", "Disk"),
+        ("services", "skep/hello"),
+        ("routes", "shop.test"),
+        ("jobs", "No scheduled jobs"),
+        ("volumes", "rows"),
+        ("events", "Older"),
+        ("drills", "No drills"),
+    ] {
+        shows(view, "main", text);
+        assert_eq!(
+            browser.run("return document.documentElement.scrollWidth <= 360"),
+            true,
+            "{view}"
+        );
+        browser.screenshot(&format!("phone-{}", view.replace('/', "-")));
+    }
 }

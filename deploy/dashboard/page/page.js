@@ -11,14 +11,14 @@
 /** @typedef {{nodes: ClusterNode[], services: Service[], tasks: LiveTask[]}} Overview */
 /** @typedef {Record<string, {cpuPercent: number, memory: number}>} Usage */
 /** @typedef {{name: string, severity: string, objectType: string, objectId: string, object: string, since: number,
- *   cause: string, advice: string, command: string}} Problem */
+ *   cause: string, advice: string, command: string, causedBy: ?number}} Problem */
 /** @typedef {{hasQuorum: boolean, manager: string, problems: Problem[]}} ClusterStatus */
 /** @typedef {{data?: any, text?: string, error?: string, at: number, next: number, busy: boolean}} Source */
 
 const POLL_MS = 1000;
-/** For logs and resource use, which involve every node. */
-const SLOW_POLL_MS = 5000;
-const SLOW_PATHS = /^usage$|\/logs$/;
+/** By the end of the path. These involve every node, or the backup repository. */
+const SLOW_POLL_MS = { usage: 5000, logs: 5000, hour: 10000, day: 10000, backups: 300000 };
+const EVENTS_PER_PAGE = 50;
 const STALE_MS = 5000;
 const REQUEST_TIMEOUT_MS = 15000;
 /** Services named on a node's card. Those that match the filter or do not run come first. */
@@ -41,18 +41,34 @@ const filter = /** @type {HTMLInputElement} */ (document.getElementById("filter"
 /** The responses for the current view, by path. @type {Map<string, Source>} */
 const sources = new Map();
 let outdated = true;
+/** Past the first page, the events stay as they were, so that new ones do not shift the rows. */
+let paging = { page: 0, events: [] };
 
 /** @type {(tag: string, attributes: Record<string, string | number>, ...children: Child[]) => HTMLElement} */
 function element(tag, attributes, ...children) {
-  const node = document.createElement(tag);
+  return fill(document.createElement(tag), attributes, children);
+}
+
+/** @type {<T extends Element>(node: T, attributes: Record<string, string | number>, children: Child[]) => T} */
+function fill(node, attributes, children) {
   for (const [name, value] of Object.entries(attributes)) node.setAttribute(name, String(value));
   for (const child of children.flat(Infinity)) if (child || child === 0) node.append(child);
   return node;
 }
 
+/** A button that changes what the page shows. @type {(label: string, disabled: boolean, change: () => void) => HTMLElement} */
+function button(label, disabled, change) {
+  const node = element("button", disabled ? { disabled: "" } : {}, label);
+  node.addEventListener("click", () => {
+    change();
+    redraw();
+  });
+  return node;
+}
+
 /** @type {(columns: string[], rows: Child[][], empty: string) => HTMLElement} */
 function table(columns, rows, empty) {
-  const body = rows.map((row) => element("tr", {}, row.map((cell) => element("td", {}, cell))));
+  const body = rows.map((row) => element("tr", {}, row.map((cell, index) => element("td", { "data-label": columns[index] }, cell))));
   const shown = body.filter((row) => matches(row.textContent));
   if (shown.length === 0) return note(rows.length ? "Nothing matches the filter." : empty);
   return element("table", {}, element("tr", {}, columns.map((name) => element("th", {}, name))), shown);
@@ -75,7 +91,8 @@ const pairs = (labels) => Object.entries(labels).map(([name, value]) => `${name}
 /** @type {(a: {name: string}, b: {name: string}) => number} */
 const byName = (a, b) => a.name.localeCompare(b.name, undefined, { numeric: true });
 /** @type {(bytes: number) => string} */
-const size = (bytes) => (bytes < 2 ** 30 ? `${Math.round(bytes / 2 ** 20)} MiB` : `${(bytes / 2 ** 30).toFixed(1)} GiB`);
+const size = (bytes) => (bytes < 2 ** 20 ? `${Math.round(bytes / 2 ** 10)} KiB`
+  : bytes < 2 ** 30 ? `${Math.round(bytes / 2 ** 20)} MiB` : `${(bytes / 2 ** 30).toFixed(1)} GiB`);
 /** @type {(service: Service) => Child} */
 const replicas = ({ running, desired }) =>
   element("span", { class: running < desired ? "warn" : desired > 0 ? "good" : "muted" }, `${running}/${desired}`);
@@ -97,16 +114,25 @@ function problemCard({ name, severity, objectType, objectId, object, since, caus
     element("div", { class: "muted" }, `Next: ${advice}`, command && [": ", element("code", {}, command)]));
 }
 
-/** @type {(problems: Problem[]) => Child} */
-function problemCards(problems) {
-  const found = problems.filter((problem) => matches(`${problem.name} ${problem.object} ${problem.cause}`));
-  const more = found.length - MAX_PROBLEMS;
-  return [found.slice(0, MAX_PROBLEMS).map(problemCard), more > 0 && note(`${more} more; use the filter, or skep status.`)];
+/** Shows each problem beneath its cause. A cause brings its effects along, and an effect its cause.
+ * @type {(problems: Problem[], concerns?: (problem: Problem) => boolean) => Child} */
+function problemCards(problems, concerns = () => true) {
+  const wanted = (problem) => concerns(problem) && matches(`${problem.name} ${problem.object} ${problem.cause}`);
+  const groups = problems.map((problem) => ({ problem, effects: [] }));
+  for (const problem of problems) {
+    const group = groups[problem.causedBy];
+    if (group && (wanted(problem) || wanted(group.problem))) group.effects.push(problem);
+  }
+  const limited = (all, draw) =>
+    [all.slice(0, MAX_PROBLEMS).map(draw), all.length > MAX_PROBLEMS && note(`${all.length - MAX_PROBLEMS} more; use the filter, or skep status.`)];
+  const found = groups.filter(({ problem, effects }) => effects.length > 0 || (!groups[problem.causedBy] && wanted(problem)));
+  return limited(found, ({ problem, effects }) =>
+    [problemCard(problem), effects.length > 0 && element("div", { class: "effects" }, limited(effects, problemCard))]);
 }
 
 /** The problems of one node or service. @type {(source: Source, id: string) => Child} */
 const problemsOf = ({ data, error }, id) =>
-  !error && data?.problems && problemCards(data.problems.filter((problem) => problem.objectId === id));
+  !error && data?.problems && problemCards(data.problems, (problem) => problem.objectId === id);
 
 /** @type {(found: ClusterStatus, overview: Source, usage: Source) => Child} */
 function statusView({ hasQuorum, manager, problems }, overview, usage) {
@@ -174,8 +200,17 @@ function nodesView(overview, usage) {
   ];
 }
 
-/** @type {(overview: Overview, usage: Source, found: Source, id: string) => Child} */
-function nodeView(overview, usage, found, id) {
+/** The whole machine, with what runs outside containers. @type {(machine: Record<string, any>, cores: number) => Child} */
+function machineCard({ load, memoryUsed, memoryTotal, diskUsed, diskTotal }, cores) {
+  const bar = (name, value, max, text = `${size(value)} of ${size(max)}`) =>
+    [element("span", {}, name), element("progress", { max, value }), element("span", {}, text)];
+  return [heading("Machine"), element("div", { class: "card load", id: "machine" },
+    bar("Load", load[0] ?? 0, cores, load.map((value) => value.toFixed(2)).join(", ")),
+    bar("Memory", memoryUsed, memoryTotal), bar("Disk", diskUsed, diskTotal))];
+}
+
+/** @type {(id: string, overview: Overview, usage: Source, found: Source, history: Source) => Child} */
+function nodeView(id, overview, usage, found, history) {
   const node = overview.nodes.find((each) => each.id === id || each.name === id);
   if (!node) return note("There is no such node.");
   const names = new Map(overview.services.map((service) => [service.id, service.name]));
@@ -187,6 +222,8 @@ function nodeView(overview, usage, found, id) {
     note([node.id, node.platform, `skep ${node.release}`, node.availability].join(" \u00b7 ")),
     problemsOf(found, node.id),
     nodeCard(node, usageOf(usage, node.id), taskChips(tasks, names)),
+    !history.error && history.data?.machine && machineCard(history.data.machine, node.nanoCpus / 1e9),
+    charts(history),
     heading("Tasks"), table(["Task", "State"], rows, "No tasks."),
   ];
 }
@@ -205,7 +242,7 @@ function servicesView({ services }, usage) {
       element("a", { href: `#services/${service.id}` }, service.name), serviceStatus(service), replicas(service),
       ...usageCells(usageOf(usage, service.id)), service.mode, service.image,
       service.ports.join(", ") + (service.morePorts ? ` and ${service.morePorts} more` : ""), status(service.update),
-    ].map((cell) => element("td", {}, cell)))).filter((row) => matches(`${stack} ${row.textContent}`));
+    ].map((cell, index) => element("td", { "data-label": columns[index] }, cell)))).filter((row) => matches(`${stack} ${row.textContent}`));
     const used = members.map((service) => usageOf(usage, service.id)).filter(Boolean);
     const sum = used.length ? used.reduce((a, b) => ({ cpuPercent: a.cpuPercent + b.cpuPercent, memory: a.memory + b.memory })) : undefined;
     const head = element("tr", { class: "group", "data-stack": stack }, element("th", { colspan: 3 }, stack ? `Stack ${stack}` : "In no stack"),
@@ -225,8 +262,15 @@ function logLines({ data, error }) {
   return [data.notices.map(note), lines.length ? element("pre", {}, lines) : note("No log lines.")];
 }
 
-/** @type {(details: Record<string, any>, logs: Source, found: Source) => Child} */
-function serviceView({ service, labels, rollout, revisions, tasks, moreTasks, pending }, logs, found) {
+/** @type {(backups: Source) => Child} */
+function backupList({ data, error }) {
+  if (error || !data) return note(error ?? "Loading\u2026");
+  const rows = data.newest.map(({ id, at, node, bytes }) => [id.slice(0, 8), time(at), node, size(bytes)]);
+  return [data.schedule && note(["Schedule: ", element("code", {}, data.schedule)]), table(["ID", "Time", "Node", "Size"], rows, data.notice ?? "No backups.")];
+}
+
+/** @type {(details: Record<string, any>, logs: Source, found: Source, history: Source, backups: Source) => Child} */
+function serviceView({ service, labels, resources, mounts, rollout, revisions, tasks, moreTasks, pending }, logs, found, history, backups) {
   return [
     element("h1", {}, service.name, " ", replicas(service)),
     note([service.mode, service.image, pairs(labels)].filter(Boolean).join(" \u00b7 ")),
@@ -236,13 +280,20 @@ function serviceView({ service, labels, rollout, revisions, tasks, moreTasks, pe
       element("progress", { max: service.desired || 1, value: rollout.updated }))],
     pending.length > 0 && [heading("Why tasks are pending"), table(["Slot", "Reason", "What would place it"],
       pending.map((task) => [task.slot, task.reason, task.changes.join("; ")]), "")],
+    charts(history),
     heading("Tasks"),
     table(["Slot", "Node", "Revision", "Desired", "State", "Since", "Message"], tasks.map((task) =>
       [task.slot, task.node, task.revision, task.desired, taskState(task.state), time(task.at), task.message]), "No tasks."),
     moreTasks > 0 && note(`${moreTasks} more; skep service ps lists all.`),
+    heading("Limits of each task"),
+    resources.length ? element("div", { class: "chips" }, resources.map(([name, value]) => element("span", { class: "chip" }, `${name}: ${value}`))) : note("None."),
+    heading("Mounts"),
+    table(["Path", "Access", "Source", "In a backup"], mounts.map((mount) =>
+      [mount.target, mount.readOnly ? "read-only" : "read-write", mount.source, mount.inBackups ? "included" : "left out"]), "None."),
+    heading("Backups"), backupList(backups),
     heading("Revisions"),
-    table(["Revision", "Time", "By", "Image", "Mode", "Reason"], revisions.map((revision) =>
-      [revision.number, time(revision.at), revision.by, revision.image, revision.mode, revision.reason]), "None."),
+    table(["Revision", "Time", "By", "Image", "Changes", "Reason"], revisions.map((revision) =>
+      [revision.number, time(revision.at), revision.by, revision.image, revision.changes.map((line) => element("div", {}, line)), revision.reason]), "None."),
     heading("Logs"), logLines(logs),
   ];
 }
@@ -275,11 +326,23 @@ function volumesView({ copies, waiting }) {
   ];
 }
 
-/** @type {(events: {at: number, type: string, action: string, by: string, attributes: Labels}[]) => Child} */
-function eventsView(events) {
-  const rows = events.map(({ at, type, action, by, attributes: { name, ...rest } }) =>
-    [time(at), type, TONES[action] ? status(action) : action, name, by, pairs(rest)]);
-  return [heading("Events"), table(["Time", "Type", "Event", "Name", "By", "Details"], rows, "No events.")];
+/** @type {(events: {at: number, type: string, action: string, by: string, attributes: Labels}[], overview: Source) => Child} */
+function eventsView(events, { data }) {
+  if (paging.page === 0) paging.events = events;
+  const names = new Map([...(data?.nodes ?? []), ...(data?.services ?? [])].map(({ id, name }) => [id, name]));
+  const named = (text) => text?.replace(/\b[0-9a-z]{25}\b/g, (id) => names.get(id) ?? id);
+  const found = paging.events.map(({ attributes: { name, ...rest }, ...event }) => {
+    for (const key of Object.keys(rest)) if (rest[key]) delete rest[`${key}.id`];
+    return { ...event, name: named(name), details: named(pairs(rest)) };
+  }).filter(({ type, action, name, by, details }) => [type, action, name, by, details].some(matches));
+
+  const first = paging.page * EVENTS_PER_PAGE;
+  const rows = found.slice(first, first + EVENTS_PER_PAGE).map(({ at, type, action, name, by, details }) =>
+    [time(at), type, TONES[action] ? status(action) : action, name, by, details]);
+  const pager = element("p", { id: "pager" }, `${first + 1}\u2013${first + rows.length} of ${found.length} `,
+    button("Newer", first === 0, () => paging.page--), button("Older", first + rows.length >= found.length, () => paging.page++));
+  const empty = events.length ? "Nothing matches the filter." : "No events.";
+  return [heading("Events"), rows.length > 0 && pager, table(["Time", "Type", "Event", "Name", "By", "Details"], rows, empty)];
 }
 
 /** @type {(drills: {at: number, kind: string, target: string, by: string, verdict: string, report: ?string}[]) => Child} */
@@ -295,17 +358,17 @@ function drillsView(drills) {
 function route() {
   const [tab, id] = location.hash.slice(1).split("/");
   if (tab === "services" && /^[\w.-]+$/.test(id ?? "")) {
-    return { tab, paths: [`services/${id}`, `services/${id}/logs`, "status"], draw: serviceView };
+    return { tab, paths: [`services/${id}`, `services/${id}/logs`, "status", `services/${id}/${span}`, `services/${id}/backups`], draw: serviceView };
   }
-  if (tab === "nodes" && id) {
-    return { tab, paths: ["overview", "usage", "status"], draw: (overview, usage, found) => nodeView(overview, usage, found, id) };
+  if (tab === "nodes" && /^[\w.-]+$/.test(id ?? "")) {
+    return { tab, paths: ["overview", "usage", "status", `nodes/${id}/${span}`], draw: (...all) => nodeView(id, ...all) };
   }
   if (tab === "nodes") return { tab, paths: ["overview", "usage"], draw: nodesView };
   if (tab === "services") return { tab, paths: ["overview", "usage"], draw: servicesView };
   if (tab === "routes") return { tab, paths: ["routes"], draw: routesView };
   if (tab === "jobs") return { tab, paths: ["jobs"], draw: jobsView };
   if (tab === "volumes") return { tab, paths: ["volumes"], draw: volumesView };
-  if (tab === "events") return { tab, paths: ["events"], draw: eventsView };
+  if (tab === "events") return { tab, paths: ["events", "overview"], draw: eventsView };
   if (tab === "drills") return { tab, paths: ["drills"], draw: drillsView };
   return { tab: "status", paths: ["status", "overview", "usage"], draw: statusView };
 }
@@ -321,7 +384,7 @@ async function refresh(path, source, pause) {
   } catch {
     source.error = "skep dashboard does not respond";
   }
-  Object.assign(source, { busy: false, next: Date.now() + pause });
+  Object.assign(source, { busy: false, next: Date.now() + (source.error ? Math.min(pause, REQUEST_TIMEOUT_MS) : pause) });
   outdated ||= before !== [source.text, source.error].join();
   tick();
 }
@@ -345,7 +408,8 @@ function tick() {
   const [main, ...others] = paths.map((path) => {
     const source = sources.get(path) ?? { at: Date.now(), next: 0, busy: false };
     sources.set(path, source);
-    if (!source.busy && !document.hidden && Date.now() >= source.next) refresh(path, source, SLOW_PATHS.test(path) ? SLOW_POLL_MS : POLL_MS);
+    const pause = (path !== paths[0] && SLOW_POLL_MS[path.split("/").at(-1)]) || POLL_MS;
+    if (!source.busy && !document.hidden && Date.now() >= source.next) refresh(path, source, pause);
     return source;
   });
   // A redraw would drop text that is being selected.
@@ -368,8 +432,12 @@ function redraw() {
 
 addEventListener("hashchange", () => {
   filter.value = "";
+  paging.page = 0;
   redraw();
 });
-filter.addEventListener("input", redraw);
+filter.addEventListener("input", () => {
+  paging.page = 0;
+  redraw();
+});
 setInterval(tick, POLL_MS / 4);
 tick();

@@ -1,21 +1,23 @@
 //! Follows the cluster's events, and keeps the latest.
 
-use std::collections::VecDeque;
+use std::collections::{BTreeMap, VecDeque};
 use std::time::{Duration, SystemTime};
 
 use parking_lot::{Mutex, MutexGuard};
 use serde_json::{Value, to_value};
 use skep_client::{Code, RpcError, rpc};
 use skep_deploy::client::Client;
-use skep_proto::event::Event;
+use skep_proto::event::{Action, Event, EventKind};
 use skep_proto::wire::v1::{self, events_answer::Answer, moment};
 
 use crate::views;
 
 /// The number of events that the page shows.
-const KEPT: usize = 300;
+const KEPT: usize = 2000;
 /// How far back the first request goes.
 const HISTORY: Duration = Duration::from_secs(24 * 60 * 60);
+/// A task that comes later than this after a change is taken for a restart.
+const ROLLOUT_MS: u64 = 30 * 60 * 1000;
 const RECONNECT_DELAY: Duration = Duration::from_secs(1);
 
 #[derive(Default)]
@@ -53,6 +55,31 @@ impl RecentEvents {
             attributes: it.attributes.to_map(),
         });
         Ok(to_value(Vec::from_iter(events))?)
+    }
+
+    /// Returns when a node got its first task of a service after a user had changed that service.
+    pub(crate) fn deploys_on(&self, node: &str) -> Vec<views::Deploy> {
+        let mut changed = BTreeMap::new();
+        let mut deploys = Vec::new();
+        for event in self.lock().events.iter().rev() {
+            let mut attributes = event.attributes.to_map();
+            let at = event.at.unix_millis();
+            let is_here = ["node", "node.id"]
+                .iter()
+                .any(|key| attributes.get(*key).is_some_and(|value| value == node));
+            if event.kind == EventKind::Service && !event.by.is_empty() {
+                changed.extend(attributes.remove("name").map(|name| (name, at)));
+            } else if event.action == Action::Assigned
+                && is_here
+                && let Some(label) = attributes.remove("service")
+                && changed
+                    .remove(&label)
+                    .is_some_and(|since| at.saturating_sub(since) < ROLLOUT_MS)
+            {
+                deploys.push(views::Deploy { at, label });
+            }
+        }
+        deploys
     }
 
     /// Never returns.

@@ -4,7 +4,9 @@
 //! reaches the browser.
 
 mod events;
+mod history;
 mod queries;
+mod settings;
 mod views;
 
 use std::convert::Infallible;
@@ -29,7 +31,7 @@ use events::RecentEvents;
 
 /// How long the managers may take before the page is told that its data is stale.
 const QUERY_TIMEOUT: Duration = Duration::from_secs(6);
-/// Without a quorum, the status waits for a leader, and then for the other managers.
+/// Without a quorum, the status waits for a leader, and then for the other managers. A backup repository is slow too.
 const STATUS_TIMEOUT: Duration = Duration::from_secs(14);
 /// How long a connection may wait for a request.
 const IDLE_TIMEOUT: Duration = Duration::from_secs(10);
@@ -135,6 +137,10 @@ impl Site {
                 include_str!("../page/index.html"),
             ),
             "page.css" => ("text/css; charset=utf-8", include_str!("../page/page.css")),
+            "charts.js" => (
+                "text/javascript; charset=utf-8",
+                include_str!("../page/charts.js"),
+            ),
             "page.js" => (
                 "text/javascript; charset=utf-8",
                 include_str!("../page/page.js"),
@@ -157,9 +163,16 @@ impl Site {
             ["api", "events"] => Box::pin(std::future::ready(self.events.list())),
             ["api", "services", id] => Box::pin(queries::service(client, id)),
             ["api", "services", id, "logs"] => Box::pin(queries::logs(client, id)),
+            ["api", "services", id, "backups"] => Box::pin(history::backups(client, id)),
+            ["api", "services", id, span @ ("day" | "hour")] => {
+                Box::pin(history::of_service(client, id, *span == "hour"))
+            }
+            ["api", "nodes", id, span @ ("day" | "hour")] => {
+                Box::pin(history::of_node(client, id, *span == "hour", &self.events))
+            }
             _ => return response(StatusCode::NOT_FOUND, TEXT, "no such page"),
         };
-        let timeout = if path == "api/status" {
+        let timeout = if path == "api/status" || path.ends_with("/backups") {
             STATUS_TIMEOUT
         } else {
             QUERY_TIMEOUT

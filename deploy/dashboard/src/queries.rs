@@ -10,13 +10,13 @@ use skep_deploy::{drill, query};
 use skep_proto::drill::Drill;
 use skep_proto::host_problem::HostProblem;
 use skep_proto::ids::NodeId;
-use skep_proto::node::Node;
+use skep_proto::node::{Node, NodeState};
 use skep_proto::service::Service;
 use skep_proto::spec::{Mode, STACK_LABEL, ServiceSpec};
 use skep_proto::task::{Task, TaskState};
 use skep_proto::wire::{self, v1, v2};
 
-use crate::views;
+use crate::{settings, views};
 
 /// The tasks of a service that are listed: first those that do not run, then the newest.
 const MAX_TASKS: usize = 200;
@@ -38,6 +38,7 @@ pub(crate) async fn status(client: &Client) -> Result<Value> {
         cause: problem.cause,
         advice: problem.advice,
         command: problem.command,
+        caused_by: problem.caused_by,
     });
     Ok(to_value(views::ClusterStatus {
         has_quorum: status.has_quorum,
@@ -151,7 +152,7 @@ fn summary(service: &Service, (running, desired): (u32, u32)) -> views::Service 
     }
 }
 
-fn mode(spec: &ServiceSpec) -> String {
+pub(crate) fn mode(spec: &ServiceSpec) -> String {
     match (spec.mode, spec.autoscale) {
         (_, Some(settings)) => format!("autoscaled ({settings})"),
         (Mode::Replicated { replicas }, _) => format!("replicated ({replicas})"),
@@ -234,14 +235,7 @@ pub(crate) async fn service(client: &Client, reference: &str) -> Result<Value> {
     for (task, _) in pending.take(MAX_EXPLAINED).collect::<Vec<_>>() {
         reasons.extend(why(client, task).await);
     }
-    let revisions = service.history.iter().rev().map(|it| views::Revision {
-        number: it.number,
-        at: it.at.unix_millis(),
-        by: it.by.clone(),
-        reason: it.why.clone(),
-        image: it.spec.task.container.image.name.clone(),
-        mode: mode(&it.spec),
-    });
+    let nodes = node_states(client).await?;
     let rows = tasks.iter().take(MAX_TASKS);
     Ok(to_value(views::ServiceDetails {
         service: summary(&service, counts),
@@ -253,21 +247,63 @@ pub(crate) async fn service(client: &Client, reference: &str) -> Result<Value> {
             to: it.to,
             updated,
         }),
-        revisions: revisions.collect(),
-        tasks: rows.map(|(it, node)| task_row(it, node)).collect(),
+        resources: settings::resources(&service.spec),
+        mounts: settings::mounts(&service.spec),
+        revisions: revisions(&service),
+        tasks: rows.map(|(it, node)| task_row(it, node, &nodes)).collect(),
         more_tasks: tasks.len().saturating_sub(MAX_TASKS),
         pending: reasons,
     })?)
 }
 
-fn task_row(task: &Task, node: &str) -> views::Task {
+async fn node_states(client: &Client) -> Result<BTreeMap<NodeId, NodeState>> {
+    let mut states = BTreeMap::new();
+    for entry in client.api().once().query(rpc::LIST_NODES).await?.nodes {
+        let node: Node = wire::message(entry.node, "node")?;
+        states.insert(node.id, node.status.state);
+    }
+    Ok(states)
+}
+
+/// Newest first.
+fn revisions(service: &Service) -> Vec<views::Revision> {
+    let history = &service.history;
+    let rows = history
+        .iter()
+        .enumerate()
+        .rev()
+        .map(|(position, revision)| views::Revision {
+            number: revision.number,
+            changes: history[..position]
+                .last()
+                .map_or_else(Vec::new, |previous| {
+                    settings::changes(&previous.spec, &revision.spec)
+                }),
+            at: revision.at.unix_millis(),
+            by: revision.by.clone(),
+            reason: revision.why.clone(),
+            image: revision.spec.task.container.image.name.clone(),
+            mode: mode(&revision.spec),
+        });
+    rows.collect()
+}
+
+fn task_row(task: &Task, node: &str, nodes: &BTreeMap<NodeId, NodeState>) -> views::Task {
+    // Its status is the last that its node has reported.
+    let is_lost = task
+        .node
+        .is_some_and(|id| nodes.get(&id).is_none_or(|state| *state == NodeState::Down));
     views::Task {
         slot: task.slot.to_string(),
         node: node.to_owned(),
         revision: task.template,
         at: task.status.at.unix_millis(),
         desired: task.desired.to_string(),
-        state: task.status.state.to_string(),
+        state: if is_lost && !task.status.state.ended() {
+            "unknown".to_owned()
+        } else {
+            task.status.state.to_string()
+        },
         message: error_or(task, &task.status.message),
     }
 }

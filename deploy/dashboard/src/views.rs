@@ -26,6 +26,8 @@ pub struct Problem {
     pub cause: String,
     pub advice: String,
     pub command: String,
+    /// The position of its cause in the list.
+    pub caused_by: Option<u32>,
 }
 
 /// The response of `api/overview`.
@@ -95,6 +97,8 @@ pub struct Usage {
 pub struct ServiceDetails {
     pub service: Service,
     pub labels: BTreeMap<String, String>,
+    pub resources: Vec<(&'static str, String)>,
+    pub mounts: Vec<Mount>,
     pub rollout: Option<Rollout>,
     pub revisions: Vec<Revision>,
     pub tasks: Vec<Task>,
@@ -116,6 +120,8 @@ pub struct Rollout {
 #[derive(Serialize)]
 pub struct Revision {
     pub number: u64,
+    /// From the revision before it in the history.
+    pub changes: Vec<String>,
     pub at: u64,
     pub by: String,
     pub reason: String,
@@ -237,4 +243,66 @@ pub struct Event {
     pub action: String,
     pub by: String,
     pub attributes: BTreeMap<String, String>,
+}
+
+/// A mount of a service, without its options.
+#[derive(Serialize)]
+#[serde(rename_all = "camelCase")]
+pub struct Mount {
+    pub target: String,
+    pub source: String,
+    pub read_only: bool,
+    pub in_backups: bool,
+}
+
+/// The response of `api/services/ID/day`, `api/nodes/ID/hour` and so on.
+#[derive(Serialize)]
+pub struct History {
+    pub step: u64,
+    pub points: Vec<Point>,
+    pub deploys: Vec<Deploy>,
+    pub machine: Option<Machine>,
+    pub notices: Vec<String>,
+}
+
+/// The averages of one step. Requests and errors are per second.
+#[derive(Serialize)]
+pub struct Point {
+    pub at: u64,
+    pub cpus: f32,
+    pub memory: f32,
+    pub requests: f32,
+    pub errors: f32,
+}
+
+#[derive(Serialize)]
+pub struct Deploy {
+    pub at: u64,
+    pub label: String,
+}
+
+#[derive(Serialize)]
+#[serde(rename_all = "camelCase")]
+pub struct Machine {
+    pub load: Vec<f32>,
+    pub memory_used: u64,
+    pub memory_total: u64,
+    pub disk_used: u64,
+    pub disk_total: u64,
+}
+
+/// The response of `api/services/ID/backups`.
+#[derive(Serialize, Default)]
+pub struct Backups {
+    pub schedule: Option<String>,
+    pub newest: Vec<Backup>,
+    pub notice: Option<String>,
+}
+
+#[derive(Serialize)]
+pub struct Backup {
+    pub id: String,
+    pub at: u64,
+    pub node: String,
+    pub bytes: u64,
 }
