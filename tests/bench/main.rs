@@ -17,6 +17,7 @@ mod docker_tools;
 mod engine;
 mod etcd;
 mod floor;
+mod forward;
 mod images;
 mod logs;
 mod loss;
@@ -75,6 +76,7 @@ const FIGURES: &[&str] = &[
     "traffic",
     "encryption",
     "routes",
+    "port-forward",
     "run-rm",
     "builds",
     "pushes",
@@ -160,6 +162,9 @@ fn run(words: &[String]) -> anyhow::Result<()> {
         }
         if selected("routes") {
             lines.extend(routes::measure().context("routes")?);
+        }
+        if selected("port-forward") {
+            lines.extend(forward::measure().context("port-forward")?);
         }
         several_nodes(&selected, &mut lines).await?;
         if selected("pull") {

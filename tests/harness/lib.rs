@@ -30,4 +30,5 @@ pub mod releases;
 pub mod skip;
 pub mod stacks;
 pub mod turn;
+pub mod workstation;
 pub mod world;

@@ -42,6 +42,7 @@ printf '%s\n' 'HostKey /etc/ssh/key' 'AuthorizedKeysFile /etc/ssh/authorized' >/
 # As a login script that prints something.
 echo 'echo Welcome' >/etc/ssh/sshrc
 /usr/sbin/sshd -E /var/log/sshd
+[ "${3-}" != without-systemd ] || exit 0
 
 # A user instance, which leaves the kernel's settings and mounts alone, with the paths of the system instance.
 ln -s /etc/systemd/system /run/config/systemd/user
