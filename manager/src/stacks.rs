@@ -16,7 +16,7 @@ use skep_proto::service::Service;
 use skep_proto::time::ClusterTime;
 
 use crate::decision::{Decisions, Observations};
-use crate::plan;
+use crate::plan::{self, SessionState};
 use crate::state::stacks::{Phase, Release, StackRecord};
 use crate::state::{Change, Entry, LogEntry, Operation, State};
 
@@ -24,6 +24,9 @@ use crate::state::{Change, Entry, LogEntry, Operation, State};
 const LEASE: Duration = Duration::from_secs(15);
 /// The same while it has changed nothing and nobody waits. A client may be busy with the context of a build.
 const IDLE_LEASE: Duration = Duration::from_secs(600);
+/// How long the nodes get to tell a new leader what happened during the election.
+const REPORT_WAIT: Duration = Duration::from_secs(5);
+
 /// How long the next release waits for a rollout that has no client, if that is atomic or a rollback.
 const UNATTENDED_WAIT: Duration = Duration::from_secs(300);
 
@@ -206,6 +209,10 @@ impl Pass<'_> {
             };
             match self.judge_service(service, Request::new(version.revision, kind)) {
                 Verdict::Pending => pending = Some(name),
+                Verdict::Succeeded if release.spec.atomic && !self.is_informed(service) => {
+                    pending = Some(name)
+                }
+
                 Verdict::Succeeded => {}
                 failed @ Verdict::Failed(_) => return failed,
             }
@@ -218,6 +225,24 @@ impl Pass<'_> {
             }
             Some(_) => Verdict::Pending,
         }
+    }
+
+    /// Whether this leader would know of a crash. The monitor time also passes while a node cannot report.
+    fn is_informed(&mut self, service: &Service) -> bool {
+        let (state, liveness) = (self.state, &self.observed.liveness);
+        let is_away = |id| {
+            let session = liveness.nodes.get(&id).map(|node| node.session);
+            !state.is_down(id)
+                && matches!(
+                    session,
+                    None | Some(SessionState::Away | SessionState::Opening)
+                )
+        };
+        let running = state
+            .tasks_of(service.id)
+            .filter(|task| !task.status.state.ended());
+        self.has_come(liveness.leading_since.after(REPORT_WAIT))
+            && !running.filter_map(|task| task.node).any(is_away)
     }
 
     fn judge_service(&mut self, service: &Service, mut request: Request) -> Verdict {

@@ -26,7 +26,7 @@ use crate::check::{Check, InvariantViolation};
 /// Ticks in which the services start, in which jobs begin, and in which all releases then have to end.
 const START: u64 = 60;
 const BUSY: u64 = 1200;
-const SETTLE: u64 = 900;
+const SETTLE: u64 = 1800;
 
 const STACK: &str = "shop";
 const MIGRATION: &str = "migrate";
@@ -71,6 +71,10 @@ pub fn simulate_with_stacks(
 ) -> Result<BTreeMap<ReleasePhase, u64>, Vec<InvariantViolation>> {
     let mut world = World::new(seed, None);
     world.faults = false;
+
+    for machine in world.machines.values_mut() {
+        machine.runs_bad_versions = true;
+    }
     let first = Job {
         kind: Kind::Good,
         ..world.new_job(atomic)
@@ -86,6 +90,16 @@ pub fn simulate_with_stacks(
 
     for tick in 0..START + BUSY + SETTLE {
         world.tick();
+        if tick == START + BUSY {
+            // Whatever came before, it has to succeed. A killed job that changed nothing keeps its turn until one waits.
+            let last = Job {
+                kind: Kind::Good,
+                killed_at: u64::MAX,
+                ..world.new_job(atomic)
+            };
+            world.pipeline.jobs.push(last);
+        }
+
         if tick >= START {
             let is_busy = tick < START + BUSY;
             if !is_busy && world.pipeline.jobs.is_empty() {
