@@ -257,7 +257,7 @@ fn services_and_nodes_show_their_history_and_every_page_fits_a_phone() {
     shows(
         "services/web",
         "main",
-        "Memory limit: 64 MiB \u{2192} 96 MiB\nVariable PASSWORD added",
+        "Memory limit: 64 MiB \u{2192} 96 MiB\nUpdate settings changed\nVariable PASSWORD added",
     );
     assert!(!browser.text("main").contains("sesame"));
     assert_eq!(count("[data-chart=cpus] .deploy"), 2);

@@ -108,7 +108,7 @@ pub(super) async fn relay(
         let code = ended.code;
         // A run is removed with its task, so nothing else would tell its user.
         if let (Owner::Client { .. }, Some(reason)) = (owner, ended.reason)
-            && (ended.out_of_memory || run.started().is_none())
+            && (ended.out_of_memory || (125..=127).contains(&code) && run.started().is_none())
         {
             send_output(sender, Out::Failure(v1::ExecFailure { code, reason })).await;
         }
