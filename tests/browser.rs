@@ -270,6 +270,7 @@ fn services_and_nodes_show_their_history_and_every_page_fits_a_phone() {
     shows("events", "#pager", "1\u{2013}50 of");
     browser.run("document.querySelector('#pager button:enabled').click()");
     shows("events", "#pager", "51\u{2013}");
+    browser.run("filter.value = 'agent'; filter.dispatchEvent(new Event('input'))");
     shows("events", "main", "agent.node-2");
     assert!(!browser.text("main").contains("service.id"));
     browser.screenshot("events-paged");
@@ -283,6 +284,10 @@ fn services_and_nodes_show_their_history_and_every_page_fits_a_phone() {
     shows("services/db", "[data-label=State]", "unknown");
     assert_eq!(count("td .good"), 0);
 
+    every_page_fits_a_phone(&browser, &shows);
+}
+
+fn every_page_fits_a_phone(browser: &Browser, shows: &dyn Fn(&str, &str, &str)) {
     browser.resize(360, 1700);
     for (view, text) in [
         ("services/db", "volume rows"),

@@ -288,8 +288,8 @@ function serviceView({ service, labels, resources, mounts, rollout, revisions, t
     heading("Limits of each task"),
     resources.length ? element("div", { class: "chips" }, resources.map(([name, value]) => element("span", { class: "chip" }, `${name}: ${value}`))) : note("None."),
     heading("Mounts"),
-    table(["Path", "Access", "Source", "In a backup"], mounts.map((mount) =>
-      [mount.target, mount.readOnly ? "read-only" : "read-write", mount.source, mount.inBackups ? "included" : "left out"]), "None."),
+    table(["Path", "Access", "Source", "Note"], mounts.map((mount) =>
+      [mount.target, mount.readOnly ? "read-only" : "read-write", mount.source, !mount.inBackups && "left out of backups"]), "None."),
     heading("Backups"), backupList(backups),
     heading("Revisions"),
     table(["Revision", "Time", "By", "Image", "Changes", "Reason"], revisions.map((revision) =>
