@@ -95,13 +95,8 @@ fn hidden_values(spec: &ServiceSpec) -> BTreeMap<String, Value> {
         all.insert(name.to_owned(), Value::Hidden(format!("{value:?}")))
     };
     for variable in &container.env {
-        hide(
-            &format!(
-                "Variable {}",
-                variable.split('=').next().unwrap_or_default()
-            ),
-            variable,
-        );
+        let name = variable.split('=').next().unwrap_or_default();
+        hide(&format!("Variable {name}"), variable);
     }
     for secret in &container.secrets {
         hide(&format!("Secret {}", secret.name), secret);
