@@ -143,7 +143,7 @@ fn a_stack_rolls_back_as_a_whole_and_runs_no_migration() {
     assert_eq!(job.read("log"), "one\ntwo\nbad\n");
     assert_eq!(
         job.history(),
-        "sha-one succeeded\nsha-two succeeded\nsha-bad rolled_back\nsha-one succeeded\n"
+        "sha-one succeeded\nsha-two succeeded\nsha-bad rolled back\nsha-one succeeded\n"
     );
 }
 
@@ -287,7 +287,7 @@ fn a_release_whose_worker_crashes_loses_no_request_even_without_its_job_or_the_l
             assert_eq!(output.code == 10, fault != "job", "{fault}: {}", output.out);
             cluster.until("the stack is back", || {
                 job.history()
-                    .ends_with(&format!("sha-{fault} rolled_back\n"))
+                    .ends_with(&format!("sha-{fault} rolled back\n"))
             });
             job.assert_version("python -c 'import app; print(app.VERSION)'", "one");
         }
