@@ -15,13 +15,13 @@ secrets: {key: {file: blog.yml}}";
 const REFUSED: &[(&str, &str, &str)] = &[
     ("volumes: ['/tmp:/d']", "", "bind=/tmp"),
     (
-        "volumes: ['v:/d']",
-        "volumes: {v: {name: blog_data}}",
+        "volumes: ['data:/d']",
+        "volumes: {data: {name: blog_data}}",
         "volume=blog_data",
     ),
     (
-        "volumes: ['v:/d']",
-        "volumes: {v: {driver_opts: {type: none, o: bind, device: /tmp}}}",
+        "volumes: ['data:/d']",
+        "volumes: {data: {driver_opts: {type: none, o: bind, device: /tmp}}}",
         "setting=driver_opts",
     ),
     ("cap_add: [NET_ADMIN]", "", "setting=cap_add:NET_ADMIN"),
@@ -149,11 +149,11 @@ fn both_clients_are_confined_to_the_stack() {
             for (keys, others, reason) in REFUSED {
                 shell.refuses(&deploy(client, keys, others), reason);
             }
-            let keys = "secrets: [s], volumes: ['v:/d'], deploy: {labels: {skep.route: 'http://shop.test,port=80'}}";
+            let keys = "secrets: [s], volumes: ['data:/d'], deploy: {labels: {skep.route: 'http://shop.test,port=80'}}";
             shell.succeeds(&deploy(
                 client,
                 keys,
-                "secrets: {s: {file: blog.yml}}\nvolumes: {v: {}}",
+                "secrets: {s: {file: blog.yml}}\nvolumes: {data: {}}",
             ));
         }
 

@@ -333,6 +333,11 @@ impl World {
         for manager in self.managers.values_mut() {
             if has_all_managers && manager.leads.is_some() && self.rng.in_thousand(4) {
                 manager.lose_power(&mut self.rng);
+
+                // As when its process is killed. A machine that waited for its timeout could be marked down, and lose its tasks.
+                for machine in self.machines.values_mut() {
+                    machine.connection = None;
+                }
             } else if !manager.on && self.rng.in_thousand(30) {
                 manager.start(self.now, |_| false);
             }
