@@ -26,23 +26,23 @@ const REFUSED: &[(&str, &str, &str)] = &[
     ),
     ("cap_add: [NET_ADMIN]", "", "setting=cap_add:NET_ADMIN"),
     (
-        "networks: [n]",
-        "networks: {n: {name: host, external: true}}",
+        "networks: [net]",
+        "networks: {net: {name: host, external: true}}",
         "network=host",
     ),
     (
-        "networks: [n]",
-        "networks: {n: {name: blog_default, external: true}}",
+        "networks: [net]",
+        "networks: {net: {name: blog_default, external: true}}",
         "blog_default",
     ),
     (
-        "networks: [n]",
-        "networks: {n: {name: blog_new}}",
+        "networks: [net]",
+        "networks: {net: {name: blog_new}}",
         "not for",
     ),
     (
-        "networks: {n: {aliases: [api.example.com]}}",
-        "networks: {n: {name: shared, external: true}}",
+        "networks: {net: {aliases: [api.example.com]}}",
+        "networks: {net: {name: shared, external: true}}",
         "alias=api.example.com",
     ),
     (
