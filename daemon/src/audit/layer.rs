@@ -28,8 +28,9 @@ use crate::streams::Streams;
 const READ_VERBS: &str = "anonymous check describe disk events find get history inspect list logs plan predict root stat \
     stats status stored top usage wait watch why";
 /// Other reads, and the later steps of what is recorded already.
-const UNRECORDED: [&str; 5] = [
+const UNRECORDED: [&str; 6] = [
     "AdvanceRelease",
+    "AdvanceTurn",
     "ReadAccessLogs",
     "RecordEvent",
     "Resize",
