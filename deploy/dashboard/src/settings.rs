@@ -104,10 +104,8 @@ fn hidden_values(spec: &ServiceSpec) -> BTreeMap<String, Value> {
     for config in &container.configs {
         hide(&format!("Config {}", config.name), config);
     }
-    hide(
-        "Command",
-        &(&container.entrypoint, &container.args, &container.workdir),
-    );
+    let command = (&container.entrypoint, &container.args, &container.workdir);
+    hide("Command", &command);
     hide("User", &(&container.user, &container.groups));
     hide("Container labels", &container.labels);
     hide("Health check", &container.health);
