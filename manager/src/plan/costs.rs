@@ -131,7 +131,9 @@ pub(crate) fn with_images(
         costs: Vec::new(),
     };
 
-    if stop != Stop::Drain {
+    if stop == Stop::Drain {
+        review.rebooting_target();
+    } else {
         review.other_turns();
         review.quorum();
     }

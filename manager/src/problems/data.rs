@@ -109,14 +109,20 @@ fn apart_from_writer(report: &mut Report<'_>, service: &Service, slots: &[SlotTa
     } else {
         format!("node.id=={node}")
     };
-    let command = format!(
-        "skep service update --constraint-add {constraint} {}",
-        service.spec.name
-    );
+    let mut advice = format!("add the constraint {constraint} to the service");
+    // An update would not take a replica away from its copy.
+    if let Some(node) = state.node(node).filter(|_| !service.spec.mode.is_global()) {
+        advice = format!(
+            "run this for each such slot: skep volume use {volume} --service {} --node {}; then {advice}",
+            task_name(service, task),
+            node_reference(state, node)
+        );
+    }
+    advice += ". If separate copies are intended, set --on-volume-loss empty. To see the copies";
     report
         .add(kind::VOLUME_WITHOUT_DATA, Subject::Service(service), &cause)
         .since(since)
-        .advise("if that is intended, give the service --on-volume-loss empty; to run it beside the data", &command);
+        .advise(&advice, "skep volume ls --cluster");
 }
 
 /// Returns the slot of another service whose data a task expects in a volume, if no such slot is on the task's node.
@@ -137,6 +143,7 @@ fn distant_writer<'a>(
             .usable(node)
             .is_some_and(|copy| !(copy.shared || copy.directory))
     };
+    let is_local_or_lost = |node: NodeId| is_local(node) || volume.usable(node).is_none();
     // Two services that each have one writer may use the same name for different data.
     let is_source = |other: &Binding| {
         other.writable
@@ -155,7 +162,7 @@ fn distant_writer<'a>(
         return None;
     }
     let (user, source) = volume.users.iter().find(|(_, other)| {
-        is_source(other) && is_local(other.node) && state.service(other.service).is_some()
+        is_source(other) && is_local_or_lost(other.node) && state.service(other.service).is_some()
     })?;
     Some((user, source.node))
 }

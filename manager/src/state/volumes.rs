@@ -201,6 +201,19 @@ impl Volume {
         copy.filter(|it| !(it.closed || self.is_superseded(node)))
     }
 
+    /// Whether a node has created its copy only for readers, while the data is written on another node.
+    pub(crate) fn is_apart_from_data(&self, node: NodeId) -> bool {
+        let mounted = self.mounts.values().map(|mount| &mount.binding);
+        let mut writers = self
+            .users
+            .values()
+            .chain(mounted)
+            .filter(|binding| binding.writable)
+            .peekable();
+        writers.peek().is_some()
+            && writers.all(|binding| binding.node != node && binding.previous != Some(node))
+    }
+
     /// Whether the users of a copy wrote to another one after the backup that the managers were restored from.
     pub(crate) fn is_superseded(&self, node: NodeId) -> bool {
         self.copies.get(&node).is_some_and(|it| it.outdated) && self.has_writer(node)

@@ -72,6 +72,10 @@ fn a_volume_survives_updates_scaling_and_a_redeploy() {
     let (cluster, home, other) = cluster_with_data();
     let task = runs_on(&cluster, home);
     refused(&cluster, &format!("node drain {home}"), "--move-volumes");
+    cluster.skep_ok(
+        "node-1",
+        &format!("node drain --plan --move-volumes {home}"),
+    );
     refused(
         &cluster,
         &format!("service update --constraint-add node.hostname=={other} db"),

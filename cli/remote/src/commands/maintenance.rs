@@ -63,6 +63,16 @@ pub(super) struct Stop {
 impl Stop {
     /// Prints the costs for each node by itself. Fails if one would be refused.
     pub(super) async fn print_plan(self, client: &Client, nodes: &[Node]) -> anyhow::Result<()> {
+        self.print_drain_plan(client, nodes, false).await
+    }
+
+    /// Like [`Self::print_plan`], for a command that has `--move-volumes`.
+    pub(super) async fn print_drain_plan(
+        self,
+        client: &Client,
+        nodes: &[Node],
+        moves_volumes: bool,
+    ) -> anyhow::Result<()> {
         let mut is_refused = false;
         for node in nodes {
             let name = &node.description.hostname;
@@ -73,6 +83,13 @@ impl Stop {
                 output::line(&format!("{name}: nothing is at stake"))?;
             }
             for cost in &costs {
+                if moves_volumes && cost.kind == "volume" && cost.effect() == CostEffect::Refuse {
+                    output::line(&format!(
+                        "{name}: {}; the command first moves that, and fails if it cannot",
+                        cost.text
+                    ))?;
+                    continue;
+                }
                 output::line(&format!("{name}: {}", describe(cost, self.force)))?;
                 is_refused |= refuses(cost, self.force);
             }
@@ -116,7 +133,9 @@ impl Stop {
                 .iter()
                 .filter(|cost| !refuses(cost, self.force))
             {
-                if shown.insert(cost.text.clone()) {
+                let is_due =
+                    cost.effect() != CostEffect::Move || response.phase() == TurnPhase::Evacuating;
+                if is_due && shown.insert(cost.text.clone()) {
                     output::notice(&format!(
                         "{}: {}",
                         node.description.hostname,

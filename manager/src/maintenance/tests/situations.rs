@@ -10,6 +10,7 @@ use crate::drills::{self, DrillOptions, Target, Variant};
 use crate::plan::stop::Conditions;
 use crate::plan::{Liveness, volume_move};
 use crate::state::Change;
+use crate::volumes::moves;
 
 /// `node reboot` and `node maintain`, `swarm upgrade`, `node drain`, `node uninstall`, and a drill or a shutdown.
 const STOPS: [Stop; 5] = [
@@ -24,12 +25,12 @@ type Situation = fn(&mut World);
 
 /// The kind of cost, its effect in each of [`STOPS`], and whether a drill runs.
 #[rustfmt::skip]
-const TABLE: [(Situation, Kind, &str); 17] = [
+const TABLE: [(Situation, Kind, &str); 18] = [
     (three_managers,     Kind::Quorum,   "-      -    -      -      -      runs"),
     (one_manager_down,   Kind::Quorum,   "wait   wait -      forbid wait   refused"),
     (only_manager,       Kind::Quorum,   "warn   warn -      forbid warn   refused"),
     (fenced_elsewhere,   Kind::Fencing,  "warn   warn -      -      warn   refused"),
-    (another_turn,       Kind::Turn,     "wait   wait -      wait   wait   refused"),
+    (another_turn,       Kind::Turn,     "wait   wait warn   wait   wait   refused"),
     (two_replicas,       Kind::Service,  "-      -    -      -      -      runs"),
     (one_replica,        Kind::Service,  "move   -    -      -      refuse refused"),
     (pinned,             Kind::Service,  "warn   -    refuse refuse refuse refused"),
@@ -37,6 +38,7 @@ const TABLE: [(Situation, Kind, &str); 17] = [
     (never_restarted,    Kind::Task,     "refuse -    refuse refuse refuse refused"),
     (database,           Kind::Volume,   "warn   -    refuse refuse warn   refused"),
     (stopped_database,   Kind::Volume,   "warn   -    warn   refuse warn   runs"),
+    (distant_reader,     Kind::Volume,   "-      -    -      -      -      runs"),
     (bind_mount,         Kind::Data,     "warn   -    refuse refuse warn   refused"),
     (share,              Kind::Data,     "-      -    -      -      -      refused"),
     (share_on_two_nodes, Kind::Data,     "warn   -    refuse refuse warn   refused"),
@@ -106,6 +108,54 @@ fn database(world: &mut World) {
 fn stopped_database(world: &mut World) {
     database(world);
     scale(world, 0);
+}
+
+fn distant_reader(world: &mut World) {
+    let mut writer = spec("db", "works");
+    with_volume(&mut writer);
+    writer
+        .task
+        .constraints
+        .push("node.hostname==node-2".parse().unwrap());
+    world.create(writer);
+    world.run(3);
+    create(world, |spec| {
+        with_volume(spec);
+        spec.task.container.mounts[0].read_only = true;
+        spec.mode = Mode::Replicated { replicas: 3 };
+    });
+    list_volume(world);
+}
+
+#[test]
+fn a_drain_moves_no_copy_that_only_readers_have() {
+    for (situation, moves) in [(database as Situation, true), (distant_reader, false)] {
+        let state = world_in(situation).state;
+        assert_eq!(
+            moves::next_to_drain(&state, state.node(FIRST).unwrap(), &[]).is_some(),
+            moves
+        );
+    }
+}
+
+#[test]
+fn no_volume_moves_to_a_node_in_its_turn() {
+    let mut world = world_in(database);
+    another_turn(&mut world);
+    let request = moves::MoveRequest {
+        id: 1,
+        name: "rows",
+        from: world.state.node(FIRST).unwrap(),
+        to: Some(NodeId::new(2)),
+        shared: &[],
+    };
+    let error = moves::prepare(
+        &world.state,
+        request,
+        Conditions::without_leader(world.facts.now),
+    )
+    .unwrap_err();
+    assert!(error.contains("maintenance turn"), "{error}");
 }
 
 fn bind_mount(world: &mut World) {

@@ -50,6 +50,21 @@ impl Review<'_> {
         }
     }
 
+    /// A drain needs no turn, but hands no task over to a node that is about to stop.
+    pub(super) fn rebooting_target(&mut self) {
+        if let Some(other) = self
+            .state
+            .rebooting_node()
+            .filter(|other| *other != self.node.id)
+        {
+            let text = format!(
+                "{} has its maintenance turn, and tasks may stay here until that ends",
+                self.state.host(other)
+            );
+            self.add(Kind::Turn, Effect::Warn, text);
+        }
+    }
+
     pub(super) fn quorum(&mut self) {
         let mut voters = self.facts.voters.clone();
         let votes = voters.reachable.contains(&self.node.id) || self.node.manages();

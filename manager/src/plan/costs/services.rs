@@ -146,7 +146,7 @@ impl Review<'_> {
             Err(NoMove::Never(reason)) => (
                 Effect::Warn,
                 format!(
-                    "{loss}, and its task is down until it has started again; it cannot move, because {reason}"
+                    "{loss}, and its task stops with the node; it cannot move, because {reason}"
                 ),
             ),
             Err(NoMove::NotNow(reason)) => {
@@ -156,10 +156,8 @@ impl Review<'_> {
                     || state
                         .active_turn()
                         .is_some_and(|turn| turn.node != self.node.id);
-                (
-                    if passes { Effect::Wait } else { Effect::Refuse },
-                    format!("{loss}, and cannot move now: {reason}"),
-                )
+                let effect = if passes { Effect::Wait } else { Effect::Refuse };
+                (effect, cannot_move(service, &loss, &reason))
             }
         })
     }
@@ -222,4 +220,18 @@ impl Review<'_> {
             "add capacity, or use --force to stop them anyway",
         );
     }
+}
+
+fn cannot_move(service: &Service, loss: &str, reason: &dyn std::fmt::Display) -> String {
+    let mut text = format!("{loss}, and cannot move now: {reason}");
+    if service
+        .unfinished()
+        .is_some_and(|update| update.state.paused())
+    {
+        text += &format!(
+            "; drain the node first, or end the update with: skep rollout undo {}",
+            service.spec.name
+        );
+    }
+    text
 }

@@ -69,6 +69,16 @@ impl Review<'_> {
     }
 
     fn data(&mut self, task: &Task, data: Data<'_>) {
+        if let Data::Volume(name) = data
+            && self
+                .state
+                .volume(name)
+                .is_some_and(|volume| volume.is_apart_from_data(self.node.id))
+            && !data::is_needed(self.state, task, data)
+        {
+            return;
+        }
+
         let kind = if matches!(data, Data::Volume(_)) {
             Kind::Volume
         } else {
@@ -129,7 +139,7 @@ impl Review<'_> {
                     let advice =
                         "use --move-volumes to take it along, or --force to leave it behind";
                     self.refuse(Kind::Volume, text, advice);
-                } else {
+                } else if !volume.is_apart_from_data(node) {
                     self.add(Kind::Volume, Effect::Warn, text);
                 }
             }

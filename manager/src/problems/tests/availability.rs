@@ -218,7 +218,7 @@ pub(super) const CASES: &[Case] = &[
     .after(2),
     case(
         "volume-without-data",
-        "skep service update --constraint-add node.hostname==node-1 app",
+        "skep volume ls --cluster",
         create_readers_before_the_writer,
         |world| world.update("app", pin_to_first_node),
     )

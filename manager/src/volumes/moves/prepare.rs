@@ -99,7 +99,14 @@ fn to_drain(state: &State, node: &Node, shared: &[String]) -> Vec<SlotVolume> {
     let replicated = users.filter(|(slot, _)| matches!(slot, Slot::Replica(_)));
     let volumes = replicated.flat_map(|(_, volumes)| volumes);
     let local = volumes.filter(|it| holds(state, node, &it.name) && !shared.contains(&it.name));
-    local.collect()
+    let has_data = |name: &str| {
+        state
+            .volume(name)
+            .is_none_or(|volume| !volume.is_apart_from_data(node.id))
+    };
+    local
+        .filter(|volume| volume.writable || has_data(&volume.name))
+        .collect()
 }
 
 /// Returns the volumes that must move with `name`, and the shared ones that the same tasks mount.
@@ -254,6 +261,13 @@ fn choose_target(
     };
     let mut reasons = BTreeSet::new();
     for to in candidates {
+        if state.rebooting_node() == Some(to) {
+            reasons.insert(format!(
+                "node {} may reboot at any moment; wait for the end of its maintenance turn",
+                state.host(to)
+            ));
+            continue;
+        }
         record.to = to;
         match obstacle(state, record, conditions).or_else(|| unsuitable(to)) {
             None => return Ok(()),

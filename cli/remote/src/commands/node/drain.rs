@@ -42,7 +42,8 @@ pub(super) async fn plan(client: &Client, args: &DrainArgs) -> anyhow::Result<Ex
         force: args.force,
         timeout: args.timeout,
     };
-    stop.print_plan(client, &[node]).await?;
+    stop.print_drain_plan(client, &[node], args.move_volumes)
+        .await?;
     Ok(ExitCode::SUCCESS)
 }
 

@@ -123,7 +123,7 @@ pub(crate) struct UninstallNodeArgs {
     #[arg(long)]
     pub(super) move_volumes: bool,
     /// Show what it would cost, and change nothing.
-    #[arg(long, conflicts_with = "move_volumes")]
+    #[arg(long)]
     pub(super) plan: bool,
     /// Also stop the tasks that cannot run on another node, and leave data behind.
     #[arg(long)]

@@ -40,7 +40,9 @@ pub(super) async fn run(
         timeout: args.timeout.max(TURN_TIMEOUT),
     };
     if args.plan {
-        return stop.print_plan(&first, &[node]).await;
+        return stop
+            .print_drain_plan(&first, &[node], args.move_volumes)
+            .await;
     }
 
     let (id, name) = (node.id, &node.description.hostname);

@@ -280,7 +280,7 @@ pub(crate) enum NodeRequest {
         #[command(flatten)]
         args: DrainArgs,
         /// Show what it would cost, and change nothing.
-        #[arg(long, conflicts_with = "move_volumes")]
+        #[arg(long)]
         plan: bool,
     },
     /// Wait for a node's maintenance turn, and run a program that may stop or reboot the node.
