@@ -190,10 +190,11 @@ fn only_a_build_that_has_lost_its_name_is_removed_with_its_cache() {
     }
     rig.store.claim("task", &used).unwrap();
     assert_eq!(rig.store.replaced_builds(), [first]);
+    let cached = rig.store.cache_entries().len();
 
     assert_eq!(
         [first, used, last].map(|digest| rig.store.prune_build(&digest).unwrap()),
         [true, false, false]
     );
-    assert_eq!(rig.store.cache_entries().len(), 3);
+    assert_eq!(rig.store.cache_entries().len(), cached - 1);
 }
