@@ -360,7 +360,8 @@ fn slowly(greeting: &str, delay: &str) -> String {
 #[ignore = "slow tier"]
 fn a_second_deploy_completes_an_interrupted_one() {
     let cluster = Cluster::up(SKEP, 1, 0);
-    let slow = |greeting: &str| slowly(greeting, "delay: 3s");
+    // The update outlasts the turn of the killed deploy.
+    let slow = |greeting: &str| slowly(greeting, "delay: 12s");
     let folder = Folder::new(&slow("hello"));
     assert_eq!(folder.stack(&cluster, &["deploy"]).code, 0);
     folder.write(&slow("again"));
