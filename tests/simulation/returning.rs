@@ -319,9 +319,6 @@ fn a_task_that_peers_reach_is_a_backend_until_its_replacement_runs() {
     assert_eq!(shown(&lost), Some(EndpointState::Draining));
     assert!(lost.state.revision(NET) > bench.state.revision(NET));
 
-    // It finishes its open requests. This bench lacks the leader's step that ends them.
     bench.run();
-    assert_eq!(shown(&bench), Some(EndpointState::Draining));
-    set_serving(&mut bench, false);
     assert_eq!(shown(&bench), None);
 }

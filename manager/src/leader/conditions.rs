@@ -75,7 +75,7 @@ fn scan(state: &State, observed: &Observations, memory: &mut Memory, decisions: 
         .steadiness
         .examine(state, observed, &mut conditions, decisions);
     memory.silence.examine(state, observed, &mut conditions);
-    close_replaced(state, observed.now, &mut conditions, decisions);
+    keep_open(state, observed.now, &mut conditions, decisions);
 
     memory.inspected.clear();
     if conditions.is_empty() {
@@ -110,30 +110,28 @@ fn scan(state: &State, observed: &Observations, memory: &mut Memory, decisions: 
     }
 }
 
-fn close_replaced(
+fn keep_open(
     state: &State,
     now: ClusterTime,
     conditions: &mut Conditions,
     decisions: &mut Decisions,
 ) {
-    for (node, _) in state
-        .serving_nodes()
-        .filter(|(node, _)| state.is_down(*node))
-    {
-        for task in state
-            .tasks_on(node)
-            .filter(|task| task.status.state == TaskState::Running)
-        {
-            let Some(replaced) = deallocate::replaced_at(state, task) else {
-                continue;
-            };
+    for (node, _) in state.serving_nodes() {
+        for task in state.tasks_on(node) {
+            let has_connections =
+                task.status.state == TaskState::Running && !task.attachments.is_empty();
             // What a second writer acknowledges is lost.
-            let due = replaced.after(LAST_REQUESTS);
-            if due <= now || stop::stops_first(state, task) {
-                conditions.entry(node).or_default().closed.insert(task.id);
-            } else {
+            if !has_connections || stop::stops_first(state, task) {
+                continue;
+            }
+            if let Some(replaced) = deallocate::replaced_at(state, task) {
+                let due = replaced.after(LAST_REQUESTS);
+                if due <= now || state.endpoint(task).is_none() {
+                    continue;
+                }
                 decisions.wake(due);
             }
+            conditions.entry(node).or_default().open.insert(task.id);
         }
     }
 }

@@ -194,9 +194,11 @@ impl Survey<'_> {
             return slot;
         }
         if let Some(at) = attempt::stable_at(state, service, task) {
-            return match self.reached(at) {
-                true => SlotState::Running,
-                false => SlotState::Verifying,
+            let is_stable = self.reached(at) && !state.is_unconfirmed_at(task, at);
+            return if is_stable {
+                SlotState::Running
+            } else {
+                SlotState::Verifying
             };
         }
         if task.node.is_none() && !status.error.is_empty() {

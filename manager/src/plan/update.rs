@@ -355,7 +355,13 @@ fn finished(
         match draft.state.times(task.id).running {
             _ if done => {}
             _ if draft.route_trial(service, task) != Trial::Passed => return false,
-            Some(at) => until = until.max(at.after(update.config.monitor)),
+            Some(at) => {
+                let end = at.after(update.config.monitor);
+                if draft.state.is_unconfirmed_at(task, end) {
+                    return false;
+                }
+                until = until.max(end);
+            }
             None => return false,
         }
     }

@@ -22,11 +22,7 @@ pub(super) fn write(node: NodeId, condition: &NodeCondition) -> stored::NodeCond
         unsteady_ms: condition.unsteady.map(ClusterTime::millis),
         exited: condition.exited.iter().map(task_since).collect(),
         outdated: condition.outdated.iter().map(task_since).collect(),
-        closed: condition
-            .closed
-            .iter()
-            .map(|task| task.to_bytes())
-            .collect(),
+        open: condition.open.iter().map(|task| task.to_bytes()).collect(),
         moving: condition
             .moving
             .iter()
@@ -42,12 +38,12 @@ pub(super) fn read(
         .moving
         .iter()
         .map(|task| wire::id(task, "condition.moving"));
-    let closed = record
-        .closed
+    let open = record
+        .open
         .iter()
-        .map(|task| wire::id(task, "condition.closed"));
+        .map(|task| wire::id(task, "condition.open"));
     let condition = NodeCondition {
-        closed: closed.collect::<Result<_, _>>()?,
+        open: open.collect::<Result<_, _>>()?,
         isolated: record.isolated_ms.map(ClusterTime::from_millis),
         separated: record.separated_ms.map(ClusterTime::from_millis),
         unsteady: record.unsteady_ms.map(ClusterTime::from_millis),

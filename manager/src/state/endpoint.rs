@@ -54,12 +54,11 @@ impl State {
 
     /// Whether a replaced task on a silent node got requests until a moment ago, and may still respond to them.
     fn finishes_requests(&self, task: &Task, node: NodeId) -> bool {
-        self.supports(ClusterFeature::Conditions)
-            && self.serving_since(node).is_some()
+        self.serving_since(node).is_some()
             && self.unreported_exit(task).is_none()
             && self
                 .condition(node)
-                .is_none_or(|condition| !condition.closed.contains(&task.id))
+                .is_some_and(|condition| condition.open.contains(&task.id))
     }
 
     /// Whether another task of its service serves on all of its networks. A change of that task renews their views.

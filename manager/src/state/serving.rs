@@ -33,8 +33,8 @@ pub struct NodeCondition {
     pub(crate) outdated: BTreeMap<TaskId, ClusterTime>,
     /// The tasks that stop once a replacement runs on another node.
     pub(crate) moving: BTreeSet<TaskId>,
-    /// The replaced tasks whose open requests have had their time. Its silent daemon cannot stop them.
-    pub(crate) closed: BTreeSet<TaskId>,
+    /// The tasks that keep their connections for a moment when they are replaced. Its silent daemon cannot stop them.
+    pub(crate) open: BTreeSet<TaskId>,
 }
 
 /// Whether a task serves its clients.
@@ -170,6 +170,12 @@ impl State {
             .exited
             .get(&task.id)
             .copied()
+    }
+
+    /// Whether the daemon of a task has been silent since before `end`, so that the task may not have run until then.
+    pub(crate) fn is_unconfirmed_at(&self, task: &Task, end: ClusterTime) -> bool {
+        let silent_since = task.node.and_then(|node| self.serving_since(node));
+        silent_since.is_some_and(|since| since <= end)
     }
 
     /// Whether a task is being replaced because it does not serve where it is.

@@ -347,3 +347,25 @@ fn the_second_crash_after_the_monitor_time_fails_a_running_update() {
         assert_eq!(verdict(&world), expected);
     }
 }
+
+#[test]
+fn a_monitor_time_does_not_pass_while_the_node_cannot_report() {
+    let mut world = with_web(|spec| {
+        pin(spec, "node-1");
+        spec.update.monitor = Duration::from_secs(15);
+    });
+    world.set_image("web", "works-too");
+    world.run(10);
+
+    world
+        .facts
+        .unresponsive
+        .insert(FIRST, Unresponsive::Stopped);
+    world.run(20);
+    assert!(world.service("web").updating().is_some());
+    assert_eq!(verdict(&world), OutcomeState::InProgress);
+
+    world.facts.unresponsive.clear();
+    world.run(2);
+    assert_eq!(verdict(&world), OutcomeState::Succeeded);
+}

@@ -118,6 +118,11 @@ impl State {
         if !self.nodes.contains_key(&id) {
             return Err(ApplyError::Missing { object: name(id) });
         }
+        // A node that is merely late must not cost all others a new view.
+        let mut comparable = self.condition(id).cloned().unwrap_or_default();
+        comparable.open.clone_from(&condition.open);
+        let changes_views = self.is_down(id) || comparable != **condition;
+
         if **condition == NodeCondition::default() {
             self.conditions.remove(&id);
         } else {
@@ -125,7 +130,9 @@ impl State {
         }
 
         self.mark(Mark::Node(id));
-        self.touch_networks_of(id);
+        if changes_views {
+            self.touch_networks_of(id);
+        }
         Ok(())
     }
 
