@@ -31,6 +31,7 @@ mod problem;
 mod read;
 mod removals;
 pub(crate) mod routes;
+pub(crate) mod sentences;
 mod serving;
 pub(crate) mod slot_volumes;
 pub(crate) mod stacks;

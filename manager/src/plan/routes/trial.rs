@@ -16,13 +16,7 @@ use super::proxies::{LISTEN_ADVICE, MIN_WAIT, proxy_nodes};
 use super::{ProxyReport, ProxyReports, is_routed, requested};
 use crate::state::State;
 use crate::state::routes::is_route_label;
-
-/// Ends the reason of a revision that keeps a version which has failed its error rate. A quiet minute must not pass it.
-pub(crate) const NEEDS_REQUEST: &str =
-    "its version has exceeded the error rate, so the update waits for a request that succeeds";
-
-/// Is in the message of an update that has failed for a route's port.
-pub(crate) const PORT_CLOSED: &str = "accepts no connection on port";
+use crate::state::sentences::{self, PORT_CLOSED};
 
 /// What a proxy knows of a sampled task, besides the numbers of its requests and errors.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -198,7 +192,7 @@ pub(crate) fn needs_request(service: &Service) -> bool {
     let revision = service
         .unfinished()
         .and_then(|update| service.kept(update.to));
-    revision.is_some_and(|revision| revision.why.ends_with(NEEDS_REQUEST))
+    revision.is_some_and(sentences::needs_request)
 }
 
 /// How long a task may take to listen, or to respond.

@@ -13,6 +13,7 @@ use crate::plan::PullProgress;
 use crate::plan::draft::Draft;
 use crate::plan::routes::trial::needs_request;
 use crate::plan::stop::{Purpose, Refusal};
+use crate::state::sentences::{WAITING_FOR_IMAGE, waits_for_image};
 
 /// A slot that gets its new task now.
 pub(super) struct Chosen<'a> {
@@ -139,7 +140,6 @@ pub(super) fn watch_pulls(
     batch: &Batch<'_>,
     update: &mut Update,
 ) -> Result<(), String> {
-    const WAITING: &str = "waiting for the image";
     let mut message = None;
     for (host, since, error) in &batch.pulling {
         let error = error.as_ref().map(|it| format!(": {it}"));
@@ -152,12 +152,10 @@ pub(super) fn watch_pulls(
             }
             draft.wake(since.after(deadline));
         }
-        message = message.or(error.map(|it| format!("{WAITING} on {host}{it}")));
+        message = message.or(error.map(|it| format!("{WAITING_FOR_IMAGE} on {host}{it}")));
     }
     // The message of a rollback holds its cause.
-    if update.state == UpdateState::Updating
-        && (message.is_some() || update.message.starts_with(WAITING))
-    {
+    if update.state == UpdateState::Updating && (message.is_some() || waits_for_image(update)) {
         update.message = message.unwrap_or_else(|| "update in progress".to_owned());
     }
     Ok(())

@@ -18,7 +18,7 @@ use crate::plan::routes::{requested, trial};
 use crate::plan::{MAX_ENTRY_BYTES, MAX_PASS_OBJECTS, level, volumes};
 use crate::record::encode_entry;
 use crate::state::routes::is_route_label;
-use crate::state::{ApplyError, Change, Entry, State};
+use crate::state::{ApplyError, Change, Entry, State, sentences};
 
 /// Maximum size in bytes of a service that is rolled back automatically. The rest of the entry is left for its update,
 /// which grows with each slot that it replaces or that fails.
@@ -303,9 +303,9 @@ fn follow(
         });
         start_order::keep_before(&mut new);
         if direction != Direction::Back && inherit::keeps_failing_version(state, old, &spec) {
-            add_note(&mut author.why, trial::NEEDS_REQUEST);
+            add_note(&mut author.why, sentences::NEEDS_REQUEST);
             if let Some(update) = &mut new.update {
-                update.message = format!("{}: {}", update.message, trial::NEEDS_REQUEST);
+                update.message = format!("{}: {}", update.message, sentences::NEEDS_REQUEST);
             }
         }
     } else if tries_routes(state, old, &spec, direction) {
@@ -344,7 +344,7 @@ fn follow_settings(state: &State, old: &Service, new: &mut Service) {
         update.config.order = UpdateOrder::StopFirst;
     }
     if new.spec.labels != old.spec.labels && trial::adds_port(state, &old.spec, &new.spec) {
-        if update.state == UpdateState::Paused && update.message.contains(trial::PORT_CLOSED) {
+        if sentences::is_paused_for_port(update) {
             // Another port is the correction that the update has waited for.
             update.state = UpdateState::Updating;
             "update in progress".clone_into(&mut update.message);
@@ -580,12 +580,12 @@ pub(crate) fn resumed_in(state: &State, service: &Service, message: String) -> O
     }
 
     let update = new.update.as_mut()?;
-    update.message = format!("{}: {}", update.message, trial::NEEDS_REQUEST);
+    update.message = format!("{}: {}", update.message, sentences::NEEDS_REQUEST);
     let mut history = new.history.iter_mut();
     if let Some(revision) = history.find(|revision| revision.number == update.to)
         && !trial::needs_request(service)
     {
-        add_note(&mut revision.why, trial::NEEDS_REQUEST);
+        add_note(&mut revision.why, sentences::NEEDS_REQUEST);
     }
     Some(new)
 }
