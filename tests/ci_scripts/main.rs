@@ -16,7 +16,7 @@ use tempfile::TempDir;
 
 /// Lists `$SLOW_TESTS` tests and logs every other call. A call fails if its arguments contain `$FAILING`.
 const CARGO: &str = r#"#!/bin/sh
-case "$*" in *--list*) seq -f 'slow_%g: test' "${SLOW_TESTS:-0}"; exit ;; esac
+case "$*" in *--list*) seq -f 'slow_%g::case: test' "${SLOW_TESTS:-0}"; exit ;; esac
 echo "$*" >>"$CALLS"
 case "$*" in *"${FAILING:-no argument}"*) exit 1 ;; esac
 "#;
@@ -27,7 +27,11 @@ impl Repository {
     fn new() -> Self {
         let repository = Self(tempfile::tempdir().unwrap());
         fs::create_dir(repository.path("bin")).unwrap();
-        for (program, script) in [("cargo", CARGO), ("apt-get", "#!/bin/sh\nexit 1\n")] {
+        for (program, script) in [
+            ("cargo", CARGO),
+            ("chromedriver", ""),
+            ("apt-get", "#!/bin/sh\nexit 1\n"),
+        ] {
             let stub = repository.path("bin").join(program);
             fs::write(&stub, script).unwrap();
             fs::set_permissions(&stub, fs::Permissions::from_mode(0o755)).unwrap();
@@ -181,10 +185,31 @@ fn consecutive_commits_run_each_slow_test_once() {
     let calls = repository.take_calls().join(" ");
     let count = |expected: &str| calls.split(' ').filter(|word| *word == expected).count();
     for number in 1..=SLOW_TESTS {
-        assert_eq!(count(&format!("slow_{number}")), 1, "{number}: {calls}");
+        assert_eq!(
+            count(&format!("slow_{number}::case")),
+            1,
+            "{number}: {calls}"
+        );
     }
     assert_eq!(count("doc"), 1, "{calls}");
     assert_eq!(count("--earlier"), 1, "{calls}");
+    assert_eq!(count("browser"), 1, "{calls}");
+}
+
+#[test]
+fn changed_features_are_tested_as_far_as_the_time_allows() {
+    let repository = Repository::new();
+    repository.run("touch slow_77.rs");
+    repository.commit();
+
+    for (seconds, expected) in [(1000, 11), (-1, 3)] {
+        let report = repository.run(&format!("SLOW_TESTS=280 .ci/slow-share --within {seconds}"));
+
+        let calls = repository.take_calls().join(" ");
+        assert!(calls.contains("slow_77::"), "{calls}");
+        assert_eq!(calls.matches("::case").count(), expected, "{calls}");
+        assert_eq!(report.contains("SKIPPED 8"), seconds < 0, "{report}");
+    }
 }
 
 #[test]
@@ -193,6 +218,7 @@ fn a_share_that_fails_or_selects_nothing_is_an_error() {
     for (command, code) in [
         ("SLOW_TESTS=40 FAILING=--exact .ci/slow-share 1", 1),
         (".ci/slow-share 1", 1),
+        ("SLOW_TESTS=40 FAILING=--exact .ci/slow-share --within 9", 1),
         (".ci/slow-share 0", 2),
         (".ci/slow-share 99", 2),
         ("SLOW_TESTS=2 .ci/full seeds", 1),
