@@ -225,6 +225,20 @@ async fn read(bytes: &[u8], is_h2: bool, size: Option<usize>) -> Vec<String> {
     seen.lock().clone()
 }
 
+/// Checks that the requests which hyper accepts by itself pass a scanner, and counts them. `.ci/fuzz` calls it too.
+async fn check_unchanged(bytes: &[u8], is_h2: bool, size: Option<usize>) -> u64 {
+    let scanned = read(bytes, is_h2, size).await;
+    let accepted = read(bytes, is_h2, None).await;
+    for request in &accepted {
+        assert!(
+            scanned.contains(request),
+            "{request} is not in {scanned:#?}: {}",
+            bytes.escape_ascii()
+        );
+    }
+    accepted.len().try_into().unwrap()
+}
+
 async fn compare(is_h2: bool) {
     let seeds = std::env::var("SKEP_SEEDS").map_or(100, |text| text.parse().unwrap());
     let mut survivors = 0;
@@ -247,14 +261,7 @@ async fn compare(is_h2: bool) {
 
         for mut bytes in [raw, encoded.clone(), encoded] {
             clients[0].damage(&mut bytes);
-            let scanned = read(&bytes, is_h2, size).await;
-            for request in read(&bytes, is_h2, None).await {
-                assert!(
-                    scanned.contains(&request),
-                    "seed {seed}: {request} is not in {scanned:#?}"
-                );
-                survivors += 1;
-            }
+            survivors += check_unchanged(&bytes, is_h2, size).await;
         }
     }
     assert!(survivors > seeds, "{survivors}");
