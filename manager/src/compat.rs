@@ -271,6 +271,7 @@ mod planner {
             liveness: seen,
             proxies,
             stalled: None,
+            misplaced: None,
         };
         pass(scope, state, inputs, ids)
     }

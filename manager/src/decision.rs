@@ -107,6 +107,7 @@ impl Observations {
             liveness: &self.liveness,
             proxies: Some(&self.proxies),
             stalled: Some(&self.stalled),
+            misplaced: None,
         }
     }
 

@@ -29,6 +29,7 @@ struct Memory {
     ids: Ids,
     scope: Scope,
     scanned: Option<ClusterTime>,
+    misplaced: plan::affinity::Misplaced,
     conditions: conditions::Memory,
     volumes: volumes::Memory,
     routes: routes::Memory,
@@ -107,12 +108,11 @@ fn plan_tasks(
     decisions: &mut Decisions,
 ) {
     let view = observed.leader_view();
-    let plan = plan::pass(
-        memory.scope,
-        state,
-        observed.plan_inputs(&view),
-        &mut memory.ids,
-    );
+    let inputs = plan::Inputs {
+        misplaced: Some(&memory.misplaced),
+        ..observed.plan_inputs(&view)
+    };
+    let plan = plan::pass(memory.scope, state, inputs, &mut memory.ids);
 
     // A scale-down may take many passes, and not each of them examines its service.
     let earlier = observed.calls.image_volumes().map(|(service, _)| service);
@@ -172,6 +172,7 @@ impl Decider {
             ids,
             scope: Scope::Full,
             scanned: None,
+            misplaced: plan::affinity::Misplaced::default(),
             conditions: conditions::Memory::default(),
             volumes: volumes::Memory::default(),
             routes: routes::Memory::default(),

@@ -5,7 +5,8 @@
 mod check;
 
 use std::cell::RefCell;
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
+use std::ops::Bound::{Excluded, Unbounded};
 use std::sync::Arc;
 
 use skep_proto::ids::{NodeId, ServiceId};
@@ -254,18 +255,70 @@ pub(super) fn unfit_for_task(state: &State, task: &Task, node: &Node) -> Option<
     broken.map(|it| Unfit::Affinity(it.to_string(), None))
 }
 
+/// The services that may break a required rule, from one pass of a leader to the next.
+pub(crate) type Misplaced = RefCell<BTreeSet<ServiceId>>;
+
+/// Adds the services that a change may have made break a rule.
+fn add_affected(draft: &Draft<'_>, services: &mut BTreeSet<ServiceId>) {
+    let state = &draft.state;
+    if state.with_affinity().next().is_none() {
+        return;
+    }
+    for changed in draft
+        .service_ids()
+        .into_iter()
+        .filter_map(|id| state.service(id))
+    {
+        if !rules_of(state, changed.id).is_empty() {
+            services.insert(changed.id);
+        }
+        services.extend(
+            state
+                .with_affinity_to(&changed.spec.name)
+                .into_iter()
+                .map(|other| other.id),
+        );
+    }
+}
+
 /// Moves tasks that break a required rule and can run elsewhere, or else the task that one with local data follows. It moves
 /// one for each service in a pass, because two might count on the same free place.
-pub(super) fn enforce(draft: &mut Draft<'_>) {
-    for service in Vec::from_iter(draft.state.placed_with_affinity().cloned()) {
+pub(super) fn enforce(draft: &mut Draft<'_>, misplaced: Option<&Misplaced>) {
+    let all;
+    let misplaced = if let Some(misplaced) = misplaced {
+        add_affected(draft, &mut misplaced.borrow_mut());
+        misplaced
+    } else {
+        all = RefCell::new(
+            draft
+                .state
+                .placed_with_affinity()
+                .map(|service| service.id)
+                .collect(),
+        );
+        &all
+    };
+
+    let mut misplaced = misplaced.borrow_mut();
+    misplaced.retain(|id| draft.base.service(*id).is_some());
+    let mut after = Unbounded;
+    while let Some(&id) = misplaced.range((after, Unbounded)).next() {
+        after = Excluded(id);
         if draft.full() {
             return;
         }
+        let Some(service) = draft.state.service(id).cloned() else {
+            continue;
+        };
         let (state, mut guard) = (&draft.state, draft.guard());
         let rules = Rules::of(state, &service);
         let hosts = state.hosts_of(service.id).filter(|it| !state.is_down(*it));
         let hosts = hosts.filter_map(|it| state.node(it));
         let wrong = Vec::from_iter(hosts.filter(|it| rules.broken(state, it).is_some()));
+        // The changes of this pass may never be committed.
+        if wrong.is_empty() && draft.touched.is_empty() {
+            misplaced.remove(&id);
+        }
         if wrong.is_empty() || state.nodes().all(|it| rules.unfit(state, it).is_some()) {
             continue;
         }
@@ -279,7 +332,10 @@ pub(super) fn enforce(draft: &mut Draft<'_>) {
             .find(|it| guard.check(it, Purpose::Affinity).is_ok())
             .cloned();
         match (stopped, guard.next_change()) {
-            (Some(task), _) => move_away(draft, &task),
+            (Some(task), _) => {
+                move_away(draft, &task);
+                add_affected(draft, &mut misplaced);
+            }
             (None, Some(at)) => draft.wake(at),
             (None, None) => {}
         }

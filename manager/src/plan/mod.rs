@@ -141,6 +141,8 @@ pub(crate) struct Inputs<'a> {
     pub(crate) proxies: Option<&'a ProxyReports>,
     /// The silent nodes where a task has exited or all processes hang.
     pub(crate) stalled: Option<&'a BTreeSet<NodeId>>,
+    /// Without it, the pass checks the affinity rules of all services.
+    pub(crate) misplaced: Option<&'a affinity::Misplaced>,
 }
 
 impl<'a> Inputs<'a> {
@@ -152,6 +154,7 @@ impl<'a> Inputs<'a> {
             liveness,
             proxies: None,
             stalled: None,
+            misplaced: None,
         }
     }
 }
@@ -193,7 +196,7 @@ pub(crate) fn pass(scope: Scope, state: &State, inputs: Inputs<'_>, ids: &mut Id
 
     // Both depend on where the new tasks were placed.
     scale_down::end_moves(&mut draft);
-    affinity::enforce(&mut draft);
+    affinity::enforce(&mut draft, inputs.misplaced);
 
     // Cleaning up comes last, so that a full pass postpones this and not a start. A task is deleted only once its
     // addresses are released, and the content of a secret only once its tasks are gone.
