@@ -124,7 +124,7 @@ pub enum Condition {
 /// The names of the secrets that the routes of a service use.
 pub(super) fn route_secrets(spec: &ServiceSpec) -> Vec<String> {
     let label = spec.labels.get(ROUTE.label);
-    let routes = label.and_then(|it| Route::list(it).ok());
+    let routes = label.and_then(|label| Route::list(label).ok());
     routes
         .iter()
         .flatten()

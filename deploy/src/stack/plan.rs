@@ -41,20 +41,25 @@ impl ExistingObjects {
             let secrets = container
                 .secrets
                 .iter()
-                .map(|it| (FileId::Secret(it.id), &it.name));
+                .map(|secret| (FileId::Secret(secret.id), &secret.name));
             let configs = container
                 .configs
                 .iter()
-                .map(|it| (FileId::Config(it.id), &it.name));
+                .map(|config| (FileId::Config(config.id), &config.name));
             files.extend(secrets.chain(configs));
         }
-        let routes = services.iter().flat_map(|it| route_secrets(&it.spec));
+        let routes = services
+            .iter()
+            .flat_map(|service| route_secrets(&service.spec));
         let mut unlisted = BTreeSet::from_iter(routes);
-        for (_, name) in files.iter().filter(|it| it.0.kind() == FileKind::Secret) {
+        for (_, name) in files
+            .iter()
+            .filter(|file| file.0.kind() == FileKind::Secret)
+        {
             unlisted.remove(*name);
         }
         // A route names its secrets without their ids.
-        let ids = (0..).map(|it| FileId::new(FileKind::Secret, it));
+        let ids = (0..).map(|number| FileId::new(FileKind::Secret, number));
         files.extend(ids.zip(&unlisted));
         let label = (NAMESPACE.to_owned(), stack.to_owned());
         let files = files.into_iter().map(|(id, name)| File {
@@ -155,7 +160,7 @@ pub fn plan(desired: &DesiredStack, present: &ExistingObjects) -> Result<Plan, C
         services: Vec::new(),
         left_over: Vec::new(),
         known: Predefined::ALL
-            .map(|it| (it.name().to_owned(), it.id()))
+            .map(|network| (network.name().to_owned(), network.id()))
             .into(),
         known_files: BTreeMap::new(),
         migrations: desired.migrations(),
@@ -238,8 +243,8 @@ impl Plan {
         let mut needed: Vec<&Dependency> = Vec::new();
         for wanted in self.services.iter().rev().map(|step| &step.wanted) {
             let name = &wanted.spec.name;
-            if name == service || needed.iter().any(|it| it.service == *name) {
-                needed.retain(|it| !wanted.after.contains(it));
+            if name == service || needed.iter().any(|dependency| dependency.service == *name) {
+                needed.retain(|dependency| !wanted.after.contains(dependency));
                 needed.extend(&wanted.after);
             }
         }
@@ -271,7 +276,7 @@ impl Plan {
     ) -> Result<(), ComposeError> {
         let name = &file.name;
         let mut there = present.files.iter();
-        let there = there.find(|it| it.id.kind() == kind && it.spec.name == *name);
+        let there = there.find(|file| file.id.kind() == kind && file.spec.name == *name);
         if let Some(there) = there {
             self.record_file(name, there.id);
         }
@@ -335,7 +340,7 @@ impl Plan {
         I: Copy + PartialEq,
     {
         let id = own(self.file_id(kind, &wanted.id)?)?;
-        let before = old.iter().find(|it| it.id == id);
+        let before = old.iter().find(|file| file.id == id);
         Some(FileUse {
             id,
             name: wanted.name.clone(),
@@ -343,7 +348,7 @@ impl Plan {
             uid: wanted.uid,
             gid: wanted.gid,
             mode: wanted.mode,
-            revision: before.and_then(|it| it.revision),
+            revision: before.and_then(|file| file.revision),
         })
     }
 
@@ -365,7 +370,7 @@ impl Plan {
             });
         }
         let old = present.map(|there| &there.spec.task.container);
-        let (secrets, configs) = old.map_or((&[][..], &[][..]), |it| (&it.secrets, &it.configs));
+        let (secrets, configs) = old.map_or((&[][..], &[][..]), |old| (&old.secrets, &old.configs));
         let container = &mut spec.task.container;
         for used in &wanted.secrets {
             let own = |id| match id {
@@ -402,7 +407,7 @@ impl Plan {
             spec.lost_after = spec.lost_after.or(there.spec.lost_after);
             spec.echoes.clone_from(&there.spec.echoes);
         }
-        spec.lost_after = spec.lost_after.filter(|it| !it.is_zero());
+        spec.lost_after = spec.lost_after.filter(|time| !time.is_zero());
         spec.keep_autoscaled_count(present.map(|there| &*there.spec));
         Some(self.as_migration(spec, present.map(|there| &*there.spec)))
     }
@@ -435,9 +440,9 @@ impl Plan {
         let network = self.networks.first();
         let file = self.files.iter().find(|step| !step.present);
         let service = self.services.iter().find(|step| step.present.is_none());
-        let network = network.map(|it| format!("network \"{}\"", it.name));
-        let file = file.map(|it| format!("{} \"{}\"", it.kind, it.wanted.name));
-        let service = service.map(|it| format!("service \"{}\"", it.wanted.spec.name));
+        let network = network.map(|network| format!("network \"{}\"", network.name));
+        let file = file.map(|step| format!("{} \"{}\"", step.kind, step.wanted.name));
+        let service = service.map(|step| format!("service \"{}\"", step.wanted.spec.name));
         service.or(network).or(file)
     }
 

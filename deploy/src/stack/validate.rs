@@ -151,6 +151,8 @@ impl DesiredStack {
     /// # Errors
     /// Fails with the first invalid key and its location.
     pub fn validate_as_new(&self) -> Result<(), ComposeError> {
-        self.services.iter().try_for_each(|it| it.validate(None))
+        self.services
+            .iter()
+            .try_for_each(|service| service.validate(None))
     }
 }

@@ -98,7 +98,7 @@ pub fn existing_service(entry: v1::ServiceEntry) -> anyhow::Result<Option<Existi
         unsettled: left || service.unfinished().is_some(),
         canary: service
             .unfinished()
-            .is_some_and(|it| it.canary_of().is_some()),
+            .is_some_and(|update| update.canary_of().is_some()),
         spec: service.spec,
     }))
 }
@@ -119,7 +119,9 @@ pub async fn present_of(
             Err(error) => return Err(error),
         }
     }
-    let used = services.iter().flat_map(|it| &it.spec.task.networks);
+    let used = services
+        .iter()
+        .flat_map(|service| &service.spec.task.networks);
     for used in used.collect::<Vec<_>>() {
         if networks.contains_key(&used.network) {
             continue;
@@ -247,7 +249,7 @@ pub async fn has_containers(client: &Client, id: NetworkId) -> bool {
         ..Default::default()
     };
     let entry = client.api().once().call(rpc::GET_NETWORK, &message).await;
-    entry.is_ok_and(|it| !it.containers.is_empty())
+    entry.is_ok_and(|entry| !entry.containers.is_empty())
 }
 
 /// Removes a network.

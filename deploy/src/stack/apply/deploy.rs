@@ -137,12 +137,14 @@ async fn build_plan(
     let mut features = desired
         .services
         .iter()
-        .flat_map(|it| it.spec.required_features());
+        .flat_map(|service| service.spec.required_features());
     if let Some(feature) = features.next() {
         crate::client::require_cluster_feature(session.client, feature).await?;
     }
-    let mut specs = desired.services.iter().map(|it| &it.spec);
-    if let Some(spec) = specs.find(|it| skep_proto::option::required_feature(it, None).is_some()) {
+    let mut specs = desired.services.iter().map(|service| &service.spec);
+    if let Some(spec) =
+        specs.find(|spec| skep_proto::option::required_feature(spec, None).is_some())
+    {
         crate::client::require_options(session.client, spec).await?;
     }
     let mut plan = plan(desired, &present)?;
@@ -303,14 +305,18 @@ impl<'a> Deploy<'a> {
         if stored::update_outdated(session.client, &renewed).await? {
             let now = replan().await?;
             let mut later = existing_services(&now);
-            later.retain(|name, it| known.get(name).is_none_or(|was| was.revision < it.revision));
+            later.retain(|name, watched| {
+                known
+                    .get(name)
+                    .is_none_or(|was| was.revision < watched.revision)
+            });
             changed.extend(later);
         }
         turn.submit().await?;
 
         let touched = !changes.is_empty || !changed.is_empty();
         if detach {
-            let goes_on = touched || known.values().any(|it| is_unsettled(&plan, it));
+            let goes_on = touched || known.values().any(|watched| is_unsettled(&plan, watched));
             return Ok(if goes_on {
                 RolloutResult::Begun
             } else {

@@ -40,7 +40,9 @@ pub async fn check(
         changes(desired, plan, prune, images)?.into_iter().unzip();
     let changes: Vec<_> = changes
         .into_iter()
-        .map(|it| v1::PlannedChange { change: Some(it) })
+        .map(|change| v1::PlannedChange {
+            change: Some(change),
+        })
         .collect();
     let response = session
         .client
@@ -86,8 +88,13 @@ fn changes<'a>(
     for spec in &plan.networks {
         let id = NetworkId::new(rand::random());
         draft.record_network(&spec.name, id);
-        let wanted = desired.networks.iter().find(|it| it.spec == *spec);
-        let at = wanted.map(|it| format!("{}: ", it.at)).unwrap_or_default();
+        let wanted = desired
+            .networks
+            .iter()
+            .find(|network| network.spec == *spec);
+        let at = wanted
+            .map(|network| format!("{}: ", network.at))
+            .unwrap_or_default();
         let network = v1::PlannedNetwork {
             id: id.to_bytes(),
             spec: Some(spec.into()),

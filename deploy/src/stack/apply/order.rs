@@ -224,7 +224,9 @@ pub fn existing_services(plan: &Plan) -> BTreeMap<String, WatchedService> {
         revision: there.revision,
         kind: RequestKind::Repeat,
     });
-    watched.map(|it| (it.name.clone(), it)).collect()
+    watched
+        .map(|service| (service.name.clone(), service))
+        .collect()
 }
 
 /// Returns the services that match their files but would get another image or login, each with its dry run's response.

@@ -63,7 +63,8 @@ pub async fn compared(
             continue;
         };
         // Include the logins of the real update: they may be what is rejected.
-        let origin = images.map_or_else(|| Ok(Origin::default()), |it| origin::of(it, &spec))?;
+        let origin =
+            images.map_or_else(|| Ok(Origin::default()), |images| origin::of(images, &spec))?;
         let tried = cluster::update_service(session, present, &spec, origin, ApplyMode::Try);
         tried
             .await

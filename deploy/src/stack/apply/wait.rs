@@ -85,7 +85,7 @@ impl Waiter<'_> {
             let (done, wanted) = snapshot.counts();
             let why = snapshot
                 .obstacle()
-                .map_or_else(|| snapshot.waiting(), |it| format!(" ({it})"));
+                .map_or_else(|| snapshot.waiting(), |obstacle| format!(" ({obstacle})"));
             let line = match skep_proto::option::JobOptions::of(&snapshot.service.spec) {
                 Some(job) => format!("runs at {}", job.schedule_text()),
                 None => format!("{done} out of {wanted} tasks{why}"),

@@ -33,7 +33,7 @@ pub struct PathBase {
 impl PathBase {
     /// Returns whether a short form must stay, because its long form depends on a variable.
     fn is_unresolved(&self, node: &Node) -> bool {
-        self.keeps_variables && node.as_text().is_some_and(|it| it.contains('$'))
+        self.keeps_variables && node.as_text().is_some_and(|text| text.contains('$'))
     }
 
     fn warn(&self, node: &Node, path: &str, text: &str) {
@@ -108,7 +108,10 @@ fn service(node: &mut Node, path: &str, base: &PathBase) -> Result<(), ComposeEr
         return Err(node.unlike(path, "a map"));
     };
     for key in ["command", "entrypoint"] {
-        if !map.get(key).is_some_and(|it| base.is_unresolved(&it.node)) {
+        if !map
+            .get(key)
+            .is_some_and(|entry| base.is_unresolved(&entry.node))
+        {
             change(map, key, path, lists::words)?;
         }
     }
@@ -150,8 +153,8 @@ fn service(node: &mut Node, path: &str, base: &PathBase) -> Result<(), ComposeEr
     change(map, "configs", path, lists::uses)?;
     change(map, "extra_hosts", path, lists::hosts)?;
     change(map, "ulimits", path, lists::ulimits)?;
-    let devices = map.get("devices").and_then(|it| it.node.as_list());
-    if !devices.is_some_and(|all| all.iter().any(|it| base.is_unresolved(it))) {
+    let devices = map.get("devices").and_then(|entry| entry.node.as_list());
+    if !devices.is_some_and(|all| all.iter().any(|device| base.is_unresolved(device))) {
         change(map, "devices", path, lists::devices)?;
     }
     within(map, "healthcheck", path, |map, path| {

@@ -97,7 +97,7 @@ fn join_by<T: PartialEq>(
 fn texts_of(node: &Node, keys: &[&str]) -> Vec<Option<String>> {
     // A short form stays if it has a variable. Its last path is its target.
     if let Some(short) = node.as_text() {
-        let target = short.rsplit(':').find(|it| it.starts_with('/'));
+        let target = short.rsplit(':').find(|part| part.starts_with('/'));
         return vec![Some(target.unwrap_or(short).to_owned())];
     }
     let text = |key: &&str| node.get(key).and_then(Node::as_text).map(str::to_owned);
@@ -106,7 +106,7 @@ fn texts_of(node: &Node, keys: &[&str]) -> Vec<Option<String>> {
 
 fn port_key(node: &Node) -> Vec<Option<String>> {
     let published = node.get("published").and_then(Node::as_text);
-    match published.filter(|it| !matches!(*it, "" | "0")) {
+    match published.filter(|port| !matches!(*port, "" | "0")) {
         Some(_) => texts_of(node, &["host_ip", "published", "protocol"]),
         None => texts_of(node, &["host_ip", "target", "published", "protocol"]),
     }

@@ -95,7 +95,7 @@ fn service_name(name: &str, at: &SourceLocation) -> Result<(), ComposeError> {
 pub fn bare_names(root: &Node) -> impl Iterator<Item = String> {
     let services = root.get("services").and_then(Node::as_map);
     let services = services.into_iter().flat_map(Map::values);
-    let variables = services.filter_map(|it| it.node.get("environment")?.as_map());
+    let variables = services.filter_map(|service| service.node.get("environment")?.as_map());
     let bare = variables.flatten().filter(|(_, it)| it.node.is_null());
     bare.map(|(name, _)| name.clone())
 }
@@ -139,7 +139,9 @@ fn resolve_bare(
         for (key, entry) in service {
             let variables = match (key.as_str(), &mut entry.node.value) {
                 ("environment", variables) => Some(variables),
-                ("build", Value::Map(build)) => build.get_mut("args").map(|it| &mut it.node.value),
+                ("build", Value::Map(build)) => {
+                    build.get_mut("args").map(|args| &mut args.node.value)
+                }
                 _ => None,
             };
             let Some(Value::Map(variables)) = variables else {
@@ -235,7 +237,7 @@ fn empty_values(service: &Map, name: &str, outside: &BTreeMap<String, String>) -
         .filter(|(_, it)| it.node.as_text() == Some(""))
         .map(|(name, _)| name.as_str());
     let set: Vec<&str> = empty
-        .filter(|name| outside.get(*name).is_some_and(|it| !it.is_empty()))
+        .filter(|name| outside.get(*name).is_some_and(|value| !value.is_empty()))
         .collect();
     (!set.is_empty()).then(|| format!(
         "{}: services.{name}.environment: these stay empty, as in Compose; docker stack would take them from your \
@@ -304,7 +306,7 @@ fn dependencies(
     while let Err(circle) = order(&waits) {
         let [.., name, _] = &circle[..] else { break };
         waits.insert(name.clone(), Vec::new());
-        if let Some(Value::Map(service)) = services.get_mut(name).map(|it| &mut it.node.value)
+        if let Some(Value::Map(service)) = services.get_mut(name).map(|entry| &mut entry.node.value)
             && let Some(entry) = service.remove("depends_on")
         {
             warnings.push(format!(
@@ -352,7 +354,7 @@ fn references(root: &mut Map, services: &Map) -> Result<(), ComposeError> {
         }
         if let Some(Value::Map(map)) = root.get_mut(section).map(|entry| &mut entry.node.value) {
             let routes = services.values().filter(|_| section == "secrets");
-            let routes = Vec::from_iter(routes.flat_map(|it| routes_of(&it.node)));
+            let routes = Vec::from_iter(routes.flat_map(|service| routes_of(&service.node)));
             let routed = BTreeSet::from_iter(routes.iter().flat_map(Route::secrets));
             map.retain(|name, _| used.contains_key(name) || routed.contains(name));
             if map.is_empty() {
@@ -365,11 +367,14 @@ fn references(root: &mut Map, services: &Map) -> Result<(), ComposeError> {
 
 /// Returns the routes under a service's `x-skep`. The conversion reports those that are invalid.
 fn routes_of(service: &Node) -> Vec<Route> {
-    let Some(node) = service.get("x-skep").and_then(|it| it.get(ROUTE.key)) else {
+    let Some(node) = service
+        .get("x-skep")
+        .and_then(|options| options.get(ROUTE.key))
+    else {
         return Vec::new();
     };
     let items = node.as_list().unwrap_or(std::slice::from_ref(node)).iter();
-    let lists = items.filter_map(|it| Route::list(&super::route::route_text(it).ok()?).ok());
+    let lists = items.filter_map(|item| Route::list(&super::route::route_text(item).ok()?).ok());
     lists.flatten().collect()
 }
 
@@ -393,7 +398,7 @@ fn uses(service: &Node, section: &str) -> Vec<(String, SourceLocation)> {
         let source = item.get("source")?;
         let name = source
             .as_text()
-            .filter(|it| !it.is_empty() || section != "volumes")?;
+            .filter(|name| !name.is_empty() || section != "volumes")?;
         Some((name.to_owned(), source.at.clone()))
     })
     .collect()

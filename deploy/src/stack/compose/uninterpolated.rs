@@ -102,9 +102,10 @@ mod tests {
 "#;
 
     fn with_files<T>(texts: &[&str], load: fn(&Request, &ProjectEnv<'_>) -> T) -> T {
-        let files = Vec::from_iter((0..texts.len()).map(|it| Path::new("/p").join(it.to_string())));
+        let files =
+            Vec::from_iter((0..texts.len()).map(|index| Path::new("/p").join(index.to_string())));
         let read = |path: &Path| {
-            let index = files.iter().position(|it| it == path);
+            let index = files.iter().position(|file| file == path);
             Ok(texts[index.ok_or(std::io::ErrorKind::NotFound)?].into())
         };
         let around = ProjectEnv {

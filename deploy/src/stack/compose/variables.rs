@@ -228,7 +228,7 @@ impl EnvFile<'_> {
         let lookup = |name: &str| {
             scopes
                 .iter()
-                .find_map(|it| it.get(name))
+                .find_map(|source| source.get(name))
                 .map(String::as_str)
         };
         let mut findings = Findings::default();
@@ -245,7 +245,7 @@ impl EnvFile<'_> {
         findings
             .differences
             .into_iter()
-            .for_each(|it| warn(warnings, it));
+            .for_each(|warning| warn(warnings, warning));
         Ok(value)
     }
 }
@@ -259,9 +259,9 @@ fn warn(warnings: &mut Vec<String>, text: String) {
 
 /// Whether a line has `${NAME?` or `${NAME:?`.
 fn requires(line: &str) -> bool {
-    line.split("${").skip(1).any(|it| {
-        let rest = it.trim_start_matches(|c: char| c.is_ascii_alphanumeric() || c == '_');
-        rest.len() < it.len() && rest.strip_prefix(':').unwrap_or(rest).starts_with('?')
+    line.split("${").skip(1).any(|text| {
+        let rest = text.trim_start_matches(|c: char| c.is_ascii_alphanumeric() || c == '_');
+        rest.len() < text.len() && rest.strip_prefix(':').unwrap_or(rest).starts_with('?')
     })
 }
 

@@ -162,6 +162,7 @@ fn looks_typed(text: &str) -> bool {
     // Every timestamp begins with its year.
     let year = text.split_once('-').map(|(year, _)| year);
     words.contains(&text.as_str())
-        || year.is_some_and(|year| year.len() == 4 && year.bytes().all(|it| it.is_ascii_digit()))
+        || year
+            .is_some_and(|year| year.len() == 4 && year.bytes().all(|byte| byte.is_ascii_digit()))
         || (text.starts_with(|c: char| c.is_ascii_digit() || c == '.') && text.chars().all(number))
 }

@@ -139,7 +139,7 @@ pub fn load_builds(
         };
         let fields = Fields::new(&section.node, format!("services.{name}.build"), &warnings)?;
         check_keys(&section.node, &fields)?;
-        let image = service.get("image").and_then(|it| it.node.as_text());
+        let image = service.get("image").and_then(|entry| entry.node.as_text());
         let mut build = ServiceBuild {
             service: name.clone(),
             image: image.unwrap_or_default().to_owned(),
@@ -190,11 +190,13 @@ pub fn load_preview(
         let unsupported = check_keys(&section.node, &fields).err();
         project
             .warnings
-            .extend(unsupported.map(|it| it.to_string()));
+            .extend(unsupported.map(|error| error.to_string()));
         for used in fields.items("secrets")? {
             let name = used.needed("source")?;
-            let defined = secrets.as_ref().and_then(|it| it.as_map()?.get(name));
-            used_secrets.extend(defined.map(|it| (name.to_owned(), it.clone())));
+            let defined = secrets
+                .as_ref()
+                .and_then(|secrets| secrets.as_map()?.get(name));
+            used_secrets.extend(defined.map(|secret| (name.to_owned(), secret.clone())));
         }
         built.insert(name.clone(), has_image);
     }
@@ -209,7 +211,8 @@ pub fn load_preview(
 /// Turns the `build` sections into ones that load from any directory, and defines the secrets that only they use.
 fn restore_builds(root: &mut Node, secrets: Map) {
     for (_, service) in services(root) {
-        if let Some(Value::Map(section)) = service.get_mut("build").map(|it| &mut it.node.value)
+        if let Some(Value::Map(section)) =
+            service.get_mut("build").map(|entry| &mut entry.node.value)
             && let Some(directory) = section.remove(BUILD_DIRECTORY)
         {
             section.entry("context".into()).or_insert(directory);
@@ -233,7 +236,7 @@ fn services(root: &mut Node) -> impl Iterator<Item = (&String, &mut Map)> {
             _ => None,
         }
     }
-    let all = map(root).and_then(|it| map(&mut it.get_mut("services")?.node));
+    let all = map(root).and_then(|root| map(&mut root.get_mut("services")?.node));
     all.into_iter()
         .flatten()
         .filter_map(|(name, it)| Some((name, map(&mut it.node)?)))
@@ -284,8 +287,8 @@ fn contexts(
 }
 
 fn check_keys(section: &Node, fields: &Fields<'_>) -> Result<(), ComposeError> {
-    let mut keys = section.as_map().into_iter().flat_map(|it| it.keys());
-    let Some(key) = keys.find(|it| !KEYS.contains(&it.as_str()) && !it.starts_with("x-")) else {
+    let mut keys = section.as_map().into_iter().flat_map(|map| map.keys());
+    let Some(key) = keys.find(|key| !KEYS.contains(&key.as_str()) && !key.starts_with("x-")) else {
         return Ok(());
     };
     let reason = format!("it is not supported; the keys are {}", KEYS.join(", "));
@@ -318,16 +321,20 @@ fn secret(
 ) -> Result<(String, Vec<u8>), ComposeError> {
     if let Some(key) = ["uid", "gid", "mode"]
         .into_iter()
-        .find(|it| used.get(it).is_some())
+        .find(|key| used.get(key).is_some())
     {
         return Err(used.wrong_at(key, "set it in the Dockerfile's RUN --mount instead"));
     }
     let name = used.needed("source")?;
     let text = |key: &str| defined?.get(name)?.get(key)?.as_text();
     let content = match (text("file"), text("environment")) {
-        (Some(file), _) => (around.read)(Path::new(file)).map_err(|it| format!("{file}: {it}")),
+        (Some(file), _) => {
+            (around.read)(Path::new(file)).map_err(|error| format!("{file}: {error}"))
+        }
         (_, Some(variable)) => {
-            let value = variables.get(variable).map(|it| it.clone().into_bytes());
+            let value = variables
+                .get(variable)
+                .map(|value| value.clone().into_bytes());
             value.ok_or_else(|| format!("variable {variable} is not set"))
         }
         _ => Err("define it under secrets, with file or environment".to_owned()),

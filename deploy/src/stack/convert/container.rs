@@ -58,7 +58,7 @@ pub fn container(fields: &Fields<'_>, names: &Names<'_>) -> Result<ContainerSpec
         labels,
         hostname: fields.owned("hostname")?,
         user: fields.owned("user")?,
-        groups: fields.each("group_add", |it| Ok(it.to_owned()))?,
+        groups: fields.each("group_add", |group| Ok(group.to_owned()))?,
         workdir: fields.container_path("working_dir")?,
         tty: fields.flag("tty")?,
         read_only: fields.flag("read_only")?,
@@ -72,8 +72,8 @@ pub fn container(fields: &Fields<'_>, names: &Names<'_>) -> Result<ContainerSpec
         hosts: hosts(fields)?,
         dns: DnsConfig {
             servers: fields.each("dns", address)?,
-            search: fields.each("dns_search", |it| Ok(it.to_owned()))?,
-            options: fields.each("dns_opt", |it| Ok(it.to_owned()))?,
+            search: fields.each("dns_search", |domain| Ok(domain.to_owned()))?,
+            options: fields.each("dns_opt", |option| Ok(option.to_owned()))?,
         },
         privileges: privileges(fields)?,
         sysctls: fields.table("sysctls")?,
@@ -201,12 +201,12 @@ fn health(fields: &Fields<'_>) -> Result<Option<HealthCheck>, ComposeError> {
         }),
     };
     // As in Docker, zero means the default.
-    let time = |key| Ok::<_, ComposeError>(check.duration(key)?.filter(|it| !it.is_zero()));
+    let time = |key| Ok::<_, ComposeError>(check.duration(key)?.filter(|time| !time.is_zero()));
     let found = HealthCheck {
         test,
         interval: time("interval")?,
         timeout: time("timeout")?,
-        retries: check.number("retries")?.filter(|it| *it > 0),
+        retries: check.number("retries")?.filter(|retries| *retries > 0),
         start_period: check.duration("start_period")?,
         start_interval: time("start_interval")?,
     };
@@ -237,8 +237,8 @@ fn hosts(fields: &Fields<'_>) -> Result<Vec<(String, IpAddr)>, ComposeError> {
     };
     let names = fields.get("extra_hosts").and_then(|node| node.as_map());
     for name in names.into_iter().flat_map(|map| map.keys()) {
-        for address in hosts.each(name, |it| {
-            host::parse_address(it).map_or_else(|| address(it), Ok)
+        for address in hosts.each(name, |text| {
+            host::parse_address(text).map_or_else(|| address(text), Ok)
         })? {
             found.push((name.clone(), address));
         }

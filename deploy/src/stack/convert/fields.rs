@@ -129,7 +129,7 @@ impl<'a> Fields<'a> {
     /// Whether the value of a key has no quotes, so that YAML may read it as a number.
     fn is_plain(&self, key: &str) -> bool {
         matches!(
-            self.get(key).map(|it| &it.value),
+            self.get(key).map(|node| &node.value),
             Some(Value::Text { quoted: false, .. })
         )
     }
@@ -192,7 +192,7 @@ impl<'a> Fields<'a> {
                 .filter(in_range);
             let bits = match self.is_plain(key) {
                 true => yaml_integer(text)
-                    .and_then(|it| u32::try_from(it).ok())
+                    .and_then(|number| u32::try_from(number).ok())
                     .filter(in_range),
                 false => octal,
             };
@@ -215,8 +215,8 @@ impl<'a> Fields<'a> {
     pub fn tmpfs_mode(&self, key: &str) -> Result<Option<u32>, ComposeError> {
         let text = self
             .text(key)?
-            .filter(|it| self.is_plain(key) && it.len() == 4);
-        let octal = text.and_then(|it| u32::from_str_radix(it, 8).ok());
+            .filter(|text| self.is_plain(key) && text.len() == 4);
+        let octal = text.and_then(|text| u32::from_str_radix(text, 8).ok());
         let Some(bits) = octal.filter(|bits| *bits > 0o777 && is_usual(bits & 0o777)) else {
             return self.mode(key);
         };

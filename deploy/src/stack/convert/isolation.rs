@@ -16,9 +16,9 @@ pub fn cgroup(fields: &Fields<'_>) -> Result<CgroupOptions, ComposeError> {
         cpu_period: fields.number("cpu_period")?.unwrap_or(0),
         cpu_quota: fields
             .number::<i64>("cpu_quota")?
-            .map_or(0, |it| it.max(0).unsigned_abs()),
+            .map_or(0, |number| number.max(0).unsigned_abs()),
         cpuset_cpus: fields.owned("cpuset")?.unwrap_or_default(),
-        swappiness: swappiness.and_then(|it| u32::try_from(it).ok()),
+        swappiness: swappiness.and_then(|number| u32::try_from(number).ok()),
         oom_kill_disable: fields.flag("oom_kill_disable")?,
         ..CgroupOptions::default()
     };
@@ -55,7 +55,7 @@ pub fn swap(fields: &Fields<'_>, task: &mut TaskSpec) -> Result<(), ComposeError
         Some("-1") => Some(-1),
         _ => fields
             .bytes(KEY)?
-            .map(|it| i64::try_from(it).unwrap_or(i64::MAX)),
+            .map(|bytes| i64::try_from(bytes).unwrap_or(i64::MAX)),
     };
     let change = ResourceChange {
         memory_swap,

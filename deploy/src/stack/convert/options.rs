@@ -118,7 +118,11 @@ pub(super) fn secret_variables(
     for (name, target) in extension.table("secret_env")? {
         secret_env::check_name(&name).map_err(|reason| fields.wrong_at(&name, reason))?;
         let paths = [&target, &FileKind::Secret.target(&target)];
-        if !service.secrets.iter().any(|it| paths.contains(&&it.target)) {
+        if !service
+            .secrets
+            .iter()
+            .any(|secret| paths.contains(&&secret.target))
+        {
             let reason = format!(
                 "the service has no secret with the target {target:?}; add it under its secrets"
             );
@@ -149,7 +153,7 @@ fn items(
     if option.is_list
         && fields
             .get(option.key)
-            .is_some_and(|it| it.as_list().is_some())
+            .is_some_and(|node| node.as_list().is_some())
     {
         return Ok(fields
             .each(option.key, read)?

@@ -76,7 +76,7 @@ fn jobs(services: &[(&str, Fields<'_>)]) -> Result<BTreeSet<String>, ComposeErro
     }
     for (key, fields) in services {
         let deploy = fields.below("deploy")?;
-        if deploy.is_some_and(|deploy| deploy.text("mode").is_ok_and(|it| it.is_some())) {
+        if deploy.is_some_and(|deploy| deploy.text("mode").is_ok_and(|mode| mode.is_some())) {
             found.remove(*key);
         }
     }
@@ -184,7 +184,7 @@ fn restart(fields: &Fields<'_>) -> Result<RestartPolicy, ComposeError> {
     };
     let overridden = fields
         .get("deploy")
-        .is_some_and(|it| it.get("restart_policy").is_some());
+        .is_some_and(|deploy| deploy.get("restart_policy").is_some());
     if policy.condition == RestartCondition::None && !overridden {
         fields.warn(
             "restart",

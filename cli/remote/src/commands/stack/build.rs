@@ -42,7 +42,7 @@ pub async fn all(
             args: build
                 .args
                 .iter()
-                .map(|it| format!("{}={}", it.0, it.1))
+                .map(|(name, value)| format!("{name}={value}"))
                 .collect(),
             labels: build.labels.into_iter().collect(),
             cache_from: build.cache_from,
@@ -129,7 +129,7 @@ async fn context_images(
 /// For a plan: names the images of the `built` services as [`all`] would, and says that they are not compared.
 pub fn assume(built: &[String], wanted: &mut DesiredStack) {
     let services = wanted.services.iter_mut();
-    for service in services.filter(|it| built.contains(&it.spec.name)) {
+    for service in services.filter(|service| built.contains(&service.spec.name)) {
         let image = &mut service.spec.task.container.image;
         if image.digest.is_none() {
             image.name = skep_image::familiar(&image.name);
@@ -143,8 +143,11 @@ pub fn assume(built: &[String], wanted: &mut DesiredStack) {
 
 /// The cluster distributes only images of the platform of the node that has built them.
 async fn check_platform(client: &Client, wanted: &DesiredStack, name: &str) -> anyhow::Result<()> {
-    let service = wanted.services.iter().find(|it| it.spec.name == name);
-    let Some(platform) = service.and_then(|it| it.spec.labels.get(PLATFORM_LABEL)) else {
+    let service = wanted
+        .services
+        .iter()
+        .find(|service| service.spec.name == name);
+    let Some(platform) = service.and_then(|service| service.spec.labels.get(PLATFORM_LABEL)) else {
         return Ok(());
     };
     let chosen = ImagePlatform::chosen(platform).map_err(anyhow::Error::msg)?;

@@ -69,7 +69,12 @@ impl DeployProgress {
                 tasks.iter().chain([sum]).for_each(ProgressBar::abandon);
             }
         }
-        for other in self.failures.lock().iter().filter(|it| *it != end) {
+        for other in self
+            .failures
+            .lock()
+            .iter()
+            .filter(|failure| *failure != end)
+        {
             output::notice(&other.to_string());
         }
         if self.json {

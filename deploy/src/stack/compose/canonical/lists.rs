@@ -97,8 +97,9 @@ pub fn security_options(node: Node, path: &str, base: &PathBase) -> Result<Node,
     let mut node = texts(node, path)?;
     if let Value::List(options) = &mut node.value {
         for option in options {
-            if let Some(("seccomp", file)) =
-                option.as_text().and_then(|it| it.split_once([':', '=']))
+            if let Some(("seccomp", file)) = option
+                .as_text()
+                .and_then(|text| text.split_once([':', '=']))
                 && !matches!(file, "" | "builtin" | "unconfined")
             {
                 *option = Node::text(&option.at, format!("seccomp={}", base.absolute(file)));

@@ -14,7 +14,7 @@ const LONG_FORM: usize = 10;
 pub fn charge_ports(file: &Node, budget: &Budget) -> Result<(), ComposeError> {
     let services = file.get("services").and_then(Node::as_map);
     let services = services.into_iter().flat_map(Map::values);
-    let lists = services.filter_map(|it| it.node.get("ports")?.as_list());
+    let lists = services.filter_map(|service| service.node.get("ports")?.as_list());
     for item in lists.flatten() {
         let text = item.get("published").unwrap_or(item).as_text();
         let count = port::count(text.unwrap_or_default());
@@ -60,8 +60,8 @@ pub fn all(node: Node, path: &str, base: &PathBase) -> Result<Node, ComposeError
 fn each_published(port: Node) -> Vec<Node> {
     let range = port.get("published").and_then(Node::as_text);
     let ports = range
-        .filter(|it| it.contains('-') && !it.contains([':', '/']))
-        .and_then(|it| port::ports(it).ok());
+        .filter(|text| text.contains('-') && !text.contains([':', '/']))
+        .and_then(|range| port::ports(range).ok());
     let (Some(ports), Some(map)) = (ports, port.as_map()) else {
         return vec![port];
     };

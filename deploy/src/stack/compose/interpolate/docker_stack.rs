@@ -60,7 +60,7 @@ fn expression(text: &str) -> Option<(&str, &str)> {
         return None;
     }
     let rest = text.trim_start_matches(|c: char| c.is_ascii_alphanumeric() || c == '_');
-    let rest = match OPERATORS.iter().any(|it| rest.starts_with(it)) {
+    let rest = match OPERATORS.iter().any(|operator| rest.starts_with(operator)) {
         true => rest.trim_start_matches(|c| c != '}'),
         false => rest,
     };
@@ -70,7 +70,7 @@ fn expression(text: &str) -> Option<(&str, &str)> {
 fn evaluate<'a: 't, 't>(expression: &'t str, known: Lookup<'a>) -> Option<&'t str> {
     let split = OPERATORS
         .iter()
-        .find_map(|it| Some((it, expression.split_once(it)?)));
+        .find_map(|operator| Some((operator, expression.split_once(operator)?)));
     let Some((operator, (name, operand))) = split else {
         return Some(known(expression).unwrap_or_default());
     };
