@@ -60,6 +60,7 @@ const ADDED: &[(&str, &str)] = &[
 const GROWN: &[&str] = &[
     "BeatAck.silent_nodes",
     "BuildInput.contexts",
+    "BuildInput.node_platform",
     "CreateTokenRequest.allowed",
     "CreateTokenRequest.failure_logs",
     "CreateTokenRequest.stacks",

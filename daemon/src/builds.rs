@@ -249,6 +249,15 @@ impl Builds for BuildsService {
         let wording = Wording::of(&request);
         let (metadata, _, mut inputs) = request.into_parts();
         let mut first = inputs.message().await?.unwrap_or_default();
+        if wording
+            .platform(&first.node_platform)?
+            .is_some_and(|platform| !platform.is_own())
+        {
+            return Err(Status::failed_precondition(format!(
+                "this manager's platform is not {}; deploy through a manager of that platform, or use skep build --push",
+                first.node_platform
+            )));
+        }
         let missing = || Status::invalid_argument("the first message has no options");
         let mut message = first.options.take().ok_or_else(missing)?;
         let tags = std::mem::take(&mut message.tags);

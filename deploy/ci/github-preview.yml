@@ -35,7 +35,7 @@ jobs:
         if: github.event.action != 'closed'
         env:
           SKEP_TOKEN: ${{ secrets.SKEP_PREVIEW_TOKEN }}
-        run: skep stack deploy --build --prune --timeout 30m "$STACK"
+        run: exec skep stack deploy --build --prune --timeout 30m "$STACK"
       - name: Remove
         if: github.event.action == 'closed'
         env:

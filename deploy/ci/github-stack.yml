@@ -32,4 +32,5 @@ jobs:
       - name: Deploy
         env:
           SKEP_TOKEN: ${{ secrets.SKEP_TOKEN }}
-        run: skep stack deploy --build --atomic --prune --timeout 30m --reason "run $GITHUB_RUN_ID" "$STACK"
+        # With exec, skep gets the signal of a cancelled job, and gives its turn up at once.
+        run: exec skep stack deploy --build --atomic --prune --timeout 30m --reason "run $GITHUB_RUN_ID" "$STACK"

@@ -27,7 +27,7 @@ use tonic::Status;
 use crate::actor;
 use crate::rpc::{limits, resolve};
 use crate::state::State;
-use crate::state::stacks::Grant;
+use crate::state::stacks::{Grant, stack_of};
 pub use builds::BuildAccess;
 pub(crate) use reach::validate_grant;
 use reach::{Kind, Reach};
@@ -40,17 +40,6 @@ pub(crate) struct Access<'a> {
     state: &'a State,
     token: &'a str,
     grant: Option<&'a Grant>,
-}
-
-/// A job that is derived from a service has only the labels of its container.
-fn stack_of(spec: &ServiceSpec) -> Option<&String> {
-    let of_job = spec
-        .task
-        .container
-        .labels
-        .get(STACK_LABEL)
-        .filter(|_| spec.mode.is_job());
-    spec.labels.get(STACK_LABEL).or(of_job)
 }
 
 impl<'a> Access<'a> {
@@ -288,10 +277,11 @@ impl<'a> Access<'a> {
         self.require(is_own, "that image")
     }
 
+    /// Only for a stack token.
     fn own_services(&self) -> impl Iterator<Item = &'a Arc<Service>> {
-        self.state
-            .services()
-            .filter(|service| service.removed.is_none() && self.sees(service))
+        let state = self.state;
+        let patterns = self.grant.into_iter().flat_map(|grant| &grant.stacks);
+        patterns.flat_map(move |pattern| state.services_in_stacks(pattern))
     }
 
     fn other_services(&self) -> impl Iterator<Item = &'a Arc<Service>> {

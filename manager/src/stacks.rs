@@ -3,6 +3,7 @@
 //! The client of a deploy changes the services while it holds a lease. Once it has finished or is gone, the leader judges
 //! the services, and rolls an atomic release back if one has failed. So the result does not depend on the client.
 
+mod crashes;
 pub(crate) mod history;
 pub(crate) mod migrations;
 pub(crate) mod requests;
@@ -70,6 +71,9 @@ impl Pass<'_> {
         let Some(active) = releases.iter().find(|release| release.is_active()) else {
             return self.start(next?);
         };
+        if let Some(entry) = self.note_crash(active) {
+            return Some(entry);
+        }
         if active.phase == Phase::Applying {
             return self.expire(active, next.is_some());
         }
@@ -119,6 +123,27 @@ impl Pass<'_> {
         let mut entry = entry(release, Vec::new());
         entry.operations.extend(baseline.map(put));
         Some(entry)
+    }
+
+    /// Fails a release whose new task has crashed. A client that is still making changes keeps its turn until it has seen that.
+    fn note_crash(&self, release: &Release) -> Option<LogEntry> {
+        if release.phase == Phase::RollingBack || !release.error.is_empty() {
+            return None;
+        }
+        let error = crashes::find(self.state, release)?;
+        let phase = if release.submitted {
+            Phase::Verifying
+        } else {
+            release.phase
+        };
+        Some(entry(
+            Release {
+                phase,
+                error,
+                ..release.clone()
+            },
+            Vec::new(),
+        ))
     }
 
     /// Takes a release over from a client that is gone.

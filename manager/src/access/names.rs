@@ -1,6 +1,7 @@
 //! Decides by its name whether a volume, an image or a DNS name belongs to a token's stacks. Pure.
 
 use skep_proto::glob;
+use skep_proto::ids::ServiceId;
 use skep_proto::image::{BUILT_IN, Digest, ImageRef, familiar};
 use skep_proto::network::Network;
 use skep_proto::service::Service;
@@ -61,9 +62,50 @@ impl Access<'_> {
         };
         !pattern.contains("{{")
             && self.owns_name(&pattern)
+            && !self.was_left_by_others(&pattern)
             && !self
                 .other_services()
                 .any(|other| is_mounted_by(&other.spec))
+    }
+
+    /// Whether only services of other stacks have used a volume that matches `pattern`. A stack that Docker's client has
+    /// deployed and removed leaves no history, only the names of those services.
+    fn was_left_by_others(&self, pattern: &str) -> bool {
+        let stem = pattern.split('*').next().unwrap_or(pattern);
+        self.state
+            .volumes_starting_with(stem.to_owned())
+            .any(|(name, volume)| {
+                let mut users = volume.users.iter();
+                glob::matches(pattern, name)
+                    && !volume.users.is_empty()
+                    && !users.any(|(user, binding)| {
+                        self.owned_user(name, &user.service, binding.service)
+                    })
+            })
+    }
+
+    /// The service `shop_eu_db` with the volume `shop_eu_data` counts as `shop`'s only if `shop` has had it under this ID.
+    fn owned_user(&self, volume: &str, service: &str, id: ServiceId) -> bool {
+        if let Some(service) = self.state.service(id) {
+            return self.sees(service);
+        }
+        let stacks = || {
+            service
+                .rmatch_indices('_')
+                .filter_map(|(end, _)| service.get(..end))
+        };
+        let longest_shared = stacks().find(|stack| volume.starts_with(&format!("{stack}_")));
+        let mut releases = stacks()
+            .filter(|stack| self.covers(stack))
+            .flat_map(|stack| self.state.releases(stack));
+
+        longest_shared.is_none_or(|stack| self.covers(stack))
+            || releases.any(|release| {
+                release
+                    .services
+                    .get(service)
+                    .is_some_and(|version| version.id == id)
+            })
     }
 
     /// Whether an image is `STACK_*`, `localhost/STACK_*`, `localhost/STACK` or `localhost/STACK/*`. Any other name could

@@ -338,6 +338,8 @@ impl Control {
             if request.run == RunMode::Try {
                 return Ok(changed(Arc::new(made.service)));
             }
+            crate::stacks::migrations::check_update(&state, &old, &made.service)
+                .map_err(|error| Status::failed_precondition(error.to_string()))?;
             let paused = old.unfinished().is_some_and(|it| it.state.paused());
             let resumes =
                 makes == CommandEffect::Nothing && paused && made.service.updating().is_some();

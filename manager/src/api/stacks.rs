@@ -70,6 +70,7 @@ impl Stacks for Control {
             prune: message.atomic && message.prune,
             deadline: timeout.map(|millis| now.after(Duration::from_millis(millis))),
             rollback_to: None,
+            keep: message.keep,
             members: message.members.into_iter().map(read_member).collect(),
         };
         if let Some(number) = message.rollback_to {

@@ -149,17 +149,20 @@ pub(super) fn trim(state: &State, ended: &Release) -> Vec<Operation> {
 
 /// Returns the deletions of the histories of removed stacks.
 pub(super) fn forget_removed(state: &State, now: ClusterTime) -> Vec<Operation> {
-    let existing = BTreeSet::from_iter(
-        state
-            .services()
-            .filter_map(|service| service.spec.labels.get(STACK_LABEL)),
-    );
+    // The history of `shop_eu` is what keeps a token for `shop` from the volume `shop_eu_data`.
+    let guards_volumes = |stack: &str| {
+        stack.contains('_')
+            && state
+                .volumes_starting_with(format!("{stack}_"))
+                .next()
+                .is_some()
+    };
     let is_old =
         |release: &Arc<Release>| !release.is_open() && now.since(release.renewed) > REMOVED_KEPT;
 
     let removed = state
         .released_stacks()
-        .filter(|stack| !existing.contains(stack));
+        .filter(|stack| state.stack_services(stack).next().is_none() && !guards_volumes(stack));
     let histories = removed
         .map(|stack| state.releases(stack))
         .filter(|releases| releases.iter().all(is_old));

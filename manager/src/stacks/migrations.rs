@@ -5,6 +5,7 @@ use std::time::Duration;
 
 use skep_proto::rollout::{Request, RequestKind, Until};
 use skep_proto::service::Service;
+use skep_proto::spec::STACK_LABEL;
 use skep_proto::task::{Task, TaskState, TaskStatus};
 
 use super::{Pass, Verdict, history};
@@ -34,10 +35,46 @@ fn unfinished<'a>(state: &'a State, service: &Service) -> Vec<&'a Arc<Task>> {
 
 /// Returns the name of a migration of the release that has started and not ended.
 pub(crate) fn running<'a>(state: &'a State, release: &'a Release) -> Option<&'a str> {
-    let has_started = |task: &Arc<Task>| task.status.state >= TaskState::Starting;
-    let service = of(state, release)
-        .find(|service| unfinished(state, service).into_iter().any(has_started))?;
+    let service = of(state, release).find(|service| is_running(state, service))?;
     Some(&service.spec.name)
+}
+
+fn is_running(state: &State, service: &Service) -> bool {
+    unfinished(state, service)
+        .iter()
+        .any(|task| task.status.state >= TaskState::Starting)
+}
+
+#[derive(Debug, thiserror::Error)]
+#[error(
+    "the migration {0} is still running, and is not interrupted; try again when it has ended, or stop it with: skep service rm {0}"
+)]
+pub(crate) struct StillRunning(String);
+
+/// Refuses a change that would interrupt a migration. `docker stack deploy` and `service update` take no turn.
+pub(crate) fn check_update(
+    state: &State,
+    old: &Service,
+    new: &Service,
+) -> Result<(), StillRunning> {
+    let name = &old.spec.name;
+    let stack = old.spec.labels.get(STACK_LABEL);
+    let mut releases = stack.into_iter().flat_map(|stack| state.releases(stack));
+    let is_migration = releases.any(|release| {
+        release.is_active()
+            && release
+                .member(name)
+                .is_some_and(|member| member.is_migration)
+    });
+
+    if is_migration
+        && old.spec.runs_once()
+        && !new.spec.same_tasks(&old.spec)
+        && is_running(state, old)
+    {
+        return Err(StillRunning(name.clone()));
+    }
+    Ok(())
 }
 
 impl Pass<'_> {

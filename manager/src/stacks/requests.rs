@@ -81,10 +81,12 @@ pub(crate) fn advance(
 pub(super) fn finished(state: &State, release: &Release, error: &str) -> Release {
     let mut new = release.clone();
     new.phase = Phase::Verifying;
-    error.clone_into(&mut new.error);
+    if new.error.is_empty() {
+        error.clone_into(&mut new.error);
+    }
     if !release.submitted {
         new.services = requested(state, release);
-        if error.is_empty() {
+        if new.error.is_empty() {
             "its client stopped before it had updated all services".clone_into(&mut new.error);
         }
     }

@@ -229,6 +229,7 @@ impl Pass<'_> {
         added.retain(|name, version| {
             let member = later.iter().rev().find_map(|other| other.member(name));
             !versions.contains_key(name)
+                && !release.spec.keep.contains(name)
                 && !version.runs_once
                 && member.is_some_and(|member| !member.is_migration)
         });

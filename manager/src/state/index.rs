@@ -77,6 +77,7 @@ impl State {
     }
 
     fn index_options(&mut self, id: ServiceId, kept: Option<&Service>) {
+        self.index_stack(id, kept);
         self.index_placement(id, kept);
         self.index_routes(id, kept);
         self.index_job(id, kept, self.job(id).cloned());

@@ -324,6 +324,8 @@ struct Index {
     by_node: OrdSet<(NodeId, TaskId)>,
     by_network: OrdSet<(NetworkId, ServiceId)>,
     by_file: OrdSet<(FileId, ServiceId)>,
+    /// Without removed services.
+    by_stack: OrdSet<(String, ServiceId)>,
     /// Stored contents that are not the newest of their file.
     superseded: OrdSet<(FileId, u64)>,
     addresses: OrdMap<(NetworkId, Ipv4Addr), Holder>,

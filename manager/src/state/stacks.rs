@@ -6,9 +6,10 @@ use std::sync::Arc;
 use imbl::{OrdMap, OrdSet};
 use skep_proto::ids::{RequestId, ServiceId, TokenId};
 use skep_proto::service::Service;
-use skep_proto::spec::STACK_LABEL;
+use skep_proto::spec::{STACK_LABEL, ServiceSpec};
 use skep_proto::time::{ClusterTime, WallTime};
 
+use super::volumes::Volume;
 use super::{ApplyError, State};
 
 /// `stacks.proto` describes each. The open ones come first.
@@ -57,6 +58,8 @@ pub(crate) struct ReleaseSpec {
     pub prune: bool,
     pub deadline: Option<ClusterTime>,
     pub rollback_to: Option<u64>,
+    /// The services that its rollback does not remove.
+    pub keep: Vec<String>,
     /// Each after its dependencies.
     pub members: Vec<Member>,
 }
@@ -136,6 +139,17 @@ pub(super) struct StackTables {
     pub(super) grants: OrdMap<TokenId, Arc<Grant>>,
 }
 
+/// A job that is derived from a service has only the labels of its container.
+pub(crate) fn stack_of(spec: &ServiceSpec) -> Option<&String> {
+    let of_job = spec
+        .task
+        .container
+        .labels
+        .get(STACK_LABEL)
+        .filter(|_| spec.mode.is_job());
+    spec.labels.get(STACK_LABEL).or(of_job)
+}
+
 impl State {
     /// In the order of their requests.
     pub(crate) fn releases(&self, stack: &str) -> &[Arc<Release>] {
@@ -154,15 +168,58 @@ impl State {
         self.stacks.busy.iter()
     }
 
-    /// Visits all services.
+    /// Call it while the table still has the old service.
+    pub(super) fn index_stack(&mut self, id: ServiceId, kept: Option<&Service>) {
+        let old = self.services.get(&id).filter(|old| old.removed.is_none());
+        let old = old.and_then(|old| stack_of(&old.spec));
+        let new = kept.and_then(|new| stack_of(&new.spec));
+        if old == new {
+            return;
+        }
+        if let Some(stack) = old {
+            self.index.by_stack.remove(&(stack.clone(), id));
+        }
+        if let Some(stack) = new {
+            self.index.by_stack.insert((stack.clone(), id));
+        }
+    }
+
+    /// Returns the services and derived jobs of the stacks that match a name, or a prefix with a final `*`.
+    pub(crate) fn services_in_stacks<'a>(
+        &'a self,
+        pattern: &'a str,
+    ) -> impl Iterator<Item = &'a Arc<Service>> {
+        let prefix = pattern.strip_suffix('*');
+        let first = (prefix.unwrap_or(pattern).to_owned(), ServiceId::new(0));
+        self.index
+            .by_stack
+            .range(first..)
+            .take_while(move |(stack, _)| {
+                prefix.map_or(stack == pattern, |prefix| stack.starts_with(prefix))
+            })
+            .filter_map(move |(_, id)| self.service(*id))
+    }
+
     pub(crate) fn stack_services<'a>(
         &'a self,
         stack: &'a str,
     ) -> impl Iterator<Item = &'a Arc<Service>> {
-        self.services().filter(move |service| {
-            let label = service.spec.labels.get(STACK_LABEL);
-            service.removed.is_none() && label.is_some_and(|label| label == stack)
+        self.services_in_stacks(stack).filter(move |service| {
+            service
+                .spec
+                .labels
+                .get(STACK_LABEL)
+                .is_some_and(|label| label == stack)
         })
+    }
+
+    /// Returns the recorded volumes whose names start with `prefix`.
+    pub(crate) fn volumes_starting_with(
+        &self,
+        prefix: String,
+    ) -> impl Iterator<Item = (&String, &Arc<Volume>)> {
+        let records = self.volumes.records.range(prefix.clone()..);
+        records.take_while(move |(name, _)| name.starts_with(&prefix))
     }
 
     /// Returns the revisions of a service that a rollback of its stack may return to.

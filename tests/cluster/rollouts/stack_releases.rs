@@ -37,6 +37,21 @@ services:
   extra: {<<: *all, profiles: [extra]}
 ";
 
+/// A later version of `web` waits for the file `ready`. The `late` worker crashes well after its monitor time.
+const LATE: &str = "x-all: &all
+  image: localhost/box
+  stop_signal: KILL
+  environment: [V=$V]
+  volumes: ['.:/d']
+  deploy: {update_config: {monitor: 1s}, rollback_config: {monitor: 100ms}, restart_policy: {delay: 1s}}
+services:
+  web:
+    <<: *all
+    command: sleep 999
+    healthcheck: {test: '[ $V = one -o -e /d/ready ]', start_period: 5m, start_interval: 500ms}
+  worker: {<<: *all, command: \"sh -c '[ $V != late ] && exec sleep 999; sleep 4; echo >>/d/crashes; exit 3'\"}
+";
+
 /// A CI job outside the cluster, with the client-only binary and a stack token.
 struct Job<'a>(RemoteClient<'a>);
 
@@ -95,10 +110,10 @@ impl<'a> Job<'a> {
         );
     }
 
-    fn kill(&self, version: &str) {
+    fn kill(&self, signal: &str, version: &str) {
         self.0.cluster.shell(
             "outside",
-            &format!("kill -9 {}", self.read(&format!("{version}.pid"))),
+            &format!("kill -{signal} {}", self.read(&format!("{version}.pid"))),
         );
     }
 
@@ -176,7 +191,13 @@ fn deploys_take_turns_and_only_a_deploy_retries_a_migration() {
             12,
             "Waiting for release 3 by token:ci@",
         );
-        job.kill("two");
+        job.ends(
+            "",
+            "service update -d --force shop_migrate",
+            15,
+            "is not interrupted",
+        );
+        job.kill("KILL", "two");
 
         let next = scope.spawn(|| {
             job.ends(
@@ -212,6 +233,123 @@ fn deploys_take_turns_and_only_a_deploy_retries_a_migration() {
     );
     job.ends("", "stack rollback shop", 15, "shop_extra has been removed");
     job.ends("", "stack rm shop", 0, "");
+}
+
+#[test]
+#[ignore = "slow tier"]
+fn a_crash_after_the_monitor_time_fails_the_release() {
+    let cluster = Cluster::up(SKEP, 1, 0);
+    let job = Job::small(&cluster);
+    job.write("compose.yaml", LATE);
+    job.ends("one", "stack deploy shop", 0, "");
+    job.ends(
+        "late",
+        "stack deploy --atomic shop",
+        10,
+        "its new task shop_worker.1",
+    );
+    job.ends(
+        "slow",
+        "stack deploy --atomic --timeout 5s shop",
+        10,
+        "the whole stack",
+    );
+    job.assert_version("sh -c 'echo $V'", "one");
+
+    thread::scope(|scope| {
+        scope.spawn(|| job.ends("late", "stack deploy shop", 11, "shop_worker"));
+        cluster.until("the worker keeps crashing", || {
+            job.read("crashes").lines().count() >= 4
+        });
+        job.write("ready", "");
+    });
+}
+
+#[test]
+#[ignore = "slow tier"]
+fn neither_a_cancelled_job_nor_a_hung_migration_blocks_a_stack() {
+    let cluster = Cluster::up(SKEP, 1, 0);
+    let job = Job::small(&cluster);
+    job.write("hold", "");
+    thread::scope(|scope| {
+        scope.spawn(|| job.ends("one", "stack deploy shop", 143, ""));
+        cluster.until("the migration runs", || job.read("log") == "one\n");
+        job.kill("TERM", "one");
+    });
+    assert_eq!(job.history(), "sha-one verifying\n");
+
+    job.ends(
+        "two",
+        "stack deploy --timeout 2s shop",
+        12,
+        "skep service rm shop_migrate",
+    );
+    job.ends("", "service rm shop_migrate", 0, "");
+    job.remove("hold");
+    job.ends("two", "stack deploy shop", 0, "");
+}
+
+#[test]
+#[ignore = "slow tier"]
+fn a_rollback_keeps_an_added_service_with_an_anonymous_volume() {
+    let cluster = Cluster::up(SKEP, 1, 0);
+    let job = Job::small(&cluster);
+    job.ends("one", "stack deploy shop", 0, "");
+    job.write("Dockerfile", "FROM localhost/box\nVOLUME /data");
+    let added = |platform: &str| {
+        format!(
+            "{SMALL}  files: {{<<: *all, volumes: [/data]}}\n  db: {{<<: *all, image: shop_db, build: ., platform: {platform}}}"
+        )
+    };
+    job.write("compose.yaml", &added("linux/s390x"));
+    job.ends(
+        "two",
+        "stack deploy --build shop",
+        15,
+        "this manager's platform is not",
+    );
+    job.write("compose.yaml", &added("linux"));
+    job.ends("two", "stack deploy --build --profile extra shop", 0, "");
+
+    job.ends(
+        "",
+        "stack rollback shop",
+        0,
+        "shop_db is not part of release 1, but stays",
+    );
+    let services = job.run("", "service ls --format '{{.Name}}'").out;
+    assert_eq!(
+        services,
+        "shop_db\nshop_files\nshop_migrate\nshop_web\nshop_worker\n"
+    );
+}
+
+#[test]
+#[ignore = "slow tier"]
+fn a_token_gets_its_own_old_volumes_but_not_those_of_a_removed_stack() {
+    let cluster = Cluster::up(SKEP, 1, 0);
+    let job = Job::small(&cluster);
+    // As Docker's client does, this leaves no history.
+    cluster.skep_ok(
+        "node-1",
+        "service create --name shop_eu_db --label com.docker.stack.namespace=shop_eu --stop-signal KILL \
+         --mount source=shop_eu_data,target=/data localhost/box sleep 999",
+    );
+    cluster.skep_ok("node-1", "stack rm shop_eu");
+
+    for (region, code, text) in [
+        ("us", 0, ""),
+        ("us", 0, ""),
+        ("eu", 15, "volume=shop_eu_data"),
+    ] {
+        job.run("", "stack rm shop");
+        let db = format!("  {region}_db: {{<<: *all, volumes: ['{region}_data:/data']}}");
+        job.write(
+            "compose.yaml",
+            &format!("{SMALL}{db}\nvolumes: {{{region}_data: }}"),
+        );
+        job.ends("one", "stack deploy shop", code, text);
+    }
 }
 
 fn real_application(cluster: &Cluster) -> Job<'_> {
@@ -262,11 +400,15 @@ fn a_release_whose_worker_crashes_loses_no_request_even_without_its_job_or_the_l
     thread::scope(|scope| {
         scope.spawn(|| cluster.lab.in_network("outside", || load.run()));
         let _stop = Stop(&load);
-        for fault in ["nothing", "job", "leader"] {
-            // The worker crashes late, so that the new web has served.
+        for (fault, year) in [("nothing", 2001), ("job", 2002), ("leader", 2003)] {
+            // The worker crashes at the first order of the new web, however long that takes to start.
+            let date = format!("'{year}-01-01'");
+            let crash = format!(
+                "time.sleep(1); assert not execute(\"SELECT FROM orders WHERE shipped = {date}\")"
+            );
             let broken = APP
-                .replace("while True:", "for _ in range(4):")
-                .replace("time.sleep(1)", "time.sleep(0.8)");
+                .replace("DEFAULT VALUES", &format!("(shipped) VALUES ({date})"))
+                .replace("time.sleep(1)", &crash);
             job.write("app.py", &broken.replace("\"one\"", &format!("{fault:?}")));
             let job = &job;
             let release = scope.spawn(move || job.run(fault, RELEASE));
@@ -275,7 +417,7 @@ fn a_release_whose_worker_crashes_loses_no_request_even_without_its_job_or_the_l
                 load.seen().answers.contains_key(&page) || release.is_finished()
             });
             match fault {
-                "job" => job.kill(fault),
+                "job" => job.kill("KILL", fault),
                 "leader" => cluster
                     .lab
                     .kill_daemon(&cluster.leader("node-2").unwrap())
@@ -286,8 +428,13 @@ fn a_release_whose_worker_crashes_loses_no_request_even_without_its_job_or_the_l
             let output = release.join().unwrap();
             assert_eq!(output.code == 10, fault != "job", "{fault}: {}", output.out);
             cluster.until("the stack is back", || {
-                job.history()
-                    .ends_with(&format!("sha-{fault} rolled back\n"))
+                let history = job.history();
+                assert!(
+                    !history.ends_with("succeeded\n") && !history.ends_with("failed\n"),
+                    "{}",
+                    job.run("", "stack history shop").out
+                );
+                history.ends_with(&format!("sha-{fault} rolled back\n"))
             });
             job.assert_version("python -c 'import app; print(app.VERSION)'", "one");
         }

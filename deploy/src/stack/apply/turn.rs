@@ -1,9 +1,10 @@
 //! The client's side of a release: waits for its turn, keeps the lease, and reports the managers' verdict.
 
 use std::collections::BTreeSet;
+use std::sync::{Arc, OnceLock};
 use std::time::{Duration, Instant};
 
-use futures_util::future::{BoxFuture, Either, select};
+use futures_util::future::{Either, select};
 use skep_client::{Code, RpcError, rpc};
 use skep_proto::message;
 use skep_proto::wire::v2::{ReleasePhase, ReleaseStep};
@@ -32,6 +33,8 @@ pub struct ReleaseOptions {
     pub reason: String,
     /// The commit of its files.
     pub commit: String,
+    /// The ID of the first release that was begun with these options, for [`Turn::resume`].
+    begun: Arc<OnceLock<Vec<u8>>>,
 }
 
 /// The right to change a stack. It expires soon after its holder is gone.
@@ -74,44 +77,34 @@ pub(super) async fn settled_release(
     Ok((!history.is_busy && !is_in_doubt).then(|| last.map_or(0, |last| last.number)))
 }
 
-/// Returns a stack to the release `to`, by default the last success before the current release.
-pub fn roll_back<'a>(
-    session: Session<'a>,
-    stack: &'a str,
-    to: Option<u64>,
-    reason: &'a str,
-    deadline: Option<Instant>,
-) -> BoxFuture<'a, RolloutResult> {
-    let request = message!(v2::BeginReleaseRequest {
-        stack: stack.to_owned(),
-        why: reason.to_owned(),
-        rollback_to: Some(to.unwrap_or(0)),
-    });
-    Box::pin(async move {
-        let mut turn = Turn::unrecorded(session, stack, deadline);
-        match session
-            .client
-            .api()
-            .call(rpc::BEGIN_RELEASE, &request)
-            .await
-        {
-            Ok(response) => turn.id = Some(response.release),
-            Err(error) => return result_of_call(&error),
-        }
-        let release = match turn.wait_in_queue().await {
-            Ok(release) => release,
-            Err(error) => return result_of_failure(error),
-        };
-        session
-            .observer
-            .notice(&format!("Returning to release {}", release.rollback_to()));
-        turn.verdict(release, RolloutResult::Converged)
-            .await
-            .unwrap_or_else(result_of_failure)
-    })
-}
-
 impl<'a> Turn<'a> {
+    pub(super) fn of(
+        session: Session<'a>,
+        stack: &str,
+        id: Vec<u8>,
+        deadline: Option<Instant>,
+    ) -> Self {
+        Self {
+            id: Some(id),
+            ..Self::unrecorded(session, stack, deadline)
+        }
+    }
+
+    /// Returns the turn of a deploy that was dropped or has timed out, if it had asked for one.
+    pub fn resume(
+        session: Session<'a>,
+        stack: &str,
+        release: &ReleaseOptions,
+        deadline: Option<Instant>,
+    ) -> Option<Self> {
+        Some(Self::of(
+            session,
+            stack,
+            release.begun.get()?.clone(),
+            deadline,
+        ))
+    }
+
     /// For a deploy that changes nothing, or a cluster that records no releases.
     pub(super) fn unrecorded(session: Session<'a>, stack: &str, deadline: Option<Instant>) -> Self {
         Self {
@@ -166,7 +159,11 @@ impl<'a> Turn<'a> {
             .await
         {
             Err(error) if error.code == Code::Unimplemented && !release.atomic => return Ok(turn),
-            response => turn.id = Some(response.map_err(rejected)?.release),
+            response => {
+                let id = response.map_err(rejected)?.release;
+                release.begun.get_or_init(|| id.clone());
+                turn.id = Some(id);
+            }
         }
         turn.number = turn.wait_in_queue().await?.number;
         Ok(turn)
@@ -216,7 +213,7 @@ impl<'a> Turn<'a> {
         self.deadline.is_some_and(|end| Instant::now() >= end)
     }
 
-    async fn wait_in_queue(&self) -> anyhow::Result<v2::Release> {
+    pub(super) async fn wait_in_queue(&self) -> anyhow::Result<v2::Release> {
         let mut shown = String::new();
         loop {
             let release = self.poll(ReleasePhase::Queued, &mut shown).await?;
@@ -279,12 +276,16 @@ impl<'a> Turn<'a> {
                 .advance(step, "", ReleasePhase::Unspecified)
                 .await
                 .map_err(rejected)?;
-            anyhow::ensure!(release.phase() == ReleasePhase::Applying, lost());
+            // After an error, the managers' verdict takes the place of this result.
+            anyhow::ensure!(
+                release.phase() == ReleasePhase::Applying && release.error.is_empty(),
+                lost()
+            );
         }
         Ok(())
     }
 
-    /// Gives the turn up before the first change.
+    /// Gives the turn up. The managers treat the release like one whose client is gone.
     pub async fn cancel(&self) {
         if self.id.is_some() {
             // If this fails, the lease expires.
@@ -296,7 +297,7 @@ impl<'a> Turn<'a> {
     }
 
     /// Hands the release over to the managers with what the client has seen, and returns the result of the deploy.
-    pub(super) async fn finish(&self, seen: RolloutResult, atomic: bool) -> RolloutResult {
+    pub async fn finish(&self, seen: RolloutResult, atomic: bool) -> RolloutResult {
         use RolloutResult::{Begun, NoAnswer, RolledBack, Superseded, TimedOut};
 
         if self.id.is_none() || !atomic && matches!(seen, NoAnswer(_)) {
@@ -316,8 +317,14 @@ impl<'a> Turn<'a> {
         };
 
         let finished = self.advance(ReleaseStep::Finish, &error, wait_while).await;
+        // A service that was ready early may have failed while the client waited for the others.
+        let needs_verdict = if atomic {
+            seen != Begun
+        } else {
+            seen == RolloutResult::Converged
+        };
         match finished {
-            _ if !atomic || seen == Begun => seen,
+            _ if !needs_verdict => seen,
             Ok(release) => self
                 .verdict(release, seen)
                 .await
@@ -327,7 +334,7 @@ impl<'a> Turn<'a> {
     }
 
     /// Follows a release that the managers have taken over. `unchanged` is the result if it has changed nothing.
-    async fn verdict(
+    pub(super) async fn verdict(
         &self,
         mut release: v2::Release,
         unchanged: RolloutResult,

@@ -128,6 +128,12 @@ impl Waiter<'_> {
                     "it failed, and other services wait for it to complete: {why}; the next deploy runs it again"
                 ))
             }
+            RolloutResult::TimedOut(why) if until == Until::Completed => {
+                RolloutResult::TimedOut(format!(
+                    "{why}; a migration that has started is not interrupted; if it hangs, stop it with: skep service rm {}",
+                    of.name
+                ))
+            }
             end => end,
         };
         let mut explanation = explain(self.session.client, &of.name, &end).await;

@@ -50,7 +50,9 @@ impl Extent {
         match &node.value {
             Value::Null | Value::Text { .. } => own,
             Value::List(list) => list.iter().fold(own, |sum, item| sum.with("", item)),
-            Value::Map(map) => (map.iter()).fold(own, |sum, (key, it)| sum.with(key, &it.node)),
+            Value::Map(map) => {
+                (map.iter()).fold(own, |sum, (key, entry)| sum.with(key, &entry.node))
+            }
         }
     }
 

@@ -269,8 +269,9 @@ impl<'k> Scan<'_, 'k> {
             (Operator::Default | Operator::Required, None) | (Operator::Alternative, Some(_))
         );
         let operand = closing_brace(self.rest).and_then(|end| self.rest.split_at_checked(end));
-        if operand.is_some_and(|(it, after)| {
-            it.matches('{').count() > it.matches('}').count() && after.matches('}').nth(1).is_some()
+        if operand.is_some_and(|(operand, after)| {
+            operand.matches('{').count() > operand.matches('}').count()
+                && after.matches('}').nth(1).is_some()
         }) {
             let at = self.at;
             self.findings.differences.insert(format!(

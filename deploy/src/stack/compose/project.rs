@@ -96,7 +96,9 @@ pub fn bare_names(root: &Node) -> impl Iterator<Item = String> {
     let services = root.get("services").and_then(Node::as_map);
     let services = services.into_iter().flat_map(Map::values);
     let variables = services.filter_map(|service| service.node.get("environment")?.as_map());
-    let bare = variables.flatten().filter(|(_, it)| it.node.is_null());
+    let bare = variables
+        .flatten()
+        .filter(|(_, entry)| entry.node.is_null());
     bare.map(|(name, _)| name.clone())
 }
 
@@ -234,7 +236,7 @@ fn empty_values(service: &Map, name: &str, outside: &BTreeMap<String, String>) -
     let environment = &service.get("environment")?.node;
     let variables = environment.as_map()?.iter();
     let empty = variables
-        .filter(|(_, it)| it.node.as_text() == Some(""))
+        .filter(|(_, entry)| entry.node.as_text() == Some(""))
         .map(|(name, _)| name.as_str());
     let set: Vec<&str> = empty
         .filter(|name| outside.get(*name).is_some_and(|value| !value.is_empty()))

@@ -239,13 +239,13 @@ fn services(root: &mut Node) -> impl Iterator<Item = (&String, &mut Map)> {
     let all = map(root).and_then(|root| map(&mut root.get_mut("services")?.node));
     all.into_iter()
         .flatten()
-        .filter_map(|(name, it)| Some((name, map(&mut it.node)?)))
+        .filter_map(|(name, entry)| Some((name, map(&mut entry.node)?)))
 }
 
 /// Removes the `build` section of a service, and gives the service the name of its image.
 fn take_section(service: &mut Map, stack: &str, name: &str) -> Option<Entry> {
     let section = service.remove("build")?;
-    service.retain(|key, it| key != "pull_policy" || it.node.as_text() != Some("build"));
+    service.retain(|key, entry| key != "pull_policy" || entry.node.as_text() != Some("build"));
     let default = Node::text(&section.at, default_image(stack, name));
     service.entry("image".into()).or_insert(Entry::new(default));
     Some(section)

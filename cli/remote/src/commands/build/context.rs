@@ -188,6 +188,7 @@ fn from_stdin(file: Option<&Path>) -> anyhow::Result<Inputs> {
 pub fn send(
     options: v1::BuildOptions,
     contexts: Vec<String>,
+    node_platform: String,
     context: Context,
 ) -> (ReceiverStream<successor::BuildInput>, Arc<OnceLock<String>>) {
     let (sender, receiver) = mpsc::channel(4);
@@ -197,7 +198,8 @@ pub fn send(
     std::thread::spawn(move || {
         let first = message!(successor::BuildInput {
             options: Some(options),
-            contexts
+            contexts,
+            node_platform
         });
         // If the daemon has closed the stream, its response says why.
         drop(sender.blocking_send(first));

@@ -51,7 +51,7 @@ async fn build(client: &Client, args: &BuildArgs) -> anyhow::Result<()> {
     // A failed build must not leave the ID of an earlier one.
     write_id("")?;
     let inputs = context::open(&args.context, args.file.as_deref())?;
-    let id = image(client, args, inputs, BTreeMap::new(), &BTreeMap::new())
+    let id = image(client, args, inputs, BTreeMap::new(), &BTreeMap::new(), "")
         .await?
         .to_string();
     write_id(&id)?;
@@ -71,13 +71,14 @@ async fn build(client: &Client, args: &BuildArgs) -> anyhow::Result<()> {
 }
 
 /// Builds an image, with `secrets` besides those of `args`, and shows the progress. `contexts` are the images that
-/// stand for names in the Dockerfile.
+/// stand for names in the Dockerfile. Unless `node_platform` is empty, only a node of that platform builds it.
 pub(super) async fn image(
     client: &Client,
     args: &BuildArgs,
     inputs: context::Inputs,
     mut secrets: BTreeMap<String, Vec<u8>>,
     contexts: &BTreeMap<String, String>,
+    node_platform: &str,
 ) -> anyhow::Result<Digest> {
     for secret in &args.secrets {
         let content = read_secret(secret);
@@ -115,7 +116,12 @@ pub(super) async fn image(
     let contexts = contexts
         .iter()
         .map(|(name, image)| format!("{name}={image}"));
-    let (messages, unsent) = context::send(options, contexts.collect(), inputs.context);
+    let (messages, unsent) = context::send(
+        options,
+        contexts.collect(),
+        node_platform.to_owned(),
+        inputs.context,
+    );
     let following = async {
         let responses = client.api().exchange(rpc::BUILD_ANYWHERE, messages).await?;
         follow(responses, &mut progress).await

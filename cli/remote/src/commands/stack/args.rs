@@ -70,7 +70,8 @@ pub(crate) enum StackSubcommand {
 #[derive(Args, Debug, Default)]
 pub(crate) struct ReleaseArgs {
     /// If a service fails, roll all services back and exit with 10. The managers also roll back after --timeout, or if this
-    /// command is killed before it has updated all services.
+    /// command is killed before it has updated all services. After --timeout, it waits as long again for the rollback, and at
+    /// least a minute.
     #[arg(long)]
     pub(crate) atomic: bool,
     /// Reason to record in the stack's history.

@@ -30,7 +30,7 @@ pub async fn all(
         let file = build.dockerfile();
         let build = build.service;
         let service = format!("{}_{}", wanted.stack, build.service);
-        check_platform(client, wanted, &service).await?;
+        let node_platform = required_platform(client, wanted, &service).await?;
         if !quiet {
             output::notice(&format!("Building {}", build.image));
         }
@@ -54,9 +54,16 @@ pub async fn all(
         };
         let failed = || format!("cannot build service {}", build.service);
         let inputs = context::open(&args.context, args.file.as_deref()).with_context(failed)?;
-        let digest = image(client, &args, inputs, build.secrets, &contexts)
-            .await
-            .with_context(failed)?;
+        let digest = image(
+            client,
+            &args,
+            inputs,
+            build.secrets,
+            &contexts,
+            &node_platform,
+        )
+        .await
+        .with_context(failed)?;
         let name = skep_image::familiar(&build.image);
         let is_same = *built.entry(name.clone()).or_insert(digest) == digest;
         let first = first_services.entry(name).or_insert(build.service.clone());
@@ -115,6 +122,7 @@ async fn context_images(
                     context::of_files(path)?,
                     BTreeMap::new(),
                     &BTreeMap::new(),
+                    "",
                 )
                 .await?;
                 tag
@@ -141,22 +149,35 @@ pub fn assume(built: &[String], wanted: &mut DesiredStack) {
     }
 }
 
-/// The cluster distributes only images of the platform of the node that has built them.
-async fn check_platform(client: &Client, wanted: &DesiredStack, name: &str) -> anyhow::Result<()> {
+/// Returns the platform that the building node must have, or nothing. The cluster distributes only images of that node's platform.
+async fn required_platform(
+    client: &Client,
+    wanted: &DesiredStack,
+    name: &str,
+) -> anyhow::Result<String> {
     let service = wanted
         .services
         .iter()
         .find(|service| service.spec.name == name);
-    let Some(platform) = service.and_then(|service| service.spec.labels.get(PLATFORM_LABEL)) else {
-        return Ok(());
+    let platform = service.and_then(|service| service.spec.labels.get(PLATFORM_LABEL));
+    let Some(platform) = platform.filter(|platform| *platform != "linux") else {
+        return Ok(String::new());
     };
+    if ClusterFeature::StackReleases
+        .require(feature_level(client).await?)
+        .is_ok()
+    {
+        return Ok(platform.clone());
+    }
+
+    // An older daemon does not check it.
     let chosen = ImagePlatform::chosen(platform).map_err(anyhow::Error::msg)?;
     let own = crate::commands::build::node_platform(client).await?;
     ensure!(
-        chosen.is_none_or(|chosen| platform == "linux" || chosen == own),
+        chosen.is_none_or(|chosen| chosen == own),
         "cannot build service {name} for {platform} here; deploy from a manager of that platform, or use skep build --push"
     );
-    Ok(())
+    Ok(String::new())
 }
 
 /// Waits until a second node has the image, so that no rollout depends on this one, or says why none can.

@@ -1,6 +1,7 @@
 //! `skep stack deploy`, `diff` and `rm`.
 
 use std::process::ExitCode;
+use std::time::{Duration, Instant};
 
 use skep_deploy::rollout::RolloutResult;
 use skep_deploy::stack::apply::{
@@ -14,7 +15,7 @@ use skep_proto::spec::ServiceSpec;
 
 use super::args::{BackupArgs, DeployArgs, DiffArgs, OriginArgs, ReleaseArgs, ResolveArg, RmArgs};
 use super::display::DeployProgress;
-use super::{build, files, hints};
+use super::{build, cancel, files, hints};
 use crate::commands::client::{Client, is_unreachable};
 use crate::commands::objects::for_each;
 use crate::commands::service::{NetworkNames, differences};
@@ -28,6 +29,10 @@ use crate::{login, output};
 const WOULD_CHANGE: u8 = 2;
 /// Where GitHub, GitLab and Jenkins name the commit of a job.
 const COMMIT_VARIABLES: [&str; 3] = ["GITHUB_SHA", "CI_COMMIT_SHA", "GIT_COMMIT"];
+/// The least time that the rollback of an atomic deploy gets after `--timeout`.
+const MIN_ROLLBACK_WAIT: Duration = Duration::from_secs(60);
+/// How long a cancelled deploy tries to give its turn up.
+const CANCEL_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// Runs `skep stack deploy`.
 ///
@@ -65,7 +70,7 @@ pub async fn run(
     let work = async {
         // An invalid stack is rejected without a cluster.
         let (project, builds) = files::read_for(&args.files, args.build.then_some(&args.stack))?;
-        let mut wanted = desired(&args.stack, &args.files, project.clone(), backups)?;
+        let wanted = desired(&args.stack, &args.files, project.clone(), backups)?;
         let client = before_changes(options, connect(to)).await?;
         unbuilt = hints::unbuilt_images(&project, &wanted);
 
@@ -74,41 +79,76 @@ pub async fn run(
             observer: &progress,
             user: &current_user(),
         };
-        let mut turn = None;
-        if !builds.is_empty() {
-            let taken =
-                before_changes(options, Turn::take(session, &wanted, options, &release)).await?;
-            before_changes(
-                options,
-                build_in_turn(&client, &taken, builds, &mut wanted, args.quiet),
-            )
-            .await?;
-            turn = Some(taken);
+        let deploying = build_and_release(session, &args, wanted, builds, options, &release);
+        let end = cancel::on_signal(Box::pin(deploying)).await;
+        if end.is_err()
+            && let Some(turn) = Turn::resume(session, &args.stack, &release, None)
+        {
+            // If this fails, the turn expires.
+            tokio::time::timeout(CANCEL_TIMEOUT, turn.cancel())
+                .await
+                .unwrap_or_default();
         }
-        if args.prune {
-            let kept = Vec::from_iter(
-                wanted
-                    .services
-                    .iter()
-                    .map(|service| service.spec.name.as_str()),
-            );
-            route::warn_of_stack_removal(&client, &args.stack, &kept).await;
-        }
-        let end = deadline::limit(
-            options.deadline,
-            apply::release(session, &wanted, options, &release, turn),
-        )
-        .await;
-        Ok(end.unwrap_or_else(|| RolloutResult::TimedOut(deadline::UNCONFIRMED.to_owned())))
+        anyhow::Ok(end)
     };
 
-    let end = work.await.unwrap_or_else(result_of_failure);
+    let end = match work.await {
+        Ok(Ok(end)) => end.unwrap_or_else(result_of_failure),
+        Ok(Err(cancelled)) => return Ok(ExitCode::from(cancelled.code)),
+        Err(error) => result_of_failure(error),
+    };
     progress.finish(
         &args.stack,
         &end,
         &hints::with_build_advice(&end, summary(&end), &unbuilt),
     )?;
     Ok(ExitCode::from(end.code()))
+}
+
+async fn build_and_release(
+    session: Session<'_>,
+    args: &DeployArgs,
+    mut wanted: DesiredStack,
+    builds: Vec<StackBuild>,
+    options: DeployOptions<'_>,
+    release: &ReleaseOptions,
+) -> anyhow::Result<RolloutResult> {
+    let mut turn = None;
+    if !builds.is_empty() {
+        let taken = before_changes(options, Turn::take(session, &wanted, options, release)).await?;
+        before_changes(
+            options,
+            build_in_turn(session.client, &taken, builds, &mut wanted, args.quiet),
+        )
+        .await?;
+        turn = Some(taken);
+    }
+    if args.prune {
+        let kept = Vec::from_iter(
+            wanted
+                .services
+                .iter()
+                .map(|service| service.spec.name.as_str()),
+        );
+        route::warn_of_stack_removal(session.client, &args.stack, &kept).await;
+    }
+    let end = deadline::limit(
+        options.deadline,
+        apply::release(session, &wanted, options, release, turn),
+    )
+    .await;
+    let end = end.unwrap_or_else(|| RolloutResult::TimedOut(deadline::UNCONFIRMED.to_owned()));
+
+    // The timeout has started a rollback, and the job has to learn whether that succeeds.
+    let later = Instant::now().checked_add(args.timeout.unwrap_or_default().max(MIN_ROLLBACK_WAIT));
+    if release.atomic
+        && matches!(end, RolloutResult::TimedOut(_))
+        && let Some(turn) = Turn::resume(session, &args.stack, release, later)
+    {
+        let verdict = deadline::limit(later, Box::pin(turn.finish(end.clone(), true))).await;
+        return Ok(verdict.unwrap_or(end));
+    }
+    Ok(end)
 }
 
 fn release_options(args: ReleaseArgs) -> ReleaseOptions {

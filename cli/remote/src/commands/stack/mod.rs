@@ -3,6 +3,7 @@
 pub mod args;
 mod build;
 mod build_order;
+mod cancel;
 mod deploy;
 mod display;
 mod files;

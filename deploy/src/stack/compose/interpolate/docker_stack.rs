@@ -30,13 +30,13 @@ pub fn substitute<'a: 't, 't>(mut text: &'t str, known: Lookup<'a>) -> Option<Re
         }
         let found = match after.strip_prefix('{') {
             Some(_) if unclosed => None,
-            Some(inside) => expression(inside).and_then(|(it, rest)| {
+            Some(inside) => expression(inside).and_then(|(body, rest)| {
                 unclosed = rest.is_empty();
-                Some((it, rest.strip_prefix('}')?))
+                Some((body, rest.strip_prefix('}')?))
             }),
             None => expression(after),
         };
-        let value = found.and_then(|(it, _)| evaluate(it, known));
+        let value = found.and_then(|(body, _)| evaluate(body, known));
         failed = value.is_none();
         dropped |= failed;
         parts.extend(value);
