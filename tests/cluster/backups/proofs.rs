@@ -153,9 +153,10 @@ fn a_failed_dump_leaves_no_backup_and_a_failed_load_changes_nothing() {
         ("cat >/rows/mark; exit 5", "code 5"),
         ("true", "without reading"),
         (
-            "ln -s /dev/null /rows/new; mv /rows/new /rows/count; cat >/elsewhere",
+            "ln -s /dev/null /rows/new; mv /rows/new /rows/count; cat >/dev/null",
             "left no data in shop_rows",
         ),
+        ("cat >/elsewhere", "has written to /elsewhere"),
     ] {
         set("--backup-load", command);
         site.fails("backup restore shop_db", error);
@@ -192,6 +193,46 @@ fn a_load_that_reads_before_it_connects_waits_for_its_server() {
     );
     site.back_up("shop_db");
     site.ok("drill restore shop_db -- /bin/busybox grep first /rows/mark");
+}
+
+#[test]
+#[ignore = "slow tier"]
+fn a_server_behind_a_shell_saves_a_load_despite_its_grace_period() {
+    let site = with_built_stack(&debian_restic());
+    site.cluster.skep(
+        ON,
+        &["service", "update", "--backup-dump=seq 1000", "shop_db"],
+    );
+    site.back_up("shop_db");
+    for (file, on_stop, error) in [
+        (
+            "/dev/shm/mark",
+            "echo half >/rows/mark; exit 7",
+            Some("may not have saved"),
+        ),
+        (
+            "/rows/mark",
+            "echo >/rows/mark; exit",
+            Some("has overwritten"),
+        ),
+        (
+            "/dev/shm/mark",
+            "sleep 2; cp /dev/shm/mark /rows; exit",
+            None,
+        ),
+    ] {
+        let server = format!(
+            r#"--args=/bin/sh -c '(trap "{on_stop}" TERM; while :; do usleep 50000; done); exit $?'"#
+        );
+        let load = format!("--backup-load=cat >{file}");
+        site.cluster
+            .skep(ON, &["service", "update", &server, &load, "shop_db"]);
+        match error {
+            Some(error) => site.fails("backup restore shop_db", error),
+            None => drop(site.ok("backup restore shop_db")),
+        }
+    }
+    assert_eq!(site.exec(ON, "shop_db", "wc -l </rows/mark"), "1000");
 }
 
 #[test]

@@ -33,19 +33,21 @@ impl Step<'_> {
         {
             return self.fail("the service that loads the dump has been removed");
         }
-        if let Some(task) = state.tasks_of(id).find(|task| task.status.state.ended()) {
-            return self.fail(&format!(
-                "the task that loads the dump {}",
-                attempt::end_of(task)
-            ));
-        }
-
+        // The node stops the task after the load, so only the node knows whether an exit is a failure.
         let task = state.tasks_of(id).next();
-        if let Some(task) = task.filter(|task| task.status.state == TaskState::Running) {
+        if let Some(task) = task.filter(|task| task.status.state >= TaskState::Running) {
             let call = BackupCall::Load(self.id, task.id);
             return match self.call(call.clone()) {
                 Outcome::Pending => self.note_obstacle(call),
                 Outcome::Returned(_) => Some(self.enter_stage(DumpStage::Stopping)),
+                Outcome::Failed(error)
+                    if task.status.state.ended() && task.status.state != TaskState::Complete =>
+                {
+                    self.fail(&format!(
+                        "{error}; the task that loads the dump {}",
+                        attempt::end_of(task)
+                    ))
+                }
                 Outcome::Failed(error) => self.fail(&error),
             };
         }

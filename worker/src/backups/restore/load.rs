@@ -3,23 +3,41 @@
 //! A dump cannot be loaded twice. The file `loading` says that an attempt has begun, and then why it has failed. The file
 //! `loaded` says that it has succeeded.
 
+mod servers;
+mod writes;
+
 use std::collections::BTreeMap;
 use std::fs::{self, File};
 use std::os::unix::fs::{MetadataExt, chown};
-use std::path::Path;
+use std::path::{Path, PathBuf};
+use std::sync::Arc;
+use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
 use skep_proto::backup::is_bind;
-use skep_proto::wire::v2;
+use skep_proto::ids::TaskId;
+use skep_proto::wire::{self, v2};
+use skep_runtime::runtime::Container;
+use tokio_util::io::InspectWriter;
 
 use super::{FETCHED, Restore, exists, sync};
 use crate::backups::{
     BackupError, Repository, blocking, create_private, dump, listeners, origin, remove, snapshot,
 };
-use crate::volumes::transfer::mirror::open_tree;
+use writes::Content;
 
 const LOADING: &str = "loading";
 const LOADED: &str = "loaded";
+/// No compaction at a stop shrinks the data by this factor.
+const MAX_SHRINKAGE: u64 = 100;
+
+/// A dump that the load command has accepted.
+struct Streamed {
+    bytes: u64,
+    /// What the copies held before.
+    before: Content,
+    origins: BTreeMap<String, u64>,
+}
 
 fn interrupted() -> BackupError {
     BackupError::Refused(
@@ -85,13 +103,23 @@ impl Restore {
             }
             let repository = Repository::new(&self.backups, request.repository)?;
             let command = request.load.unwrap_or_default();
-            let container = dump::container(&self.backups, &command.task)?;
+            let container = dump::container(&self.backups, &command.task).map_err(|_| {
+                BackupError::Failed(
+                    "the dump was not loaded, because its task is not running".to_owned(),
+                )
+            })?;
             let start_timeout = Duration::from_millis(request.start_timeout_ms);
-            tokio::select! {
-                loaded = self.load_once(&repository, &request.snapshot, &command, start_timeout) => loaded,
+            let streamed = tokio::select! {
+                streamed = self.stream(&repository, &request.snapshot, &command, start_timeout) => streamed,
                 // The leader knows better why a task has ended.
-                _ = container.wait() => Err(BackupError::Failed("the task that loads the dump has ended".to_owned())),
-            }
+                _ = container.wait() => Err(BackupError::Failed("the load has not finished".to_owned())),
+            };
+            let loaded = match streamed {
+                Ok(streamed) => self.complete(container, &command.task, streamed).await,
+                Err(error) => Err(error),
+            };
+            let restore = self.clone();
+            blocking(move || loaded.map_err(|error| restore.record_failure(error))).await
         });
         work.await
             .map_err(|error| BackupError::Failed(error.to_string()))?
@@ -109,32 +137,100 @@ impl Restore {
         }
     }
 
-    async fn load_once(
+    /// Makes the error final if the command has got any input.
+    fn record_failure(&self, error: BackupError) -> BackupError {
+        let marker = self.directory.join(LOADING);
+        if !exists(&marker) {
+            return error;
+        }
+        // On a full disk, the empty file still refuses another attempt.
+        let _ = fs::write(marker, error.to_string());
+        match error {
+            // By its next call, the leader knows whether the task has ended.
+            BackupError::Failed(_) => error,
+            _ => BackupError::Refused(error.to_string()),
+        }
+    }
+
+    fn load_paths(&self) -> Result<Vec<PathBuf>, BackupError> {
+        self.load_copies()
+            .values()
+            .map(|copy| self.backups.path_of(copy))
+            .collect()
+    }
+
+    fn content(&self) -> Result<Content, BackupError> {
+        writes::content(&self.load_paths()?)
+    }
+
+    async fn stream(
         &self,
         repository: &Repository<'_>,
         id: &str,
         command: &v2::TaskCommand,
         start_timeout: Duration,
-    ) -> Result<(), BackupError> {
+    ) -> Result<Streamed, BackupError> {
         let stored = repository.snapshot(id).await?;
         if stored.has(snapshot::LISTENS) {
             listeners::wait(&dump::container(&self.backups, &command.task)?).await;
         }
         let origins = stored.entry().unwrap_or_default().origins;
 
-        let consumer = dump::start_load(&self.backups, command, start_timeout).await?;
+        let mut consumer = dump::start_load(&self.backups, command, start_timeout).await?;
+        let bytes = Arc::new(AtomicU64::new(0));
+        let counter = Arc::clone(&bytes);
+        consumer.input = Box::new(InspectWriter::new(consumer.input, move |chunk: &[u8]| {
+            counter.fetch_add(chunk.len() as u64, Ordering::Relaxed);
+        }));
+
+        let before = self.step(Self::content).await?;
         self.step(|restore| restore.mark(LOADING)).await?;
-        let loaded = repository
+        repository
             .read_stream(id, snapshot::DUMP_FILE, consumer, self.is_drill)
-            .await;
+            .await?;
+        Ok(Streamed {
+            bytes: bytes.load(Ordering::Relaxed),
+            before,
+            origins,
+        })
+    }
+
+    /// Has the service save the data, and checks that it is in the copies.
+    async fn complete(
+        &self,
+        container: Container,
+        task: &[u8],
+        streamed: Streamed,
+    ) -> Result<(), BackupError> {
+        let Streamed {
+            bytes,
+            before,
+            origins,
+        } = streamed;
+        let task: TaskId =
+            wire::id(task, "task").map_err(|error| BackupError::Refused(error.to_string()))?;
+        let layer = self
+            .backups
+            .0
+            .standalone
+            .config()
+            .store
+            .writable_layer(task);
+
+        let restore = self.clone();
+        let running = container.clone();
+        let loaded = blocking(move || {
+            let discarded = writes::discarded(&running, layer, &restore.load_paths()?);
+            writes::check_none_in(&discarded, &restore.directory.join(LOADING), bytes)?;
+            restore.content()
+        })
+        .await?;
+
+        servers::stop(&container).await?;
 
         let restore = self.clone();
         blocking(move || {
-            if let Err(error) = loaded {
-                // On a full disk, the empty file still refuses another attempt.
-                let _ = fs::write(restore.directory.join(LOADING), error.to_string());
-                return Err(BackupError::Refused(error.to_string()));
-            }
+            restore.check_has_data(before, loaded.bytes.min(bytes))?;
             for (source, copy) in restore.load_copies() {
                 let path = restore.backups.path_of(&copy)?;
                 if let Some(time_ms) = origins.get(restore.stored(&source)) {
@@ -147,17 +243,18 @@ impl Restore {
         .await
     }
 
-    /// Fails if the dump has gone elsewhere, such as into memory or the anonymous volume of an image.
-    fn check_has_data(&self) -> Result<(), BackupError> {
-        for copy in self.load_copies().values() {
-            let path = self.backups.path_of(copy)?;
-            let top =
-                open_tree(&path).map_err(|error| BackupError::files("read", &path, &error))?;
-            if top.total(|about| if about.is_file() { about.len() } else { 0 }) > 0 {
-                return Ok(());
-            }
-        }
+    /// Fails if the dump has stayed in memory, or if the service has overwritten the `loaded_bytes` with its own empty state.
+    fn check_has_data(&self, before: Content, loaded_bytes: u64) -> Result<(), BackupError> {
+        let saved = self.content()?;
         let sources = Vec::from_iter(self.sources.keys().map(String::as_str)).join(", ");
+        if saved.bytes < loaded_bytes / MAX_SHRINKAGE {
+            return Err(BackupError::Refused(format!(
+                "the service has overwritten the loaded data in {sources} when it stopped; load the dump through the server, not into its files"
+            )));
+        }
+        if saved.bytes > 0 && saved != before {
+            return Ok(());
+        }
         Err(BackupError::Refused(format!(
             "the load command has left no data in {sources}; mount a named volume at the directory in which the service keeps its data"
         )))
@@ -175,8 +272,6 @@ impl Restore {
         for (_, copy) in self.load_volumes() {
             volumes.check_stopped(&copy)?;
         }
-
-        self.check_has_data()?;
 
         // After a crash, a second attempt would stage the volumes that the first has emptied.
         remove(&self.directory.join(LOADED))?;
