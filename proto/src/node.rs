@@ -179,7 +179,19 @@ pub struct Roots {
     pub trusted: [u8; 32],
 }
 
+/// The engine label with the memory limit of a node's root cgroup, in bytes.
+pub const MEMORY_LIMIT_LABEL: &str = "skep.memory-limit";
+
 impl NodeDescription {
+    /// Returns the bytes of memory that the node can use. `resources` has those of its host, which limit the reservations.
+    pub fn usable_memory(&self) -> u64 {
+        let limit = self
+            .labels
+            .get(MEMORY_LIMIT_LABEL)
+            .and_then(|text| text.parse().ok());
+        self.resources.memory.min(limit.unwrap_or(u64::MAX))
+    }
+
     /// Returns whether its release supports a feature. A release that reports no level supports the first.
     pub fn knows(&self, feature: Feature) -> bool {
         self.level.max(level::FIRST) >= feature.level()

@@ -69,6 +69,7 @@ impl Node {
     /// Fails if the daemon is shutting down.
     pub async fn describe(&self) -> anyhow::Result<successor::DescribeAnswer> {
         let described = resources::describe(&self.config.labels);
+        let memory = described.usable_memory();
         let looked = tokio::task::spawn_blocking(|| {
             let features = features::features().into_iter();
             let features = features.map(|feature| v1::Feature {
@@ -98,7 +99,7 @@ impl Node {
             system: system_name(),
             arch: described.arch,
             cpus: u32::try_from(described.resources.nano_cpus / 1_000_000_000).unwrap_or(u32::MAX),
-            memory: described.resources.memory,
+            memory,
             cgroups: cgroups.to_owned(),
             controllers,
             features,

@@ -124,7 +124,7 @@ fn node(entry: v1::NodeEntry) -> Result<views::Node> {
         problem: fault.unwrap_or(&node.status.message).clone(),
         labels: node.spec.labels.clone(),
         nano_cpus: has.resources.nano_cpus,
-        memory: has.resources.memory,
+        memory: has.usable_memory(),
         release: has.engine.clone(),
         platform: format!("{}/{}", has.os, has.arch),
     })

@@ -360,6 +360,11 @@ fn next_node(
 ) -> Result<(Leaf, NodeId), Vec<Unfit>> {
     let (mut aside, mut own) = (Vec::new(), Vec::new());
     let (mut chosen, mut last_resort) = (None, None);
+    // A node in a container takes reservations up to the memory of its host, but only if no other has the memory.
+    let mut overcommitted = None;
+    let memory = state
+        .template(task.service, task.template)
+        .map_or(0, |spec| spec.reservations.memory);
     let replaces_impaired = || {
         state
             .tasks_in(task.service, task.slot)
@@ -388,13 +393,23 @@ fn next_node(
         {
             last_resort.get_or_insert((leaf, best.node));
             aside.push((leaf, best));
+        } else if memory > 0
+            && state
+                .load_of(node.id)
+                .reserved
+                .memory
+                .saturating_add(memory)
+                > node.description.usable_memory()
+        {
+            overcommitted.get_or_insert((leaf, best.node));
+            aside.push((leaf, best));
         } else {
             chosen = Some((leaf, best.node));
             break;
         }
     }
 
-    let chosen = chosen.or(last_resort);
+    let chosen = chosen.or(overcommitted).or(last_resort);
     for (leaf, rank) in aside {
         if chosen != Some((leaf, rank.node)) {
             found.put_back(leaf, rank);

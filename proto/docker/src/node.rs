@@ -25,6 +25,7 @@ pub fn node(entry: &v1::NodeEntry) -> anyhow::Result<Value> {
         address: manager.address.to_string(),
     });
     let described = it.description;
+    let memory = described.usable_memory();
     Ok(to_json(&model::Node {
         id: it.id.to_string(),
         version: it.version.into(),
@@ -43,7 +44,7 @@ pub fn node(entry: &v1::NodeEntry) -> anyhow::Result<Value> {
             },
             resources: model::Resources {
                 nano_cpus: described.resources.nano_cpus,
-                memory: described.resources.memory,
+                memory,
                 generic: given(described.generic).as_ref().map(generic),
             },
             engine: model::Engine {

@@ -6,7 +6,7 @@ use std::net::Ipv4Addr;
 use ipnet::Ipv4Net;
 use skep_netd::names::EGRESS_BRIDGE;
 use skep_proto::level;
-use skep_proto::node::NodeDescription;
+use skep_proto::node::{MEMORY_LIMIT_LABEL, NodeDescription};
 use skep_proto::resources::Resources;
 
 /// The label that carries the kernel release.
@@ -15,6 +15,12 @@ pub const KERNEL: &str = skep_proto::wire::successor::KERNEL_LABEL;
 /// Files that list the machine's name servers. The second applies when the first points to systemd-resolved on
 /// loopback.
 const RESOLVERS: [&str; 2] = ["/etc/resolv.conf", "/run/systemd/resolve/resolv.conf"];
+
+/// The limit of the root cgroup, in v2 and in v1. Only a node in a container has one.
+const MEMORY_LIMITS: [&str; 2] = [
+    "/sys/fs/cgroup/memory.max",
+    "/sys/fs/cgroup/memory/memory.limit_in_bytes",
+];
 
 /// Describes this machine; `labels` come from the daemon's configuration. Anything unreadable is left empty, since the
 /// node is still useful without it.
@@ -25,6 +31,15 @@ pub fn describe(labels: &BTreeMap<String, String>) -> NodeDescription {
     let mut labels = labels.clone();
     let release = system.release().to_string_lossy().into_owned();
     labels.entry(KERNEL.to_owned()).or_insert(release);
+
+    let memory = memory(&read("/proc/meminfo"));
+    let limit = MEMORY_LIMITS
+        .into_iter()
+        .find_map(|path| read(path).trim().parse::<u64>().ok());
+    if let Some(limit) = limit.filter(|limit| *limit < memory) {
+        labels.insert(MEMORY_LIMIT_LABEL.to_owned(), limit.to_string());
+    }
+
     let mut routes = routes(&read("/proc/net/route"), &RESOLVERS.map(read).join("\n"));
     routes.extend(egress_subnet().filter(|subnet| !routes.contains(subnet)));
     NodeDescription {
@@ -36,7 +51,7 @@ pub fn describe(labels: &BTreeMap<String, String>) -> NodeDescription {
             nano_cpus: u64::try_from(cpus)
                 .unwrap_or(1)
                 .saturating_mul(1_000_000_000),
-            memory: memory(&read("/proc/meminfo")),
+            memory,
         },
         engine: env!("CARGO_PKG_VERSION").to_owned(),
         labels,

@@ -289,6 +289,7 @@ impl NodeRow {
             (true, false, false) => "unreachable",
         };
         let description = node.description;
+        let memory = description.usable_memory();
         Ok(Self {
             id: node.id.to_string(),
             name: description.hostname,
@@ -305,7 +306,7 @@ impl NodeRow {
             address: node.address.to_string(),
             engine: description.engine,
             nano_cpus: description.resources.nano_cpus,
-            memory: description.resources.memory,
+            memory,
             platform: format!("{}/{}", description.os, description.arch),
             running: entry.running,
             tls: match entry.rooted {
