@@ -7,13 +7,14 @@ use futures_util::StreamExt;
 use skep_proto::ids::{NodeId, RequestId, ServiceId};
 use skep_proto::level::ClusterFeature;
 use skep_proto::message;
+use skep_proto::wire::v1::containers_client::ContainersClient;
 use skep_proto::wire::v2::maintenance_server::Maintenance;
-use skep_proto::wire::{self, WireId, v2};
+use skep_proto::wire::{self, WireId, v1, v2};
 use tonic::{Request, Response, Status};
 
 use super::{Control, retry_on_conflict};
 use crate::maintenance::requests::{self, ClientStep, TurnRequest};
-use crate::plan::costs::{self, Cost, Effect, Facts};
+use crate::plan::costs::{self, Cost, Effect, Facts, Kind};
 use crate::plan::volumes::is_live;
 use crate::record::turns::{read_stop, write_phase};
 use crate::rpc::{errors, resolve};
@@ -33,10 +34,28 @@ impl Maintenance for Control {
         let message = request.into_inner();
         let stop = read_stop(message.kind()).map_err(|error| errors::malformed(&error))?;
         let state = self.read().await?;
-        let node = resolve::node(&state, &message.node)?.id;
+        let node = resolve::node(&state, &message.node)?;
 
-        let with_image_volumes = self.inspect_images(&state, node, stop).await;
-        let costs = show(self.costs(&state, node, stop, &with_image_volumes));
+        let (with_image_volumes, standalone) = tokio::join!(
+            self.inspect_images(&state, node.id, stop),
+            self.standalone_cost(node.id, stop)
+        );
+        let mut costs = self.costs(&state, node.id, stop, &with_image_volumes);
+        costs.extend(standalone);
+        if message.move_volumes {
+            match self.plan_moves(&state, &node).await {
+                Ok(moved) => costs::move_volumes(&mut costs, &moved),
+                Err(refusal) => {
+                    costs.retain(|cost| cost.kind != Kind::Volume);
+                    costs.push(Cost::new(
+                        Kind::Volume,
+                        Effect::Forbid,
+                        refusal.message().to_owned(),
+                    ));
+                }
+            }
+        }
+        let costs = show(costs);
         Ok(Response::new(message!(v2::PlanStopResponse { costs })))
     }
 
@@ -46,9 +65,12 @@ impl Maintenance for Control {
     ) -> Result<Response<v2::RequestTurnResponse>, Status> {
         let message = request.into_inner();
         let id = wire::request_id(&message.request).map_err(|error| errors::malformed(&error))?;
-        retry_on_conflict(|| self.queue_turn(id, &message)).await?;
+        let stop = read_stop(message.kind()).map_err(|error| errors::malformed(&error))?;
+        let node = retry_on_conflict(|| self.queue_turn(id, stop, &message)).await?;
+        let costs = show(Vec::from_iter(self.standalone_cost(node, stop).await));
         Ok(Response::new(message!(v2::RequestTurnResponse {
-            turn: id.to_bytes()
+            turn: id.to_bytes(),
+            costs
         })))
     }
 
@@ -132,12 +154,37 @@ impl Control {
             .await
     }
 
+    /// Returns `None` also if the node does not respond.
+    async fn standalone_cost(&self, node: NodeId, stop: Stop) -> Option<Cost> {
+        let list = async {
+            let mut client = ContainersClient::new(self.nodes.open(node).await?);
+            client.list(v1::ListContainersRequest::default()).await
+        };
+        let response = tokio::time::timeout(INSPECTION_TIMEOUT, list)
+            .await
+            .ok()?
+            .ok()?;
+        let running = response
+            .into_inner()
+            .containers
+            .into_iter()
+            .filter(|container| {
+                use v1::ContainerState::{Paused, Restarting, Running};
+                container.standalone.is_some()
+                    && matches!(container.state(), Running | Paused | Restarting)
+            });
+        costs::of_standalone(
+            &Vec::from_iter(running.map(|container| container.name)),
+            stop,
+        )
+    }
+
     async fn queue_turn(
         &self,
         id: RequestId,
+        stop: Stop,
         message: &v2::RequestTurnRequest,
-    ) -> Result<(), Status> {
-        let stop = read_stop(message.kind()).map_err(|error| errors::malformed(&error))?;
+    ) -> Result<NodeId, Status> {
         if stop == Stop::Drain {
             return Err(Status::invalid_argument("kind: a drain has no turn"));
         }
@@ -147,11 +194,11 @@ impl Control {
         let state = self.read().await?;
         let supported = ClusterFeature::Maintenance.require(self.cluster(&state)?.feature_level);
         supported.map_err(Status::unimplemented)?;
+        let node = resolve::node(&state, &message.node)?.id;
         if state.answered(id).is_some() {
-            return Ok(());
+            return Ok(node);
         }
 
-        let node = resolve::node(&state, &message.node)?.id;
         let request = TurnRequest {
             id,
             node,
@@ -161,11 +208,10 @@ impl Control {
             with_image_volumes: self.inspect_images(&state, node, stop).await,
         };
         let operation = requests::queue(&state, request, self.store.now());
-        let operation =
-            operation.map_err(|error| Status::failed_precondition(error.to_string()))?;
+        let operation = operation.map_err(|error| Status::already_exists(error.to_string()))?;
         self.commit_with(id, Answer::Node(node), Vec::new(), vec![operation])
             .await?;
-        Ok(())
+        Ok(node)
     }
 
     /// Returns the turn as it was before the step.

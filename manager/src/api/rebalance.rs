@@ -63,6 +63,10 @@ impl Control {
         }
 
         let planned = match rebalance::move_off(&state, &service, &node) {
+            // Only a turn moves a task while an update is paused.
+            Ok(_) if service.unfinished().is_some() => {
+                return Err(Status::failed_precondition("an update is not finished"));
+            }
             Ok(planned) => planned,
             Err(NoMove::Never(reason)) => return Ok(Some(reason.to_owned())),
             Err(NoMove::NotNow(reason)) => return Err(Status::failed_precondition(reason)),

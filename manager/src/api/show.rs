@@ -308,7 +308,7 @@ impl Control {
             if !status.message.is_empty() {
                 status.message.push_str("; ");
             }
-            status.message.push_str(turn);
+            status.message.push_str(&turn);
         }
         v1::NodeEntry {
             node: Some(shown),

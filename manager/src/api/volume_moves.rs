@@ -1,5 +1,7 @@
 //! The `VolumeMoves` gRPC service: starts, shows and cancels moves.
 
+use std::collections::BTreeSet;
+
 use skep_proto::ids::RequestId;
 use skep_proto::level::Feature;
 use skep_proto::node::Node;
@@ -77,6 +79,10 @@ impl v1::volume_moves_server::VolumeMoves for Control {
         let id = retry_on_conflict(cancel).await?;
         Ok(Response::new(v1::GetVolumeMoveRequest { id }))
     }
+}
+
+fn refusal(name: &str, reason: &str) -> Status {
+    Status::failed_precondition(format!("cannot move volume {name}: {reason}"))
 }
 
 fn check_name(name: &str) -> Result<(), Status> {
@@ -170,19 +176,37 @@ impl Control {
             to,
             shared: &shared,
         };
-        let refusal = |name: &str, reason| {
-            Status::failed_precondition(format!("cannot move volume {name}: {reason}"))
-        };
         let record = moves::prepare(&state, request, self.view().conditions())
-            .map_err(|it| refusal(&name, it))?;
+            .map_err(|reason| refusal(&name, &reason))?;
         if message.name.is_empty()
-            && let Some((name, reason)) =
-                moves::drain_obstacle(&state, request, self.view().conditions())
+            && let Err((name, reason)) =
+                moves::plan_drain(&state, request, self.view().conditions())
         {
-            return Err(refusal(&name, reason));
+            return Err(refusal(&name, &reason));
         }
         self.commit_move(moves::start(&state, record)).await?;
         Ok(Some(message.id))
+    }
+
+    /// Returns the volumes that `--move-volumes` would take off a node, or the error that it would get.
+    pub(super) async fn plan_moves(
+        &self,
+        state: &State,
+        from: &Node,
+    ) -> Result<BTreeSet<String>, Status> {
+        if moves::next_to_drain(state, from, &[]).is_none() {
+            return Ok(BTreeSet::new());
+        }
+        let shared = self.shared_volumes(from).await?;
+        let request = MoveRequest {
+            id: rand::random(),
+            name: "",
+            from,
+            to: None,
+            shared: &shared,
+        };
+        moves::plan_drain(state, request, self.view().conditions())
+            .map_err(|(name, reason)| refusal(&name, &reason))
     }
 
     async fn shared_volumes(&self, node: &Node) -> Result<Vec<String>, Status> {

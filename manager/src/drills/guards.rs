@@ -94,7 +94,13 @@ fn refuses(cost: &Cost) -> bool {
     match cost.kind {
         Kind::Quorum | Kind::Service | Kind::Job | Kind::Transfer => true,
         // Whether a task ends depends on the length of the fault, and other turns also rule out the kill of a task.
-        Kind::Task | Kind::Turn | Kind::Fencing | Kind::Volume | Kind::Data | Kind::Image => false,
+        Kind::Task
+        | Kind::Turn
+        | Kind::Fencing
+        | Kind::Volume
+        | Kind::Data
+        | Kind::Container
+        | Kind::Image => false,
     }
 }
 

@@ -19,10 +19,10 @@ pub(crate) struct TurnRequest {
     pub(crate) with_image_volumes: BTreeSet<ServiceId>,
 }
 
-/// The node may stop at any moment, so its turn cannot be replaced.
+/// A node has one turn at a time. The client repeats its request when that has ended.
 #[derive(Debug, thiserror::Error)]
 #[error(
-    "node {0} is in a maintenance turn already; wait for it, or end it with: skep node maintain --end {0}"
+    "node {0} is in a maintenance turn already; if its command has exited, end it with: skep node maintain --end {0}"
 )]
 pub(crate) struct InProgress(String);
 
@@ -35,14 +35,15 @@ pub(crate) enum ClientStep {
     Cancel,
 }
 
-/// Queues a node. A command that is run again takes the place of one that was interrupted before the stop.
+/// Queues a node. A forced request takes the place of one that still waits for its costs.
 pub(crate) fn queue(
     state: &State,
     request: TurnRequest,
     now: ClusterTime,
 ) -> Result<Operation, InProgress> {
     let old = state.turn(request.node);
-    if old.is_some_and(|old| old.is_open() && old.phase >= TurnPhase::Granted) {
+    let replaces = |old: &Turn| request.force && !old.force && old.phase < TurnPhase::Granted;
+    if old.is_some_and(|old| old.is_open() && !replaces(old)) {
         return Err(InProgress(state.host(request.node)));
     }
     Ok(Operation::PutTurn(Arc::new(Turn {

@@ -38,9 +38,21 @@ pub(crate) struct Cost {
     pub(crate) text: String,
     /// How to avoid or accept it; may be empty.
     pub(crate) advice: &'static str,
+    /// The named volume whose move would avoid it.
+    volume: Option<String>,
 }
 
 impl Cost {
+    pub(crate) fn new(kind: Kind, effect: Effect, text: String) -> Self {
+        Self {
+            kind,
+            effect,
+            text,
+            advice: "",
+            volume: None,
+        }
+    }
+
     pub(crate) fn with_advice(&self) -> String {
         if self.advice.is_empty() {
             self.text.clone()
@@ -65,8 +77,10 @@ pub(crate) enum Kind {
     Task,
     /// A named volume stays behind.
     Volume,
-    /// A bind mount or an anonymous volume does.
+    /// A bind mount, an anonymous volume or the copy of a reader does.
     Data,
+    /// Standalone containers stop, or stay.
+    Container,
     Image,
     /// A backup, a restore or a volume move is interrupted.
     Transfer,
@@ -83,6 +97,7 @@ impl Kind {
             Self::Task => "task",
             Self::Volume => "volume",
             Self::Data => "data",
+            Self::Container => "container",
             Self::Image => "image",
             Self::Transfer => "transfer",
         }
@@ -147,6 +162,37 @@ pub(crate) fn with_images(
     review.costs
 }
 
+/// Returns the cost to the standalone containers that run on a node. Only the node knows their `names`.
+pub(crate) fn of_standalone(names: &[String], stop: Stop) -> Option<Cost> {
+    let (effect, outcome) = match stop {
+        Stop::DaemonRestart => return None,
+        Stop::Reboot | Stop::Outage => (
+            Effect::Warn,
+            "stop with the node, and return only with a restart policy",
+        ),
+        Stop::Drain => (Effect::Warn, "keep running there"),
+        Stop::Removal => (Effect::Forbid, "must be stopped first"),
+    };
+    let text = format!("standalone containers {outcome}: {}", listed(names));
+    (!names.is_empty()).then(|| Cost::new(Kind::Container, effect, text))
+}
+
+/// Replaces the costs that the moves of these volumes avoid.
+pub(crate) fn move_volumes(costs: &mut Vec<Cost>, moved: &BTreeSet<String>) {
+    costs.retain(|cost| {
+        cost.volume
+            .as_ref()
+            .is_none_or(|name| !moved.contains(name))
+    });
+    costs.extend(moved.iter().map(|name| {
+        Cost::new(
+            Kind::Volume,
+            Effect::Moving,
+            format!("moving volume {name} and its tasks to another node"),
+        )
+    }));
+}
+
 /// Gathers the costs of one stop.
 struct Review<'a> {
     state: &'a State,
@@ -160,20 +206,13 @@ struct Review<'a> {
 
 impl Review<'_> {
     fn add(&mut self, kind: Kind, effect: Effect, text: String) {
-        self.costs.push(Cost {
-            kind,
-            effect,
-            text,
-            advice: "",
-        });
+        self.costs.push(Cost::new(kind, effect, text));
     }
 
     fn refuse(&mut self, kind: Kind, text: String, advice: &'static str) {
         self.costs.push(Cost {
-            kind,
-            effect: Effect::Refuse,
-            text,
             advice,
+            ..Cost::new(kind, Effect::Refuse, text)
         });
     }
 

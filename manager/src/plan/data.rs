@@ -66,7 +66,7 @@ pub(crate) fn of<'a>(state: &'a State, task: &Task, has_image_volume: bool) -> V
             .spec
             .data_directories(spec)
             .into_iter()
-            .filter(|path| !is_shared(state, spec, path))
+            .filter(|path| !is_shared(state, task, spec, path))
             .map(Data::Directory),
     );
 
@@ -77,13 +77,18 @@ pub(crate) fn of<'a>(state: &'a State, task: &Task, has_image_volume: bool) -> V
     found
 }
 
-/// Whether a directory is on a network file system on every node that may get the task.
-fn is_shared(state: &State, spec: &TaskSpec, path: &str) -> bool {
+/// Whether every node that may get the task has a directory from the same share as the task's node.
+fn is_shared(state: &State, task: &Task, spec: &TaskSpec, path: &str) -> bool {
+    let Some(own) = task.node.and_then(|node| state.node(node)) else {
+        return false;
+    };
     let mut nodes = state
         .nodes()
         .filter(|node| filter::unsuitable(spec, node).is_none())
         .peekable();
-    nodes.peek().is_some() && nodes.all(|node| shares::contains(&node.description.labels, path))
+    nodes.peek().is_some()
+        && nodes
+            .all(|node| shares::is_same(&own.description.labels, &node.description.labels, path))
 }
 
 /// Whether a task is the only writer of a directory on its node.

@@ -40,6 +40,19 @@ pub fn start(service: &Service, moves: Vec<TaskMove>, now: ClusterTime) -> Chang
     }))
 }
 
+/// Whether an update rules out moves. One that is paused waits for the user, so it does not hold up a maintenance turn.
+pub(super) fn is_held_by_update(state: &State, service: &Service) -> bool {
+    let is_evacuated = || {
+        service.rebalance.is_some()
+            && state
+                .active_turn()
+                .is_some_and(|turn| turn.moves.contains_key(&service.id))
+    };
+    service
+        .unfinished()
+        .is_some_and(|update| !(update.state.paused() && is_evacuated()))
+}
+
 pub(super) fn advance_all(draft: &mut Draft<'_>) {
     let services: Vec<Arc<Service>> = draft.state.rebalancing().cloned().collect();
     for service in services {
@@ -49,7 +62,7 @@ pub(super) fn advance_all(draft: &mut Draft<'_>) {
         let Some(old) = &service.rebalance else {
             continue;
         };
-        if !service.moving.is_empty() && service.unfinished().is_none() {
+        if !service.moving.is_empty() && !is_held_by_update(&draft.state, &service) {
             enforce_deadline(draft, &service, old);
             continue;
         }
@@ -110,7 +123,7 @@ fn advance(
             .iter()
             .any(|at| *at > rebalance.started)
     };
-    if service.unfinished().is_some()
+    if is_held_by_update(state, service)
         || rebalance.active.iter().any(runs)
         || state.nodes().any(failed)
     {
@@ -124,15 +137,21 @@ fn advance(
             .now
             .after(config.monitor.max(delay.unwrap_or_default()));
     }
-    let template = |it: &TaskMove| state.task(it.task).map(|task| task.template);
     let excluded = excluded(state);
-    let has_room = |it: &TaskMove| {
-        let node = state.node(it.to).filter(|_| !excluded.contains(&it.to));
-        node.is_some_and(|node| filter::unfit(state, service, &service.spec.task, node).is_none())
+    let fits = |planned: &TaskMove| {
+        let task = state
+            .task(planned.task)
+            .filter(|task| task.template == service.template || service.unfinished().is_some());
+        let spec = task.and_then(|task| service.templates.get(&task.template));
+        let node = state
+            .node(planned.to)
+            .filter(|_| !excluded.contains(&planned.to));
+        spec.zip(node)
+            .is_some_and(|(spec, node)| filter::unfit(state, service, spec, node).is_none())
     };
     rebalance
         .waiting
-        .retain(|it| runs(it) && template(it) == Some(service.template) && has_room(it));
+        .retain(|planned| runs(planned) && fits(planned));
     if rebalance.next > draft.now {
         draft.wake(rebalance.next);
         return Some(rebalance);

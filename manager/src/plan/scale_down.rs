@@ -299,7 +299,9 @@ pub(super) fn end_moves_of(draft: &mut Draft<'_>, id: ServiceId) {
     });
     let hopeless = |new: &Arc<Task>| {
         let unplaced = new.node.is_none() && !new.status.error.is_empty();
-        new.start_at.is_some() || new.status.state.ended() || unplaced && !frees_a_place
+        // A task that a paused update has left is about to make way for the replacement.
+        (new.start_at.is_some() || new.status.state.ended() || unplaced && !frees_a_place)
+            && !update::is_on_hold(state, &service, new)
     };
     let (mut moving, mut called_off) = (BTreeSet::new(), Vec::new());
     for old in service.moving.iter().filter_map(|id| state.task(*id)) {
@@ -314,7 +316,7 @@ pub(super) fn end_moves_of(draft: &mut Draft<'_>, id: ServiceId) {
             matches!(new[..], [only] if update::is_prepared_beside(&service, old, only));
         let is_futile =
             || new.iter().copied().any(hopeless) && !affinity::needs_move(state, &service, old);
-        if !is_prepared && (service.unfinished().is_some() || is_futile()) {
+        if !is_prepared && (super::rebalance::is_held_by_update(state, &service) || is_futile()) {
             called_off.extend(new.iter().map(|it| it.id));
         } else {
             moving.insert(old.id);

@@ -12,7 +12,6 @@ use super::kind;
 use super::report::{Report, Subject, node_reference};
 use super::services::task_name;
 use super::slots::SlotTasks;
-use crate::state::volumes::Binding;
 use crate::state::{State, VolumeUser};
 
 /// By then the node has said whether a new copy is a share.
@@ -84,7 +83,7 @@ fn apart_from_writer(report: &mut Report<'_>, service: &Service, slots: &[SlotTa
                 task,
                 since,
                 name,
-                distant_writer(state, service, task, name)?,
+                missed_writer(state, service, task, name)?,
             ))
         })
     });
@@ -125,8 +124,8 @@ fn apart_from_writer(report: &mut Report<'_>, service: &Service, slots: &[SlotTa
         .advise(&advice, "skep volume ls --cluster");
 }
 
-/// Returns the slot of another service whose data a task expects in a volume, if no such slot is on the task's node.
-fn distant_writer<'a>(
+/// Returns the slot of another service whose data a task lacks. Unlike a warning, a problem leaves out what may be intended.
+fn missed_writer<'a>(
     state: &'a State,
     service: &Service,
     task: &Task,
@@ -138,31 +137,19 @@ fn distant_writer<'a>(
         .get(&(VolumeUser::new(&service.spec.name, task.slot), task.id))?
         .binding;
     // Users may have other means to keep a directory in sync.
-    let is_local = |node: NodeId| {
-        volume
-            .usable(node)
-            .is_some_and(|copy| !(copy.shared || copy.directory))
-    };
-    let is_local_or_lost = |node: NodeId| is_local(node) || volume.usable(node).is_none();
-    // Two services that each have one writer may use the same name for different data.
-    let is_source = |other: &Binding| {
-        other.writable
-            && other.service != service.id
-            && (!own.writable || other.exclusive && !own.exclusive)
-    };
+    volume.usable(own.node).filter(|copy| !copy.directory)?;
 
-    let mounted = volume.mounts.values().map(|mount| &mount.binding);
-    if !is_local(own.node)
-        || volume
-            .users
-            .values()
-            .chain(mounted)
-            .any(|other| other.node == own.node && is_source(other))
-    {
-        return None;
-    }
-    let (user, source) = volume.users.iter().find(|(_, other)| {
-        is_source(other) && is_local_or_lost(other.node) && state.service(other.service).is_some()
-    })?;
-    Some((user, source.node))
+    let sources = volume.data_elsewhere(own.node, &service.spec.name, own.writable);
+    sources.into_iter().find_map(|source| {
+        let (user, other) = source.writer?;
+        state
+            .service(other.service)
+            .filter(|writer| writer.id != service.id)?;
+        // Two services that each have one writer may use the same name for different data.
+        let is_expected = !own.writable || other.exclusive && !own.exclusive;
+        let is_directory = volume
+            .usable(source.node)
+            .is_some_and(|copy| copy.directory);
+        (is_expected && !is_directory).then_some((user, source.node))
+    })
 }

@@ -31,6 +31,7 @@ mod route;
 mod service;
 mod task;
 mod token;
+mod turn;
 
 /// Maximum number of events kept: a few megabytes, and some hours of a busy cluster.
 pub const EVENTS_KEPT: usize = 16_384;

@@ -213,7 +213,7 @@ impl State {
             Operation::Route(operation) => self.apply_route_operation(operation, entry),
             Operation::SetServing(node, since) => self.set_serving(*node, *since),
             Operation::SetCondition(node, condition) => self.set_condition(*node, condition),
-            Operation::PutTurn(turn) => self.put_turn(turn),
+            Operation::PutTurn(turn) => self.put_turn(turn, entry),
             Operation::Stack(change) => self.change_stacks(&change.0),
             Operation::SetEncryption(setting) => self.set_encryption(*setting),
             Operation::Webhook(change) => self.change_webhook(change),

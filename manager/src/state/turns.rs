@@ -8,7 +8,7 @@ use imbl::OrdMap;
 use skep_proto::ids::{NodeId, RequestId, ServiceId, TaskId};
 use skep_proto::time::ClusterTime;
 
-use super::{ApplyError, Mark, State};
+use super::{ApplyError, Entry, Mark, State};
 
 /// How a node is taken out.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -80,15 +80,20 @@ impl Turn {
     }
 
     /// Returns the text for its node's status.
-    pub(crate) fn status(&self) -> Option<&'static str> {
+    pub(crate) fn status(&self) -> Option<String> {
+        self.is_open()
+            .then(|| format!("maintenance: {}", self.stage()))
+    }
+
+    /// Returns its phase as users see it.
+    pub(super) fn stage(&self) -> &'static str {
         match self.phase {
-            TurnPhase::Queued => Some("maintenance: queued"),
-            TurnPhase::Evacuating | TurnPhase::Ready | TurnPhase::Claimed => {
-                Some("maintenance: preparing")
-            }
-            TurnPhase::Granted => Some("maintenance: in progress"),
-            TurnPhase::Recovering => Some("maintenance: recovering"),
-            TurnPhase::Succeeded | TurnPhase::Failed => None,
+            TurnPhase::Queued => "queued",
+            TurnPhase::Evacuating | TurnPhase::Ready | TurnPhase::Claimed => "preparing",
+            TurnPhase::Granted => "in progress",
+            TurnPhase::Recovering => "recovering",
+            TurnPhase::Succeeded => "succeeded",
+            TurnPhase::Failed => "ended",
         }
     }
 }
@@ -132,7 +137,7 @@ impl State {
         (turn.phase >= TurnPhase::Granted && turn.stop != Stop::Removal).then_some(turn.deadline)
     }
 
-    pub(super) fn put_turn(&mut self, turn: &Turn) -> Result<(), ApplyError> {
+    pub(super) fn put_turn(&mut self, turn: &Turn, entry: &Entry) -> Result<(), ApplyError> {
         let object = format!("the maintenance turn of node {}", turn.node);
         if !self.nodes.contains_key(&turn.node) {
             return Err(ApplyError::Missing { object });
@@ -150,6 +155,7 @@ impl State {
             return Err(ApplyError::Exists { object });
         }
 
+        self.record_turn_event(turn, entry);
         let was_rebooting = self.rebooting_node();
         self.load_turn(Arc::new(Turn {
             version: self.meta.index,

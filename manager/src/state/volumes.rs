@@ -7,6 +7,7 @@ mod edit;
 mod nodes;
 mod operations;
 mod restore;
+mod sources;
 mod tasks;
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -199,19 +200,6 @@ impl Volume {
     pub(crate) fn usable(&self, node: NodeId) -> Option<&VolumeCopy> {
         let copy = self.copies.get(&node);
         copy.filter(|it| !(it.closed || self.is_superseded(node)))
-    }
-
-    /// Whether a node has created its copy only for readers, while the data is written on another node.
-    pub(crate) fn is_apart_from_data(&self, node: NodeId) -> bool {
-        let mounted = self.mounts.values().map(|mount| &mount.binding);
-        let mut writers = self
-            .users
-            .values()
-            .chain(mounted)
-            .filter(|binding| binding.writable)
-            .peekable();
-        writers.peek().is_some()
-            && writers.all(|binding| binding.node != node && binding.previous != Some(node))
     }
 
     /// Whether the users of a copy wrote to another one after the backup that the managers were restored from.

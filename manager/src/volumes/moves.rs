@@ -23,7 +23,7 @@ use crate::plan::volume_move::{edited, forget_left_on, live_users, uses, waiting
 use crate::state::{Change, State, slot_volumes};
 pub(super) use decide::decide;
 pub use prepare::{MoveRequest, next_to_drain, start};
-pub(crate) use prepare::{drain_obstacle, prepare, replaced_by};
+pub(crate) use prepare::{plan_drain, prepare, replaced_by};
 
 /// How long the record of a failed move stays at least, so that its client learns the reason.
 const FAILURE_KEPT: Duration = Duration::from_secs(60);

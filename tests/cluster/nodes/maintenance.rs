@@ -67,3 +67,51 @@ fn every_plan_names_a_bind_mount_and_a_drill_ignores_a_removed_service() {
     create_on_worker(&cluster, "--label drill.minimum=0");
     cluster.skep_ok("node-1", "drill node node-2 --for 6s --max-recovery 100s");
 }
+
+#[test]
+#[ignore = "slow tier"]
+fn commands_for_one_node_wait_for_each_other_and_ctrl_c_withdraws_a_request() {
+    let cluster = Cluster::up(SKEP, 1, 1);
+    let shows = |text: &str| cluster.skep_ok("node-1", "node ls").contains(text);
+    std::thread::scope(|scope| {
+        for _ in 0..2 {
+            scope.spawn(|| cluster.skep_ok("node-1", "node maintain node-2 -- true"));
+        }
+    });
+    let events = cluster.skep_ok("node-1", "events --since 1h --until 0s -f type=node");
+    assert_eq!(
+        events.matches("maintenance=succeeded").count(),
+        2,
+        "{events}"
+    );
+
+    cluster.skep_output("node-1", "node maintain --reboot node-2 -- false");
+    cluster.shell(
+        "node-1",
+        "skep node maintain node-1 -- true & until skep node ls | grep queued; do sleep 0.1; done; kill -INT $!; ! wait $!",
+    );
+    assert!(shows("in progress") && !shows("queued"));
+}
+
+#[test]
+#[ignore = "slow tier"]
+fn a_plan_names_standalone_containers_and_tests_the_moves_of_volumes() {
+    let cluster = Cluster::up(SKEP, 1, 1);
+    create_on_worker(&cluster, "--mount source=rows,target=/rows");
+    cluster.skep_ok("node-1", "run -d --name lone skep/hello");
+    let plan = cluster.skep_ok("node-1", "node reboot --plan node-1");
+    assert!(plan.contains("restart policy: lone"), "{plan}");
+
+    let drain = "node drain --plan --move-volumes node-2";
+    assert!(
+        cluster
+            .skep_ok("node-1", drain)
+            .contains("moving volume rows")
+    );
+    cluster.skep_ok("node-1", "node update --availability pause node-1");
+    let plan = cluster.skep_output("node-1", drain);
+    assert!(
+        plan.code == 1 && plan.out.contains("cannot move volume rows"),
+        "{plan:?}"
+    );
+}

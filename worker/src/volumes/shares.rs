@@ -42,11 +42,13 @@ fn has_changed(table: &File) -> bool {
 
 fn labels(mounts: &str, data_root: &Path) -> Vec<(String, String)> {
     let found = mounts.lines().filter_map(|line| {
-        let mut fields = line.split(' ').skip(1);
+        let mut fields = line.split(' ');
+        let source = fields.next()?.replace("\\040", " ");
         let mount_point = fields.next()?.replace("\\040", " ");
         // Volumes have their own records, and each machine that boots from the network has its own root.
         let is_own = Path::new(&mount_point).starts_with(data_root) || mount_point == "/";
-        skep_proto::shares::label(&mount_point, fields.next().filter(|_| !is_own)?)
+        let kind = fields.next().filter(|_| !is_own)?;
+        skep_proto::shares::label(&source, &mount_point, kind, fields.next()?)
     });
     found.take(MAX_SHARES).collect()
 }
@@ -54,6 +56,27 @@ fn labels(mounts: &str, data_root: &Path) -> Vec<(String, String)> {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn two_nodes_share_a_directory_only_of_the_same_server_and_export() {
+        let nas = "nas:/a /srv nfs4 rw,addr=10.0.0.1";
+        let gluster = "one:/gv /srv fuse.glusterfs rw";
+        for (one, other, expected) in [
+            (nas, "10.0.0.1:/a/db /srv/db nfs rw,addr=10.0.0.1", true),
+            (nas, "nas:/b /srv nfs4 rw,addr=10.0.0.1", false),
+            (nas, "old:/a /srv nfs4 rw,addr=10.0.0.2", false),
+            ("//nas/a /srv cifs rw", "//old/a /srv cifs rw", false),
+            (gluster, "two:gv /srv fuse.glusterfs rw", true),
+            (gluster, "one:/other /srv fuse.glusterfs rw", false),
+        ] {
+            let of = |mounts: &str| labels(mounts, Path::new("/data")).into_iter().collect();
+            assert_eq!(
+                skep_proto::shares::is_same(&of(one), &of(other), "/srv/db"),
+                expected,
+                "{other}"
+            );
+        }
+    }
 
     #[test]
     fn only_directories_on_a_network_file_system_are_shared() {
@@ -75,7 +98,7 @@ mod tests {
             ("/var/lib/skep/volumes/b/_data", false),
         ] {
             assert_eq!(
-                skep_proto::shares::contains(&labels, directory),
+                skep_proto::shares::is_same(&labels, &labels, directory),
                 expected,
                 "{directory}"
             );

@@ -6,11 +6,14 @@ use std::time::Duration;
 use anyhow::{Context, bail, ensure};
 use skep_client::{Code, rpc};
 use skep_deploy::query;
-use skep_proto::ids::NodeId;
+use skep_proto::ids::{NodeId, RequestId};
 use skep_proto::message;
 use skep_proto::node::{Node, NodeState, Role};
+use skep_proto::wire::WireId;
 use skep_proto::wire::v2::{self, CostEffect, StopCost, StopKind, TurnPhase, TurnStep};
-use tokio::time::{Instant, sleep};
+use tokio::signal::ctrl_c;
+use tokio::sync::Mutex;
+use tokio::time::{Instant, sleep, timeout};
 
 use super::client::Client;
 use crate::output;
@@ -19,15 +22,40 @@ const POLL_INTERVAL: Duration = Duration::from_millis(250);
 /// `ufw limit ssh` rejects the sixth connection in 30 s, and counts rejected ones too.
 pub(super) const SSH_INTERVAL: Duration = Duration::from_secs(8);
 
+/// A node keeps only its last turn, so the command that had it gets this long to read its result.
+const HANDOVER_TIME: Duration = Duration::from_secs(2);
+/// After Ctrl-C. A turn that is not cancelled ends when nobody claims it.
+const CANCEL_TIMEOUT: Duration = Duration::from_secs(5);
+
+/// Locked while this process waits for a turn.
+static WAITING: Mutex<()> = Mutex::const_new(());
+
+/// Returns after Ctrl-C, once the command has withdrawn its request for a turn. A granted turn stays: its node may be stopping.
+pub(super) async fn interrupted() -> std::io::Result<()> {
+    ctrl_c().await?;
+    drop(WAITING.lock().await);
+    Ok(())
+}
+
 /// Returns what a stop costs, or `None` if the leader's release cannot tell.
 pub(super) async fn costs(
     client: &Client,
     node: &str,
     kind: StopKind,
 ) -> anyhow::Result<Option<Vec<StopCost>>> {
+    plan(client, node, kind, false).await
+}
+
+async fn plan(
+    client: &Client,
+    node: &str,
+    kind: StopKind,
+    move_volumes: bool,
+) -> anyhow::Result<Option<Vec<StopCost>>> {
     let request = message!(v2::PlanStopRequest {
         node: node.to_owned(),
-        kind: kind.into()
+        kind: kind.into(),
+        move_volumes
     });
     match client.api().call(rpc::PLAN_STOP, &request).await {
         Err(error) if error.code == Code::Unimplemented => Ok(None),
@@ -76,20 +104,13 @@ impl Stop {
         let mut is_refused = false;
         for node in nodes {
             let name = &node.description.hostname;
-            let costs = costs(client, &node.id.to_string(), self.kind).await?;
+            let costs = plan(client, &node.id.to_string(), self.kind, moves_volumes).await?;
             let costs =
                 costs.context("the managers do not support --plan yet; upgrade them first")?;
             if costs.is_empty() {
                 output::line(&format!("{name}: nothing is at stake"))?;
             }
             for cost in &costs {
-                if moves_volumes && cost.kind == "volume" && cost.effect() == CostEffect::Refuse {
-                    output::line(&format!(
-                        "{name}: {}; the command first moves that, and fails if it cannot",
-                        cost.text
-                    ))?;
-                    continue;
-                }
                 output::line(&format!("{name}: {}", describe(cost, self.force)))?;
                 is_refused |= refuses(cost, self.force);
             }
@@ -104,18 +125,7 @@ impl Stop {
         client: &'a Client,
         node: &Node,
     ) -> anyhow::Result<Option<Turn<'a>>> {
-        let request = message!(v2::RequestTurnRequest {
-            node: node.id.to_string(),
-            kind: self.kind.into(),
-            force: self.force,
-            timeout_ms: u64::try_from(self.timeout.as_millis())
-                .unwrap_or(u64::MAX)
-                .max(1),
-        });
-        let id = match client.api().call(rpc::REQUEST_TURN, &request).await {
-            Err(error) if error.code == Code::Unimplemented => return Ok(None),
-            response => response?.turn,
-        };
+        let id = RequestId::new(rand::random()).to_bytes();
         let mut turn = Turn {
             client,
             node: node.id,
@@ -124,6 +134,66 @@ impl Stop {
             detects_reboot: false,
         };
 
+        let _waiting = WAITING.lock().await;
+        let is_granted = tokio::select! {
+            is_granted = self.await_grant(&mut turn, node) => is_granted?,
+            Ok(()) = ctrl_c() => {
+                let _ = timeout(CANCEL_TIMEOUT, turn.cancel()).await;
+                bail!("interrupted; the node was not stopped");
+            }
+        };
+        Ok(is_granted.then_some(turn))
+    }
+
+    /// Requests a turn, after those that the node has. Returns `None` if the managers are too old.
+    async fn queue(
+        self,
+        turn: &Turn<'_>,
+        node: &Node,
+    ) -> anyhow::Result<Option<v2::RequestTurnResponse>> {
+        let request = message!(v2::RequestTurnRequest {
+            request: turn.id.clone(),
+            node: node.id.to_string(),
+            kind: self.kind.into(),
+            force: self.force,
+            timeout_ms: u64::try_from(self.timeout.as_millis())
+                .unwrap_or(u64::MAX)
+                .max(1),
+        });
+        let started = Instant::now();
+        loop {
+            let busy = match turn.client.api().call(rpc::REQUEST_TURN, &request).await {
+                Err(error) if error.code == Code::Unimplemented => return Ok(None),
+                Err(error) if error.code == Code::AlreadyExists => error,
+                response => return Ok(Some(response?)),
+            };
+            output::notice(&format!("{}: waiting: {busy}", node.description.hostname));
+
+            let other = Turn {
+                id: Vec::new(),
+                ..*turn
+            };
+            while !matches!(
+                other.step(TurnStep::Unspecified).await?.phase(),
+                TurnPhase::Succeeded | TurnPhase::Failed
+            ) {
+                ensure!(
+                    started.elapsed() < self.timeout,
+                    "the timeout has passed: {busy}"
+                );
+                sleep(POLL_INTERVAL).await;
+            }
+            sleep(HANDOVER_TIME).await;
+        }
+    }
+
+    /// Returns `false` if the managers are too old.
+    async fn await_grant(self, turn: &mut Turn<'_>, node: &Node) -> anyhow::Result<bool> {
+        let Some(queued) = self.queue(turn, node).await? else {
+            return Ok(false);
+        };
+        turn.id = queued.turn;
+
         let mut shown = BTreeSet::new();
         loop {
             let response = turn.step(TurnStep::Claim).await?;
@@ -131,6 +201,7 @@ impl Stop {
             for cost in response
                 .costs
                 .iter()
+                .chain(&queued.costs)
                 .filter(|cost| !refuses(cost, self.force))
             {
                 let is_due =
@@ -146,7 +217,7 @@ impl Stop {
             match response.phase() {
                 TurnPhase::Granted => {
                     turn.detects_reboot = response.detects_reboot;
-                    return Ok(Some(turn));
+                    return Ok(true);
                 }
                 TurnPhase::Failed => bail!(response.error),
                 TurnPhase::Recovering | TurnPhase::Succeeded => {

@@ -36,7 +36,7 @@ pub(crate) async fn run(
     });
     let result = tokio::select! {
         result = work => result,
-        Ok(()) = tokio::signal::ctrl_c() => Err(anyhow::anyhow!("interrupted; run the command again to continue")),
+        Ok(()) = super::maintenance::interrupted() => Err(anyhow::anyhow!("interrupted; run the command again to continue")),
     };
     logins.close().await;
     result.map(|()| ExitCode::SUCCESS)

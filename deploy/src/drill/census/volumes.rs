@@ -175,10 +175,10 @@ impl Census {
     }
 
     fn is_shared(&self, directory: &str, nodes: [NodeId; 2]) -> bool {
-        nodes.iter().all(|node| {
-            let host = self.nodes.get(node);
-            host.is_some_and(|host| skep_proto::shares::contains(&host.engine_labels, directory))
-        })
+        let [Some(one), Some(other)] = nodes.map(|node| self.nodes.get(&node)) else {
+            return false;
+        };
+        skep_proto::shares::is_same(&one.engine_labels, &other.engine_labels, directory)
     }
 
     /// Whether a node has renamed its copy of a volume since the census `before`.

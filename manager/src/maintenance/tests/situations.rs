@@ -2,7 +2,8 @@
 
 use skep_proto::drill::{DrillKind, Fill};
 use skep_proto::image::{Digest, Image};
-use skep_proto::spec::RestartCondition;
+use skep_proto::node::MEMORY_LIMIT_LABEL;
+use skep_proto::spec::{RestartCondition, UpdateOrder};
 use skep_proto::volume_move::{MovePhase, VolumeMove};
 
 use super::*;
@@ -25,7 +26,7 @@ type Situation = fn(&mut World);
 
 /// The kind of cost, its effect in each of [`STOPS`], and whether a drill runs.
 #[rustfmt::skip]
-const TABLE: [(Situation, Kind, &str); 18] = [
+const TABLE: [(Situation, Kind, &str); 20] = [
     (three_managers,     Kind::Quorum,   "-      -    -      -      -      runs"),
     (one_manager_down,   Kind::Quorum,   "wait   wait -      forbid wait   refused"),
     (only_manager,       Kind::Quorum,   "warn   warn -      forbid warn   refused"),
@@ -33,12 +34,14 @@ const TABLE: [(Situation, Kind, &str); 18] = [
     (another_turn,       Kind::Turn,     "wait   wait warn   wait   wait   refused"),
     (two_replicas,       Kind::Service,  "-      -    -      -      -      runs"),
     (one_replica,        Kind::Service,  "move   -    -      -      refuse refused"),
+    (paused_update,      Kind::Service,  "move   -    -      -      refuse refused"),
     (pinned,             Kind::Service,  "warn   -    refuse refuse refuse refused"),
     (job,                Kind::Job,      "wait   -    wait   wait   wait   refused"),
     (never_restarted,    Kind::Task,     "refuse -    refuse refuse refuse refused"),
     (database,           Kind::Volume,   "warn   -    refuse refuse warn   refused"),
     (stopped_database,   Kind::Volume,   "warn   -    warn   refuse warn   runs"),
     (distant_reader,     Kind::Volume,   "-      -    -      -      -      runs"),
+    (distant_reader,     Kind::Data,     "-      -    warn   warn   -      runs"),
     (bind_mount,         Kind::Data,     "warn   -    refuse refuse warn   refused"),
     (share,              Kind::Data,     "-      -    -      -      -      refused"),
     (share_on_two_nodes, Kind::Data,     "warn   -    refuse refuse warn   refused"),
@@ -80,6 +83,35 @@ fn two_replicas(world: &mut World) {
 
 fn one_replica(world: &mut World) {
     create(world, |_| {});
+}
+
+fn paused_update(world: &mut World) {
+    create(world, |spec| {
+        spec.update.order = UpdateOrder::StartFirst;
+        spec.update.progress_deadline = Some(Duration::from_secs(5));
+    });
+    world.set_image("app", "slow");
+    world.run(20);
+    assert!(world.service("app").unfinished().unwrap().state.paused());
+    assert_eq!(hosts(world), [1]);
+}
+
+#[test]
+fn reservations_exceed_the_limit_of_a_node_only_if_no_other_fits() {
+    for (limited, expected) in [(2, 3), (3, 1)] {
+        let mut world = World::new();
+        for number in 1..=3 {
+            world.edit_node(number, |node| {
+                node.description.resources.memory = 8 << 30;
+                let limit = (MEMORY_LIMIT_LABEL.to_owned(), (1 << 30).to_string());
+                node.description
+                    .labels
+                    .extend((number <= limited).then_some(limit));
+            });
+        }
+        create(&mut world, |spec| spec.task.reservations.memory = 2 << 30);
+        assert_eq!(hosts(&world), [expected]);
+    }
 }
 
 fn pinned(world: &mut World) {
@@ -166,7 +198,7 @@ fn mount_share(world: &mut World, node: u128) {
     world.edit_node(node, |node| {
         node.description
             .labels
-            .extend(skep_proto::shares::label("/srv", "nfs4"))
+            .extend(skep_proto::shares::label("nas:/srv", "/srv", "nfs4", "rw"))
     });
 }
 

@@ -157,7 +157,7 @@ impl Review<'_> {
                         .active_turn()
                         .is_some_and(|turn| turn.node != self.node.id);
                 let effect = if passes { Effect::Wait } else { Effect::Refuse };
-                (effect, cannot_move(service, &loss, &reason))
+                (effect, format!("{loss}, and cannot move now: {reason}"))
             }
         })
     }
@@ -220,18 +220,4 @@ impl Review<'_> {
             "add capacity, or use --force to stop them anyway",
         );
     }
-}
-
-fn cannot_move(service: &Service, loss: &str, reason: &dyn std::fmt::Display) -> String {
-    let mut text = format!("{loss}, and cannot move now: {reason}");
-    if service
-        .unfinished()
-        .is_some_and(|update| update.state.paused())
-    {
-        text += &format!(
-            "; drain the node first, or end the update with: skep rollout undo {}",
-            service.spec.name
-        );
-    }
-    text
 }

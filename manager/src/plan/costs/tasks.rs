@@ -1,9 +1,10 @@
 //! The costs to single tasks: work that is lost, and data that stays behind. Pure.
 
+use skep_proto::ids::NodeId;
 use skep_proto::option::VolumeLoss;
 use skep_proto::task::{Slot, Task, TaskState};
 
-use super::{Effect, Kind, Review};
+use super::{Cost, Effect, Kind, Review};
 use crate::plan::data::{self, Data};
 use crate::plan::stop::{Guard, Purpose, Refusal};
 use crate::plan::{attempt, volumes};
@@ -68,22 +69,40 @@ impl Review<'_> {
         self.refuse(Kind::Service, format!("{name} {refusal}"), advice);
     }
 
+    fn add_data(&mut self, data: Data<'_>, effect: Effect, text: String, advice: &'static str) {
+        let (kind, volume) = match data {
+            Data::Volume(name) => (Kind::Volume, Some(name.to_owned())),
+            Data::Directory(_) | Data::Anonymous => (Kind::Data, None),
+        };
+        self.costs.push(Cost {
+            kind,
+            effect,
+            text,
+            advice,
+            volume,
+        });
+    }
+
+    /// No drain moves the copy of a reader, but someone may have filled it by hand.
+    fn readers_copy(&mut self, reader: &str, name: &str, written_on: NodeId) {
+        if self.drains() {
+            let host = self.state.host(written_on);
+            let text = format!(
+                "{reader} reads its own copy of volume {name} there, which stays behind; that volume is written on {host}"
+            );
+            self.add(Kind::Data, Effect::Warn, text);
+        }
+    }
+
     fn data(&mut self, task: &Task, data: Data<'_>) {
         if let Data::Volume(name) = data
-            && self
-                .state
-                .volume(name)
-                .is_some_and(|volume| volume.is_apart_from_data(self.node.id))
+            && let Some(volume) = self.state.volume(name)
+            && let Some(written_on) = volume.written_elsewhere(self.node.id)
             && !data::is_needed(self.state, task, data)
         {
-            return;
+            return self.readers_copy(&self.task_name(task), name, written_on);
         }
 
-        let kind = if matches!(data, Data::Volume(_)) {
-            Kind::Volume
-        } else {
-            Kind::Data
-        };
         let text = format!("{} keeps its data there, in {data}", self.task_name(task));
         let outcome = if data == Data::Anonymous {
             "its next task gets an empty one"
@@ -92,11 +111,11 @@ impl Review<'_> {
         } else if matches!(task.slot, Slot::Node(_)) {
             "that stays behind"
         } else if data::is_needed(self.state, task, data) {
-            return self.refuse(kind, text, self.how_to_keep(data));
+            return self.add_data(data, Effect::Refuse, text, self.how_to_keep(data));
         } else {
             "it starts on another node without that data"
         };
-        self.add(kind, Effect::Warn, format!("{text}; {outcome}"));
+        self.add_data(data, Effect::Warn, format!("{text}; {outcome}"), "");
     }
 
     fn how_to_keep(&self, data: Data<'_>) -> &'static str {
@@ -138,9 +157,11 @@ impl Review<'_> {
                 if self.stop == Stop::Removal && on_loss == VolumeLoss::Wait {
                     let advice =
                         "use --move-volumes to take it along, or --force to leave it behind";
-                    self.refuse(Kind::Volume, text, advice);
-                } else if !volume.is_apart_from_data(node) {
-                    self.add(Kind::Volume, Effect::Warn, text);
+                    self.add_data(Data::Volume(name), Effect::Refuse, text, advice);
+                } else if let Some(written_on) = volume.written_elsewhere(node) {
+                    self.readers_copy(&user.to_string(), name, written_on);
+                } else {
+                    self.add_data(Data::Volume(name), Effect::Warn, text, "");
                 }
             }
         }

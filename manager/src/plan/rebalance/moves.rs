@@ -2,6 +2,7 @@
 
 use std::cmp::Reverse;
 use std::collections::BTreeMap;
+use std::sync::Arc;
 
 use skep_proto::constraint::Key;
 use skep_proto::ids::{NodeId, ServiceId, TaskId};
@@ -75,6 +76,8 @@ pub(crate) enum NoMove {
 
 /// Returns the move of one running task of `service`, which must have no rebalance in progress, from a node to another.
 pub(crate) fn move_off(state: &State, service: &Service, from: &Node) -> Result<TaskMove, NoMove> {
+    let paused = as_it_runs(state, service, from.id);
+    let service = paused.as_ref().unwrap_or(service);
     if let Some(reason) = stop::why_no_overlap(&service.spec) {
         return Err(NoMove::Never(reason));
     }
@@ -123,6 +126,29 @@ pub(crate) fn move_off(state: &State, service: &Service, from: &Node) -> Result<
         Some(None) => Err(NoMove::Never("other tasks there have an affinity to it")),
         None => Err(NoMove::NotNow("no task of its current version runs there")),
     }
+}
+
+/// Returns a service whose update is paused as if it had only the version that serves on a node. A moved task keeps its version.
+fn as_it_runs(state: &State, service: &Service, node: NodeId) -> Option<Service> {
+    service
+        .unfinished()
+        .filter(|update| update.state.paused())?;
+    let serving = state.tasks_of(service.id).filter(|task| {
+        task.node == Some(node)
+            && task.desired == TaskState::Running
+            && state.serving(task) != Serving::No
+    });
+    let template = serving.map(|task| task.template).min()?;
+
+    let mut running = Service {
+        template,
+        update: None,
+        ..service.clone()
+    };
+    Arc::make_mut(&mut running.spec)
+        .task
+        .clone_from(service.templates.get(&template)?);
+    Some(running)
 }
 
 fn moves_between(

@@ -2,7 +2,6 @@
 
 use std::collections::BTreeSet;
 
-use skep_proto::ids::NodeId;
 use skep_proto::node::Node;
 use skep_proto::option::ON_VOLUME_LOSS;
 use skep_proto::service::Service;
@@ -16,7 +15,7 @@ use super::{Policy, Subject};
 use crate::plan::bind_mounts;
 use crate::plan::filter::{self, Unfit};
 use crate::state::slot_volumes;
-use crate::state::volumes::{Binding, Presence, is_pinned};
+use crate::state::volumes::{Presence, is_pinned};
 use crate::state::{Change, Entry, State, VolumeUser};
 
 /// Warnings of one kind for one service.
@@ -248,19 +247,12 @@ pub(crate) fn empty_namesake(state: &State, service: &Service) -> Option<String>
     shared_names.find_map(|volume| {
         let name = &volume.name;
         let record = state.volume(name)?;
-        // Replicas that each write to a copy of their own expect nothing from one another.
-        let is_source = |user: &VolumeUser, binding: &Binding| {
-            binding.writable && (user.service != subject.user.service || binding.exclusive)
-        };
-        let has_data = |node: NodeId| {
-            let copy = record.usable(node).filter(|copy| !(copy.shared || copy.outdated));
-            copy.is_some_and(|copy| {
-                let is_filled = !volume.writable && copy.checked.is_some() && !copy.empty;
-                is_filled || record.users_on(node).any(|(user, binding)| is_source(user, binding))
-            })
-        };
-        let host = state.host(record.copies.keys().copied().find(|node| has_data(*node))?);
-        state.nodes().find(|node| filter::unsuitable(spec, node).is_none() && !has_data(node.id))?;
+        let mut suitable = state.nodes().filter(|node| filter::unsuitable(spec, node).is_none());
+        let source = suitable.find_map(|node| {
+            let sources = record.data_elsewhere(node.id, &service.spec.name, volume.writable);
+            sources.into_iter().find(|source| record.usable(source.node).is_some())
+        })?;
+        let host = state.host(source.node);
         Some(format!(
             "volume {name} has its data on {host}, and a task of {} on another node gets an empty volume of that name. \
              To prevent that, add the constraint node.hostname=={host}",

@@ -68,12 +68,15 @@ pub fn next_to_drain(state: &State, node: &Node, shared: &[String]) -> Option<St
     next.map(|it| it.name)
 }
 
-/// Returns a volume of a node that a drain has to move and cannot, with the reason.
-pub(crate) fn drain_obstacle(
+/// Returns the volumes that a drain moves off a node.
+///
+/// # Errors
+/// Fails with the name of one that cannot move, and the reason.
+pub(crate) fn plan_drain(
     state: &State,
     request: MoveRequest<'_>,
     conditions: Conditions<'_>,
-) -> Option<(String, String)> {
+) -> Result<BTreeSet<String>, (String, String)> {
     let mut checked = BTreeSet::new();
     for volume in to_drain(state, request.from, request.shared) {
         if checked.contains(&volume.name) {
@@ -88,10 +91,10 @@ pub(crate) fn drain_obstacle(
             conditions,
         ) {
             Ok(record) => checked.extend(record.volumes),
-            Err(reason) => return Some((volume.name, reason)),
+            Err(reason) => return Err((volume.name, reason)),
         }
     }
-    None
+    Ok(checked)
 }
 
 fn to_drain(state: &State, node: &Node, shared: &[String]) -> Vec<SlotVolume> {
@@ -102,7 +105,7 @@ fn to_drain(state: &State, node: &Node, shared: &[String]) -> Vec<SlotVolume> {
     let has_data = |name: &str| {
         state
             .volume(name)
-            .is_none_or(|volume| !volume.is_apart_from_data(node.id))
+            .is_none_or(|volume| volume.written_elsewhere(node.id).is_none())
     };
     local
         .filter(|volume| volume.writable || has_data(&volume.name))

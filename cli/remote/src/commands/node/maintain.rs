@@ -10,7 +10,7 @@ use skep_proto::wire::{self, v2};
 use tokio::process::Command;
 
 use crate::commands::client::Client;
-use crate::commands::maintenance::{Stop, Turn};
+use crate::commands::maintenance::{Stop, Turn, interrupted};
 use crate::commands::node_lookup;
 use crate::commands::swarm::args::MaintainArgs;
 use crate::output;
@@ -36,7 +36,13 @@ pub(super) async fn run(client: &Client, args: MaintainArgs) -> anyhow::Result<E
         let turn = stop.take_turn(client, &node).await?;
         let turn =
             turn.context("not all managers support maintenance turns yet; upgrade them first")?;
-        return run_program(&turn, &args).await;
+        return tokio::select! {
+            code = run_program(&turn, &args) => code,
+            Ok(()) = interrupted() => bail!(
+                "interrupted, but {0} keeps its turn; end it with: skep node maintain --end {0}",
+                args.node
+            ),
+        };
     }
     Ok(ExitCode::SUCCESS)
 }

@@ -128,14 +128,18 @@ async fn log_in(
 
 impl Reboot {
     async fn one(&self, node: &Node, login: &Login) -> anyhow::Result<()> {
-        let boot = login.boot_id().await?;
         let is_out_of_sight = self.is_out_of_sight(node).await?;
         if let Some(turn) = self.stop.take_turn(&self.manager, node).await? {
             login.say("rebooting");
-            if let Err(error) = login.reboot().await {
+            // Another command may have rebooted the node while this one waited.
+            let started = match login.boot_id().await {
+                Ok(boot) => login.reboot().await.map(|()| boot),
+                Err(error) => Err(error),
+            };
+            if started.is_err() {
                 turn.cancel().await;
-                return Err(error);
             }
+            let boot = started?;
             if is_out_of_sight || !turn.detects_reboot {
                 self.await_over_ssh(login, &boot).await?;
                 turn.finish().await?;
@@ -143,7 +147,8 @@ impl Reboot {
                 turn.wait().await?;
             }
         } else {
-            self.without_turn(node, login, &boot).await?;
+            self.without_turn(node, login, &login.boot_id().await?)
+                .await?;
         }
 
         // A firewall rule or a route that was never saved is gone now, and the next node would lose it too.

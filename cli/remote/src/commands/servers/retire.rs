@@ -70,10 +70,10 @@ pub(super) async fn run(
         "{login} is another machine than node {name}"
     );
 
+    check_no_standalone(&daemon, &login).await?;
     if member.is_some() {
         check_plan(&manager, &node, &args).await?;
     }
-    check_no_standalone(&daemon, &login).await?;
 
     let steps = async {
         if member.is_some() {
