@@ -52,7 +52,7 @@ impl v1::volume_moves_server::VolumeMoves for Control {
             progress: self.live.transfers().get(record.id),
             starting: starting
                 .as_ref()
-                .map_or(0, |it| u32::try_from(*it).unwrap_or(u32::MAX)),
+                .map_or(0, |count| u32::try_from(*count).unwrap_or(u32::MAX)),
             task_error: starting.err().unwrap_or_default(),
         }))
     }
@@ -93,7 +93,7 @@ fn check_name(name: &str) -> Result<(), Status> {
 fn active<'a>(state: &'a State, name: &str) -> Option<&'a VolumeMove> {
     moves::all(state)
         .iter()
-        .find(|it| it.phase.is_active() && it.has(name))
+        .find(|record| record.phase.is_active() && record.has(name))
 }
 
 /// Returns the only node that has a volume.
@@ -106,7 +106,7 @@ fn only_holder<'a>(state: &'a State, name: &String) -> Result<&'a Node, Status> 
         several => {
             let hosts: Vec<&str> = several
                 .iter()
-                .map(|it| it.description.hostname.as_str())
+                .map(|node| node.description.hostname.as_str())
                 .collect();
             Err(Status::failed_precondition(format!(
                 "several nodes have a volume {name} ({}); choose one with --from",
@@ -126,12 +126,12 @@ impl Control {
                 .then(|| resolve::node(&state, reference))
                 .transpose()
         };
-        let (from, to) = (node(&message.from)?, node(&message.to)?.map(|it| it.id));
-        let same = |it: &&VolumeMove| {
-            let nodes = from.as_ref().is_none_or(|from| from.id == it.from)
-                && to.is_none_or(|to| to == it.to);
-            let volume = it.has(&message.name) || message.name.is_empty() && from.is_some();
-            it.id == message.id || it.phase.is_active() && nodes && volume
+        let (from, to) = (node(&message.from)?, node(&message.to)?.map(|node| node.id));
+        let same = |record: &&VolumeMove| {
+            let nodes = from.as_ref().is_none_or(|from| from.id == record.from)
+                && to.is_none_or(|to| to == record.to);
+            let volume = record.has(&message.name) || message.name.is_empty() && from.is_some();
+            record.id == message.id || record.phase.is_active() && nodes && volume
         };
         if let Some(record) = moves::all(&state).iter().find(same) {
             if record.phase == MovePhase::Aborting
@@ -155,7 +155,7 @@ impl Control {
         };
         let arrived = moves::holders(&state, &message.name)
             .iter()
-            .any(|it| it.id == from.id);
+            .any(|holder| holder.id == from.id);
         if to == Some(from.id) && arrived && active(&state, &message.name).is_none() {
             return Ok(None);
         }

@@ -34,7 +34,9 @@ pub fn recheck(state: &State, voters: &Voters, drill: &Drill) -> Vec<String> {
     let mut services: BTreeSet<_> = drill.services.iter().copied().collect();
     if drill.task.is_none() {
         found.extend(lost_quorum(state, voters, drill.node));
-        let there = state.tasks_on(drill.node).filter(|it| has_container(it));
+        let there = state
+            .tasks_on(drill.node)
+            .filter(|task| has_container(task));
         services.extend(there.map(|task| task.service));
     }
     let spared = |task: &Task| match drill.task {
@@ -54,9 +56,9 @@ pub fn recheck(state: &State, voters: &Voters, drill: &Drill) -> Vec<String> {
             continue;
         }
         let up = |task: &Task| task.node.is_some_and(|id| !state.is_down(id));
-        let left = state
-            .tasks_of(service.id)
-            .filter(|it| runs(it) && spared(it) && up(it) && state.serving(it).is_reachable());
+        let left = state.tasks_of(service.id).filter(|task| {
+            runs(task) && spared(task) && up(task) && state.serving(task).is_reachable()
+        });
         let left = u32::try_from(left.count()).unwrap_or(u32::MAX);
         found.extend(below_minimum(
             service,
@@ -115,15 +117,15 @@ pub(crate) fn displacement_refusals(
     }
     let reasons = state.services().filter_map(|service| {
         let task_name = |task: &Task| format!("{}.{}", service.spec.name, task.slot);
-        let running = || state.tasks_of(service.id).filter(|it| runs(it));
+        let running = || state.tasks_of(service.id).filter(|task| runs(task));
         let name = running()
-            .map(|it| task_name(it))
-            .find(|it| displaced.contains(it))?;
-        let left = running().filter(|it| {
-            it.node.is_none_or(|id| !lost.contains(&id)) && !displaced.contains(&task_name(it))
+            .map(|task| task_name(task))
+            .find(|name| displaced.contains(name))?;
+        let left = running().filter(|task| {
+            task.node.is_none_or(|id| !lost.contains(&id)) && !displaced.contains(&task_name(task))
         });
         let [left, of] =
-            [left.count(), running().count()].map(|it| u32::try_from(it).unwrap_or(u32::MAX));
+            [left.count(), running().count()].map(|count| u32::try_from(count).unwrap_or(u32::MAX));
         let reason = excluded(service).or_else(|| below_minimum(service, left, of))?;
         Some(format!("{name} would be displaced, and {reason}"))
     });
@@ -146,7 +148,7 @@ impl DrillPlanner<'_> {
         found.extend(
             self.state
                 .drill_before(self.conditions.now)
-                .map(|it| self.before(it)),
+                .map(|task| self.before(task)),
         );
         found.extend(self.against_node(drilled.node));
         found.extend(self.against_task(drilled.task));
@@ -172,9 +174,10 @@ impl DrillPlanner<'_> {
             // These need no other node: they wait for this one.
             let outlasts =
                 |task: &Task| stateful::replaced_after(self.state, task) > Some(self.options.lasts);
-            let waiting = self.state.tasks_on(drilled.node).filter(|it| runs(it));
-            let waiting = waiting.filter(|it| outlasts(it) || volumes::waits_for(self.state, it));
-            let waiting: BTreeSet<String> = waiting.map(|it| self.task_name(it)).collect();
+            let waiting = self.state.tasks_on(drilled.node).filter(|task| runs(task));
+            let waiting =
+                waiting.filter(|task| outlasts(task) || volumes::waits_for(self.state, task));
+            let waiting: BTreeSet<String> = waiting.map(|task| self.task_name(task)).collect();
             let left = left.into_iter().filter(|(task, _)| !waiting.contains(task));
             found.extend(left.take(3).map(|(task, why)| {
                 format!("{task} could not be rescheduled: {why}; add capacity for it first")
@@ -191,7 +194,7 @@ impl DrillPlanner<'_> {
         let state = self.state;
         if !state
             .tasks_on(node)
-            .any(|it| preempt::preempts(state, it.service))
+            .any(|task| preempt::preempts(state, task.service))
         {
             return Vec::new();
         }
@@ -306,8 +309,8 @@ impl DrillPlanner<'_> {
     fn against_stops(&self, drilled: &DrillImpact) -> Vec<String> {
         let mut guard = Guard::new(self.state, self.conditions);
         let on_node = self.state.tasks_on(drilled.node);
-        let touched =
-            on_node.filter(|it| has_container(it) && drilled.task.is_none_or(|id| id == it.id));
+        let touched = on_node
+            .filter(|task| has_container(task) && drilled.task.is_none_or(|id| id == task.id));
         let reasons = touched.filter_map(|task| {
             let refusal = guard.check(task, self.end_of(task)?).err()?;
             Some(format!("{} {refusal}", self.task_name(task)))

@@ -70,7 +70,8 @@ pub(crate) fn predict_drain(
 
     let pending = |task: &Arc<Task>| {
         let mut slot = after.tasks_in(task.service, task.slot);
-        let next = slot.find(|it| it.node.is_none() && it.desired <= TaskState::Running)?;
+        let next =
+            slot.find(|other| other.node.is_none() && other.desired <= TaskState::Running)?;
         let name = &after.service(task.service)?.spec.name;
         Some((format!("{name}.{}", task.slot), next.status.error.clone()))
     };

@@ -69,8 +69,12 @@ pub(super) fn advance_all(draft: &mut Draft<'_>) {
         let rebalance = advance(draft, &service, old.clone());
         if rebalance.as_ref() != Some(old) {
             let mut new = Service::clone(&service);
-            new.moving
-                .extend(rebalance.iter().flat_map(|it| &it.active).map(|it| it.task));
+            new.moving.extend(
+                rebalance
+                    .iter()
+                    .flat_map(|rebalance| &rebalance.active)
+                    .map(|planned| planned.task),
+            );
             new.rebalance = rebalance;
             draft.change(Change::PutService(Arc::new(new)));
         }
@@ -90,10 +94,10 @@ fn enforce_deadline(draft: &mut Draft<'_>, service: &Service, rebalance: &Rebala
     }
     let state = &draft.state;
     let old = service.moving.iter().filter_map(|id| state.task(*id));
-    let old = old.filter(|it| it.desired == TaskState::Running && state.gives_way(it));
+    let old = old.filter(|task| task.desired == TaskState::Running && state.gives_way(task));
     let slots = old.flat_map(|old| state.tasks_in(service.id, old.slot));
-    let new = slots.filter(|it| it.desired <= TaskState::Running && !state.gives_way(it));
-    for task in new.map(|it| it.id).collect::<Vec<_>>() {
+    let new = slots.filter(|task| task.desired <= TaskState::Running && !state.gives_way(task));
+    for task in new.map(|task| task.id).collect::<Vec<_>>() {
         orchestrate::end(draft, task);
     }
     let stopped = Service {
@@ -111,8 +115,8 @@ fn advance(
     mut rebalance: Rebalance,
 ) -> Option<Rebalance> {
     let state = &draft.state;
-    let runs = |it: &TaskMove| {
-        let task = state.task(it.task);
+    let runs = |planned: &TaskMove| {
+        let task = state.task(planned.task);
         task.is_some_and(|task| {
             task.desired == TaskState::Running && state.serving(task) != Serving::No
         })
@@ -163,21 +167,39 @@ fn advance(
     let all = rebalance.waiting.len();
     let batch = usize::try_from(config.parallelism)
         .ok()
-        .filter(|it| *it > 0);
+        .filter(|size| *size > 0);
     rebalance.active = rebalance
         .waiting
         .drain(..batch.unwrap_or(all).min(all))
         .collect();
+    if service.unfinished().is_some() {
+        end_trials(draft, &rebalance.active);
+    }
     Some(rebalance)
+}
+
+/// Ends the new tasks that a paused update has left beside the moved ones. They would count as their replacements.
+fn end_trials(draft: &mut Draft<'_>, moves: &[TaskMove]) {
+    let state = &draft.state;
+    let mut trials = Vec::new();
+    for old in moves.iter().filter_map(|planned| state.task(planned.task)) {
+        let slot = state.tasks_in(old.service, old.slot);
+        let new =
+            slot.filter(|task| task.template != old.template && task.desired <= TaskState::Running);
+        trials.extend(new.map(|task| task.id));
+    }
+    for task in trials {
+        orchestrate::end(draft, task);
+    }
 }
 
 /// Returns the node to which the task of a slot is being moved.
 pub(super) fn target<'a>(state: &'a State, service: &Service, slot: Slot) -> Option<&'a Node> {
     let active = &service.rebalance.as_ref()?.active;
     let mut tasks = state.tasks_in(service.id, slot);
-    let old =
-        tasks.find(|it| it.desired == TaskState::Running && service.moving.contains(&it.id))?;
-    let to = active.iter().find(|it| it.task == old.id)?.to;
+    let old = tasks
+        .find(|task| task.desired == TaskState::Running && service.moving.contains(&task.id))?;
+    let to = active.iter().find(|planned| planned.task == old.id)?.to;
     state.node(to).map(AsRef::as_ref)
 }
 
@@ -186,7 +208,7 @@ fn separated(state: &State) -> BTreeSet<NodeId> {
     let is_up = |id: NodeId| {
         state
             .node(id)
-            .is_some_and(|it| it.status.state == NodeState::Up)
+            .is_some_and(|node| node.status.state == NodeState::Up)
     };
     let pairs = state.nodes().flat_map(|node| {
         let peers = node.description.network.unreachable.iter();

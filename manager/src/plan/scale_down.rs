@@ -299,9 +299,7 @@ pub(super) fn end_moves_of(draft: &mut Draft<'_>, id: ServiceId) {
     });
     let hopeless = |new: &Arc<Task>| {
         let unplaced = new.node.is_none() && !new.status.error.is_empty();
-        // A task that a paused update has left is about to make way for the replacement.
-        (new.start_at.is_some() || new.status.state.ended() || unplaced && !frees_a_place)
-            && !update::is_on_hold(state, &service, new)
+        new.start_at.is_some() || new.status.state.ended() || unplaced && !frees_a_place
     };
     let (mut moving, mut called_off) = (BTreeSet::new(), Vec::new());
     for old in service.moving.iter().filter_map(|id| state.task(*id)) {

@@ -45,7 +45,7 @@ impl Census {
         let all = self.copies.get(&format!("{}.{slot}", spec.name));
         all.into_iter()
             .flatten()
-            .filter(|it| it.node == node)
+            .filter(|copy| copy.node == node)
             .collect()
     }
 
@@ -54,7 +54,11 @@ impl Census {
         let mut found = Vec::new();
         for (id, before) in &self.services {
             let slots: BTreeMap<Slot, NodeId> = before.tasks.values().copied().collect();
-            let tasks = now.services.get(id).into_iter().flat_map(|it| &it.tasks);
+            let tasks = now
+                .services
+                .get(id)
+                .into_iter()
+                .flat_map(|service| &service.tasks);
             for (_, (slot, to)) in tasks.filter(|(task, _)| !before.tasks.contains_key(task)) {
                 let (Some(from), Some(host)) = (slots.get(slot), now.nodes.get(to)) else {
                     continue;
@@ -77,7 +81,7 @@ impl Census {
     /// `stateful_lost_after`.
     pub fn at_risk(&self, fault: PlannedFault, stateful_wait: Option<Duration>) -> Vec<String> {
         let (kind, node, killed) = (fault.kind, fault.node, fault.task);
-        let active = self.nodes.get(&node).is_some_and(|it| it.active);
+        let active = self.nodes.get(&node).is_some_and(|host| host.active);
         let mut found = Vec::new();
         for service in self
             .services
@@ -85,7 +89,7 @@ impl Census {
             .filter(|_| kind != DrillKind::RestartDaemon)
         {
             let hit = |(task, (_, at)): &(&TaskId, &(Slot, NodeId))| {
-                *at == node && killed.is_none_or(|it| it == **task)
+                *at == node && killed.is_none_or(|victim| victim == **task)
             };
             let Some((_, (slot, _))) = service.tasks.iter().find(hit) else {
                 continue;
@@ -104,9 +108,9 @@ impl Census {
             let returns = stateful && active && (outlasts || !kind.cuts());
             let copies = self.copies_of(&service.spec, *slot, node);
             let stays = returns
-                || copies.iter().any(|it| it.kind == CopyUse::Waits)
+                || copies.iter().any(|copy| copy.kind == CopyUse::Waits)
                 || service.spec.mode.is_global()
-                || local_volumes(&service.spec).any(|(_, it)| it.sticky);
+                || local_volumes(&service.spec).any(|(_, volume)| volume.sticky);
             let places = self.nodes.keys().filter(|to| !stays || **to == node);
             let volumes: BTreeSet<String> = places
                 .flat_map(|to| self.left_behind(&service.spec, *slot, (node, *to), self))
@@ -133,14 +137,14 @@ impl Census {
         if spec
             .labels
             .get(ALLOW_EMPTY_VOLUMES)
-            .is_some_and(|it| it == "true")
+            .is_some_and(|value| value == "true")
         {
             return Vec::new();
         }
         let has = |name: &String| {
             self.nodes
                 .get(&to)
-                .is_some_and(|it| it.volumes.contains(name))
+                .is_some_and(|host| host.volumes.contains(name))
         };
         let empty = |name: &String| format!("the volume {name} empty");
         let copies = self.copies_of(spec, slot, from);
@@ -187,20 +191,25 @@ impl Census {
         let hosts = self.nodes.get(&node).zip(before.nodes.get(&node));
         hosts.is_some_and(|(now, before)| {
             let mut new = now.volumes.difference(&before.volumes);
-            new.any(|it| it.starts_with(&prefix))
+            new.any(|volume| volume.starts_with(&prefix))
         })
     }
 }
 
 fn is_read_only(spec: &ServiceSpec, name: &str) -> bool {
-    let mut mounts = spec.task.container.mounts.iter().filter(|it| it.read_only);
+    let mut mounts = spec
+        .task
+        .container
+        .mounts
+        .iter()
+        .filter(|mount| mount.read_only);
     mounts
-        .any(|it| matches!(&it.source, MountSource::Volume(it) if it.name.as_deref() == Some(name)))
+        .any(|mount| matches!(&mount.source, MountSource::Volume(volume) if volume.name.as_deref() == Some(name)))
 }
 
 /// Whether the spec itself tells a node how to reach this shared volume, as the name of a plugin does.
 fn is_remote(spec: &ServiceSpec, name: &str) -> bool {
-    !local_volumes(spec).any(|(_, it)| it.name.as_deref() == Some(name))
+    !local_volumes(spec).any(|(_, volume)| volume.name.as_deref() == Some(name))
 }
 
 /// The volumes whose data is on the node, with their targets.

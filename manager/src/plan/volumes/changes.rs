@@ -63,8 +63,8 @@ pub(crate) fn obstacle(
     if let Some(reason) = super::plugins::obstacle(state, service, slot, old) {
         return Some(reason);
     }
-    let subject =
-        Subject::of_slot(state, service, slot).filter(|it| it.policy() != Policy::Empty)?;
+    let subject = Subject::of_slot(state, service, slot)
+        .filter(|subject| subject.policy() != Policy::Empty)?;
     let at = match subject.home() {
         Home::Own(at) => at,
         Home::Split(one, other) => {
@@ -81,15 +81,17 @@ pub(crate) fn obstacle(
         return None;
     }
     let mut tasks = state.tasks_in(service.id, slot);
-    let runs_there = tasks.any(|it| it.node == Some(node.id) && is_live(it));
+    let runs_there = tasks.any(|task| task.node == Some(node.id) && is_live(task));
     let unfit = if runs_there {
         subject.lasting_unfit(node)?
     } else {
         filter::unsuitable(subject.spec, node)?
     };
     let (volume, host) = (&at.volume, &node.description.hostname);
-    let copy = state.volume(volume).and_then(|it| it.copies.get(&node.id));
-    if copy.is_some_and(|it| it.is_external()) {
+    let copy = state
+        .volume(volume)
+        .and_then(|record| record.copies.get(&node.id));
+    if copy.is_some_and(|copy| copy.is_external()) {
         return Some(format!(
             "{} cannot run on {host}, which has its volume {volume}: {}; skep cannot move that volume, so copy the data \
              yourself and repeat this with --{} empty",
@@ -111,10 +113,10 @@ impl Subject<'_> {
     fn lasting_unfit(&self, node: &Node) -> Option<Unfit> {
         let lasting = |state: &State| {
             let mut all = filter::all_unfit(state, self.service, self.spec, node).into_iter();
-            all.find(|it| {
+            all.find(|unfit| {
                 use Unfit::{DiskFault, NetworkFault, NotActive, NotUp, VolumeMoving};
                 !matches!(
-                    it,
+                    unfit,
                     NotUp | NotActive | NetworkFault | DiskFault | VolumeMoving(_)
                 )
             })
@@ -124,9 +126,9 @@ impl Subject<'_> {
             let is_own = (task.service, task.slot) == (self.service.id, self.user.slot);
             !task.status.state.ended() && (is_own || task.desired > TaskState::Running)
         };
-        let ending = self.state.tasks_on(node.id).filter(|it| ends(it));
-        let changes = ending.map(|it| Change::Observed {
-            task: it.id,
+        let ending = self.state.tasks_on(node.id).filter(|task| ends(task));
+        let changes = ending.map(|task| Change::Observed {
+            task: task.id,
             status: TaskStatus::of(TaskState::Shutdown, WallTime::default()),
         });
         let entry = Entry {
@@ -141,8 +143,8 @@ impl Subject<'_> {
     /// Warns that a new volume may exist on a node that the restored managers have not heard from.
     fn unreported(&self) -> Option<String> {
         let pending = &self.state.volume_restore()?.pending;
-        let node = pending.iter().find(|it| self.state.is_down(**it))?;
-        let volume = self.volumes.iter().find(|it| it.exclusive)?;
+        let node = pending.iter().find(|node| self.state.is_down(**node))?;
+        let volume = self.volumes.iter().find(|volume| volume.exclusive)?;
         matches!(self.home(), Home::None).then(|| {
             format!(
                 "{} gets a new volume {}, although {} may have one: that node has not reported since the restore",
@@ -165,21 +167,21 @@ impl Subject<'_> {
         self.volumes.iter().find_map(|volume| {
             let (name, record) = (&volume.name, self.state.volume(&volume.name)?);
             let own = record.users.get(user);
-            if own.is_some_and(|it| Some(it.node) == node || it.service == self.service.id) {
+            if own.is_some_and(|binding| Some(binding.node) == node || binding.service == self.service.id) {
                 return None;
             }
-            let copies = record.copies.iter().filter(|(_, it)| it.presence > Presence::Expected && !it.shared);
-            let copies: Vec<_> = copies.filter_map(|(id, it)| Some((self.state.node(*id)?, it))).collect();
+            let copies = record.copies.iter().filter(|(_, copy)| copy.presence > Presence::Expected && !copy.shared);
+            let copies: Vec<_> = copies.filter_map(|(id, copy)| Some((self.state.node(*id)?, copy))).collect();
             let is_pinned_to = |at: &Node| is_pinned(self.spec) && self.suits(at);
-            if let Some((at, _)) = copies.iter().find(|(at, it)| it.outdated && !it.closed && is_pinned_to(at)) {
+            if let Some((at, _)) = copies.iter().find(|(at, copy)| copy.outdated && !copy.closed && is_pinned_to(at)) {
                 let host = &at.description.hostname;
                 return Some(format!("{user} is pinned to {host}, so it gets the outdated copy of volume {name} there"));
             }
             let is_used = |at: &Node| record.users_on(at.id).next().is_some();
-            let matters = |at: &Node| own.map_or(self.follows(volume), |it| it.node == at.id);
+            let matters = |at: &Node| own.map_or(self.follows(volume), |binding| binding.node == at.id);
             let has_one = node.is_some_and(|id| record.users_on(id).next().is_some());
-            let (at, _) = copies.iter().find(|(at, it)| {
-                Some(at.id) != node && !it.outdated && (is_used(at) || !it.empty) && matters(at) && !has_one
+            let (at, _) = copies.iter().find(|(at, copy)| {
+                Some(at.id) != node && !copy.outdated && (is_used(at) || !copy.empty) && matters(at) && !has_one
             })?;
             let host = &at.description.hostname;
             Some(format!(
@@ -197,8 +199,8 @@ pub(crate) fn warnings(state: &State, service: &Service) -> Vec<String> {
     let subjects: Vec<Subject<'_>> = subjects.collect();
     let implied = subjects
         .iter()
-        .filter(|it| it.policy() == Policy::ImpliedEmpty && !is_pinned(it.spec));
-    let implied = implied.flat_map(|it| &it.volumes).find(|it| it.writable && it.plugin.is_none()).map(|volume| {
+        .filter(|subject| subject.policy() == Policy::ImpliedEmpty && !is_pinned(subject.spec));
+    let implied = implied.flat_map(|subject| &subject.volumes).find(|volume| volume.writable && volume.plugin.is_none()).map(|volume| {
         if volume.directory {
             return format!(
                 "volume {} binds a directory; if its node is lost or drained, {} starts on another node with the directory \

@@ -45,18 +45,20 @@ pub struct MoveRequest<'a> {
 fn residents<'a>(state: &'a State, node: &'a Node) -> impl Iterator<Item = &'a Arc<Task>> {
     let returning = state.pending().filter(move |task| {
         let volumes = slot_volumes::of_task(state, task, Some(node));
-        slot_node(state, task, &volumes).is_some_and(|it| it.id == node.id)
+        slot_node(state, task, &volumes).is_some_and(|home| home.id == node.id)
     });
     let tasks = state.tasks_on(node.id).chain(returning);
-    tasks.filter(|it| it.desired <= TaskState::Running && !it.status.state.ended())
+    tasks.filter(|task| task.desired <= TaskState::Running && !task.status.state.ended())
 }
 
 /// Returns the volumes of each task on a node, and of each slot whose data is there.
 fn users(state: &State, node: &Node) -> Vec<(Slot, Vec<SlotVolume>)> {
     let tasks = residents(state, node);
-    let tasks = tasks.map(|it| (it.slot, slot_volumes::of_task(state, it, Some(node))));
+    let tasks = tasks.map(|task| (task.slot, slot_volumes::of_task(state, task, Some(node))));
     let slots = claims(state, node).into_iter();
-    tasks.chain(slots.map(|it| (it.slot, it.volumes))).collect()
+    tasks
+        .chain(slots.map(|claim| (claim.slot, claim.volumes)))
+        .collect()
 }
 
 /// Returns a local volume of a node that a replicated service needs, also a stopped one. A volume that cannot move comes
@@ -64,8 +66,8 @@ fn users(state: &State, node: &Node) -> Vec<(Slot, Vec<SlotVolume>)> {
 pub fn next_to_drain(state: &State, node: &Node, shared: &[String]) -> Option<String> {
     let next = to_drain(state, node, shared)
         .into_iter()
-        .min_by_key(|it| it.portable);
-    next.map(|it| it.name)
+        .min_by_key(|volume| volume.portable);
+    next.map(|volume| volume.name)
 }
 
 /// Returns the volumes that a drain moves off a node.
@@ -101,7 +103,8 @@ fn to_drain(state: &State, node: &Node, shared: &[String]) -> Vec<SlotVolume> {
     let users = users(state, node).into_iter();
     let replicated = users.filter(|(slot, _)| matches!(slot, Slot::Replica(_)));
     let volumes = replicated.flat_map(|(_, volumes)| volumes);
-    let local = volumes.filter(|it| holds(state, node, &it.name) && !shared.contains(&it.name));
+    let local =
+        volumes.filter(|volume| holds(state, node, &volume.name) && !shared.contains(&volume.name));
     let has_data = |name: &str| {
         state
             .volume(name)
@@ -116,12 +119,12 @@ fn to_drain(state: &State, node: &Node, shared: &[String]) -> Vec<SlotVolume> {
 fn group(state: &State, from: &Node, name: &str, shared: &[String]) -> (Vec<String>, Vec<String>) {
     let users = users(state, from).into_iter();
     let mut sets: Vec<Vec<String>> = users
-        .map(|(_, volumes)| volumes.into_iter().map(|it| it.name).collect())
+        .map(|(_, volumes)| volumes.into_iter().map(|volume| volume.name).collect())
         .collect();
     let (mut found, mut stay) = (BTreeSet::from([name.to_owned()]), BTreeSet::new());
     while let Some(at) = sets
         .iter()
-        .position(|set| set.iter().any(|it| found.contains(it)))
+        .position(|set| set.iter().any(|name| found.contains(name)))
     {
         for name in sets.swap_remove(at) {
             if shared.contains(&name) {
@@ -140,13 +143,15 @@ fn directory_beside<'a>(
     node: &'a Node,
     volumes: &[String],
 ) -> Option<&'a String> {
-    let mounted = residents(state, node).map(|it| state.volumes_of(it.id));
+    let mounted = residents(state, node).map(|task| state.volumes_of(task.id));
     let mut beside = mounted
-        .filter(|it| it.iter().any(|it| volumes.contains(it)))
+        .filter(|names| names.iter().any(|name| volumes.contains(name)))
         .flatten();
     beside.find(|name| {
-        let copy = state.volume(name).and_then(|it| it.copies.get(&node.id));
-        copy.is_some_and(|it| it.directory && !it.shared)
+        let copy = state
+            .volume(name)
+            .and_then(|volume| volume.copies.get(&node.id));
+        copy.is_some_and(|copy| copy.directory && !copy.shared)
     })
 }
 
@@ -172,7 +177,7 @@ pub(crate) fn prepare(
             from.description.hostname
         ));
     }
-    if shared.iter().any(|it| it == name) {
+    if shared.iter().any(|other| other == name) {
         return Err(
             "it has driver options, so its data is on a share, a disk or elsewhere on the node"
                 .to_owned(),
@@ -180,8 +185,10 @@ pub(crate) fn prepare(
     }
     let (volumes, shared) = group(state, from, name, shared);
     let is_of_plugin = |name: &&String| {
-        let copy = state.volume(name).and_then(|it| it.copies.get(&from.id));
-        copy.is_some_and(|it| it.plugin.is_some())
+        let copy = state
+            .volume(name)
+            .and_then(|volume| volume.copies.get(&from.id));
+        copy.is_some_and(|copy| copy.plugin.is_some())
     };
     if let Some(name) = volumes.iter().find(is_of_plugin) {
         return Err(format!(
@@ -195,13 +202,16 @@ pub(crate) fn prepare(
             "its tasks also mount volume {name}, which binds a directory of the node, and skep cannot move that"
         ));
     }
-    let active = || all(state).iter().filter(|it| it.phase.is_active());
-    if let Some(busy) = volumes.iter().find(|name| active().any(|it| it.has(name))) {
+    let active = || all(state).iter().filter(|record| record.phase.is_active());
+    if let Some(busy) = volumes
+        .iter()
+        .find(|name| active().any(|record| record.has(name)))
+    {
         return Err(format!("volume {busy} is being moved already"));
     }
     let names = all(state)
         .iter()
-        .flat_map(|it| it.volumes.iter().chain(&it.shared));
+        .flat_map(|record| record.volumes.iter().chain(&record.shared));
     if names.chain(&volumes).chain(&shared).count() > MAX_NAMES {
         return Err(format!(
             "moves are limited to {MAX_NAMES} volumes; remove the old copies that earlier moves left"
@@ -241,14 +251,14 @@ fn choose_target(
     candidates.sort_by_key(|id| state.load_of(*id).tasks);
 
     let mut claims = claims(state, from);
-    claims.retain(|claim| claim.volumes.iter().any(|it| record.has(&it.name)));
+    claims.retain(|claim| claim.volumes.iter().any(|volume| record.has(&volume.name)));
     for claim in &claims {
         let name = &claim.service.spec.name;
         unportable(record, name, &claim.volumes).map_or(Ok(()), Err)?;
     }
     candidates.sort_by_cached_key(|id| {
-        let unmet = |it| Some(Rules::of(state, it).unmet(state, state.node(*id)?));
-        claims.iter().filter_map(|it| unmet(it.service)).max()
+        let unmet = |service| Some(Rules::of(state, service).unmet(state, state.node(*id)?));
+        claims.iter().filter_map(|claim| unmet(claim.service)).max()
     });
     let unsuitable = |to: NodeId| {
         let to = state.node(to).filter(|_| named.is_none())?;
@@ -288,7 +298,7 @@ fn choose_target(
 fn unportable(record: &VolumeMove, user: &str, volumes: &[SlotVolume]) -> Option<String> {
     let volume = volumes
         .iter()
-        .find(|it| !it.portable && record.has(&it.name))?;
+        .find(|volume| !volume.portable && record.has(&volume.name))?;
     Some(format!(
         "{user} names volume {} after its node or task, so it would not find it on another node; use that name without a \
          template in its mount",
@@ -356,12 +366,12 @@ pub(super) fn obstacle(
     if let Some(name) = record
         .volumes
         .iter()
-        .find(|it| lists(to, it) && replaced_by(state, record, it).is_none())
+        .find(|name| lists(to, name) && replaced_by(state, record, name).is_none())
     {
         let users = state
             .volume(name)
             .into_iter()
-            .flat_map(|it| it.users_on(to.id));
+            .flat_map(|volume| volume.users_on(to.id));
         let users = users.map(|(user, _)| (volumes::on_loss(state, user, name).is_none(), user));
         if let Some((is_gone, user)) = users.min() {
             let advice = if is_gone {
@@ -404,7 +414,7 @@ fn cannot_follow(
         Refusal::LastHealthy | Refusal::AwaitsUpdate => find(state, record.id).is_none(),
         _ => false,
     };
-    for task in residents(state, from).filter(|it| uses(state, it, record)) {
+    for task in residents(state, from).filter(|task| uses(state, task, record)) {
         let found = state
             .service(task.service)
             .zip(state.template(task.service, task.template));
@@ -423,14 +433,15 @@ fn cannot_follow(
         if let Some(reason) = unportable(record, &name, &volumes) {
             return Some(reason);
         }
-        let left =
-            |it: &String| !record.has(it) && !record.shared.contains(it) && holds(state, from, it);
-        if let Some(other) = volumes.into_iter().map(|it| it.name).find(left) {
+        let left = |name: &String| {
+            !record.has(name) && !record.shared.contains(name) && holds(state, from, name)
+        };
+        if let Some(other) = volumes.into_iter().map(|volume| volume.name).find(left) {
             return Some(format!("{name} now also mounts volume {other}"));
         }
         reserved = reserved.plus(spec.reservations);
         let mut unfit = filter::all_unfit(state, service, spec, to).into_iter();
-        let unfit = unfit.find(|it| match it {
+        let unfit = unfit.find(|reason| match reason {
             Unfit::Volume(_) | Unfit::VolumeMoving(_) => false,
             Unfit::Affinity(..) => !Rules::of(state, service).may_go_ahead(state, from, to),
             Unfit::VolumeMoved(name) => replaced_by(state, record, name).is_none(),
@@ -439,7 +450,7 @@ fn cannot_follow(
         let short = || {
             (!to.description.resources.holds(reserved)).then(|| "insufficient resources".to_owned())
         };
-        if let Some(reason) = unfit.map(|it| it.text()).or_else(short) {
+        if let Some(reason) = unfit.map(|reason| reason.text()).or_else(short) {
             return Some(format!("{name} cannot run on node {target}: {reason}"));
         }
     }

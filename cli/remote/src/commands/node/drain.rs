@@ -68,7 +68,7 @@ pub(super) async fn warnings(
 
 /// Like [`run`], but prints only to standard error.
 pub(crate) async fn without_output(client: &Client, args: DrainArgs) -> anyhow::Result<ExitCode> {
-    let deadline = deadline::after(Some(args.timeout).filter(|it| !it.is_zero()));
+    let deadline = deadline::after(Some(args.timeout).filter(|timeout| !timeout.is_zero()));
     let ended = deadline::limit(deadline, drain(client, &args, deadline)).await;
     ended.unwrap_or_else(|| {
         let (node, timeout) = (&args.node, args.timeout);
@@ -105,7 +105,7 @@ async fn drain(
         ..Default::default()
     };
     client.api().call(rpc::DRAIN_NODE, &message).await?;
-    warnings.iter().for_each(|it| output::notice(it));
+    warnings.iter().for_each(|warning| output::notice(warning));
     if !args.wait {
         return Ok(ExitCode::SUCCESS);
     }
@@ -117,8 +117,10 @@ async fn drain(
         lagging.retain(|task| task.node != Some(node));
         // A restart creates the next task at once, even with a delay, so a task still unreplaced a poll later has
         // failed for good.
-        let given_up = |it: &&Task| {
-            it.status.state.ended() && it.desired == TaskState::Running && lagged.contains(*it)
+        let given_up = |task: &&Task| {
+            task.status.state.ended()
+                && task.desired == TaskState::Running
+                && lagged.contains(*task)
         };
         if let Some(task) = lagging.iter().find(given_up) {
             bail!(
@@ -186,7 +188,7 @@ async fn lagging(client: &Client, slots: &Slots) -> anyhow::Result<Vec<Task>> {
         task.desired <= TaskState::Running && !arrived && slots.contains(&slot(task))
     };
     let mut found = Vec::new();
-    for service in slots.iter().map(|it| it.0).collect::<BTreeSet<_>>() {
+    for service in slots.iter().map(|slot| slot.0).collect::<BTreeSet<_>>() {
         let all = tasks(client, vec![service.to_string()], Vec::new()).await?;
         found.extend(all.into_iter().filter(lags));
     }

@@ -48,7 +48,7 @@ pub(super) async fn node(client: &Client, id: NodeId) -> anyhow::Result<(Node, b
     let found = query::nodes(client)
         .await?
         .into_iter()
-        .find(|it| it.0.id == id);
+        .find(|entry| entry.0.id == id);
     found.with_context(|| format!("node {id} is not in the cluster"))
 }
 
@@ -65,7 +65,7 @@ pub(super) async fn healthy_node(client: &Client, id: NodeId) -> anyhow::Result<
 
 /// Returns a version without its commit, as nodes report it to the managers.
 pub(super) fn release(version: &str) -> &str {
-    version.split_once('+').map_or(version, |it| it.0)
+    version.split_once('+').map_or(version, |parts| parts.0)
 }
 
 /// Repeats `check` until it has passed for `stable` without a break. Fails with its last error after `timeout`.

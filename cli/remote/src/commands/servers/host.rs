@@ -64,7 +64,7 @@ async fn run_with_input(ssh: &Ssh, words: &[&str], input: Input<'_>) -> anyhow::
     let text = String::from_utf8_lossy(&output.stdout);
     Ok(text
         .split_once(GREETING)
-        .map_or(&*text, |it| it.1)
+        .map_or(&*text, |parts| parts.1)
         .to_owned())
 }
 
@@ -301,7 +301,7 @@ impl Logins {
             let login = &logins[index].0;
             let lock = all_pass(&[&destinations[index]], [login.lock().await])?;
             self.locked
-                .extend(lock.into_iter().map(|it| (login.clone(), it)));
+                .extend(lock.into_iter().map(|held| (login.clone(), held)));
         }
         let results = join_all(
             logins

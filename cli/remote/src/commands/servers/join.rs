@@ -140,7 +140,7 @@ async fn resume(hosts: &[Host], ports: [u16; 2]) -> anyhow::Result<Target> {
                 || host.ssh_addresses.contains(&node.address)
         })
     };
-    if let Some(other) = nodes.iter().find(|it| !is_named(it)) {
+    if let Some(other) = nodes.iter().find(|node| !is_named(node)) {
         bail!(
             "that has other nodes, such as {}; extend it with: skep node add",
             other.description.hostname
@@ -175,7 +175,7 @@ pub(super) async fn add(
     let version = cluster::release(&hosts[0].report.version);
     if let Some(other) = nodes
         .iter()
-        .find(|it| it.manages() && it.description.engine != version)
+        .find(|node| node.manages() && node.description.engine != version)
     {
         let (name, theirs) = (&other.description.hostname, &other.description.engine);
         output::notice(&format!(
@@ -246,11 +246,11 @@ async fn describe(manager: &Client) -> anyhow::Result<(Target, Vec<Node>)> {
     let (nodes, reachable): (Vec<_>, Vec<_>) = query::nodes(manager).await?.into_iter().unzip();
     let control = nodes
         .iter()
-        .find_map(|it| it.manager.as_ref())
+        .find_map(|node| node.manager.as_ref())
         .context("the cluster has no manager")?;
     // A failed manager is unreachable before it is down, and must not delay its replacement.
-    let up = nodes.iter().zip(reachable).filter(|(it, reachable)| {
-        it.status.state == NodeState::Up && (*reachable || !it.manages())
+    let up = nodes.iter().zip(reachable).filter(|(member, reachable)| {
+        member.status.state == NodeState::Up && (*reachable || !member.manages())
     });
     let up = Vec::from_iter(up.map(|(node, _)| node));
     let setting = encryption::get(manager).await?;
@@ -274,7 +274,7 @@ async fn install(hosts: &[Host]) -> anyhow::Result<()> {
             changes
                 .with_context(|| host.stopped())?
                 .lines()
-                .for_each(|it| host.say(it));
+                .for_each(|line| host.say(line));
         }
         if host.report.member.is_none() {
             host.say(&format!("installing skep {}", host.report.version));

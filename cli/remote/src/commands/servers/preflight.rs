@@ -150,7 +150,10 @@ async fn check_ports(
         .filter(|(host, _)| host.report.member.is_none());
     let new = Vec::from_iter(new.map(|(host, tcp)| (host, ports_at(tcp))));
     let listeners = join_all(new.iter().map(|(host, ports)| listen(host, ports)));
-    let listeners = all_pass(&Vec::from_iter(new.iter().map(|it| it.0)), listeners.await)?;
+    let listeners = all_pass(
+        &Vec::from_iter(new.iter().map(|entry| entry.0)),
+        listeners.await,
+    )?;
     let opened = Vec::from_iter(new.iter().flat_map(|(_, ports)| ports).copied());
     // The kernel holds the UDP port of a member, so only the overlay test can reach that.
     let all = target
@@ -278,7 +281,11 @@ fn admit(host: &Host, target: &Target, selector: Option<&str>) -> anyhow::Result
         );
         return Ok(member.advertise);
     }
-    if let Some(version) = report.package.as_ref().filter(|it| **it != report.version) {
+    if let Some(version) = report
+        .package
+        .as_ref()
+        .filter(|packaged| **packaged != report.version)
+    {
         bail!(
             "a package has installed skep {version}; remove it, or install that of {}",
             report.version
@@ -301,13 +308,15 @@ fn admit(host: &Host, target: &Target, selector: Option<&str>) -> anyhow::Result
 /// Does not guess between networks: the user may want the traffic on a private one.
 fn address(all: &[(String, IpAddr)], selector: Option<&str>) -> anyhow::Result<IpAddr> {
     let matches = |(interface, address): &&(String, IpAddr)| {
-        selector.is_none_or(|it| {
-            it == interface
-                || it.parse() == Ok(*address)
-                || it.parse::<IpNet>().is_ok_and(|net| net.contains(address))
+        selector.is_none_or(|wanted| {
+            wanted == interface
+                || wanted.parse() == Ok(*address)
+                || wanted
+                    .parse::<IpNet>()
+                    .is_ok_and(|net| net.contains(address))
         })
     };
-    let mut found: Vec<IpAddr> = all.iter().filter(matches).map(|it| it.1).collect();
+    let mut found: Vec<IpAddr> = all.iter().filter(matches).map(|entry| entry.1).collect();
     if found.iter().any(IpAddr::is_ipv4) {
         found.retain(IpAddr::is_ipv4);
     }

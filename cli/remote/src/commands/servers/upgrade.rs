@@ -66,7 +66,7 @@ pub(super) async fn run(
     let (current, mut pending): (Vec<_>, Vec<_>) = upgrade
         .members
         .iter()
-        .partition(|it| it.host.report.is_current);
+        .partition(|member| member.host.report.is_current);
     for member in current {
         member.host.say("already runs this binary");
     }
@@ -90,7 +90,12 @@ pub(super) async fn run(
     while !pending.is_empty() {
         // Followers, then the leader, then workers. Leadership may move meanwhile.
         let leader = cluster::entry(&upgrade.manager).await?.leader;
-        pending.sort_by_key(|it| (!it.node.manages(), leader == Some(it.node.id.to_bytes())));
+        pending.sort_by_key(|member| {
+            (
+                !member.node.manages(),
+                leader == Some(member.node.id.to_bytes()),
+            )
+        });
         let done = count - pending.len();
         let member = pending.remove(0);
         let replaced = stop.in_turn(
@@ -117,21 +122,21 @@ async fn recorded(options: &TargetOptions) -> anyhow::Result<Vec<Destination>> {
     const ADVICE: &str = "name the machines: skep swarm upgrade USER@HOST...";
     let name = options
         .context()?
-        .filter(|it| it != DEFAULT)
+        .filter(|name| name != DEFAULT)
         .context(ADVICE)?;
     let machines = Store::open()?.describe(&name)?.machines;
     let mut nodes = query::nodes(&*Client::connect(options).await?).await?;
-    nodes.sort_by_key(|it| it.0.number);
+    nodes.sort_by_key(|entry| entry.0.number);
     let (down, up): (Vec<_>, Vec<_>) = nodes
         .iter()
-        .map(|it| &it.0)
-        .partition(|it| it.status.state == NodeState::Down);
+        .map(|entry| &entry.0)
+        .partition(|node| node.status.state == NodeState::Down);
     // After a restore or a second join, a machine is a new node at the address of its former one.
     let find = |node: &Node| {
         let former = down
             .iter()
-            .filter(|it| it.address == node.address)
-            .map(|it| it.id);
+            .filter(|other| other.address == node.address)
+            .map(|other| other.id);
         std::iter::once(node.id)
             .chain(former)
             .find_map(|id| machines.get(&id.to_string()))
@@ -153,7 +158,9 @@ impl<'a> Upgrade<'a> {
             daemons.push(connect(host).await);
         }
         let daemons = all_pass(hosts, daemons)?;
-        let manager = daemons.iter().find(|it| it.1.role() == v1::Role::Manager);
+        let manager = daemons
+            .iter()
+            .find(|daemon| daemon.1.role() == v1::Role::Manager);
         let manager = manager
             .context("name a manager too; it is skipped if it runs this binary")?
             .0
@@ -165,7 +172,7 @@ impl<'a> Upgrade<'a> {
         let members = hosts.iter().zip(daemons).map(|(host, (client, status))| {
             let index = others
                 .iter()
-                .position(|it| status.node == Some(it.0.id.to_bytes()));
+                .position(|entry| status.node == Some(entry.0.id.to_bytes()));
             let entry =
                 others.remove(index.context("it is not a node of the first manager's cluster")?);
             cluster::check_health(&entry)?;
@@ -184,8 +191,9 @@ impl<'a> Upgrade<'a> {
         let members = all_pass(hosts, members)?;
         for (node, _) in &others {
             let about = &node.description;
-            let overtakes =
-                |it: &Member<'_>| !it.node.manages() && it.host.report.level > about.level;
+            let overtakes = |member: &Member<'_>| {
+                !member.node.manages() && member.host.report.level > about.level
+            };
             ensure!(
                 !(node.manages() && members.iter().any(overtakes)),
                 "managers are upgraded before workers; name {} too",
@@ -282,7 +290,7 @@ impl<'a> Upgrade<'a> {
             let other = self
                 .members
                 .iter()
-                .find(|it| it.node.manages() && it.node.id != node.id);
+                .find(|other| other.node.manages() && other.node.id != node.id);
             let Some(other) = other.filter(|_| before.allow_return(old, new)) else {
                 bail!(refusal);
             };
@@ -340,8 +348,8 @@ impl Levels {
         let lowest = |is_own| {
             let managers = nodes
                 .iter()
-                .filter(|it| it.0.manages() && (it.0.id == node.id) == is_own);
-            managers.map(|it| it.0.description.level).min()
+                .filter(|entry| entry.0.manages() && (entry.0.id == node.id) == is_own);
+            managers.map(|entry| entry.0.description.level).min()
         };
         Ok(Self {
             cluster: feature_level(manager).await?,
