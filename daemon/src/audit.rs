@@ -1,7 +1,7 @@
 //! The audit log: what users have asked of this node. It is outside the Raft state, so a refusal needs no quorum.
 //!
 //! A call is written when it arrives and again with its result, so that a crash in between leaves a trace. A full or hung
-//! disk holds up no call: the log then says how many entries it has lost.
+//! disk fails no call: the log then says how many entries it has lost.
 
 mod files;
 mod layer;
@@ -17,12 +17,14 @@ use tokio::sync::{mpsc, oneshot};
 use tokio::task::spawn_blocking;
 
 pub(crate) use files::ANONYMOUS;
-use files::{Entry, Outcome, Writer};
+use files::{Entry, Outcome, SYNC_INTERVAL, Writer};
 pub(crate) use layer::audited;
 
 /// Its directory in the data root.
 const DIRECTORY: &str = "audit";
 const QUEUE_LEN: usize = 4096;
+/// A call waits this long for a full queue, so that a flood slows down and hides no other call.
+const QUEUE_TIMEOUT: Duration = Duration::from_secs(1);
 /// How often a log without new entries is checked for expired ones.
 const EXPIRY_INTERVAL: Duration = Duration::from_secs(60 * 60);
 
@@ -54,7 +56,18 @@ impl AuditLog {
         }
     }
 
-    fn record(&self, entry: Entry) {
+    async fn record(&self, entry: Entry) {
+        // After a loss, the disk counts as hung until the writer takes the next batch.
+        if self.lost.load(Ordering::Relaxed) == 0
+            && let Ok(Ok(permit)) = tokio::time::timeout(QUEUE_TIMEOUT, self.queue.reserve()).await
+        {
+            permit.send(Queued::Entry(entry));
+        } else {
+            self.record_or_count(entry);
+        }
+    }
+
+    fn record_or_count(&self, entry: Entry) {
         if self.queue.try_send(Queued::Entry(entry)).is_err() {
             self.lost.fetch_add(1, Ordering::Relaxed);
         }
@@ -62,7 +75,7 @@ impl AuditLog {
 
     /// Records a request to the Engine API that was refused before it became a call.
     pub(crate) fn refused(&self, by: &str, request: &str) {
-        self.record(Entry::new(by, "engine-api", request, Outcome::Refused));
+        self.record_or_count(Entry::new(by, "engine-api", request, Outcome::Refused));
     }
 
     /// Returns the newest entries that match, newest first.
@@ -80,8 +93,8 @@ async fn write(directory: PathBuf, mut queued: mpsc::Receiver<Queued>, lost: Arc
     let mut writer = Writer::new(directory);
     loop {
         let mut batch = Vec::new();
-        if let Ok(0) =
-            tokio::time::timeout(EXPIRY_INTERVAL, queued.recv_many(&mut batch, QUEUE_LEN)).await
+        let pause = if writer.is_synced() { EXPIRY_INTERVAL } else { SYNC_INTERVAL };
+        if let Ok(0) = tokio::time::timeout(pause, queued.recv_many(&mut batch, QUEUE_LEN)).await
         {
             return;
         }
@@ -94,6 +107,7 @@ async fn write(directory: PathBuf, mut queued: mpsc::Receiver<Queued>, lost: Arc
                     Queued::Flush(flush) => drop(flush),
                 }
             }
+            writer.sync_if_due();
             writer
         });
         let Ok(returned) = written.await else { return };

@@ -48,8 +48,7 @@ use super::socket;
 use super::streams::RelayService;
 use super::volumes::VolumesService;
 
-/// Many times the window of one call, so that a forwarded connection that is not read does not block the others.
-const CONNECTION_WINDOW: u32 = 64 << 20;
+
 
 /// Runs the daemon until it gets a stop signal or hits a fatal error.
 ///
@@ -78,7 +77,7 @@ pub async fn serve(settings: Settings) -> anyhow::Result<()> {
     let visitors = UnixListenerStream::new(listener)
         .map(|stream| Ok::<_, std::io::Error>(ClientConnection::new(stream?, &hostname().into())));
     let users = Server::builder()
-        .initial_connection_window_size(CONNECTION_WINDOW)
+        .initial_connection_window_size(skep_proto::channel::CONNECTION_WINDOW)
         .add_routes(routes)
         .serve_with_incoming_shutdown(visitors, stop.clone().cancelled_owned());
     let users = tokio::spawn(users);

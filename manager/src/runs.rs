@@ -10,6 +10,7 @@ use skep_proto::option::{VOLUME_WRITERS, VolumeWriters};
 use skep_proto::run::{CLIENT_TIMEOUT, RunClient, SERVICE_LABEL, service_of};
 use skep_proto::service::Service;
 use skep_proto::spec::{Mount, MountSource, STACK_LABEL, ServiceSpec};
+use skep_proto::task::Task;
 use skep_proto::time::WallTime;
 
 use crate::decision::{Decisions, Observations, entry_with_change};
@@ -22,6 +23,8 @@ const DETACHED_KEPT: Duration = Duration::from_secs(60);
 const ATTACHED_KEPT: Duration = Duration::from_secs(3);
 /// Leaves room for the suffix in a name of 63 characters.
 const MAX_STEM: usize = 50;
+/// The label of a run that writes in place of its stopped service. It holds the targets of those mounts.
+const WRITES_LABEL: &str = "skep.run-writes";
 
 /// Returns the job for a run of `service`, and warnings for its user.
 pub(crate) fn job(
@@ -93,6 +96,7 @@ fn protect_data(state: &State, service: &Service, job: &mut ServiceSpec) -> Vec<
         return Vec::new();
     }
 
+    let mut warnings = Vec::new();
     // The planner follows a volume, but knows nothing of a directory.
     if mounts
         .iter()
@@ -105,6 +109,12 @@ fn protect_data(state: &State, service: &Service, job: &mut ServiceSpec) -> Vec<
         job.task
             .constraints
             .extend(last.map(|(_, node)| Constraint::equal(Key::Id, node.to_string())));
+        if last.is_none() && spec.task.constraints.is_empty() && state.nodes().nth(1).is_some() {
+            warnings.push(format!(
+                "{} has no task, so the run may get the bind mounts of any node; to choose one, give the service a constraint",
+                spec.name
+            ));
+        }
     }
 
     let is_stopped = (spec.mode.is_job() || spec.mode.replicas() == Some(0))
@@ -112,16 +122,17 @@ fn protect_data(state: &State, service: &Service, job: &mut ServiceSpec) -> Vec<
             .tasks_of(service.id)
             .all(|task| task.status.state.ended());
     if is_stopped {
-        // If the service is started meanwhile, it waits for the run.
+        let targets = Vec::from_iter(mounts.iter().map(|mount| mount.target.as_str()));
+        job.labels.insert(WRITES_LABEL.to_owned(), targets.join(", "));
+        // With this label, the node keeps other writers out even while the managers take it for down.
         if spec.task.container.written_volumes().next().is_some() && !shares_volume(state, service)
         {
             job.labels
                 .insert(VOLUME_WRITERS.label.to_owned(), "one".to_owned());
         }
-        return Vec::new();
+        return warnings;
     }
 
-    let mut warnings = Vec::new();
     for mount in mounts {
         mount.read_only = true;
         warnings.push(format!(
@@ -149,9 +160,35 @@ fn shares_volume(state: &State, service: &Service) -> bool {
     VolumeWriters::of(&service.spec.labels).is_none() && written.any(|(name, _)| is_own(name))
 }
 
+/// Returns why a pending task may not be placed yet: a service and the runs that write in its place take turns.
+pub(crate) fn wait_reason(state: &State, task: &Task) -> Option<String> {
+    let own = state.service(task.service)?;
+    let service = service_of(&own.spec).unwrap_or(own.id);
+    // A task on a down node is never reported as stopped.
+    let is_live = |task: &&Arc<Task>| {
+        !task.status.state.ended() && task.node.is_none_or(|node| !state.is_down(node))
+    };
+
+    if service != own.id {
+        let targets = own.spec.labels.get(WRITES_LABEL)?;
+        // A pending task counts, or the run would take the data between two tasks of the service.
+        if state.tasks_of(service).any(|task| is_live(&task)) {
+            let name = &state.service(service)?.spec.name;
+            return Some(format!("waiting for {name} to stop writing to {targets}"));
+        }
+    }
+
+    let mut runs = state.runs().filter(|run| service_of(&run.spec) == Some(service));
+    runs.find_map(|run| {
+        let targets = run.spec.labels.get(WRITES_LABEL)?;
+        state.tasks_of(run.id).filter(is_live).find_map(|task| task.node)?;
+        Some(format!("waiting for {} to stop writing to {targets}", run.spec.name))
+    })
+}
+
 /// Removes the runs that are over. A client removes its own, but it may be gone.
 pub(crate) fn decide(state: &State, observed: &Observations, decisions: &mut Decisions) {
-    for job in state.services().filter(|job| job.removed.is_none()) {
+    for job in state.runs().filter(|job| job.removed.is_none()) {
         match removal_time(state, job) {
             None => {}
             Some(at) if at > observed.wall => decisions.wake_at_wall(at, observed),
@@ -202,7 +239,7 @@ fn removal_time(state: &State, job: &Service) -> Option<WallTime> {
 
 #[cfg(test)]
 mod tests {
-    use skep_proto::ids::{ServiceId, TaskId};
+    use skep_proto::ids::{NodeId, ServiceId, TaskId};
     use skep_proto::spec::{ContainerSpec, Mode, TaskSpec, VolumeUse};
     use skep_proto::task::{TaskState, TaskStatus};
 
@@ -248,6 +285,48 @@ mod tests {
             );
             assert_eq!(warnings.len(), usize::from(read_only));
             assert_eq!(VolumeWriters::of(&job.labels).is_some(), is_sole);
+        }
+    }
+
+    #[test]
+    fn a_service_and_the_runs_that_write_to_its_directory_take_turns() {
+        let mut spec = database();
+        spec.mode = Mode::Replicated { replicas: 0 };
+        spec.task.container.mounts.push(Mount {
+            source: MountSource::Bind {
+                path: "/srv/rows".to_owned(),
+                propagation: Default::default(),
+                recursive: true,
+            },
+            target: "/data".to_owned(),
+            read_only: false,
+        });
+        let service = builders::service(ServiceId::new(1), spec);
+        let task_of = |id| builders::task(TaskId::new(id), ServiceId::new(id));
+
+        // 1 is the service, and the others are its runs.
+        for (placed, pending) in [(2, 1), (1, 2), (2, 3)] {
+            for reached in [TaskState::Running, TaskState::Complete] {
+                let mut state = State::default();
+                let mut changes = vec![
+                    Change::PutNode(builders::node(NodeId::new(1)).into()),
+                    Change::PutService(service.clone().into()),
+                ];
+                for id in [2, 3] {
+                    let (spec, _) = job(&state, &service, None, id);
+                    let run = builders::service(ServiceId::new(id.into()), spec);
+                    changes.push(Change::PutService(run.into()));
+                }
+                let mut task = task_of(placed);
+                task.node = Some(NodeId::new(1));
+                task.status = TaskStatus::of(reached, WallTime::default());
+                changes.push(Change::PutTask(task.into()));
+                let entry = Entry { changes, ..Entry::default() };
+                assert!(state.apply(1, &entry).is_fully_applied());
+
+                assert_eq!(state.runs().count(), 2);
+                assert_eq!(wait_reason(&state, &task_of(pending)).is_none(), reached.ended());
+            }
         }
     }
 

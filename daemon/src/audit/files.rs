@@ -1,12 +1,14 @@
-//! The files of the audit log: JSON lines, in segments that are named by their first time. All of it blocks.
+//! The files of the audit log: JSON lines, in segments that are named by their first time and their caller. All of it blocks.
+//!
+//! Space is taken from the caller that has the most, so a flood displaces only the entries of its own token or user.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::fs::{self, File};
 use std::io::{self, Write};
 use std::os::unix::fs::{DirBuilderExt, OpenOptionsExt};
 use std::path::{Path, PathBuf};
 use std::sync::atomic::{AtomicU64, Ordering};
-use std::time::{SystemTime, UNIX_EPOCH};
+use std::time::{Duration, Instant, SystemTime, UNIX_EPOCH};
 
 use serde::{Deserialize, Serialize};
 use skep_proto::message;
@@ -21,7 +23,15 @@ const MAX_AGE_NS: u64 = 90 * DAY_NS;
 const SEGMENT_BYTES: u64 = 1 << 20;
 /// The prefix and the size of each series of segments. Refusals have their own, so that a flood of them displaces no change.
 const SERIES: [(&str, u64); 2] = [("calls-", 224 << 20), ("refusals-", 32 << 20)];
+/// A segment counts as at least this, which limits their number.
+const MIN_SEGMENT_BYTES: u64 = 8 << 10;
 const MAX_TEXT_BYTES: usize = 1024;
+/// With this, a page of entries fits into one response.
+const MAX_OBJECT_BYTES: usize = 4096;
+/// The part of a caller's name that is in the name of a file.
+const MAX_CALLER_LEN: usize = 100;
+/// A single call is synced at once, and a burst this often. More would slow Raft's own writes down.
+pub(super) const SYNC_INTERVAL: Duration = Duration::from_millis(250);
 
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub(super) struct Entry {
@@ -53,6 +63,14 @@ fn nanos(time: SystemTime) -> u64 {
     .unwrap_or(u64::MAX)
 }
 
+/// An oversized request is recorded too.
+fn bounded(text: &str) -> String {
+    match text.split_at(text.floor_char_boundary(MAX_TEXT_BYTES)) {
+        (all, "") => all.to_owned(),
+        (start, _) => format!("{start}…"),
+    }
+}
+
 impl Entry {
     pub(super) fn new(by: &str, action: &str, object: &str, result: Outcome) -> Self {
         // The last digits tell the calls of one microsecond apart.
@@ -60,11 +78,6 @@ impl Entry {
         let at_ns = nanos(SystemTime::now()) / 1000 * 1000
             + SEQUENCE.fetch_add(1, Ordering::Relaxed) % 1000;
 
-        // An oversized request is recorded too.
-        let bounded = |text: &str| match text.split_at(text.floor_char_boundary(MAX_TEXT_BYTES)) {
-            (all, "") => all.to_owned(),
-            (start, _) => format!("{start}…"),
-        };
         Self {
             at_ns,
             by: bounded(by),
@@ -73,10 +86,37 @@ impl Entry {
             result,
         }
     }
+
+    /// Sets the object to the names of the distinct `words`, and counts those that do not fit.
+    pub(super) fn with_words(mut self, words: &[String], name_of: &dyn Fn(&str) -> Option<String>) -> Self {
+        let mut seen = BTreeSet::new();
+        let mut distinct = words.iter().filter(|word| !word.is_empty() && seen.insert(*word));
+        let mut names = Vec::new();
+        let mut bytes = 0;
+        while bytes < MAX_OBJECT_BYTES && let Some(word) = distinct.next() {
+            let name = name_of(word).unwrap_or_else(|| bounded(word));
+            bytes += name.len() + 1;
+            names.push(name);
+        }
+        names.dedup();
+
+        let omitted = distinct.count();
+        names.extend((omitted > 0).then(|| format!("(and {omitted} more)")));
+        self.object = names.join(" ");
+        self
+    }
+
+    /// The token or the user, without the machine, as a part of a file name.
+    fn caller(&self) -> String {
+        let name = self.by.chars().take_while(|letter| *letter != '@');
+        let is_safe = |letter: &char| letter.is_ascii_alphanumeric() || "-_.:".contains(*letter);
+        name.filter(is_safe).take(MAX_CALLER_LEN).collect()
+    }
 }
 
 struct Segment {
     path: PathBuf,
+    caller: String,
     first_ns: u64,
     last_ns: u64,
     bytes: u64,
@@ -90,17 +130,15 @@ fn segments(directory: &Path, prefix: &str) -> io::Result<Vec<Segment>> {
     };
     let mut found = Vec::from_iter(entries.flatten().filter_map(|entry| {
         let about = entry.metadata().ok()?;
+        let name = entry.file_name().into_string().ok()?;
+        let stem = name.strip_prefix(prefix)?.strip_suffix(".jsonl")?;
+        let (first_ns, caller) = stem.split_once('-').unwrap_or((stem, ""));
         Some(Segment {
-            first_ns: entry
-                .file_name()
-                .to_str()?
-                .strip_prefix(prefix)?
-                .strip_suffix(".jsonl")?
-                .parse()
-                .ok()?,
+            caller: caller.to_owned(),
+            first_ns: first_ns.parse().ok()?,
             // The clock of a file system is coarse.
             last_ns: nanos(about.modified().ok()?).saturating_add(2_000_000_000),
-            bytes: about.len(),
+            bytes: about.len().max(MIN_SEGMENT_BYTES),
             path: entry.path(),
         })
     }));
@@ -108,25 +146,36 @@ fn segments(directory: &Path, prefix: &str) -> io::Result<Vec<Segment>> {
     Ok(found)
 }
 
-/// Removes what is too old or too much. Returns whether anything went before its time.
-fn expire(directory: &Path, prefix: &str, max_bytes: u64, now_ns: u64) -> io::Result<bool> {
+/// Removes what is too old or too much. Returns the callers whose entries went before their time.
+fn expire(directory: &Path, prefix: &str, max_bytes: u64, now_ns: u64) -> io::Result<BTreeSet<String>> {
     let mut total = SEGMENT_BYTES;
-    let mut was_early = false;
+    let mut by_caller = BTreeMap::<String, Vec<Segment>>::new();
     for segment in segments(directory, prefix)? {
-        total += segment.bytes;
-        let is_old = now_ns.saturating_sub(segment.last_ns) > MAX_AGE_NS;
-        if is_old || total > max_bytes {
+        if now_ns.saturating_sub(segment.last_ns) > MAX_AGE_NS {
             fs::remove_file(segment.path)?;
-            was_early |= !is_old;
+        } else {
+            total += segment.bytes;
+            by_caller.entry(segment.caller.clone()).or_default().push(segment);
         }
     }
-    Ok(was_early)
+
+    let mut shortened = BTreeSet::new();
+    while total > max_bytes {
+        let largest = by_caller.values_mut().max_by_key(|own| own.iter().map(|segment| segment.bytes).sum::<u64>());
+        let Some(oldest) = largest.and_then(Vec::pop) else { break };
+        fs::remove_file(oldest.path)?;
+        total -= oldest.bytes;
+        shortened.insert(oldest.caller);
+    }
+    Ok(shortened)
 }
 
 pub(super) struct Writer {
     directory: PathBuf,
-    /// The current segment of each series, with its first time.
-    open: [Option<(File, u64)>; 2],
+    /// The first time of the current segment, by series and caller.
+    current: BTreeMap<(&'static str, String), u64>,
+    unsynced: BTreeSet<PathBuf>,
+    sync_due: Instant,
     lost: u64,
     expired_ns: u64,
 }
@@ -135,10 +184,30 @@ impl Writer {
     pub(super) fn new(directory: PathBuf) -> Self {
         Self {
             directory,
-            open: [None, None],
+            current: BTreeMap::new(),
+            unsynced: BTreeSet::new(),
+            sync_due: Instant::now(),
             lost: 0,
             expired_ns: 0,
         }
+    }
+
+    pub(super) fn is_synced(&self) -> bool {
+        self.unsynced.is_empty()
+    }
+
+    pub(super) fn sync_if_due(&mut self) {
+        if self.is_synced() || Instant::now() < self.sync_due {
+            return;
+        }
+        for path in std::mem::take(&mut self.unsynced) {
+            if let Err(error) = File::open(path).and_then(|file| file.sync_all())
+                && error.kind() != io::ErrorKind::NotFound
+            {
+                tracing::error!(%error, "cannot sync the audit log");
+            }
+        }
+        self.sync_due = Instant::now() + SYNC_INTERVAL;
     }
 
     /// Removes old segments, and writes down what is missing.
@@ -146,19 +215,16 @@ impl Writer {
         let now_ns = nanos(SystemTime::now());
         if now_ns.abs_diff(self.expired_ns) >= HOUR_NS {
             self.expired_ns = now_ns;
+            self.current.retain(|_, first_ns| now_ns.wrapping_sub(*first_ns) < DAY_NS);
             for (prefix, max_bytes) in SERIES {
-                let object = format!(
-                    "the oldest {}, at the size limit",
-                    prefix.trim_end_matches('-')
-                );
                 match expire(&self.directory, prefix, max_bytes, now_ns) {
-                    Ok(false) => {}
-                    Ok(true) => self.append(&Entry::new(
-                        "skep",
-                        "drop-audit-entries",
-                        &object,
-                        Outcome::Accepted,
-                    )),
+                    Ok(callers) => {
+                        let series = prefix.trim_end_matches('-');
+                        for caller in callers {
+                            let object = format!("the oldest {series} of {caller}, at the size limit");
+                            self.append(&Entry::new("skep", "drop-audit-entries", &object, Outcome::Accepted));
+                        }
+                    }
                     Err(error) => {
                         tracing::warn!(%error, "cannot remove an old part of the audit log")
                     }
@@ -196,44 +262,26 @@ impl Writer {
     }
 
     fn write(&mut self, entry: &Entry) -> io::Result<()> {
-        let series = usize::from(entry.result == Outcome::Refused);
-        let now_ns = nanos(SystemTime::now());
-        let has_room = |(file, first_ns): &(File, u64)| {
-            let about = file.metadata();
-            now_ns.wrapping_sub(*first_ns) < DAY_NS
-                && about.is_ok_and(|about| {
-                    about.len() < SEGMENT_BYTES && std::os::unix::fs::MetadataExt::nlink(&about) > 0
-                })
-        };
-        let current = match self.open[series].take().filter(has_room) {
-            Some(current) => current,
-            None => {
-                self.expired_ns = 0;
-                fs::DirBuilder::new()
-                    .recursive(true)
-                    .mode(0o700)
-                    .create(&self.directory)?;
-                let path = self
-                    .directory
-                    .join(format!("{}{now_ns}.jsonl", SERIES[series].0));
-                (
-                    File::options()
-                        .append(true)
-                        .create(true)
-                        .mode(0o600)
-                        .open(path)?,
-                    now_ns,
-                )
-            }
-        };
+        let (prefix, _) = SERIES[usize::from(entry.result == Outcome::Refused)];
+        let caller = entry.caller();
+        let path_of = |first_ns: u64| self.directory.join(format!("{prefix}{first_ns}-{caller}.jsonl"));
 
-        // A failed write may have left half a line.
-        let separator = if self.lost > 0 { "\n" } else { "" };
-        let line = format!("{separator}{}\n", serde_json::to_string(entry)?);
-        self.open[series]
-            .insert(current)
-            .0
-            .write_all(line.as_bytes())
+        let first_ns = self.current.entry((prefix, caller.clone())).or_default();
+        let length = path_of(*first_ns).metadata().map_or(SEGMENT_BYTES, |about| about.len());
+        if length >= SEGMENT_BYTES {
+            *first_ns = nanos(SystemTime::now());
+            self.expired_ns = 0;
+            fs::DirBuilder::new().recursive(true).mode(0o700).create(&self.directory)?;
+            self.unsynced.insert(self.directory.clone());
+        }
+
+        let path = path_of(*first_ns);
+        let mut file = File::options().append(true).create(true).mode(0o600).open(&path)?;
+        self.unsynced.insert(path);
+        let end = file.metadata()?.len();
+        let line = serde_json::to_string(entry)? + "\n";
+        // Half a line would spoil the next one.
+        file.write_all(line.as_bytes()).inspect_err(|_| drop(file.set_len(end)))
     }
 }
 
@@ -308,11 +356,66 @@ mod tests {
         assert_eq!(results(path, 9, None), ["unknown", "refused", "accepted"]);
         assert_eq!(results(path, 1, Some(last_ns)), ["refused"]);
 
-        assert!(expire(path, "refusals-", SEGMENT_BYTES, last_ns).unwrap());
-        assert!(!expire(path, "calls-", u64::MAX, last_ns + 89 * DAY_NS).unwrap());
+        assert!(!writer.is_synced());
+        writer.sync_if_due();
+        assert!(writer.is_synced());
+
+        assert!(expire(path, "refusals-", SEGMENT_BYTES, last_ns).unwrap().contains("anna"));
+        assert!(expire(path, "calls-", u64::MAX, last_ns + 89 * DAY_NS).unwrap().is_empty());
         assert_eq!(results(path, 9, None), ["unknown", "unknown", "accepted"]);
-        assert!(!expire(path, "calls-", u64::MAX, last_ns + 91 * DAY_NS).unwrap());
+        assert!(expire(path, "calls-", u64::MAX, last_ns + 91 * DAY_NS).unwrap().is_empty());
         assert!(results(path, 9, None).is_empty());
+    }
+
+    #[test]
+    fn a_flood_displaces_only_the_entries_of_its_token() {
+        let directory = tempfile::tempdir().unwrap();
+        let path = directory.path();
+        let mut writer = Writer::new(path.to_owned());
+        writer.append(&Entry::new("anna@a", "exec", "web", Outcome::Accepted));
+        for address in 0..2000 {
+            let by = format!("token:ci@{address}");
+            writer.append(&Entry::new(&by, "exec", &"x".repeat(1000), Outcome::Failed));
+        }
+
+        let shortened = expire(path, "calls-", 2 * SEGMENT_BYTES, 0).unwrap();
+        assert_eq!(Vec::from_iter(shortened), ["token:ci"]);
+        assert_eq!(results(path, 2000, None).last().unwrap(), "accepted");
+    }
+
+    #[test]
+    fn a_query_filters_by_caller_object_result_and_time() {
+        let directory = tempfile::tempdir().unwrap();
+        let mut writer = Writer::new(directory.path().to_owned());
+        for (at_ns, by, object, result) in [
+            (1, "anna@a", "web", Outcome::Accepted),
+            (2, "token:ci@b", "web", Outcome::Refused),
+            (3, "token:ci@b", "db", Outcome::Failed),
+        ] {
+            writer.append(&Entry { at_ns, ..Entry::new(by, "exec", object, result) });
+        }
+
+        for (mut query, expected) in [
+            (message!(v2::AuditQuery { by: "anna".to_owned() }), vec![1]),
+            (message!(v2::AuditQuery { object: "web".to_owned() }), vec![2, 1]),
+            (message!(v2::AuditQuery { only_refused: true }), vec![2]),
+            (message!(v2::AuditQuery { since_ns: 2 }), vec![3, 2]),
+        ] {
+            query.limit = 9;
+            let found = read(directory.path(), &query).unwrap();
+            assert_eq!(Vec::from_iter(found.iter().map(|entry| entry.at_ns)), expected);
+        }
+    }
+
+    #[test]
+    fn repeated_words_hide_nothing_and_omitted_words_are_counted() {
+        let object = |words: Vec<String>| {
+            Entry::new("", "", "", Outcome::Unknown).with_words(&words, &|_| None).object
+        };
+        let padded = ["a", "b"].repeat(9000).into_iter().chain(["db"]);
+        assert_eq!(object(padded.map(str::to_owned).collect()), "a b db");
+        let many = (0..600).map(|number| format!("{number:07}"));
+        assert!(object(many.collect()).ends_with("0000511 (and 88 more)"));
     }
 
     #[test]

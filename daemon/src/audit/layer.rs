@@ -38,8 +38,11 @@ const UNRECORDED: [&str; 6] = [
 ];
 /// The length of gRPC's prefix of a message.
 const PREFIX: usize = 5;
-/// More than fit into an entry.
-const MAX_WORDS: usize = 512;
+/// Calls that a word of their request turns into another action: the method, the start of the word, and that action.
+const VARIANTS: [(&str, &str, &str); 2] = [
+    ("/AdvanceTurn", "step=cancel", "end-turn"),
+    ("/BeginRelease", "rollback_to=", "rollback-stack"),
+];
 
 /// Returns `routes` with their calls recorded in `log`.
 pub(crate) fn audited(routes: Routes, log: AuditLog, streams: Streams) -> Routes {
@@ -140,21 +143,17 @@ impl Audited {
         } else {
             peek(request).await
         };
-        let action = action(uri.path());
-        let is_change = !only_reads(uri.path()) && !subject.is_preview;
+        let variant = variant(uri.path(), &subject);
+        let action = variant.map_or_else(|| action(uri.path()), str::to_owned);
+        let is_change = (variant.is_some() || !only_reads(uri.path())) && !subject.is_preview;
         let entry = |by: String| {
-            Entry::new(
-                &by,
-                &action,
-                &object(&subject, names.as_ref()),
-                Outcome::Unknown,
-            )
+            Entry::new(&by, &action, "", Outcome::Unknown).with_words(&subject.words, &|id| names.as_ref()?.of_id(id))
         };
 
         let mut arrived = None;
         if is_change && !is_anonymous {
             let by = source.name(names.as_ref()).await;
-            self.log.record(arrived.insert(entry(by)).clone());
+            self.log.record(arrived.insert(entry(by)).clone()).await;
         }
         let response = self.routes.call(request).await?;
 
@@ -168,7 +167,7 @@ impl Audited {
         }
         if let Some(mut entry) = arrived {
             entry.result = result;
-            self.log.record(entry);
+            self.log.record(entry).await;
         }
         Ok(response)
     }
@@ -244,26 +243,32 @@ fn only_reads(path: &str) -> bool {
             .any(|method| path.rsplit('/').next() == Some(method))
 }
 
-fn object(subject: &Subject, names: Option<&Names>) -> String {
-    let words = subject
-        .words
-        .iter()
-        .filter(|word| !word.is_empty())
-        .take(MAX_WORDS);
-    let mut words = Vec::from_iter(words.map(|word| {
-        names
-            .and_then(|names| names.of_id(word))
-            .unwrap_or_else(|| word.clone())
-    }));
-    words.dedup();
-    words.join(" ")
+fn variant(path: &str, subject: &Subject) -> Option<&'static str> {
+    let (_, start, action) = VARIANTS.into_iter().find(|(method, ..)| path.ends_with(method))?;
+    subject.words.iter().any(|word| word.starts_with(start)).then_some(action)
 }
 
 #[cfg(test)]
 mod tests {
+    use prost::Message;
     use skep_manager::api::{CALLS, Permission};
+    use skep_proto::message;
+    use skep_proto::wire::v2;
 
     use super::*;
+
+    #[test]
+    fn the_end_of_a_turn_and_a_rollback_have_their_own_actions() {
+        let action_of = |path: &str, request: Vec<u8>| variant(path, &Subject::of(path, &request));
+        for (step, expected) in [(v2::TurnStep::Cancel, Some("end-turn")), (v2::TurnStep::Extend, None)] {
+            let request = message!(v2::AdvanceTurnRequest { step: step.into() });
+            assert_eq!(action_of("/skep.v2.Maintenance/AdvanceTurn", request.encode_to_vec()), expected);
+        }
+        for (rollback_to, expected) in [(Some(0), Some("rollback-stack")), (None, None)] {
+            let request = message!(v2::BeginReleaseRequest { rollback_to });
+            assert_eq!(action_of("/skep.v2.Stacks/BeginRelease", request.encode_to_vec()), expected);
+        }
+    }
 
     #[test]
     fn changes_and_reads_of_secrets_are_recorded_and_other_reads_are_not() {

@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 
 use skep_proto::message;
-use skep_proto::wire::v2::{UsageBuffer, UsageHistory, UsagePoint, UsageQuery};
+use skep_proto::wire::v2::{SilentNode, UsageBuffer, UsageHistory, UsagePoint, UsageQuery};
 
 /// The name of the machine's own series.
 pub(super) const MACHINE: &str = "";
@@ -80,8 +80,13 @@ pub(super) fn add(buffer: &mut UsageBuffer, at_s: u32, samples: BTreeMap<String,
                 series.day.len(),
             ))
         });
-        buffer.series = all.into_iter().take(MAX_SERIES).collect();
+        for (_, dropped) in all.split_off(MAX_SERIES) {
+            let last_s = dropped.day.last().map(|point| point.start_s);
+            buffer.dropped_s = buffer.dropped_s.max(last_s);
+        }
+        buffer.series = all.into_iter().collect();
     }
+    buffer.dropped_s.take_if(|dropped_s| at_s.abs_diff(*dropped_s) >= DAY.span_s);
 }
 
 pub(super) fn read(buffer: &UsageBuffer, query: &UsageQuery) -> UsageHistory {
@@ -108,7 +113,14 @@ pub(super) fn read(buffer: &UsageBuffer, query: &UsageQuery) -> UsageHistory {
         }
     }
     let scale = if query.last_hour { HOUR } else { DAY };
+    // A series that has a point from before the last drop was not dropped.
+    let first = buffer.series.get(&query.service).and_then(|series| series.day.first());
+    let is_incomplete = query.service != MACHINE
+        && buffer.dropped_s.is_some_and(|dropped_s| first.is_none_or(|point| point.start_s >= dropped_s));
+    let reason = format!("it has run more than the {MAX_SERIES} services in a day that it keeps charts for");
+    let silent = Vec::from_iter(is_incomplete.then(|| message!(SilentNode { reason })));
     message!(UsageHistory {
+        silent,
         step_s: scale.step_s,
         points
     })
@@ -163,5 +175,9 @@ mod tests {
             (machine.hour.len(), machine.day.len(), buffer.series.len()),
             (60, 288, MAX_SERIES)
         );
+        for (service, notices) in [(MACHINE, 0), ("job900", 1)] {
+            let query = message!(UsageQuery { service: service.to_owned() });
+            assert_eq!(read(&buffer, &query).silent.len(), notices);
+        }
     }
 }

@@ -80,7 +80,11 @@ impl History for Control {
             silent: found.silent
         });
         let mut sums = BTreeMap::<u32, v2::UsagePoint>::new();
-        for (_, history) in found.responses {
+        for (node, history) in found.responses {
+            for mut incomplete in history.silent {
+                incomplete.name.clone_from(&node.description.hostname);
+                merged.silent.push(incomplete);
+            }
             merged.step_s = history.step_s;
             merged.machine = history.machine;
             for point in history.points {

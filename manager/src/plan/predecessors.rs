@@ -13,6 +13,10 @@ pub(super) fn wait_reason(state: &State, spec: &TaskSpec, task: &Task) -> Option
     if spec.container.mounts.is_empty() {
         return None;
     }
+    if let Some(reason) = crate::runs::wait_reason(state, task) {
+        return Some(reason);
+    }
+
     state.removed_services().next()?;
     // A slot that has run has shared the data with the removed service, and takes nothing over.
     if slot_volumes::last_run(state, task.service, task.slot).is_some() {

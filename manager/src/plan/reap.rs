@@ -61,6 +61,10 @@ fn clear_slot(draft: &mut Draft<'_>, service: ServiceId, slot: Slot) {
     }
     let needed = still_needed(&draft.state, service, slot);
     let service = draft.state.service(service);
+    // Only its task shows that a run has started, and must not start again.
+    if service.is_some_and(|job| skep_proto::run::service_of(&job.spec).is_some()) {
+        return;
+    }
     let with_data = service.and_then(|it| Some(stateful::last_user(&draft.state, it, slot)?.id));
     for task in history.into_iter().skip(kept) {
         if ![needed, with_data].contains(&Some(task.id)) {

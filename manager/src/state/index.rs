@@ -85,6 +85,12 @@ impl State {
 
     pub(super) fn index_service(&mut self, id: ServiceId, new: Option<Arc<Service>>) {
         self.index_options(id, new.as_deref().filter(|it| it.removed.is_none()));
+        if new.as_ref().is_some_and(|job| skep_proto::run::service_of(&job.spec).is_some()) {
+            self.index.runs.insert(id);
+        } else {
+            self.index.runs.remove(&id);
+        }
+
         let old = self.services.get(&id).zip(new.as_ref());
         let found_alike = old.is_some_and(|(old, new)| same_index_keys(old, new));
         if found_alike && let Some(service) = &new {

@@ -362,6 +362,8 @@ struct Index {
     updating: OrdSet<ServiceId>,
     /// Services with a rebalance in progress.
     rebalancing: OrdSet<ServiceId>,
+    /// The jobs of `service run`, including removed ones.
+    runs: OrdSet<ServiceId>,
     /// Services that still need a VIP or port allocated.
     lacking: OrdSet<ServiceId>,
     /// Nodes that are down.

@@ -177,6 +177,11 @@ impl State {
             .filter_map(|id| self.services.get(id))
     }
 
+    /// Returns the jobs of `service run`, including removed ones.
+    pub(crate) fn runs(&self) -> impl Iterator<Item = &Arc<Service>> {
+        self.index.runs.iter().filter_map(|id| self.services.get(id))
+    }
+
     /// Returns the services with a rebalance in progress, ascending by id.
     pub fn rebalancing(&self) -> impl Iterator<Item = &Arc<Service>> {
         let ids = self.index.rebalancing.iter();

@@ -155,12 +155,11 @@ impl LogSession {
         let first = self.numbers;
         let mut tasks = Vec::new();
         for log in logs {
-            let (Ok(task), Ok(service)) = (
-                log.task.parse::<TaskId>(),
-                log.service_id.parse::<ServiceId>(),
-            ) else {
+            let Ok(task) = log.task.parse::<TaskId>() else {
                 continue;
             };
+            // A log whose description is damaged has no service.
+            let service = log.service_id.parse().unwrap_or(ServiceId::new(0));
             let source = v1::LogSource {
                 number: self.numbers,
                 task: task.to_bytes(),

@@ -1,5 +1,6 @@
 //! Reads one task's log from its node.
 
+use std::error::Error;
 use std::sync::Arc;
 use std::time::{Duration, Instant, SystemTime, UNIX_EPOCH};
 
@@ -125,9 +126,15 @@ async fn read(
             Stop::Refused(reason) => return Err(reason),
             Stop::Broken(reason) => reason,
         };
-        let Some(place) = position.filter(|place| range.follow && place.caught_up) else {
+        if !range.follow {
             return Err(reason);
-        };
+        }
+        let place = position.unwrap_or_default();
+        // The merge of the existing lines must not wait for this node.
+        if !place.caught_up && broken.is_none() {
+            let notice = SourceMessage::Lost(format!("{reason}; trying again"));
+            drop(sender.send(notice).await);
+        }
         match broken {
             Some((at, since)) if at == place && since.elapsed() > RECONNECT_TIMEOUT => {
                 return Err(reason);
@@ -176,7 +183,8 @@ async fn read_once(
         Ok(Ok(answers)) => answers.into_inner(),
         // The task ended before it had a container, or its container has been removed.
         Ok(Err(status)) if status.code() == Code::NotFound => return Stop::Over,
-        Ok(Err(status)) if status.code() == Code::Unavailable => {
+        // Only an error of the transport has a source.
+        Ok(Err(status)) if status.code() == Code::Unavailable || status.source().is_some() => {
             return Stop::Broken(describe(&status));
         }
         Ok(Err(status)) => return Stop::Refused(describe(&status)),

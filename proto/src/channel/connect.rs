@@ -166,7 +166,7 @@ pub fn innermost(error: &tonic::transport::Error) -> String {
 
 /// Returns an endpoint without keepalive. Its URI is never resolved, because the connector dials. On a local socket the
 /// kernel reports a dead peer, and a slow daemon is waited for.
-fn endpoint() -> Endpoint {
+pub fn endpoint() -> Endpoint {
     let uri = Uri::from_static("http://node.skep.internal");
     Endpoint::from(uri)
         .initial_stream_window_size(STREAM_WINDOW)

@@ -27,7 +27,7 @@ pub use access::{AccessError, AccessToken};
 pub use anonymous::limit_key;
 pub use authorize::{caller, peer_of, required};
 pub use connect::{
-    ConnectError, connect, connect_lazy, connect_pinned, connect_unix, has_address, innermost,
+    ConnectError, connect, connect_lazy, connect_pinned, connect_unix, endpoint, has_address, innermost,
 };
 pub use identity::{
     BACKDATED, Credentials, Identity, IdentityError, renewal, validity, was_signed_by,
@@ -61,8 +61,9 @@ pub const KEEPALIVE_TIMEOUT: Duration = Duration::from_secs(2);
 pub const CONNECT_TIMEOUT: Duration = Duration::from_secs(3);
 /// Flow-control window per stream, in bytes: a round trip of 8 ms at 1 Gbit/s.
 const STREAM_WINDOW: u32 = 1024 * 1024;
-/// Flow-control window per connection, in bytes.
-const CONNECTION_WINDOW: u32 = 4 * STREAM_WINDOW;
+/// Flow-control window per connection, in bytes. Each stream that is not read takes its whole window out of it, so it
+/// covers more streams than a node forwards.
+pub const CONNECTION_WINDOW: u32 = 1024 * STREAM_WINDOW;
 /// Maximum HTTP/2 frame size of responses. Each frame is written separately and wakes its reader; at the default 16 KiB
 /// that costs a blob transfer more than encryption does.
 const MAX_FRAME_SIZE: u32 = 128 * 1024;

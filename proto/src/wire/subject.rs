@@ -9,7 +9,7 @@ enum Field {
     Name,
     /// A command line. Its arguments may be passwords.
     Program,
-    Port,
+    Number(&'static str),
     Flag(&'static str),
     Choice(&'static str, &'static [(u64, &'static str)]),
     Preview,
@@ -72,7 +72,7 @@ impl Subject {
 
     fn number(&mut self, field: &Field, number: u64) {
         match field {
-            Field::Port => self.words.push(format!("port={number}")),
+            Field::Number(name) => self.words.push(format!("{name}={number}")),
             Field::Flag(name) if number != 0 => self.words.push(format!("{name}=true")),
             Field::Choice(name, values) => {
                 let value = values.iter().find(|(known, _)| *known == number);

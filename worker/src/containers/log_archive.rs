@@ -1,7 +1,7 @@
 //! Keeps the logs of removed tasks, within an age and a size. All of it blocks.
 //!
-//! Each log has a directory with links to its files. The description is written last, so a directory without one is
-//! left over from a crash, and the task then still has its log.
+//! Each log has a directory with links to its files. A log whose description cannot be read is kept like any other, and
+//! is found only by the ID of its task.
 
 #[cfg(test)]
 mod tests;
@@ -50,6 +50,8 @@ struct Index {
     /// Ascending by the end of the task.
     logs: Vec<Kept>,
     gaps: LogGaps,
+    /// The descriptions that may not be on the disk yet. The removal of a task does not wait for that.
+    unsynced: Vec<PathBuf>,
 }
 
 #[derive(Debug)]
@@ -150,22 +152,32 @@ pub(crate) fn rotation_gap(
     }))
 }
 
+/// Reads the description of a kept log, or else takes what its directory shows.
+fn read_description(directory: &Path) -> Option<TaskLog> {
+    let task = directory.file_name()?.to_str()?;
+    let bytes = fs::read(directory.join(DESCRIPTION)).unwrap_or_default();
+    if let Ok(about) = TaskLog::decode(&*bytes) && about.task == task {
+        return Some(about);
+    }
+
+    files_in(directory).first()?;
+    tracing::warn!(task.id = task, "cannot read the description of a kept log; read the log with: skep task logs {task}");
+    let kept_at = directory.metadata().ok()?.modified().ok()?;
+    Some(message!(TaskLog {
+        task: task.to_owned(),
+        name: "unknown".to_owned(),
+        ended_ms: millis(kept_at),
+    }))
+}
+
 impl LogArchive {
-    /// Reads what is kept. A damaged part is removed: old logs must not keep a node from running tasks.
+    /// Reads what is kept. It cannot fail: old logs must not keep a node from running tasks.
     pub(crate) fn open(root: PathBuf) -> Self {
         let mut index = Index::default();
         for entry in fs::read_dir(&root).into_iter().flatten().flatten() {
             let directory = entry.path();
-            let bytes = fs::read(directory.join(DESCRIPTION)).unwrap_or_default();
-            match TaskLog::decode(&*bytes) {
-                Ok(about) if entry.file_name() == *about.task => {
-                    index.logs.push(Kept {
-                        about,
-                        bytes: weight(&directory),
-                    });
-                }
-                _ if directory.is_dir() => drop(fs::remove_dir_all(directory)),
-                _ => {}
+            if let Some(about) = read_description(&directory) {
+                index.logs.push(Kept { about, bytes: weight(&directory) });
             }
         }
         index.logs.sort_by_key(|kept| kept.about.ended_ms);
@@ -181,9 +193,12 @@ impl LogArchive {
     pub(crate) fn keep(&self, mut about: TaskLog, directory: &Path) {
         let files = files_in(directory);
         let mut index = self.index.lock();
-        if files.is_empty() || index.logs.iter().any(|kept| kept.about.task == about.task) {
+        let is_complete = |kept: &Kept| kept.about.task == about.task && !kept.about.service_id.is_empty();
+        if files.is_empty() || index.logs.iter().any(is_complete) {
             return;
         }
+        // A crash may have interrupted an earlier call.
+        index.logs.retain(|kept| kept.about.task != about.task);
 
         let position = index
             .logs
@@ -197,6 +212,7 @@ impl LogArchive {
             });
 
         let target = self.root.join(&about.task);
+        index.unsynced.push(target.join(DESCRIPTION));
         match link(&files, &about, &target) {
             Ok(()) => index.logs.insert(
                 position,
@@ -210,6 +226,15 @@ impl LogArchive {
                 drop(fs::remove_dir_all(target));
                 index.note_gap(about, LogGapCause::Space);
             }
+        }
+    }
+
+    /// Makes the logs that were kept since the last call survive a power loss.
+    pub(crate) fn sync(&self) {
+        let unsynced = std::mem::take(&mut self.index.lock().unsynced);
+        for path in unsynced {
+            // It may have been trimmed already.
+            drop(fs::File::open(path).and_then(|file| file.sync_all()));
         }
     }
 
@@ -279,6 +304,8 @@ fn link(files: &[(PathBuf, u64)], about: &TaskLog, target: &Path) -> io::Result<
         .create(target)?;
     for (file, _) in files {
         let kept = target.join(file.file_name().unwrap_or_default());
+        // An interrupted call may have left half a copy.
+        drop(fs::remove_file(&kept));
         match fs::hard_link(file, &kept) {
             Err(error) if error.kind() == io::ErrorKind::CrossesDevices => {
                 fs::copy(file, kept).map(drop)?

@@ -33,6 +33,7 @@ pub(super) async fn run(table: Containers, store: Store, data_root: PathBuf) {
                 budget(store.is_above_threshold(), free),
                 wall_now().unix_millis(),
             );
+            archive.sync();
         }
     };
     loop {

@@ -13,7 +13,7 @@ use hyper_util::rt::TokioIo;
 use skep_proto::channel::{ConnectError, innermost};
 use tokio::io::{AsyncBufRead, AsyncBufReadExt, AsyncReadExt, AsyncWriteExt, BufReader, Join};
 use tokio::process::{Child, ChildStdin, ChildStdout, Command};
-use tonic::transport::{Channel, Endpoint};
+use tonic::transport::Channel;
 
 use super::sudo::{self, NEEDS_PASSWORD, NeedsPassword, Password, Sudo};
 
@@ -318,7 +318,7 @@ impl Ssh {
                 std::io::Result::Ok(TokioIo::new(pipe))
             }
         });
-        let channel = Endpoint::from_static("http://node.skep.internal")
+        let channel = skep_proto::channel::endpoint()
             .connect_with_connector(dial)
             .await;
         channel.map_err(|error| ConnectError::Network {

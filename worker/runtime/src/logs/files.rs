@@ -6,7 +6,7 @@ use std::fs::File;
 use std::io::{self, Read, Seek, SeekFrom};
 use std::os::unix::fs::{FileExt, MetadataExt};
 use std::path::Path;
-use std::time::SystemTime;
+use std::time::{Duration, SystemTime};
 
 use flate2::read::GzDecoder;
 
@@ -14,6 +14,8 @@ use flate2::read::GzDecoder;
 const MAX_FILES: u32 = 10_000;
 /// Block size in bytes for reading backwards.
 const BLOCK: u64 = 64 << 10;
+/// The clock of a file system is coarse, so a file may look older than its last line.
+const CLOCK_MARGIN: Duration = Duration::from_secs(2);
 
 /// An open log file with its identity, since rotation changes its name. Offsets are those of its uncompressed content.
 #[derive(Debug)]
@@ -106,10 +108,10 @@ impl OpenLogFile {
 
     /// The length of a file that can still grow or be truncated. A compressed one is always read to its end.
     pub fn length(&self) -> io::Result<u64> {
-        match self.is_compressed {
-            true => Ok(self.offset),
-            false => Ok(self.file.metadata()?.len()),
+        if self.is_compressed {
+            return Ok(self.offset);
         }
+        Ok(self.file.metadata()?.len())
     }
 
     /// Moves to an offset.
@@ -186,7 +188,7 @@ impl OpenLogFile {
     /// Returns whether the file was last written before `since`.
     pub fn ends_before(&self, since: SystemTime) -> bool {
         let modified = self.file.metadata().and_then(|about| about.modified());
-        modified.is_ok_and(|modified| modified < since)
+        modified.is_ok_and(|modified| since.duration_since(modified).is_ok_and(|age| age > CLOCK_MARGIN))
     }
 }
 
@@ -209,8 +211,10 @@ pub fn snapshot(path: &Path) -> io::Result<VecDeque<OpenLogFile>> {
             break;
         }
         let Some(file) = file else { continue };
-        if !files.iter().any(|known| known.is(&file)) {
-            files.push_front(file);
+        match files.iter().position(|known| known.is(&file)) {
+            // After several rotations, the files that were opened since then may be newer. The older ones come again.
+            Some(position) => drop(files.drain(..position)),
+            None => files.push_front(file),
         }
     }
     Ok(files)

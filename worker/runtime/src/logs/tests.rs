@@ -289,3 +289,30 @@ fn what_a_killed_supervisor_leaves_is_read_once() {
     fs::write(name("3.gz"), "damaged").unwrap();
     assert_eq!(all(&log), [1, 2]);
 }
+
+#[test]
+fn a_file_that_looks_older_than_its_last_line_is_read() {
+    let mut log = Log::new();
+    log.write(2);
+    let file = fs::File::open(log.path()).unwrap();
+    file.set_modified(at(0, 1) - Duration::from_millis(4)).unwrap();
+    log.rotate(9);
+    log.write(1);
+
+    let range = Range { since: Some(at(0, 1)), ..Range::default() };
+    assert_eq!(drain(&mut log.reader(range)), [1, 2]);
+}
+
+#[test]
+fn two_rotations_during_a_scan_do_not_reorder_the_files() {
+    let mut log = Log::new();
+    log.write(1);
+    log.rotate(9);
+    log.write(1);
+    log.rotate(9);
+    // The reader opens the current file before both rotations.
+    fs::hard_link(log.path().with_extension("2"), log.path()).unwrap();
+    let mut reader = log.reader(Range::default());
+    fs::remove_file(log.path()).unwrap();
+    assert_eq!(drain(&mut reader), [0, 1]);
+}

@@ -74,3 +74,20 @@ fn an_interrupted_or_repeated_removal_keeps_one_log() {
     add(&archive, "silent", 2, 1, &[]);
     assert_eq!(tasks(&archive), ["api1"]);
 }
+
+#[test]
+fn a_log_with_a_damaged_description_is_kept_and_a_foreign_directory_is_left_alone() {
+    let root = tempfile::tempdir().unwrap();
+    add(&LogArchive::open(root.path().to_owned()), "api", 1, 1, &[LOG]);
+    fs::write(root.path().join("api1").join(DESCRIPTION), [0xff]).unwrap();
+    fs::create_dir(root.path().join("lost+found")).unwrap();
+
+    let archive = LogArchive::open(root.path().to_owned());
+    archive.trim(MAX_BYTES, millis(SystemTime::now()));
+    assert_eq!(tasks(&archive), ["api1"]);
+    assert!(archive.path("api1").exists());
+
+    archive.trim(0, 1);
+    assert!(!archive.path("api1").exists());
+    assert!(root.path().join("lost+found").exists());
+}
