@@ -41,7 +41,7 @@ pub(crate) async fn trim_periodically() {
     loop {
         for _ in 0..MAX_INTERVALS {
             let before = cpu_time();
-            tokio::time::sleep(INTERVAL).await;
+            skep_proto::tick::wait(INTERVAL).await;
             if cpu_time().saturating_sub(before) < BUSY {
                 break;
             }

@@ -93,9 +93,12 @@ async fn write(directory: PathBuf, mut queued: mpsc::Receiver<Queued>, lost: Arc
     let mut writer = Writer::new(directory);
     loop {
         let mut batch = Vec::new();
-        let pause = if writer.is_synced() { EXPIRY_INTERVAL } else { SYNC_INTERVAL };
-        if let Ok(0) = tokio::time::timeout(pause, queued.recv_many(&mut batch, QUEUE_LEN)).await
-        {
+        let pause = if writer.is_synced() {
+            EXPIRY_INTERVAL
+        } else {
+            SYNC_INTERVAL
+        };
+        if let Ok(0) = tokio::time::timeout(pause, queued.recv_many(&mut batch, QUEUE_LEN)).await {
             return;
         }
         let lost = lost.swap(0, Ordering::Relaxed);

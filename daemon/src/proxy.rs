@@ -83,7 +83,7 @@ impl ProxyService {
     /// node back.
     pub async fn supervise(self, is_removed: impl Fn() -> bool) {
         loop {
-            tokio::time::sleep(CHECK_INTERVAL).await;
+            skep_proto::tick::wait(CHECK_INTERVAL).await;
             let mut supervisor = self.supervisor.lock().await;
             let is_removed = is_removed();
             supervisor.table.take_if(|_| is_removed);

@@ -48,8 +48,6 @@ use super::socket;
 use super::streams::RelayService;
 use super::volumes::VolumesService;
 
-
-
 /// Runs the daemon until it gets a stop signal or hits a fatal error.
 ///
 /// # Errors

@@ -123,7 +123,8 @@ fn protect_data(state: &State, service: &Service, job: &mut ServiceSpec) -> Vec<
             .all(|task| task.status.state.ended());
     if is_stopped {
         let targets = Vec::from_iter(mounts.iter().map(|mount| mount.target.as_str()));
-        job.labels.insert(WRITES_LABEL.to_owned(), targets.join(", "));
+        job.labels
+            .insert(WRITES_LABEL.to_owned(), targets.join(", "));
         // With this label, the node keeps other writers out even while the managers take it for down.
         if spec.task.container.written_volumes().next().is_some() && !shares_volume(state, service)
         {
@@ -178,11 +179,19 @@ pub(crate) fn wait_reason(state: &State, task: &Task) -> Option<String> {
         }
     }
 
-    let mut runs = state.runs().filter(|run| service_of(&run.spec) == Some(service));
+    let mut runs = state
+        .runs()
+        .filter(|run| service_of(&run.spec) == Some(service));
     runs.find_map(|run| {
         let targets = run.spec.labels.get(WRITES_LABEL)?;
-        state.tasks_of(run.id).filter(is_live).find_map(|task| task.node)?;
-        Some(format!("waiting for {} to stop writing to {targets}", run.spec.name))
+        state
+            .tasks_of(run.id)
+            .filter(is_live)
+            .find_map(|task| task.node)?;
+        Some(format!(
+            "waiting for {} to stop writing to {targets}",
+            run.spec.name
+        ))
     })
 }
 
@@ -321,11 +330,17 @@ mod tests {
                 task.node = Some(NodeId::new(1));
                 task.status = TaskStatus::of(reached, WallTime::default());
                 changes.push(Change::PutTask(task.into()));
-                let entry = Entry { changes, ..Entry::default() };
+                let entry = Entry {
+                    changes,
+                    ..Entry::default()
+                };
                 assert!(state.apply(1, &entry).is_fully_applied());
 
                 assert_eq!(state.runs().count(), 2);
-                assert_eq!(wait_reason(&state, &task_of(pending)).is_none(), reached.ended());
+                assert_eq!(
+                    wait_reason(&state, &task_of(pending)).is_none(),
+                    reached.ended()
+                );
             }
         }
     }

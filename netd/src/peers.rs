@@ -12,7 +12,8 @@
 //! longer by twice the round-trip time beyond 50 ms.
 //!
 //! While the counters of its tunnels show nothing but probes, a node probes only four paths in each round, in turn. A
-//! path that does not answer, or that the leader asks about, is in every round.
+//! path that does not answer, or that the leader asks about, is in every round. Without such a path, the rounds are two
+//! seconds apart, and the first packet to a peer brings the next one within half a second.
 //!
 //! A node does not know the specs of other nodes' tasks, so it cannot tell a blocked path from tasks that ignore pings.
 //! If no task on a path has ever answered, the node sends their IDs to the leader. The leader keeps them in memory, and
@@ -53,6 +54,9 @@ use sockets::Sockets;
 /// The pause before a socket that failed is opened again.
 const REOPEN_INTERVAL: Duration = Duration::from_secs(1);
 
+/// How often a node at rest looks for traffic. It then excludes a dead peer before a client repeats its SYN.
+const TRAFFIC_INTERVAL: Duration = Duration::from_millis(500);
+
 /// The backends that a node uses.
 pub(crate) struct Selection {
     /// The view without exited tasks. DNS keeps unreachable ones: clustered programs must learn of all their members.
@@ -88,6 +92,7 @@ impl<K: Kernel> Netd<K> {
     /// this node. For a while after the question, that node is probed quickly.
     pub fn reaches(&self, peer: NodeId) -> bool {
         self.asked_peers.lock().insert(peer);
+        self.peer_asked.notify_one();
         self.reachable.borrow().contains(&peer)
     }
 
@@ -139,7 +144,7 @@ impl<K: Kernel> Netd<K> {
                 },
             );
             let latest = views.borrow_and_update().clone();
-            let latest = latest.filter(|it| !Arc::ptr_eq(&it.assigned, &current.assigned));
+            let latest = latest.filter(|latest| !Arc::ptr_eq(&latest.assigned, &current.assigned));
             let retries = sockets.is_incomplete()
                 && (monitor.is_idle() || opened.elapsed() >= REOPEN_INTERVAL);
             if latest.is_some() || retries {
@@ -158,7 +163,18 @@ impl<K: Kernel> Netd<K> {
             self.reachable.send_replace(monitor.reachable());
             self.silent_tasks.send_replace(monitor.silent_tasks());
             self.lossy.send_replace(monitor.lossy());
-            if !monitor.is_idle() {
+            if pause == monitor::REST {
+                let earliest = tokio::time::Instant::now() + monitor::TICK;
+                tokio::select! {
+                    () = rest(&mut monitor, &mut sockets) => {}
+                    () = self.peer_asked.notified() => {}
+                    Ok(()) = views.changed() => {}
+                }
+                // The monitor counts the rest as one tick.
+                if tokio::time::Instant::now() < earliest {
+                    tokio::time::sleep_until(earliest).await;
+                }
+            } else if !monitor.is_idle() {
                 tokio::time::sleep(pause).await;
             } else if sockets.is_incomplete() {
                 tokio::time::sleep(REOPEN_INTERVAL).await;
@@ -212,7 +228,7 @@ impl<K: Kernel> Netd<K> {
                 && inner
                     .tasks
                     .keys()
-                    .any(|it| it.to_standalone() == id && is_attached(*it))
+                    .any(|task| task.to_standalone() == id && is_attached(*task))
         };
         let running = exclusion::without_exited(&assigned, me, |id| is_attached(id) || is_task(id));
         let (view, excluded) = exclusion::without_unreachable(&running, &self.unreachable.borrow());
@@ -288,6 +304,18 @@ impl<K: Kernel> Netd<K> {
             .excluded
             .set(i64::try_from(excluded.len()).unwrap_or(i64::MAX));
         inner.excluded = excluded;
+    }
+}
+
+/// Waits for the next round at rest, or for traffic.
+async fn rest(monitor: &mut Monitor, sockets: &mut Sockets) {
+    let end = skep_proto::tick::next(monitor::REST);
+    while monitor.is_at_rest() {
+        skep_proto::tick::wait(TRAFFIC_INTERVAL).await;
+        if tokio::time::Instant::now() >= end {
+            return;
+        }
+        monitor.check_traffic(|| sockets.are_quiet());
     }
 }
 

@@ -125,6 +125,8 @@ pub struct Netd<K> {
     pub(crate) beacons: parking_lot::Mutex<BTreeMap<NodeId, Instant>>,
     /// The peers that the leader has just asked about.
     pub(crate) asked_peers: parking_lot::Mutex<BTreeSet<NodeId>>,
+    /// Wakes the probes from their rest.
+    pub(crate) peer_asked: tokio::sync::Notify,
     /// When the last exit notice of each task arrived.
     pub(crate) exit_notices: parking_lot::Mutex<BTreeMap<TaskId, Instant>>,
     /// See [`Self::lossy_peers`].
@@ -292,6 +294,7 @@ impl<K: Kernel> Netd<K> {
             beacons: parking_lot::Mutex::default(),
             exit_notices: parking_lot::Mutex::default(),
             asked_peers: parking_lot::Mutex::default(),
+            peer_asked: tokio::sync::Notify::new(),
             lossy: watch::Sender::default(),
         })
     }

@@ -1,7 +1,7 @@
 //! Compares the kernel with what netd programmed, and repairs the differences.
 //!
 //! Two netlink sockets receive the notifications of all namespaces and say which ones to check. A pass runs at least
-//! once a second, checks those and one more in turn, and holds netd's lock. It pauses for 19 times its own duration, up
+//! once a second, checks those and one more in turn, and holds netd's lock. After a change, it pauses for 19 times its own duration, up
 //! to a second. Once each namespace has had its turn without a change, the turns slow down.
 //!
 //! Links, addresses, routes and neighbours are compared as lists of idempotent steps against a snapshot. nftables
@@ -147,8 +147,13 @@ impl<K: Kernel> Netd<K> {
     /// Waits until the kernel reports a change or a periodic check is due. Pass the result to [`Self::repair`].
     pub async fn changes(&self) -> Changes {
         let pause = self.inner.lock().await.checks.pause;
-        tokio::time::sleep(pause).await;
-        match self.kernel.changes(INTERVAL.saturating_sub(pause)).await {
+        let timeout = if pause.is_zero() {
+            skep_proto::tick::next(INTERVAL) - tokio::time::Instant::now()
+        } else {
+            tokio::time::sleep(pause).await;
+            INTERVAL.saturating_sub(pause)
+        };
+        match self.kernel.changes(timeout).await {
             Ok(changes) => changes,
             Err(error) => {
                 tracing::warn!(error = with_causes(&error), "checking all networks instead");
@@ -178,7 +183,11 @@ impl<K: Kernel> Netd<K> {
             .run(changes)
             .await;
         self.update_encryption_report(&inner, &current.view, current.me);
-        inner.checks.pause = begin.elapsed().saturating_mul(19).min(INTERVAL);
+        inner.checks.pause = if inner.checks.quiet_passes > 0 {
+            Duration::ZERO
+        } else {
+            begin.elapsed().saturating_mul(19).min(INTERVAL)
+        };
         repairs.fault.clone_from(&inner.checks.fault);
         repairs.mtu = inner
             .address

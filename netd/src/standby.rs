@@ -4,7 +4,7 @@
 //! input: a `Message`, or an empty line as a heartbeat.
 //!
 //! The tasks of a silent daemon keep their traffic, so they need DNS, and a ping does not show whether they still run.
-//! Each daemon therefore starts a standby process with its first task. The daemon sends it a heartbeat every 400 ms,
+//! Each daemon therefore starts a standby process with its first task. The daemon sends it a heartbeat every 500 ms,
 //! and the DNS records when they change.
 //!
 //! - After 1 s without a heartbeat, or when its input closes, it gets each task's DNS sockets from the supervisor and
@@ -36,7 +36,7 @@ pub use feed::Feed;
 pub use process::run;
 
 /// How often the daemon writes to the standby process.
-pub const HEARTBEAT: Duration = Duration::from_millis(400);
+pub const HEARTBEAT: Duration = Duration::from_millis(500);
 
 /// The supervisors of the node's tasks.
 pub trait Supervisors: Send + Sync {

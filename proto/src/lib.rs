@@ -50,6 +50,7 @@ pub mod suggest;
 pub mod task;
 pub mod template;
 pub mod text;
+pub mod tick;
 pub mod time;
 pub mod token;
 pub mod tunnel;

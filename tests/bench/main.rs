@@ -18,6 +18,7 @@ mod engine;
 mod etcd;
 mod floor;
 mod forward;
+mod idle;
 mod images;
 mod logs;
 mod loss;
@@ -77,6 +78,7 @@ const FIGURES: &[&str] = &[
     "encryption",
     "routes",
     "port-forward",
+    "idle",
     "run-rm",
     "builds",
     "pushes",
@@ -213,6 +215,9 @@ async fn several_nodes(
     selected: &impl Fn(&str) -> bool,
     lines: &mut Vec<Line>,
 ) -> anyhow::Result<()> {
+    if selected("idle") {
+        lines.extend(idle::measure().context("idle")?);
+    }
     if selected("leader") {
         lines.extend(loss::leader().await.context("leader killed")?);
     }

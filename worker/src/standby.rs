@@ -31,7 +31,7 @@ pub fn keep_standby(
 ) -> BoxFuture<'static, ()> {
     Box::pin(async move {
         loop {
-            tokio::time::sleep(HEARTBEAT).await;
+            skep_proto::tick::wait(HEARTBEAT).await;
             let netd = network.netd_if_open().await;
             let Some(feed) = netd.and_then(|netd| netd.standby_feed()) else {
                 continue;
@@ -63,7 +63,7 @@ async fn start_and_feed(mut feed: Feed, exec_root: &Path, daemon_socket: &Path) 
 
     while let Some(lines) = feed.next_lines() {
         input.write_all(&lines).await?;
-        tokio::time::sleep(HEARTBEAT).await;
+        skep_proto::tick::wait(HEARTBEAT).await;
     }
     Ok(())
 }

@@ -88,12 +88,20 @@ impl Entry {
     }
 
     /// Sets the object to the names of the distinct `words`, and counts those that do not fit.
-    pub(super) fn with_words(mut self, words: &[String], name_of: &dyn Fn(&str) -> Option<String>) -> Self {
+    pub(super) fn with_words(
+        mut self,
+        words: &[String],
+        name_of: &dyn Fn(&str) -> Option<String>,
+    ) -> Self {
         let mut seen = BTreeSet::new();
-        let mut distinct = words.iter().filter(|word| !word.is_empty() && seen.insert(*word));
+        let mut distinct = words
+            .iter()
+            .filter(|word| !word.is_empty() && seen.insert(*word));
         let mut names = Vec::new();
         let mut bytes = 0;
-        while bytes < MAX_OBJECT_BYTES && let Some(word) = distinct.next() {
+        while bytes < MAX_OBJECT_BYTES
+            && let Some(word) = distinct.next()
+        {
             let name = name_of(word).unwrap_or_else(|| bounded(word));
             bytes += name.len() + 1;
             names.push(name);
@@ -147,7 +155,12 @@ fn segments(directory: &Path, prefix: &str) -> io::Result<Vec<Segment>> {
 }
 
 /// Removes what is too old or too much. Returns the callers whose entries went before their time.
-fn expire(directory: &Path, prefix: &str, max_bytes: u64, now_ns: u64) -> io::Result<BTreeSet<String>> {
+fn expire(
+    directory: &Path,
+    prefix: &str,
+    max_bytes: u64,
+    now_ns: u64,
+) -> io::Result<BTreeSet<String>> {
     let mut total = SEGMENT_BYTES;
     let mut by_caller = BTreeMap::<String, Vec<Segment>>::new();
     for segment in segments(directory, prefix)? {
@@ -155,14 +168,21 @@ fn expire(directory: &Path, prefix: &str, max_bytes: u64, now_ns: u64) -> io::Re
             fs::remove_file(segment.path)?;
         } else {
             total += segment.bytes;
-            by_caller.entry(segment.caller.clone()).or_default().push(segment);
+            by_caller
+                .entry(segment.caller.clone())
+                .or_default()
+                .push(segment);
         }
     }
 
     let mut shortened = BTreeSet::new();
     while total > max_bytes {
-        let largest = by_caller.values_mut().max_by_key(|own| own.iter().map(|segment| segment.bytes).sum::<u64>());
-        let Some(oldest) = largest.and_then(Vec::pop) else { break };
+        let largest = by_caller
+            .values_mut()
+            .max_by_key(|own| own.iter().map(|segment| segment.bytes).sum::<u64>());
+        let Some(oldest) = largest.and_then(Vec::pop) else {
+            break;
+        };
         fs::remove_file(oldest.path)?;
         total -= oldest.bytes;
         shortened.insert(oldest.caller);
@@ -215,14 +235,21 @@ impl Writer {
         let now_ns = nanos(SystemTime::now());
         if now_ns.abs_diff(self.expired_ns) >= HOUR_NS {
             self.expired_ns = now_ns;
-            self.current.retain(|_, first_ns| now_ns.wrapping_sub(*first_ns) < DAY_NS);
+            self.current
+                .retain(|_, first_ns| now_ns.wrapping_sub(*first_ns) < DAY_NS);
             for (prefix, max_bytes) in SERIES {
                 match expire(&self.directory, prefix, max_bytes, now_ns) {
                     Ok(callers) => {
                         let series = prefix.trim_end_matches('-');
                         for caller in callers {
-                            let object = format!("the oldest {series} of {caller}, at the size limit");
-                            self.append(&Entry::new("skep", "drop-audit-entries", &object, Outcome::Accepted));
+                            let object =
+                                format!("the oldest {series} of {caller}, at the size limit");
+                            self.append(&Entry::new(
+                                "skep",
+                                "drop-audit-entries",
+                                &object,
+                                Outcome::Accepted,
+                            ));
                         }
                     }
                     Err(error) => {
@@ -264,24 +291,37 @@ impl Writer {
     fn write(&mut self, entry: &Entry) -> io::Result<()> {
         let (prefix, _) = SERIES[usize::from(entry.result == Outcome::Refused)];
         let caller = entry.caller();
-        let path_of = |first_ns: u64| self.directory.join(format!("{prefix}{first_ns}-{caller}.jsonl"));
+        let path_of = |first_ns: u64| {
+            self.directory
+                .join(format!("{prefix}{first_ns}-{caller}.jsonl"))
+        };
 
         let first_ns = self.current.entry((prefix, caller.clone())).or_default();
-        let length = path_of(*first_ns).metadata().map_or(SEGMENT_BYTES, |about| about.len());
+        let length = path_of(*first_ns)
+            .metadata()
+            .map_or(SEGMENT_BYTES, |about| about.len());
         if length >= SEGMENT_BYTES {
             *first_ns = nanos(SystemTime::now());
             self.expired_ns = 0;
-            fs::DirBuilder::new().recursive(true).mode(0o700).create(&self.directory)?;
+            fs::DirBuilder::new()
+                .recursive(true)
+                .mode(0o700)
+                .create(&self.directory)?;
             self.unsynced.insert(self.directory.clone());
         }
 
         let path = path_of(*first_ns);
-        let mut file = File::options().append(true).create(true).mode(0o600).open(&path)?;
+        let mut file = File::options()
+            .append(true)
+            .create(true)
+            .mode(0o600)
+            .open(&path)?;
         self.unsynced.insert(path);
         let end = file.metadata()?.len();
         let line = serde_json::to_string(entry)? + "\n";
         // Half a line would spoil the next one.
-        file.write_all(line.as_bytes()).inspect_err(|_| drop(file.set_len(end)))
+        file.write_all(line.as_bytes())
+            .inspect_err(|_| drop(file.set_len(end)))
     }
 }
 
@@ -360,10 +400,22 @@ mod tests {
         writer.sync_if_due();
         assert!(writer.is_synced());
 
-        assert!(expire(path, "refusals-", SEGMENT_BYTES, last_ns).unwrap().contains("anna"));
-        assert!(expire(path, "calls-", u64::MAX, last_ns + 89 * DAY_NS).unwrap().is_empty());
+        assert!(
+            expire(path, "refusals-", SEGMENT_BYTES, last_ns)
+                .unwrap()
+                .contains("anna")
+        );
+        assert!(
+            expire(path, "calls-", u64::MAX, last_ns + 89 * DAY_NS)
+                .unwrap()
+                .is_empty()
+        );
         assert_eq!(results(path, 9, None), ["unknown", "unknown", "accepted"]);
-        assert!(expire(path, "calls-", u64::MAX, last_ns + 91 * DAY_NS).unwrap().is_empty());
+        assert!(
+            expire(path, "calls-", u64::MAX, last_ns + 91 * DAY_NS)
+                .unwrap()
+                .is_empty()
+        );
         assert!(results(path, 9, None).is_empty());
     }
 
@@ -392,25 +444,43 @@ mod tests {
             (2, "token:ci@b", "web", Outcome::Refused),
             (3, "token:ci@b", "db", Outcome::Failed),
         ] {
-            writer.append(&Entry { at_ns, ..Entry::new(by, "exec", object, result) });
+            writer.append(&Entry {
+                at_ns,
+                ..Entry::new(by, "exec", object, result)
+            });
         }
 
         for (mut query, expected) in [
-            (message!(v2::AuditQuery { by: "anna".to_owned() }), vec![1]),
-            (message!(v2::AuditQuery { object: "web".to_owned() }), vec![2, 1]),
+            (
+                message!(v2::AuditQuery {
+                    by: "anna".to_owned()
+                }),
+                vec![1],
+            ),
+            (
+                message!(v2::AuditQuery {
+                    object: "web".to_owned()
+                }),
+                vec![2, 1],
+            ),
             (message!(v2::AuditQuery { only_refused: true }), vec![2]),
             (message!(v2::AuditQuery { since_ns: 2 }), vec![3, 2]),
         ] {
             query.limit = 9;
             let found = read(directory.path(), &query).unwrap();
-            assert_eq!(Vec::from_iter(found.iter().map(|entry| entry.at_ns)), expected);
+            assert_eq!(
+                Vec::from_iter(found.iter().map(|entry| entry.at_ns)),
+                expected
+            );
         }
     }
 
     #[test]
     fn repeated_words_hide_nothing_and_omitted_words_are_counted() {
         let object = |words: Vec<String>| {
-            Entry::new("", "", "", Outcome::Unknown).with_words(&words, &|_| None).object
+            Entry::new("", "", "", Outcome::Unknown)
+                .with_words(&words, &|_| None)
+                .object
         };
         let padded = ["a", "b"].repeat(9000).into_iter().chain(["db"]);
         assert_eq!(object(padded.map(str::to_owned).collect()), "a b db");

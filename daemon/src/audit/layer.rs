@@ -147,7 +147,8 @@ impl Audited {
         let action = variant.map_or_else(|| action(uri.path()), str::to_owned);
         let is_change = (variant.is_some() || !only_reads(uri.path())) && !subject.is_preview;
         let entry = |by: String| {
-            Entry::new(&by, &action, "", Outcome::Unknown).with_words(&subject.words, &|id| names.as_ref()?.of_id(id))
+            Entry::new(&by, &action, "", Outcome::Unknown)
+                .with_words(&subject.words, &|id| names.as_ref()?.of_id(id))
         };
 
         let mut arrived = None;
@@ -244,8 +245,14 @@ fn only_reads(path: &str) -> bool {
 }
 
 fn variant(path: &str, subject: &Subject) -> Option<&'static str> {
-    let (_, start, action) = VARIANTS.into_iter().find(|(method, ..)| path.ends_with(method))?;
-    subject.words.iter().any(|word| word.starts_with(start)).then_some(action)
+    let (_, start, action) = VARIANTS
+        .into_iter()
+        .find(|(method, ..)| path.ends_with(method))?;
+    subject
+        .words
+        .iter()
+        .any(|word| word.starts_with(start))
+        .then_some(action)
 }
 
 #[cfg(test)]
@@ -260,13 +267,22 @@ mod tests {
     #[test]
     fn the_end_of_a_turn_and_a_rollback_have_their_own_actions() {
         let action_of = |path: &str, request: Vec<u8>| variant(path, &Subject::of(path, &request));
-        for (step, expected) in [(v2::TurnStep::Cancel, Some("end-turn")), (v2::TurnStep::Extend, None)] {
+        for (step, expected) in [
+            (v2::TurnStep::Cancel, Some("end-turn")),
+            (v2::TurnStep::Extend, None),
+        ] {
             let request = message!(v2::AdvanceTurnRequest { step: step.into() });
-            assert_eq!(action_of("/skep.v2.Maintenance/AdvanceTurn", request.encode_to_vec()), expected);
+            assert_eq!(
+                action_of("/skep.v2.Maintenance/AdvanceTurn", request.encode_to_vec()),
+                expected
+            );
         }
         for (rollback_to, expected) in [(Some(0), Some("rollback-stack")), (None, None)] {
             let request = message!(v2::BeginReleaseRequest { rollback_to });
-            assert_eq!(action_of("/skep.v2.Stacks/BeginRelease", request.encode_to_vec()), expected);
+            assert_eq!(
+                action_of("/skep.v2.Stacks/BeginRelease", request.encode_to_vec()),
+                expected
+            );
         }
     }
 

@@ -86,7 +86,9 @@ pub(super) fn add(buffer: &mut UsageBuffer, at_s: u32, samples: BTreeMap<String,
         }
         buffer.series = all.into_iter().collect();
     }
-    buffer.dropped_s.take_if(|dropped_s| at_s.abs_diff(*dropped_s) >= DAY.span_s);
+    buffer
+        .dropped_s
+        .take_if(|dropped_s| at_s.abs_diff(*dropped_s) >= DAY.span_s);
 }
 
 pub(super) fn read(buffer: &UsageBuffer, query: &UsageQuery) -> UsageHistory {
@@ -114,10 +116,16 @@ pub(super) fn read(buffer: &UsageBuffer, query: &UsageQuery) -> UsageHistory {
     }
     let scale = if query.last_hour { HOUR } else { DAY };
     // A series that has a point from before the last drop was not dropped.
-    let first = buffer.series.get(&query.service).and_then(|series| series.day.first());
+    let first = buffer
+        .series
+        .get(&query.service)
+        .and_then(|series| series.day.first());
     let is_incomplete = query.service != MACHINE
-        && buffer.dropped_s.is_some_and(|dropped_s| first.is_none_or(|point| point.start_s >= dropped_s));
-    let reason = format!("it has run more than the {MAX_SERIES} services in a day that it keeps charts for");
+        && buffer
+            .dropped_s
+            .is_some_and(|dropped_s| first.is_none_or(|point| point.start_s >= dropped_s));
+    let reason =
+        format!("it has run more than the {MAX_SERIES} services in a day that it keeps charts for");
     let silent = Vec::from_iter(is_incomplete.then(|| message!(SilentNode { reason })));
     message!(UsageHistory {
         silent,
@@ -176,7 +184,9 @@ mod tests {
             (60, 288, MAX_SERIES)
         );
         for (service, notices) in [(MACHINE, 0), ("job900", 1)] {
-            let query = message!(UsageQuery { service: service.to_owned() });
+            let query = message!(UsageQuery {
+                service: service.to_owned()
+            });
             assert_eq!(read(&buffer, &query).silent.len(), notices);
         }
     }

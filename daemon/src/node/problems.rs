@@ -15,6 +15,8 @@ use crate::check::problems;
 const INTERVAL: Duration = Duration::from_secs(1);
 /// Creating namespaces is expensive, so a machine that cannot run containers is probed only once in this many checks.
 const CONTAINERS_PERIOD: u64 = 10;
+/// So is reading the firewall, which a machine without a problem does only once in this many checks.
+const HEALTHY_PERIOD: u64 = 5;
 
 impl Node {
     /// Finds out whether containers can start. Managers must know that before they assign a task.
@@ -23,7 +25,7 @@ impl Node {
         if let Ok(found) = spawn_blocking(move || problems::of_containers(&root)).await {
             let mut all = self.problems.borrow().clone();
             all.remove(&HostProblem::Containers);
-            all.extend(found.map(|it| (HostProblem::Containers, it)));
+            all.extend(found.map(|reason| (HostProblem::Containers, reason)));
             self.set_problems(all);
         }
     }
@@ -31,19 +33,30 @@ impl Node {
     /// Keeps the problems current. Never returns.
     pub(crate) async fn watch_machine(self: Arc<Self>, guard: GuardSettings) {
         let memory = self.guard_memory(guard);
-        let mut previous = None;
+        let mut previous: Option<HostProblems> = None;
         for round in 1_u64.. {
-            let (root, ports) = (self.config.data_root.clone(), self.cluster_ports().await);
-            let found = spawn_blocking(move || problems::changing(&root, ports))
-                .await
-                .ok();
+            let is_healthy = previous.as_ref().is_some_and(HostProblems::is_empty)
+                && self.problems.borrow().is_empty();
+            let found = if is_healthy && !round.is_multiple_of(HEALTHY_PERIOD) {
+                previous.clone()
+            } else {
+                let root = self.config.data_root.clone();
+                let ports = self.cluster_ports().await;
+                spawn_blocking(move || problems::changing(&root, ports))
+                    .await
+                    .ok()
+            };
             let unable = self
                 .problems
                 .borrow()
                 .get(&HostProblem::Containers)
                 .cloned();
             if let Some(mut all) = found.clone().filter(|_| found == previous) {
-                all.extend(unable.clone().map(|it| (HostProblem::Containers, it)));
+                all.extend(
+                    unable
+                        .clone()
+                        .map(|reason| (HostProblem::Containers, reason)),
+                );
                 self.set_problems(all);
             }
             previous = found;
@@ -54,7 +67,7 @@ impl Node {
                 worker.set_problems(self.problems.borrow().clone());
                 worker.set_memory_pressure(memory.borrow().clone());
             }
-            tokio::time::sleep(INTERVAL).await;
+            skep_proto::tick::wait(INTERVAL).await;
         }
     }
 
@@ -64,7 +77,7 @@ impl Node {
             return None;
         };
         let manager = active.manager.as_ref();
-        let has_peers = manager.is_none_or(|it| it.state().nodes().nth(1).is_some());
+        let has_peers = manager.is_none_or(|manager| manager.state().nodes().nth(1).is_some());
         let data_path = active.worker.data_path_port().filter(|_| has_peers)?;
         Some((active.membership.listen.port(), data_path))
     }
@@ -73,7 +86,7 @@ impl Node {
         let before = self.problems.send_replace(all.clone());
         for kind in HostProblem::ALL
             .iter()
-            .filter(|it| before.get(it) != all.get(it))
+            .filter(|kind| before.get(kind) != all.get(kind))
         {
             match all.get(kind) {
                 Some(found) => tracing::warn!("{kind}: {found}; for the fix, run: skep check"),

@@ -47,12 +47,12 @@ impl RecentEvents {
         if let Some(error) = &state.error {
             anyhow::bail!("{error}");
         }
-        let events = state.events.iter().map(|it| views::Event {
-            at: it.at.unix_millis(),
-            r#type: it.kind.to_string(),
-            action: it.action.to_string(),
-            by: it.by.to_string(),
-            attributes: it.attributes.to_map(),
+        let events = state.events.iter().map(|event| views::Event {
+            at: event.at.unix_millis(),
+            r#type: event.kind.to_string(),
+            action: event.action.to_string(),
+            by: event.by.to_string(),
+            attributes: event.attributes.to_map(),
         });
         Ok(to_value(Vec::from_iter(events))?)
     }
@@ -121,7 +121,7 @@ impl RecentEvents {
             for event in batch
                 .events
                 .into_iter()
-                .filter_map(|it| Event::try_from(it).ok())
+                .filter_map(|event| Event::try_from(event).ok())
             {
                 state.events.push_front(event);
             }

@@ -202,7 +202,7 @@ fn authorize<'a>(
     let host = request
         .headers()
         .get(header::HOST)
-        .and_then(|it| it.to_str().ok());
+        .and_then(|value| value.to_str().ok());
     let host = host.map(|host| match host.rsplit_once(':') {
         Some((name, port)) if port.parse::<u16>().is_ok() => name,
         _ => host,
@@ -217,7 +217,7 @@ fn authorize<'a>(
         .uri()
         .path()
         .strip_prefix('/')
-        .and_then(|it| it.split_once('/'));
+        .and_then(|rest| rest.split_once('/'));
     let Some((_, path)) = path.filter(|(given, _)| given.as_bytes().ct_eq(token.as_bytes()).into())
     else {
         return Err((

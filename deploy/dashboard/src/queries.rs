@@ -90,7 +90,7 @@ pub(crate) async fn overview(client: &Client) -> Result<Value> {
         Ok(views::LiveTask {
             service: task.service.to_string(),
             slot: task.slot.to_string(),
-            node: task.node.map(|it| it.to_string()),
+            node: task.node.map(|node| node.to_string()),
             state: task.status.state.to_string(),
         })
     });
@@ -136,7 +136,7 @@ fn summary(service: &Service, (running, desired): (u32, u32)) -> views::Service 
         .ports
         .iter()
         .take(8)
-        .map(|it| format!("{}:{}", it.published, it.target));
+        .map(|port| format!("{}:{}", port.published, port.target));
     views::Service {
         id: service.id.to_string(),
         name: spec.name.clone(),
@@ -146,7 +146,10 @@ fn summary(service: &Service, (running, desired): (u32, u32)) -> views::Service 
         desired,
         stack: spec.labels.get(STACK_LABEL).cloned(),
         status: None,
-        update: service.update.as_ref().map(|it| it.state.to_string()),
+        update: service
+            .update
+            .as_ref()
+            .map(|update| update.state.to_string()),
         ports: ports.collect(),
         more_ports: service.ports.len().saturating_sub(8),
     }
@@ -185,13 +188,13 @@ pub(crate) async fn usage(client: &Client) -> Result<Value> {
 /// Like [`usage`], from a manager that measures only nodes.
 async fn node_usage(client: &Client) -> Result<Value> {
     let nodes = client.api().once().query(rpc::NODE_USAGE).await?.nodes;
-    let nodes = nodes.into_iter().map(|it| {
-        let id: NodeId = wire::id(&it.node, "node")?;
+    let nodes = nodes.into_iter().map(|entry| {
+        let id: NodeId = wire::id(&entry.node, "node")?;
         Ok((
             id.to_string(),
             views::Usage {
-                cpu_percent: it.cpu_percent,
-                memory: it.memory,
+                cpu_percent: entry.cpu_percent,
+                memory: entry.memory,
             },
         ))
     });
@@ -240,11 +243,11 @@ pub(crate) async fn service(client: &Client, reference: &str) -> Result<Value> {
     Ok(to_value(views::ServiceDetails {
         service: summary(&service, counts),
         labels: service.spec.labels.clone(),
-        rollout: service.update.as_ref().map(|it| views::Rollout {
-            state: it.state.to_string(),
-            message: it.message.clone(),
-            from: it.from,
-            to: it.to,
+        rollout: service.update.as_ref().map(|update| views::Rollout {
+            state: update.state.to_string(),
+            message: update.message.clone(),
+            from: update.from,
+            to: update.to,
             updated,
         }),
         resources: settings::resources(&service.spec),
@@ -357,17 +360,17 @@ pub(crate) async fn logs(client: &Client, reference: &str) -> Result<Value> {
             }
             Some(What::Records(more)) => {
                 records.extend(more.records);
-                records.sort_by_key(|it| it.at_ns);
+                records.sort_by_key(|record| record.at_ns);
                 records.drain(..records.len().saturating_sub(LOG_LINES));
             }
             Some(What::Notice(text)) => notices.push(text),
             None => {}
         }
     }
-    let lines = records.iter().map(|it| views::LogLine {
-        at: it.at_ns / 1_000_000,
-        source: sources.get(&it.source).cloned(),
-        text: plain_text(&it.line),
+    let lines = records.iter().map(|record| views::LogLine {
+        at: record.at_ns / 1_000_000,
+        source: sources.get(&record.source).cloned(),
+        text: plain_text(&record.line),
     });
     Ok(to_value(views::Logs {
         lines: lines.collect(),
@@ -412,14 +415,14 @@ pub(crate) async fn drills(client: &Client) -> Result<Value> {
 /// The routes, with their backends and certificates.
 pub(crate) async fn routes(client: &Client) -> Result<Value> {
     let listed = client.api().once().query(rpc::LIST_ROUTES).await?;
-    let routes = listed.routes.into_iter().map(|it| views::Route {
-        url: it.url,
-        service: it.service,
-        service_id: it.service_id,
-        backends: it.backends,
-        issuer: it.issuer,
-        expires: it.expires_ms,
-        message: it.message,
+    let routes = listed.routes.into_iter().map(|route| views::Route {
+        url: route.url,
+        service: route.service,
+        service_id: route.service_id,
+        backends: route.backends,
+        issuer: route.issuer,
+        expires: route.expires_ms,
+        message: route.message,
     });
     Ok(to_value(views::Routes {
         routes: routes.collect(),
@@ -430,14 +433,14 @@ pub(crate) async fn routes(client: &Client) -> Result<Value> {
 /// The scheduled jobs.
 pub(crate) async fn jobs(client: &Client) -> Result<Value> {
     let listed = client.api().once().query(rpc::LIST_JOBS).await?;
-    let rows = listed.jobs.into_iter().map(|it| views::Job {
-        id: it.id,
-        name: it.name,
-        schedule: it.schedule,
-        suspended: it.suspended,
-        status: it.runs.first().map(|it| it.status().word()),
-        last_success: it.last_success_ms,
-        next_run: it.next_run_ms,
+    let rows = listed.jobs.into_iter().map(|job| views::Job {
+        id: job.id,
+        name: job.name,
+        schedule: job.schedule,
+        suspended: job.suspended,
+        status: job.runs.first().map(|run| run.status().word()),
+        last_success: job.last_success_ms,
+        next_run: job.next_run_ms,
     });
     Ok(to_value(Vec::from_iter(rows))?)
 }
@@ -449,24 +452,24 @@ pub(crate) async fn volumes(client: &Client) -> Result<Value> {
 }
 
 fn volume_rows(listed: &v2::ListCopiesResponse) -> views::Volumes {
-    let copies = listed.copies.iter().map(|it| views::VolumeCopy {
-        name: it.name.clone(),
-        node: it.node.clone(),
-        node_down: it.node_down,
-        status: it
+    let copies = listed.copies.iter().map(|copy| views::VolumeCopy {
+        name: copy.name.clone(),
+        node: copy.node.clone(),
+        node_down: copy.node_down,
+        status: copy
             .status()
             .as_str_name()
             .trim_start_matches("COPY_STATUS_")
             .to_lowercase(),
-        users: it.users.iter().map(|it| it.name.clone()).collect(),
-        in_use: it.in_use,
-        last_use: it.last_use_ms,
+        users: copy.users.iter().map(|user| user.name.clone()).collect(),
+        in_use: copy.in_use,
+        last_use: copy.last_use_ms,
     });
     let waiting = listed.waiting.iter();
-    let waiting = waiting.map(|it| views::VolumeWait {
-        name: it.name.clone(),
-        volume: it.volume.clone(),
-        reason: it.reason.clone(),
+    let waiting = waiting.map(|wait| views::VolumeWait {
+        name: wait.name.clone(),
+        volume: wait.volume.clone(),
+        reason: wait.reason.clone(),
     });
     views::Volumes {
         copies: copies.collect(),

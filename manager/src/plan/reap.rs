@@ -65,7 +65,8 @@ fn clear_slot(draft: &mut Draft<'_>, service: ServiceId, slot: Slot) {
     if service.is_some_and(|job| skep_proto::run::service_of(&job.spec).is_some()) {
         return;
     }
-    let with_data = service.and_then(|it| Some(stateful::last_user(&draft.state, it, slot)?.id));
+    let with_data =
+        service.and_then(|service| Some(stateful::last_user(&draft.state, service, slot)?.id));
     for task in history.into_iter().skip(kept) {
         if ![needed, with_data].contains(&Some(task.id)) {
             delete(draft, task);
@@ -78,7 +79,7 @@ fn clear_slot(draft: &mut Draft<'_>, service: ServiceId, slot: Slot) {
 fn still_needed(state: &State, service: ServiceId, slot: Slot) -> Option<TaskId> {
     let service = state.service(service)?;
     let tasks = state.tasks_in(service.id, slot);
-    let mut wanted = tasks.filter(|it| it.desired <= TaskState::Running);
+    let mut wanted = tasks.filter(|task| task.desired <= TaskState::Running);
     let last_run = wanted.find_map(|next| {
         let last = attempt::previous(state, next)?;
         let needed = next.status.state < TaskState::Running
@@ -89,7 +90,7 @@ fn still_needed(state: &State, service: ServiceId, slot: Slot) -> Option<TaskId>
     last_run
         .or_else(|| attempt::interrupted(state, service, slot))
         .or_else(|| attempt::interrupted_beside(state, service, slot))
-        .map(|it| it.id)
+        .map(|task| task.id)
 }
 
 /// Whether the task's termination is committed: a task that terminates in this pass is deleted in the next.
@@ -109,7 +110,11 @@ fn delete(draft: &mut Draft<'_>, task: &Task) {
 
 /// Ended tasks keep their specs in the service. Those of the oldest specs go early when the specs are large.
 fn trim_history(draft: &mut Draft<'_>, id: ServiceId) {
-    let Some(service) = draft.state.service(id).filter(|it| it.templates.len() > 1) else {
+    let Some(service) = draft
+        .state
+        .service(id)
+        .filter(|service| service.templates.len() > 1)
+    else {
         return;
     };
     let mut bytes = 0usize;

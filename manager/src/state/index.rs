@@ -85,7 +85,10 @@ impl State {
 
     pub(super) fn index_service(&mut self, id: ServiceId, new: Option<Arc<Service>>) {
         self.index_options(id, new.as_deref().filter(|it| it.removed.is_none()));
-        if new.as_ref().is_some_and(|job| skep_proto::run::service_of(&job.spec).is_some()) {
+        if new
+            .as_ref()
+            .is_some_and(|job| skep_proto::run::service_of(&job.spec).is_some())
+        {
             self.index.runs.insert(id);
         } else {
             self.index.runs.remove(&id);

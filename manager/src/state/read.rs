@@ -179,7 +179,10 @@ impl State {
 
     /// Returns the jobs of `service run`, including removed ones.
     pub(crate) fn runs(&self) -> impl Iterator<Item = &Arc<Service>> {
-        self.index.runs.iter().filter_map(|id| self.services.get(id))
+        self.index
+            .runs
+            .iter()
+            .filter_map(|id| self.services.get(id))
     }
 
     /// Returns the services with a rebalance in progress, ascending by id.

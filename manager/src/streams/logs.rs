@@ -138,7 +138,7 @@ impl LogSession {
             node: task.node.map(WireId::to_bytes).unwrap_or_default(),
             service: task.service.to_bytes(),
             name: tasks::name(state, task),
-            node_name: node.map_or_else(String::new, |it| it.description.hostname.clone()),
+            node_name: node.map_or_else(String::new, |node| node.description.hostname.clone()),
         };
         self.send(v1::logs_answer::What::Source(source)).await?;
         let relay = self.relay.clone();
@@ -307,11 +307,15 @@ fn numbered(
 
 /// Returns whether none of the selected tasks can write any more output.
 fn nothing_to_come(state: &State, meant: &Selection) -> bool {
-    let alive = |id| state.service(id).is_some_and(|it| it.removed.is_none());
+    let alive = |id| {
+        state
+            .service(id)
+            .is_some_and(|service| service.removed.is_none())
+    };
     let going_on = |task: &Arc<Task>| {
         state
             .task(task.id)
-            .is_some_and(|it| !tasks::is_over(state, it))
+            .is_some_and(|task| !tasks::is_over(state, task))
     };
     !meant.services.iter().any(|id| alive(*id)) && !meant.tasks.iter().any(going_on)
 }

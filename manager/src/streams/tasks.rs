@@ -121,7 +121,10 @@ pub fn leave_out(tasks: &mut Vec<Arc<Task>>, max: usize) -> BTreeSet<TaskId> {
 /// Returns a task's display name, such as `web.1`.
 pub fn name(state: &State, task: &Task) -> String {
     let service = state.service(task.service);
-    let service = service.map_or_else(|| task.service.to_string(), |it| it.spec.name.clone());
+    let service = service.map_or_else(
+        || task.service.to_string(),
+        |service| service.spec.name.clone(),
+    );
     match task.slot {
         Slot::Replica(number) => format!("{service}.{number}"),
         Slot::Node(node) => format!("{service}.{node}"),

@@ -44,7 +44,7 @@ impl Relay {
     /// Measures the containers of each node that responds.
     pub(crate) async fn container_usage(&self) -> Vec<(NodeId, Vec<v1::ContainerStats>)> {
         let state = self.store.stale();
-        let nodes = state.nodes().map(|it| it.id).collect();
+        let nodes = state.nodes().map(|node| node.id).collect();
         self.usage_on(&state, nodes).await
     }
 
@@ -123,8 +123,11 @@ impl Relay {
         let measured = self.container_usage().await.into_iter();
         let sums = measured.map(|(node, all)| v1::NodeUsage {
             node: node.to_bytes(),
-            cpu_percent: all.iter().map(|it| it.cpu_percent).sum(),
-            memory: all.iter().map(|it| it.memory).fold(0, u64::saturating_add),
+            cpu_percent: all.iter().map(|usage| usage.cpu_percent).sum(),
+            memory: all
+                .iter()
+                .map(|usage| usage.memory)
+                .fold(0, u64::saturating_add),
         });
         sums.collect()
     }
@@ -143,10 +146,13 @@ impl CpuSampler {
     pub(crate) async fn sample(&mut self, relay: &Relay, state: &State) -> BTreeMap<TaskId, u64> {
         let mut wanted: BTreeMap<NodeId, Vec<String>> = BTreeMap::new();
         let mut ids = BTreeMap::new();
-        for service in state.services().filter(|it| it.spec.autoscale.is_some()) {
+        for service in state
+            .services()
+            .filter(|service| service.spec.autoscale.is_some())
+        {
             for task in state
                 .tasks_of(service.id)
-                .filter(|it| it.status.state == TaskState::Running)
+                .filter(|task| task.status.state == TaskState::Running)
             {
                 let Some(node) = task.node else { continue };
                 wanted.entry(node).or_default().push(task.id.to_string());

@@ -6,6 +6,8 @@ const IN_FLIGHT: usize = 4;
 const LOSSY_FROM: u32 = 8;
 /// A much lower count ends that, so that the verdict is steady.
 const SOUND_UP_TO: u32 = 1;
+/// A path is watched for this many probes after a lost one.
+const RECENT: u32 = 16;
 
 #[derive(Default)]
 pub(super) struct Loss {
@@ -30,6 +32,11 @@ impl Loss {
         for awaited in &mut self.awaited {
             awaited.take_if(|sent| *sent == sequence);
         }
+    }
+
+    /// Whether a recent probe was not answered.
+    pub(super) fn is_suspected(&self) -> bool {
+        self.lost.trailing_zeros() < RECENT || self.awaited.iter().any(Option::is_some)
     }
 
     pub(super) fn is_lasting(&self) -> bool {

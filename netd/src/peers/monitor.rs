@@ -18,7 +18,9 @@ use super::loss::Loss;
 use crate::load_balancing::exclusion::PeerPath;
 use crate::names::Mac;
 
-const TICK: Duration = Duration::from_millis(50);
+pub const TICK: Duration = Duration::from_millis(50);
+/// The pause between rounds while there is no traffic and every path answers at once. The caller may end it after a tick.
+pub const REST: Duration = Duration::from_secs(2);
 /// Ticks from one regular probe of a path to the next.
 const ROUND: u32 = 5;
 /// Ticks without a reply that make a path unreachable. A round and this take less than half a second.
@@ -132,6 +134,15 @@ impl Path {
             }
             _ => Status::Reachable,
         };
+    }
+
+    /// Whether its probes may be far apart. A reply that is read after a rest does not show how long it took.
+    fn may_rest(&self, now: u64) -> bool {
+        self.status == Status::Reachable
+            && self.waiting_since.is_none()
+            && self.latency == 0
+            && now >= self.hastened_until
+            && !self.loss.is_suspected()
     }
 
     /// Ends a wait that has lasted too long.
@@ -277,12 +288,12 @@ pub fn sources(network: &NetworkView, own: &NodeView) -> Vec<(Mac, Ipv4Addr)> {
     let mut local: Vec<_> = network
         .endpoints
         .iter()
-        .filter(|it| it.node == own.id)
+        .filter(|endpoint| endpoint.node == own.id)
         .collect();
-    local.sort_by_key(|it| it.state != EndpointState::Live);
+    local.sort_by_key(|endpoint| endpoint.state != EndpointState::Live);
     local
         .iter()
-        .map(|it| (Mac::of_address(it.address), it.address))
+        .map(|endpoint| (Mac::of_address(endpoint.address), endpoint.address))
         .collect()
 }
 
@@ -309,7 +320,7 @@ fn paths_in_use(view: &View) -> BTreeSet<PeerPath> {
 /// Returns whether another node has a task to probe on a network.
 pub fn has_peers(network: &NetworkView, me: NodeId) -> bool {
     let mut endpoints = network.endpoints.iter();
-    endpoints.any(|it| it.node != me && is_probed(it))
+    endpoints.any(|endpoint| endpoint.node != me && is_probed(endpoint))
 }
 
 /// The state of the paths to all peers.
@@ -332,13 +343,17 @@ impl Monitor {
         let before = std::mem::take(&mut self.targets).tasks;
         let in_use = paths_in_use(view);
         let mut by_path: BTreeMap<PeerPath, Vec<(usize, bool, Endpoint)>> = BTreeMap::new();
-        for network in view.networks.iter().filter(|it| can_probe(it.id)) {
+        for network in view.networks.iter().filter(|network| can_probe(network.id)) {
             let sources = sources(network, own);
             if sources.is_empty() {
                 continue;
             }
             self.targets.sources.insert(network.id, sources);
-            for endpoint in network.endpoints.iter().filter(|it| is_probed(it)) {
+            for endpoint in network
+                .endpoints
+                .iter()
+                .filter(|endpoint| is_probed(endpoint))
+            {
                 let key = (network.id, endpoint.address);
                 let path = PeerPath::of(network, endpoint);
                 let is_live = endpoint.state == EndpointState::Live;
@@ -347,7 +362,7 @@ impl Monitor {
                 }
                 let has_answered = before
                     .get(&key)
-                    .is_some_and(|it| it.task == endpoint.task && it.has_answered);
+                    .is_some_and(|target| target.task == endpoint.task && target.has_answered);
                 let (task, service) = (endpoint.task, endpoint.service);
                 self.targets.tasks.insert(
                     key,
@@ -387,14 +402,17 @@ impl Monitor {
             // Ingress comes first, because its source does not come and go with this node's tasks.
             ranked.sort_unstable();
             let targets: Vec<Endpoint> = ranked.into_iter().map(|(.., key)| key).collect();
-            let is_expected = targets.iter().any(|it| self.targets.answers_pings(*it));
+            let is_expected = targets
+                .iter()
+                .any(|target| self.targets.answers_pings(*target));
             let is_unused = !in_use.contains(&peer);
             let known = before.remove(&peer);
-            let known = known.filter(|it| {
-                it.is_unused == is_unused || !is_unused && it.status == Status::Reachable
+            let known = known.filter(|path| {
+                path.is_unused == is_unused || !is_unused && path.status == Status::Reachable
             });
-            let known = known
-                .filter(|it| is_expected || (it.status == Status::Unknown && !it.expects_reply));
+            let known = known.filter(|path| {
+                is_expected || (path.status == Status::Unknown && !path.expects_reply)
+            });
             let mut path = known.unwrap_or_default();
             if path
                 .preferred
@@ -417,6 +435,11 @@ impl Monitor {
     /// Returns whether there is nothing to probe.
     pub fn is_idle(&self) -> bool {
         self.paths.is_empty()
+    }
+
+    /// Returns whether the last check found no traffic.
+    pub fn is_at_rest(&self) -> bool {
+        self.is_at_rest
     }
 
     /// Records a reply.
@@ -451,7 +474,7 @@ impl Monitor {
         if self.until_round > 0 || self.now < self.busy_until {
             return;
         }
-        self.is_at_rest = self.paths.len() > PATHS_AT_REST && is_quiet();
+        self.is_at_rest = !self.is_idle() && is_quiet();
         if !self.is_at_rest {
             self.busy_until = self.now + ALERT;
         }
@@ -459,6 +482,10 @@ impl Monitor {
 
     /// Returns the probes to send, and how long to wait after sending them.
     pub fn step(&mut self) -> (Vec<Request>, Duration) {
+        let may_rest = self.is_at_rest
+            && self.until_round == 0
+            && self.paths.values().all(|path| path.may_rest(self.now));
+
         let mut due = None;
         let mut due_at_rest = None;
         if self.until_round == 0 {
@@ -470,6 +497,7 @@ impl Monitor {
                 .checked_rem(self.paths.len().div_ceil(PATHS_PER_ROUND));
             (self.rounds, self.until_round) = (self.rounds.wrapping_add(1), ROUND);
         }
+        let has_turns = self.paths.len() > PATHS_AT_REST;
         let (mut requests, mut ticks) = (Vec::new(), self.until_round);
         for (index, path) in self.paths.values_mut().enumerate() {
             path.expire(self.now);
@@ -478,13 +506,18 @@ impl Monitor {
                 && path.status == Status::Reachable
                 && self.now >= path.hastened_until
             {
-                path.is_skipped |= is_due;
+                path.is_skipped |= may_rest || is_due && has_turns;
                 is_due = due_at_rest == Some(index / PATHS_AT_REST);
             }
             self.targets.probe(path, self.now, is_due, &mut requests);
             if path.waiting_since.is_some() {
                 ticks = 1;
             }
+        }
+        if may_rest {
+            self.now += 1;
+            self.until_round = 0;
+            return (requests, REST);
         }
         self.now += u64::from(ticks);
         self.until_round -= ticks;

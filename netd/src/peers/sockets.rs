@@ -50,10 +50,17 @@ impl Sockets {
         self.number = plan::own_node(view, me).map_or(0, |own| own.number);
         let mut unused = std::mem::take(&mut self.open);
         let failed_before = std::mem::take(&mut self.failed);
-        for network in view.networks.iter().filter(|it| has_peers(it, me)) {
+        for network in view
+            .networks
+            .iter()
+            .filter(|network| has_peers(network, me))
+        {
             let ns = network_ns(&network.id.to_string());
-            let inode = kernel.path_of(&ns).metadata().ok().map(|it| it.ino());
-            if let Some(kept) = unused.remove(&network.id).filter(|it| it.inode == inode) {
+            let inode = kernel.path_of(&ns).metadata().ok().map(|about| about.ino());
+            if let Some(kept) = unused
+                .remove(&network.id)
+                .filter(|open| open.inode == inode)
+            {
                 self.open.insert(network.id, kept);
                 continue;
             }

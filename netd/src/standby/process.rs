@@ -2,6 +2,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::io;
+use std::os::fd::AsFd;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::Duration;
@@ -9,8 +10,9 @@ use std::time::Duration;
 use parking_lot::Mutex;
 use skep_proto::ids::{NetworkId, TaskId};
 use socket2::{SockFilter, Socket};
-use tokio::io::{AsyncBufReadExt, BufReader};
+use tokio::io::{AsyncBufReadExt, AsyncRead, BufReader};
 use tokio::net::UnixStream;
+use tokio::net::unix::pipe;
 use tokio::sync::watch;
 use tokio::task::JoinSet;
 use tokio::time::{Instant, MissedTickBehavior, interval, sleep_until, timeout};
@@ -63,7 +65,13 @@ pub async fn run(
         records: config.records,
         directory: watch::Sender::default(),
     });
-    let mut lines = BufReader::new(tokio::io::stdin()).lines();
+    // `tokio::io::stdin` would wake a second thread for each heartbeat.
+    let input = pipe::Receiver::from_owned_fd(io::stdin().as_fd().try_clone_to_owned()?);
+    let input: Box<dyn AsyncRead + Send + Unpin> = match input {
+        Ok(pipe) => Box::new(pipe),
+        Err(_) => Box::new(tokio::io::stdin()),
+    };
+    let mut lines = BufReader::new(input).lines();
     let mut ticks = interval(beacon::INTERVAL);
     ticks.set_missed_tick_behavior(MissedTickBehavior::Delay);
 

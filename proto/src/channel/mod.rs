@@ -27,7 +27,8 @@ pub use access::{AccessError, AccessToken};
 pub use anonymous::limit_key;
 pub use authorize::{caller, peer_of, required};
 pub use connect::{
-    ConnectError, connect, connect_lazy, connect_pinned, connect_unix, endpoint, has_address, innermost,
+    ConnectError, connect, connect_lazy, connect_pinned, connect_unix, endpoint, has_address,
+    innermost,
 };
 pub use identity::{
     BACKDATED, Credentials, Identity, IdentityError, renewal, validity, was_signed_by,

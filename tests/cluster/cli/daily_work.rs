@@ -1,6 +1,9 @@
 //! Daily work by service name, from a machine that has only the client.
 
 use std::fs;
+use std::io::{Read, Write};
+use std::net::TcpStream;
+use std::time::Duration;
 
 use serde_json::json;
 use skep_harness::cluster::{Cluster, CommandOutput};
@@ -250,6 +253,84 @@ fn psql_follows_an_update_and_a_run_leaves_the_database_its_volume() {
     assert_eq!(forward.child.wait().unwrap().code(), Some(15));
     let entries = cluster.skep_ok("node-1", "audit --object port=5432");
     assert!(entries.contains("forward-port"), "{entries}");
+}
+
+#[test]
+#[ignore = "slow tier"]
+fn stalled_transfers_do_not_block_a_forward() {
+    let cluster = Cluster::up(SKEP, 1, 0);
+    let _keys = allow_ssh(&cluster, "node-1");
+    let mut developer = Developer::new(&cluster, &[1], STACK);
+    developer.expect(
+        "skep task exec -d shop_web /bin/busybox nc -ll -p 81 -e /bin/busybox cat /dev/zero",
+        0,
+        "",
+    );
+
+    for skep in [
+        developer.skep.clone(),
+        format!("{CLIENT} -H ssh://admin@node-1"),
+    ] {
+        developer.skep = skep;
+        let _forward = developer.start("service port-forward shop_web 81", "127.0.0.1:81");
+        let stall = || {
+            let mut socket = TcpStream::connect("127.0.0.1:81").unwrap();
+            socket
+                .set_read_timeout(Some(Duration::from_secs(30)))
+                .unwrap();
+            socket.read_exact(&mut vec![0; 2 << 20]).unwrap();
+            // Neither end reads any more.
+            socket
+                .set_write_timeout(Some(Duration::from_millis(500)))
+                .unwrap();
+            while socket.write_all(&[0; 8192]).is_ok() {}
+            socket
+        };
+        let stalled = || Vec::from_iter(std::iter::repeat_with(stall).take(10));
+        cluster.lab.in_network("outside", stalled).unwrap();
+    }
+}
+
+#[test]
+#[ignore = "slow tier"]
+fn a_run_holds_its_directory_and_is_not_repeated_after_a_drain() {
+    let cluster = Cluster::up(SKEP, 1, 0);
+    let _developer = Developer::new(&cluster, &[1], STACK);
+    let skep = |line: &str| cluster.skep_ok("node-1", line);
+    cluster.shell(
+        "node-1",
+        "mkdir /tmp/rows; echo 'echo repair >>/rows/log; sleep 9999' >/tmp/rows/repair",
+    );
+    skep("swarm update --task-history-limit 0");
+    skep(&format!(
+        "service create -d --name db --replicas 0 --stop-signal KILL --mount type=bind,src=/tmp/rows,dst=/rows {TOOLS} sleep 9999"
+    ));
+
+    let run = skep("service run -d db sh /rows/repair");
+    let written = || cluster.run("node-1", &["cat", "/tmp/rows/log"]).out;
+    cluster.until("the run writes", || written() == "repair\n");
+    skep("service scale -d db=1");
+    cluster.until("the service waits for the run", || {
+        skep("service ps --no-trunc db").contains(run.trim())
+    });
+
+    skep("node update --availability drain node-1");
+    cluster.until("no container runs", || skep("ps -q").is_empty());
+    skep("node update --availability active node-1");
+    cluster.until("the service runs", || {
+        cluster.running("node-1", "db").len() == 1
+    });
+    assert_eq!(written(), "repair\n");
+    assert!(
+        skep(&format!("service ps {run}"))
+            .to_lowercase()
+            .contains("shutdown")
+    );
+    assert!(
+        !skep(&format!("service ps {run}"))
+            .to_lowercase()
+            .contains("pending")
+    );
 }
 
 #[test]

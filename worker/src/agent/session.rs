@@ -372,6 +372,7 @@ impl<E: TaskRuntime, K: Kernel> Session<E, K> {
                 () = outbox.wait() => {}
                 Ok(()) = address.changed() => return Err(SessionError::Renamed),
                 _ = ticker.tick() => {
+                    ticker.reset_at(skep_proto::tick::next(heartbeat));
                     send_beat(sender, &outbox)?;
                     sent_roots = send_roots(sender, (self.worn)(), sent_roots)?;
                     outgoing::send_labels(sender, outbox.labels(&self.labels), &mut sent_labels)?;

@@ -156,12 +156,17 @@ pub(crate) fn rotation_gap(
 fn read_description(directory: &Path) -> Option<TaskLog> {
     let task = directory.file_name()?.to_str()?;
     let bytes = fs::read(directory.join(DESCRIPTION)).unwrap_or_default();
-    if let Ok(about) = TaskLog::decode(&*bytes) && about.task == task {
+    if let Ok(about) = TaskLog::decode(&*bytes)
+        && about.task == task
+    {
         return Some(about);
     }
 
     files_in(directory).first()?;
-    tracing::warn!(task.id = task, "cannot read the description of a kept log; read the log with: skep task logs {task}");
+    tracing::warn!(
+        task.id = task,
+        "cannot read the description of a kept log; read the log with: skep task logs {task}"
+    );
     let kept_at = directory.metadata().ok()?.modified().ok()?;
     Some(message!(TaskLog {
         task: task.to_owned(),
@@ -177,7 +182,10 @@ impl LogArchive {
         for entry in fs::read_dir(&root).into_iter().flatten().flatten() {
             let directory = entry.path();
             if let Some(about) = read_description(&directory) {
-                index.logs.push(Kept { about, bytes: weight(&directory) });
+                index.logs.push(Kept {
+                    about,
+                    bytes: weight(&directory),
+                });
             }
         }
         index.logs.sort_by_key(|kept| kept.about.ended_ms);
@@ -193,7 +201,8 @@ impl LogArchive {
     pub(crate) fn keep(&self, mut about: TaskLog, directory: &Path) {
         let files = files_in(directory);
         let mut index = self.index.lock();
-        let is_complete = |kept: &Kept| kept.about.task == about.task && !kept.about.service_id.is_empty();
+        let is_complete =
+            |kept: &Kept| kept.about.task == about.task && !kept.about.service_id.is_empty();
         if files.is_empty() || index.logs.iter().any(is_complete) {
             return;
         }

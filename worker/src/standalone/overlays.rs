@@ -179,7 +179,7 @@ impl StandaloneRunner {
         }
         let mut failed: BTreeMap<TaskId, Instant> = BTreeMap::new();
         loop {
-            tokio::time::sleep(CHECK_INTERVAL).await;
+            skep_proto::tick::wait(CHECK_INTERVAL).await;
             self.maintain_overrides().await;
             if !self
                 .shared

@@ -13,7 +13,7 @@ use skep_image::{PulledImage, Store};
 use skep_proto::image::Digest;
 use tokio::sync::watch;
 use tokio::task::spawn_blocking;
-use tokio::time::{Instant, sleep, timeout};
+use tokio::time::{Instant, timeout};
 
 use super::{Config, disk_probe};
 use crate::cluster::images::ClusterImages;
@@ -86,7 +86,7 @@ async fn report_plugins(volumes: &Volumes, labels: &BTreeMap<String, String>, ou
 async fn report_adopted(volumes: Volumes, labels: BTreeMap<String, String>, outbox: Arc<Outbox>) {
     let mut seen = None;
     loop {
-        sleep(INTERVAL).await;
+        skep_proto::tick::wait(INTERVAL).await;
         report_plugins(&volumes, &labels, &outbox).await;
         let (volumes, before) = (volumes.clone(), seen.clone());
         let changed = spawn_blocking(move || {
@@ -115,7 +115,7 @@ impl Collector {
     async fn run(mut self) {
         let mut warned = false;
         loop {
-            sleep(INTERVAL).await;
+            skep_proto::tick::wait(INTERVAL).await;
             if self.on_store(Store::needs_collection).await != Some(true) {
                 warned = false;
                 continue;
@@ -131,7 +131,7 @@ impl Collector {
             // Builds may follow each other faster than that.
             let end = Instant::now() + SHORT_DELAY;
             while Instant::now() < end {
-                sleep(INTERVAL).await;
+                skep_proto::tick::wait(INTERVAL).await;
                 self.collect_builds().await;
             }
         }

@@ -44,7 +44,7 @@ pub(crate) async fn run(data_root: PathBuf, outbox: Arc<Outbox>) {
         let written = async { written.await.map_err(io::Error::other).flatten() };
         file = judge(written, TIMEOUT, &outbox).await;
         outbox.set_slow_disk(writes.note(started.elapsed()));
-        tokio::time::sleep(INTERVAL).await;
+        skep_proto::tick::wait(INTERVAL).await;
     }
 }
 

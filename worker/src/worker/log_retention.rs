@@ -37,7 +37,7 @@ pub(super) async fn run(table: Containers, store: Store, data_root: PathBuf) {
         }
     };
     loop {
-        tokio::time::sleep(INTERVAL).await;
+        skep_proto::tick::wait(INTERVAL).await;
         // This fails only while the daemon stops.
         drop(tokio::task::spawn_blocking(trim.clone()).await);
     }

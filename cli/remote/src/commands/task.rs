@@ -50,14 +50,14 @@ pub fn capital(word: &str) -> String {
 }
 
 fn rows(list: v1::ListTasksAnswer) -> anyhow::Result<Vec<TaskRow>> {
-    let images = list.specs.into_iter().filter_map(|it| {
-        let image = it.spec?.container?.image?;
-        Some(((it.service, it.template), image.name))
+    let images = list.specs.into_iter().filter_map(|listed| {
+        let image = listed.spec?.container?.image?;
+        Some(((listed.service, listed.template), image.name))
     });
     let images: BTreeMap<_, _> = images.collect();
     let rows = list.tasks.into_iter().map(|entry| {
         let task = entry.task.as_ref();
-        let image = task.and_then(|it| images.get(&(it.service.clone(), it.template)));
+        let image = task.and_then(|task| images.get(&(task.service.clone(), task.template)));
         let mut row = TaskRow::read(entry)?;
         if let Some(image) = image {
             row.image.clone_from(image);
@@ -104,8 +104,8 @@ pub(super) async fn list_with(
     naming: Naming,
 ) -> anyhow::Result<ExitCode> {
     let listed = client.api().list_tasks(filter).await?;
-    let tasks = listed.tasks.iter().filter_map(|it| it.task.as_ref());
-    let services = tasks.map(|it| wire::id(&it.service, "service"));
+    let tasks = listed.tasks.iter().filter_map(|entry| entry.task.as_ref());
+    let services = tasks.map(|task| wire::id(&task.service, "service"));
     let services: Vec<ServiceId> = services.collect::<Result<_, _>>()?;
     let (mut rows, mut args) = (rows(listed)?, args.clone());
     if naming == Naming::Ids {

@@ -295,8 +295,8 @@ fn at_rest_the_rate_of_probes_is_that_of_five_nodes() {
         let mut bench = at_rest(peers);
         bench.sent = 0;
         assert_eq!(bench.run(10_000, &[]), []);
-        assert_eq!(bench.sent, 160);
-        assert_eq!(bench.run(7000, &[3]).len(), 1);
+        assert_eq!(bench.sent, 20);
+        assert_eq!(bench.run(u128::from(peers) * 500 + 2500, &[3]).len(), 1);
     }
 }
 

@@ -156,7 +156,7 @@ impl OpenLogFile {
     pub fn fingerprint(&self) -> io::Result<u64> {
         let mut hash = 0xcbf2_9ce4_8422_2325_u64;
         self.scan(|piece| {
-            for byte in piece.iter().take_while(|it| **it != b'\n') {
+            for byte in piece.iter().take_while(|byte| **byte != b'\n') {
                 hash = (hash ^ u64::from(*byte)).wrapping_mul(0x100_0000_01b3);
             }
             !piece.contains(&b'\n')
@@ -168,12 +168,12 @@ impl OpenLogFile {
     fn last_compressed_lines(&self, wanted: u64) -> io::Result<(u64, u64)> {
         let mut lines = 0;
         self.scan(|piece| {
-            lines += piece.iter().filter(|it| **it == b'\n').count() as u64;
+            lines += piece.iter().filter(|byte| **byte == b'\n').count() as u64;
             true
         })?;
         let (mut skip, mut offset) = (lines.saturating_sub(wanted), 0);
         self.scan(|piece| {
-            for line in piece.split_inclusive(|it| *it == b'\n') {
+            for line in piece.split_inclusive(|byte| *byte == b'\n') {
                 if skip == 0 {
                     return false;
                 }
@@ -188,7 +188,11 @@ impl OpenLogFile {
     /// Returns whether the file was last written before `since`.
     pub fn ends_before(&self, since: SystemTime) -> bool {
         let modified = self.file.metadata().and_then(|about| about.modified());
-        modified.is_ok_and(|modified| since.duration_since(modified).is_ok_and(|age| age > CLOCK_MARGIN))
+        modified.is_ok_and(|modified| {
+            since
+                .duration_since(modified)
+                .is_ok_and(|age| age > CLOCK_MARGIN)
+        })
     }
 }
 

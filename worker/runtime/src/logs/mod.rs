@@ -126,7 +126,7 @@ impl Reader {
         let fingerprints: Vec<u64> = files
             .map(OpenLogFile::fingerprint)
             .collect::<io::Result<_>>()?;
-        let Some(older) = fingerprints.iter().position(|it| *it == position.file) else {
+        let Some(older) = fingerprints.iter().position(|file| *file == position.file) else {
             return Ok(false);
         };
         for _ in 0..older {

@@ -295,11 +295,15 @@ fn a_file_that_looks_older_than_its_last_line_is_read() {
     let mut log = Log::new();
     log.write(2);
     let file = fs::File::open(log.path()).unwrap();
-    file.set_modified(at(0, 1) - Duration::from_millis(4)).unwrap();
+    file.set_modified(at(0, 1) - Duration::from_millis(4))
+        .unwrap();
     log.rotate(9);
     log.write(1);
 
-    let range = Range { since: Some(at(0, 1)), ..Range::default() };
+    let range = Range {
+        since: Some(at(0, 1)),
+        ..Range::default()
+    };
     assert_eq!(drain(&mut log.reader(range)), [1, 2]);
 }
 

@@ -78,7 +78,13 @@ fn an_interrupted_or_repeated_removal_keeps_one_log() {
 #[test]
 fn a_log_with_a_damaged_description_is_kept_and_a_foreign_directory_is_left_alone() {
     let root = tempfile::tempdir().unwrap();
-    add(&LogArchive::open(root.path().to_owned()), "api", 1, 1, &[LOG]);
+    add(
+        &LogArchive::open(root.path().to_owned()),
+        "api",
+        1,
+        1,
+        &[LOG],
+    );
     fs::write(root.path().join("api1").join(DESCRIPTION), [0xff]).unwrap();
     fs::create_dir(root.path().join("lost+found")).unwrap();
 

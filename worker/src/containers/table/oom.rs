@@ -102,12 +102,14 @@ pub(crate) fn has_oom_kills(container: &Container) -> bool {
 fn follow_machine() -> watch::Receiver<u64> {
     let (sender, receiver) = watch::channel(0);
     tokio::spawn(async move {
-        while tokio::time::timeout(INTERVAL, sender.closed())
+        while tokio::time::timeout_at(skep_proto::tick::next(INTERVAL), sender.closed())
             .await
             .is_err()
         {
             let text = std::fs::read_to_string("/proc/vmstat").unwrap_or_default();
-            let count = text.lines().find_map(|line| line.strip_prefix("oom_kill "));
+            let count = text
+                .split_once("\noom_kill ")
+                .and_then(|(_, rest)| rest.lines().next());
             let count = count.and_then(|count| count.parse().ok()).unwrap_or(0);
             sender.send_if_modified(|known| std::mem::replace(known, count) != count);
         }

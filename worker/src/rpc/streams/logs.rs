@@ -128,7 +128,10 @@ fn read(log: &LogFile, range: Range, follow: bool, sender: &Sender) -> std::io::
     let mut caught_up = false;
     loop {
         // Check before reading to the end, so that everything written before the exit is read.
-        let ended = log.writer.as_ref().is_none_or(|it| it.ended().is_some());
+        let ended = log
+            .writer
+            .as_ref()
+            .is_none_or(|writer| writer.ended().is_some());
         match reader.read_on()? {
             Next::Records(records) => {
                 for part in records.chunks(RECORDS) {
