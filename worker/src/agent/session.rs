@@ -53,6 +53,9 @@ const INITIAL_BACKOFF: Duration = Duration::from_millis(50);
 const BACKOFF: Backoff = Backoff::new(INITIAL_BACKOFF, Duration::from_secs(1));
 /// Number of messages queued for a slow manager.
 const QUEUE: usize = 64;
+/// A node at rest probes a silent peer when the leader asks. It reports the result after this time, because the next
+/// heartbeat may be too late.
+const PROBE_DELAY: Duration = Duration::from_millis(300);
 /// Maximum message size in bytes: enough for an assignment of thousands of tasks with its view.
 const MAX_MESSAGE: usize = 64 << 20;
 /// Heartbeat intervals are clamped to this range.
@@ -342,6 +345,7 @@ impl<E: TaskRuntime, K: Kernel> Session<E, K> {
         let mut sent_silent_tasks = BTreeSet::new();
         let mut sent_probes = successor::ProbeReport::default();
         let mut has_policy = false;
+        let (mut asked, mut probed_at) = (Vec::new(), tokio::time::Instant::now());
         let (acks, acked) = watch::channel(());
         let mut better_route = std::pin::pin!(route.wait_for_better(acked));
         loop {
@@ -362,10 +366,15 @@ impl<E: TaskRuntime, K: Kernel> Session<E, K> {
                     if let Some(successor::manager_message::Message::BeatAck(ack)) = &message.message {
                         acks.send_replace(());
                         self.report_silent_nodes(sender, &ack.silent_nodes)?;
+                        asked.clone_from(&ack.silent_nodes);
+                        probed_at = tokio::time::Instant::now() + PROBE_DELAY;
                     }
                     self.follow_encryption(&message, &mut has_policy)?;
                     let applied = self.apply(message, number, sender);
                     with_heartbeats(&mut ticker, sender, &outbox, applied).await??;
+                }
+                () = tokio::time::sleep_until(probed_at), if !asked.is_empty() => {
+                    self.report_silent_nodes(sender, &std::mem::take(&mut asked))?;
                 }
                 reason = &mut better_route => return Err(reason),
                 () = self.agent.notice().due() => return Err(SessionError::ShuttingDown),
