@@ -79,7 +79,8 @@ pub async fn run(
             observer: &progress,
             user: &current_user(),
         };
-        let deploying = build_and_release(session, &args, wanted, builds, options, &release);
+        let deploying =
+            build_and_release(&client, session, &args, wanted, builds, options, &release);
         let end = cancel::on_signal(Box::pin(deploying)).await;
         if end.is_err()
             && let Some(turn) = Turn::resume(session, &args.stack, &release, None)
@@ -106,6 +107,7 @@ pub async fn run(
 }
 
 async fn build_and_release(
+    client: &Client,
     session: Session<'_>,
     args: &DeployArgs,
     mut wanted: DesiredStack,
@@ -118,7 +120,7 @@ async fn build_and_release(
         let taken = before_changes(options, Turn::take(session, &wanted, options, release)).await?;
         before_changes(
             options,
-            build_in_turn(session.client, &taken, builds, &mut wanted, args.quiet),
+            build_in_turn(client, &taken, builds, &mut wanted, args.quiet),
         )
         .await?;
         turn = Some(taken);
@@ -130,7 +132,7 @@ async fn build_and_release(
                 .iter()
                 .map(|service| service.spec.name.as_str()),
         );
-        route::warn_of_stack_removal(session.client, &args.stack, &kept).await;
+        route::warn_of_stack_removal(client, &args.stack, &kept).await;
     }
     let end = deadline::limit(
         options.deadline,
