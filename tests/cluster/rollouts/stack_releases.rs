@@ -3,8 +3,9 @@
 use std::fs;
 use std::net::SocketAddr;
 use std::thread;
+use std::time::Duration;
 
-use skep_harness::cluster::{Cluster, CommandOutput};
+use skep_harness::cluster::{Cluster, CommandOutput, pause};
 use skep_harness::examples;
 use skep_harness::load::Stop;
 
@@ -115,6 +116,11 @@ impl<'a> Job<'a> {
             "outside",
             &format!("kill -{signal} {}", self.read(&format!("{version}.pid"))),
         );
+    }
+
+    fn node_of(&self, service: &str) -> String {
+        let list = format!("service ps -f desired-state=running --format {{{{.Node}}}} {service}");
+        self.0.cluster.skep_ok("node-1", &list).trim().to_owned()
     }
 
     fn history(&self) -> String {
@@ -350,6 +356,65 @@ fn a_token_gets_its_own_old_volumes_but_not_those_of_a_removed_stack() {
         );
         job.ends("one", "stack deploy shop", code, text);
     }
+}
+
+#[test]
+#[ignore = "slow tier"]
+fn a_release_has_the_right_result_while_a_node_is_paused_or_drained() {
+    let cluster = Cluster::up(SKEP, 1, 2);
+    cluster.skep_ok("node-1", "node update --availability pause node-1");
+    let job = Job::small(&cluster);
+    job.ends("one", "stack deploy shop", 0, "");
+
+    for (version, is_drained, code, running) in [
+        ("two", false, 0, "two"),
+        ("bad", false, 10, "two"),
+        ("three", true, 0, "three"),
+        ("bad", true, 10, "three"),
+    ] {
+        job.write("log", "");
+        job.write("hold", "");
+        let node = job.node_of("shop_worker");
+        thread::scope(|scope| {
+            scope.spawn(|| job.ends(version, "stack deploy --atomic shop", code, ""));
+            cluster.until("the migration runs", || !job.read("log").is_empty());
+            job.remove("hold");
+            if is_drained {
+                cluster.skep_ok(
+                    "node-1",
+                    &format!("node update --availability drain {node}"),
+                );
+            } else {
+                cluster.signal(&node, "STOP");
+                pause(Duration::from_secs(10));
+                cluster.signal(&node, "CONT");
+            }
+        });
+        job.assert_version("sh -c 'echo $V'", running);
+        assert_eq!(job.read("log"), format!("{version}\n"));
+        cluster.skep_ok(
+            "node-1",
+            &format!("node update --availability active {node}"),
+        );
+    }
+}
+
+#[test]
+#[ignore = "slow tier"]
+fn a_deploy_does_not_repeat_a_migration_that_may_still_run_on_a_silent_node() {
+    let cluster = Cluster::up(SKEP, 1, 2);
+    cluster.skep_ok("node-1", "node update --availability pause node-1");
+    cluster.skep_ok("node-1", "swarm update --stateful-lost-after 10s");
+    let job = Job::small(&cluster);
+    job.write("compose.yaml", &SMALL.replace("'.:/d'", "'.:/d:ro'"));
+    job.write("hold", "");
+    thread::scope(|scope| {
+        scope.spawn(|| job.ends("one", "stack deploy --timeout 1m shop", 11, "may still run"));
+        cluster.until("the migration runs", || {
+            job.run("", "task exec shop_migrate sh -c :").code == 0
+        });
+        cluster.signal(&job.node_of("shop_migrate"), "STOP");
+    });
 }
 
 fn real_application(cluster: &Cluster) -> Job<'_> {
