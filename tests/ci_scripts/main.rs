@@ -199,14 +199,14 @@ fn consecutive_commits_run_each_slow_test_once() {
 #[test]
 fn changed_features_are_tested_as_far_as_the_time_allows() {
     let repository = Repository::new();
-    repository.run("touch slow_77.rs");
+    repository.run("touch slow_78.rs");
     repository.commit();
 
     for (seconds, expected) in [(1000, 11), (-1, 3)] {
         let report = repository.run(&format!("SLOW_TESTS=280 .ci/slow-share --within {seconds}"));
 
         let calls = repository.take_calls().join(" ");
-        assert!(calls.contains("slow_77::"), "{calls}");
+        assert!(calls.contains("slow_78::"), "{calls}");
         assert_eq!(calls.matches("::case").count(), expected, "{calls}");
         assert_eq!(report.contains("SKIPPED 8"), seconds < 0, "{report}");
     }
