@@ -50,12 +50,12 @@ pub fn node_routes(
     history: HistoryService,
     manager: Option<&Manager>,
 ) -> Routes {
-    let tasks = NodeTasksServer::new(worker.task_service(standalone));
+    let tasks = NodeTasksServer::new(worker.task_service(standalone.clone()));
     let history = NodeHistoryServer::new(history);
     let proxy =
         NodeProxyServer::new(proxy).max_decoding_message_size(skep_proxy::MAX_MESSAGE_BYTES);
     let blobs = BlobsServer::new(worker.blobs());
-    let containers = ContainersServer::new(worker.streams());
+    let containers = ContainersServer::new(worker.streams().with_summary_of(standalone));
     let volumes = VolumeTransferServer::new(worker.volume_transfer());
     let incoming = IncomingVolumesServer::new(worker.volume_transfer());
     let copies = NodeVolumesServer::new(worker.volume_transfer());

@@ -199,21 +199,23 @@ impl Volume {
     /// Returns a node's copy, unless tasks cannot use it.
     pub(crate) fn usable(&self, node: NodeId) -> Option<&VolumeCopy> {
         let copy = self.copies.get(&node);
-        copy.filter(|it| !(it.closed || self.is_superseded(node)))
+        copy.filter(|copy| !(copy.closed || self.is_superseded(node)))
     }
 
     /// Whether the users of a copy wrote to another one after the backup that the managers were restored from.
     pub(crate) fn is_superseded(&self, node: NodeId) -> bool {
-        self.copies.get(&node).is_some_and(|it| it.outdated) && self.has_writer(node)
+        self.copies.get(&node).is_some_and(|copy| copy.outdated) && self.has_writer(node)
     }
 
     pub(crate) fn users_on(&self, node: NodeId) -> impl Iterator<Item = (&VolumeUser, &Binding)> {
-        self.users.iter().filter(move |(_, it)| it.node == node)
+        self.users
+            .iter()
+            .filter(move |(_, binding)| binding.node == node)
     }
 
     pub(crate) fn mounts_on(&self, node: NodeId) -> impl Iterator<Item = &(VolumeUser, TaskId)> {
         let here = self.mounts.iter();
-        here.filter_map(move |(key, it)| (it.binding.node == node).then_some(key))
+        here.filter_map(move |(key, mount)| (mount.binding.node == node).then_some(key))
     }
 
     pub(crate) fn mounts_of(&self, user: &VolumeUser) -> impl Iterator<Item = (TaskId, &Mount)> {
@@ -246,21 +248,21 @@ impl Volume {
     }
 
     fn has_writer(&self, node: NodeId) -> bool {
-        self.users_on(node).any(|(_, it)| it.writable)
+        self.users_on(node).any(|(_, binding)| binding.writable)
     }
 }
 
 pub(crate) fn is_wanted(state: &State, task: TaskId) -> bool {
     let task = state.task(task);
-    task.is_some_and(|it| it.desired <= TaskState::Running)
+    task.is_some_and(|task| task.desired <= TaskState::Running)
 }
 
 /// Whether a spec names its node. For a new service, that is a choice of the copy there.
 pub(crate) fn is_pinned(spec: &TaskSpec) -> bool {
-    spec.constraints.iter().any(|it: &Constraint| {
-        matches!(it.key, Key::Id | Key::Hostname)
-            && it.operator == Operator::Equal
-            && it.or.is_empty()
+    spec.constraints.iter().any(|constraint: &Constraint| {
+        matches!(constraint.key, Key::Id | Key::Hostname)
+            && constraint.operator == Operator::Equal
+            && constraint.or.is_empty()
     })
 }
 
@@ -304,9 +306,13 @@ impl VolumeTables {
             set_member(&mut self.by_service, key, services.contains(service));
         }
 
-        let added = volume.copies.keys().filter(|it| !before.contains_key(it));
+        let added = volume
+            .copies
+            .keys()
+            .filter(|node| !before.contains_key(node));
         for node in before.keys().chain(added) {
-            let [was, is] = [before, &volume.copies].map(|it| it.get(node).map(memberships));
+            let [was, is] =
+                [before, &volume.copies].map(|copies| copies.get(node).map(memberships));
             if was != is {
                 let sets = [&mut self.by_node, &mut self.unchecked, &mut self.renaming];
                 for (set, is) in sets.into_iter().zip(is.unwrap_or_default()) {
@@ -326,7 +332,7 @@ impl VolumeTables {
     pub(super) fn concern_few(&self, before: &Self, nodes: &mut BTreeSet<NodeId>) -> bool {
         use imbl::ordset::DiffItem::{Add, Remove};
         let changed = before.renaming.diff(&self.renaming);
-        nodes.extend(changed.map(|(Add(it) | Remove(it))| it.0));
+        nodes.extend(changed.map(|(Add(entry) | Remove(entry))| entry.0));
         if !self.records.ptr_eq(&before.records) {
             nodes.extend(
                 self.unchecked
@@ -382,7 +388,7 @@ impl State {
     }
 
     pub(crate) fn volume(&self, name: &str) -> Option<&Volume> {
-        self.volumes.records.get(name).map(|it| &**it)
+        self.volumes.records.get(name).map(|volume| &**volume)
     }
 
     pub(crate) fn all_volumes(&self) -> impl Iterator<Item = (&String, &Arc<Volume>)> {
@@ -397,7 +403,7 @@ impl State {
 
     /// Returns the names of the volumes that a placed task mounts, until it has ended.
     pub(crate) fn volumes_of(&self, task: TaskId) -> &[String] {
-        self.volumes.by_task.get(&task).map_or(&[], |it| it)
+        self.volumes.by_task.get(&task).map_or(&[], |names| names)
     }
 
     pub(crate) fn unchecked_copies(&self) -> impl Iterator<Item = &(NodeId, String)> {
@@ -411,8 +417,10 @@ impl State {
     /// Returns why the node of a task must not start it yet, if so.
     pub(crate) fn volume_delay(&self, task: &Task) -> Option<&'static str> {
         let (names, node) = (self.volumes.by_task.get(&task.id)?, task.node?);
-        let can_report = || self.node(node).is_some_and(|it| reports_volumes(it));
-        let holds = |it: &Restore| it.holds_all || it.pending.contains(&node) && can_report();
+        let can_report = || self.node(node).is_some_and(|known| reports_volumes(known));
+        let holds = |restore: &Restore| {
+            restore.holds_all || restore.pending.contains(&node) && can_report()
+        };
         if matches!(task.slot, Slot::Replica(_)) && self.volume_restore().is_some_and(holds) {
             return Some("waiting for the nodes to report their volumes after a restore");
         }
@@ -424,9 +432,9 @@ impl State {
         }
         let mut copies = names
             .iter()
-            .filter_map(|it| self.volume(it)?.copies.get(&node));
+            .filter_map(|name| self.volume(name)?.copies.get(&node));
         copies
-            .any(|it| it.set_aside.is_some())
+            .any(|copy| copy.set_aside.is_some())
             .then_some("waiting for its node to set an outdated copy of its volume aside")
     }
 
@@ -477,7 +485,7 @@ impl State {
         let node = volume.users.get(user)?.previous?;
         volume
             .usable(node)
-            .filter(|it| it.outdated)
+            .filter(|copy| copy.outdated)
             .map(|_| self.host(node))
     }
 
@@ -514,7 +522,10 @@ impl State {
     /// Returns the host name of a node, or its id once it has been removed.
     pub(crate) fn host(&self, node: NodeId) -> String {
         let known = self.node(node);
-        known.map_or_else(|| node.to_string(), |it| it.description.hostname.clone())
+        known.map_or_else(
+            || node.to_string(),
+            |known| known.description.hostname.clone(),
+        )
     }
 
     /// Returns what a command accepts for a node: its host name, or its ID if another node has that name too.
@@ -522,7 +533,7 @@ impl State {
         let host = self.host(node);
         if self
             .nodes()
-            .any(|it| it.id != node && it.description.hostname == host)
+            .any(|other| other.id != node && other.description.hostname == host)
         {
             return node.to_string();
         }

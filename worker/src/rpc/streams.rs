@@ -52,6 +52,8 @@ pub struct StreamServer {
     info: watch::Receiver<ClusterInfo>,
     /// Absent on a node in no cluster.
     sources: Option<Sources>,
+    /// Managers get only the names and states of these containers.
+    summarized: Option<Standalone>,
 }
 
 impl StreamServer {
@@ -64,6 +66,7 @@ impl StreamServer {
         Self {
             info,
             sources: Some(sources),
+            summarized: None,
             containers: Lookup {
                 tasks: containers,
                 standalone: None,
@@ -81,6 +84,7 @@ impl StreamServer {
             probes: probes::Probes::default(),
             info: watch::channel(ClusterInfo::default()).1,
             sources: None,
+            summarized: None,
         });
         standalone.set_tasks(server.containers.tasks.clone());
         if let Some(sources) = &server.sources {
@@ -95,6 +99,13 @@ impl StreamServer {
         }
         server.containers.standalone = Some(standalone);
         server
+    }
+
+    /// Also lists the names and states of the standalone containers, so that managers can tell what a reboot stops.
+    #[must_use]
+    pub fn with_summary_of(mut self, standalone: Standalone) -> Self {
+        self.summarized = Some(standalone);
+        self
     }
 
     /// Returns the containers of the tasks that it serves.
@@ -185,6 +196,17 @@ impl v1::containers_server::Containers for StreamServer {
                     .iter()
                     .map(|it| describe::entry(standalone, it)),
             );
+        }
+        if let Some(standalone) = &self.summarized {
+            for container in &standalone.all() {
+                let entry = describe::entry(standalone, container);
+                containers.push(v1::ContainerEntry {
+                    name: entry.name,
+                    state: entry.state,
+                    standalone: Some(v1::StandaloneState::default()),
+                    ..v1::ContainerEntry::default()
+                });
+            }
         }
         containers.sort_by_key(|entry| std::cmp::Reverse(entry.created_ms));
         Ok(Response::new(v1::ListContainersAnswer { containers }))
