@@ -10,7 +10,7 @@ use skep_proto::option::{VOLUME_WRITERS, VolumeWriters};
 use skep_proto::run::{CLIENT_TIMEOUT, RunClient, SERVICE_LABEL, service_of};
 use skep_proto::service::Service;
 use skep_proto::spec::{Mount, MountSource, STACK_LABEL, ServiceSpec};
-use skep_proto::task::Task;
+use skep_proto::task::{Slot, Task, TaskState};
 use skep_proto::time::WallTime;
 
 use crate::decision::{Decisions, Observations, entry_with_change};
@@ -25,6 +25,44 @@ const ATTACHED_KEPT: Duration = Duration::from_secs(3);
 const MAX_STEM: usize = 50;
 /// The label of a run that writes in place of its stopped service. It holds the targets of those mounts.
 const WRITES_LABEL: &str = "skep.run-writes";
+
+/// Returns `service` in the version that a run gets, and a warning if there is a choice. That is the version of the
+/// `named` task, or else the one that still serves during an update, which may have failed.
+pub(crate) fn version(state: &State, service: &Service, named: Option<&Arc<Task>>) -> (Service, Option<String>) {
+    let name = &service.spec.name;
+    let update = service.unfinished().filter(|update| !update.state.rolls_back());
+    // An old task may have had rights that an administrator has since taken from the service.
+    let is_wanted = |task: &&Arc<Task>| task.desired <= TaskState::Running && !task.status.state.ended();
+    let serving = state
+        .tasks_of(service.id)
+        .filter(is_wanted)
+        .filter(|task| update.is_some() && task.status.state == TaskState::Running);
+    let task = named.or_else(|| serving.min_by_key(|task| task.template)).filter(is_wanted);
+
+    let mut chosen = service.clone();
+    if let Some(task) = task
+        && task.template != service.template
+        && let Some(spec) = service.templates.get(&task.template)
+    {
+        chosen.template = task.template;
+        Arc::make_mut(&mut chosen.spec).task = spec.as_ref().clone();
+    }
+
+    let which = if chosen.template == service.template { "the newest" } else { "an earlier" };
+    let warning = match named {
+        Some(task) => (task.template != chosen.template)
+            .then(|| format!("the task has ended, so the run gets the newest version of {name}")),
+        None => update.map(|_| format!("the update of {name} has not completed, and the run gets {which} version; to choose, name a task")),
+    };
+    (chosen, warning)
+}
+
+/// Whether the name of a volume or directory of `slot` differs from that of the first slot.
+pub(crate) fn has_other_data(spec: &ServiceSpec, slot: Slot) -> bool {
+    let container = &spec.task.container;
+    let volumes = container.written_volumes().map(|(name, _)| name);
+    matches!(slot, Slot::Replica(2..)) && volumes.chain(container.written_paths()).any(may_name_slot)
+}
 
 /// Returns the job for a run of `service`, and warnings for its user.
 pub(crate) fn job(
@@ -250,7 +288,7 @@ fn removal_time(state: &State, job: &Service) -> Option<WallTime> {
 mod tests {
     use skep_proto::ids::{NodeId, ServiceId, TaskId};
     use skep_proto::spec::{ContainerSpec, Mode, TaskSpec, VolumeUse};
-    use skep_proto::task::{TaskState, TaskStatus};
+    use skep_proto::task::TaskStatus;
 
     use super::*;
     use crate::builders;

@@ -40,10 +40,20 @@ impl Runs for Control {
             .require(level)
             .map_err(Status::failed_precondition)?;
         let access = Access::current(&state)?;
-        let service = access.service(&start.reference).or_else(|unknown| {
-            let task = access.task(&start.reference).map_err(|_| unknown)?;
-            access.service(&task.service.to_string())
-        })?;
+        let (service, task) = match access.service(&start.reference) {
+            Ok(service) => (service, None),
+            Err(unknown) => {
+                let task = access.task(&start.reference).map_err(|_| unknown)?;
+                (access.service(&task.service.to_string())?, Some(task))
+            }
+        };
+        if task.as_ref().is_some_and(|task| runs::has_other_data(&service.spec, task.slot)) {
+            return Err(Status::failed_precondition(format!(
+                "a run gets the data of the first slot, not that of {0}; use: skep task debug --image IMAGE {0}",
+                start.reference
+            )));
+        }
+        let (service, version_warning) = runs::version(&state, &service, task.as_ref());
 
         let client = if start.interactive {
             RunClient::Interactive
@@ -53,8 +63,9 @@ impl Runs for Control {
         let client = (!start.detach).then_some(client);
         // A repeated request gets the same name.
         let [.., a, b, c, d] = request.bits().to_be_bytes();
-        let (mut spec, warnings) =
+        let (mut spec, mut warnings) =
             runs::job(&state, &service, client, u32::from_be_bytes([a, b, c, d]));
+        warnings.extend(version_warning);
         let name = spec.name.clone();
 
         if answered(&state, request)?.is_none() {

@@ -90,8 +90,13 @@ impl Control {
     /// Waits until the task of a run has its container, or has ended without starting.
     async fn created_task(&self, job: ServiceId) -> Result<Arc<Task>, Status> {
         let since = Instant::now();
+        let mut node = None;
         loop {
             let state = self.store.stale();
+            node = node.or_else(|| state.tasks_of(job).find_map(|task| task.node));
+            if let Some(down) = node.filter(|id| state.is_down(*id)).and_then(|id| state.node(id)) {
+                return Err(Status::aborted(format!("cannot start the run: node {} is down", down.description.hostname)));
+            }
             if state.service(job).is_none_or(|job| job.removed.is_some()) {
                 return Err(Status::aborted("the run was removed before it started"));
             }

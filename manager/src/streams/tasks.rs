@@ -44,7 +44,13 @@ pub(crate) fn select(
     let mut meant = Selection::default();
     for reference in references {
         match (access.service(reference), access.task(reference)) {
-            (service, Ok(task)) if tasks_first || service.is_err() => meant.tasks.push(task),
+            (service, Ok(task)) if tasks_first || service.is_err() => {
+                // Between the restarts of a slot, the cause is in the log of its last task.
+                if !has_run(&task) {
+                    meant.tasks.extend(with_files(state, reference).ok());
+                }
+                meant.tasks.push(task);
+            }
             (Ok(service), _) if !tasks_first || service.spec.name == *reference => {
                 meant.tasks.extend(of_service(state, &service));
                 meant.services.push(service.id);

@@ -14,6 +14,7 @@ pub(crate) enum TaskSubcommand {
     /// Run another image in the process and network namespaces of a task.
     ///
     /// The task's files are in $TASK_ROOT. The container is removed when its command or this client ends.
+    /// Tools such as jcmd need the task's user, and a link from /tmp to their socket in $TASK_ROOT/tmp.
     Debug(super::debug::DebugArgs),
     /// Copy files between a task on any node and this machine.
     ///
