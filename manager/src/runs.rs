@@ -28,16 +28,25 @@ const WRITES_LABEL: &str = "skep.run-writes";
 
 /// Returns `service` in the version that a run gets, and a warning if there is a choice. That is the version of the
 /// `named` task, or else the one that still serves during an update, which may have failed.
-pub(crate) fn version(state: &State, service: &Service, named: Option<&Arc<Task>>) -> (Service, Option<String>) {
+pub(crate) fn version(
+    state: &State,
+    service: &Service,
+    named: Option<&Arc<Task>>,
+) -> (Service, Option<String>) {
     let name = &service.spec.name;
-    let update = service.unfinished().filter(|update| !update.state.rolls_back());
+    let update = service
+        .unfinished()
+        .filter(|update| !update.state.rolls_back());
     // An old task may have had rights that an administrator has since taken from the service.
-    let is_wanted = |task: &&Arc<Task>| task.desired <= TaskState::Running && !task.status.state.ended();
+    let is_wanted =
+        |task: &&Arc<Task>| task.desired <= TaskState::Running && !task.status.state.ended();
     let serving = state
         .tasks_of(service.id)
         .filter(is_wanted)
         .filter(|task| update.is_some() && task.status.state == TaskState::Running);
-    let task = named.or_else(|| serving.min_by_key(|task| task.template)).filter(is_wanted);
+    let task = named
+        .or_else(|| serving.min_by_key(|task| task.template))
+        .filter(is_wanted);
 
     let mut chosen = service.clone();
     if let Some(task) = task
@@ -48,7 +57,11 @@ pub(crate) fn version(state: &State, service: &Service, named: Option<&Arc<Task>
         Arc::make_mut(&mut chosen.spec).task = spec.as_ref().clone();
     }
 
-    let which = if chosen.template == service.template { "the newest" } else { "an earlier" };
+    let which = if chosen.template == service.template {
+        "the newest"
+    } else {
+        "an earlier"
+    };
     let warning = match named {
         Some(task) => (task.template != chosen.template)
             .then(|| format!("the task has ended, so the run gets the newest version of {name}")),
@@ -61,7 +74,8 @@ pub(crate) fn version(state: &State, service: &Service, named: Option<&Arc<Task>
 pub(crate) fn has_other_data(spec: &ServiceSpec, slot: Slot) -> bool {
     let container = &spec.task.container;
     let volumes = container.written_volumes().map(|(name, _)| name);
-    matches!(slot, Slot::Replica(2..)) && volumes.chain(container.written_paths()).any(may_name_slot)
+    matches!(slot, Slot::Replica(2..))
+        && volumes.chain(container.written_paths()).any(may_name_slot)
 }
 
 /// Returns the job for a run of `service`, and warnings for its user.

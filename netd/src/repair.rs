@@ -28,8 +28,8 @@ use pass::Pass;
 const INTERVAL: Duration = Duration::from_secs(1);
 /// At rest, a namespace has its turn only in one of this many passes. The turns are the largest cost of an idle node, and
 /// find only the few changes of which the kernel does not notify.
-const REST_PERIOD: usize = 10;
-/// The node's namespace is checked at least once in this many turns.
+const REST_PERIOD: usize = 30;
+/// The node's namespace is checked at least once in this many turns, and in each turn at rest.
 const HOST_PERIOD: u64 = 5;
 /// How long repairs must keep failing before the node reports a fault. Another program may be in mid-change.
 const FAULT_AFTER: Duration = Duration::from_secs(2);
@@ -101,7 +101,8 @@ impl Checks {
         } else {
             0
         };
-        if self.quiet_passes > all.len() && !self.quiet_passes.is_multiple_of(REST_PERIOD) {
+        let is_at_rest = self.quiet_passes > all.len();
+        if is_at_rest && !self.quiet_passes.is_multiple_of(REST_PERIOD) {
             return;
         }
 
@@ -109,7 +110,7 @@ impl Checks {
         self.cursor = next.or(all.first()).cloned();
         self.pending.extend(self.cursor.clone());
         self.turns = self.turns.wrapping_add(1);
-        if self.turns.is_multiple_of(HOST_PERIOD) {
+        if is_at_rest || self.turns.is_multiple_of(HOST_PERIOD) {
             self.pending.insert(Ns::Host);
         }
     }
@@ -216,7 +217,7 @@ mod tests {
             std::mem::take(&mut checks.pending)
         };
 
-        assert_eq!((0..101).filter(|_| !pass(None).is_empty()).count(), 13);
+        assert_eq!((0..101).filter(|_| !pass(None).is_empty()).count(), 6);
         assert!(pass(Some(task_ns("a"))).contains(&task_ns("a")));
         assert_eq!(BTreeSet::from_iter((0..3).flat_map(|_| pass(None))), all);
     }

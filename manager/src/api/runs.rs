@@ -47,7 +47,10 @@ impl Runs for Control {
                 (access.service(&task.service.to_string())?, Some(task))
             }
         };
-        if task.as_ref().is_some_and(|task| runs::has_other_data(&service.spec, task.slot)) {
+        if task
+            .as_ref()
+            .is_some_and(|task| runs::has_other_data(&service.spec, task.slot))
+        {
             return Err(Status::failed_precondition(format!(
                 "a run gets the data of the first slot, not that of {0}; use: skep task debug --image IMAGE {0}",
                 start.reference

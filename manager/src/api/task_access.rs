@@ -94,8 +94,14 @@ impl Control {
         loop {
             let state = self.store.stale();
             node = node.or_else(|| state.tasks_of(job).find_map(|task| task.node));
-            if let Some(down) = node.filter(|id| state.is_down(*id)).and_then(|id| state.node(id)) {
-                return Err(Status::aborted(format!("cannot start the run: node {} is down", down.description.hostname)));
+            if let Some(down) = node
+                .filter(|id| state.is_down(*id))
+                .and_then(|id| state.node(id))
+            {
+                return Err(Status::aborted(format!(
+                    "cannot start the run: node {} is down",
+                    down.description.hostname
+                )));
             }
             if state.service(job).is_none_or(|job| job.removed.is_some()) {
                 return Err(Status::aborted("the run was removed before it started"));

@@ -1,7 +1,7 @@
 //! Tells from the counters of a network's tunnels whether they send anything but probes. That costs the data path nothing.
 
 use std::fs::File;
-use std::io::{Read, Seek};
+use std::os::unix::fs::FileExt;
 
 use super::frame;
 use crate::names::TUNNEL_PREFIX;
@@ -43,6 +43,8 @@ impl Sent {
 /// The counters of one network's namespace.
 pub(super) struct Traffic {
     file: File,
+    /// The text of the file at the last call.
+    text: Vec<u8>,
     last: Sent,
 }
 
@@ -50,18 +52,28 @@ impl Traffic {
     pub(super) fn new(file: File) -> Self {
         Self {
             file,
+            text: Vec::new(),
             last: Sent::default(),
         }
     }
 
     /// Whether only probes were sent since the last call.
     pub(super) fn is_quiet(&mut self) -> bool {
-        let mut text = String::new();
-        let read = self
-            .file
-            .rewind()
-            .and_then(|()| self.file.read_to_string(&mut text));
-        let sent = read.ok().and_then(|_| Sent::parse(&text));
+        let mut text = Vec::with_capacity(self.text.len());
+        let mut page = [0; 4096];
+        loop {
+            match self.file.read_at(&mut page, text.len() as u64) {
+                Ok(0) => break,
+                Ok(count) => text.extend_from_slice(&page[..count]),
+                Err(_) => return false,
+            }
+        }
+        if text == self.text {
+            return true;
+        }
+
+        self.text = text;
+        let sent = str::from_utf8(&self.text).ok().and_then(Sent::parse);
         sent.is_some_and(|sent| sent.has_only_probes_since(std::mem::replace(&mut self.last, sent)))
     }
 }

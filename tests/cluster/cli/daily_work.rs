@@ -338,21 +338,44 @@ fn a_run_holds_its_directory_and_is_not_repeated_after_a_drain() {
 fn a_run_gets_the_version_that_serves_and_a_slot_shows_its_last_crash() {
     let cluster = Cluster::up(SKEP, 1, 0);
     let developer = Developer::new(&cluster, &[1], STACK);
-    developer.expect("skep task cp shop_web:/proc/1/status .", 1, "would be empty");
+    developer.expect(
+        "skep task cp shop_web:/proc/1/status .",
+        1,
+        "would be empty",
+    );
 
     let update = "skep service update --update-order start-first --env-add COLOUR=red \
         --health-cmd false --health-interval 100ms --health-retries 1 shop_web";
     assert_ne!(developer.attempt(update).code, 0);
     for reference in ["shop_web", "shop_web.1"] {
-        developer.expect(&format!("skep service run {reference} env"), 0, "COLOUR=blue");
+        developer.expect(
+            &format!("skep service run {reference} env"),
+            0,
+            "COLOUR=blue",
+        );
     }
     developer.expect("skep service run shop_web true", 0, "an earlier version");
 
     let volume = "--mount src=rows{{.Task.Slot}},dst=/rows";
     cluster.skep_ok("node-1", &format!("service create -d --name db --replicas 2 --restart-delay 1h {volume} {TOOLS} echo cause"));
-    cluster.until("both slots wait for a restart", || cluster.skep_ok("node-1", "service ps -q db").lines().count() == 4);
-    assert!(cluster.skep_ok("node-1", "task logs db.1").contains("cause"));
-    assert!(cluster.skep_output("node-1", "service run db.2").err.contains("first slot"));
+    cluster.until("both slots wait for a restart", || {
+        cluster
+            .skep_ok("node-1", "service ps -q db")
+            .lines()
+            .count()
+            == 4
+    });
+    assert!(
+        cluster
+            .skep_ok("node-1", "task logs db.1")
+            .contains("cause")
+    );
+    assert!(
+        cluster
+            .skep_output("node-1", "service run db.2")
+            .err
+            .contains("first slot")
+    );
 }
 
 #[test]

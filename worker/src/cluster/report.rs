@@ -261,8 +261,10 @@ impl Outbox {
         let taken_ports =
             (inner.taken_sent != inner.taken_ports).then(|| inner.taken_ports.clone());
         // Managers store volumes durably, so committed ones are not resent in each session.
-        let volumes = inner.volumes.clone();
-        let volumes = volumes.filter(|now| inner.volumes_sent.as_ref() != Some(now));
+        let volumes = inner.volumes.as_ref();
+        let volumes = volumes
+            .filter(|now| inner.volumes_sent.as_ref() != Some(*now))
+            .cloned();
         let report = Report {
             volumes,
             taken_ports,
@@ -271,8 +273,9 @@ impl Outbox {
             images,
             network: inner
                 .health
-                .clone()
-                .filter(|_| inner.health != inner.health_sent),
+                .as_ref()
+                .filter(|_| inner.health != inner.health_sent)
+                .cloned(),
         };
         if report == Report::default() {
             return None;

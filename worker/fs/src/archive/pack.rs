@@ -59,7 +59,9 @@ impl Root {
     fn pack_file(&self, archive: &mut Writer<'_>, mut entry: Entry, node: &Node) -> io::Result<()> {
         let (file, plain) = (node.open()?, entry.attributes.clone());
         if node.about.size() == 0 && crate::system::is_virtual(&file)? {
-            return Err(super::invalid("a file of the kernel has no size, so its copy would be empty; read it with exec and cat"));
+            return Err(super::invalid(
+                "a file of the kernel has no size, so its copy would be empty; read it with exec and cat",
+            ));
         }
         // As in Docker, a capability that cannot be read is left out.
         if let Ok(attributes) = plain.with_xattrs(&file, |name| name == CAPABILITY) {
