@@ -5,6 +5,7 @@ use std::time::Instant;
 use skep_client::rpc;
 use skep_proto::rollout::{Request, RequestKind, Until};
 use skep_proto::spec::{RestartCondition, RestartPolicy, ServiceSpec};
+use skep_proto::task::Task;
 use skep_proto::wire::v1;
 
 use super::call::rejected;
@@ -46,6 +47,19 @@ pub(super) async fn plan_reruns(client: &Client, plan: &mut Plan) -> anyhow::Res
     Ok(())
 }
 
+/// Whether the managers have given the last attempt up without a report of its end, as on a node that is cut off.
+async fn may_be_running(client: &Client, watched: &WatchedService) -> anyhow::Result<bool> {
+    let request = v1::ListTasksRequest {
+        services: vec![watched.id.to_string()],
+        ..Default::default()
+    };
+    let response = client.api().list_tasks(request).await.map_err(rejected)?;
+    let tasks = response.tasks.into_iter().filter_map(|entry| entry.task);
+    let tasks = tasks.map(Task::try_from).collect::<Result<Vec<_>, _>>()?;
+    let last = tasks.iter().max_by_key(|task| task.created);
+    Ok(last.is_some_and(|task| task.node.is_some() && !task.status.state.ended()))
+}
+
 /// Waits for a migration that this deploy has started, and retries it as `policy` allows.
 pub(super) async fn complete(
     waiter: &Waiter<'_>,
@@ -70,6 +84,12 @@ pub(super) async fn complete(
             .is_some_and(|end| end.saturating_duration_since(Instant::now()) <= policy.delay)
         {
             break;
+        }
+        if may_be_running(session.client, watched).await? {
+            return Err(RolloutResult::Stuck(format!(
+        "{0}: {why}; it may still run there, so it is not tried again; before the next deploy, see: skep service ps {0}",
+        watched.name
+    )).into());
         }
         session.observer.notice(&format!(
             "{}: {why}; trying again in {:?}",

@@ -85,11 +85,11 @@ pub(in crate::commands) async fn print(
     )
 }
 
-/// Returns the statuses by service ID. The list is of use without them, as from a manager of an older release.
+/// Returns the statuses by service ID. The list is of use without them, as from a manager of an older release or with a stack token.
 async fn statuses(client: &Client) -> BTreeMap<String, String> {
     match client.api().cluster_status(true).await {
         Ok(response) if response.has_quorum => return response.service_statuses,
-        Err(error) if error.code != Code::Unimplemented => {
+        Err(error) if !matches!(error.code, Code::Unimplemented | Code::PermissionDenied) => {
             output::notice(&format!("Warning: the statuses are not known: {error}"));
         }
         _ => {}
