@@ -40,20 +40,41 @@ pub(crate) fn target<'a>(
     stack: &str,
     number: u64,
 ) -> Result<&'a Release, Obstacle> {
-    let mut newest_first = history::of(state, stack).into_iter().rev();
-    if number == 0 {
-        let mut earlier = newest_first
-            .filter(|release| release.phase != Phase::RolledBack)
-            .skip(1);
-        return earlier
-            .find(|release| release.phase == Phase::Succeeded)
-            .ok_or(Obstacle::NoneBefore);
-    }
-    match newest_first.find(|release| release.number == number) {
+    let releases = history::of(state, stack);
+    let number = if number == 0 {
+        previous(&releases).ok_or(Obstacle::NoneBefore)?
+    } else {
+        number
+    };
+    match releases
+        .into_iter()
+        .find(|release| release.number == number)
+    {
         Some(release) if release.phase == Phase::Succeeded => Ok(release),
         Some(_) => Err(Obstacle::Unsuccessful(number)),
         None => Err(Obstacle::Unknown(number)),
     }
+}
+
+/// Each rollback goes further back, and never to the release that the one before it has left. One that has not succeeded is
+/// repeated.
+fn previous(releases: &[&Release]) -> Option<u64> {
+    let last = releases
+        .iter()
+        .rfind(|release| release.phase != Phase::RolledBack)?;
+    if last.phase != Phase::Succeeded && last.spec.rollback_to.is_some() {
+        return last.spec.rollback_to;
+    }
+
+    let mut in_force = last.number;
+    for release in releases.iter().rev() {
+        if release.number == in_force {
+            in_force = release.spec.rollback_to.unwrap_or(in_force);
+        } else if release.number < in_force && release.phase == Phase::Succeeded {
+            return Some(release.number);
+        }
+    }
+    None
 }
 
 /// Finds a service, and its revision at `version`.
@@ -251,9 +272,28 @@ impl Pass<'_> {
                 Phase::Failed
             }
             None if is_requested => Phase::Succeeded,
-            None => Phase::RolledBack,
+            None => {
+                let warning = self.mixed_versions(&release);
+                release.error.extend(warning);
+                Phase::RolledBack
+            }
         };
         self.close(release, phase, Vec::new())
+    }
+
+    /// An atomic release undoes only its own changes. The last success may be many migrations old, so the user decides on that.
+    fn mixed_versions(&self, release: &Release) -> Option<String> {
+        let stack = &release.spec.stack;
+        let before = history::of(self.state, stack)
+            .into_iter()
+            .rfind(|other| other.number < release.number && other.phase != Phase::RolledBack)?;
+        (before.phase != Phase::Succeeded).then(|| {
+            format!(
+                "; warning: release {} did not succeed either, so the services may have mixed versions; to return to the last \
+                 success: skep stack rollback {stack}",
+                before.number
+            )
+        })
     }
 }
 

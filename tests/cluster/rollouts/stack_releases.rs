@@ -160,6 +160,7 @@ fn a_stack_rolls_back_as_a_whole_and_runs_no_migration() {
     job.ends("", "stack rollback --to 3 shop", 15, "did not succeed");
     job.ends("", "stack rollback shop", 0, "runs no migration");
     job.assert_version(show, "one");
+    job.ends("", "stack rollback shop", 15, "no earlier release");
 
     assert_eq!(job.read("log"), "one\ntwo\nbad\n");
     assert_eq!(
@@ -269,6 +270,16 @@ fn a_crash_after_the_monitor_time_fails_the_release() {
         });
         job.write("ready", "");
     });
+
+    job.write("compose.yaml", &LATE.replace("sleep 4;", ""));
+    job.ends(
+        "late",
+        "stack deploy --atomic shop",
+        10,
+        "may have mixed versions",
+    );
+    job.ends("", "stack rollback shop", 0, "Returning to release 1");
+    job.assert_version("sh -c 'echo $V'", "one");
 }
 
 #[test]

@@ -56,7 +56,7 @@ pub struct Job {
 #[derive(Default)]
 pub(super) struct Pipeline {
     jobs: Vec<Job>,
-    /// The versions of the releases that have succeeded.
+    /// The versions of the deploys that have succeeded, and were not rolled back since.
     versions: Vec<u64>,
     results: BTreeMap<ReleasePhase, u64>,
 }
@@ -260,7 +260,7 @@ impl Pipeline {
         *self.results.entry(phase).or_default() += 1;
         match (phase, job.kind) {
             (ReleasePhase::Succeeded, Kind::Rollback) => {
-                self.versions.push(self.versions[self.versions.len() - 2])
+                self.versions.pop();
             }
             (ReleasePhase::Succeeded, Kind::Good) => self.versions.push(job.version),
             (_, Kind::Good | Kind::Rollback) if job.killed_at == u64::MAX => {
@@ -300,14 +300,15 @@ impl World {
             Kind::MigrationFails,
             Kind::MigrationHasNoNode,
         ];
+        let client = ReleaseClient {
+            stack: STACK,
+            id: RequestId::new(self.rng.id()),
+        };
         let rolls_back = self.pipeline.jobs.is_empty()
-            && self.pipeline.versions.len() > 1
+            && client.roll_back(&self.newest, ClusterTime::ZERO).is_some()
             && self.rng.in_thousand(500);
         Job {
-            client: ReleaseClient {
-                stack: STACK,
-                id: RequestId::new(self.rng.id()),
-            },
+            client,
             version: self.now,
             kind: if rolls_back {
                 Kind::Rollback
