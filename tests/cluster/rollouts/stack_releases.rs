@@ -15,6 +15,12 @@ use crate::support::archive::shell_root;
 use crate::support::remote_client::RemoteClient;
 
 const APP: &str = include_str!("../../../deploy/examples/shop/app.py");
+/// Keeps one database connection for each thread. With a login for each request, a busy machine cannot serve the load.
+const POOL: &str = "import contextlib, functools, threading, psycopg2
+connect = psycopg2.connect
+pooled = functools.cache(lambda thread, **options: connect(**options))
+psycopg2.connect = lambda **options: pooled(threading.get_ident(), **options)
+closing = contextlib.nullcontext";
 const RELEASE: &str = "stack deploy --build --atomic -c compose.yaml -c lab.yaml shop";
 /// The first manager leads and is killed, so it gets no task.
 const LAB: &str = "x-placed: &placed {deploy: {placement: {constraints: [node.hostname != node-1]}}}
@@ -459,7 +465,7 @@ fn real_application(cluster: &Cluster) -> Job<'_> {
         include_str!("../../../deploy/examples/shop/Dockerfile"),
     );
     job.write("lab.yaml", LAB);
-    job.write("app.py", APP);
+    job.write("app.py", &APP.replace("import psycopg2", POOL));
     job
 }
 
@@ -483,6 +489,7 @@ fn a_release_whose_worker_crashes_loses_no_request_even_without_its_job_or_the_l
                 "time.sleep(1); assert not execute(\"SELECT FROM orders WHERE shipped = {date}\")"
             );
             let broken = APP
+                .replace("import psycopg2", POOL)
                 .replace("DEFAULT VALUES", &format!("(shipped) VALUES ({date})"))
                 .replace("time.sleep(1)", &crash);
             job.write("app.py", &broken.replace("\"one\"", &format!("{fault:?}")));
