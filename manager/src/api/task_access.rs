@@ -242,6 +242,15 @@ impl TaskAccess for Control {
             .await?
             .forward(requests(first, input))
             .await
+            .map_err(|status| {
+                // Until its health check has passed, the task may still open the port.
+                if status.code() == Code::FailedPrecondition
+                    && task.status.state == TaskState::Starting
+                {
+                    return Status::unavailable(status.message());
+                }
+                status
+            })
             .map(responses)
     }
 

@@ -380,6 +380,29 @@ fn a_run_gets_the_version_that_serves_and_a_slot_shows_its_last_crash() {
 
 #[test]
 #[ignore = "slow tier"]
+fn a_forward_waits_for_a_slow_start_and_a_drained_run_does_not_succeed() {
+    let cluster = Cluster::up(SKEP, 1, 0);
+    let slow = "  slow:
+    image: localhost/tools:1
+    command: [sh, -c, 'sleep 15; nc -ll -p 81 -e /bin/busybox echo open']
+    healthcheck: {test: [CMD, /bin/busybox, nc, 127.0.0.1, '81'], start_period: 5m, start_interval: 1s}
+    deploy: {replicas: 0}
+";
+    let developer = Developer::new(&cluster, &[1], &format!("{STACK}{slow}"));
+    developer.expect("skep service scale -d shop_slow=1", 0, "");
+    developer.until("skep task exec shop_slow /bin/busybox echo runs", "runs");
+    let _forward = developer.start("service port-forward shop_slow 81", "127.0.0.1:81");
+    developer.expect("bash -c 'cat </dev/tcp/127.0.0.1/81'", 0, "open");
+
+    let line =
+        "service run shop_slow sh -c 'trap \"exit 0\" TERM; echo up; while sleep 1; do :; done'";
+    let mut run = developer.start(line, "up");
+    cluster.skep_ok("node-1", "node update --availability drain node-1");
+    assert_eq!(run.child.wait().unwrap().code(), Some(125));
+}
+
+#[test]
+#[ignore = "slow tier"]
 fn files_and_logs_outlive_their_task() {
     let cluster = Cluster::up(SKEP, 1, 0);
     let developer = Developer::new(&cluster, &[1], STACK);

@@ -156,8 +156,9 @@ fn a_follower_sees_each_line_once_over_rotations_restarts_and_replacements() {
         file.path(),
     );
     let seen = || numbers(&std::fs::read_to_string(file.path()).unwrap());
-    let last =
-        |all: &BTreeMap<String, Vec<u32>>| all.values().filter_map(|it| it.last()).max().copied();
+    let last = |all: &BTreeMap<String, Vec<u32>>| {
+        all.values().filter_map(|lines| lines.last()).max().copied()
+    };
     cluster.until("some lines came", || last(&seen()) > Some(1_000));
     cluster.lab.kill_daemon("node-2").unwrap();
     cluster.start("node-2");
@@ -188,6 +189,30 @@ fn a_follower_sees_each_line_once_over_rotations_restarts_and_replacements() {
     // The log of the task that ended is still there.
     let ended = cluster.skep("node-1", &["task", "logs", "--tail", "1", &first]);
     assert_eq!(ended.lines().count(), 1, "{ended}");
+}
+
+#[test]
+#[ignore = "slow tier"]
+fn a_follower_that_has_not_caught_up_survives_a_restart_of_the_daemon() {
+    let cluster = cluster(1, 1);
+    let script = "i=0; while [ $i -lt 9000 ]; do printf '%01000d\\n' $i; i=$((i+1)); done; echo end; sleep 9999";
+    create(&cluster, &["--constraint", "node.role==worker"], script);
+    cluster.until("all is written", || {
+        cluster.skep_ok("node-1", "service logs --raw --tail 1 web") == "end\n"
+    });
+
+    let follow = "timeout 120 skep-tested service logs -f --raw web | { read -r first; : >/tmp/begun; \
+        until [ -e /tmp/go ]; do sleep 0.1; done; sed /end/q | wc -l; }";
+    std::thread::scope(|scope| {
+        let counted = scope.spawn(|| cluster.shell("node-1", follow));
+        cluster.until("the first line is read", || {
+            cluster.run("node-1", &["ls", "/tmp/begun"]).code == 0
+        });
+        cluster.lab.kill_daemon("node-2").unwrap();
+        cluster.start("node-2");
+        cluster.shell("node-1", ": >/tmp/go");
+        assert_eq!(counted.join().unwrap().trim(), "9000");
+    });
 }
 
 #[test]
@@ -320,7 +345,7 @@ fn attributes_and_the_host_gateway_reach_a_task(cluster: &Cluster) {
     };
     cluster.until("it has printed", || read().contains("\tnode\n"));
     let logs = read();
-    let line = logs.lines().find(|it| it.ends_with("\tnode")).unwrap();
+    let line = logs.lines().find(|line| line.ends_with("\tnode")).unwrap();
     let attributes = ",STAGE=a%2Cb,com.docker.swarm.service.name=tagged,tag=box:1";
     assert!(line.contains(attributes), "{line}");
     let address = line.split_whitespace().nth(1).unwrap();
@@ -378,13 +403,16 @@ fn a_collector_gets_every_line_despite_its_outage_and_a_restart(cluster: &Cluste
     until("more arrives", &|seen| seen.len() > count + 30);
     cluster.skep_ok("node-1", "service rm sent");
     let seen = until("the last line arrives", &|seen| {
-        seen.last().is_some_and(|it| it == "end")
+        seen.last().is_some_and(|line| line == "end")
     });
-    let numbers: Vec<usize> = seen.iter().filter_map(|it| it.parse().ok()).collect();
+    let numbers: Vec<usize> = seen.iter().filter_map(|line| line.parse().ok()).collect();
     // The kill may come between a delivery and the saving of its position.
-    let jumps: Vec<_> = numbers.windows(2).filter(|it| it[1] != it[0] + 1).collect();
+    let jumps: Vec<_> = numbers
+        .windows(2)
+        .filter(|pair| pair[1] != pair[0] + 1)
+        .collect();
     let repeats_at_most_once =
-        matches!(jumps[..], [] | [[_, _]]) && jumps.iter().all(|it| it[1] <= it[0]);
+        matches!(jumps[..], [] | [[_, _]]) && jumps.iter().all(|pair| pair[1] <= pair[0]);
     assert!(numbers[0] == 0 && repeats_at_most_once, "{numbers:?}");
 }
 

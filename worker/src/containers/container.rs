@@ -346,6 +346,10 @@ impl<S: Source + 'static> ContainerManager<S> {
         let container = self.container(task)?;
         let signal = signal.unwrap_or_else(|| container.stop_signal());
         let stops = signal == container.stop_signal();
+        if container.ended().is_none() {
+            // That tells the client of a run that its command did not end by itself.
+            self.containers.set_attached(&container, false);
+        }
         let sent = self.containers.signal(&container, signal, stops).await;
         sent.map_err(chain)
     }

@@ -45,7 +45,7 @@ pub struct Containers {
     events: Arc<events::Events>,
     /// The IDs of the containers that a user has paused, until their task has noticed.
     new_pauses: watch::Sender<BTreeSet<String>>,
-    /// The IDs of the runs whose client is attached.
+    /// The IDs of the runs whose client is attached, until the node stops them.
     attached: watch::Sender<BTreeSet<String>>,
     /// Only the containers of tasks have one.
     archive: Arc<OnceLock<LogArchive>>,
@@ -123,6 +123,10 @@ impl Containers {
                 ids.remove(container.id())
             }
         });
+    }
+
+    pub(crate) fn is_attached(&self, container: &Container) -> bool {
+        self.attached.borrow().contains(container.id())
     }
 
     pub(crate) async fn until_attached(&self, container: &Container) {

@@ -13,6 +13,7 @@ use tonic::{Status, Streaming};
 
 use super::exec::{QUEUE_LEN, Sender, copy, send_output, terminal_size};
 use super::response::ResponseStream;
+use crate::containers::table::Containers;
 use crate::standalone::{Entry, Error};
 
 pub(super) type Inputs = tonic::codegen::BoxStream<v1::ExecInput>;
@@ -25,6 +26,7 @@ pub(super) enum Owner<'a> {
     /// The task of a run.
     Client {
         has_terminal: bool,
+        table: &'a Containers,
     },
 }
 
@@ -97,7 +99,7 @@ pub(super) async fn relay(
                 spec.options.stdin_once && !spec.task.container.tty
             }
             Owner::Service => false,
-            Owner::Client { has_terminal } => !has_terminal,
+            Owner::Client { has_terminal, .. } => !has_terminal,
         };
     let exited = async {
         // Only the supervisor writes to these pipes, so they end with the container.
@@ -111,6 +113,10 @@ pub(super) async fn relay(
             && (ended.out_of_memory || (125..=127).contains(&code) && run.started().is_none())
         {
             send_output(sender, Out::Failure(v1::ExecFailure { code, reason })).await;
+        } else if matches!(owner, Owner::Client { table, .. } if !table.is_attached(run)) {
+            // Many programs exit with 0 on their stop signal, with half of their work done.
+            let reason = "the run was stopped before its command had finished, such as by a drain; see: skep events --since 5m".to_owned();
+            send_output(sender, Out::Failure(v1::ExecFailure { code: 125, reason })).await;
         }
         let Owner::User(entry) = owner else {
             return code;
@@ -119,7 +125,7 @@ pub(super) async fn relay(
         // that started this run, and then for the one that handles its exit.
         drop(entry.turn().await);
         entry
-            .until(|_| entry.run().is_none_or(|it| it.ended().is_none()))
+            .until(|_| entry.run().is_none_or(|current| current.ended().is_none()))
             .await;
         drop(entry.turn().await);
         code

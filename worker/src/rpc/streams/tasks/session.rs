@@ -81,6 +81,7 @@ pub(super) async fn run(
         let (input, gone) = watch_client(input, &sender);
         let owner = Owner::Client {
             has_terminal: size.is_some(),
+            table: &table,
         };
         table.set_attached(&run, true);
         tokio::select! {
