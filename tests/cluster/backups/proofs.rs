@@ -217,6 +217,11 @@ fn a_server_behind_a_shell_saves_a_load_despite_its_grace_period() {
         ),
         (
             "/dev/shm/mark",
+            "cp /dev/shm/mark /saved; echo bye >/rows/log; exit",
+            Some("has written to /saved"),
+        ),
+        (
+            "/dev/shm/mark",
             "sleep 2; cp /dev/shm/mark /rows; exit",
             None,
         ),

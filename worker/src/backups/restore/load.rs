@@ -219,10 +219,10 @@ impl Restore {
 
         let restore = self.clone();
         let running = container.clone();
-        let loaded = blocking(move || {
+        let (loaded, mut discarded) = blocking(move || {
             let discarded = writes::discarded(&running, layer, &restore.load_paths()?);
             writes::check_none_in(&discarded, &restore.directory.join(LOADING), bytes)?;
-            restore.content()
+            Ok((restore.content()?, discarded))
         })
         .await?;
 
@@ -230,6 +230,9 @@ impl Restore {
 
         let restore = self.clone();
         blocking(move || {
+            // The server may have saved its data only now.
+            discarded.retain(writes::Discarded::exists);
+            writes::check_none_in(&discarded, &restore.directory.join(LOADING), bytes)?;
             restore.check_has_data(before, loaded.bytes.min(bytes))?;
             for (source, copy) in restore.load_copies() {
                 let path = restore.backups.path_of(&copy)?;

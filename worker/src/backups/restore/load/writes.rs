@@ -68,6 +68,13 @@ pub(super) struct Discarded {
     in_task: PathBuf,
 }
 
+impl Discarded {
+    /// A tmpfs goes when the container exits, and the others when the task is removed.
+    pub(super) fn exists(&self) -> bool {
+        self.on_node.is_dir()
+    }
+}
+
 /// Returns the writable layer of a container, its anonymous volumes and its tmpfs mounts.
 pub(super) fn discarded(
     container: &Container,
