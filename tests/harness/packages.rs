@@ -142,8 +142,10 @@ pub fn conda(package: &str, program: &str) -> PathBuf {
         let status = create.arg(&prefix).status();
         assert!(status.expect("this test needs micromamba").success());
         fs::create_dir_all(&tree).expect("a directory for the program");
-        fs::copy(prefix.join("bin").join(program), tree.join("new")).expect("the program");
-        fs::rename(tree.join("new"), tree.join(program)).expect("a name for the program");
+        // Another test may be installing the same program.
+        let copy = place.path().join("new");
+        fs::copy(prefix.join("bin").join(program), &copy).expect("the program");
+        fs::rename(copy, tree.join(program)).expect("a name for the program");
     }
     tree
 }
