@@ -2,7 +2,7 @@
 //!
 //! Two netlink sockets receive the notifications of all namespaces and say which ones to check. A pass runs at least
 //! once a second, checks those and one more in turn, and holds netd's lock. After a change, it pauses for 19 times its own duration, up
-//! to a second. Once each namespace has had its turn without a change, the turns slow down.
+//! to a second. Once each namespace has had its turn without a change, the passes and the turns slow down.
 //!
 //! Links, addresses, routes and neighbours are compared as lists of idempotent steps against a snapshot. nftables
 //! tables are read back and compared by chains, map elements, and a fingerprint in the comment of each rule. A table
@@ -24,11 +24,13 @@ use crate::plan::Underlay;
 use crate::reconcile::{Inner, Netd};
 use pass::Pass;
 
-/// The longest time between two passes.
+/// The longest time between two passes, unless the node is at rest.
 const INTERVAL: Duration = Duration::from_secs(1);
+/// The same at rest. A notification still starts a pass at once.
+const REST_INTERVAL: Duration = Duration::from_secs(3);
 /// At rest, a namespace has its turn only in one of this many passes. The turns are the largest cost of an idle node, and
 /// find only the few changes of which the kernel does not notify.
-const REST_PERIOD: usize = 30;
+const REST_PERIOD: usize = 10;
 /// The node's namespace is checked at least once in this many turns, and in each turn at rest.
 const HOST_PERIOD: u64 = 5;
 /// How long repairs must keep failing before the node reports a fault. Another program may be in mid-change.
@@ -72,6 +74,8 @@ pub(crate) struct Checks {
     turns: u64,
     /// The passes since the last change or failure.
     quiet_passes: usize,
+    /// Each namespace has had its turn since then.
+    is_at_rest: bool,
     /// The pause before the next pass, which keeps a busy node from checking all the time.
     pause: Duration,
     failing_since: Option<Instant>,
@@ -101,8 +105,8 @@ impl Checks {
         } else {
             0
         };
-        let is_at_rest = self.quiet_passes > all.len();
-        if is_at_rest && !self.quiet_passes.is_multiple_of(REST_PERIOD) {
+        self.is_at_rest = self.quiet_passes > all.len();
+        if self.is_at_rest && !self.quiet_passes.is_multiple_of(REST_PERIOD) {
             return;
         }
 
@@ -110,7 +114,7 @@ impl Checks {
         self.cursor = next.or(all.first()).cloned();
         self.pending.extend(self.cursor.clone());
         self.turns = self.turns.wrapping_add(1);
-        if is_at_rest || self.turns.is_multiple_of(HOST_PERIOD) {
+        if self.is_at_rest || self.turns.is_multiple_of(HOST_PERIOD) {
             self.pending.insert(Ns::Host);
         }
     }
@@ -147,9 +151,16 @@ impl<K: Kernel> Netd<K> {
 
     /// Waits until the kernel reports a change or a periodic check is due. Pass the result to [`Self::repair`].
     pub async fn changes(&self) -> Changes {
-        let pause = self.inner.lock().await.checks.pause;
+        let (pause, is_at_rest) = {
+            let inner = self.inner.lock().await;
+            // The passes also rotate WireGuard's keys, and their caller reports the unreachable peers.
+            let has_work =
+                inner.encryption.mesh().is_some() || !self.unreachable.borrow().is_empty();
+            (inner.checks.pause, inner.checks.is_at_rest && !has_work)
+        };
+        let interval = if is_at_rest { REST_INTERVAL } else { INTERVAL };
         let timeout = if pause.is_zero() {
-            skep_proto::tick::next(INTERVAL) - tokio::time::Instant::now()
+            skep_proto::tick::next(interval) - tokio::time::Instant::now()
         } else {
             tokio::time::sleep(pause).await;
             INTERVAL.saturating_sub(pause)
@@ -217,7 +228,7 @@ mod tests {
             std::mem::take(&mut checks.pending)
         };
 
-        assert_eq!((0..101).filter(|_| !pass(None).is_empty()).count(), 6);
+        assert_eq!((0..101).filter(|_| !pass(None).is_empty()).count(), 13);
         assert!(pass(Some(task_ns("a"))).contains(&task_ns("a")));
         assert_eq!(BTreeSet::from_iter((0..3).flat_map(|_| pass(None))), all);
     }

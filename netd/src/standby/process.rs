@@ -27,6 +27,8 @@ use crate::reconcile::Config;
 
 /// The silence of the daemon after which this process answers. Clients repeat a query only after 5 s.
 const TAKEOVER_AFTER: Duration = Duration::from_secs(1);
+/// How early or late a beacon may be.
+const BEACON_MARGIN: Duration = Duration::from_millis(200);
 /// How long queries that were forwarded may still be answered once the daemon is back.
 const DRAIN_TIMEOUT: Duration = Duration::from_secs(1);
 /// How long a new daemon has to start a standby process of its own. One of an older release starts none.
@@ -76,6 +78,7 @@ pub async fn run(
     ticks.set_missed_tick_behavior(MissedTickBehavior::Delay);
 
     let mut sender = BeaconSender::default();
+    let mut sent_at = Instant::now();
     let mut takeover: Option<Takeover> = None;
     let (mut takeover_at, mut has_daemon) = (Instant::now() + TAKEOVER_AFTER, true);
     loop {
@@ -95,6 +98,12 @@ pub async fn run(
                     Ok(Message::Beacons(beacons)) => sender.set(beacons),
                     // A heartbeat, or a line that a dying daemon did not finish.
                     Err(_) => {}
+                }
+                // While heartbeats come, the beacons share their wake-ups.
+                if sent_at.elapsed() + BEACON_MARGIN >= beacon::INTERVAL {
+                    sent_at = Instant::now();
+                    ticks.reset_after(beacon::INTERVAL + BEACON_MARGIN);
+                    sender.send(&node.kernel, &BTreeSet::new()).await;
                 }
             }
             () = sleep_until(takeover_at), if takeover.is_none() => takeover = Some(Takeover::start(&node)),

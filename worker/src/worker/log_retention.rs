@@ -9,7 +9,7 @@ use crate::containers::log_archive::MAX_BYTES;
 use crate::containers::table::Containers;
 use crate::node::clock::wall_now;
 
-const INTERVAL: Duration = Duration::from_secs(2);
+const INTERVAL: Duration = Duration::from_secs(6);
 /// Above `image-gc-threshold`. Some disks are always that full, and their services crash too.
 const BYTES_UNDER_PRESSURE: u64 = 32 << 20;
 

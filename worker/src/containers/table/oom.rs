@@ -4,6 +4,8 @@
 //! changed. So an idle container costs nothing, in either cgroup version.
 
 use std::collections::BTreeMap;
+use std::fs::File;
+use std::io::Read;
 use std::sync::OnceLock;
 use std::time::Duration;
 
@@ -102,11 +104,14 @@ pub(crate) fn has_oom_kills(container: &Container) -> bool {
 fn follow_machine() -> watch::Receiver<u64> {
     let (sender, receiver) = watch::channel(0);
     tokio::spawn(async move {
+        // The file has no size, so a new buffer would be filled in many small reads.
+        let mut text = String::new();
         while tokio::time::timeout_at(skep_proto::tick::next(INTERVAL), sender.closed())
             .await
             .is_err()
         {
-            let text = std::fs::read_to_string("/proc/vmstat").unwrap_or_default();
+            text.clear();
+            drop(File::open("/proc/vmstat").and_then(|mut file| file.read_to_string(&mut text)));
             let count = text
                 .split_once("\noom_kill ")
                 .and_then(|(_, rest)| rest.lines().next());
