@@ -230,16 +230,39 @@ fn sqlite_on_xfs() {
 #[test]
 #[ignore = "slow tier"]
 fn a_dump_of_postgres_under_writes_passes_its_drill() {
+    dump_passes_its_drill(
+        &POSTGRES,
+        "/usr/lib/postgresql/15/bin/pg_dump -h /tmp",
+        "/usr/lib/postgresql/15/bin/psql -h /tmp -v ON_ERROR_STOP=1",
+    );
+}
+
+#[test]
+#[ignore = "slow tier"]
+fn a_dump_of_mariadb_under_writes_passes_its_drill() {
+    // The image has no `mariadb-dump`.
+    let dump = r#"mariadb -S /rows/socket -N bank -e "start transaction with consistent snapshot;
+  select 'create database bank; use bank; create table acked (id int); create table accounts (balance bigint); begin;';
+  select concat('insert into acked values (', id, ');') from acked;
+  select concat('insert into accounts values (', balance, ');') from accounts; select 'commit;'""#;
+    dump_passes_its_drill(
+        &MARIADB,
+        &dump.replace('\n', " "),
+        "mariadb -S /rows/socket",
+    );
+}
+
+fn dump_passes_its_drill(database: &Database, dump: &str, load: &str) {
     let site = Site::new(Cluster::up(SKEP, 1, 0), &conda_restic());
-    POSTGRES.start_writing(&site);
+    database.start_writing(&site);
     site.configure("");
     site.cluster.skep(
         ON,
         &[
             "service",
             "update",
-            "--backup-dump=/usr/lib/postgresql/15/bin/pg_dump -h /tmp",
-            "--backup-load=/usr/lib/postgresql/15/bin/psql -h /tmp -v ON_ERROR_STOP=1",
+            &format!("--backup-dump={dump}"),
+            &format!("--backup-load={load}"),
             "db",
         ],
     );
@@ -256,7 +279,7 @@ fn a_dump_of_postgres_under_writes_passes_its_drill() {
             "--",
             "sh",
             "-c",
-            POSTGRES.check,
+            database.check,
             &acknowledged,
         ],
     );
