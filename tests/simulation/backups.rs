@@ -6,7 +6,7 @@ use skep_harness::world::backups::{BackupBug, simulate_with_backups};
 use crate::seeds::Seeds;
 
 /// The worlds of the quick tier.
-pub const SEEDS: u64 = 4;
+pub const SEEDS: u64 = 2;
 
 #[test]
 fn invariants_hold_with_backups_and_restores() {

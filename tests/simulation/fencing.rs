@@ -183,8 +183,18 @@ impl World {
 
 #[test]
 fn two_tasks_of_a_fenced_slot_never_run_at_once_and_the_service_recovers() {
+    check_fencing(10);
+}
+
+#[test]
+#[ignore = "slow tier"]
+fn fencing_holds_for_forty_seeds() {
+    check_fencing(40);
+}
+
+fn check_fencing(seeds: u16) {
     let mut replaced = 0;
-    for seed in 0..40 {
+    for seed in 0..u64::from(seeds) {
         let mut world = World::new(seed, None);
         assert!((0..500).all(|_| world.tick(true)), "seed {seed}");
         (2..=u128::from(NODES)).for_each(|number| world.bench.set(number, Availability::Active));
@@ -192,7 +202,10 @@ fn two_tasks_of_a_fenced_slot_never_run_at_once_and_the_service_recovers() {
         assert_eq!(world.containers.len(), REPLICAS as usize, "seed {seed}");
         replaced += world.started.len();
     }
-    assert!(replaced > 200, "only {replaced} tasks ran");
+    assert!(
+        replaced > 5 * usize::from(seeds),
+        "only {replaced} tasks ran"
+    );
 }
 
 #[test]

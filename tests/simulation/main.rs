@@ -79,9 +79,9 @@ mod writers;
 /// Seeds of the basic worlds in the quick tier.
 const SEEDS: u64 = 15;
 /// Seeds of worlds with secrets and configs in the quick tier.
-const SEEDS_WITH_FILES: u64 = 8;
+const SEEDS_WITH_FILES: u64 = 3;
 /// Seeds of worlds with local volumes in the quick tier.
-const SEEDS_WITH_VOLUMES: u64 = 15;
+const SEEDS_WITH_VOLUMES: u64 = 4;
 /// Seeds of worlds with local volumes in the slow tier.
 const ALL_SEEDS_WITH_VOLUMES: u64 = 120;
 /// Saves the search for a world that sets a copy aside. A seed that no longer does only costs time.

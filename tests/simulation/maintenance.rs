@@ -6,7 +6,7 @@ use skep_harness::world::maintenance::{Flaw, simulate_with_maintenance};
 use crate::seeds::Seeds;
 
 /// Seeds in the quick tier.
-pub const SEEDS: u64 = 4;
+pub const SEEDS: u64 = 2;
 
 #[test]
 fn turns_keep_the_quorum_and_the_minimum_of_each_service() {
@@ -30,6 +30,7 @@ pub fn check_maintenance(seeds: &Seeds) {
 }
 
 #[test]
+#[ignore = "slow tier"]
 fn reboots_without_turns_or_without_a_look_at_the_voters_break_invariant_38() {
     for flaw in [Flaw::NoTurns, Flaw::BlindLeader] {
         let is_caught = |seed| {

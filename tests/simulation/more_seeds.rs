@@ -8,6 +8,7 @@ use crate::maintenance::{self, check_maintenance};
 use crate::partial::{self, check_partial_failures};
 use crate::pauses::{self, check_pauses};
 use crate::rollouts::{self, check_outcomes};
+use crate::routes::check_routes;
 use crate::schedules::{self, check_schedules};
 use crate::seeds::Seeds;
 use crate::stacks::{self, check_stacks};
@@ -44,6 +45,7 @@ slow_tests! {
     identities_up_to_60: check_identities(identities::SEEDS + 1..=60);
     partial_failures_up_to_6: check_partial_failures(partial::SEEDS + 1..=partial::ALL_SEEDS);
     schedules_up_to_20: check_schedules(schedules::SEEDS + 1..=20);
+    routes_up_to_10: check_routes(1..=10);
     planned_stops_up_to_24: check_stops(1..=24);
     encryption_up_to_60: check_encryption(encryption::SEEDS + 1..=60);
     backups_up_to_60: check_backups(backups::SEEDS + 1..=60);

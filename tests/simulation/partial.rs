@@ -12,7 +12,7 @@ use crate::seeds::Seeds;
 use crate::stateful::with_volume;
 
 /// Seeds in the quick tier.
-pub const SEEDS: u64 = 2;
+pub const SEEDS: u64 = 1;
 /// Seeds in both tiers.
 pub const ALL_SEEDS: u64 = 6;
 

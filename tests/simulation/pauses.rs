@@ -7,7 +7,7 @@ use skep_proto::level;
 use crate::seeds::Seeds;
 
 /// Seeds in the quick tier.
-pub const SEEDS: u64 = 5;
+pub const SEEDS: u64 = 2;
 
 #[test]
 fn a_paused_task_is_stopped_only_for_a_replacement_that_runs() {
@@ -43,10 +43,11 @@ pub fn check_pauses(seeds: &Seeds) {
 }
 
 #[test]
+#[ignore = "slow tier"]
 fn the_rules_of_feature_level_7_break_invariant_30() {
     let is_caught = |seed| {
         simulate_with_pauses(seed, 7)
             .is_err_and(|broken| broken.iter().any(|one| one.invariant == Invariant(30)))
     };
-    assert!((1..=SEEDS).any(is_caught));
+    assert!((1..=5).any(is_caught));
 }

@@ -15,7 +15,10 @@ const DAY: u64 = 24 * HOUR;
 
 #[test]
 fn invariants_hold_with_routes() {
-    let seeds = Seeds::first(10);
+    check_routes(&Seeds::first(3));
+}
+
+pub fn check_routes(seeds: &Seeds) {
     let mut sum = [0; 3];
     for seed in seeds.iter() {
         let it =

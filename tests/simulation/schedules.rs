@@ -253,6 +253,7 @@ pub fn check_schedules(seeds: &Seeds) {
 }
 
 #[test]
+#[ignore = "slow tier"]
 fn planted_scheduling_bugs_are_caught() {
     // The likely seed saves the search. One that no longer catches its bug only costs time.
     for (bug, invariant, likely_seed) in [
