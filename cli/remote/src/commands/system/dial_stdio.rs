@@ -1,7 +1,9 @@
 //! `skep system dial-stdio`: connects standard input and output to the Docker Engine API, for clients over SSH.
 
+use std::fs::File;
 use std::io::{self, Read, Write};
 use std::net::Shutdown;
+use std::os::fd::AsFd;
 use std::os::unix::net::UnixStream;
 use std::path::Path;
 use std::process::ExitCode;
@@ -39,19 +41,21 @@ pub async fn connect(connection: UnixStream) -> anyhow::Result<()> {
         drop(relay(&mut io::stdin(), &mut &requests));
         drop(requests.shutdown(Shutdown::Write));
     });
-    let responses = tokio::task::spawn_blocking(move || relay(&mut &connection, &mut io::stdout()));
+    // `Stdout` would split each chunk at its last newline.
+    let mut output = File::from(io::stdout().as_fd().try_clone_to_owned()?);
+    let responses = tokio::task::spawn_blocking(move || relay(&mut &connection, &mut output));
     responses
         .await?
         .context("cannot relay the daemon's responses")
 }
 
-/// Like `io::copy`, but flushes every chunk: standard output is buffered by lines.
+/// Like `io::copy`, with a buffer that holds a whole message of a transfer.
 fn relay(from: &mut dyn Read, to: &mut dyn Write) -> io::Result<()> {
-    let mut buffer = vec![0; 32 << 10];
+    let mut buffer = vec![0; 256 << 10];
     loop {
         match from.read(&mut buffer) {
             Ok(0) => return Ok(()),
-            Ok(count) => to.write_all(&buffer[..count]).and_then(|()| to.flush())?,
+            Ok(count) => to.write_all(&buffer[..count])?,
             Err(error) if error.kind() == io::ErrorKind::Interrupted => {}
             Err(error) => return Err(error),
         }

@@ -23,6 +23,11 @@ const CONNECT_TIMEOUT: Duration = Duration::from_secs(5);
 /// A program that has run for less may not have opened its port yet.
 const START_TIME: Duration = Duration::from_secs(10);
 
+/// A chunk of this size is probably a part of a transfer: PostgreSQL writes 8 KiB at a time.
+const SMALL_PART: std::ops::Range<usize> = (8 << 10)..(64 << 10);
+/// Such a chunk waits this long, so that the next ones are larger. Each costs a wake-up in three processes.
+const GATHER_TIME: Duration = Duration::from_millis(1);
+
 static CONNECTIONS: Semaphore = Semaphore::const_new(MAX_CONNECTIONS);
 
 pub(super) async fn open(
@@ -76,7 +81,13 @@ pub(super) async fn open(
         }
         drop(permit);
     });
-    Ok(ReceiverStream::new(receiver).map(Ok).boxed())
+    let paced = ReceiverStream::new(receiver).then(|chunk: ForwardChunk| async move {
+        if SMALL_PART.contains(&chunk.bytes.len()) {
+            tokio::time::sleep(GATHER_TIME).await;
+        }
+        Ok(chunk)
+    });
+    Ok(paced.boxed())
 }
 
 /// Uses a thread of its own, which exits in the namespace that it has entered.
