@@ -403,6 +403,30 @@ fn a_forward_waits_for_a_slow_start_and_a_drained_run_does_not_succeed() {
 
 #[test]
 #[ignore = "slow tier"]
+fn a_task_inherits_no_process_from_a_debug_container() {
+    let cluster = Cluster::up(SKEP, 1, 0);
+    let developer = Developer::new(&cluster, &[1], STACK);
+    let debug = format!("task debug --image {TOOLS} shop_web sh -c");
+    developer.expect(
+        &format!("skep {debug} '(sleep 99; true) & sleep 1; exit 3'"),
+        3,
+        "",
+    );
+    drop(developer.start(&format!("{debug} 'sleep 99 & echo up; wait'"), "up"));
+    until_nothing_is_left(&cluster, "node-1", "node-1");
+
+    // The task's program never reaps, so each would still be there.
+    let parents = developer
+        .attempt("skep task exec shop_web /bin/busybox ps -o ppid")
+        .out;
+    assert_eq!(
+        Vec::from_iter(parents.split_whitespace()),
+        ["PPID", "0", "0"]
+    );
+}
+
+#[test]
+#[ignore = "slow tier"]
 fn files_and_logs_outlive_their_task() {
     let cluster = Cluster::up(SKEP, 1, 0);
     let developer = Developer::new(&cluster, &[1], STACK);

@@ -1,7 +1,8 @@
 //! `skep-init`: PID 1 of a container that requests an init.
 //!
 //! It starts the program named by its arguments, forwards every signal to it, reaps orphaned processes in the
-//! container, and exits with the program's exit code. It does nothing else.
+//! container, and exits with the program's exit code. In a shared PID namespace it leaves no process behind: that would go
+//! to the other container's first process, and PostgreSQL takes the kill of any child for a crash.
 
 mod kernel;
 
@@ -9,17 +10,21 @@ use std::ffi::CString;
 use std::io::{self, Write};
 use std::os::unix::ffi::OsStringExt;
 use std::process::ExitCode;
+use std::time::{Duration, Instant};
 
 use nix::errno::Errno;
 use nix::libc;
 use nix::spawn::{PosixSpawnAttr, PosixSpawnFileActions, PosixSpawnFlags, posix_spawnp};
 use nix::sys::signal::SigSet;
+use nix::sys::wait::{WaitPidFlag, WaitStatus, waitpid};
 use nix::unistd::{Pid, tcsetpgrp};
 
 /// The shell's exit code for a command that is not found.
 const NOT_FOUND: u8 = 127;
 /// The shell's exit code for a command that cannot be executed.
 const NOT_RUN: u8 = 126;
+/// A child that cannot be killed in this time is left to the supervisor.
+const KILL_TIMEOUT: Duration = Duration::from_secs(2);
 
 fn main() -> ExitCode {
     match run() {
@@ -60,14 +65,23 @@ fn run() -> Result<u8, (u8, String)> {
         (code, format!("cannot run {shown}: {}", errno.desc()))
     })?;
     // Make the program the terminal's foreground process group; without a terminal this does nothing.
-    let _ = tcsetpgrp(io::stdin(), child);
+    if tcsetpgrp(io::stdin(), child).is_ok() {
+        // A shell that was quicker has stopped itself to wait for the terminal.
+        kernel::send(child, libc::SIGCONT);
+    }
+    let is_guest = std::process::id() != 1;
     loop {
         match kernel::next_signal(&signals) {
             Some(libc::SIGCHLD) => {
                 if let Some(code) = reap(child) {
+                    if is_guest {
+                        kill_children();
+                    }
                     return Ok(code);
                 }
             }
+            // The supervisor sends this otherwise unused signal before SIGKILL.
+            Some(libc::SIGSTKFLT) if is_guest => kernel::send(child, libc::SIGKILL),
             // These concern only this process being in the terminal's background, so they are not forwarded.
             Some(libc::SIGTTIN | libc::SIGTTOU) | None => {}
             // The child may have exited meanwhile; then SIGCHLD comes next.
@@ -94,6 +108,23 @@ fn begin(program: &CString, words: &[CString], env: &[CString]) -> nix::Result<P
         words,
         env,
     )
+}
+
+/// Kills and reaps all children, and those that they leave to this process.
+fn kill_children() {
+    let until = Instant::now() + KILL_TIMEOUT;
+    let poll = |pid: Option<Pid>| waitpid(pid, Some(WaitPidFlag::WNOHANG));
+    while poll(None) != Err(Errno::ECHILD) && Instant::now() < until {
+        let entries = std::fs::read_dir("/proc").into_iter().flatten().flatten();
+        let pids = entries.filter_map(|entry| entry.file_name().to_str()?.parse().ok());
+        for pid in pids.filter(|pid: &i32| *pid > 0).map(Pid::from_raw) {
+            // Only a child can be waited for.
+            if poll(Some(pid)) == Ok(WaitStatus::StillAlive) {
+                kernel::send(pid, libc::SIGKILL);
+            }
+        }
+        std::thread::park_timeout(Duration::from_millis(2));
+    }
 }
 
 /// Reaps all exited children. Returns the exit code if the program is among them.

@@ -60,7 +60,7 @@ fn watch(plan: &LaunchPlan, timer: BorrowedFd<'_>, pidfd: BorrowedFd<'_>) -> ! {
                 revents: 0,
             });
             let _ = wait::poll(&mut watches, -1);
-            let _ = wait::signal(pidfd.as_fd(), libc::SIGKILL);
+            let _ = sweep::kill_main(plan, pidfd.as_fd());
         }
         Err(_) => drop(wait::signal(pidfd, libc::SIGKILL)),
     }

@@ -14,7 +14,7 @@ use crate::launch::Container;
 use crate::lease::Lease;
 use crate::log::Stream;
 use crate::report::{self, Report};
-use crate::{send, thaw};
+use crate::{send, sweep, thaw};
 use clients::Clients;
 use skep_shim::protocol::{
     self, Exec, Failure, FrameError, LATER_REQUEST, LaterRequest, Reply, Request, Stage,
@@ -416,7 +416,10 @@ impl Supervisor {
     }
 
     fn kill(&mut self, signal: i32) -> kernel::Result<()> {
-        self.killed |= signal == libc::SIGKILL;
+        if signal == libc::SIGKILL {
+            self.killed = true;
+            return sweep::kill_main(&self.container.plan, self.container.pidfd.as_fd());
+        }
         wait::signal(self.container.pidfd.as_fd(), signal)
     }
 

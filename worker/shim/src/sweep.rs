@@ -5,7 +5,7 @@ use crate::kernel::wait;
 use skep_shim::plan::LaunchPlan;
 use std::collections::BTreeSet;
 use std::ffi::{CStr, OsStr};
-use std::os::fd::AsFd;
+use std::os::fd::{AsFd, BorrowedFd};
 use std::os::unix::ffi::OsStrExt;
 use std::path::Path;
 use std::time::{Duration, Instant};
@@ -16,6 +16,22 @@ const TIMEOUT: Duration = Duration::from_secs(5);
 const POLL_MS: i32 = 50;
 /// Descriptors that are open at a time.
 const BATCH: usize = 256;
+/// The time that `skep-init` gets to kill and reap its children, in milliseconds.
+const INIT_MS: i32 = 1000;
+
+/// Kills the main process. In another container's PID namespace, `skep-init` first ends its children, which that container
+/// would otherwise inherit.
+pub fn kill_main(plan: &LaunchPlan, pidfd: BorrowedFd<'_>) -> kernel::Result<()> {
+    let has_init = plan
+        .program
+        .args
+        .first()
+        .is_some_and(|program| program.to_bytes().ends_with(b"skep-init"));
+    if has_init && plan.join_pid.is_some() && wait::signal(pidfd, libc::SIGSTKFLT).is_ok() {
+        let _ = wait::poll(&mut [wait::watch(pidfd)], INIT_MS);
+    }
+    wait::signal(pidfd, libc::SIGKILL)
+}
 
 /// Kills all processes in the container's cgroup and waits until they have exited.
 pub fn kill_remaining(plan: &LaunchPlan) {

@@ -41,6 +41,8 @@ impl DebugContainer {
         // The kernel asks for it before it shows the files of another user's process.
         container.privileges.cap_add.push("SYS_PTRACE".to_owned());
         container.namespaces.pid = PidMode::Container(task.to_owned());
+        // Without it, the task would inherit the orphans of the debug command.
+        container.init = true;
         container.namespaces.user = of.container.namespaces.user;
         container.labels.insert(LABEL.to_owned(), task.to_owned());
 
