@@ -109,7 +109,7 @@ fn ambiguous_builds_are_refused(cluster: &Cluster) {
         ),
         (
             "a: {image: localhost/x, build: ., platform: linux/s390x}",
-            "for linux/s390x",
+            "platform is not linux/s390x",
         ),
     ] {
         let folder = Folder::new(&format!("services: {{{services}}}"));
