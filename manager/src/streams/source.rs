@@ -256,13 +256,14 @@ async fn went_down(relay: &Relay, task: &Task) -> String {
     }
 }
 
-/// Waits until the task's node is up again. Returns false if the task was replaced or its node was removed.
+/// Waits until the task's node is up again. Returns false once a replacement has run, or if the node was removed.
 async fn comes_back(relay: &Relay, task: &Task) -> bool {
     let mut changes = relay.store.watch();
     loop {
         let state = changes.borrow_and_update().state.clone();
-        let goes_on =
-            |now: &&Arc<Task>| now.desired <= TaskState::Running && !now.status.state.ended();
+        let goes_on = |now: &&Arc<Task>| {
+            now.desired <= TaskState::Running && !now.status.state.ended() || state.can_return(now)
+        };
         let found = state.task(task.id).filter(goes_on);
         match found.and_then(|now| state.node(now.node?)) {
             None => return false,

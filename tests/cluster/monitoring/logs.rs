@@ -273,10 +273,18 @@ fn a_log_follower_reports_a_dead_node_and_continues_with_the_others() {
 #[test]
 #[ignore = "slow tier"]
 fn following_resumes_after_a_node_reconnects() {
+    follow_across_a_node_loss(&["--mode", "global"], 2);
+    // This task is told to stop, and is taken back because its replacement has found no node.
+    follow_across_a_node_loss(&["--constraint", "node.role==worker"], 1);
+}
+
+fn follow_across_a_node_loss(options: &[&str], tasks: usize) {
     let cluster = cluster(1, 1);
     let script = "i=0; while :; do echo line $i; i=$((i+1)); sleep 0.05; done";
-    create(&cluster, &["--mode", "global"], script);
-    cluster.until("both run", || cluster.running("node-1", "web").len() == 2);
+    create(&cluster, options, script);
+    cluster.until("all run", || {
+        cluster.running("node-1", "web").len() == tasks
+    });
     let file = tempfile::NamedTempFile::new().unwrap();
     let follow = ["service", "logs", "-f", "web"];
     let mut child = begin(&cluster, "node-1", &follow, file.path());
