@@ -85,14 +85,7 @@ impl State {
 
     pub(super) fn index_service(&mut self, id: ServiceId, new: Option<Arc<Service>>) {
         self.index_options(id, new.as_deref().filter(|it| it.removed.is_none()));
-        if new
-            .as_ref()
-            .is_some_and(|job| skep_proto::run::service_of(&job.spec).is_some())
-        {
-            self.index.runs.insert(id);
-        } else {
-            self.index.runs.remove(&id);
-        }
+        self.index_run(id, new.as_deref());
 
         let old = self.services.get(&id).zip(new.as_ref());
         let found_alike = old.is_some_and(|(old, new)| same_index_keys(old, new));
@@ -157,6 +150,14 @@ impl State {
                 }
             }
             self.services.insert(id, service);
+        }
+    }
+
+    fn index_run(&mut self, id: ServiceId, new: Option<&Service>) {
+        if new.is_some_and(|job| skep_proto::run::service_of(&job.spec).is_some()) {
+            self.index.runs.insert(id);
+        } else {
+            self.index.runs.remove(&id);
         }
     }
 
