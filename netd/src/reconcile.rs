@@ -260,9 +260,8 @@ impl<K: Kernel> Netd<K> {
         }
         inner.forwarding = adopt_forwarding(kernel.as_ref(), &config, &seen).await?;
         // An older release may have programmed them differently.
-        inner
-            .checks
-            .expect_changes(pinned.into_iter().map(Ns::Named));
+        let adopted = pinned.into_iter().map(Ns::Named);
+        inner.checks.expect_changes(adopted);
         let forwarder = Arc::new(Forwarder::new(
             Arc::clone(&kernel),
             config.resolv_conf.clone(),

@@ -345,7 +345,8 @@ impl<E: TaskRuntime, K: Kernel> Session<E, K> {
         let mut sent_silent_tasks = BTreeSet::new();
         let mut sent_probes = successor::ProbeReport::default();
         let mut has_policy = false;
-        let (mut asked, mut probed_at) = (Vec::new(), tokio::time::Instant::now());
+        let mut asked = Vec::new();
+        let mut probed_at = tokio::time::Instant::now();
         let (acks, acked) = watch::channel(());
         let mut better_route = std::pin::pin!(route.wait_for_better(acked));
         loop {

@@ -145,10 +145,8 @@ fn changes<'a>(
             registry_auth: origin.auth,
             no_resolve_image: origin.no_resolve_image,
         };
-        changes.push((
-            Source::Service(&step.wanted),
-            Change::Service(Box::new(service)),
-        ));
+        let change = Change::Service(Box::new(service));
+        changes.push((Source::Service(&step.wanted), change));
     }
     Ok(changes)
 }
