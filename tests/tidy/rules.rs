@@ -25,8 +25,9 @@ const MAX_LINES: usize = 800;
 /// The mark of a test in the slow tier.
 pub const SLOW_TIER: &str = "#[ignore = \"slow tier\"]";
 
-/// The test targets that have a slow tier, and the simulation of cut links, which needs private items of the manager.
-const WITH_SLOW_TIER: [&str; 4] = [
+/// The test targets that have a slow tier, and the seeded tests that need private items of the manager.
+const WITH_SLOW_TIER: [&str; 5] = [
+    "manager/src/backups/tests.rs",
     "tests/cluster/",
     "tests/scenarios/",
     "tests/simulation/",

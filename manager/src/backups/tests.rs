@@ -717,6 +717,7 @@ fn answer(world: &mut World, call: BackupCall, fails: bool) {
 }
 
 #[test]
+#[ignore = "slow tier"]
 fn random_faults_and_commands_leave_one_task_and_nothing_under_way() {
     let mut installed = 0;
     for seed in 0..40 {
