@@ -500,7 +500,14 @@ impl Monitor {
         let has_turns = self.paths.len() > PATHS_AT_REST;
         let (mut requests, mut ticks) = (Vec::new(), self.until_round);
         for (index, path) in self.paths.values_mut().enumerate() {
+            let was_reachable = path.status == Status::Reachable;
             path.expire(self.now);
+            if was_reachable && path.status != Status::Reachable {
+                // Its cause may have cut other paths too.
+                self.is_at_rest = false;
+                self.busy_until = self.now + ALERT;
+            }
+
             let mut is_due = due == Some(index / PATHS_PER_ROUND);
             if self.is_at_rest
                 && path.status == Status::Reachable

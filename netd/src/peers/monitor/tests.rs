@@ -313,3 +313,10 @@ fn traffic_or_a_question_ends_the_rest() {
     assert_eq!(bench.run(1000, &[90]), [(200, vec![90])]);
     assert!(bench.monitor.reachable().contains(&NodeId::new(80)));
 }
+
+#[test]
+fn a_lost_path_ends_the_rest() {
+    let all = Vec::from_iter(2..102);
+    let changes = at_rest(100).run(5000, &all);
+    assert_eq!(changes.last().unwrap().1.len(), all.len());
+}
