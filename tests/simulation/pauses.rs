@@ -7,7 +7,7 @@ use skep_proto::level;
 use crate::seeds::Seeds;
 
 /// Seeds in the quick tier.
-pub const SEEDS: u64 = 2;
+pub const SEEDS: u64 = 5;
 
 #[test]
 fn a_paused_task_is_stopped_only_for_a_replacement_that_runs() {
@@ -49,5 +49,5 @@ fn the_rules_of_feature_level_7_break_invariant_30() {
         simulate_with_pauses(seed, 7)
             .is_err_and(|broken| broken.iter().any(|one| one.invariant == Invariant(30)))
     };
-    assert!((1..=5).any(is_caught));
+    assert!((1..=SEEDS).any(is_caught));
 }
