@@ -70,7 +70,6 @@ impl Stacks for Control {
             prune: message.atomic && message.prune,
             deadline: timeout.map(|millis| now.after(Duration::from_millis(millis))),
             rollback_to: None,
-            keep: message.keep,
             members: message.members.into_iter().map(read_member).collect(),
         };
         if let Some(number) = message.rollback_to {
@@ -211,6 +210,7 @@ fn show(state: &State, release: &Release) -> v2::Release {
         waits_for: waits_for(state, release),
         restored: release.restored.keys().cloned().collect(),
         removed: release.removed.clone(),
+        kept: release.kept.clone(),
     })
 }
 

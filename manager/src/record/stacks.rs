@@ -75,7 +75,6 @@ fn write_release(release: &Release) -> stored::StackRelease {
         atomic: spec.atomic,
         prune: spec.prune,
         rollback_to: spec.rollback_to,
-        keep: spec.keep,
         requested_ms: release.requested.millis(),
         renewed_ms: release.renewed.millis(),
         deadline_ms: spec.deadline.map(ClusterTime::millis),
@@ -85,6 +84,7 @@ fn write_release(release: &Release) -> stored::StackRelease {
         services: write_versions(&release.services),
         restored: release.restored.clone(),
         removed: release.removed.clone(),
+        kept: release.kept.clone(),
         error: release.error.clone(),
     }
 }
@@ -105,7 +105,6 @@ fn read_release(record: stored::StackRelease) -> Result<Release, WireError> {
             prune: record.prune,
             deadline: record.deadline_ms.map(ClusterTime::from_millis),
             rollback_to: record.rollback_to,
-            keep: record.keep,
             members: record.members.into_iter().map(read_member).collect(),
         },
         requested: ClusterTime::from_millis(record.requested_ms),
@@ -115,6 +114,7 @@ fn read_release(record: stored::StackRelease) -> Result<Release, WireError> {
         services: read_versions(record.services)?,
         restored: record.restored,
         removed: record.removed,
+        kept: record.kept,
         error: record.error,
     })
 }

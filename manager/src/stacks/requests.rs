@@ -43,6 +43,7 @@ pub(crate) fn queue(
         services: Versions::new(),
         restored: BTreeMap::new(),
         removed: Vec::new(),
+        kept: Vec::new(),
         error: String::new(),
     }));
     operations

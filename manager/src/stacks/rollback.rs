@@ -10,6 +10,7 @@ use skep_proto::service::{Revision, Service};
 use skep_proto::spec::{STACK_LABEL, UpdateConfig};
 
 use super::{Pass, Verdict, entry, history};
+use crate::decision::Call;
 use crate::plan::{self, Author};
 use crate::state::stacks::{Phase, Release, Version, Versions};
 use crate::state::{Change, LogEntry, State, uses};
@@ -148,9 +149,7 @@ impl Pass<'_> {
         // The new services go last, because the new versions of the others may need them.
         let added = self.added_since(release, versions);
         if !added.is_empty() && remaining.failures.is_empty() {
-            let mut release = release.clone();
-            let removals = self.remove(&mut release, added);
-            return Some(entry(release, removals));
+            return self.remove_added(release, added);
         }
         // They keep their ports until they are deleted.
         let is_own = |service: &Arc<Service>| {
@@ -238,7 +237,7 @@ impl Pass<'_> {
     }
 
     /// Returns the services that deploys have created since the stack had `versions`.
-    fn added_since(&self, release: &Release, versions: &Versions) -> Vec<String> {
+    fn added_since(&self, release: &Release, versions: &Versions) -> Versions {
         let first = release
             .spec
             .rollback_to
@@ -250,11 +249,32 @@ impl Pass<'_> {
         added.retain(|name, version| {
             let member = later.iter().rev().find_map(|other| other.member(name));
             !versions.contains_key(name)
-                && !release.spec.keep.contains(name)
+                && !release.kept.contains(name)
                 && !version.runs_once
                 && member.is_some_and(|member| !member.is_migration)
         });
-        added.into_keys().collect()
+        added
+    }
+
+    /// An anonymous volume would go with its service, so that service stays. Only the nodes know the volumes of an image.
+    fn remove_added(&mut self, release: &Release, added: Versions) -> Option<LogEntry> {
+        for version in added.values() {
+            self.decisions.run(Call::FindImageVolumes(version.id));
+        }
+
+        let mut release = release.clone();
+        let mut stateless = Vec::new();
+        for (name, version) in added {
+            let mut inspected = self.observed.calls.image_volumes();
+            let (_, may_have_data) = inspected.find(|(service, _)| *service == version.id)?;
+            if may_have_data? {
+                release.kept.push(name);
+            } else {
+                stateless.push(name);
+            }
+        }
+        let removals = self.remove(&mut release, stateless);
+        Some(entry(release, removals))
     }
 
     fn end_rollback(&self, release: &Release, failures: &[String]) -> LogEntry {

@@ -58,8 +58,6 @@ pub(crate) struct ReleaseSpec {
     pub prune: bool,
     pub deadline: Option<ClusterTime>,
     pub rollback_to: Option<u64>,
-    /// The services that its rollback does not remove.
-    pub keep: Vec<String>,
     /// Each after its dependencies.
     pub members: Vec<Member>,
 }
@@ -87,6 +85,8 @@ pub(crate) struct Release {
     /// The revisions with which its rollback has returned services.
     pub restored: BTreeMap<String, u64>,
     pub removed: Vec<String>,
+    /// The added services that its rollback has left, because they may have data.
+    pub kept: Vec<String>,
     pub error: String,
 }
 

@@ -332,19 +332,27 @@ fn a_rollback_keeps_an_added_service_with_an_anonymous_volume() {
         "this manager's platform is not",
     );
     job.write("compose.yaml", &added("linux"));
-    job.ends("two", "stack deploy --build --profile extra shop", 0, "");
+    let goes_back = |version, line, code| {
+        job.ends(
+            version,
+            line,
+            code,
+            "shop_db is not part of the earlier release, but stays",
+        );
+        let services = job.run("", "service ls --format '{{.Name}}'").out;
+        assert_eq!(
+            services,
+            "shop_db\nshop_files\nshop_migrate\nshop_web\nshop_worker\n"
+        );
+    };
+    goes_back(
+        "bad",
+        "stack deploy --atomic --build --profile extra shop",
+        10,
+    );
 
-    job.ends(
-        "",
-        "stack rollback shop",
-        0,
-        "shop_db is not part of release 1, but stays",
-    );
-    let services = job.run("", "service ls --format '{{.Name}}'").out;
-    assert_eq!(
-        services,
-        "shop_db\nshop_files\nshop_migrate\nshop_web\nshop_worker\n"
-    );
+    job.ends("two", "stack deploy --build --profile extra shop", 0, "");
+    goes_back("", "stack rollback shop", 0);
 }
 
 #[test]

@@ -363,6 +363,12 @@ impl<'a> Turn<'a> {
             release = self.poll(release.phase(), &mut shown).await?;
         }
 
+        for name in &release.kept {
+            self.session.observer.notice(&format!(
+                "Warning: service {name} is not part of the earlier release, but stays because it may have data in an \
+                 anonymous volume; to remove both: skep service rm {name}"
+            ));
+        }
         if release.rollback_to.is_some() || release.phase() == ReleasePhase::RolledBack {
             self.session.observer.notice(DATA_NOTE);
         }
