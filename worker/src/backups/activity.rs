@@ -37,6 +37,8 @@ pub(super) struct Counters {
     read: u64,
     written: u64,
     ticks: u64,
+    /// A thread runs or waits for a CPU. Busy containers leave restic very little.
+    is_runnable: bool,
 }
 
 impl Activity {
@@ -85,7 +87,7 @@ impl Activity {
         }
     }
 
-    /// Returns once restic has done next to nothing for [`MAX_STALL`].
+    /// Returns once restic has done next to nothing for [`MAX_STALL`], apart from the time that it has waited for a CPU.
     pub(super) async fn restic_stalls(&self, sample: &(dyn Fn() -> Option<Counters> + Sync)) {
         let mut since = Instant::now();
         let mut before = Counters::default();
@@ -104,6 +106,8 @@ impl Activity {
             {
                 since = Instant::now();
                 before = now;
+            } else if now.is_runnable {
+                since += SAMPLE_INTERVAL;
             }
         }
     }
@@ -136,8 +140,18 @@ impl Counters {
             read: counter("rchar: ")?,
             written: counter("wchar: ")?,
             ticks: stat(pid, 14)? + stat(pid, 15)?,
+            is_runnable: is_runnable(pid),
         })
     }
+}
+
+fn is_runnable(pid: u64) -> bool {
+    let threads = fs::read_dir(format!("/proc/{pid}/task"));
+    threads.into_iter().flatten().flatten().any(|thread| {
+        let stat = fs::read_to_string(thread.path().join("stat")).unwrap_or_default();
+        stat.rsplit_once(") ")
+            .is_some_and(|(_, fields)| fields.starts_with('R'))
+    })
 }
 
 #[cfg(test)]
@@ -146,11 +160,16 @@ mod tests {
 
     #[tokio::test(start_paused = true)]
     async fn only_a_restic_that_neither_transfers_nor_computes_has_stalled() {
-        for (bytes, ticks, awaits_peer, stalls) in [
-            (100, 1, false, true),
-            (10_000, 0, false, false),
-            (0, 20, false, false),
-            (0, 0, true, false),
+        assert!(is_runnable(std::process::id().into()));
+
+        // It is runnable for so many of ten seconds.
+        for (bytes, ticks, runnable, awaits_peer, stalls) in [
+            (100, 1, 0, false, true),
+            (100, 1, 2, false, true),
+            (100, 1, 9, false, false),
+            (10_000, 0, 0, false, false),
+            (0, 20, 0, false, false),
+            (0, 0, 0, true, false),
         ] {
             let activity = Activity::default();
             activity.set_awaits_peer(awaits_peer);
@@ -161,6 +180,7 @@ mod tests {
                     read: 0,
                     written: bytes * seconds,
                     ticks: ticks * seconds,
+                    is_runnable: seconds % 10 < runnable,
                 })
             };
             let ended = tokio::time::timeout(MAX_STALL * 3, activity.restic_stalls(&sample)).await;
