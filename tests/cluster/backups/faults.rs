@@ -8,6 +8,7 @@ use std::time::{Duration, Instant};
 
 use rustix::process::{Signal, pidfd_send_signal};
 use skep_harness::cluster::{Cluster, DEADLINE, node, pause};
+use skep_lab::DaemonStatus;
 
 use super::site::{ON, S3_SECRET, Site, VOLUMES, conda_restic, debian_restic};
 use crate::SKEP;
@@ -293,6 +294,33 @@ fn restic_is_killed_in_each_transfer() {
 #[ignore = "slow tier"]
 fn the_server_is_killed_in_each_transfer() {
     survives(Victim::Server, &debian_restic(), &TRANSFERS);
+}
+
+#[test]
+#[ignore = "slow tier"]
+fn a_capture_that_stalls_once_is_repeated() {
+    let site = Site::new(Cluster::alone(SKEP, 1, 0), &debian_restic());
+    site.configure("");
+    site.create_counter("db", ON, "");
+    site.exec(ON, "db", MANY_FILES);
+    let mut nodes = site.cluster.lab.nodes().unwrap().into_iter();
+    let DaemonStatus::Running(pid) = nodes.find(|node| node.name == ON).unwrap().daemon else {
+        panic!("the daemon does not run");
+    };
+    let daemon = (ON.to_owned(), pid.to_string());
+    let freezers = freezers(&site);
+
+    let (command, _) = reach(&site, Step::Capture, "");
+    assert!(signal(&site, &daemon, Signal::STOP));
+    catch(&site, "the thaw", || (!is_frozen(&freezers)).then_some(()));
+    signal(&site, &daemon, Signal::CONT);
+    catch(&site, "the second freeze", || {
+        is_frozen(&freezers).then_some(())
+    });
+
+    let ended = command.wait_with_output().unwrap();
+    assert!(ended.status.success(), "{ended:?}");
+    site.assert_counts("db");
 }
 
 #[test]

@@ -34,6 +34,10 @@ const FREEZE_POLL: Duration = Duration::from_micros(500);
 const MAX_BACKLOG: usize = 64;
 /// A service may change its files as fast as they are copied.
 const MAX_PASSES: usize = 4;
+/// Each one delays the service's requests.
+const MAX_FREEZES: usize = 3;
+/// The containers run for as long as they were frozen, up to this time, before the next attempt.
+const MAX_RECOVERY: Duration = Duration::from_secs(5);
 
 /// What is known about some staging copies.
 #[derive(Debug, Default)]
@@ -180,30 +184,39 @@ impl Staging {
             }
             Ok(())
         };
-        // After a long pass, much has changed again.
-        for pass in 0..MAX_PASSES {
-            let is_long = self.catch_up(sources, &is_wanted)? >= capture.max_pause / 2;
-            let mut mirrors = self.mirrors.values_mut();
-            if !(pass == 0 && is_long || mirrors.any(|mirror| mirror.backlog() > MAX_BACKLOG)) {
-                break;
+        let mut freezes = 0;
+        loop {
+            // After a long pass, much has changed again.
+            for pass in 0..MAX_PASSES {
+                let is_long = self.catch_up(sources, &is_wanted)? >= capture.max_pause / 2;
+                let mut mirrors = self.mirrors.values_mut();
+                if !(pass == 0 && is_long || mirrors.any(|mirror| mirror.backlog() > MAX_BACKLOG)) {
+                    break;
+                }
             }
-        }
 
-        let freeze = Freeze::begin(backups, sources, capture.max_pause)?;
-        let in_time = || is_wanted().and_then(|()| freeze.check_deadline());
-        let copied = freeze.wait().and_then(|()| self.update(sources, &in_time));
-        let copied = copied.and_then(|()| freeze.check_unbroken(backups, sources));
-        let pause = freeze.end();
+            let freeze = Freeze::begin(backups, sources, capture.max_pause)?;
+            freezes += 1;
+            let in_time = || is_wanted().and_then(|()| freeze.check_deadline());
+            let copied = freeze.wait().and_then(|()| self.update(sources, &in_time));
+            let copied = copied.and_then(|()| freeze.check_unbroken(backups, sources));
+            let pause = freeze.end();
 
-        match copied {
-            Ok(()) => Ok(pause),
-            Err(error) if error.kind() == io::ErrorKind::TimedOut => {
-                // The same pass without a freeze shows how long it takes.
-                let needed = self.catch_up(sources, &is_wanted)?;
+            match copied {
+                Ok(()) => return Ok(pause),
+                Err(error) if error.kind() == io::ErrorKind::TimedOut => {}
+                Err(error) => return Err(self.failure(sources, &error)),
+            }
+
+            // The service works off the requests that have waited. Then the same pass without a freeze shows how long it
+            // takes: if that is short, the disk or the daemon had only stalled.
+            std::thread::park_timeout(capture.max_pause.min(MAX_RECOVERY));
+            let needed = self.catch_up(sources, &is_wanted)?;
+            if needed >= capture.max_pause / 2 || freezes == MAX_FREEZES {
                 let clones = sources.iter().all(|source| self.mirror(source).clones);
-                Err(pause_exceeded(capture.max_pause, needed, clones))
+                return Err(pause_exceeded(capture.max_pause, needed, clones));
             }
-            Err(error) => Err(self.failure(sources, &error)),
+            tracing::warn!(?needed, "a capture has exceeded its pause, and is repeated");
         }
     }
 
