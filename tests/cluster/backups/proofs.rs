@@ -222,6 +222,11 @@ fn a_server_behind_a_shell_saves_a_load_despite_its_grace_period() {
         ),
         (
             "/dev/shm/mark",
+            "echo bye >/rows/log; exit",
+            Some("left no data"),
+        ),
+        (
+            "/dev/shm/mark",
             "sleep 2; cp /dev/shm/mark /rows; exit",
             None,
         ),

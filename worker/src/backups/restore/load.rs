@@ -28,8 +28,11 @@ use writes::Content;
 
 const LOADING: &str = "loading";
 const LOADED: &str = "loaded";
-/// No compaction at a stop shrinks the data by this factor.
+/// No compaction at a stop shrinks the data by this factor. Files that are so much smaller than the dump are only a log or the
+/// like.
 const MAX_SHRINKAGE: u64 = 100;
+/// From this size they count as data all the same, because a column store may compress a large dump even more.
+const MAX_LOG_BYTES: u64 = 1 << 20;
 
 /// A dump that the load command has accepted.
 struct Streamed {
@@ -233,7 +236,7 @@ impl Restore {
             // The server may have saved its data only now.
             discarded.retain(writes::Discarded::exists);
             writes::check_none_in(&discarded, &restore.directory.join(LOADING), bytes)?;
-            restore.check_has_data(before, loaded.bytes.min(bytes))?;
+            restore.check_has_data(&before, &loaded, bytes)?;
             for (source, copy) in restore.load_copies() {
                 let path = restore.backups.path_of(&copy)?;
                 if let Some(time_ms) = origins.get(restore.stored(&source)) {
@@ -246,16 +249,21 @@ impl Restore {
         .await
     }
 
-    /// Fails if the dump has stayed in memory, or if the service has overwritten the `loaded_bytes` with its own empty state.
-    fn check_has_data(&self, before: Content, loaded_bytes: u64) -> Result<(), BackupError> {
-        let saved = self.content()?;
+    /// Fails if the dump has stayed in memory, or if the service has overwritten what was `loaded` with its own empty state.
+    fn check_has_data(
+        &self,
+        before: &Content,
+        loaded: &Content,
+        dump_bytes: u64,
+    ) -> Result<(), BackupError> {
+        let saved = self.content()?.bytes_since(before);
         let sources = Vec::from_iter(self.sources.keys().map(String::as_str)).join(", ");
-        if saved.bytes < loaded_bytes / MAX_SHRINKAGE {
+        if saved < loaded.bytes_since(before).min(dump_bytes) / MAX_SHRINKAGE {
             return Err(BackupError::Refused(format!(
                 "the service has overwritten the loaded data in {sources} when it stopped; load the dump through the server, not into its files"
             )));
         }
-        if saved.bytes > 0 && saved != before {
+        if saved > MAX_LOG_BYTES.min(dump_bytes / MAX_SHRINKAGE) {
             return Ok(());
         }
         Err(BackupError::Refused(format!(

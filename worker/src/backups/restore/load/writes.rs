@@ -1,5 +1,6 @@
 //! Finds out where a load has written. Its exit code does not say that the data is in the new copies. Blocks.
 
+use std::collections::HashMap;
 use std::fs::Metadata;
 use std::hash::{DefaultHasher, Hash, Hasher};
 use std::io;
@@ -26,12 +27,20 @@ const SCRATCH: [&str; 8] = [
 /// A database may compress its data to this fraction of the dump. Less is taken for a status file or the like.
 const MAX_COMPRESSION: u64 = 20;
 
-/// A summary of the files in the new copies.
-#[derive(Clone, Copy, PartialEq, Eq, Default)]
-pub(super) struct Content {
-    pub(super) bytes: u64,
-    /// Changes with each write. It needs no clock, which on a share is that of the server.
-    stamp: u64,
+/// The size of each file in the new copies, by a stamp that changes with each write. That needs no clock, which on a share is
+/// that of the server.
+#[derive(Default)]
+pub(super) struct Content(HashMap<u64, u64>);
+
+impl Content {
+    /// Returns the size of the files that have been written since `before`.
+    pub(super) fn bytes_since(&self, before: &Self) -> u64 {
+        let written = self
+            .0
+            .iter()
+            .filter(|(stamp, _)| !before.0.contains_key(stamp));
+        written.fold(0, |total, (_, size)| total.saturating_add(*size))
+    }
 }
 
 fn changed(about: &Metadata) -> (i64, i64) {
@@ -53,9 +62,9 @@ pub(super) fn content(copies: &[PathBuf]) -> Result<Content, BackupError> {
     for copy in copies {
         let walked = each_file(copy, &mut |file| {
             let mut hasher = DefaultHasher::new();
-            (&file.path, changed(&file.about)).hash(&mut hasher);
-            content.stamp = content.stamp.wrapping_add(hasher.finish());
-            content.bytes = content.bytes.saturating_add(file.about.len());
+            let size = file.about.len();
+            (copy, &file.path, size, changed(&file.about)).hash(&mut hasher);
+            content.0.insert(hasher.finish(), size);
         });
         walked.map_err(|error| BackupError::files("read", copy, &error))?;
     }
