@@ -54,8 +54,8 @@ pub(super) fn choose<'a>(
             continue;
         }
         let old = tasks.running().or(tasks.old.first());
-        let recovering = old.filter(|it| fallback::recovers(draft, service, update, it));
-        if recovering.is_some_and(|it| fallback::lacks_place(&guard, service, update, it)) {
+        let recovering = old.filter(|task| fallback::recovers(draft, service, update, task));
+        if recovering.is_some_and(|task| fallback::lacks_place(&guard, service, update, task)) {
             batch.awaits_restart = true;
             continue;
         }
@@ -152,7 +152,7 @@ pub(super) fn watch_pulls(
             }
             draft.wake(since.after(deadline));
         }
-        message = message.or(error.map(|it| format!("{WAITING_FOR_IMAGE} on {host}{it}")));
+        message = message.or(error.map(|error| format!("{WAITING_FOR_IMAGE} on {host}{error}")));
     }
     // The message of a rollback holds its cause.
     if update.state == UpdateState::Updating && (message.is_some() || waits_for_image(update)) {
