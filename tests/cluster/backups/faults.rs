@@ -1,7 +1,7 @@
 //! Kills each party at each step of a backup and a restore, and fills the disks.
 
 use std::fs;
-use std::io::{BufRead, BufReader};
+use std::io::{BufRead, BufReader, Read};
 use std::path::{Path, PathBuf};
 use std::process::{Child, Command};
 use std::time::{Duration, Instant};
@@ -156,10 +156,18 @@ fn reach(site: &Site, step: Step, backup: &str) -> (Child, (String, String)) {
                 restic_process(site, "forget"),
             )
         }
-        Step::Download => (
-            spawn(site, &format!("backup restore db --backup {backup}")),
-            restic_process(site, "restore"),
-        ),
+        Step::Download => {
+            let mut command = spawn(site, &format!("backup restore db --backup {backup}"));
+            // It prints nothing there if it is refused.
+            let has_begun = command
+                .stdout
+                .as_mut()
+                .unwrap()
+                .read_exact(&mut [0])
+                .is_ok();
+            assert!(has_begun, "{:?}", command.wait_with_output());
+            (command, restic_process(site, "restore"))
+        }
         Step::Switch => {
             let mut command = spawn(site, &format!("backup restore db --backup {backup}"));
             let mut progress = BufReader::new(command.stderr.as_mut().unwrap()).lines();
@@ -179,6 +187,9 @@ fn kill(site: &mut Site, victim: Victim, step: Step, (at, pid): (String, String)
         Victim::Restic => return drop(site.cluster.shell(&at, &format!("kill -KILL {pid}"))),
         Victim::Server => {
             site.kill_s3();
+            // It dies after the process that entered its node, and must not be taken for its successor.
+            site.cluster
+                .until("the S3 server is gone", || !site.s3_listens());
             // Longer than three attempts that fail at once.
             if step == Step::Download {
                 pause(Duration::from_secs(30));

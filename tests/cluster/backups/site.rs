@@ -125,11 +125,15 @@ impl Site {
         let log = fs::File::create(self.path("s3.log")).unwrap();
         self.server = Some(command.stdout(Stdio::null()).stderr(log).spawn().unwrap());
 
-        self.cluster.until("the S3 server listens", || {
-            let connects = || TcpStream::connect((address, S3_PORT)).is_ok();
-            self.cluster.lab.in_network("outside", connects).unwrap()
-        });
+        self.cluster
+            .until("the S3 server listens", || self.s3_listens());
         self.repository = format!("s3:http://{address}:{S3_PORT}/backups");
+    }
+
+    pub(super) fn s3_listens(&self) -> bool {
+        let address = self.cluster.lab.address("outside").unwrap();
+        let connects = || TcpStream::connect((address, S3_PORT)).is_ok();
+        self.cluster.lab.in_network("outside", connects).unwrap()
     }
 
     pub(super) fn kill_s3(&mut self) {
