@@ -171,10 +171,7 @@ pub(crate) fn of_standalone(names: &[String], stop: Stop) -> Option<Cost> {
             "stop with the node, and return only with a restart policy",
         ),
         Stop::Drain => (Effect::Warn, "keep running there"),
-        Stop::Removal => (
-            Effect::Forbid,
-            "must be stopped first, with skep stop on the node",
-        ),
+        Stop::Removal => (Effect::Forbid, "must be stopped first"),
     };
     let text = format!("standalone containers {outcome}: {}", listed(names));
     (!names.is_empty()).then(|| Cost::new(Kind::Container, effect, text))
