@@ -154,16 +154,14 @@ impl Control {
             .await
     }
 
-    /// Returns `None` also if the node does not respond.
     async fn standalone_cost(&self, node: NodeId, stop: Stop) -> Option<Cost> {
         let list = async {
             let mut client = ContainersClient::new(self.nodes.open(node).await?);
             client.list(v1::ListContainersRequest::default()).await
         };
-        let response = tokio::time::timeout(INSPECTION_TIMEOUT, list)
-            .await
-            .ok()?
-            .ok()?;
+        let Ok(Ok(response)) = tokio::time::timeout(INSPECTION_TIMEOUT, list).await else {
+            return costs::of_unknown_standalone(stop);
+        };
         let running = response
             .into_inner()
             .containers

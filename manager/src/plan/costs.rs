@@ -171,10 +171,19 @@ pub(crate) fn of_standalone(names: &[String], stop: Stop) -> Option<Cost> {
             "stop with the node, and return only with a restart policy",
         ),
         Stop::Drain => (Effect::Warn, "keep running there"),
-        Stop::Removal => (Effect::Forbid, "must be stopped first"),
+        Stop::Removal => (
+            Effect::Forbid,
+            "must be stopped first, with skep stop on the node",
+        ),
     };
     let text = format!("standalone containers {outcome}: {}", listed(names));
     (!names.is_empty()).then(|| Cost::new(Kind::Container, effect, text))
+}
+
+/// Returns the cost if the node does not list its standalone containers. An uninstall then asks the node through SSH.
+pub(crate) fn of_unknown_standalone(stop: Stop) -> Option<Cost> {
+    let text = "the node does not respond, and may run standalone containers";
+    (stop == Stop::Removal).then(|| Cost::new(Kind::Container, Effect::Warn, text.to_owned()))
 }
 
 /// Replaces the costs that the moves of these volumes avoid.

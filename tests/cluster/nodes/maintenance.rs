@@ -114,4 +114,8 @@ fn a_plan_names_standalone_containers_and_tests_the_moves_of_volumes() {
         plan.code == 1 && plan.out.contains("cannot move volume rows"),
         "{plan:?}"
     );
+
+    cluster.lab.kill("node-2").unwrap();
+    let plan = cluster.skep_output("node-1", "node uninstall --plan node-2");
+    assert!(plan.out.contains("may run standalone"), "{plan:?}");
 }

@@ -628,9 +628,13 @@ fn one_context_replaces_reboots_and_uninstalls_its_machines() {
     });
 
     servers.run("node-3", "skep run -d --name agent skep/hello");
-    let advice = "skep -H ssh://admin@node-3:22 stop agent";
-    servers.fails(CLIENT, "skep node uninstall node-3", advice);
-    servers.run(CLIENT, &format!("! skep node ls | grep Drain && {advice}"));
+    servers.fails(
+        CLIENT,
+        "skep node uninstall node-3",
+        "skep stop on the node: agent",
+    );
+    servers.run(CLIENT, "! skep node ls | grep Drain");
+    servers.run("node-3", "skep stop agent");
     servers.run(
         CLIENT,
         "skep service create --name pinned --constraint node.hostname==node-3 --update-monitor 1ms skep/hello",

@@ -1,5 +1,5 @@
-//! Moves tasks before a reboot and waits for them after it, in a cluster below feature level 9. From that level on, the
-//! leader does both in the node's turn.
+//! Moves tasks before a reboot, waits for them after it, and checks an uninstall, in a cluster below feature level 9. From
+//! that level on, the leader does all three.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
@@ -125,5 +125,19 @@ pub(super) async fn check_services(
             "service {name} runs {running} of the {expected} tasks that it ran before; see: skep service ps {name}"
         );
     }
+    Ok(())
+}
+
+/// No drain stops them, and they would keep skep from being uninstalled.
+pub(super) async fn check_no_standalone(login: &Login) -> anyhow::Result<()> {
+    let daemon = login.connect_installed().await?;
+    let mut running = crate::node::running(&daemon).await?;
+    running.retain(|container| container.standalone.is_some());
+    let names = Vec::from_iter(running.into_iter().map(|container| container.name));
+    ensure!(
+        names.is_empty(),
+        "{login} runs standalone containers; stop them with: skep -H ssh://{login} stop {}",
+        names.join(" ")
+    );
     Ok(())
 }

@@ -11,9 +11,9 @@ use skep_proto::node::{Node, NodeState, Role};
 use skep_proto::wire::{self, WireId, v1, v2};
 
 use super::args::UninstallNodeArgs;
-use super::cluster;
 use super::host::{Login, Logins};
 use super::machines::Machines;
+use super::{cluster, older_managers};
 use crate::commands::client::{Client, ssh};
 use crate::commands::maintenance::{self, Stop};
 use crate::commands::node;
@@ -70,9 +70,8 @@ pub(super) async fn run(
         "{login} is another machine than node {name}"
     );
 
-    check_no_standalone(&daemon, &login).await?;
     if member.is_some() {
-        check_plan(&manager, &node, &args).await?;
+        check_plan(&manager, &login, &node, &args).await?;
     }
 
     let steps = async {
@@ -115,7 +114,12 @@ async fn forget(manager: &Client, machines: &Machines, id: NodeId) -> anyhow::Re
 }
 
 /// Fails before anything is changed if the leader would refuse the node's turn after the drain.
-async fn check_plan(manager: &Client, node: &Node, args: &UninstallNodeArgs) -> anyhow::Result<()> {
+async fn check_plan(
+    manager: &Client,
+    login: &Login,
+    node: &Node,
+    args: &UninstallNodeArgs,
+) -> anyhow::Result<()> {
     let costs = maintenance::costs(manager, &node.id.to_string(), v2::StopKind::Removal).await?;
     for cost in costs.iter().flatten() {
         let is_accepted = args.force || args.move_volumes;
@@ -124,19 +128,11 @@ async fn check_plan(manager: &Client, node: &Node, args: &UninstallNodeArgs) -> 
             maintenance::describe(cost, is_accepted)
         );
     }
-    Ok(())
-}
 
-/// No drain stops them, and they would keep skep from being uninstalled.
-async fn check_no_standalone(daemon: &Client, login: &Login) -> anyhow::Result<()> {
-    let mut running = crate::node::running(daemon).await?;
-    running.retain(|container| container.standalone.is_some());
-    let names = Vec::from_iter(running.into_iter().map(|container| container.name));
-    ensure!(
-        names.is_empty(),
-        "{login} runs standalone containers; stop them with: skep -H ssh://{login} stop {}",
-        names.join(" ")
-    );
+    // Such a cost that does not refuse says that the node has not answered the managers.
+    if costs.is_none_or(|costs| costs.iter().any(|cost| cost.kind == "container")) {
+        older_managers::check_no_standalone(login).await?;
+    }
     Ok(())
 }
 
